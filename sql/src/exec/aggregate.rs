@@ -38,7 +38,7 @@ pub enum Part {
     Checked(usize),
     /// An integer sum, converted to a float.
     Rounded(usize),
-    /// The rounding error of [`Part::Rounded`] for the same column.
+    /// The difference between an exact integer sum and its float value, which [`Part::Rounded`] returns.
     RoundedOff(usize),
     /// A float column, with NULL replaced by zero.
     OrZero(usize),

@@ -32,7 +32,8 @@ pub(crate) enum End {
 }
 
 impl End {
-    /// Returns the end of a table whose timestamp the aggregate function `name` (`min` or `max`) finds.
+    /// Maps the aggregate `name`, applied to the timestamp, to the row that it selects: the oldest for `min` and the
+    /// newest for `max`.
     pub(crate) fn of_function(name: &str) -> Option<Self> {
         match name {
             "min" => Some(Self::Oldest),
@@ -46,8 +47,8 @@ impl End {
 #[derive(Clone, Debug)]
 pub(crate) struct EndRows {
     pub(crate) end: End,
-    /// Scans that have the same name in this field have the same columns and predicates. They share one read of each
-    /// vgroup.
+    /// The key under which several scans share one read of each vgroup. Scans with equal keys must have the same
+    /// columns and predicates.
     pub(crate) shared_as: Option<String>,
 }
 
@@ -121,6 +122,7 @@ fn clear_later_values(batch: &RecordBatch, keys: usize) -> Result<RecordBatch> {
     Ok(RecordBatch::try_new(batch.schema(), columns)?)
 }
 
-/// The reads that scans share during one execution of a plan.
+/// A cache of the oldest or newest rows read from each vgroup during one execution of a plan. It lets several scans see
+/// identical rows. The key is [`EndRows::shared_as`] and the vgroup.
 #[derive(Default)]
 pub(crate) struct SharedReads(Mutex<HashMap<(String, VgroupId), Made>>);

@@ -66,9 +66,10 @@ pub struct Filling {
     pub groups: usize,
     /// The maximum distance, in ticks, at which PREV, NEXT and NEAR look for a value.
     pub surround: Option<u64>,
-    /// Whether INTERP omits a point that has no sample at any distance, even with SURROUND.
+    /// Whether INTERP omits a point for which no source sample exists at all, instead of giving it the fill value of
+    /// SURROUND.
     pub needs_sample: bool,
-    /// Whether the windows are the points of INTERP.
+    /// Whether this operation implements INTERP, so that the grid holds interpolation points rather than window starts.
     pub points: bool,
 }
 
@@ -439,7 +440,8 @@ impl Work {
 pub struct FillSpec {
     /// The method that fills missing values.
     pub mode: FillMode,
-    /// The number of constants that follow the filled columns: the values of FILL, or the arguments of `time_bucket_gapfill`.
+    /// The number of constants that follow the filled columns: the values of FILL, or the arguments of
+    /// `time_bucket_gapfill`.
     pub constants: usize,
     /// The window width given in INTERVAL.
     pub width: String,

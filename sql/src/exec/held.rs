@@ -19,7 +19,7 @@ use model::scan::cell_bytes;
 
 use super::pipe::piped;
 
-/// The number of copies of the input that the consumer holds. It concatenates all batches into one before it starts.
+/// The number of copies of its input that a window operator holds: the original batches, and their concatenation.
 const COPIES: usize = 2;
 
 /// Wraps `input` in an operator that reserves memory for each batch that passes through it.

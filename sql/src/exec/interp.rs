@@ -16,7 +16,8 @@ use super::fill::Filling;
 use crate::functions::numbers;
 use syntax::parser::markers::FillMode;
 
-/// Indexes of the arrays from which result values are taken.
+/// Indexes of the four arrays that supply result values: the first samples, the last samples, the fill value, and the
+/// linearly interpolated values.
 const FIRSTS: usize = 0;
 const LASTS: usize = 1;
 const VALUE: usize = 2;

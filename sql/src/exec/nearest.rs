@@ -30,7 +30,8 @@ use super::runs::ascending;
 use crate::functions::numbers;
 use merge::Merge;
 
-/// Defines which rows of the other side match a row of the preserved side.
+/// The time range, relative to a row of the preserved (outer) side, in which an ASOF or WINDOW join looks for matches,
+/// and the number of matches that it keeps.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Reach {
     /// The minimum and maximum offset, in ticks, from a row's time to the time of a match. `None` means unbounded.

@@ -1,6 +1,7 @@
 //! Computes `row_number`, `rank` or `dense_rank` of sorted rows by comparing each row with the one before.
 //!
-//! DataFusion's operator keeps a batch and a state for each partition, which takes most of the time when partitions have few rows.
+//! DataFusion's operator keeps a batch and a state for each partition, which takes most of the time when partitions
+//! have few rows.
 
 use std::fmt;
 use std::sync::Arc;

@@ -13,7 +13,7 @@ use model::{DataPlane, VgroupId};
 
 use crate::error::to_datafusion;
 
-/// The names of the metrics.
+/// The names of the operator metrics for the bytes read from a vgroup and the time spent waiting for it.
 const BYTES: &str = "bytes_read";
 const WAITED: &str = "waited";
 

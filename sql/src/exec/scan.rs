@@ -362,7 +362,7 @@ impl DisplayAs for VgroupScanExec {
     }
 }
 
-/// The maximum number of bytes outside its own cells that a column slice may keep alive.
+/// The maximum number of unused buffer bytes that a column slice may keep alive. Above it, the slice is copied.
 const SHARED_BYTES_MAX: usize = 64 << 10;
 
 /// Copies a column if it is a small slice of a large buffer. Otherwise a few rows of a memtable would keep the whole

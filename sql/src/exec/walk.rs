@@ -32,7 +32,7 @@ use super::boilerplate::plan_methods;
 use super::runs::{ascending, evaluate, runs};
 use crate::functions::walk::{Begin, Walk, Walker};
 
-/// Describes how the input of a streaming window function gets into the required order.
+/// The way in which the input of a streaming window function is brought into PARTITION BY and ORDER BY order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Feed {
     /// DataFusion partitions and sorts the rows.

@@ -21,7 +21,8 @@ use syntax::build;
 /// The name of the column that holds the result of the HAVING condition.
 const HAVING: &str = "_h";
 
-/// Returns whether `expr` needs the extra query level, because the grouping SELECT alone cannot compute it.
+/// Returns whether `expr` depends on adjacent windows or on window boundaries. It must then be computed in an extra
+/// SELECT above the grouping one.
 pub(super) fn needs_neighbours(expr: &Expr, having: bool) -> bool {
     let found = RefCell::new(false);
     let mut expr = expr.clone();
@@ -40,8 +41,8 @@ fn of_neighbours(expr: &Expr) -> Option<(&Function, String)> {
     ours.then_some((function, name))
 }
 
-/// Builds the query levels below the outer SELECT. The result has the columns `_w` and `_p0 …`, followed by `columns`
-/// as `_e0 …`.
+/// Builds the subqueries that aggregate each window and then combine adjacent windows. The result has the window start
+/// (`_w`) and the partition keys (`_p0 …`), followed by `columns` as `_e0 …`.
 pub(super) fn with_neighbours(
     parts: &mut Parts<'_>,
     window: &Window,

@@ -33,7 +33,8 @@ pub(super) struct Aggregation<'s> {
     pub(super) groups: Vec<Expr>,
     /// Whether each group is a single table.
     by_table: bool,
-    /// The selection function of the select list, if there is exactly one.
+    /// The select list's call of `max`, `min`, `first`, `last` or `last_row`, if there is exactly one. Ungrouped
+    /// columns take their values from the row that it selects.
     selection: Option<Expr>,
 }
 
@@ -74,20 +75,22 @@ impl<'s> Aggregation<'s> {
         }
     }
 
-    /// Makes the ungrouped columns in `expr` valid SQL. Each becomes a grouping key, or takes its value from the row of
-    /// the selection function.
+    /// Rewrites the ungrouped columns in `expr` into valid SQL. Each becomes a grouping key, or takes its value from
+    /// the row that a selection function such as `max` selects.
     pub(super) fn complete(&mut self, expr: &mut Expr) -> Result<()> {
         self.stand_ins(expr, &mut |_, companion| companion, false)
     }
 
-    /// Rewrites `expr`, which contains no aggregates, to read the grouped rows. Grouping keys become `_p0 …`, and each
-    /// companion column becomes the result of `take`.
+    /// Rewrites `expr`, which contains no aggregates, to read the output of the grouping SELECT. Grouping keys become
+    /// the columns `_p0 …`. Each companion column (an ungrouped column next to a selection function such as `max`) is
+    /// replaced with the result of `take`.
     pub(super) fn references(&mut self, expr: &mut Expr, take: &mut dyn FnMut(Expr) -> Expr) -> Result<()> {
         self.stand_ins(expr, &mut |_, companion| take(companion), true)
     }
 
-    /// Replaces companion columns in `expr`, and also grouping keys if `outer` is set. Aggregates and generated
-    /// columns, whose names start with `_`, are left alone.
+    /// Replaces the companion columns in `expr` (ungrouped columns next to a selection function such as `max`) with the
+    /// result of `take`. Also replaces grouping keys if `outer` is set. Aggregates and generated columns, whose names
+    /// start with `_`, are left alone.
     fn stand_ins(&mut self, expr: &mut Expr, take: &mut dyn FnMut(&Self, Expr) -> Expr, outer: bool) -> Result<()> {
         let mut made: Vec<(Expr, Expr)> = Vec::new();
         for column in self.free_columns(expr) {
@@ -165,7 +168,8 @@ fn without_spans(expr: &Expr) -> Expr {
     rest
 }
 
-/// Returns the name of the aggregate that reads a companion column for the selection function `call`.
+/// Returns the name of the aggregate that reads another column from the row that `call` selects, such as `__at_max` for
+/// `max`.
 fn picker(call: &Expr) -> Option<&'static str> {
     let Expr::Function(function) = call else { return None };
     let count = plain_args(function)?.len();

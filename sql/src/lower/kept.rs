@@ -41,7 +41,8 @@ impl Sorted {
     }
 }
 
-/// The position of a column that was added for an order which could not be expressed after all.
+/// The placeholder ORDER BY position of a hidden sort column that has not been assigned one. Such a column is ignored
+/// when the subquery's order is restored.
 const NOWHERE: usize = usize::MAX;
 
 impl Lowering<'_> {

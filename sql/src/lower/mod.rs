@@ -61,7 +61,8 @@ use scope::Item;
 
 use syntax::visit::{visit_expressions, visit_relations};
 
-/// The character that separates a name from the suffix that makes it unique.
+/// The separator between a generated or duplicate name and the suffix that makes it unique. Clients never see the
+/// suffix.
 pub const MARK: char = '\u{1}';
 
 /// The result of lowering: a query in plain SQL, and the information needed to plan it.
@@ -171,7 +172,7 @@ struct Lowering<'a> {
     views: usize,
     /// The number of time series that the query has referred to so far.
     time_series: usize,
-    /// Whether a column named `today` was seen. Otherwise that name is a function call.
+    /// Whether a column named `today` was seen. If not, the bare word `today` is treated as a function call.
     has_today_column: bool,
 }
 

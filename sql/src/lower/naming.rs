@@ -16,8 +16,8 @@ pub(super) fn name_of(expr: &Expr) -> String {
     figure(expr).map_or_else(|| "?column?".to_owned(), |(name, _)| name)
 }
 
-/// Returns a candidate column name and its strength. A name of strength 2 takes precedence over the type name of an
-/// enclosing cast; one of strength 1 does not.
+/// Derives a column name from `expr`, and returns it with its priority. With priority 2, the name survives an enclosing
+/// cast. With priority 1, the cast's type name replaces it.
 fn figure(expr: &Expr) -> Option<(String, u8)> {
     let strong = |name: &str| Some((name.to_owned(), 2));
     match expr {

@@ -131,8 +131,8 @@ fn time(side: &Scope, at: &Expr) -> Result<Expr> {
     Ok(side.resolve(&time).map_or(time, |(item, column)| build::qualified(&item.qualifier, &column.name)))
 }
 
-/// Returns the time column by which FIRST and similar functions order `value`, if `value` comes from the windowed side
-/// of a WINDOW join.
+/// Returns the time column of the non-preserved side of a WINDOW join, if `value` reads that side. FIRST and similar
+/// functions order `value` by this column.
 pub(super) fn searched_time(value: &Expr, scope: &Scope) -> Option<Expr> {
     let join = scope.nearest.iter().find(|join| join.window.is_some() && scope.items.len() == 2)?;
     let other = scope.among(1 - join.kept..2 - join.kept);

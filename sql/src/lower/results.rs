@@ -39,10 +39,11 @@ pub(super) fn rewrite(query: &mut Query) {
     let _ = query.visit(&mut Rewriter);
 }
 
-/// Makes an output such as `1 + 1s` a number, in which the duration counts as its ticks.
+/// Rewrites an output expression that adds a duration to an integer literal, or subtracts one, so that it returns a
+/// number. In `1 + 1s`, the duration is converted to ticks.
 ///
-/// Months and years count as the number that is written, unless the left operand is large enough to be a timestamp.
-/// That exception is needed because the values of INSERT are outputs too.
+/// A duration in months or years contributes only its count, so `1 + 2n` is 3. This does not apply if the integer is
+/// large enough to be a timestamp, because the values of INSERT are also rewritten here.
 fn add_as_number(expr: &mut Expr) {
     let Expr::BinaryOp { left, op: BinaryOperator::Plus | BinaryOperator::Minus, right } = expr else { return };
     match literal::<i64>(left).and(duration_of(right)) {
@@ -54,7 +55,7 @@ fn add_as_number(expr: &mut Expr) {
     }
 }
 
-/// Changes `expr` in place, or returns its replacement.
+/// Gives one expression TDengine's result. Either modifies `expr` in place or returns its replacement.
 fn rewrite_expr(expr: &mut Expr) -> Option<Expr> {
     match expr {
         Expr::Substring { .. } => return super::dialect::call_substring("__substr_clamped", expr),

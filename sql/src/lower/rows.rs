@@ -169,8 +169,8 @@ fn output(n: usize) -> Expr {
     build::column(&format!("_e{n}"))
 }
 
-/// Returns a plain column of a windowed SELECT without aggregates. Such a column makes the SELECT return the individual
-/// rows of its windows.
+/// Finds a non-aggregated column in a SELECT that has a window clause but no aggregates. If there is one, the SELECT
+/// returns the individual rows of its windows.
 fn projected(exprs: &[&Expr], windowing: &Windowing, scope: &Scope) -> Result<Option<Expr>> {
     if !windowing.has_window() || exprs.iter().any(|expr| contains_aggregate(expr)) {
         return Ok(None);
@@ -293,8 +293,8 @@ impl Rows<'_> {
         Ok(inner)
     }
 
-    /// Builds the middle SELECT. Also returns, for each ORDER BY expression, the index of the output that was added for
-    /// it.
+    /// Builds the middle of the three nested SELECTs, which evaluates the row functions and filters their rows. Also
+    /// returns, for each ORDER BY expression, the index of the output that was added for it.
     fn middle(
         &self,
         list: &[Listed],

@@ -116,13 +116,13 @@ pub(super) struct Scope {
     order: Vec<Place>,
     /// The ASOF and WINDOW joins of the FROM clause.
     pub(super) nearest: Vec<Joined>,
-    /// The tables on the searched side of a SEMI or ANTI join. Their columns are no longer visible.
+    /// The tables that a SEMI or ANTI join only tests for matches. Their columns are not visible after the join.
     closed: Vec<String>,
     /// Whether the FROM clause reads a time series, directly or through a subquery.
     pub(super) reads_time_series: bool,
 }
 
-/// The extent of the left side of a join within a [`Scope`].
+/// The positions in a [`Scope`] of the tables that form the left side of a join.
 #[derive(Clone, Copy)]
 pub(super) struct Left {
     pub(super) items: (usize, usize),

@@ -23,8 +23,8 @@ use syntax::build;
 use syntax::build::folded;
 use syntax::parser::markers::position_of;
 
-/// For each operation, the name of the column that identifies the input of a row. Type coercion recognizes the
-/// operation by this name.
+/// For INTERSECT and EXCEPT, the name of the generated column that records which input a row came from. Both are
+/// lowered to a union, and type coercion recognizes the original operation by this name.
 pub(crate) const SIDES: [(&str, &str); 2] = [("INTERSECT", "\u{1}INTERSECT"), ("EXCEPT", "\u{1}EXCEPT")];
 
 /// Returns the name of column `at` in the union of the inputs.

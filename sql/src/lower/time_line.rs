@@ -35,7 +35,8 @@ impl Scope {
         }
     }
 
-    /// Returns the only timestamp column, for rows without a key.
+    /// Returns the timestamp column of the FROM clause if there is exactly one. It orders rows that have no timestamp
+    /// key.
     pub(super) fn time(&self) -> Option<Expr> {
         let columns = self.items.iter().flat_map(|item| item.columns.iter().map(move |column| (item, column)));
         let mut times: Vec<_> = columns.filter(|(_, column)| column.time).collect();

@@ -335,7 +335,8 @@ pub(super) fn is_pseudo_column(expr: &Expr) -> bool {
     window_column(expr).is_some() || super::range::range_column(expr).is_some()
 }
 
-/// Returns a SELECT without FROM that passes on the window start and the `groups` partition keys.
+/// Returns a SELECT that lists the window start and the `groups` partition keys. The caller adds FROM and further
+/// columns.
 pub(super) fn level(groups: usize) -> Select {
     let mut select = build::empty_select();
     let names = std::iter::once(START.to_owned()).chain((0..groups).map(|n| format!("_p{n}")));

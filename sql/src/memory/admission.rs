@@ -5,8 +5,8 @@
 //! fraction given by [`SMALL`], it becomes large and needs one of a few slots. Every slot has the same fixed quota, so
 //! that no query depends on what others have reserved.
 //!
-//! A query that finds no free slot releases all its memory, waits and restarts ([`crate::plan::runtime::running`]). Small
-//! queries therefore never wait for large ones. Start reading at [`QueryPool::try_grow`].
+//! A query that finds no free slot releases all its memory, waits and restarts ([`crate::plan::runtime::running`]).
+//! Small queries therefore never wait for large ones. Start reading at [`QueryPool::try_grow`].
 
 use std::fmt;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ const SMALL_ALL: usize = 4;
 /// The maximum number of slots. There is one slot for every `SLOT_BYTES` of query memory.
 const SLOTS_MAX: usize = 2;
 const SLOT_BYTES: usize = 96 << 20;
-/// Enough memory for one scanned batch and a copy of it.
+/// The memory that an operator which can spill needs to make progress: one scanned batch and a copy of it.
 const LEAST_BYTES: usize = 4 << 20;
 /// The channels between a query's threads may use 1/`CHANNELS` of its quota, regardless of its other operators.
 const CHANNELS: usize = 4;
@@ -46,7 +46,7 @@ pub(crate) struct Admission {
     refusals: AtomicU64,
 }
 
-/// A query's slot, once it has one, and the other state that survives a restart of the query.
+/// The state that survives a restart of a query, including its slot: the permit to run as a large query.
 #[derive(Debug, Default)]
 pub(crate) struct Slot {
     permit: Mutex<Option<OwnedSemaphorePermit>>,
@@ -173,7 +173,7 @@ struct Held {
     spillable: usize,
     spillers: usize,
     merges: usize,
-    /// Bytes reserved by channels.
+    /// Bytes reserved for passing batches between the query's threads.
     channelled: usize,
 }
 

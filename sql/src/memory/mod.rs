@@ -1,4 +1,4 @@
-//! Memory limits for running queries and statements, and the temporary files that take what does not fit.
+//! Memory limits for running queries and statements, and the temporary files to which they spill.
 //!
 //! [`admission`] decides how much memory each query gets.
 

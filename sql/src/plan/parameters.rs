@@ -227,8 +227,8 @@ struct Beside<'a> {
     types: &'a mut Types,
 }
 
-/// Returns the parameter that `expr` is, ignoring aliases and casts. Explicit casts were handled earlier, so a cast
-/// that remains to be considered here is the planner's.
+/// Returns the placeholder if `expr` is a parameter, looking through aliases and casts. Casts can be ignored, because
+/// explicit ones have already determined their parameter's type and the others were inserted by the planner.
 fn placeholder(expr: &Expr) -> Option<&Placeholder> {
     match without_cast(expr) {
         Expr::Placeholder(placeholder) => Some(placeholder),

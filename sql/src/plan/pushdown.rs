@@ -88,7 +88,7 @@ pub(super) struct Session {
     pub(super) utc: bool,
 }
 
-/// States that only the rows with the `rows` largest values in an output column are needed.
+/// A top-k limit: only the `rows` rows with the largest values in output column `column` are needed.
 #[derive(Clone, Copy)]
 pub(super) struct Greatest {
     pub(super) column: usize,
@@ -286,8 +286,8 @@ enum Key {
     Window,
 }
 
-/// Describes how one of DataFusion's state columns is derived. The fields are the index of the requested aggregate and,
-/// where needed, of its state.
+/// Describes how one of DataFusion's partial aggregate state columns is computed from the vgroups' response. The first
+/// field is the index of the requested aggregate. The second, if present, selects one of its state columns.
 #[derive(Clone, Copy)]
 enum State {
     Same(usize, usize),

@@ -62,7 +62,8 @@ use crate::tables::filter::{Pushed, has_parameter};
 use crate::tables::table::RelationTable;
 use syntax::pgtype::OutputColumn;
 
-/// Functions that are stable only because they depend on the session's time zone. They read no other session state.
+/// Functions that a template may call although they are not immutable. The only session state that they read is the
+/// time zone.
 const OF_THE_ZONE: [&str; 3] = ["date_trunc", "date_bin", "timezone"];
 
 /// A reusable plan for queries that differ only in their literal values.

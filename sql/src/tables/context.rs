@@ -165,7 +165,8 @@ impl PlanContext {
         self.now_us
     }
 
-    /// Returns the precision in which a number counts ticks if no column determines it.
+    /// Returns the time precision in which an integer is read as a timestamp or duration when no column determines the
+    /// unit.
     pub(crate) fn precision(&self) -> Precision {
         self.table_precision
             .or_else(|| Some(self.catalog.database(&self.database)?.options.precision))

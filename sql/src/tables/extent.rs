@@ -30,8 +30,8 @@ pub(crate) const CUBE_MAX: usize = 12;
 /// The number of expressions that take as long to plan as one table.
 const EXPRS_PER_TABLE: u64 = 16;
 
-/// The size, in tables or equivalent work, from which a query counts as large. Planning it then takes a hundred times
-/// longer than handing it to another thread.
+/// The size from which a query is planned on the planner pool, in table references or the equivalent number of
+/// expressions. Planning then takes a hundred times longer than the handoff to another thread.
 const LARGE: u64 = 16;
 
 /// The size of a query with its views and CTEs expanded, as a measure of the planning work.

@@ -98,8 +98,8 @@ pub fn has_parameter(expr: &Expr) -> bool {
     expr.exists(|expr| Ok(matches!(expr, Expr::Placeholder(_)))).unwrap_or(true)
 }
 
-/// Replaces each parameter with a sample value of its type. Returns `None` for a type whose values a scan does not all
-/// treat alike.
+/// Replaces each parameter with a sample value of its type, so that the filter can be classified before it is bound.
+/// Returns `None` if the classification would depend on the actual value.
 fn sampled(filter: &Expr) -> Option<Expr> {
     let sampled = filter.clone().transform(|expr| {
         let Expr::Placeholder(parameter) = &expr else { return Ok(Transformed::no(expr)) };

@@ -36,7 +36,7 @@ use crate::settings::Pushdown;
 /// that a join holds in memory.
 pub(crate) struct Estimates;
 
-/// The maximum number of tables that a scan may read and still count as narrow.
+/// The maximum number of tables in a narrow scan, which is faster on one thread than on several.
 const NARROW_TABLES_MAX: usize = 16;
 
 /// The DataFusion table provider for one relation, or one of its child tables, within one statement.
@@ -311,8 +311,8 @@ impl RelationTable {
         Schema::new(tags.fields().iter().map(of).collect::<Vec<_>>())
     }
 
-    /// Returns the positions and the schema of the projected columns. If there are none, the request still reads the
-    /// cheapest column and drops it, because a row needs at least one column in transit.
+    /// Returns the positions and the schema of the projected columns. Both may be empty. The request to the vgroups
+    /// then still reads the cheapest column, because a row needs at least one column in transit.
     fn requested(&self, projection: Option<&Vec<usize>>) -> (Vec<usize>, SchemaRef) {
         let Layout { schema, outputs } = self.layout.as_ref();
         let all = || (0..outputs.len()).collect();

@@ -28,7 +28,7 @@ struct Cursor {
     input: Option<SendableRecordBatchStream>,
     batch: RecordBatch,
     times: Int64Array,
-    /// The runs of the current batch that have not been consumed.
+    /// The unconsumed rows of the current batch, as runs of equal join keys.
     runs: VecDeque<Run>,
 }
 
@@ -56,7 +56,7 @@ impl Cursor {
     }
 }
 
-/// A matching row of the other side. Batch numbers start at 1.
+/// The time and location of a matching row in the join's non-preserved input. Batch numbers start at 1.
 #[derive(Clone, Copy)]
 struct Partner {
     time: i64,

@@ -73,7 +73,8 @@ struct Stretch {
     time: (bool, i64),
     of: Arc<Timed>,
     rows: Range<usize>,
-    /// The reader whose current batch ends with this range, if any.
+    /// The index of the spill file reader to advance once this range is consumed. Set only on the last range of a batch
+    /// from that reader.
     ends: Option<usize>,
 }
 

@@ -11,8 +11,8 @@ use crate::tables::names::Resolved;
 use syntax::build::{self, parts_of};
 
 impl Lowering<'_> {
-    /// Adds the table's columns to such a call as its column definition list, and then applies the compatibility
-    /// rewrites. Other FROM items are left unchanged.
+    /// Gives a `json_populate_record(NULL::table, …)` call the columns of that table as its column definition list, and
+    /// then applies the compatibility rewrites. Other FROM items are left unchanged.
     pub(in crate::lower) fn populate_record(&self, factor: &mut TableFactor, env: &Env) -> Result<()> {
         let Some(table) = compat::populated_table(factor).map(parts_of) else { return Ok(()) };
         let columns: Vec<&Column> = match self.names.get(&env.database, &table) {

@@ -108,8 +108,8 @@ impl Rewriter<'_> {
         fits.then(|| Expr::Literal((nanos / tick).into(), None))
     }
 
-    /// Adapts a call to TDengine's use of ticks: its time functions accept integer ticks, and its casts of timestamps
-    /// return them.
+    /// Converts between timestamps and ticks (integer counts in the database's precision) in the arguments of a call.
+    /// TDengine's time functions accept ticks, and its casts of timestamps return ticks.
     pub(super) fn ticks_as_times(&self, mut call: ScalarFunction) -> ScalarFunction {
         if call.name() == "to_timestamp"
             && call.args.len() == 2

@@ -57,7 +57,8 @@ impl Rewriter<'_> {
         }
     }
 
-    /// Replaces each sort expression with its derived key, and corrects the NULL order of arrays and rows.
+    /// Replaces each sort expression with a key that is identical for values that SQL considers equal. Also corrects
+    /// the NULL order of arrays and rows.
     pub(super) fn sort_keys(&self, order: Vec<Sort>) -> Vec<Sort> {
         self.separate_null_order(
             order.into_iter().map(|sort| Sort { expr: self.sort_key(sort.expr), ..sort }).collect(),
@@ -78,7 +79,8 @@ impl Rewriter<'_> {
         keys
     }
 
-    /// Makes `min`, `max`, `count(DISTINCT …)` and the ORDER BY of an aggregate compare by derived keys.
+    /// Makes `min`, `max`, `count(DISTINCT …)` and the ORDER BY of an aggregate compare by normalized keys, so that
+    /// values such as 24 hours and one day are equal.
     pub(super) fn aggregated(&self, mut of: AggregateFunction) -> AggregateFunction {
         let params = &mut of.params;
         if !params.distinct {
@@ -125,8 +127,8 @@ impl Rewriter<'_> {
     }
 }
 
-/// Returns the derived grouping key for an expression whose type is `field`, or `None` if the expression can be used as
-/// it is.
+/// Returns a grouping key that is identical for all equal values of `group`, whose type is `field`. Returns `None` if
+/// the expression needs no such normalization.
 fn group_key(group: &Expr, field: &Field) -> Option<Expr> {
     let value = || group.clone().unalias();
     match Label::of(field).filter(Label::contains_jsonb) {
@@ -136,7 +138,8 @@ fn group_key(group: &Expr, field: &Field) -> Option<Expr> {
     }
 }
 
-/// Rewrites GROUP BY and DISTINCT to group by derived keys. Each group returns one of its original values.
+/// Rewrites GROUP BY and DISTINCT to group by normalized keys, so that values such as 24 hours and one day form one
+/// group. Each group returns one of its original values.
 pub(super) fn grouped(node: LogicalPlan) -> Result<LogicalPlan> {
     let schema = Arc::clone(node.schema());
     let (input, groups, aggregates): (_, Vec<Expr>, _) = match &node {

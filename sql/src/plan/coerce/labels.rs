@@ -56,7 +56,7 @@ fn is_json_function(call: &ScalarFunction) -> bool {
     call.name().contains("json")
 }
 
-/// The schema and the labels of one input of a plan node.
+/// The schema of one input of a plan node, with the JSON type label of each column.
 struct Input {
     schema: DFSchemaRef,
     labels: Labels,
@@ -178,7 +178,7 @@ impl Inference {
         Ok(with_label(expr, label))
     }
 
-    /// Returns the label of an expression that has already been visited.
+    /// Returns the JSON type label that inference has already assigned to `expr`, if any.
     fn stated(&self, expr: &Expr, site: &Site) -> Option<Label> {
         let can_hold_json = || type_of(expr, &site.schema).is_ok_and(|of| can_hold_json(&of));
         match expr {
@@ -195,7 +195,7 @@ impl Inference {
         }
     }
 
-    /// Returns the label that must be attached to an expression, if any.
+    /// Derives the JSON type label that must be attached to `expr`. Returns `None` if it needs none.
     fn derive_label(&self, expr: &Expr, site: &Site) -> Option<Label> {
         let declared = || Label::of(field_of(expr, &site.schema).ok()?.as_ref());
         match expr {

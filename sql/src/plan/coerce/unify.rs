@@ -77,8 +77,9 @@ fn is_exact(name: &str) -> bool {
         || name.starts_with("to_json")
 }
 
-/// Returns a numeric type with the scale of the numeric columns in `exprs`, if they all have the same scale and it also
-/// holds the literals and integers. Most result values have that scale.
+/// Returns a common numeric type that keeps the scale of the numeric columns in `exprs`, because most result values
+/// come from those columns. Returns `None` if their scales differ, or if the type cannot hold the literals and integers
+/// in `exprs`.
 fn scale_of_columns(exprs: &[Expr], types: &[Typed], to: &Typed) -> Option<DataType> {
     if to.pg != PgType::NUMERIC {
         return None;

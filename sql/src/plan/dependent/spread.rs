@@ -339,7 +339,8 @@ impl<'a> Outside<'a> {
         Ok(Spread { plan, keys: names.into_iter().map(Column::new_unqualified).collect() })
     }
 
-    /// Gives the outer value columns of a plan new names, so that it can be joined with another such plan.
+    /// Renames the columns that carry the outer query's values, so that two decorrelated plans can be joined without a
+    /// name conflict.
     fn renamed(&self, of: Spread) -> Result<Spread> {
         let mut keys = Vec::new();
         let columns =

@@ -22,7 +22,8 @@ enum Variation {
     Arbitrary,
 }
 
-/// A scan, traced up to an operator through nodes that treat all rows of each of its tables alike.
+/// A scan and an operator above it, with how each of that operator's columns varies within one child table. The
+/// operators in between treat all rows of a child table alike.
 struct TracedScan<'p> {
     scan: &'p TableScan,
     node: &'p LogicalPlan,

@@ -23,13 +23,13 @@ use crate::tables::filter::without_qualifiers;
 
 const TIME: Output = Output::Column(ColumnId::KEY);
 
-/// Two scans of the same table, where a row of `outer` matters only if it is at the `end` of the rows that `inner`
-/// reads.
+/// The two scans of a self-join that keeps a row of `outer` only if it is the newest or oldest (`end`) among the
+/// matching rows of `inner`.
 pub(super) struct ScanPair<'p> {
     outer: &'p TableScan,
     inner: &'p TableScan,
     end: End,
-    /// Tags that make an exception: if one of them is NULL, all rows of that table matter.
+    /// The nullable tags among the join keys. A table in which one of them is NULL must be read in full.
     nullable_keys: Vec<Expr>,
 }
 
@@ -132,7 +132,8 @@ fn is_bare_scan(plan: &LogicalPlan) -> bool {
     }
 }
 
-/// Returns whether `inner` reads every row of `outer` that equals one of its own rows in the `common` columns.
+/// Returns whether both scans read the same table, and the filters of `inner` accept every row of `outer` that joins
+/// with it on the `common` columns.
 fn covers_rows(inner: &TableScan, outer: &TableScan, common: &[Output]) -> Option<bool> {
     let (table, schema) = (table_of(inner)?, inner.source.schema());
     let is_same_row = common.contains(&TIME) && (common.contains(&Output::TableName) || table.only().is_some());

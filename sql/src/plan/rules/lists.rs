@@ -64,7 +64,8 @@ struct Lookup {
     plain: bool,
 }
 
-/// Identifies an operand by its smallest column, which does not change when a cast is removed or two terms are swapped.
+/// Identifies the operand of an IN list or equality by the first of its columns in sort order. That column stays the
+/// same when the optimizer removes a cast or swaps two terms.
 type Operand = Option<Column>;
 
 type Lookups = HashMap<Operand, Lookup>;
@@ -114,8 +115,8 @@ impl TreeNodeRewriter for Hider {
     }
 }
 
-/// Hides the equality tests on the operands in `lookups`. The rest stays visible, because it may be a join key or a
-/// predicate for a scan.
+/// Wraps the IN lists and equalities on the operands in `lookups`, so that the optimizer cannot merge them. The rest of
+/// `condition` is left unchanged, because it may be a join key or a predicate for a scan.
 fn hide(condition: Expr, lookups: &Lookups) -> Result<Expr> {
     let each = |expr: Expr| {
         Ok(match own_lookup(&expr) {

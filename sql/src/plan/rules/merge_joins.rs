@@ -1,7 +1,7 @@
 //! Corrects the filters of sort-merge joins.
 //!
-//! DataFusion pushes a projection below such a join without adjusting its filter. It also ignores a filter that has no columns, and
-//! evaluates a filter on the NULLs of an outer join even if its columns are declared NOT NULL.
+//! DataFusion pushes a projection below such a join without adjusting its filter. It also ignores a filter that has no
+//! columns, and evaluates a filter on the NULLs of an outer join even if its columns are declared NOT NULL.
 
 use std::sync::Arc;
 

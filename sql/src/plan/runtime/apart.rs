@@ -25,13 +25,14 @@ use crate::memory::admission::Slot;
 const BATCHES_AHEAD: usize = 2;
 /// After a batch larger than this, in bytes, no further batch is produced until the reader has consumed it.
 const ALONE_BYTES: usize = 2 << 20;
-/// A queued batch larger than this, in bytes, is accounted. It counts twice, because it is also encoded into a message.
+/// The size in bytes above which a queued batch counts against query memory. Twice its size is reserved, because it is
+/// also encoded into a message.
 const COUNTED_BYTES: usize = 64 << 10;
 /// The maximum time that a memory-intensive query waits for its reader before it releases its slot to another query.
 const READER_MAX: Duration = Duration::from_secs(1);
-/// The maximum time that a batch waits for memory that is held for the readers of other queries.
+/// The maximum time that a result batch waits for query memory, which the unread results of other queries may occupy.
 const ROOM_MAX: Duration = Duration::from_secs(10);
-/// The interval between attempts to reserve that memory.
+/// The interval between attempts to reserve query memory for a result batch.
 const ROOM_STEP: Duration = Duration::from_millis(20);
 
 /// The resources that are released when the reader has consumed a batch: its memory, and the permit to produce the next

@@ -15,8 +15,8 @@ use crate::plan::coerce::operators::operator_of;
 use crate::plan::coerce::{cast_to, fields, narrow};
 use crate::tables::PlanContext;
 
-/// Classifies a number, or the elements of an array, by its type in PostgreSQL and its type here. Combining two classes
-/// yields the greater one.
+/// Classifies a number, or the elements of an array, by its type in PostgreSQL and in Marigraph. The two differ for
+/// sums and averages of integers. An operation on two classes yields the one that is declared later.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Class {
     /// A small integer, whose sum is an integer in PostgreSQL too, or an untyped literal.

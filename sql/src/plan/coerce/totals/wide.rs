@@ -15,8 +15,8 @@ use super::exact::{INTEGER, NAME};
 use crate::plan::coerce::cast_to;
 use crate::plan::outer_aggregates::{add_calls, find_groups};
 
-/// Replaces the converted bigint totals in a select list with aggregates that are computed as numerics. `class_of`
-/// returns the class of an input column.
+/// Replaces each sum or average of bigints that a select list converts to numeric with an aggregate that is computed in
+/// numerics from the start. `class_of` returns the number class of an input column.
 pub(super) fn widen_aggregates(mut plan: LogicalPlan, class_of: impl Fn(&Column) -> Class) -> Result<LogicalPlan> {
     let LogicalPlan::Projection(list) = &mut plan else { return Ok(plan) };
     let Some(groups) = find_groups(&list.input) else { return Ok(plan) };
