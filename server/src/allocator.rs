@@ -18,16 +18,18 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// The percentage of the budget below which the allocator may keep freed memory.
 const CALM: u64 = 60;
-/// The minimum time between two checks while memory use is below [`CALM`]. The next constant applies above it.
+/// The minimum time between two checks of memory use while it is below [`CALM`] percent of the budget.
 const LOOK_CALM: Duration = Duration::from_millis(50);
+/// The time between two checks of memory use while it is above [`CALM`] percent of the budget.
 const LOOK: Duration = Duration::from_millis(10);
 /// The longest time between two checks, for a process that is far below [`CALM`].
 const LOOK_SMALL: Duration = Duration::from_millis(500);
-/// The fastest growth of memory use that the time between two checks allows for.
+/// The assumed maximum growth rate of memory use, from which the time until the next check is computed.
 const GROWTH_BYTES_PER_MS: u64 = 4 << 20;
 /// The minimum time between two purges, unless the process has grown by [`GROWTH`] percent of the budget meanwhile.
 /// Purges are limited because the kernel must zero every page that is returned and then reused.
 const RETURN: Duration = Duration::from_millis(200);
+/// The growth of memory use, in percent of the budget, that triggers a purge before [`RETURN`] has passed.
 const GROWTH: u64 = 4;
 
 #[expect(unsafe_code, reason = "jemalloc is configured and called through its C interface")]
@@ -83,8 +85,8 @@ impl Reclaimer {
         std::thread::Builder::new().name("memory".to_owned()).spawn(work).map(drop)
     }
 
-    /// Returns the time in which the process could grow to [`CALM`] percent of its budget. More frequent checks would
-    /// be much of an idle server's CPU time.
+    /// Returns the delay until the next check: the time in which memory use could grow from `held` bytes to [`CALM`]
+    /// percent of the budget. More frequent checks would account for much of an idle server's CPU time.
     fn calm_pause(&self, held: u64) -> Duration {
         let headroom = share(self.budget, CALM).saturating_sub(held);
         Duration::from_millis(headroom / GROWTH_BYTES_PER_MS).clamp(LOOK_CALM, LOOK_SMALL)

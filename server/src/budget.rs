@@ -179,7 +179,7 @@ impl Config {
         }
     }
 
-    /// Adds a problem if the memory settings do not give a usable budget on this machine.
+    /// Appends a message to `problems` if the memory settings do not give a usable budget on this machine.
     pub(crate) fn check_budget(&self, problems: &mut Vec<String>) {
         problems.extend(Budget::here(self).err());
     }

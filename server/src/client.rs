@@ -26,11 +26,12 @@ use probe::ProbeError;
 
 /// How long one host may take for a login, unless `connect_timeout` is given.
 const LOGIN_MAX: Duration = Duration::from_secs(10);
-/// The maximum time that a source cluster may take to respond to a request. A page has about 2 MiB.
+/// The maximum time that a source cluster may take to respond to a request with a page of changes (about 2 MiB).
 const ANSWER_MAX: Duration = Duration::from_secs(60);
 /// How long a host may take to answer a probe before the next one is tried.
 const SILENT_MAX: Duration = Duration::from_secs(4);
-/// The probe timeout while a command runs. It is longer, because giving up leaves the command's outcome unknown.
+/// The timeout of liveness probes while a command-line statement runs. It is longer than [`SILENT_MAX`], because giving
+/// up leaves the statement's outcome unknown.
 const COMMAND_SILENT_MAX: Duration = Duration::from_secs(30);
 
 /// The failure of a login or a statement: an error from the server, or a broken connection.
@@ -92,7 +93,7 @@ pub(crate) fn hosts(config: &Config) -> String {
     config.addresses.iter().map(Address::to_string).collect::<Vec<_>>().join(",")
 }
 
-/// Logs in to run a command. The connection is closed if its server hangs.
+/// Opens a connection for a command-line statement. The connection is closed if its server stops answering probes.
 pub(crate) async fn connect(config: &Config, notices: Sender<String>) -> Result<Client, Fault> {
     let Session { client, address, driver, .. } = log_in(config, &notices, &FailedHosts::default()).await?;
     tokio::spawn(async move {
@@ -137,7 +138,8 @@ impl FailedHosts {
     }
 }
 
-/// Logs in at the first host that works. A degraded session is the last resort, since repairs need one.
+/// Logs in at the first host that accepts the login. A dnode that has lost contact with its cluster is used only if no
+/// other host works, because statements that repair the cluster must still reach it.
 async fn log_in(config: &Config, notices: &Sender<String>, failed: &FailedHosts) -> Result<Session, Fault> {
     let (mut degraded, mut refusal, mut reasons) = (None, None, Vec::new());
     for address in failed.order(config) {

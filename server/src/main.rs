@@ -91,9 +91,10 @@ fn raise_open_files() {
 
 /// The number of threads per core that serve sockets, run Raft and plan queries.
 const THREADS_PER_CORE: usize = 4;
-/// The number of query threads per core, and their minimum total. A join that does not yield occupies one thread for
-/// each partition, and some must remain for other queries. Idle threads cost nothing.
+/// The number of query threads per core. A join that does not yield occupies one thread for each partition, and some
+/// must remain for other queries. Idle threads cost nothing.
 const QUERY_THREADS_PER_CORE: usize = 16;
+/// The number of query threads on a machine with few cores, if the memory budget allows it.
 const QUERY_THREADS_MIN: usize = 64;
 /// The memory budget needed for each query thread, because a thread's heap retains some MiB of what it once used.
 const QUERY_THREAD_BYTES: u64 = 16 << 20;

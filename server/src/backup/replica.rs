@@ -179,9 +179,9 @@ impl Sink {
         self.server().tell(statement).await
     }
 
-    /// Returns the subscribers, each with the hosts of its sink, to which a command about the replicas `ids` must be
-    /// forwarded. Empty `ids` means all. The server's own replicas take precedence: a name that matches one is not
-    /// forwarded, and neither is "all" if the server has any.
+    /// Returns the name and the sink's hosts of each outgoing replication link in `ids`, so that a command can be
+    /// forwarded to those sinks. Empty `ids` selects all links. Incoming links take precedence: a name that matches one
+    /// is left out, and empty `ids` selects nothing if the server has any incoming link.
     async fn remote_sinks(&self, ids: &[String]) -> Result<BTreeSet<(String, String)>> {
         let columns = "replica::text, sink::text, status = 'subscribed'";
         let query = format!("SELECT {columns} FROM information_schema.ins_replicas WHERE {}", among("replica", ids));
@@ -191,7 +191,7 @@ impl Sink {
         Ok(subscribers.iter().filter(|row| !is_own(row.get(0))).map(|row| (row.get(0), row.get(1))).collect())
     }
 
-    /// Runs a statement at a sink of this server, as the same user.
+    /// Runs a statement on the cluster at `hosts`, which replicates from this server, with the same credentials.
     async fn pass_on(&self, hosts: &str, statement: &str) -> Result<Answer> {
         Server::at(&with_hosts(&self.to, hosts)).tell(statement).await.map_err(|error| match error.fields().detail {
             Some(_) => error,
@@ -202,7 +202,7 @@ impl Sink {
         })
     }
 
-    /// Runs a statement about one replica, or about all, in the cluster that owns the replica.
+    /// Runs a statement for the replication link `id`, or for all links, on the cluster that is the link's sink.
     async fn route(&self, id: Option<&String>, statement: impl Fn(Option<&String>) -> String) -> Result<Answer> {
         let sinks = self.remote_sinks(id.map(std::slice::from_ref).unwrap_or_default()).await?;
         if sinks.is_empty() {

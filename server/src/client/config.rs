@@ -89,7 +89,8 @@ impl Config {
         self.login.get_connect_timeout().is_some() || self.addresses.iter().any(differs)
     }
 
-    /// Returns the settings for one host. tokio-postgres cannot remove hosts from a configuration, so the rest is copied.
+    /// Returns a tokio-postgres configuration with `address` as its only host. The other parameters are copied one by
+    /// one, because tokio-postgres cannot remove hosts from a configuration.
     pub(super) fn for_address(&self, address: &Address) -> tokio_postgres::Config {
         let (all, mut one) = (&self.login, tokio_postgres::Config::new());
         one.host(&address.host).port(address.port).ssl_mode(self.tls.ssl_mode());
@@ -175,7 +176,7 @@ impl fmt::Display for Address {
 }
 
 impl Tls {
-    /// Completes `sslmode` and `sslrootcert` from `PGSSLMODE` and `PGSSLROOTCERT`.
+    /// Builds the settings from `sslmode` and `sslrootcert`, which default to `PGSSLMODE` and `PGSSLROOTCERT`.
     fn new(mode: Option<String>, authorities: Option<String>) -> Result<Self> {
         let or_variable = |value: Option<String>, variable| {
             value.or_else(|| std::env::var(variable).ok()).filter(|value| !value.is_empty())

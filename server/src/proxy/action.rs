@@ -57,7 +57,7 @@ pub(super) enum Action {
 pub(super) struct Setting {
     pub(super) name: String,
     pub(super) values: Option<Vec<String>>,
-    /// The value came from `set_config`, which takes a list as one string.
+    /// Whether the value came from `set_config`, in which a list is one comma-separated string.
     pub(super) joined: bool,
 }
 
@@ -178,7 +178,8 @@ fn read_without_rows(query: Action) -> Action {
 }
 
 impl Action {
-    /// Fills in the arguments of `set_config` that are parameters. `parameters` is called only if there are any.
+    /// Returns this action with the placeholders in its `set_config` calls replaced by their bound values. `parameters`
+    /// supplies the values, and is called only if they are needed.
     pub(super) fn bind(&self, parameters: impl FnOnce() -> Vec<Option<String>>) -> Self {
         let Self::SetConfig(calls) = self else { return self.clone() };
         let parameters = parameters();

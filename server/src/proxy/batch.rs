@@ -34,7 +34,7 @@ pub(super) enum RequestKind {
 }
 
 impl RequestKind {
-    /// Returns the action of the statement that is being answered.
+    /// Returns the effect of the statement that this request refers to. For a Query, that is its first unfinished one.
     pub(super) fn action(&self) -> Option<&Action> {
         match self {
             Self::Parse(_, statement) => Some(&statement.action),
@@ -78,7 +78,7 @@ pub(super) struct Batch {
     pub(super) copying: bool,
     /// The client has received a result, or holds a portal.
     answered: bool,
-    /// The client has received the first half of the answer to a Describe.
+    /// Whether the client has received a Describe's ParameterDescription, but not yet its RowDescription or NoData.
     half_described: bool,
     /// A request may have changed something durably, or will by the end of the batch.
     may_have_written: bool,

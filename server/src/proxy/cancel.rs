@@ -13,7 +13,7 @@ use super::server::Backend;
 #[derive(Default)]
 pub(super) struct CancelRegistry(Mutex<HashMap<(i32, i32), Weak<CancelTarget>>>);
 
-/// The link between one session and the cancel requests for it.
+/// The cancellation state of one session: its client's key, its current server, and any pending cancel request.
 pub(super) struct CancelTarget {
     pub(super) key: (i32, i32),
     /// The session on the current server.

@@ -86,8 +86,9 @@ impl Host {
         let _ = self.health.subscribe().wait_for(|health| health.silent).await;
     }
 
-    /// Waits until a connection that last received data at `heard` is dead, although it may look open. A server that is too busy for
-    /// probes but still sends results keeps its connection.
+    /// Waits until failed probes show that a connection to this server is dead, although its socket may still be open.
+    /// `heard` is when the connection last received data: a server that is too busy for probes but still sends results
+    /// keeps its connection.
     pub(super) async fn until_dead(&self, heard: Instant) {
         let is_dead = |health: &Health| health.silent || health.stopped;
         let mut health = self.health.subscribe();
@@ -105,7 +106,7 @@ impl Host {
         ProbeError::Silent(self.timeout).to_string()
     }
 
-    /// Changes the health, and wakes the sessions only if they have to act.
+    /// Applies `change` to the server's health, and wakes waiting sessions only if the change affects them.
     fn update(&self, change: impl FnOnce(&mut Health)) {
         self.health.send_if_modified(|health| {
             let before = (health.silent, health.stopped);

@@ -118,8 +118,9 @@ async fn admit(
     Ok(Some(Login { user, database, parameters, is_local, has_password, passfile: proxy.passfile.clone() }))
 }
 
-/// Returns the user as the password file describes it, with the password of the first server that has one. A user
-/// without any line gets a random password, and so fails like a user with a wrong password.
+/// Builds the account against which a client is authenticated. Its password comes from the password file's line for the
+/// first server that has one. A user without any line gets a random password, so the login fails like any other with a
+/// wrong password.
 fn account(proxy: &Proxy, database: &str, user: &str) -> Result<User> {
     let passwords = read_passwords(&proxy.passfile)?;
     let found: Vec<&str> =

@@ -113,7 +113,8 @@ impl Router {
         }
     }
 
-    /// Returns whether there is no reason to wait for a site: it is the only one, or it has been failing for as long as all retries take.
+    /// Returns whether the proxy need not wait for `site` before it may fail over: either there is no other site, or
+    /// this one has already been failing for the whole retry period.
     fn is_exhausted(&self, site: Site) -> bool {
         let patience = self.interval.saturating_mul(self.retries);
         let has_failed =

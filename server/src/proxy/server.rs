@@ -222,8 +222,8 @@ impl Server {
         self.restore_unnamed(state.statements.get(""), &encoding).await
     }
 
-    /// Restores the unnamed statement and then the encoding. The encoding is set through a named statement, because a
-    /// Query would discard the unnamed one.
+    /// Prepares the session's unnamed statement again, and then restores `client_encoding`. The encoding is set through
+    /// a named statement, because a Query message would discard the unnamed one.
     async fn restore_unnamed(&mut self, unnamed: Option<&Arc<Prepared>>, encoding: &str) -> Result<(), Fault> {
         const NAME: &str = "marigraph proxy";
         if let Some(statement) = unnamed {
@@ -245,7 +245,8 @@ impl Server {
         Ok(())
     }
 
-    /// Reads up to ReadyForQuery, and returns the error among the replies. A fatal error and 57P03, even as a warning, are faults.
+    /// Reads replies up to ReadyForQuery, and returns the statement's error as `Ok(Some(_))` if there was one. A fatal
+    /// error returns `Err`, and so does 57P03 (cannot connect now), even as a warning.
     async fn until_ready(&mut self) -> Result<Option<Error>, Fault> {
         let mut error = None;
         loop {
@@ -347,7 +348,7 @@ impl Server {
     }
 }
 
-/// Returns the PREPARE that is equivalent to a Parse.
+/// Returns the SQL text of a PREPARE that recreates `statement` under `name`.
 fn prepare_statement(name: &str, statement: &Prepared) -> String {
     let type_name = |oid: &u32| match PgType::from_oid(*oid).map(|of| (of.name, PgType::from_oid(of.element))) {
         Some((_, Some(element))) => format!("{}[]", element.name),

@@ -34,11 +34,11 @@ const HELD_BYTES_MAX: usize = 16 << 10;
 /// The maximum bytes of requests that may be sent while replies are held back. They stay in memory until their replies
 /// are released.
 const RETAINED_BYTES_MAX: usize = 1 << 20;
-/// The bytes that may wait for one side before the other side is no longer read.
+/// The maximum bytes queued for the client or the server. Above it, the proxy stops reading from the sending side.
 const UNSENT_BYTES_MAX: usize = 256 << 10;
 /// The maximum number of retries of one batch. The batch itself may be what makes its servers fail.
 const REPEATS_MAX: u32 = 3;
-/// The pause between two attempts of a session to leave a server that works.
+/// The minimum time between two attempts to move a session from a working server to a preferred one.
 const MOVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The reason why a session ends.
@@ -90,7 +90,7 @@ pub(super) struct Session {
     suspect: bool,
     /// The time before which the session does not try to leave a server that works.
     next_move: Instant,
-    /// The last failure of a server, as the detail of errors.
+    /// A description of the last server failure, sent to the client in the DETAIL field of errors.
     failure: String,
     /// The client has been told that its transaction block is lost.
     loss_reported: bool,
@@ -184,7 +184,7 @@ impl Session {
         Ok(())
     }
 
-    /// Returns the client's next message, unless it has to wait.
+    /// Returns the client's next message, or `None` if it is incomplete or cannot be handled yet.
     fn next_request(&mut self) -> Result<Option<Message>, End> {
         if self.queue.is_empty() {
             self.queue.extend(self.input.next()?);
@@ -243,7 +243,7 @@ impl Session {
         }
     }
 
-    /// Moves the session to a better server, if there is one and nothing is lost by it.
+    /// Moves the session to a preferred server before a new batch, if one is available and no session state is lost.
     async fn start_batch(&mut self) {
         if self.repeats == 0 {
             self.cancel.clear();
@@ -259,7 +259,7 @@ impl Session {
         }
     }
 
-    /// Connects to a server for the pending request. Returns false after it has rejected the request instead.
+    /// Connects to a server for the pending request. If that fails, sends the client an error and returns false.
     async fn reconnect(&mut self) -> Result<bool, End> {
         let connected = tokio::select! {
             biased;
@@ -465,7 +465,7 @@ impl Session {
         }
     }
 
-    /// Ends the batch without a server.
+    /// Ends the batch by sending the client a ReadyForQuery from the proxy itself, for use when no server is connected.
     fn ready(&mut self) {
         let status = self.state.status();
         self.output.ready(status);

@@ -140,7 +140,8 @@ pub(crate) trait WireSession: Send {
     /// Returns the notices that were raised since the last call.
     fn take_notices(&mut self) -> Vec<Notice>;
 
-    /// Stores a named statement, in the same namespace as PREPARE, and returns its number.
+    /// Stores a named statement in the same namespace as PREPARE. Returns a serial number that distinguishes it from
+    /// other statements that have had this name.
     fn keep(&mut self, name: &str, text: &str, types: &[u32], parameters: &[PgType]) -> Result<u64>;
     /// Returns a named statement, unless DEALLOCATE or [`WireSession::forget`] has removed it.
     fn kept(&self, name: &str) -> Option<&Kept>;

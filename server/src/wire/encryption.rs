@@ -12,7 +12,7 @@ use super::lobby::Guest;
 
 pub(super) const SSL_REQUEST: u32 = 80_877_103;
 pub(super) const GSS_REQUEST: u32 = 80_877_104;
-/// The response that declines a request for encryption.
+/// The one-byte response that declines a client's request for TLS or GSS encryption.
 pub(super) const REFUSED: &[u8] = b"N";
 /// The response that accepts a request for TLS. The handshake follows.
 const TAKEN: &[u8] = b"S";

@@ -77,7 +77,8 @@ impl Lobby {
         Arc::new(Self { places, last_file, files_max, inside: Mutex::default(), left: Notify::new() })
     }
 
-    /// Fails if all file descriptors that sessions may use are already taken, because then no client could log in.
+    /// Checks that the open file limit leaves at least one file descriptor for sessions. Otherwise no client could log
+    /// in.
     pub(crate) fn check(&self) -> std::result::Result<(), String> {
         let next = std::fs::File::open("/dev/null");
         if next.is_ok_and(|next| !self.is_scarce(&next)) {
@@ -89,8 +90,8 @@ impl Lobby {
         ))
     }
 
-    /// Returns whether a file descriptor is in the reserved range. The kernel assigns the lowest free number, so all
-    /// lower ones are in use.
+    /// Returns whether `file` has one of the highest descriptor numbers, which sessions may not use. The kernel assigns
+    /// the lowest free number, so this means that the process is close to its open file limit.
     fn is_scarce(&self, file: &impl AsFd) -> bool {
         u64::try_from(file.as_fd().as_raw_fd()).is_ok_and(|number| number > self.last_file)
     }

@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 /// The maximum bytes of a statement that other sessions can see, like PostgreSQL's `track_activity_query_size`.
 const SHOWN_BYTES_MAX: usize = 1024;
 
-/// Sessions that superusers may open beyond the limit, while other users hold a part of it.
+/// The number of extra sessions that superusers may open at the connection limit, if other users have sessions too.
 const RESERVED_SESSIONS: usize = 3;
 
 const NOTHING: u8 = 0;
@@ -131,8 +131,8 @@ impl Activity {
     }
 }
 
-/// Truncates a statement before its first password, which not even a superuser may see. A password is a string that
-/// follows PASS or PASSWORD, or the source of a replica, which may contain one.
+/// Truncates a statement before its first password, which not even a superuser may see. It cuts before a string that
+/// follows PASS or PASSWORD, and before the source URL of a replication link, which may contain a password.
 fn before_password(query: &str) -> &str {
     let bytes = query.as_bytes();
     let password = ends_of(bytes, 0, ["pass", "password"]).find(|end| begins_with_string(&bytes[*end..]));

@@ -13,12 +13,13 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// The delay of the first failure, and the longest delay of one failure.
+/// The delay of the response to the first failed login.
 const DELAY_MIN: Duration = Duration::from_millis(250);
+/// The longest delay that one failed login adds.
 const DELAY_MAX: Duration = Duration::from_secs(2);
 /// The longest wait, including the delays of earlier failures.
 const WAIT_MAX: Duration = Duration::from_secs(5);
-/// The count starts again after this long without a failure.
+/// The time without a failed login after which a client's failure count is reset.
 const FORGET_AFTER: Duration = Duration::from_secs(600);
 /// The most pairs of address and user that are remembered.
 const CLIENTS_MAX: usize = 4096;

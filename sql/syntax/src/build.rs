@@ -297,7 +297,8 @@ pub const WHOLE_ROW: &str = "#whole_row";
 /// alias lists.
 pub const ROWS: &str = "\u{1}rows";
 
-/// Builds `SELECT item FROM (rows) AS _(columns)`.
+/// Builds a query that selects `item` from the subquery `rows`, whose columns are renamed to `columns`: `SELECT item
+/// FROM (rows) AS _(columns)`.
 pub fn over_rows(item: SelectItem, rows: Query, columns: Vec<Ident>) -> Query {
     let columns = columns.into_iter().map(|name| TableAliasColumnDef { name, data_type: None }).collect();
     let alias = TableAlias { columns, ..alias(ROWS) };

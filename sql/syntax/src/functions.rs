@@ -54,7 +54,7 @@ impl Function {
         names(self.arguments).position(|name| name == "unit")
     }
 
-    /// Returns whether the function reads several rows but, unlike an aggregate, returns individual rows.
+    /// Returns whether the function reads a whole series and can return many rows for it, as `top` and `diff` do.
     #[must_use]
     pub fn gives_rows(&self) -> bool {
         matches!(self.kind, Kind::Choice | Kind::Walk)

@@ -572,9 +572,9 @@ pub struct UserOptions {
 pub enum Show {
     /// SHOW [USER] DATABASES.
     Databases,
-    /// SHOW [NORMAL|CHILD] [db.]TABLES [LIKE]. The first field is `normal`, `child` or empty.
+    /// `SHOW [NORMAL|CHILD] [db.]TABLES [LIKE]`: the kind (`normal`, `child` or empty), the database and the pattern.
     Tables(String, Option<String>, Option<String>),
-    /// SHOW [db.]STABLES [LIKE].
+    /// `SHOW [db.]STABLES [LIKE]`: the database and the pattern.
     Stables(Option<String>, Option<String>),
     /// SHOW [db.]VGROUPS.
     Vgroups(Option<String>),
@@ -600,7 +600,7 @@ pub enum Show {
     ArchivedDdl(Box<ShowArchivedDdl>),
     /// SHOW WAL ARCHIVE.
     WalArchive,
-    /// SHOW [CLUSTER | LOCAL | DNODE n] VARIABLES [LIKE].
+    /// `SHOW [CLUSTER | LOCAL | DNODE n] VARIABLES [LIKE]`: the dnode's ID and the pattern.
     Variables(Option<i64>, Option<String>),
     /// SHOW VNODES ON DNODE.
     VnodesOn(i64),

@@ -28,13 +28,13 @@ enum Stop {
 
 type Step<T> = std::result::Result<T, Stop>;
 
-/// Implements [`super::is_insert`].
+/// Returns whether `text` starts like an INSERT … VALUES that the fast path can handle.
 pub(super) fn is_insert(text: &str) -> bool {
     let mut reader = Reader::new(text);
     reader.start().is_ok() && reader.head().is_ok()
 }
 
-/// Implements [`super::scan_tables`].
+/// Returns the tables that an INSERT refers to, or `None` if the fast path does not recognize the statement.
 pub(super) fn scan_tables(text: &str) -> Option<Vec<TableName>> {
     let mut reader = Reader::new(text);
     reader.start().ok()?;
@@ -63,7 +63,7 @@ impl<'a> Straight<'a> {
         Some(Self { reader, stage: Stage::new(*reading), head })
     }
 
-    /// Returns the tables needed for the next rows.
+    /// Returns the tables that the caller must resolve before the next rows can be read.
     pub(super) fn tables(&self) -> Vec<TableName> {
         let using = self.head.using.as_ref().map(|using| using.stable.clone());
         std::iter::once(self.head.table.clone()).chain(using).collect()
@@ -98,7 +98,7 @@ impl<'a> Straight<'a> {
     }
 }
 
-/// Implements [`super::read`].
+/// Reads the rows of an INSERT from its text, or returns `None` if the fast path does not recognize the statement.
 pub(super) fn read(text: &str, resolver: &dyn Resolver, reading: &Reading) -> Result<Option<Vec<Batch>>> {
     let mut stage = Stage::new(*reading);
     match Reader::new(text).statement(resolver, &mut stage) {

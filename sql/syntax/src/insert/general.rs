@@ -11,7 +11,7 @@ use super::{Batch, Cell, ConstantReader, Evaluate, Resolver, tags};
 use crate::literal::{ColumnBuilder, Literal, LiteralRules, Reading};
 use crate::statement::{Insert, InsertRow, InsertSource, InsertTarget, Using};
 
-/// Implements [`super::from_ast`].
+/// Builds the rows of a parsed INSERT, calling `evaluate` for each value that is not a constant.
 pub(super) fn from_ast(
     insert: &Insert,
     resolver: &dyn Resolver,
@@ -135,7 +135,7 @@ impl Rows<'_, '_> {
     }
 }
 
-/// Implements [`super::constant`].
+/// Converts a constant to a one-row array of the column's type. Returns `None` if `expr` must be evaluated instead.
 pub(super) fn constant(
     expr: &Expr,
     column: &Column,

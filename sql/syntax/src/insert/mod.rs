@@ -177,7 +177,8 @@ pub fn column_of(cells: &[Cell], column: &Column, precision: Precision, reading:
     Ok(builder.finish().0)
 }
 
-/// Returns the pseudocolumn `tbname`, which represents the name of a child table where a column is required.
+/// Returns a definition of the pseudocolumn `tbname`, so that a child table's name can be evaluated like a column
+/// value.
 fn tbname() -> Column {
     Column::new(ColumnId(0), "tbname", DataType::Text)
 }

@@ -77,7 +77,7 @@ struct Rows {
     /// The estimated number of rows. Columns are preallocated to this size, because growing them copies their data.
     expected: usize,
     columns: Vec<Option<ColumnBuilder>>,
-    /// Scratch builder for the key of the current row. The next fields hold the row's tags and table.
+    /// A scratch builder that converts the timestamp key of the current row.
     key: ColumnBuilder,
     tags: Vec<ColumnBuilder>,
     /// Whether the current row has a value for any tag.
@@ -87,7 +87,7 @@ struct Rows {
     last_time: (String, i64),
     /// The table of the previous row. Tables usually repeat in the same order.
     last_table: u32,
-    /// Whether some target refers to a table by index, in which case the table list must be kept across batches.
+    /// Whether `tables` must be kept when a batch is taken, because a [`Target`] holds an index into it.
     fixed: bool,
     /// The approximate memory used by the table names, in bytes.
     table_bytes: usize,
@@ -120,7 +120,7 @@ impl Names {
         (self.state.hash_one(name) >> 32) as u32
     }
 
-    /// Returns the first table with this hash for which `is` returns true.
+    /// Returns the index of the first table whose name has this hash and whose index satisfies the predicate `is`.
     fn find(&self, hash: u32, is: impl Fn(u32) -> bool) -> Option<u32> {
         let mask = self.slots.len().checked_sub(1)?;
         let mut at = hash as usize & mask;
@@ -244,8 +244,8 @@ impl Rows {
         }
     }
 
-    /// Consumes a key written in ticks at the start of `text`, if it is within the allowed range and one of `ends`
-    /// follows it. Returns its length.
+    /// Consumes an integer timestamp key at the start of `text`, if it is within the allowed range and one of the
+    /// delimiters `ends` follows it. Returns its length in bytes.
     fn push_tick(&mut self, text: &[u8], ends: [u8; 2]) -> Option<usize> {
         let (tick, length) = crate::literal::leading_integer(text)?;
         let ended = text.get(length).is_some_and(|byte| ends.contains(byte));
@@ -365,7 +365,7 @@ impl Stage {
         Ok(Target { relation: at, table: ordinal, slots, missing, listed: columns.is_some() })
     }
 
-    /// Returns the relation of a target.
+    /// Returns the definition of the table, or super table, that receives the rows of `target`.
     pub fn relation(&self, target: &Target) -> &Arc<Relation> {
         &self.relations[target.relation].relation
     }
@@ -380,7 +380,7 @@ impl Stage {
         self.relations[target.relation].rules
     }
 
-    /// Returns the column or tag of a slot, or `None` for the table name.
+    /// Returns the column or tag that `slot` fills, or `None` if the slot holds the child table's name.
     pub fn column(&self, target: &Target, slot: Slot) -> Option<&Column> {
         let relation = self.relation(target);
         match slot {
@@ -391,7 +391,7 @@ impl Stage {
         }
     }
 
-    /// Returns the type of a slot, or `None` for the table name.
+    /// Returns the data type of the values for `slot`, or `None` if the slot holds the child table's name.
     pub fn data_type(&self, target: &Target, slot: Slot) -> Option<DataType> {
         self.column(target, slot).map(|column| column.data_type)
     }
@@ -415,8 +415,8 @@ impl Stage {
         }
     }
 
-    /// Consumes a simple number at the start of `text`, for a numeric column or a key in ticks. One of `ends` must
-    /// follow it. Returns its length, or `None` if nothing was consumed.
+    /// Adds the number at the start of `text` to the current row, if it is short, `slot` is a numeric column or the
+    /// key, and one of the delimiters `ends` follows. Returns its length in bytes, or `None` if nothing was added.
     pub fn put_number(&mut self, target: &Target, slot: Slot, text: &[u8], ends: [u8; 2]) -> Option<usize> {
         let rows = &mut self.relations[target.relation];
         match slot {
@@ -426,9 +426,9 @@ impl Stage {
         }
     }
 
-    /// Consumes as many consecutive simple SQL values as possible from the start of `text`, beginning with slot `from`.
-    /// Most values are simple. Returns the number of values consumed, and the byte offset of the comma or parenthesis
-    /// after the last one.
+    /// Adds values from the start of `text` to the current row, beginning with slot `from`, as long as they are short
+    /// numbers, repeated timestamps or table names. Most values are. Returns the number of values added, and the byte
+    /// offset of the comma or parenthesis after the last one.
     pub fn put_plain(&mut self, target: &Target, from: usize, text: &str) -> (usize, usize) {
         let rows = &mut self.relations[target.relation];
         let (mut taken, mut end, mut at) = (0, 0, 0);

@@ -189,8 +189,8 @@ impl ColumnBuilder {
         Ok(())
     }
 
-    /// Appends a short BIGINT like [`Self::push_number`], but only if `row` is the next row. This is a fast path for
-    /// the most common values.
+    /// Appends the short integer at the start of `text` to a BIGINT column that has exactly `row` rows, and returns its
+    /// length. This is a faster form of [`Self::push_number`] for the most common values.
     #[inline]
     pub fn push_short(&mut self, row: usize, text: &[u8], ends: [u8; 2]) -> Option<usize> {
         let (Store::I64(v), DataType::BigInt) = (&mut self.store, self.data_type) else { return None };
@@ -294,7 +294,7 @@ impl ColumnBuilder {
         Some(())
     }
 
-    /// Marks the column as absent in all missing rows before `row`.
+    /// Pads the column to `row` rows. The added rows are marked as omitting this column, which differs from NULL.
     pub fn absent_to(&mut self, row: usize) {
         while self.rows < row {
             self.push_empty(true, true);

@@ -68,8 +68,8 @@ fn no_ticks(text: &str, meaning: &str, precision: Precision) -> model::Error {
     ))
 }
 
-/// Returns what a long string of digits probably means if it is implausible as a tick count, that is, if it would fall
-/// in 1970 or reads as a recent date.
+/// Describes, for an error hint, what a string of digits probably means if it is implausible as a tick count. It is
+/// implausible if the ticks would fall in 1970, or if the digits spell a recent date. Returns `None` otherwise.
 fn other_meaning(digits: &str, ticks: i64, precision: Precision) -> Option<&'static str> {
     let field =
         |at: usize, most: u8| digits.get(at..at + 2).and_then(|two| two.parse().ok()).is_some_and(|n: u8| n <= most);

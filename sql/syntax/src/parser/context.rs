@@ -288,8 +288,8 @@ pub(crate) fn check_depth(tokens: &[TokenWithSpan]) -> Result<usize> {
     Ok(longest)
 }
 
-/// Resets the depth counters at the top level of INSERT and CREATE. Returns false once a query or expression starts
-/// there.
+/// Resets the depth counters at a top-level token of INSERT or CREATE, whose rows and tables follow each other without
+/// nesting. Returns false if `token` starts a query or an expression, from which point depth must be counted.
 fn stands_beside(token: &TokenWithSpan, levels: &mut [Level]) -> bool {
     let [level] = levels else { return true };
     *level = Level::default();

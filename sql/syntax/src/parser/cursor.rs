@@ -26,8 +26,8 @@ pub(crate) struct Cursor<'a> {
     chains: bool,
     options: ParserOptions,
     labels: Labels,
-    /// The positions of double quotes, if the session treats them as strings. Such a string still counts as a name
-    /// where only a name is allowed.
+    /// The positions of double-quoted tokens, if the session treats them as strings. Such a token is still accepted as
+    /// a name where the grammar allows only a name.
     double_quotes: Vec<u64>,
     /// The position that [`Self::written`] last reached, and the text from there on.
     unread: (u64, &'a str),

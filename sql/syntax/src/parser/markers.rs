@@ -276,7 +276,7 @@ pub struct TrueFor {
 pub enum Spelling {
     /// ASOF with LEFT, RIGHT or MATCH_CONDITION.
     Outer,
-    /// ASOF alone, which is an inner join if it compares timestamps.
+    /// ASOF without LEFT, RIGHT or MATCH_CONDITION. It is an inner join if it compares timestamps.
     Bare,
     /// WINDOW.
     Window,
@@ -384,7 +384,7 @@ impl Markers {
         found.then_some(windowing)
     }
 
-    /// Returns whether `select` has any marker.
+    /// Returns whether the GROUP BY of `select` has a marker call, that is, whether it uses a TDengine clause.
     #[must_use]
     pub fn any(select: &Select) -> bool {
         let GroupByExpr::Expressions(keys, _) = &select.group_by else { return false };
@@ -495,7 +495,7 @@ impl Windowing {
     }
 }
 
-/// Splits an argument of `cols` that was written with an alias.
+/// Returns the expression and the alias of an argument of the SQL function `cols` that was written as `expr AS alias`.
 #[must_use]
 pub fn split_alias(argument: &Expr) -> Option<(&Expr, &Ident)> {
     let (name::ALIAS, arguments) = call_of(argument)? else { return None };

@@ -8,8 +8,9 @@ use super::labels::Label;
 use super::{context, lexer};
 use crate::statement::ParserOptions;
 
-/// Rewrites `text`, which was written for `options`, so that it has the same meaning under the default options.
-/// `labels` are added as aliases. Their positions refer to the statement in which `text` starts at `position`.
+/// Converts SQL that a session wrote under `options` to text that has the same meaning under the default options. The
+/// column names in `labels` are inserted as aliases. Their positions count from the start of the enclosing statement,
+/// in which `text` begins at `position`.
 pub(super) fn respell(text: &str, options: ParserOptions, labels: &[Label], position: u32) -> Result<String> {
     if options == ParserOptions::default() {
         return Ok(text.to_owned());

@@ -171,7 +171,8 @@ fn write_bytes(bytes: &[u8], cell: &mut [u8]) -> usize {
 /// The maximum length of a string that is copied with a single load and store.
 const SHORT: usize = 16;
 
-/// Writes the `length` bytes at `all[at..]`, like [`write_bytes`]. Bytes that follow them may be copied too.
+/// Writes a length prefix and the `length` bytes at `all[at..]` to `cell`, and returns their total size. Short strings
+/// are copied at a fixed width for speed, which may overwrite `cell` beyond that size.
 #[inline]
 fn write_text(all: &[u8], at: usize, length: usize, cell: &mut [u8]) -> usize {
     if length <= SHORT

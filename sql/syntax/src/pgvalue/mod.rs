@@ -61,8 +61,8 @@ pub struct BatchEncoder {
     columns: Vec<ColumnEncoder>,
     /// The column groups from which a DataRow message is assembled.
     pieces: Vec<Piece>,
-    /// An upper bound on the size of a DataRow message in this batch. `None` if some column has no bound, or if the
-    /// bound is large.
+    /// An upper bound on the size of a DataRow message in this batch, in bytes. `None` if some column has no bound, or
+    /// if rows may be too long for the fast path.
     most: Option<usize>,
 }
 

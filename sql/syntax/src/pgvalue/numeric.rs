@@ -16,13 +16,13 @@ use arrow::datatypes::{DataType, i256};
 const NARROW: u8 = 38;
 /// The maximum precision of a Decimal256.
 const WIDE: u8 = 76;
-/// The reserved scale of numerics that display only as many digits as they need.
+/// The Arrow scale that marks a numeric type whose values are displayed without trailing zeros.
 const FREE_SCALE: u8 = 28;
-/// The reserved scale of quotients, which display at least 16 significant digits.
+/// The Arrow scale that marks the result type of a division, whose values display at least 16 significant digits.
 const QUOTIENT_SCALE: u8 = 29;
-/// The largest minimum display scale that the two reserved types can encode.
+/// The upper limit for the minimum number of fractional digits in [`Shown::Free`] and [`Shown::Quotient`].
 const MIN_SHOWN_MAX: u8 = 20;
-/// PostgreSQL's NUMERIC_MIN_SIG_DIGITS.
+/// The minimum number of significant digits in a quotient, as in PostgreSQL's NUMERIC_MIN_SIG_DIGITS.
 const SIGNIFICANT: i32 = 16;
 
 /// The rule for how many fractional digits the values of a type display.
@@ -32,7 +32,8 @@ pub enum Shown {
     All,
     /// At least this many digits, and no trailing zeros beyond them.
     Free(u8),
-    /// At least this many digits, otherwise as in PostgreSQL's division: four fewer for every four integer digits.
+    /// As in PostgreSQL's division: 16 fractional digits, and four fewer for every four further integer digits. The
+    /// field is the minimum.
     Quotient(u8),
 }
 
@@ -51,7 +52,7 @@ impl Shape {
     /// The shape of a numeric whose scale is not known when the query is planned.
     pub const FREE: Self = Self { whole: WIDE - FREE_SCALE, scale: FREE_SCALE, shown: Shown::Free(0) };
 
-    /// Returns a shape with these digits, all of which are displayed.
+    /// Returns the shape with `whole` integer digits and `scale` fractional digits, all of which are displayed.
     #[must_use]
     pub const fn fixed(whole: u8, scale: u8) -> Self {
         Self { whole, scale, shown: Shown::All }

@@ -132,8 +132,8 @@ impl TimeZone {
         }
     }
 
-    /// Returns a name that [`TimeZone::of_clock`] parses back to this zone. A colon is prepended where needed: the zone
-    /// `CET` has daylight saving time, but the abbreviation does not.
+    /// Returns a name that [`TimeZone::of_clock`] parses back to this zone. A name that is also an abbreviation gets a
+    /// leading colon, because the two differ: the zone `CET` has daylight saving time, but the abbreviation does not.
     #[must_use]
     pub fn clock_name(self) -> String {
         let name = self.name();

@@ -165,7 +165,7 @@ pub(super) fn with(cursor: &mut Cursor<'_>, option: impl FnMut(&mut Cursor<'_>) 
     if cursor.eat("WITH") { cursor.parenthesized(option).map(drop) } else { Ok(()) }
 }
 
-/// Parses the value of an option that has two allowed values, and returns whether it is the first.
+/// Parses the value of the option `name`. Returns true for `first` and false for `second`, and rejects other values.
 pub(super) fn either(cursor: &mut Cursor<'_>, name: &str, [first, second]: [&str; 2]) -> Result<bool> {
     cursor.eat_token(&Token::Eq);
     let (position, value) = (cursor.position(), cursor.option_value()?.to_ascii_lowercase());

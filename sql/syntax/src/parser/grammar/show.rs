@@ -80,7 +80,7 @@ pub(super) fn show(cursor: &mut Cursor<'_>) -> Result<Statement> {
     Ok(Statement::ShowSetting(name))
 }
 
-/// Parses the forms of SHOW that start with their own keywords. Returns `None` for all others.
+/// Parses the forms of SHOW that have a grammar of their own, such as SHOW CREATE TABLE. Returns `None` for all others.
 fn special(cursor: &mut Cursor<'_>) -> Result<Option<Show>> {
     if let Some(show) = super::backup::show(cursor)? {
         return Ok(Some(show));
