@@ -261,7 +261,7 @@ async fn what_cannot_be_saved_or_restored_is_said_and_leaves_nothing() {
     damage(&site.path("store/piece"));
     command(&server, &format!("backup list {}", site.url()), 0, "  d\n");
     command(&server, &format!("backup verify --read {}", site.url()), 1, "is damaged: ");
-    command(&server, "backup restore -d d --as e", 1, "It costs ");
+    command(&server, "backup restore -d d --as e", 1, "The damage affects ");
     let begun = Instant::now();
     while std::fs::read_dir(site.path("one/vnode"))
         .expect("listed")
@@ -272,7 +272,7 @@ async fn what_cannot_be_saved_or_restored_is_said_and_leaves_nothing() {
         assert!(begun.elapsed() < Duration::from_secs(60), "files of the restore are left");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    command(&server, "backup restore -d d --as e --skip-damaged", 0, "left out: ");
+    command(&server, "backup restore -d d --as e --skip-damaged", 0, "skipped damaged data");
     let (whole, rest) = (state(&client).await.len(), state(&server.connect("e").await).await.len());
     assert!(whole / 3 < rest && rest < whole, "{rest} of {whole}");
     command(&server, "backup create -d d --full", 0, "were new");
@@ -381,10 +381,10 @@ async fn a_store_that_is_away_costs_no_write_and_at_worst_a_gap() {
     let client = server.connect("d").await;
     fill(&client, 600).await;
     let lost = now(&client).await;
-    shows(&client, "SHOW ALERTS", "the archive of the log of \"d\" fails").await;
+    shows(&client, "SHOW ALERTS", "the WAL archive of \"d\" is failing").await;
     assert_eq!(sqlstate(&client, "DROP DATABASE d").await, "55000");
     let begun = Instant::now();
-    while !server.log().contains("not kept any longer") {
+    while !server.log().contains("WAL retention limit reached") {
         assert!(begun.elapsed() < Duration::from_secs(60), "{}", server.log());
         run(&client, "FLUSH DATABASE d; SELECT pg_sleep(0.1)").await;
     }
@@ -394,15 +394,15 @@ async fn a_store_that_is_away_costs_no_write_and_at_worst_a_gap() {
         .expect("moved");
     let server = site.start("one", &[]).await;
     let client = server.connect("d").await;
-    shows(&client, "SHOW WAL ARCHIVE", "was not kept until the store had it").await;
+    shows(&client, "SHOW WAL ARCHIVE", "was purged before it was archived").await;
     shows(&client, "SHOW WAL ARCHIVE", "|archiving|").await;
     assert_eq!(sqlstate(&client, &format!("RESTORE DATABASE d FROM '' AS e TO TIMESTAMP '{lost}'")).await, "22023");
     fill(&client, 900).await;
     run(&client, "RESTORE DATABASE d FROM '' AS e").await;
     assert_eq!(state(&server.connect("e").await).await, state(&client).await);
     damage(&site.path("store/log"));
-    command(&server, "backup restore -d d --as f", 1, "It costs what vgroup");
-    command(&server, "backup restore -d d --as f --skip-damaged", 0, "left out: what vgroup");
+    command(&server, "backup restore -d d --as f", 1, "The damage affects the writes to vgroup");
+    command(&server, "backup restore -d d --as f --skip-damaged", 0, "object store: the writes to vgroup");
 }
 
 #[tokio::test]

@@ -194,7 +194,7 @@ async fn an_archive_that_has_lost_its_base_refuses_a_drop_and_gets_a_new_one() {
     std::fs::remove_dir_all(site.path("store/backup")).expect("removed");
     let at_once = lines(&client, "SHOW WAL ARCHIVE").await;
     assert!(at_once.iter().any(|row| row.contains("|failing|") || row.contains("|gap|")), "{at_once:?}");
-    shows(&client, "SHOW WAL ARCHIVE", "has no base of this archive").await;
+    shows(&client, "SHOW WAL ARCHIVE", "no longer has a base backup").await;
     shows(&client, "SHOW WAL ARCHIVE", "|archiving|").await;
 
     std::fs::remove_dir_all(site.path("store/piece")).expect("removed");

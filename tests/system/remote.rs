@@ -105,7 +105,7 @@ async fn the_old_owner_acknowledges_nothing_however_it_comes_back() {
     let first = sqlstate(&stale, &insert(3)).await;
     assert!(["40003", "55006"].contains(&first.as_str()), "{first}");
     assert_eq!(sqlstate(&stale, &insert(4)).await, "55006");
-    shows(&stale, "SHOW ALERTS", "has taken over the remote log").await;
+    shows(&stale, "SHOW ALERTS", "has taken over the remote WAL").await;
 
     // With its own data, the old owner starts normally and ignores `recover_from`. It stays fenced, even on a new
     // timeline.
@@ -146,7 +146,7 @@ async fn nothing_is_acknowledged_while_the_store_is_away() {
     for sql in repeated.into_iter().chain(["DROP TABLE d.t"]) {
         assert_eq!(sqlstate(&client, sql).await, "58030", "{sql}");
     }
-    shows(&client, "SHOW ALERTS", "the remote log of \"d\" fails").await;
+    shows(&client, "SHOW ALERTS", "the remote WAL of \"d\" is failing").await;
     shows(&client, "SHOW WAL ARCHIVE", "|failing|").await;
     come_back();
     run(&client, &insert(4)).await;
@@ -218,9 +218,9 @@ async fn old_bases_can_go_and_an_old_copy_of_the_disk_begins_no_new_one() {
 async fn what_cannot_be_promised_is_refused() {
     let site = Site::new();
     let (from, url) = (site.recover_from(), site.url());
-    site.refused("one", &[&from], "has no remote log").await;
+    site.refused("one", &[&from], "has no remote WAL").await;
     let (_server, client) = site.owner(&[]).await;
-    site.refused("two", &[&from, &format!("first_ep=127.0.0.1:{}", tests::free_port())], "not with first_ep").await;
+    site.refused("two", &[&from, &format!("first_ep=127.0.0.1:{}", tests::free_port())], "used with first_ep").await;
     for (sql, state) in [
         (format!("CREATE DATABASE e REPLICA 3 WAL_REMOTE '{url}'"), "0A000"),
         ("CREATE DATABASE e WAL_REMOTE 'file:///elsewhere'".to_owned(), "42501"),

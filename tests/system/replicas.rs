@@ -120,7 +120,7 @@ async fn a_new_sink_gets_all_that_there_is_and_all_that_comes() {
     let source = filled(&two.servers[0]).await;
     assert_eq!(
         two.link(1, "--users --new-database-checking-interval 1"),
-        format!("replica a takes d, postgres from {}\n", two.host(0))
+        format!("replica a replicates d, postgres from {}\n", two.host(0))
     );
     let sink = [two.servers[1].connect("d").await];
     let all = ALL.join(";");
@@ -156,7 +156,7 @@ async fn a_new_sink_gets_all_that_there_is_and_all_that_comes() {
     assert_eq!(two.command(1, "remove a").0, 2);
     two.says(1, "stop a d");
     assert_eq!(column(&sink[0], STATUS).await, ["stopped"]);
-    assert!(two.says(1, "remove").contains("database \"later\" is not stopped, and stays"));
+    assert!(two.says(1, "remove").contains("database \"later\" is not stopped, so it stays"));
     run(&sink[0], "INSERT INTO plain (name) VALUES ('here')").await;
     let count = "SELECT count(*) || ' ' || count(DISTINCT id) FROM plain";
     assert_eq!(

@@ -134,7 +134,7 @@ async fn a_restore_names_the_other_databases_that_may_be_meant() {
     run(&client, "ALTER DATABASE only_here RENAME TO renamed; BACKUP DATABASE renamed TO ''").await;
     run(&other, "BACKUP DATABASE d TO ''").await;
     let said = notices(&site.start("three", &[]).await, "RESTORE CLUSTER FROM ''");
-    assert!(said.contains("database \"renamed\" is left out") && !said.contains("only_here"), "{said}");
+    assert!(said.contains("database \"renamed\" was skipped") && !said.contains("only_here"), "{said}");
 
     run(&client, &create).await;
     let said = notices(&one, "RESTORE DATABASE d FROM '' AS newer");
@@ -153,7 +153,7 @@ async fn a_cluster_is_restored_to_a_time_though_a_database_has_only_backups() {
     let then = now(&client).await;
     run(&client, "DELETE FROM d.t WHERE v > 10; DROP DATABASE d").await;
     let said = notices(&two, &format!("RESTORE CLUSTER FROM '' TO TIMESTAMP '{then}'"));
-    assert!(said.contains("\"saved\" is older than the time asked for"), "{said}");
+    assert!(said.contains("\"saved\" is older than the requested time"), "{said}");
     assert_eq!(count(&two.connect("saved").await, "d.t").await, "100");
 }
 
@@ -218,7 +218,7 @@ async fn each_kind_of_table_is_restored_by_itself() {
     let cells =
         async |table: &str| lines(&client, &format!("SELECT ts, i, t, late, site FROM {table} ORDER BY 1")).await;
     assert_eq!((cells("copy_m1").await, cells("twin").await), (cells("m1").await, cells("m1").await));
-    command(&server, "backup restore -d d -t plain --into postgres --as p", 0, "has got 900 rows");
+    command(&server, "backup restore -d d -t plain --into postgres --as p", 0, "restored 900 rows");
 
     run(&client, "CREATE DATABASE fine VGROUPS 1 PRECISION 'us'").await;
     let tables = lines(&client, ALL[4]).await;

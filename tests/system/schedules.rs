@@ -62,7 +62,7 @@ async fn a_schedule_outlives_a_restart_and_says_when_it_fails() {
 
     run(&client, "DROP DATABASE d").await;
     shows(&client, "SHOW BACKUP SCHEDULES", "|failing|").await;
-    shows(&client, "SHOW ALERTS", "backup schedule \"often\" fails: database \"d\" does not exist").await;
+    shows(&client, "SHOW ALERTS", "backup schedule \"often\" is failing: database \"d\" does not exist").await;
     assert_eq!(metric(&server, "marigraph_backup_schedules_failing"), 1.0);
     run(&client, "RESTORE DATABASE d FROM ''").await;
     assert_eq!(column(&client, "SELECT v FROM d.t").await, ["7"]);

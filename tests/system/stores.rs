@@ -255,11 +255,15 @@ async fn a_dnode_that_leads_nothing_says_that_it_lacks_the_key() {
     run(&client, &format!("CREATE DATABASE d VGROUPS 1 WAL_ARCHIVE '{}'", site.url())).await;
     let options = options.dnode(free_port(), Some(first));
     let mut two = Server::start(&site.path("two"), &options).await;
-    shows(&client, "SHOW ALERTS", "dnode 2 cannot use a store").await;
+    shows(&client, "SHOW ALERTS", "dnode 2 cannot use an object store").await;
     two.stop().await;
     let _two = Server::start(&site.path("two"), &options.set(&site.key())).await;
-    until(&client, "SELECT count(*) FROM information_schema.ins_alerts WHERE message LIKE '%cannot use a store%'", 0)
-        .await;
+    until(
+        &client,
+        "SELECT count(*) FROM information_schema.ins_alerts WHERE message LIKE '%cannot use an object store%'",
+        0,
+    )
+    .await;
 }
 
 #[tokio::test]

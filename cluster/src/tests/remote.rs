@@ -156,7 +156,7 @@ async fn a_store_that_hangs_gets_no_more_to_do_and_a_claim_alone_deposes() {
     };
     let closed = site.store.open.write().await;
     assert_eq!(refusal(&node, 0).await, SqlState::StatementCompletionUnknown);
-    until("an alert is raised", async || node.alerts.all().iter().any(|alert| alert.message.contains("remote log")))
+    until("an alert is raised", async || node.alerts.all().iter().any(|alert| alert.message.contains("remote WAL")))
         .await;
     assert_eq!((refusal(&node, 1).await, count(&node).await), (SqlState::IoError, 1));
     drop(closed);

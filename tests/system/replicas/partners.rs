@@ -61,7 +61,7 @@ async fn a_database_that_is_added_again_becomes_equal() {
     run(&both[1], "ALTER REPLICA a DROP DATABASE d").await;
     let changes = "DELETE FROM c WHERE ts < 2; DROP TABLE gone; DELETE FROM devices WHERE id = 2; DELETE FROM many WHERE v > 19000";
     run(&both[0], changes).await;
-    assert!(two.says(1, "start -i a d").contains("rows that only one side has deleted since then come back"));
+    assert!(two.says(1, "start -i a d").contains("rows that only one cluster has deleted since then will reappear"));
     assert_eq!(sqlstate(&both[1], &insert("at b")).await, "25006");
     run(&both[0], &format!("{}; UPDATE devices SET name = 'ONE' WHERE id = 1", insert("at a"))).await;
     assert_eq!(agreed(&both, NAMES).await, ["ONE", "at a"]);
@@ -92,7 +92,7 @@ async fn one_statement_takes_over_and_the_old_primary_takes_back() {
     two.servers[0].kill();
 
     assert_eq!(sqlstate(&second, "TAKE OVER").await, "57P03");
-    assert!(two.says(1, "takeover --force").contains("plain tables that changed hands: 1"));
+    assert!(two.says(1, "takeover --force").contains("plain tables that changed owner: 1"));
     run(
         &second,
         &format!("{}; DELETE FROM devices WHERE id = 2; INSERT INTO c USING m TAGS (1) VALUES (1, 1)", insert("at b")),
@@ -179,7 +179,7 @@ async fn rows_that_a_takeover_has_missed_keep_sync_suspended_and_survive_a_repai
     for side in 0..2 {
         let (code, said) = two.command(side, "verify --repair");
         assert_eq!(column(&both[0], NAMES).await, ["one", "two", "missed"], "{said}");
-        assert!(code != 0 && said.contains("has rows that a takeover missed"), "{said}");
+        assert!(code != 0 && said.contains("would delete rows that a takeover missed"), "{said}");
     }
     let suspended = "SELECT count(*) FROM information_schema.ins_replicas WHERE note LIKE 'taken over:%'";
     assert_eq!(column(&both[1], suspended).await, ["1"]);
@@ -204,7 +204,11 @@ async fn one_command_at_the_primary_pairs_identical_deployments() {
     assert_eq!(sqlstate(&both[1], &unreachable).await, "57P03");
     assert_eq!(
         two.link(1, "--both --no-new-databases"),
-        format!("replica a takes d, postgres from {}\nreplica b takes d, postgres from {}\n", two.host(0), two.host(1))
+        format!(
+            "replica a replicates d, postgres from {}\nreplica b replicates d, postgres from {}\n",
+            two.host(0),
+            two.host(1)
+        )
     );
     in_turns(&both, &[&insert("four"), "INSERT INTO c USING m TAGS (1) VALUES (1, 1)"]).await;
     assert_eq!(agreed(&both, NAMES).await, ["one", "two", "three", "four"]);

@@ -36,8 +36,8 @@ const BASE_AGAIN: Duration = Duration::from_secs(60);
 /// The maximum time that a statement waits for a base backup.
 const BASE_WAIT: Duration = Duration::from_secs(5);
 
-/// The last segment that this process has seen, with its timeline. Only the holder of the lock around it writes the
-/// next segment.
+/// The last archive segment that this process has seen for a database, with its timeline id. It is kept in a mutex,
+/// which a task must hold to write the next segment.
 pub(super) type Last = Option<(u64, Cut)>;
 
 /// A base backup that was started, with the state of its timeline at that time.
@@ -54,17 +54,21 @@ impl BaseBegun {
     fn failure(&self, catalog: &Catalog, own: &Archiving) -> Option<Error> {
         let is_awaited = self.timeline == own.timeline && own.bases_ms.is_none() && self.at.elapsed() < BASE_AGAIN;
         let error = catalog.recovery.outcome(self.transaction).filter(|_| is_awaited)?.err()?;
-        Some(Error::new(error.state(), format!("its base could not be made: {error}")))
+        Some(Error::new(error.state(), format!("the base backup failed: {error}")))
     }
 }
 
 /// The condition under which a round writes a segment.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum When {
+    /// Write a segment only if the unarchived WAL is growing large, or for the first change after an idle period.
     Pressed,
     /// A caller is waiting, so write a segment if there are any changes.
     Asked,
+    /// The archive interval has passed. Write a segment if there are changes, and otherwise record that the database is
+    /// idle.
     Written,
+    /// Write a segment even if nothing has changed.
     Always,
 }
 
@@ -137,7 +141,7 @@ impl Node {
                 Err(Setback::Failed(error)) if error.state() == SqlState::SerializationFailure => {}
                 Err(Setback::Gap(reason)) => {
                     self.refuse_older_copy(database, own, &reason).await?;
-                    tracing::error!(%database, reason, "the archive of the log has a gap, and begins anew");
+                    tracing::error!(%database, reason, "the WAL archive has a gap; starting a new timeline");
                     round.say(Archived::Gap { reason, timeline: self.world.randomness.id() }).await?;
                 }
                 Err(Setback::Failed(error)) => {
@@ -197,7 +201,7 @@ impl Node {
             }
         };
         if timeout(patience, made).await.is_err() {
-            tracing::warn!(%vgroup, "the archive of the log is not waited for, and may get a gap");
+            tracing::warn!(%vgroup, "timed out archiving the WAL before a split or move; the archive may get a gap");
         }
     }
 }
@@ -217,7 +221,7 @@ pub(super) fn start(last: &Cut, vgroup: &Vgroup) -> Result<Position, String> {
     match last.following(VgroupId::MNODE, vgroup.hash_begin) {
         Some(before) if before.vgroup.id == vgroup.id => Ok(before.end),
         Some(before) if before.heirs.contains(&vgroup.id) => Ok(BEGIN),
-        _ => Err(format!("vgroup {} was split off one whose log the store did not get in time", vgroup.id.0)),
+        _ => Err(format!("vgroup {} was split from a vgroup whose WAL was not archived in time", vgroup.id.0)),
     }
 }
 
@@ -340,7 +344,7 @@ impl Round<'_> {
         let now =
             now.filter(|now| (now.timeline, now.cuts) == (self.own.timeline, self.own.cuts)).ok_or(Setback::Again)?;
         if last.is_some_and(|last| last.edited + now.edits.len() as u64 != now.edited) {
-            return Err(Setback::Gap("more DDL was done than is kept for a store that cannot be reached".to_owned()));
+            return Err(Setback::Gap("too much DDL ran while the object store was unreachable".to_owned()));
         }
         let stretch = |at: usize| {
             let ((id, after), (_, seen), reach) = (starts[at], first.seen[at], fixed.reaches[at]);
@@ -397,7 +401,8 @@ impl Round<'_> {
             if now.is_none_or(|now| (now.cuts, &now.authors) != (self.own.cuts, &self.own.authors)) {
                 return Err(Setback::Again);
             }
-            let why = "a copy of this cluster writes to the same archive: stop one of them, then set WAL_ARCHIVE to '' and back";
+            let why = "a copy of this cluster writes to the same WAL archive: stop one of them, \
+                       then set WAL_ARCHIVE to '' and back";
             return Err(Error::new(SqlState::ObjectInUse, why).into());
         }
         self.say(Archived::Cut { number: cut.number, until_ms: cut.moment.began_ms, edited: cut.edited, author })

@@ -13,8 +13,8 @@ use tokio::time::Instant;
 
 use crate::node::Node;
 
-/// The bounds, in seconds, of the interval between checks that the base backup exists. Within them, the archive
-/// interval is used.
+/// The minimum and maximum seconds between two checks that an archive's base backup still exists. The check runs once
+/// per archive interval, clamped to this range.
 const LISTED_CHECK_S: (u32, u32) = (5, 60);
 
 /// The interval between checks of every blob and segment.
@@ -65,13 +65,13 @@ impl<'a> BaseAudit<'a> {
         let base = newest_base(&archive, own.timeline).await?;
         self.found = base.as_ref().map(|base| (own.timeline, base.id.clone()));
         let damage = match &base {
-            None => Some(format!("{} has no base of this archive any more", own.url)),
+            None => Some(format!("{} no longer has a base backup for this WAL archive", own.url)),
             Some(base) if thorough => archive.verify(&[base], false, |_, _| ()).await?.into_iter().next(),
             Some(_) => None,
         };
         let Some(reason) = damage else { return Ok(None) };
         archive.join_timeline(own.timeline, last_cut).await?;
-        tracing::error!(database = %self.database, reason, "the archive cannot be restored, and gets a new base");
+        tracing::error!(database = %self.database, reason, "the WAL archive is damaged; taking a new base backup");
         let gap = Archived::Gap { reason: reason.clone(), timeline: self.node.world.randomness.id() };
         self.node.record(RecoveryChange::Archived(own.timeline, gap)).await?;
         Ok(Some(reason))

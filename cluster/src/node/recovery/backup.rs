@@ -38,7 +38,7 @@ struct Director<'a> {
 
 /// Returns the databases with the ids in `named`, or all databases if `named` is empty.
 pub(super) fn databases<'a>(catalog: &'a Catalog, named: &[DatabaseId]) -> Result<Vec<&'a Arc<Database>>> {
-    let dropped = || error!(InvalidCatalogName, "a database was dropped while it was backed up");
+    let dropped = || error!(InvalidCatalogName, "a database was dropped during the backup");
     match named {
         [] => Ok(catalog.databases.values().collect()),
         named => named.iter().map(|id| catalog.database_by_id(*id).ok_or_else(dropped)).collect(),
@@ -68,13 +68,14 @@ impl Node {
         }
     }
 
-    /// Opens the object store of a backup, and fails if the cluster's marker is missing. The dnode that started the
-    /// backup has just seen the marker, so retrying is unlikely to help.
+    /// Opens the object store of a backup, and fails if it lacks the marker object that this cluster wrote there. The
+    /// dnode that started the backup has just seen the marker, so this dnode probably sees a different folder and a
+    /// retry would not help.
     async fn shared_store(&self, url: &str) -> Result<Archive> {
         let archive = self.archive(url)?;
         if archive.lacks_mark().await == Ok(true) {
             return Err(error!(ObjectNotInPrerequisiteState, "{url} is missing or empty on dnode {}", self.dnode().0)
-                .with_hint("All dnodes must see the same store: a backup_dir has to be a shared folder, and mounted"));
+                .with_hint("All dnodes must see the same object store: backup_dir must be a mounted, shared folder"));
         }
         Ok(archive)
     }
@@ -85,7 +86,7 @@ fn completed(transaction: u64, manifest: &Manifest) -> RecoveryChange {
     let mut notes = vec![format!("backup {id}: {} bytes, of which {new_bytes} were new", bytes_of(manifest.pieces()))];
     tracing::info!("{}", notes[0]);
     if manifest.whole && manifest.users.is_none() {
-        notes.push("users are not in it: that takes backup_key_file, or WITH (USERS = 'plain')".to_owned());
+        notes.push("the backup does not include users: set backup_key_file, or use WITH (USERS = 'plain')".to_owned());
     }
     let databases = manifest.databases.iter().map(|of| (of.slice.database.id, of.link.map(|link| link.timeline)));
     RecoveryChange::BackedUp { transaction, time_ms: manifest.moment.ended_ms, databases: databases.collect(), notes }
@@ -183,7 +184,7 @@ impl Director<'_> {
         let link = match (link(before), link(after)) {
             (_, None) => None,
             (Some(before), Some(after)) if before.timeline == after.timeline => Some(Link { cut: before.cut, ..after }),
-            _ => fail!(SerializationFailure, "the archive of the log has begun anew"),
+            _ => fail!(SerializationFailure, "the WAL archive started a new timeline during the backup"),
         };
         let database = databases(after, &[id])?[0];
         let vgroups = database.vgroups.iter().map(|vgroup| after.vgroups[vgroup].clone()).collect();

@@ -41,7 +41,7 @@ impl Node {
     ) -> Result<Vec<String>> {
         let before = self.plane().refresh().await?;
         if before.level < level::FINAL_CUTS {
-            return Err(level::too_low("has no archive for the whole cluster"));
+            return Err(level::too_low("does not support a cluster-wide WAL archive"));
         }
         let (url, seed) = (self.canonical_url(url)?, self.world.randomness.id());
         let change = ArchivalChange::SetClusterArchive { url: url.clone(), interval_s, seed };
@@ -96,7 +96,9 @@ impl Node {
             } else if ends(own)
                 && let Err(error) = self.close_timeline(own, false).await
             {
-                notes.push(format!("standbys are not told that the archive of database \"{name}\" has ended: {error}"));
+                notes.push(format!(
+                    "could not notify standbys that the WAL archive of database \"{name}\" has ended: {error}"
+                ));
             }
         }
         Ok(notes)
@@ -107,7 +109,7 @@ impl Node {
         let limit = self.store_patience();
         timeout(limit, self.ask_for_cut(database))
             .await
-            .map_err(|_| error!(IoError, "a cut takes more than {limit:?}"))?
+            .map_err(|_| error!(IoError, "writing an archive segment timed out after {limit:?}"))?
     }
 
     /// Appends the closing segment of a timeline. It records that the database was `dropped`, or otherwise that
@@ -129,7 +131,7 @@ impl Node {
         let waiting = databases.iter().zip(based).filter(|(_, based)| !based).map(|(id, _)| name_of(&catalog, *id));
         waiting
             .map(|name| {
-                format!("database \"{name}\" cannot be restored until its first base is made: see SHOW WAL ARCHIVE")
+                format!("database \"{name}\" cannot be restored until it has a base backup: see SHOW WAL ARCHIVE")
             })
             .collect()
     }

@@ -55,10 +55,10 @@ impl<'a> DatabaseDrop<'a> {
     fn refusal(&self, why: &Error) -> Error {
         error!(
             ObjectNotInPrerequisiteState,
-            "database \"{}\" is not dropped, since it could not be restored", self.name
+            "cannot drop database \"{}\" because it could not be restored from its WAL archive", self.name
         )
         .with_detail(why.to_string())
-        .with_hint("See SHOW WAL ARCHIVE and try again, or do without: ALTER DATABASE … WAL_ARCHIVE ''")
+        .with_hint("See SHOW WAL ARCHIVE and try again, or turn archiving off with ALTER DATABASE … WAL_ARCHIVE ''")
     }
 
     /// Verifies the archive and returns its timeline. This runs before writers are locked out, so that a failing object
@@ -68,7 +68,7 @@ impl<'a> DatabaseDrop<'a> {
         self.node.await_base(self.database).await;
         let own = self.archive().await?;
         if let Some(damage) = BaseAudit::new(self.node, self.database).check(&own, true).await? {
-            fail!(DataCorrupted, "{damage}. A new base is being made.");
+            fail!(DataCorrupted, "{damage}. A new base backup is being taken.");
         }
         Ok(own.timeline)
     }
@@ -76,7 +76,7 @@ impl<'a> DatabaseDrop<'a> {
     async fn archive(&self) -> Result<Archiving> {
         let catalog = self.node.plane().refresh().await?;
         let own = catalog.recovery.archives.get(&self.database).filter(|own| own.bases_ms.is_some());
-        own.cloned().ok_or_else(|| error!(ObjectNotInPrerequisiteState, "The archive of its log has no base yet."))
+        own.cloned().ok_or_else(|| error!(ObjectNotInPrerequisiteState, "The WAL archive has no base backup yet."))
     }
 
     /// Writes the last segment, and returns the state of the archive once it holds every acknowledged write.
@@ -86,10 +86,12 @@ impl<'a> DatabaseDrop<'a> {
             self.node.ask_for_cut(self.database).await
         };
         let limit = Duration::from_millis(self.node.settings.leader_wait_ms);
-        timeout(limit, cut).await.map_err(|_| error!(IoError, "The last cut took more than {limit:?}."))??;
+        timeout(limit, cut)
+            .await
+            .map_err(|_| error!(IoError, "The last archive segment timed out after {limit:?}."))??;
         let own = self.archive().await?;
         if own.timeline != timeline {
-            fail!(ObjectNotInPrerequisiteState, "The archive of its log has changed meanwhile.");
+            fail!(ObjectNotInPrerequisiteState, "The WAL archive started a new timeline during the statement.");
         }
         Ok(own)
     }
@@ -145,9 +147,9 @@ impl Node {
             if remote { self.ownership(&self.archive(&own.url)?).await.map(drop) } else { Ok(()) }
         };
         if let Err(error) = recorded.await {
-            tracing::warn!(%database, %error, "the archive does not say that its database was dropped");
+            tracing::warn!(%database, %error, "could not record DROP DATABASE in the WAL archive");
             if remote {
-                let unknown = "the database is dropped, and may come back from its remote log";
+                let unknown = "the database was dropped, but a recovery from its remote WAL may bring it back";
                 return Err(Error::new(SqlState::StatementCompletionUnknown, unknown).with_detail(error.to_string()));
             }
         }
@@ -171,7 +173,7 @@ impl Node {
         if self.await_unlocked(database).await.is_ok() && self.catalog().database_by_id(database).is_some() {
             return Ok(());
         }
-        Err(error!(StatementCompletionUnknown, "it is not known whether the archive has the change")
+        Err(error!(StatementCompletionUnknown, "the change was applied, but may be missing from the WAL archive")
             .with_detail("DROP DATABASE ran while the change was made."))
     }
 
@@ -202,7 +204,7 @@ impl Node {
 
     async fn unlock(self: &Arc<Self>, database: DatabaseId, lock: DropLock) {
         if let Err(error) = self.record(ArchivalChange::Unlock(database, lock).into()).await {
-            tracing::warn!(%database, %error, "the lock of DROP DATABASE could not be released; this is retried");
+            tracing::warn!(%database, %error, "could not release the lock of DROP DATABASE; retrying");
         }
     }
 }

@@ -23,8 +23,10 @@ use crate::vgroup::{Replica, failed};
 /// The maximum number of entries that a dnode retains for log readers. Each takes about 100 bytes of memory.
 const KEPT_ENTRIES_MAX: u64 = 1_000_000;
 
-/// New entries beyond this count, or beyond the size in the next constant, are assumed to be more than bookkeeping.
+/// The maximum number of new log entries that [`has_news`] inspects. If there are more, it assumes that they change
+/// data.
 const QUIET_ENTRIES: u64 = 64;
+/// The maximum bytes of new log entries that [`has_news`] inspects.
 const QUIET_BYTES: usize = 16 << 10;
 
 /// The end of the error message for a vgroup whose log is older than its WAL archive. The remote WAL matches on this
@@ -54,7 +56,7 @@ pub(super) fn unpack(mut piece: Bytes) -> impl Iterator<Item = Result<(Position,
         Some((position, piece.split_to(padded).slice(..length)))
     };
     let next = move |piece: &mut Bytes| {
-        let (position, bytes) = take(piece).ok_or_else(|| Halt::corrupt("a piece of archived log ends early"))?;
+        let (position, bytes) = take(piece).ok_or_else(|| Halt::corrupt("an archived WAL blob is truncated"))?;
         let entry = (!bytes.is_empty()).then(|| entry::decode(bytes)).transpose();
         Ok((position, entry.map_err(|why| Halt::corrupt(format!("archived entry {position}: {why}")))?))
     };
@@ -70,13 +72,14 @@ fn is_within(record: &Record, reach: &Reach) -> bool {
 fn lacks(replica: &Replica, after: Position) -> Error {
     let vgroup = replica.id().0;
     if replica.group.store.log().state().purged.is_some_and(|purged| purged.index > after.index) {
-        error!(SerializationFailure, "the log of vgroup {vgroup} was not kept until the store had it")
+        error!(SerializationFailure, "the WAL of vgroup {vgroup} was purged before it was archived")
     } else {
         error!(SerializationFailure, "vgroup {vgroup} {LOST}")
     }
 }
 
-/// Returns whether the entries after `after` and up to `until` may contain more than bookkeeping.
+/// Returns whether the log entries after `after` and up to `until` may change data, and so need to be archived. Raft's
+/// internal entries and bookkeeping entries do not count.
 pub(super) async fn has_news(replica: &Replica, after: Position, until: Position) -> Result<bool> {
     let (log, new) = (replica.group.store.log().clone(), until.index.saturating_sub(after.index));
     if new > QUIET_ENTRIES || log.position_at(after.index) != Some(after) {
@@ -188,7 +191,7 @@ impl Node {
             all += entries;
             let store = &replica.group.store;
             if (all > KEPT_ENTRIES_MAX || store.log().backlog(0).bytes > self.log_room()) && store.let_go().is_ok() {
-                tracing::warn!(vgroup = %replica.id(), entries, "log that no store has yet is not kept any longer");
+                tracing::warn!(vgroup = %replica.id(), entries, "WAL retention limit reached; purging unarchived WAL");
             }
         }
         replicas.iter().filter(|replica| replica.group.is_leader()).for_each(|replica| self.forget_archives(replica));

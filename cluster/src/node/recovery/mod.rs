@@ -229,7 +229,7 @@ impl Node {
     async fn begin_transaction(self: &Arc<Self>, change: RecoveryChange) -> Result<u64> {
         match self.record(change).await? {
             Defined::Transaction(id) => Ok(id),
-            other => Err(Error::internal(format!("the mnode group answered {other:?}"))),
+            other => Err(Error::internal(format!("unexpected response from the mnode group: {other:?}"))),
         }
     }
 

@@ -27,7 +27,7 @@ impl Node {
             }
             Order::ListDdl(filter) => return ddl_log::list(self, &filter).await.map(Reply::ArchivedDdl),
             _ if self.catalog().level < level::BACKUPS => {
-                return Err(level::too_low("has no backups"));
+                return Err(level::too_low("does not support backups"));
             }
             Order::Progress => return Ok(Reply::Progress(self.cluster_progress().await)),
             Order::Probe(url) => {
@@ -76,7 +76,7 @@ impl Node {
     async fn promote(self: &Arc<Self>, force: bool) -> Result<Vec<String>> {
         let mut catalog = self.plane().refresh().await?;
         if catalog.is_standby() && !force {
-            let way_out = "The store may have more. PROMOTE STANDBY FORCE goes on with what is here";
+            let way_out = "The object store may have newer data. Use PROMOTE STANDBY FORCE to promote without it";
             catalog = self.catch_up().await.map_err(|error| error.with_hint(way_out))?;
         }
         let Standby { databases: followed, trouble, .. } =
@@ -85,15 +85,16 @@ impl Node {
         let notes = followed.iter().map(|(name, own)| format!("database \"{name}\" as of {}", time(own.until_ms)));
         let missing =
             restores(&catalog).map(|(_, of)| &of.slice.database.name).filter(|name| !followed.contains_key(*name));
-        let notes = notes
-            .chain(missing.map(|name| format!("database \"{name}\" was not here yet: RESTORE DATABASE brings it")));
+        let notes =
+            notes.chain(missing.map(|name| format!("database \"{name}\" was not restored yet: run RESTORE DATABASE")));
         let mut notes: Vec<String> = notes.collect();
         notes.extend(trouble.iter().map(|why| format!("the standby may lack writes of its source: {why}")));
         notes.extend(self.protection_notes(&catalog.databases.values().map(|own| own.id).collect::<Vec<_>>()).await);
         if catalog.backup_schedules.is_empty() {
-            notes.push("this cluster has no backup schedule: a standby does not take those of its source".to_owned());
+            notes
+                .push("this cluster has no backup schedule: a standby does not copy its source's schedules".to_owned());
         }
-        notes.push("see that the old cluster stays down".to_owned());
+        notes.push("make sure that the old cluster stays down".to_owned());
         Ok(notes)
     }
 }

@@ -121,7 +121,7 @@ impl Node {
             if since.get_or_insert_with(Instant::now).elapsed() > PATIENCE {
                 return Err(error);
             }
-            tracing::warn!(transaction, %error, "a backup or restore is tried again");
+            tracing::warn!(transaction, %error, "a backup or restore attempt failed; retrying");
             self.tally(transaction).fail(&error);
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(PAUSES.1);
@@ -130,7 +130,7 @@ impl Node {
 
     /// Fails a transaction with `error`. If the catalog does not record that, the job starts again.
     pub(super) async fn give_up(self: &Arc<Self>, transaction: u64, error: Error) {
-        tracing::error!(transaction, %error, "a backup or restore is given up");
+        tracing::error!(transaction, %error, "a backup or restore failed and will not be retried");
         let _ = self.record(RecoveryChange::Failed(transaction, self.dnode(), error.into())).await;
     }
 
@@ -139,7 +139,7 @@ impl Node {
     pub(super) async fn outcome(&self, transaction: u64) -> Result<Vec<String>> {
         let catalog = self.catalog_when(|catalog| !catalog.work.transactions.contains_key(&transaction)).await;
         let forgotten =
-            || Err(error!(StatementCompletionUnknown, "it is not known how transaction {transaction} has ended"));
+            || Err(error!(StatementCompletionUnknown, "the outcome of transaction {transaction} is unknown"));
         catalog.recovery.outcome(transaction).unwrap_or_else(forgotten)
     }
 

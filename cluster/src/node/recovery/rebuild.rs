@@ -121,10 +121,10 @@ impl Builder<'_> {
             return Err(error);
         }
         if !self.restore.options.skip_damaged {
-            let way_out = "Take another backup, or WITH (DAMAGED = 'skip') to have all the rest";
-            return Err(error.with_detail(format!("It costs {lost}.")).with_hint(way_out));
+            let way_out = "Restore from another backup, or use WITH (DAMAGED = 'skip') to restore the undamaged data";
+            return Err(error.with_detail(format!("The damage affects {lost}.")).with_hint(way_out));
         }
-        damaged.push(format!("damaged in the store, and left out: {lost}"));
+        damaged.push(format!("skipped damaged data in the object store: {lost}"));
         Ok(())
     }
 
@@ -134,7 +134,10 @@ impl Builder<'_> {
         // Leave an eighth of the free space for the other databases.
         if needed > free - free / 8 {
             let (dnode, free, needed) = (node.dnode().0, free >> 20, needed >> 20);
-            return Err(error!(DiskFull, "dnode {dnode} has {free} MiB free, and a restored vgroup takes {needed}"));
+            return Err(error!(
+                DiskFull,
+                "dnode {dnode} has {free} MiB free, but restoring a vgroup needs {needed} MiB"
+            ));
         }
         let folder = node.scratch(id, "restore")?;
         let pieces: Vec<_> = part.meta.iter().chain(part.runs.iter().flat_map(|run| &run.pieces)).collect();
@@ -142,7 +145,7 @@ impl Builder<'_> {
         let (meta, mut runs) = (folder.0.join("meta"), Vec::new());
         files.next_file(part.meta.len(), &meta, &tally.done).await.map_err(|error| {
             error.with_detail(format!(
-                "It has the tables of vgroup {}: only another backup can replace it.",
+                "The object holds the table metadata of vgroup {}, which cannot be skipped.",
                 source.id.0
             ))
         })?;
@@ -177,7 +180,7 @@ impl Builder<'_> {
             let content = match contents.next_piece().await {
                 Ok(content) => content,
                 Err(error) => {
-                    let lost = format!("what vgroup {} got after {}", leg.vgroup.id.0, time(leg.since_ms));
+                    let lost = format!("the writes to vgroup {} after {}", leg.vgroup.id.0, time(leg.since_ms));
                     return self.skip(error, lost, damaged).map(|()| draft);
                 }
             };
@@ -222,7 +225,7 @@ impl Draft {
             }
             if position.index != applied.index + 1 {
                 return Err(Halt::corrupt(format!(
-                    "the archived log of vgroup {}: {position} follows {applied}",
+                    "the archived WAL of vgroup {} is out of sequence: {position} follows {applied}",
                     self.source.0
                 )));
             }
@@ -244,7 +247,8 @@ impl Draft {
         Ok(true)
     }
 
-    /// Deletes torn rows, which UPDATEs wrote to rows of a skipped blob. A table with such a row cannot be read.
+    /// Deletes incomplete rows of plain tables. They arise when an UPDATE is replayed for a row that was in a skipped,
+    /// damaged blob. A table with such a row cannot be read.
     fn delete_torn(&self, restore: &Restore) -> Result<(), Halt> {
         let old: BTreeMap<Suid, Suid> = restore.suids.iter().map(|(old, new)| (*new, *old)).collect();
         for relation in restore.slice.database.relations.values().filter(|of| of.kind == RelationKind::Plain) {

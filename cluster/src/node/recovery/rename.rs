@@ -22,7 +22,7 @@ pub(super) async fn rename_database(node: &Arc<Node>, rename: DatabaseRename) ->
     check(&catalog, &rename)?;
     let old = catalog.database_by_id(database).map(|of| of.name.clone()).unwrap_or_default();
     node.await_cut(database).await.map_err(|why| {
-        error!(ObjectNotInPrerequisiteState, "database \"{old}\" is not renamed, since its archive fails")
+        error!(ObjectNotInPrerequisiteState, "cannot rename database \"{old}\" because its WAL archive is failing")
             .with_detail(why.to_string())
             .with_hint("See SHOW WAL ARCHIVE and try again")
     })?;
@@ -32,16 +32,16 @@ pub(super) async fn rename_database(node: &Arc<Node>, rename: DatabaseRename) ->
     tracing::info!(from = old, to = new, "renamed a database");
     let mut notes = named_elsewhere(&catalog, &old);
     if catalog.recovery.backed_up.contains_key(&database) {
-        notes.push(format!("backups and archived log from before now are restored under the name \"{old}\""));
+        notes.push(format!("to restore to a time before this rename, use the old name \"{old}\""));
     }
     if let Defined::Transaction(base) = defined
         && let Err(why) = node.outcome(base).await
     {
-        let stale = format!("the database is renamed, but its store knows it as \"{old}\" until the next base");
+        let stale = format!("the database was renamed, but is archived as \"{old}\" until the next base backup");
         if catalog.remote_logs.contains_key(&database) {
             return Err(error!(StatementCompletionUnknown, "{stale}")
                 .with_detail(why.to_string())
-                .with_hint("BACKUP DATABASE to the URL of the remote log makes a base"));
+                .with_hint("Run BACKUP DATABASE to the URL of the remote WAL to take a base backup"));
         }
         notes.push(format!("{stale}: {why}"));
     }
@@ -52,5 +52,5 @@ pub(super) async fn rename_database(node: &Arc<Node>, rename: DatabaseRename) ->
 /// that name.
 fn named_elsewhere(catalog: &Catalog, old: &str) -> Vec<String> {
     let naming = catalog.backup_schedules.iter().filter(|(_, of)| of.databases.iter().any(|name| name == old));
-    naming.map(|(name, _)| format!("backup schedule \"{name}\" still names \"{old}\", and not this database")).collect()
+    naming.map(|(name, _)| format!("backup schedule \"{name}\" still refers to the old name \"{old}\"")).collect()
 }

@@ -64,7 +64,7 @@ impl Node {
                 replica.group.answer_to(proposed, self.deadline()).await.map_err(not_leading)?;
             }
             if arrived(&replica, source)? < last {
-                return Err(not_leading("it lost the leadership in between"));
+                return Err(not_leading("leadership was lost during the replay"));
             }
         }
         // Sync regardless of WAL_LEVEL, because the catalog is about to record these entries as stored.

@@ -24,7 +24,7 @@ use crate::raft::types::encode;
 /// The maximum encoded size of one database's definitions, which must fit in a single entry of the mnode group's log.
 const SLICE_BYTES_MAX: usize = RECORD_PAYLOAD_BYTES_MAX - (1 << 20);
 
-const NO_USERS: &str = "the store has no users, since it is not encrypted: CREATE USER makes them here";
+const NO_USERS: &str = "users were not restored because the object store is not encrypted: run CREATE USER";
 
 /// Rejects a database whose definitions are too large to be restored.
 pub(super) fn check_size(slice: &Slice) -> Result<()> {
@@ -32,7 +32,7 @@ pub(super) fn check_size(slice: &Slice) -> Result<()> {
         return Ok(());
     }
     let (name, most) = (&slice.database.name, SLICE_BYTES_MAX >> 20);
-    Err(error!(ProgramLimitExceeded, "the tables and views of database \"{name}\" take more than {most} MiB to define")
+    Err(error!(ProgramLimitExceeded, "the table and view definitions of database \"{name}\" exceed {most} MiB")
         .with_hint("Child tables do not count: put tables with the same columns under a super table"))
 }
 
@@ -96,8 +96,8 @@ fn check_keep(route: &Route, now_ms: i64) -> Result<()> {
         return Ok(());
     }
     let days = (now_ms - oldest / (database.options.precision.ticks_per_second() / 1_000)) / DAY_MS + 2;
-    Err(error!(InvalidParameterValue, "rows of database \"{}\" are older than its KEEP allows by now", database.name)
-        .with_hint(format!("WITH (KEEP = {days}d) brings back all of them; a shorter one lets the oldest go")))
+    Err(error!(InvalidParameterValue, "some rows of database \"{}\" are now older than its KEEP allows", database.name)
+        .with_hint(format!("Use WITH (KEEP = {days}d) to restore all rows, or a shorter KEEP to discard the oldest")))
 }
 
 /// Rejects a restore plan that ends before the requested time or at a damaged segment. If the user chose to skip
@@ -105,24 +105,24 @@ fn check_keep(route: &Route, now_ms: i64) -> Result<()> {
 fn check_end(route: &Route, base: &Saved, order: &RestoreOrder) -> Result<Option<String>> {
     let (name, end) = (base.name(), time(route.reached_ms()));
     if let Some(error) = &route.damage {
-        let lost = format!("what \"{name}\" got after {end}");
+        let lost = format!("the writes to database \"{name}\" after {end}");
         if order.options.skip_damaged {
-            return Ok(Some(format!("damaged in the store, and left out: {lost}")));
+            return Ok(Some(format!("skipped damaged data in the object store: {lost}")));
         }
         return Err(error
             .clone()
-            .with_detail(format!("It costs {lost}."))
-            .with_hint("WITH (DAMAGED = 'skip') ends there"));
+            .with_detail(format!("The damage affects {lost}."))
+            .with_hint("Use WITH (DAMAGED = 'skip') to restore up to that time"));
     }
     let Some(asked) = order.time_ms.filter(|asked| *asked > route.reached_ms()) else { return Ok(None) };
     let why = match base.link {
-        None => format!("The backup before is of {end}, and the log was not archived there."),
-        Some(_) if route.is_dropped() => format!("It was dropped just after {end}."),
-        Some(_) => format!("Its archived log ends at {end}, or has a gap from there on."),
+        None => format!("The latest earlier backup was taken at {end}, and has no WAL archive."),
+        Some(_) if route.is_dropped() => format!("The database was dropped just after {end}."),
+        Some(_) => format!("The WAL archive ends at {end}, or has a gap that starts there."),
     };
-    Err(error!(InvalidParameterValue, "the store does not have database \"{name}\" as of {}", time(asked))
+    Err(error!(InvalidParameterValue, "the object store does not have database \"{name}\" as of {}", time(asked))
         .with_detail(why)
-        .with_hint("SHOW BACKUPS FROM 'url' tells which times it has; without TO TIMESTAMP you get the last"))
+        .with_hint("SHOW BACKUPS FROM 'url' lists the restorable times. Omit TO TIMESTAMP to restore the latest"))
 }
 
 /// Returns the notice that states the time, backup and cluster that a database or table is restored from.
@@ -166,8 +166,9 @@ impl RestorePlan {
             match check_end(&route, base, order) {
                 // A database without a WAL archive must not prevent restoring the others to the requested time.
                 Err(error) if is_cluster && route.is_unarchived() => {
-                    plan.notes
-                        .push(format!("\"{name}\" is older than the time asked for: its log was not archived then"));
+                    plan.notes.push(format!(
+                        "database \"{name}\" is older than the requested time: it had no WAL archive then"
+                    ));
                     too_late.push(error);
                 }
                 checked => plan.notes.extend(checked?),
@@ -191,7 +192,7 @@ impl RestorePlan {
     /// Adds the restore of one database, which follows `route` and gets the name `name`.
     fn add(&mut self, route: &Route, (base, name): (&Saved, &str), order: &RestoreOrder, now_ms: i64) -> Result<()> {
         if order.follow && base.link.is_none() {
-            self.notes.push(format!("the log of \"{name}\" is not archived there: only newer backups bring it on"));
+            self.notes.push(format!("database \"{name}\" has no WAL archive there: only newer backups will update it"));
         } else if !order.follow && order.options.keep_minutes.is_none() {
             check_keep(route, now_ms)?;
         }
@@ -244,7 +245,7 @@ impl Node {
             self.record(follow).await?;
             self.catch_up()
                 .await
-                .map_err(|error| error.with_detail("The cluster is a standby now, and goes on trying."))?;
+                .map_err(|error| error.with_detail("The cluster is now a standby and keeps retrying."))?;
         } else {
             if let Some((time_ms, users, mut presets)) = users.filter(|_| order.database.is_none()) {
                 // Existing users are left unchanged.

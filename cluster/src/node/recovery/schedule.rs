@@ -21,7 +21,7 @@ const BUSY_MAX: Duration = Duration::from_secs(300);
 /// Returns a message for each schedule whose last run failed.
 pub(in crate::node) fn failures(catalog: &Catalog) -> Vec<String> {
     let describe = |(name, schedule): (&String, &Schedule)| {
-        Some(format!("backup schedule \"{name}\" fails: {}", schedule.status.failure.as_ref()?))
+        Some(format!("backup schedule \"{name}\" is failing: {}", schedule.status.failure.as_ref()?))
     };
     catalog.backup_schedules.iter().filter_map(describe).collect()
 }
@@ -29,7 +29,7 @@ pub(in crate::node) fn failures(catalog: &Catalog) -> Vec<String> {
 /// Runs CREATE or DROP BACKUP SCHEDULE. Returns its notices.
 pub(super) async fn define(node: &Arc<Node>, mut change: ScheduleChange) -> Result<Vec<String>> {
     if node.catalog().level < level::RESTORES {
-        return Err(level::too_low("has no backup schedules"));
+        return Err(level::too_low("does not support backup schedules"));
     }
     let skipped = match &mut change {
         ScheduleChange::Create { name, schedule, .. } => {
@@ -44,7 +44,7 @@ pub(super) async fn define(node: &Arc<Node>, mut change: ScheduleChange) -> Resu
             format!("backup schedule \"{name}\" already exists, skipping")
         }
         ScheduleChange::Drop { name, .. } => format!("backup schedule \"{name}\" does not exist, skipping"),
-        ScheduleChange::Advance { .. } => return Err(Error::internal("no statement advances a schedule")),
+        ScheduleChange::Advance { .. } => return Err(Error::internal("a statement cannot advance a backup schedule")),
     };
     let defined = node.record(RecoveryChange::Schedule(change)).await?;
     Ok((defined == Defined::Existed).then_some(skipped).into_iter().collect())
@@ -130,7 +130,7 @@ impl ScheduledRun<'_> {
         if outcome.is_ok() {
             status.succeeded_ms = status.started_ms;
             if let Some(retention) = self.schedule.retention {
-                let failed = |error: Error| Error::new(error.state(), format!("old backups are not deleted: {error}"));
+                let failed = |error: Error| Error::new(error.state(), format!("could not delete old backups: {error}"));
                 outcome = self.delete_old(retention).await.map_err(failed);
             }
         }

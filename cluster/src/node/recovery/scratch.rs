@@ -18,7 +18,7 @@ impl Node {
     pub(super) fn scratch(&self, vgroup: VgroupId, purpose: &str) -> Result<Scratch> {
         let path =
             self.vnode_directory(vgroup).with_extension(format!("{purpose}-{:016x}", self.world.randomness.id()));
-        std::fs::create_dir(&path).map_err(|fault| failed(Halt::disk(format!("make {}", path.display()), fault)))?;
+        std::fs::create_dir(&path).map_err(|fault| failed(Halt::disk(format!("create {}", path.display()), fault)))?;
         Ok(Scratch(path))
     }
 }
@@ -28,7 +28,7 @@ impl Drop for Scratch {
         let path = std::mem::take(&mut self.0);
         let remove = move || {
             if let Err(error) = controller::remove(&path) {
-                tracing::warn!(folder = %path.display(), %error, "a folder that nobody needs goes at the next start");
+                tracing::warn!(folder = %path.display(), %error, "could not remove a temporary folder; a restart will");
             }
         };
         if tokio::runtime::Handle::try_current().is_ok() { drop(blocking(remove)) } else { remove() }

@@ -35,7 +35,7 @@ pub(super) fn select<'a>(found: &'a [Found], order: &RestoreOrder, own_cluster: 
     };
     let clusters: BTreeSet<u64> = all_bases(found).map(|(manifest, _)| manifest.cluster).collect();
     if let Some(asked) = order.cluster.filter(|asked| !clusters.is_empty() && !clusters.contains(asked)) {
-        return Err(error!(UndefinedObject, "the store has no backup of cluster {asked:016x}")
+        return Err(error!(UndefinedObject, "the object store has no backup of cluster {asked:016x}")
             .with_hint(format!("It has backups of cluster {}", list_clusters(&clusters))));
     }
     // A standby follows another cluster, so it does not prefer its own backups.
@@ -56,8 +56,9 @@ pub(super) async fn warn_of_other_clusters(node: &Node, url: Option<&str>) -> Op
     let others: BTreeSet<u64> = all_bases(&found).map(|(of, _)| of.cluster).filter(|of| *of != own_cluster).collect();
     (!others.is_empty()).then(|| {
         format!(
-            "{} also has backups of another cluster ({}). If that one still runs, give each its own prefix: a new cluster \
-             restores from the one with the newest backup, unless WITH (CLUSTER = '{own_cluster:016x}') chooses this one",
+            "{} also has backups of another cluster ({}). If that cluster is still running, give each cluster its \
+             own prefix. A new cluster restores from the cluster with the newest backup, unless WITH (CLUSTER = \
+             '{own_cluster:016x}') selects this one",
             archive.url(),
             list_clusters(&others)
         )
@@ -72,7 +73,8 @@ pub(super) async fn namesakes(archive: &Archive, found: &[Found], chosen: Base<'
     let clusters: BTreeSet<u64> = others().map(|(manifest, _)| manifest.cluster).filter(|of| *of != cluster).collect();
     let describe = |other: &u64| {
         format!(
-            "cluster {other:016x} has a database \"{name}\" there too: WITH (CLUSTER = '{other:016x}') restores that"
+            "cluster {other:016x} also has a database \"{name}\" in the object store: use WITH (CLUSTER = \
+             '{other:016x}') to restore it"
         )
     };
     let mut notes: Vec<String> = clusters.iter().map(describe).collect();
@@ -83,14 +85,14 @@ pub(super) async fn namesakes(archive: &Archive, found: &[Found], chosen: Base<'
         let until = time(archive.restorable_until(manifest, saved).await.unwrap_or(manifest.moment.ended_ms));
         let more = if count > 1 { format!(", and {} before it", count - 1) } else { String::new() };
         notes.push(format!(
-            "the store also has an older database \"{name}\" that was dropped or renamed{more}: \
-             TO TIMESTAMP '{until}' WITH (BACKUP = '{}') restores it",
+            "the object store also has an older database \"{name}\" that was dropped or renamed{more}: TO \
+             TIMESTAMP '{until}' WITH (BACKUP = '{}') restores it",
             manifest.id
         ));
     }
     let newest = all_bases(found).filter(|base| is_same(*base, chosen)).max_by_key(|(of, _)| of.moment.ended_ms);
     if let Some((_, renamed)) = newest.filter(|(_, saved)| saved.name() != name) {
-        notes.push(format!("\"{name}\" was renamed, and its newer backups are of database \"{}\"", renamed.name()));
+        notes.push(format!("database \"{name}\" was renamed; its newer backups use the name \"{}\"", renamed.name()));
     }
     notes
 }
@@ -108,12 +110,12 @@ pub(super) fn left_out(found: &[Found], restored: &[Base<'_>], url: &str) -> Vec
     let rest: BTreeSet<(&str, u64)> = rest.map(|(manifest, saved)| (saved.name(), manifest.cluster)).collect();
     let describe = |(name, cluster): (&str, u64)| {
         let why = match restored.iter().any(|(manifest, _)| manifest.cluster == cluster) {
-            true => "it was dropped, or has no backup of that time",
-            false => "it is of another cluster, or was dropped",
+            true => "it was dropped or has no backup for that time",
+            false => "it belongs to another cluster or was dropped",
         };
         format!(
-            "database \"{name}\" is left out, since {why}: RESTORE DATABASE {} FROM '{}' WITH (CLUSTER = '{cluster:016x}') \
-             restores it",
+            "database \"{name}\" was skipped because {why}: RESTORE DATABASE {} FROM '{}' WITH (CLUSTER = \
+             '{cluster:016x}') restores it",
             quote_name(name),
             url.replace('\'', "''")
         )

@@ -30,7 +30,7 @@ pub(super) async fn enforce_deadline(node: &Arc<Node>, transaction: u64) {
             None => unblocked = Instant::now(),
             Some(why) if unblocked.elapsed() > PATIENCE => {
                 let name = &restore.slice.database.name;
-                let error = error!(CannotConnectNow, "database \"{name}\" is not restored: {why}")
+                let error = error!(CannotConnectNow, "could not restore database \"{name}\": {why}")
                     .with_hint("Start the dnode, or ask for fewer replicas: WITH (REPLICA = 1)");
                 node.give_up(transaction, error).await;
             }

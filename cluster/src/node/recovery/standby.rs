@@ -68,7 +68,7 @@ impl Node {
         loop {
             let (mut step, patience) = (pin!(self.follow()), self.store_patience());
             if timeout(patience, &mut step).await.is_err() {
-                let slow = format!("taking the next cuts from the store lasts more than {} s", patience.as_secs());
+                let slow = format!("replaying the next archive segments is taking more than {} s", patience.as_secs());
                 // The step reports its own failure.
                 let _ = tokio::join!(self.report_troubles(vec![slow]), step);
             }
@@ -141,7 +141,7 @@ impl Step<'_> {
     async fn run(&mut self, backups: &[Found]) -> Result<bool> {
         let standby = self.standby;
         if backups.is_empty() {
-            fail!(IoError, "the store {} is missing or empty, though the standby has followed it", standby.options.url);
+            fail!(IoError, "the standby's object store {} is missing or empty", standby.options.url);
         }
         let bases = choose(backups, Choice { cluster: Some(standby.cluster), ..Choice::default() })?;
         let mut outcomes = Vec::new();
@@ -181,10 +181,12 @@ impl Step<'_> {
         let catalog = self.node.catalog();
         let Some((own, link)) = catalog.database(name).zip(followed.link) else { return Ok(true) };
         let current = self.advance(own, followed, link).await?;
-        current.ok_or_else(|| error!(UndefinedObject, "a vgroup was split, and the store has no base to restore from"))
+        current
+            .ok_or_else(|| error!(UndefinedObject, "a vgroup was split, and there is no base backup to restore from"))
     }
 
-    /// Advances a database's replayed time to that of the source's idle note, if the note refers to the last segment.
+    /// Advances the time up to which a standby database is current, if the source has recorded that it stayed idle
+    /// after the last replayed segment.
     async fn take_idle_time(&mut self, database: DatabaseId, followed: &Followed, link: Link) -> Result<()> {
         if self.last_cuts.get(&database).is_none_or(|last| last.number != link.cut) {
             self.last_cuts.insert(database, LastCut::from(&self.archive.cut(link.timeline, link.cut).await?));

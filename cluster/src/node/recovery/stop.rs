@@ -25,14 +25,15 @@ use crate::peers::recovery::Reach;
 use crate::plane::Plane;
 use crate::vgroup::failed;
 
-/// The timeout for the ordinary segments at the start of a shutdown.
+/// The maximum time that a shutdown waits for the mnode leader to write regular archive segments.
 const ORDINARY_CUTS_MAX: Duration = Duration::from_secs(3);
 
 /// The maximum time that a shutdown waits for an up-to-date catalog.
 const CATALOG_WAIT: Duration = Duration::from_millis(500);
 
-/// The number of retries for a failed final segment. The next constant is the delay before each.
+/// The number of retries if writing the final archive segment at shutdown fails.
 const RETRIES: u32 = 3;
+/// The delay before each retry of the final archive segment.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Returns the WAL archives that may lack acknowledged writes, which excludes remote WALs.
@@ -111,12 +112,13 @@ impl StopCut<'_> {
         let reason = match timeout_at(deadline, self.retry()).await {
             Ok(Ok(())) => return,
             Ok(Err(error)) => error.to_string(),
-            Err(_) => "the store did not answer in time".to_owned(),
+            Err(_) => "the object store did not respond in time".to_owned(),
         };
         let catalog = self.node.catalog();
         let name = catalog.database_by_id(self.database).map_or("", |database| database.name.as_str());
         tracing::error!(
-            "the archive of database \"{name}\" in {} may lack acknowledged writes until this dnode is started again: {reason}",
+            "the WAL archive of database \"{name}\" in {} may lack acknowledged writes until this dnode is \
+             started again: {reason}",
             own.url
         );
     }
@@ -172,7 +174,7 @@ impl StopCut<'_> {
         next.number = last.number + 1;
         next.edits.retain(|edit| edit.number > last.edited);
         if last.edited + next.edits.len() as u64 != own.edited {
-            fail!(ObjectNotInPrerequisiteState, "more DDL was done than is kept for a store that cannot be reached");
+            fail!(ObjectNotInPrerequisiteState, "too much DDL ran while the object store was unreachable");
         }
         for id in catalog.database_by_id(self.database).iter().flat_map(|database| &database.vgroups) {
             let vgroup = Vgroup { replicas: Vec::new(), ..catalog.vgroups[id] };
@@ -203,14 +205,14 @@ impl StopCut<'_> {
 /// has continued the timeline.
 async fn last_cut(archive: &Archive, catalog: &Catalog, own: &Archiving) -> Result<Cut> {
     let Some(known) = own.cuts.checked_sub(1).filter(|_| own.bases_ms.is_some()) else {
-        fail!(ObjectNotInPrerequisiteState, "it has no base yet");
+        fail!(ObjectNotInPrerequisiteState, "the WAL archive has no base backup yet");
     };
     archive.join_timeline(own.timeline, known).await?;
     let mut last = archive.cut(own.timeline, known).await?;
     for number in archive.behind(Link { timeline: own.timeline, cut: known, edited: 0 }).await? {
         last = archive.cut(own.timeline, number).await?;
         if !own.authors.contains(&last.author) && !catalog.archival.is_stop_author(last.author) {
-            fail!(ObjectInUse, "cut {number} was written by a process that this dnode does not know");
+            fail!(ObjectInUse, "archive segment {number} was written by an unknown process");
         }
     }
     Ok(last)

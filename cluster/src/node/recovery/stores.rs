@@ -14,9 +14,9 @@ use tokio::time::timeout;
 
 use crate::node::Node;
 
-/// The number of maintenance rounds between two checks of the object stores, which is a minute by default. The next
-/// constant applies after a failure.
+/// The number of maintenance rounds between two checks of the object stores, which is a minute by default.
 const CHECK_ROUNDS: u32 = 60;
+/// The number of maintenance rounds before a failed check of the object stores is repeated.
 const RECHECK_ROUNDS: u32 = 2;
 
 impl Node {
@@ -57,7 +57,11 @@ impl Node {
             archive.write_mark(catalog.cluster_id).await?;
             let store = MarkedStore { url: archive.url().to_owned(), key: archive.key_id() };
             self.record(RecoveryChange::MarkStore(store)).await?;
-            tracing::info!(url = archive.url(), encrypted = archive.is_encrypted(), "the cluster has marked a store");
+            tracing::info!(
+                url = archive.url(),
+                encrypted = archive.is_encrypted(),
+                "wrote the cluster marker to an object store"
+            );
         }
         self.archive(url)
     }
@@ -104,7 +108,7 @@ pub(super) async fn keep_checking(node: &Arc<Node>) {
         let (catalog, mut failure) = (node.catalog(), None);
         for url in stores_in_use(&catalog) {
             let checked = timeout(node.store_patience(), async { node.archive(url)?.check_writable().await }).await;
-            let checked = checked.unwrap_or_else(|_| Err(error!(IoError, "{url} does not answer")));
+            let checked = checked.unwrap_or_else(|_| Err(error!(IoError, "object store {url} is not responding")));
             failure = failure.or(checked.err().map(|error| error.to_string()));
         }
         let rounds = if failure.is_some() { RECHECK_ROUNDS } else { CHECK_ROUNDS };

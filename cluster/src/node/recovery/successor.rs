@@ -21,16 +21,20 @@ pub(super) async fn find_heir(archive: &Archive, standby: &Standby) -> Result<Op
 /// Checks that the standby can follow the new owner `heir`. It must have all of the standby's databases, because table
 /// ids from two clusters would collide.
 pub(super) fn check_heir(catalog: &Catalog, backups: &[Found], heir: u64) -> Result<()> {
-    let taken_over = format!("cluster {heir:016x} has taken over the remote log of the source");
+    let taken_over = format!("cluster {heir:016x} has taken over the remote WAL of the source");
     if catalog.level < level::FINAL_CUTS {
-        fail!(ObjectNotInPrerequisiteState, "{taken_over}, and some dnodes here are too old to follow it");
+        fail!(
+            ObjectNotInPrerequisiteState,
+            "{taken_over}, but some dnodes of this standby need an upgrade to follow it"
+        );
     }
     let bases = choose(backups, Choice { cluster: Some(heir), ..Choice::default() })?;
     let is_missing = |own: &&Database| !is_untouched(own) && bases.iter().all(|(_, base)| base.name() != own.name);
     if let Some(Database { name, .. }) = catalog.databases.values().map(|own| &**own).find(is_missing) {
         fail!(
             ObjectNotInPrerequisiteState,
-            "{taken_over} without database \"{name}\": restore and archive that there, or set up a new standby"
+            "{taken_over} without database \"{name}\": restore and archive the database in that cluster, or set \
+             up a new standby"
         );
     }
     Ok(())
@@ -54,7 +58,8 @@ pub(super) fn check_no_successor(catalog: &Catalog, backups: &[Found]) -> Result
         if let Some(other) = others().find(continues) {
             fail!(
                 ObjectNotInPrerequisiteState,
-                "cluster {:016x} has continued database \"{name}\" in this store after {}: set up a new standby to follow it",
+                "cluster {:016x} has continued database \"{name}\" in this object store after {}: \
+                 set up a new standby to follow it",
                 other.cluster,
                 time(followed.until_ms)
             );

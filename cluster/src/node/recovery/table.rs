@@ -73,7 +73,9 @@ async fn check_destination(
             .with_hint("Create it, or name another one: RESTORE TABLE … AS database.table"));
     };
     if source.views.contains_key(&table.name) {
-        return Err(error!(WrongObjectType, "\"{}\" is a view", table.name).with_hint("RESTORE DATABASE brings views"));
+        return Err(
+            error!(WrongObjectType, "\"{}\" is a view", table.name).with_hint("Use RESTORE DATABASE to restore views")
+        );
     }
     let (old, new) = (source.options.precision, database.options.precision);
     if old != new {
@@ -83,7 +85,7 @@ async fn check_destination(
     let found = plane.lookup(database.id, std::slice::from_ref(&table.new_name)).await?;
     if found.iter().any(Option::is_some) || database.views.contains_key(&table.new_name) {
         return Err(error!(DuplicateTable, "relation \"{}\" already exists", table.new_name)
-            .with_hint("Drop it first, or restore beside it: RESTORE TABLE … AS another name"));
+            .with_hint("Drop it first, or restore under another name with RESTORE TABLE … AS"));
     }
     Ok(database)
 }
@@ -131,7 +133,7 @@ impl Drop for TableCopy<'_> {
         if let Some((undo, runtime)) = self.undo.take().zip(tokio::runtime::Handle::try_current().ok()) {
             runtime.spawn(async move {
                 if let Err(error) = undo.await {
-                    tracing::warn!(%error, "the incomplete table of a cancelled RESTORE TABLE is still there");
+                    tracing::warn!(%error, "could not drop the incomplete table of a cancelled RESTORE TABLE");
                 }
             });
         }
@@ -169,10 +171,12 @@ impl TableCopy<'_> {
                 .define(CatalogChange::AlterRelation { suid: target.suid, version: target.version, change })
                 .await?;
         }
-        self.notes
-            .push(format!("table \"{}\" of database \"{}\" has got {rows} rows", table.new_name, self.database.name));
+        self.notes.push(format!(
+            "restored {rows} rows into table \"{}\" of database \"{}\"",
+            table.new_name, self.database.name
+        ));
         if expired > 0 {
-            self.notes.push(format!("{expired} of them are older than KEEP allows there, and expire at once"));
+            self.notes.push(format!("{expired} restored rows are older than KEEP allows, and expire immediately"));
         }
         Ok(())
     }
@@ -187,16 +191,16 @@ impl TableCopy<'_> {
         let Some(source) = relations.get(name).or_else(parent).cloned() else {
             let (database, then) = (&self.slice.database.name, time(self.reached_ms));
             return Err(error!(UndefinedTable, "database \"{database}\" had no table \"{name}\" as of {then}")
-                .with_hint("SHOW ARCHIVED DDL tells the time before a DROP, for TO TIMESTAMP"));
+                .with_hint("Use SHOW ARCHIVED DDL to find a time before the DROP, and pass it to TO TIMESTAMP"));
         };
         let (is_child, mut prefix) = (source.name != *name, None);
         if child_prefix.is_some() && (is_child || source.kind != RelationKind::Super) {
-            fail!(WrongObjectType, "CHILD_PREFIX is for super tables, and \"{name}\" is none");
+            fail!(WrongObjectType, "CHILD_PREFIX requires a super table, but \"{name}\" is not one");
         }
         let target = match self.database.relations.get(&source.name).cloned() {
             Some(existing) if is_child && existing.kind == RelationKind::Super => existing,
             _ if is_child => {
-                self.notes.push(format!("super table \"{}\" is created for it, without other children", source.name));
+                self.notes.push(format!("created super table \"{}\" with only this child table", source.name));
                 self.create_relation(&source, &source.name).await?
             }
             original if source.kind == RelationKind::Super => {
@@ -205,7 +209,7 @@ impl TableCopy<'_> {
                 let default = || original.map(|_| format!("{new_name}_")).unwrap_or_default();
                 let chosen = prefix.insert(child_prefix.clone().unwrap_or_else(default));
                 if !chosen.is_empty() {
-                    self.notes.push(format!("the names of its child tables begin with \"{chosen}\""));
+                    self.notes.push(format!("the names of the restored child tables begin with \"{chosen}\""));
                 }
                 // The super table gets its final name only when it is complete.
                 let temporary = format!("{UNFINISHED}{:016x}", self.node.world.randomness.id());
@@ -234,12 +238,12 @@ impl TableCopy<'_> {
             if_not_exists: false,
         };
         let Defined::Relation(suid) = self.plane.define(change).await? else {
-            return Err(Error::internal("CREATE TABLE made no relation"));
+            return Err(Error::internal("CREATE TABLE did not return a relation"));
         };
         let plane = Arc::clone(&self.plane);
         self.undo = Some(Box::pin(async move { plane.define(CatalogChange::DropRelation { suid }).await.map(drop) }));
         let Some(target) = self.plane.catalog().relation(suid).map(|(_, relation)| Arc::clone(relation)) else {
-            fail!(UndefinedTable, "table \"{name}\" was dropped while it was restored");
+            fail!(UndefinedTable, "table \"{name}\" was dropped during the restore");
         };
         for (of, id, next) in &self.slice.numbers.serials {
             if let Some(at) = position(id).filter(|_| *of == source.suid) {
@@ -263,13 +267,16 @@ impl TableCopy<'_> {
         for column in old {
             let is_it = |now: &&Column| if by_id { now.id == column.id } else { now.name == column.name };
             let Some(now) = new.iter().find(is_it) else {
-                self.notes.push(format!("\"{}\" is left out: \"{}\" does not have it now", column.name, target.name));
+                self.notes.push(format!("skipped column \"{}\", which \"{}\" no longer has", column.name, target.name));
                 continue;
             };
             let (was, is) = (column.data_type, now.data_type);
             if was.name() != is.name() || was.arrow(precision) != is.arrow(precision) || was.length() > is.length() {
-                return Err(error!(DatatypeMismatch, "\"{}\" of \"{}\" was {was}, and is {is}", now.name, target.name)
-                    .with_hint("Restore the table into another database: RESTORE TABLE … AS database.table"));
+                return Err(error!(
+                    DatatypeMismatch,
+                    "column \"{}\" of \"{}\" is {was} in the backup, but is now {is}", now.name, target.name
+                )
+                .with_hint("Restore the table into another database: RESTORE TABLE … AS database.table"));
             }
             matched.push((column.id, now.clone()));
         }
@@ -309,7 +316,7 @@ impl TableCopy<'_> {
                     let is_unfinished = |of: &&Arc<Relation>| of.name.starts_with(UNFINISHED) && of.suid != suid;
                     error.with_hint(match self.database.relations.values().find(is_unfinished) {
                         Some(other) => format!(
-                            "Another RESTORE TABLE has not ended. If it was cut off, DROP STABLE {} and try again",
+                            "Another RESTORE TABLE is unfinished. If it was interrupted, run DROP STABLE {} and retry",
                             other.name
                         ),
                         None => "WITH (CHILD_PREFIX = '…') gives the child tables other names".to_owned(),

@@ -26,12 +26,12 @@ pub(super) fn is_away(error: &Error) -> bool {
 /// Returns the 57P03 error for a task that was sent to a dnode that is not the leader. Ignores its argument, so that it
 /// can be passed to `map_err`.
 pub(super) fn not_leading<T>(_why: T) -> Error {
-    error!(CannotConnectNow, "this dnode does not lead")
+    error!(CannotConnectNow, "this dnode is not the leader")
 }
 
 /// Returns the internal error for a report of the wrong kind.
 pub(super) fn unexpected(report: &Report) -> Error {
-    Error::internal(format!("a dnode answered {report:?}"))
+    Error::internal(format!("unexpected response from a dnode: {report:?}"))
 }
 
 impl Recovery {
@@ -99,9 +99,9 @@ impl Node {
             Ok(Response::Recovery(report)) => Ok(report),
             Ok(Response::Failed(refusal)) => match Error::from(refusal) {
                 error if error.fields().detail.is_some() => Err(error),
-                error => Err(error.with_detail(format!("Dnode {} says so.", dnode.0))),
+                error => Err(error.with_detail(format!("Reported by dnode {}.", dnode.0))),
             },
-            Ok(other) => Err(Error::internal(format!("{} answered {other:?}", peer.endpoint))),
+            Ok(other) => Err(Error::internal(format!("unexpected response from {}: {other:?}", peer.endpoint))),
             Err(unreachable) => Err(error!(CannotConnectNow, "dnode {}: {unreachable}", dnode.0)),
         }
     }

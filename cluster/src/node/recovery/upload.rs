@@ -45,7 +45,7 @@ impl Node {
     /// Uploads the exported files of a backup attempt, and each vgroup's log up to its bound in `reaches`. Runs that
     /// are listed in `before` and still stored are not read again.
     pub(super) async fn upload(&self, attempt: Attempt, reaches: Vec<Reach>, mut before: Vec<Run>) -> Result<Report> {
-        let lost = || error!(CannotConnectNow, "dnode {} has set nothing aside for this backup", self.dnode().0);
+        let lost = || error!(CannotConnectNow, "dnode {} has no exported files for this backup", self.dnode().0);
         let exports = self.recovery.exports.lock().remove(&attempt.transaction);
         let Exports { mut vnodes, holds, .. } = exports.filter(|of| of.attempt == attempt).ok_or_else(lost)?;
         let catalog = self.catalog();

@@ -24,11 +24,11 @@ fn is_remote(catalog: &Catalog, name: &str) -> bool {
 fn trouble(own: &Archiving, now_ms: i64) -> Option<String> {
     let lag_ms = own.lag_ms(now_ms);
     match (&own.health, own.bases_ms, own.gaps.last()) {
-        (Health::Failing(why), ..) => Some(format!("fails: {why}")),
-        (_, None, Some(gap)) => Some(format!("has a gap until its next base: {}", gap.reason)),
-        (_, None, None) => Some("has no base yet".to_owned()),
+        (Health::Failing(why), ..) => Some(format!("is failing: {why}")),
+        (_, None, Some(gap)) => Some(format!("has a gap until its next base backup: {}", gap.reason)),
+        (_, None, None) => Some("has no base backup yet".to_owned()),
         (_, Some((_, newest_ms)), _) if now_ms - newest_ms > 2 * BASE_MS => {
-            Some("has got no base for two days".to_owned())
+            Some("has had no new base backup for two days".to_owned())
         }
         _ => (lag_ms > i64::from(own.interval_s) * 1_000 + LATE_MS).then(|| format!("is {} s behind", lag_ms / 1_000)),
     }
@@ -78,7 +78,7 @@ impl Node {
     /// Returns the problem of a WAL archive, if it has one. A missing mnode leader counts, because it stops archiving
     /// and cannot be recorded in the catalog.
     fn archive_trouble(&self, own: &Archiving) -> Option<String> {
-        self.leaderless().map(|why| format!("fails: {why}")).or_else(|| trouble(own, self.time_ms()))
+        self.leaderless().map(|why| format!("is failing: {why}")).or_else(|| trouble(own, self.time_ms()))
     }
 
     /// Returns the alerts about object stores, backups, WAL archives, the standby, restores and backup schedules.
@@ -90,14 +90,14 @@ impl Node {
             .filter(|(_, ms)| most > 0 && u64::try_from(ms / 1_000).is_ok_and(|s| s >= most));
         let old = old.map(|(name, ms)| format!("database \"{name}\" has had no backup for {} s", ms / 1_000));
         let failing = archived(catalog).filter_map(|(name, own)| {
-            let what = if is_remote(catalog, name) { "remote log" } else { "archive of the log" };
+            let what = if is_remote(catalog, name) { "remote WAL" } else { "WAL archive" };
             Some(format!("the {what} of \"{name}\" {}", self.archive_trouble(own)?))
         });
         let stuck = self.standby_trouble().into_iter().map(|why| format!("the standby is stuck: {why}"));
         let left_out =
             self.unarchived_databases().into_iter().map(|name| format!("database \"{name}\" is not archived"));
         let unusable = catalog.stores.unusable.iter().filter(|(dnode, _)| catalog.dnodes.contains_key(dnode));
-        let unusable = unusable.map(|(dnode, why)| format!("dnode {} cannot use a store: {why}", dnode.0));
+        let unusable = unusable.map(|(dnode, why)| format!("dnode {} cannot use an object store: {why}", dnode.0));
         let all: [(_, Vec<String>); 5] = [
             ("store", unusable.collect()),
             ("backup", old.collect()),

@@ -20,7 +20,8 @@ use crate::vgroup::{Replica, failed};
 /// The number of maintenance rounds without progress after which a link is abandoned. This is a minute by default.
 const PATIENCE_ROUNDS: u32 = 60;
 
-/// The position of a replication link that keeps a vnode's horizon from advancing.
+/// The progress of a replication link for which a vnode must still retain deletes. Two equal samples mean that the link
+/// has stalled.
 #[derive(PartialEq)]
 struct Position {
     link: u64,
@@ -41,7 +42,7 @@ impl Node {
         let before = self.lagging_links(vgroup)?;
         tokio::time::sleep(self.tick() * PATIENCE_ROUNDS).await;
         for position in self.lagging_links(vgroup)?.into_iter().filter(|position| before.contains(position)) {
-            tracing::warn!(%vgroup, "abandoning a link to another cluster: too many deletes are kept for it");
+            tracing::warn!(%vgroup, "abandoning a replication link: too many deletes are retained for it");
             self.change_pairs(ReplicationChange::Abandon(position.link)).await?;
         }
         Ok(())

@@ -108,7 +108,8 @@ impl Contents {
     /// Returns the relation that `shape` describes. Fails with 40001 if it has been altered or dropped.
     pub(super) fn relation(&self, shape: &RelationShape) -> Result<&Arc<Relation>> {
         let found = self.database.relations.get(&shape.name).filter(|own| hash_definition(own) == shape.definition);
-        found.ok_or_else(|| error!(SerializationFailure, "table \"{}\" was altered or dropped meanwhile", shape.name))
+        found
+            .ok_or_else(|| error!(SerializationFailure, "table \"{}\" was altered or dropped concurrently", shape.name))
     }
 
     /// Returns the retention cutoff of a relation at `now_ms`, or `i64::MIN` if it is not a time series.

@@ -19,9 +19,9 @@ const ROWS_MAX: u64 = 50_000;
 /// The number of narrower buckets into which a bucket with too many rows is divided.
 const FAN_OUT: i64 = 64;
 
-/// The number of times that a candidate difference must be found unchanged. The next constant limits how often it is
-/// read.
+/// The number of consecutive rechecks that must find a candidate difference unchanged before it is reported.
 const CONFIRMATIONS: usize = 2;
+/// The maximum number of rechecks of a candidate difference.
 const ATTEMPTS: usize = 5;
 
 /// The time allowed for a schema change to replicate before each confirmation.

@@ -25,11 +25,12 @@ use super::talk::Talk;
 use crate::catalog::pairs::ended;
 use crate::node::Node;
 
-/// A response ends once it has this many hashes.
+/// The number of row hashes at which a page of [`RowHashes`] is full.
 const HASHES_MAX: usize = 100_000;
 
-/// The maximum number of rows in a page, followed by its maximum size. A single row may exceed that size.
+/// The maximum number of rows in one page of a plain table that is sent to the partner cluster.
 const PAGE_ROWS: usize = 16_384;
+/// The maximum size of one page of a plain table, unless a single row is larger.
 const PAGE_BYTES: usize = 2 << 20;
 
 /// One page of row hashes of a plain table.
@@ -151,7 +152,7 @@ impl<'a> Contents<'a> {
         if self.node.catalog().check_writable(self.database.id, self.relation.suid).is_err() {
             return Err(error!(
                 ObjectNotInPrerequisiteState,
-                "plain table \"{}\" is not yet the original at the source", self.relation.name
+                "the source does not own plain table \"{}\" yet", self.relation.name
             ));
         }
         let batch = self.scan(from, Some(PAGE_ROWS)).await?.try_next().await?;

@@ -63,7 +63,7 @@ impl WriteGuard {
             if matches!(from.role, Role::Copy | Role::Stale(_)) {
                 let to = Ownership { role: Role::Stale(node.world.randomness.id()), ..from };
                 if let Err(error) = Box::pin(PlainTables::new(node, self.database).transfer(*suid, from, to)).await {
-                    tracing::warn!(%suid, %error, "a plain table was written during its handover, and may differ from the original");
+                    tracing::warn!(%suid, %error, "a plain table written during its handover may have diverged");
                 }
             }
             if from.role == Role::Diverged && from.inherited.is_some() && *only_deletes {
@@ -80,9 +80,9 @@ impl WriteGuard {
             if !is_kept {
                 outcome = Err(error!(
                     StatementCompletionUnknown,
-                    "the other cluster has taken over a plain table during the write"
+                    "the other cluster took over a plain table during the write"
                 )
-                .with_hint("Read it there to see whether the write has arrived"));
+                .with_hint("Query the table in that cluster to see whether the write arrived"));
             }
         }
         let is_sync = catalog.outbound(self.database).is_some_and(|outbound| outbound.mode == Mode::Sync)
@@ -90,9 +90,9 @@ impl WriteGuard {
         if is_sync && self.relations.keys().any(|suid| is_disputed(&catalog, self.database, *suid)) {
             return Err(error!(
                 StatementCompletionUnknown,
-                "the write is in this cluster, but the other one keeps its own rows of the plain table"
+                "the write was applied in this cluster, but the plain table has diverged in the other cluster"
             )
-            .with_hint("SHOW REPLICAS says what to do. TAKE OVER FORCE here ends the waiting for the other cluster"));
+            .with_hint("See SHOW REPLICAS, or run TAKE OVER FORCE here to stop waiting for the other cluster"));
         }
         outcome
     }

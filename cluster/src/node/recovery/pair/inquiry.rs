@@ -78,7 +78,7 @@ impl LinkState {
     pub(super) fn latest_start(&self, direction: Direction, link: u64) -> Result<u64> {
         self.vgroups.iter().try_fold(0, |latest, vgroup| match (&vgroup.pairing, vgroup.flow(direction)) {
             (Some(pairing), Some(flow)) if flow.link == link => Ok(pairing.born.max(latest)),
-            _ => Err(error!(ObjectNotInPrerequisiteState, "not all vgroups have begun the replication link yet")),
+            _ => Err(error!(ObjectNotInPrerequisiteState, "not all vgroups have started the replication link yet")),
         })
     }
 
@@ -99,7 +99,7 @@ impl LinkState {
 
     fn behind(&self) -> Error {
         let why = if self.stopped { "it is stopped" } else { self.note.as_deref().unwrap_or("it makes no progress") };
-        error!(ObjectNotInPrerequisiteState, "a link has not caught up: {why}")
+        error!(ObjectNotInPrerequisiteState, "a replication link has not caught up: {why}")
     }
 }
 
@@ -124,7 +124,7 @@ impl<'a> Party<'a> {
         Ok([Self::local(node, database), Self { node, database, source }])
     }
 
-    /// Sends a request to this cluster and decodes its response.
+    /// Sends a request to the cluster that this handle represents, and decodes its response.
     pub(super) async fn ask<T: DeserializeOwned>(&self, inquiry: Inquiry) -> Result<T> {
         match &self.source {
             Some((talk, link)) => talk.ask(Question::Inquire(*link, inquiry)).await,
@@ -176,7 +176,7 @@ impl Node {
                 FeatureNotSupported,
                 "some dnodes run an older version, which cannot compare two clusters"
             )
-            .with_hint("SHOW VERSIONS names them: upgrade both clusters first"));
+            .with_hint("Upgrade both clusters first. SHOW VERSIONS lists the version of each dnode"));
         }
         let contents = Contents::new(self, id)?;
         let Contents { plane, catalog, database } = &contents;

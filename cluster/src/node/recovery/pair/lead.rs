@@ -33,11 +33,9 @@ impl Node {
         let seconds = AHEAD_MAX_MS / 1_000;
         Err(error!(
             ObjectNotInPrerequisiteState,
-            "the {role} has written at a time more than {seconds} s ahead of the other's clock"
+            "the {role} has written at a time more than {seconds} s ahead of the other cluster's clock"
         )
-        .with_hint(
-            "Set the clocks right. It goes on when that time has come, or after ALTER REPLICA … ACCEPT CLOCK LEAD",
-        ))
+        .with_hint("Correct the clocks. Replication resumes at that time, or after ALTER REPLICA … ACCEPT CLOCK LEAD"))
     }
 
     /// Runs ALTER REPLICA … ACCEPT CLOCK LEAD, after which all vgroups of both clusters continue above the highest
@@ -53,13 +51,13 @@ impl Node {
             }
             let (name, lead_ms) = (&database.name, version_ms(version) - self.time_ms());
             if lead_ms <= AHEAD_MAX_MS {
-                notes.push(format!("database \"{name}\" has no lead over this cluster's clock"));
+                notes.push(format!("database \"{name}\" is not ahead of this cluster's clock"));
                 continue;
             }
             for party in &parties {
                 party.ask::<()>(Inquiry::AcceptLead(version)).await?;
             }
-            notes.push(format!("both clusters date the changes of database \"{name}\" {} s ahead", lead_ms / 1_000));
+            notes.push(format!("both clusters accepted a clock lead of {} s for database \"{name}\"", lead_ms / 1_000));
         }
         Ok(notes)
     }

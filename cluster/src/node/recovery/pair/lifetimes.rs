@@ -33,7 +33,7 @@ fn running_link(catalog: &Catalog, database: DatabaseId) -> Result<u64> {
 /// shows the reason.
 fn or_postponed<T>(vgroup: VgroupId, confirmed: Result<Vec<T>>) -> Vec<T> {
     confirmed.unwrap_or_else(|error| {
-        tracing::info!(%vgroup, %error, "tables whose TTL has ended stay until the other cluster confirms that");
+        tracing::info!(%vgroup, %error, "keeping expired tables until the other cluster confirms their TTL");
         Vec::new()
     })
 }
@@ -117,7 +117,7 @@ impl Node {
             let Some(hashes) = head.hashes.intersect(own) else { continue };
             while pairing(replica, Direction::In, link)?.1.mark(hashes).is_none_or(|mark| mark.version < head.written) {
                 if tokio::time::Instant::now() > deadline {
-                    fail!(ObjectNotInPrerequisiteState, "the link has not caught up");
+                    fail!(ObjectNotInPrerequisiteState, "the replication link has not caught up");
                 }
                 tokio::time::sleep(POLL).await;
             }

@@ -77,8 +77,8 @@ fn first_link(source: Other, sink: Other) -> u64 {
 fn try_link(catalog: &Catalog, own: &Database, schema: &Schema) -> Result<(Catalog, Vec<Joined>)> {
     let name = &own.name;
     if own.options.precision != schema.database.options.precision {
-        return Err(error!(DatatypeMismatch, "database \"{name}\" has another PRECISION at the source")
-            .with_hint("Drop it here: the replica creates it as it is there"));
+        return Err(error!(DatatypeMismatch, "database \"{name}\" has a different PRECISION at the source")
+            .with_hint("Drop the database here. The replica then creates it with the source's options"));
     }
     let (mut trial, replica) = (catalog.clone(), String::new());
     trial.replication.replicas.insert(replica.clone(), unnamed(Url(String::new()), schema.cluster));
@@ -88,9 +88,9 @@ fn try_link(catalog: &Catalog, own: &Database, schema: &Schema) -> Result<(Catal
     if let Some((table, _)) = drops.first() {
         return Err(error!(
             ObjectNotInPrerequisiteState,
-            "the source has taken \"{table}\" of database \"{name}\" from here, and dropped it"
+            "table \"{table}\" of database \"{name}\" was replicated to the source and then dropped there"
         )
-        .with_hint("Drop it here too; or remove the database from the replica there, and add it again"));
+        .with_hint("Drop it here too, or remove the database from the source's replica and add it again"));
     }
     Ok((trial, joined))
 }
@@ -159,8 +159,11 @@ impl Node {
     ) -> Result<Option<Transfer>> {
         let (name, suid, theirs) = (&table.own.name, table.own.suid, table.record);
         if from.role == Role::Original && matches!(theirs.role, Role::Unchecked | Role::Diverged) {
-            return Err(conflict(name, "the source has rows in it that the original here lacks")
-                .with_hint("At the source, save them with CREATE TABLE … AS and TRUNCATE the table"));
+            return Err(conflict(
+                name,
+                "the source's copy has rows that are missing from the original in this cluster",
+            )
+            .with_hint("At the source, save them with CREATE TABLE … AS and TRUNCATE the table"));
         }
         if from.role != Role::Original || theirs.writer != source.cluster {
             return Ok(None);
@@ -170,9 +173,11 @@ impl Node {
         let is_empty = contents.checksum().await? == 0;
         let theirs = Ownership { inherited: theirs.inherited.filter(|_| !is_empty), ..theirs };
         if !contents.is_replaceable(talk, source.database, theirs.inherited).await? {
-            return Err(conflict(name, "a plain table is written in one cluster only, and this one has rows that the source lacks, or deletes").with_hint(
-                "To keep this cluster's table, start the opposite direction first. To take the source's, save the rows here with \
-                 CREATE TABLE … AS and TRUNCATE the table",
+            let why =
+                "only one cluster can write a plain table, and this cluster has rows or deletes that the source lacks";
+            return Err(conflict(name, why).with_hint(
+                "To keep this cluster's table, start the opposite direction first. To take the source's, save the rows \
+                 here with CREATE TABLE … AS and TRUNCATE the table",
             ));
         }
         // Clients may still write until the link starts, so the table is compared again then.
@@ -208,11 +213,12 @@ impl Node {
         let request =
             LinkRequest { source, sink, outbound, opposite, restarts, source_loss: partner_loss, sink_loss: own_loss };
         let answer = self.ask_partner::<Option<Outbound>>(talk, PartnerQuestion::Link(request)).await?;
-        let outbound = answer.ok_or_else(|| needs_upgrade("begin this link"))?;
+        let outbound = answer.ok_or_else(|| needs_upgrade("start this replication link"))?;
         let fate = match outbound {
-            Some(_) => "rows that only one side has deleted since then come back",
+            Some(_) => "rows that only one cluster has deleted since then will reappear",
             None => {
-                "rows that the source has deleted since then stay here. The two are compared after the copy, and SHOW REPLICAS says if they differ"
+                "rows that the source has deleted since then stay here. The clusters are compared after \
+                 the initial copy, and SHOW REPLICAS reports any difference"
             }
         };
         let inbound = Some((link, name.to_owned()));

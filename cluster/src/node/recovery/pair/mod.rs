@@ -74,7 +74,7 @@ pub(super) struct Pairs {
     taking: Semaphore,
     /// The time of the last pull request for each vgroup that this dnode leads.
     asked: Mutex<BTreeMap<VgroupId, Instant>>,
-    /// For each such vgroup, the cursor that its sink last requested in a round of several pages.
+    /// For each vgroup that this dnode leads, the cursor that its sink last requested in a round of several pages.
     cursors: Mutex<BTreeMap<VgroupId, Cursor>>,
     /// The vgroups whose writers do not wait for the sink until it has caught up.
     unawaited: Mutex<BTreeSet<VgroupId>>,
@@ -175,7 +175,7 @@ impl Node {
             }
             Job::LimitBacklog(vgroup) => {
                 if let Err(error) = self.limit_backlog(vgroup).await {
-                    tracing::warn!(%vgroup, %error, "could not limit the deletes that are kept for another cluster");
+                    tracing::warn!(%vgroup, %error, "could not limit the deletes retained for a replication link");
                 }
             }
             Job::Take(vgroup, link) => self.keep_taking(vgroup, link).await,

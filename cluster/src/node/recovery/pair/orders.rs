@@ -55,9 +55,8 @@ pub(super) fn free_name(catalog: &Catalog, in_use: &[String]) -> String {
 fn unknown_replica(catalog: &Catalog, name: &str) -> Error {
     let mut subscribers = catalog.replication.pairs.values().filter_map(|paired| paired.outbound.as_ref());
     match subscribers.find(|outbound| outbound.replica == name) {
-        Some(outbound) => {
-            no_replica(name).with_hint(format!("It belongs to the sink {}: say the statement there", outbound.sink))
-        }
+        Some(outbound) => no_replica(name)
+            .with_hint(format!("The replica belongs to the sink {}: run the statement there", outbound.sink)),
         None => no_replica(name),
     }
 }
@@ -109,8 +108,8 @@ impl Node {
                         replicas.iter().any(|(of, _)| !chosen(&catalog, of, std::slice::from_ref(name)).is_empty())
                     };
                     if let Some(missing) = names.iter().find(|name| !has(name)) {
-                        return Err(error!(UndefinedObject, "database \"{missing}\" is not taken by this replica")
-                            .with_hint("SHOW REPLICAS lists them"));
+                        return Err(error!(UndefinedObject, "database \"{missing}\" is not part of this replica")
+                            .with_hint("SHOW REPLICAS lists the databases of each replica"));
                     }
                 }
                 let mut notes = Vec::new();
@@ -127,7 +126,7 @@ impl Node {
     pub(super) fn may_pair(&self) -> Result<()> {
         let catalog = self.catalog();
         if catalog.level < level::PAIRS {
-            return Err(level::too_low("has no replicas"));
+            return Err(level::too_low("does not support replication links"));
         }
         if catalog.is_standby() { Err(standby::read_only()) } else { Ok(()) }
     }
@@ -144,7 +143,7 @@ impl Node {
         let Greeting { hello, replicas: in_use, .. } = self.greeting(&talk, false).await?;
         if hello.cluster == catalog.cluster_id {
             return Err(error!(InvalidParameterValue, "{source} is this cluster itself, or a copy of its files")
-                .with_hint("CREATE REPLICA is said to the sink, and names the source"));
+                .with_hint("Run CREATE REPLICA on the sink, with the URL of the source"));
         }
         let mut replica = Replica { source, sink: self.settings.endpoint.clone(), ..unnamed(url, hello.cluster) };
         let is_named = !named.is_empty();
@@ -191,8 +190,10 @@ impl Node {
         databases: &[String],
     ) -> Result<Vec<String>> {
         let (list, opposite) = (databases.join(", "), self.catalog().partners.opposites.get(name).cloned());
-        let mut notes = vec![format!("replica {name} takes {list} from {}", replica.source)];
-        notes.extend(opposite.iter().map(|opposite| format!("replica {opposite} takes {list} from {}", replica.sink)));
+        let mut notes = vec![format!("replica {name} replicates {list} from {}", replica.source)];
+        notes.extend(
+            opposite.iter().map(|opposite| format!("replica {opposite} replicates {list} from {}", replica.sink)),
+        );
         notes.extend(self.link_databases(talk, name, replica, databases).await?);
         if replica.users {
             notes.extend(self.start_users(self.greet(talk, replica).await?, opposite.is_some()).await?);
@@ -234,7 +235,8 @@ impl Node {
         let (here, there) = (&own.options, &theirs.options);
         let mut notes = Vec::from_iter(note);
         if here.keep_minutes != there.keep_minutes {
-            notes.push(format!("database \"{database}\" has another KEEP at the source: each cluster goes by its own"));
+            notes
+                .push(format!("database \"{database}\" has a different KEEP at the source: each cluster uses its own"));
         }
         if here.replica != there.replica {
             notes.push(format!(
@@ -307,7 +309,7 @@ impl Node {
                 let has_mode = options.iter().any(|option| matches!(option, Alteration::Mode(_)));
                 for (database, link) in chosen(&self.catalog(), name, &[]).into_iter().filter(|_| has_mode) {
                     self.tell_mode(database.id, link).await.map_err(|error| {
-                        error.with_detail("The source hears of the mode when the link works again.")
+                        error.with_detail("The new mode takes effect at the source when the link recovers.")
                     })?;
                 }
                 Ok(notes)
@@ -344,14 +346,16 @@ impl Node {
         let (going, running): (Vec<_>, Vec<_>) = chosen(&catalog, name, &[]).into_iter().partition(may_go);
         if going.is_empty() && !running.is_empty() {
             return Err(error!(ObjectInUse, "replica \"{name}\" is running")
-                .with_hint(format!("ALTER REPLICA {name} STOP first, or say FORCE")));
+                .with_hint(format!("Run ALTER REPLICA {name} STOP first, or use FORCE")));
         }
         if running.is_empty() {
             self.change_pairs(ReplicationChange::Alter(name.to_owned(), Alteration::Stopped(true))).await?;
         }
         let mut notes = self.unlink(name, replica, going).await?;
         notes.extend(
-            running.iter().map(|(database, _)| format!("database \"{}\" is not stopped, and stays", database.name)),
+            running.iter().map(|(database, _)| {
+                format!("database \"{}\" is not stopped, so it stays in the replica", database.name)
+            }),
         );
         if running.is_empty() {
             self.change_pairs(ReplicationChange::Drop(name.to_owned())).await?;
@@ -373,7 +377,7 @@ impl Node {
         }
         if replica.note.as_deref() == Some(STOPPED_IN_COPY) {
             return Ok(vec![
-                "the source was not told, since the original of this data directory may still take its changes"
+                "the source was not notified, because the original of this data directory may still replicate from it"
                     .to_owned(),
             ]);
         }
@@ -385,7 +389,8 @@ impl Node {
             };
             notes.extend(told.err().map(|error| {
                 format!(
-                    "the source was not told ({error}): if it lives, say DROP SUBSCRIBER OF DATABASE {} there",
+                    "could not notify the source ({error}): if it still exists, run DROP SUBSCRIBER OF \
+                     DATABASE {} there",
                     database.name
                 )
             }));

@@ -76,7 +76,7 @@ impl Greeting {
 /// operation.
 pub(super) fn needs_upgrade(what: &str) -> Error {
     error!(FeatureNotSupported, "one of the two clusters runs an older version, which cannot {what}")
-        .with_hint("SHOW VERSIONS names the dnodes: upgrade them first")
+        .with_hint("Upgrade the older dnodes first. SHOW VERSIONS lists them")
 }
 
 impl Node {
@@ -114,7 +114,7 @@ impl Node {
         question: PartnerQuestion,
     ) -> Result<Bytes> {
         if catalog.level < level::PARTNERS {
-            return Err(needs_upgrade("answer this question"));
+            return Err(needs_upgrade("handle this request"));
         }
         let linked = |catalog: &Catalog, link| {
             let database = Arc::clone(subscribed(catalog, link)?);

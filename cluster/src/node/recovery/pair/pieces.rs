@@ -116,7 +116,7 @@ fn cut_row(chunk: &Chunk) -> Vec<Chunk> {
             bytes = 0;
         }
         bytes += more;
-        parts.last_mut().expect("a part was just begun").columns.push(column);
+        parts.last_mut().expect("the first column starts a part").columns.push(column);
     }
     parts
 }

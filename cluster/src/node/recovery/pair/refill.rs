@@ -145,7 +145,7 @@ impl<'a> Refill<'a> {
     /// Decodes the rows in the source's response, maps them to local ids and gives them `version`.
     fn translate(&self, entry: Vec<u8>, relation: &Relation, version: u64) -> Result<Option<Chunk>> {
         let entry = storage::entry::decode(entry.into())
-            .map_err(|why| error!(ProtocolViolation, "the source's rows cannot be read: {why}"))?;
+            .map_err(|why| error!(ProtocolViolation, "could not decode the rows from the source: {why}"))?;
         let Some(Operation::Write(chunk)) = entry.operations.into_iter().next() else { return Ok(None) };
         let catalog = self.node.catalog();
         let altered = || {

@@ -54,12 +54,17 @@ impl Repair {
             Self::DropChildren(names) => write(contents, vec![Change::DropTables { suid, names }]).await,
             Self::DeleteRows(rows) => {
                 if !relation.is_time_series() && contents.catalog.check_writable(database, suid).is_ok() {
-                    fail!(ObjectNotInPrerequisiteState, "plain table \"{}\" is not a copy on either side", shape.name);
+                    fail!(
+                        ObjectNotInPrerequisiteState,
+                        "cannot repair plain table \"{}\": both clusters own it",
+                        shape.name
+                    );
                 }
                 if matches!(contents.catalog.ownership(database, suid).role, Role::Unchecked | Role::Diverged) {
                     fail!(
                         ObjectNotInPrerequisiteState,
-                        "plain table \"{}\" has rows that a takeover missed, which a repair would erase; SHOW REPLICAS says how to save them",
+                        "cannot repair plain table \"{}\": that would delete rows that a takeover missed; SHOW \
+                         REPLICAS explains how to save them",
                         shape.name
                     );
                 }

@@ -241,7 +241,7 @@ impl Node {
         if greeting.hello.cluster != replica.cluster {
             fail!(
                 ObjectNotInPrerequisiteState,
-                "another cluster answers at {} than the replica was created for",
+                "the cluster at {} is not the one that the replica was created for",
                 replica.source
             );
         }

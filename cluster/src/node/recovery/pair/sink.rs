@@ -38,7 +38,7 @@ use crate::peers::recovery::{Pull, Pulled};
 use crate::plane::Plane;
 use crate::vgroup::{Replica, failed};
 
-/// The delay between two rounds that no writer waits for. Each round costs both clusters a sync of their logs.
+/// The delay between two pull rounds of an asynchronous link. Each round costs both clusters a sync of their logs.
 const REST: Duration = Duration::from_millis(100);
 
 /// The task that pulls changes from the source for one sink vgroup.

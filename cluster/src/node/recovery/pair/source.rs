@@ -40,7 +40,7 @@ pub(super) fn subscribed(catalog: &Catalog, link: u64) -> Result<&Arc<Database>>
     linked(catalog, link).and_then(|id| catalog.database_by_id(id)).ok_or_else(|| {
         error!(
             UndefinedObject,
-            "the source does not know this subscriber: it was dropped there, or that is another cluster"
+            "the source does not know this subscriber: it was dropped there, or the source is a different cluster"
         )
         .with_hint("Remove the database from the replica and add it again")
     })
@@ -179,8 +179,11 @@ impl Node {
         let Wish { link, hashes, after: mark, .. } = *wish;
         let (pairing, flow) = pairing(replica, Direction::Out, link)?;
         if mark < flow.mark(hashes) || mark.is_some_and(|mark| mark.version < flow.floor) {
-            return Err(error!(ObjectNotInPrerequisiteState, "one of the clusters has lost what the other had of it")
-                .with_hint("Remove the database from the replica and add it again"));
+            return Err(error!(
+                ObjectNotInPrerequisiteState,
+                "one of the clusters has lost changes that were already replicated"
+            )
+            .with_hint("Remove the database from the replica and add it again"));
         }
         let vnode = replica.shard.vnode().map_err(failed)?;
         if mark != flow.mark(hashes) && mark.is_some_and(|mark| vnode.has_never_given(mark)) {
@@ -251,7 +254,11 @@ impl Node {
         if outbound.mode == Mode::SyncOrAsync {
             unawaited.lock().insert(id);
         }
-        fail!(StatementCompletionUnknown, "it has not confirmed within {} ms", self.settings.leader_wait_ms)
+        fail!(
+            StatementCompletionUnknown,
+            "the sink did not confirm the write within {} ms",
+            self.settings.leader_wait_ms
+        )
     }
 }
 
@@ -266,7 +273,7 @@ fn packed(Given { page, rows, cursor }: Given) -> Pulled {
 
 /// Returns the 40003 error for a write that was applied locally but may not have reached the sink.
 fn unconfirmed(sink: &str, why: &Error) -> Error {
-    error!(StatementCompletionUnknown, "the write is in this cluster, and it is not known whether in {sink}")
+    error!(StatementCompletionUnknown, "the write was applied in this cluster, but may not have reached {sink}")
         .with_detail(note_of(why))
-        .with_hint("It gets there when the link works again. If that cluster is lost, TAKE OVER FORCE ends the waiting")
+        .with_hint("It is replicated when the link recovers. If the sink is lost, run TAKE OVER FORCE to stop waiting")
 }

@@ -42,7 +42,7 @@ fn chosen(catalog: &Catalog, names: &[String]) -> Result<Vec<Arc<Database>>> {
     };
     if pairs.values().any(|paired| paired.other.cluster != first.other.cluster) {
         return Err(error!(ObjectNotInPrerequisiteState, "databases are replicated with several clusters")
-            .with_hint("Name those of the one that is meant: TAKE OVER DATABASE d, …"));
+            .with_hint("List the databases to take over: TAKE OVER DATABASE d, …"));
     }
     Ok(pairs.keys().filter_map(|id| catalog.database_by_id(*id).cloned()).collect())
 }
@@ -69,10 +69,10 @@ pub(super) async fn take_over(
             false => tables.request_handover(&database.name).await.map_err(|error| match error.fields().hint {
                 Some(_) => error,
                 None => error
-                    .with_hint("Both directions must be running. If the other cluster is lost, say TAKE OVER FORCE"),
+                    .with_hint("Both directions must be running. If the other cluster is lost, run TAKE OVER FORCE"),
             })?,
         };
-        notes.push(format!("database \"{}\" is taken over; plain tables that changed hands: {count}", database.name));
+        notes.push(format!("took over database \"{}\"; plain tables that changed owner: {count}", database.name));
     }
     node.refresh_dnodes().await;
     Ok(notes)
@@ -147,7 +147,7 @@ impl<'a> PlainTables<'a> {
                 ObjectNotInPrerequisiteState,
                 "database \"{name}\" is replicated in one direction only"
             )
-            .with_hint("Start the opposite direction first. If the other cluster is lost, say TAKE OVER FORCE"));
+            .with_hint("Start the opposite direction first. If the other cluster is lost, run TAKE OVER FORCE"));
         };
         let talk = node.talk_about(id).await?;
         // The schema sync job does the same work concurrently, so ignore a conflict with it.
@@ -166,12 +166,13 @@ impl<'a> PlainTables<'a> {
                 return Ok(wanted.len());
             }
             if Instant::now() > deadline {
-                let why =
-                    followed.err().map_or_else(|| "The source has kept them".to_owned(), |error| error.to_string());
-                return Err(error!(StatementCompletionUnknown, "the handover of database \"{name}\" has not ended")
+                let why = followed
+                    .err()
+                    .map_or_else(|| "The source still owns the plain tables".to_owned(), |error| error.to_string());
+                return Err(error!(StatementCompletionUnknown, "the handover of database \"{name}\" timed out")
                     .with_detail(why)
                     .with_hint(
-                        "It ends by itself when the link works. TAKE OVER FORCE on either side ends it at once",
+                        "It completes when the link recovers. To end it now, run TAKE OVER FORCE on either cluster",
                     ));
             }
             tokio::time::sleep(POLL).await;
@@ -191,13 +192,13 @@ impl<'a> PlainTables<'a> {
                 || copies(catalog, database).iter().all(|(_, record)| record.follows())
         };
         let Ok(catalog) = timeout_at(self.node.deadline(), self.node.catalog_when(is_ready)).await else {
-            return Err(error!(ObjectNotInPrerequisiteState, "plain tables are still being replaced by the source's")
+            return Err(error!(ObjectNotInPrerequisiteState, "plain tables are still being copied from the source")
                 .with_hint("Try again when `marigraph replica diff` shows 0"));
         };
         let copies = copies(&catalog, database);
         match catalog.link_failure(database).filter(|_| copies.iter().any(|(_, record)| !record.follows())) {
             Some(why) => Err(error!(ObjectNotInPrerequisiteState, "the replica is interrupted: {why}")
-                .with_hint("Resolve that first")),
+                .with_hint("Resolve the interruption, then run TAKE OVER again")),
             None => Ok(copies.into_iter().map(|(suid, _)| suid).collect()),
         }
     }

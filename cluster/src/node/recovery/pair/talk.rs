@@ -67,7 +67,7 @@ impl Question {
         let refused = || {
             error!(
                 FeatureNotSupported,
-                "SUBSCRIBE takes the questions of a Marigraph cluster that speaks protocol {PROTOCOL}"
+                "SUBSCRIBE accepts only requests from a Marigraph cluster that uses protocol {PROTOCOL}"
             )
             .with_hint("Upgrade the older of the two clusters")
         };
@@ -82,14 +82,14 @@ impl Talk {
     /// Sends a request to the source and decodes its response.
     pub(super) async fn ask<T: DeserializeOwned>(&self, question: Question) -> Result<T> {
         let answer = self.0.ask([&[PROTOCOL], &encode(&question)[..]].concat()).await?;
-        decode(&answer).map_err(|why| error!(ProtocolViolation, "the source's answer cannot be read: {why}"))
+        decode(&answer).map_err(|why| error!(ProtocolViolation, "could not decode the source's response: {why}"))
     }
 }
 
 impl Node {
     /// Returns the connector for reaching source clusters. Fails if this dnode has none.
     pub(super) fn sources(&self) -> Result<&dyn Sources> {
-        self.world.sources.as_deref().ok_or_else(|| Error::internal("this dnode has no way to other clusters"))
+        self.world.sources.as_deref().ok_or_else(|| Error::internal("this dnode cannot connect to other clusters"))
     }
 
     /// Connects to the source cluster at `url`.

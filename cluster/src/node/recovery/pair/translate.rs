@@ -19,11 +19,11 @@ pub(super) type Stranger = (Suid, Option<ColumnId>);
 
 /// Decodes a page and its rows from the bytes that the source sent.
 pub(super) fn unpacked(entry: Vec<u8>) -> Result<(Page, Vec<Chunk>)> {
-    let damaged = |why: &dyn std::fmt::Display| error!(ProtocolViolation, "the source's page cannot be read: {why}");
+    let damaged = |why: &dyn std::fmt::Display| error!(ProtocolViolation, "could not decode the source's page: {why}");
     let mut operations = storage::entry::decode(entry.into()).map_err(|why| damaged(&why))?.operations.into_iter();
-    let Some(Operation::Pair(Pair::Take(page))) = operations.next() else { return Err(damaged(&"it is none")) };
+    let Some(Operation::Pair(Pair::Take(page))) = operations.next() else { return Err(damaged(&"no page header")) };
     let rows = |operation| {
-        if let Operation::Write(chunk) = operation { Ok(chunk) } else { Err(damaged(&"it has more than rows")) }
+        if let Operation::Write(chunk) = operation { Ok(chunk) } else { Err(damaged(&"unexpected operation")) }
     };
     Ok((*page, operations.map(rows).collect::<Result<_>>()?))
 }
@@ -82,7 +82,7 @@ impl<'a> Translation<'a> {
                 }
                 Some(own) => fail!(
                     DatatypeMismatch,
-                    "\"{}\" of \"{}\" is {} at the source",
+                    "column \"{}\" of \"{}\" has a different type at the source: {}",
                     own.name,
                     relation.name,
                     column.data_type
@@ -112,9 +112,9 @@ impl<'a> Translation<'a> {
         if relation.kind == RelationKind::Super && is_defined {
             return Err(error!(
                 DuplicateTable,
-                "the two clusters disagree about \"{name}\": it is a child table only there"
+                "the two clusters disagree about \"{name}\": it is a child table only at the source"
             )
-            .with_hint("Drop or rename on one side what stands in the way"));
+            .with_hint("Drop or rename the conflicting object in one of the clusters"));
         }
         let id =
             |id| if ChildTable::is_hidden_tag(id) { Some(id) } else { own(twin, &relation.tags, id).map(|tag| tag.id) };

@@ -26,7 +26,7 @@ fn describe_change(catalog: &Catalog, theirs: &UserRecord, site: Site, both_ways
         (None, Some(_)) => "is created again",
         (Some(_), Some(_)) => "is overwritten, with password and settings,",
     };
-    Some(format!("user \"{name}\" {fate} {place}: the {other} has changed it later"))
+    Some(format!("user \"{name}\" {fate} {place}: the {other} has a more recent change"))
 }
 
 impl Node {

@@ -24,9 +24,9 @@ use crate::node::Node;
 /// The number of tables whose rows are compared together.
 const TABLES_AT_ONCE: usize = 256;
 
-/// The width of the widest buckets for a time series, in seconds. The next constant is the width for a plain table, in
-/// row ids.
+/// The time range, in seconds, that one checksum covers in the first pass over a time-series table.
 const DAY_S: i64 = 86_400;
+/// The number of row ids that one checksum covers in the first pass over a plain table.
 const ROW_IDS: i64 = 1 << 14;
 
 /// The indexes of the two clusters in a [`Comparison`].
@@ -45,11 +45,11 @@ fn chosen_databases(catalog: &Catalog, request: &Verification) -> Result<Vec<Arc
     };
     let chosen: Vec<Arc<Database>> = catalog.databases.values().filter(is_chosen).cloned().collect();
     let refusal = match request.databases.iter().find(|name| chosen.iter().all(|database| database.name != **name)) {
-        Some(name) => error!(UndefinedObject, "database \"{name}\" is not taken by this replica"),
-        None if chosen.is_empty() => error!(UndefinedObject, "this cluster takes no database of another one"),
+        Some(name) => error!(UndefinedObject, "database \"{name}\" is not part of this replica"),
+        None if chosen.is_empty() => error!(UndefinedObject, "this cluster is not the sink of any replicated database"),
         None => return Ok(chosen),
     };
-    Err(refusal.with_hint("Run it at the sink. SHOW REPLICAS lists what a cluster takes"))
+    Err(refusal.with_hint("Run VERIFY REPLICA on the sink. SHOW REPLICAS lists the replicated databases"))
 }
 
 impl Node {
@@ -105,7 +105,7 @@ impl Verifier<'_> {
                     self.verify_relation(&catalog, relation, &shape).await?;
                 }
                 None if reported.contains_key(&bucket) => {}
-                None => self.findings.add(Some(name), FindingStatus::Unknown, "it was altered meanwhile".to_owned()),
+                None => self.findings.add(Some(name), FindingStatus::Unknown, "it was altered concurrently".to_owned()),
             }
         }
         Ok(())

@@ -169,13 +169,14 @@ impl Node {
             let is_silent = asked.entry(vgroup.id).or_insert_with(Instant::now).elapsed() > SILENT_MAX;
             let what = match (unawaited.contains(&vgroup.id), is_silent) {
                 (true, _) => "is behind, and writers do not wait for it",
-                (_, true) => "does not ask for changes, and deletes are kept for it",
+                (_, true) => "is not pulling changes, so deletes are retained for it",
                 _ => continue,
             };
             said.insert(
                 name,
                 format!(
-                    "the subscriber of \"{name}\" {what}. If it is gone for good: DROP SUBSCRIBER OF DATABASE {name}"
+                    "the subscriber of \"{name}\" {what}. If it is permanently lost, run DROP SUBSCRIBER OF \
+                     DATABASE {name}"
                 ),
             );
         }

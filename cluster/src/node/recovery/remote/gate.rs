@@ -88,7 +88,7 @@ impl Node {
         self.ask_for_round(database, Duration::from_millis(self.settings.leader_wait_ms)).await.map_err(|why| {
             let known = Some(why.state()).filter(|state| *state != SqlState::StatementCompletionUnknown);
             let state = known.unwrap_or(SqlState::CannotConnectNow);
-            because(Error::new(state, "nothing was changed, since the remote log cannot take it"), &why)
+            because(Error::new(state, "nothing was changed because the remote WAL is unavailable"), &why)
         })
     }
 
@@ -108,7 +108,7 @@ impl Node {
             }
             // If the remote WAL was turned off in the meantime, the failed round still counts as a failure.
             if is_final || !self.is_remote(database) {
-                let unknown = "it is not known whether the change lasts: it was made, and the remote log may lack it";
+                let unknown = "the change was applied, but may be missing from the remote WAL";
                 return Err(because(Error::new(SqlState::StatementCompletionUnknown, unknown), &why));
             }
         }
@@ -121,6 +121,6 @@ impl Node {
         };
         let patience = patience + Duration::from_millis(linger_ms.into());
         let asked = timeout(patience, self.assign_to_leader(VgroupId::MNODE, Task::Store(database))).await;
-        asked.map_err(|_| error!(IoError, "the remote log has not got on for {} s", patience.as_secs()))?.map(drop)
+        asked.map_err(|_| error!(IoError, "remote WAL upload timed out after {} s", patience.as_secs()))?.map(drop)
     }
 }

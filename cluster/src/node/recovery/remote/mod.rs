@@ -21,8 +21,8 @@ const PAUSE: Duration = Duration::from_millis(250);
 
 /// Returns the 55006 error which reports that another cluster has taken over the remote WAL.
 fn deposed(archive: &Archive, heir: Owner) -> Error {
-    error!(ObjectInUse, "cluster {:016x} has taken over the remote log in {}", heir.cluster, archive.url())
-        .with_hint("Connect to that one, and stop this one")
+    error!(ObjectInUse, "cluster {:016x} has taken over the remote WAL in {}", heir.cluster, archive.url())
+        .with_hint("Connect to that cluster, and stop this one")
 }
 
 /// Returns the 3D000 error for a dropped database, for which no round can store anything.
@@ -37,8 +37,8 @@ impl Node {
         match archive.owners().await?.pop() {
             Some(last) if last.cluster == self.catalog().cluster_id => Ok(last),
             Some(heir) => Err(deposed(archive, heir)),
-            None => Err(error!(IoError, "{} has lost the remote log", archive.url())
-                .with_hint("See that the store is mounted. If it was emptied, set WAL_REMOTE to '' and back")),
+            None => Err(error!(IoError, "the remote WAL is missing from {}", archive.url())
+                .with_hint("Check that the object store is mounted. If it was emptied, set WAL_REMOTE to '' and back")),
         }
     }
 

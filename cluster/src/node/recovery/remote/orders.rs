@@ -25,7 +25,7 @@ impl Node {
     pub(in crate::node::recovery) async fn probe_remote(self: &Arc<Self>, url: &str) -> Result<(Archive, bool)> {
         let catalog = self.catalog();
         if catalog.level < level::REMOTE_LOG {
-            return Err(level::too_low("has no remote log"));
+            return Err(level::too_low("does not support a remote WAL"));
         }
         if catalog.is_standby() {
             return Err(standby::read_only());
@@ -34,8 +34,10 @@ impl Node {
         archive.probe(self.world.randomness.id()).await?;
         match archive.owners().await?.pop() {
             Some(other) if other.cluster != catalog.cluster_id => {
-                Err(error!(ObjectInUse, "{} has the remote log of cluster {:016x}", archive.url(), other.cluster)
-                    .with_hint("Name another prefix. `marigraph serve --recover-from` takes that one over"))
+                Err(error!(ObjectInUse, "{} holds the remote WAL of cluster {:016x}", archive.url(), other.cluster)
+                    .with_hint(
+                        "Use another prefix, or take over that remote WAL with `marigraph serve --recover-from`",
+                    ))
             }
             own => Ok((archive, own.is_some())),
         }
@@ -53,7 +55,7 @@ impl Node {
             (Some(""), None) => return Ok(Vec::new()),
             (Some(""), Some(_)) => return self.end_remote(database).await,
             (Some(url), _) => self.archive_with_base(database, url).await?,
-            (None, None) => fail!(ObjectNotInPrerequisiteState, "the remote log was ended meanwhile"),
+            (None, None) => fail!(ObjectNotInPrerequisiteState, "the remote WAL was turned off by another statement"),
             (None, Some(_)) => {}
         }
         let linger_ms = linger_ms.or(before).or(Some(LINGER_MS));
@@ -70,8 +72,8 @@ impl Node {
         let is_own_choice = !in_cluster_archive(&catalog).contains(&database);
         if let Some(other) = catalog.recovery.archives.get(&database).filter(|own| own.url != url && is_own_choice) {
             let option = if self.is_remote(database) { "WAL_REMOTE" } else { "WAL_ARCHIVE" };
-            return Err(error!(ObjectNotInPrerequisiteState, "the log of the database goes to {} already", other.url)
-                .with_hint(format!("It has one store: name that, or end it first by {option} ''")));
+            return Err(error!(ObjectNotInPrerequisiteState, "the database is already archived to {}", other.url)
+                .with_hint(format!("A database has one object store. Use that URL, or first set {option} ''")));
         }
         if !is_owned {
             let owner = Owner { number: 0, cluster: catalog.cluster_id, source: catalog.cluster_id };
@@ -89,11 +91,14 @@ impl Node {
             } else if Instant::now() > deadline {
                 let why = match catalog.recovery.archives.get(&database).map(|own| &own.health) {
                     Some(Health::Failing(why)) => why.clone(),
-                    _ => "SHOW ALERTS says why".to_owned(),
+                    _ => "See SHOW ALERTS for the reason".to_owned(),
                 };
-                return Err(error!(IoError, "the store has got no base, so writers do not wait for it")
-                    .with_detail(why)
-                    .with_hint("The log is archived there meanwhile. Say WAL_REMOTE again, or WAL_ARCHIVE ''"));
+                return Err(error!(
+                    IoError,
+                    "could not enable the remote WAL: the object store has no base backup yet"
+                )
+                .with_detail(why)
+                .with_hint("WAL archiving stays on. Set WAL_REMOTE again, or turn it off with WAL_ARCHIVE ''"));
             }
         }
         Ok(())
@@ -105,8 +110,12 @@ impl Node {
         let (catalog, deadline) = (self.catalog(), self.deadline());
         let tell = |dnode| async move {
             let told = matches!(timeout_at(deadline, self.assign(dnode, Task::Refresh)).await, Ok(Ok(_)));
-            (!told)
-                .then(|| format!("dnode {} does not answer: until it hears of this, its writers do not wait", dnode.0))
+            (!told).then(|| {
+                format!(
+                    "dnode {} is unreachable: its writes do not wait for the remote WAL until it reconnects",
+                    dnode.0
+                )
+            })
         };
         join_all(catalog.dnodes.keys().copied().map(tell)).await.into_iter().flatten().collect()
     }
@@ -120,8 +129,8 @@ impl Node {
         let change = RecoveryChange::Archive { database, url: Some(url.clone()), interval_s, timeline };
         let mut notes = self.change_archives(&[database], Some(&url), change).await?;
         if !notes.is_empty() {
-            let untold =
-                "the store may not have heard of the end: --recover-from would bring the database as of its last cut";
+            let untold = "the object store may not have recorded the end of the remote WAL: --recover-from would \
+                 restore the database as of its last archive segment";
             notes.push(untold.to_owned());
         }
         Ok(notes)

@@ -51,7 +51,7 @@ impl Node {
             }
             // The requester has timed out by now.
             if asked.elapsed() > self.store_patience() + Duration::from_millis(LINGER_MS_MAX.into()) {
-                return Err(error!(IoError, "the store does not answer"));
+                return Err(error!(IoError, "the object store is not responding"));
             }
         }
     }
@@ -115,8 +115,8 @@ impl Node {
         if before.bases_ms.is_some() && now.is_none_or(|now| now.timeline == before.timeline) {
             return Ok(());
         }
-        Err(error!(CannotConnectNow, "the remote log has a gap until its next base")
-            .with_hint("SHOW TRANSACTIONS tells how far that is"))
+        Err(error!(CannotConnectNow, "the remote WAL has a gap until its next base backup")
+            .with_hint("See SHOW TRANSACTIONS for the progress of the base backup"))
     }
 
     /// Refuses to start a new timeline for a remote WAL if the object store is ahead of this cluster. A new base backup
@@ -136,8 +136,8 @@ impl Node {
         if self.archive(&own.url)?.behind(next).await?.is_empty() && !(gap.ends_with(LOST) && own.cuts > 1) {
             return Ok(());
         }
-        Err(error!(ObjectInUse, "{} has more than this cluster, which runs on an older copy of its data", own.url)
-            .with_hint("`marigraph serve --recover-from` brings all of it to an empty directory"))
+        Err(error!(ObjectInUse, "{} is ahead of this cluster, which runs on an older copy of its data", own.url)
+            .with_hint("Run `marigraph serve --recover-from` with an empty data directory to recover all data"))
     }
 
     /// Runs an archiving round, and records in the catalog if it fails or hangs. A slow round is not cancelled, because
@@ -151,7 +151,11 @@ impl Node {
         let made = match timeout(patience, &mut round).await {
             Ok(made) => made,
             Err(_) => {
-                self.say_failing(own, &error!(IoError, "a cut takes more than {} s", patience.as_secs())).await;
+                self.say_failing(
+                    own,
+                    &error!(IoError, "writing an archive segment is taking more than {} s", patience.as_secs()),
+                )
+                .await;
                 round.await
             }
         };

@@ -47,7 +47,7 @@ pub(in crate::node) async fn due(
     }
     if !join::founds(settings) {
         return Err(StartError::Setting(
-            "recover_from founds a cluster: not with first_ep, nor as an arbitrator".into(),
+            "recover_from creates a new cluster, so it cannot be used with first_ep or on an arbitrator".into(),
         ));
     }
     let refused = |error: Error| StartError::Setting(format!("recover_from: {}", explained(&error)));
@@ -62,8 +62,8 @@ pub(in crate::node) async fn due(
 /// most likely wrong.
 async fn owners(archive: &Archive) -> Result<(Owner, Vec<Owner>)> {
     let mut all = archive.owners().await?;
-    let none = || error!(UndefinedObject, "{} has no remote log", archive.url());
-    Ok((all.pop().ok_or_else(|| none().with_hint("RESTORE CLUSTER brings backups and archives back"))?, all))
+    let none = || error!(UndefinedObject, "{} has no remote WAL", archive.url());
+    Ok((all.pop().ok_or_else(|| none().with_hint("Use RESTORE CLUSTER for backups and WAL archives"))?, all))
 }
 
 /// A database to recover from the remote WAL, with its restore plan.
@@ -117,7 +117,7 @@ impl Node {
     async fn take_users(self: &Arc<Self>, found: &[Found]) -> Result<()> {
         let known = found.iter().filter_map(|of| Some((&of.route, of.route.users()?)));
         let Some((route, users)) = known.max_by_key(|(route, _)| route.reached_ms()) else {
-            tracing::warn!("the store has no users: that takes backup_key_file. CREATE USER makes them here");
+            tracing::warn!("users were not recovered because archiving them requires backup_key_file: run CREATE USER");
             return Ok(());
         };
         self.record(RecoveryChange::Users(users.clone(), route.reached_ms())).await?;
@@ -138,10 +138,14 @@ impl Node {
             self.outcome(self.begin_transaction(proposal(route, name, &options, false)?).await?).await?;
         }
         let Some(database) = self.catalog().database(name).map(|own| own.id) else {
-            fail!(InternalError, "database \"{name}\" was restored, and is not there");
+            fail!(InternalError, "database \"{name}\" is missing after its restore");
         };
         self.order_remote(database, Some(url.to_owned()), Some(*linger_ms)).await?;
-        tracing::info!(database = name, last_cut = time(route.reached_ms()), "recovered");
+        tracing::info!(
+            database = name,
+            last_cut = time(route.reached_ms()),
+            "recovered a database from the remote WAL"
+        );
         Ok(())
     }
 }
@@ -166,7 +170,7 @@ async fn fence(archive: &Archive, owner: Owner) -> Result<Vec<Found>> {
                 route.damage.take().map_or(Ok(()), Err)?;
                 found.push(Found { name, route, linger_ms });
             }
-            _ => tracing::warn!(database = name, "its log was not remote: RESTORE DATABASE brings what the store has"),
+            _ => tracing::warn!(database = name, "skipped a database without a remote WAL: use RESTORE DATABASE"),
         }
     }
     Ok(found)
