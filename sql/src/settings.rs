@@ -57,7 +57,8 @@ pub(crate) enum Restraint {
     Leaderless,
 }
 
-/// The progress of a transaction, which decides whether its characteristics can still be changed.
+/// The facts about a transaction that determine whether its isolation level, read-only mode and deferrable mode can
+/// still be changed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Stage {
     /// A statement that reads or writes has run.
@@ -308,8 +309,9 @@ impl Settings {
         Ok(())
     }
 
-    /// Applies the startup parameters of one source, overriding those of earlier sources. If the source sets `dialect`,
-    /// that does not override the individual settings of the same source.
+    /// Applies the initial settings from one source (database defaults, user defaults or startup parameters),
+    /// overriding earlier sources. Within a source, an explicit setting takes precedence over the value that `dialect`
+    /// implies.
     ///
     /// # Errors
     ///
@@ -385,7 +387,8 @@ impl Settings {
         reported.map(|setting| (setting.name.to_owned(), self.value(setting.name).to_owned())).collect()
     }
 
-    /// Rejects a change to a characteristic that the transaction has already used.
+    /// Rejects a change to the transaction's isolation level, read-only mode or deferrable mode if it is too late for
+    /// it, for example after the first query.
     fn check_stage(&self, key: &str, value: &str) -> Result<()> {
         let Stage { queried, nested } = self.stage;
         if self.value(key) == value {
@@ -513,8 +516,8 @@ impl LiveSettings {
         }
     }
 
-    /// Records whether the transaction has an open savepoint. If `read_only` is given, restores that mode, because a
-    /// change of mode ends with the savepoint that it was made under.
+    /// Records whether the transaction has an open savepoint. If `read_only` is given, also restores
+    /// `transaction_read_only` to that value, because a change to it lasts only until the enclosing savepoint ends.
     pub(super) fn nested(&self, nested: bool, read_only: Option<bool>) {
         let mut now = self.0.lock();
         let now = Arc::make_mut(&mut now);

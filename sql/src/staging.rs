@@ -32,7 +32,7 @@ use syntax::insert::Batch;
 const HELD_BYTES_MAX: usize = 32 << 20;
 /// The most bytes of rows that are read back and written at once. Capped at an eighth of the staging memory.
 const GROUP_BYTES_MAX: usize = 16 << 20;
-/// The lower and upper bound on the bytes of rows that a caller collects before pushing them.
+/// The minimum and maximum threshold, in bytes, at which a producer must pass its collected rows to [`Staged::push`].
 const CHUNK_BYTES: (usize, usize) = (64 << 10, 8 << 20);
 
 /// A buffer that collects the rows of one statement and spills them to temporary files when they outgrow memory.
@@ -50,14 +50,14 @@ pub(crate) struct Staged {
     order: Order,
 }
 
-/// The complete rows of a statement. They can be read any number of times.
+/// All rows that a statement will write, in memory or in temporary files. They can be read any number of times.
 pub(crate) struct Whole {
     held: Vec<Batch>,
     files: Vec<Arc<Source>>,
     rows: u64,
     ordered: bool,
     group_bytes: usize,
-    /// Released when the rows are dropped.
+    /// The memory reserved for the staged rows, which is released when they are dropped.
     _reserved: MemoryReservation,
 }
 
@@ -114,7 +114,8 @@ impl Staged {
         }
     }
 
-    /// Returns whether a caller that holds `bytes` bytes of rows must push them now.
+    /// Returns whether a producer that has collected `bytes` bytes of rows must pass them to [`Self::push`] now, to
+    /// stay within the memory limit.
     pub(crate) fn is_enough(&self, bytes: usize) -> bool {
         let (least, most) = CHUNK_BYTES;
         let chunk = (self.memory.staging_max() / 16).clamp(least, most);
@@ -179,8 +180,8 @@ impl Staged {
     }
 }
 
-/// Writes a batch to the last file if the shapes match, and to a new file otherwise. Returns the memory in bytes needed
-/// for the names of new tables.
+/// Spills a batch to the most recent temporary file if its relation and columns match, and to a new file otherwise.
+/// Returns the additional memory, in bytes, needed for the names of tables that are new to that file.
 fn append(memory: &Memory, what: &'static str, spills: &mut Vec<Spill>, batch: Batch) -> Result<usize> {
     let shape = Shape::of(&batch);
     if spills.last().is_none_or(|spill| spill.shape != shape) {
@@ -425,7 +426,8 @@ impl Open {
 }
 
 impl Source {
-    /// Maps the file-wide table indexes of some rows to a list of their tables and each row's index in that list.
+    /// Builds the table list of one batch that was read back. `of_rows` holds each row's index into the file's table
+    /// list. Returns the tables that the batch uses, and each row's index into that shorter list.
     fn tables_of(&self, of_rows: &[u32]) -> Result<(Vec<TableRef>, Vec<u32>)> {
         let mut places: HashMap<u32, u32> = HashMap::new();
         let (mut tables, mut ordinals) = (Vec::new(), Vec::with_capacity(of_rows.len()));

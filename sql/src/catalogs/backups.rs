@@ -13,7 +13,8 @@ use model::recovery::{Archiving, Health, Standby};
 use model::{DataPlane, DataType, Error, Precision, Result};
 use tokio::time::{Instant, timeout_at};
 
-/// The longest time that SHOW WAL ARCHIVE waits for object stores. The statement is needed most when one of them hangs.
+/// The timeout for the object store requests of SHOW WAL ARCHIVE. It is short, because operators need the statement
+/// most when an object store hangs.
 const STORE_PATIENCE: Duration = Duration::from_secs(2);
 
 const BASE_LOST: &str = "the base backups are missing from the object store; a new one will be made";
@@ -53,8 +54,8 @@ struct Span<'a> {
     reason: &'a str,
 }
 
-/// Returns the result of SHOW WAL ARCHIVE. An archived database has one row for each gap and one for the range that can
-/// be restored since. A standby has one row for each database that it follows.
+/// Returns the result of SHOW WAL ARCHIVE. An archived database has one row for each gap (a period that cannot be
+/// restored) and one for the restorable range after the gaps. A standby has one row for each database that it follows.
 pub(crate) async fn archives(plane: &dyn DataPlane, now_ms: i64) -> Result<RecordBatch> {
     let (catalog, mut stores, mut all) = (plane.catalog(), BTreeMap::new(), Vec::new());
     let deadline = Instant::now() + STORE_PATIENCE;

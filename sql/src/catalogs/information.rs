@@ -6,7 +6,7 @@ use super::rows::{Cell, Rows};
 use super::{CatalogContext, relations};
 use syntax::pgtype::PgType;
 
-/// Adds the rows of the `information_schema` view that `rows` belongs to.
+/// Generates the contents of one `information_schema` view into `rows`. `rows.relation()` selects the view.
 pub(super) fn fill(context: &CatalogContext, rows: &mut Rows) {
     match rows.relation().name {
         "schemata" => schemata(context, rows),

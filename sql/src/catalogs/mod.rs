@@ -51,7 +51,8 @@ pub type ViewColumns = HashMap<Suid, Arc<[OutputColumn]>>;
 /// The configuration of a server process, as names and values.
 pub type Variables = Arc<[(&'static str, String)]>;
 
-/// The inputs of catalog tables and session functions. Built once per statement.
+/// The catalog snapshot and session state that system tables and functions such as `current_user` read. Built once per
+/// statement.
 #[derive(Clone)]
 pub struct CatalogContext {
     /// The catalog that the statement is planned against.
@@ -84,7 +85,8 @@ pub struct CatalogContext {
     pub objects: Option<Arc<session_objects::SessionObjects>>,
 }
 
-/// Provides state that only the server has, namely its sessions. Any result may be empty.
+/// Gives system tables access to the list of client sessions, which the server maintains outside this crate. An
+/// implementation may return empty results.
 pub trait Observer: Connections {}
 
 impl fmt::Debug for CatalogContext {

@@ -18,7 +18,7 @@ use super::statics::{OWNER, PG_CATALOG};
 use syntax::kill;
 use syntax::pgtype::{OutputColumn, PgType};
 
-/// Adds the rows of the `pg_catalog` relation that `rows` belongs to.
+/// Generates the contents of one `pg_catalog` relation into `rows`. `rows.relation()` selects the relation.
 pub(super) fn fill(context: &CatalogContext, rows: &mut Rows) {
     match rows.relation().name {
         "pg_class" => classes(context, rows),

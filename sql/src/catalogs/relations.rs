@@ -25,7 +25,7 @@ pub struct SystemColumn {
 /// One system table or view.
 #[derive(Debug)]
 pub struct SystemRelation {
-    /// The same oid as in PostgreSQL. TDengine's tables are numbered from [`TDENGINE_OID`].
+    /// The relation's oid, which matches PostgreSQL's. TDengine's tables are numbered from [`TDENGINE_OID`].
     pub oid: u32,
     /// The schema: `pg_catalog`, `information_schema` or `performance_schema`.
     pub schema: &'static str,
@@ -45,7 +45,7 @@ pub const TDENGINE_OID: u32 = 13_900;
 const POSTGRES: &str = include_str!("data/relations.txt");
 const TDENGINE: &str = include_str!("data/tdengine.txt");
 
-/// Returns all system relations, in the order of the lists.
+/// Returns all system relations, in the order in which the files in `data/` define them.
 pub fn all() -> &'static [SystemRelation] {
     static ALL: OnceLock<Vec<SystemRelation>> = OnceLock::new();
     ALL.get_or_init(|| {

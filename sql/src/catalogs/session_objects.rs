@@ -49,7 +49,7 @@ pub struct SessionObjects {
     pub statements: WeakList<StatementInfo>,
 }
 
-/// Lists values in the order of their creation, for as long as their owners hold them.
+/// A list of weak references in insertion order. A value leaves the list when its last `Arc` is dropped.
 pub struct WeakList<T>(Mutex<Vec<Weak<T>>>);
 
 impl<T> Default for WeakList<T> {
@@ -59,7 +59,7 @@ impl<T> Default for WeakList<T> {
 }
 
 impl<T> WeakList<T> {
-    /// Lists `value` until the returned pointer is dropped.
+    /// Adds `value` to the list. It stays in the list until the returned `Arc` is dropped.
     pub fn add(&self, value: T) -> Arc<T> {
         let (value, mut list) = (Arc::new(value), self.0.lock());
         if list.len() == list.capacity() {
@@ -88,8 +88,8 @@ pub(super) fn list_cursors(context: &CatalogContext, rows: &mut Rows) {
     }
 }
 
-/// Adds the rows of `pg_prepared_statements`. A plan is always completed with the values of its parameters, so it is generic
-/// only if there are none.
+/// Adds the rows of `pg_prepared_statements`. Parameter values are always substituted into a plan, so executions count
+/// as generic plans only if the statement has no parameters.
 pub(super) fn list_statements(context: &CatalogContext, rows: &mut Rows) {
     for prepared in context.objects.iter().flat_map(|objects| objects.statements.values()) {
         let executions = prepared.executions.load(Ordering::Relaxed);

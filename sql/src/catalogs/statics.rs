@@ -27,7 +27,8 @@ pub const PG_CATALOG: u32 = 11;
 /// Oid of the first superuser, who owns all system objects.
 pub const OWNER: u32 = 10;
 
-/// Returns the schema and owner columns of a relation, with the values that all its rows have.
+/// Returns the names of a system relation's namespace and owner columns, each with the oid that every built-in row has
+/// in that column.
 fn home(relation: &str) -> &'static [(&'static str, u32)] {
     match relation {
         "pg_collation" => &[("collnamespace", PG_CATALOG), ("collowner", OWNER)],
@@ -39,7 +40,8 @@ fn home(relation: &str) -> &'static [(&'static str, u32)] {
     }
 }
 
-/// Adds the static rows of the relation that `rows` belongs to, if it has any.
+/// Adds the built-in rows of the system relation `rows.relation()`, such as the types in `pg_type`. Does nothing for a
+/// relation without built-in rows.
 pub(super) fn fill(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
     let relation = rows.relation();
     if relation.name == "pg_settings" {
@@ -66,7 +68,7 @@ pub(super) fn fill(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
     Ok(())
 }
 
-/// Parses one value of a list, which is in COPY's text format.
+/// Parses the value of the column `name` from a file in `data/`. The files are in COPY's text format.
 fn cell(relation: &SystemRelation, name: &str, text: &str) -> Result<Cell> {
     if text == "\\N" {
         return Ok(Cell::Null);

@@ -16,7 +16,7 @@ use syntax::kill;
 /// The maximum number of mnodes in a cluster.
 const MNODES_MAX: usize = 3;
 
-/// Adds the rows of the TDengine system table that `rows` belongs to.
+/// Generates the contents of one TDengine system table into `rows`. `rows.relation()` selects the table.
 pub(super) async fn fill(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
     match rows.relation().name {
         "ins_databases" => databases(context, rows).await?,
@@ -307,8 +307,8 @@ async fn mnodes(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
     Ok(())
 }
 
-/// Adds the dnodes that replicate the catalog without voting, and marks those that DROP MNODE has exempted. They are
-/// shown while the cluster has fewer mnodes than the maximum.
+/// Adds rows to `ins_mnodes` for the dnodes that replicate the catalog without voting, and marks those that DROP MNODE
+/// has excluded from becoming mnodes. These rows appear only while the cluster has fewer mnodes than the maximum.
 fn without_vote(context: &CatalogContext, status: &Status, rows: &mut Rows) {
     let catalog = &context.catalog;
     for of in status.mnodes.iter().filter(|of| !catalog.mnodes.contains_key(&of.dnode)) {
@@ -410,7 +410,8 @@ fn dnode_variables(context: &CatalogContext, rows: &mut Rows) {
     context.settings.now().all().iter().for_each(|(name, value, _)| add(first, name, value, "session"));
 }
 
-/// Adds the vgroups that have two replicas. The leader is "assigned" while it runs without the other replica.
+/// Adds one row to `ins_arbgroups` for each vgroup with two replicas. In TDengine's terms, a leader is "assigned" while
+/// it runs without the other replica.
 async fn arbgroups(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
     let status = status(context.plane.as_ref()).await?;
     for vgroup in context.catalog.vgroups.values() {

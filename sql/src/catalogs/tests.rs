@@ -149,7 +149,8 @@ pub(crate) fn catalog() -> Catalog {
     }
 }
 
-/// A data plane in which `meters` has the child tables `d1001` and `d1002`, each in the vgroup of its name.
+/// A test data plane in which `meters` has the child tables `d1001` and `d1002`. Each is in the vgroup that its name
+/// hashes to.
 struct Plane(Arc<Catalog>);
 
 #[async_trait]

@@ -9,8 +9,8 @@ use model::plane::{Command, Reply, Status};
 use super::CatalogContext;
 use super::rows::{Cell, Rows, moment};
 
-/// Adds one row for each cluster transaction. For its progress, a finished move counts fully and a running move counts
-/// by the bytes transferred.
+/// Adds one row to `ins_transactions` for each long-running cluster operation. In the progress figure, a finished
+/// replica move counts fully, and a running move counts in proportion to the bytes transferred.
 pub(super) async fn transactions(context: &CatalogContext, rows: &mut Rows, status: &Status) -> Result<()> {
     let (work, transfers) = (&context.catalog.work, transfers(context).await?);
     for (id, own) in &work.transactions {
@@ -54,8 +54,8 @@ pub(super) async fn transactions(context: &CatalogContext, rows: &mut Rows, stat
     Ok(())
 }
 
-/// Fetches the progress of backups and restores. Sends no request if there are none, because older dnodes do not
-/// support it.
+/// Fetches the progress of running backups and restores. If none is running, no request is sent, because older dnodes
+/// do not support the request.
 async fn transfers(context: &CatalogContext) -> Result<Vec<Progress>> {
     let mut all = context.catalog.work.transactions.values();
     if all.any(|own| matches!(own.purpose, Purpose::Backup(_) | Purpose::Restore(_)))

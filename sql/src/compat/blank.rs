@@ -137,8 +137,8 @@ pub(super) fn null_of(data_type: DataType) -> Expr {
     cast(null(), data_type)
 }
 
-/// Returns whether the WHERE clause requires a constraint type other than a primary key, as in `contype = 'f'`. No such
-/// constraints exist.
+/// Returns whether the WHERE clause selects only constraints other than primary keys, as `contype = 'f'` does. This
+/// server has no such constraints, so the query returns no rows.
 fn wants_foreign_keys(select: &Select) -> bool {
     let absent = |expr: &&Expr| {
         let Expr::BinaryOp { left, op: BinaryOperator::Eq, right } = expr else { return false };

@@ -163,7 +163,8 @@ fn like_escape(pattern: &mut Expr, escape: &mut Option<ValueWithSpan>) {
     }
 }
 
-/// Replaces the string with a boolean where a catalog's flag column is compared with one, as in `indisprimary = 't'`.
+/// Rewrites a comparison of a boolean catalog column with a string, such as `indisprimary = 't'`, by replacing the
+/// string with a boolean literal.
 fn flag(left: &Expr, right: &mut Expr) {
     const PREFIXES: [&str; 9] = ["indis", "relis", "relhas", "attis", "attnotnull", "atthas", "typis", "rol", "datis"];
     let column = match left {
@@ -257,7 +258,7 @@ fn any(left: &mut Expr, right: &mut Expr, negated: bool) -> Option<Expr> {
     Some(if negated { Expr::UnaryOp { op: UnaryOperator::Not, expr: Box::new(any) } } else { any })
 }
 
-/// Returns the elements of all dimensions.
+/// Flattens a possibly nested `ARRAY[…]` expression into the list of its innermost elements.
 fn elements(array: &sqlparser::ast::Array) -> Vec<Expr> {
     array
         .elem
@@ -395,11 +396,11 @@ pub(super) fn tell_apart(items: &mut [SelectItem]) {
     }
 }
 
-/// Wraps the expressions of a VALUES list in a marker call, so that the common type to which DataFusion casts each
-/// column can be undone later.
+/// Wraps the expressions of a VALUES list in a marker function. DataFusion casts each column to a common type, and the
+/// marker lets the planner find the original expressions and undo those casts.
 ///
-/// A column with only one kind of literal needs no marker. A column with several kinds has no type until all of them
-/// are known.
+/// A column with only one kind of literal needs no marker. A column with several kinds stays untyped until the types of
+/// all its expressions are known.
 pub(super) fn mark_values(values: &mut Values) {
     let kind = |expr: &Expr| match expr {
         Expr::Value(of) => match &of.value {

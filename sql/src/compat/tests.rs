@@ -8,7 +8,7 @@ const CLIENTS: &str = include_str!("testdata/clients.sql");
 /// query from its result.
 const PSQL: &str = include_str!("testdata/psql.golden");
 
-/// The number of statements in [`CLIENTS`] that must run. It may only increase.
+/// The minimum number of statements in [`CLIENTS`] that must succeed. Never lower it.
 const RUN_MIN: usize = 119;
 
 /// Substitutes the parameter values that the client would send into a statement.

@@ -70,14 +70,14 @@ pub(super) fn consume(rows: &mut CopyRows, framing: &mut Framing, data: &[u8]) -
     Ok(at)
 }
 
-/// The numeric columns at the end of each row. In most rows none of them is NULL, so they are copied column by column
-/// after all rows of a chunk have been scanned.
+/// A fast path for the fixed-width numeric columns at the end of each binary row. Most rows have no NULL in these
+/// columns, so their offsets are recorded while a chunk is scanned, and the values are then copied column by column.
 struct Numbers {
     /// The width of each column's values, in bytes.
     widths: Vec<usize>,
-    /// The size of all these columns in one row, including the length prefixes.
+    /// The total size of the trailing numeric columns in one row, including the length prefixes.
     bytes: usize,
-    /// The offset of these columns in each row that has not been copied yet.
+    /// For each row that has not been copied yet, the offset at which its trailing numeric columns start.
     starts: Vec<usize>,
 }
 
@@ -90,7 +90,7 @@ impl Numbers {
         Self { widths, bytes, starts: Vec::new() }
     }
 
-    /// Returns whether the bytes at `start` hold a non-null value for each of these columns.
+    /// Returns whether the bytes at `start` hold a non-null value for each of the trailing numeric columns.
     fn begin_at(&self, data: &[u8], start: usize) -> bool {
         let Some(mut rest) = data.get(start..start + self.bytes).filter(|rest| !rest.is_empty()) else { return false };
         self.widths.iter().all(|width| {
@@ -136,8 +136,8 @@ fn header(data: &[u8]) -> Result<Option<usize>> {
     Ok(Some(19 + extension).filter(|length| *length <= data.len()))
 }
 
-/// Returns the offset after the `columns` values that start at `at`, or `None` if they are incomplete. The error is an
-/// invalid field length.
+/// Returns the offset after the `columns` values that start at `at`, or `None` if they are incomplete. If a length
+/// prefix is invalid, returns that length as the error.
 fn row_end(data: &[u8], mut at: usize, columns: usize) -> std::result::Result<Option<usize>, i32> {
     for _ in 0..columns {
         let Some(length) = word(data, at).map(i32::from_be_bytes) else { return Ok(None) };

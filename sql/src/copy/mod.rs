@@ -272,22 +272,22 @@ impl CopyRows {
         self.stage.begin_row(&self.target);
     }
 
-    /// Returns whether [`Self::number`] may be used. It may not if the delimiter or the NULL string could be mistaken
-    /// for part of a number.
+    /// Returns whether the fast number parser [`Self::number`] can be used. Returns false if the delimiter or the NULL
+    /// string could be mistaken for part of a number.
     fn takes_numbers(&self, delimiter: u8, null: &[u8]) -> bool {
         let numeric = |byte: &u8| byte.is_ascii_digit() || matches!(byte, b'-' | b'+' | b'.' | b'e' | b'E');
         !numeric(&delimiter) && !null.first().is_some_and(numeric)
     }
 
-    /// Returns `line`, including its line feed, if it is valid UTF-8, is not the end marker and does not end with a
-    /// carriage return.
+    /// Returns `line` as text, including its line feed, if it qualifies for the fast path: it is valid UTF-8, is not
+    /// the end marker `\.` and does not end with a carriage return.
     fn plain_line<'a>(&self, line: &'a [u8]) -> Option<&'a str> {
         let plain = line != b"\\.\n" && !line.ends_with(b"\r\n");
         std::str::from_utf8(line).ok().filter(|_| plain)
     }
 
-    /// Parses a short number at the start of `rest` into the column at position `at`, if it extends to the delimiter or
-    /// the line feed. Returns its length.
+    /// Fast path for a field that consists only of a short number. Parses the field at the start of `rest` into the
+    /// column at position `at`, and returns its length in bytes. Returns `None` for any other field.
     fn number(&mut self, at: usize, rest: &[u8], delimiter: u8) -> Option<usize> {
         let slot = self.target.slots.get(at).copied().filter(|slot| *slot != Slot::Key)?;
         match rest.first() {

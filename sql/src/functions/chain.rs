@@ -20,7 +20,8 @@ use datafusion::logical_expr::{
 
 pub(crate) use plain::operator_of;
 
-/// The number of nested operators at which a chain is flattened. Shorter chains remain trees, in their plans too.
+/// The minimum number of nested operators, as in `a + b + c …`, that are flattened into one function call. Shorter
+/// chains remain expression trees in the plan.
 const LONG: usize = 32;
 
 /// A sequence of binary functions. Each is applied to the result of the previous one and to the next argument.

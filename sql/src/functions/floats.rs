@@ -12,8 +12,8 @@ use datafusion::common::{Result, ScalarValue};
 
 use super::pg::numeric::unscaled;
 
-/// Returns whether Arrow's cast between these types may miss the nearest float. The cast is accurate if both operands
-/// of its division are exact.
+/// Returns whether Arrow's cast from a decimal type to a float type may miss the nearest float. Arrow divides the
+/// unscaled value by a power of ten, which is accurate if a float represents both numbers exactly.
 pub(crate) fn rounds_twice(from: &DataType, to: &DataType) -> bool {
     match (from, to) {
         (DataType::Decimal128(..=15, 0..=22), DataType::Float64) => false,

@@ -126,7 +126,7 @@ impl Windows {
         i64::try_from(nanos.div_euclid(self.tick.into())).ok()
     }
 
-    /// Returns the tick of grid point `at`. With `end`, returns the end of the window that starts there.
+    /// Returns the start of the window with grid index `at`, in ticks, or the end of that window if `end` is true.
     fn point(&self, at: i64, end: bool) -> Option<i64> {
         match self.grid {
             Grid::Ticks { width, sliding, offset } => {
@@ -151,7 +151,7 @@ impl Windows {
         }
     }
 
-    /// Returns the number of the last grid point at or before `tick`.
+    /// Returns the grid index of the latest window that starts at or before `tick`.
     fn index(&self, tick: i64) -> Option<i64> {
         let near = match self.grid {
             Grid::Ticks { sliding, offset, .. } => return Some(tick.checked_sub(offset)?.div_euclid(sliding)),
@@ -244,8 +244,8 @@ impl Windows {
         Some(starts)
     }
 
-    /// Returns the number of the earliest window that contains `tick`. `own` is the number of the last grid point at or
-    /// before `tick`.
+    /// Returns the grid index of the earliest window that contains `tick`. `own` is the index of the latest window that
+    /// starts at or before `tick`.
     fn earliest(&self, tick: i64, own: i64) -> Option<i64> {
         match self.grid {
             Grid::Ticks { width, sliding, .. } => {

@@ -35,7 +35,7 @@ use syntax::pgvalue::{instant_nanos, unit_nanos};
 /// The window start assigned to all rows that precede the first point of INTERP.
 pub(crate) const BEFORE: i64 = i64::MIN;
 
-/// Selects one of the functions listed in the module documentation.
+/// Identifies an internal time window function, such as `__window_start`. The module documentation lists them all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Kind {
     Start,
@@ -255,8 +255,8 @@ fn lists(ticks: &Int64Array, windows: &Windows, time: &DataType) -> Result<Array
     Ok(Arc::new(ListArray::try_new(field, offsets, values, None)?))
 }
 
-/// Returns the tightest lower or upper bound in ticks, or `None` if there is none. `args` holds pairs of a correction
-/// in ticks and a bound.
+/// Returns the tightest lower or upper bound of the query's time range in ticks, or `None` if it is unbounded. `args`
+/// holds two values for each bound: an adjustment in ticks, and the timestamp to which it applies.
 fn query_bound(lower: bool, args: &[ColumnarValue], unit: TimeUnit) -> Result<Option<i64>> {
     let tick = i128::from(unit_nanos(unit));
     let mut tightest: Option<i64> = None;

@@ -28,7 +28,8 @@ const NAMES_MAX: usize = 10_000;
 pub(super) struct Cursor {
     pub(super) columns: Arc<[OutputColumn]>,
     schema: SchemaRef,
-    /// The mutex only makes the session `Sync`, which a stream is not. It is never contended.
+    /// The query's remaining rows. The mutex is never contended: it only makes the session `Sync`, which a stream is
+    /// not.
     stream: Mutex<RowStream>,
     /// The unfetched remainder of the last batch.
     rest: Option<RecordBatch>,
@@ -64,8 +65,8 @@ pub struct Kept {
 }
 
 impl Cursor {
-    /// Fetches up to `count` rows, or all if `None`, and returns them with their number. Their memory is reserved in
-    /// `keep`. Without `keep`, the rows are skipped.
+    /// Fetches up to `count` rows, or all rows if `count` is `None`, and returns the batches and the row count. Their
+    /// memory is reserved in `keep`. If `keep` is `None`, the rows are counted and discarded, as for MOVE.
     async fn take(&mut self, count: Option<u64>, keep: Option<&MemoryReservation>) -> Result<(Vec<RecordBatch>, u64)> {
         let mut left = count.unwrap_or(u64::MAX);
         let (mut taken, mut rows) = (Vec::new(), 0);

@@ -123,8 +123,8 @@ impl Session {
         Ok(done)
     }
 
-    /// Replaces the newer column types by their older equivalents, unless the table is a plain table and the cluster's
-    /// feature level supports them.
+    /// Replaces column types that were added in a later release with the types that earlier releases used for them. The
+    /// newer types are kept only in a plain table, and only if the cluster's feature level supports them.
     fn known_types<'a>(&self, kind: RelationKind, columns: impl IntoIterator<Item = &'a mut Column>) {
         let all = kind == RelationKind::Plain && self.plane().catalog().level >= level::TEXTS;
         for column in columns.into_iter().filter(|_| !all) {
@@ -198,8 +198,9 @@ impl Session {
         Ok(tag.to_owned())
     }
 
-    /// Rejects a primary key on the second column of a time series outside the PostgreSQL dialect. Such a key is unique
-    /// on its own in PostgreSQL, but only together with the timestamp in TDengine.
+    /// Rejects TDengine's composite key (PRIMARY KEY on the second column of a time series), unless the session uses
+    /// the PostgreSQL dialect. In PostgreSQL that column alone is unique, but in TDengine only its combination with the
+    /// timestamp is.
     fn refuse_composite_key(&self, create: &CreateTable) -> Result<()> {
         let composite = create.timed && create.primary_key == [1] && create.kind.is_none();
         if composite && self.settings.now().get("dialect") != Some("postgresql") {
@@ -210,7 +211,8 @@ impl Session {
         Ok(())
     }
 
-    /// Returns true if the table exists and IF NOT EXISTS allows skipping it. Fails if it exists otherwise.
+    /// Returns whether CREATE should be skipped because the table exists and IF NOT EXISTS was given. Fails if the
+    /// table exists and IF NOT EXISTS was not given.
     pub(super) async fn exists_already(&mut self, table: &TableName, if_not_exists: bool) -> Result<bool> {
         let found = resolve::tables(self.plane(), &self.database, std::slice::from_ref(table)).await?.pop().flatten();
         match found {
@@ -282,8 +284,9 @@ impl Session {
         Ok("CREATE TABLE".to_owned())
     }
 
-    /// Creates the child tables that buffered rows would create. Like all DDL in a transaction this happens
-    /// immediately, so that the transaction's own reads find the tables by name and tags. The rows stay buffered.
+    /// Creates the child tables that the rows in `batch` would create automatically at COMMIT. Like all DDL in a
+    /// transaction this happens immediately, so that the transaction's own reads find the tables by name and tags. The
+    /// rows stay buffered.
     pub(super) async fn create_held_children(&mut self, batch: &mut WriteBatch) -> Result<()> {
         let mut changes = Vec::new();
         for change in &mut batch.changes {

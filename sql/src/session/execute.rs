@@ -174,8 +174,8 @@ impl Session {
         Some(inserted.map(Outcome::Command).map_err(|error| shift(error, prepared.parsed.offset)))
     }
 
-    /// Runs a statement under the statement timeout. `described` is true if it was prepared as part of this same
-    /// execution.
+    /// Runs a statement under the statement timeout. `described` is true if the statement was prepared immediately
+    /// before this call, so that its plan is still current.
     async fn run_within(
         &mut self,
         prepared: &Prepared,
@@ -558,7 +558,8 @@ pub(super) fn note_types(expr: &ast::Expr, place: Option<PgType>, types: &mut Ve
     });
 }
 
-/// Infers types for the parameters that a query returns directly. They get the types of their target columns.
+/// Infers types for the parameters that are items of the select list in INSERT … SELECT. Each gets the type of its
+/// target column.
 fn note_selected(body: &ast::SetExpr, place: &dyn Fn(usize) -> Option<PgType>, types: &mut Vec<Option<PgType>>) {
     let mut note = |at: usize, expr: &ast::Expr| {
         if matches!(expr, ast::Expr::Value(value) if matches!(value.value, ast::Value::Placeholder(_))) {

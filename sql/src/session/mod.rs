@@ -45,10 +45,11 @@ use syntax::pgtype::{OutputColumn, PgType};
 use syntax::pgvalue::ValueSettings;
 use syntax::statement::{Parsed, ParserOptions};
 
-/// The message size from which parsing moves to a planner thread, because it takes as long as running many queries.
+/// The size in bytes from which a message is parsed on a planner thread. Parsing such a message takes as long as
+/// running many queries, and would delay other clients.
 const LONG_BYTES: usize = 32 << 10;
-/// The message size from which concurrent parsing is limited, because the tokens take a hundred times as much memory as
-/// the text.
+/// The size in bytes from which parsing a message needs a permit from [`HUGE`]. This limits memory use, because tokens
+/// take about a hundred times as much memory as the text.
 const HUGE_BYTES: usize = 256 << 10;
 /// Allows at most two huge messages to be parsed at a time.
 static HUGE: Semaphore = Semaphore::const_new(2);
@@ -120,7 +121,7 @@ impl Engine {
         let _ = self.observer.set(observer);
     }
 
-    /// Returns the number of queries since the start, broken down by where their plans came from.
+    /// Returns the plan cache's hit and miss counts since the engine started.
     #[must_use]
     pub fn plan_counts(&self) -> PlanCounts {
         self.plans.counts()
@@ -242,7 +243,7 @@ pub struct Session {
     /// The rows of `pg_cursors` and `pg_prepared_statements`.
     objects: Arc<crate::catalogs::session_objects::SessionObjects>,
     notices: Vec<Notice>,
-    /// Cursors from this number on were declared by the transaction in progress.
+    /// The sequence number of the first cursor that the current transaction declares. Older cursors have lower numbers.
     first_cursor: u64,
     /// The number of the next cursor.
     cursors_declared: u64,
@@ -256,9 +257,9 @@ pub struct Session {
     repeating: Option<normalized::NormalizedText>,
     /// The statement that matched the plan cache and runs next.
     recalled: Option<normalized::Repeated>,
-    /// The last query, if it is a candidate for the plan cache that has not been processed yet.
+    /// The last query, if a reusable plan for it should be added to the plan cache before the next message.
     candidate: Option<Box<normalized::Candidate>>,
-    /// Parameterized statements that were received more than once.
+    /// The session's cache of parameterized statements whose text was prepared more than once.
     recent: recent::Recent,
     /// The time when parsing of the running statement started.
     began: Option<Instant>,
@@ -289,9 +290,9 @@ impl Session {
         syntax::message::parse(sql, &self.parser_options())
     }
 
-    /// Parses a message of the simple protocol, whose statements run immediately and have no parameters. Unlike
-    /// [`Session::parse`], it leaves an INSERT that is alone in its message unparsed until it runs, and may move the
-    /// text out of `sql`.
+    /// Parses a message of the simple query protocol, whose statements run immediately and have no parameters. Unlike
+    /// in [`Session::parse`], a message that consists of one INSERT is not parsed until it runs. The text may be moved
+    /// out of `sql` to avoid a copy.
     ///
     /// # Errors
     ///
@@ -355,7 +356,7 @@ impl Session {
         std::mem::take(&mut self.notices).into_iter().filter(|notice| settings.passes(notice.severity)).collect()
     }
 
-    /// Returns the reported settings that have changed since the last call, to be sent to the client.
+    /// Returns the changes since the last call to the settings that clients receive in ParameterStatus messages.
     pub fn take_parameter_changes(&mut self) -> Vec<(String, String)> {
         self.end_statement();
         self.follow_restraint();

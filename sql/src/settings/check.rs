@@ -35,11 +35,12 @@ pub(super) enum Check {
     Names,
     /// A time zone.
     Zone,
-    /// `ISO, MDY` and its parts.
+    /// A DateStyle value: an output format, a field order, or both, as in `ISO, MDY`.
     DateStyle,
     /// A client encoding.
     Encoding,
-    /// A boolean that can be turned on, but can be set to off only if it is off already.
+    /// The rule for `standard_conforming_strings`: `on` is always accepted, and `off` only if the value is already
+    /// `off`.
     Conforming,
     /// The session's role, which can only be `none`.
     Role,
@@ -65,8 +66,8 @@ pub(super) fn bad_value(name: &str, value: &str) -> Error {
     error!(InvalidParameterValue, "invalid value for parameter \"{name}\": \"{value}\"")
 }
 
-/// Validates `value` and returns it in its stored form. `old` is the current value, because some settings can be
-/// changed in part.
+/// Validates `value` and returns it in its stored form. `old` is the current value, which supplies the omitted part
+/// when a setting such as DateStyle is only partly specified.
 ///
 /// # Errors
 ///

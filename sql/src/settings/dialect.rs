@@ -12,15 +12,16 @@ const PARTS: [(&str, &str, &str); 6] = [
     (RESULTS, "postgresql", "tdengine"),
 ];
 
-/// The setting that only `tdengine3` changes, because programs written for `tdengine` may rely on PostgreSQL's results.
+/// The name of the `results` setting. The dialect `tdengine3` sets it to TDengine's behaviour. The dialect `tdengine`
+/// does not, because programs written for that dialect may rely on PostgreSQL's results.
 const RESULTS: &str = "results";
 
-/// The name under which drivers know `backslashes`. Drivers that quote values themselves rely on it, so the two must
-/// always agree.
+/// The PostgreSQL setting that mirrors our `backslashes` setting. Drivers read it to decide how to quote values, so the
+/// two settings must always agree.
 pub(super) const CONFORMING: &str = "standard_conforming_strings";
 
-/// Returns the value of `key` in one layer of settings: its own value if it is set, or else the one that the layer's
-/// dialect implies.
+/// Returns the value of `key` in one layer of settings (startup, session or transaction). If the layer does not set
+/// `key` explicitly, returns the value implied by the layer's `dialect`, if any.
 pub(super) fn said<'a>(layer: &'a BTreeMap<String, String>, key: &str) -> Option<&'a str> {
     layer.get(key).map(String::as_str).or_else(|| {
         let (_, postgresql, tdengine) = PARTS.iter().find(|(part, ..)| *part == key)?;

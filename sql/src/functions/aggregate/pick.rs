@@ -26,7 +26,7 @@ use super::{Single, passes, taken};
 use crate::error::to_datafusion;
 use syntax::pgtype::{PG_OID, PG_TYPMOD};
 
-/// Selects one of the functions listed in the module documentation.
+/// Identifies a selection function. The `At…` variants return another column of the chosen row instead of its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Kind {
     First,
@@ -150,7 +150,7 @@ impl Pick {
 const NOWHERE: u32 = u32::MAX;
 /// The maximum number of input arrays retained before the chosen values are copied out of them.
 const ARRAYS_MAX: usize = 1024;
-/// The approximate number of bytes of input arrays that may be retained beyond what the chosen values need.
+/// The approximate limit, in bytes, on memory that retained input arrays use for rows that were not chosen.
 const LOOSE_BYTES_MAX: usize = 4 << 20;
 
 /// The accumulator of the selection functions. For each group it stores the key of the chosen row and the position of
@@ -164,7 +164,7 @@ struct Picker {
     /// The array index and row of each group's result. The array index is [`NOWHERE`] until a row is chosen.
     places: Vec<(u32, u32)>,
     arrays: Vec<ArrayRef>,
-    /// The size of `arrays` in bytes. `copied` is that size right after the last copy.
+    /// The current size of `arrays` in bytes. `copied` is the size just after the chosen values were last copied out.
     bytes: usize,
     copied: usize,
     /// The value of each group's chosen row. Used only if rows are compared by value.

@@ -39,8 +39,8 @@ pub fn all() -> Vec<AggregateUDF> {
 /// An aggregate function that collects the points of a time series.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Twa {
-    /// The function's name. All functions except `twa` return the points themselves, as a list in which each key is
-    /// followed by the bits of its value.
+    /// The SQL function name. `twa` returns the average. The other functions return the collected points as a flat list
+    /// of integers: each timestamp is followed by the bit pattern of its `f64` value.
     name: &'static str,
     signature: Signature,
 }

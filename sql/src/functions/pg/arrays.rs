@@ -29,7 +29,8 @@ use syntax::pgvalue::OidNames as _;
 
 /// The marker function that `compat` wraps around the expressions of a VALUES list.
 pub(crate) mod given {
-    /// The name of the marker function. With a second argument, its result has no type until the plan is coerced.
+    /// The name of the function that marks the expressions of a VALUES list. If it is called with a second argument,
+    /// its result stays untyped until the planner's type coercion.
     pub(crate) const NAME: &str = "pg_given";
 }
 
@@ -39,7 +40,7 @@ pub(crate) fn text_function() -> &'static Arc<ScalarUDF> {
     &TEXT
 }
 
-/// The name of the function that [`maybe`] returns.
+/// The SQL name of [`maybe`], the identity function that declares its result nullable.
 pub(crate) const MAYBE: &str = "pg_maybe";
 
 /// Returns an identity function whose result is declared nullable even if its argument is not.

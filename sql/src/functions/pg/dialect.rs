@@ -15,7 +15,7 @@ use crate::functions::cast_markers;
 use crate::functions::numbers;
 use syntax::pgtype::PgType;
 
-/// Returns TDengine's versions of the shared functions, and the helper functions for its casts.
+/// Returns TDengine's versions of the functions that PostgreSQL also has, and the helpers for TDengine's casts.
 pub(super) fn functions() -> Vec<ScalarUDF> {
     let scalars = [
         Scalar::new("__log", "f?f", PgType::FLOAT8, |_, args| {

@@ -164,7 +164,8 @@ impl TimeField {
     }
 }
 
-/// Returns the numeric shape of a Julian day. Its fraction is a quotient with at least 20 digits.
+/// Returns the precision and scale of the result of `EXTRACT(julian …)`. The fraction of the day is the result of a
+/// numeric division, so it has at least 20 digits.
 fn julian_shape() -> Shape {
     Shape::fixed(0, 20).quotient(Shape::fixed(0, 0))
 }
@@ -202,7 +203,8 @@ impl FieldValue {
         Ok((dividend * 10_i128.pow(scale) + divisor / 2 * dividend.signum()) / divisor)
     }
 
-    /// Returns a Julian day with its fraction, unscaled for [`julian_shape`].
+    /// Returns the Julian day, including its fraction, as the unscaled integer of a decimal with the scale of
+    /// [`julian_shape`].
     fn to_julian_decimal(self) -> Result<i256> {
         let day = rescaled(i256::from_i128(self.to_decimal(0)?), 0, julian_shape().scale).unwrap_or_default();
         let Self::Julian { nanos, .. } = self else { return Ok(day) };

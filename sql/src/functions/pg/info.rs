@@ -165,8 +165,8 @@ fn index(call: &Call<'_>) -> Result<i64> {
     Ok(i64::try_from(call.context()?.catalog.index).unwrap_or(i64::MAX))
 }
 
-/// Formats a size as `pg_size_pretty` does. The size is rounded to the nearest unit, and a unit is used only from 10 of
-/// it upward.
+/// Formats a byte count as `pg_size_pretty` does. The value is rounded to a whole number, and the next larger unit is
+/// used only once the value reaches 10 of that unit.
 fn pretty_size(bytes: i64) -> String {
     let units = ["kB", "MB", "GB", "TB", "PB"];
     if bytes.unsigned_abs() < 10 * 1024 {

@@ -20,7 +20,8 @@ use syntax::pgtype::{PG_OID, PgType};
 /// The metadata key that holds the labels of a row's fields.
 const PG_FIELDS: &str = "pg.fields";
 
-/// A PostgreSQL type that the value's Arrow type cannot express. An array has the label of its elements.
+/// Records a value's PostgreSQL type where the Arrow type is ambiguous, as for `jsonb` stored as a string. For an
+/// array, the label describes the elements.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Label {
     /// A value that is stored as text.

@@ -73,7 +73,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
     all
 }
 
-/// The name of the function that [`one_zero`] returns.
+/// The SQL name of [`one_zero`], the function that normalizes -0 and NaN for comparisons.
 pub(crate) const ONE_ZERO: &str = "pg_one_zero";
 
 /// Returns the function that normalizes floats for comparison: -0 becomes 0, and every NaN becomes the same NaN.

@@ -235,8 +235,8 @@ fn shift(
     Ok(cast(&moved?, to)?)
 }
 
-/// Adds an interval to a timestamp given in ticks, of which a second has `per`. Months and days are counted in `zone`,
-/// and the rest is added as an absolute duration.
+/// Adds an interval to a timestamp. `per` is the number of ticks per second. Months and days are added in the local
+/// time of `zone`, and the time part is added as an absolute duration.
 pub(super) fn moved(ticks: i64, by: IntervalMonthDayNano, zone: TimeZone, per: i64) -> Result<i64> {
     let overflow = || out_of_range("timestamp");
     if is_infinite(ticks) {

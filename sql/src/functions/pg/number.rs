@@ -18,7 +18,7 @@ const DIGITS_MAX: usize = 10_000;
 /// A pattern element that corresponds to characters of the formatted text.
 #[derive(Clone, Copy, PartialEq)]
 enum Element {
-    /// `9`, or `0` if `forced`.
+    /// A digit position, written `9` or `0`. `forced` is true for `0`, which also prints insignificant zeros.
     Digit {
         forced: bool,
     },
@@ -45,8 +45,8 @@ enum SignStyle {
     /// A minus sign or a space precedes the digits.
     #[default]
     Plain,
-    /// `S`, with the number of digits that precede it, not counting those after `V`. Holds `None` if `S` follows the
-    /// decimal point.
+    /// The pattern has the sign keyword `S`. Holds the number of digit positions before `S`, excluding any after the
+    /// scaling keyword `V`, or `None` if `S` follows the decimal point.
     Anchored(Option<usize>),
     /// `PR`: a negative number is enclosed in angle brackets.
     Brackets,

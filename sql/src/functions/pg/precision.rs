@@ -18,7 +18,8 @@ use crate::functions::numbers;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::IntervalQualifier;
 
-/// PostgreSQL's epoch, 2000-01-01, in seconds since the Unix epoch. Halves are rounded away from it.
+/// PostgreSQL's epoch, 2000-01-01, in seconds since the Unix epoch. When timestamps are rounded, ties are rounded away
+/// from this instant.
 const ORIGIN_S: i64 = 946_684_800;
 
 /// Returns the functions `pg_precision` and `pg_interval`.

@@ -36,7 +36,7 @@ const ROWS_UNASKED: usize = 64;
 
 /// The context of a function call: everything it needs besides the argument values.
 pub(crate) struct Call<'a> {
-    /// The session, if the caller planned with one.
+    /// The session's catalog context, or `None` if the query was planned without a session.
     pub(crate) session: Option<&'a Arc<CatalogContext>>,
     /// The options of the query.
     pub(crate) options: &'a ConfigOptions,
@@ -115,7 +115,8 @@ impl Scalar {
         ScalarUDF::from(self)
     }
 
-    /// Returns the parameter letter for each of `count` arguments, or `None` if the function does not accept that many.
+    /// Returns the one-letter type code (see the module documentation) for each of `count` arguments, or `None` if the
+    /// function does not accept that many.
     fn letters(&self, count: usize) -> Option<Vec<char>> {
         let least = self.parameters.find('?').unwrap_or(self.parameters.trim_end_matches('*').len());
         let repeats = self.parameters.ends_with('*');
@@ -265,7 +266,7 @@ fn read(call: &Call<'_>, letter: char, array: &ArrayRef, field: &Field, row: usi
     })
 }
 
-/// Returns the text of an argument declared as `t` or `a`.
+/// Returns the value of a text argument (parameter code `t` or `a`).
 pub(crate) fn text(cell: &Cell) -> Result<&str> {
     match cell {
         Cell::Text(text) => Ok(text),
@@ -273,7 +274,7 @@ pub(crate) fn text(cell: &Cell) -> Result<&str> {
     }
 }
 
-/// Returns the integer value of an argument declared as `i`, `z`, `s` or `d`.
+/// Returns the value of an integer, timestamp or date argument (parameter code `i`, `z`, `s` or `d`).
 pub(crate) fn int(cell: &Cell) -> Result<i64> {
     match cell {
         Cell::Int(value) => Ok(*value),
@@ -286,7 +287,7 @@ pub(crate) fn oid(cell: &Cell) -> Result<u32> {
     Ok(u32::try_from(int(cell)?).unwrap_or(u32::MAX))
 }
 
-/// Returns the value of an argument declared as `f`.
+/// Returns the value of a float8 argument (parameter code `f`).
 pub(crate) fn float(cell: &Cell) -> Result<f64> {
     match cell {
         Cell::Float(value) => Ok(*value),
@@ -294,7 +295,7 @@ pub(crate) fn float(cell: &Cell) -> Result<f64> {
     }
 }
 
-/// Returns the value of an argument declared as `b`.
+/// Returns the value of a boolean argument (parameter code `b`).
 pub(crate) fn bool(cell: &Cell) -> bool {
     *cell == Cell::Bool(true)
 }

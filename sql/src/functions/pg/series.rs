@@ -30,7 +30,7 @@ use crate::memory::work::check_wanted;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::{TimeZone, decode};
 
-/// The lower and upper bound of the limit on the number of values that one call may return.
+/// The range to which [`VALUES_MAX`], the limit on the length of one generated series, is clamped.
 const VALUES: (usize, usize) = (100_000, 50_000_000);
 /// The number of values generated between checks for query cancellation.
 const ROWS_UNASKED: usize = 1024;
@@ -291,7 +291,7 @@ fn moments(
     list_of(item, &lists, |values| Arc::new(Int64Array::from(values)))
 }
 
-/// Converts an argument to ticks, of which a second has `per`. The ticks count from the Unix epoch if `zoned` is set,
+/// Converts an argument to timestamps with `per` ticks per second. They count from the Unix epoch if `zoned` is set,
 /// and represent local time otherwise.
 pub(super) fn ticks(call: &Call<'_>, array: &ArrayRef, zoned: bool, per: i64) -> Result<Int64Array> {
     if is_text(array.data_type()) && !zoned {

@@ -17,7 +17,8 @@ use crate::functions::grid::COUNTED_PER_ROW_MAX;
 use crate::functions::numbers;
 use syntax::pgtype::PgType;
 
-/// Returns the finishing functions and `__count_windows`.
+/// Returns the scalar functions that compute the final results of aggregates such as IRATE and LEASTSQUARES, and
+/// `__count_windows`.
 pub(super) fn functions() -> Vec<ScalarUDF> {
     vec![
         Scalar::new("__percentiles", "f*", PgType::TEXT, |_, args| {

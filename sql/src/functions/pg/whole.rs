@@ -24,8 +24,8 @@ use syntax::pgvalue::numeric::Shape;
 
 /// Computes the result field from the argument fields.
 pub(super) type Returns = fn(&[FieldRef]) -> Result<FieldRef>;
-/// Computes the result from the call's context, the arguments as arrays of equal length, that length, and the result
-/// field.
+/// The implementation of a batch function. Its parameters are the call's context, the argument arrays, the number of
+/// rows and the result field.
 pub(super) type Body = fn(&Call<'_>, &[ArrayRef], usize, &FieldRef) -> Result<ArrayRef>;
 
 /// A scalar function that receives its arguments as uncoerced Arrow arrays.

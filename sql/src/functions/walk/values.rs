@@ -82,8 +82,8 @@ fn each<I: ArrowPrimitiveType, O: ArrowPrimitiveType>(
     })
 }
 
-/// Creates the evaluator of DIFF. If the option is odd, negative differences become NULL. Integers wrap around, as in
-/// TDengine.
+/// Creates the evaluator of DIFF. If its `ignore_option` argument is 1 or 3, negative differences become NULL. Integers
+/// wrap around, as in TDengine.
 fn differences(first: &[ArrayRef]) -> Result<Box<dyn Walk>> {
     fn of<I: ArrowPrimitiveType, O: ArrowPrimitiveType>(
         falls: bool,

@@ -66,8 +66,8 @@ fn counted(first: &[ArrayRef]) -> Result<Box<dyn Walk>> {
     }))
 }
 
-/// The evaluator for STATE_WINDOW. Its arguments are `(time, EXTEND, states …)`. Rows with a NULL state stay pending
-/// until the next row that has none.
+/// The evaluator for STATE_WINDOW. Its arguments are `(time, EXTEND, states …)`. A row with a NULL state is assigned to
+/// a window only when the next row without NULL states arrives.
 #[derive(Default)]
 struct States {
     extend: i64,

@@ -104,8 +104,8 @@ impl Session {
         self.order(Order::ArchiveCluster { url, interval_s }, "ALTER CLUSTER").await
     }
 
-    /// Waits for the first base backup of a new database that uses the cluster's WAL archive because its options
-    /// specify no other.
+    /// Waits for the first base backup of a new database if it inherits the cluster-wide WAL archive. A database
+    /// inherits that archive unless its options specify WAL_ARCHIVE.
     pub(in crate::session) async fn begin_cluster_archive(
         &mut self,
         name: &str,

@@ -61,8 +61,9 @@ impl Session {
         }
     }
 
-    /// Waits for the remote WAL of the table's database after a statement that changed nothing. The statement may be a
-    /// retry of one that failed with 40003, so it must wait as the original did.
+    /// Waits until the remote WAL of the table's database is uploaded, after a statement that changed nothing. The
+    /// statement may be a retry of one whose outcome was unknown (40003), and must not report success before the first
+    /// attempt's changes are durable.
     pub(in crate::session) async fn nothing_to_do(&self, table: &TableName) -> Result<()> {
         let catalog = self.plane().catalog();
         if catalog.remote_logs.is_empty() || self.transaction.holds() {

@@ -83,8 +83,8 @@ fn rounded(values: &ArrayRef, to: &Arrow) -> Result<ArrayRef> {
     Ok(std::sync::Arc::new(wide.as_primitive::<Float64Type>().unary::<_, Float64Type>(f64::round_ties_even)))
 }
 
-/// Rejects numerics that would lose digits in a NUMERIC column without a precision. Quotients are already rounded, so
-/// they may be rounded again.
+/// Rejects numerics that would lose digits when stored in an unconstrained NUMERIC column. Results of a division are
+/// exempt, because they are already inexact.
 fn check_digits(values: &ArrayRef) -> Result<()> {
     let (Arrow::Decimal128(_, scale) | Arrow::Decimal256(_, scale)) = values.data_type() else { return Ok(()) };
     let DataType::Decimal(_, kept) = DataType::NUMERIC else { return Ok(()) };

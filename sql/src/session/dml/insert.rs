@@ -116,9 +116,9 @@ impl Session {
         self.insert(general, &Bound { values: &[], types: &[] }).await
     }
 
-    /// Runs a prepared INSERT whose values are only parameters and literals. In a transaction, its rows stay pending
-    /// with those of other executions until [`Session::settle`]. Returns `None` if the statement needs the general
-    /// path.
+    /// Runs a prepared INSERT whose values are only parameters and literals. In a transaction, the rows of successive
+    /// executions accumulate in the session until [`Session::settle`] is called. Returns `None` if the statement must
+    /// be run from its AST instead.
     pub(in crate::session) async fn insert_template(
         &mut self,
         template: &Arc<Template>,
@@ -155,9 +155,9 @@ impl Session {
         Ok(Some(template.tag()))
     }
 
-    /// A synchronous fast path of [`Session::insert_template`] that adds the rows to those pending from the previous
-    /// execution. Each execution in a long series then costs only the conversion of its values. Returns `None`, having
-    /// done nothing, if it does not apply.
+    /// A synchronous fast path of [`Session::insert_template`] for repeated executions of a prepared INSERT. It only
+    /// converts the parameter values and appends them to the rows still pending from the previous execution. Returns
+    /// `None`, without side effects, if the fast path does not apply.
     pub(in crate::session) fn insert_at_once(
         &mut self,
         template: &Arc<Template>,
@@ -175,7 +175,7 @@ impl Session {
         }))
     }
 
-    /// Adds the rows of one execution to the pending rows.
+    /// Converts the parameters of one execution of a prepared INSERT into rows, and appends them to `open`.
     fn put_parameters(&self, open: &mut Open, at: usize, bound: &Bound<'_>) -> Result<()> {
         let mut settings = None;
         open.put(at, &mut |n, column| {
@@ -183,8 +183,8 @@ impl Session {
         })
     }
 
-    /// Moves the pending rows of [`Session::insert_template`] into the transaction. This must happen before the
-    /// transaction does anything else.
+    /// Moves the rows that prepared INSERTs have accumulated ([`Session::insert_template`]) into the transaction's
+    /// write buffer. Must be called before the transaction does anything else.
     ///
     /// # Errors
     ///

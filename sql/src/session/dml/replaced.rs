@@ -13,7 +13,7 @@ use syntax::insert::Batch;
 pub(in crate::session) struct Replaced {
     hashes: Vec<u64>,
     state: RandomState,
-    /// `None` if there was not enough memory for the hashes. Duplicates are then not reported.
+    /// The memory reserved for `hashes`, or `None` if memory ran out. In that case duplicates are not reported.
     reserved: Option<MemoryReservation>,
 }
 

@@ -23,18 +23,20 @@ use crate::session::Session;
 use syntax::insert::Resolver;
 use syntax::statement::{Insert, InsertSource};
 
-/// The minimum size of an allocated range. PostgreSQL logs the same number of values ahead for a sequence.
+/// The minimum number of SERIAL values that are allocated at once. PostgreSQL also preallocates 32 sequence values in
+/// its WAL.
 const TAKEN_AHEAD: u32 = 32;
 
-/// The maximum number of attempts to allocate a range when the outcome is unknown. A lost range leaves a gap.
+/// The maximum number of attempts to allocate a range of SERIAL values. A request is retried if its outcome is unknown,
+/// which at worst leaves a gap in the sequence.
 const ASKED_MAX: usize = 3;
 
 /// The numbers of each SERIAL column that this process has allocated but not used yet.
 #[derive(Default)]
 pub(in crate::session) struct Serials(Mutex<HashMap<(Suid, ColumnId), Unused>>);
 
-/// A range of unused numbers, with the term of the table's ownership in which it was allocated. In a later term, the
-/// partner cluster may have used them.
+/// A range of SERIAL values that are allocated but unused, with the table's ownership term at allocation. In an
+/// active-active pair, the range is invalid once that term changes, because the other cluster may have used its values.
 type Unused = (Option<u64>, Range<i64>);
 
 /// Returns whether a column's default is `nextval(…)`.

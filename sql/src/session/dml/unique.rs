@@ -27,7 +27,7 @@ use crate::session::txn::claims::Claims;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::text_of;
 
-/// The two hash functions for keys. All sessions of a process share them.
+/// Two 64-bit hashers that together give the 128-bit hash of a primary key. All sessions of a process share them.
 pub(in crate::session) type Hashing = Arc<[RandomState; 2]>;
 
 /// Locks on the primary keys that sessions of this process are about to write.
@@ -37,7 +37,8 @@ pub(in crate::session) struct PrimaryKeys {
     claims: Claims<u128>,
 }
 
-/// The locks of a constraint check and their memory. They must be held until the checked rows are written.
+/// A guard for the key locks and memory reservations of a primary key check. Hold it until the checked rows are
+/// written.
 #[derive(Default)]
 pub(in crate::session) struct Claimed(#[expect(dead_code, reason = "it is held, not read")] Vec<Box<dyn Send>>);
 
@@ -121,8 +122,8 @@ impl Session {
         Ok(())
     }
 
-    /// Rejects a key that this transaction has already inserted. This saves each statement from reading the rows of all
-    /// earlier ones.
+    /// Rejects a primary key that this transaction has already inserted. It uses a set of key hashes, so that each
+    /// statement need not reread the rows of all earlier statements.
     ///
     /// Returns false if the check is inconclusive, because the transaction has also updated or deleted rows of the
     /// table. The caller must then read the transaction's rows together with the stored ones.
@@ -304,8 +305,8 @@ impl NewKeys {
 
 /// Appends `more` and reserves memory for it, allowing for both the old and the new allocation during a resize.
 ///
-/// When memory is short, the vector grows by less than the usual half. Otherwise the sizes of the first batches would
-/// decide whether a statement fits.
+/// The capacity normally grows by 50 %, but by less when memory is short. Otherwise the sizes of the first batches
+/// would decide whether a statement fits in memory.
 fn extend<T: Copy>(all: &mut Vec<T>, more: &[T], reserved: &MemoryReservation) -> Result<()> {
     let missing = (all.len() + more.len()).saturating_sub(all.capacity());
     if missing > 0 {

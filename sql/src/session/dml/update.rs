@@ -125,8 +125,9 @@ impl Session {
         })
     }
 
-    /// Rejects a value that is computed from several rows, such as `max(v)`, which a SELECT on a time series would
-    /// accept beside its key. Such functions are invalid in WHERE, so this plans the value in a WHERE clause.
+    /// Rejects a SET expression that is computed from several rows, such as `max(v)`. The internal SELECT of the UPDATE
+    /// would accept it, because a time series allows such functions next to its timestamp. The check therefore plans
+    /// the expression in a WHERE clause, where these functions are invalid.
     async fn check_of_one_row(&self, select: &ast::Select, value: &Expr) -> Result<()> {
         let call = |expr: &Expr| {
             if matches!(expr, Expr::Function(_)) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }

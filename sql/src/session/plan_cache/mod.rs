@@ -24,11 +24,13 @@ use crate::tables::PlanContext;
 const TEXTS_MAX: usize = 256;
 /// The maximum total size of the cached texts, in bytes.
 const BYTES_MAX: usize = 1 << 20;
-/// The maximum number of plans for one text. They differ in database, time zone, or literals that are part of the plan.
+/// The maximum number of cached plans for one query text. A text needs a separate plan for each database, time zone and
+/// set of literals that cannot become parameters.
 const PLANS_MAX: usize = 8;
-/// The maximum number of texts that are remembered as seen once.
+/// The maximum number of query texts tracked as seen once. A text is cached only when it is seen a second time.
 const SEEN_MAX: usize = 4096;
-/// The number of plans that may be built for a text without a cache hit.
+/// The maximum number of reusable plans built for one query text without any cache hit. Limits the work wasted on
+/// queries whose plans are never reused.
 const CREDIT: u32 = 8;
 
 /// The role of one literal in a cached plan.

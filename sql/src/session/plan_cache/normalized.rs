@@ -27,7 +27,8 @@ use syntax::parser::markers::position_of;
 use syntax::statement::{Parsed, ParserOptions, Statement};
 use syntax::visit::visit_expressions_mut;
 
-/// The maximum length of a text that is looked up, in bytes. Longer queries take long anyway.
+/// The maximum length in bytes of a query that is looked up in the plan cache. Longer queries are slow enough that
+/// caching gains little.
 const TEXT_MAX: usize = 8 << 10;
 
 /// The placeholder for a number in a normalized text.
@@ -101,15 +102,15 @@ impl NormalizedText {
         Some(end + 1)
     }
 
-    /// Returns whether the next character starts a new token. After a letter, a digit or the like it would have a
-    /// different meaning.
+    /// Returns whether the next character starts a new token. A quote or digit directly after an identifier character
+    /// does not, as in `E'…'` or `t1`.
     fn stands_alone(&self) -> bool {
         let plain = |before: char| before.is_whitespace() || "(,=<>|+*%".contains(before);
         self.key.chars().next_back().is_some_and(plain)
     }
 
-    /// Returns whether a minus before `rest` is the sign of a number. If it is really an operator, that literal never
-    /// becomes a parameter.
+    /// Returns whether a `-` followed by `rest` should be read as the sign of a number. Mistaking a subtraction for a
+    /// sign is harmless, because such a literal never becomes a parameter.
     fn is_sign(&self, rest: &str) -> bool {
         let apart = |before: char| before.is_whitespace() || "(,=".contains(before);
         rest.starts_with(|next: char| next.is_ascii_digit()) && self.key.chars().next_back().is_some_and(apart)
@@ -268,9 +269,9 @@ impl Session {
 enum Replaceable {
     /// Only quoted literals.
     Texts,
-    /// Also numbers that are compared with columns.
+    /// Quoted literals, and numbers that are compared with columns.
     Numbers,
-    /// Also the counts of LIMIT and OFFSET.
+    /// Quoted literals, numbers that are compared with columns, and the counts of LIMIT and OFFSET.
     Counts,
 }
 
@@ -427,7 +428,7 @@ impl<'a> Replacing<'a> {
         }
     }
 
-    /// Returns the index of the literal that `expr` is, and whether it is quoted.
+    /// If `expr` is one of the literals extracted from the query text, returns its index and whether it is quoted.
     fn literal(&self, expr: &Expr) -> Option<(usize, bool)> {
         let (expr, sign) = match expr {
             Expr::UnaryOp { op: UnaryOperator::Minus, expr } => (expr.as_ref(), "-"),

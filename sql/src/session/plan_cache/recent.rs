@@ -17,9 +17,9 @@ use syntax::statement::Statement;
 
 /// The maximum number of cached statements.
 const KEPT_MAX: usize = 16;
-/// The maximum number of texts that are remembered as seen once.
+/// The maximum number of statement texts tracked as seen once. A text is normally cached on its second use.
 const SEEN_MAX: usize = 64;
-/// The maximum length of a cached text, in bytes. Longer statements take long anyway.
+/// The maximum length in bytes of a cached statement. Longer statements are slow enough that caching gains little.
 const TEXT_MAX: usize = 8 << 10;
 
 /// The cache key: a statement's text, its declared parameter types and the parser options.
@@ -122,8 +122,9 @@ impl Session {
     }
 }
 
-/// Converts an argument of EXECUTE that is a string, a short integer or NULL into a text parameter. Any target type
-/// parses this text as it would the value. Returns `None` for other expressions.
+/// Converts an argument of EXECUTE into a text parameter without evaluating it, if it is a string, a short integer or
+/// NULL. For these literals, parsing the text gives the same value for any parameter type. Returns `None` for other
+/// expressions.
 pub(in crate::session) fn plain_argument(expr: &Expr) -> Option<Parameter> {
     let text = |text: String| Parameter { value: Some(Bytes::from(text)), binary: false };
     match expr {

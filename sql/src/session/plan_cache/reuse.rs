@@ -34,7 +34,7 @@ pub(in crate::session) struct Plan {
     ran: bool,
     /// The cached plan and its values, if the statement matched the plan cache.
     matched: Option<Match>,
-    /// The plan, if the statement was planned directly to run once.
+    /// The plan of a one-off query that bypassed DataFusion's planner.
     direct: Option<Direct>,
     /// The normalized text, if the statement has been seen before but has no cached plan yet.
     repeats: Option<NormalizedText>,
@@ -59,7 +59,7 @@ impl PlanCell {
         Self(Arc::new(Mutex::new(plan)))
     }
 
-    /// Creates a cell for a query that was planned directly.
+    /// Creates a handle for a one-off query that was planned without DataFusion's planner.
     pub(in crate::session) fn direct(direct: Direct) -> Self {
         let plan = Plan { direct: Some(direct), ..Plan::default() };
         Self(Arc::new(Mutex::new(plan)))
@@ -106,7 +106,8 @@ impl PlanCell {
         self.0.lock().template.clone()
     }
 
-    /// Records a run and returns whether a template should be built now. A statement that runs only once needs none.
+    /// Records an execution, and returns whether a reusable plan ([`Template`]) should be built now. None is built on
+    /// the first execution, because the statement may never run again.
     fn may_be_template(&self) -> bool {
         let mut plan = self.0.lock();
         std::mem::replace(&mut plan.ran, true) && plan.template.is_none() && !plan.single
@@ -142,7 +143,7 @@ impl Session {
         }
     }
 
-    /// Runs a query that was planned as part of this same execution.
+    /// Runs a query immediately after it was prepared, using the plan that preparation produced.
     pub(in crate::session) async fn run_described(
         &mut self,
         prepared: &Prepared,
@@ -238,8 +239,8 @@ impl Session {
         self.began.take().map_or(Duration::ZERO, |began| began.elapsed())
     }
 
-    /// Runs a template. Returns `None` if the statement must be planned normally. That includes failures, so that the
-    /// full planner reports the error.
+    /// Runs a reusable plan with these parameter values. Returns `None` if the statement must be planned from scratch.
+    /// It also returns `None` on an error, so that the full planner reports it.
     async fn run_template(&self, template: &Template, values: &[ScalarValue]) -> Option<Rows> {
         let context = self.reading_context();
         let run = self.engine.planner.run_template(template, values, &context).await;

@@ -16,14 +16,14 @@ use model::Suid;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// The most keys of a released lock that are remembered individually. A larger lock is remembered as a write to the
-/// whole table.
+/// The maximum number of keys that a released lock adds to the write history used to detect conflicts. A lock with more
+/// keys is recorded as a write to the whole table.
 const KEYS_MAX: usize = 4096;
-/// The most written keys that are remembered in total. When they are forgotten, statements that started earlier must
-/// read again.
+/// The maximum number of keys in the write history used to detect conflicts. Beyond it the history is cleared, and
+/// statements that were already reading must retry their reads.
 const REMEMBERED_MAX: usize = 1 << 18;
-/// The number of reads after which a statement locks the whole table, because concurrent writes keep changing its set
-/// of rows.
+/// The number of read attempts after which an UPDATE or DELETE locks the whole table. This ends the retries when
+/// concurrent writes keep changing the set of matching rows.
 const READS_MAX: usize = 4;
 
 /// The locked part of a relation: some keys in ascending order, or `None` for all keys.
@@ -59,13 +59,15 @@ pub(in crate::session) struct Claim<K: Copy + Ord + Hash> {
     keys: Which<K>,
 }
 
-/// A statement that is reading rows that it will write. Records when the read started.
+/// Registers an UPDATE or DELETE that is reading its target rows. It holds the logical time at which the read started,
+/// so that later writes to those rows can be detected.
 struct Reader<K: Copy + Ord + Hash> {
     shared: Arc<Shared<K>>,
     began: u64,
 }
 
-/// The locking state of a statement that reads rows and then writes them.
+/// Optimistic locking for one UPDATE or DELETE. The statement reads its rows, locks them, and retries if another
+/// statement wrote any of them in between.
 pub(in crate::session) struct Turn<'a, K: Copy + Ord + Hash> {
     claims: &'a Claims<K>,
     suid: Suid,
@@ -122,8 +124,8 @@ impl<K: Copy + Ord + Hash> Turn<'_, K> {
         self.reader = Some(self.claims.reader());
     }
 
-    /// Locks the keys that were read, which must be ascending, until `self` is dropped. Returns false if the caller
-    /// must read them again.
+    /// Locks `keys`, which must be in ascending order, until `self` is dropped. Returns false if the read that found
+    /// them may be stale, in which case the caller must repeat it.
     pub(in crate::session) async fn take(&mut self, keys: Arc<Vec<K>>) -> bool {
         let reader = self.reader.take();
         if keys.is_empty() || self.claim.as_ref().is_some_and(|claim| keys.iter().all(|key| claim.has(key))) {

@@ -90,7 +90,7 @@ impl Session {
         self.now_us = None;
     }
 
-    /// Ends the transaction of a statement that ran on its own.
+    /// Ends the single-statement transaction of a statement that ran in autocommit mode.
     pub(in crate::session) fn end_statement(&mut self) {
         if !self.transaction.holds() {
             self.settings.end_transaction();

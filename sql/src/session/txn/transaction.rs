@@ -61,7 +61,7 @@ struct Savepoint {
     bytes: usize,
     /// The settings at the time of the savepoint.
     settings: Arc<Settings>,
-    /// Cursors from this number on were declared after the savepoint.
+    /// The sequence number of the first cursor declared after the savepoint. ROLLBACK TO closes it and all later ones.
     first_cursor: u64,
 }
 

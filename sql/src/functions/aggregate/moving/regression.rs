@@ -16,7 +16,7 @@ use super::{Moving, Part, Queue};
 use crate::error::to_datafusion;
 use crate::functions::numbers;
 
-/// Computes a statistic of at least one pair.
+/// A function that computes one statistic from the running sums. The sums must cover at least one `(y, x)` pair.
 type Formula = fn(PairSums) -> Option<f64>;
 
 const FORMULAS: [(&str, Formula); 11] = [
@@ -46,13 +46,14 @@ pub(super) fn all() -> impl Iterator<Item = AggregateUDF> {
     })
 }
 
-/// The sums of one variable.
+/// The running sums for one variable (`x` or `y`) of a regression.
 #[derive(Clone, Copy, Debug, Default)]
 struct VariableSums {
     sum: f64,
     /// The sum of the squared distances from the mean.
     squares: f64,
-    /// The value of all rows, or NaN if they differ. It keeps rounding errors from giving a constant a variance.
+    /// The variable's value if it is equal in all rows, and NaN otherwise. Used to report a variance of exactly zero
+    /// for a constant variable, despite rounding errors.
     constant: f64,
 }
 
@@ -61,8 +62,8 @@ impl VariableSums {
         (self.squares != 0.0).then_some(self.squares)
     }
 
-    /// Merges `other`, whose mean differs by `distance`. Returns the distance that was used, which is 0 if both hold
-    /// the same constant.
+    /// Merges the sums of `other` into these. `distance` is the difference between the two means, multiplied by the
+    /// number of rows in `self`. Returns `distance`, or 0 if all values on both sides are the same constant.
     fn merge(&mut self, other: Self, distance: f64, weight: f64) -> f64 {
         let distance = if self.constant == other.constant { 0.0 } else { distance };
         if self.constant != other.constant {

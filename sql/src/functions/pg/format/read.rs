@@ -48,7 +48,8 @@ struct FieldReader<'a> {
     rest: &'a str,
     /// Set by `FX`: each separator in the pattern consumes exactly one character.
     exact: bool,
-    /// The number of characters skipped since the last field, minus the number in the pattern.
+    /// The number of input characters skipped since the last field that no separator or literal in the pattern accounts
+    /// for. Negative if the pattern has more separators than the input.
     surplus: isize,
     fields: ParsedFields,
 }

@@ -7,7 +7,8 @@ use crate::functions::pg::time::SECOND_NS;
 use syntax::pgvalue::calendar::{Date, EPOCH_JULIAN_DAY};
 use syntax::pgvalue::{Fields, TimeZone};
 
-/// The value of `half_of_day` for PM and of `era` for BC. Each is the second word that its field allows.
+/// The value that means PM in `half_of_day` and BC in `era`. These fields store the 1-based position of the parsed word
+/// in the lists AM, PM and AD, BC.
 const SECOND_WORD: i64 = 2;
 
 /// The date and time fields parsed from a text. As in PostgreSQL, a field that is 0 counts as missing.
