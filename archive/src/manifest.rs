@@ -67,7 +67,7 @@ pub struct Saved {
     pub slice: Slice,
     /// The backups of its vgroups, in the order of the vgroups in `slice`.
     pub parts: Vec<Part>,
-    /// The position from which the WAL archive continues, if that is in the same object store.
+    /// The position from which the WAL archive continues, if the archive is in the same object store as this backup.
     pub link: Option<Link>,
     /// Stored settings and table lifetimes (TTL and KEEP). Empty in manifests of older versions.
     #[serde(default)]

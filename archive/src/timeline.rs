@@ -92,8 +92,8 @@ impl Cut {
     }
 
     /// Returns the log range that continues the log of `vgroup` for tables with this `hash`. That is its own range or
-    /// that of a vgroup split from it. Returns `None` if the segment predates the split that created `vgroup`, which
-    /// shows in a lower vgroup id.
+    /// that of a vgroup split from it. Returns `None` if the range has a lower vgroup id, which means that the segment
+    /// predates the split that created `vgroup`.
     #[must_use]
     pub fn following(&self, vgroup: VgroupId, hash: u32) -> Option<&Stretch> {
         let at = self.stretches.partition_point(|stretch| stretch.vgroup.hash_end < hash);
@@ -225,7 +225,8 @@ impl Archive {
         }
     }
 
-    /// Returns the time in the timeline's idle note, if the note refers to the given segment.
+    /// Returns the time until which the database had no writes after the given segment, if the timeline's idle note
+    /// records one for that segment.
     pub async fn idle_until(&self, timeline: u64, cut: u64) -> Result<Option<i64>> {
         Ok(self.idle_note(timeline).await?.filter(|(of, _)| *of == cut).map(|(_, until_ms)| until_ms))
     }

@@ -15,13 +15,14 @@ pub struct Archival {
     pub cluster: Option<ClusterArchive>,
     /// The databases whose writes are blocked while DROP DATABASE writes their last archive segment.
     pub drop_locks: BTreeMap<DatabaseId, DropLock>,
-    /// The random ids with which the latest processes of each dnode sign their final segments, oldest first.
+    /// The random author ids of each dnode's latest processes, oldest first. A process stores its id in the archive
+    /// segments that it writes at shutdown.
     pub stop_authors: BTreeMap<DnodeId, Vec<u64>>,
 }
 
 impl Archival {
-    /// Returns whether `author` is the id with which a process of this cluster, and not of a copy of it, signs its
-    /// final segments.
+    /// Returns whether a process of this cluster registered `author` for the archive segments that it writes at
+    /// shutdown. This distinguishes such segments from those written by a copy of the cluster.
     #[must_use]
     pub fn is_stop_author(&self, author: u64) -> bool {
         self.stop_authors.values().any(|authors| authors.contains(&author))
@@ -64,7 +65,7 @@ pub enum ArchivalChange {
     Lock(DatabaseId, DropLock),
     /// Releases this lock, if it is still held.
     Unlock(DatabaseId, DropLock),
-    /// Registers the id with which a process signs its final segments.
+    /// Registers the id that a process stores as the author of the archive segments that it writes at shutdown.
     RegisterStopAuthor(DnodeId, u64),
     /// Makes a standby follow the cluster that has taken over the remote WAL of its primary.
     FollowHeir(u64),

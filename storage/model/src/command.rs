@@ -124,7 +124,7 @@ pub enum Operation {
         sids: Vec<Sid>,
         /// The key of each row.
         keys: Vec<i64>,
-        /// The number of these rows that the leader found.
+        /// The number of listed rows that existed when the leader resolved the delete.
         counted: u64,
     },
     /// Records how far a reader has read the log. All replicas retain the later entries for that reader.
@@ -189,8 +189,8 @@ impl Operation {
 }
 
 impl Entry {
-    /// Returns whether the entry consists only of bookmarks and has epoch 0. Such an entry changes nothing else in a
-    /// vnode, not even its clock.
+    /// Returns whether the entry has epoch 0 and only records log positions (bookmarks). Such an entry changes nothing
+    /// else in a vnode, not even its clock.
     #[must_use]
     pub fn is_bookkeeping(&self) -> bool {
         self.epoch == 0 && !self.operations.is_empty() && self.operations.iter().all(Operation::is_bookmark)

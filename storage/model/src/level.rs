@@ -48,8 +48,8 @@ levels! {
     STORE_MARKS "0.3.0",
     /// ALTER USER changes only the fields that the statement specifies.
     ALTER_USER "0.3.0",
-    /// Replication links check pages against drops, replicate TTL and KEEP, can be abandoned, accept a clock that is
-    /// ahead, and verify their contents.
+    /// Extends replication links: incoming changes are checked against dropped tables, and TTL and KEEP are replicated.
+    /// A link can also be abandoned, accept a clock that is ahead, and verify its contents.
     PAIR_CHECKS "0.3.0",
     /// The catalog records the partners of databases: the owners of plain tables, the modification times of names and
     /// users, and the starts of dnodes.

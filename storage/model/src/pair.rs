@@ -17,8 +17,8 @@ use crate::types::Value;
 /// Neither is set for rows of an initial copy.
 pub const SITE_BITS: u64 = 3;
 
-/// The id of the BIGINT UNSIGNED column that holds the versions of a page's rows. The key's id is free for this,
-/// because the key is never among the columns.
+/// The id of the BIGINT UNSIGNED column that holds the versions of a page's rows. It reuses the id of the key column,
+/// because keys are stored separately from the columns.
 pub const VERSIONS: ColumnId = ColumnId::KEY;
 
 /// One of the two clusters of a pair, distinguished by comparing their cluster ids.
@@ -89,7 +89,7 @@ impl Hashes {
 pub struct Mark {
     /// The sink has all changes up to this version, and the source will assign only higher ones.
     pub version: u64,
-    /// The index of the source's log at that point, for display.
+    /// The index of the source's log that corresponds to `version`, for display.
     pub index: u64,
 }
 
@@ -122,8 +122,9 @@ pub enum Pair {
     /// Applies changes from the source. The rest of the entry holds their rows, addressed by table name and with a
     /// [`VERSIONS`] column.
     Take(Box<Page>),
-    /// Replaces [`Pair::Take`] from feature level `PAIR_CHECKS` on. A DROP also discards the deletes that were made
-    /// without knowledge of it, and a page is rejected if it is older than the drops that the vnode remembers.
+    /// Applies changes from the source, with extra checks for dropped tables. Replaces [`Pair::Take`] from feature
+    /// level `PAIR_CHECKS` on. A DROP also discards the deletes that were made without knowledge of it, and a page is
+    /// rejected if it is older than the drops that the vnode remembers.
     TakeChecked {
         /// The changes.
         page: Box<Page>,
@@ -184,7 +185,7 @@ pub struct TableState {
     /// The version of the last DROP of this name. 0 if there was none, or if both clusters have known of it for some
     /// time.
     pub dropped: u64,
-    /// The table that has had the name since that DROP. `None` carries no information.
+    /// The table that has had the name since its last DROP. `None` does not imply that no such table exists.
     pub living: Option<Living>,
 }
 

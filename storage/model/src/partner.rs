@@ -22,7 +22,8 @@ pub struct Partners {
     pub databases: BTreeMap<DatabaseId, Arc<Partner>>,
     /// The modification times of the relations that were altered, or merged with the partner's.
     pub dates: Arc<BTreeMap<Suid, Arc<RelationDates>>>,
-    /// The latest starts of this cluster's dnodes, by the writer incarnation that each allocated.
+    /// The most recent process starts of this cluster's dnodes, keyed by the writer id (incarnation) that each process
+    /// allocated at startup.
     pub starts: BTreeMap<u64, Start>,
     /// The time at which a user of each name was last dropped, in milliseconds since the epoch.
     pub users_dropped_ms: BTreeMap<String, i64>,
@@ -48,7 +49,7 @@ pub struct Partner {
     pub tables: BTreeMap<Suid, Ownership>,
     /// Whether the partner has lost rows that it had sent here, although its catalog is intact.
     pub has_lost_rows: bool,
-    /// The comparison that follows the restart of a link in one direction.
+    /// The state of the content comparison with the source, which runs after a one-way link is restarted.
     pub check: ContentCheck,
 }
 
@@ -91,14 +92,14 @@ pub struct Ownership {
     pub term: u64,
     /// The id of the cluster that writes the table.
     pub writer: u64,
-    /// After a forced takeover, the checksum of the rows that the new writer started with. A former original with a
-    /// different checksum has changed since, if only by a delete. The field is cleared when an operator resolves those
-    /// changes.
+    /// After a forced takeover, the checksum of the rows that the new writer started with. If the previous writer's
+    /// table has a different checksum, it has changes that the new writer lacks, possibly only deletes. The field is
+    /// cleared when an operator resolves those changes.
     pub inherited: Option<u64>,
     /// The state of the table in this cluster.
     pub role: Role,
-    /// The table's role at the partner, if that role keeps the two tables different although this cluster is the
-    /// writer.
+    /// The table's role in the partner cluster. Set only if this cluster is the writer and that role prevents the
+    /// partner's table from converging with the local one.
     pub dispute: Option<Role>,
 }
 
@@ -248,7 +249,7 @@ pub struct SchemaChanges {
     pub position: CatalogPosition,
     /// The source's relations and views that are new, changed or dropped.
     pub joined: Vec<Joined>,
-    /// The modification times of those relations, by their suids at the source.
+    /// The modification times of the relations in `joined`, by their suids at the source.
     pub dates: BTreeMap<Suid, Arc<RelationDates>>,
     /// The SERIAL counters that are ahead of the local ones, by local ids.
     pub serials: Vec<(Suid, ColumnId, i64)>,
@@ -279,7 +280,7 @@ impl Catalog {
         self.partner(database).into_iter().flat_map(|partner| &partner.tables).map(|(suid, record)| (*suid, *record))
     }
 
-    /// Returns the ownership record of a relation. A relation without a stored record is this cluster's original.
+    /// Returns the ownership record of a relation. A relation without a stored record is written by this cluster.
     #[must_use]
     pub fn ownership(&self, database: DatabaseId, suid: Suid) -> Ownership {
         let record = self.partner(database).and_then(|partner| partner.tables.get(&suid));

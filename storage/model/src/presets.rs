@@ -22,7 +22,7 @@ pub type Values = BTreeMap<String, String>;
 pub struct Presets {
     /// The session defaults of each user (ALTER USER … SET).
     pub users: BTreeMap<String, Values>,
-    /// The presets of each database.
+    /// The session defaults and table retention settings of each database.
     pub databases: BTreeMap<DatabaseId, DatabasePresets>,
     /// When a database was restored, in milliseconds since the epoch.
     pub restored_ms: BTreeMap<DatabaseId, i64>,
@@ -37,7 +37,7 @@ pub struct DatabasePresets {
     pub lifetimes: BTreeMap<Suid, Lifetime>,
 }
 
-/// The presets that are saved to an object store together with one database.
+/// The session defaults and table retention settings that are saved to an object store together with one database.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedPresets {
     /// The presets of the database.
@@ -150,7 +150,7 @@ impl Presets {
         self.restored_ms.get(&database).is_some_and(|restored_ms| now_ms.saturating_sub(*restored_ms) < DAY_MS)
     }
 
-    /// Returns the presets to save to an object store together with a database.
+    /// Returns the session defaults and table retention settings to save to an object store together with a database.
     #[must_use]
     pub fn saved(&self, database: DatabaseId, with_users: bool) -> SavedPresets {
         let users = if with_users { self.users.clone() } else { BTreeMap::new() };

@@ -71,7 +71,8 @@ pub struct Archiving {
     pub timeline: u64,
     /// The number of segments in the timeline.
     pub cuts: u64,
-    /// The processes that may have written the next segment. Any other author belongs to a copy of this cluster.
+    /// The ids of this cluster's processes that may have written the next segment. A segment with any other author was
+    /// written by a copy of this cluster.
     pub authors: BTreeSet<u64>,
     /// The object store has all writes that were acknowledged before this millisecond.
     pub until_ms: i64,
@@ -241,7 +242,7 @@ pub struct Backup {
 pub struct Point {
     /// The id of the base backup.
     pub backup: String,
-    /// The name of the database in that backup.
+    /// The name of the database in the base backup.
     pub database: String,
     /// The last archive segment to replay, if any.
     pub cut: Option<u64>,
@@ -275,7 +276,7 @@ pub struct Standby {
     pub cluster: u64,
     /// The replay state of each followed database, by name.
     pub databases: BTreeMap<String, Followed>,
-    /// The point in time of the users that the standby has copied.
+    /// The time as of which the standby has copied the primary's users, in milliseconds since the epoch.
     pub users_ms: i64,
     /// The error that keeps the standby from making progress.
     pub trouble: Option<String>,
@@ -303,12 +304,12 @@ impl Followed {
     }
 }
 
-/// A standby's replay position on a timeline.
+/// A position in a WAL archive from which replay continues. Base backups and standbys each record one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Link {
     /// The id of the timeline.
     pub timeline: u64,
-    /// The last archive segment that is no longer needed.
+    /// The last archive segment that need not be replayed. Replay starts with the next one.
     pub cut: u64,
     /// The number of the last DDL change that was replayed.
     pub edited: u64,
@@ -377,9 +378,9 @@ pub enum RecoveryChange {
         database: DatabaseId,
         /// The last replayed segment.
         cut: u64,
-        /// The point in time of that segment.
+        /// The point in time up to which the last replayed segment has all acknowledged writes.
         until_ms: i64,
-        /// Whether that segment records the drop of the database.
+        /// Whether the last replayed segment records the drop of the database.
         dropped: bool,
     },
     /// Sets or clears the error that keeps a standby from making progress.

@@ -234,7 +234,8 @@ pub enum Alteration {
     Stopped(bool),
     /// Sets [`Replica::note`].
     Note(Option<String>),
-    /// The URL at which the source reaches this cluster, for the opposite direction. An option of CREATE REPLICA that is not stored.
+    /// The URL at which the source reaches this cluster, used to replicate in the reverse direction. This option of
+    /// CREATE REPLICA is not stored.
     Reverse(Url),
 }
 

@@ -89,7 +89,7 @@ pub struct RowsRequest {
     /// contains Arrow arrays, so it is not serialized and must be sent separately from the request.
     #[serde(skip)]
     pub overlay: Overlay,
-    /// The latest values that the vgroup may cache in memory and answer from.
+    /// The database's CACHEMODEL, which determines whether the vgroup may answer from its last-value cache.
     pub cachemodel: CacheModel,
 }
 

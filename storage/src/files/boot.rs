@@ -33,7 +33,8 @@ struct BootMark {
     boot_id: String,
     /// The number of starts so far.
     incarnation: u64,
-    /// The weakest sync policy under which anything was acknowledged since the last start without possible data loss.
+    /// The weakest sync policy under which a write was acknowledged. It covers the time since the last start at which
+    /// no data can have been lost.
     weakest: FsyncPolicy,
     /// The machine went down without a clean shutdown, and the affected replicas have not been marked yet.
     unsettled: bool,

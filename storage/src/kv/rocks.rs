@@ -25,7 +25,8 @@ const META: &str = "meta";
 /// The memory limit for all metadata memtables of a dnode. It is lowered to a quarter of the block cache if that is
 /// less.
 const META_BUFFER_BYTES: usize = 64 << 20;
-/// The size limit of one metadata memtable. It is lowered to an eighth of the limit for all of them if that is less.
+/// The size limit of one metadata memtable. It is lowered to an eighth of the limit for all metadata memtables if that
+/// is less.
 const META_WRITE_BUFFER_BYTES: usize = 8 << 20;
 /// The lower bound for both metadata memtable limits.
 const META_BUFFER_BYTES_MIN: usize = 1 << 20;
@@ -34,7 +35,8 @@ const META_BUFFER_BYTES_MIN: usize = 1 << 20;
 const AHEAD_BYTES: usize = 1 << 20;
 /// The number of files that one vnode may keep open, whatever the limit of the process.
 const OPEN_FILES_MIN: u64 = 256;
-/// With a high limit, a vnode may keep this fraction of it open, so that reads of old buckets need not reopen their files.
+/// A vnode may keep as many files open as the process's open file limit divided by this, if that exceeds
+/// [`OPEN_FILES_MIN`]. With a high limit, reads of old buckets need not reopen their files.
 const OPEN_FILES_DIVISOR: u64 = 256;
 
 /// The maximum time that opening a store waits for its previous instance to finish closing.

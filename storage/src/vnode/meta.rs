@@ -118,7 +118,8 @@ pub(crate) fn take_changes(state: &mut State) -> Changes {
 }
 
 impl Changes {
-    /// Encodes the changes as one batch, which includes the watermark and the `runs` that the same flush wrote.
+    /// Encodes the changes as one batch, which includes the applied log position (the watermark) and the `runs` that
+    /// the same flush wrote.
     pub(crate) fn encode(self, options: &VnodeOptions, runs: &[(i32, u32)]) -> MetaBatch {
         let mut batch = MetaBatch::default();
         for (sid, series) in self.series {

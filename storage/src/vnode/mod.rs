@@ -153,7 +153,8 @@ struct Inner {
     touched: BTreeMap<i32, u64>,
     /// The version of the last entry that is on disk.
     durable_clock: u64,
-    /// The horizon as of the last flush. Everything that is not on disk has a greater version.
+    /// The horizon (the version up to which no more changes can arrive) as of the last flush. Everything that is not on
+    /// disk has a greater version.
     durable_horizon: u64,
     /// The Raft membership as of the last flush.
     durable_membership: Option<(Position, Bytes)>,

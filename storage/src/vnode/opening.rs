@@ -137,8 +137,8 @@ impl Vnode {
         Ok(vnode)
     }
 
-    /// Removes the runs that a crash left behind: those newer than the watermark, and those that a compaction replaced.
-    /// Returns the remaining runs.
+    /// Removes the runs that a crash left behind: those newer than `watermark` (the last durable log position), and
+    /// those that a compaction replaced. Returns the remaining runs.
     fn sort_out_runs(&self, runs: Vec<Arc<Run>>, watermark: Option<Position>) -> Result<Vec<Arc<Run>>, Halt> {
         let uncovered = |run: &Run| run.header.position > watermark;
         let (gone, mut runs): (Vec<_>, Vec<_>) = runs.into_iter().partition(|run| uncovered(run));

@@ -189,7 +189,7 @@ impl Default for EnvOptions {
 pub(crate) struct Torn {
     /// The RocksDB log with the unreadable tail.
     pub(crate) log: PathBuf,
-    /// The store, opened read-only without those changes.
+    /// The store, opened read-only without the unreadable metadata changes.
     pub(crate) store: Arc<dyn BlockStore>,
 }
 

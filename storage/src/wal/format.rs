@@ -48,7 +48,7 @@ pub(crate) struct SegmentHeader {
     pub(crate) salt: u32,
     /// The offset at which the previous segment ended, or 0 for the first segment.
     pub(crate) previous_end: u64,
-    /// The offset at which the opening ends and the batches start.
+    /// The offset at which the opening (the leading records with the state of every group) ends and the batches start.
     pub(crate) opening_end: u64,
     /// The number of groups whose state is stored in the opening.
     pub(crate) groups: u32,

@@ -19,7 +19,7 @@ pub struct Backlog {
     pub entries: u64,
     /// The number of full segments that cannot be reused, regardless of their other contents.
     pub segments: u64,
-    /// The size of those segments in bytes.
+    /// The size in bytes of the segments that cannot be reused.
     pub bytes: u64,
 }
 

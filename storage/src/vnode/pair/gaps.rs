@@ -8,8 +8,8 @@ use std::ops::Range;
 
 use model::pair::SITE_BITS;
 
-/// The number of gaps that are remembered. The gap of a restored snapshot spans the lost time and the restart, so it is
-/// among the widest.
+/// The number of skipped version ranges (gaps) that are remembered. Only the widest are kept. The gap left by restoring
+/// a machine snapshot spans the lost time and the restart, so it is among the widest.
 const GAPS_MAX: usize = 16;
 
 /// The widest ranges of replication positions that a vnode has skipped since it was opened.

@@ -49,7 +49,7 @@ pub struct Wish {
     pub hashes: Hashes,
     /// The sink's replication position for these tables. `None` requests an initial copy.
     pub after: Option<Mark>,
-    /// The floor of the link at the sink.
+    /// The version at which the link started at the sink. Older data is transferred by the initial copy.
     pub floor: u64,
     /// The position from which to continue the round. `None` starts a new round.
     pub cursor: Option<Cursor>,
@@ -226,7 +226,8 @@ impl Filling<'_> {
         TableState { dropped: if is_old { 0 } else { table.dropped }, ..table }
     }
 
-    /// Adds to the page which incarnation of a table the following rows or deletes belong to.
+    /// Records in the page which incarnation of a table the following rows or deletes belong to. A table that is
+    /// dropped and recreated under the same name is a new incarnation.
     fn name_incarnation(&mut self, state: &State, series: &Series) {
         if self.wish.described || state.histories.dropped(&series.name) > 0 {
             let table = self.describe(state, &series.name);

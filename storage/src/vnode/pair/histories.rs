@@ -13,14 +13,14 @@ use serde::{Deserialize, Serialize};
 use crate::vnode::state::State;
 use crate::vnode::write::registry::Series;
 
-/// The time for which a history is kept after the horizon has passed it (one minute). A page that the partner read
-/// before it received a DROP may still be in flight.
+/// The time for which a table's history is kept after both clusters have all its changes (one minute). A page that the
+/// partner read before it received a DROP may still be in flight.
 pub(super) const MARGIN: u64 = 60_000 << COUNTER_BITS;
 
 /// The versions of the recent changes to one table name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct History {
-    /// The version at which the table was created. 0 means that the table's creation time is precise enough.
+    /// The version at which the table was created. If it is 0, the version is derived from the table's creation time.
     pub(super) created: u64,
     /// The version of the last DROP, or 0 if there was none.
     pub(super) dropped: u64,

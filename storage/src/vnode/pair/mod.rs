@@ -47,7 +47,8 @@ pub struct Pairing {
 pub struct Flow {
     /// The id of the link.
     pub link: u64,
-    /// The horizon when the link was created. Older data is transferred as whole rows, in the initial copy.
+    /// The link's starting version: the value of [`Pairing::horizon`] when the link was created. Older data is
+    /// transferred as whole rows, in the initial copy.
     pub floor: u64,
     /// The number of rows received over the link.
     pub rows: u64,
@@ -94,8 +95,8 @@ impl Pairing {
         }
     }
 
-    /// Returns whether the floor of the inbound link may still be raised. That requires that the link is as old as the
-    /// pairing, and that nothing has arrived over it.
+    /// Returns whether the starting version (floor) of the inbound link may still be raised. That requires that the
+    /// link was created when the vnode was paired, and that nothing has arrived over it.
     #[must_use]
     pub fn may_raise_floor(&self) -> bool {
         let is_new =
@@ -205,7 +206,8 @@ impl State {
         }
     }
 
-    /// Advances the horizon as far as the links allow. Ends the pairing if no link is left.
+    /// Advances [`Pairing::horizon`] as far as the replication positions of the links allow. Ends the pairing if no
+    /// link is left.
     fn settle(&mut self, own: Hashes) {
         let Some(pairing) = &mut self.pairing else { return };
         self.dirty.pairing = true;

@@ -79,7 +79,8 @@ fn verdict(header: &Header, filter: &ColumnFilter) -> Verdict {
     filter::verdict(filter, header.column(filter.column).map(|column| &column.statistics), header.rows)
 }
 
-/// A source that reads the blocks of one run in order, and applies the conditions to the disjoint ones.
+/// A source that reads the blocks of one run in order, and applies the scan's conditions to the disjoint ones, which
+/// overlap no other rows or tombstones.
 pub(crate) struct DecidingSource {
     run: Arc<Run>,
     blocks: std::vec::IntoIter<(Arc<Block>, bool)>,
@@ -145,7 +146,7 @@ pub(crate) fn read(
     Ok(decider.finish())
 }
 
-/// Reads disjoint blocks, and accumulates their rows that satisfy the conditions.
+/// Accumulates the rows that satisfy a scan's conditions, from blocks that overlap no other rows or tombstones.
 struct Decider {
     wanted: Arc<Wanted>,
     conditions: Arc<Conditions>,

@@ -52,7 +52,8 @@ impl Version {
 }
 
 impl Picks {
-    /// Adds one row, given all its versions. They are merged into as few layers as the gaps allow, oldest first.
+    /// Adds one row, given all its versions. Versions are merged unless one of `gaps` lies between them. Each result is
+    /// added as a separate row (a layer), oldest first.
     pub(crate) fn layers(&mut self, versions: &mut Vec<Version>, gaps: &Gaps) {
         let numbers = versions.iter().map(Version::number);
         let (oldest, newest) = (numbers.clone().min().unwrap_or(0), numbers.max().unwrap_or(0));

@@ -228,8 +228,8 @@ impl SeriesMerge {
         Self { bytes_max: bytes_max.max(1), ..self }
     }
 
-    /// Makes the merge return a row as separate layers if its versions have gaps between them. A batch never ends
-    /// between the layers of a row, so it may have more rows than requested.
+    /// Makes the merge return two versions of a row as separate rows (layers) if one of `gaps` lies between them. A
+    /// batch never ends between the layers of a row, so it may have more rows than requested.
     pub(crate) fn in_layers(self, gaps: Gaps) -> Self {
         Self { gaps: Some(gaps), ..self }
     }

@@ -72,7 +72,8 @@ impl ScanSteps {
     }
 }
 
-/// Splits a range after the first `count` time slices that may have rows of `series`. Returns that part and the rest, if there is any.
+/// Splits a range after the first `count` time slices that may have rows of `series`. Returns that part and the
+/// remaining range, if there is one.
 pub(crate) fn split_range(
     prepared: &Prepared,
     series: &SeriesFilter,

@@ -279,8 +279,8 @@ impl View {
 }
 
 /// Determines which blocks are *disjoint*: no other source has rows that overlap theirs, and none of their own rows is
-/// in layers. Only such a block can be answered from its statistics or read without a merge. The blocks of a run must
-/// be checked in order.
+/// stored as several unmerged versions. Only such a block can be answered from its statistics or read without a merge.
+/// The blocks of a run must be checked in order.
 struct Neighbours<'a> {
     all: &'a [RunBlocks],
     chunks: Vec<&'a Arc<MemChunk>>,

@@ -23,8 +23,8 @@ const SPARSE_SID_DISTANCE: usize = 16;
 
 /// Reads block headers for one query.
 ///
-/// A query that has evicted its share of the cache stops adding to it, so a scan of a year does not displace the headers that dashboards
-/// use. From then on it decodes only the columns that it needs.
+/// A query that has evicted its permitted fraction of the cache stops adding to the cache, so a scan of a year does not
+/// displace the headers that dashboards use. From then on it decodes only the columns that it needs.
 #[derive(Default)]
 pub(crate) struct HeaderReader {
     evicted_bytes: AtomicUsize,
@@ -83,7 +83,8 @@ impl HeaderReader {
     }
 }
 
-/// Caches the headers of a new run while the cache is less than half full, so that the first query of each device need not load them.
+/// Caches the headers of a new run while the cache is less than half full, so that the first query of each device need
+/// not read them from disk.
 pub(crate) fn preload_headers(run: &Run) -> Result<(), Halt> {
     for (suid, ..) in &run.header.relations {
         let mut next = Some(BlockId::first_of(*suid));

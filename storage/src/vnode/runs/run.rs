@@ -39,13 +39,13 @@ pub(crate) struct RunHeader {
     /// other fields.
     #[serde(skip)]
     pub(crate) last: bool,
-    /// Whether some row is stored as several layers. Only such a run uses format 3.
+    /// Whether some row is stored as several unmerged versions (layers). Only such a run uses format 3.
     #[serde(skip)]
     pub(crate) layered: bool,
 }
 
-/// The newest format version of run headers. It marks runs with layers, which older releases would count as separate
-/// rows.
+/// The newest format version of run headers. It marks runs with unmerged versions of a row (layers), which older
+/// releases would count as separate rows.
 const FORMAT: u32 = 3;
 
 /// The format version of all other runs.

@@ -263,8 +263,8 @@ impl<'a> RunWriter<'a> {
 }
 
 impl Pending {
-    /// Returns whether a row is a further layer of the previous row. A block must not end between layers, because it is
-    /// looked up by its last row.
+    /// Returns whether a row is another unmerged version (layer) of the previous row. A block must not end between
+    /// layers, because it is looked up by its last row.
     fn repeats(&self, row: usize) -> bool {
         (1..self.keys.len()).contains(&row)
             && self.keys[row - 1] == self.keys[row]

@@ -15,7 +15,8 @@ use crate::vnode::{EnvOptions, StorageEnv};
 
 const SUID: u32 = 7;
 
-/// Stores a row in each bucket for the tables `a` and `z`, and one in the first bucket for `silent`. Each value equals its key.
+/// Stores a row in each bucket for the tables `a` and `z`, and one in the first bucket for the table `silent`. Each
+/// value equals its key.
 fn store_history(env: Arc<StorageEnv>, dir: &Path, buckets: i64) -> Bench {
     let mut bench = Bench::new(env, dir);
     for (name, buckets) in [("a", buckets), ("silent", 1), ("z", buckets)] {

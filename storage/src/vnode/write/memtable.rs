@@ -22,7 +22,8 @@ const CHUNK_ROWS_MAX: usize = 16_384;
 /// Chunks with at least this many bytes are not concatenated either, because that briefly doubles their memory.
 const CHUNK_BYTES_MAX: usize = 512 << 10;
 
-/// A range is narrow if the keys of a chunk span at least this many times its length.
+/// A chunk's key index is used for a time range only if the chunk's keys span at least this many times the length of
+/// the range.
 const NARROW_RANGE_RATIO: u64 = if cfg!(test) { 2 } else { 16 };
 
 /// An immutable batch of rows of one relation, in arrival order.
@@ -135,9 +136,11 @@ impl MemChunk {
         sorted.as_deref()
     }
 
-    /// Returns the positions in [`MemChunk::order`] of the rows in a range, ascending, or `None` if the range is not narrow.
+    /// Returns the positions in [`MemChunk::order`] of the rows in a range, ascending, or `None` if the range is too
+    /// wide for the index to help (see [`NARROW_RANGE_RATIO`]).
     ///
-    /// A chunk of backfilled rows can span hundreds of buckets. Without this index, a flush or scan would read all of it for each bucket.
+    /// A chunk of backfilled rows can span hundreds of buckets. Without this index, a flush or scan would read the
+    /// whole chunk for each bucket.
     pub(crate) fn ranks_in_narrow_range(&self, range: TimeRange) -> Option<Vec<u32>> {
         let length = |range: TimeRange| range.max.abs_diff(range.min);
         if length(range) >= length(self.key_range) / NARROW_RANGE_RATIO {

@@ -361,7 +361,7 @@ impl Aggregation {
         Ok(if many { Advance::Groups } else { Advance::Nothing })
     }
 
-    /// Aggregates a disjoint block. Returns the number of rows that were examined.
+    /// Aggregates a block that overlaps no other rows or tombstones. Returns the number of rows that were examined.
     fn take_block(&mut self, run: &Arc<Run>, block: &Block, ahead: &mut Ahead) -> Result<usize, Halt> {
         let header = &block.header;
         if self.newest_only && self.is_outdated(block) {
