@@ -264,7 +264,8 @@ pub(crate) fn lighten(
     })
 }
 
-/// Counts the vgroups whose last replica, and so whose first leader, is on `dnode`.
+/// Counts the vgroups whose initial leader is on `dnode`. The initial leader is the last in a vgroup's list of
+/// replicas.
 fn last_of(catalog: &Catalog, dnode: DnodeId) -> usize {
     let last = |vgroup: &&Vgroup| vgroup.vnodes().last().is_some_and(|replica| replica.dnode == dnode);
     catalog.vgroups.values().filter(last).count()

@@ -14,7 +14,8 @@ use crate::raft::types::{decode, encode};
 
 const MAGIC: &[u8; 6] = b"MGCAT\0";
 /// The file format version at feature level 0. Each level adds one, so that a dnode that does not support the level
-/// rejects the file with a clear error. Each lower version added fields at the end of the catalog.
+/// rejects the file with a clear error. Versions below this one differ only in having fewer fields at the end of the
+/// catalog.
 const FORMAT: u16 = 5;
 const HEADER: usize = 12;
 

@@ -41,7 +41,8 @@ struct Shared {
     files: Arc<dyn LogFiles>,
     /// Held while the file is written, so that an older state cannot overwrite a newer one.
     writing: Mutex<()>,
-    /// Also held while a new catalog is computed and published, so that the catalog always matches the applied log id.
+    /// The Raft state. Its lock is also held while a new catalog is computed and published, so that the catalog always
+    /// matches the applied log id.
     state: Mutex<State>,
     catalog: watch::Sender<Arc<Catalog>>,
 }
@@ -247,7 +248,8 @@ mod tests {
         CatalogFile::decode("catalog", &bytes).expect("whole")
     }
 
-    /// With an empty catalog, a dnode would remove all of its vnodes.
+    /// Opening must fail if the catalog file lacks entries that the log has purged. A dnode that started with an empty
+    /// catalog would remove all of its vnodes.
     #[test]
     fn a_catalog_that_lacks_what_the_log_has_no_more_is_refused() {
         let files = SimulatedFiles::new();
@@ -264,7 +266,8 @@ mod tests {
         }
     }
 
-    /// Otherwise an entry would be applied twice after a restart, and two writers would get the same id.
+    /// A catalog file that is written while entries are applied must match the log position that it records. Otherwise
+    /// an entry would be applied twice after a restart, and two writers would get the same id.
     #[test]
     fn a_file_that_is_written_beside_apply_holds_what_it_says() {
         let files = SimulatedFiles::new();

@@ -21,12 +21,12 @@ use super::{RaftCall, Request, Response, Unreachable};
 /// add latency without adding throughput.
 const WINDOW_BYTES: usize = 8 << 20;
 
-/// Messages up to this size bypass the window, so that a small write does not queue behind a vgroup that is catching
-/// up.
+/// Messages up to this size do not count toward [`WINDOW_BYTES`], so that a small write does not wait for a vgroup that
+/// is catching up.
 const SMALL_BYTES: usize = 64 << 10;
 
-/// The longest time for which a message occupies the window. Its group may be stuck, and must not block the other
-/// groups.
+/// The longest time for which a message counts toward [`WINDOW_BYTES`]. The message's Raft group may be stuck, and must
+/// not block the other groups.
 const UNDER_WAY_MAX: Duration = Duration::from_secs(10);
 
 /// An append of at most this size has few or no entries, and is treated as a heartbeat.

@@ -429,7 +429,8 @@ impl From<VnodeStatus> for PeerVnode {
 }
 
 impl From<PeerVnode> for VnodeStatus {
-    /// Leaves `dnode` at its default. The caller knows which dnode it asked, and must set it.
+    /// Converts a peer's vnode status and leaves `dnode` at its default. The caller knows which dnode it asked, and
+    /// must set that field.
     fn from(vnode: PeerVnode) -> Self {
         Self {
             dnode: DnodeId::default(),

@@ -38,7 +38,7 @@ const LEASE_PERCENT: u64 = 80;
 const CAMPAIGN_PAUSE_MIN: Duration = Duration::from_millis(50);
 const CAMPAIGN_PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// The delay before a replica initializes a new group, for each replica that is ahead of it in the order.
+/// The delay between the turns in which the replicas of a new group try to initialize it; see [`Group::found`].
 const FOUND_LATER: Duration = Duration::from_secs(3);
 
 /// The reason why a proposal or a read barrier failed.

@@ -52,7 +52,7 @@ pub(crate) struct LogStore {
 struct Kept {
     /// The position through which openraft has purged.
     unneeded: Option<Position>,
-    /// Nothing is purged while another reference to this exists.
+    /// The reference count for the guards of [`LogStore::hold`]. Nothing is purged while a guard exists.
     holds: Arc<()>,
 }
 

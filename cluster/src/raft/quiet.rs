@@ -236,7 +236,8 @@ impl Quiescence {
     }
 }
 
-/// Returns the last entry of a running replica, if that entry is applied and was written by the replica's current leader.
+/// Returns the last entry of a running replica, if that entry is applied and was written by the replica's current
+/// leader.
 fn settled_at(metrics: &RaftMetrics<Types>) -> Option<Position> {
     let last = position(metrics.last_applied.as_ref()?);
     let is_current = metrics.current_term == last.term && metrics.current_leader == Some(last.node);

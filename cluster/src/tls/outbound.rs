@@ -13,8 +13,8 @@ use tokio_rustls::rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertS
 
 use super::{certificates, damaged, provider};
 
-/// Returns the settings of a client that trusts the authorities in the file `authorities`, or any certificate if there is none.
-/// With `check_name` the certificate must also name the host.
+/// Returns a client configuration that trusts the CAs in the file `authorities`. Without that file, it trusts any
+/// certificate. With `check_name`, the certificate must also name the host.
 ///
 /// # Errors
 ///

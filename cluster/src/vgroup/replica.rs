@@ -38,8 +38,8 @@ const VISIT_BYTES: usize = 1 << 20;
 /// The output size of a blocking task above which a scan stops prefetching.
 const WIDE_BYTES: usize = 4 * VISIT_BYTES;
 
-/// The bytes that a replicated vgroup leaves free in each log entry. The partner cluster needs them for a row's table
-/// and version.
+/// The bytes that a vgroup with a replication link leaves free in each log entry. The partner cluster needs this space
+/// to log a row together with its table and version.
 const PAGE_HEAD_BYTES: usize = 2048;
 
 /// The replica of one vgroup on this dnode: its Raft group and its vnode.
@@ -51,7 +51,8 @@ pub(crate) struct Replica {
     pub(crate) start_index: u64,
     clock: Arc<dyn Clock>,
     uids: Arc<Uids>,
-    /// Held while an entry is timestamped and proposed, so that timestamps are in log order.
+    /// The clock that timestamps entries. Its lock is held until the entry is proposed, so that timestamps are in log
+    /// order.
     order: Mutex<Hlc>,
     removals: Removals,
     /// The term for which all entries of earlier terms are known to be applied. Names cannot be resolved before that.
@@ -72,7 +73,8 @@ pub(crate) enum NotWritten {
 }
 
 impl From<Halt> for NotWritten {
-    /// A closed vnode has moved or is being reopened, so that error can be retried.
+    /// Converts a storage failure. `Halt::Closed` becomes a retryable error, because a closed vnode has moved or is
+    /// being reopened.
     fn from(halt: Halt) -> Self {
         match halt {
             Halt::Closed => Self::Lost(Lost::Stopped(halt.to_string())),

@@ -103,7 +103,8 @@ impl StateMachine for Machine {
         self.store(applied).await
     }
 
-    /// Syncs the log first, because any truncation for this snapshot must be durable before the snapshot is.
+    /// Installs a snapshot by saving its metadata. Syncs the log first, because any truncation for this snapshot must
+    /// be durable before the snapshot is.
     async fn install(&self, meta: &SnapshotMeta, _snapshot: Snapshot) -> io::Result<()> {
         self.0.log.sync().await?;
         self.store(meta.clone()).await?;

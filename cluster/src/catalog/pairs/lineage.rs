@@ -40,8 +40,8 @@ pub(super) fn see(partner: &mut Partner, position: CatalogPosition) {
     partner.seen = partner.seen.filter(|seen| seen.index > position.index).or(Some(position));
 }
 
-/// Returns whether a catalog with these `starts` has passed through `position`. Assumes so if the position is older
-/// than all remembered starts.
+/// Returns whether `position` is part of the history of a catalog that lists these dnode `starts`. Also returns true if
+/// the position is older than all listed starts, because it can no longer be checked.
 fn contains(starts: &BTreeMap<u64, Start>, position: CatalogPosition) -> bool {
     let is_forgotten = |number| starts.len() == STARTS_MAX && starts.range(..=number).next().is_none();
     let number = position.start.map_or(0, |(number, _)| number);

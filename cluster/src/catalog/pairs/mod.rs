@@ -21,8 +21,8 @@ use model::{Catalog, DatabaseId, Error, Result, VgroupId, error, fail, level};
 use super::recovery::standby;
 use super::{database, limits};
 
-/// The note on a replica that [`stop_in_copy`] has stopped. The text is stored in the catalog and compared, so it must
-/// not change.
+/// The status note of a replication link that [`stop_in_copy`] has stopped. The text is stored in the catalog and
+/// compared, so it must not change.
 pub(crate) const STOPPED_IN_COPY: &str = "this is a copy of the data directory, started under another endpoint. \
     If it replaces the original for good, say ALTER REPLICA ALL RESTART";
 
@@ -151,8 +151,8 @@ pub(super) fn may_drop(catalog: &Catalog, id: DatabaseId) -> Result<()> {
     Err(error!(ObjectInUse, "database \"{name}\" is replicated with another cluster").with_hint(way_out))
 }
 
-/// Stops all replicas because the data directory is a copy. The copy would otherwise acknowledge changes to the source
-/// that the original never receives.
+/// Stops replication from all source clusters, because this data directory is a copy of another. The copy would
+/// otherwise acknowledge changes to the source that the original never receives.
 pub(crate) fn stop_in_copy(catalog: &mut Catalog) {
     for replica in catalog.replication.replicas.values_mut() {
         (replica.stopped, replica.note) = (true, Some(STOPPED_IN_COPY.to_owned()));

@@ -37,8 +37,8 @@ pub(super) fn apply(catalog: &mut Catalog, database: DatabaseId, transfers: &[Tr
     Ok(())
 }
 
-/// Gives the plain tables created by this cluster a higher term after a forced takeover. They then remain the originals
-/// if the lost cluster returns with tables of the same names.
+/// Raises the ownership term of the plain tables that this cluster created, after a forced takeover. This cluster then
+/// remains their writer if the lost cluster returns with tables of the same names.
 pub(super) fn outrank_namesakes(catalog: &mut Catalog, database: DatabaseId) {
     let relations = catalog.database_by_id(database).into_iter().flat_map(|own| own.relations.values());
     let plain: Vec<Suid> = relations.filter(|own| !own.is_time_series()).map(|own| own.suid).collect();
@@ -49,8 +49,8 @@ pub(super) fn outrank_namesakes(catalog: &mut Catalog, database: DatabaseId) {
     }
 }
 
-/// Returns this cluster's ownership record for a table, updated with the source's record. If both are originals of the
-/// same term, `yields` means that this cluster gives way.
+/// Returns this cluster's ownership record for a table, updated with the source's record. If both clusters claim to be
+/// the table's writer in the same term, this cluster gives up its claim only if `yields` is true.
 pub(super) fn reconcile(cluster: u64, own: Ownership, theirs: Ownership, yields: bool) -> Ownership {
     if own.writer == theirs.writer {
         let dispute = match (own.role, theirs.role) {

@@ -8,12 +8,12 @@ use super::archive::{self, INTERVAL_S};
 use super::{is_untouched, standby};
 use crate::catalog::database;
 
-/// The number of a dnode's past processes whose final archive segments are accepted. A segment stays unread for as long
-/// as its object store is unreachable.
+/// The number of a dnode's past processes whose final archive segments, written at shutdown, are still accepted.
+/// Several are needed because such a segment stays unread for as long as its object store is unreachable.
 const STOP_AUTHORS_MAX: usize = 64;
 
-/// Applies a change to the cluster-wide archive setting, a DROP DATABASE lock, the authors of final segments or a
-/// standby's source.
+/// Applies a change to one of these: the cluster-wide archive setting, the write lock of DROP DATABASE, the processes
+/// that may write an archive segment at shutdown, or a standby's source cluster.
 pub(super) fn apply(catalog: &mut Catalog, change: &ArchivalChange, stamp_ms: i64) -> Result<()> {
     match change {
         ArchivalChange::SetClusterArchive { url, interval_s, seed } => {

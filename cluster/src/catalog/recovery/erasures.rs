@@ -8,7 +8,8 @@ use model::{Catalog, DatabaseId};
 /// The maximum number of erasures per database that wait for the next archive segment.
 const PENDING_MAX: usize = 10_000;
 
-/// Records a statement that is about to run. It runs no earlier than the millisecond after `stamp_ms`.
+/// Records a destructive statement that is about to run, so that the WAL archive can list it. The statement runs no
+/// earlier than the millisecond after `stamp_ms`.
 pub(super) fn record(catalog: &mut Catalog, database: DatabaseId, statement: &str, stamp_ms: i64) {
     let Some(archiving) = catalog.recovery.archives.get(&database) else { return };
     let pending = catalog.erasures.entry(database).or_default();

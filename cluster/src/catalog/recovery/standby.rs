@@ -55,8 +55,8 @@ pub(super) fn of(catalog: &mut Catalog) -> Result<&mut Standby> {
     catalog.recovery.standby.as_mut().ok_or_else(none)
 }
 
-/// Makes this cluster a standby of `cluster`. It must be empty, because relations keep the suids that the replayed log
-/// entries refer to.
+/// Makes this cluster a standby of the source `cluster`. This cluster must be empty, because replayed log entries refer
+/// to relations by the source's ids (suids), which must not be in use here.
 pub(super) fn begin(catalog: &mut Catalog, options: &RestoreOptions, cluster: u64) -> Result<()> {
     if catalog.is_standby() {
         return Err(read_only());

@@ -59,7 +59,7 @@ struct PackedColumns {
     arrays: Vec<u8>,
 }
 
-/// Returns the overlay of a request, if this kind of request has one.
+/// Returns the uncommitted changes (the overlay) that a scan must see, if this kind of request has them.
 fn overlay(request: &mut ScanRequest) -> Option<&mut Overlay> {
     match request {
         ScanRequest::Rows(rows) => Some(&mut rows.overlay),

@@ -1,4 +1,5 @@
-//! Advances simulated time: step by step, for a while, or until a condition holds. Every kind of history is driven in this way.
+//! Advances simulated time: step by step, for a duration, or until a condition holds. Every kind of simulation is
+//! driven in this way.
 
 use std::sync::Arc;
 

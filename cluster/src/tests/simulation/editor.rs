@@ -1,4 +1,5 @@
-//! A client that changes a few tables at random: it overwrites and deletes rows, sets tags and TTLs, drops tables and creates them again.
+//! A client that changes a few tables at random: it overwrites and deletes rows, sets tags and TTLs, drops tables and
+//! creates them again.
 //!
 //! No ledger predicts the result. Instead two databases that must be equal are compared by their [`Contents`].
 
@@ -179,7 +180,7 @@ impl Contents {
         self.0.iter().any(|line| line.split_once(':').is_some_and(|(table, _)| table == name))
     }
 
-    /// Describes how these differ from `other`, if they do.
+    /// Describes the difference between these contents and `other`, or returns `None` if they are equal.
     pub(super) fn difference(&self, other: &Self) -> Option<String> {
         let only = |one: &Self, two: &Self| one.0.difference(&two.0).take(6).cloned().collect::<Vec<_>>().join("; ");
         (self != other)

@@ -1,4 +1,5 @@
-//! The link between two simulated clusters. It replaces the PostgreSQL port: `SUBSCRIBE` travels over the simulated network.
+//! The link between two simulated clusters. It replaces the PostgreSQL port: `SUBSCRIBE` is sent over the simulated
+//! network.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};

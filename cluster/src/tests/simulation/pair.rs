@@ -314,8 +314,8 @@ impl<'a> Pair<'a> {
         self.sites.ledger.compare("the pair", &rows)
     }
 
-    /// Waits until `is_settled` returns true for the difference between the sides and the reason for any interruption
-    /// of the link.
+    /// Waits until `is_settled` returns true. It receives the difference between the two sides, if any, and the reason
+    /// why the link is interrupted, if it is.
     fn await_agreement(&mut self, is_settled: fn(Option<&str>, Option<&str>) -> bool) -> Checked {
         let end = system::now_ms() + CONVERGENCE_MS;
         loop {

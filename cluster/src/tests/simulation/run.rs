@@ -103,7 +103,7 @@ impl Driver for Simulation {
         self.ledger.violation().or_else(super::panicked).map_or(Ok(()), Err)
     }
 
-    /// The standby's index follows those of the cluster's dnodes.
+    /// Returns the dnode with this index. The standby's index follows those of the cluster's dnodes.
     fn dnode(&self, at: usize) -> &Dnode {
         self.dnodes.get(at).or(self.protection.as_ref().map(|of| &of.standby)).expect("there is one")
     }

@@ -9,8 +9,8 @@ use rand::Rng;
 use super::{Checked, Driver, PATIENCE_MS, Simulation};
 use crate::tests::simulation::system;
 
-/// The maximum latency of the slow one of two replicas, and the time within which it must become the leader once it is
-/// alone.
+/// The parameters of the witness scenario: the maximum latency of the slow replica, and the time within which that
+/// replica must become the leader after the other is killed.
 const LATE_MS: u64 = 200;
 const ALONE_MS: u64 = 8_000;
 
