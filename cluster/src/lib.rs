@@ -1,26 +1,51 @@
 //! The distributed layer: Raft groups for the metadata and for the data shards, and the [`model::DataPlane`] that SQL
 //! sessions use.
 //!
-//! Start reading at [`Node`], which is one process of a cluster. A node owns the shared write-ahead log, a replica of
-//! the mnode group (which replicates the [`catalog`]) and one Raft replica per vnode. Higher layers reach all of these
+//! Start reading at [`Node`], which is one process of a cluster. It creates the services, each of which owns its own
+//! state and depends only on services in lower layers. ARCHITECTURE.md lists them. Other crates reach the services
 //! through [`Node::plane`].
 
+mod backup;
 pub mod catalog;
+mod changes;
+mod clock;
+mod codec;
+mod context;
 mod hlc;
 pub mod identity;
+mod jobs;
+mod local_storage;
+mod maintenance;
+mod membership;
 mod mnode;
+mod moves;
 pub mod node;
+mod object_stores;
+mod peer_service;
+mod peer_status;
 pub mod peers;
 mod plane;
 mod raft;
+mod replication;
+mod restore;
+mod retention;
+mod routing;
+mod sessions;
 pub mod settings;
+mod standby;
+mod status;
 mod suspect;
+mod tasks;
 pub mod tls;
 mod vgroup;
+mod vnodes;
+mod wal_archive;
 pub mod world;
 
-pub use node::{Gauges, MemoryUse, Node, StartError, VnodeGauges, Waiting, restore};
+pub use local_storage::MemoryUse;
+pub use node::{Node, StartError, Waiting, restore};
 pub use settings::Settings;
+pub use status::gauges::{Gauges, VnodeGauges};
 pub use world::World;
 
 #[cfg(test)]

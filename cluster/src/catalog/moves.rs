@@ -1,7 +1,7 @@
 //! Catalog changes that move the replicas of vgroups: REDISTRIBUTE, BALANCE, ALTER DATABASE … REPLICA and KILL
 //! TRANSACTION.
 //!
-//! The catalog only records the target replicas of a move. The vgroup's leader carries the move out (`node/mover.rs`)
+//! The catalog only records the target replicas of a move. The vgroup's leader carries the move out (`moves/mod.rs`)
 //! and then reports [`done`]. Until then, every replica that was ever part of the move is kept.
 
 use model::catalog::{Defined, Replica};

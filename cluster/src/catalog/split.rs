@@ -1,6 +1,6 @@
 //! SPLIT VGROUP: replaces a vgroup with two new ones on the same dnodes, each with half of its hash range.
 //!
-//! During a split, the epoch in the vgroup's own log records the progress (`node/splitter.rs`). So however a split
+//! During a split, the epoch in the vgroup's own log records the progress (`moves/split.rs`). So however a split
 //! ends, the vgroup must either get an epoch that is consistent with its log, or be removed from the catalog.
 
 use std::collections::BTreeSet;

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use storage::Halt;
 use storage::wal::Position;
 
-use crate::raft::types::{decode, encode};
+use crate::codec::{decode, encode};
 
 const MAGIC: &[u8; 6] = b"MGCAT\0";
 /// The file format version at feature level 0. Each level adds one, so that a dnode that does not support the level

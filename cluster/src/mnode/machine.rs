@@ -16,11 +16,10 @@ use storage::wal::GroupState;
 use tokio::sync::watch;
 
 use super::CatalogFile;
+use crate::codec::{decode, encode};
 use crate::raft::machine::{Described, StateMachine};
 use crate::raft::network::Snapshot;
-use crate::raft::types::{
-    Answer, LogId, Membership, Payload, SnapshotMeta, StoredMembership, decode, encode, log_id, position,
-};
+use crate::raft::types::{Answer, LogId, Membership, Payload, SnapshotMeta, StoredMembership, log_id, position};
 use crate::world::blocking;
 
 /// One entry of the mnode group's log.

@@ -8,8 +8,10 @@ use std::time::Duration;
 
 use storage::files::LogFiles;
 
-use super::{StartError, Waiting};
+use super::StartError;
+use super::startup_status::Waiting;
 use crate::identity::{FOUNDER, Identity};
+use crate::membership::arbitrator;
 use crate::peers::{Request, Response};
 use crate::{Settings, World};
 
@@ -42,7 +44,7 @@ pub(super) async fn identity(
     let random = || u128::from(world.randomness.id());
     let uuid = Identity::candidate(marks, random() << 64 | random()).map_err(failed)?;
     let first_ep = match settings.first_ep.is_empty() {
-        true => super::arbitrator::invited(world, settings).await,
+        true => arbitrator::invited(world, settings).await,
         false => settings.first_ep.clone(),
     };
     let joined = ask(world, settings, &first_ep, (uuid, waiting)).await?;

@@ -20,8 +20,8 @@ use super::{
     FoundTable, Heartbeat, Hello, Maintenance, PeerStatus, PeerVnode, RaftCall, Request, Response, SnapshotPart,
     Written,
 };
+use crate::codec::{decode, encode};
 use crate::identity::Identity;
-use crate::raft::types::{decode, encode};
 
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/peers/testdata/protocol-1");
 

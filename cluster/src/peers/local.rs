@@ -9,8 +9,8 @@ use model::{Result, VgroupId};
 use parking_lot::RwLock;
 
 use super::{Caller, Network, RaftCall, Reached, Request, Response, Service, Unreachable};
+use crate::codec::{decode, encode};
 use crate::raft::network::brings_entries;
-use crate::raft::types::{decode, encode};
 use crate::{Settings, World};
 
 /// A network that connects dnodes within one process. Clones share the same network.

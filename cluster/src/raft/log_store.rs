@@ -22,7 +22,8 @@ use parking_lot::{Mutex, RwLock};
 use storage::Halt;
 use storage::wal::{GroupLog, Position, Record, Wal};
 
-use super::types::{Command, Entry, LogId, Types, Vote, decode, encode, log_id, position};
+use super::types::{Command, Entry, LogId, Types, Vote, log_id, position};
+use crate::codec::{decode, encode};
 
 /// The maximum payload bytes that one read of the log loads into memory.
 const READ_BYTES_MAX: usize = 8 << 20;

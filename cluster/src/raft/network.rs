@@ -26,7 +26,8 @@ use tokio::time::Instant;
 
 use super::gate::Gate;
 use super::log_store::LogStore;
-use super::types::{Command, LogId, Member, SnapshotMeta, Types, Vote, decode, encode};
+use super::types::{Command, LogId, Member, SnapshotMeta, Types, Vote};
+use crate::codec::{decode, encode};
 use crate::peers::{Heartbeat, Network, PART_BYTES, RaftCall, Request, Response, SnapshotPart};
 use crate::world::blocking;
 

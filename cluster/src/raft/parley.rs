@@ -26,7 +26,8 @@ use openraft::raft::{VoteRequest, VoteResponse};
 use storage::wal::{GroupState, Position};
 
 use super::group::Group;
-use super::types::{LogId, Member, Types, Vote, decode, encode, log_id};
+use super::types::{LogId, Member, Types, Vote, log_id};
+use crate::codec::{decode, encode};
 use crate::peers::{Network, RaftCall, Request, Response};
 
 /// A replica's report of whether it is the leader and where its log ends.

@@ -9,6 +9,7 @@ use model::command::Applied;
 use serde::{Deserialize, Serialize};
 use storage::wal::Position;
 
+use crate::codec::encode;
 use crate::peers::Refusal;
 
 openraft::declare_raft_types!(
@@ -117,23 +118,4 @@ pub(crate) fn position(id: &LogId) -> Position {
 pub(crate) fn log_id(position: Position) -> LogId {
     let leader = openraft::impls::leader_id_adv::LeaderId { term: position.term, node_id: position.node };
     openraft::LogId { leader_id: leader, index: position.index }
-}
-
-/// Encodes a value with postcard, for data that only this crate reads.
-///
-/// # Panics
-///
-/// Never for this crate's types: postcard fails only on maps of unknown length.
-pub(crate) fn encode<T: Serialize>(value: &T) -> Bytes {
-    Bytes::from(postcard::to_stdvec(value).expect("our types have known lengths"))
-}
-
-/// Decodes a value that [`encode`] wrote, and also returns the bytes after it.
-pub(crate) fn decode_first<T: for<'de> Deserialize<'de>>(bytes: &[u8]) -> std::io::Result<(T, &[u8])> {
-    postcard::take_from_bytes(bytes).map_err(|error| std::io::Error::new(std::io::ErrorKind::InvalidData, error))
-}
-
-/// Decodes a value that [`encode`] wrote.
-pub(crate) fn decode<T: for<'de> Deserialize<'de>>(bytes: &[u8]) -> std::io::Result<T> {
-    postcard::from_bytes(bytes).map_err(|error| std::io::Error::new(std::io::ErrorKind::InvalidData, error))
 }

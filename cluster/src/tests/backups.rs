@@ -13,8 +13,8 @@ use crate::peers::local::LocalNetwork;
 
 async fn back_up(cluster: &Cluster, at: usize, database: DatabaseId) -> model::Result<Manifest> {
     let node = cluster.node(at);
-    node.carry_out(Order::BackUp { databases: vec![database], options: BackupOptions::default() }).await?;
-    node.archive("")?.backups(Vec::new()).await?.pop().and_then(|last| last.manifest).expect("it is there")
+    node.jobs.carry_out(Order::BackUp { databases: vec![database], options: BackupOptions::default() }).await?;
+    node.jobs.stores.archive("")?.backups(Vec::new()).await?.pop().and_then(|last| last.manifest).expect("it is there")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -37,7 +37,7 @@ async fn each_backup_is_whole_whichever_replica_makes_it() {
 
     // The replica that is down receives its rows from the others.
     let order = RestoreOrder { database: Some(("d".to_owned(), "e".to_owned())), ..RestoreOrder::default() };
-    cluster.node(left).carry_out(Order::Restore(order)).await.expect("restored");
+    cluster.node(left).jobs.carry_out(Order::Restore(order)).await.expect("restored");
     cluster.run(dead).await.expect("starts");
     cluster.kill(left).await;
     let (plane, restored) = (cluster.plane(dead), cluster.node(dead).catalog().databases["e"].clone());

@@ -88,8 +88,8 @@ async fn a_start_with_the_clock_ahead_erases_nothing() {
     let refused = node.plane().admin(Command::Trim(database)).await.expect_err("in doubt");
     assert_eq!(refused.state(), SqlState::ObjectNotInPrerequisiteState, "{refused}");
     assert_eq!(read(&*node.plane(), &meters).await.len(), 100);
-    until("an alert is raised", async || !node.alerts.all().is_empty()).await;
-    let message = node.alerts.all().remove(0).message;
+    until("an alert is raised", async || !node.status.alerts().is_empty()).await;
+    let message = node.status.alerts().remove(0).message;
     assert!(message.starts_with("the clock of dnode 1 is 30 days ahead of the expected time"), "{message}");
     stop(node).await;
 
@@ -121,17 +121,17 @@ async fn replicas_lose_the_same_when_a_majority_says_that_the_time_has_come() {
     until("all have the rows", async || nodes.iter().all(|node| left(node) == 100)).await;
 
     watches[0].set(WRONG);
-    until("it knows that its clock is ahead", async || nodes[0].ahead_ms() > 29 * DAY_MS).await;
+    until("it knows that its clock is ahead", async || nodes[0].clock.ahead_ms() > 29 * DAY_MS).await;
     plane.admin(Command::Trim(database)).await.expect("trimmed");
     assert_eq!(nodes.iter().map(left).collect::<Vec<_>>(), [100; 3]);
     until("the others say so", async || {
-        nodes[1].alerts.all().iter().any(|alert| alert.message.contains("dnode 1 is 30 days ahead"))
+        nodes[1].status.alerts().iter().any(|alert| alert.message.contains("dnode 1 is 30 days ahead"))
     })
     .await;
 
     watches[1].set(WRONG);
     until("the third one is the odd one", async || {
-        nodes[0].ahead_ms() == 0 && nodes[1].ahead_ms() == 0 && nodes[2].ahead_ms() < -29 * DAY_MS
+        nodes[0].clock.ahead_ms() == 0 && nodes[1].clock.ahead_ms() == 0 && nodes[2].clock.ahead_ms() < -29 * DAY_MS
     })
     .await;
     plane.admin(Command::Trim(database)).await.expect("trimmed");
@@ -159,10 +159,10 @@ async fn a_trim_finds_the_next_leader() {
     watch.set(WRONG);
     let leader = nodes.iter().position(|node| group(node).is_some_and(|group| group.is_leader()));
     stop(nodes.remove(leader.unwrap_or(0))).await;
-    until("both take the time for right", async || nodes.iter().all(|node| node.ahead_ms() == 0)).await;
+    until("both take the time for right", async || nodes.iter().all(|node| node.clock.ahead_ms() == 0)).await;
 
     let follower = nodes.iter().find(|node| group(node).is_some_and(|group| !group.is_leader())).expect("one of two");
-    follower.maintain(vgroup, Maintenance::Trim).await.expect("trimmed");
+    follower.maintenance.maintain(vgroup, Maintenance::Trim).await.expect("trimmed");
     assert_eq!(read(&*follower.plane(), &meters).await.len(), 0);
     futures::future::join_all(nodes.into_iter().map(stop)).await;
 }
@@ -174,7 +174,7 @@ async fn a_trim_is_not_done_by_a_dnode_that_is_gone() {
     fill(&*node.plane(), 1).await;
     let catalog = node.catalog();
     let request = Request::Maintain { vgroup: catalog.databases["d"].vgroups[0], work: Maintenance::Trim };
-    let refused = node.maintain_there(&catalog, DnodeId(2), request).await.expect_err("nobody was asked");
+    let refused = node.context.maintain_there(&catalog, DnodeId(2), request).await.expect_err("nobody was asked");
     assert_eq!(refused.state(), SqlState::CannotConnectNow);
     stop(node).await;
 }
@@ -205,7 +205,7 @@ async fn an_archive_gets_a_base_each_day_and_keep_takes_no_restored_row_unasked(
     let url = format!("file://{}", own.backup_dir.display());
     let node = start(&LocalNetwork::new(), own, &watch).await;
     let (database, _) = fill(&*node.plane(), 1).await;
-    let archive = |url| node.carry_out(Order::Archive { database, url: Some(url), interval_s: None });
+    let archive = |url| node.jobs.carry_out(Order::Archive { database, url: Some(url), interval_s: None });
     archive(url).await.expect("begun");
     let bases = || node.catalog().recovery.archives[&database].bases_ms;
     until("the archive has a base", async || bases().is_some()).await;
@@ -217,10 +217,10 @@ async fn an_archive_gets_a_base_each_day_and_keep_takes_no_restored_row_unasked(
 
     watch.set(WRONG);
     let mut order = RestoreOrder { database: Some(("d".to_owned(), "e".to_owned())), ..RestoreOrder::default() };
-    let refused = node.carry_out(Order::Restore(order.clone())).await.expect_err("its rows are too old");
+    let refused = node.jobs.carry_out(Order::Restore(order.clone())).await.expect_err("its rows are too old");
     assert!(refused.fields().hint.as_ref().is_some_and(|hint| hint.contains("KEEP = 34d")), "{refused:?}");
     order.options.keep_minutes = Some([34 * 24 * 60; 3]);
-    node.carry_out(Order::Restore(order)).await.expect("restored");
+    node.jobs.carry_out(Order::Restore(order)).await.expect("restored");
     assert_eq!(read(&*node.plane(), &node.catalog().databases["e"].relations["s"]).await.len(), 100);
     stop(node).await;
 }
@@ -264,12 +264,12 @@ async fn lifetimes_end_by_the_clocks_of_a_majority() {
     let leader = nodes.iter().position(leads).unwrap_or(0);
 
     watches[leader].set(7);
-    until("the leader knows that its clock is ahead", async || nodes[leader].ahead_ms() > 4 * DAY_MS).await;
+    until("the leader knows that its clock is ahead", async || nodes[leader].clock.ahead_ms() > 4 * DAY_MS).await;
     plane.admin(Command::Trim(database)).await.expect("trimmed");
     assert_eq!((&*living(&*plane, database).await, read(&*plane, &short).await.len()), ("abcn", 50));
 
     watches.iter().for_each(|watch| watch.set(7));
-    until("all clocks agree", async || nodes.iter().all(|node| node.ahead_ms() == 0)).await;
+    until("all clocks agree", async || nodes.iter().all(|node| node.clock.ahead_ms() == 0)).await;
     plane.admin(Command::Trim(database)).await.expect("trimmed");
     assert_eq!((&*living(&*plane, database).await, read(&*plane, &short).await.len()), ("bc", 0));
     assert_eq!(read(&*plane, &meters).await.len(), 50, "another super table keeps its rows");
@@ -288,19 +288,19 @@ async fn lifetimes_end_unasked_and_spare_what_was_restored_for_a_day() {
     limit_lives(&*plane, database, &meters).await;
     let set = PresetChange::Set(Owner::Database("d".to_owned()), "dialect".to_owned(), "tdengine".to_owned());
     plane.define(CatalogChange::Preset(set)).await.expect("set");
-    node.carry_out(Order::BackUp { databases: vec![database], options: Default::default() }).await.expect("saved");
+    node.jobs.carry_out(Order::BackUp { databases: vec![database], options: Default::default() }).await.expect("saved");
 
     watch.set(7);
     until("the table is dropped", async || !node.catalog().databases["d"].relations.contains_key("n")).await;
     assert_eq!(living(&*plane, database).await, "bc");
 
     let order = RestoreOrder { database: Some(("d".to_owned(), "e".to_owned())), ..RestoreOrder::default() };
-    node.carry_out(Order::Restore(order)).await.expect("restored");
+    node.jobs.carry_out(Order::Restore(order)).await.expect("restored");
     let restored = Arc::clone(&node.catalog().databases["e"]);
     assert_eq!(node.catalog().presets.databases[&restored.id].settings["dialect"], "tdengine");
     for (days, tables, rows) in [(7, "abcn", 50), (9, "bc", 0)] {
         watch.set(days);
-        until("the time is taken for right", async || node.ahead_ms() == 0).await;
+        until("the time is taken for right", async || node.clock.ahead_ms() == 0).await;
         plane.admin(Command::Trim(restored.id)).await.expect("trimmed");
         assert_eq!(living(&*plane, restored.id).await, tables);
         assert_eq!(read(&*plane, &restored.relations["short"]).await.len(), rows);

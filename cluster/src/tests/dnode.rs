@@ -342,7 +342,12 @@ async fn what_a_crash_left_half_done_is_finished() {
     let meters = create(&*plane, database, "s", RelationKind::Super).await;
     write(&*plane, database, rows(&meters, &["a", "b", "c"], 0, 4)).await.expect("written");
     // The mnode drops the super table without notifying the vgroups.
-    node.define(CatalogChange::DropRelation { suid: meters.suid }).await.expect("led").0.expect("dropped");
+    node.context
+        .propose_change(CatalogChange::DropRelation { suid: meters.suid })
+        .await
+        .expect("led")
+        .0
+        .expect("dropped");
     drop(plane);
     node.abandon().await;
     drop(node);
@@ -451,4 +456,23 @@ async fn a_flush_waits_for_a_vnode_that_is_being_replaced() {
     assert_eq!(read(&*plane, &meters).await.len(), 10);
     drop((plane, shard));
     stop(node).await;
+}
+
+/// Shortcuts to the state that most tests inspect.
+impl Node {
+    pub(super) fn catalog(&self) -> Arc<model::Catalog> {
+        self.context.catalog()
+    }
+
+    pub(super) fn dnode(&self) -> model::DnodeId {
+        self.context.dnode()
+    }
+
+    pub(super) fn mnode(&self) -> &crate::raft::group::Group {
+        self.context.mnode()
+    }
+
+    pub(super) fn replica(&self, vgroup: model::VgroupId) -> Option<Arc<crate::vgroup::Replica>> {
+        self.vnodes.replica(vgroup)
+    }
 }

@@ -20,7 +20,7 @@ async fn an_abandoned_lock_is_released_and_no_drop_succeeds_without_one() {
     let database = create_database(&*cluster.plane(0), "d", options).await;
     let meters = create(&*cluster.plane(0), database, "s", RelationKind::Super).await;
     let url = Some(format!("file://{}", folder.path().display()));
-    cluster.node(0).carry_out(Order::Archive { database, url, interval_s: None }).await.expect("archived");
+    cluster.node(0).jobs.carry_out(Order::Archive { database, url, interval_s: None }).await.expect("archived");
 
     // The first lock belongs to a statement that is no longer running, and the second to a dead dnode.
     let holders = [cluster.node(1).dnode(), cluster.node(2).dnode()];

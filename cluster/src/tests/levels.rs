@@ -67,7 +67,7 @@ async fn the_level_rises_when_the_last_dnode_is_new_and_older_ones_are_refused_t
     let one = versions.start(1, level::NEWEST).await.expect("runs beside an older one");
     let held_up = async {
         loop {
-            match &one.alerts.all()[..] {
+            match &one.status.alerts()[..] {
                 // The other dnode's version is unknown until it has been polled.
                 [alert] if !alert.message.contains("is unreachable") => return alert.message.clone(),
                 _ => tokio::time::sleep(Duration::from_millis(5)).await,
@@ -82,7 +82,7 @@ async fn the_level_rises_when_the_last_dnode_is_new_and_older_ones_are_refused_t
         one.plane().define(model::catalog::CatalogChange::Preset(reset)).await.expect_err("dnode 2 would halt");
     assert_eq!(refused.state().code(), "55000");
     let backup = model::backup::Order::BackUp { databases: Vec::new(), options: Default::default() };
-    assert!(one.carry_out(backup).await.is_err_and(|refused| refused.to_string().contains("older version")));
+    assert!(one.jobs.carry_out(backup).await.is_err_and(|refused| refused.to_string().contains("older version")));
 
     stop(two).await;
     let two = versions.start(2, level::NEWEST).await.expect("is upgraded");
@@ -95,7 +95,7 @@ async fn the_level_rises_when_the_last_dnode_is_new_and_older_ones_are_refused_t
     assert!(refused.contains("Install marigraph 0.3.0 or newer"), "{refused}");
 
     // Send a request as an old version that does not know the new level yet.
-    let caller = Caller { identity: two.identity(), knows: level::FIRST, speaks: level::FIRST };
+    let caller = Caller { identity: two.context.identity(), knows: level::FIRST, speaks: level::FIRST };
     let older = versions.network.at("d2:6030");
     older.introduce(caller);
     let answer = older.call("d1:6030", Request::Status).await.expect("answers");
@@ -176,7 +176,7 @@ async fn replicated_vgroups_become_quiet_only_when_the_last_dnode_is_new() {
     let two = versions.start(2, level::NEWEST).await.expect("joins");
     let three = versions.start(3, level::NEWEST).await.expect("joins");
     let vgroup = create_vgroup(&old, 3).await;
-    tokio::time::sleep(Duration::from_millis(5 * old.settings.election_max_ms)).await;
+    tokio::time::sleep(Duration::from_millis(5 * old.context.settings.election_max_ms)).await;
     assert!(![&old, &two, &three].iter().any(|node| is_quiet(node, vgroup)));
 
     stop(old).await;

@@ -134,7 +134,7 @@ async fn a_scan_of_a_dropped_database_holds_nobody_up() {
     };
     timeout(settings_wait(&settings) / 2, others).await.expect("others are not held up");
     // The scan keeps the vgroup's files alive, but not its log.
-    until("the log is gone", async || !node.log_groups().contains(&vgroup)).await;
+    until("the log is gone", async || !node.storage.log_groups().contains(&vgroup)).await;
     assert!(vnode(&settings, vgroup).exists());
     while let Some(batch) = cursor.next().await {
         match batch {
@@ -281,10 +281,11 @@ async fn a_compact_is_ended_past_a_dnode_that_is_cut_off_or_gone() {
     network.cut(&cluster.settings[1].endpoint);
     for (id, other, answer) in [(1, DnodeId(9), Ok(())), (2, DnodeId(2), Err(SqlState::CannotConnectNow))] {
         let third = cluster.node(2);
-        let _running = third.compacts.hold((id, vgroup), database, TimeRange::ALL, 0).expect("none is under way");
-        let killed = cluster.node(0).kill_compact(id, &[other, DnodeId(3)].into()).await;
+        let _running =
+            third.vnodes.compacts.hold((id, vgroup), database, TimeRange::ALL, 0).expect("none is under way");
+        let killed = cluster.node(0).maintenance.kill_compact(id, &[other, DnodeId(3)].into()).await;
         assert_eq!(killed.map_err(|error| error.state()), answer);
-        let ended = third.compact(id, vgroup, TimeRange::ALL).await.expect_err("it was ended");
+        let ended = third.vnodes.compact(id, vgroup, TimeRange::ALL).await.expect_err("it was ended");
         assert_eq!(ended.state(), SqlState::QueryCanceled);
     }
     network.heal(&cluster.settings[1].endpoint);

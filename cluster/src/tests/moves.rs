@@ -102,7 +102,7 @@ impl Cluster {
             loop {
                 let catalog = self.plane(at).refresh().await.expect("the mnode group has a leader");
                 let wanted: usize = catalog.vgroups.values().map(|vgroup| vgroup.replicas.len()).sum();
-                let open: usize = self.nodes.iter().flatten().map(|node| node.own_status().vnodes.len()).sum();
+                let open: usize = self.nodes.iter().flatten().map(|node| node.status.own_status().vnodes.len()).sum();
                 if catalog.work.transactions.is_empty() && catalog.work.moves.is_empty() && open == wanted {
                     return;
                 }
@@ -438,7 +438,7 @@ async fn leaders_are_spread_when_asked() {
                 let to = catalog.vgroups[vgroup].replicas.iter().find(|of| of.dnode == dnode).expect("on each").id;
                 while cluster.leader(*vgroup).await != at {
                     for node in cluster.nodes.iter().flatten() {
-                        let _ = node.hand_over(*vgroup, to).await;
+                        let _ = node.mover.hand_over(*vgroup, to).await;
                     }
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }

@@ -105,7 +105,8 @@ impl Pair {
     /// Restarts the first cluster with its clock `ahead_ms` ahead.
     async fn restart(&mut self, ahead_ms: i64) {
         let node = self.nodes.remove(0);
-        let stopped = std::mem::take(&mut *self.machines[0].node.lock());
+        let stopped = Arc::downgrade(&node.context);
+        *self.machines[0].node.lock() = Weak::new();
         stop(node).await;
         until("the other cluster has let go of it", async || stopped.strong_count() == 0).await;
         self.machines[0].ahead_ms.store(ahead_ms, Ordering::Relaxed);
@@ -116,7 +117,7 @@ impl Pair {
     /// Sets the clock of a running cluster, and waits until the cluster trusts it.
     async fn set_clock(&self, at: usize, ahead_ms: i64) {
         self.machines[at].ahead_ms.store(ahead_ms, Ordering::Relaxed);
-        until("the clock is believed", async || self.nodes[at].ahead_ms() == 0).await;
+        until("the clock is believed", async || self.nodes[at].clock.ahead_ms() == 0).await;
     }
 
     fn cut(&self, is_cut: bool) {

@@ -39,13 +39,13 @@ async fn a_quiet_leader_accepts_the_first_proposal_and_transfers_leadership() {
     let node = cluster.node(await_quiet(&cluster, vgroup).await);
     let (leader, catalog) = (node.replica(vgroup).expect("open"), node.catalog());
     let described = &catalog.vgroups[&vgroup];
-    leader.begin_epoch(described, described.epoch, node.deadline()).await.expect("it needs no retry");
+    leader.begin_epoch(described, described.epoch, node.context.deadline()).await.expect("it needs no retry");
     assert!(!is_quiet(node, vgroup));
 
     let leader = await_quiet(&cluster, vgroup).await;
     let heir = (leader + 1) % 3;
     let replica = cluster.node(heir).replica(vgroup).expect("open").group.replica;
-    cluster.node(leader).hand_over(vgroup, replica).await.expect("a quiet follower counts as caught up");
+    cluster.node(leader).mover.hand_over(vgroup, replica).await.expect("a quiet follower counts as caught up");
     assert_eq!(await_quiet(&cluster, vgroup).await, heir);
 }
 

@@ -129,7 +129,7 @@ impl Cluster {
         let first = self.node(dnodes[0] as usize - 1).replica(vgroup).expect("is there");
         until("the first leads", async || {
             for node in self.nodes.iter().flatten() {
-                let _ = node.hand_over(vgroup, first.group.replica).await;
+                let _ = node.mover.hand_over(vgroup, first.group.replica).await;
             }
             first.group.barrier().await.is_ok()
         })
@@ -208,7 +208,7 @@ async fn a_dnode_with_a_witness_reads_from_its_zone_and_else_from_the_leader() {
     for at in [1, 2] {
         let names = vec!["a".to_owned()];
         let request = Request::LookupNear { vgroup, reached: Reached { replica: witness, index: 0 }, names };
-        let answer = cluster.node(0).world.network.call(&cluster.settings[at].endpoint, request).await;
+        let answer = cluster.node(0).context.world.network.call(&cluster.settings[at].endpoint, request).await;
         assert!(matches!(answer, Ok(Response::NotLeader(_))), "it is another replica, or has no rows: {answer:?}");
     }
     cluster.halt(1).await;

@@ -107,7 +107,7 @@ fn order(database: DatabaseId, url: &str) -> Order {
 async fn remote_database(node: &Arc<Node>, url: &str, vgroups: u32) -> DatabaseId {
     let options = DatabaseOptions { vgroups, wal_level: 1, ..DatabaseOptions::default() };
     let database = create_database(&*node.plane(), "d", options).await;
-    node.carry_out(order(database, url)).await.expect("its log is remote");
+    node.jobs.carry_out(order(database, url)).await.expect("its log is remote");
     database
 }
 
@@ -156,7 +156,7 @@ async fn a_store_that_hangs_gets_no_more_to_do_and_a_claim_alone_deposes() {
     };
     let closed = site.store.open.write().await;
     assert_eq!(refusal(&node, 0).await, SqlState::StatementCompletionUnknown);
-    until("an alert is raised", async || node.alerts.all().iter().any(|alert| alert.message.contains("remote WAL")))
+    until("an alert is raised", async || node.status.alerts().iter().any(|alert| alert.message.contains("remote WAL")))
         .await;
     assert_eq!((refusal(&node, 1).await, count(&node).await), (SqlState::IoError, 1));
     drop(closed);
@@ -166,7 +166,7 @@ async fn a_store_that_hangs_gets_no_more_to_do_and_a_claim_alone_deposes() {
     let node = start(&world, &settings).await;
     while write(&*node.plane(), database, rows(&meters, &["a"], 2, 1)).await.is_err() {}
     let claim = Owner { number: 1, cluster: 7, source: node.catalog().cluster_id };
-    while node.archive(URL).expect("a store").claim(claim).await.is_err() {}
+    while node.jobs.stores.archive(URL).expect("a store").claim(claim).await.is_err() {}
     assert!(matches!(refusal(&node, 3).await, SqlState::StatementCompletionUnknown | SqlState::ObjectInUse));
     stop(node).await;
 }
@@ -202,7 +202,7 @@ async fn a_cluster_with_older_dnodes_has_no_remote_log() {
     let site = Site::new();
     let (world, settings) = site.dnode("first");
     let node = start(&World { level: level::REMOTE_LOG - 1, ..world }, &settings).await;
-    let refused = node.carry_out(order(DatabaseId(1), URL)).await.expect_err("it is too new");
+    let refused = node.jobs.carry_out(order(DatabaseId(1), URL)).await.expect_err("it is too new");
     assert_eq!(refused.state(), SqlState::ObjectNotInPrerequisiteState);
     stop(node).await;
 }

@@ -22,11 +22,11 @@ use storage::vnode::{EnvOptions, StorageEnv, VnodeOptions};
 use storage::wal::{Wal, WalSettings};
 
 use super::dnode::{PATIENCE, until};
+use crate::context;
 use crate::hlc::Uids;
 use crate::mnode;
 use crate::peers::local::LocalNetwork;
 use crate::peers::{Caller, RaftCall, Reached, Request, Response, Service};
-use crate::plane::define;
 use crate::raft::group::{Group, Lost, Parts};
 use crate::raft::inbox::Inbox;
 use crate::raft::log_store::LogStore;
@@ -296,9 +296,9 @@ impl Cluster {
         let define = async {
             loop {
                 for voter in self.voters.values().filter(|voter| !without.contains(&voter.number)) {
-                    let Ok(pending) = voter.mnode.propose(define::proposal(change.clone(), 1)).await else { continue };
+                    let Ok(pending) = voter.mnode.propose(context::proposal(change.clone(), 1)).await else { continue };
                     if let Ok((_, answer)) = pending.answer().await {
-                        define::defined(answer).expect("defined");
+                        context::defined(answer).expect("defined");
                         return;
                     }
                 }

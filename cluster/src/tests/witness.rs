@@ -126,7 +126,7 @@ impl Pair {
 
     /// Returns the index of the witness's last entry, if the witness is running.
     fn witness_has(&self) -> Option<u64> {
-        self.cluster.nodes[ARBITRATOR].as_ref().and_then(|node| node.heard_by_witness(self.vgroup))
+        self.cluster.nodes[ARBITRATOR].as_ref().and_then(|node| node.vnodes.heard_by_witness(self.vgroup))
     }
 
     fn role(&self, at: usize) -> Option<&'static str> {
@@ -311,7 +311,7 @@ async fn a_witness_that_was_away_hears_what_is_gone_from_the_log() {
     flip(&state, 9, 3);
     pair.cluster.run(ARBITRATOR).await.expect("starts again");
     until("the witness is made anew", async || {
-        pair.cluster.node(ARBITRATOR).own_status().vnodes.iter().any(|own| own.role == "arb")
+        pair.cluster.node(ARBITRATOR).status.own_status().vnodes.iter().any(|own| own.role == "arb")
     })
     .await;
     pair.cluster.kill(leads).await;

@@ -7,9 +7,10 @@ use async_trait::async_trait;
 use model::command::Operation;
 
 use super::Shard;
+use crate::codec::encode;
 use crate::raft::machine::{Described, StateMachine};
 use crate::raft::network::Snapshot;
-use crate::raft::types::{Answer, LogId, Payload, SnapshotMeta, StoredMembership, encode, log_id, position};
+use crate::raft::types::{Answer, LogId, Payload, SnapshotMeta, StoredMembership, log_id, position};
 use crate::world::blocking;
 
 /// Applies the log of one vgroup to one vnode.

@@ -87,12 +87,12 @@ impl Part {
         let items: Vec<Item<'_>> = self.steps.iter().map(Step::item).collect();
         let entry = encode_items(self.stamp, self.database, self.epoch, &items);
         let names = self.steps.iter().map(|step| step.names.clone()).collect();
-        crate::raft::types::encode(&Envelope { names, entry: entry.to_vec() }).to_vec()
+        crate::codec::encode(&Envelope { names, entry: entry.to_vec() }).to_vec()
     }
 
     /// Decodes a batch that [`Part::encode`] wrote, and checks that all of its tables have names.
     pub(crate) fn decode(bytes: &[u8]) -> std::io::Result<Self> {
-        let Envelope { names, entry } = crate::raft::types::decode(bytes)?;
+        let Envelope { names, entry } = crate::codec::decode(bytes)?;
         let entry = storage::entry::decode(Bytes::from(entry)).map_err(std::io::Error::other)?;
         if names.len() != entry.operations.len() {
             return Err(std::io::Error::other(

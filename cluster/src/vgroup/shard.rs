@@ -11,8 +11,9 @@ use storage::Halt;
 use storage::vnode::{ColumnOptions, StorageEnv, Vnode, VnodeOptions};
 use tokio::time::Instant;
 
+use crate::codec::decode;
 use crate::raft::network::Checkpoint;
-use crate::raft::types::{Membership, SnapshotMeta, StoredMembership, decode, log_id};
+use crate::raft::types::{Membership, SnapshotMeta, StoredMembership, log_id};
 use crate::world::blocking;
 
 /// The time that a snapshot installation waits for scans of the old state to end.

@@ -9,10 +9,11 @@ use parking_lot::Mutex;
 use storage::Halt;
 use storage::files::{LogFiles, read_small, write_durably};
 
+use crate::codec::{decode, encode};
 use crate::raft::log_store::LogStore;
 use crate::raft::machine::{Described, StateMachine};
 use crate::raft::network::Snapshot;
-use crate::raft::types::{Answer, LogId, Payload, SnapshotMeta, StoredMembership, decode, encode, position};
+use crate::raft::types::{Answer, LogId, Payload, SnapshotMeta, StoredMembership, position};
 use crate::world::blocking;
 
 /// The Raft state machine of a witness. Clones share the same state.

@@ -4,7 +4,7 @@
 //! During an upgrade the dnodes run two versions, and an older dnode stops at a log entry, catalog change or request
 //! that it does not know. So every new one gets a line in `levels!` below, and is used only where `catalog.level >=
 //! level::ITS_NAME`. Below that level, the code keeps its old behaviour or rejects the request. The level rises
-//! automatically once the last dnode is upgraded (`cluster/src/node/roster.rs`). After that, no dnode can be
+//! automatically once the last dnode is upgraded (`cluster/src/peer_status.rs`). After that, no dnode can be
 //! downgraded.
 
 use crate::{Error, error};

@@ -1,4 +1,4 @@
-//! Backup schedules and the state of their runs. The leader of the mnode group runs them (`node/recovery/schedule.rs`).
+//! Backup schedules and the state of their runs. The leader of the mnode group runs them (`backup/schedule.rs`).
 
 use model::catalog::Defined;
 use model::schedule::{Schedule, ScheduleChange};

@@ -23,9 +23,9 @@ use tonic::{Code, ConnectError, Status};
 
 use super::frames::{self, Frame, Frames};
 use super::{CALL, MESSAGE_BYTES_MAX, Raw, SCAN, SCAN_NEAR, WireNetwork, unreachable};
+use crate::codec::{decode, encode};
 use crate::peers::lanes::{Carrier, Lane, while_it_answers};
 use crate::peers::{Reached, Request, Response, Unreachable};
-use crate::raft::types::{decode, encode};
 use crate::tls::PeerTls;
 
 /// The timeout for connecting to a peer.

@@ -23,8 +23,8 @@ use model::{ColumnId, DataType, Error, Result, Suid, TimeRange, Value, VgroupId}
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 
+use crate::codec::{decode, encode};
 use crate::peers::Refusal;
-use crate::raft::types::{decode, encode};
 
 const BEGUN: u8 = 0;
 const ROWS: u8 = 1;

@@ -25,8 +25,8 @@ use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status};
 
 use super::{CALL, Envelope, MESSAGE_BYTES_MAX, PROTOCOL, Raw, SCAN, SCAN_NEAR, WireNetwork, frames, local_user};
+use crate::codec::{decode, decode_first, encode};
 use crate::peers::{Caller, Service};
-use crate::raft::types::{decode, decode_first, encode};
 
 /// The keep-alive interval of an idle connection, and the timeout of each ping. The timeout is long because the reply
 /// may be queued after bulk data on a slow link.

@@ -299,7 +299,8 @@ impl Archived<'_> {
 
     /// Returns the complete backups in the store.
     fn backups(&mut self) -> Checked<Vec<Manifest>> {
-        let list = |node: std::sync::Arc<crate::Node>| async move { node.archive(URL)?.backups(Vec::new()).await };
+        let list =
+            |node: std::sync::Arc<crate::Node>| async move { node.jobs.stores.archive(URL)?.backups(Vec::new()).await };
         Ok(self
             .sites
             .retry(self.owner, "backups are listed", list)?
@@ -318,7 +319,7 @@ impl Archived<'_> {
         self.back_up()?;
         let later_ms = self.sites.time_ms() + DELETE_AFTER_MS;
         self.sites.retry(owner, "old backups are deleted", |node| async move {
-            node.archive(URL)?.delete(Kept { newest: 1, days: 0 }, move || later_ms).await
+            node.jobs.stores.archive(URL)?.delete(Kept { newest: 1, days: 0 }, move || later_ms).await
         })?;
         if self.backups()?.iter().all(|backup| older.contains(&backup.id)) {
             return Err("delete has removed the backup that was made last".to_owned());

@@ -77,7 +77,7 @@ impl Edit {
         };
         let (suid, name) = (relation.suid, table.to_owned());
         let range = |from: i64, count: i64| TimeRange { min: START + from * 1000, max: START + (from + count) * 1000 };
-        let ttl = |days| Ttl::new(days, node.world.clock.now_ms() - plane.ahead_ms());
+        let ttl = |days| Ttl::new(days, node.context.world.clock.now_ms() - plane.ahead_ms());
         let change = match self {
             Self::Write { from, count } => rows(&relation, &[table], from, count),
             Self::Delete { from, count } => {

@@ -18,7 +18,8 @@ use storage::wal::Position;
 use super::system;
 use super::trace::Trace;
 use crate::Node;
-use crate::raft::types::{Command, Types, decode, encode, position};
+use crate::codec::{decode, encode};
+use crate::raft::types::{Command, Types, position};
 use crate::tests::dnode::{rows, write};
 
 /// The names of the database and the super table of a simulation.

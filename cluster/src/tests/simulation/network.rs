@@ -20,9 +20,9 @@ use super::ledger::Ledger;
 use super::rules::Rule;
 use super::system;
 use super::trace::Trace;
+use crate::codec::{decode, encode};
 use crate::peers::lanes::{Carrier, Lane, Lanes};
 use crate::peers::{Caller, Network, RaftCall, Reached, Request, Response, Service, Unreachable};
-use crate::raft::types::{decode, encode};
 
 /// The maximum latency of a normal link, in milliseconds.
 const QUICK_MS: u64 = 12;

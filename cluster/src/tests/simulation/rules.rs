@@ -20,7 +20,7 @@ pub(crate) enum Rule {
     WitnessesAreKeptBehind,
     /// A directory is synced, so that a new file name survives a power loss.
     NamesAreSynced,
-    /// Rows expire only when a majority of the dnodes' clocks agree (`node/clocks.rs`).
+    /// Rows expire only when a majority of the dnodes' clocks agree (`clock/mod.rs`).
     ClocksAreCompared,
     /// A message that is delayed by a slow link is not treated as lost (`peers/lanes.rs`).
     SlowIsNotLost,
@@ -28,24 +28,24 @@ pub(crate) enum Rule {
     CallsTravelAlone,
     /// A leader continues if the target of its leader transfer does not take over (`raft/heir.rs`).
     HandOversEnd,
-    /// A replica whose disk has lost data is rebuilt (`node/renewal.rs`).
+    /// A replica whose disk has lost data is rebuilt (`vnodes/replica_rebuild.rs`).
     LostReplicasBeginAnew,
     /// A follower that accepts quiescent heartbeats is not considered dead when its leader wakes (`raft/quiet.rs`).
     QuietFollowersCountAsHeard,
     /// Entries are not purged before they are archived (`raft/log_store.rs`).
     LogIsKeptForReaders,
     /// An archiver that finds its segment number taken continues from the existing segment
-    /// (`node/recovery/archiver.rs`).
+    /// (`wal_archive/archiver.rs`).
     TheFirstCutCounts,
-    /// A backup includes the log from its files up to its consistent point (`node/recovery/upload.rs`).
+    /// A backup includes the log from its files up to its consistent point (`backup/upload.rs`).
     BackupsReachTheirMoment,
-    /// A restore omits entries with a timestamp after its target time (`node/recovery/rebuild.rs`).
+    /// A restore omits entries with a timestamp after its target time (`restore/vnode_builder.rs`).
     RestoresEndInTime,
-    /// A standby restores a database again after its vgroups were split (`node/recovery/standby.rs`).
+    /// A standby restores a database again after its vgroups were split (`standby/mod.rs`).
     StandbysOutliveSplits,
-    /// In `sync` mode a write is acknowledged only when the sink has it (`node/recovery/pair/source.rs`).
+    /// In `sync` mode a write is acknowledged only when the sink has it (`replication/source.rs`).
     SyncWritesAwaitTheSink,
-    /// With a remote WAL, a write is acknowledged only when the object store has it (`node/recovery/remote/gate.rs`).
+    /// With a remote WAL, a write is acknowledged only when the object store has it (`wal_archive/remote/commit_wait.rs`).
     RemoteWritesAwaitTheStore,
 }
 

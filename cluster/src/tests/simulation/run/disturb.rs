@@ -113,7 +113,7 @@ impl Simulation {
     fn may_lose_power(&self, at: usize) -> bool {
         let whole = |dnode: &Dnode| {
             let lacks = |role: &str| role == "unsynced" || role == "offline";
-            let unsynced = |node: &Node| node.own_status().vnodes.iter().any(|vnode| lacks(&vnode.role));
+            let unsynced = |node: &Node| node.status.own_status().vnodes.iter().any(|vnode| lacks(&vnode.role));
             dnode.node().is_some_and(|node| !unsynced(&node))
         };
         let others = self.dnodes.iter().enumerate().filter(|(other, _)| *other != at);

@@ -15,7 +15,7 @@ impl Simulation {
     /// required, because replicas without one may agree on an old state.
     pub(super) fn agree(&self) -> bool {
         let wanted: usize = self.newest().vgroups.values().map(|vgroup| vgroup.replicas.len()).sum();
-        let open = self.dnodes.iter().filter_map(Dnode::node).map(|node| node.own_status().vnodes.len());
+        let open = self.dnodes.iter().filter_map(Dnode::node).map(|node| node.status.own_status().vnodes.len());
         open.sum::<usize>() == wanted
             && self.vgroups().iter().all(|(vgroup, places)| {
                 let mut applied = places.iter().map(|at| self.applied(*at, *vgroup));

@@ -57,7 +57,7 @@ fn simulated(epoch_ms: i64) -> u64 {
 impl Simulation {
     fn order(&mut self, at: usize, order: Order) -> Checked {
         let what = format!("{order:?}");
-        self.ask(at, &what, |node| async move { node.carry_out(order).await })?
+        self.ask(at, &what, |node| async move { node.jobs.carry_out(order).await })?
             .map(drop)
             .map_err(|why| format!("{what}: {why:?}"))
     }
@@ -101,7 +101,7 @@ impl Simulation {
                 let Some(node) = dnode.node() else { return };
                 self.trace.note(format!("d{}", dnode.number), "is asked for a backup");
                 let options = BackupOptions { url: URL.to_owned(), ..BackupOptions::default() };
-                dnode.spawn(async move { node.carry_out(Order::BackUp { databases: Vec::new(), options }).await });
+                dnode.spawn(async move { node.jobs.carry_out(Order::BackUp { databases: Vec::new(), options }).await });
             }
             _ => {}
         }
@@ -127,8 +127,9 @@ impl Simulation {
         if !true_clocks {
             return Ok(());
         }
-        let found =
-            self.ask(0, "backups are listed", |node| async move { node.archive(URL)?.backups(Vec::new()).await })?;
+        let found = self.ask(0, "backups are listed", |node| async move {
+            node.jobs.stores.archive(URL)?.backups(Vec::new()).await
+        })?;
         let complete: Vec<_> = found.iter().flatten().filter_map(Found::complete).collect();
         let backup = complete.choose(&mut self.chance).ok_or("the store has no backup")?;
         let moment = (simulated(backup.moment.began_ms), simulated(backup.moment.ended_ms));

@@ -18,7 +18,7 @@ impl Simulation {
         // An unsynced replica does not vote, so losing a second replica would leave no quorum.
         let votes = |vgroup: VgroupId, other: usize| {
             self.dnodes[other].node().is_some_and(|node| {
-                !node.own_status().vnodes.iter().any(|vnode| vnode.vgroup == vgroup && vnode.role == "unsynced")
+                !node.status.own_status().vnodes.iter().any(|vnode| vnode.vgroup == vgroup && vnode.role == "unsynced")
             })
         };
         let has_all = |vgroup: VgroupId, other: usize| {

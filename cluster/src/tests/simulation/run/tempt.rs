@@ -36,7 +36,7 @@ impl Simulation {
             node.catalog().vgroups[&vgroup].vnodes().find(|of| of.dnode.0 as usize == heir + 1).map(|of| of.id);
         let replica = replica.expect("it has one");
         self.note(leader, format!("is to hand vgroup {} over to d{}", vgroup.0, heir + 1));
-        self.dnodes[leader].spawn(async move { node.hand_over(vgroup, replica).await });
+        self.dnodes[leader].spawn(async move { node.mover.hand_over(vgroup, replica).await });
         self.step()?;
         self.lose(heir, false, 2 * PATIENCE_MS);
         self.ask(leader, "a leader whose heir has died goes on", move |node| async move {

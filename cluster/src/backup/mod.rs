@@ -1,0 +1,85 @@
+//! Takes backups, on request and on a schedule. Start reading at [`BackupService::order_backup`].
+
+pub(crate) mod coordinator;
+pub(crate) mod progress;
+mod rename;
+pub(crate) mod schedule;
+mod upload;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use archive::backup_id;
+use model::backup::BackupOptions;
+use model::recovery::{Backup, RecoveryChange, Slice};
+use model::{Catalog, DatabaseId, Result, error};
+use parking_lot::Mutex;
+use storage::wal::RECORD_PAYLOAD_BYTES_MAX;
+
+use crate::codec::encode;
+use crate::context::DnodeContext;
+use crate::object_stores::ObjectStores;
+use crate::routing::Router;
+use crate::tasks::TaskClient;
+use crate::vnodes::VnodeManager;
+use crate::wal_archive::WalArchiver;
+use crate::wal_archive::log_shipping::LogShipper;
+use coordinator::databases;
+use progress::ProgressTracker;
+use upload::Exports;
+
+/// The maximum encoded size of one database's definitions, which must fit in a single entry of the mnode group's log.
+const SLICE_BYTES_MAX: usize = RECORD_PAYLOAD_BYTES_MAX - (1 << 20);
+
+/// Coordinates backups and backup schedules, and uploads this dnode's vnodes.
+pub(crate) struct BackupService {
+    pub(crate) exports: Mutex<BTreeMap<u64, Exports>>,
+    pub(crate) progress: Arc<ProgressTracker>,
+    pub(crate) archiver: Arc<WalArchiver>,
+    pub(crate) shipper: Arc<LogShipper>,
+    pub(crate) stores: Arc<ObjectStores>,
+    pub(crate) tasks: Arc<TaskClient>,
+    pub(crate) router: Arc<Router>,
+    pub(crate) vnodes: Arc<VnodeManager>,
+    pub(crate) context: Arc<DnodeContext>,
+}
+
+impl BackupService {
+    pub(crate) async fn order_backup(&self, named: Vec<DatabaseId>, options: BackupOptions) -> Result<Vec<String>> {
+        let (catalog, archive) = (self.router.refresh().await?, self.stores.writable_store(&options.url).await?);
+        let vgroups: Vec<_> =
+            databases(&catalog, &named)?.iter().flat_map(|of| &of.vgroups).map(|id| (*id, None)).collect();
+        self.tasks.glance(vgroups).await?;
+        let id = backup_id(self.context.time_ms(), self.context.world.randomness.id());
+        archive.begin(&id, self.context.time_ms()).await?;
+        let options = BackupOptions { url: archive.url().to_owned(), ..options };
+        let begun = self
+            .router
+            .begin_transaction(RecoveryChange::BackUp(Backup { id: id.clone(), databases: named, options }))
+            .await;
+        if begun.is_err() {
+            archive.abandon(&id).await;
+        }
+        self.progress.outcome(begun?).await
+    }
+
+    /// Deletes the exported files of the backups that have ended.
+    pub(crate) fn forget_ended(&self, catalog: &Catalog) {
+        self.exports.lock().retain(|id, _| !transaction_has_ended(catalog, *id));
+    }
+}
+
+/// Rejects a database whose definitions are too large to be restored.
+pub(crate) fn check_size(slice: &Slice) -> Result<()> {
+    if encode(slice).len() <= SLICE_BYTES_MAX {
+        return Ok(());
+    }
+    let (name, most) = (&slice.database.name, SLICE_BYTES_MAX >> 20);
+    Err(error!(ProgramLimitExceeded, "the table and view definitions of database \"{name}\" exceed {most} MiB")
+        .with_hint("Child tables do not count: put tables with the same columns under a super table"))
+}
+
+/// Returns whether a backup or restore has ended. One that is newer than `catalog` has not.
+fn transaction_has_ended(catalog: &Catalog, transaction: u64) -> bool {
+    transaction <= catalog.work.last_transaction && !catalog.work.transactions.contains_key(&transaction)
+}

@@ -1,0 +1,104 @@
+//! Records statements that destroy data. Each gets a line in the server log, and a restore point in SHOW ARCHIVED DDL.
+
+use std::time::Duration;
+
+use model::catalog::{CatalogChange, RelationChange};
+use model::ddl_log::quote_name;
+use model::recovery::RecoveryChange;
+use model::write::{Change, Tables};
+use model::{Catalog, DatabaseId, TimeRange, level};
+
+use super::ChangeExecutor;
+
+/// The maximum number of table names that are listed for one statement.
+const NAMES_MAX: usize = 20;
+
+/// A pause that puts the statement into a later millisecond than earlier writes, because restore points are whole
+/// milliseconds.
+const PAUSE: Duration = Duration::from_millis(2);
+
+/// A statement that destroys data.
+pub(super) struct Destructive {
+    database: DatabaseId,
+    statement: String,
+    /// Whether the statement leaves the catalog unchanged, so that it must be recorded in the WAL archive separately.
+    is_erasure: bool,
+    /// The time at which the statement ran in the partner cluster, if it was replicated from there.
+    origin_ms: Option<i64>,
+}
+
+impl Destructive {
+    /// Returns the destructive statement for a DDL change that drops something. `catalog` must be from before the
+    /// change.
+    pub(super) fn of_definition(catalog: &Catalog, change: &CatalogChange) -> Option<Self> {
+        let (database, statement) = match change {
+            CatalogChange::DropDatabase { database } => (*database, "DROP DATABASE".to_owned()),
+            CatalogChange::DropView { database, name } => (*database, format!("DROP VIEW {}", quote_name(name))),
+            CatalogChange::DropRelation { suid } => {
+                let (database, relation) = catalog.relation(*suid)?;
+                (database.id, format!("DROP {} {}", relation.keyword(), quote_name(&relation.name)))
+            }
+            CatalogChange::AlterRelation { suid, change, .. } => {
+                let (database, relation) = catalog.relation(*suid)?;
+                let (kind, id, columns) = match change {
+                    RelationChange::DropColumn(id) => ("COLUMN", id, &relation.columns),
+                    RelationChange::DropTag(id) => ("TAG", id, &relation.tags),
+                    _ => return None,
+                };
+                let (table, column) = (quote_name(&relation.name), &columns.iter().find(|of| of.id == *id)?.name);
+                (database.id, format!("ALTER {} {table} DROP {kind} {}", relation.keyword(), quote_name(column)))
+            }
+            _ => return None,
+        };
+        Some(Self { database, statement, is_erasure: false, origin_ms: None })
+    }
+
+    /// Returns the destructive statement for a write that drops child tables or deletes all rows of tables.
+    pub(super) fn of_write(catalog: &Catalog, database: DatabaseId, change: &Change) -> Option<Self> {
+        let (verb, names) = match change {
+            Change::DropTables { names, .. } => ("DROP TABLE", names.as_slice()),
+            Change::DeleteRange { range, .. } if *range != TimeRange::ALL => return None,
+            Change::DeleteRange { tables: Tables::Named(names), .. } => ("TRUNCATE", names.as_slice()),
+            Change::DeleteRange { suid, .. } => ("TRUNCATE", std::slice::from_ref(&catalog.relation(*suid)?.1.name)),
+            _ => return None,
+        };
+        let listed: Vec<String> = names.iter().take(NAMES_MAX).map(|name| quote_name(name)).collect();
+        let mut statement = format!("{verb} {}", listed.join(", "));
+        if names.len() > NAMES_MAX {
+            statement += &format!(" and {} more", names.len() - NAMES_MAX);
+        }
+        (!names.is_empty()).then_some(Self { database, statement, is_erasure: true, origin_ms: None })
+    }
+}
+
+impl ChangeExecutor {
+    /// Records a change that the partner cluster made at `origin_ms`, if it destroys data.
+    pub(crate) async fn announce_arrival(&self, database: DatabaseId, change: &Change, origin_ms: i64) {
+        let catalog = self.context.catalog();
+        if let Some(destructive) = Destructive::of_write(&catalog, database, change) {
+            self.announce(&catalog, Destructive { origin_ms: Some(origin_ms), ..destructive }).await;
+        }
+    }
+
+    /// Logs a destructive statement that is about to run, and records its restore point. Never fails, because the
+    /// statement does not depend on this.
+    pub(super) async fn announce(&self, catalog: &Catalog, destructive: Destructive) {
+        let Destructive { database, statement, is_erasure, origin_ms } = destructive;
+        let Some(name) = catalog.database_by_id(database).map(|of| of.name.as_str()) else { return };
+        let restore_to = archive::time(origin_ms.map_or_else(|| self.context.world.clock.now_ms(), |ms| ms - 1));
+        tracing::warn!(database = name, statement, restore_to, "running a destructive statement");
+        if !catalog.recovery.archives.contains_key(&database) {
+            return;
+        }
+        if is_erasure && catalog.level >= level::RESTORES {
+            let recorded = match self.router.leaderless() {
+                Some(error) => Err(error),
+                None => self.router.define_one(RecoveryChange::Erasure(database, statement, origin_ms).into()).await,
+            };
+            if let Err(error) = recorded {
+                tracing::warn!(database = name, %error, "SHOW ARCHIVED DDL may not list this statement");
+            }
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}

@@ -1,0 +1,92 @@
+//! Executes DDL and writes. On top of routing, this adds restore points for destructive statements, and the wait for
+//! WAL archives.
+
+mod ddl;
+mod destructive;
+mod quorum_recovery;
+
+use std::sync::Arc;
+
+use model::catalog::{CatalogChange, Defined};
+use model::replication::ReplicationChange;
+use model::write::{Outcome, WriteBatch};
+use model::{Catalog, Result};
+
+use crate::catalog::recovery::remote::Concern;
+use crate::catalog::recovery::standby;
+use crate::context::DnodeContext;
+use crate::local_storage::LocalStorage;
+use crate::peer_status::PeerMonitor;
+use crate::routing::Router;
+use crate::vnodes::VnodeManager;
+use crate::wal_archive::drop_database::DropCoordinator;
+use crate::wal_archive::remote::RemoteWal;
+use destructive::Destructive;
+
+/// Executes DDL and writes, and returns once they are as durable as their database requires.
+pub(crate) struct ChangeExecutor {
+    remote_wal: Arc<RemoteWal>,
+    drops: Arc<DropCoordinator>,
+    router: Arc<Router>,
+    vnodes: Arc<VnodeManager>,
+    peers: Arc<PeerMonitor>,
+    storage: Arc<LocalStorage>,
+    context: Arc<DnodeContext>,
+}
+
+impl ChangeExecutor {
+    pub(crate) fn new(
+        context: &Arc<DnodeContext>,
+        storage: &Arc<LocalStorage>,
+        peers: &Arc<PeerMonitor>,
+        vnodes: &Arc<VnodeManager>,
+        router: &Arc<Router>,
+        drops: &Arc<DropCoordinator>,
+        remote_wal: &Arc<RemoteWal>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            remote_wal: Arc::clone(remote_wal),
+            drops: Arc::clone(drops),
+            router: Arc::clone(router),
+            vnodes: Arc::clone(vnodes),
+            peers: Arc::clone(peers),
+            storage: Arc::clone(storage),
+            context: Arc::clone(context),
+        })
+    }
+
+    /// Applies a replication change to the catalog.
+    pub(crate) async fn change_pairs(&self, change: ReplicationChange) -> Result<Defined> {
+        self.define(change.into()).await
+    }
+
+    /// Executes a catalog change, including its work in the vgroups.
+    pub(crate) async fn define(&self, change: CatalogChange) -> Result<Defined> {
+        self.context.running()?;
+        let catalog = self.context.catalog();
+        if let Some(destructive) = Destructive::of_definition(&catalog, &change) {
+            self.announce(&catalog, destructive).await;
+        }
+        self.remote_wal.once_defined(Concern::of(&self.context.catalog(), &change), self.define_all(change)).await
+    }
+
+    /// Returns the current catalog if this dnode accepts writes. Fails on a standby and during a shutdown.
+    pub(crate) fn writable_catalog(&self) -> Result<Arc<Catalog>> {
+        self.context.running()?;
+        Some(self.context.catalog()).filter(|catalog| !catalog.is_standby()).ok_or_else(standby::read_only)
+    }
+
+    /// Applies a write in this cluster, ignoring replication links. `catalog` comes from [`Self::writable_catalog`].
+    pub(crate) async fn write(&self, catalog: &Catalog, batch: WriteBatch) -> Result<Outcome> {
+        let database = batch.database;
+        for change in &batch.changes {
+            if let Some(destructive) = Destructive::of_write(catalog, database, change) {
+                // Box this future, because every write passes through here and few are destructive.
+                Box::pin(self.announce(catalog, destructive)).await;
+            }
+        }
+        // A session sends an empty write to wait for its earlier writes, so that waits too.
+        let waits = |Outcome { shares }: &Outcome| shares.is_empty() || shares.iter().any(|share| share.result.is_ok());
+        self.remote_wal.once_stored(database, self.router.write_all(batch), waits).await
+    }
+}

@@ -1,0 +1,43 @@
+//! The clock from which a leader takes the timestamps of its vgroup's log entries.
+//!
+//! These timestamps never decrease. One entry from a clock that is a month ahead would keep the vgroup's versions ahead
+//! for a month, and would interrupt its replication link for as long. Timestamps therefore follow the same time
+//! estimate that retention uses.
+
+use std::sync::{Arc, Weak};
+
+use model::DatabaseId;
+
+use super::ClusterClock;
+use crate::world::Clock;
+
+/// The machine's clock, corrected while it is known to be wrong.
+pub(crate) struct StampClock {
+    machine: Arc<dyn Clock>,
+    clock: Weak<ClusterClock>,
+    database: DatabaseId,
+}
+
+impl StampClock {
+    /// Creates the clock for a vgroup of `database`.
+    pub(crate) fn new(clock: &Arc<ClusterClock>, database: DatabaseId) -> Self {
+        Self { machine: Arc::clone(&clock.context.world.clock), clock: Arc::downgrade(clock), database }
+    }
+
+    /// Returns the number of milliseconds to subtract from the machine's clock.
+    fn correction_ms(&self, clock: &ClusterClock) -> i64 {
+        match clock.ahead_ms() {
+            0 => 0,
+            // A point-in-time restore compares entry timestamps with the times of archive segments, which come from the
+            // uncorrected clock.
+            _ if clock.context.catalog().recovery.archives.contains_key(&self.database) => 0,
+            ahead_ms => ahead_ms,
+        }
+    }
+}
+
+impl Clock for StampClock {
+    fn now_ms(&self) -> i64 {
+        self.machine.now_ms() - self.clock.upgrade().map_or(0, |clock| self.correction_ms(&clock))
+    }
+}

@@ -1,0 +1,241 @@
+//! The state that all services of a dnode share. This is the lowest service layer.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use model::catalog::{Catalog, CatalogChange, Defined, Replica as Place};
+use model::{DnodeId, Error, Result, VgroupId, error, fail};
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+use crate::codec::encode;
+use crate::hlc::Uids;
+use crate::identity::Identity;
+use crate::mnode::Proposal;
+use crate::peers::{Caller, Request, Response};
+use crate::raft::group::{Group, Lost};
+use crate::raft::types::{Answer, Member};
+use crate::{Settings, World, mnode};
+
+/// A problem to alert on: the affected dnode, the kind of alert and the message.
+pub(crate) type Wrong = (DnodeId, &'static str, String);
+
+/// The state that every service of a dnode needs: its settings, identity, catalog and shutdown signal.
+pub(crate) struct DnodeContext {
+    pub(crate) start_ms: i64,
+    pub(crate) settings: Settings,
+    pub(crate) world: World,
+    dnode: DnodeId,
+    pub(crate) identity: RwLock<Identity>,
+    pub(crate) mnode: Arc<Group>,
+    pub(crate) catalog: mnode::Machine,
+    /// The catalog index at the time this process first caught up with the catalog.
+    pub(crate) began: AtomicU64,
+    /// The writer id of this process, which no other run of any dnode has used. With the sequence number, it identifies
+    /// a write so that retries are applied exactly once.
+    writer: AtomicU64,
+    seq: AtomicU64,
+    pub(crate) uids: RwLock<Arc<Uids>>,
+    pub(crate) stopping: AtomicBool,
+    pub(crate) stop: watch::Sender<bool>,
+    /// The fatal error of this dnode, if one has occurred.
+    pub(crate) failure: watch::Sender<Option<String>>,
+    tasks: Mutex<Vec<JoinHandle<()>>>,
+    /// Keeps other processes out of the data directory. It is released last, because every service declares the
+    /// context as its last field.
+    _lock: std::fs::File,
+}
+
+impl DnodeContext {
+    pub(crate) fn new(
+        settings: Settings,
+        world: World,
+        identity: Identity,
+        mnode: Arc<Group>,
+        catalog: mnode::Machine,
+        lock: std::fs::File,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            start_ms: world.clock.now_ms(),
+            settings,
+            world,
+            dnode: identity.dnode,
+            identity: RwLock::new(identity),
+            mnode,
+            catalog,
+            began: AtomicU64::new(u64::MAX),
+            writer: AtomicU64::default(),
+            seq: AtomicU64::default(),
+            uids: RwLock::new(Arc::new(Uids::new(0))),
+            stopping: AtomicBool::default(),
+            stop: watch::Sender::new(false),
+            failure: watch::Sender::new(None),
+            tasks: Mutex::default(),
+            _lock: lock,
+        })
+    }
+
+    /// Returns the latest catalog that this dnode has applied.
+    pub(crate) fn catalog(&self) -> Arc<Catalog> {
+        self.catalog.catalog()
+    }
+
+    /// Returns this dnode's replica of the mnode group.
+    pub(crate) fn mnode(&self) -> &Group {
+        &self.mnode
+    }
+
+    /// Returns the identity of this dnode. Its cluster id is 0 until the cluster is founded.
+    pub(crate) fn identity(&self) -> Identity {
+        *self.identity.read()
+    }
+
+    /// Returns the id of this dnode.
+    pub(crate) fn dnode(&self) -> DnodeId {
+        self.dnode
+    }
+
+    /// Returns the writer id of this process and its next sequence number, which together identify a write.
+    pub(crate) fn next_seq(&self) -> (u128, u64) {
+        let cluster = u128::from(self.catalog().cluster_id) << 64;
+        let writer = cluster | u128::from(self.writer.load(Ordering::Acquire));
+        (writer, self.seq.fetch_add(1, Ordering::Relaxed) + 1)
+    }
+
+    /// Returns the deadline for a request that starts now and waits for a leader or a quorum.
+    pub(crate) fn deadline(&self) -> Instant {
+        Instant::now() + Duration::from_millis(self.settings.leader_wait_ms)
+    }
+
+    /// Proposes a catalog change, which succeeds only if this dnode leads the mnode group. Returns the outcome of the
+    /// change and its log index.
+    pub(crate) async fn propose_change(&self, change: CatalogChange) -> Result<(Result<Defined>, u64), Lost> {
+        let proposed = self.mnode.propose(proposal(change, self.world.clock.now_ms())).await?;
+        let (index, answer) = self.mnode.answer_to(proposed, self.deadline()).await?;
+        Ok((defined(answer), index))
+    }
+
+    /// Sends a maintenance request to another dnode and waits until the work is done. Fails with 57P03 if the dnode is
+    /// unreachable.
+    pub(crate) async fn maintain_there(&self, catalog: &Catalog, dnode: DnodeId, request: Request) -> Result<()> {
+        // The last leader known to a replica may have been dropped from the cluster since.
+        let Some(peer) = catalog.dnodes.get(&dnode) else {
+            return Err(error!(CannotConnectNow, "dnode {} is not in the cluster", dnode.0));
+        };
+        match self.world.network.call(&peer.endpoint, request).await {
+            Ok(Response::Maintained) => Ok(()),
+            Ok(Response::Failed(refusal)) => Err(refusal.into()),
+            Ok(other) => Err(Error::internal(format!("unexpected response from {}: {other:?}", peer.endpoint))),
+            Err(unreachable) => Err(error!(CannotConnectNow, "dnode {}: {unreachable}", dnode.0)),
+        }
+    }
+
+    /// Returns the current and the target replicas of a vgroup, with their dnodes.
+    pub(crate) fn carriers(&self, vgroup: VgroupId) -> BTreeMap<u64, Member> {
+        let catalog = self.catalog();
+        let Some(own) = catalog.vgroups.get(&vgroup) else { return BTreeMap::new() };
+        let places = own.replicas.iter().chain(catalog.target(own));
+        places.filter_map(|place| member(&catalog, place)).collect()
+    }
+
+    /// Spawns a task that shutdown waits for.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let mut tasks = self.tasks.lock();
+        tasks.retain(|task| !task.is_finished());
+        tasks.push(tokio::spawn(task));
+    }
+
+    /// Sets the identity and the feature levels that this dnode sends with its requests to peers.
+    pub(crate) fn introduce(&self) {
+        let (identity, knows, speaks) = (self.identity(), self.world.level, self.catalog().level);
+        self.world.network.introduce(Caller { identity, knows, speaks });
+    }
+
+    /// Returns the message for the operator if the local catalog shows that this dnode was dropped.
+    pub(crate) fn dropped(&self) -> Option<String> {
+        let catalog = self.catalog();
+        catalog.work.dropped.contains_key(&self.dnode()).then(|| explained(&dropped(self.dnode())))
+    }
+
+    /// Fails if this dnode is shutting down or was dropped from the cluster.
+    pub(crate) fn running(&self) -> Result<()> {
+        if self.stopping.load(Ordering::Acquire) {
+            fail!(AdminShutdown, "the server is shutting down");
+        }
+        match self.dropped() {
+            Some(why) => Err(error!(AdminShutdown, "{why}")),
+            None => Ok(()),
+        }
+    }
+
+    /// Waits until the catalog satisfies `holds`, and returns it.
+    pub(crate) async fn catalog_when(&self, holds: impl Fn(&Catalog) -> bool) -> Arc<Catalog> {
+        let mut changes = self.catalog.watch();
+        changes.wait_for(|catalog| holds(catalog)).await.map_or_else(|_| self.catalog(), |catalog| Arc::clone(&catalog))
+    }
+
+    /// Returns the interval at which jobs check for work.
+    pub(crate) fn tick(&self) -> Duration {
+        Duration::from_millis(self.settings.background_ms)
+    }
+
+    /// Returns the time of the uncorrected machine clock, which also timestamps archived entries and DDL.
+    pub(crate) fn time_ms(&self) -> i64 {
+        self.world.clock.now_ms()
+    }
+
+    /// Sets the writer id that the catalog has assigned to this process.
+    pub(crate) fn set_writer(&self, writer: u64) {
+        self.writer.store(writer, Ordering::Release);
+        *self.uids.write() = Arc::new(Uids::new(writer));
+    }
+
+    /// Removes and returns the background tasks, so that a shutdown can wait for them.
+    pub(crate) fn take_tasks(&self) -> Vec<JoinHandle<()>> {
+        std::mem::take(&mut *self.tasks.lock())
+    }
+}
+
+/// Returns the id and the Raft membership entry of a replica, or `None` if its dnode is no longer in the catalog.
+pub(crate) fn member(catalog: &Catalog, place: &Place) -> Option<(u64, Member)> {
+    let endpoint = catalog.dnodes.get(&place.dnode)?.endpoint.clone();
+    Some((place.id, Member { dnode: place.dnode, endpoint }))
+}
+
+/// Returns the 42501 error for a dnode that reconnects after it was dropped.
+pub(crate) fn dropped(dnode: DnodeId) -> Error {
+    error!(InsufficientPrivilege, "dnode {} was dropped from the cluster", dnode.0).with_hint(
+        "Wipe its data directory, run CREATE DNODE 'host:port' on another dnode, and start it with --first-ep",
+    )
+}
+
+/// Returns the 42501 error for a dnode that reconnects after the metadata was forcibly recovered without it.
+pub(crate) fn given_up(dnode: DnodeId) -> Error {
+    error!(InsufficientPrivilege, "dnode {} was given up when the metadata were restored", dnode.0).with_hint(
+        "When DROP DNODE n FORCE is done, wipe its data directory, run CREATE DNODE 'host:port', and start it with \
+         --first-ep",
+    )
+}
+
+/// Formats an error together with its hint.
+pub(crate) fn explained(error: &model::Error) -> String {
+    let hint = error.fields().hint.as_deref().map(|hint| format!(". {hint}")).unwrap_or_default();
+    format!("{error}{hint}")
+}
+
+/// Encodes a catalog change as an entry for the mnode group's log.
+pub(crate) fn proposal(change: CatalogChange, stamp_ms: i64) -> bytes::Bytes {
+    encode(&Proposal { change, stamp_ms })
+}
+
+/// Extracts the result of a catalog change from the mnode group's response.
+pub(crate) fn defined(answer: Answer) -> Result<Defined> {
+    match answer {
+        Answer::Defined(defined) => defined.map_err(Error::from),
+        other => Err(Error::internal(format!("unexpected response from the mnode group: {other:?}"))),
+    }
+}

@@ -1,0 +1,94 @@
+//! The storage that all vnodes of a dnode share, with its limits on memory and disk space.
+
+mod admission;
+pub(crate) mod boot;
+mod disk_space;
+
+use std::sync::Arc;
+
+use model::{Result, VgroupId};
+use storage::files::{LogFiles, Space};
+use storage::vnode::StorageEnv;
+use storage::wal::Wal;
+use tokio::sync::SemaphorePermit;
+use tokio::time::Instant;
+
+use crate::context::DnodeContext;
+use admission::{Admission, Admitted};
+use boot::Boot;
+
+/// The memory use of a dnode's storage in bytes, by category.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MemoryUse {
+    /// Rows that have not been flushed yet.
+    pub memtables: u64,
+    /// The block cache, with RocksDB's write buffers and indices.
+    pub block_cache: u64,
+    /// Cached block headers.
+    pub headers: u64,
+    /// WAL entries held in memory.
+    pub log: u64,
+}
+
+/// The WAL, the storage engine and the disk that all vnodes of a dnode share.
+pub(crate) struct LocalStorage {
+    pub(crate) wal: Wal,
+    admission: Admission,
+    pub(crate) env: Arc<StorageEnv>,
+    pub(crate) space: Arc<Space>,
+    pub(crate) boot: Boot,
+    pub(crate) marks: Arc<dyn LogFiles>,
+    context: Arc<DnodeContext>,
+}
+
+impl LocalStorage {
+    pub(crate) fn new(
+        context: &Arc<DnodeContext>,
+        wal: Wal,
+        env: Arc<StorageEnv>,
+        space: Arc<Space>,
+        boot: Boot,
+        marks: Arc<dyn LogFiles>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            wal,
+            admission: Admission::new(env.memtables().limit() / 4),
+            env,
+            space,
+            boot,
+            marks,
+            context: Arc::clone(context),
+        })
+    }
+
+    /// Returns the groups that have records in the WAL.
+    #[cfg(test)]
+    pub(crate) fn log_groups(&self) -> Vec<VgroupId> {
+        self.wal.groups()
+    }
+
+    /// Waits until a write of `bytes` fits within the limit on writes in flight to other dnodes. The bytes count until
+    /// the permit is dropped.
+    pub(crate) async fn passage(&self, bytes: u64) -> Option<SemaphorePermit<'_>> {
+        self.admission.pass(bytes).await
+    }
+
+    /// Waits until a write of `bytes` fits in the memtable budget. The space is reserved until the result is dropped.
+    ///
+    /// # Errors
+    ///
+    /// 53200 if there is still no space at `deadline`.
+    pub(crate) async fn room(&self, bytes: u64, deadline: Instant) -> Result<Admitted<'_>> {
+        self.admission.enter(self.env.memtables(), bytes, deadline).await
+    }
+
+    /// Returns the current memory use of the memtables, the caches and the WAL.
+    pub(crate) fn memory(&self) -> MemoryUse {
+        MemoryUse {
+            memtables: self.env.memtables().held(),
+            block_cache: self.env.block_cache_bytes(),
+            headers: self.env.header_bytes(),
+            log: self.wal.memory_bytes(),
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! Runs FLUSH, TRIM and COMPACT DATABASE on every replica of a database, and KILL COMPACT.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::future::join_all;
+use model::catalog::Catalog;
+use model::plane::Reply;
+use model::{DatabaseId, DnodeId, Error, Result, SqlState, VgroupId, error};
+use tokio::time::Instant;
+
+use super::MaintenanceService;
+use crate::peers::{Maintenance, Request};
+use crate::routing::database;
+use crate::vgroup::Replica;
+use crate::vnodes::compaction::busy;
+
+impl MaintenanceService {
+    /// Runs FLUSH or TRIM on this dnode's replica of a vgroup.
+    pub(crate) async fn maintain(&self, vgroup: VgroupId, work: Maintenance) -> Result<()> {
+        let Some(replica) = self.vnodes.replica(vgroup) else { return Ok(()) };
+        let deadline = self.context.deadline();
+        let may_pass = |error: &Error| {
+            error.state() == SqlState::CannotConnectNow && replica.group.running() && Instant::now() < deadline
+        };
+        loop {
+            match self.maintain_once(&replica, work).await {
+                // Retry if the leader is changing or a snapshot is replacing the vnode. A flush on the leader can cause
+                // such a snapshot.
+                Err(error) if may_pass(&error) => tokio::time::sleep(Duration::from_millis(20)).await,
+                done => return done,
+            }
+        }
+    }
+
+    async fn maintain_once(&self, replica: &Replica, work: Maintenance) -> Result<()> {
+        if work == Maintenance::Trim {
+            self.retention.trim(replica).await?;
+        }
+        // Deleted rows are removed from disk after the flush.
+        replica.flush().await
+    }
+
+    /// Stops COMPACT `id` on this dnode and on `dnodes`. If one of them is unreachable, returns an error but still
+    /// stops the others.
+    pub(crate) async fn kill_compact(&self, id: u64, dnodes: &BTreeSet<DnodeId>) -> Result<()> {
+        self.vnodes.compacts.kill(id);
+        let catalog = self.context.catalog();
+        // Skip dropped dnodes, whose compactions ended with them.
+        let others =
+            dnodes.iter().filter(|dnode| **dnode != self.context.dnode() && catalog.dnodes.contains_key(dnode));
+        let asked = others.map(|dnode| self.context.maintain_there(&catalog, *dnode, Request::KillCompact(id)));
+        join_all(asked).await.into_iter().collect()
+    }
+
+    /// Runs FLUSH or TRIM on every replica of a database. Each is asked directly, because a follower of the released
+    /// version does not forward TRIM to its leader.
+    pub(crate) async fn maintain_database(&self, id: DatabaseId, work: Maintenance) -> Result<Reply> {
+        let catalog = self.context.catalog();
+        let database = database(&catalog, id)?;
+        for vgroup in &database.vgroups {
+            for replica in catalog.vgroups[vgroup].vnodes() {
+                self.maintain_one(&catalog, *vgroup, replica.dnode, work).await?;
+            }
+        }
+        Ok(Reply::Done)
+    }
+
+    /// Runs COMPACT DATABASE, one vnode at a time. Dropping the future stops it.
+    pub(crate) async fn compact_database(&self, id: DatabaseId, range: model::TimeRange) -> Result<Reply> {
+        let catalog = self.context.catalog();
+        let database = database(&catalog, id)?;
+        let running = self.status.cluster_status().await.compacts;
+        if let Some(other) = running.iter().find(|other| other.database == id) {
+            return Err(busy(other.id));
+        }
+        let (own, now) = (self.context.dnode(), self.context.world.clock.now_ms());
+        let number = self.vnodes.compacts.next_id(own);
+        let mut vnodes: Vec<(VgroupId, DnodeId)> = Vec::new();
+        for vgroup in &database.vgroups {
+            vnodes.extend(catalog.vgroups[vgroup].vnodes().map(|replica| (*vgroup, replica.dnode)));
+        }
+        // Register the local vnodes now, so that SHOW COMPACTS lists them before their turn comes.
+        let mut held = Vec::new();
+        for (vgroup, _) in vnodes.iter().filter(|(_, dnode)| *dnode == own) {
+            held.push(self.vnodes.compacts.hold((number, *vgroup), id, range, now)?);
+        }
+        for (vgroup, dnode) in vnodes {
+            if dnode == own {
+                self.vnodes.compact(number, vgroup, range).await?;
+            } else {
+                self.context.maintain_there(&catalog, dnode, Request::Compact { id: number, vgroup, range }).await?;
+            }
+        }
+        Ok(Reply::Done)
+    }
+
+    pub(crate) async fn kill_compaction(&self, id: u64) -> Result<Reply> {
+        let running = self.status.cluster_status().await.compacts;
+        let dnodes: std::collections::BTreeSet<_> =
+            running.iter().filter(|part| part.id == id).map(|part| part.dnode).collect();
+        if dnodes.is_empty() {
+            return Err(error!(UndefinedObject, "compaction {id} does not exist")
+                .with_hint("SHOW COMPACTS lists the running compactions"));
+        }
+        self.kill_compact(id, &dnodes).await.map(|()| Reply::Done)
+    }
+
+    async fn maintain_one(
+        &self,
+        catalog: &Catalog,
+        vgroup: VgroupId,
+        dnode: model::DnodeId,
+        work: Maintenance,
+    ) -> Result<()> {
+        if dnode == self.context.dnode() {
+            return self.maintain(vgroup, work).await;
+        }
+        self.context.maintain_there(catalog, dnode, Request::Maintain { vgroup, work }).await
+    }
+}

@@ -1,0 +1,66 @@
+//! Decides which dnodes may send requests to this one, and which may join the cluster.
+
+use model::{Result, error};
+
+use super::MembershipService;
+use crate::context::{dropped, given_up};
+use crate::identity::{GIVEN_UP, Identity};
+
+impl MembershipService {
+    /// Rejects a caller that belongs to another cluster, was dropped, or has lost its data directory.
+    pub(crate) fn admit(&self, caller: &Identity) -> Result<()> {
+        let own = self.context.identity();
+        let refused = |why: String| Err(error!(InsufficientPrivilege, "{why}"));
+        if own.cluster_id == 0 {
+            return refused("this dnode has not joined a cluster yet".to_owned());
+        }
+        if caller.cluster_id != own.cluster_id {
+            return refused(format!("this dnode does not belong to cluster {:016x}", caller.cluster_id));
+        }
+        let catalog = self.context.catalog();
+        let known = catalog.dnodes.contains_key(&caller.dnode);
+        // An unknown dnode with a higher id may have joined just now, so it is not rejected.
+        if !known && caller.dnode < catalog.next.dnode {
+            return Err(dropped(caller.dnode));
+        }
+        match catalog.joined.get(&caller.dnode) {
+            Some(&GIVEN_UP) => Err(given_up(caller.dnode)),
+            Some(uuid) if *uuid != caller.uuid => {
+                refused(format!("dnode {} was restarted with a different data directory", caller.dnode.0))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) fn may_join(&self, endpoint: &str, token: &str) -> Result<()> {
+        if !same(token.as_bytes(), self.context.settings.join_token.as_bytes()) {
+            return Err(error!(InvalidAuthorizationSpecification, "the join token does not match this cluster's")
+                .with_hint("Start the new dnode with the same join_token as the other dnodes"));
+        }
+        if self.context.identity().cluster_id == 0 {
+            return Err(error!(CannotConnectNow, "this dnode has not joined a cluster yet"));
+        }
+        let catalog = self.context.catalog();
+        if let Some(known) =
+            catalog.dnodes.get(&self.context.dnode()).filter(|known| known.endpoint != self.context.settings.endpoint)
+        {
+            return Err(error!(
+                ObjectNotInPrerequisiteState,
+                "the first dnode is not running at its registered endpoint {}", known.endpoint
+            )
+            .with_hint(format!("Restart that dnode with rpc_listen or endpoint set to {}", known.endpoint)));
+        }
+        let authorised = catalog.dnodes.values().any(|dnode| dnode.endpoint == endpoint);
+        let open = self.context.settings.self_join || !self.context.settings.join_token.is_empty();
+        if !authorised && !open {
+            return Err(error!(InsufficientPrivilege, "dnode \"{endpoint}\" is not authorised to join the cluster")
+                .with_hint(format!("Run CREATE DNODE '{endpoint}', or set the same join_token on all dnodes")));
+        }
+        Ok(())
+    }
+}
+
+/// Compares two secrets in constant time, so that timing does not reveal where they differ.
+fn same(a: &[u8], b: &[u8]) -> bool {
+    a.len() == b.len() && a.iter().zip(b).fold(0, |differs, (a, b)| differs | (a ^ b)) == 0
+}

@@ -1,0 +1,86 @@
+//! Adds an arbitrator to the cluster.
+//!
+//! An arbitrator is a dnode that hosts no vnodes. It hosts witnesses, and an mnode if there are few other dnodes.
+//! Otherwise it is an ordinary dnode: its data directory identifies it, and it is rejected if that is lost.
+//!
+//! An arbitrator does not need the cluster's address. The other dnodes name it in their `arbitrator` setting, and the
+//! leader of the mnode group invites it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use model::catalog::Catalog;
+use model::scan::{RowStream, ScanRequest};
+use model::{Result, VgroupId, error};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::MembershipService;
+use crate::peers::{Caller, Reached, Request, Response, Service};
+use crate::{Settings, World};
+
+/// The interval between invitations, which is also the timeout of each.
+const INVITE_AGAIN: Duration = Duration::from_secs(1);
+
+/// Serves peer requests for an arbitrator that has not joined a cluster yet.
+struct Waiting {
+    invited: watch::Sender<Option<String>>,
+}
+
+#[async_trait]
+impl Service for Waiting {
+    async fn answer(&self, _caller: &Caller, request: Request) -> Response {
+        if let Request::Invite { first_ep } = request {
+            self.invited.send_replace(Some(first_ep));
+            return Response::Maintained;
+        }
+        Response::Failed(error!(CannotConnectNow, "this arbitrator has not joined a cluster yet").into())
+    }
+
+    async fn scan(
+        &self,
+        _caller: &Caller,
+        _vgroup: VgroupId,
+        _reached: Option<Reached>,
+        _request: ScanRequest,
+    ) -> Result<RowStream> {
+        Err(error!(CannotConnectNow, "cannot scan an arbitrator: it stores no rows"))
+    }
+}
+
+/// Waits until a cluster invites this arbitrator. Returns the endpoint of the dnode to join through.
+pub(crate) async fn invited(world: &World, settings: &Settings) -> String {
+    let (invited, mut invitation) = watch::channel(None);
+    let waiting: Arc<dyn Service> = Arc::new(Waiting { invited });
+    world.network.serve(&settings.endpoint, Arc::downgrade(&waiting));
+    tracing::info!(endpoint = settings.endpoint, "waiting for a cluster to invite this arbitrator");
+    let first_ep = invitation.wait_for(Option::is_some).await.map(|named| named.clone());
+    // The sender lives as long as `waiting`.
+    first_ep.ok().flatten().unwrap_or_default()
+}
+
+impl MembershipService {
+    /// Invites the configured arbitrator, unless it has joined and is reachable. An arbitrator that has lost its data
+    /// is invited too, and so learns that it is rejected.
+    pub(super) fn invite(&self, catalog: &Catalog, last: &mut Option<Instant>) {
+        let endpoint = self.context.settings.arbitrator.clone();
+        let there = |known: &&model::catalog::Dnode| {
+            known.endpoint == endpoint
+                && catalog.joined.contains_key(&known.id)
+                && !catalog.work.silent.contains_key(&known.id)
+        };
+        let lately = last.is_some_and(|last| last.elapsed() < INVITE_AGAIN);
+        if endpoint.is_empty() || lately || catalog.dnodes.values().any(|known| there(&known)) {
+            return;
+        }
+        *last = Some(Instant::now());
+        let (network, first_ep) = (self.context.world.network.clone(), self.context.settings.endpoint.clone());
+        tokio::spawn(async move {
+            let asked = network.call(&endpoint, Request::Invite { first_ep });
+            if let Ok(Ok(Response::Failed(refusal))) = tokio::time::timeout(INVITE_AGAIN, asked).await {
+                tracing::warn!(endpoint, why = %model::Error::from(refusal), "the arbitrator rejected the invitation");
+            }
+        });
+    }
+}

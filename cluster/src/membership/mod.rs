@@ -1,0 +1,418 @@
+//! Manages the membership of the mnode group. Its leader adds every dnode that has joined as a learner, promotes mnodes
+//! to voters, and removes dropped dnodes. It also detects unreachable dnodes and starts rebalancing.
+//!
+//! Every dnode replicates the catalog, but only up to `num_of_mnodes` of them vote. There are never exactly two voters,
+//! because such a group loses its quorum if either fails. With two mnodes, one therefore has no vote until there is a
+//! third.
+
+mod admission;
+pub(crate) mod arbitrator;
+mod first_database;
+mod leader_balance;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use model::catalog::{Catalog, CatalogChange, Dnode, Vgroup};
+use model::moves::Purpose;
+use model::plane::VnodeStatus;
+use model::{DnodeId, Result, VgroupId, level};
+use tokio::time::Instant;
+
+use crate::catalog::{FIRST_DATABASE, has_joined, mnode_replica, mnodes, moves, placement};
+use crate::context::DnodeContext;
+use crate::identity::GIVEN_UP;
+use crate::moves::ReplicaMover;
+use crate::peer_status::PeerMonitor;
+use crate::raft::group::{Change, Members};
+use crate::raft::types::Member;
+use crate::status::StatusReporter;
+use first_database::FirstDatabase;
+
+/// The interval between two membership checks.
+const LOOK: Duration = Duration::from_millis(200);
+
+/// The number of entries that a replica may lack and still count as caught up.
+const LAG_ENTRIES_MAX: u64 = 16;
+
+/// The time without a response after which a dnode counts as unreachable.
+const SILENCE: Duration = Duration::from_secs(5);
+
+/// The delay before retrying the automatic drop of an unreachable dnode after it was rejected.
+const DROP_AGAIN: Duration = Duration::from_secs(60);
+
+/// The number of maintenance rounds between two comparisons of the dnodes' disk usage.
+const WEIGH: u32 = 30;
+
+/// The timeout for collecting the dnodes' disk usage.
+const STATUS_MAX: Duration = Duration::from_secs(2);
+
+/// The timeout for one membership change. The change is then retried, after checking again which dnodes are reachable.
+const STEP_MAX: Duration = Duration::from_secs(10);
+
+/// The time for which a dropped dnode keeps receiving the log, so that it learns that it was dropped.
+const FAREWELL: Duration = Duration::from_secs(2);
+
+/// The state that the mnode leader keeps for managing membership. It is reset when leadership is lost.
+#[derive(Default)]
+struct Watch {
+    /// The time of each dnode's last response, or of the first check if it has not responded.
+    heard: BTreeMap<DnodeId, Instant>,
+    /// The time at which the automatic drop of each unreachable dnode was last rejected.
+    refused: BTreeMap<DnodeId, Instant>,
+    /// The replicas of dropped dnodes that await removal, with the time they were first noticed.
+    farewell: BTreeMap<u64, Instant>,
+    /// The time of the last invitation to the arbitrator.
+    invited: Option<Instant>,
+    /// The time at which the dnodes' disk usage was last compared.
+    weighed: Option<Instant>,
+    first: FirstDatabase,
+}
+
+/// Adds and removes dnodes, detects unreachable ones, and balances replicas and leaders.
+pub(crate) struct MembershipService {
+    status: Arc<StatusReporter>,
+    mover: Arc<ReplicaMover>,
+    peers: Arc<PeerMonitor>,
+    context: Arc<DnodeContext>,
+}
+
+impl MembershipService {
+    pub(crate) fn new(
+        context: &Arc<DnodeContext>,
+        peers: &Arc<PeerMonitor>,
+        mover: &Arc<ReplicaMover>,
+        status: &Arc<StatusReporter>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            status: Arc::clone(status),
+            mover: Arc::clone(mover),
+            peers: Arc::clone(peers),
+            context: Arc::clone(context),
+        })
+    }
+
+    /// Manages the membership of the mnode group whenever this dnode leads it, until shutdown.
+    pub(crate) async fn run(self: Arc<Self>) {
+        let mut stop = self.context.stop.subscribe();
+        let mut look = tokio::time::interval(LOOK);
+        look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut watch = Watch::default();
+        loop {
+            tokio::select! {
+                biased;
+                _ = stop.wait_for(|stop| *stop) => return,
+                _ = look.tick() => {}
+            }
+            if !self.context.mnode.is_leader() {
+                watch = Watch::default();
+                continue;
+            }
+            let minding = async {
+                self.call_roll(&mut watch).await?;
+                match tokio::time::timeout(STEP_MAX, self.mind(&mut watch)).await {
+                    Ok(minded) => minded,
+                    Err(_) => Err(model::Error::internal("the membership change timed out")),
+                }
+            };
+            tokio::select! {
+                biased;
+                minded = minding => if let Err(error) = minded {
+                    tracing::warn!(%error, "could not update the membership of the mnode group; will retry");
+                },
+                _ = stop.wait_for(|stop| *stop) => return,
+            }
+        }
+    }
+
+    /// Takes one step to align the membership of the mnode group with the catalog, and proposes the catalog changes
+    /// that are due.
+    async fn mind(&self, watch: &mut Watch) -> Result<()> {
+        let catalog = self.context.catalog();
+        let members = self.context.mnode.membership();
+        self.invite(&catalog, &mut watch.invited);
+        let belongs = |of: &&Dnode| has_joined(&catalog, of.id) && catalog.joined.get(&of.id) != Some(&GIVEN_UP);
+        for dnode in catalog.dnodes.values().filter(belongs) {
+            let replica = mnode_replica(dnode.id);
+            if !members.all.contains(&replica) {
+                let member = Member { dnode: dnode.id, endpoint: dnode.endpoint.clone() };
+                let follow = Change::Follow(BTreeMap::from([(replica, member)]));
+                self.context.mnode.change(follow, &members).await.map_err(failed)?;
+                tracing::info!(dnode = dnode.id.0, "added a dnode to the mnode group as a learner");
+                return Ok(());
+            }
+        }
+        if members.joint {
+            return self.context.mnode.change(Change::Finish, &members).await.map_err(failed);
+        }
+        let ready = self.context.mnode.caught_up(LAG_ENTRIES_MAX);
+        // If leadership has moved in the meantime, the new leader repeats these checks.
+        let risen = self.peers.risen(&catalog).await;
+        watch.first.look(&catalog, risen.is_some() && catalog.level == level::FIRST);
+        let mut changes: Vec<CatalogChange> = risen.into_iter().collect();
+        changes.extend(self.due(&catalog, &members, &ready, &watch.first));
+        if watch
+            .weighed
+            .is_none_or(|at| at.elapsed() > Duration::from_millis(self.context.settings.background_ms) * WEIGH)
+        {
+            watch.weighed = Some(Instant::now());
+            changes.extend(self.lighter(&catalog).await);
+        }
+        for change in changes {
+            let may_fail = matches!(change, CatalogChange::AlterDatabase { .. });
+            match self.context.propose_change(change).await {
+                Err(_) => return Ok(()),
+                Ok((Err(error), _)) if may_fail => {
+                    watch.first.refused();
+                    tracing::warn!(%error, database = FIRST_DATABASE, "could not add replicas to the initial database");
+                }
+                // Postpone the rebalance. It skips vgroups that are moving, and would overlook a dnode that has only
+                // just reported its zone.
+                Ok(_) if may_fail && !catalog.work.zones.is_empty() => break,
+                Ok((defined, _)) => {
+                    defined?;
+                }
+            }
+        }
+        self.mind_voters(&self.context.catalog(), &ready, watch).await
+    }
+
+    /// Records in the catalog which dnodes have become unreachable or reachable again. This is separate from membership
+    /// changes, which unreachable dnodes can delay for a long time.
+    async fn call_roll(&self, watch: &mut Watch) -> Result<()> {
+        for change in self.roll_call(&self.context.catalog(), watch) {
+            let dropped = match &change {
+                CatalogChange::DropDnode { dnode, automatic: true, .. } => Some(*dnode),
+                _ => None,
+            };
+            match (self.context.propose_change(change).await, dropped) {
+                (Err(_), _) => return Ok(()),
+                (Ok((Err(error), _)), Some(dnode)) => {
+                    watch.refused.insert(dnode, Instant::now());
+                    tracing::warn!(dnode = dnode.0, %error, "could not drop a dnode that has been offline too long");
+                }
+                (Ok((defined, _)), _) => {
+                    defined?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the catalog changes that are due now: creating, moving and dropping mnodes, removing drained dnodes, and
+    /// rebalancing.
+    fn due(
+        &self,
+        catalog: &Catalog,
+        members: &Members,
+        ready: &BTreeSet<u64>,
+        first: &FirstDatabase,
+    ) -> Vec<CatalogChange> {
+        let mut changes = Vec::new();
+        let grown = chosen(catalog, ready, self.context.settings.num_of_mnodes as usize);
+        for dnode in draining(catalog) {
+            if catalog.mnodes.contains_key(&dnode) {
+                if catalog.mnodes.len() > 1 {
+                    changes.push(CatalogChange::DropMnode(dnode));
+                } else if let Some(heir) = catalog.dnodes.keys().find(|other| {
+                    **other != dnode
+                        && ready.contains(&mnode_replica(**other))
+                        && catalog.work.draining(**other).is_none()
+                }) {
+                    changes.push(CatalogChange::CreateMnode { dnode: *heir });
+                }
+            } else if moves::is_empty(catalog, dnode) && !members.voters.contains(&mnode_replica(dnode)) {
+                changes.push(CatalogChange::DnodeGone(dnode));
+            }
+        }
+        changes.extend(grown.into_iter().map(|dnode| CatalogChange::CreateMnode { dnode }));
+        let at_rest = changes.is_empty() && members.voters == replicas(catalog.mnodes.keys());
+        if self.context.settings.balance && at_rest && catalog.level >= level::ZONED_VOTES {
+            let better =
+                mnodes::better_place(catalog, self.context.dnode(), |dnode| ready.contains(&mnode_replica(dnode)));
+            changes.extend(better.map(|(from, to)| CatalogChange::MoveMnode { from, to }));
+        }
+        let new = &catalog.work.newcomers;
+        if self.context.settings.balance && replicas(new).is_subset(ready) && catalog.work.moves.is_empty() {
+            changes.extend(first.grown(catalog));
+            changes.extend((!new.is_empty()).then_some(CatalogChange::Balance));
+        }
+        changes
+    }
+
+    /// Returns a change that moves a vgroup off a dnode that stores much more data than another. Returns `None` while
+    /// other moves are in progress.
+    async fn lighter(&self, catalog: &Catalog) -> Option<CatalogChange> {
+        let work = &catalog.work;
+        let rests = work.transactions.is_empty() && work.silent.is_empty() && work.newcomers.is_empty();
+        if !self.context.settings.balance || !rests || catalog.dnodes.len() < 2 {
+            return None;
+        }
+        let status = tokio::time::timeout(STATUS_MAX, self.status.cluster_status()).await.ok()?;
+        // A vnode that has not reported its size must not be counted as empty.
+        let told = |vgroup: &Vgroup, dnode| {
+            let is_it = |of: &VnodeStatus| (of.vgroup, of.dnode) == (vgroup.id, dnode) && of.role != "offline";
+            status.vnodes.iter().any(is_it)
+        };
+        if !catalog.vgroups.values().all(|vgroup| vgroup.vnodes().all(|replica| told(vgroup, replica.dnode))) {
+            return None;
+        }
+        let mut sizes: BTreeMap<VgroupId, u64> = BTreeMap::new();
+        for vnode in status.vnodes {
+            let size = sizes.entry(vnode.vgroup).or_default();
+            *size = vnode.disk_bytes.max(*size);
+        }
+        let (vgroup, dnodes) = placement::lighten(catalog, &sizes, self.context.settings.balance_bytes)?;
+        tracing::info!(%vgroup, ?dnodes, "moving a vgroup to balance disk usage");
+        Some(CatalogChange::Redistribute { vgroup, dnodes })
+    }
+
+    /// Returns the catalog changes for dnodes that have become unreachable, are reachable again, or have been
+    /// unreachable for long enough to be dropped.
+    fn roll_call(&self, catalog: &Catalog, watch: &mut Watch) -> Vec<CatalogChange> {
+        let (now, ages) = (Instant::now(), self.context.mnode.heard());
+        let threshold = Duration::from_secs(self.context.settings.offline_threshold_s);
+        let mut changes = Vec::new();
+        let others =
+            catalog.dnodes.keys().filter(|dnode| **dnode != self.context.dnode() && has_joined(catalog, **dnode));
+        for dnode in others {
+            let last = watch.heard.entry(*dnode).or_insert(now);
+            if let Some(age) = ages.get(&mnode_replica(*dnode)) {
+                *last = (*last).max(now.checked_sub(*age).unwrap_or(*last));
+            }
+            let silent = last.elapsed() > SILENCE;
+            match catalog.work.silent.get(dnode) {
+                None if silent => changes.push(CatalogChange::DnodeSilent(*dnode)),
+                Some(_) if !silent && ages.contains_key(&mnode_replica(*dnode)) => {
+                    changes.push(CatalogChange::DnodeHeard(*dnode));
+                }
+                Some(_) => {
+                    // Use the monotonic clock of the current leader, so that changing a system clock cannot cause a
+                    // drop.
+                    let over = last.elapsed() > threshold;
+                    let again = watch.refused.get(dnode).is_none_or(|at| at.elapsed() > DROP_AGAIN);
+                    if over && again && catalog.work.draining(*dnode).is_none() {
+                        changes.push(CatalogChange::DropDnode { dnode: *dnode, force: true, automatic: true });
+                    }
+                }
+                None => {}
+            }
+        }
+        changes
+    }
+
+    /// Takes one step to make the mnodes the only voters, and removes the replicas of dropped dnodes from the group.
+    async fn mind_voters(&self, catalog: &Catalog, ready: &BTreeSet<u64>, watch: &mut Watch) -> Result<()> {
+        let members = self.context.mnode.membership();
+        let wanted = electorate(catalog, self.context.mnode.replica);
+        let missing: BTreeSet<u64> = wanted.difference(&members.voters).copied().collect();
+        let able: BTreeSet<u64> = missing.intersection(ready).copied().collect();
+        let surplus: BTreeSet<u64> = members.voters.difference(&wanted).copied().collect();
+        // Promote only some of the missing voters only if the number of voters ends up odd.
+        if !able.is_empty() && (able == missing || (members.voters.len() + able.len()) % 2 == 1 || !surplus.is_empty())
+        {
+            self.context.mnode.change(Change::AddVoters(able.clone()), &members).await.map_err(failed)?;
+            tracing::info!(replicas = ?able, "added voters to the mnode group");
+            return Ok(());
+        }
+        if !surplus.is_empty() && missing.is_empty() {
+            if surplus.contains(&self.context.mnode.replica) {
+                let Some(heir) = wanted.iter().find(|replica| ready.contains(replica)) else { return Ok(()) };
+                return self.context.mnode.lead_instead(*heir).await.map_err(failed);
+            }
+            self.context.mnode.change(Change::FollowersOnly(surplus.clone()), &members).await.map_err(failed)?;
+            tracing::info!(replicas = ?surplus, "removed voters from the mnode group");
+            return Ok(());
+        }
+        let known = replicas(catalog.dnodes.keys());
+        let gone: BTreeSet<u64> = members.all.difference(&known).copied().collect();
+        watch.farewell.retain(|replica, _| gone.contains(replica));
+        for replica in &gone {
+            watch.farewell.entry(*replica).or_insert_with(Instant::now);
+        }
+        let over = |replica: &u64| watch.farewell.get(replica).is_some_and(|since| since.elapsed() > FAREWELL);
+        let gone: BTreeSet<u64> = gone.into_iter().filter(over).collect();
+        if !gone.is_empty() && gone.is_disjoint(&members.voters) {
+            self.context.mnode.change(Change::Forget(gone), &members).await.map_err(failed)?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the ids of the given dnodes' replicas in the mnode group.
+fn replicas<'a>(dnodes: impl IntoIterator<Item = &'a DnodeId>) -> BTreeSet<u64> {
+    dnodes.into_iter().map(|dnode| mnode_replica(*dnode)).collect()
+}
+
+/// Returns the replicas that should vote: all mnodes, or only the leader if there are exactly two.
+fn electorate(catalog: &Catalog, leader: u64) -> BTreeSet<u64> {
+    let all = replicas(catalog.mnodes.keys());
+    match all.contains(&leader) && all.len() == 2 {
+        true => BTreeSet::from([leader]),
+        false => all,
+    }
+}
+
+/// Chooses the dnodes that get an mnode now, so that the number of mnodes grows towards `wanted` and stays odd. A
+/// target of two is treated as three.
+fn chosen(catalog: &Catalog, ready: &BTreeSet<u64>, wanted: usize) -> Vec<DnodeId> {
+    let wanted = if wanted == 2 { 3 } else { wanted };
+    let may = |dnode: &DnodeId| catalog.work.draining(*dnode).is_none() && !catalog.work.without_mnode.contains(dnode);
+    let free = |dnode: &&DnodeId| !catalog.mnodes.contains_key(dnode) && ready.contains(&mnode_replica(**dnode));
+    let mut free: Vec<DnodeId> = catalog.dnodes.keys().filter(free).filter(|dnode| may(dnode)).copied().collect();
+    let have = catalog.mnodes.len();
+    let most = wanted.min(have + free.len());
+    let odd = if most.is_multiple_of(2) { most.saturating_sub(1) } else { most };
+    let mut all: Vec<DnodeId> = catalog.mnodes.keys().copied().collect();
+    while all.len() < odd {
+        // Prefer zones with fewer mnodes, and then dnodes that are not arbitrators.
+        free.sort_by_key(|dnode| {
+            (placement::in_zone_of(catalog, *dnode, &all), catalog.dnodes[dnode].is_arbitrator(), *dnode)
+        });
+        all.push(free.remove(0));
+    }
+    all.split_off(have)
+}
+
+/// Returns the dnodes that are being dropped.
+fn draining(catalog: &Catalog) -> Vec<DnodeId> {
+    let drops = |purpose: &Purpose| match purpose {
+        Purpose::DropDnode { dnode, .. } => Some(*dnode),
+        _ => None,
+    };
+    let all = catalog.work.transactions.values().filter(|own| !own.killed);
+    all.filter_map(|own| drops(&own.purpose)).collect()
+}
+
+fn failed(error: std::io::Error) -> model::Error {
+    model::Error::internal(error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mnodes_grow_from_one_to_three_at_once() {
+        let mut catalog = Catalog::default();
+        let found = CatalogChange::Found { cluster_id: 1, endpoint: "a:1".into(), support_vnodes: 1 };
+        let change = |catalog: &mut Catalog, change| {
+            *catalog = crate::catalog::apply(catalog, &change, 0).expect("applies").0;
+        };
+        change(&mut catalog, found);
+        for (number, endpoint) in ["b:1", "c:1", "d:1"].into_iter().enumerate() {
+            let join = CatalogChange::Join { endpoint: endpoint.into(), support_vnodes: 1, uuid: number as u128 + 1 };
+            change(&mut catalog, join);
+        }
+        let all = replicas(catalog.dnodes.keys());
+        assert_eq!(chosen(&catalog, &BTreeSet::new(), 3), []);
+        assert_eq!(chosen(&catalog, &replicas(&[DnodeId(3)]), 3), [], "two are worse than one");
+        assert_eq!(chosen(&catalog, &all, 3), [DnodeId(2), DnodeId(3)]);
+        assert_eq!(chosen(&catalog, &all, 1), []);
+        for dnode in [DnodeId(2), DnodeId(3)] {
+            change(&mut catalog, CatalogChange::CreateMnode { dnode });
+        }
+        assert_eq!(chosen(&catalog, &all, 3), []);
+    }
+}

@@ -1,0 +1,414 @@
+//! Moves the replicas of a vgroup to the dnodes that the catalog assigns. The leader of the vgroup does this step by
+//! step.
+//!
+//! New replicas join as learners and catch up. One joint consensus change then gives them votes and removes the old
+//! voters, and the result is reported to the mnode group. A leader that is to be removed first transfers leadership to
+//! a replica that stays. Each step depends only on the current membership and is idempotent, so a new leader continues
+//! where the previous one stopped.
+//!
+//! This dnode's catalog and its view of the membership may both be stale. A step therefore reads the membership first,
+//! then refreshes the catalog, and makes its change only if the membership is still the same.
+
+mod split;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use model::catalog::{CatalogChange, Replica as Place, is_witness};
+use model::plane::MoveStatus;
+use model::{Catalog, VgroupId, error};
+use tokio::task::JoinSet;
+
+use crate::catalog::moves::under_way;
+use crate::changes::ChangeExecutor;
+use crate::context::{DnodeContext, member};
+use crate::peers::{Request, Response};
+use crate::raft::group::{Change, Members};
+use crate::raft::types::Member;
+use crate::routing::Router;
+use crate::vgroup::Replica;
+use crate::vnodes::VnodeManager;
+use crate::wal_archive::WalArchiver;
+
+/// The interval between two checks of the vgroups.
+const LOOK: Duration = Duration::from_millis(100);
+
+/// The number of [`LOOK`] intervals between two checks of the vgroups while no move is in progress.
+const IDLE_LOOKS: u32 = 10;
+
+/// The timeout for one step of a vgroup move or split, after which the step is retried.
+const STEP_MAX: Duration = Duration::from_secs(10);
+
+/// The number of entries that a new replica may lack when it becomes a voter.
+const LAG_ENTRIES_MAX: u64 = 64;
+
+/// Carries out the moves and splits that the catalog records for the vgroups on this dnode.
+pub(crate) struct ReplicaMover {
+    changes: Arc<ChangeExecutor>,
+    archiver: Arc<WalArchiver>,
+    router: Arc<Router>,
+    vnodes: Arc<VnodeManager>,
+    context: Arc<DnodeContext>,
+}
+
+impl ReplicaMover {
+    pub(crate) fn new(
+        context: &Arc<DnodeContext>,
+        vnodes: &Arc<VnodeManager>,
+        router: &Arc<Router>,
+        archiver: &Arc<WalArchiver>,
+        changes: &Arc<ChangeExecutor>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            changes: Arc::clone(changes),
+            archiver: Arc::clone(archiver),
+            router: Arc::clone(router),
+            vnodes: Arc::clone(vnodes),
+            context: Arc::clone(context),
+        })
+    }
+
+    /// Drives the moves and splits of this dnode's vgroups until shutdown.
+    pub(crate) async fn run(self: Arc<Self>) {
+        let mut stop = self.context.stop.subscribe();
+        let mut look = tokio::time::interval(LOOK);
+        look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut steps: JoinSet<VgroupId> = JoinSet::new();
+        let mut at_work = BTreeSet::new();
+        let mut looks = 0_u32;
+        loop {
+            tokio::select! {
+                biased;
+                _ = stop.wait_for(|stop| *stop) => break,
+                Some(done) = steps.join_next() => {
+                    match done {
+                        Ok(vgroup) => drop(at_work.remove(&vgroup)),
+                        Err(error) => {
+                            tracing::error!(%error, "a vgroup move or split task failed");
+                            at_work.clear();
+                        }
+                    }
+                    continue;
+                }
+                _ = look.tick() => {}
+            }
+            looks = looks.wrapping_add(1);
+            if self.context.catalog().work.moves.is_empty() && !looks.is_multiple_of(IDLE_LOOKS) {
+                continue;
+            }
+            let catalog = self.context.catalog();
+            // Only the leader drives a move, but every replica takes part in a split.
+            let works = |own: &Arc<Replica>| own.group.is_leader() || catalog.split_of(own.id()).is_some();
+            let all: Vec<Arc<Replica>> = self.vnodes.replicas().into_iter().filter(works).collect();
+            for replica in all {
+                if at_work.contains(&replica.id()) || self.as_wanted(&replica) {
+                    continue;
+                }
+                at_work.insert(replica.id());
+                let mover = self.clone();
+                steps.spawn(async move {
+                    match tokio::time::timeout(STEP_MAX, mover.step(&replica)).await {
+                        Ok(Ok(())) => {}
+                        Ok(Err(error)) => {
+                            tracing::debug!(vgroup = %replica.id(), %error, "move or split step failed; will retry")
+                        }
+                        Err(_) => tracing::warn!(vgroup = %replica.id(), "move or split step timed out; will retry"),
+                    }
+                    replica.id()
+                });
+            }
+        }
+        steps.shutdown().await;
+    }
+
+    /// Returns whether a vgroup's members, their endpoints and its leader's zone need no change, which is the usual
+    /// case. Uses only local state.
+    fn as_wanted(&self, replica: &Replica) -> bool {
+        let catalog = self.context.catalog();
+        let Some((target, transaction)) = aim(&catalog, replica.id()) else { return true };
+        let members = replica.group.membership();
+        let wanted = ids(target);
+        let settled = transaction.is_none() && !members.joint && members.voters == wanted && members.all == wanted;
+        settled && moved(&catalog, replica).is_empty() && self.better_leader(&catalog, replica).is_none()
+    }
+
+    /// Returns a caught-up replica in the database's preferred leader zone, if this dnode is outside that zone.
+    fn better_leader(&self, catalog: &Catalog, replica: &Replica) -> Option<u64> {
+        let vgroup = catalog.vgroups.get(&replica.id())?;
+        let elsewhere = |dnode| catalog.leads_elsewhere(vgroup.database, dnode);
+        if !elsewhere(self.context.dnode()) {
+            return None;
+        }
+        let ready = replica.group.caught_up(LAG_ENTRIES_MAX);
+        let able = |place: &&Place| !elsewhere(place.dnode) && ready.contains(&place.id);
+        vgroup.vnodes().find(able).map(|place| place.id)
+    }
+
+    /// Returns whether the dnode of a replica reports it as a follower. A dnode that is shutting down still responds to
+    /// Raft, but could not serve clients as the leader.
+    async fn follows(&self, catalog: &Catalog, vgroup: VgroupId, replica: u64) -> bool {
+        let place = catalog.vgroups.get(&vgroup).and_then(|own| own.vnodes().find(|place| place.id == replica));
+        let Some(peer) = place.and_then(|place| catalog.dnodes.get(&place.dnode)) else { return false };
+        match self.context.world.network.call(&peer.endpoint, Request::Status).await {
+            Ok(Response::Status(said)) => said.vnodes.iter().any(|own| own.vgroup == vgroup && own.role == "follower"),
+            _ => false,
+        }
+    }
+
+    /// Performs the next step of moving or splitting one vgroup.
+    async fn step(&self, replica: &Arc<Replica>) -> io::Result<()> {
+        let group = &replica.group;
+        let members = group.membership();
+        let catalog = self.router.refresh().await.map_err(io::Error::other)?;
+        let Some((target, transaction)) = aim(&catalog, replica.id()) else { return Ok(()) };
+        if catalog.split_of(replica.id()).is_some() {
+            return self.split_step(replica, &catalog).await;
+        }
+        let moved = moved(&catalog, replica);
+        if !moved.is_empty() {
+            return group.change(Change::Rename(moved), &members).await;
+        }
+        let step = choose(&members, &ids(target), group.replica, &group.caught_up(LAG_ENTRIES_MAX));
+        if !matches!(step, Step::Wait) {
+            tracing::info!(vgroup = %replica.id(), transaction, ?step, "running the next step of a vgroup move");
+        }
+        if matches!(step, Step::Vote(_) | Step::Settle(_)) {
+            // Archive the log first, because new replicas lack the entries from before their snapshots.
+            self.archiver.cut_before_leaving(replica.id(), STEP_MAX * 3 / 4).await;
+        }
+        match step {
+            Step::Wait => Ok(()),
+            Step::Finish => group.change(Change::Finish, &members).await,
+            Step::Follow(new) => {
+                let new = target.iter().filter(|place| new.contains(&place.id));
+                let new = new.filter_map(|place| member(&catalog, place));
+                group.change(Change::Follow(new.collect()), &members).await
+            }
+            Step::Vote(voters) => group.change(Change::AddVoters(voters), &members).await,
+            Step::Settle(voters) => group.change(Change::Voters(voters), &members).await,
+            Step::Forget(gone) => group.change(Change::Forget(gone), &members).await,
+            Step::HandOver(heir) => group.lead_instead(heir).await,
+            Step::Done => {
+                let Some(transaction) = transaction else {
+                    return match self.better_leader(&catalog, replica) {
+                        Some(heir) if self.follows(&catalog, replica.id(), heir).await => {
+                            group.lead_instead(heir).await
+                        }
+                        _ => Ok(()),
+                    };
+                };
+                // Confirm leadership first. If this leader was deposed, the membership that it sees may not be in
+                // effect.
+                group.barrier().await.map_err(|lost| io::Error::other(format!("{lost:?}")))?;
+                let done = CatalogChange::MoveDone { vgroup: replica.id(), transaction };
+                self.changes.define(done).await.map(drop).map_err(io::Error::other)
+            }
+        }
+    }
+
+    /// Transfers leadership of a vgroup to replica `heir`, if this dnode is the leader and `heir` is a caught-up voter.
+    pub(crate) async fn hand_over(&self, vgroup: VgroupId, heir: u64) -> model::Result<()> {
+        let Some(own) = self.vnodes.replica(vgroup).filter(|own| own.group.is_leader()) else { return Ok(()) };
+        let able = !is_witness(heir)
+            && own.group.voters().contains(&heir)
+            && own.group.caught_up(LAG_ENTRIES_MAX).contains(&heir);
+        if heir != own.group.replica && able {
+            own.group.lead_instead(heir).await.map_err(|why| {
+                error!(CannotConnectNow, "could not transfer the leadership of vgroup {}: {why}", vgroup.0)
+                    .with_hint("Check SHOW DNODES for offline dnodes, then retry")
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Returns the progress of the moves of the vgroups that this dnode leads.
+    pub(crate) fn moving(&self) -> Vec<MoveStatus> {
+        let catalog = self.context.catalog();
+        let replicas = catalog.work.moves.keys().filter_map(|vgroup| self.vnodes.replica(*vgroup));
+        let led = replicas.filter(|replica| replica.group.is_leader());
+        led.map(|replica| self.progress(&catalog, &replica)).collect()
+    }
+
+    fn progress(&self, catalog: &Catalog, replica: &Replica) -> MoveStatus {
+        let group = &replica.group;
+        let wanted = aim(catalog, replica.id()).map_or_else(BTreeSet::new, |(target, _)| ids(target));
+        let members = group.membership();
+        let new = wanted.difference(&members.voters).filter(|replica| !is_witness(**replica));
+        let new: BTreeSet<u64> = new.copied().collect();
+        let size = replica.shard.vnode().map_or(0, |vnode| vnode.disk_bytes());
+        let sent: BTreeMap<u64, (u64, u64)> = group.transfers.under_way();
+        let (lags, ready) = (group.lags(), group.caught_up(LAG_ENTRIES_MAX));
+        let (mut bytes, mut done) = (0, 0);
+        for id in &new {
+            let (total, have) = sent.get(id).copied().unwrap_or((size, 0));
+            bytes += total;
+            done += if ready.contains(id) { total } else { have };
+        }
+        let stage = match () {
+            () if catalog.split_of(replica.id()).is_some() => "split",
+            () if wanted.is_empty() => "wait",
+            () if !new.is_empty() && !new.is_subset(&ready) => "copy",
+            () if members.joint || members.voters != wanted => "vote",
+            () => "remove",
+        };
+        let lag = new.iter().map(|id| lags.get(id).copied().unwrap_or(u64::MAX)).max().unwrap_or(0);
+        MoveStatus { vgroup: replica.id(), stage: stage.to_owned(), bytes, done, lag }
+    }
+}
+
+/// Returns the ids of the given replicas.
+fn ids(places: &[Place]) -> BTreeSet<u64> {
+    places.iter().map(|place| place.id).collect()
+}
+
+/// The next step in moving a vgroup to its target replicas.
+#[derive(Debug, PartialEq, Eq)]
+enum Step {
+    /// Complete a joint consensus change that is in progress.
+    Finish,
+    /// Add these replicas as learners.
+    Follow(BTreeSet<u64>),
+    /// Wait for replicas to catch up.
+    Wait,
+    /// Add these replicas as voters, so that one of them can become the leader.
+    Vote(BTreeSet<u64>),
+    /// Transfer leadership to this replica.
+    HandOver(u64),
+    /// Make these replicas the only voters.
+    Settle(BTreeSet<u64>),
+    /// Remove these learners from the group.
+    Forget(BTreeSet<u64>),
+    /// The membership matches the target.
+    Done,
+}
+
+/// Chooses the next step towards the `wanted` replicas. `own` is the leader, and `ready` are the replicas that are
+/// reachable and caught up. A witness counts as a vote, but never as a copy of the data.
+fn choose(members: &Members, wanted: &BTreeSet<u64>, own: u64, ready: &BTreeSet<u64>) -> Step {
+    if members.joint {
+        return Step::Finish;
+    }
+    let up = |replica: &u64| *replica == own || ready.contains(replica);
+    if members.voters == *wanted {
+        let extra: BTreeSet<u64> = members.all.difference(wanted).copied().collect();
+        return if extra.is_empty() { Step::Done } else { Step::Forget(extra) };
+    }
+    let missing: BTreeSet<u64> = wanted.difference(&members.all).copied().collect();
+    if !missing.is_empty() {
+        return Step::Follow(missing);
+    }
+    let new = wanted.difference(&members.voters);
+    let copies: Vec<&u64> = wanted.iter().filter(|replica| !is_witness(**replica)).collect();
+    let majority = copies.iter().filter(|replica| up(replica)).count() > copies.len() / 2;
+    if !new.clone().all(up) || !majority {
+        return Step::Wait;
+    }
+    if wanted.contains(&own) {
+        return Step::Settle(wanted.clone());
+    }
+    match copies.into_iter().find(|replica| members.voters.contains(replica) && up(replica)) {
+        Some(heir) => Step::HandOver(*heir),
+        None => Step::Vote(wanted.clone()),
+    }
+}
+
+/// Returns the target replicas of a vgroup, and the transaction that is moving it if there is one. Returns `None` if
+/// the vgroup does not exist or its move is still queued.
+fn aim(catalog: &Catalog, vgroup: VgroupId) -> Option<(&[Place], Option<u64>)> {
+    let own = catalog.vgroups.get(&vgroup)?;
+    match catalog.work.moves.get(&vgroup) {
+        Some(_) if !under_way(catalog).contains(&vgroup) => None,
+        Some(under_way) => Some((&under_way.target, Some(under_way.transaction))),
+        None => Some((&own.replicas, None)),
+    }
+}
+
+/// Returns the members of a vgroup whose dnodes have changed their endpoints, with the new endpoints.
+fn moved(catalog: &Catalog, replica: &Replica) -> BTreeMap<u64, Member> {
+    let now = |(id, known): (u64, Member)| {
+        let endpoint = &catalog.dnodes.get(&known.dnode)?.endpoint;
+        (*endpoint != known.endpoint).then(|| (id, Member { endpoint: endpoint.clone(), ..known }))
+    };
+    replica.group.members().into_iter().filter_map(now).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn set(ids: &[u64]) -> BTreeSet<u64> {
+        ids.iter().copied().collect()
+    }
+
+    /// Returns the steps that move a group from the replicas `from` to `to`. The first of `from` is the initial leader.
+    /// Every step is chosen twice, as after a lost response.
+    fn walk(from: &[u64], to: &[u64]) -> Vec<String> {
+        let mut members = Members { at: None, voters: set(from), all: set(from), joint: false };
+        let mut own = from[0];
+        let mut steps = Vec::new();
+        loop {
+            let ready: BTreeSet<u64> = members.all.iter().copied().filter(|id| *id != own).collect();
+            let step = choose(&members, &set(to), own, &ready);
+            assert_eq!(step, choose(&members, &set(to), own, &ready));
+            steps.push(format!("{step:?}"));
+            assert!(steps.len() < 10, "{steps:?}");
+            match step {
+                Step::Done => return steps,
+                Step::Follow(new) => members.all.extend(new),
+                Step::Vote(new) => members.voters.extend(new),
+                Step::HandOver(heir) => own = heir,
+                Step::Settle(voters) => {
+                    members.all.retain(|id| voters.contains(id) || !members.voters.contains(id));
+                    members.voters = voters;
+                }
+                Step::Forget(gone) => members.all.retain(|id| !gone.contains(id)),
+                other => panic!("{other:?}"),
+            }
+        }
+    }
+
+    #[test]
+    fn every_change_of_replicas_ends() {
+        assert_eq!(walk(&[1], &[2]), ["Follow({2})", "Vote({2})", "HandOver(2)", "Settle({2})", "Done"]);
+        assert_eq!(walk(&[1], &[1, 2, 3]), ["Follow({2, 3})", "Settle({1, 2, 3})", "Done"]);
+        assert_eq!(walk(&[1, 2, 3], &[3]), ["HandOver(3)", "Settle({3})", "Done"]);
+        assert_eq!(walk(&[1, 2, 3], &[2, 3, 4]), ["Follow({4})", "HandOver(2)", "Settle({2, 3, 4})", "Done"]);
+        assert_eq!(walk(&[2, 1, 3], &[2, 4, 5]), ["Follow({4, 5})", "Settle({2, 4, 5})", "Done"]);
+        assert_eq!(walk(&[1], &[1]), ["Done"]);
+    }
+
+    #[test]
+    fn a_witness_votes_and_never_leads() {
+        const W: u64 = Place::WITNESS | 9;
+        let with = |step: &str| step.replace('W', &W.to_string());
+        assert_eq!(walk(&[1], &[1, 2, W]), [with("Follow({2, W})"), with("Settle({1, 2, W})"), "Done".to_owned()]);
+        assert_eq!(walk(&[1, 2, 3], &[1, 2, W]), [with("Follow({W})"), with("Settle({1, 2, W})"), "Done".to_owned()]);
+        assert_eq!(walk(&[1, 2, W], &[2]), ["HandOver(2)", "Settle({2})", "Done"]);
+        assert_eq!(walk(&[1, 2, W], &[1, 2, 3]), ["Follow({3})", "Settle({1, 2, 3})", "Done"]);
+        // Two of three votes are available but only one copy, so the replica with the other copy is not removed.
+        let three = Members { at: None, voters: set(&[1, 2, 3]), all: set(&[1, 2, 3, W]), joint: false };
+        assert_eq!(choose(&three, &set(&[1, 2, W]), 1, &set(&[3, W])), Step::Wait);
+        assert_eq!(choose(&three, &set(&[1, 2, W]), 1, &set(&[2, W])), Step::Settle(set(&[1, 2, W])));
+    }
+
+    #[test]
+    fn nothing_is_taken_away_before_the_new_ones_are_there() {
+        let members =
+            |voters: &[u64], all: &[u64], joint| Members { at: None, voters: set(voters), all: set(all), joint };
+        let one = members(&[1], &[1, 2], false);
+        assert_eq!(choose(&one, &set(&[2]), 1, &set(&[])), Step::Wait);
+        // The move does not wait for a dead replica that is being removed, but it does wait for one that is being
+        // added.
+        let three = members(&[1, 2, 3], &[1, 2, 3, 4], false);
+        assert_eq!(choose(&three, &set(&[1, 2, 4]), 1, &set(&[2, 4])), Step::Settle(set(&[1, 2, 4])));
+        assert_eq!(choose(&three, &set(&[1, 2, 4]), 1, &set(&[2])), Step::Wait);
+        // The voters never change to a set that has no quorum.
+        assert_eq!(choose(&three, &set(&[1, 2, 3, 4, 5]), 1, &set(&[4])), Step::Follow(set(&[5])));
+        assert_eq!(choose(&members(&[1, 2, 3], &[1, 2, 3], false), &set(&[1, 2]), 1, &set(&[3])), Step::Wait);
+        // After a move is killed, its learners are removed.
+        assert_eq!(choose(&one, &set(&[1]), 1, &set(&[2])), Step::Forget(set(&[2])));
+        assert_eq!(choose(&members(&[1, 2], &[1, 2], true), &set(&[2]), 1, &set(&[2])), Step::Finish);
+    }
+}

@@ -1,0 +1,89 @@
+//! Splits a vgroup in two, as the catalog directs, without sending any rows between dnodes.
+//!
+//! 1. The leader appends an entry that starts the next epoch to the vgroup's log. From then on writes are rejected, and
+//!    writers wait for the catalog to change. Reads continue.
+//! 2. The data no longer changes, so each replica builds its vnodes of both new vgroups from its own files and reports
+//!    that it is ready.
+//! 3. When enough replicas are ready, the leader starts one more epoch, which ends reads from the old vgroup. It then
+//!    replaces that vgroup with the new ones in the catalog. Only then are they opened.
+//!
+//! The current step is derived from the log, the files and the catalog, so a split continues after any dnode fails.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use model::catalog::{Catalog, CatalogChange, Vgroup};
+use model::moves::Split;
+
+use super::{LAG_ENTRIES_MAX, ReplicaMover};
+use crate::catalog::split::{EPOCHS, are_ready};
+use crate::vgroup::Replica;
+use crate::world::blocking;
+
+/// The number of memtable rows above which a vnode is flushed before a split pauses writes. This keeps the pause short.
+const ROWS_LEFT_MAX: u64 = 10_000;
+
+/// The maximum time that a split may block writers before it is aborted, as a multiple of `leader_wait_ms`.
+const FROZEN_MAX: u32 = 3;
+
+/// The maximum time that a split waits for the WAL archive to catch up. After a timeout, the archive has a gap.
+const ARCHIVE_MAX: Duration = Duration::from_secs(3);
+
+impl ReplicaMover {
+    /// Performs this dnode's next step in splitting a vgroup of which it has a replica.
+    pub(super) async fn split_step(&self, replica: &Arc<Replica>, catalog: &Catalog) -> io::Result<()> {
+        let Some((transaction, split)) = catalog.split_of(replica.id()) else { return Ok(()) };
+        let Some(own) = catalog.vgroups.get(&replica.id()) else { return Ok(()) };
+        let vgroup = own.id;
+        if replica.shard.vnode()?.epoch() <= own.epoch {
+            return self.refuse_writes(replica, (catalog, own)).await;
+        }
+        let patience = Duration::from_millis(self.context.settings.leader_wait_ms);
+        if replica.group.is_leader() && replica.waited_for(transaction) > patience * FROZEN_MAX {
+            tracing::warn!(%vgroup, transaction, ready = ?split.ready, "aborting a vgroup split that timed out");
+            return self
+                .changes
+                .define(CatalogChange::KillTransaction(transaction))
+                .await
+                .map(drop)
+                .map_err(io::Error::other);
+        }
+        if !split.ready.contains(&replica.group.replica) {
+            // Run in a separate task, so that the work finishes even if this step times out.
+            let (vnodes, of, split) = (self.vnodes.clone(), replica.clone(), split.clone());
+            let made = tokio::spawn(async move { vnodes.make_parts(&of, &split).await });
+            made.await.map_err(io::Error::other)??;
+            let ready = CatalogChange::SplitReady { vgroup, transaction, replica: replica.group.replica };
+            self.changes.define(ready).await.map_err(io::Error::other)?;
+        }
+        let catalog = self.context.catalog();
+        let ready = |split: &Split| are_ready(&catalog, vgroup, &split.ready);
+        let done = catalog.split_of(vgroup).is_some_and(|(now, split)| now == transaction && ready(split));
+        if done && replica.group.is_leader() {
+            self.archiver.cut_before_leaving(vgroup, ARCHIVE_MAX).await;
+            replica.begin_epoch(own, own.epoch + EPOCHS, self.context.deadline()).await?;
+            tracing::info!(%vgroup, transaction, "completing a vgroup split");
+            self.changes.define(CatalogChange::MoveDone { vgroup, transaction }).await.map_err(io::Error::other)?;
+        }
+        Ok(())
+    }
+
+    /// Starts the epoch in which the vgroup rejects writes, if this dnode leads it and enough replicas are nearly
+    /// caught up.
+    async fn refuse_writes(&self, replica: &Replica, (catalog, own): (&Catalog, &Vgroup)) -> io::Result<()> {
+        // Flush first, so that less is left to flush while writers wait.
+        if replica.shard.vnode()?.memtable_rows() > ROWS_LEFT_MAX {
+            let vnode = replica.shard.vnode()?;
+            blocking(move || vnode.flush()).await.map_err(io::Error::other)??;
+        }
+        let mut near = replica.group.caught_up(LAG_ENTRIES_MAX);
+        near.insert(replica.group.replica);
+        if replica.group.is_leader() && are_ready(catalog, own.id, &near) {
+            self.archiver.cut_before_leaving(own.id, ARCHIVE_MAX).await;
+            tracing::info!(vgroup = %own.id, "pausing writes to split a vgroup");
+            replica.begin_epoch(own, own.epoch + 1, self.context.deadline()).await?;
+        }
+        Ok(())
+    }
+}

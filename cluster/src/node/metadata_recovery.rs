@@ -1,0 +1,149 @@
+//! Implements `marigraph restore`, which forces metadata recovery from one dnode after the mnode group has lost its
+//! quorum for good.
+//!
+//! The operator lists the dnodes that are lost. Those must be unreachable, and all others must be reachable. This rules
+//! out overlooking a dnode that has newer metadata or that would continue separately. The lost dnodes are rejected from
+//! then on, whatever data they come back with. Vgroups that lost their quorum are recovered separately, with RESTORE
+//! VGROUP.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::future::join_all;
+use model::catalog::{Catalog, Mnode};
+use model::{DnodeId, VgroupId};
+use storage::wal::WalSettings;
+
+use super::StartError;
+use super::force_membership::Metadata;
+use super::open::{check_level, failed, lock, open_wal};
+use crate::catalog::mnode_replica;
+use crate::catalog::moves::alert;
+use crate::identity::{GIVEN_UP, Identity};
+use crate::peers::{Caller, RaftCall, Request, Response};
+use crate::raft::end_of;
+use crate::raft::types::{LogId, Member};
+use crate::{Settings, World};
+
+/// The timeout for another dnode to report the end of its metadata log.
+const ANSWER_MAX: Duration = Duration::from_secs(3);
+
+/// Forces metadata recovery from the stopped dnode in `settings`, without the dnodes that are `gone` for good. Returns
+/// a message with the result and the next steps.
+///
+/// # Errors
+///
+/// Fails with the reason and advice if the recovery is not safe or not needed. Nothing has been changed in that case.
+pub async fn restore(world: World, settings: &Settings, gone: &[u32]) -> Result<String, StartError> {
+    let refused = |why: String| Err(StartError::Setting(why));
+    let directory = &settings.data_dir;
+    let _lock = lock(directory)?;
+    let marks = world.disk.files(&directory.join("boot")).map_err(failed("read", directory))?;
+    let Some(own) = Identity::load(&marks).map_err(failed("read the identity in", directory))? else {
+        return refused(format!("{} is not the data directory of a dnode", directory.display()));
+    };
+    let files = world.disk.files(&directory.join("wal")).map_err(failed("read", directory))?;
+    let (wal, _) = open_wal(&*world.disk, files, WalSettings::within(settings.log_bytes))?;
+    let files = world.disk.files(&directory.join("mnode")).map_err(failed("read", directory))?;
+    let metadata = Metadata::open(files, &wal).map_err(failed("read the metadata in", directory))?;
+    let speaks = metadata.catalog().level;
+    check_level(&world, speaks)?;
+    world.network.introduce(Caller { identity: own, knows: world.level, speaks });
+    let gone: BTreeSet<DnodeId> = gone.iter().copied().map(DnodeId).collect();
+    let done = match survey(&world, &metadata, own.dnode, &gone).await {
+        Err(why) => return refused(why),
+        Ok(member) => {
+            let now_ms = world.clock.now_ms();
+            metadata.leave_to(member, |catalog| give_up(catalog, own.dnode, &gone, now_ms)).await
+        }
+    };
+    done.map_err(failed("write the metadata in", directory))?;
+    wal.close().await?;
+    Ok(format!(
+        "The metadata was recovered from dnode {}. Start that dnode, and then:\n\
+         1. Check SHOW VNODES. For each vgroup without a leader, run RESTORE VGROUP n ACCEPT DATA LOSS\n\
+         2. Run DROP DNODE n FORCE for each lost dnode",
+        own.dnode.0
+    ))
+}
+
+/// Checks that it is safe and necessary to make this dnode the only member of the mnode group. Returns its membership
+/// entry.
+async fn survey(world: &World, metadata: &Metadata, own: DnodeId, gone: &BTreeSet<DnodeId>) -> Result<Member, String> {
+    let members = metadata.members().map_err(|error| error.to_string())?;
+    let members = members.membership();
+    let all: Vec<(u64, Member)> = members.nodes().map(|(id, member)| (*id, member.clone())).collect();
+    let Some((_, member)) = all.iter().find(|(_, member)| member.dnode == own) else {
+        return Err(format!("dnode {} has not finished joining the cluster: restore from another dnode", own.0));
+    };
+    if let Some(unknown) = gone.iter().find(|dnode| **dnode == own || all.iter().all(|of| of.1.dnode != **dnode)) {
+        return Err(format!("--gone names dnode {}, which is not another member of the cluster", unknown.0));
+    }
+    let lost = members.voter_ids().filter(|voter| gone.iter().any(|dnode| mnode_replica(*dnode) == *voter)).count();
+    let voters = members.voter_ids().count();
+    let names = |of: &[&Member]| of.iter().map(|member| member.to_string()).collect::<Vec<_>>().join(", ");
+    if lost * 2 < voters {
+        let voting = all.iter().filter(|(id, _)| members.voter_ids().any(|voter| voter == *id));
+        let voting: Vec<&Member> = voting.map(|(_, member)| member).collect();
+        return Err(format!(
+            "forced recovery is not needed: a majority of the mnodes ({}) is not listed in --gone. Start those \
+             dnodes to recover without data loss",
+            names(&voting)
+        ));
+    }
+    let others: Vec<&(u64, Member)> = all.iter().filter(|(_, member)| member.dnode != own).collect();
+    let ends = join_all(others.iter().map(|(replica, member)| end(world, *replica, member))).await;
+    let own_end = metadata.end();
+    for ((_, other), end) in others.into_iter().zip(ends) {
+        match (end, gone.contains(&other.dnode)) {
+            (Said::Nothing, true) => {}
+            (_, true) => {
+                return Err(format!(
+                    "{other} is listed in --gone but is still running: stop it first, or remove it from the list"
+                ));
+            }
+            (Said::Nothing, false) => {
+                return Err(format!(
+                    "{other} is unreachable: start it, or list it in --gone if it is permanently lost"
+                ));
+            }
+            (Said::Other(why), false) => return Err(format!("{other} did not report its log position: {why}")),
+            (Said::End(end), false) if end > own_end => {
+                return Err(format!("{other} has newer metadata: start this dnode, stop that one, and restore there"));
+            }
+            (Said::End(_), false) => {}
+        }
+    }
+    Ok(member.clone())
+}
+
+/// Another dnode's response to the request for the end of its metadata log.
+enum Said {
+    Nothing,
+    End(Option<LogId>),
+    Other(String),
+}
+
+async fn end(world: &World, replica: u64, member: &Member) -> Said {
+    let standing = Request::Raft { group: VgroupId::MNODE, replica, call: RaftCall::Standing };
+    match tokio::time::timeout(ANSWER_MAX, world.network.call(&member.endpoint, standing)).await {
+        Ok(Ok(Response::Raft(bytes))) => end_of(&bytes).map_or_else(|why| Said::Other(why.to_string()), Said::End),
+        Ok(Ok(Response::Failed(refusal))) => Said::Other(model::Error::from(refusal).to_string()),
+        Ok(Ok(other)) => Said::Other(format!("{other:?}")),
+        _ => Said::Nothing,
+    }
+}
+
+/// Removes the mnodes of the lost dnodes from the catalog, and marks those dnodes so that they are rejected from now
+/// on.
+fn give_up(catalog: &mut Catalog, own: DnodeId, gone: &BTreeSet<DnodeId>, now_ms: i64) {
+    for dnode in gone {
+        catalog.joined.insert(*dnode, GIVEN_UP);
+        catalog.mnodes.remove(dnode);
+    }
+    catalog.mnodes.entry(own).or_insert(Mnode { replica: mnode_replica(own), created_ms: now_ms });
+    let list: Vec<String> = gone.iter().map(|dnode| dnode.0.to_string()).collect();
+    let message =
+        format!("the metadata was recovered from dnode {}, without the lost dnodes {}", own.0, list.join(", "));
+    alert(catalog, own, "restored", message, now_ms);
+}

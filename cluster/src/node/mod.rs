@@ -1,0 +1,259 @@
+//! Runs one dnode: opens or initializes its data directory, runs its Raft groups and background tasks, and shuts them
+//! down cleanly.
+//!
+//! Every dnode has a replica of the mnode group, from which it reads the catalog. The catalog assigns vnodes and
+//! witnesses to the dnode, and background tasks open, move, split, rebuild and delete them to match it. Other tasks
+//! flush memtables, enforce retention, track the health of peers and run disaster recovery jobs.
+//!
+//! Sessions reach the dnode through the [`DataPlane`] interface, and other dnodes through peer requests.
+
+mod copy_detection;
+mod force_membership;
+mod join;
+mod metadata_recovery;
+mod open;
+mod recover_from;
+mod start;
+mod startup_status;
+mod wiring;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use model::connection::Connections;
+use model::{DataPlane, Result, VgroupId};
+use tokio::time::Instant;
+
+use crate::changes::ChangeExecutor;
+use crate::clock::ClusterClock;
+use crate::context::DnodeContext;
+use crate::jobs::JobRunner;
+use crate::local_storage::{LocalStorage, MemoryUse};
+use crate::maintenance::MaintenanceService;
+use crate::membership::MembershipService;
+use crate::moves::ReplicaMover;
+use crate::peer_service::PeerService;
+use crate::plane::Plane;
+use crate::routing::Router;
+use crate::sessions::SessionRegistry;
+use crate::status::StatusReporter;
+use crate::status::gauges::Gauges;
+use crate::vnodes::VnodeManager;
+use crate::wal_archive::WalArchiver;
+use crate::{Settings, World};
+pub use metadata_recovery::restore;
+use recover_from::RemoteWalTakeover;
+pub use startup_status::Waiting;
+
+/// The interval at which a dnode without an mnode leader asks its peers whether it still belongs to the cluster.
+const ASK_AGAIN: Duration = Duration::from_secs(5);
+
+/// The timeout for leader transfers to other dnodes at shutdown.
+const HAND_OVER_MAX: Duration = Duration::from_secs(1);
+
+/// The reason why a dnode could not start. Each one needs action by the operator, and the process exits with code 2.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// Another process holds the data directory.
+    #[error("{0} is in use by another process")]
+    InUse(String),
+    /// The data directory was written by a newer version.
+    #[error("{0}")]
+    NewerFormat(String),
+    /// A setting is invalid.
+    #[error("{0}")]
+    Setting(String),
+    /// Stored bytes fail their checksum.
+    #[error("{0}")]
+    Damaged(String),
+    /// A read or write failed.
+    #[error("{what}: {source}")]
+    Io {
+        /// The operation that failed, including the path.
+        what: String,
+        /// The underlying I/O error.
+        source: std::io::Error,
+    },
+    /// The mnode group lost its leader during startup.
+    #[error("{0}")]
+    NoLeader(String),
+    /// The cluster rejected this dnode.
+    #[error("{0}")]
+    NotJoined(String),
+}
+
+/// A running dnode. It creates the services, starts their background tasks and stops them in order.
+pub struct Node {
+    pub(crate) takeover: Arc<RemoteWalTakeover>,
+    pub(crate) peer_service: Arc<PeerService>,
+    pub(crate) plane: Arc<Plane>,
+    pub(crate) sessions: Arc<SessionRegistry>,
+    pub(crate) membership: Arc<MembershipService>,
+    pub(crate) maintenance: Arc<MaintenanceService>,
+    pub(crate) status: Arc<StatusReporter>,
+    pub(crate) mover: Arc<ReplicaMover>,
+    pub(crate) jobs: Arc<JobRunner>,
+    pub(crate) changes: Arc<ChangeExecutor>,
+    pub(crate) archiver: Arc<WalArchiver>,
+    pub(crate) router: Arc<Router>,
+    pub(crate) vnodes: Arc<VnodeManager>,
+    pub(crate) clock: Arc<ClusterClock>,
+    pub(crate) storage: Arc<LocalStorage>,
+    pub(crate) context: Arc<DnodeContext>,
+}
+
+impl Node {
+    /// Starts a dnode on its data directory. With an empty directory, founds or joins a cluster. Returns once the mnode
+    /// group has a leader, the catalog is loaded and every vnode of this dnode is open.
+    ///
+    /// # Errors
+    ///
+    /// See [`StartError`].
+    pub async fn start(world: World, settings: Settings) -> Result<Arc<Self>, StartError> {
+        Self::start_telling(world, settings, Waiting::default()).await
+    }
+
+    /// Starts a dnode and reports in `waiting` what the startup is waiting for. The future may be dropped at any time,
+    /// which leaves the data directory consistent.
+    ///
+    /// # Errors
+    ///
+    /// See [`StartError`].
+    pub fn start_telling(
+        world: World,
+        settings: Settings,
+        waiting: Waiting,
+    ) -> BoxFuture<'static, Result<Arc<Self>, StartError>> {
+        // Boxed because an `async fn` is compiled in the crate that awaits it, and this one pulls in all of Raft.
+        Box::pin(open::start(world, settings, waiting))
+    }
+
+    /// Returns the data plane through which sessions use this dnode.
+    #[must_use]
+    pub fn plane(&self) -> Arc<dyn DataPlane> {
+        self.plane.clone()
+    }
+
+    /// Waits until this dnode has a fatal error, such as a failed WAL or mnode replica, and returns the reason. No
+    /// acknowledged write is lost. Writes are rejected until a restart recovers the dnode.
+    pub async fn failed(&self) -> String {
+        let mut failure = self.context.failure.subscribe();
+        let known = failure.wait_for(Option::is_some).await.map(|why| why.clone());
+        known.ok().flatten().unwrap_or_else(|| "the dnode has stopped".to_owned())
+    }
+
+    /// Waits until this dnode is dropped from its cluster, which makes its data useless. Returns a message with advice
+    /// for the operator.
+    pub async fn dismissed(&self) -> String {
+        let mut catalog = self.context.catalog.watch();
+        loop {
+            if let Some(why) = self.context.dropped() {
+                return why;
+            }
+            // A dnode that was unreachable when it was dropped receives no more catalog updates, so it must ask.
+            if self.context.mnode.leader().is_none()
+                && let Some(why) = self.told_dropped().await
+            {
+                return why;
+            }
+            // The sender of the catalog watch outlives this call.
+            let _ = tokio::time::timeout(ASK_AGAIN, catalog.changed()).await;
+        }
+    }
+
+    /// Shuts the dnode down cleanly. Rejects new proposals, transfers leadership, completes the WAL archives, flushes
+    /// every vnode, syncs the WAL and writes the clean-shutdown marker. Data that is not flushed within `deadline` is
+    /// replayed from the WAL at the next start, so no acknowledged write is lost.
+    ///
+    /// # Errors
+    ///
+    /// If the WAL cannot be synced.
+    pub fn shutdown(&self, deadline: Duration) -> BoxFuture<'_, std::io::Result<()>> {
+        // Boxed so that the future is compiled in this crate and not in the caller's.
+        Box::pin(self.stop_in_order(deadline))
+    }
+
+    async fn stop_in_order(&self, deadline: Duration) -> std::io::Result<()> {
+        let (whole, deadline) = (deadline, Instant::now() + deadline);
+        if !self.context.stopping.load(Ordering::Acquire) {
+            self.archiver.cut_before_stop(whole).await;
+        }
+        if self.context.stopping.swap(true, Ordering::AcqRel) {
+            return Ok(());
+        }
+        self.context.stop.send_replace(true);
+        self.storage.space.wait(false);
+        self.vnodes.compacts.end();
+        let replicas = self.vnodes.replicas();
+        let led = replicas.iter().map(|replica| replica.group.hand_over(HAND_OVER_MAX));
+        tokio::join!(futures::future::join_all(led), self.context.mnode.hand_over(HAND_OVER_MAX));
+        for task in self.context.take_tasks() {
+            // Each task ends when it next checks the stop signal, after finishing any flush in progress.
+            if tokio::time::timeout_at(deadline, task).await.is_err() {
+                tracing::warn!("a background task did not finish before the shutdown deadline");
+            }
+        }
+        let replicas = self.vnodes.replicas();
+        let flushes = replicas.iter().map(|replica| replica.flush());
+        let flushes = tokio::time::timeout_at(deadline, futures::future::join_all(flushes));
+        let (clean, ()) = tokio::join!(flushes, self.archiver.make_stop_cuts(deadline));
+        match &clean {
+            Ok(flushed) => {
+                for error in flushed.iter().filter_map(|result| result.as_ref().err()) {
+                    tracing::warn!(%error, "could not flush a vnode; its WAL will be replayed at the next start");
+                }
+            }
+            Err(_) => tracing::warn!("timed out flushing the vnodes; the WAL will be replayed at the next start"),
+        }
+        if let Err(error) = self.context.mnode.flushed().await {
+            tracing::warn!(%error, "could not write the catalog; its WAL will be replayed at the next start");
+        }
+        for replica in &replicas {
+            replica.stop().await;
+        }
+        let mut lasts = self.vnodes.stop_witnesses().await;
+        self.context.mnode.stop().await;
+        self.storage.env.stop();
+        lasts.extend(replicas.iter().map(|replica| (replica.id(), replica.group.last())));
+        lasts.insert(VgroupId::MNODE, self.context.mnode.last());
+        self.storage.wal.sync().await?;
+        self.storage.wal.close().await?;
+        self.storage.boot.leave(&lasts)
+    }
+
+    /// Simulates a process crash: stops without a flush, a sync or a clean-shutdown marker.
+    #[cfg(test)]
+    pub(crate) async fn abandon(&self) {
+        self.context.stopping.store(true, Ordering::Release);
+        self.context.stop.send_replace(true);
+        for task in self.context.take_tasks() {
+            task.await.expect("the background task does not panic");
+        }
+        let replicas = self.vnodes.replicas();
+        for replica in replicas {
+            replica.stop().await;
+        }
+        self.vnodes.stop_witnesses().await;
+        self.context.mnode.stop().await;
+        self.storage.env.stop();
+    }
+
+    /// Returns the current memory use of this dnode's storage.
+    #[must_use]
+    pub fn memory(&self) -> MemoryUse {
+        self.storage.memory()
+    }
+
+    /// Returns the current values for `/health` and `/metrics`.
+    #[must_use]
+    pub fn gauges(&self) -> Gauges {
+        self.status.gauges()
+    }
+
+    /// Registers the client sessions of this process, so that every dnode can list and cancel them.
+    pub fn serves(&self, sessions: Arc<dyn Connections>) {
+        self.sessions.register(sessions);
+    }
+}

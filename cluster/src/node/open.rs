@@ -1,0 +1,178 @@
+//! The first half of startup: locks the data directory, recovers the WAL and opens the mnode replica.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use model::options::FsyncPolicy;
+use model::{DnodeId, VgroupId, level};
+use storage::Halt;
+use storage::files::{LogFiles, Patient};
+use storage::wal::{GroupRecovery, Recovery, Wal, WalSettings};
+
+use super::startup_status::Waiting;
+use super::wiring::{CoreServices, assemble};
+use super::{Node, StartError, copy_detection, force_membership, join, recover_from};
+use crate::catalog::mnode_replica;
+use crate::context::{DnodeContext, explained};
+use crate::local_storage::LocalStorage;
+use crate::local_storage::boot::Boot;
+use crate::object_stores::cache::StoreCache;
+use crate::peers::Caller;
+use crate::raft::group::{Group, Parts};
+use crate::raft::inbox::Inbox;
+use crate::raft::log_store::LogStore;
+use crate::raft::types::Member;
+use crate::suspect::Suspicion;
+use crate::vnodes::replica_manifest::Occupants;
+use crate::world::{Disk, blocking};
+use crate::{Settings, World, mnode};
+
+impl From<Halt> for StartError {
+    fn from(halt: Halt) -> Self {
+        match halt {
+            Halt::Newer { .. } => Self::NewerFormat(halt.to_string()),
+            Halt::Corrupt { .. } => Self::Damaged(halt.to_string()),
+            Halt::Disk { place, error } => {
+                Self::Io { what: format!("disk I/O failed at {place}"), source: io::Error::new(error.kind(), error) }
+            }
+            Halt::Closed => Self::Io { what: "could not open the data directory".to_owned(), source: halt.into() },
+        }
+    }
+}
+
+/// Returns a function that converts an I/O error into a [`StartError`] with the message "could not `what` `path`".
+pub(super) fn failed(what: &str, path: &Path) -> impl FnOnce(io::Error) -> StartError {
+    let what = format!("could not {what} {}", path.display());
+    move |source| StartError::Io { what, source }
+}
+
+/// Creates the data directory if needed, and locks it against other processes.
+pub(super) fn lock(directory: &Path) -> Result<File, StartError> {
+    std::fs::create_dir_all(directory).map_err(failed("create", directory))?;
+    let path = directory.join("lock");
+    let options = File::options().create(true).truncate(false).write(true).open(&path);
+    let file = options.map_err(failed("open", &path))?;
+    match file.try_lock() {
+        Ok(()) => Ok(file),
+        Err(std::fs::TryLockError::WouldBlock) => Err(StartError::InUse(directory.display().to_string())),
+        Err(std::fs::TryLockError::Error(error)) => Err(failed("lock", &path)(error)),
+    }
+}
+
+fn check(settings: &Settings) -> Result<(), StartError> {
+    let wrong = |what: &str| Err(StartError::Setting(what.to_owned()));
+    if settings.heartbeat_ms == 0 || settings.heartbeat_ms * 2 > settings.election_min_ms {
+        return wrong("election_min_ms must be at least twice heartbeat_ms, and heartbeat_ms must not be 0");
+    }
+    if settings.election_min_ms >= settings.election_max_ms {
+        return wrong("election_max_ms must be greater than election_min_ms");
+    }
+    if settings.flush_rows == 0 || settings.memtable_bytes == 0 || settings.background_ms == 0 {
+        return wrong("flush_rows, memtable_bytes and background_ms must not be 0");
+    }
+    Ok(())
+}
+
+/// Opens and recovers the WAL, and logs any damage that it finds. Fails if the log of the mnode group is damaged.
+pub(super) fn open_wal(
+    disk: &dyn Disk,
+    files: Arc<dyn LogFiles>,
+    settings: WalSettings,
+) -> Result<(Wal, Recovery), StartError> {
+    let (wal, recovery) = disk.log(files, settings)?;
+    if let Some((segment, range)) = &recovery.torn {
+        tracing::info!(segment, ?range, "truncated an incomplete, unsynced write at the end of the WAL");
+    }
+    for (group, found) in &recovery.groups {
+        if let GroupRecovery::Damaged { place } = found {
+            tracing::error!(%group, place, "the WAL of a Raft group is damaged");
+            if *group == VgroupId::MNODE {
+                return Err(StartError::Damaged(format!("the WAL of the mnode group is damaged: {place}")));
+            }
+        }
+    }
+    Ok((wal, recovery))
+}
+
+/// Starts the dnode that the data directory belongs to, or a new dnode if the directory is empty.
+pub(super) async fn start(world: World, settings: Settings, waiting: Waiting) -> Result<Arc<Node>, StartError> {
+    check(&settings)?;
+    let stores = StoreCache::new(&settings).map_err(|error| StartError::Setting(explained(&error)))?;
+    let directory = settings.data_dir.clone();
+    let lock = lock(&directory)?;
+    let space = world.disk.space(&directory);
+    let marks = world.disk.files(&directory.join("boot")).map_err(failed("create", &directory.join("boot")))?;
+    let takeover = recover_from::due((&world, &settings, &stores), &marks).await?;
+    let caller = Caller { knows: world.level, ..Caller::default() };
+    world.network.introduce(caller);
+    let identity = join::identity(&world, &settings, &marks, &waiting).await?;
+    world.network.introduce(Caller { identity, ..caller });
+    let boot = Boot::enter(&marks, &world.disk.boot_id()?)?;
+    let wal_files = world.disk.files(&directory.join("wal")).map_err(failed("create", &directory.join("wal")))?;
+    let wal_files = Arc::new(Patient::new(wal_files, Arc::clone(&space)));
+    let same_boot = boot.is_same_machine_boot();
+    let (disk, log) = (world.disk.clone(), WalSettings { same_boot, ..WalSettings::within(settings.log_bytes) });
+    let opened = blocking(move || open_wal(&*disk, wal_files, log)).await;
+    let (wal, _) = opened.map_err(|error| failed("open", &directory)(io::Error::other(error)))??;
+    let env = world.disk.vnodes(&settings)?;
+    env.lie_on(Arc::clone(&space));
+    let (group, catalog) = open_mnode(&world, &settings, &wal, &marks, identity.dnode).await?;
+    check_level(&world, catalog.catalog().level)?;
+    copy_detection::mark(&directory, &lock);
+    let occupants = Occupants::load(marks.clone()).map_err(failed("read", &directory.join("boot")))?;
+    let context = DnodeContext::new(settings, world, identity, group, catalog, lock);
+    let storage = LocalStorage::new(&context, wal, env, space, boot, marks);
+    let node = Arc::new(assemble(&CoreServices::new(context, storage, occupants, stores)));
+    node.begin(&waiting, takeover).await?;
+    Ok(node)
+}
+
+/// Fails if the cluster's feature level (`of`) is higher than this version supports, because the data would then be
+/// unreadable.
+pub(super) fn check_level(world: &World, of: u32) -> Result<(), StartError> {
+    if of <= world.level {
+        return Ok(());
+    }
+    Err(StartError::NewerFormat(format!(
+        "the cluster's data is at feature level {}, but this version of marigraph supports only up to level {}: \
+         install {} or newer",
+        of,
+        world.level,
+        level::version(of).unwrap_or("the version that the other dnodes run")
+    )))
+}
+
+async fn open_mnode(
+    world: &World,
+    settings: &Settings,
+    wal: &Wal,
+    marks: &Arc<dyn LogFiles>,
+    dnode: DnodeId,
+) -> Result<(Arc<Group>, mnode::Machine), StartError> {
+    let directory = settings.data_dir.join("mnode");
+    let files = world.disk.files(&directory).map_err(failed("create", &directory))?;
+    let own = Member { dnode, endpoint: settings.endpoint.clone() };
+    let stored = mnode::Machine::open(files.clone(), None)?.catalog();
+    let is_copy = copy_detection::is_copy(&settings.data_dir);
+    force_membership::take_endpoint(&stored, files.clone(), wal, own, is_copy)
+        .await
+        .map_err(failed("update the endpoint in", &directory))?;
+    let replica = mnode_replica(dnode);
+    let store = LogStore::open(wal, VgroupId::MNODE, FsyncPolicy::Always)?;
+    let machine = mnode::Machine::open(files, Some(&store.log().state()))?;
+    // The mnode group syncs before every acknowledgement, so it can never lose unsynced entries.
+    let suspicion = Suspicion::load(marks.clone(), replica, false).map_err(failed("read", &directory))?;
+    let parts = Parts {
+        id: VgroupId::MNODE,
+        replica,
+        store,
+        machine: Arc::new(machine.clone()),
+        network: world.network.clone(),
+        suspicion,
+        inbox: Inbox::new(directory.join("incoming")).map_err(failed("clear", &directory))?,
+    };
+    let group = Group::start(parts, settings).await.map_err(failed("start the mnode in", &directory))?;
+    Ok((group, machine))
+}

@@ -1,0 +1,190 @@
+//! Opens object stores for this cluster.
+//!
+//! Before its first write to an object store, the cluster writes a marker there and records that in its catalog. From
+//! then on a missing marker or a missing key is an error, until the operator starts over.
+
+pub(crate) mod cache;
+pub(crate) mod selection;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use archive::{Archive, Lease, Owner, PIECE_BYTES, Throttle};
+use model::recovery::RecoveryChange;
+use model::stores::MarkedStore;
+use model::{Catalog, Error, Result, error, level};
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+
+use crate::Settings;
+use crate::context::DnodeContext;
+use crate::routing::Router;
+use cache::StoreCache;
+
+/// The number of maintenance rounds between two checks of the object stores, which is a minute by default.
+const CHECK_ROUNDS: u32 = 60;
+
+/// The number of maintenance rounds before a failed check of the object stores is repeated.
+const RECHECK_ROUNDS: u32 = 2;
+
+/// Opens object stores, verifies that they belong to this cluster, and limits the transfers to them.
+pub(crate) struct ObjectStores {
+    cache: StoreCache,
+    pub(crate) throttle: Throttle,
+    /// Limits the log blobs in memory. It is separate from the throttle, so that a backup cannot make a WAL archive
+    /// lag.
+    pub(crate) shipping: Semaphore,
+    router: Arc<Router>,
+    context: Arc<DnodeContext>,
+}
+
+impl ObjectStores {
+    pub(crate) fn new(context: &Arc<DnodeContext>, router: &Arc<Router>, cache: StoreCache) -> Arc<Self> {
+        Arc::new(Self {
+            cache,
+            throttle: Throttle::new(blobs_in_memory(&context.settings), context.settings.backup_bytes_per_second),
+            shipping: Semaphore::new(blobs_in_memory(&context.settings)),
+            router: Arc::clone(router),
+            context: Arc::clone(context),
+        })
+    }
+
+    /// Opens the object store at `url`. If the cluster has written its marker there, the returned handle checks for it.
+    pub(crate) fn archive(&self, url: &str) -> Result<Archive> {
+        let (archive, catalog) =
+            (self.cache.open(&self.context.world, &self.context.settings, url)?, self.context.catalog());
+        Ok(match catalog.stores.get(archive.url()) {
+            Some(store) => archive.expecting_mark(catalog.cluster_id, store.key),
+            None => archive,
+        })
+    }
+
+    /// Opens an object store for writing, and writes the cluster's marker on first use.
+    pub(crate) async fn writable_store(&self, url: &str) -> Result<Archive> {
+        let (archive, catalog) = (self.archive(url)?, self.context.catalog());
+        match catalog.stores.get(archive.url()) {
+            _ if catalog.level < level::STORE_MARKS => return Ok(archive),
+            Some(store) if store.key == archive.key_id() => return Ok(archive),
+            // An unencrypted object store may start using a key.
+            Some(_) => archive.check_writable().await?,
+            None => check_unmarked(&archive, &catalog).await?,
+        }
+        self.mark_store(url).await
+    }
+
+    /// Opens the object store for a `WAL_ARCHIVE` or `WAL_REMOTE` option. Writes a new marker if a failing archive
+    /// there was turned off earlier.
+    pub(crate) async fn store_for_archive(&self, url: &str) -> Result<Archive> {
+        let archive = self.archive(url)?;
+        if self.context.catalog().stores.abandoned.contains(archive.url()) {
+            self.mark_store(url).await
+        } else {
+            Ok(archive)
+        }
+    }
+
+    /// Writes and records the cluster's marker with this dnode's key. This accepts the object store in its current
+    /// state, whatever the cluster wrote there before.
+    pub(crate) async fn mark_store(&self, url: &str) -> Result<Archive> {
+        let (archive, catalog) =
+            (self.cache.open(&self.context.world, &self.context.settings, url)?, self.context.catalog());
+        if catalog.level >= level::STORE_MARKS {
+            archive.write_mark(catalog.cluster_id).await?;
+            let store = MarkedStore { url: archive.url().to_owned(), key: archive.key_id() };
+            self.router.record(RecoveryChange::MarkStore(store)).await?;
+            tracing::info!(
+                url = archive.url(),
+                encrypted = archive.is_encrypted(),
+                "wrote the cluster marker to an object store"
+            );
+        }
+        self.archive(url)
+    }
+
+    /// Keeps `backup delete` from removing a backup and its log while the returned lease is held.
+    pub(crate) async fn pin_backup(&self, archive: &Archive, backup: &str) -> Lease {
+        archive.pin(backup, self.context.world.randomness.id(), self.context.time_ms()).await
+    }
+
+    /// Periodically checks that this dnode can write to the object stores in use, and records the result in the catalog. A
+    /// dnode that leads nothing would otherwise notice a problem only when it takes over.
+    pub(crate) async fn keep_checking(&self) {
+        loop {
+            let (catalog, mut failure) = (self.context.catalog(), None);
+            for url in stores_in_use(&catalog) {
+                let checked = timeout(self.store_patience(), async { self.archive(url)?.check_writable().await }).await;
+                let checked = checked.unwrap_or_else(|_| Err(error!(IoError, "object store {url} is not responding")));
+                failure = failure.or(checked.err().map(|error| error.to_string()));
+            }
+            let rounds = if failure.is_some() { RECHECK_ROUNDS } else { CHECK_ROUNDS };
+            let known = catalog.stores.unusable.get(&self.context.dnode());
+            if !known.zip(failure.as_ref()).map_or(known == failure.as_ref(), |(old, new)| is_same_failure(old, new)) {
+                // If this fails, it is recorded after the next check.
+                let _ = self.router.record(RecoveryChange::StoreUnusable(self.context.dnode(), failure)).await;
+            }
+            tokio::time::sleep(self.context.tick() * rounds).await;
+        }
+    }
+
+    /// Returns this cluster's owner record in an object store. Fails if another cluster owns the store or it has no
+    /// owner.
+    pub(crate) async fn ownership(&self, archive: &Archive) -> Result<Owner> {
+        match archive.owners().await?.pop() {
+            Some(last) if last.cluster == self.context.catalog().cluster_id => Ok(last),
+            Some(heir) => Err(deposed(archive, heir)),
+            None => Err(error!(IoError, "the remote WAL is missing from {}", archive.url())
+                .with_hint("Check that the object store is mounted. If it was emptied, set WAL_REMOTE to '' and back")),
+        }
+    }
+
+    /// Returns the timeout for an unresponsive object store. By default it allows 30 s for one blob.
+    pub(crate) fn store_patience(&self) -> Duration {
+        Duration::from_millis(self.context.settings.leader_wait_ms) * 3
+    }
+
+    /// Returns whether this dnode encrypts its backups and WAL archives.
+    pub(crate) fn has_key(&self) -> bool {
+        self.cache.key.is_some()
+    }
+}
+
+/// Checks an object store without a marker against the catalog, because an older version may have written to it.
+async fn check_unmarked(archive: &Archive, catalog: &Catalog) -> Result<()> {
+    let mut failure = None;
+    for own in catalog.recovery.archives.values().filter(|own| own.url == archive.url() && own.cuts > 0) {
+        match archive.resume(own.timeline, own.cuts - 1).await {
+            Ok(_) => return Ok(()),
+            Err(error) => failure = Some(error),
+        }
+    }
+    match failure {
+        Some(error) => Err(error),
+        None if catalog.recovery.backed_up.is_empty() => Ok(()),
+        None => archive.check_key_of_last_backup().await,
+    }
+}
+
+/// Returns whether two messages differ only in words that contain digits, such as durations and object names.
+pub(crate) fn is_same_failure(one: &str, other: &str) -> bool {
+    let is_text = |word: &&str| !word.bytes().any(|byte| byte.is_ascii_digit());
+    one.split(' ').filter(is_text).eq(other.split(' ').filter(is_text))
+}
+
+/// Returns the URLs of the marked object stores that WAL archives or backup schedules write to.
+pub(crate) fn stores_in_use(catalog: &Catalog) -> BTreeSet<&str> {
+    let archives = catalog.recovery.archives.values().map(|own| own.url.as_str());
+    let schedules = catalog.backup_schedules.values().map(|own| own.options.url.as_str());
+    archives.chain(schedules).filter(|url| catalog.stores.get(url).is_some()).collect()
+}
+
+/// Returns the 55006 error which reports that another cluster has taken over the remote WAL.
+pub(crate) fn deposed(archive: &Archive, heir: Owner) -> Error {
+    error!(ObjectInUse, "cluster {:016x} has taken over the remote WAL in {}", heir.cluster, archive.url())
+        .with_hint("Connect to that cluster, and stop this one")
+}
+
+/// Returns how many blobs a transfer may hold in memory, in proportion to the memtable budget.
+fn blobs_in_memory(settings: &Settings) -> usize {
+    (settings.memtable_bytes / 16 / PIECE_BYTES as u64).clamp(1, 4) as usize
+}

@@ -1,0 +1,252 @@
+//! Handles the requests that other dnodes send to this one.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures::future::join_all;
+use model::catalog::{CatalogChange, Defined};
+use model::scan::{RowStream, ScanRequest};
+use model::{Error, Result, VgroupId, error};
+
+use crate::context::DnodeContext;
+use crate::identity::Identity;
+use crate::jobs::JobRunner;
+use crate::local_storage::LocalStorage;
+use crate::maintenance::MaintenanceService;
+use crate::membership::MembershipService;
+use crate::moves::ReplicaMover;
+use crate::peer_status::PeerMonitor;
+use crate::peers::{Caller, Heartbeat, RaftCall, Reached, Request, Response, Service, Written};
+use crate::raft::group::Lost;
+use crate::routing::Router;
+use crate::sessions::SessionRegistry;
+use crate::status::StatusReporter;
+use crate::vgroup::part::Part;
+use crate::vgroup::replica::{NotWritten, applied};
+use crate::vnodes::VnodeManager;
+use crate::wal_archive::drop_database::DropCoordinator;
+
+/// The timeout for handling one heartbeat of a batch.
+const HEARTBEAT_MAX: Duration = Duration::from_millis(50);
+
+/// Authenticates the requests of other dnodes and passes each to the service that handles it.
+pub(crate) struct PeerService {
+    pub(crate) sessions: Arc<SessionRegistry>,
+    pub(crate) membership: Arc<MembershipService>,
+    pub(crate) maintenance: Arc<MaintenanceService>,
+    pub(crate) status: Arc<StatusReporter>,
+    pub(crate) mover: Arc<ReplicaMover>,
+    pub(crate) jobs: Arc<JobRunner>,
+    pub(crate) drops: Arc<DropCoordinator>,
+    pub(crate) router: Arc<Router>,
+    pub(crate) vnodes: Arc<VnodeManager>,
+    pub(crate) peers: Arc<PeerMonitor>,
+    pub(crate) storage: Arc<LocalStorage>,
+    pub(crate) context: Arc<DnodeContext>,
+}
+
+#[async_trait]
+impl Service for PeerService {
+    async fn answer(&self, caller: &Caller, request: Request) -> Response {
+        // Raft traffic is still served during shutdown, so that leader transfers can finish.
+        let of_groups = matches!(request, Request::Raft { .. } | Request::Heartbeats(_));
+        if self.context.stopping.load(Ordering::Acquire) && !of_groups {
+            return Response::Failed(error!(AdminShutdown, "the dnode is shutting down").into());
+        }
+        let joins = matches!(request, Request::Join { .. });
+        let admitted = self
+            .peers
+            .check_version(caller)
+            .and_then(|()| if joins { Ok(()) } else { self.membership.admit(&caller.identity) });
+        if let Err(error) = admitted {
+            return Response::Failed(error.into());
+        }
+        match request {
+            Request::Raft { group, replica, call } => self.raft(group, replica, call).await,
+            Request::Heartbeats(all) => {
+                Response::Heartbeats(join_all(all.into_iter().map(|one| self.heartbeat(one))).await)
+            }
+            Request::QuietHeartbeats(all) => self.vnodes.answer_heartbeats(&all),
+            Request::Define(change) => match self.context.propose_change(change).await {
+                Ok((defined, index)) => Response::Defined(defined.map(|defined| (defined, index)).map_err(Into::into)),
+                Err(lost) => self.lost(lost),
+            },
+            Request::Barrier(group) => self.barrier(group).await,
+            Request::Mark(vgroup) => {
+                self.vnodes.mark(vgroup).await.map_or_else(|why| self.not_read(why), Response::Mark)
+            }
+            Request::Lookup { vgroup, names } => self.answer_lookup(vgroup, None, &names).await,
+            Request::LookupNear { vgroup, reached, names } => self.answer_lookup(vgroup, Some(reached), &names).await,
+            Request::Write { vgroup, share } => self.write_forwarded(vgroup, &share).await,
+            Request::Maintain { vgroup, work } => match self.maintenance.maintain(vgroup, work).await {
+                Ok(()) => Response::Maintained,
+                Err(error) => Response::Failed(error.into()),
+            },
+            Request::Compact { id, vgroup, range } => match self.vnodes.compact(id, vgroup, range).await {
+                Ok(()) => Response::Maintained,
+                Err(error) => Response::Failed(error.into()),
+            },
+            Request::KillCompact(id) => {
+                self.vnodes.compacts.kill(id);
+                Response::Maintained
+            }
+            Request::Status => Response::Status(self.status.own_status().into()),
+            Request::Hello => Response::Hello(self.peers.hello()),
+            Request::Moving => Response::Moving(self.mover.moving()),
+            Request::HandOver { vgroup, replica } => match self.mover.hand_over(vgroup, replica).await {
+                Ok(()) => Response::Maintained,
+                Err(error) => Response::Failed(error.into()),
+            },
+            Request::Connections => Response::Connections(self.sessions.own_connections()),
+            Request::Stop { backend, what } => Response::Stopped(self.sessions.stop_own(backend, what)),
+            Request::Recovery(task) => match self.jobs.answer_task(task).await {
+                Ok(report) => Response::Recovery(report),
+                Err(error) => Response::Failed(error.into()),
+            },
+            // The inviting dnode passed authorization, so this arbitrator already belongs to its cluster.
+            Request::Invite { .. } => Response::Maintained,
+            Request::Join { endpoint, support_vnodes, uuid, token } => {
+                match self.membership.may_join(&endpoint, &token) {
+                    Ok(()) => self.join(endpoint, support_vnodes, uuid).await,
+                    Err(error) => Response::Failed(error.into()),
+                }
+            }
+        }
+    }
+
+    async fn scan(
+        &self,
+        caller: &Caller,
+        vgroup: VgroupId,
+        reached: Option<Reached>,
+        request: ScanRequest,
+    ) -> Result<RowStream> {
+        self.peers.check_version(caller)?;
+        self.membership.admit(&caller.identity)?;
+        let not_here = || error!(CannotConnectNow, "this dnode is not the leader of vgroup {}", vgroup.0);
+        let rows = async { self.vnodes.readable(vgroup, reached).await?.scan_applied(request).await };
+        rows.await.map_err(|error| match error {
+            NotWritten::Refused(error) => error,
+            NotWritten::Lost(_) => not_here(),
+        })
+    }
+}
+
+impl PeerService {
+    /// Adds a new dnode to the cluster, if this dnode leads the mnode group. A repeated request gets the same response.
+    async fn join(&self, endpoint: String, support_vnodes: u32, uuid: u128) -> Response {
+        let cluster_id = self.context.identity().cluster_id;
+        match self.context.propose_change(CatalogChange::Join { endpoint, support_vnodes, uuid }).await {
+            Ok((Ok(Defined::Dnode(dnode)), _)) => Response::Joined(Identity { cluster_id, dnode, uuid }),
+            Ok((Ok(other), _)) => {
+                Response::Failed(Error::internal(format!("unexpected join result: {other:?}")).into())
+            }
+            Ok((Err(error), _)) => Response::Failed(error.into()),
+            Err(lost) => self.lost(lost),
+        }
+    }
+
+    /// Handles one heartbeat of a batch, with a timeout so that a busy group does not delay the responses of the
+    /// others.
+    async fn heartbeat(&self, of: Heartbeat) -> Response {
+        let answer = self.raft(of.group, of.replica, RaftCall::Append(of.append));
+        match tokio::time::timeout(HEARTBEAT_MAX, answer).await {
+            Ok(answer) => answer,
+            Err(_) => Response::Failed(Error::internal("the replica is busy").into()),
+        }
+    }
+
+    async fn raft(&self, group: VgroupId, replica: u64, call: RaftCall) -> Response {
+        let refused = |why: String| Response::Failed(Error::internal(why).into());
+        let answered = if group == VgroupId::MNODE {
+            if self.context.mnode.replica != replica {
+                return refused(format!(
+                    "the mnode on this dnode is replica {}, not {replica}",
+                    self.context.mnode.replica
+                ));
+            }
+            self.context.mnode.answer(call).await
+        } else {
+            match (self.vnodes.replica(group), self.vnodes.witness(group)) {
+                (Some(own), _) if own.group.replica == replica => own.group.answer(call).await,
+                (_, Some(own)) if own.group.replica == replica => own.group.answer(call).await,
+                _ => return refused(format!("replica {replica} of {group} is not open on this dnode")),
+            }
+        };
+        match answered {
+            Ok(bytes) => Response::Raft(bytes),
+            Err(error) => refused(error.to_string()),
+        }
+    }
+
+    async fn barrier(&self, group: VgroupId) -> Response {
+        let barrier = match (group, self.vnodes.replica(group)) {
+            (VgroupId::MNODE, _) => self.context.mnode.barrier().await,
+            (_, Some(replica)) => replica.group.barrier().await,
+            (_, None) => return Response::NotLeader(None),
+        };
+        barrier.map_or_else(|lost| self.lost(lost), Response::Index)
+    }
+
+    async fn answer_lookup(&self, vgroup: VgroupId, reached: Option<Reached>, names: &[String]) -> Response {
+        let found = self.vnodes.readable(vgroup, reached).await.and_then(|replica| replica.lookup_applied(names));
+        found.map_or_else(|why| self.not_read(why), Response::Found)
+    }
+
+    fn not_read(&self, why: NotWritten) -> Response {
+        match why {
+            NotWritten::Lost(lost) => self.lost(lost),
+            NotWritten::Refused(error) => Response::Failed(error.into()),
+        }
+    }
+
+    async fn write_forwarded(&self, vgroup: VgroupId, share: &[u8]) -> Response {
+        let Some(replica) = self.vnodes.replica(vgroup) else { return Response::NotLeader(None) };
+        let part = match Part::decode(share) {
+            Ok(part) => part,
+            Err(error) => return Response::Failed(Error::internal(error).into()),
+        };
+        let room = match self.storage.has_space(&part.steps) {
+            Ok(()) => self.storage.room(share.len() as u64, self.context.deadline()).await,
+            Err(error) => Err(error),
+        };
+        let room = match room {
+            Ok(room) => room,
+            Err(error) => return Response::Written(Written::Refused(error.into())),
+        };
+        let proposed = match replica.propose(&part, self.router.keep_floors(&part)).await {
+            Ok(proposed) => proposed,
+            Err(NotWritten::Refused(error)) => return Response::Written(Written::Refused(error.into())),
+            Err(NotWritten::Lost(Lost::Unknown(why))) => return Response::Written(Written::Unknown(why)),
+            Err(NotWritten::Lost(lost)) => return self.lost(lost),
+        };
+        let answer = replica.group.answer_to(proposed, self.context.deadline()).await;
+        drop(room);
+        // The requesting dnode may not have seen a concurrent DROP DATABASE yet.
+        if answer.is_ok()
+            && let Err(error) = self.drops.confirm_not_dropped(part.database).await
+        {
+            return Response::Written(Written::Unknown(error.to_string()));
+        }
+        match answer {
+            Ok((_, answer)) => match applied(answer) {
+                Ok(applied) => Response::Written(Written::Applied(applied)),
+                Err(error) => Response::Written(Written::Refused(error.into())),
+            },
+            Err(Lost::Unknown(why) | Lost::Stopped(why)) => Response::Written(Written::Unknown(why)),
+            Err(Lost::NotLeader(leader)) => Response::NotLeader(leader.map(|leader| leader.endpoint)),
+        }
+    }
+
+    fn lost(&self, lost: Lost) -> Response {
+        match lost {
+            Lost::NotLeader(leader) => Response::NotLeader(leader.map(|leader| leader.endpoint)),
+            Lost::Unknown(why) => {
+                Response::Failed(error!(StatementCompletionUnknown, "the request's outcome is unknown: {why}").into())
+            }
+            Lost::Stopped(why) => Response::Failed(error!(CannotConnectNow, "the replica has stopped: {why}").into()),
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! Follower reads: queries with `max_staleness` may miss recent writes, and are served by the nearest replica that has
+//! all older ones.
+//!
+//! The leader of a vgroup is periodically asked for a read index ([`Mark`]), which covers every entry that was
+//! acknowledged when the request was sent. A replica that has applied this index has every write older than the
+//! request.
+//!
+//! Only this dnode's clock measures the age of a read index, and a replica's own view of its role is ignored. A
+//! partitioned or deposed replica is therefore read until the read indexes are too old. Start reading at
+//! [`Near::nearest`].
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use model::catalog::{Catalog, CatalogChange, Defined, Replica as Place};
+use model::plane::{Command, Reply};
+use model::scan::{RowStream, ScanRequest};
+use model::schema::Table;
+use model::write::{Outcome, WriteBatch};
+use model::{DataPlane, DatabaseId, DnodeId, Error, Result, VgroupId};
+use parking_lot::Mutex;
+
+use super::Plane;
+use crate::peers::{FoundTable, Request, Response};
+
+/// A data plane that serves lookups and scans as follower reads, for queries that tolerate some staleness.
+pub(super) struct Near {
+    plane: Plane,
+    staleness: Duration,
+    answered: Mutex<BTreeMap<VgroupId, DnodeId>>,
+}
+
+impl Near {
+    /// Creates a data plane whose reads may be up to `staleness` out of date.
+    pub(super) fn new(plane: Plane, staleness: Duration) -> Self {
+        Self { plane, staleness, answered: Mutex::default() }
+    }
+}
+
+impl Near {
+    fn endpoint(&self, place: Place) -> Option<String> {
+        Some(self.plane.catalog().dnodes.get(&place.dnode)?.endpoint.clone())
+    }
+
+    /// Looks up table names in the nearest replica of a vgroup, and falls back to the leader.
+    pub(super) async fn look_up_in(&self, vgroup: VgroupId, names: Vec<String>) -> Result<Vec<Option<FoundTable>>> {
+        for (place, reached) in self.plane.read_indexes.nearest(vgroup, self.staleness).await? {
+            let Some(endpoint) = self.endpoint(place) else { continue };
+            let request = Request::LookupNear { vgroup, reached, names: names.clone() };
+            match self.plane.context.world.network.call(&endpoint, request).await {
+                Ok(Response::Found(found)) => return Ok(found),
+                Ok(_) | Err(_) => self.plane.read_indexes.pass_over(vgroup, place),
+            }
+        }
+        self.plane.router.look_up_in(vgroup, names).await
+    }
+}
+
+#[async_trait]
+impl DataPlane for Near {
+    async fn lookup(&self, database: DatabaseId, names: &[String]) -> Result<Vec<Option<Table>>> {
+        self.plane.context.running()?;
+        let found = self.plane.router.look_up(database, names, |vgroup, names| self.look_up_in(vgroup, names)).await?;
+        // A missing table causes an error, so only the leader may decide that it does not exist.
+        if found.iter().all(Option::is_some) { Ok(found) } else { self.plane.lookup(database, names).await }
+    }
+
+    async fn scan(&self, vgroup: VgroupId, request: ScanRequest) -> Result<RowStream> {
+        self.plane.context.running()?;
+        for (place, reached) in self.plane.read_indexes.nearest(vgroup, self.staleness).await? {
+            let Some(endpoint) = self.endpoint(place) else { continue };
+            // Ignore errors. If the request itself is invalid, the leader reports that too.
+            if let Ok(Ok(rows)) =
+                self.plane.context.world.network.scan(&endpoint, vgroup, Some(reached), request.clone()).await
+            {
+                self.plane.read_indexes.count_follower_scan();
+                self.answered.lock().insert(vgroup, place.dnode);
+                return Ok(rows);
+            }
+            self.plane.read_indexes.pass_over(vgroup, place);
+        }
+        self.answered.lock().remove(&vgroup);
+        self.plane.scan(vgroup, request).await
+    }
+
+    fn answered_near(&self) -> BTreeMap<VgroupId, DnodeId> {
+        self.answered.lock().clone()
+    }
+
+    fn catalog(&self) -> Arc<Catalog> {
+        self.plane.catalog()
+    }
+
+    fn leaderless(&self) -> Option<Error> {
+        self.plane.leaderless()
+    }
+
+    async fn refresh(&self) -> Result<Arc<Catalog>> {
+        self.plane.refresh().await
+    }
+
+    async fn define(&self, change: CatalogChange) -> Result<Defined> {
+        self.plane.define(change).await
+    }
+
+    async fn write(&self, batch: WriteBatch) -> Result<Outcome> {
+        self.plane.write(batch).await
+    }
+
+    fn ahead_ms(&self) -> i64 {
+        self.plane.ahead_ms()
+    }
+
+    async fn admin(&self, command: Command) -> Result<Reply> {
+        self.plane.admin(command).await
+    }
+}

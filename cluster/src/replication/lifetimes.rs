@@ -1,0 +1,117 @@
+//! Replicates the TTL and KEEP of relations, and decides which expired tables of a replicated database may be dropped.
+//!
+//! The partner cluster may have extended a TTL. A sink therefore drops a table only right after it has pulled all
+//! changes from its source, and the drop then replicates like any other. If replication is one-way, the sink leaves it
+//! to the source to drop the source's tables.
+
+use std::collections::BTreeSet;
+
+use model::pair::Direction;
+use model::presets::DatedLifetime;
+use model::replication::ReplicationChange;
+use model::{Catalog, DatabaseId, Result, Suid, VgroupId, fail, level};
+
+use super::link_requests::{Inquiry, POLL};
+use super::links::pairing;
+use super::protocol::{Head, Question, Talk};
+use super::schema::SchemaSync;
+use crate::catalog::pairs::{ended, lifetimes};
+use crate::catalog::split::gone;
+use crate::vgroup::Replica;
+
+/// Returns the id of a database's inbound link. Fails if an operator has stopped it.
+fn running_link(catalog: &Catalog, database: DatabaseId) -> Result<u64> {
+    let inbound = catalog.inbound(database).ok_or_else(ended)?;
+    if inbound.stopped {
+        fail!(ObjectNotInPrerequisiteState, "replica {} is stopped", inbound.replica);
+    }
+    Ok(inbound.link)
+}
+
+/// Returns the tables whose expiry the source has confirmed, or none if the check failed. The status of the replica
+/// shows the reason.
+fn or_postponed<T>(vgroup: VgroupId, confirmed: Result<Vec<T>>) -> Vec<T> {
+    confirmed.unwrap_or_else(|error| {
+        tracing::info!(%vgroup, %error, "keeping expired tables until the other cluster confirms their TTL");
+        Vec::new()
+    })
+}
+
+impl SchemaSync {
+    /// Applies the source's TTL and KEEP settings that are newer than the local ones. Returns all of the source's
+    /// settings, with local suids.
+    pub(super) async fn take_lifetimes(&self, talk: &Talk, id: DatabaseId, link: u64) -> Result<Vec<DatedLifetime>> {
+        if self.context.catalog().level < level::PAIR_CHECKS {
+            return Ok(Vec::new());
+        }
+        let theirs: Vec<DatedLifetime> = talk.try_inquire(link, Inquiry::Lifetimes).await?.unwrap_or_default();
+        let catalog = self.context.catalog();
+        let twins = &catalog.inbound(id).ok_or_else(ended)?.twins;
+        let translate = |of: DatedLifetime| Some(DatedLifetime { suid: twins.get(&of.suid)?.own, ..of });
+        let theirs: Vec<DatedLifetime> = theirs.into_iter().filter_map(translate).collect();
+        let relations = catalog.database_by_id(id).into_iter().flat_map(|database| database.relations.values());
+        let suids: BTreeSet<Suid> = relations.map(|relation| relation.suid).collect();
+        let is_news = |of: &DatedLifetime| suids.contains(&of.suid) && lifetimes::is_later(&catalog, id, of);
+        let news: Vec<DatedLifetime> = theirs.iter().copied().filter(is_news).collect();
+        if !news.is_empty() {
+            self.changes.change_pairs(ReplicationChange::Lifetimes(id, news)).await?;
+        }
+        Ok(theirs)
+    }
+
+    /// Syncs the TTLs with the source, and returns those of the given normal and plain tables that this cluster may
+    /// drop. The caller must check again that they have expired.
+    pub(crate) async fn confirm_ended_relations(&self, id: DatabaseId, mut suids: Vec<Suid>) -> Vec<Suid> {
+        let catalog = self.context.catalog();
+        if suids.is_empty() || catalog.inbound(id).is_none() {
+            return suids;
+        }
+        let confirm = async {
+            let link = running_link(&catalog, id)?;
+            let theirs = self.take_lifetimes(&self.partner.talk_about(id).await?, id, link).await?;
+            if catalog.outbound(id).is_none() {
+                suids.retain(|suid| !theirs.iter().any(|of| of.suid == *suid && of.lifetime.is_some()));
+            }
+            Ok(suids)
+        };
+        or_postponed(VgroupId::MNODE, confirm.await)
+    }
+
+    /// Catches up with the source, and returns those of the given child tables that this cluster may drop. The caller
+    /// must check again that they have expired.
+    pub(crate) async fn confirm_ended_children(
+        &self,
+        replica: &Replica,
+        id: DatabaseId,
+        names: Vec<String>,
+    ) -> Vec<String> {
+        if names.is_empty() || self.context.catalog().inbound(id).is_none() {
+            return names;
+        }
+        or_postponed(replica.id(), self.await_source(replica, id, names).await)
+    }
+
+    /// Waits until a vgroup has all current changes of its source. Returns the child tables whose drop is not left to
+    /// the source.
+    async fn await_source(&self, replica: &Replica, id: DatabaseId, mut names: Vec<String>) -> Result<Vec<String>> {
+        let catalog = self.context.catalog();
+        let (link, deadline) = (running_link(&catalog, id)?, self.context.deadline());
+        let talk = self.partner.talk_about(id).await?;
+        if catalog.outbound(id).is_none() {
+            let has_ttl: Vec<bool> = talk.try_inquire(link, Inquiry::HasTtl(names.clone())).await?.unwrap_or_default();
+            let mut has_ttl = has_ttl.into_iter();
+            names.retain(|_| !has_ttl.next().unwrap_or(false));
+        }
+        let own = catalog.vgroups.get(&replica.id()).ok_or_else(|| gone(replica.id()))?.hashes();
+        for head in talk.ask::<Vec<Head>>(Question::Heads(link)).await? {
+            let Some(hashes) = head.hashes.intersect(own) else { continue };
+            while pairing(replica, Direction::In, link)?.1.mark(hashes).is_none_or(|mark| mark.version < head.written) {
+                if tokio::time::Instant::now() > deadline {
+                    fail!(ObjectNotInPrerequisiteState, "the replication link has not caught up");
+                }
+                tokio::time::sleep(POLL).await;
+            }
+        }
+        Ok(names)
+    }
+}

@@ -1,0 +1,212 @@
+//! Reads the rows of a plain table, in order to compare them with the partner cluster's rows or to replace those.
+//!
+//! Rows are compared by the names and values of their cells, because row ids and column ids differ between clusters. If
+//! two versions of the program hash differently, equal rows only look different, and nothing is replaced.
+
+use std::collections::HashMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
+
+use arrow::array::{Array, AsArray, RecordBatch};
+use arrow::datatypes::Int64Type;
+use arrow::row::{RowConverter, SortField};
+use futures::TryStreamExt;
+use model::catalog::Database;
+use model::command::{Chunk, Creation, Entry, Operation, Stamp, Target};
+use model::options::CacheModel;
+use model::scan::{Order, Output, RowStream, RowsRequest, ScanRequest, Series, cell_bytes};
+use model::schema::Relation;
+use model::write::{Keys, WriteColumn};
+use model::{ColumnId, DatabaseId, Error, Result, Suid, TimeRange, error};
+use serde::{Deserialize, Serialize};
+
+use super::links::LinkManager;
+use super::partner::{PartnerQuestion, needs_upgrade};
+use super::protocol::Talk;
+use crate::catalog::pairs::ended;
+
+/// The number of row hashes at which a page of [`RowHashes`] is full.
+const HASHES_MAX: usize = 100_000;
+
+/// The maximum number of rows in one page of a plain table that is sent to the partner cluster.
+const PAGE_ROWS: usize = 16_384;
+
+/// The maximum size of one page of a plain table, unless a single row is larger.
+const PAGE_BYTES: usize = 2 << 20;
+
+/// One page of row hashes of a plain table.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct RowHashes {
+    hashes: Vec<u64>,
+    /// The row id at which the next page starts, or `None` after the last page.
+    next: Option<i64>,
+}
+
+/// A reader for the rows of one plain table in this cluster.
+pub(super) struct Contents<'a> {
+    manager: &'a LinkManager,
+    database: Arc<Database>,
+    pub(super) relation: Arc<Relation>,
+}
+
+impl<'a> Contents<'a> {
+    /// Creates a reader for the plain table with id `suid`.
+    pub(super) fn of(manager: &'a LinkManager, suid: Suid) -> Result<Self> {
+        let catalog = manager.context.catalog();
+        let (database, relation) =
+            catalog.relation(suid).ok_or_else(|| error!(UndefinedTable, "table {suid} was dropped"))?;
+        Ok(Self { manager, database: Arc::clone(database), relation: Arc::clone(relation) })
+    }
+
+    /// Creates a reader for the plain table `name` in a database.
+    pub(super) fn named(manager: &'a LinkManager, database: DatabaseId, name: &str) -> Result<Self> {
+        let database = manager.context.catalog().database_by_id(database).cloned().ok_or_else(ended)?;
+        let relation = database.relations.get(name).filter(|relation| !relation.is_time_series()).cloned();
+        let relation = relation.ok_or_else(|| error!(UndefinedTable, "the source has no plain table \"{name}\""))?;
+        Ok(Self { manager, database, relation })
+    }
+
+    /// Scans the row ids and all columns, starting at row id `from`.
+    async fn scan(&self, from: i64, limit: Option<usize>) -> Result<RowStream> {
+        let columns = [ColumnId::KEY].into_iter().chain(self.relation.columns.iter().map(|column| column.id));
+        let request = RowsRequest {
+            relation: Arc::clone(&self.relation),
+            precision: self.database.options.precision,
+            output: columns.map(Output::Column).collect(),
+            series: Series::All,
+            range: TimeRange { min: from, ..TimeRange::ALL },
+            filters: Vec::new(),
+            conditions: Vec::new(),
+            order: Order::SeriesTime,
+            limit,
+            overlay: Vec::new(),
+            cachemodel: CacheModel::None,
+        };
+        let catalog = self.manager.context.catalog();
+        let database = catalog.database_by_id(self.database.id).ok_or_else(ended)?;
+        let batches = self
+            .manager
+            .router
+            .scan(catalog.vgroup_of(database, &self.relation.name).id, ScanRequest::Rows(request))
+            .await?;
+        Ok(Box::pin(batches.try_filter(|batch| std::future::ready(batch.num_rows() > 0))))
+    }
+
+    /// Returns one page of row hashes, starting at row id `from`.
+    pub(super) async fn hashes(&self, from: i64) -> Result<RowHashes> {
+        let (mut batches, mut hashes) = (self.scan(from, None).await?, Vec::new());
+        while let Some(batch) = batches.try_next().await? {
+            hashes.extend(hash_rows(&self.relation, &batch)?);
+            if hashes.len() >= HASHES_MAX {
+                return Ok(RowHashes { hashes, next: row_ids(&batch).last().map(|last| last + 1) });
+            }
+        }
+        Ok(RowHashes { hashes, next: None })
+    }
+
+    async fn visit_hashes(&self, mut visit: impl FnMut(u64)) -> Result<()> {
+        let mut batches = self.scan(TimeRange::ALL.min, None).await?;
+        while let Some(batch) = batches.try_next().await? {
+            hash_rows(&self.relation, &batch)?.into_iter().for_each(&mut visit);
+        }
+        Ok(())
+    }
+
+    /// Returns a checksum of all rows, which does not depend on their order.
+    pub(super) async fn checksum(&self) -> Result<u64> {
+        let mut sum = 0_u64;
+        self.visit_hashes(|hash| sum = sum.wrapping_add(hash)).await?;
+        Ok(sum)
+    }
+
+    /// Returns whether the table can be replaced by the table of the same name in the `source` database without losing
+    /// a change.
+    ///
+    /// If the source took the table over, `inherited` is its checksum at that time. The table must then be unchanged
+    /// since, or equal to the source's. Otherwise it is enough that the source has each of its rows.
+    pub(super) async fn is_replaceable(&self, talk: &Talk, source: DatabaseId, inherited: Option<u64>) -> Result<bool> {
+        if inherited.is_some() && inherited == Some(self.checksum().await?) {
+            return Ok(true);
+        }
+        let mut unmatched: HashMap<u64, u64> = HashMap::new();
+        self.visit_hashes(|hash| *unmatched.entry(hash).or_default() += 1).await?;
+        let mut next = Some(TimeRange::ALL.min);
+        while let Some(from) = next.filter(|_| inherited.is_some() || !unmatched.is_empty()) {
+            let question = PartnerQuestion::RowHashes { database: source, table: self.relation.name.clone(), from };
+            let theirs: RowHashes = self
+                .manager
+                .partner
+                .ask_partner(talk, question)
+                .await?
+                .ok_or_else(|| needs_upgrade("compare plain tables"))?;
+            for hash in theirs.hashes {
+                match unmatched.remove(&hash) {
+                    None if inherited.is_some() => return Ok(false),
+                    None | Some(1) => {}
+                    Some(count) => _ = unmatched.insert(hash, count - 1),
+                }
+            }
+            next = theirs.next;
+        }
+        Ok(unmatched.is_empty())
+    }
+
+    /// Returns one page of rows, starting at row id `from`, encoded as a log entry. Fails unless this cluster owns the
+    /// table.
+    pub(super) async fn page(&self, from: i64) -> Result<Vec<u8>> {
+        if self.manager.context.catalog().check_writable(self.database.id, self.relation.suid).is_err() {
+            return Err(error!(
+                ObjectNotInPrerequisiteState,
+                "the source does not own plain table \"{}\" yet", self.relation.name
+            ));
+        }
+        let batch = self.scan(from, Some(PAGE_ROWS)).await?.try_next().await?;
+        let operations = batch.into_iter().map(|batch| Operation::Write(self.chunk(batch))).collect();
+        let entry = Entry { stamp: Stamp::default(), database: DatabaseId::default(), epoch: 0, operations };
+        Ok(storage::entry::encode(&entry).into())
+    }
+
+    fn chunk(&self, mut batch: RecordBatch) -> Chunk {
+        while batch.num_rows() > 1 && cell_bytes(&batch) > PAGE_BYTES {
+            batch = batch.slice(0, batch.num_rows() / 2);
+        }
+        let columns = self.relation.columns.iter().zip(&batch.columns()[1..]).map(|(column, values)| WriteColumn {
+            id: column.id,
+            data_type: column.data_type,
+            values: Arc::clone(values),
+            absent: None,
+        });
+        let table = Creation { name: self.relation.name.clone(), uid: 0, tags: Vec::new() };
+        Chunk {
+            suid: self.relation.suid,
+            version: 0,
+            targets: vec![Target::Create(table.into())],
+            ordinals: Vec::new(),
+            keys: Keys::Given(row_ids(&batch).to_vec()),
+            columns: columns.collect(),
+        }
+    }
+}
+
+fn row_ids(batch: &RecordBatch) -> &[i64] {
+    batch.column(0).as_primitive::<Int64Type>().values()
+}
+
+fn hash(value: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
+}
+
+/// Hashes each row. The hash ignores the order of the columns and any cell that is NULL.
+fn hash_rows(relation: &Relation, batch: &RecordBatch) -> Result<Vec<u64>> {
+    let mut sums = vec![0_u64; batch.num_rows()];
+    for (column, values) in relation.columns.iter().zip(&batch.columns()[1..]) {
+        let converter = RowConverter::new(vec![SortField::new(values.data_type().clone())]).map_err(Error::internal)?;
+        let cells = converter.convert_columns(std::slice::from_ref(values)).map_err(Error::internal)?;
+        for (row, sum) in sums.iter_mut().enumerate().filter(|(row, _)| values.is_valid(*row)) {
+            *sum = sum.wrapping_add(hash((&column.name, cells.row(row).data())));
+        }
+    }
+    Ok(sums.into_iter().map(hash).collect())
+}

@@ -1,0 +1,168 @@
+//! The protocol between a sink and its source. `SUBSCRIBE $1` takes a request as bytea and returns the response as
+//! bytea.
+//!
+//! A request is the [`PROTOCOL`] byte followed by postcard, and a response is only postcard. Every request is
+//! idempotent.
+
+use std::sync::Arc;
+
+use model::pair::Hashes;
+use model::replication::{Mode, Other, Outbound, Replica, Url, UserState};
+use model::{Error, Result, SqlState, VgroupId, error, fail, level};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::link_requests::Inquiry;
+use super::partner::{Greeting, PartnerQuestion};
+use crate::codec::{decode, encode};
+use crate::context::DnodeContext;
+use crate::peers::recovery::Pull;
+use crate::world::{Source, Sources};
+
+/// The protocol version, which is needed because the two clusters are upgraded independently.
+const PROTOCOL: u8 = 1;
+
+/// A request from a sink to its source. Each variant documents the type of its response.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum Question {
+    /// Requests the identity of the source, and optionally its users: [`Hello`].
+    Hello { users: bool },
+    /// Requests the schema of a database, for a sink database that may not exist yet:
+    /// [`Schema`](crate::catalog::pairs::join::Schema).
+    Describe(String, Other),
+    /// Starts a link from the source's database to the sink's: `()`.
+    Subscribe { source: Other, sink: Other, outbound: Outbound },
+    /// Ends a link: `()`.
+    Unsubscribe(u64),
+    /// Requests the schema of a link, if the catalog is past the `known` index or gets there soon: `Option<Schema>`.
+    Schema { link: u64, known: u64, mode: Mode },
+    /// Requests the log positions of the vgroups of a link: `Vec<Head>`.
+    Heads(u64),
+    /// Requests a page of changes: [`Pulled`](crate::peers::recovery::Pulled).
+    Pull(Pull),
+    /// A request about the database of a link. The inner request determines the response.
+    Inquire(u64, Inquiry),
+    /// One of the requests that were added with [`model::level::PARTNERS`].
+    Partner(Box<PartnerQuestion>),
+}
+
+/// The cluster id, database names and, if requested, users of a source.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Hello {
+    pub(super) cluster: u64,
+    pub(super) databases: Vec<String>,
+    pub(super) users: Vec<UserState>,
+}
+
+/// The current log position of one vgroup of the source.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Head {
+    pub(super) vgroup: VgroupId,
+    pub(super) hashes: Hashes,
+    /// The index of the last applied log entry.
+    pub(super) index: u64,
+    /// The version of the last change made by a client.
+    pub(super) written: u64,
+}
+
+impl Question {
+    /// Decodes a request from a sink. Fails with 0A000 if the protocol version or the request is unknown.
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self> {
+        let refused = || {
+            error!(
+                FeatureNotSupported,
+                "SUBSCRIBE accepts only requests from a Marigraph cluster that uses protocol {PROTOCOL}"
+            )
+            .with_hint("Upgrade the older of the two clusters")
+        };
+        decode(bytes.strip_prefix(&[PROTOCOL]).ok_or_else(refused)?).map_err(|_| refused())
+    }
+}
+
+/// A sink's connection to its source cluster.
+pub(super) struct Talk(Box<dyn Source>);
+
+impl Talk {
+    /// Sends a request to the source and decodes its response.
+    pub(super) async fn ask<T: DeserializeOwned>(&self, question: Question) -> Result<T> {
+        let answer = self.0.ask([&[PROTOCOL], &encode(&question)[..]].concat()).await?;
+        decode(&answer).map_err(|why| error!(ProtocolViolation, "could not decode the source's response: {why}"))
+    }
+}
+
+/// Connects to the source cluster of a replication link and sends requests to it.
+pub(crate) struct PartnerClient {
+    context: Arc<DnodeContext>,
+}
+
+impl PartnerClient {
+    pub(crate) fn new(context: &Arc<DnodeContext>) -> Arc<Self> {
+        Arc::new(Self { context: Arc::clone(context) })
+    }
+
+    /// Returns the connector for reaching source clusters. Fails if this dnode has none.
+    pub(super) fn sources(&self) -> Result<&dyn Sources> {
+        self.context
+            .world
+            .sources
+            .as_deref()
+            .ok_or_else(|| Error::internal("this dnode cannot connect to other clusters"))
+    }
+
+    /// Connects to the source cluster at `url`.
+    pub(super) async fn talk(&self, url: &Url) -> Result<Talk> {
+        self.sources()?.connect(url).await.map(Talk)
+    }
+
+    /// Connects to the source of a replicated database.
+    pub(super) async fn talk_about(&self, database: model::DatabaseId) -> Result<Talk> {
+        self.talk(&self.replica_of(database)?.url).await
+    }
+
+    /// Returns the definition of the replica that pulls a database from its source.
+    pub(super) fn replica_of(&self, database: model::DatabaseId) -> Result<model::replication::Replica> {
+        let catalog = self.context.catalog();
+        let replica = catalog.inbound(database).and_then(|inbound| catalog.replication.replicas.get(&inbound.replica));
+        replica.cloned().ok_or_else(crate::catalog::pairs::ended)
+    }
+
+    /// Sends a request to the source. Returns `None` if either cluster is too old to support it.
+    pub(super) async fn ask_partner<T: DeserializeOwned>(
+        &self,
+        talk: &Talk,
+        question: PartnerQuestion,
+    ) -> Result<Option<T>> {
+        if self.context.catalog().level < level::PARTNERS {
+            return Ok(None);
+        }
+        match talk.ask(Question::Partner(Box::new(question))).await {
+            Err(error) if error.state() == SqlState::FeatureNotSupported => Ok(None),
+            answer => answer.map(Some),
+        }
+    }
+
+    /// Requests the description of a source, falling back to the older request if necessary.
+    pub(super) async fn greeting(&self, talk: &Talk, users: bool) -> Result<Greeting> {
+        match self.ask_partner(talk, PartnerQuestion::Greet { users }).await? {
+            Some(greeting) => Ok(greeting),
+            None => Ok(Greeting {
+                hello: talk.ask(Question::Hello { users }).await?,
+                replicas: Vec::new(),
+                users: Vec::new(),
+            }),
+        }
+    }
+
+    /// Requests the description of a replica's source. Fails if a different cluster responds.
+    pub(super) async fn greet(&self, talk: &Talk, replica: &Replica) -> Result<Greeting> {
+        let greeting = self.greeting(talk, replica.users).await?;
+        if greeting.hello.cluster != replica.cluster {
+            fail!(
+                ObjectNotInPrerequisiteState,
+                "the cluster at {} is not the one that the replica was created for",
+                replica.source
+            );
+        }
+        Ok(greeting)
+    }
+}

@@ -1,0 +1,353 @@
+//! Pulls the changes for a sink's vgroup on its leader, page by page, from each source vgroup that has some of its
+//! tables.
+//!
+//! A page becomes one log entry unless it is too large, and the last page of a round carries the new replication
+//! position. A crash therefore never separates rows from their position, and repeating a round is harmless. Start
+//! reading at [`Taking::keep_taking`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use model::command::{Chunk, Operation, Target};
+use model::pair::{Direction, Hashes, Mark, Page, Pair};
+use model::partner::PartnerChange;
+use model::replication::Mode;
+use model::write::Keys;
+use model::{DatabaseId, Error, Name, Result, SqlState, Suid, VgroupId, level};
+use parking_lot::Mutex;
+use storage::entry::{Item, Rows};
+use storage::vnode::{Cursor, Pairing, Vnode, Wish};
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+use super::erasures::erasures;
+use super::link_requests::{Inquiry, LinkState, Party};
+use super::links::{LinkManager, pairing};
+use super::page_split::cut_page;
+use super::protocol::{Head, PartnerClient, Question, Talk};
+use super::refill::Refill;
+use super::schema::SchemaSync;
+use super::takeover::PlainTables;
+use super::translate::{Stranger, Translation, unpacked};
+use super::{AGAIN, PAGES_MAX};
+use crate::catalog::pairs::abandoned;
+use crate::catalog::split::gone;
+use crate::changes::ChangeExecutor;
+use crate::context::DnodeContext;
+use crate::local_storage::LocalStorage;
+use crate::peers::recovery::{Pull, Pulled};
+use crate::tasks::{TaskClient, not_leading};
+use crate::vgroup::{Replica, failed};
+use crate::vnodes::files::on_disk;
+
+/// The delay between two pull rounds of an asynchronous link. Each round costs both clusters a sync of their logs.
+const REST: Duration = Duration::from_millis(100);
+
+/// Diverged plain tables are compared again after this multiple of the time that the last comparison took.
+const RECHECK_PAUSE: u32 = 10;
+
+/// The task that pulls changes from the source for one sink vgroup.
+struct Taking<'a> {
+    sink: &'a ReplicationSink,
+    vgroup: VgroupId,
+    database: DatabaseId,
+    link: u64,
+    /// The start position and cursor of each round in progress, so that it can resume after a failure.
+    rounds: Mutex<BTreeMap<Hashes, (Option<Mark>, Cursor)>>,
+    /// The hash ranges for which no page has been pulled since the last failure.
+    doubtful: Mutex<BTreeSet<Hashes>>,
+    /// Whether there was a failure from which not all hash ranges have recovered yet.
+    failing: AtomicBool,
+    /// The relations and columns that pulled rows refer to, but that are no longer in the source's schema.
+    dropped: Mutex<BTreeSet<Stranger>>,
+}
+
+/// Pulls a source cluster's changes into the vgroups that this dnode leads.
+pub(crate) struct ReplicationSink {
+    taking: Semaphore,
+    /// For each sink vgroup and hash range, the time before which it has every write that the source acknowledged.
+    pub(super) taken_ms: Mutex<BTreeMap<(VgroupId, Hashes), i64>>,
+    pub(super) links: Arc<LinkManager>,
+    pub(super) schemas: Arc<SchemaSync>,
+    pub(super) partner: Arc<PartnerClient>,
+    changes: Arc<ChangeExecutor>,
+    pub(super) tasks: Arc<TaskClient>,
+    pub(super) storage: Arc<LocalStorage>,
+    pub(super) context: Arc<DnodeContext>,
+}
+
+impl ReplicationSink {
+    pub(crate) fn new(
+        context: &Arc<DnodeContext>,
+        storage: &Arc<LocalStorage>,
+        tasks: &Arc<TaskClient>,
+        changes: &Arc<ChangeExecutor>,
+        partner: &Arc<PartnerClient>,
+        schemas: &Arc<SchemaSync>,
+        links: &Arc<LinkManager>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            taking: Semaphore::new(PAGES_MAX),
+            taken_ms: Mutex::default(),
+            links: Arc::clone(links),
+            schemas: Arc::clone(schemas),
+            partner: Arc::clone(partner),
+            changes: Arc::clone(changes),
+            tasks: Arc::clone(tasks),
+            storage: Arc::clone(storage),
+            context: Arc::clone(context),
+        })
+    }
+
+    /// Pulls the changes for a vgroup over `link` until the job is cancelled. Records repeated failures in the catalog.
+    pub(super) async fn keep_taking(&self, vgroup: VgroupId, link: u64) {
+        let Some(database) = self.context.catalog().vgroups.get(&vgroup).map(|own| own.database) else { return };
+        let (rounds, doubtful, failing, dropped) = Default::default();
+        let taking = Taking { sink: self, vgroup, database, link, rounds, doubtful, failing, dropped };
+        loop {
+            let Err(error) = taking.take_all().await;
+            if error.state() == SqlState::SnapshotTooOld {
+                // Record the loss, because the source can detect it only briefly. If this fails, it is recorded after
+                // the next attempt.
+                let _ = self.changes.define(PartnerChange::LostRows(link).into()).await;
+            }
+            // Report only the second failure in a row. A single one is normal after a leader change or a split.
+            if taking.failing.swap(true, Ordering::Relaxed) {
+                self.links.note(database, link, vgroup, Some(&error)).await;
+            }
+            tokio::time::sleep(AGAIN).await;
+        }
+    }
+
+    /// Pulls the schema of a database continuously, until the job is cancelled. Records repeated failures in the
+    /// catalog.
+    pub(super) async fn keep_joining(&self, database: DatabaseId, link: u64) {
+        let mut failed = false;
+        loop {
+            let Err(error) = self.join_schemas(database, link, &mut failed).await;
+            if std::mem::replace(&mut failed, true) {
+                self.links.note(database, link, VgroupId::MNODE, Some(&error)).await;
+            }
+            tokio::time::sleep(AGAIN).await;
+        }
+    }
+
+    async fn join_schemas(&self, database: DatabaseId, link: u64, failed: &mut bool) -> Result<Infallible> {
+        let (talk, mut known) = (self.partner.talk_about(database).await?, 0);
+        let mut recheck_at = Instant::now();
+        loop {
+            known = self.schemas.join_schema(&talk, database, link, known).await?;
+            let began = Instant::now();
+            PlainTables::new(&self.links, database).settle(&talk, began >= recheck_at).await?;
+            if began >= recheck_at {
+                recheck_at = Instant::now() + began.elapsed() * RECHECK_PAUSE;
+            }
+            *failed = false;
+            self.links.note(database, link, VgroupId::MNODE, None).await;
+        }
+    }
+}
+
+impl Taking<'_> {
+    async fn take_all(&self) -> Result<Infallible> {
+        abandoned::check(&self.sink.context.catalog(), self.link)?;
+        let replica = self.sink.links.aligned(self.vgroup).await?;
+        let own = self.sink.context.catalog().vgroups.get(&self.vgroup).ok_or_else(|| gone(self.vgroup))?.hashes();
+        let talk = self.sink.schemas.checked_talk(self.database, self.link).await?;
+        let heads: Vec<Head> = talk.ask(Question::Heads(self.link)).await?;
+        self.raise_floor(&replica, talk).await?;
+        let parts: Vec<Hashes> = heads.iter().filter_map(|head| head.hashes.intersect(own)).collect();
+        self.sink.taken_ms.lock().retain(|(of, part), _| *of != self.vgroup || parts.contains(part));
+        *self.doubtful.lock() = parts.iter().copied().collect();
+        try_join_all(parts.iter().map(|hashes| self.keep_taking(&replica, *hashes))).await?;
+        Err(Error::internal("the source has no vgroup for these tables"))
+    }
+
+    /// Raises the floor of a new link to the version at which the last vgroup of either cluster started replicating.
+    ///
+    /// All vgroups must agree on where the link starts. A delete above one side's floor and below the other's would not
+    /// be sent, but would still hide the other side's copy of the row. A common floor also marks all rows of the
+    /// initial copy as copied, so that they are not sent back.
+    async fn raise_floor(&self, replica: &Replica, talk: Talk) -> Result<()> {
+        let (pairing, flow) = pairing(replica, Direction::In, self.link)?;
+        if self.sink.context.catalog().level < level::PAIR_CHECKS || !pairing.may_raise_floor() {
+            return Ok(());
+        }
+        let Some(source) = talk.try_inquire::<LinkState>(self.link, Inquiry::Links).await? else { return Ok(()) };
+        let sink: LinkState = Party::local(&self.sink.links, self.database).ask(Inquiry::Links).await?;
+        let source_start = source.latest_start(Direction::Out, self.link)?;
+        let floor = source_start.max(sink.latest_start(Direction::In, self.link)?);
+        if floor <= flow.floor {
+            return Ok(());
+        }
+        self.sink.links.check_clock(floor, &pairing, if floor == source_start { "source" } else { "sink" })?;
+        let raise = Operation::Pair(Pair::RaiseFloor { link: self.link, floor });
+        self.sink.links.write_pair(replica, &[Item::Other(&raise)], floor).await
+    }
+
+    /// Pulls the changes of the tables in one hash range until an error occurs.
+    async fn keep_taking(&self, replica: &Arc<Replica>, hashes: Hashes) -> Result<Infallible> {
+        let (sink, talk) = (self.sink, self.sink.partner.talk_about(self.database).await?);
+        let (mut durable, mut began_ms) = (None, None);
+        let mut refill = Refill::new(sink, replica, self.database, self.link, hashes);
+        loop {
+            refill.prepare().await?;
+            let (pairing, flow) = pairing(replica, Direction::In, self.link)?;
+            let after = flow.mark(hashes);
+            // Sync regardless of WAL_LEVEL, because the source discards the changes that the sink confirms.
+            if durable.replace(after) != Some(after) {
+                replica.group.store.sync().await.map_err(not_leading)?;
+            }
+            let cursor = self.rounds.lock().get(&hashes).filter(|(from, _)| *from == after).map(|(_, at)| at.clone());
+            began_ms = if cursor.is_none() { Some(sink.context.time_ms()) } else { began_ms };
+            let is_long = after.is_none() || cursor.is_some();
+            let slot = if is_long { Some(sink.taking.acquire().await) } else { None };
+            let wish =
+                Wish { link: self.link, hashes, after, floor: flow.floor, cursor, described: false, eager: false };
+            let has_moved =
+                || self::pairing(replica, Direction::In, self.link).is_ok_and(|now| now.0.horizon > pairing.horizon);
+            let cursor = match self.take_page(replica, &talk, &pairing, wish).await {
+                // The vnode rejects a page if its horizon has advanced far since the page was read. Pull it again.
+                Err(error) if error.state() == SqlState::SerializationFailure && has_moved() => continue,
+                taken => taken?,
+            };
+            drop(slot);
+            if cursor.is_none() {
+                refill.run(&talk).await?;
+            }
+            self.succeeded(hashes).await;
+            if let Some(cursor) = cursor {
+                self.rounds.lock().insert(hashes, (after, cursor));
+                continue;
+            }
+            self.rounds.lock().remove(&hashes);
+            sink.taken_ms.lock().extend(began_ms.map(|began_ms| ((self.vgroup, hashes), began_ms)));
+            if !is_long && sink.partner.replica_of(self.database)?.mode == Mode::Async {
+                tokio::time::sleep(REST).await;
+            }
+        }
+    }
+
+    async fn succeeded(&self, hashes: Hashes) {
+        self.doubtful.lock().remove(&hashes);
+        if self.doubtful.lock().is_empty() {
+            self.failing.store(false, Ordering::Relaxed);
+            self.sink.links.note(self.database, self.link, self.vgroup, None).await;
+        }
+    }
+
+    /// Pulls and applies one page. Returns the cursor at which the round continues, or `None` if it has ended. `own` is
+    /// the vnode's replication state from before the call.
+    async fn take_page(
+        &self,
+        replica: &Arc<Replica>,
+        talk: &Talk,
+        own: &Pairing,
+        wish: Wish,
+    ) -> Result<Option<Cursor>> {
+        let mut pull = Pull { wish, above: own.latest };
+        let (sink, vnode) = (self.sink, replica.shard.vnode().map_err(failed)?);
+        let (mut page, rows, cursor, bytes, latest) = loop {
+            let Pulled { entry, cursor, latest } = talk.ask(Question::Pull(pull.clone())).await?;
+            if entry.is_empty() {
+                return Ok(None);
+            }
+            sink.links.check_clock(latest, own, "source")?;
+            let bytes = entry.len() as u64;
+            let (page, rows) = self.translated(talk, unpacked(entry)?).await?;
+            if pull.wish.described || !lacks_tables(&vnode, &page, &rows) {
+                break (page, rows, cursor, bytes, latest);
+            }
+            pull.wish.described = true;
+        };
+        if !rows.is_empty() {
+            sink.storage.has_space_for_vnodes(0)?;
+        }
+        for (change, origin_ms) in erasures(&vnode, &page, own) {
+            Box::pin(sink.changes.announce_arrival(self.database, &change, origin_ms)).await;
+        }
+        let _room = sink.storage.room(bytes, sink.context.deadline()).await?;
+        // The source already has everything below the horizon and the floor, or will never receive it.
+        page.seen = page.seen.max(own.horizon).max(pull.wish.floor);
+        for (page, rows) in cut_page(page, rows) {
+            let (take, vnode) = (Operation::Pair(self.take_operation(&vnode, page, &rows)?), Arc::clone(&vnode));
+            let sifted =
+                on_disk(move || rows.into_iter().map(|chunk| sifted(&vnode, chunk)).collect::<Result<Vec<_>, _>>());
+            let rows = sifted.await?;
+            let rows = rows
+                .iter()
+                .map(|(chunk, picked)| Item::Rows(Rows { chunk, targets: &chunk.targets, picked: picked.as_deref() }));
+            sink.links
+                .write_pair(replica, &[Item::Other(&take)].into_iter().chain(rows).collect::<Vec<_>>(), latest)
+                .await?;
+        }
+        Ok(cursor)
+    }
+
+    /// Returns the operation that applies a translated page. The DROP of a child table must not affect a normal or
+    /// plain table of the same name.
+    fn take_operation(&self, vnode: &Vnode, mut page: Page, rows: &[Chunk]) -> Result<Pair> {
+        let catalog = self.sink.context.catalog();
+        let translation = Translation::new(&catalog, self.database)?;
+        let holder = |name: &str| vnode.find(&[Name::from(name)])[0].map(|table| table.suid);
+        if catalog.level < level::PAIR_CHECKS {
+            for table in page.tables.iter_mut().filter(|table| table.dropped > 0) {
+                if holder(&table.name).is_some_and(|suid| translation.is_standalone(suid)) {
+                    table.dropped = 0;
+                }
+            }
+            return Ok(Pair::Take(page.into()));
+        }
+        let holders = page.tables.iter().filter(|table| table.dropped > 0).filter_map(|table| holder(&table.name));
+        let living = page.tables.iter().flat_map(|table| &table.living).map(|table| table.suid);
+        let changed = rows.iter().map(|chunk| chunk.suid).chain(page.deletes.iter().map(|delete| delete.suid));
+        let suids: BTreeSet<Suid> = holders.chain(living).chain(changed).collect();
+        let standalone = suids.into_iter().filter(|suid| translation.is_standalone(*suid)).collect();
+        Ok(Pair::TakeChecked { page: page.into(), standalone })
+    }
+
+    /// Maps a page and its rows to local ids, and pulls the schema first if they contain unknown ids. Ids that are
+    /// still unknown then were dropped at the source.
+    async fn translated(&self, talk: &Talk, (page, rows): (Page, Vec<Chunk>)) -> Result<(Page, Vec<Chunk>)> {
+        let strangers =
+            || Ok::<_, Error>(Translation::new(&self.sink.context.catalog(), self.database)?.strangers(&page, &rows));
+        if !strangers()?.is_subset(&self.dropped.lock()) {
+            self.sink.schemas.join_schema(talk, self.database, self.link, 0).await?;
+            let dropped = strangers()?;
+            self.dropped.lock().extend(dropped);
+        }
+        let (catalog, uids) = (self.sink.context.catalog(), Arc::clone(&self.sink.context.uids.read()));
+        let translation = Translation::new(&catalog, self.database)?;
+        let rows: Vec<Option<Chunk>> = rows.into_iter().map(|chunk| translation.rows(chunk)).collect::<Result<_>>()?;
+        let rows: Vec<Chunk> = rows.into_iter().flatten().collect();
+        Ok((translation.page(page, &rows, &uids)?, rows))
+    }
+}
+
+/// Returns whether any rows belong to tables that neither exist locally nor are described in their page.
+fn lacks_tables(vnode: &Vnode, page: &Page, rows: &[Chunk]) -> bool {
+    let told: BTreeSet<&str> = page.tables.iter().filter(|of| of.living.is_some()).map(|of| of.name.as_str()).collect();
+    rows.iter().any(|chunk| {
+        let name = |target: &Target| match target {
+            Target::Create(table) if !told.contains(table.name.as_str()) => Some(Name::from(&table.name)),
+            _ => None,
+        };
+        let names: Vec<Name> = chunk.targets.iter().filter_map(name).collect();
+        vnode.find(&names).iter().any(|found| found.is_none_or(|found| found.suid != chunk.suid))
+    })
+}
+
+/// Removes the rows of an initial copy that lose against local rows. If any were removed, also returns the positions of
+/// the remaining rows in the columns.
+fn sifted(vnode: &Vnode, mut chunk: Chunk) -> Result<(Chunk, Option<Vec<u32>>), storage::Halt> {
+    let picked = vnode.sift(&chunk)?;
+    if let (Some(picked), Keys::Given(keys)) = (&picked, &mut chunk.keys) {
+        *keys = picked.iter().map(|row| keys[*row as usize]).collect();
+        chunk.ordinals = picked.iter().filter_map(|row| chunk.ordinals.get(*row as usize).copied()).collect();
+    }
+    Ok((chunk, picked))
+}

@@ -1,0 +1,151 @@
+//! Finds the differences between two clusters while clients write to both.
+//!
+//! Checksums of whole days are refined down to single rows. A row or table that differs is at first only a *candidate*,
+//! because its change may still be in flight. It counts as different once it has stayed unchanged on both sides while
+//! the links caught up, twice in a row.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::future::try_join;
+use model::{Result, TimeRange};
+
+use super::checksum::{Bucket, Checksum, Checksums, Probe, RowProbe, Scanned};
+use crate::replication::link_requests::{Inquiry, Party};
+
+/// The approximate maximum number of rows whose individual checksums are compared at once.
+const ROWS_MAX: u64 = 50_000;
+
+/// The number of narrower buckets into which a bucket with too many rows is divided.
+const FAN_OUT: i64 = 64;
+
+/// The number of consecutive rechecks that must find a candidate difference unchanged before it is reported.
+const CONFIRMATIONS: usize = 2;
+
+/// The maximum number of rechecks of a candidate difference.
+const ATTEMPTS: usize = 5;
+
+/// The time allowed for a schema change to replicate before each confirmation.
+const SCHEMA_WAIT: Duration = Duration::from_millis(2_500);
+
+/// The buckets that differ, each with its local checksum and that of the source. `None` means that the cluster has no
+/// data in the bucket.
+pub(super) type Differences = BTreeMap<Bucket, [Option<Checksum>; 2]>;
+
+/// The candidate differences that were not explained by replication lag.
+#[derive(Default)]
+pub(super) struct Confirmed {
+    pub(super) different: Differences,
+    /// The buckets that kept being written to, so that they could not be confirmed.
+    pub(super) changing: Differences,
+}
+
+/// A comparison between this cluster and its source, in that order.
+pub(super) struct Comparison<'a>(pub(super) [Party<'a>; 2]);
+
+impl Comparison<'_> {
+    /// Returns the checksums of this cluster and of the source for one probe.
+    pub(super) async fn read(&self, probe: &Probe) -> Result<[Checksums; 2]> {
+        Ok(try_join(read_all(&self.0[0], probe), read_all(&self.0[1], probe)).await?.into())
+    }
+
+    /// Waits for both links to catch up, and returns the candidates that still differ.
+    pub(super) async fn recheck(&self, probe: &Probe, suspects: &Differences) -> Result<Differences> {
+        let ([here, source], is_schema) = (&self.0, matches!(probe, Probe::Definitions));
+        here.catch_up(source, is_schema).await?;
+        source.catch_up(here, is_schema).await?;
+        if is_schema {
+            tokio::time::sleep(SCHEMA_WAIT).await;
+        }
+        let mut now = differences(&self.read(&narrow_to(probe, suspects)).await?);
+        now.retain(|bucket, _| suspects.contains_key(bucket));
+        Ok(now)
+    }
+
+    /// Rechecks candidate differences repeatedly to separate real differences from replication lag.
+    pub(super) async fn confirm(&self, probe: &Probe, mut suspects: Differences) -> Result<Confirmed> {
+        let mut unchanged: BTreeMap<Bucket, usize> = suspects.keys().map(|bucket| (bucket.clone(), 0)).collect();
+        for _ in 0..ATTEMPTS {
+            if unchanged.values().all(|times| *times >= CONFIRMATIONS) {
+                break;
+            }
+            let now = self.recheck(probe, &suspects).await?;
+            unchanged.retain(|bucket, times| {
+                *times = if now.get(bucket) == suspects.get(bucket) { *times + 1 } else { 0 };
+                now.contains_key(bucket)
+            });
+            suspects = now;
+        }
+        let (different, changing) = suspects.into_iter().partition(|(bucket, _)| unchanged[bucket] >= CONFIRMATIONS);
+        Ok(Confirmed { different, changing })
+    }
+}
+
+/// Collects all checksums of a probe from one cluster, with further requests whenever a scan stops early.
+async fn read_all(party: &Party<'_>, probe: &Probe) -> Result<Checksums> {
+    let (mut all, mut pending) = (Checksums::new(), vec![probe.clone()]);
+    while let Some(probe) = pending.pop() {
+        let Scanned { checksums, stopped_at } = party.ask(Inquiry::Checksums(probe.clone())).await?;
+        if let (Probe::Rows(probe), Some((table, key))) = (probe, stopped_at) {
+            let begun: BTreeSet<&String> = checksums.keys().map(|(table, _)| table).collect();
+            let tables = probe.tables.iter().filter(|table| !begun.contains(table)).cloned().collect();
+            pending.push(Probe::Rows(RowProbe { tables, ..probe.clone() }));
+            if key < probe.range.max {
+                let range = TimeRange { min: key + 1, ..probe.range };
+                pending.push(Probe::Rows(RowProbe { tables: vec![table], range, ..probe }));
+            }
+        }
+        checksums.into_iter().for_each(|(bucket, checksum)| all.entry(bucket).or_default().add(checksum));
+    }
+    Ok(all)
+}
+
+/// Returns the buckets whose checksums differ.
+pub(super) fn differences([here, source]: &[Checksums; 2]) -> Differences {
+    let both = |bucket: &Bucket| [here.get(bucket).copied(), source.get(bucket).copied()];
+    let buckets = here.keys().chain(source.keys()).filter(|bucket| here.get(*bucket) != source.get(*bucket));
+    buckets.map(|bucket| (bucket.clone(), both(bucket))).collect()
+}
+
+fn tables_of(differences: &Differences) -> Vec<String> {
+    let mut tables: Vec<&String> = differences.keys().map(|(table, _)| table).collect();
+    tables.dedup();
+    tables.into_iter().cloned().collect()
+}
+
+/// Returns a probe that reads little more than the given candidates. For rows, each candidate must be a single row.
+fn narrow_to(probe: &Probe, suspects: &Differences) -> Probe {
+    let Probe::Rows(rows) = probe else { return probe.clone() };
+    let range = TimeRange::of(suspects.keys().map(|(_, key)| *key));
+    Probe::Rows(RowProbe { relation: rows.relation.clone(), tables: tables_of(suspects), range, width: 1 })
+}
+
+/// Returns narrower probes for the buckets that differ, in key order. Adjacent buckets with few rows share one probe of
+/// single rows.
+pub(super) fn refine(probe: &RowProbe, checksums: &[Checksums; 2]) -> Vec<RowProbe> {
+    let differing = differences(checksums);
+    let (tables, numbers): (_, BTreeSet<i64>) = (tables_of(&differing), differing.keys().map(|of| of.1).collect());
+    let mut rows: BTreeMap<i64, u64> = BTreeMap::new();
+    for ((_, number), checksum) in checksums.iter().flatten().filter(|(of, _)| tables.binary_search(&of.0).is_ok()) {
+        *rows.entry(*number).or_default() += checksum.rows;
+    }
+    let (mut probes, mut room): (Vec<RowProbe>, u64) = (Vec::new(), 0);
+    for (number, rows) in rows {
+        let fits = rows <= room;
+        room = room.saturating_sub(rows);
+        if !numbers.contains(&number) {
+            continue;
+        }
+        let max = (number + 1).saturating_mul(probe.width).saturating_sub(1);
+        let range = probe.range.intersect(TimeRange { min: number.saturating_mul(probe.width), max });
+        match probes.last_mut().filter(|_| fits) {
+            Some(last) => last.range.max = range.max,
+            None => {
+                let width = if rows <= ROWS_MAX { 1 } else { (probe.width / FAN_OUT).max(1) };
+                probes.push(RowProbe { relation: probe.relation.clone(), tables: tables.clone(), range, width });
+                room = ROWS_MAX.saturating_sub(rows);
+            }
+        }
+    }
+    probes
+}

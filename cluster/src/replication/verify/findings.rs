@@ -1,0 +1,105 @@
+//! Describes the differences found in one database as result rows of VERIFY REPLICA.
+
+use std::collections::BTreeMap;
+
+use model::TimeRange;
+use model::verification::{Finding, FindingStatus};
+
+use super::checksum::Checksum;
+use super::compare::Differences;
+
+/// The maximum number of findings listed per database and status. Further ones are only counted.
+const LISTED_MAX: u64 = 1_000;
+
+/// The descriptions of the ways in which two clusters can differ, indexed by [`difference_kind`].
+const ROW_KINDS: [&str; 3] = ["only here", "only at the source", "with other values"];
+
+/// The kind of object that was compared.
+#[derive(Clone, Copy)]
+pub(super) enum Subject {
+    Definitions,
+    Children,
+    /// Rows. The value is the length of a key's tick in nanoseconds, or `None` if the keys are row ids.
+    Rows(Option<i64>),
+}
+
+/// Collects the VERIFY REPLICA findings of one database.
+pub(super) struct Findings {
+    database: String,
+    listed: Vec<Finding>,
+    counts: BTreeMap<FindingStatus, u64>,
+    /// The number of tables compared.
+    pub(super) tables: u64,
+    /// The number of rows that those tables have in this cluster.
+    pub(super) rows: u64,
+}
+
+fn difference_kind(checksums: &[Option<Checksum>; 2]) -> usize {
+    match checksums {
+        [_, None] => 0,
+        [None, _] => 1,
+        _ => 2,
+    }
+}
+
+fn key_text(key: i64, tick_ns: Option<i64>) -> String {
+    let Some(tick_ns) = tick_ns else { return format!("row id {key}") };
+    let time = match tick_ns {
+        1 => arrow::temporal_conversions::timestamp_ns_to_datetime(key),
+        _ => arrow::temporal_conversions::timestamp_us_to_datetime(key.saturating_mul(tick_ns / 1_000)),
+    };
+    time.map_or_else(|| key.to_string(), |time| format!("{time}+00"))
+}
+
+impl Findings {
+    /// Creates an empty list of findings for a database.
+    pub(super) fn new(database: &str) -> Self {
+        Self { database: database.to_owned(), listed: Vec::new(), counts: BTreeMap::new(), tables: 0, rows: 0 }
+    }
+
+    fn finding(&self, table: Option<&str>, status: FindingStatus, detail: String) -> Finding {
+        Finding { database: self.database.clone(), table: table.map(str::to_owned), status, detail }
+    }
+
+    /// Adds a finding. Beyond the limit for its status, it is only counted.
+    pub(super) fn add(&mut self, table: Option<&str>, status: FindingStatus, detail: String) {
+        let count = self.counts.entry(status).or_default();
+        *count += 1;
+        if *count <= LISTED_MAX {
+            self.listed.push(self.finding(table, status, detail));
+        }
+    }
+
+    /// Adds one finding for each table that appears in `differences`.
+    pub(super) fn add_all(&mut self, subject: Subject, status: FindingStatus, differences: &Differences) {
+        let all: Vec<(&str, i64, usize)> =
+            differences.iter().map(|((table, key), both)| (table.as_str(), *key, difference_kind(both))).collect();
+        for of_table in all.chunk_by(|a, b| a.0 == b.0) {
+            let (table, _, kind) = of_table[0];
+            let detail = match (subject, kind) {
+                (Subject::Rows(tick_ns), _) => {
+                    let count = |kind| of_table.iter().filter(|row| row.2 == kind).count();
+                    let counts = (0..ROW_KINDS.len()).map(|kind| (count(kind), ROW_KINDS[kind])).filter(|of| of.0 > 0);
+                    let counts: Vec<String> = counts.map(|(count, kind)| format!("{count} {kind}")).collect();
+                    let TimeRange { min, max } = TimeRange::of(of_table.iter().map(|row| row.1));
+                    format!("rows from {} to {}: {}", key_text(min, tick_ns), key_text(max, tick_ns), counts.join(", "))
+                }
+                (Subject::Definitions, 2) => "its definition differs".to_owned(),
+                (Subject::Children, 2) => "its comment, its tags or its TTL differ".to_owned(),
+                (_, kind) => format!("it exists {}", ROW_KINDS[kind]),
+            };
+            self.add(Some(table), status, detail);
+        }
+    }
+
+    /// Returns the result rows. The last one summarizes the database.
+    pub(super) fn finish(mut self) -> Vec<Finding> {
+        for (status, count) in self.counts.iter().filter(|(_, count)| **count > LISTED_MAX) {
+            self.listed.push(self.finding(None, *status, format!("{} more are not listed", count - LISTED_MAX)));
+        }
+        let status = self.counts.keys().copied().max().unwrap_or(FindingStatus::Equal);
+        let summary = self.finding(None, status, format!("compared {} tables with {} rows", self.tables, self.rows));
+        self.listed.push(summary);
+        self.listed
+    }
+}

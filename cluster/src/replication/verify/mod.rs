@@ -1,0 +1,269 @@
+//! Runs VERIFY REPLICA on the sink's dnode that received it. Compares definitions, then child tables, then rows, and
+//! repairs the differences if requested.
+//!
+//! Start reading at [`Verifier::verify_database`].
+
+pub(super) mod checksum;
+mod compare;
+mod findings;
+pub(super) mod repair;
+pub(super) mod restart_check;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use model::catalog::Database;
+use model::replication::{Joined, ReplicationChange};
+use model::schema::{Relation, RelationKind};
+use model::verification::{Finding, FindingStatus, Verification};
+use model::{Catalog, Result, Suid, TimeRange, error};
+
+use super::link_requests::{Inquiry, LinkState, Party};
+use super::{ReplicationService, note_of};
+use crate::catalog::pairs::{ended, no_replica};
+use checksum::{Bucket, Probe, RelationShape, RowProbe};
+use compare::{Comparison, Confirmed, Differences, differences, refine};
+use findings::{Findings, Subject};
+use repair::Repair;
+
+/// The number of tables whose rows are compared together.
+const TABLES_AT_ONCE: usize = 256;
+
+/// The time range, in seconds, that one checksum covers in the first pass over a time-series table.
+const DAY_S: i64 = 86_400;
+
+/// The number of row ids that one checksum covers in the first pass over a plain table.
+const ROW_IDS: i64 = 1 << 14;
+
+/// The indexes of the two clusters in a [`Comparison`].
+const HERE: usize = 0;
+
+const SOURCE: usize = 1;
+
+/// Returns the databases that a VERIFY REPLICA statement selects.
+fn chosen_databases(catalog: &Catalog, request: &Verification) -> Result<Vec<Arc<Database>>> {
+    if let Some(name) = request.replica.as_ref().filter(|name| !catalog.replication.replicas.contains_key(*name)) {
+        return Err(no_replica(name));
+    }
+    let is_chosen = |database: &&Arc<Database>| {
+        let replica = catalog.inbound(database.id).map(|inbound| &inbound.replica);
+        replica.is_some_and(|replica| request.replica.as_ref().is_none_or(|name| name == replica))
+            && (request.databases.is_empty() || request.databases.contains(&database.name))
+    };
+    let chosen: Vec<Arc<Database>> = catalog.databases.values().filter(is_chosen).cloned().collect();
+    let refusal = match request.databases.iter().find(|name| chosen.iter().all(|database| database.name != **name)) {
+        Some(name) => error!(UndefinedObject, "database \"{name}\" is not part of this replica"),
+        None if chosen.is_empty() => error!(UndefinedObject, "this cluster is not the sink of any replicated database"),
+        None => return Ok(chosen),
+    };
+    Err(refusal.with_hint("Run VERIFY REPLICA on the sink. SHOW REPLICAS lists the replicated databases"))
+}
+
+impl ReplicationService {
+    /// Runs VERIFY REPLICA and returns its result rows. An error in one database is reported as a finding.
+    pub(crate) async fn verify_replica(&self, request: Verification) -> Result<Vec<Finding>> {
+        self.may_pair()?;
+        let (catalog, mut result) = (self.router.refresh().await?, Vec::new());
+        for database in chosen_databases(&catalog, &request)? {
+            let mut findings = Findings::new(&database.name);
+            let verify = async {
+                let comparison = Comparison(Party::both(&self.links, database.id).await?);
+                let two_way = comparison.0[SOURCE].ask::<LinkState>(Inquiry::Links).await?.is_sink;
+                let (findings, repair) = (&mut findings, request.repair);
+                Verifier { service: self, database: &database, comparison, two_way, repair, findings }
+                    .verify_database()
+                    .await
+            };
+            if let Err(error) = verify.await {
+                findings.add(None, FindingStatus::Unknown, note_of(&error));
+            }
+            let findings = findings.finish();
+            self.record_check(&catalog, database.id, &findings).await?;
+            result.extend(findings);
+        }
+        Ok(result)
+    }
+}
+
+/// Compares one database with its source, and optionally repairs it.
+struct Verifier<'a> {
+    service: &'a ReplicationService,
+    database: &'a Database,
+    comparison: Comparison<'a>,
+    /// Whether the source also replicates this cluster's changes.
+    two_way: bool,
+    repair: bool,
+    findings: &'a mut Findings,
+}
+
+impl Verifier<'_> {
+    async fn verify_database(&mut self) -> Result<()> {
+        let suspects = differences(&self.comparison.read(&Probe::Definitions).await?);
+        let confirmed = self.comparison.confirm(&Probe::Definitions, suspects).await?;
+        let reported = self.conclude(&Probe::Definitions, Subject::Definitions, confirmed).await?;
+        let [here, source] = self.comparison.read(&Probe::Definitions).await?;
+        let catalog = self.service.context.catalog();
+        let database = catalog.database_by_id(self.database.id).ok_or_else(ended)?;
+        for (name, relation) in database.relations.iter() {
+            let bucket = (name.clone(), 0);
+            match here.get(&bucket).filter(|own| source.get(&bucket) == Some(*own)) {
+                Some(definition) => {
+                    let shape = RelationShape { name: name.clone(), definition: definition.sum };
+                    self.verify_relation(&catalog, relation, &shape).await?;
+                }
+                None if reported.contains_key(&bucket) => {}
+                None => self.findings.add(Some(name), FindingStatus::Unknown, "it was altered concurrently".to_owned()),
+            }
+        }
+        Ok(())
+    }
+
+    async fn verify_relation(&mut self, catalog: &Catalog, relation: &Relation, shape: &RelationShape) -> Result<()> {
+        if relation.kind != RelationKind::Super {
+            return self.verify_rows(relation, shape, vec![relation.name.clone()]).await;
+        }
+        for vgroup in catalog.vgroups.values() {
+            if vgroup.database != self.database.id {
+                continue;
+            }
+            let probe = Probe::Children(shape.clone(), vgroup.hashes());
+            let children = self.comparison.read(&probe).await?;
+            let confirmed = self.comparison.confirm(&probe, differences(&children)).await?;
+            let left = self.conclude(&probe, Subject::Children, confirmed).await?;
+            // The rows of a table that exists on only one side need no separate finding.
+            let is_on_both = |child: &Bucket| left.get(child).is_none_or(|both| both.iter().all(Option::is_some));
+            let [here, source] = children;
+            let names: BTreeSet<Bucket> = here.into_keys().chain(source.into_keys()).filter(is_on_both).collect();
+            let names: Vec<String> = names.into_iter().map(|child| child.0).collect();
+            for tables in names.chunks(TABLES_AT_ONCE) {
+                self.verify_rows(relation, shape, tables.to_vec()).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the later of the two clusters' retention cutoffs for a relation.
+    async fn keep_floor(&self, shape: &RelationShape) -> Result<i64> {
+        let [here, source] = &self.comparison.0;
+        let own: i64 = here.ask(Inquiry::KeepFloor(shape.clone())).await?;
+        Ok(own.max(source.ask(Inquiry::KeepFloor(shape.clone())).await?))
+    }
+
+    async fn verify_rows(&mut self, relation: &Relation, shape: &RelationShape, tables: Vec<String>) -> Result<()> {
+        let precision = self.database.options.precision;
+        let subject = Subject::Rows(relation.is_time_series().then_some(precision.nanos_per_tick()));
+        let width = if relation.is_time_series() { DAY_S * precision.ticks_per_second() } else { ROW_IDS };
+        let range = TimeRange { min: self.keep_floor(shape).await?, max: i64::MAX };
+        self.findings.tables += tables.len() as u64;
+        let mut pending = vec![RowProbe { relation: shape.clone(), tables, range, width }];
+        while let Some(rows) = pending.pop() {
+            let probe = Probe::Rows(rows.clone());
+            let checksums = self.comparison.read(&probe).await?;
+            if rows.width == width {
+                self.findings.rows += checksums[HERE].values().map(|checksum| checksum.rows).sum::<u64>();
+            }
+            if rows.width > 1 {
+                pending.extend(refine(&rows, &checksums).into_iter().rev());
+                continue;
+            }
+            let mut confirmed = self.comparison.confirm(&probe, differences(&checksums)).await?;
+            if !confirmed.different.is_empty() {
+                // The retention cutoff may have advanced since the range was chosen.
+                let floor = self.keep_floor(shape).await?;
+                confirmed.different.retain(|(_, key), _| *key >= floor);
+            }
+            self.conclude(&probe, subject, confirmed).await?;
+        }
+        Ok(())
+    }
+
+    /// Repairs the differences if requested, and adds them to the findings. Returns those that remain.
+    async fn conclude(&mut self, probe: &Probe, subject: Subject, confirmed: Confirmed) -> Result<Differences> {
+        let Confirmed { mut different, changing } = confirmed;
+        self.findings.add_all(subject, FindingStatus::Changing, &changing);
+        let mut failure = Ok(());
+        if self.repair && !different.is_empty() {
+            match self.repair_differences(probe, &different).await {
+                Ok(left) => {
+                    let repaired: Differences;
+                    (different, repaired) = different.into_iter().partition(|(bucket, _)| left.contains_key(bucket));
+                    self.findings.add_all(subject, FindingStatus::Repaired, &repaired);
+                }
+                Err(error) => failure = Err(error),
+            }
+        }
+        self.findings.add_all(subject, FindingStatus::Different, &different);
+        failure.map(|()| different)
+    }
+
+    /// Repairs the given differences, and returns those that remain after the repair has replicated.
+    async fn repair_differences(&self, probe: &Probe, different: &Differences) -> Result<Differences> {
+        match probe {
+            Probe::Definitions => self.take_definitions_again(different).await?,
+            Probe::Children(shape, _) | Probe::Rows(RowProbe { relation: shape, .. }) => {
+                for (party, repair) in self.plan_repairs(shape, different, matches!(probe, Probe::Rows(_)))? {
+                    self.comparison.0[party].ask::<()>(Inquiry::Repair(shape.clone(), repair)).await?;
+                }
+            }
+        }
+        let left = self.comparison.recheck(probe, different).await?;
+        Ok(self.comparison.confirm(probe, left).await?.different)
+    }
+
+    /// Decides which cluster performs which repair. The source wins, except that the owner wins for a plain table. Data
+    /// that only the loser has is copied to the winner if replication runs in that direction, and deleted otherwise.
+    fn plan_repairs(
+        &self,
+        shape: &RelationShape,
+        different: &Differences,
+        of_rows: bool,
+    ) -> Result<Vec<(usize, Repair)>> {
+        let catalog = self.service.context.catalog();
+        let relation = catalog.database_by_id(self.database.id).and_then(|own| own.relations.get(&shape.name));
+        let relation = relation.ok_or_else(ended)?;
+        let is_plain = !relation.is_time_series();
+        let is_owner = is_plain && self.two_way && catalog.check_writable(self.database.id, relation.suid).is_ok();
+        let (winner, loser) = if is_owner { (HERE, SOURCE) } else { (SOURCE, HERE) };
+        let (winning, extra): (Vec<Bucket>, Vec<Bucket>) =
+            different.keys().cloned().partition(|bucket| different[bucket][winner].is_some());
+        let copies_extra = self.two_way && !is_plain;
+        let repair = |(party, buckets, keeps): (usize, Vec<Bucket>, bool)| {
+            let names = || buckets.iter().map(|bucket| bucket.0.clone()).collect();
+            let repair = match (of_rows, keeps) {
+                (false, true) => Repair::RewriteChildren(names()),
+                (false, false) => Repair::DropChildren(names()),
+                (true, true) => Repair::RewriteRows(buckets),
+                (true, false) => Repair::DeleteRows(buckets),
+            };
+            (party, repair)
+        };
+        let steps = [(winner, winning, true), (loser, extra, copies_extra)];
+        Ok(steps.into_iter().filter(|step| !step.1.is_empty()).map(repair).collect())
+    }
+
+    /// Restores the source's tables, views and columns that were dropped at a one-way sink. In an active-active pair,
+    /// definitions converge on their own or the link reports why not.
+    async fn take_definitions_again(&self, different: &Differences) -> Result<()> {
+        if self.two_way {
+            return Ok(());
+        }
+        let (catalog, id) = (self.service.context.catalog(), self.database.id);
+        let (database, inbound) = catalog.database_by_id(id).zip(catalog.inbound(id)).ok_or_else(ended)?;
+        let is_sound = |of: &&Arc<Relation>| !of.is_time_series() || !different.contains_key(&(of.name.clone(), 0));
+        let relations = database.relations.values().filter(is_sound).map(|relation| relation.suid);
+        let sound: BTreeSet<Suid> = relations.chain(database.views.values().map(|view| view.suid)).collect();
+        for (suid, twin) in &inbound.twins {
+            if !sound.contains(&twin.own) {
+                self.service
+                    .changes
+                    .change_pairs(ReplicationChange::Join(inbound.link, inbound.index, Joined::Forget(*suid)))
+                    .await?;
+            }
+        }
+        self.service
+            .schemas
+            .join_schema(&self.service.partner.talk_about(id).await?, id, inbound.link, 0)
+            .await
+            .map(drop)
+    }
+}

@@ -1,0 +1,139 @@
+//! The writes with which VERIFY REPLICA … REPAIR makes two clusters equal.
+//!
+//! This module sends no rows between clusters. The cluster whose data is to be kept writes it again, as a client would,
+//! and the replication link carries it over.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use arrow::array::{BooleanArray, RecordBatch};
+use futures::TryStreamExt;
+use model::catalog::Database;
+use model::partner::Role;
+use model::presets::Ttl;
+use model::schema::{ChildTable, Column, Relation, Table};
+use model::write::{Change, Keys, RowBatch, TableRef, WriteBatch, WriteColumn};
+use model::{Error, Result, TimeRange, Value, fail};
+use serde::{Deserialize, Serialize};
+
+use super::checksum::{Contents, RelationShape, row_keys, value_columns};
+
+/// One repair write to a relation. Rows are identified by table name and key.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Repair {
+    /// Rewrites the tags, TTL and comment of these child tables with their current values. Drops those whose name now
+    /// belongs to a relation or a view.
+    RewriteChildren(Vec<String>),
+    /// Rewrites these rows with all their columns.
+    RewriteRows(Vec<(String, i64)>),
+    /// Drops these child tables.
+    DropChildren(Vec<String>),
+    /// Deletes these rows, even in a read-only copy of a plain table.
+    DeleteRows(Vec<(String, i64)>),
+}
+
+impl Repair {
+    /// Applies the repair to the local relation that `shape` describes.
+    pub(crate) async fn apply(self, contents: &Contents<'_>, shape: &RelationShape) -> Result<()> {
+        let relation = contents.relation(shape)?;
+        let (suid, database) = (relation.suid, contents.database.id);
+        match self {
+            Self::RewriteChildren(names) => {
+                let tables = contents.manager.router.lookup(database, &names).await?.into_iter().flatten();
+                let rewrite = |table| match table {
+                    Table::Child(child) if child.parent.suid == suid => Some(set_all_tags(child)),
+                    _ => None,
+                };
+                // A child table whose name now belongs to a view or a relation is left over from a DROP that was not
+                // replicated.
+                let Database { relations, views, .. } = &*contents.database;
+                let hidden = names.into_iter().filter(|name| relations.contains_key(name) || views.contains_key(name));
+                let drops = hidden.map(|name| Change::DropTables { suid, names: vec![name] });
+                write(contents, tables.filter_map(rewrite).chain(drops).collect()).await
+            }
+            Self::RewriteRows(rows) => rewrite_rows(contents, shape, &rows).await,
+            Self::DropChildren(names) => write(contents, vec![Change::DropTables { suid, names }]).await,
+            Self::DeleteRows(rows) => {
+                if !relation.is_time_series() && contents.catalog.check_writable(database, suid).is_ok() {
+                    fail!(
+                        ObjectNotInPrerequisiteState,
+                        "cannot repair plain table \"{}\": both clusters own it",
+                        shape.name
+                    );
+                }
+                if matches!(contents.catalog.ownership(database, suid).role, Role::Unchecked | Role::Diverged) {
+                    fail!(
+                        ObjectNotInPrerequisiteState,
+                        "cannot repair plain table \"{}\": that would delete rows that a takeover missed; SHOW \
+                         REPLICAS explains how to save them",
+                        shape.name
+                    );
+                }
+                let (names, ordinals, keys) = index_tables(rows.iter().map(|(table, key)| (table.as_str(), *key)));
+                let changes = vec![Change::DeleteKeys { suid, ordinals, names, keys }];
+                contents.manager.router.write_all(WriteBatch { database, changes }).await?.total().map(drop)
+            }
+        }
+    }
+}
+
+async fn write(contents: &Contents<'_>, changes: Vec<Change>) -> Result<()> {
+    contents.manager.write(WriteBatch { database: contents.database.id, changes }).await?.total().map(drop)
+}
+
+fn set_all_tags(child: ChildTable) -> Change {
+    let ttl = (Ttl::TAG, child.ttl.map_or(Value::Null, Ttl::value));
+    let comment = (ChildTable::COMMENT_TAG, child.comment.map_or(Value::Null, Value::Text));
+    let values = child.parent.tags.iter().map(|tag| tag.id).zip(child.tags).chain([ttl, comment]).collect();
+    Change::SetTags { suid: child.parent.suid, name: child.name, values }
+}
+
+/// Returns the distinct table names of the given rows, the index of each row's table among them, and the keys.
+fn index_tables<'a>(rows: impl Iterator<Item = (&'a str, i64)>) -> (Vec<String>, Vec<u32>, Vec<i64>) {
+    let (mut names, mut known) = (Vec::new(), BTreeMap::new());
+    let index = |(table, key): (&'a str, i64)| {
+        let ordinal = *known.entry(table).or_insert_with(|| {
+            names.push(table.to_owned());
+            names.len() as u32 - 1
+        });
+        (ordinal, key)
+    };
+    let (ordinals, keys) = rows.map(index).unzip();
+    (names, ordinals, keys)
+}
+
+async fn rewrite_rows(contents: &Contents<'_>, shape: &RelationShape, rows: &[(String, i64)]) -> Result<()> {
+    let relation = contents.relation(shape)?;
+    let wanted: BTreeSet<(&str, i64)> = rows.iter().map(|(table, key)| (table.as_str(), *key)).collect();
+    let (tables, _, keys) = index_tables(wanted.iter().copied());
+    for (vgroup, request) in contents.row_scans(relation, &tables, TimeRange::of(keys)) {
+        let mut batches = contents.manager.router.scan(vgroup, request).await?;
+        while let Some(batch) = batches.try_next().await? {
+            let mask: Vec<bool> = row_keys(&batch).map(|row| wanted.contains(&row)).collect();
+            let batch =
+                arrow::compute::filter_record_batch(&batch, &BooleanArray::from(mask)).map_err(Error::internal)?;
+            if batch.num_rows() > 0 {
+                write(contents, vec![Change::Rows(row_batch(relation, &batch))]).await?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Converts scanned rows into a write of all their columns.
+fn row_batch(relation: &Relation, batch: &RecordBatch) -> RowBatch {
+    let (names, ordinals, keys) = index_tables(row_keys(batch));
+    let column = |(at, column): (usize, &Column)| WriteColumn {
+        id: column.id,
+        data_type: column.data_type,
+        values: batch.column(at + 2).clone(),
+        absent: None,
+    };
+    RowBatch {
+        suid: relation.suid,
+        version: relation.version,
+        ordinals: if names.len() == 1 { Vec::new() } else { ordinals },
+        tables: names.into_iter().map(|name| TableRef { name: name.into(), create: None }).collect(),
+        keys: Keys::Given(keys),
+        columns: value_columns(relation).enumerate().map(column).collect(),
+    }
+}

@@ -1,0 +1,87 @@
+//! Compares a sink with its source after a one-way replication link was restarted. See [`ContentCheck`].
+//!
+//! Differences are not repaired automatically. Rows that only the sink has may come from its own clients, so an
+//! operator must decide.
+
+use model::partner::{ContentCheck, PartnerChange};
+use model::verification::{Finding, FindingStatus, Verification};
+use model::{Catalog, DatabaseId, Result};
+use tokio::time::Instant;
+
+use crate::catalog::pairs::{ended, links};
+use crate::replication::link_requests::Party;
+use crate::replication::{AGAIN, ReplicationService, status};
+
+/// A failed comparison is retried after this multiple of the time that it took.
+const RETRY_PAUSE: u32 = 10;
+
+/// Returns whether a database still has to be compared with its source.
+pub(crate) fn is_check_pending(catalog: &Catalog, database: DatabaseId) -> bool {
+    catalog.partner(database).is_some_and(|partner| matches!(partner.check, ContentCheck::Pending(_)))
+}
+
+impl ReplicationService {
+    /// Compares the two sides once the initial copy is complete, and retries until the comparison has a result.
+    pub(crate) async fn run_restart_check(&self, database: DatabaseId) {
+        while is_check_pending(&self.context.catalog(), database) {
+            let mut pause = AGAIN;
+            // Ignore errors, because the status of the link shows why a copy fails.
+            if let Ok(Some(name)) = self.await_copy(database).await {
+                let (began, request) =
+                    (Instant::now(), Verification { replica: None, databases: vec![name], repair: false });
+                if let Err(error) = Box::pin(self.verify_replica(request)).await {
+                    tracing::warn!(%database, %error, "could not compare a database with its source");
+                }
+                pause += began.elapsed() * RETRY_PAUSE;
+            }
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    /// Waits for the initial copy. Returns the name of the database, or `None` while plain tables still have to be
+    /// replaced.
+    async fn await_copy(&self, database: DatabaseId) -> Result<Option<String>> {
+        let [own, source] = Party::both(&self.links, database).await?;
+        Box::pin(own.catch_up(&source, true)).await?;
+        let catalog = self.context.catalog();
+        let name = catalog.database_by_id(database).ok_or_else(ended)?.name.clone();
+        Ok((!status::holds_table_back(&catalog, database)).then_some(name))
+    }
+
+    /// Records the result of a VERIFY REPLICA for a database whose content check is not done yet. `before` is the catalog
+    /// from before the comparison.
+    pub(super) async fn record_check(
+        &self,
+        before: &Catalog,
+        database: DatabaseId,
+        findings: &[Finding],
+    ) -> Result<()> {
+        let catalog = self.context.catalog();
+        let Some((partner, inbound)) = catalog.partner(database).zip(before.inbound(database)) else { return Ok(()) };
+        let first = |status| {
+            let Finding { table, detail, .. } = findings.iter().find(|finding| finding.status == status)?;
+            Some(table.as_ref().map_or_else(|| detail.clone(), |table| format!("\"{table}\": {detail}")))
+        };
+        let check = match (&partner.check, first(FindingStatus::Different), first(FindingStatus::Unknown)) {
+            (ContentCheck::Done, ..) | (ContentCheck::Different(_), None, Some(_)) => return Ok(()),
+            (_, Some(difference), _) => ContentCheck::Different(difference),
+            (_, None, Some(why)) => ContentCheck::Pending(Some(why)),
+            (_, None, None) => ContentCheck::Done,
+        };
+        if check != partner.check {
+            self.changes.define(PartnerChange::Checked(inbound.link, check).into()).await?;
+        }
+        Ok(())
+    }
+
+    /// Runs ALTER REPLICA … ACCEPT DIFFERENCES.
+    pub(crate) async fn accept_differences(&self, replica: &str) -> Result<()> {
+        let catalog = self.context.catalog();
+        for (database, inbound) in links(&catalog, replica) {
+            if catalog.partner(database).is_some_and(|partner| partner.check != ContentCheck::Done) {
+                self.changes.define(PartnerChange::Checked(inbound.link, ContentCheck::Done).into()).await?;
+            }
+        }
+        Ok(())
+    }
+}

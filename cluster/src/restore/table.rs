@@ -1,0 +1,420 @@
+//! Runs RESTORE TABLE on the dnode that received it.
+//!
+//! Each vgroup that has rows of the table is restored in a scratch folder, one at a time. Its rows are then written to
+//! the new table as ordinary writes, so they reach replicas, WAL archives and replication links in the usual way.
+//!
+//! A restore that fails or is cancelled drops the new table. Start reading at [`restore_table`].
+
+use std::sync::Arc;
+
+use archive::{Archive, Route, time};
+use arrow::array::{ArrayRef, AsArray, RecordBatch};
+use arrow::datatypes::{DataType as Arrow, Int64Type};
+use futures::future::BoxFuture;
+use model::backup::{RestoreOptions, TableRestore};
+use model::catalog::{CatalogChange, Database, Defined, RelationChange, Vgroup};
+use model::options::CacheModel;
+use model::recovery::{Restore, Slice};
+use model::scan::{Order, Output, RowsRequest, ScanRequest, Series, TagsRequest};
+use model::schema::{ChildTable, Column, Relation, RelationKind};
+use model::write::{Change, Keys, NewTable, RowBatch, TableRef, WriteBatch, WriteColumn};
+use model::{ColumnId, DatabaseId, Error, Result, SqlState, TimeRange, VgroupId, error, fail};
+use storage::vnode::{Batches, SeriesInfo, Vnode};
+
+use super::RestoreService;
+use super::vnode_builder::Builder;
+use crate::catalog::check_table_name;
+use crate::replication::links::LinkManager;
+use crate::routing::Router;
+use crate::vnodes::files::on_disk;
+
+/// The name prefix of a super table while it is being restored.
+const UNFINISHED: &str = "restoring_";
+
+/// Rows are batched into writes of about this size.
+const WRITE_BYTES: usize = 4 << 20;
+
+/// The vgroup id of the vnodes in the scratch folder. No real vnode has this id, so their metrics stay separate.
+const SCRATCH: VgroupId = VgroupId::MNODE;
+
+/// Restores one table, as of the end of a restore plan, into the database `into`. Returns the notices for the client.
+pub(super) async fn restore_table(
+    service: &Arc<RestoreService>,
+    (archive, route): (Archive, Route),
+    options: &RestoreOptions,
+    (into, table): (&str, &TableRestore),
+) -> Result<Vec<String>> {
+    let (slice, reached_ms) = (route.slice(), route.reached_ms());
+    let database = check_destination(&service.router, &slice.database, into, table).await?;
+    let suids = slice.database.relations.values().map(|relation| (relation.suid, relation.suid)).collect();
+    let (options, point) = (options.clone(), route.point());
+    let restore = Arc::new(Restore { options, point, slice, suids, follow: None, built: Default::default() });
+    let builder = Builder { service, restore: &restore, archive, route, tally: Arc::default() };
+    let mut copy =
+        TableCopy { service, slice: &restore.slice, reached_ms, table, database, notes: Vec::new(), undo: None };
+    let copied = copy.run(&builder).await;
+    match (copied, copy.undo.take()) {
+        (Ok(()), _) => Ok(std::mem::take(&mut copy.notes)),
+        (Err(error), None) => Err(error),
+        (Err(error), Some(undo)) => Err(match undo.await {
+            Ok(()) => error,
+            Err(kept) => error.with_hint(format!("Drop the incomplete table, which could not be removed: {kept}")),
+        }),
+    }
+}
+
+/// Checks the name and the database of the new table before anything is downloaded. Returns the database.
+async fn check_destination(
+    router: &Router,
+    source: &Database,
+    into: &str,
+    table: &TableRestore,
+) -> Result<Arc<Database>> {
+    let Some(database) = router.refresh().await?.database(into).cloned() else {
+        return Err(error!(InvalidCatalogName, "database \"{into}\" does not exist")
+            .with_hint("Create it, or name another one: RESTORE TABLE … AS database.table"));
+    };
+    if source.views.contains_key(&table.name) {
+        return Err(
+            error!(WrongObjectType, "\"{}\" is a view", table.name).with_hint("Use RESTORE DATABASE to restore views")
+        );
+    }
+    let (old, new) = (source.options.precision, database.options.precision);
+    if old != new {
+        return Err(error!(DatatypeMismatch, "database \"{into}\" has PRECISION '{}', unlike the backup", new.name())
+            .with_hint(format!("Restore the table into a database with PRECISION '{}'", old.name())));
+    }
+    let found = router.lookup(database.id, std::slice::from_ref(&table.new_name)).await?;
+    if found.iter().any(Option::is_some) || database.views.contains_key(&table.new_name) {
+        return Err(error!(DuplicateTable, "relation \"{}\" already exists", table.new_name)
+            .with_hint("Drop it first, or restore under another name with RESTORE TABLE … AS"));
+    }
+    Ok(database)
+}
+
+async fn write(links: &LinkManager, database: DatabaseId, changes: Vec<Change>) -> Result<()> {
+    links.write(WriteBatch { database, changes }).await?.total().map(drop)
+}
+
+/// Reads the next batch of a scan on a blocking thread.
+async fn next_batch(mut batches: Batches) -> Result<Option<(RecordBatch, Batches)>> {
+    on_disk(move || Ok(batches.next().transpose()?.map(|batch| (batch, batches)))).await
+}
+
+/// The mapping from a relation in the backup to the relation that receives its rows.
+struct Mapping {
+    source: Arc<Relation>,
+    target: Arc<Relation>,
+    /// The tables of `source` that are restored.
+    series: Series,
+    /// The non-key columns of `target`, each with the id of the matching column in `source`.
+    columns: Vec<(ColumnId, Column)>,
+    /// The tags of `target`, each with the id of the matching tag in `source`.
+    tags: Vec<(ColumnId, Column)>,
+    /// The prefix for the names of child tables, if a whole super table is restored.
+    child_prefix: Option<String>,
+}
+
+/// The state of a running RESTORE TABLE.
+struct TableCopy<'a> {
+    service: &'a Arc<RestoreService>,
+    slice: &'a Slice,
+    reached_ms: i64,
+    table: &'a TableRestore,
+    /// The database that receives the table.
+    database: Arc<Database>,
+    notes: Vec<String>,
+    /// A future that drops the tables created so far.
+    undo: Option<BoxFuture<'static, Result<()>>>,
+}
+
+impl Drop for TableCopy<'_> {
+    /// Drops the incomplete table in the background if the statement was cancelled.
+    fn drop(&mut self) {
+        if let Some((undo, runtime)) = self.undo.take().zip(tokio::runtime::Handle::try_current().ok()) {
+            runtime.spawn(async move {
+                if let Err(error) = undo.await {
+                    tracing::warn!(%error, "could not drop the incomplete table of a cancelled RESTORE TABLE");
+                }
+            });
+        }
+    }
+}
+
+impl TableCopy<'_> {
+    async fn run(&mut self, builder: &Builder<'_>) -> Result<()> {
+        let (slice, table) = (self.slice, self.table);
+        let is_super = slice.database.relations.get(&table.name).is_some_and(|of| of.kind == RelationKind::Super);
+        let hash = model::hash::table_hash(&table.name);
+        let (mut known, mut rows, mut expired) = (None, 0, 0);
+        for vgroup in &slice.vgroups {
+            if !is_super && !(vgroup.hash_begin..=vgroup.hash_end).contains(&hash) {
+                continue;
+            }
+            let _turn = builder.service.rebuilding.acquire().await;
+            let (draft, damaged) = builder.draft(&Vgroup { id: SCRATCH, ..vgroup.clone() }).await?;
+            self.notes.extend(damaged);
+            // Flush first, because its memtable counts against the dnode's budget, which the writes below need.
+            let draft = on_disk(move || draft.vnode.flush().map(|_| draft)).await?;
+            let mapping = match known.take() {
+                Some(mapping) => mapping,
+                None => self.prepare(&draft.vnode).await?,
+            };
+            if mapping.source.kind == RelationKind::Super {
+                self.copy_children(&mapping, &draft.vnode).await?;
+            }
+            let copied = self.copy_rows(&mapping, &draft.vnode).await?;
+            (known, rows, expired) = (Some(mapping), rows + copied.0, expired + copied.1);
+        }
+        if let Some(Mapping { target, .. }) = known.filter(|_| is_super) {
+            let change = RelationChange::Rename(table.new_name.clone());
+            self.service
+                .changes
+                .define(CatalogChange::AlterRelation { suid: target.suid, version: target.version, change })
+                .await?;
+        }
+        self.notes.push(format!(
+            "restored {rows} rows into table \"{}\" of database \"{}\"",
+            table.new_name, self.database.name
+        ));
+        if expired > 0 {
+            self.notes.push(format!("{expired} restored rows are older than KEEP allows, and expire immediately"));
+        }
+        Ok(())
+    }
+
+    /// Finds the table in the backup and creates the relation that receives its rows, unless that is an existing super
+    /// table.
+    async fn prepare(&mut self, vnode: &Vnode) -> Result<Mapping> {
+        let TableRestore { name, new_name, child_prefix } = self.table;
+        let relations = &self.slice.database.relations;
+        let child = vnode.lookup(std::slice::from_ref(name)).pop().flatten();
+        let parent = || relations.get_by_suid(child.as_ref()?.suid);
+        let Some(source) = relations.get(name).or_else(parent).cloned() else {
+            let (database, then) = (&self.slice.database.name, time(self.reached_ms));
+            return Err(error!(UndefinedTable, "database \"{database}\" had no table \"{name}\" as of {then}")
+                .with_hint("Use SHOW ARCHIVED DDL to find a time before the DROP, and pass it to TO TIMESTAMP"));
+        };
+        let (is_child, mut prefix) = (source.name != *name, None);
+        if child_prefix.is_some() && (is_child || source.kind != RelationKind::Super) {
+            fail!(WrongObjectType, "CHILD_PREFIX requires a super table, but \"{name}\" is not one");
+        }
+        let target = match self.database.relations.get(&source.name).cloned() {
+            Some(existing) if is_child && existing.kind == RelationKind::Super => existing,
+            _ if is_child => {
+                self.notes.push(format!("created super table \"{}\" with only this child table", source.name));
+                self.create_relation(&source, &source.name).await?
+            }
+            original if source.kind == RelationKind::Super => {
+                // Child table names are unique within a database, so they need a prefix if the original super table
+                // still exists.
+                let default = || original.map(|_| format!("{new_name}_")).unwrap_or_default();
+                let chosen = prefix.insert(child_prefix.clone().unwrap_or_else(default));
+                if !chosen.is_empty() {
+                    self.notes.push(format!("the names of the restored child tables begin with \"{chosen}\""));
+                }
+                // The super table gets its final name only when it is complete.
+                let temporary = format!("{UNFINISHED}{:016x}", self.service.context.world.randomness.id());
+                self.create_relation(&source, &temporary).await?
+            }
+            _ => self.create_relation(&source, new_name).await?,
+        };
+        let first = usize::from(source.is_time_series());
+        let columns = self.match_columns((&source, &source.columns[first..]), (&target, &target.columns[first..]))?;
+        let tags = self.match_columns((&source, &source.tags), (&target, &target.tags))?;
+        let series = if is_child { Series::Named([name.clone()].into()) } else { Series::All };
+        Ok(Mapping { source, target, series, columns, tags, child_prefix: prefix })
+    }
+
+    /// Creates a relation with the definition of `source`. Its SERIAL columns continue from the values in the backup.
+    async fn create_relation(&mut self, source: &Relation, name: &str) -> Result<Arc<Relation>> {
+        let position = |id: &ColumnId| u16::try_from(source.columns.iter().position(|column| column.id == *id)?).ok();
+        let change = CatalogChange::CreateRelation {
+            database: self.database.id,
+            name: name.to_owned(),
+            kind: source.kind,
+            columns: source.columns.clone(),
+            tags: source.tags.clone(),
+            primary_key: source.primary_key.iter().filter_map(position).collect(),
+            comment: source.comment.clone(),
+            if_not_exists: false,
+        };
+        let Defined::Relation(suid) = self.service.changes.define(change).await? else {
+            return Err(Error::internal("CREATE TABLE did not return a relation"));
+        };
+        let changes = Arc::clone(&self.service.changes);
+        self.undo = Some(Box::pin(async move { changes.define(CatalogChange::DropRelation { suid }).await.map(drop) }));
+        let Some(target) = self.service.context.catalog().relation(suid).map(|(_, relation)| Arc::clone(relation))
+        else {
+            fail!(UndefinedTable, "table \"{name}\" was dropped during the restore");
+        };
+        for (of, id, next) in &self.slice.numbers.serials {
+            if let Some(at) = position(id).filter(|_| *of == source.suid) {
+                let column = target.columns[usize::from(at)].id;
+                self.service
+                    .changes
+                    .define(CatalogChange::TakeSerials { suid, column, floor: *next, count: 0 })
+                    .await?;
+            }
+        }
+        Ok(target)
+    }
+
+    /// Matches the columns or tags in the backup with those that receive their values. An existing super table may have
+    /// been altered since the backup.
+    fn match_columns(
+        &mut self,
+        (source, old): (&Relation, &[Column]),
+        (target, new): (&Relation, &[Column]),
+    ) -> Result<Vec<(ColumnId, Column)>> {
+        let (precision, mut matched) = (self.database.options.precision, Vec::new());
+        // If this is still the same relation, match by id, because a column keeps its id when it is renamed.
+        let by_id = source.created_ms == target.created_ms;
+        for column in old {
+            let is_it = |now: &&Column| if by_id { now.id == column.id } else { now.name == column.name };
+            let Some(now) = new.iter().find(is_it) else {
+                self.notes.push(format!("skipped column \"{}\", which \"{}\" no longer has", column.name, target.name));
+                continue;
+            };
+            let (was, is) = (column.data_type, now.data_type);
+            if was.name() != is.name() || was.arrow(precision) != is.arrow(precision) || was.length() > is.length() {
+                return Err(error!(
+                    DatatypeMismatch,
+                    "column \"{}\" of \"{}\" is {was} in the backup, but is now {is}", now.name, target.name
+                )
+                .with_hint("Restore the table into another database: RESTORE TABLE … AS database.table"));
+            }
+            matched.push((column.id, now.clone()));
+        }
+        Ok(matched)
+    }
+
+    fn new_name(&self, mapping: &Mapping, old: &str) -> String {
+        mapping.child_prefix.as_ref().map_or_else(|| self.table.new_name.clone(), |prefix| format!("{prefix}{old}"))
+    }
+
+    /// Creates the child tables of a vnode with their tags and comments, including those without rows.
+    async fn copy_children(&mut self, mapping: &Mapping, vnode: &Arc<Vnode>) -> Result<()> {
+        let (database, suid) = (self.database.id, mapping.target.suid);
+        let (relation, precision) = (Arc::clone(&mapping.source), self.database.options.precision);
+        let request =
+            TagsRequest { relation, precision, tags: Vec::new(), series: mapping.series.clone(), bare: false };
+        let scanned = Arc::clone(vnode);
+        let mut batches = on_disk(move || scanned.scan(ScanRequest::Tags(request))).await?;
+        while let Some((batch, rest)) = next_batch(batches).await? {
+            batches = rest;
+            let names: Vec<String> = batch.column(1).as_string::<i32>().iter().flatten().map(str::to_owned).collect();
+            let describe = |child: SeriesInfo| {
+                let value =
+                    |old: &ColumnId| child.tags.iter().find(|(id, _)| id == old).map(|(_, value)| value.clone());
+                let mut tags: Vec<_> =
+                    mapping.tags.iter().filter_map(|(old, new)| Some((new.id, value(old)?))).collect();
+                tags.extend(child.tags.iter().find(|(id, _)| *id == ChildTable::COMMENT_TAG).cloned());
+                tags.sort_by_key(|(id, _)| *id);
+                NewTable { name: self.new_name(mapping, &child.name), tags }
+            };
+            let tables: Vec<NewTable> = vnode.lookup(&names).into_iter().flatten().map(describe).collect();
+            tables.iter().try_for_each(|table| check_table_name(&table.name))?;
+            let created =
+                write(&self.service.links, database, vec![Change::CreateTables { suid, tables, if_not_exists: false }]);
+            created.await.map_err(|error| match error.state() {
+                SqlState::DuplicateTable if mapping.child_prefix.is_some() => {
+                    let is_unfinished = |of: &&Arc<Relation>| of.name.starts_with(UNFINISHED) && of.suid != suid;
+                    error.with_hint(match self.database.relations.values().find(is_unfinished) {
+                        Some(other) => format!(
+                            "Another RESTORE TABLE is unfinished. If it was interrupted, run DROP STABLE {} and retry",
+                            other.name
+                        ),
+                        None => "WITH (CHILD_PREFIX = '…') gives the child tables other names".to_owned(),
+                    })
+                }
+                _ => error,
+            })?;
+        }
+        if self.undo.is_none() {
+            let (links, names) = (Arc::clone(&self.service.links), vec![self.table.new_name.clone()]);
+            let undo = async move { write(&links, database, vec![Change::DropTables { suid, names }]).await };
+            self.undo = Some(Box::pin(undo));
+        }
+        Ok(())
+    }
+
+    /// Copies the table's rows from a restored vnode. Returns the number of rows, and how many of them are now older
+    /// than KEEP.
+    async fn copy_rows(&mut self, mapping: &Mapping, vnode: &Arc<Vnode>) -> Result<(usize, usize)> {
+        let (source, database) = (&mapping.source, self.database.id);
+        let columns = mapping.columns.iter().map(|(id, _)| Output::Column(*id));
+        // Skip rows that had already expired at the restore time. They may still be in the files.
+        let min = self.slice.database.options.keep_floor(self.reached_ms);
+        let request = RowsRequest {
+            relation: Arc::clone(source),
+            precision: self.database.options.precision,
+            output: [Output::TableName, Output::Column(ColumnId::KEY)].into_iter().chain(columns).collect(),
+            series: mapping.series.clone(),
+            range: if source.is_time_series() { TimeRange { min, ..TimeRange::ALL } } else { TimeRange::ALL },
+            filters: Vec::new(),
+            conditions: Vec::new(),
+            order: Order::SeriesTime,
+            limit: None,
+            overlay: Vec::new(),
+            cachemodel: CacheModel::None,
+        };
+        let floor = self.service.context.catalog().keep_floor(
+            &self.database,
+            mapping.target.suid,
+            self.service.context.time_ms(),
+        );
+        let scanned = Arc::clone(vnode);
+        let mut batches = on_disk(move || scanned.scan(ScanRequest::Rows(request))).await?;
+        let (mut changes, mut bytes, mut count, mut expired) = (Vec::new(), 0, 0, 0);
+        while let Some((batch, rest)) = next_batch(batches).await? {
+            batches = rest;
+            if batch.num_rows() == 0 {
+                continue;
+            }
+            let rows = self.row_batch(mapping, &batch)?;
+            if let Keys::Given(ticks) = &rows.keys {
+                expired += ticks.iter().filter(|tick| **tick < floor).count();
+            }
+            (bytes, count) = (bytes + rows.bytes(), count + rows.rows());
+            changes.push(Change::Rows(rows));
+            if bytes >= WRITE_BYTES {
+                write(&self.service.links, database, std::mem::take(&mut changes)).await?;
+                bytes = 0;
+            }
+        }
+        if !changes.is_empty() {
+            write(&self.service.links, database, changes).await?;
+        }
+        Ok((count, expired))
+    }
+
+    /// Converts a scanned batch into rows to write. The batch holds the table name, the key and the columns, ordered by
+    /// table.
+    fn row_batch(&self, mapping: &Mapping, batch: &RecordBatch) -> Result<RowBatch> {
+        let (mut tables, mut ordinals, mut last) = (Vec::new(), Vec::with_capacity(batch.num_rows()), None);
+        for name in batch.column(0).as_string::<i32>().iter().flatten() {
+            if last.replace(name) != Some(name) {
+                tables.push(TableRef { name: self.new_name(mapping, name).into(), create: None });
+            }
+            ordinals.push(tables.len() as u32 - 1);
+        }
+        if tables.len() == 1 {
+            ordinals.clear();
+        }
+        let keys = if mapping.target.is_time_series() {
+            let ticks = arrow::compute::cast(batch.column(1), &Arrow::Int64).map_err(Error::internal)?;
+            Keys::Given(ticks.as_primitive::<Int64Type>().values().to_vec())
+        } else {
+            Keys::Assigned(batch.num_rows())
+        };
+        let column = |((_, column), values): (&(ColumnId, Column), &ArrayRef)| WriteColumn {
+            id: column.id,
+            data_type: column.data_type,
+            values: Arc::clone(values),
+            absent: None,
+        };
+        let columns = mapping.columns.iter().zip(&batch.columns()[2..]).map(column).collect();
+        Ok(RowBatch { suid: mapping.target.suid, version: mapping.target.version, tables, ordinals, keys, columns })
+    }
+}

@@ -1,0 +1,88 @@
+//! Tracks whether the mnode group has a leader with a quorum.
+//!
+//! Each dnode checks periodically, so that `/health` and logins get the answer without waiting. Local Raft state is not
+//! enough: a partitioned leader still believes that it leads, and so do the followers that can reach it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use model::{Error, VgroupId};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::Router;
+use crate::peers::{Request, Response};
+use crate::raft::group::Lost;
+
+/// The interval between two health checks.
+const LOOK: Duration = Duration::from_secs(1);
+
+/// The timeout for the leader's response.
+const ANSWER_MAX: Duration = Duration::from_secs(2);
+
+/// The time for which checks may fail before the problem is reported. An election takes a second or two.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// The result of the recent health checks of the mnode group.
+pub(super) struct Contact {
+    heard: Mutex<Instant>,
+    /// The reason why there is no leader, once that has lasted longer than the grace period.
+    lost: Mutex<Option<Error>>,
+}
+
+impl Default for Contact {
+    fn default() -> Self {
+        Self { heard: Mutex::new(Instant::now()), lost: Mutex::default() }
+    }
+}
+
+impl Router {
+    /// Checks the health of the mnode group periodically until shutdown.
+    pub(crate) async fn monitor_mnode(self: Arc<Self>) {
+        let mut stop = self.context.stop.subscribe();
+        loop {
+            tokio::select! {
+                biased;
+                _ = stop.wait_for(|stop| *stop) => return,
+                () = self.check_mnode() => {}
+            }
+            tokio::select! {
+                biased;
+                _ = stop.wait_for(|stop| *stop) => return,
+                () = tokio::time::sleep(LOOK) => {}
+            }
+        }
+    }
+
+    async fn check_mnode(&self) {
+        let contact = &self.contact;
+        if matches!(tokio::time::timeout(ANSWER_MAX, self.is_led()).await, Ok(true)) {
+            *contact.heard.lock() = Instant::now();
+            if contact.lost.lock().take().is_some() {
+                tracing::info!("the mnode group has a leader again");
+            }
+        } else if contact.heard.lock().elapsed() > PATIENCE {
+            let why = self.no_leader(VgroupId::MNODE).await;
+            if contact.lost.lock().replace(why.clone()).is_none() {
+                tracing::error!(%why, "the mnode group has no leader: DDL fails and only superusers can log in");
+            }
+        }
+    }
+
+    async fn is_led(&self) -> bool {
+        match self.context.mnode.barrier().await {
+            Ok(_) => true,
+            Err(Lost::NotLeader(Some(leader))) if leader.dnode != self.context.dnode() => {
+                let asked = self.context.world.network.call(&leader.endpoint, Request::Barrier(VgroupId::MNODE)).await;
+                matches!(asked, Ok(Response::Index(_)))
+            }
+            Err(_) => false,
+        }
+    }
+
+    /// Returns a 57P03 error if the mnode group has had no leader for several seconds. The local catalog may then be
+    /// stale.
+    pub(crate) fn leaderless(&self) -> Option<Error> {
+        self.contact.lost.lock().clone()
+    }
+}

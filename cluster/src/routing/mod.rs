@@ -1,0 +1,211 @@
+//! Routes each request to the leader of its Raft group, on this dnode or another, and retries it if the leadership has
+//! moved.
+
+pub(crate) mod catalog;
+mod leaders;
+mod meta_health;
+mod read;
+pub(crate) mod read_index;
+mod sharding;
+mod write;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use model::catalog::{Catalog, Database};
+use model::{DatabaseId, DnodeId, Error, Result, VgroupId, error};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::catalog::split::gone;
+use crate::clock::ClusterClock;
+use crate::context::DnodeContext;
+use crate::local_storage::LocalStorage;
+use crate::peers::{Request, Response, Unreachable};
+use crate::raft::types::Member;
+use crate::vnodes::VnodeManager;
+use leaders::Leaders;
+use meta_health::Contact;
+
+/// The maximum time that a dnode may take to respond before it is reported to a client as unreachable.
+const ANSWER_MAX: Duration = Duration::from_millis(500);
+
+/// The delay between two attempts to find a leader.
+const LOOK_AGAIN: Duration = Duration::from_millis(10);
+
+/// The interval at which a pending request checks whether its recipient is still the leader.
+const LOOK_AFTER_LEADER: Duration = Duration::from_millis(50);
+
+/// Sends catalog changes, writes, lookups and scans to the leader of the Raft group that they concern.
+pub(crate) struct Router {
+    /// The cached leaders of the vgroups that have no replica on this dnode.
+    leaders: Leaders,
+    /// Vgroups on which a write is waiting for a split to finish, with their databases.
+    splitting: Mutex<BTreeMap<VgroupId, DatabaseId>>,
+    /// Tracks whether the mnode group has a leader.
+    contact: Contact,
+    vnodes: Arc<VnodeManager>,
+    clock: Arc<ClusterClock>,
+    storage: Arc<LocalStorage>,
+    context: Arc<DnodeContext>,
+}
+
+impl Router {
+    pub(crate) fn new(
+        context: &Arc<DnodeContext>,
+        storage: &Arc<LocalStorage>,
+        clock: &Arc<ClusterClock>,
+        vnodes: &Arc<VnodeManager>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            leaders: Leaders::default(),
+            splitting: Mutex::default(),
+            contact: Contact::default(),
+            vnodes: Arc::clone(vnodes),
+            clock: Arc::clone(clock),
+            storage: Arc::clone(storage),
+            context: Arc::clone(context),
+        })
+    }
+
+    /// Returns those of `dnodes` that are unreachable, and whether any reachable replica of `group` may have lost
+    /// unsynced entries.
+    pub(crate) async fn absent(&self, dnodes: &[Member], group: VgroupId) -> (Vec<Member>, bool) {
+        let others: Vec<&Member> = dnodes.iter().filter(|peer| peer.dnode != self.context.dnode()).collect();
+        let asked = others.iter().map(|peer| {
+            let answer = self.context.world.network.call(&peer.endpoint, Request::Status);
+            tokio::time::timeout(ANSWER_MAX, answer)
+        });
+        let mut in_doubt = self.vnodes.replica(group).is_some_and(|own| own.group.role() == "unsynced");
+        let mut absent = Vec::new();
+        for (peer, answer) in others.iter().zip(join_all(asked).await) {
+            match answer {
+                Ok(Ok(Response::Status(said))) => {
+                    in_doubt |= said.vnodes.iter().any(|of| of.vgroup == group && of.role == "unsynced");
+                }
+                Ok(Ok(_)) => {}
+                _ => absent.push((*peer).clone()),
+            }
+        }
+        (absent, in_doubt)
+    }
+
+    /// Fails if a vgroup is no longer in the catalog, because it will then never have a leader.
+    pub(crate) fn present(&self, vgroup: VgroupId) -> Result<()> {
+        let there = vgroup == VgroupId::MNODE || self.context.catalog().vgroups.contains_key(&vgroup);
+        if there { Ok(()) } else { Err(gone(vgroup)) }
+    }
+
+    /// Returns the 57P03 error for a group without a leader. Probes its replicas, so that the message can name the
+    /// unreachable dnodes.
+    pub(crate) async fn no_leader(&self, group: VgroupId) -> Error {
+        if let Some(fault) = self.vnodes.broken(group) {
+            let error = error!(CannotConnectNow, "vgroup {} is not open on this dnode", group.0);
+            return error.with_detail(fault.why).with_hint(fault.way_out);
+        }
+        let dnodes = match group {
+            VgroupId::MNODE => self.context.mnode().voting(),
+            _ => self.context.carriers(group).into_values().collect(),
+        };
+        let what = if group == VgroupId::MNODE { "the mnode group".to_owned() } else { format!("vgroup {}", group.0) };
+        let list = |dnodes: &[Member]| dnodes.iter().map(Member::to_string).collect::<Vec<_>>().join(", ");
+        let (absent, in_doubt) = self.absent(&dnodes, group).await;
+        let verb = if absent.len() == 1 { "is" } else { "are" };
+        let why = match absent.is_empty() {
+            true => String::new(),
+            false => format!(": {} {verb} unreachable", list(&absent)),
+        };
+        let error = match in_doubt && !absent.is_empty() {
+            true => error!(CannotConnectNow, "{what} is waiting for all its replicas after a power failure{why}"),
+            false => error!(CannotConnectNow, "{what} has no leader right now{why}"),
+        };
+        let hint = match group {
+            _ if !in_doubt && absent.len() * 2 < dnodes.len() => {
+                "Retry. If the error persists, check SHOW DNODES for offline dnodes".to_owned()
+            }
+            VgroupId::MNODE => {
+                "Start the unreachable dnodes. If they are permanently lost, see `marigraph restore --help`".to_owned()
+            }
+            _ => format!(
+                "Start the unreachable dnodes. If they are permanently lost, run RESTORE VGROUP {} ACCEPT DATA \
+                 LOSS to continue without them",
+                group.0
+            ),
+        };
+        error.with_detail(format!("Its replicas are on {}", list(&dnodes))).with_hint(hint)
+    }
+
+    /// Returns the leader of a vgroup as the local replica knows it. Otherwise guesses one of the replicas on other
+    /// dnodes, given the number of attempts so far (`tried`).
+    fn leader_of(&self, vgroup: VgroupId, tried: usize) -> Option<Member> {
+        if let Some(leader) = self.vnodes.replica(vgroup).and_then(|replica| replica.group.leader()) {
+            return Some(leader);
+        }
+        let catalog = self.context.catalog();
+        let replicas: Vec<DnodeId> = catalog.vgroups.get(&vgroup)?.vnodes().map(|replica| replica.dnode).collect();
+        let dnode = self.guess(vgroup, &replicas, tried)?;
+        let endpoint = catalog.dnodes.get(&dnode)?.endpoint.clone();
+        (dnode != self.context.dnode()).then_some(Member { dnode, endpoint })
+    }
+
+    /// Awaits a response from `member`, but gives up once another dnode is known to lead the vgroup. A leader that
+    /// hangs is replaced long before it is detected as unreachable.
+    async fn while_leading<T>(
+        &self,
+        vgroup: VgroupId,
+        member: &Member,
+        asked: impl Future<Output = std::result::Result<T, Unreachable>>,
+    ) -> std::result::Result<T, Unreachable> {
+        let replaced = async {
+            loop {
+                tokio::time::sleep(LOOK_AFTER_LEADER).await;
+                let leader = match (vgroup, self.vnodes.replica(vgroup)) {
+                    (VgroupId::MNODE, _) => self.context.mnode().leader(),
+                    (_, Some(replica)) => replica.group.leader(),
+                    (_, None) => return self.led_by_another(vgroup, member).await,
+                };
+                if leader.is_some_and(|leader| leader.dnode != member.dnode) {
+                    return;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            answer = asked => answer,
+            () = replaced => {
+                let why = "another dnode has become the leader".to_owned();
+                Err(Unreachable { endpoint: member.endpoint.clone(), why, sent: true })
+            }
+        }
+    }
+
+    /// Sends an idempotent request to the leader of a vgroup on another dnode, and retries until `deadline`. Never
+    /// returns `NotLeader`. Fails if the leader rejects the request or no leader is reached.
+    async fn ask(&self, vgroup: VgroupId, request: &Request, deadline: Instant) -> Result<Response> {
+        for tried in 0.. {
+            if let Some(member) = self.leader_of(vgroup, tried) {
+                let asked = self.context.world.network.call(&member.endpoint, request.clone());
+                match self.while_leading(vgroup, &member, asked).await {
+                    Ok(Response::NotLeader(_)) | Err(_) => {}
+                    Ok(Response::Failed(refusal)) if refusal.moves_on() || refusal.disowns() => {}
+                    Ok(Response::Failed(refusal)) => return Err(refusal.into()),
+                    Ok(response) => return Ok(response),
+                }
+            }
+            self.context.running()?;
+            self.present(vgroup)?;
+            if Instant::now() > deadline {
+                break;
+            }
+            tokio::time::sleep(LOOK_AGAIN).await;
+        }
+        Err(self.no_leader(vgroup).await)
+    }
+}
+
+/// Returns the database with this id. Fails with 3D000 if it does not exist.
+pub(crate) fn database(catalog: &Catalog, id: DatabaseId) -> Result<&Arc<Database>> {
+    catalog.database_by_id(id).ok_or_else(|| error!(InvalidCatalogName, "database {id} does not exist"))
+}

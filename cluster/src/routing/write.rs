@@ -1,0 +1,337 @@
+//! Executes writes. Each vgroup's shard batch is split into entry batches, and each of those is identified by a writer
+//! id and a sequence number. It is sent to the leader until it is applied or rejected, or until its outcome can no
+//! longer be determined.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use model::catalog::Vgroup;
+use model::command::{Applied, Operation, Rejection, Stamp};
+use model::write::{Effect, Outcome, Share, WriteBatch};
+use model::{Catalog, DatabaseId, Error, Result, Suid, VgroupId, error};
+use tokio::time::Instant;
+
+use super::sharding::{split, split_again};
+use super::{LOOK_AGAIN, Router};
+use crate::catalog::split::gone;
+use crate::peers::{Request, Response, Written};
+use crate::raft::group::{Lost, Pending};
+use crate::vgroup::Replica;
+use crate::vgroup::part::{PART_BYTES_MAX, Part, Step, bytes_of, cut};
+use crate::vgroup::replica::{NotWritten, applied};
+
+/// The maximum number of retries for an entry batch whose table lookup was stale. A retry fails again only if another
+/// table is dropped concurrently.
+const STALE_MAX: usize = 8;
+
+/// The maximum time that a write waits for a vgroup split to finish.
+const SPLIT_MAX: Duration = Duration::from_secs(60);
+
+/// The result of proposing an entry batch to a local replica.
+type Proposed = Result<(Arc<Replica>, Pending), NotWritten>;
+
+/// A guard that marks a vgroup as paused for a split while a write is waiting for it.
+struct Waiting<'a>(&'a Router, VgroupId);
+
+impl<'a> Waiting<'a> {
+    fn new(router: &'a Router, vgroup: &Vgroup) -> Self {
+        router.splitting.lock().insert(vgroup.id, vgroup.database);
+        Self(router, vgroup.id)
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.splitting.lock().remove(&self.1);
+    }
+}
+
+/// The outcome of one attempt to write an entry batch.
+enum Attempt {
+    Applied(Applied),
+    /// This attempt was rejected and certainly not applied.
+    Refused(Error),
+    /// This attempt did not reach a leader, but a retry may succeed.
+    NotLed,
+    /// This attempt may or may not have been applied.
+    Unknown(String),
+}
+
+impl Router {
+    /// Writes a batch to all vgroups concerned, concurrently and with backpressure. Returns the outcome for each
+    /// vgroup.
+    pub(crate) async fn write_all(&self, batch: WriteBatch) -> Result<Outcome> {
+        // Wait for a split before reserving memory. A write that waits while it holds a reservation blocks other
+        // writes.
+        let begun = Instant::now();
+        while self.splitting.lock().values().any(|of| *of == batch.database) && begun.elapsed() < SPLIT_MAX {
+            tokio::time::sleep(LOOK_AGAIN).await;
+        }
+        let catalog = self.context.catalog();
+        let database = batch.database;
+        let shares = split(&catalog, batch)?;
+        let led_here = |vgroup: &VgroupId| self.vnodes.replica(*vgroup).is_some_and(|own| own.group.is_leader());
+        let (here, there): (Vec<_>, Vec<_>) = shares.into_iter().partition(|(vgroup, _)| led_here(vgroup));
+        here.iter().try_for_each(|(_, steps)| self.storage.has_space(steps))?;
+        let bytes = |shares: &[(VgroupId, Vec<Step>)]| shares.iter().map(|(_, steps)| bytes_of(steps)).sum::<u64>();
+        let passage = match bytes(&there) {
+            0 => None,
+            bytes => self.storage.passage(bytes).await,
+        };
+        let room = match bytes(&here) {
+            0 => None,
+            bytes => Some(self.storage.room(bytes, self.context.deadline()).await?),
+        };
+        // Release each reservation as soon as its own shard batches are done. A write must not hold memtable space here
+        // while it waits for space on another dnode.
+        let here = async {
+            let shares = self.write_shares(&catalog, database, here).await;
+            drop(room);
+            shares
+        };
+        let there = async {
+            let shares = self.write_shares(&catalog, database, there).await;
+            drop(passage);
+            shares
+        };
+        let (mut shares, others) = futures::future::join(here, there).await;
+        shares.extend(others);
+        shares.sort_by_key(|share| share.vgroup);
+        Ok(Outcome { shares })
+    }
+
+    async fn write_shares(
+        &self,
+        catalog: &Catalog,
+        database: DatabaseId,
+        shares: Vec<(VgroupId, Vec<Step>)>,
+    ) -> Vec<Share> {
+        let writes = shares.into_iter().map(|(vgroup, steps)| async move {
+            Share { vgroup, result: self.write_share(catalog, database, vgroup, steps).await }
+        });
+        join_all(writes).await
+    }
+
+    async fn write_share(
+        &self,
+        catalog: &Catalog,
+        database: DatabaseId,
+        vgroup: VgroupId,
+        steps: Vec<Step>,
+    ) -> Result<Effect> {
+        let Some(own) = catalog.vgroups.get(&vgroup) else { return Err(gone(vgroup)) };
+        let part = |steps| Part { stamp: self.stamp(), database, epoch: own.epoch, steps };
+        let parts: Vec<Part> = cut(steps, PART_BYTES_MAX).into_iter().map(part).collect();
+        let of = parts.len();
+        let mut total = Effect::default();
+        // Propose all entry batches in order before awaiting the first response. One that fails is retried on its own.
+        let mut proposed = Vec::with_capacity(of);
+        for part in parts {
+            let first = self.propose_here(vgroup, &part).await;
+            proposed.push((part, first));
+        }
+        for (done, (part, first)) in proposed.into_iter().enumerate() {
+            match self.finish(own, part, first).await {
+                Ok(effect) => add(&mut total, effect),
+                Err(error) if done == 0 && of == 1 => return Err(error),
+                Err(error) => {
+                    let message = format!(
+                        "The write was larger than one log entry: {done} of {of} parts were applied ({} rows) \
+                         before this error",
+                        total.written
+                    );
+                    return Err(if error.fields().detail.is_some() { error } else { error.with_detail(message) });
+                }
+            }
+        }
+        Ok(total)
+    }
+
+    /// Returns a stamp with this process's writer id and its next sequence number. The leader adds the timestamp.
+    fn stamp(&self) -> Stamp {
+        let (writer, seq) = self.context.next_seq();
+        Stamp { hlc: 0, origin: 0, writer, seq }
+    }
+
+    /// Proposes an entry batch to the local replica, if there is one and it is the leader.
+    async fn propose_here(&self, vgroup: VgroupId, part: &Part) -> Option<Proposed> {
+        let replica = self.vnodes.replica(vgroup)?;
+        if let Some(error) = replica.broken() {
+            return Some(Err(NotWritten::Refused(error)));
+        }
+        if !replica.group.is_leader() {
+            return None;
+        }
+        let proposed = replica.propose(part, self.keep_floors(part)).await;
+        Some(proposed.map(|pending| (replica, pending)))
+    }
+
+    /// Retries an entry batch until its outcome is known or the deadline passes. `first` is an attempt that was already
+    /// proposed.
+    async fn finish(&self, own: &Vgroup, mut part: Part, first: Option<Proposed>) -> Result<Effect> {
+        let vgroup = own.id;
+        let deadline = self.context.deadline();
+        let mut first = Some(first);
+        let mut doubt: Option<String> = None;
+        let mut stale = 0;
+        for tried in 0.. {
+            let attempt = match first.take().flatten() {
+                Some(proposed) => pending(proposed, deadline).await,
+                None => self.attempt(vgroup, &part, tried, deadline).await,
+            };
+            match attempt {
+                Attempt::Applied(Applied::Done(effect)) => return Ok(effect),
+                Attempt::Applied(Applied::Rejected(Rejection::Stale)) if stale < STALE_MAX => {
+                    // The rejection is final for this sequence number, so the retry needs a new one.
+                    stale += 1;
+                    part.stamp = self.stamp();
+                    doubt = None;
+                    continue;
+                }
+                Attempt::Applied(Applied::Rejected(Rejection::WrongVgroup)) => return self.redirect(own, part).await,
+                Attempt::Applied(Applied::Rejected(rejection)) => return Err(rejected(vgroup, rejection)),
+                Attempt::Refused(error) => return Err(doubt.map_or(error, |why| unknown(vgroup, &why))),
+                Attempt::Unknown(why) => doubt = Some(why),
+                Attempt::NotLed => {}
+            }
+            if self.present(vgroup).is_err() {
+                return match doubt {
+                    None if !part.steps.is_empty() => self.redirect(own, part).await,
+                    why => self.recall(own, part, why.as_deref().unwrap_or("The vgroup was split")).await,
+                };
+            }
+            if Instant::now() > deadline || self.context.running().is_err() {
+                break;
+            }
+            tokio::time::sleep(LOOK_AGAIN).await;
+        }
+        match doubt {
+            Some(why) => Err(unknown(vgroup, &why)),
+            None => {
+                self.context.running()?;
+                Err(self.no_leader(vgroup).await)
+            }
+        }
+    }
+
+    /// Waits for the split of `old` to end, and then writes an entry batch to the vgroups that cover its hash range.
+    /// `old` must have certainly not applied the batch, and never will.
+    async fn redirect(&self, old: &Vgroup, part: Part) -> Result<Effect> {
+        let waiting = Waiting::new(self, old);
+        let catalog = self.split_over(old.id, part.epoch).await?;
+        drop(waiting);
+        let shares = split_again(&catalog, old, &part)?.into_iter().collect();
+        Outcome { shares: Box::pin(self.write_shares(&catalog, part.database, shares)).await }.total()
+    }
+
+    /// Waits until the split of a vgroup in `epoch` has finished or was aborted, and returns the catalog.
+    async fn split_over(&self, vgroup: VgroupId, epoch: u64) -> Result<Arc<Catalog>> {
+        let deadline = Instant::now() + SPLIT_MAX;
+        loop {
+            let catalog = self.context.catalog();
+            if catalog.vgroups.get(&vgroup).is_none_or(|now| now.epoch > epoch) {
+                return Ok(catalog);
+            }
+            self.context.running()?;
+            if Instant::now() > deadline {
+                return Err(error!(CannotConnectNow, "timed out writing to vgroup {}, which is being split", vgroup.0)
+                    .with_hint("Check the split with SHOW TRANSACTIONS, or cancel it with KILL TRANSACTION"));
+            }
+            tokio::time::sleep(LOOK_AGAIN).await;
+        }
+    }
+
+    /// Determines the outcome of an entry batch that `old` may have applied before it was split. The new vgroups
+    /// inherit its record of applied writes.
+    async fn recall(&self, old: &Vgroup, part: Part, why: &str) -> Result<Effect> {
+        let catalog = self.context.catalog();
+        let heir = catalog.vgroups.values().find(|of| of.database == old.database && of.hash_begin == old.hash_begin);
+        let Some(heir) = heir else { return Err(unknown(old.id, why)) };
+        let nothing = Part { epoch: heir.epoch, steps: Vec::new(), ..part.clone() };
+        match Box::pin(self.finish(heir, nothing, None)).await? {
+            // The new vgroup has no record of the batch, so it was never applied.
+            effect if effect == Effect::default() => self.redirect(old, part).await,
+            effect => Ok(effect),
+        }
+    }
+
+    /// Makes one attempt to write an entry batch, on the local replica or on a remote leader.
+    async fn attempt(&self, vgroup: VgroupId, part: &Part, tried: usize, deadline: Instant) -> Attempt {
+        if let Some(proposed) = self.propose_here(vgroup, part).await {
+            return pending(proposed, deadline).await;
+        }
+        let Some(member) = self.leader_of(vgroup, tried).filter(|member| member.dnode != self.context.dnode()) else {
+            return Attempt::NotLed;
+        };
+        let request = Request::Write { vgroup, share: part.encode() };
+        let asked = self.context.world.network.call(&member.endpoint, request);
+        match self.while_leading(vgroup, &member, asked).await {
+            Ok(Response::Written(Written::Applied(applied))) => Attempt::Applied(applied),
+            Ok(Response::Written(Written::Refused(refusal))) => Attempt::Refused(refusal.into()),
+            Ok(Response::Written(Written::Unknown(why))) => Attempt::Unknown(why),
+            Ok(Response::NotLeader(_)) => Attempt::NotLed,
+            // The dnode is shutting down or still starting, so another one will become the leader.
+            Ok(Response::Failed(refusal)) if refusal.moves_on() || refusal.disowns() => Attempt::NotLed,
+            Ok(Response::Failed(refusal)) => Attempt::Refused(refusal.into()),
+            Ok(other) => Attempt::Unknown(format!("unexpected response from {}: {other:?}", member.endpoint)),
+            Err(unreachable) if unreachable.sent => Attempt::Unknown(unreachable.to_string()),
+            Err(_) => Attempt::NotLed,
+        }
+    }
+
+    /// Returns the retention cutoff of each time-series relation from which `part` deletes a range. Queries do not see
+    /// older keys.
+    pub(crate) fn keep_floors(&self, part: &Part) -> BTreeMap<Suid, i64> {
+        let floors = part.steps.iter().filter_map(|step| {
+            let Operation::DeleteRange { suid, .. } = step.operation else { return None };
+            let catalog = self.context.catalog();
+            let database = catalog.database_by_id(part.database)?;
+            let is_series = database.relations.get_by_suid(suid).is_some_and(|relation| relation.is_time_series());
+            is_series.then(|| {
+                (suid, catalog.keep_floor(database, suid, self.context.world.clock.now_ms() - self.clock.ahead_ms()))
+            })
+        });
+        floors.collect()
+    }
+}
+
+/// Waits for the outcome of a proposal to a local replica.
+async fn pending(proposed: Proposed, deadline: Instant) -> Attempt {
+    match proposed {
+        Ok((replica, pending)) => match replica.group.answer_to(pending, deadline).await {
+            Ok((_, answer)) => applied(answer).map_or_else(Attempt::Refused, Attempt::Applied),
+            Err(Lost::NotLeader(_)) => Attempt::NotLed,
+            Err(Lost::Unknown(why) | Lost::Stopped(why)) => Attempt::Unknown(why),
+        },
+        Err(NotWritten::Refused(error)) => Attempt::Refused(error),
+        Err(NotWritten::Lost(Lost::Unknown(why))) => Attempt::Unknown(why),
+        Err(NotWritten::Lost(_)) => Attempt::NotLed,
+    }
+}
+
+fn add(total: &mut Effect, effect: Effect) {
+    total.written += effect.written;
+    total.deleted += effect.deleted;
+    total.created += effect.created;
+    total.dropped += effect.dropped;
+}
+
+/// Returns the 40003 error for a write whose outcome is unknown, which the client must check.
+fn unknown(vgroup: VgroupId, why: &str) -> Error {
+    error!(StatementCompletionUnknown, "it is not known whether vgroup {} applied the write", vgroup.0)
+        .with_detail(why.to_owned())
+        .with_hint("Check whether the rows were written, or retry the write: rows with the same key replace each other")
+}
+
+fn rejected(vgroup: VgroupId, rejection: Rejection) -> Error {
+    match rejection {
+        Rejection::Stale => error!(UndefinedTable, "a target table was dropped during the write"),
+        Rejection::WrongVgroup => gone(vgroup),
+        Rejection::TableExists(name) => error!(DuplicateTable, "table \"{name}\" already exists"),
+        Rejection::OtherRelation(name) => error!(DuplicateTable, "table \"{name}\" exists in another super table"),
+        Rejection::NoTable(name) => error!(UndefinedTable, "table \"{name}\" does not exist"),
+        Rejection::Forgotten => unknown(vgroup, "The write is too old: its outcome is no longer recorded"),
+    }
+}

@@ -1,0 +1,91 @@
+//! Lists and cancels sessions across all dnodes, for SHOW CONNECTIONS, SHOW QUERIES, KILL QUERY and KILL CONNECTION.
+
+use std::sync::{Arc, OnceLock};
+
+use futures::future::join_all;
+use model::connection::{Connection, Connections, Stop};
+use model::{DnodeId, Error, Result, error};
+
+use crate::context::DnodeContext;
+use crate::peers::{Request, Response};
+
+/// Gives access to the client sessions of this dnode and of its peers.
+pub(crate) struct SessionRegistry {
+    /// The sessions of this process, if it serves any.
+    local: OnceLock<Arc<dyn Connections>>,
+    context: Arc<DnodeContext>,
+}
+
+impl SessionRegistry {
+    pub(crate) fn new(context: &Arc<DnodeContext>) -> Arc<Self> {
+        Arc::new(Self { local: OnceLock::default(), context: Arc::clone(context) })
+    }
+
+    /// Registers the sessions of this process, so that any dnode can list and cancel them. Only the first call has an
+    /// effect.
+    pub(crate) fn register(&self, sessions: Arc<dyn Connections>) {
+        let _ = self.local.set(sessions);
+    }
+
+    /// Returns the client connections of this dnode.
+    pub(crate) fn own_connections(&self) -> Vec<Connection> {
+        let mut own = self.local.get().map(|sessions| sessions.connections()).unwrap_or_default();
+        own.iter_mut().for_each(|connection| connection.dnode = self.context.dnode());
+        own
+    }
+
+    /// Cancels a query or session on this dnode. Returns whether it was found.
+    pub(crate) fn stop_own(&self, backend: i32, what: Stop) -> bool {
+        self.local.get().is_some_and(|sessions| sessions.stop(backend, what))
+    }
+
+    /// Returns the client connections of all reachable dnodes, ordered by dnode.
+    pub(crate) async fn connections(&self) -> Vec<Connection> {
+        let catalog = self.context.catalog();
+        let others = catalog.dnodes.values().filter(|peer| peer.id != self.context.dnode());
+        let asked = others.map(|peer| self.context.world.network.call(&peer.endpoint, Request::Connections));
+        let mut all = self.own_connections();
+        for answer in join_all(asked.collect::<Vec<_>>()).await {
+            if let Ok(Response::Connections(said)) = answer {
+                all.extend(said);
+            }
+        }
+        all.sort_by_key(|of| (of.dnode, of.login_ms, of.backend));
+        all
+    }
+
+    /// Cancels a query or session on any dnode.
+    ///
+    /// # Errors
+    ///
+    /// `UndefinedObject` if it does not exist, and `CannotConnectNow` if its dnode is unreachable.
+    pub(crate) async fn stop_session(&self, dnode: DnodeId, backend: i32, what: Stop) -> Result<()> {
+        let stopped = if dnode == self.context.dnode() {
+            self.stop_own(backend, what)
+        } else {
+            let catalog = self.context.catalog();
+            let peer = catalog
+                .dnodes
+                .get(&dnode)
+                .ok_or_else(|| error!(UndefinedObject, "dnode {} does not exist", dnode.0))?;
+            match self.context.world.network.call(&peer.endpoint, Request::Stop { backend, what }).await {
+                Ok(Response::Stopped(stopped)) => stopped,
+                Ok(Response::Failed(refusal)) => return Err(refusal.into()),
+                Ok(other) => {
+                    return Err(Error::internal(format!("unexpected response from {}: {other:?}", peer.endpoint)));
+                }
+                Err(unreachable) => return Err(error!(CannotConnectNow, "dnode {}: {unreachable}", dnode.0)),
+            }
+        };
+        if stopped {
+            return Ok(());
+        }
+        Err(match what {
+            Stop::Session => error!(UndefinedObject, "the connection does not exist").with_hint("See SHOW CONNECTIONS"),
+            Stop::Running | Stop::Statement(_) => {
+                error!(UndefinedObject, "the query does not exist or has already finished")
+                    .with_hint("See SHOW QUERIES")
+            }
+        })
+    }
+}

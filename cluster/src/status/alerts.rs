@@ -1,0 +1,108 @@
+//! Tracks the problems that this dnode currently sees. Each is logged when it starts and when it ends, and SHOW ALERTS
+//! lists it in between.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use model::DnodeId;
+use model::moves::Alert;
+use parking_lot::Mutex;
+
+use super::StatusReporter;
+use crate::context::Wrong;
+
+/// The alerts that are currently active on this dnode.
+#[derive(Default)]
+pub(crate) struct Alerts(Mutex<BTreeMap<(DnodeId, &'static str), Alert>>);
+
+impl Alerts {
+    /// Replaces the active alerts with `wrong`, and logs those that start or end. An alert that continues keeps its
+    /// start time.
+    pub(super) fn set(&self, now_ms: i64, wrong: Vec<Wrong>) {
+        let mut known = self.0.lock();
+        let mut before = std::mem::take(&mut *known);
+        for (dnode, name, message) in wrong {
+            let time_ms = before.remove(&(dnode, name)).map(|alert| alert.time_ms);
+            if time_ms.is_none() {
+                tracing::warn!(dnode = dnode.0, "{message}");
+            }
+            let alert = Alert { time_ms: time_ms.unwrap_or(now_ms), dnode, name: name.to_owned(), message };
+            known.insert((dnode, name), alert);
+        }
+        for alert in before.into_values() {
+            tracing::info!(dnode = alert.dnode.0, "alert resolved: {}", alert.message);
+        }
+    }
+
+    /// Returns the active alerts, oldest first.
+    pub(crate) fn all(&self) -> Vec<Alert> {
+        let mut all: Vec<Alert> = self.0.lock().values().cloned().collect();
+        all.sort_by_key(|alert| alert.time_ms);
+        all
+    }
+}
+
+impl StatusReporter {
+    /// Returns an alert for each unreachable dnode that vgroups are waiting for after a power loss.
+    fn missed(&self) -> Vec<Wrong> {
+        let mut missed: BTreeMap<DnodeId, (String, Vec<String>)> = BTreeMap::new();
+        for (vgroup, members) in &self.vnodes.awaited_replicas() {
+            for member in members {
+                let of = missed.entry(member.dnode).or_insert_with(|| (member.to_string(), Vec::new()));
+                of.1.push(vgroup.0.to_string());
+            }
+        }
+        let wrong = |(dnode, (name, vgroups)): (DnodeId, (String, Vec<String>))| {
+            let vgroups = vgroups.join(", ");
+            let message = format!(
+                "vgroup {vgroups} is waiting for all its replicas after a power failure, but {name} is \
+                 unreachable. Start that dnode. If it is permanently lost, run RESTORE VGROUP {vgroups} ACCEPT \
+                 DATA LOSS to continue without it"
+            );
+            (dnode, "unsynced", message)
+        };
+        missed.into_iter().map(wrong).collect()
+    }
+
+    /// Recomputes the alerts after each poll of the other dnodes, until shutdown.
+    pub(crate) async fn update_alerts(self: Arc<Self>) {
+        let mut stop = self.context.stop.subscribe();
+        loop {
+            tokio::select! {
+                biased;
+                _ = stop.wait_for(|stop| *stop) => return,
+                () = self.clock.wait_for_comparison() => {}
+            }
+            let catalog = self.context.catalog();
+            let mut problems = self.peers.behind(&catalog);
+            problems.extend(self.clock.wrong_clocks());
+            problems.extend(self.missed());
+            problems.extend(self.unprotected(&catalog));
+            problems.extend(self.replication.unreplicated(&catalog));
+            self.alerts.set(self.context.time_ms(), problems);
+        }
+    }
+
+    /// Returns the active alerts of this dnode, oldest first.
+    pub(crate) fn alerts(&self) -> Vec<Alert> {
+        self.alerts.all()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_lasts_keeps_its_time() {
+        let alerts = Alerts::default();
+        let wrong = |dnode, message: &str| (DnodeId(dnode), "clock", message.to_owned());
+        let shown = || alerts.all().into_iter().map(|of| (of.time_ms, of.dnode.0, of.message)).collect::<Vec<_>>();
+        alerts.set(10, vec![wrong(2, "5 s")]);
+        alerts.set(20, vec![wrong(1, "7 s"), wrong(2, "6 s")]);
+        assert_eq!(shown(), [(10, 2, "6 s".to_owned()), (20, 1, "7 s".to_owned())]);
+        alerts.set(30, vec![wrong(1, "7 s")]);
+        alerts.set(40, vec![wrong(1, "7 s"), wrong(2, "6 s")]);
+        assert_eq!(shown(), [(20, 1, "7 s".to_owned()), (40, 2, "6 s".to_owned())]);
+    }
+}

@@ -1,0 +1,167 @@
+//! Collects the status of the dnodes for SHOW VNODES, SHOW MNODES and SHOW DNODES.
+
+pub(crate) mod alerts;
+pub(crate) mod gauges;
+mod protection;
+
+use std::sync::Arc;
+
+use futures::future::join_all;
+use model::plane::{DnodeStatus, MnodeStatus, Status, VnodeStatus};
+use model::{Catalog, VgroupId};
+
+use crate::clock::ClusterClock;
+use crate::context::DnodeContext;
+use crate::moves::ReplicaMover;
+use crate::peer_status::PeerMonitor;
+use crate::peers::{Request, Response};
+use crate::replication::ReplicationService;
+use crate::replication::sink::ReplicationSink;
+use crate::restore::RestoreService;
+use crate::routing::Router;
+use crate::routing::read_index::ReadIndexCache;
+use crate::vgroup::Replica;
+use crate::vnodes::VnodeManager;
+use crate::vnodes::witnesses::named;
+use alerts::Alerts;
+
+/// Collects the status, metrics and alerts of this dnode from its services.
+pub(crate) struct StatusReporter {
+    pub(crate) alerts: Alerts,
+    pub(crate) mover: Arc<ReplicaMover>,
+    pub(crate) restores: Arc<RestoreService>,
+    pub(crate) replication: Arc<ReplicationService>,
+    pub(crate) sink: Arc<ReplicationSink>,
+    pub(crate) read_indexes: Arc<ReadIndexCache>,
+    pub(crate) router: Arc<Router>,
+    pub(crate) vnodes: Arc<VnodeManager>,
+    pub(crate) clock: Arc<ClusterClock>,
+    pub(crate) peers: Arc<PeerMonitor>,
+    pub(crate) context: Arc<DnodeContext>,
+}
+
+impl StatusReporter {
+    /// Returns the status of this dnode and its replicas.
+    pub(crate) fn own_status(&self) -> Status {
+        let dnode = self.context.dnode();
+        let mut vnodes: Vec<VnodeStatus> = self.vnodes.replicas().iter().map(|own| self.vnode_status(own)).collect();
+        vnodes.extend(self.vnodes.witness_status());
+        let faults = self.vnodes.faults();
+        for vnode in &mut vnodes {
+            vnode.fault = faults.get(&vnode.vgroup).cloned().filter(|_| vnode.role != "arb");
+        }
+        for vgroup in &self.vnodes.broken_vgroups() {
+            vnodes.push(VnodeStatus {
+                dnode,
+                vgroup: named(*vgroup),
+                fault: faults.get(vgroup).cloned(),
+                role: "offline".to_owned(),
+                role_ms: self.context.start_ms,
+                start_ms: self.context.start_ms,
+                restored: false,
+                tables: 0,
+                memtable_rows: 0,
+                disk_bytes: 0,
+                applied: 0,
+            });
+        }
+        let role = self.context.mnode.role().to_owned();
+        let status = if role == "unsynced" { "unsynced" } else { "ready" };
+        let role_ms = self.context.mnode.role_ms().max(self.context.start_ms);
+        Status {
+            dnode,
+            vnodes,
+            mnodes: vec![MnodeStatus { dnode, role, status: status.to_owned(), role_ms }],
+            dnodes: vec![DnodeStatus {
+                dnode,
+                status: "ready".to_owned(),
+                reboot_ms: self.context.start_ms,
+                note: String::new(),
+            }],
+            compacts: self.vnodes.compacts.status(dnode),
+            moves: self.mover.moving(),
+        }
+    }
+
+    /// Returns the status of one open replica, as SHOW VNODES displays it.
+    fn vnode_status(&self, replica: &Replica) -> VnodeStatus {
+        let vnode = replica.shard.vnode().ok();
+        let count = |of: fn(&storage::vnode::Vnode) -> u64| vnode.as_deref().map_or(0, of);
+        let applied = replica.group.applied_index();
+        VnodeStatus {
+            dnode: self.context.dnode(),
+            vgroup: replica.id(),
+            role: if vnode.is_some() { replica.group.role().to_owned() } else { "offline".to_owned() },
+            role_ms: replica.group.role_ms(),
+            start_ms: replica.start_ms,
+            restored: applied >= replica.start_index,
+            tables: count(storage::vnode::Vnode::tables),
+            memtable_rows: count(storage::vnode::Vnode::memtable_rows),
+            disk_bytes: count(storage::vnode::Vnode::disk_bytes),
+            applied,
+            fault: None,
+        }
+    }
+
+    /// Collects the status of all dnodes. A dnode that does not respond is reported as offline.
+    pub(crate) async fn cluster_status(&self) -> Status {
+        let mut status = self.own_status();
+        let catalog = self.context.catalog();
+        let others = catalog.dnodes.values().filter(|peer| peer.id != self.context.dnode());
+        let asked = others
+            .map(|peer| async move { (peer, self.context.world.network.call(&peer.endpoint, Request::Status).await) });
+        for (peer, answer) in join_all(asked.collect::<Vec<_>>()).await {
+            let Ok(Response::Status(said)) = answer else {
+                let note = "status not received".to_owned();
+                status.dnodes.push(DnodeStatus { dnode: peer.id, status: "offline".to_owned(), reboot_ms: 0, note });
+                continue;
+            };
+            status.dnodes.push(DnodeStatus {
+                dnode: peer.id,
+                status: "ready".to_owned(),
+                reboot_ms: said.reboot_ms,
+                note: String::new(),
+            });
+            if let Some((role, state, role_ms)) = said.mnode {
+                status.mnodes.push(MnodeStatus { dnode: peer.id, role, status: state, role_ms });
+            }
+            status.compacts.extend(said.compacts);
+            status.vnodes.extend(said.vnodes.into_iter().map(|vnode| VnodeStatus { dnode: peer.id, ..vnode.into() }));
+        }
+        mark_unsynced(&mut status.vnodes);
+        mark_outvoted(&mut status.vnodes, &catalog);
+        if !catalog.work.moves.is_empty() {
+            let others = catalog.dnodes.values().filter(|peer| peer.id != self.context.dnode());
+            let asked = others.map(|peer| self.context.world.network.call(&peer.endpoint, Request::Moving));
+            for answer in join_all(asked.collect::<Vec<_>>()).await {
+                if let Ok(Response::Moving(said)) = answer {
+                    status.moves.extend(said);
+                }
+            }
+        }
+        status
+    }
+}
+
+/// Reports the leader of a vgroup without a quorum as a candidate. It still believes that it leads, but can serve
+/// neither reads nor writes.
+fn mark_outvoted(vnodes: &mut [VnodeStatus], catalog: &Catalog) {
+    for vgroup in catalog.vgroups.values() {
+        let there = vnodes.iter().filter(|of| of.vgroup == vgroup.id && of.role != "offline").count();
+        if 2 * there <= vgroup.replicas.len() {
+            let leads = |of: &&mut VnodeStatus| of.vgroup == vgroup.id && of.role == "leader";
+            vnodes.iter_mut().filter(leads).for_each(|of| "candidate".clone_into(&mut of.role));
+        }
+    }
+}
+
+/// Reports a follower as unsynced if it lacks entries that the witness knows of. The witness would not vote for it, so
+/// it cannot take over yet.
+fn mark_unsynced(vnodes: &mut [VnodeStatus]) {
+    let heard: Vec<(VgroupId, u64)> =
+        vnodes.iter().filter(|of| of.role == "arb").map(|witness| (witness.vgroup, witness.applied)).collect();
+    for (vgroup, heard) in heard {
+        let lacks = |of: &&mut VnodeStatus| of.vgroup == vgroup && of.role == "follower" && of.applied < heard;
+        vnodes.iter_mut().filter(lacks).for_each(|of| "unsynced".clone_into(&mut of.role));
+    }
+}

@@ -1,0 +1,120 @@
+//! Reports how well the databases are protected against a disaster, for alerts and metrics. The inputs are in the
+//! catalog, so every dnode can report them.
+
+use model::Catalog;
+use model::recovery::{Archiving, Health};
+
+use super::StatusReporter;
+use crate::backup::schedule;
+use crate::catalog::recovery::archival::unarchived;
+use crate::catalog::recovery::is_untouched;
+use crate::context::Wrong;
+use crate::wal_archive::LATE_MS;
+use crate::wal_archive::archiver::BASE_MS;
+
+fn archived(catalog: &Catalog) -> impl Iterator<Item = (&String, &Archiving)> {
+    catalog.databases.iter().filter_map(|(name, database)| Some((name, catalog.recovery.archives.get(&database.id)?)))
+}
+
+fn is_remote(catalog: &Catalog, name: &str) -> bool {
+    catalog.database(name).is_some_and(|of| catalog.remote_logs.contains_key(&of.id))
+}
+
+fn trouble(own: &Archiving, now_ms: i64) -> Option<String> {
+    let lag_ms = own.lag_ms(now_ms);
+    match (&own.health, own.bases_ms, own.gaps.last()) {
+        (Health::Failing(why), ..) => Some(format!("is failing: {why}")),
+        (_, None, Some(gap)) => Some(format!("has a gap until its next base backup: {}", gap.reason)),
+        (_, None, None) => Some("has no base backup yet".to_owned()),
+        (_, Some((_, newest_ms)), _) if now_ms - newest_ms > 2 * BASE_MS => {
+            Some("has had no new base backup for two days".to_owned())
+        }
+        _ => (lag_ms > i64::from(own.interval_s) * 1_000 + LATE_MS).then(|| format!("is {} s behind", lag_ms / 1_000)),
+    }
+}
+
+impl StatusReporter {
+    /// Returns the milliseconds since each database's last backup, or since its creation if it has none.
+    pub(super) fn backup_ages(&self) -> Vec<(String, i64)> {
+        let (catalog, now_ms) = (self.context.catalog(), self.context.time_ms());
+        let own = catalog.databases.values().filter(|database| !is_untouched(database) && !catalog.is_standby());
+        own.map(|of| (of.name.clone(), now_ms - catalog.recovery.backed_up.get(&of.id).unwrap_or(&of.created_ms)))
+            .collect()
+    }
+
+    /// Returns the lag of each database's WAL archive in milliseconds.
+    pub(super) fn archive_lags(&self) -> Vec<(String, i64)> {
+        let catalog = self.context.catalog();
+        let lag_ms =
+            |name, own: &Archiving| if is_remote(&catalog, name) { 0 } else { own.lag_ms(self.context.time_ms()) };
+        archived(&catalog).map(|(name, own)| (name.clone(), lag_ms(name, own))).collect()
+    }
+
+    /// Returns for each archived database whether its archive has an alert.
+    pub(super) fn failing_archives(&self) -> Vec<(String, bool)> {
+        archived(&self.context.catalog())
+            .map(|(name, own)| (name.clone(), self.archive_trouble(own).is_some()))
+            .collect()
+    }
+
+    /// Returns how many milliseconds each database of a standby lags its source.
+    pub(super) fn standby_lags(&self) -> Vec<(String, i64)> {
+        let (catalog, now_ms) = (self.context.catalog(), self.context.time_ms());
+        let followed = catalog.recovery.standby.iter().flat_map(|standby| &standby.databases);
+        followed.map(|(name, own)| (name.clone(), own.lag_ms(now_ms))).collect()
+    }
+
+    /// Returns the reason why this cluster is stuck or lagging, if it is a standby.
+    pub(super) fn standby_trouble(&self) -> Option<String> {
+        let known = self.context.catalog().recovery.standby.as_ref()?.trouble.clone();
+        self.router.leaderless().map(|why| why.to_string()).or(known)
+    }
+
+    /// Returns the databases without a WAL archive, if the cluster archives any other database.
+    pub(super) fn unarchived_databases(&self) -> Vec<String> {
+        let catalog = self.context.catalog();
+        let archives = catalog.archival.cluster.is_some() || !catalog.recovery.archives.is_empty();
+        unarchived(&catalog).filter(|_| archives).map(|database| database.name.clone()).collect()
+    }
+
+    /// Returns the problem of a WAL archive, if it has one. A missing mnode leader counts, because it stops archiving
+    /// and cannot be recorded in the catalog.
+    fn archive_trouble(&self, own: &Archiving) -> Option<String> {
+        self.router
+            .leaderless()
+            .map(|why| format!("is failing: {why}"))
+            .or_else(|| trouble(own, self.context.time_ms()))
+    }
+
+    /// Returns the alerts about object stores, backups, WAL archives, the standby, restores and backup schedules.
+    pub(super) fn unprotected(&self, catalog: &Catalog) -> Vec<Wrong> {
+        let most = self.context.settings.backup_age_max_s;
+        let old = self
+            .backup_ages()
+            .into_iter()
+            .filter(|(_, ms)| most > 0 && u64::try_from(ms / 1_000).is_ok_and(|s| s >= most));
+        let old = old.map(|(name, ms)| format!("database \"{name}\" has had no backup for {} s", ms / 1_000));
+        let failing = archived(catalog).filter_map(|(name, own)| {
+            let what = if is_remote(catalog, name) { "remote WAL" } else { "WAL archive" };
+            Some(format!("the {what} of \"{name}\" {}", self.archive_trouble(own)?))
+        });
+        let stuck = self.standby_trouble().into_iter().map(|why| format!("the standby is stuck: {why}"));
+        let left_out =
+            self.unarchived_databases().into_iter().map(|name| format!("database \"{name}\" is not archived"));
+        let unusable = catalog.stores.unusable.iter().filter(|(dnode, _)| catalog.dnodes.contains_key(dnode));
+        let unusable = unusable.map(|(dnode, why)| format!("dnode {} cannot use an object store: {why}", dnode.0));
+        let all: [(_, Vec<String>); 5] = [
+            ("store", unusable.collect()),
+            ("backup", old.collect()),
+            ("archive", failing.collect()),
+            ("standby", stuck.collect()),
+            ("unarchived", left_out.collect()),
+        ];
+        all.into_iter()
+            .chain([("restore", self.restores.stalled_restores(catalog))])
+            .chain([("schedule", schedule::failures(catalog))])
+            .filter(|(_, said)| !said.is_empty())
+            .map(|(name, said)| (self.context.dnode(), name, said.join("; ")))
+            .collect()
+    }
+}

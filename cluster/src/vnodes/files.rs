@@ -1,0 +1,188 @@
+//! Creates and deletes the directories and logs of vnodes that are not open.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bytes::Bytes;
+use model::catalog::{Catalog, Database, Vgroup};
+use model::moves::Split;
+use model::{Error, Result, VgroupId};
+use storage::Halt;
+use storage::vnode::Vnode;
+use storage::wal::Position;
+
+use super::VnodeManager;
+use super::replica_config::vnode_options;
+use super::replica_manifest::Occupant;
+use super::replica_rebuild::DAMAGED;
+use super::witnesses::witnessed;
+use crate::context::member;
+use crate::raft::log_store::LogStore;
+use crate::raft::types::founding;
+use crate::vgroup::{Replica, failed};
+use crate::world::blocking;
+
+/// The number of attempts to remove a dropped vnode's directory while its files are still being closed.
+const REMOVALS_MAX: usize = 100;
+
+/// The position at which the log of a new vgroup starts. It precedes every entry that its leaders write.
+pub(crate) const BEGIN: Position = Position { term: 0, node: 0, index: 1 };
+
+/// The extension of the temporary copy of a vnode from which a new vnode is built.
+const COPY: &str = "copy";
+
+impl VnodeManager {
+    /// Removes the files and the log of a vnode that is not open.
+    pub(super) async fn erase(&self, vgroup: VgroupId) -> io::Result<()> {
+        let directory = self.vnode_directory(vgroup);
+        let all = [directory.with_extension(COPY), directory.with_extension(DAMAGED), directory];
+        let removed = blocking(move || all.iter().try_for_each(|directory| remove(directory)));
+        removed.await.map_err(io::Error::other)??;
+        self.renewing.lock().remove(&vgroup);
+        self.drop_log(vgroup).await?;
+        self.occupants.remove(vgroup)
+    }
+
+    /// Drops the WAL records of a group that is not open.
+    pub(super) async fn drop_log(&self, vgroup: VgroupId) -> io::Result<()> {
+        let (done, dropped) = tokio::sync::oneshot::channel();
+        self.storage.wal.drop_group(vgroup, Box::new(move |result| drop(done.send(result))));
+        Ok(dropped.await.map_err(io::Error::other)??)
+    }
+
+    /// Removes orphaned vnode files and logs, such as those left by a crash during a drop. The catalog must be up to
+    /// date.
+    pub(crate) async fn clear_leftovers(&self) -> io::Result<()> {
+        let catalog = self.context.catalog();
+        let directory = self.context.settings.data_dir.join("vnode");
+        std::fs::create_dir_all(&directory)?;
+        let wanted = |id: &VgroupId| match witnessed(*id) {
+            Some(vgroup) => self.wanted_witness(&catalog, vgroup).is_some(),
+            None => self.keeps(&catalog, *id),
+        };
+        let mut gone: Vec<VgroupId> = self.storage.wal.groups();
+        for entry in std::fs::read_dir(&directory)? {
+            let path = entry?.path();
+            let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+            match name.parse::<u32>() {
+                Ok(id) => gone.push(VgroupId(id)),
+                Err(_) => {
+                    let Some((id, what)) = name.split_once('.') else { continue };
+                    let Ok(id) = id.parse::<u32>() else { continue };
+                    // Remove the directories left by snapshots, such as `2.incoming` and `2.outgoing-…`. Keep a state
+                    // that a snapshot was about to replace: it may be the only one, and opening the vnode restores it.
+                    // For the same reason, keep a damaged state that a rebuild is to replace.
+                    if ![storage::vnode::REPLACED, DAMAGED].contains(&what) || !wanted(&VgroupId(id)) {
+                        std::fs::remove_dir_all(&path)?;
+                    }
+                }
+            }
+        }
+        gone.retain(|id| *id != VgroupId::MNODE && !wanted(id));
+        gone.sort_unstable();
+        gone.dedup();
+        for vgroup in gone {
+            tracing::info!(%vgroup, "deleting the orphaned files of a dropped vnode");
+            let erased = match witnessed(vgroup) {
+                Some(vgroup) => self.erase_witness(vgroup).await,
+                None => self.erase(vgroup).await,
+            };
+            erased?;
+        }
+        Ok(())
+    }
+
+    /// Returns the directory that holds this dnode's vnode of a vgroup.
+    pub(super) fn vnode_directory(&self, vgroup: VgroupId) -> PathBuf {
+        self.context.settings.data_dir.join("vnode").join(vgroup.0.to_string())
+    }
+
+    /// Builds this dnode's vnodes of the new vgroups, unless they already exist or the split was cancelled.
+    pub(crate) async fn make_parts(&self, whole: &Replica, split: &Split) -> io::Result<()> {
+        // Keep the vnodes from being opened or deleted in the meantime.
+        let _changing = self.changing.lock().await;
+        let catalog = self.context.catalog();
+        if catalog.split_of(split.vgroup).is_none_or(|(_, now)| now.parts != split.parts) {
+            return Ok(());
+        }
+        let Some(vgroup) = catalog.vgroups.get(&split.vgroup) else { return Ok(()) };
+        let Some(database) = catalog.database_by_id(vgroup.database) else { return Ok(()) };
+        let parts = split.parts.iter().map(|part| async {
+            let (vnode, options, env) =
+                (whole.shard.vnode()?, vnode_options(&self.context.settings, database, part), self.storage.env.clone());
+            let make = move |directory: &Path, begin| {
+                let copy = directory.with_extension(COPY);
+                vnode.flush()?;
+                vnode.checkpoint(&copy)?;
+                Vnode::split_off(&copy, directory, &options, begin, &env)
+            };
+            self.make_part((&catalog, database, part), make).await
+        });
+        // Let both finish, even if one of them fails.
+        futures::future::join_all(parts).await.into_iter().collect()
+    }
+
+    /// Builds this dnode's replica of a vgroup that starts with existing rows, unless it already exists. `make`
+    /// receives the vnode's directory and the first log entry, and may block. The caller must hold the lock for opening
+    /// and closing vnodes.
+    pub(crate) async fn make_part(
+        &self,
+        (catalog, database, part): (&Catalog, &Database, &Vgroup),
+        make: impl FnOnce(&Path, (Position, Bytes)) -> Result<(), Halt> + Send + 'static,
+    ) -> io::Result<()> {
+        let place = part.vnodes().find(|place| place.dnode == self.context.dnode());
+        let occupant = place.map(|place| Occupant { replica: place.id, founder: true });
+        let Some(occupant) = occupant.filter(|wanted| self.occupants.get(part.id) != Some(*wanted)) else {
+            return Ok(());
+        };
+        self.storage.has_space_for_vnodes(1).map_err(io::Error::other)?;
+        // Remove any files left by a crash.
+        self.erase(part.id).await?;
+        // Record the files under replica 0 until they are complete, so that cleanup finds them if the work is
+        // cancelled.
+        self.occupants.put(part.id, Occupant { replica: 0, founder: false })?;
+        let members: BTreeMap<_, _> = part.replicas.iter().filter_map(|place| member(catalog, place)).collect();
+        let directory = self.vnode_directory(part.id);
+        blocking(move || make(&directory, (BEGIN, founding(members)))).await.map_err(io::Error::other)??;
+        let log = LogStore::open(&self.storage.wal, part.id, database.options.fsync_policy())?;
+        log.log().purge(BEGIN)?;
+        log.sync().await?;
+        self.occupants.put(part.id, occupant)
+    }
+
+    /// Deletes the vnodes that were built for splits or restores that were aborted. The caller must hold the lock for
+    /// opening and closing vnodes.
+    pub(super) async fn erase_parts(&self, catalog: &Catalog) {
+        let open = |id: &VgroupId| self.replicas.read().contains_key(id) || self.leaving.lock().contains(id);
+        for id in self.occupants.all() {
+            if witnessed(id).is_none()
+                && !self.keeps(catalog, id)
+                && !open(&id)
+                && let Err(error) = self.erase(id).await
+            {
+                tracing::warn!(vgroup = %id, %error, "could not delete an unused vnode; will retry at startup");
+            }
+        }
+    }
+}
+
+/// Removes a directory if it exists. Retries while the last user of its vnode may still be closing files.
+pub(super) fn remove(directory: &Path) -> io::Result<()> {
+    for _ in 0..REMOVALS_MAX {
+        match std::fs::remove_dir_all(directory) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {
+                std::thread::park_timeout(Duration::from_millis(20));
+            }
+            removed => return removed,
+        }
+    }
+    std::fs::remove_dir_all(directory)
+}
+
+/// Runs blocking disk work on a separate thread, and converts its failure into a SQL error.
+pub(crate) async fn on_disk<T: Send + 'static>(work: impl FnOnce() -> Result<T, Halt> + Send + 'static) -> Result<T> {
+    blocking(work).await.map_err(Error::internal)?.map_err(failed)
+}

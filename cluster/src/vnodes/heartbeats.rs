@@ -1,0 +1,93 @@
+//! Exchanges the heartbeats of quiescent vgroups, batched into one request per peer dnode and heartbeat interval.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use model::{VgroupId, level};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, MissedTickBehavior};
+
+use super::VnodeManager;
+use crate::peers::{Network, QuietHeartbeat, Request, Response};
+use crate::raft::group::Group;
+use crate::raft::quiet::Quiescence;
+
+/// The heartbeats of quiescent groups that go to one dnode.
+#[derive(Default)]
+struct HeartbeatBatch {
+    heartbeats: Vec<QuietHeartbeat>,
+    /// The sender of each heartbeat.
+    leaders: Vec<Arc<Quiescence>>,
+}
+
+impl HeartbeatBatch {
+    /// Sends the batch and passes the responses to the leaders. If there is no response, the leaders notice that when
+    /// they are next polled.
+    async fn send(self, network: Arc<dyn Network>, endpoint: String) {
+        let (sent, request) = (Instant::now(), Request::QuietHeartbeats(self.heartbeats.clone()));
+        let Ok(Response::QuietHeartbeats(answers)) = network.call(&endpoint, request).await else { return };
+        for ((leader, heartbeat), accepted) in self.leaders.iter().zip(self.heartbeats).zip(answers) {
+            if accepted {
+                leader.record_acceptance(heartbeat.replica, sent);
+            } else {
+                leader.wake_leader();
+            }
+        }
+    }
+}
+
+impl VnodeManager {
+    /// Sends the heartbeats of quiescent groups until shutdown.
+    pub(crate) async fn send_heartbeats(self: Arc<Self>) {
+        let mut stop = self.context.stop.subscribe();
+        let mut round = tokio::time::interval(Duration::from_millis(self.context.settings.heartbeat_ms.max(1)));
+        round.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut requests = JoinSet::new();
+        loop {
+            tokio::select! {
+                biased;
+                _ = stop.wait_for(|stop| *stop) => break,
+                _ = round.tick() => {}
+            }
+            while requests.try_join_next().is_some() {}
+            for (endpoint, batch) in self.poll_groups() {
+                requests.spawn(batch.send(self.context.world.network.clone(), endpoint));
+            }
+        }
+        requests.shutdown().await;
+    }
+
+    /// Polls every replica of this dnode. Returns the heartbeats of its quiescent leaders, grouped by destination endpoint.
+    fn poll_groups(&self) -> BTreeMap<String, HeartbeatBatch> {
+        let (now, supported) = (Instant::now(), self.context.catalog().level >= level::QUIET_GROUPS);
+        let mut batches: BTreeMap<String, HeartbeatBatch> = BTreeMap::new();
+        let mut poll = |group: &Group| {
+            // The mnode group never becomes quiescent, because its heartbeats show which dnodes are online.
+            let allowed = supported && group.id != VgroupId::MNODE;
+            group.quiescence.poll(now, allowed, |replica, member, last| {
+                let batch = batches.entry(member.endpoint.clone()).or_default();
+                batch.heartbeats.push(QuietHeartbeat { group: group.id, replica, last });
+                batch.leaders.push(Arc::clone(&group.quiescence));
+            });
+        };
+        poll(&self.context.mnode);
+        self.replicas.read().values().for_each(|replica| poll(&replica.group));
+        self.witnesses.read().values().for_each(|witness| poll(&witness.group));
+        batches
+    }
+
+    /// Responds to another dnode's heartbeats for quiescent groups, reporting for each whether it was accepted.
+    pub(crate) fn answer_heartbeats(&self, heartbeats: &[QuietHeartbeat]) -> Response {
+        let answer = |heartbeat: &QuietHeartbeat| {
+            let accepts = |group: &Group| {
+                group.replica == heartbeat.replica
+                    && !group.is_suspect()
+                    && group.quiescence.accept_heartbeat(heartbeat.last)
+            };
+            self.replica(heartbeat.group).is_some_and(|replica| accepts(&replica.group))
+                || self.witness(heartbeat.group).is_some_and(|witness| accepts(&witness.group))
+        };
+        Response::QuietHeartbeats(heartbeats.iter().map(answer).collect())
+    }
+}

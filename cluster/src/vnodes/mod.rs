@@ -1,0 +1,118 @@
+//! Manages the vnodes and witnesses of this dnode. Start reading at [`VnodeManager::reconcile`].
+
+pub(crate) mod compaction;
+pub(crate) mod files;
+mod follower_read;
+mod heartbeats;
+mod reconcile;
+pub(crate) mod replica_config;
+pub(crate) mod replica_manifest;
+mod replica_rebuild;
+pub(crate) mod scratch;
+pub(crate) mod witnesses;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use model::{Result, VgroupId, error};
+use parking_lot::{Mutex, RwLock};
+
+use crate::clock::ClusterClock;
+use crate::context::DnodeContext;
+use crate::local_storage::LocalStorage;
+use crate::raft::types::Member;
+use crate::vgroup::Replica;
+use compaction::Compacts;
+use replica_manifest::Occupants;
+use replica_rebuild::Fault;
+use witnesses::Witness;
+
+/// The number of WAL segments that a vgroup may keep from being reused before it is flushed.
+pub(crate) const PINNED_SEGMENTS_MAX: u64 = 16;
+
+/// Owns the vnodes and witnesses of this dnode, and keeps them in line with the catalog.
+pub(crate) struct VnodeManager {
+    replicas: RwLock<BTreeMap<VgroupId, Arc<Replica>>>,
+    witnesses: RwLock<BTreeMap<VgroupId, Arc<Witness>>>,
+    /// The replica manifest, which records the replica that each vnode's files belong to.
+    occupants: Occupants,
+    /// Vnodes that are being closed or deleted. Their scans may keep them open for a long time.
+    leaving: Mutex<BTreeSet<VgroupId>>,
+    /// Notified when the deletion of a vnode has finished.
+    left: tokio::sync::Notify,
+    /// The reason why each vnode that should be on this dnode is not open.
+    broken: Mutex<BTreeMap<VgroupId, Fault>>,
+    /// Vnodes that are being rebuilt from their peers, with the reason.
+    renewing: Mutex<BTreeMap<VgroupId, String>>,
+    /// Vgroups whose local replica is waiting for other replicas after a power loss, with the replicas that it waits
+    /// for.
+    awaited: Mutex<BTreeMap<VgroupId, Vec<Member>>>,
+    pub(crate) compacts: Compacts,
+    /// Held while vnodes are opened and closed.
+    changing: tokio::sync::Mutex<()>,
+    clock: Arc<ClusterClock>,
+    storage: Arc<LocalStorage>,
+    context: Arc<DnodeContext>,
+}
+
+impl VnodeManager {
+    pub(crate) fn new(
+        context: &Arc<DnodeContext>,
+        storage: &Arc<LocalStorage>,
+        clock: &Arc<ClusterClock>,
+        occupants: Occupants,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            replicas: RwLock::default(),
+            witnesses: RwLock::default(),
+            occupants,
+            leaving: Mutex::default(),
+            left: tokio::sync::Notify::default(),
+            broken: Mutex::default(),
+            renewing: Mutex::default(),
+            awaited: Mutex::default(),
+            compacts: Compacts::default(),
+            changing: tokio::sync::Mutex::default(),
+            clock: Arc::clone(clock),
+            storage: Arc::clone(storage),
+            context: Arc::clone(context),
+        })
+    }
+
+    /// Returns this dnode's replica of a vgroup, if it has an open one.
+    pub(crate) fn replica(&self, vgroup: VgroupId) -> Option<Arc<Replica>> {
+        self.replicas.read().get(&vgroup).cloned()
+    }
+
+    /// Returns this dnode's replica of a vgroup. Fails with 57P03 if it has no open one.
+    pub(crate) fn own(&self, vgroup: VgroupId) -> Result<Arc<Replica>> {
+        self.replica(vgroup).ok_or_else(|| {
+            error!(CannotConnectNow, "vgroup {} is not open on dnode {}", vgroup.0, self.context.dnode().0)
+        })
+    }
+
+    /// Returns the open replicas of this dnode, ordered by vgroup.
+    pub(crate) fn replicas(&self) -> Vec<Arc<Replica>> {
+        self.replicas.read().values().cloned().collect()
+    }
+
+    /// Returns the vgroups whose vnode or witness belongs on this dnode but is not open.
+    pub(crate) fn broken_vgroups(&self) -> Vec<VgroupId> {
+        self.broken.lock().keys().copied().collect()
+    }
+
+    /// Returns the vgroups that wait for unreachable replicas after a power loss, with those replicas.
+    pub(crate) fn awaited_replicas(&self) -> BTreeMap<VgroupId, Vec<Member>> {
+        self.awaited.lock().clone()
+    }
+
+    /// Records which replicas each vgroup waits for after a power loss, so that an alert can name them.
+    pub(crate) fn set_awaited_replicas(&self, awaited: BTreeMap<VgroupId, Vec<Member>>) {
+        *self.awaited.lock() = awaited;
+    }
+
+    /// Keeps vnodes from being opened or closed until the guard is dropped.
+    pub(crate) async fn lock_changes(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.changing.lock().await
+    }
+}

@@ -1,0 +1,204 @@
+//! Runs the witnesses on this dnode. A witness is a replica of a vgroup that votes but stores no rows.
+//!
+//! During a move, a dnode may have both a vnode and the witness of the same vgroup. A witness therefore has its own
+//! group id in the WAL and in the replica manifest: see [`log_of`].
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+
+use model::VgroupId;
+use model::catalog::{Catalog, Replica as Place};
+use model::options::FsyncPolicy;
+use model::plane::VnodeStatus;
+
+use super::replica_manifest::Occupant;
+use super::replica_rebuild::Fault;
+use super::{PINNED_SEGMENTS_MAX, VnodeManager};
+use crate::raft::group::{Group, Parts};
+use crate::raft::inbox::Inbox;
+use crate::raft::log_store::LogStore;
+use crate::suspect::Suspicion;
+use crate::vgroup::witness::Machine;
+
+/// The number of entries that a witness applies before it writes its state file and purges its log.
+const ENTRIES: u64 = 4096;
+
+/// The bit that is set in a vgroup id to form the WAL group id of its witness.
+const BIT: u32 = 1 << 31;
+
+/// A running witness: its Raft group and its state machine.
+pub(crate) struct Witness {
+    pub(crate) group: Arc<Group>,
+    machine: Machine,
+    start_ms: i64,
+}
+
+/// Returns the WAL group id of a vgroup's witness.
+fn log_of(vgroup: VgroupId) -> VgroupId {
+    VgroupId(vgroup.0 | BIT)
+}
+
+/// Returns the vgroup of a witness, or `None` if `id` is not the WAL group id of a witness.
+pub(super) fn witnessed(id: VgroupId) -> Option<VgroupId> {
+    (id.0 & BIT != 0).then_some(VgroupId(id.0 & !BIT))
+}
+
+/// Returns the vgroup that a WAL group id belongs to, whether the id is that of a vnode or of a witness.
+pub(crate) fn named(id: VgroupId) -> VgroupId {
+    witnessed(id).unwrap_or(id)
+}
+
+fn state_of(vgroup: VgroupId) -> String {
+    format!("witness-{}", vgroup.0)
+}
+
+impl VnodeManager {
+    /// Returns the witness of `vgroup` that the catalog assigns to this dnode, if any.
+    pub(super) fn wanted_witness(&self, catalog: &Catalog, vgroup: VgroupId) -> Option<Place> {
+        catalog.vgroups.get(&vgroup).and_then(|of| catalog.witness_at(of, self.context.dnode()))
+    }
+
+    /// Opens and deletes witnesses until those on this dnode match the catalog, and reopens any that have stopped.
+    pub(super) async fn reconcile_witnesses(&self, catalog: &Catalog) {
+        let open: Vec<(VgroupId, Arc<Witness>)> =
+            self.witnesses.read().iter().map(|(vgroup, own)| (*vgroup, own.clone())).collect();
+        for (vgroup, own) in open {
+            let wanted = self.wanted_witness(catalog, vgroup).is_some_and(|place| place.id == own.group.replica);
+            if wanted && own.group.running() {
+                continue;
+            }
+            self.witnesses.write().remove(&vgroup);
+            own.group.stop().await;
+            if !wanted && let Err(error) = self.erase_witness(vgroup).await {
+                tracing::warn!(%vgroup, %error, "could not delete a removed witness; will retry at startup");
+            }
+        }
+        let wanted = catalog.vgroups.keys().filter_map(|id| Some((*id, self.wanted_witness(catalog, *id)?)));
+        for (vgroup, place) in wanted {
+            if self.witnesses.read().contains_key(&vgroup) {
+                continue;
+            }
+            match self.open_witness(vgroup, place.id).await {
+                Ok(own) => {
+                    self.broken.lock().remove(&log_of(vgroup));
+                    self.witnesses.write().insert(vgroup, Arc::new(own));
+                }
+                Err(error) => {
+                    let known = self.broken.lock().insert(log_of(vgroup), Fault::from(&error));
+                    if known.is_none() {
+                        tracing::error!(%vgroup, %error, "could not open a witness");
+                    }
+                }
+            }
+        }
+    }
+
+    async fn open_witness(&self, vgroup: VgroupId, replica: u64) -> io::Result<Witness> {
+        let id = log_of(vgroup);
+        match self.occupants.get(id) {
+            Some(own) if own.replica == replica => {}
+            _ => {
+                self.erase_witness(vgroup).await?;
+                self.occupants.put(id, Occupant { replica, founder: false })?;
+            }
+        }
+        // Always sync, whatever the database's policy is. A witness's vote depends on its log, and it receives few
+        // entries.
+        let policy = FsyncPolicy::Always;
+        let store = LogStore::open(&self.storage.wal, id, policy)?;
+        self.restore_vote(replica, &store).await?;
+        let machine = Machine::open(self.storage.marks.clone(), state_of(vgroup), store.clone())?;
+        let doubtful = self.storage.boot.doubtful(id, policy, store.log())?;
+        let parts = Parts {
+            id: vgroup,
+            replica,
+            store,
+            machine: Arc::new(machine.clone()),
+            network: self.context.world.network.clone(),
+            suspicion: Suspicion::load(self.storage.marks.clone(), replica, doubtful)?,
+            inbox: Inbox::new(self.context.settings.data_dir.join("vnode").join(format!("{}.witness", vgroup.0)))?,
+        };
+        let group = Group::start(parts, &self.context.settings).await?;
+        let start_ms = self.context.world.clock.now_ms();
+        group.role_changed(start_ms);
+        Ok(Witness { group, machine, start_ms })
+    }
+
+    /// Deletes a witness that is not open, including its entry in the replica manifest.
+    pub(super) async fn erase_witness(&self, vgroup: VgroupId) -> io::Result<()> {
+        self.forget_witness(vgroup).await?;
+        self.occupants.remove(log_of(vgroup))
+    }
+
+    /// Deletes the log and the state file of a witness that is not open.
+    pub(super) async fn forget_witness(&self, vgroup: VgroupId) -> io::Result<()> {
+        self.drop_log(log_of(vgroup)).await?;
+        match self.storage.marks.remove(&state_of(vgroup)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns this dnode's witness of a vgroup, if it has an open one.
+    pub(crate) fn witness(&self, vgroup: VgroupId) -> Option<Arc<Witness>> {
+        self.witnesses.read().get(&vgroup).cloned()
+    }
+
+    /// Returns the index of the last entry in the log of this dnode's witness of a vgroup.
+    #[cfg(test)]
+    pub(crate) fn heard_by_witness(&self, vgroup: VgroupId) -> Option<u64> {
+        self.witness(vgroup).and_then(|own| own.group.last()).map(|last| last.index)
+    }
+
+    /// Runs the periodic maintenance of witnesses. Reopens those that have stopped, purges logs that are long or pin
+    /// WAL segments, and recovers witnesses that may have lost unsynced entries.
+    pub(crate) async fn tend_witnesses(&self, pinning: &BTreeMap<VgroupId, u64>) {
+        let all: Vec<Arc<Witness>> = self.witnesses.read().values().cloned().collect();
+        if all.iter().any(|own| !own.group.running()) {
+            let _changing = self.changing.lock().await;
+            self.reconcile_witnesses(&self.context.catalog()).await;
+        }
+        for own in all {
+            let vgroup = own.group.id;
+            let unstored = own.machine.unstored();
+            let pins = pinning.get(&log_of(vgroup)).is_some_and(|segments| *segments > PINNED_SEGMENTS_MAX);
+            if (unstored >= ENTRIES || (unstored > 0 && pins))
+                && let Err(error) = own.group.flushed().await
+            {
+                tracing::warn!(%vgroup, %error, "could not purge the WAL of a witness");
+            }
+            let accepted = self.accepts_loss(vgroup);
+            own.group.end_doubt(&self.context.world.network, || self.context.carriers(vgroup), accepted).await;
+        }
+    }
+
+    /// Stops all witnesses and returns the last position of each log.
+    pub(crate) async fn stop_witnesses(&self) -> storage::files::boot::Lasts {
+        let all = std::mem::take(&mut *self.witnesses.write());
+        let mut lasts = storage::files::boot::Lasts::new();
+        for (vgroup, own) in all {
+            own.group.stop().await;
+            lasts.insert(log_of(vgroup), own.group.last());
+        }
+        lasts
+    }
+
+    /// Returns the SHOW VNODES rows of this dnode's witnesses.
+    pub(crate) fn witness_status(&self) -> Vec<VnodeStatus> {
+        let status = |own: &Arc<Witness>| VnodeStatus {
+            dnode: self.context.dnode(),
+            vgroup: own.group.id,
+            role: own.group.role().to_owned(),
+            role_ms: own.group.role_ms(),
+            start_ms: own.start_ms,
+            restored: true,
+            tables: 0,
+            memtable_rows: 0,
+            disk_bytes: 0,
+            applied: own.group.last().map_or(0, |last| last.index),
+            fault: None,
+        };
+        self.witnesses.read().values().map(status).collect()
+    }
+}

@@ -1,0 +1,248 @@
+//! Runs DROP DATABASE for an archived database. It checks that the database can be restored, locks out its writers,
+//! writes a last archive segment, and then drops it.
+//!
+//! The lock is in the catalog. A write that sees the lock waits before it starts. A write that sees it only after being
+//! applied is acknowledged only if the lock is released and the database still exists.
+//!
+//! The dnode that holds a lock releases it when its statement ends, or after a restart. The leader of the mnode group
+//! releases the locks of unreachable dnodes.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{join_all, try_join_all};
+use model::archival::{ArchivalChange, DropLock};
+use model::catalog::Defined;
+use model::recovery::Archiving;
+use model::{Catalog, DatabaseId, DnodeId, Error, Result, SqlState, VgroupId, error, fail, level};
+use parking_lot::Mutex;
+use tokio::time::timeout;
+
+use super::WalArchiver;
+use super::audit::BaseAudit;
+use crate::context::DnodeContext;
+use crate::object_stores::ObjectStores;
+use crate::peers::recovery::Task;
+use crate::routing::Router;
+use crate::tasks::{TaskClient, not_leading};
+use crate::vnodes::VnodeManager;
+
+/// How long a follower may take to confirm that it has seen a lock.
+const FOLLOWER_WAIT: Duration = Duration::from_secs(2);
+
+/// A running DROP DATABASE statement. Its lock counts as abandoned once this value is dropped.
+struct DatabaseDrop<'a> {
+    coordinator: &'a DropCoordinator,
+    database: DatabaseId,
+    name: &'a str,
+    lock: DropLock,
+}
+
+impl Drop for DatabaseDrop<'_> {
+    fn drop(&mut self) {
+        self.coordinator.running.lock().remove(&self.lock.statement);
+    }
+}
+
+impl<'a> DatabaseDrop<'a> {
+    fn begin(coordinator: &'a DropCoordinator, database: DatabaseId, name: &'a str) -> Self {
+        let lock =
+            DropLock { dnode: coordinator.context.dnode(), statement: coordinator.context.world.randomness.id() };
+        coordinator.running.lock().insert(lock.statement);
+        Self { coordinator, database, name, lock }
+    }
+
+    fn refusal(&self, why: &Error) -> Error {
+        error!(
+            ObjectNotInPrerequisiteState,
+            "cannot drop database \"{}\" because it could not be restored from its WAL archive", self.name
+        )
+        .with_detail(why.to_string())
+        .with_hint("See SHOW WAL ARCHIVE and try again, or turn archiving off with ALTER DATABASE … WAL_ARCHIVE ''")
+    }
+
+    /// Verifies the archive and returns its timeline. This runs before writers are locked out, so that a failing object
+    /// store does not block them and the last segment is small.
+    async fn check_archive(&self) -> Result<u64> {
+        self.coordinator.archiver.await_cut(self.database).await?;
+        self.coordinator.archiver.await_base(self.database).await;
+        let own = self.archive().await?;
+        if let Some(damage) = BaseAudit::new(&self.coordinator.archiver, self.database).check(&own, true).await? {
+            fail!(DataCorrupted, "{damage}. A new base backup is being taken.");
+        }
+        Ok(own.timeline)
+    }
+
+    async fn archive(&self) -> Result<Archiving> {
+        let catalog = self.coordinator.router.refresh().await?;
+        let own = catalog.recovery.archives.get(&self.database).filter(|own| own.bases_ms.is_some());
+        own.cloned().ok_or_else(|| error!(ObjectNotInPrerequisiteState, "The WAL archive has no base backup yet."))
+    }
+
+    /// Writes the last segment, and returns the state of the archive once it holds every acknowledged write.
+    async fn make_last_cut(&self, timeline: u64) -> Result<Archiving> {
+        let cut = async {
+            self.announce_lock().await?;
+            self.coordinator.archiver.ask_for_cut(self.database).await
+        };
+        let limit = Duration::from_millis(self.coordinator.context.settings.leader_wait_ms);
+        timeout(limit, cut)
+            .await
+            .map_err(|_| error!(IoError, "The last archive segment timed out after {limit:?}."))??;
+        let own = self.archive().await?;
+        if own.timeline != timeline {
+            fail!(ObjectNotInPrerequisiteState, "The WAL archive started a new timeline during the statement.");
+        }
+        Ok(own)
+    }
+
+    /// Ensures that the leader of every vgroup has seen the lock. Followers are notified too, because they may be
+    /// elected.
+    async fn announce_lock(&self) -> Result<()> {
+        let (coordinator, catalog) = (self.coordinator, self.coordinator.context.catalog());
+        if !catalog.archival.drop_locks.contains_key(&self.database) {
+            return Ok(());
+        }
+        let vgroups = catalog.database_by_id(self.database).map(|own| own.vgroups.clone()).unwrap_or_default();
+        let mut dnodes: BTreeSet<DnodeId> =
+            vgroups.iter().flat_map(|vgroup| coordinator.tasks.holders(*vgroup)).collect();
+        dnodes.retain(|dnode| !catalog.work.silent.contains_key(dnode));
+        join_all(
+            dnodes.into_iter().map(|dnode| timeout(FOLLOWER_WAIT, coordinator.tasks.assign(dnode, Task::Refresh))),
+        )
+        .await;
+        let leaders =
+            vgroups.into_iter().map(|vgroup| coordinator.tasks.assign_to_leader(vgroup, Task::RefreshLeader(vgroup)));
+        try_join_all(leaders).await.map(drop)
+    }
+
+    async fn run(&self, dropping: impl Future<Output = Result<Defined>>) -> Result<(Archiving, Defined)> {
+        let timeline = self.check_archive().await.map_err(|why| self.refusal(&why))?;
+        let can_lock = self.coordinator.context.catalog().level >= level::FINAL_CUTS;
+        if can_lock {
+            self.coordinator.router.record(ArchivalChange::Lock(self.database, self.lock).into()).await?;
+        }
+        let dropped = match self.make_last_cut(timeline).await {
+            Ok(own) => dropping.await.map(|dropped| (own, dropped)),
+            Err(why) => Err(self.refusal(&why)),
+        };
+        if can_lock && dropped.is_err() {
+            self.coordinator.unlock(self.database, self.lock).await;
+        }
+        dropped
+    }
+}
+
+/// Makes sure that the WAL archive of a database is complete before the database is dropped.
+pub(crate) struct DropCoordinator {
+    /// The ids of the DROP DATABASE statements that are running on this dnode.
+    running: Mutex<BTreeSet<u64>>,
+    archiver: Arc<WalArchiver>,
+    stores: Arc<ObjectStores>,
+    tasks: Arc<TaskClient>,
+    router: Arc<Router>,
+    vnodes: Arc<VnodeManager>,
+    context: Arc<DnodeContext>,
+}
+
+impl DropCoordinator {
+    pub(crate) fn new(
+        context: &Arc<DnodeContext>,
+        vnodes: &Arc<VnodeManager>,
+        router: &Arc<Router>,
+        tasks: &Arc<TaskClient>,
+        stores: &Arc<ObjectStores>,
+        archiver: &Arc<WalArchiver>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            running: Mutex::default(),
+            archiver: Arc::clone(archiver),
+            stores: Arc::clone(stores),
+            tasks: Arc::clone(tasks),
+            router: Arc::clone(router),
+            vnodes: Arc::clone(vnodes),
+            context: Arc::clone(context),
+        })
+    }
+
+    /// Runs `dropping` once the database's WAL archive, if it has one, holds every acknowledged write. Then records the
+    /// drop in the archive.
+    pub(crate) async fn archive_to_end(
+        &self,
+        database: DatabaseId,
+        dropping: impl Future<Output = Result<Defined>>,
+    ) -> Result<Defined> {
+        self.await_unlocked(database).await?;
+        let catalog = self.router.refresh().await?;
+        let archived = catalog.database_by_id(database).filter(|_| catalog.recovery.archives.contains_key(&database));
+        let Some(name) = archived.map(|own| own.name.as_str()) else { return dropping.await };
+        let (own, dropped) = DatabaseDrop::begin(self, database, name).run(dropping).await?;
+        let remote = catalog.remote_logs.contains_key(&database);
+        let recorded = async {
+            self.archiver.close_timeline(&own, true).await?;
+            if remote { self.stores.ownership(&self.stores.archive(&own.url)?).await.map(drop) } else { Ok(()) }
+        };
+        if let Err(error) = recorded.await {
+            tracing::warn!(%database, %error, "could not record DROP DATABASE in the WAL archive");
+            if remote {
+                let unknown = "the database was dropped, but a recovery from its remote WAL may bring it back";
+                return Err(Error::new(SqlState::StatementCompletionUnknown, unknown).with_detail(error.to_string()));
+            }
+        }
+        Ok(dropped)
+    }
+
+    /// Waits until no DROP DATABASE holds a lock on the database.
+    pub(super) async fn await_unlocked(&self, database: DatabaseId) -> Result<()> {
+        let is_unlocked = |catalog: &Catalog| !catalog.archival.drop_locks.contains_key(&database);
+        if is_unlocked(&self.context.catalog())
+            || timeout(self.stores.store_patience(), self.context.catalog_when(is_unlocked)).await.is_ok()
+        {
+            return Ok(());
+        }
+        Err(error!(CannotConnectNow, "the database is being dropped")
+            .with_hint("Try again when DROP DATABASE has ended"))
+    }
+
+    /// Checks that an applied write may be acknowledged. Fails with 40003 if the database is being dropped and its last
+    /// archive segment may lack the write.
+    pub(crate) async fn confirm_not_dropped(&self, database: DatabaseId) -> Result<()> {
+        if self.await_unlocked(database).await.is_ok() && self.context.catalog().database_by_id(database).is_some() {
+            return Ok(());
+        }
+        Err(error!(StatementCompletionUnknown, "the change was applied, but may be missing from the WAL archive")
+            .with_detail("DROP DATABASE ran while the change was made."))
+    }
+
+    /// Brings the catalog up to date, and fails unless this dnode leads the vgroup.
+    pub(crate) async fn refresh_as_leader(&self, vgroup: VgroupId) -> Result<()> {
+        self.router.refresh().await?;
+        self.vnodes.own(vgroup)?.group.barrier().await.map(drop).map_err(not_leading)
+    }
+
+    /// Returns the drop lock on a database if its statement can no longer release it and this dnode must do so.
+    pub(crate) fn abandoned_lock(&self, catalog: &Catalog, database: DatabaseId) -> Option<DropLock> {
+        let lock = *catalog.archival.drop_locks.get(&database)?;
+        let is_abandoned = if lock.dnode == self.context.dnode() {
+            !self.running.lock().contains(&lock.statement)
+        } else {
+            let is_away = catalog.work.silent.contains_key(&lock.dnode) || !catalog.dnodes.contains_key(&lock.dnode);
+            is_away && self.context.mnode.is_leader()
+        };
+        is_abandoned.then_some(lock)
+    }
+
+    /// Releases the drop lock on a database if its statement has abandoned it.
+    pub(crate) async fn release_abandoned_lock(&self, database: DatabaseId) {
+        if let Some(lock) = self.abandoned_lock(&self.context.catalog(), database) {
+            self.unlock(database, lock).await;
+        }
+    }
+
+    async fn unlock(&self, database: DatabaseId, lock: DropLock) {
+        if let Err(error) = self.router.record(ArchivalChange::Unlock(database, lock).into()).await {
+            tracing::warn!(%database, %error, "could not release the lock of DROP DATABASE; retrying");
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! Archives the WAL of databases in object stores, for point-in-time restore, standbys and the remote WAL.
+//!
+//! Start reading at [`WalArchiver::keep_archiving`].
+
+pub(crate) mod archiver;
+pub(crate) mod audit;
+mod commands;
+mod ddl_log;
+pub(crate) mod drop_database;
+pub(crate) mod log_shipping;
+pub(crate) mod remote;
+mod shutdown;
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::{Arc, OnceLock};
+
+use model::recovery::{Archived, Archiving, Health, Link, RecoveryChange};
+use model::{Catalog, DatabaseId, Error, Result, SqlState, error};
+use parking_lot::Mutex;
+use tokio::time::timeout;
+
+use crate::context::DnodeContext;
+use crate::object_stores::ObjectStores;
+use crate::routing::Router;
+use crate::tasks::TaskClient;
+use crate::vnodes::VnodeManager;
+use archiver::Last;
+use log_shipping::{LOST, LogShipper};
+
+/// The lag beyond its interval that an archive may have before it counts as late, in milliseconds.
+pub(crate) const LATE_MS: i64 = 60_000;
+
+/// Writes the segments of the WAL archives and starts their base backups.
+pub(crate) struct WalArchiver {
+    /// The author id that this process writes into archive segments.
+    author: OnceLock<u64>,
+    /// The author id that this process writes into its final segments at shutdown.
+    stop_author: OnceLock<u64>,
+    archivers: Mutex<BTreeMap<DatabaseId, Arc<tokio::sync::Mutex<Last>>>>,
+    shipper: Arc<LogShipper>,
+    stores: Arc<ObjectStores>,
+    tasks: Arc<TaskClient>,
+    router: Arc<Router>,
+    vnodes: Arc<VnodeManager>,
+    context: Arc<DnodeContext>,
+}
+
+impl WalArchiver {
+    pub(crate) fn new(
+        context: &Arc<DnodeContext>,
+        vnodes: &Arc<VnodeManager>,
+        router: &Arc<Router>,
+        tasks: &Arc<TaskClient>,
+        stores: &Arc<ObjectStores>,
+        shipper: &Arc<LogShipper>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            author: OnceLock::default(),
+            stop_author: OnceLock::default(),
+            archivers: Mutex::default(),
+            shipper: Arc::clone(shipper),
+            stores: Arc::clone(stores),
+            tasks: Arc::clone(tasks),
+            router: Arc::clone(router),
+            vnodes: Arc::clone(vnodes),
+            context: Arc::clone(context),
+        })
+    }
+
+    /// Returns whether a database has a remote WAL.
+    pub(crate) fn is_remote(&self, database: DatabaseId) -> bool {
+        self.context.catalog().remote_logs.contains_key(&database)
+    }
+
+    /// Refuses to start a new timeline for a remote WAL if the object store is ahead of this cluster. A new base backup
+    /// would lack acknowledged rows.
+    async fn refuse_older_copy(&self, database: DatabaseId, own: &Archiving, gap: &str) -> Result<()> {
+        if !self.is_remote(database) {
+            return Ok(());
+        }
+        // One unrecorded segment may be this cluster's own, and the first segment may refer to entries that were never
+        // synced.
+        let next = Link { timeline: own.timeline, cut: own.cuts, edited: 0 };
+        if self.stores.archive(&own.url)?.behind(next).await?.is_empty() && !(gap.ends_with(LOST) && own.cuts > 1) {
+            return Ok(());
+        }
+        Err(error!(ObjectInUse, "{} is ahead of this cluster, which runs on an older copy of its data", own.url)
+            .with_hint("Run `marigraph serve --recover-from` with an empty data directory to recover all data"))
+    }
+
+    /// Runs an archiving round, and records in the catalog if it fails or hangs. A slow round is not cancelled, because
+    /// the next one would have even more to do.
+    async fn watched(&self, own: &Archiving, round: impl Future<Output = Result<()>>) -> Result<()> {
+        let (mut round, patience) = (pin!(round), self.stores.store_patience());
+        let made = match timeout(patience, &mut round).await {
+            Ok(made) => made,
+            Err(_) => {
+                self.say_failing(
+                    own,
+                    &error!(IoError, "writing an archive segment is taking more than {} s", patience.as_secs()),
+                )
+                .await;
+                round.await
+            }
+        };
+        if let Err(error) = &made {
+            self.say_failing(own, error).await;
+        }
+        made
+    }
+
+    /// Records in the catalog that an archive is failing. The first error is kept, unless a later one reports that
+    /// another cluster uses the object store.
+    async fn say_failing(&self, own: &Archiving, error: &Error) {
+        let health = Health::Failing(error.to_string());
+        let replaces = error.state() == SqlState::ObjectInUse && own.health != health;
+        if replaces || !matches!(own.health, Health::Failing(_)) {
+            // If this fails, it is recorded after the next round.
+            let _ = self.router.record(RecoveryChange::Archived(own.timeline, Archived::Health(health))).await;
+        }
+    }
+
+    /// Discards the cached last segment of each database that is no longer archived.
+    pub(crate) fn forget_ended(&self, catalog: &Catalog) {
+        self.archivers.lock().retain(|id, _| catalog.recovery.archives.contains_key(id));
+    }
+}
