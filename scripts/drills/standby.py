@@ -14,7 +14,7 @@ GO_PATH = "/usr/share/gocode"
 
 
 def other_clients(writer):
-    """Commands that run the statement behind them on whichever host takes writes, by the strings of docs/recovery.md."""
+    """Returns commands that run a statement on the writable host, using the connection strings in docs/proxy.md."""
     hosts = ",".join(f"127.0.0.1:{port}" for port in reversed(writer.ports))
     url = f"postgresql://root@{hosts}/d?target_session_attrs=read-write&connect_timeout=3"
     jdbc = f"jdbc:postgresql://{hosts}/d?user=root&targetServerType=primary&hostRecheckSeconds=2"
