@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use libtest_mimic::{Arguments, Failed, Trial};
 use sqllogictest::{Runner, default_column_validator, default_normalizer, default_validator};
 use sqllogictests::Connection;
-use tests::{Options, Server, free_port, until};
+use tests::{Options, Server, free_port, wait_for};
 
 fn main() {
     let arguments = Arguments::from_args();
@@ -17,18 +17,18 @@ fn main() {
     let cases = Path::new(env!("CARGO_MANIFEST_DIR")).join("cases");
     let cluster = Arc::new(OnceLock::new());
     let mut trials = Vec::new();
-    for script in scripts(&cases) {
+    for script in find_scripts(&cases) {
         let name = script.strip_prefix(&cases).expect("it lies there").with_extension("").display().to_string();
         if name.starts_with("tdengine/") && std::env::var_os("BLESS").is_none() {
             let (cluster, runtime, folder) = (cluster.clone(), runtime.clone(), folder.path().to_owned());
             let (script, name) = (script.clone(), name.clone());
             trials.push(Trial::test(format!("{name}@3"), move || {
-                let dnodes = cluster.get_or_init(|| runtime.block_on(three_dnodes(&folder)));
-                runtime.block_on(run(&dnodes[2], &script, &name, 3))
+                let dnodes = cluster.get_or_init(|| runtime.block_on(start_three_dnodes(&folder)));
+                runtime.block_on(run_script(&dnodes[2], &script, &name, 3))
             }));
         }
         let (server, runtime) = (server.clone(), runtime.clone());
-        trials.push(Trial::test(name.clone(), move || runtime.block_on(run(&server, &script, &name, 1))));
+        trials.push(Trial::test(name.clone(), move || runtime.block_on(run_script(&server, &script, &name, 1))));
     }
     let conclusion = libtest_mimic::run(&arguments, trials);
     // The exit below runs no destructors: the server must be stopped first.
@@ -37,23 +37,23 @@ fn main() {
     conclusion.exit();
 }
 
-async fn three_dnodes(folder: &Path) -> Vec<Arc<Server>> {
+async fn start_three_dnodes(folder: &Path) -> Vec<Arc<Server>> {
     let (first, mut dnodes) = (free_port(), Vec::new());
     for (port, joins) in [(first, None), (free_port(), Some(first)), (free_port(), Some(first))] {
         let options = Options::default().dnode(port, joins);
         dnodes.push(Arc::new(Server::start(&folder.join(port.to_string()), &options).await));
     }
     let voting = "SELECT count(*) FROM information_schema.ins_mnodes WHERE role IN ('leader', 'follower')";
-    until(&dnodes[2].connect("postgres").await, voting, 3).await;
+    wait_for(&dnodes[2].connect("postgres").await, voting, 3).await;
     dnodes
 }
 
-fn scripts(folder: &Path) -> Vec<PathBuf> {
+fn find_scripts(folder: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(folder).expect("cases are there") {
         let path = entry.expect("an entry can be read").path();
         if path.is_dir() {
-            found.extend(scripts(&path));
+            found.extend(find_scripts(&path));
         } else if path.extension().is_some_and(|extension| extension == "slt") {
             found.push(path);
         }
@@ -62,7 +62,7 @@ fn scripts(folder: &Path) -> Vec<PathBuf> {
     found
 }
 
-async fn run(server: &Arc<Server>, script: &Path, name: &str, replicas: u8) -> Result<(), Failed> {
+async fn run_script(server: &Arc<Server>, script: &Path, name: &str, replicas: u8) -> Result<(), Failed> {
     let database = format!("slt_{}", name.replace(['/', '-', '.'], "_"));
     let admin = server.connect("postgres").await;
     // The scripts use old dates, so KEEP must be long.

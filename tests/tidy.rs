@@ -17,7 +17,7 @@ const FILE_LINES_MAX: usize = 700;
 const FUNCTION_LINES_MAX: usize = 70;
 
 /// The workspace crates that each crate may depend on.
-const ARROWS: [(&str, &[&str]); 10] = [
+const CRATE_DEPENDENCIES: [(&str, &[&str]); 10] = [
     ("model", &[]),
     ("storage", &["model"]),
     ("archive", &["model"]),
@@ -31,7 +31,7 @@ const ARROWS: [(&str, &[&str]); 10] = [
 ];
 
 /// The module layers of the SQL crates, from the lowest up. A module may depend only on those listed before it.
-const FLOORS: [(&str, &[&str]); 2] = [
+const MODULE_LAYERS: [(&str, &[&str]); 2] = [
     (
         "sql/syntax/src",
         &[
@@ -39,7 +39,7 @@ const FLOORS: [(&str, &[&str]); 2] = [
             "stack",
             "visit",
             "build",
-            "calls",
+            "side_effects",
             "functions",
             "pgtype",
             "pgvalue",
@@ -72,7 +72,7 @@ const FLOORS: [(&str, &[&str]); 2] = [
 ];
 
 /// Third-party libraries, each with the only crates that may depend on it.
-const HOMES: [(&str, &[&str]); 11] = [
+const LIBRARY_OWNERS: [(&str, &[&str]); 11] = [
     ("object_store", &["archive"]),
     ("pgwire", &["marigraph"]),
     ("axum", &["marigraph"]),
@@ -116,10 +116,10 @@ fn dependencies(manifest: &toml_edit::DocumentMut, tests_too: bool) -> Vec<Strin
 }
 
 #[test]
-fn arrows_point_down() {
-    let members: Vec<&str> = ARROWS.iter().map(|(member, _)| *member).collect();
+fn crates_have_only_allowed_dependencies() {
+    let members: Vec<&str> = CRATE_DEPENDENCIES.iter().map(|(member, _)| *member).collect();
     for (member, manifest) in manifests() {
-        let (_, allowed) = ARROWS
+        let (_, allowed) = CRATE_DEPENDENCIES
             .iter()
             .find(|(known, _)| *known == member)
             .unwrap_or_else(|| panic!("{member} is a new crate: list its allowed dependencies in tests/tidy.rs"));
@@ -135,16 +135,16 @@ fn arrows_point_down() {
 }
 
 /// Returns the top-level modules that a source file refers to with `crate::`, ignoring comments.
-fn named_rooms(text: &str) -> Vec<&str> {
+fn referenced_modules(text: &str) -> Vec<&str> {
     let code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
     let rest = code.flat_map(|line| line.split("crate::").skip(1));
     rest.filter_map(|rest| rest.split(|c: char| !c.is_alphanumeric() && c != '_').next()).collect()
 }
 
 #[test]
-fn floors_of_the_language_stand_on_each_other() {
+fn sql_modules_depend_only_on_lower_layers() {
     let mut wrong = Vec::new();
-    for (top, layers) in FLOORS {
+    for (top, layers) in MODULE_LAYERS {
         let top = root().join(top);
         let layer_of = |module: &str| layers.iter().position(|known| *known == module);
         for path in sources_of(&top) {
@@ -159,7 +159,7 @@ fn floors_of_the_language_stand_on_each_other() {
             let text = read(&path);
             let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
             let above =
-                named_rooms(code).into_iter().filter(|module| layer_of(module).is_some_and(|layer| layer > own));
+                referenced_modules(code).into_iter().filter(|module| layer_of(module).is_some_and(|layer| layer > own));
             wrong.extend(above.map(|module| {
                 format!("{}: {} must not depend on {module}, which is in a higher layer", path.display(), parts[0])
             }));
@@ -169,18 +169,18 @@ fn floors_of_the_language_stand_on_each_other() {
 }
 
 #[test]
-fn the_check_for_floors_bites() {
+fn layer_check_finds_module_references() {
     assert_eq!(
-        named_rooms("use crate::plan::Planner;\n//! [`crate::lower`]\n    crate::exec::run()"),
+        referenced_modules("use crate::plan::Planner;\n//! [`crate::lower`]\n    crate::exec::run()"),
         ["plan", "exec"]
     );
 }
 
 #[test]
-fn foreign_libraries_stay_at_home() {
+fn libraries_are_used_only_by_owning_crates() {
     for (member, manifest) in manifests() {
         for dependency in dependencies(&manifest, false) {
-            if let Some((_, owners)) = HOMES.iter().find(|(library, _)| *library == dependency) {
+            if let Some((_, owners)) = LIBRARY_OWNERS.iter().find(|(library, _)| *library == dependency) {
                 assert!(
                     owners.contains(&member.as_str()),
                     "{member} depends on {dependency}, but only its owning crates may: {owners:?}"
@@ -192,7 +192,7 @@ fn foreign_libraries_stay_at_home() {
 
 /// Every dependency slows down the build, so none may be unused.
 #[test]
-fn every_dependency_is_named_in_the_sources() {
+fn every_dependency_is_used() {
     let workspace: toml_edit::DocumentMut = read(&root().join("Cargo.toml")).parse().expect("it is TOML");
     let mut wanted: Vec<String> = Vec::new();
     let mut wrong = Vec::new();
@@ -245,7 +245,7 @@ fn sources_of(top: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
-fn files_are_short_and_say_what_they_are_for() {
+fn files_are_short_and_have_module_comments() {
     let mut wrong = Vec::new();
     for path in sources() {
         let text = read(&path);
@@ -298,21 +298,21 @@ fn functions_are_short() {
 }
 
 #[test]
-fn the_check_for_long_functions_bites() {
+fn length_check_detects_long_functions() {
     let body = "    x();\n".repeat(FUNCTION_LINES_MAX);
     assert_eq!(long_functions(&format!("pub fn long() {{\n{body}}}\n")).len(), 1);
     assert!(long_functions("fn short() {\n    x();\n}\n").is_empty());
 }
 
 /// Returns the make targets that a page mentions in inline code or at the start of a line.
-fn make_commands(page: &str) -> Vec<String> {
+fn mentioned_make_targets(page: &str) -> Vec<String> {
     let word = |rest: &str| rest.chars().take_while(|letter| letter.is_ascii_lowercase() || *letter == '-').collect();
     let shown = page.match_indices("make ").filter(|(at, _)| matches!(page[..*at].chars().last(), Some('`' | '\n')));
     shown.map(|(at, make)| word(&page[at + make.len()..])).filter(|word: &String| !word.is_empty()).collect()
 }
 
 #[test]
-fn commands_of_the_manual_are_rules_of_the_makefile() {
+fn documented_make_targets_exist() {
     let makefile = read(&root().join("Makefile"));
     let rule = |name: &str| {
         makefile
@@ -323,7 +323,7 @@ fn commands_of_the_manual_are_rules_of_the_makefile() {
     let pages = docs.filter(|path| path.extension().is_some_and(|of| of == "md"));
     let mut found = 0;
     for page in pages.chain(["README.md", "ARCHITECTURE.md"].map(|page| root().join(page))) {
-        for name in make_commands(&read(&page)) {
+        for name in mentioned_make_targets(&read(&page)) {
             assert!(rule(&name), "{}: `make {name}` is not a rule of the Makefile", page.display());
             found += 1;
         }

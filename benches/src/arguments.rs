@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use crate::data::Form;
+use crate::data::IngestForm;
 use crate::shapes::Shape;
 
 /// A benchmark mode. [`HELP`] describes each of them.
@@ -111,7 +111,7 @@ pub(crate) struct Arguments {
     pub(crate) days: usize,
     pub(crate) clients: Vec<usize>,
     pub(crate) batch: Option<usize>,
-    pub(crate) forms: Vec<Form>,
+    pub(crate) forms: Vec<IngestForm>,
     pub(crate) vgroups: usize,
     pub(crate) wal: String,
     pub(crate) options: String,
@@ -131,7 +131,7 @@ pub(crate) struct Arguments {
 }
 
 impl Arguments {
-    fn of(mode: Mode) -> Self {
+    fn defaults_for(mode: Mode) -> Self {
         Self {
             mode,
             shape: Shape::Cpu,
@@ -152,7 +152,11 @@ impl Arguments {
             },
             // Small batches, so that the slowest one percent is more than a few of them.
             batch: (mode == Mode::Latency).then_some(1_000),
-            forms: if mode == Mode::Latency { vec![Form::Insert, Form::CopyBinary] } else { Form::ALL.to_vec() },
+            forms: if mode == Mode::Latency {
+                vec![IngestForm::Insert, IngestForm::CopyBinary]
+            } else {
+                IngestForm::ALL.to_vec()
+            },
             vgroups: 2,
             wal: "WAL_LEVEL 1".to_owned(),
             // Also compare results that come from the cache of newest values.
@@ -187,38 +191,38 @@ impl Arguments {
                 None => return Err(format!("{word}: no such mode\n\n{HELP}")),
             },
         };
-        let mut arguments = Self::of(mode);
+        let mut arguments = Self::defaults_for(mode);
         while let Some(flag) = given.next() {
-            arguments.flag(&flag, &mut given).map_err(|problem| format!("{problem}\n\n{HELP}"))?;
+            arguments.parse_flag(&flag, &mut given).map_err(|problem| format!("{problem}\n\n{HELP}"))?;
         }
         Ok(arguments)
     }
 
-    fn flag(&mut self, flag: &str, given: &mut impl Iterator<Item = String>) -> Result<(), String> {
+    fn parse_flag(&mut self, flag: &str, given: &mut impl Iterator<Item = String>) -> Result<(), String> {
         let mut value = || given.next().ok_or_else(|| format!("{flag} needs a value"));
         match flag {
-            "--shape" => self.shape = one_of(&Shape::ALL, &value()?)?,
-            "--hosts" => self.hosts = number(&value()?)?,
-            "--hours" => self.hours = hours(&value()?)?,
-            "--days" => self.days = number(&value()?)?,
-            "--clients" => self.clients = list(&value()?, number)?,
-            "--batch" => self.batch = Some(number(&value()?)?),
-            "--form" => self.forms = list(&value()?, |word| one_of(&FORMS, word))?,
-            "--vgroups" => self.vgroups = number(&value()?)?,
+            "--shape" => self.shape = parse_choice(&Shape::ALL, &value()?)?,
+            "--hosts" => self.hosts = parse_positive(&value()?)?,
+            "--hours" => self.hours = parse_hours(&value()?)?,
+            "--days" => self.days = parse_positive(&value()?)?,
+            "--clients" => self.clients = parse_list(&value()?, parse_positive)?,
+            "--batch" => self.batch = Some(parse_positive(&value()?)?),
+            "--form" => self.forms = parse_list(&value()?, |word| parse_choice(&FORMS, word))?,
+            "--vgroups" => self.vgroups = parse_positive(&value()?)?,
             "--wal" => self.wal = value()?,
             "--options" => self.options = value()?,
             "--set" => self.settings.push(value()?),
-            "--series" => self.series = list(&value()?, number)?,
-            "--rows" => self.rows = number(&value()?)?,
-            "--late" => self.late = list(&value()?, percent)?,
+            "--series" => self.series = parse_list(&value()?, parse_positive)?,
+            "--rows" => self.rows = parse_positive(&value()?)?,
+            "--late" => self.late = parse_list(&value()?, parse_percent)?,
             "--steps" if matches!(self.mode, Mode::History | Mode::Latest) => {
-                self.steps = list(&value()?, |days| Ok(number(days)? as i64))?
+                self.steps = parse_list(&value()?, |days| Ok(parse_positive(days)? as i64))?
             }
-            "--steps" => self.steps = list(&value()?, hours)?,
-            "--instances" => self.instances = number(&value()?)?,
-            "--seconds" => self.seconds = number(&value()?)?,
+            "--steps" => self.steps = parse_list(&value()?, parse_hours)?,
+            "--instances" => self.instances = parse_positive(&value()?)?,
+            "--seconds" => self.seconds = parse_positive(&value()?)?,
             "--report" => self.report = Some(PathBuf::from(value()?)),
-            "--against" => self.against = Some(binary(&value()?)?),
+            "--against" => self.against = Some(resolve_binary(&value()?)?),
             "--no-peer" => self.peer = false,
             "--embedded" => self.embedded = true,
             "--debian" => self.debian = true,
@@ -229,7 +233,7 @@ impl Arguments {
     }
 
     /// Returns the number of rows per statement for `form`.
-    pub(crate) fn batch_rows(&self, form: Form) -> usize {
+    pub(crate) fn batch_rows(&self, form: IngestForm) -> usize {
         self.batch.unwrap_or(form.batch_rows())
     }
 
@@ -239,20 +243,24 @@ impl Arguments {
     }
 
     /// Returns the options of our database, for modes that measure a single WAL policy.
-    pub(crate) fn database(&self) -> String {
+    pub(crate) fn database_options(&self) -> String {
         format!("{} {}", self.wal, self.options)
     }
 }
 
 /// Returns the absolute path of a program, so that it can be run from any directory.
-fn binary(word: &str) -> Result<PathBuf, String> {
+fn resolve_binary(word: &str) -> Result<PathBuf, String> {
     std::fs::canonicalize(word).map_err(|error| format!("{word}: {error}"))
 }
 
-const FORMS: [(&str, Form); 4] =
-    [("insert", Form::Insert), ("prepared", Form::Prepared), ("csv", Form::CopyCsv), ("binary", Form::CopyBinary)];
+const FORMS: [(&str, IngestForm); 4] = [
+    ("insert", IngestForm::Insert),
+    ("prepared", IngestForm::Prepared),
+    ("csv", IngestForm::CopyCsv),
+    ("binary", IngestForm::CopyBinary),
+];
 
-fn one_of<T: Copy>(choices: &[(&str, T)], word: &str) -> Result<T, String> {
+fn parse_choice<T: Copy>(choices: &[(&str, T)], word: &str) -> Result<T, String> {
     let found = choices.iter().find(|(name, _)| *name == word).map(|(_, choice)| *choice);
     found.ok_or_else(|| {
         let names: Vec<&str> = choices.iter().map(|(name, _)| *name).collect();
@@ -261,14 +269,14 @@ fn one_of<T: Copy>(choices: &[(&str, T)], word: &str) -> Result<T, String> {
 }
 
 /// Parses a number above 0.
-fn number(word: &str) -> Result<usize, String> {
+fn parse_positive(word: &str) -> Result<usize, String> {
     match word.replace('_', "").parse() {
         Ok(number) if number > 0 => Ok(number),
         _ => Err(format!("{word} is not a number above 0")),
     }
 }
 
-fn percent(word: &str) -> Result<usize, String> {
+fn parse_percent(word: &str) -> Result<usize, String> {
     match word.parse() {
         Ok(percent) if percent <= 90 => Ok(percent),
         _ => Err(format!("{word} is not between 0 and 90 per cent")),
@@ -276,14 +284,14 @@ fn percent(word: &str) -> Result<usize, String> {
 }
 
 /// Parses a number of hours, up to 28 days. The modes `history` and `year` measure longer periods.
-fn hours(word: &str) -> Result<i64, String> {
+fn parse_hours(word: &str) -> Result<i64, String> {
     match word.parse() {
         Ok(hours) if (1..=24 * 28).contains(&hours) => Ok(hours),
         _ => Err(format!("{word} is not between 1 and 672 hours")),
     }
 }
 
-fn list<T>(words: &str, each: impl Fn(&str) -> Result<T, String>) -> Result<Vec<T>, String> {
+fn parse_list<T>(words: &str, each: impl Fn(&str) -> Result<T, String>) -> Result<Vec<T>, String> {
     words.split(',').map(|word| each(word.trim())).collect()
 }
 
@@ -300,11 +308,11 @@ mod tests {
         assert_eq!(parse("").unwrap().mode, Mode::Suite);
         let ingest = parse("ingest --hosts 10 --form csv,binary").unwrap();
         assert_eq!((ingest.mode, ingest.hosts, ingest.clients), (Mode::Ingest, 10, vec![1, 4, 50]));
-        assert_eq!(ingest.forms, [Form::CopyCsv, Form::CopyBinary]);
+        assert_eq!(ingest.forms, [IngestForm::CopyCsv, IngestForm::CopyBinary]);
     }
 
     #[test]
-    fn what_is_wrong_is_said() {
+    fn invalid_arguments_are_reported() {
         for line in [
             "speed",
             "--hosts",

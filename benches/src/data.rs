@@ -1,14 +1,14 @@
 //! Time-series tables and their rows, independent of the data shape, and the forms in which rows are sent: binary and
 //! CSV COPY, INSERT, batches of a prepared INSERT, and line protocol.
 //!
-//! A [`Source`] generates [`Rows`], and [`Table`] defines their columns. Start reading at [`Table::batches`].
+//! A [`RowSource`] generates [`Rows`], and [`Table`] defines their columns. Start reading at [`Table::encode_batches`].
 
 mod encode;
 
 use rand::Rng;
 use rand::rngs::StdRng;
 
-pub(crate) use encode::{Batch, Form, csv, line_protocol, time_text, write_csv};
+pub(crate) use encode::{Batch, IngestForm, encode_csv, format_time, line_protocol, write_csv};
 
 /// 2016-01-01 in milliseconds since the Unix epoch.
 pub(crate) const START_MS: i64 = 1_451_606_400_000;
@@ -22,7 +22,7 @@ pub(crate) const STEP_ROWS: usize = 240_000;
 /// The SQL dialect of the engine under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Dialect {
-    Ours,
+    Marigraph,
     Postgres,
     DuckDb,
     ClickHouse,
@@ -31,7 +31,7 @@ pub(crate) enum Dialect {
 
 /// The type of a column or tag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum ColumnType {
     Bigint,
     Int,
     Double,
@@ -39,7 +39,7 @@ pub(crate) enum Kind {
     Text,
 }
 
-impl Kind {
+impl ColumnType {
     const fn sql(self, dialect: Dialect) -> &'static str {
         match (self, dialect) {
             (Self::Bigint, _) => "BIGINT",
@@ -54,7 +54,7 @@ impl Kind {
 }
 
 /// A column's name and type.
-pub(crate) type Column = (&'static str, Kind);
+pub(crate) type Column = (&'static str, ColumnType);
 
 /// A value of a row.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -83,7 +83,7 @@ pub(crate) struct Table {
     pub(crate) tags: Vec<Column>,
     pub(crate) series: Vec<Series>,
     /// Whether peers store the tags, in a separate table `tags`.
-    pub(crate) tags_apart: bool,
+    pub(crate) has_tags_table: bool,
 }
 
 /// Rows of one table, in the order in which they are sent.
@@ -98,21 +98,21 @@ pub(crate) struct Rows {
 }
 
 /// A deterministic row generator. Every new instance generates the same rows.
-pub(crate) trait Source {
+pub(crate) trait RowSource {
     fn tables(&self) -> &[Table];
 
     /// Generates the rows of the next `ticks` timestamps, for each table that has any.
     fn next(&mut self, ticks: usize) -> Vec<Rows>;
 
     /// Returns the rows that were held back to arrive late. Call it after the last `next`.
-    fn rest(&mut self) -> Vec<Rows> {
+    fn drain_late_rows(&mut self) -> Vec<Rows> {
         Vec::new()
     }
 }
 
 /// Returns how many timestamps to generate per step, so that a step has at most `most` rows and an hour is a whole
 /// number of steps.
-pub(crate) fn step_ticks(source: &dyn Source, most: usize) -> usize {
+pub(crate) fn step_ticks(source: &dyn RowSource, most: usize) -> usize {
     let rows: usize = source.tables().iter().map(|table| table.series.len()).sum();
     (1..=360).rev().find(|ticks| 360 % ticks == 0 && ticks * rows <= most).unwrap_or(1)
 }
@@ -142,7 +142,7 @@ impl Rows {
     }
 
     /// Iterates over the rows as (series, time in ms, values).
-    pub(crate) fn each(&self) -> impl Iterator<Item = (usize, i64, &[Cell])> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (usize, i64, &[Cell])> {
         (0..self.len()).map(|at| self.row(at))
     }
 
@@ -157,21 +157,21 @@ impl Rows {
     }
 
     /// Returns a copy with only the first `width` columns.
-    pub(crate) fn narrowed(&self, width: usize) -> Self {
+    pub(crate) fn first_columns(&self, width: usize) -> Self {
         let mut narrow = Self::new(self.table, width);
-        for (series, ms, cells) in self.each() {
+        for (series, ms, cells) in self.iter() {
             narrow.push(series, ms, &cells[..width]);
         }
         narrow
     }
 
     /// Splits the rows among clients. All rows of a series go to the same client.
-    pub(crate) fn shares(self, clients: usize) -> Vec<Self> {
+    pub(crate) fn split_by_client(self, clients: usize) -> Vec<Self> {
         if clients == 1 {
             return vec![self];
         }
         let mut shares: Vec<Self> = (0..clients).map(|_| Self::new(self.table, self.width)).collect();
-        for (series, ms, cells) in self.each() {
+        for (series, ms, cells) in self.iter() {
             shares[series % clients].push(series, ms, cells);
         }
         shares
@@ -182,16 +182,16 @@ impl Table {
     /// Returns the name of a series: the child table's name in Marigraph, or the key value in peers.
     pub(crate) fn series_name(&self, series: usize, dialect: Dialect) -> String {
         let name = &self.series[series].name;
-        if dialect == Dialect::Ours { format!("{}{name}", self.prefix) } else { name.clone() }
+        if dialect == Dialect::Marigraph { format!("{}{name}", self.prefix) } else { name.clone() }
     }
 
     /// Returns the column that identifies the series.
     pub(crate) const fn key(&self, dialect: Dialect) -> &'static str {
-        if matches!(dialect, Dialect::Ours) { "tbname" } else { self.key }
+        if matches!(dialect, Dialect::Marigraph) { "tbname" } else { self.key }
     }
 
     /// Returns the column list: `key, ts, columns…`.
-    pub(crate) fn list(&self, dialect: Dialect) -> String {
+    pub(crate) fn column_list(&self, dialect: Dialect) -> String {
         let columns = self.columns.iter().map(|(name, _)| *name);
         [self.key(dialect), "ts"].into_iter().chain(columns).collect::<Vec<_>>().join(", ")
     }
@@ -202,10 +202,10 @@ impl Table {
     }
 
     /// Returns the statements that create the table. Marigraph's child tables are created separately
-    /// ([`Table::children`]).
+    /// ([`Table::child_table_ddl`]).
     pub(crate) fn schema(&self, dialect: Dialect) -> Vec<String> {
         let (name, columns) = (self.name, Self::definitions(&self.columns, dialect));
-        if dialect == Dialect::Ours {
+        if dialect == Dialect::Marigraph {
             let tags = Self::definitions(&self.tags, dialect);
             return vec![format!("CREATE STABLE {name} (ts TIMESTAMP, {columns}) TAGS ({tags})")];
         }
@@ -215,7 +215,7 @@ impl Table {
             statements.push(format!("CREATE INDEX ON {name} ({key}, ts DESC)"));
             statements.push(format!("CREATE INDEX ON {name} (ts DESC)"));
         }
-        if self.tags_apart {
+        if self.has_tags_table {
             let tags = Self::definitions(&self.tags, dialect).replacen(',', " PRIMARY KEY,", 1);
             statements.push(format!("CREATE TABLE tags ({tags})"));
             let all = (0..self.series.len()).map(|series| format!("({})", self.tag_values(series)));
@@ -225,11 +225,11 @@ impl Table {
     }
 
     /// Returns the statements that create Marigraph's child tables, many per statement.
-    pub(crate) fn children(&self) -> impl Iterator<Item = String> {
+    pub(crate) fn child_table_ddl(&self) -> impl Iterator<Item = String> {
         (0..self.series.len()).step_by(500).map(|first| {
             let mut create = String::from("CREATE TABLE");
             for series in first..self.series.len().min(first + 500) {
-                let child = self.series_name(series, Dialect::Ours);
+                let child = self.series_name(series, Dialect::Marigraph);
                 create.push_str(&format!(" {child} USING {} TAGS ({})", self.name, self.tag_values(series)));
             }
             create
@@ -239,7 +239,7 @@ impl Table {
     fn tag_values(&self, series: usize) -> String {
         let values = self.series[series].tags.iter().zip(&self.tags);
         let quoted = values.map(|(value, (_, kind))| match kind {
-            Kind::Text => format!("'{value}'"),
+            ColumnType::Text => format!("'{value}'"),
             _ => value.clone(),
         });
         quoted.collect::<Vec<_>>().join(", ")
@@ -247,7 +247,7 @@ impl Table {
 }
 
 /// Samples the standard normal distribution with the Box-Muller transform.
-pub(crate) fn normal(random: &mut StdRng) -> f64 {
+pub(crate) fn sample_normal(random: &mut StdRng) -> f64 {
     let (a, b): (f64, f64) = (random.random::<f64>().max(f64::MIN_POSITIVE), random.random());
     (-2.0 * a.ln()).sqrt() * (std::f64::consts::TAU * b).cos()
 }

@@ -10,28 +10,29 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use crate::answers::Answer;
 use crate::arguments::Arguments;
 use crate::data::{Dialect, STEP_ROWS, step_ticks, write_csv};
-use crate::queries::{Line, Run};
-use crate::report::{Report, count};
-use crate::suites::{Extent, Question};
+use crate::queries::{QueryComparison, QueryTiming};
+use crate::report::{Report, format_count};
+use crate::results::QueryResult;
+use crate::suites::{DataExtent, SuiteQuery};
 
 /// Adds each embedded engine's timings to `lines`. Returns the names of the engines that ran.
 pub(crate) async fn run(
-    lines: &mut [Line],
-    questions: &[Question],
+    lines: &mut [QueryComparison],
+    questions: &[SuiteQuery],
     arguments: &Arguments,
     report: &mut Report,
 ) -> Vec<String> {
-    let extent = Extent { series: arguments.hosts, hours: arguments.hours };
+    let extent = DataExtent { series: arguments.hosts, hours: arguments.hours };
     let texts = |dialect| {
-        let of =
-            |question: &Question| Some((question.name, question.instances(arguments.instances + 1, extent, dialect)?));
+        let of = |question: &SuiteQuery| {
+            Some((question.name, question.instances(arguments.instances + 1, extent, dialect)?))
+        };
         questions.iter().filter_map(of).collect()
     };
     let mut ran = Vec::new();
-    for (name, mut done) in times(texts, arguments, report).await {
+    for (name, mut done) in time_queries(texts, arguments, report).await {
         for line in &mut *lines {
             line.peers.push(done.remove(line.name));
         }
@@ -42,14 +43,14 @@ pub(crate) async fn run(
 
 /// Times the queries that `texts` returns for each engine's dialect, keyed by query name. The first instance of each
 /// query is a warm-up. Engines that are not installed are skipped.
-pub(crate) async fn times<'a>(
+pub(crate) async fn time_queries<'a>(
     texts: impl Fn(Dialect) -> Vec<(&'a str, Vec<String>)>,
     arguments: &Arguments,
     report: &mut Report,
-) -> Vec<(&'static str, HashMap<String, Run>)> {
+) -> Vec<(&'static str, HashMap<String, QueryTiming>)> {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let data = folder.path().join("data.csv");
-    let rows = export(&data, arguments).expect("the data can be written");
+    let rows = export_rows(&data, arguments).expect("the data can be written");
     let mut ran = Vec::new();
     for (name, dialect) in [("DuckDB", Dialect::DuckDb), ("ClickHouse", Dialect::ClickHouse)] {
         let list = folder.path().join(format!("{name}.tsv"));
@@ -59,7 +60,7 @@ pub(crate) async fn times<'a>(
         }
         write_queries(&list, texts.into_iter()).expect("queries can be written");
         let given = [data.as_path(), &list, folder.path()];
-        if let Some(done) = engine(name, &given, rows, report).await {
+        if let Some(done) = run_engine(name, &given, rows, report).await {
             ran.push((name, done));
         }
     }
@@ -67,21 +68,21 @@ pub(crate) async fn times<'a>(
 }
 
 /// Runs `statements` in DuckDB and returns its results for all query instances, or `None` if DuckDB is not installed.
-pub(crate) async fn duckdb_answers<'a>(
+pub(crate) async fn duckdb_results<'a>(
     statements: &[String],
     texts: impl Iterator<Item = (&'a str, Vec<String>)>,
     report: &mut Report,
-) -> Option<HashMap<(String, usize), Answer>> {
+) -> Option<HashMap<(String, usize), QueryResult>> {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let (script, list) = (folder.path().join("statements.sql"), folder.path().join("queries.tsv"));
     std::fs::write(&script, statements.join("\n")).expect("statements can be written");
     let texts: Vec<(&str, Vec<String>)> = texts.collect();
     write_queries(&list, texts.iter().map(|(name, texts)| (*name, texts.clone()))).expect("queries can be written");
-    python("DuckDB", &[&script, &list, folder.path()], report).await?;
+    run_peers_script("DuckDB", &[&script, &list, folder.path()], report).await?;
     let mut answers = HashMap::new();
     for (name, texts) in texts {
         for instance in 0..texts.len() {
-            answers.insert((name.to_owned(), instance), answer(folder.path(), "DuckDB", name, instance));
+            answers.insert((name.to_owned(), instance), read_result(folder.path(), "DuckDB", name, instance));
         }
     }
     Some(answers)
@@ -93,15 +94,15 @@ pub(crate) async fn time_duckdb<'a>(
     rows: usize,
     texts: impl Iterator<Item = (&'a str, Vec<String>)>,
     report: &mut Report,
-) -> Option<HashMap<String, Run>> {
+) -> Option<HashMap<String, QueryTiming>> {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let (script, list) = (folder.path().join("rows.load"), folder.path().join("queries.tsv"));
     std::fs::write(&script, statements.join("\n")).expect("statements can be written");
     write_queries(&list, texts).expect("queries can be written");
-    engine("DuckDB", &[&script, &list, folder.path()], rows, report).await
+    run_engine("DuckDB", &[&script, &list, folder.path()], rows, report).await
 }
 
-fn export(data: &Path, arguments: &Arguments) -> std::io::Result<usize> {
+fn export_rows(data: &Path, arguments: &Arguments) -> std::io::Result<usize> {
     let mut out = BufWriter::new(std::fs::File::create(data)?);
     let mut source = arguments.shape.source(arguments.hosts);
     let (step, mut rows) = (step_ticks(&*source, STEP_ROWS), 0);
@@ -126,9 +127,9 @@ fn write_queries<'a>(list: &Path, texts: impl Iterator<Item = (&'a str, Vec<Stri
 }
 
 /// A child process that is killed on drop.
-struct Running(Child);
+struct ChildGuard(Child);
 
-impl Drop for Running {
+impl Drop for ChildGuard {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -136,8 +137,8 @@ impl Drop for Running {
 }
 
 /// Runs `peers.py` and returns its output. On failure, reports the reason and returns `None`.
-async fn python(name: &str, given: &[&Path], report: &mut Report) -> Option<String> {
-    match ended(name, given).await {
+async fn run_peers_script(name: &str, given: &[&Path], report: &mut Report) -> Option<String> {
+    match run_to_exit(name, given).await {
         Ok((true, said, _)) => Some(said),
         Ok((false, _, complaint)) => {
             let why = complaint.trim().lines().last().unwrap_or("no error output").to_owned();
@@ -155,7 +156,7 @@ async fn python(name: &str, given: &[&Path], report: &mut Report) -> Option<Stri
 ///
 /// Polls for the exit so that a signal can interrupt it. Its temporary files go into our directory, which is deleted on
 /// exit.
-async fn ended(name: &str, given: &[&Path]) -> std::io::Result<(bool, String, String)> {
+async fn run_to_exit(name: &str, given: &[&Path]) -> std::io::Result<(bool, String, String)> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("peers.py");
     let ours = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/venv/bin/python3");
     let python = if ours.exists() { ours } else { PathBuf::from("python3") };
@@ -164,7 +165,7 @@ async fn ended(name: &str, given: &[&Path]) -> std::io::Result<(bool, String, St
     let mut command = Command::new(python);
     command.arg(script).arg(name).args(given).env("TMPDIR", folder).stdin(Stdio::null());
     command.stdout(std::fs::File::create(&said)?).stderr(std::fs::File::create(&complaint)?);
-    let mut running = Running(command.spawn()?);
+    let mut running = ChildGuard(command.spawn()?);
     let status = loop {
         match running.0.try_wait()? {
             Some(status) => break status,
@@ -175,8 +176,13 @@ async fn ended(name: &str, given: &[&Path]) -> std::io::Result<(bool, String, St
     Ok((status.success(), text(said)?, text(complaint)?))
 }
 
-async fn engine(name: &str, given: &[&Path], rows: usize, report: &mut Report) -> Option<HashMap<String, Run>> {
-    let text = python(name, given, report).await?;
+async fn run_engine(
+    name: &str,
+    given: &[&Path],
+    rows: usize,
+    report: &mut Report,
+) -> Option<HashMap<String, QueryTiming>> {
+    let text = run_peers_script(name, given, report).await?;
     let mut runs = HashMap::new();
     for line in text.lines() {
         let fields: Vec<&str> = line.split('\t').collect();
@@ -184,22 +190,22 @@ async fn engine(name: &str, given: &[&Path], rows: usize, report: &mut Report) -
         if let ["load", seconds, cpu, bytes] = fields[..] {
             report.line(&format!(
                 "{name} loaded {} rows/s, {} rows/CPU s, {:.1} bytes/row.\n",
-                count(rows as f64 / number(seconds)),
-                count(rows as f64 / number(cpu)),
+                format_count(rows as f64 / number(seconds)),
+                format_count(rows as f64 / number(cpu)),
                 number(bytes) / rows as f64
             ));
         } else if let [query, times, rows, sum] = fields[..] {
-            let first = answer(given[2], name, query, 0);
+            let first = read_result(given[2], name, query, 0);
             let times = times.split(',').map(number).collect();
-            runs.insert(query.to_owned(), Run::new(times, rows.parse().unwrap_or(0), number(sum), first));
+            runs.insert(query.to_owned(), QueryTiming::new(times, rows.parse().unwrap_or(0), number(sum), first));
         }
     }
     Some(runs)
 }
 
 /// Reads a query result that `peers.py` wrote to a file.
-fn answer(folder: &Path, engine: &str, query: &str, instance: usize) -> Answer {
+fn read_result(folder: &Path, engine: &str, query: &str, instance: usize) -> QueryResult {
     let file = folder.join(format!("{engine}.{query}.{instance}"));
     let text = std::fs::read_to_string(&file).unwrap_or_else(|fault| panic!("{}: {fault}", file.display()));
-    Answer::of_lines(text.lines())
+    QueryResult::from_lines(text.lines())
 }

@@ -3,19 +3,19 @@
 //!
 //! Every figure is printed next to a peer's or to another of ours, and as a ratio, because machines are noisy and only
 //! ratios within one run are meaningful. `--help` lists the modes and their options, and README.md explains how to read
-//! the results. Start reading at [`measure`].
+//! the results. Start reading at [`run_mode`].
 
-mod answers;
 mod arguments;
 mod cpu;
 mod data;
 mod embedded;
 mod http;
-mod lines;
+mod line_protocol_peers;
 mod load;
 mod modes;
 mod queries;
 mod report;
+mod results;
 mod servers;
 mod shapes;
 mod suites;
@@ -39,8 +39,8 @@ async fn main() -> ExitCode {
     // Dropping the future cleans up everything that it started: servers, their directories and peer processes.
     let alike = tokio::select! {
         biased;
-        alike = measure(&arguments, &mut report) => Some(alike),
-        name = signal() => {
+        alike = run_mode(&arguments, &mut report) => Some(alike),
+        name = wait_for_signal() => {
             eprintln!("interrupted by {name}");
             None
         }
@@ -54,7 +54,7 @@ async fn main() -> ExitCode {
 }
 
 /// Waits for a termination signal and returns its name.
-async fn signal() -> &'static str {
+async fn wait_for_signal() -> &'static str {
     use tokio::signal::unix::{SignalKind, signal};
     let mut terminate = signal(SignalKind::terminate()).expect("a signal handler can be installed");
     let mut hangup = signal(SignalKind::hangup()).expect("a signal handler can be installed");
@@ -91,7 +91,7 @@ const fn title(arguments: &Arguments) -> &'static str {
 }
 
 /// Runs the selected mode. Returns false if results differ that should be equal, or if a limit was exceeded.
-async fn measure(arguments: &Arguments, report: &mut Report) -> bool {
+async fn run_mode(arguments: &Arguments, report: &mut Report) -> bool {
     match arguments.mode {
         Mode::Suite => return modes::suite::run(arguments, report).await,
         Mode::Flat => return modes::flat::run(arguments, report).await,

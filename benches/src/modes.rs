@@ -21,15 +21,15 @@ pub(crate) mod suite;
 pub(crate) mod walks;
 pub(crate) mod year;
 
-use crate::load::Load;
-use crate::report::count;
+use crate::load::LoadStats;
+use crate::report::format_count;
 
 /// Formats rows per second and rows per CPU second as table cells.
-fn rates(load: &Load) -> [String; 2] {
-    [count(load.rate()), count(load.cpu_rate())]
+fn format_rates(load: &LoadStats) -> [String; 2] {
+    [format_count(load.rate()), format_count(load.cpu_rate())]
 }
 
 /// Formats one rate as a percentage of another.
-fn share(of: f64, whole: f64) -> String {
+fn format_percent(of: f64, whole: f64) -> String {
     format!("{:.0} %", 100.0 * of / whole)
 }

@@ -6,135 +6,140 @@
 
 use std::time::Instant;
 
-use crate::answers::{Answer, is_ordered};
 use crate::report::Report;
-use crate::servers::Subject;
-use crate::suites::{Extent, Question};
-use crate::wire::Wire;
+use crate::results::{QueryResult, is_ordered};
+use crate::servers::BenchSubject;
+use crate::suites::{DataExtent, SuiteQuery};
+use crate::wire::WireClient;
 
 /// The timings of one query in milliseconds, and a summary of its results.
-pub(crate) struct Run {
-    pub(crate) least: f64,
+pub(crate) struct QueryTiming {
+    pub(crate) min: f64,
     pub(crate) median: f64,
     /// The row count of all instances but the first. `sum` is the sum of all numbers in those rows.
     pub(crate) rows: usize,
     pub(crate) sum: f64,
     /// The result of the first instance.
-    pub(crate) first: Answer,
+    pub(crate) first: QueryResult,
 }
 
 /// One row of the report: a query with our timings and each peer's. A peer has `None` if its dialect cannot express the
 /// query.
-pub(crate) struct Line {
+pub(crate) struct QueryComparison {
     pub(crate) name: &'static str,
     pub(crate) ordered: bool,
-    pub(crate) ours: Run,
-    pub(crate) peers: Vec<Option<Run>>,
+    pub(crate) ours: QueryTiming,
+    pub(crate) peers: Vec<Option<QueryTiming>>,
 }
 
-impl Run {
+impl QueryTiming {
     /// Summarizes the timings of all instances but the first.
-    pub(crate) fn new(mut times: Vec<f64>, rows: usize, sum: f64, first: Answer) -> Self {
+    pub(crate) fn new(mut times: Vec<f64>, rows: usize, sum: f64, first: QueryResult) -> Self {
         times.sort_by(f64::total_cmp);
-        Self { least: times[0], median: times[times.len() / 2], rows, sum, first }
+        Self { min: times[0], median: times[times.len() / 2], rows, sum, first }
     }
 }
 
 /// Runs all queries on the servers that speak PostgreSQL's protocol. The servers take turns with each instance.
 pub(crate) async fn run(
-    questions: &[Question],
-    ours: &Subject,
-    theirs: Option<&Subject>,
+    questions: &[SuiteQuery],
+    ours: &BenchSubject,
+    theirs: Option<&BenchSubject>,
     many: usize,
-    extent: Extent,
-) -> Vec<Line> {
+    extent: DataExtent,
+) -> Vec<QueryComparison> {
     let mut lines = Vec::new();
     for question in questions {
-        let texts = |subject: &Subject| question.instances(many + 1, extent, subject.dialect);
+        let texts = |subject: &BenchSubject| question.instances(many + 1, extent, subject.dialect);
         let own = texts(ours).unwrap_or_else(|| panic!("{} can be expressed in our SQL", question.name));
         let ordered = is_ordered(&own[0]);
-        let mut run = Asked::begin(ours).await;
+        let mut run = QueryTimer::connect(ours).await;
         let mut peer = None;
         if let Some(theirs) = theirs
             && let Some(texts) = texts(theirs)
         {
-            peer = Some((Asked::begin(theirs).await, texts));
+            peer = Some((QueryTimer::connect(theirs).await, texts));
         }
         for (instance, sql) in own.iter().enumerate() {
             // Alternate the order, because the second server finds the processor already awake.
             let second = instance % 2 == 1;
             if !second {
-                run.ask(sql).await;
+                run.time_instance(sql).await;
             }
             if let Some((peer, texts)) = &mut peer {
-                peer.ask(&texts[instance]).await;
+                peer.time_instance(&texts[instance]).await;
             }
             if second {
-                run.ask(sql).await;
+                run.time_instance(sql).await;
             }
         }
-        let peers = theirs.iter().map(|_| peer.take().map(|(peer, _)| peer.end())).collect();
-        lines.push(Line { name: question.name, ordered, ours: run.end(), peers });
+        let peers = theirs.iter().map(|_| peer.take().map(|(peer, _)| peer.finish())).collect();
+        lines.push(QueryComparison { name: question.name, ordered, ours: run.finish(), peers });
     }
     lines
 }
 
 /// Runs the instances of one query. The first is a warm-up.
-pub(crate) async fn one(subject: &Subject, texts: &[String]) -> Run {
-    one_after(subject, "", texts).await
+pub(crate) async fn time_query(subject: &BenchSubject, texts: &[String]) -> QueryTiming {
+    time_query_with_setup(subject, "", texts).await
 }
 
 /// Runs the instances of one query in a session that first runs the statement `first_of_all`.
-pub(crate) async fn one_after(subject: &Subject, first_of_all: &str, texts: &[String]) -> Run {
-    let mut asked = Asked::begin(subject).await;
+pub(crate) async fn time_query_with_setup(subject: &BenchSubject, first_of_all: &str, texts: &[String]) -> QueryTiming {
+    let mut asked = QueryTimer::connect(subject).await;
     if !first_of_all.is_empty() {
         asked.wire.query(first_of_all).await;
     }
     for sql in texts {
-        asked.ask(sql).await;
+        asked.time_instance(sql).await;
     }
-    asked.end()
+    asked.finish()
 }
 
 /// Runs one query on the servers in turns, so that a change in the machine's speed affects all of them. Returns the
 /// median turn of each.
-pub(crate) async fn run_in_turns(subjects: &[Subject], sql: &str, instances: usize, turns: usize) -> Vec<Run> {
+pub(crate) async fn run_in_turns(
+    subjects: &[BenchSubject],
+    sql: &str,
+    instances: usize,
+    turns: usize,
+) -> Vec<QueryTiming> {
     let texts = vec![sql.to_owned(); instances + 1];
-    let mut all: Vec<Vec<Run>> = subjects.iter().map(|_| Vec::new()).collect();
+    let mut all: Vec<Vec<QueryTiming>> = subjects.iter().map(|_| Vec::new()).collect();
     for _ in 0..turns {
         for (subject, runs) in subjects.iter().zip(&mut all) {
-            runs.push(one(subject, &texts).await);
+            runs.push(time_query(subject, &texts).await);
         }
     }
-    let summarize = |mut runs: Vec<Run>| {
+    let summarize = |mut runs: Vec<QueryTiming>| {
         let medians = runs.iter().map(|run| run.median).collect();
         let first = runs.swap_remove(0);
-        Run::new(medians, first.rows, first.sum, first.first)
+        QueryTiming::new(medians, first.rows, first.sum, first.first)
     };
     all.into_iter().map(summarize).collect()
 }
 
 /// Collects the timings and results of one query's instances on one server.
-struct Asked {
-    wire: Wire,
+struct QueryTimer {
+    wire: WireClient,
     times: Vec<f64>,
     rows: usize,
     sum: f64,
-    first: Option<Answer>,
+    first: Option<QueryResult>,
 }
 
-impl Asked {
-    async fn begin(subject: &Subject) -> Self {
-        let wire = Wire::connect(subject.port, subject.database()).await;
+impl QueryTimer {
+    async fn connect(subject: &BenchSubject) -> Self {
+        let wire = WireClient::connect(subject.port, subject.database()).await;
         Self { wire, times: Vec::new(), rows: 0, sum: 0.0, first: None }
     }
 
-    async fn ask(&mut self, sql: &str) {
+    async fn time_instance(&mut self, sql: &str) {
         let start = Instant::now();
         let answer = self.wire.query(sql).await;
         let elapsed = start.elapsed().as_secs_f64() * 1e3;
         if self.first.is_none() {
-            self.first = Some(Answer::of_rows(answer.rows()));
+            self.first = Some(QueryResult::from_rows(answer.rows()));
             return;
         }
         self.times.push(elapsed);
@@ -144,28 +149,29 @@ impl Asked {
         }
     }
 
-    fn end(self) -> Run {
-        Run::new(self.times, self.rows, self.sum, self.first.unwrap_or_default())
+    fn finish(self) -> QueryTiming {
+        QueryTiming::new(self.times, self.rows, self.sum, self.first.unwrap_or_default())
     }
 }
 
 /// The factor by which a query may be slower than in the other build.
-const SLOWER: f64 = 1.05;
+const SLOWDOWN_MAX: f64 = 1.05;
 
 /// Reports the queries that are slower than in the other build.
-pub(crate) fn slower(report: &mut Report, lines: &[Line]) {
-    let ratio = |line: &Line| line.peers.first()?.as_ref().map(|other| line.ours.median / other.median);
-    let slower =
-        lines.iter().filter_map(|line| ratio(line).filter(|ratio| *ratio > SLOWER).map(|ratio| (line.name, ratio)));
+pub(crate) fn report_regressions(report: &mut Report, lines: &[QueryComparison]) {
+    let ratio = |line: &QueryComparison| line.peers.first()?.as_ref().map(|other| line.ours.median / other.median);
+    let slower = lines
+        .iter()
+        .filter_map(|line| ratio(line).filter(|ratio| *ratio > SLOWDOWN_MAX).map(|ratio| (line.name, ratio)));
     let slower: Vec<String> = slower.map(|(name, ratio)| format!("{name} {ratio:.2}")).collect();
     report.line(&match slower.as_slice() {
-        [] => format!("No query takes more than {SLOWER} times as long.\n"),
-        _ => format!("Queries that take more than {SLOWER} times as long: {}.\n", slower.join(", ")),
+        [] => format!("No query takes more than {SLOWDOWN_MAX} times as long.\n"),
+        _ => format!("Queries that take more than {SLOWDOWN_MAX} times as long: {}.\n", slower.join(", ")),
     });
 }
 
 /// Prints the table of timings and every difference between results. Returns true if there was no difference.
-pub(crate) fn print(report: &mut Report, lines: &[Line], names: &[String]) -> bool {
+pub(crate) fn print(report: &mut Report, lines: &[QueryComparison], names: &[String]) -> bool {
     let mut head = vec!["query, median ms (min)".to_owned(), "ours".to_owned(), "rows".to_owned()];
     for name in names {
         head.push(name.clone());
@@ -174,14 +180,14 @@ pub(crate) fn print(report: &mut Report, lines: &[Line], names: &[String]) -> bo
     let mut rows = Vec::new();
     let mut differences = Vec::new();
     for line in lines {
-        let ours = format!("{:.2} ({:.2})", line.ours.median, line.ours.least);
+        let ours = format!("{:.2} ({:.2})", line.ours.median, line.ours.min);
         let mut row = vec![line.name.to_owned(), ours, line.ours.rows.to_string()];
         for (peer, name) in line.peers.iter().zip(names) {
             let Some(peer) = peer else {
                 row.extend(["–".to_owned(), "–".to_owned()]);
                 continue;
             };
-            row.push(format!("{:.2} ({:.2})", peer.median, peer.least));
+            row.push(format!("{:.2} ({:.2})", peer.median, peer.min));
             row.push(format!("{:.1}", peer.median / line.ours.median));
             differences.extend(
                 difference(line, peer).map(|what| format!("{}: {name} returns a different result: {what}", line.name)),
@@ -202,7 +208,7 @@ pub(crate) fn print(report: &mut Report, lines: &[Line], names: &[String]) -> bo
     differences.is_empty()
 }
 
-fn difference(line: &Line, peer: &Run) -> Option<String> {
+fn difference(line: &QueryComparison, peer: &QueryTiming) -> Option<String> {
     if let Some(what) = line.ours.first.difference(&peer.first, line.ordered) {
         return Some(what);
     }

@@ -11,16 +11,16 @@ use std::time::Instant;
 pub(crate) struct Report {
     file: Option<PathBuf>,
     text: String,
-    begun: Instant,
+    started_at: Instant,
 }
 
 impl Report {
     /// Starts a report with the command line, the machine and the commit.
     pub(crate) fn new(file: Option<PathBuf>, title: &str) -> Self {
-        let mut report = Self { file, text: String::new(), begun: Instant::now() };
-        let call: Vec<String> = std::env::args().skip(1).map(|word| quoted(&word)).collect();
+        let mut report = Self { file, text: String::new(), started_at: Instant::now() };
+        let call: Vec<String> = std::env::args().skip(1).map(|word| quote_argument(&word)).collect();
         report.line(&format!("## {title}\n"));
-        report.line(&format!("`bench {}`, {}\n", call.join(" "), machine()));
+        report.line(&format!("`bench {}`, {}\n", call.join(" "), describe_machine()));
         report
     }
 
@@ -63,7 +63,7 @@ impl Report {
     ///
     /// An I/O error on the file.
     pub(crate) fn finish(mut self) -> std::io::Result<()> {
-        self.line(&format!("It took {:.0} s.", self.begun.elapsed().as_secs_f64()));
+        self.line(&format!("It took {:.0} s.", self.started_at.elapsed().as_secs_f64()));
         let Some(path) = self.file else { return Ok(()) };
         let new = !path.exists();
         let mut file = std::fs::File::options().create(true).append(true).open(&path)?;
@@ -77,7 +77,7 @@ impl Report {
 }
 
 /// Formats a rate or a count with commas between thousands.
-pub(crate) fn count(value: f64) -> String {
+pub(crate) fn format_count(value: f64) -> String {
     let digits = format!("{value:.0}");
     let (sign, digits) = digits.strip_prefix('-').map_or(("", digits.as_str()), |digits| ("-", digits));
     let groups: Vec<&str> =
@@ -85,12 +85,12 @@ pub(crate) fn count(value: f64) -> String {
     format!("{sign}{}", groups.join(","))
 }
 
-fn quoted(word: &str) -> String {
+fn quote_argument(word: &str) -> String {
     if word.contains(' ') { format!("'{word}'") } else { word.to_owned() }
 }
 
 /// Describes the commit, the time, and the machine's cores, memory and load.
-fn machine() -> String {
+fn describe_machine() -> String {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
     let info = read("/proc/cpuinfo");
@@ -101,12 +101,12 @@ fn machine() -> String {
         memory.lines().find_map(|line| line.strip_prefix("MemTotal:")?.trim().split(' ').next()?.parse::<u64>().ok());
     let gib = kib.unwrap_or(0) as f64 / f64::from(1 << 20);
     let load = read("/proc/loadavg").split(' ').next().unwrap_or("?").to_owned();
-    let commit = said("git", &["rev-parse", "--short", "HEAD"]);
-    let time = said("date", &["-u", "+%Y-%m-%d %H:%M UTC"]);
+    let commit = command_output("git", &["rev-parse", "--short", "HEAD"]);
+    let time = command_output("date", &["-u", "+%Y-%m-%d %H:%M UTC"]);
     format!("commit {commit}, {time}, {cores} cores of{model}, {gib:.0} GiB, load {load} before it began.")
 }
 
-fn said(program: &str, arguments: &[&str]) -> String {
+fn command_output(program: &str, arguments: &[&str]) -> String {
     let output = Command::new(program).args(arguments).current_dir(tests::root()).output();
     output
         .map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned())

@@ -8,19 +8,19 @@ use tokio_postgres::Client;
 
 use crate::arguments::Arguments;
 use crate::cpu;
-use crate::data::{Dialect, Source};
+use crate::data::{Dialect, RowSource};
 
 /// The name of the benchmark database in Marigraph.
 pub(crate) const DATABASE: &str = "bench";
 
 /// A Marigraph server and its data directory.
-pub(crate) struct Ours {
+pub(crate) struct MarigraphServer {
     pub(crate) server: Server,
     folder: TempDir,
     options: Options,
 }
 
-impl Ours {
+impl MarigraphServer {
     /// Starts a server with the settings from the command line and creates the database. It needs a long KEEP, because
     /// the data is from 2016.
     pub(crate) async fn start(arguments: &Arguments, database_options: &str) -> Self {
@@ -44,11 +44,11 @@ impl Ours {
         let folder = tempfile::tempdir().expect("a temporary folder can be made");
         let server = Server::start(folder.path(), &options).await;
         let ours = Self { server, folder, options };
-        ours.create(arguments, database_options).await;
+        ours.create_database(arguments, database_options).await;
         ours
     }
 
-    async fn create(&self, arguments: &Arguments, database_options: &str) {
+    async fn create_database(&self, arguments: &Arguments, database_options: &str) {
         let vgroups = arguments.vgroups;
         let create = format!("CREATE DATABASE {DATABASE} KEEP 36500 VGROUPS {vgroups} {database_options}");
         let admin = self.server.connect("postgres").await;
@@ -56,20 +56,20 @@ impl Ours {
     }
 
     /// Drops the database and creates an empty one.
-    pub(crate) async fn anew(&self, arguments: &Arguments, database_options: &str) {
+    pub(crate) async fn recreate_database(&self, arguments: &Arguments, database_options: &str) {
         let admin = self.server.connect("postgres").await;
         admin.batch_execute(&format!("DROP DATABASE {DATABASE}")).await.expect("the database exists");
-        self.create(arguments, database_options).await;
+        self.create_database(arguments, database_options).await;
     }
 
     /// Opens `clients` connections and returns them as a benchmark subject.
-    pub(crate) async fn subject(&self, name: &str, clients: usize) -> Subject {
+    pub(crate) async fn connect(&self, name: &str, clients: usize) -> BenchSubject {
         let mut connections = Vec::new();
         for _ in 0..clients {
             connections.push(self.server.connect(DATABASE).await);
         }
         let (port, pid) = (self.server.port, self.server.pid());
-        Subject { name: name.to_owned(), dialect: Dialect::Ours, connections, port, pid }
+        BenchSubject { name: name.to_owned(), dialect: Dialect::Marigraph, connections, port, pid }
     }
 
     /// Returns the size of the vnodes' data on disk, excluding the WAL.
@@ -86,7 +86,7 @@ impl Ours {
 /// The server that Marigraph is compared with: PostgreSQL, or another build of Marigraph.
 pub(crate) enum Peer {
     Postgres(Postgres),
-    Build(Ours),
+    Build(MarigraphServer),
 }
 
 impl Peer {
@@ -94,39 +94,39 @@ impl Peer {
     pub(crate) async fn start(arguments: &Arguments, database_options: &str) -> Option<Self> {
         if let Some(binary) = &arguments.against {
             let options = Options { binary: Some(binary.clone()), ..Options::default() };
-            return Some(Self::Build(Ours::start_as(options, arguments, database_options, &[]).await));
+            return Some(Self::Build(MarigraphServer::start_as(options, arguments, database_options, &[]).await));
         }
         if arguments.peer { Some(Self::Postgres(Postgres::start().await)) } else { None }
     }
 
     /// Opens `clients` connections to the peer and returns them as a benchmark subject.
-    pub(crate) async fn subject(&self, clients: usize) -> Subject {
+    pub(crate) async fn connect(&self, clients: usize) -> BenchSubject {
         match self {
-            Self::Postgres(postgres) => postgres_subject(postgres, "PostgreSQL 15", clients).await,
-            Self::Build(other) => other.subject("the other build", clients).await,
+            Self::Postgres(postgres) => connect_postgres(postgres, "PostgreSQL 15", clients).await,
+            Self::Build(other) => other.connect("the other build", clients).await,
         }
     }
 
     /// Discards the loaded data of another Marigraph build. PostgreSQL's tables are replaced by the next load anyway.
-    pub(crate) async fn anew(&self, arguments: &Arguments, database_options: &str) {
+    pub(crate) async fn recreate_database(&self, arguments: &Arguments, database_options: &str) {
         if let Self::Build(other) = self {
-            other.anew(arguments, database_options).await;
+            other.recreate_database(arguments, database_options).await;
         }
     }
 }
 
 /// Opens `clients` connections to PostgreSQL and returns them as a benchmark subject.
-pub(crate) async fn postgres_subject(postgres: &Postgres, name: &str, clients: usize) -> Subject {
+pub(crate) async fn connect_postgres(postgres: &Postgres, name: &str, clients: usize) -> BenchSubject {
     let mut connections = Vec::new();
     for _ in 0..clients {
         connections.push(postgres.connect().await);
     }
     let (port, pid) = (postgres.port, postgres.pid());
-    Subject { name: name.to_owned(), dialect: Dialect::Postgres, connections, port, pid }
+    BenchSubject { name: name.to_owned(), dialect: Dialect::Postgres, connections, port, pid }
 }
 
 /// A server under test, with its client connections and process id.
-pub(crate) struct Subject {
+pub(crate) struct BenchSubject {
     pub(crate) name: String,
     pub(crate) dialect: Dialect,
     /// One connection for each client. Queries use the first.
@@ -135,10 +135,10 @@ pub(crate) struct Subject {
     pub(crate) pid: u32,
 }
 
-impl Subject {
+impl BenchSubject {
     /// Returns the report's column headings for this peer: its two ingest rates, and Marigraph's rate relative to the
     /// peer's.
-    pub(crate) fn head(&self) -> [String; 3] {
+    pub(crate) fn column_headings(&self) -> [String; 3] {
         [format!("{} /s", self.name), format!("{} /CPU s", self.name), "ratio of CPU".to_owned()]
     }
 
@@ -149,7 +149,7 @@ impl Subject {
 
     /// Returns the name of the database that holds the benchmark's tables.
     pub(crate) const fn database(&self) -> &'static str {
-        if matches!(self.dialect, Dialect::Ours) { DATABASE } else { "postgres" }
+        if matches!(self.dialect, Dialect::Marigraph) { DATABASE } else { "postgres" }
     }
 
     /// Runs a statement, and panics if it fails.
@@ -159,21 +159,21 @@ impl Subject {
     }
 
     /// Creates the tables of a source. In PostgreSQL, existing tables of the same name are dropped first.
-    pub(crate) async fn make_tables(&self, source: &dyn Source) {
+    pub(crate) async fn create_tables(&self, source: &dyn RowSource) {
         for table in source.tables() {
             if self.dialect == Dialect::Postgres {
                 self.run(&format!(
                     "DROP TABLE IF EXISTS {}{}",
                     table.name,
-                    if table.tags_apart { ", tags" } else { "" }
+                    if table.has_tags_table { ", tags" } else { "" }
                 ))
                 .await;
             }
             for sql in table.schema(self.dialect) {
                 self.run(&sql).await;
             }
-            if self.dialect == Dialect::Ours {
-                for sql in table.children() {
+            if self.dialect == Dialect::Marigraph {
+                for sql in table.child_table_ddl() {
                     self.run(&sql).await;
                 }
             }
@@ -181,8 +181,8 @@ impl Subject {
     }
 
     /// Flushes and compacts all data before queries are timed.
-    pub(crate) async fn settle(&self) {
-        if self.dialect == Dialect::Ours {
+    pub(crate) async fn flush_and_compact(&self) {
+        if self.dialect == Dialect::Marigraph {
             self.run(&format!("FLUSH DATABASE {DATABASE}")).await;
             self.run(&format!("COMPACT DATABASE {DATABASE}")).await;
         } else {
@@ -191,7 +191,7 @@ impl Subject {
     }
 
     /// Runs a query that returns a single number.
-    pub(crate) async fn number(&self, sql: &str) -> f64 {
+    pub(crate) async fn query_number(&self, sql: &str) -> f64 {
         let values = tests::column(self.client(), sql).await;
         values
             .first()

@@ -15,7 +15,7 @@ pub(crate) use iot::{FLEETS, Trucks};
 pub(crate) use meters::Meters;
 pub(crate) use year::{RotatingDay, TICKS_PER_DAY};
 
-use crate::data::Source;
+use crate::data::RowSource;
 
 /// A data shape that can be generated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +40,7 @@ impl Shape {
     }
 
     /// Creates a new generator for `series` hosts, trucks or meters.
-    pub(crate) fn source(self, series: usize) -> Box<dyn Source> {
+    pub(crate) fn source(self, series: usize) -> Box<dyn RowSource> {
         match self {
             Self::Cpu => Box::new(Hosts::cpu_only(series)),
             Self::Devops => Box::new(Hosts::devops(series)),
@@ -57,18 +57,18 @@ mod tests {
     use super::*;
     use crate::data::{Cell, Rows, START_MS, STEP_MS};
 
-    fn all(source: &mut dyn Source, ticks: usize) -> Vec<Rows> {
+    fn all(source: &mut dyn RowSource, ticks: usize) -> Vec<Rows> {
         let mut rows = source.next(ticks);
-        rows.extend(source.rest());
+        rows.extend(source.drain_late_rows());
         rows
     }
 
     fn keys(all: &[Rows]) -> Vec<(usize, usize, i64)> {
-        all.iter().flat_map(|rows| rows.each().map(|(series, ms, _)| (rows.table, series, ms))).collect()
+        all.iter().flat_map(|rows| rows.iter().map(|(series, ms, _)| (rows.table, series, ms))).collect()
     }
 
     #[test]
-    fn shapes_have_the_width_of_their_suites_and_are_the_same_every_time() {
+    fn shapes_match_suite_widths_and_are_deterministic() {
         for (shape, tables, values) in
             [(Shape::Cpu, 1, 10), (Shape::Devops, 9, 101), (Shape::Iot, 2, 10), (Shape::Meters, 1, 3)]
         {
@@ -76,15 +76,15 @@ mod tests {
             assert_eq!(one.tables().len(), tables, "{shape:?}");
             assert_eq!(one.tables().iter().map(|table| table.columns.len()).sum::<usize>(), values, "{shape:?}");
             for (a, b) in all(&mut *one, 100).iter().zip(&all(&mut *other, 100)) {
-                assert!(a.each().eq(b.each()), "{shape:?}");
+                assert!(a.iter().eq(b.iter()), "{shape:?}");
             }
         }
     }
 
     #[test]
-    fn hosts_report_all_at_one_time_and_stay_in_their_bounds() {
+    fn hosts_share_timestamps_and_values_stay_in_bounds() {
         let rows = Hosts::cpu_only(3).next(50).remove(0);
-        for (at, (host, ms, cells)) in rows.each().enumerate() {
+        for (at, (host, ms, cells)) in rows.iter().enumerate() {
             assert_eq!((host, ms), (at % 3, START_MS + at as i64 / 3 * STEP_MS));
             assert!(cells.iter().all(|cell| matches!(cell, Cell::Integer(0..=100))), "{cells:?}");
         }
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn disorder_changes_the_order_of_as_many_rows_as_was_asked_for_and_nothing_else() {
+    fn disorder_only_reorders_requested_fraction() {
         let orderly = keys(&all(&mut Hosts::cpu_only(10), 720));
         for share in [0.0, 0.05, 0.3] {
             let mut source = Disorder::new(Shape::Cpu.source(10), share);
@@ -109,7 +109,7 @@ mod tests {
             for _ in 0..12 {
                 sent.extend(keys(&source.next(60)));
             }
-            sent.extend(keys(&source.rest()));
+            sent.extend(keys(&source.drain_late_rows()));
             let mut newest = [0; 10];
             let late = sent.iter().filter(|(_, host, ms)| {
                 let late = *ms < newest[*host];

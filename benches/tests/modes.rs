@@ -18,15 +18,15 @@ fn bench(words: &str) -> String {
         .expect("the binary can be run");
     let said = format!("{}\n{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "bench {words}: {}\n{said}", output.status);
-    written(&report)
+    read_report(&report)
 }
 
-fn written(report: &Path) -> String {
+fn read_report(report: &Path) -> String {
     std::fs::read_to_string(report).expect("the report is written")
 }
 
 #[test]
-fn a_suite_is_loaded_in_every_form_and_answers_as_postgresql_does() {
+fn suite_loads_every_form_and_matches_postgres() {
     let report = bench("suite --hosts 8 --instances 2 --clients 2");
     for expected in
         ["COPY binary", "prepared INSERT, batched", "groupby-orderby-limit", "All engines gave the same answers"]
@@ -36,7 +36,7 @@ fn a_suite_is_loaded_in_every_form_and_answers_as_postgresql_does() {
 }
 
 #[test]
-fn trucks_lose_and_delay_rows_and_their_thirteen_queries_are_answered_as_postgresql_does() {
+fn iot_suite_matches_postgres() {
     let report = bench("suite --shape iot --hosts 12 --hours 5 --instances 2 --form binary");
     for expected in ["breakdown-frequency", "All engines gave the same answers"] {
         assert!(report.contains(expected), "{expected} in\n{report}");
@@ -44,13 +44,13 @@ fn trucks_lose_and_delay_rows_and_their_thirteen_queries_are_answered_as_postgre
 }
 
 #[test]
-fn answers_stay_right_after_a_shuffled_load_with_updates_and_deletes() {
+fn results_stay_correct_after_shuffled_load_with_updates_and_deletes() {
     let report = bench("answers --hosts 6 --hours 1 --instances 1");
     assert!(report.contains("killed and restarted"), "{report}");
 }
 
 /// Runs `bench` with each set of arguments, and checks that the report contains the paired text.
-fn all_end(modes: &[(&str, &str)]) {
+fn assert_modes_finish(modes: &[(&str, &str)]) {
     for (words, expected) in modes {
         let report = bench(words);
         assert!(report.contains(expected), "{words}: {expected} in\n{report}");
@@ -58,8 +58,8 @@ fn all_end(modes: &[(&str, &str)]) {
 }
 
 #[test]
-fn modes_that_load_run_to_their_end() {
-    all_end(&[
+fn load_modes_finish() {
+    assert_modes_finish(&[
         ("ingest --hosts 4 --clients 1,3 --form prepared,csv --no-peer", "3000 ms vs. level 1"),
         ("archive --hosts 4 --form binary", "encrypted"),
         ("disorder --hosts 4 --form binary", "30 %"),
@@ -75,8 +75,8 @@ fn modes_that_load_run_to_their_end() {
 }
 
 #[test]
-fn modes_that_ask_run_to_their_end() {
-    all_end(&[
+fn query_modes_finish() {
+    assert_modes_finish(&[
         ("scan --hosts 4 --hours 1 --seconds 1 --form binary", "series-hour, rows"),
         ("points --hosts 4 --seconds 1 --clients 1,3 --form binary", "with a cached plan"),
         ("latency --hosts 40 --form insert,binary --batch 100", "in a loop"),
@@ -89,7 +89,7 @@ fn modes_that_ask_run_to_their_end() {
 }
 
 #[test]
-fn another_build_stands_where_postgresql_does() {
+fn another_build_can_replace_postgres_as_peer() {
     let server = tests::binary();
     for (mode, expected) in
         [("suite --hosts 8 --instances 2", "1.05 times"), ("points --hosts 4 --seconds 1 --clients 1", "ratio of CPU")]
@@ -100,14 +100,14 @@ fn another_build_stands_where_postgresql_does() {
 }
 
 /// Returns the command lines of the processes that contain `of`.
-fn processes(of: &str) -> Vec<String> {
+fn find_processes(of: &str) -> Vec<String> {
     let all = std::fs::read_dir("/proc").expect("Linux has /proc").flatten();
     let lines = all.filter_map(|entry| std::fs::read_to_string(entry.path().join("cmdline")).ok());
     lines.filter(|line| line.contains(of)).map(|line| line.replace('\0', " ")).collect()
 }
 
 #[tokio::test]
-async fn a_run_that_is_ended_by_a_signal_leaves_nothing_behind() {
+async fn run_interrupted_by_signal_cleans_up() {
     use std::os::unix::fs::PermissionsExt;
     use std::time::{Duration, Instant};
     for signal in ["INT", "TERM"] {
@@ -123,9 +123,9 @@ async fn a_run_that_is_ended_by_a_signal_leaves_nothing_behind() {
             .spawn()
             .expect("the binary can be run");
         let begun = Instant::now();
-        let is_loading = || processes(&place).iter().any(|line| line.contains("postgres"));
+        let is_loading = || find_processes(&place).iter().any(|line| line.contains("postgres"));
         while !is_loading() {
-            assert!(begun.elapsed() < Duration::from_secs(120), "no server came up: {:?}", processes(&place));
+            assert!(begun.elapsed() < Duration::from_secs(120), "no server came up: {:?}", find_processes(&place));
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -135,6 +135,6 @@ async fn a_run_that_is_ended_by_a_signal_leaves_nothing_behind() {
         assert_eq!(status.code(), Some(130), "{signal}: {status}");
         let left: Vec<_> = std::fs::read_dir(&place).expect("it is ours").flatten().map(|entry| entry.path()).collect();
         assert!(left.is_empty(), "{signal}: {left:?}");
-        assert_eq!(processes(&place), Vec::<String>::new(), "{signal}");
+        assert_eq!(find_processes(&place), Vec::<String>::new(), "{signal}");
     }
 }

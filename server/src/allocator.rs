@@ -2,13 +2,13 @@
 //! system.
 //!
 //! jemalloc keeps freed memory for some seconds, because most of it is reused. That is useful while the process is
-//! small. Once the process uses more than [`CALM`] percent of its budget, a background thread purges freed memory at
-//! short intervals. Start reading at [`Reclaimer::watch`].
+//! small. Once the process uses more than [`PURGE_PERCENT`] percent of its budget, a background thread purges freed
+//! memory at short intervals. Start reading at [`Reclaimer::spawn`].
 
 use std::time::{Duration, Instant};
 
-use crate::budget::anonymous;
-use crate::size::share;
+use crate::budget::anonymous_bytes;
+use crate::size::percent_of;
 
 /// The global allocator. Statements make many small allocations on every thread, and large batches are freed by other
 /// threads than allocated them. Under that load, glibc's allocator (for RocksDB) and mimalloc (for the rest) retained
@@ -17,20 +17,20 @@ use crate::size::share;
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// The percentage of the budget below which the allocator may keep freed memory.
-const CALM: u64 = 60;
-/// The minimum time between two checks of memory use while it is below [`CALM`] percent of the budget.
-const LOOK_CALM: Duration = Duration::from_millis(50);
-/// The time between two checks of memory use while it is above [`CALM`] percent of the budget.
-const LOOK: Duration = Duration::from_millis(10);
-/// The longest time between two checks, for a process that is far below [`CALM`].
-const LOOK_SMALL: Duration = Duration::from_millis(500);
+const PURGE_PERCENT: u64 = 60;
+/// The minimum time between two checks of memory use while it is below [`PURGE_PERCENT`] percent of the budget.
+const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(50);
+/// The time between two checks of memory use while it is above [`PURGE_PERCENT`] percent of the budget.
+const PRESSURE_CHECK_INTERVAL: Duration = Duration::from_millis(10);
+/// The longest time between two checks, for a process that is far below [`PURGE_PERCENT`].
+const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(500);
 /// The assumed maximum growth rate of memory use, from which the time until the next check is computed.
 const GROWTH_BYTES_PER_MS: u64 = 4 << 20;
-/// The minimum time between two purges, unless the process has grown by [`GROWTH`] percent of the budget meanwhile.
-/// Purges are limited because the kernel must zero every page that is returned and then reused.
-const RETURN: Duration = Duration::from_millis(200);
-/// The growth of memory use, in percent of the budget, that triggers a purge before [`RETURN`] has passed.
-const GROWTH: u64 = 4;
+/// The minimum time between two purges, unless the process has grown by [`GROWTH_PERCENT`] percent of the budget
+/// meanwhile. Purges are limited because the kernel must zero every page that is returned and then reused.
+const PURGE_INTERVAL: Duration = Duration::from_millis(200);
+/// The growth of memory use, in percent of the budget, that triggers a purge before [`PURGE_INTERVAL`] has passed.
+const GROWTH_PERCENT: u64 = 4;
 
 #[expect(unsafe_code, reason = "jemalloc is configured and called through its C interface")]
 mod jemalloc {
@@ -64,7 +64,7 @@ mod jemalloc {
 #[derive(Debug)]
 pub(crate) struct Reclaimer {
     budget: u64,
-    returned: Option<(Instant, u64)>,
+    last_purge: Option<(Instant, u64)>,
 }
 
 impl Reclaimer {
@@ -73,35 +73,37 @@ impl Reclaimer {
     /// # Errors
     ///
     /// If the thread cannot be started.
-    pub(crate) fn watch(budget: u64) -> std::io::Result<()> {
-        let mut reclaimer = Self { budget, returned: None };
+    pub(crate) fn spawn(budget: u64) -> std::io::Result<()> {
+        let mut reclaimer = Self { budget, last_purge: None };
         let work = move || {
             loop {
-                let held = anonymous();
-                let calm = reclaimer.look(held, Instant::now(), jemalloc::purge);
-                std::thread::park_timeout(if calm { reclaimer.calm_pause(held) } else { LOOK });
+                let held = anonymous_bytes();
+                let calm = reclaimer.purge_if_due(held, Instant::now(), jemalloc::purge);
+                std::thread::park_timeout(if calm { reclaimer.check_interval(held) } else { PRESSURE_CHECK_INTERVAL });
             }
         };
         std::thread::Builder::new().name("memory".to_owned()).spawn(work).map(drop)
     }
 
-    /// Returns the delay until the next check: the time in which memory use could grow from `held` bytes to [`CALM`]
-    /// percent of the budget. More frequent checks would account for much of an idle server's CPU time.
-    fn calm_pause(&self, held: u64) -> Duration {
-        let headroom = share(self.budget, CALM).saturating_sub(held);
-        Duration::from_millis(headroom / GROWTH_BYTES_PER_MS).clamp(LOOK_CALM, LOOK_SMALL)
+    /// Returns the delay until the next check: the time in which memory use could grow from `held` bytes to
+    /// [`PURGE_PERCENT`] percent of the budget. More frequent checks would account for much of an idle server's CPU
+    /// time.
+    fn check_interval(&self, held: u64) -> Duration {
+        let headroom = percent_of(self.budget, PURGE_PERCENT).saturating_sub(held);
+        Duration::from_millis(headroom / GROWTH_BYTES_PER_MS).clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX)
     }
 
     /// Calls `purge` if memory use is high and a purge is due. Returns whether memory use is below the threshold.
-    fn look(&mut self, held: u64, now: Instant, purge: impl FnOnce()) -> bool {
-        let calm = held <= share(self.budget, CALM);
-        let due = self.returned.is_none_or(|(at, then)| {
-            now.duration_since(at) >= RETURN || held >= then.saturating_add(share(self.budget, GROWTH))
+    fn purge_if_due(&mut self, held: u64, now: Instant, purge: impl FnOnce()) -> bool {
+        let calm = held <= percent_of(self.budget, PURGE_PERCENT);
+        let due = self.last_purge.is_none_or(|(at, then)| {
+            now.duration_since(at) >= PURGE_INTERVAL
+                || held >= then.saturating_add(percent_of(self.budget, GROWTH_PERCENT))
         });
         if !calm && due {
             purge();
             // Measure growth from the usage after the purge, which may be much lower.
-            self.returned = Some((now, anonymous().min(held)));
+            self.last_purge = Some((now, anonymous_bytes().min(held)));
         }
         calm
     }
@@ -113,18 +115,18 @@ mod tests {
 
     #[test]
     fn checks_become_more_frequent_as_the_process_grows() {
-        let reclaimer = Reclaimer { budget: 10_000 << 20, returned: None };
-        let pauses = [100, 5_200, 5_990].map(|mib: u64| reclaimer.calm_pause(mib << 20).as_millis());
+        let reclaimer = Reclaimer { budget: 10_000 << 20, last_purge: None };
+        let pauses = [100, 5_200, 5_990].map(|mib: u64| reclaimer.check_interval(mib << 20).as_millis());
         assert_eq!(pauses, [500, 200, 50]);
     }
 
     #[test]
-    fn memory_is_returned_while_the_process_is_large() {
-        let mut reclaimer = Reclaimer { budget: 1000, returned: None };
+    fn memory_is_purged_above_threshold() {
+        let mut reclaimer = Reclaimer { budget: 1000, last_purge: None };
         let began = Instant::now();
         let mut at = |ms: u64, held: u64| {
             let mut returned = false;
-            let calm = reclaimer.look(held, began + Duration::from_millis(ms), || returned = true);
+            let calm = reclaimer.purge_if_due(held, began + Duration::from_millis(ms), || returned = true);
             (calm, returned)
         };
         assert_eq!(at(0, 600), (true, false));

@@ -11,9 +11,9 @@ use cluster::{MemoryUse, Settings};
 use sql::memory::QueryMemory;
 
 use crate::config::Config;
-use crate::size::{Size, machine_memory, share, shown};
+use crate::size::{Size, format_bytes, machine_memory, percent_of};
 
-/// The share of each component, in percent of the budget after [`FIXED`] is subtracted.
+/// The share of each component, in percent of the budget after [`BASELINE_BYTES`] is subtracted.
 struct Shares {
     /// Rows that are not on disk yet.
     memtables: u64,
@@ -33,18 +33,18 @@ struct Shares {
 const SHARES: Shares = Shares { memtables: 25, block_cache: 15, headers: 5, log: 5, queries: 30, staging: 10 };
 
 /// The maximum size of the log cache. A larger one has no benefit.
-const LOG_MAX: u64 = 128 << 20;
+const LOG_CACHE_MAX: u64 = 128 << 20;
 
 /// The baseline memory of an empty process: thread heaps, catalogs and function tables. At most half of the budget is
 /// set aside for it.
-const FIXED: u64 = 64 << 20;
+const BASELINE_BYTES: u64 = 64 << 20;
 
 /// The smallest usable budget.
-const LEAST: u64 = 128 << 20;
+const BUDGET_MIN: u64 = 128 << 20;
 
 /// The memory limit of each component, in bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Budget {
+pub(crate) struct MemoryBudget {
     pub(crate) total: u64,
     pub(crate) memtables: u64,
     pub(crate) block_cache: u64,
@@ -54,53 +54,57 @@ pub(crate) struct Budget {
     pub(crate) staging: u64,
 }
 
-impl Budget {
+impl MemoryBudget {
     /// Computes the budget from the configuration and this machine's memory.
     ///
     /// # Errors
     ///
     /// If the total is too small, or the components add up to more than the total.
-    pub(crate) fn here(config: &Config) -> Result<Self, String> {
-        Self::of(config, machine_memory())
+    pub(crate) fn for_this_machine(config: &Config) -> Result<Self, String> {
+        Self::compute(config, machine_memory())
     }
 
-    fn of(config: &Config, machine: u64) -> Result<Self, String> {
-        let total = config.memory.bytes(machine, share(machine, 50));
-        if total < LEAST {
-            let told = format!("the memory budget is {}, but must be at least {}", shown(total), shown(LEAST));
+    fn compute(config: &Config, machine: u64) -> Result<Self, String> {
+        let total = config.memory.to_bytes(machine, percent_of(machine, 50));
+        if total < BUDGET_MIN {
+            let told = format!(
+                "the memory budget is {}, but must be at least {}",
+                format_bytes(total),
+                format_bytes(BUDGET_MIN)
+            );
             return Err(match config.memory {
                 Size::Bytes(_) => told,
                 // An operator who uses the default may not know that it is a percentage.
                 _ => format!(
                     "{told}: it is a percentage of the {} available here, so increase the setting \"memory\"",
-                    shown(machine)
+                    format_bytes(machine)
                 ),
             });
         }
-        let divided = total - FIXED.min(total / 2);
-        let part = |percent| share(divided, percent);
+        let divided = total - BASELINE_BYTES.min(total / 2);
+        let part = |percent| percent_of(divided, percent);
         let budget = Self {
             total,
-            memtables: config.memtable_bytes.bytes(total, part(SHARES.memtables)),
-            block_cache: config.cache_bytes.bytes(total, part(SHARES.block_cache)),
+            memtables: config.memtable_bytes.to_bytes(total, part(SHARES.memtables)),
+            block_cache: config.cache_bytes.to_bytes(total, part(SHARES.block_cache)),
             headers: part(SHARES.headers),
-            log: part(SHARES.log).min(LOG_MAX),
-            queries: config.query_memory_bytes.bytes(total, part(SHARES.queries)),
+            log: part(SHARES.log).min(LOG_CACHE_MAX),
+            queries: config.query_memory_bytes.to_bytes(total, part(SHARES.queries)),
             staging: part(SHARES.staging),
         };
-        let given = budget.parts().iter().map(|(_, bytes)| *bytes).fold(0_u64, u64::saturating_add);
+        let given = budget.components().iter().map(|(_, bytes)| *bytes).fold(0_u64, u64::saturating_add);
         if given > total {
             return Err(format!(
                 "memtable_bytes, cache_bytes, query_memory_bytes and the other memory limits add up to {}, \
                      but memory is only {}",
-                shown(given),
-                shown(total)
+                format_bytes(given),
+                format_bytes(total)
             ));
         }
         Ok(budget)
     }
 
-    fn parts(&self) -> [(&'static str, u64); 6] {
+    fn components(&self) -> [(&'static str, u64); 6] {
         [
             ("memtables", self.memtables),
             ("block_cache", self.block_cache),
@@ -112,7 +116,7 @@ impl Budget {
     }
 
     /// Updates the metrics for the memory use and the limit of each component.
-    pub(crate) fn report(&self, stored: &MemoryUse, queries: &QueryMemory) {
+    pub(crate) fn update_metrics(&self, stored: &MemoryUse, queries: &QueryMemory) {
         let held = [
             ("memtables", stored.memtables),
             ("block_cache", stored.block_cache),
@@ -121,10 +125,10 @@ impl Budget {
             ("queries", queries.queries),
             ("staging", queries.staging),
         ];
-        for (part, bytes) in held.into_iter().chain([("resident", resident())]) {
+        for (part, bytes) in held.into_iter().chain([("resident", resident_bytes())]) {
             metrics::gauge!("marigraph_memory_bytes", "part" => part).set(bytes as f64);
         }
-        for (part, bytes) in self.parts().into_iter().chain([("resident", self.total)]) {
+        for (part, bytes) in self.components().into_iter().chain([("resident", self.total)]) {
             metrics::gauge!("marigraph_memory_limit_bytes", "part" => part).set(bytes as f64);
         }
         metrics::gauge!("marigraph_large_queries", "state" => "running").set(queries.large as f64);
@@ -138,7 +142,7 @@ impl Budget {
 
 impl Config {
     /// Returns the settings of the dnode, including its shares of the memory budget.
-    pub(crate) fn dnode(&self, budget: &Budget) -> Settings {
+    pub(crate) fn dnode_settings(&self, budget: &MemoryBudget) -> Settings {
         Settings {
             data_dir: self.data_dir.clone(),
             endpoint: if self.endpoint.is_empty() { self.rpc_listen.to_string() } else { self.endpoint.clone() },
@@ -181,23 +185,23 @@ impl Config {
 
     /// Appends a message to `problems` if the memory settings do not give a usable budget on this machine.
     pub(crate) fn check_budget(&self, problems: &mut Vec<String>) {
-        problems.extend(Budget::here(self).err());
+        problems.extend(MemoryBudget::for_this_machine(self).err());
     }
 }
 
 /// Returns the resident anonymous memory of the process in bytes, which excludes mapped files such as the program's
 /// code. Returns 0 if the system does not report it.
-pub(crate) fn anonymous() -> u64 {
-    status("RssAnon:")
+pub(crate) fn anonymous_bytes() -> u64 {
+    read_proc_status("RssAnon:")
 }
 
 /// Returns the resident memory of the process in bytes, including the program's code.
-fn resident() -> u64 {
-    status("VmRSS:")
+fn resident_bytes() -> u64 {
+    read_proc_status("VmRSS:")
 }
 
 /// Reads one size from `/proc/self/status`, in bytes.
-fn status(what: &str) -> u64 {
+fn read_proc_status(what: &str) -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find(|line| line.starts_with(what));
     let kib = line.and_then(|line| line.split_whitespace().nth(1)).and_then(|kib| kib.parse::<u64>().ok());
@@ -209,29 +213,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_parts_stay_below_the_whole() {
+    fn components_fit_in_total() {
         let machine = 8_u64 << 30;
-        let budget = Budget::of(&Config::default(), machine).unwrap();
+        let budget = MemoryBudget::compute(&Config::default(), machine).unwrap();
         assert_eq!(budget.total, 4 << 30);
-        let given: u64 = budget.parts().iter().map(|(_, bytes)| bytes).sum();
+        let given: u64 = budget.components().iter().map(|(_, bytes)| bytes).sum();
         assert!(given <= budget.total * 9 / 10 && given > budget.total * 7 / 10, "{given}");
         let config = Config { memory: Size::Bytes(1 << 30), cache_bytes: Size::Percent(1), ..Config::default() };
-        let small = Budget::of(&config, machine).unwrap();
-        assert_eq!((small.total, small.block_cache), (1 << 30, share(1 << 30, 1)));
+        let small = MemoryBudget::compute(&config, machine).unwrap();
+        assert_eq!((small.total, small.block_cache), (1 << 30, percent_of(1 << 30, 1)));
         let config = Config { memtable_bytes: Size::Bytes(4 << 30), ..Config::default() };
-        assert!(Budget::of(&config, machine).unwrap_err().contains("memory is only 4 GiB"));
+        assert!(MemoryBudget::compute(&config, machine).unwrap_err().contains("memory is only 4 GiB"));
         let config = Config { memory: Size::Bytes(1 << 20), ..Config::default() };
         assert_eq!(
-            Budget::of(&config, machine).unwrap_err(),
+            MemoryBudget::compute(&config, machine).unwrap_err(),
             "the memory budget is 1 MiB, but must be at least 128 MiB"
         );
-        let small = Budget::of(&Config::default(), 200 << 20).unwrap_err();
+        let small = MemoryBudget::compute(&Config::default(), 200 << 20).unwrap_err();
         assert!(small.ends_with("of the 200 MiB available here, so increase the setting \"memory\""), "{small}");
     }
 
     #[test]
-    fn the_process_knows_what_it_holds() {
-        let held = anonymous();
-        assert!(held > 64 << 10 && held <= 2 * resident(), "{held}");
+    fn process_memory_is_reported() {
+        let held = anonymous_bytes();
+        assert!(held > 64 << 10 && held <= 2 * resident_bytes(), "{held}");
     }
 }

@@ -6,31 +6,31 @@ use std::process::ExitCode;
 use cluster::tls::authority::{self, CA_KEY};
 use cluster::tls::{CA_CERTIFICATE, CERTIFICATE, KEY};
 
-use crate::cli::Cert;
-use crate::{CANNOT_START, say};
+use crate::cli::CertSubcommand;
+use crate::{EXIT_CANNOT_START, stdio};
 
 /// Creates the requested certificate, and prints the next steps.
-pub(crate) fn run(what: &Cert) -> ExitCode {
-    match make(what) {
-        Ok(done) => say::output(&done),
+pub(crate) fn run(what: &CertSubcommand) -> ExitCode {
+    match create_files(what) {
+        Ok(done) => stdio::print_output(&done),
         Err(fault) => {
             let hint = match (fault.kind(), what) {
-                (io::ErrorKind::AlreadyExists, Cert::Ca { .. }) => {
+                (io::ErrorKind::AlreadyExists, CertSubcommand::Ca { .. }) => {
                     ": dnodes may already trust this certificate authority; create a new one in another directory"
                 }
-                (io::ErrorKind::AlreadyExists, Cert::Dnode { .. }) => ": use --renew to replace it",
+                (io::ErrorKind::AlreadyExists, CertSubcommand::Dnode { .. }) => ": use --renew to replace it",
                 _ => "",
             };
-            say::trouble(format_args!("{fault}{hint}"));
-            ExitCode::from(CANNOT_START)
+            stdio::print_error(format_args!("{fault}{hint}"));
+            ExitCode::from(EXIT_CANNOT_START)
         }
     }
 }
 
 /// Creates the files, and returns a description of them and of how to use them.
-fn make(what: &Cert) -> io::Result<String> {
+fn create_files(what: &CertSubcommand) -> io::Result<String> {
     Ok(match what {
-        Cert::Ca { out, days } => {
+        CertSubcommand::Ca { out, days } => {
             authority::found(out, *days)?;
             let folder = out.display();
             format!(
@@ -39,7 +39,7 @@ fn make(what: &Cert) -> io::Result<String> {
                  Next, for each dnode: marigraph cert dnode --ca {folder} --host HOST --out FOLDER\n"
             )
         }
-        Cert::Dnode { ca, host, out, days, renew } => {
+        CertSubcommand::Dnode { ca, host, out, days, renew } => {
             authority::certify(ca, host, *days, out, *renew)?;
             let (folder, hosts) = (out.display(), host.join(", "));
             format!(

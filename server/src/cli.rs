@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand};
 
 use crate::backup;
-use crate::config::Layers;
+use crate::config::ConfigLayers;
 
 /// A time-series database that any PostgreSQL client can use.
 #[derive(Debug, Parser)]
@@ -19,39 +19,39 @@ pub(crate) struct Cli {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Run a server (dnode) until it receives SIGINT or SIGTERM.
-    Serve(Options),
+    Serve(ConfigArgs),
     /// Run an arbitrator, which provides the tie-breaking quorum vote for vgroups with an even number of replicas.
     ///
     /// An arbitrator stores no rows and accepts no clients. Point the dnodes to it with their setting `arbitrator`.
-    Arbitrator(Arbitrator),
+    Arbitrator(ArbitratorArgs),
     /// Force metadata recovery from one stopped dnode, after the mnodes have permanently lost their quorum.
     ///
     /// Pass the same settings that the dnode is started with. All other surviving dnodes must be running. Metadata
     /// changes that only the lost dnodes had are lost, and those dnodes are rejected if they return. To restore a
     /// backup, use `marigraph backup restore` instead.
-    Restore(Restore),
+    Restore(QuorumRecoveryArgs),
     /// Create, list, verify, delete and restore backups in a directory or in object storage (S3).
     #[command(subcommand, after_help = backup::EXIT_CODES)]
-    Backup(backup::Backup),
+    Backup(backup::BackupSubcommand),
     /// Fail over to a standby cluster. `marigraph backup restore --follow` creates a standby.
     #[command(subcommand, after_help = backup::EXIT_CODES)]
-    Standby(backup::Standby),
+    Standby(backup::StandbySubcommand),
     /// Manage replication from one cluster to another, or in both directions (active-active).
     #[command(
         subcommand,
         after_help = "Exit codes: 0 success, 2 rejected or failed, 3 outcome unknown (check `marigraph replica status`)."
     )]
-    Replica(backup::Replica),
+    Replica(backup::ReplicaSubcommand),
     /// Run a failover proxy next to an application. It keeps the application's connections open, and moves them to
     /// another server when one fails.
     ///
     /// The proxy never promotes a standby or takes over a site. Send it SIGUSR1 to fail back to the primary.
-    Proxy(crate::proxy::Options),
+    Proxy(crate::proxy::ProxyArgs),
     /// Print the effective configuration, with a description of each setting.
-    Config(Options),
+    Config(ConfigArgs),
     /// Create TLS certificates, for encryption between dnodes and for PostgreSQL clients.
     #[command(subcommand)]
-    Cert(Cert),
+    Cert(CertSubcommand),
     /// Print completions for a shell, such as `marigraph completions bash`.
     Completions {
         /// The shell to print completions for.
@@ -65,12 +65,12 @@ pub(crate) enum Command {
     },
     /// Inspect the files of a stopped server, without changing them.
     #[command(subcommand)]
-    Inspect(Inspect),
+    Inspect(InspectSubcommand),
 }
 
 /// The subcommands of `marigraph cert`.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Cert {
+pub(crate) enum CertSubcommand {
     /// Create the certificate authority (CA) of a cluster. This is needed once.
     ///
     /// Writes ca.crt, which dnodes and clients must trust, and ca.key, which signs certificates. Do not store ca.key on
@@ -110,7 +110,7 @@ pub(crate) enum Cert {
 
 /// The subcommands of `marigraph inspect`.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Inspect {
+pub(crate) enum InspectSubcommand {
     /// Print every record of a write-ahead log (WAL).
     Wal {
         /// The WAL directory, or one segment file in it.
@@ -136,17 +136,17 @@ pub(crate) enum Inspect {
 
 /// The arguments of `marigraph restore`.
 #[derive(Args, Debug)]
-pub(crate) struct Restore {
+pub(crate) struct QuorumRecoveryArgs {
     /// The id of a dnode that is permanently lost. Repeat the option for each such dnode.
     #[arg(long, value_name = "DNODE", required = true)]
     pub(crate) gone: Vec<u32>,
     #[command(flatten)]
-    pub(crate) options: Options,
+    pub(crate) options: ConfigArgs,
 }
 
 /// The arguments of `marigraph arbitrator`. An arbitrator has the same settings as a dnode, but uses few of them.
 #[derive(Args, Debug)]
-pub(crate) struct Arbitrator {
+pub(crate) struct ArbitratorArgs {
     /// The port that dnodes connect to. The address is 127.0.0.1 unless --set rpc_listen=ADDR:PORT overrides it.
     #[arg(short, long, value_name = "PORT", default_value_t = 6042)]
     port: u16,
@@ -164,14 +164,14 @@ pub(crate) struct Arbitrator {
     set: Vec<String>,
 }
 
-impl Arbitrator {
+impl ArbitratorArgs {
     /// Converts the arbitrator's flags to the equivalent dnode options.
-    pub(crate) fn options(self) -> Options {
+    pub(crate) fn into_config_args(self) -> ConfigArgs {
         let listen = format!("rpc_listen=127.0.0.1:{}", self.port);
         // Later entries override earlier ones.
         let set = [vec![listen], self.set, vec!["support_vnodes=0".to_owned()]].concat();
         let (config, data_dir, log) = (self.config, Some(self.data_dir), self.log);
-        Options {
+        ConfigArgs {
             config,
             data_dir,
             log,
@@ -187,7 +187,7 @@ impl Arbitrator {
 
 /// The settings given on the command line. They override the environment and the configuration file.
 #[derive(Args, Debug)]
-pub(crate) struct Options {
+pub(crate) struct ConfigArgs {
     /// A TOML configuration file. It can also be set with MARIGRAPH_CONFIG.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -218,13 +218,13 @@ pub(crate) struct Options {
     set: Vec<String>,
 }
 
-impl Options {
+impl ConfigArgs {
     /// Returns the configuration layers: the file name, the environment of the process, and these flags.
     ///
     /// # Errors
     ///
     /// If a `--set` has no `=`.
-    pub(crate) fn layers(self) -> Result<Layers, String> {
+    pub(crate) fn into_layers(self) -> Result<ConfigLayers, String> {
         let named = [
             ("data_dir", "--data-dir", self.data_dir),
             ("pg_listen", "--pg-listen", self.pg_listen),
@@ -246,6 +246,6 @@ impl Options {
         }
         let environment = std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value)));
         let environment = environment.map(|(name, value)| (name, value.to_string_lossy().into_owned())).collect();
-        Ok(Layers { file: self.config, environment, flags })
+        Ok(ConfigLayers { file: self.config, environment, flags })
     }
 }

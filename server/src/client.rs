@@ -21,29 +21,29 @@ use tokio_postgres::config::LoadBalanceHosts;
 use tokio_postgres::types::Type;
 use tokio_postgres::{AsyncMessage, Client};
 
-pub(crate) use config::{Address, Config, Tls};
+pub(crate) use config::{Address, ClientConfig, TlsConfig};
 use probe::ProbeError;
 
 /// How long one host may take for a login, unless `connect_timeout` is given.
-const LOGIN_MAX: Duration = Duration::from_secs(10);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum time that a source cluster may take to respond to a request with a page of changes (about 2 MiB).
-const ANSWER_MAX: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a host may take to answer a probe before the next one is tried.
-const SILENT_MAX: Duration = Duration::from_secs(4);
-/// The timeout of liveness probes while a command-line statement runs. It is longer than [`SILENT_MAX`], because giving
-/// up leaves the statement's outcome unknown.
-const COMMAND_SILENT_MAX: Duration = Duration::from_secs(30);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
+/// The timeout of liveness probes while a command-line statement runs. It is longer than [`PROBE_TIMEOUT`], because
+/// giving up leaves the statement's outcome unknown.
+const COMMAND_PROBE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The failure of a login or a statement: an error from the server, or a broken connection.
 #[derive(Clone, Debug)]
-pub(crate) enum Fault {
+pub(crate) enum ClientError {
     /// The server sent this error.
-    Refused(Error),
+    Rejected(Error),
     /// The connection failed for this reason.
     Connection(String),
 }
 
-impl From<&tokio_postgres::Error> for Fault {
+impl From<&tokio_postgres::Error> for ClientError {
     fn from(fault: &tokio_postgres::Error) -> Self {
         let Some(said) = fault.as_db_error() else {
             return Self::Connection(
@@ -52,11 +52,11 @@ impl From<&tokio_postgres::Error> for Fault {
         };
         let state = SqlState::from_code(said.code().code()).unwrap_or(SqlState::InternalError);
         let error = said.detail().into_iter().fold(Error::new(state, said.message()), Error::with_detail);
-        Self::Refused(said.hint().into_iter().fold(error, Error::with_hint))
+        Self::Rejected(said.hint().into_iter().fold(error, Error::with_hint))
     }
 }
 
-impl From<&Self> for Fault {
+impl From<&Self> for ClientError {
     fn from(fault: &Self) -> Self {
         fault.clone()
     }
@@ -64,17 +64,17 @@ impl From<&Self> for Fault {
 
 /// Returns the error that the server sent. For a failed connection, returns the error that `otherwise` builds from the
 /// reason.
-pub(crate) fn failure(fault: impl Into<Fault>, otherwise: impl FnOnce(String) -> Error) -> Error {
+pub(crate) fn server_error_or(fault: impl Into<ClientError>, otherwise: impl FnOnce(String) -> Error) -> Error {
     match fault.into() {
-        Fault::Refused(error) => error,
-        Fault::Connection(reason) => otherwise(reason),
+        ClientError::Rejected(error) => error,
+        ClientError::Connection(reason) => otherwise(reason),
     }
 }
 
 /// Parses a connection string. The user defaults to `root` and the database to `postgres`. The password may come from
 /// PGPASSWORD.
-pub(crate) fn config(server: &str) -> Result<Config> {
-    let mut config = Config::parse(server)?;
+pub(crate) fn parse_config(server: &str) -> Result<ClientConfig> {
+    let mut config = ClientConfig::parse(server)?;
     let login = &mut config.login;
     if let (None, Ok(password)) = (login.get_password(), std::env::var("PGPASSWORD")) {
         login.password(password);
@@ -89,18 +89,18 @@ pub(crate) fn config(server: &str) -> Result<Config> {
 }
 
 /// Lists the hosts of a configuration, without its password.
-pub(crate) fn hosts(config: &Config) -> String {
+pub(crate) fn format_hosts(config: &ClientConfig) -> String {
     config.addresses.iter().map(Address::to_string).collect::<Vec<_>>().join(",")
 }
 
 /// Opens a connection for a command-line statement. The connection is closed if its server stops answering probes.
-pub(crate) async fn connect(config: &Config, notices: Sender<String>) -> Result<Client, Fault> {
+pub(crate) async fn connect(config: &ClientConfig, notices: Sender<String>) -> Result<Client, ClientError> {
     let Session { client, address, driver, .. } = log_in(config, &notices, &FailedHosts::default()).await?;
     tokio::spawn(async move {
         let abort = driver.abort_handle();
         tokio::select! {
             _ = driver => {}
-            _ = address.until_silent(COMMAND_SILENT_MAX) => abort.abort(),
+            _ = address.until_probe_timeout(COMMAND_PROBE_TIMEOUT) => abort.abort(),
         }
     });
     Ok(client)
@@ -127,7 +127,7 @@ impl FailedHosts {
     }
 
     /// Orders the hosts so that the one that failed last is tried last.
-    fn order<'a>(&self, config: &'a Config) -> Vec<&'a Address> {
+    fn sort_hosts<'a>(&self, config: &'a ClientConfig) -> Vec<&'a Address> {
         let mut addresses: Vec<&Address> = config.addresses.iter().collect();
         if config.login.get_load_balance_hosts() == LoadBalanceHosts::Random {
             addresses.shuffle(&mut rand::rng());
@@ -140,38 +140,39 @@ impl FailedHosts {
 
 /// Logs in at the first host that accepts the login. A dnode that has lost contact with its cluster is used only if no
 /// other host works, because statements that repair the cluster must still reach it.
-async fn log_in(config: &Config, notices: &Sender<String>, failed: &FailedHosts) -> Result<Session, Fault> {
+async fn log_in(config: &ClientConfig, notices: &Sender<String>, failed: &FailedHosts) -> Result<Session, ClientError> {
     let (mut degraded, mut refusal, mut reasons) = (None, None, Vec::new());
-    for address in failed.order(config) {
+    for address in failed.sort_hosts(config) {
         match log_in_at(config, address, notices.clone()).await {
             Ok(session) if !session.degraded => return Ok(session),
             Ok(session) => degraded = degraded.or(Some(session)),
             // Prefer an error such as a wrong password over the error of a dnode that is still starting.
-            Err(Fault::Refused(error)) if refusal.is_none() || error.state() != SqlState::CannotConnectNow => {
+            Err(ClientError::Rejected(error)) if refusal.is_none() || error.state() != SqlState::CannotConnectNow => {
                 refusal = Some(error);
             }
-            Err(Fault::Refused(_)) => {}
-            Err(Fault::Connection(reason)) => reasons.push(format!("{address}: {reason}")),
+            Err(ClientError::Rejected(_)) => {}
+            Err(ClientError::Connection(reason)) => reasons.push(format!("{address}: {reason}")),
         }
         failed.record(address);
     }
     // The text must not depend on the order of the attempts: a link stores it in the catalog whenever it changes.
     reasons.sort();
-    degraded.ok_or_else(|| refusal.map_or_else(|| Fault::Connection(reasons.join("; ")), Fault::Refused))
+    degraded.ok_or_else(|| refusal.map_or_else(|| ClientError::Connection(reasons.join("; ")), ClientError::Rejected))
 }
 
-async fn log_in_at(config: &Config, address: &Address, notices: Sender<String>) -> Result<Session, Fault> {
-    let (settings, tls) = (config.for_address(address), config.tls.connector().map_err(Fault::Connection)?);
-    let limit = config.login.get_connect_timeout().copied().unwrap_or(LOGIN_MAX);
+async fn log_in_at(config: &ClientConfig, address: &Address, notices: Sender<String>) -> Result<Session, ClientError> {
+    let (settings, tls) = (config.for_address(address), config.tls.connector().map_err(ClientError::Connection)?);
+    let limit = config.login.get_connect_timeout().copied().unwrap_or(LOGIN_TIMEOUT);
     // A client that has set its own limit is not cut short by a probe.
-    let silent_max = config.login.get_connect_timeout().copied().unwrap_or(SILENT_MAX);
-    let (client, mut connection) = match watched(address, limit, silent_max, settings.connect(tls)).await {
+    let silent_max = config.login.get_connect_timeout().copied().unwrap_or(PROBE_TIMEOUT);
+    let (client, mut connection) = match await_while_alive(address, limit, silent_max, settings.connect(tls)).await {
         Ok(Ok(connected)) => connected,
-        Ok(Err(fault)) if fault.as_db_error().is_some() => return Err(Fault::from(&fault)),
+        Ok(Err(fault)) if fault.as_db_error().is_some() => return Err(ClientError::from(&fault)),
         // The probe recognizes a wrong port, for which tokio-postgres reports only that it cannot parse the response.
         Ok(Err(fault)) => {
-            let diagnosis = address.probe(SILENT_MAX).await.err();
-            return Err(diagnosis.map_or_else(|| Fault::from(&fault), |reason| Fault::Connection(reason.to_string())));
+            let diagnosis = address.probe(PROBE_TIMEOUT).await.err();
+            return Err(diagnosis
+                .map_or_else(|| ClientError::from(&fault), |reason| ClientError::Connection(reason.to_string())));
         }
         Err(silent) => return Err(silent),
     };
@@ -189,81 +190,81 @@ async fn log_in_at(config: &Config, address: &Address, notices: Sender<String>) 
 }
 
 /// Waits for a host's answer until `limit` has passed, or until the host ignores a probe for `silent_max`.
-async fn watched<T>(
+async fn await_while_alive<T>(
     address: &Address,
     limit: Duration,
     silent_max: Duration,
     answer: impl Future<Output = T>,
-) -> Result<T, Fault> {
+) -> Result<T, ClientError> {
     tokio::select! {
         biased;
         answer = answer => Ok(answer),
-        silent = address.until_silent(silent_max) => Err(Fault::Connection(silent.to_string())),
-        () = tokio::time::sleep(limit) => Err(Fault::Connection(ProbeError::Silent(limit).to_string())),
+        silent = address.until_probe_timeout(silent_max) => Err(ClientError::Connection(silent.to_string())),
+        () = tokio::time::sleep(limit) => Err(ClientError::Connection(ProbeError::TimedOut(limit).to_string())),
     }
 }
 
 /// Connects to source clusters through their PostgreSQL ports. All replication links of a dnode share the record of
 /// failed hosts.
 #[derive(Default)]
-pub(crate) struct Clusters {
+pub(crate) struct PgSourceConnector {
     failed: FailedHosts,
 }
 
 /// A session in a source cluster, over which a sink requests changes.
-struct Subscriber {
+struct SourceSession {
     session: Session,
     hosts: String,
     failed: FailedHosts,
 }
 
 /// Converts a failure to an error that identifies the source cluster.
-fn source_error(hosts: &str, fault: Fault) -> Error {
+fn source_error(hosts: &str, fault: ClientError) -> Error {
     match fault {
-        Fault::Connection(reason) => {
+        ClientError::Connection(reason) => {
             let reason = reason.strip_prefix(&format!("{hosts}: ")).unwrap_or(&reason);
             error!(CannotConnectNow, "could not connect to the replication source {hosts}: {reason}")
         }
-        Fault::Refused(error) if error.state() == SqlState::SyntaxError => {
+        ClientError::Rejected(error) if error.state() == SqlState::SyntaxError => {
             error!(FeatureNotSupported, "the server at {hosts} is not a Marigraph version that supports replication")
         }
-        Fault::Refused(error) if error.fields().detail.is_none() => {
+        ClientError::Rejected(error) if error.fields().detail.is_none() => {
             error.with_detail(format!("The error was reported by the replication source {hosts}."))
         }
-        Fault::Refused(error) => error,
+        ClientError::Rejected(error) => error,
     }
 }
 
 #[async_trait]
-impl Sources for Clusters {
+impl Sources for PgSourceConnector {
     fn hosts(&self, url: &Url) -> Result<String> {
-        config(&url.0).map(|config| hosts(&config))
+        parse_config(&url.0).map(|config| format_hosts(&config))
     }
 
     async fn connect(&self, url: &Url) -> Result<Box<dyn Source>> {
-        let mut config = config(&url.0)?;
-        config.login.application_name("marigraph replica").tcp_user_timeout(LOGIN_MAX);
-        config.login.keepalives_idle(SILENT_MAX).keepalives_interval(Duration::from_secs(1));
-        let (hosts, notices) = (hosts(&config), channel().0);
+        let mut config = parse_config(&url.0)?;
+        config.login.application_name("marigraph replica").tcp_user_timeout(LOGIN_TIMEOUT);
+        config.login.keepalives_idle(PROBE_TIMEOUT).keepalives_interval(Duration::from_secs(1));
+        let (hosts, notices) = (format_hosts(&config), channel().0);
         let session = log_in(&config, &notices, &self.failed).await.map_err(|fault| source_error(&hosts, fault))?;
-        Ok(Box::new(Subscriber { session, hosts, failed: self.failed.clone() }))
+        Ok(Box::new(SourceSession { session, hosts, failed: self.failed.clone() }))
     }
 }
 
 #[async_trait]
-impl Source for Subscriber {
+impl Source for SourceSession {
     async fn ask(&self, question: Vec<u8>) -> Result<Vec<u8>> {
         let Session { client, address, .. } = &self.session;
         let answer = async { client.query_typed_one("SUBSCRIBE $1", &[(&question, Type::BYTEA)]).await?.try_get(0) };
-        let answer = watched(address, ANSWER_MAX, SILENT_MAX, answer).await;
-        answer.and_then(|answer| answer.map_err(|fault| Fault::from(&fault))).map_err(|fault| {
+        let answer = await_while_alive(address, RESPONSE_TIMEOUT, PROBE_TIMEOUT, answer).await;
+        answer.and_then(|answer| answer.map_err(|fault| ClientError::from(&fault))).map_err(|fault| {
             self.failed.record(address);
             source_error(&self.hosts, fault)
         })
     }
 }
 
-impl Drop for Subscriber {
+impl Drop for SourceSession {
     /// Closes the socket. The driver would otherwise wait for the answer of a host that hangs.
     fn drop(&mut self) {
         self.session.driver.abort();
@@ -276,7 +277,8 @@ mod tests {
 
     #[test]
     fn servers_are_shown_without_their_passwords() {
-        let shown = |server| config(server).map(|config| hosts(&config)).map_err(|error| error.to_string());
+        let shown =
+            |server| parse_config(server).map(|config| format_hosts(&config)).map_err(|error| error.to_string());
         assert_eq!(shown("a:1,b:2"), Ok("a:1,b:2".to_owned()));
         assert_eq!(shown("postgresql://u:secret@a:1/d?sslmode=require"), Ok("a:1".to_owned()));
         assert_eq!(shown("host=a,b port=7 password=secret"), Ok("a:7,b:7".to_owned()));

@@ -17,7 +17,7 @@ use cluster::Settings;
 use crate::size::Size;
 
 /// The prefix of environment variables that are settings.
-const PREFIX: &str = "MARIGRAPH_";
+const ENV_PREFIX: &str = "MARIGRAPH_";
 /// The variable that holds the path of the configuration file. It is not a setting.
 const CONFIG_VARIABLE: &str = "MARIGRAPH_CONFIG";
 /// The variable that holds the server that commands connect to. It is not a setting.
@@ -28,7 +28,7 @@ trait Kind: Sized {
     /// Parses a value as it is written on the command line.
     fn parse(text: &str) -> Result<Self, String>;
     /// Formats the value as TOML.
-    fn show(&self) -> String;
+    fn to_toml(&self) -> String;
 }
 
 macro_rules! numbers {
@@ -39,7 +39,7 @@ macro_rules! numbers {
                 digits.parse().map_err(|_| format!("{text:?} is not a number from {} to {}", Self::MIN, Self::MAX))
             }
 
-            fn show(&self) -> String {
+            fn to_toml(&self) -> String {
                 self.to_string()
             }
         }
@@ -52,7 +52,7 @@ impl Kind for String {
         Ok(text.to_owned())
     }
 
-    fn show(&self) -> String {
+    fn to_toml(&self) -> String {
         toml::Value::String(self.clone()).to_string()
     }
 }
@@ -62,7 +62,7 @@ impl Kind for PathBuf {
         if text.is_empty() { Err("a path must not be empty".to_owned()) } else { Ok(Self::from(text)) }
     }
 
-    fn show(&self) -> String {
+    fn to_toml(&self) -> String {
         toml::Value::String(self.display().to_string()).to_string()
     }
 }
@@ -72,8 +72,8 @@ impl Kind for Size {
         Self::parse(text)
     }
 
-    fn show(&self) -> String {
-        Self::show(*self)
+    fn to_toml(&self) -> String {
+        Self::to_toml(*self)
     }
 }
 
@@ -82,12 +82,12 @@ impl Kind for SocketAddr {
         text.parse().map_err(|_| format!("{text:?} is not an address with a port, such as 127.0.0.1:5433"))
     }
 
-    fn show(&self) -> String {
+    fn to_toml(&self) -> String {
         format!("\"{self}\"")
     }
 }
 
-/// The name, the description and the accessors of one setting, for [`load`] and [`Config::print`].
+/// The name, the description and the accessors of one setting, for [`load`] and [`Config::to_toml`].
 struct Definition {
     key: &'static str,
     comment: &'static [&'static str],
@@ -116,12 +116,12 @@ macro_rules! settings {
                 config.$key = <$kind as Kind>::parse(text)?;
                 Ok(())
             },
-            show: |config| config.$key.show(),
+            show: |config| config.$key.to_toml(),
         },)+];
     };
 }
 
-fn address(port: u16) -> SocketAddr {
+fn loopback_address(port: u16) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], port))
 }
 
@@ -129,10 +129,10 @@ settings! {
     /// The directory in which the server stores all its data. Only one process can use it at a time.
     data_dir: PathBuf = Settings::default().data_dir;
     /// The address to listen on for PostgreSQL clients. Users without a password can connect only from loopback.
-    pg_listen: SocketAddr = address(5433);
+    pg_listen: SocketAddr = loopback_address(5433);
     /// The address to listen on for other dnodes. It must be a loopback address unless rpc_tls_dir and join_token are
     /// set.
-    rpc_listen: SocketAddr = address(6030);
+    rpc_listen: SocketAddr = loopback_address(6030);
     /// The directory with ca.crt, tls.crt and tls.key for mutual TLS between dnodes, as `marigraph cert` creates it. A
     /// peer without a certificate from a CA in ca.crt is refused. Set it on all dnodes of a cluster or on none.
     /// Replaced files are reloaded without a restart.
@@ -144,7 +144,7 @@ settings! {
     /// Whether clients must use TLS. "offered" also accepts unencrypted connections, and "required" refuses them.
     pg_tls: String = "offered".to_owned();
     /// The address to listen on for HTTP: the health check /health and the Prometheus metrics /metrics.
-    http_listen: SocketAddr = address(6041);
+    http_listen: SocketAddr = loopback_address(6041);
     /// The filter for log messages on stderr: a level, or a list of target=level as in RUST_LOG. The default limits
     /// openraft to errors, because it logs every message to an unreachable peer. The server reports such a peer once.
     log: String = "warn,openraft=error,h2=error".to_owned();
@@ -254,7 +254,7 @@ settings! {
 
 /// Returns the name, the default and the description of each setting, for the manual.
 #[cfg(test)]
-pub(crate) fn described() -> impl Iterator<Item = (&'static str, String, String)> {
+pub(crate) fn setting_descriptions() -> impl Iterator<Item = (&'static str, String, String)> {
     let defaults = Config::default();
     DEFINITIONS.iter().map(move |definition| {
         let of_the_machine = ["query_partitions", "worker_threads", "merge_threads"].contains(&definition.key);
@@ -282,7 +282,7 @@ impl Config {
     }
 
     /// Formats the configuration as a commented TOML file that [`load`] can read back.
-    pub(crate) fn print(&self) -> String {
+    pub(crate) fn to_toml(&self) -> String {
         let mut text = String::from(
             "# The effective configuration. Precedence: defaults < file < MARIGRAPH_* variables < flags.\n",
         );
@@ -298,7 +298,7 @@ impl Config {
 
     /// Validates the ranges of settings and their consistency with each other, and appends each violation to
     /// `problems`.
-    fn check(&self, problems: &mut Vec<String>) {
+    fn validate(&self, problems: &mut Vec<String>) {
         let mut wrong = |holds: bool, text: &str| {
             if !holds {
                 problems.push(text.to_owned());
@@ -345,7 +345,7 @@ impl Config {
 
 /// The sources of configuration values that override the defaults.
 #[derive(Debug, Default)]
-pub(crate) struct Layers {
+pub(crate) struct ConfigLayers {
     /// The configuration file, if one was specified.
     pub(crate) file: Option<PathBuf>,
     /// All environment variables of the process.
@@ -359,29 +359,30 @@ pub(crate) struct Layers {
 /// # Errors
 ///
 /// All problems of all layers, each with its origin.
-pub(crate) fn load(layers: &Layers) -> Result<(Config, Vec<String>), Vec<String>> {
+pub(crate) fn load(layers: &ConfigLayers) -> Result<(Config, Vec<String>), Vec<String>> {
     let mut config = Config::default();
     let (mut problems, mut warnings) = (Vec::new(), Vec::new());
     let mut set = |from: &str, key: &str, text: &str, problems: &mut Vec<String>| {
-        let key = spelled(key);
-        match definition(&key) {
+        let key = canonical_key(key);
+        match find_definition(&key) {
             Some(definition) => {
                 if let Err(fault) = (definition.set)(&mut config, text) {
                     problems.push(format!("{from}: {key}: {fault}"));
                 }
             }
-            None => problems.push(format!("{from}: unknown setting {key:?}{}", meant(&key))),
+            None => problems.push(format!("{from}: unknown setting {key:?}{}", suggest_setting(&key))),
         }
     };
     let named = layers.file.clone().or_else(|| layers.environment.get(CONFIG_VARIABLE).map(PathBuf::from));
     if let Some(path) = named {
-        for (key, text) in file(&path, &mut problems, &mut warnings) {
+        for (key, text) in read_file(&path, &mut problems, &mut warnings) {
             set(&path.display().to_string(), &key, &text, &mut problems);
         }
     }
     let mut links = Vec::new();
     for (name, text) in &layers.environment {
-        let Some(key) = name.strip_prefix(PREFIX).filter(|_| name != CONFIG_VARIABLE && name != URL_VARIABLE) else {
+        let Some(key) = name.strip_prefix(ENV_PREFIX).filter(|_| name != CONFIG_VARIABLE && name != URL_VARIABLE)
+        else {
             continue;
         };
         if is_service_link(key, text) {
@@ -400,11 +401,11 @@ pub(crate) fn load(layers: &Layers) -> Result<(Config, Vec<String>), Vec<String>
     for (from, key, text) in &layers.flags {
         set(from, key, text, &mut problems);
     }
-    config.check(&mut problems);
+    config.validate(&mut problems);
     if problems.is_empty() { Ok((config, warnings)) } else { Err(problems) }
 }
 
-fn definition(key: &str) -> Option<&'static Definition> {
+fn find_definition(key: &str) -> Option<&'static Definition> {
     DEFINITIONS.iter().find(|definition| definition.key == key)
 }
 
@@ -427,7 +428,7 @@ fn is_service_link(key: &str, text: &str) -> bool {
 }
 
 /// Returns the canonical name of a setting, which may be given with hyphens or in TDengine's spelling.
-fn spelled(key: &str) -> String {
+fn canonical_key(key: &str) -> String {
     match key {
         "supportVnodes" => "support_vnodes".to_owned(),
         "dataDir" => "data_dir".to_owned(),
@@ -441,7 +442,7 @@ fn spelled(key: &str) -> String {
 
 /// Reads the keys and values of a configuration file. Errors are appended to `problems`, and ignored entries to
 /// `warnings`.
-fn file(path: &Path, problems: &mut Vec<String>, warnings: &mut Vec<String>) -> Vec<(String, String)> {
+fn read_file(path: &Path, problems: &mut Vec<String>, warnings: &mut Vec<String>) -> Vec<(String, String)> {
     let name = path.display();
     let text = match std::fs::read_to_string(path) {
         Ok(text) => text,
@@ -453,7 +454,7 @@ fn file(path: &Path, problems: &mut Vec<String>, warnings: &mut Vec<String>) -> 
     let table = match text.parse::<toml::Table>() {
         Ok(table) => table,
         Err(_) if path.extension().is_some_and(|extension| extension == "cfg") => {
-            let (settings, told) = taos::read(&text, |key| definition(&spelled(key)).is_some());
+            let (settings, told) = taos::read(&text, |key| find_definition(&canonical_key(key)).is_some());
             warnings.extend(told.into_iter().map(|what| format!("{name}: {what}")));
             return settings;
         }
@@ -475,8 +476,8 @@ fn file(path: &Path, problems: &mut Vec<String>, warnings: &mut Vec<String>) -> 
 }
 
 /// Returns the end of an "unknown setting" message, which suggests the most similar setting if one is close.
-fn meant(key: &str) -> String {
-    let near = DEFINITIONS.iter().map(|definition| (distance(key, definition.key), definition.key)).min();
+fn suggest_setting(key: &str) -> String {
+    let near = DEFINITIONS.iter().map(|definition| (edit_distance(key, definition.key), definition.key)).min();
     match near {
         Some((distance, name)) if distance <= 3 => format!(", did you mean {name}?"),
         _ => "; `marigraph config` lists all settings".to_owned(),
@@ -484,7 +485,7 @@ fn meant(key: &str) -> String {
 }
 
 /// Returns the Levenshtein distance between two words.
-fn distance(from: &str, to: &str) -> usize {
+fn edit_distance(from: &str, to: &str) -> usize {
     let to: Vec<char> = to.chars().collect();
     let mut row: Vec<usize> = (0..=to.len()).collect();
     for (at, a) in from.chars().enumerate() {
@@ -517,19 +518,19 @@ mod tests {
             ("MARIGRAPH_LOG".to_owned(), "debug".to_owned()),
             ("HOME".to_owned(), "/".to_owned()),
         ]);
-        let layers = Layers { file: Some(file), environment, flags: flags(&[("flush_rows", "3")]) };
+        let layers = ConfigLayers { file: Some(file), environment, flags: flags(&[("flush_rows", "3")]) };
         let (config, _) = load(&layers).unwrap();
         assert_eq!((config.flush_rows, config.cache_bytes, config.log.as_str()), (3, Size::Bytes(1000), "debug"));
         assert_eq!(config.pg_listen, Config::default().pg_listen);
     }
 
     #[test]
-    fn every_problem_is_told_at_once_with_its_place() {
+    fn all_problems_are_reported_with_origin() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("m.toml");
         std::fs::write(&file, "flush_row = 1\n[pg]\nx = 1\n").unwrap();
         let environment = BTreeMap::from([("MARIGRAPH_NOSUCH_THING".to_owned(), "2".to_owned())]);
-        let layers = Layers {
+        let layers = ConfigLayers {
             file: Some(file.clone()),
             environment,
             flags: flags(&[("pg_listen", "nowhere"), ("election_max_ms", "1")]),
@@ -551,7 +552,7 @@ mod tests {
     }
 
     #[test]
-    fn what_kubernetes_says_of_a_service_is_no_setting() {
+    fn kubernetes_service_variables_are_ignored() {
         let links = [
             ("MARIGRAPH_HTTP_SERVICE_PORT", "6041"),
             ("MARIGRAPH_PORT", "tcp://10.0.0.7:5433"),
@@ -562,17 +563,18 @@ mod tests {
         ];
         let of = |(name, text): &(&str, &str)| ((*name).to_owned(), (*text).to_owned());
         let (config, warnings) =
-            load(&Layers { environment: links.iter().map(of).collect(), ..Layers::default() }).unwrap();
+            load(&ConfigLayers { environment: links.iter().map(of).collect(), ..ConfigLayers::default() }).unwrap();
         assert_eq!((config, warnings.len()), (Config::default(), 1));
         assert!(links.iter().all(|(name, _)| warnings[0].contains(name)), "{warnings:?}");
         // Kubernetes does not set this value, so it is the user's mistake and must be reported.
         let environment = BTreeMap::from([of(&("MARIGRAPH_PORT", "5433"))]);
-        assert!(load(&Layers { environment, ..Layers::default() }).is_err());
+        assert!(load(&ConfigLayers { environment, ..ConfigLayers::default() }).is_err());
     }
 
     #[test]
-    fn other_dnodes_come_over_a_network_only_with_certificates_and_a_token() {
-        let told = |pairs: &[(&str, &str)]| load(&Layers { flags: flags(pairs), ..Layers::default() }).map(|_| ());
+    fn non_loopback_rpc_requires_tls_and_join_token() {
+        let told =
+            |pairs: &[(&str, &str)]| load(&ConfigLayers { flags: flags(pairs), ..ConfigLayers::default() }).map(|_| ());
         let open = ("rpc_listen", "10.0.0.1:6030");
         let (tls, token) = (("rpc_tls_dir", "tls"), ("join_token", "t"));
         assert_eq!(told(&[open, tls, token]), Ok(()));
@@ -585,11 +587,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_printed_is_read_back() {
+    fn printed_config_round_trips() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("m.toml");
         let config = Config { flush_rows: 77, data_dir: PathBuf::from("/a \"b\""), ..Config::default() };
-        std::fs::write(&file, config.print()).unwrap();
-        assert_eq!(load(&Layers { file: Some(file), ..Layers::default() }).unwrap().0, config);
+        std::fs::write(&file, config.to_toml()).unwrap();
+        assert_eq!(load(&ConfigLayers { file: Some(file), ..ConfigLayers::default() }).unwrap().0, config);
     }
 }

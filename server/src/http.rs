@@ -15,40 +15,40 @@ use sql::session::Engine;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use crate::budget::Budget;
-use crate::series;
-use crate::wire::Phase;
+use crate::budget::MemoryBudget;
+use crate::prometheus;
+use crate::wire::ServerPhase;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// The components of a running server that `/health` and `/metrics` report on.
-pub(crate) struct Pages {
+pub(crate) struct ServerComponents {
     pub(crate) node: Arc<Node>,
     pub(crate) engine: Arc<Engine>,
-    pub(crate) budget: Arc<Budget>,
+    pub(crate) budget: Arc<MemoryBudget>,
     pub(crate) metrics: PrometheusHandle,
-    pub(crate) phase: watch::Receiver<Phase>,
+    pub(crate) phase: watch::Receiver<ServerPhase>,
 }
 
 /// The state of the HTTP handlers. Clones share the same state.
 #[derive(Clone, Default)]
-pub(crate) struct Site {
+pub(crate) struct HttpState {
     /// Set once the dnode has started.
-    pages: Arc<OnceLock<Pages>>,
+    components: Arc<OnceLock<ServerComponents>>,
     /// The reason why startup is waiting, reported until the dnode has started.
-    pub(crate) waiting: Waiting,
+    pub(crate) startup: Waiting,
 }
 
-impl Site {
+impl HttpState {
     /// Switches the handlers from reporting startup to reporting on the running server.
-    pub(crate) fn open(&self, pages: Pages) {
+    pub(crate) fn set_running(&self, pages: ServerComponents) {
         // A process starts only one dnode, so this cannot fail.
-        let _ = self.pages.set(pages);
+        let _ = self.components.set(pages);
     }
 }
 
 /// Serves HTTP requests until the task is dropped.
-pub(crate) async fn serve(listener: TcpListener, site: Site) -> std::io::Result<()> {
+pub(crate) async fn serve(listener: TcpListener, site: HttpState) -> std::io::Result<()> {
     let router = Router::new().route("/health", get(health)).route("/metrics", get(metrics_page)).with_state(site);
     axum::serve(listener, router).await
 }
@@ -56,11 +56,11 @@ pub(crate) async fn serve(listener: TcpListener, site: Site) -> std::io::Result<
 /// Handles `/health`. Returns 200 while serving, and 503 while starting or stopping, while the mnode group has no
 /// leader, or after a failure that needs a restart. It uses only local state, so it responds even if other dnodes do
 /// not.
-async fn health(State(site): State<Site>) -> impl IntoResponse {
-    let (code, body) = match site.pages.get() {
-        Some(pages) => state(pages),
+async fn health(State(site): State<HttpState>) -> impl IntoResponse {
+    let (code, body) = match site.components.get() {
+        Some(pages) => health_status(pages),
         None => {
-            let reason = site.waiting.reason();
+            let reason = site.startup.reason();
             (StatusCode::SERVICE_UNAVAILABLE, json!({"status": "starting", "version": VERSION, "reason": reason}))
         }
     };
@@ -68,9 +68,9 @@ async fn health(State(site): State<Site>) -> impl IntoResponse {
 }
 
 /// Returns the status code and the body of `/health` for a dnode that has started.
-fn state(pages: &Pages) -> (StatusCode, serde_json::Value) {
+fn health_status(pages: &ServerComponents) -> (StatusCode, serde_json::Value) {
     let own = pages.node.gauges();
-    let stopping = *pages.phase.borrow() > Phase::Serving;
+    let stopping = *pages.phase.borrow() > ServerPhase::Serving;
     let (code, word) = match () {
         () if stopping => (StatusCode::SERVICE_UNAVAILABLE, "stopping"),
         () if own.failure.is_some() => (StatusCode::SERVICE_UNAVAILABLE, "failed"),
@@ -92,8 +92,8 @@ fn state(pages: &Pages) -> (StatusCode, serde_json::Value) {
 }
 
 /// Handles `/metrics`, in the Prometheus text format.
-async fn metrics_page(State(site): State<Site>) -> Response {
-    let Some(pages) = site.pages.get() else {
+async fn metrics_page(State(site): State<HttpState>) -> Response {
+    let Some(pages) = site.components.get() else {
         return (StatusCode::SERVICE_UNAVAILABLE, "the server is starting").into_response();
     };
     let plans = pages.engine.plan_counts();
@@ -104,18 +104,18 @@ async fn metrics_page(State(site): State<Site>) -> Response {
     metrics::counter!("marigraph_plan_cache_misses_microseconds_total").absolute(plans.miss_micros);
     let gauges = pages.node.gauges();
     metrics::counter!("marigraph_near_scans_total").absolute(gauges.near_scans);
-    pages.budget.report(&pages.node.memory(), &pages.engine.memory().used());
+    pages.budget.update_metrics(&pages.node.memory(), &pages.engine.memory().usage());
     let metrics = pages.metrics.clone();
     // Rendering many series is slow, so keep it off the threads that serve connections.
-    let mut text = tokio::task::spawn_blocking(move || series::render(&metrics)).await.unwrap_or_default();
-    vnodes(&mut text, &gauges);
+    let mut text = tokio::task::spawn_blocking(move || prometheus::render(&metrics)).await.unwrap_or_default();
+    render_gauges(&mut text, &gauges);
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()
 }
 
 /// A vnode gauge: its name, its description, and a function that reads its value.
-type Gauge = (&'static str, &'static str, fn(&VnodeGauges) -> u64);
+type VnodeGauge = (&'static str, &'static str, fn(&VnodeGauges) -> u64);
 
-const GAUGES: [Gauge; 7] = [
+const VNODE_GAUGES: [VnodeGauge; 7] = [
     ("marigraph_vnode_term", "Current Raft term of the vgroup.", |vnode| vnode.term),
     ("marigraph_vnode_applied_index", "Index of the last log entry that the vnode has applied.", |vnode| vnode.applied),
     ("marigraph_vnode_queue_entries", "Entries in the vnode's log that are not applied yet.", |vnode| vnode.queue),
@@ -130,56 +130,61 @@ const GAUGES: [Gauge; 7] = [
 ];
 
 const VNODES: (&str, &str) = ("marigraph_vnodes", "Number of vnodes that this dnode hosts.");
-const BROKEN: (&str, &str) = ("marigraph_vnodes_broken", "Number of vnodes that could not be opened.");
-const STALLED: (&str, &str) =
+const VNODES_BROKEN: (&str, &str) = ("marigraph_vnodes_broken", "Number of vnodes that could not be opened.");
+const RESTORES_STALLED: (&str, &str) =
     ("marigraph_restores_stalled", "Restores blocked by an unreachable dnode or object storage.");
-const SCHEDULES: (&str, &str) = ("marigraph_backup_schedules_failing", "Backup schedules whose last run has failed.");
-const CLOCKS: (&str, &str) =
+const SCHEDULES_FAILING: (&str, &str) =
+    ("marigraph_backup_schedules_failing", "Backup schedules whose last run has failed.");
+const CLOCK_SKEW: (&str, &str) =
     ("marigraph_clock_ahead_seconds", "Clock skew: seconds by which another dnode's clock is ahead of this one's.");
-const BACKUPS: (&str, &str) = (
+const BACKUP_AGE: (&str, &str) = (
     "marigraph_backup_age_seconds",
     "Seconds since the last backup of a database, or since its creation if it has none.",
 );
-const ARCHIVES: (&str, &str) =
+const ARCHIVE_LAG: (&str, &str) =
     ("marigraph_archive_lag_seconds", "Lag of a database's WAL archive in object storage, in seconds.");
-const FAILING: (&str, &str) = (
+const ARCHIVE_FAILING: (&str, &str) = (
     "marigraph_archive_failing",
     "1 if a database's WAL archive or remote WAL is failing, lagging or has no base backup.",
 );
 const UNARCHIVED: (&str, &str) =
     ("marigraph_databases_unarchived", "Databases without a WAL archive, in a cluster that archives other databases.");
-const STANDBY: (&str, &str) =
+const STANDBY_LAG: (&str, &str) =
     ("marigraph_standby_lag_seconds", "Lag of a standby's database behind its primary, in seconds.");
-const STUCK: (&str, &str) =
+const STANDBY_STUCK: (&str, &str) =
     ("marigraph_standby_stuck", "1 if the cluster is a standby that is stuck or lags far behind.");
-const REPLICAS: (&str, &str) = (
+const REPLICATION_LAG: (&str, &str) = (
     "marigraph_replica_lag_seconds",
     "Replication lag behind the source cluster in seconds, for the vgroups led by this dnode.",
 );
-const ROLES: (&str, &str) = ("marigraph_vnode_role", "1 for the vnode's current Raft role, given in the label role.");
+const VNODE_ROLE: (&str, &str) =
+    ("marigraph_vnode_role", "1 for the vnode's current Raft role, given in the label role.");
 
 /// Returns the name and the description of each gauge in this module, for the manual.
 #[cfg(test)]
-pub(crate) fn described() -> impl Iterator<Item = (&'static str, &'static str)> {
-    GAUGES
+pub(crate) fn gauge_descriptions() -> impl Iterator<Item = (&'static str, &'static str)> {
+    VNODE_GAUGES
         .into_iter()
         .map(|(name, what, _)| (name, what))
-        .chain([STALLED, SCHEDULES])
-        .chain([VNODES, BROKEN, CLOCKS, BACKUPS, ARCHIVES, REPLICAS, ROLES])
-        .chain([FAILING, UNARCHIVED, STANDBY, STUCK])
+        .chain([RESTORES_STALLED, SCHEDULES_FAILING])
+        .chain([VNODES, VNODES_BROKEN, CLOCK_SKEW, BACKUP_AGE, ARCHIVE_LAG, REPLICATION_LAG, VNODE_ROLE])
+        .chain([ARCHIVE_FAILING, UNARCHIVED, STANDBY_LAG, STANDBY_STUCK])
 }
 
 /// Appends the gauges of this dnode and its vnodes to `text`. They bypass the recorder, which would keep reporting
 /// vnodes that have moved away.
-fn vnodes(text: &mut String, own: &Gauges) {
+fn render_gauges(text: &mut String, own: &Gauges) {
     let mut line = |line: std::fmt::Arguments<'_>| {
         // Writing to a string cannot fail.
         let _ = writeln!(text, "{line}");
     };
-    let troubles = [(STALLED, own.restores_stalled), (SCHEDULES, own.schedules_failing)];
-    let recovery =
-        [(UNARCHIVED, own.unarchived_databases), (STUCK, usize::from(own.standby_stuck))].into_iter().chain(troubles);
-    for ((name, what), value) in [(VNODES, own.vnodes.len()), (BROKEN, own.broken.len())].into_iter().chain(recovery) {
+    let troubles = [(RESTORES_STALLED, own.restores_stalled), (SCHEDULES_FAILING, own.schedules_failing)];
+    let recovery = [(UNARCHIVED, own.unarchived_databases), (STANDBY_STUCK, usize::from(own.standby_stuck))]
+        .into_iter()
+        .chain(troubles);
+    for ((name, what), value) in
+        [(VNODES, own.vnodes.len()), (VNODES_BROKEN, own.broken.len())].into_iter().chain(recovery)
+    {
         line(format_args!("# HELP {name} {what}\n# TYPE {name} gauge"));
         line(format_args!("{name} {value}"));
     }
@@ -187,31 +192,31 @@ fn vnodes(text: &mut String, own: &Gauges) {
         |name: &str| format!("database=\"{}\"", name.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n"));
     let labels = |vnode: &VnodeGauges| format!("vgroup=\"{}\",{}", vnode.vgroup, database(&vnode.database));
     for ((name, what), all) in [
-        (BACKUPS, &own.backup_ages),
-        (ARCHIVES, &own.archive_lags),
-        (STANDBY, &own.standby_lags),
-        (REPLICAS, &own.replica_lags),
+        (BACKUP_AGE, &own.backup_ages),
+        (ARCHIVE_LAG, &own.archive_lags),
+        (STANDBY_LAG, &own.standby_lags),
+        (REPLICATION_LAG, &own.replica_lags),
     ] {
         line(format_args!("# HELP {name} {what}\n# TYPE {name} gauge"));
         all.iter().for_each(|(of, ms)| line(format_args!("{name}{{{}}} {}", database(of), *ms as f64 / 1000.0)));
     }
-    let (name, what) = FAILING;
+    let (name, what) = ARCHIVE_FAILING;
     line(format_args!("# HELP {name} {what}\n# TYPE {name} gauge"));
     for (of, fails) in &own.failing_archives {
         line(format_args!("{name}{{{}}} {}", database(of), u8::from(*fails)));
     }
-    for (name, what, value) in GAUGES {
+    for (name, what, value) in VNODE_GAUGES {
         line(format_args!("# HELP {name} {what}\n# TYPE {name} gauge"));
         for vnode in &own.vnodes {
             line(format_args!("{name}{{{}}} {}", labels(vnode), value(vnode)));
         }
     }
-    let (name, what) = CLOCKS;
+    let (name, what) = CLOCK_SKEW;
     line(format_args!("# HELP {name} {what}\n# TYPE {name} gauge"));
     for (dnode, ms) in &own.clocks_ahead {
         line(format_args!("{name}{{dnode=\"{dnode}\"}} {}", *ms as f64 / 1000.0));
     }
-    let (name, what) = ROLES;
+    let (name, what) = VNODE_ROLE;
     line(format_args!("# HELP {name} {what}\n# TYPE {name} gauge"));
     for vnode in &own.vnodes {
         line(format_args!("{name}{{{},role=\"{}\"}} 1", labels(vnode), vnode.role));
@@ -223,7 +228,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn vnodes_are_told_with_their_labels() {
+    fn vnode_gauges_have_labels() {
         let vnode = VnodeGauges {
             vgroup: 7,
             database: "a \"b\" \\".to_owned(),
@@ -232,7 +237,7 @@ mod tests {
             ..VnodeGauges::default()
         };
         let mut text = String::new();
-        vnodes(&mut text, &Gauges { vnodes: vec![vnode], clocks_ahead: vec![(2, -1500)], ..Gauges::default() });
+        render_gauges(&mut text, &Gauges { vnodes: vec![vnode], clocks_ahead: vec![(2, -1500)], ..Gauges::default() });
         let told = |line: &str| assert!(text.lines().any(|own| own == line), "{line} in\n{text}");
         told("marigraph_vnodes 1");
         told(r#"marigraph_clock_ahead_seconds{dnode="2"} -1.5"#);

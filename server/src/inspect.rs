@@ -8,38 +8,39 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use crate::cli::Inspect;
-use crate::say;
+use crate::cli::InspectSubcommand;
+use crate::stdio;
 
-const DAMAGED: u8 = 1;
-const CANNOT_READ: u8 = 2;
+const EXIT_DAMAGED: u8 = 1;
+const EXIT_CANNOT_READ: u8 = 2;
 
 /// Runs an `inspect` subcommand, and returns its exit code.
-pub(crate) fn run(what: &Inspect) -> ExitCode {
-    let (Inspect::Wal { path } | Inspect::Vnode { path } | Inspect::Run { path, .. }) = what;
+pub(crate) fn run(what: &InspectSubcommand) -> ExitCode {
+    let (InspectSubcommand::Wal { path } | InspectSubcommand::Vnode { path } | InspectSubcommand::Run { path, .. }) =
+        what;
     let out = &mut io::BufWriter::new(io::stdout().lock());
-    let printed = not_running(path).and_then(|()| match what {
-        Inspect::Wal { path } => storage::wal::inspect(path, out),
-        Inspect::Vnode { path } => storage::vnode::inspect(path, out),
-        Inspect::Run { path, bucket, run } => storage::vnode::inspect_runs(path, *bucket, *run, out),
+    let printed = ensure_not_running(path).and_then(|()| match what {
+        InspectSubcommand::Wal { path } => storage::wal::inspect(path, out),
+        InspectSubcommand::Vnode { path } => storage::vnode::inspect(path, out),
+        InspectSubcommand::Run { path, bucket, run } => storage::vnode::inspect_runs(path, *bucket, *run, out),
     });
     match printed.and_then(|damaged| out.flush().map(|()| damaged)) {
         Ok(false) => ExitCode::SUCCESS,
-        Ok(true) => ExitCode::from(DAMAGED),
+        Ok(true) => ExitCode::from(EXIT_DAMAGED),
         // The reader closed the pipe because it has seen enough.
         Err(fault) if fault.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
         Err(fault) => {
-            say::trouble(format_args!("{}: {fault}", path.display()));
-            ExitCode::from(CANNOT_READ)
+            stdio::print_error(format_args!("{}: {fault}", path.display()));
+            ExitCode::from(EXIT_CANNOT_READ)
         }
     }
 }
 
 /// Fails if a running server uses the data directory that contains `path`, because its files would change while they
 /// are read.
-fn not_running(path: &Path) -> io::Result<()> {
+fn ensure_not_running(path: &Path) -> io::Result<()> {
     let path = path.canonicalize()?;
-    let Some(lock) = path.ancestors().map(|folder| folder.join("lock")).find(|lock| is_lock(lock)) else {
+    let Some(lock) = path.ancestors().map(|folder| folder.join("lock")).find(|lock| is_lock_file(lock)) else {
         return Ok(());
     };
     match File::open(&lock)?.try_lock_shared() {
@@ -54,6 +55,6 @@ fn not_running(path: &Path) -> io::Result<()> {
 }
 
 /// Returns whether `path` is the lock file of a data directory, which has a `wal` directory next to it.
-fn is_lock(path: &Path) -> bool {
+fn is_lock_file(path: &Path) -> bool {
     path.is_file() && path.with_file_name("wal").is_dir()
 }

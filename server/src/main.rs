@@ -16,14 +16,14 @@ mod http;
 mod inspect;
 mod logging;
 mod manual;
-mod privacy;
+mod permissions;
 mod process;
+mod prometheus;
 mod proxy;
 #[cfg(test)]
 mod reference;
-mod say;
-mod series;
 mod size;
+mod stdio;
 mod wire;
 
 use std::process::ExitCode;
@@ -31,11 +31,11 @@ use std::time::Duration;
 
 use clap::Parser;
 
-use cli::{Cli, Command, Options};
+use cli::{Cli, Command, ConfigArgs};
 use config::Config;
 
 /// The exit code for an invalid configuration, a port that is in use, or an unusable data directory.
-const CANNOT_START: u8 = 2;
+const EXIT_CANNOT_START: u8 = 2;
 /// The stack size of threads. It is large because DataFusion plans deep expressions recursively.
 const STACK_BYTES: usize = 8 << 20;
 
@@ -43,41 +43,45 @@ fn main() -> ExitCode {
     #[cfg(feature = "failpoints")]
     let _failpoints = fail::FailScenario::setup();
     match Cli::parse().command {
-        Command::Serve(options) => effective(options).map_or_else(|code| code, serve),
-        Command::Arbitrator(options) => effective(options.options()).map_or_else(|code| code, arbitrate),
-        Command::Restore(asked) => {
-            effective(asked.options).map_or_else(|code| code, |config| restore(config, &asked.gone))
+        Command::Serve(options) => load_config(options).map_or_else(|code| code, serve),
+        Command::Arbitrator(options) => {
+            load_config(options.into_config_args()).map_or_else(|code| code, run_arbitrator)
         }
-        Command::Backup(what) => backup::run(what.answer()),
-        Command::Standby(what) => backup::run(what.answer()),
-        Command::Replica(what) => backup::run(what.answer()),
+        Command::Restore(asked) => {
+            load_config(asked.options).map_or_else(|code| code, |config| run_quorum_recovery(config, &asked.gone))
+        }
+        Command::Backup(what) => backup::run(what.execute()),
+        Command::Standby(what) => backup::run(what.execute()),
+        Command::Replica(what) => backup::run(what.execute()),
         Command::Proxy(options) => run_proxy(options),
-        Command::Config(options) => effective(options).map_or_else(|code| code, |config| say::output(&config.print())),
-        Command::Completions { shell } => manual::completions(shell),
-        Command::Man { out } => manual::pages(&out),
+        Command::Config(options) => {
+            load_config(options).map_or_else(|code| code, |config| stdio::print_output(&config.to_toml()))
+        }
+        Command::Completions { shell } => manual::print_completions(shell),
+        Command::Man { out } => manual::write_pages(&out),
         Command::Cert(what) => cert::run(&what),
         Command::Inspect(what) => inspect::run(&what),
     }
 }
 
 /// Loads the effective configuration. If it is invalid, prints every problem and returns the exit code.
-fn effective(options: Options) -> Result<Config, ExitCode> {
-    let loaded = options.layers().map_err(|problem| vec![problem]).and_then(|layers| config::load(&layers));
+fn load_config(options: ConfigArgs) -> Result<Config, ExitCode> {
+    let loaded = options.into_layers().map_err(|problem| vec![problem]).and_then(|layers| config::load(&layers));
     match loaded {
         Ok((config, warnings)) => {
-            warnings.iter().for_each(|what| say::trouble(format_args!("warning: {what}")));
+            warnings.iter().for_each(|what| stdio::print_error(format_args!("warning: {what}")));
             Ok(config)
         }
         Err(problems) => {
-            problems.iter().for_each(say::trouble);
-            Err(ExitCode::from(CANNOT_START))
+            problems.iter().for_each(stdio::print_error);
+            Err(ExitCode::from(EXIT_CANNOT_START))
         }
     }
 }
 
 /// Raises the limit of open files to the hard limit, because every connection and every run of a vnode needs a file
 /// descriptor.
-fn raise_open_files() {
+fn raise_open_file_limit() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     if current == maximum {
@@ -106,7 +110,7 @@ const BLOCKING_KEEP_ALIVE: Duration = Duration::from_secs(1);
 /// The nice value of query threads, which gives priority to writes, Raft and the planning of other queries.
 const QUERY_NICE: i32 = 10;
 
-fn threads(name: &str, count: usize, nice: i32) -> std::io::Result<tokio::runtime::Runtime> {
+fn build_runtime(name: &str, count: usize, nice: i32) -> std::io::Result<tokio::runtime::Runtime> {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     builder.enable_all().thread_name(name).worker_threads(count).thread_stack_size(STACK_BYTES);
     builder.thread_keep_alive(BLOCKING_KEEP_ALIVE);
@@ -124,80 +128,80 @@ fn threads(name: &str, count: usize, nice: i32) -> std::io::Result<tokio::runtim
 
 /// Sets up logging, the open file limit and the permissions of the data directory, and returns the directory's mode.
 /// Must be called before any thread starts.
-fn prepare(config: &Config) -> Option<u32> {
+fn prepare_process(config: &Config) -> Option<u32> {
     logging::start(&config.log);
-    raise_open_files();
+    raise_open_file_limit();
     // If the directory cannot be created, a later check reports that with a clearer message.
-    privacy::guard(&config.data_dir).ok()
+    permissions::secure_data_dir(&config.data_dir).ok()
 }
 
-fn cores() -> usize {
+fn core_count() -> usize {
     std::thread::available_parallelism().map_or(2, usize::from)
 }
 
-fn arbitrate(config: Config) -> ExitCode {
-    prepare(&config);
-    match threads("serve", cores(), 0) {
+fn run_arbitrator(config: Config) -> ExitCode {
+    prepare_process(&config);
+    match build_runtime("serve", core_count(), 0) {
         Ok(runtime) => {
-            let done = runtime.block_on(process::arbitrate(config));
+            let done = runtime.block_on(process::run_arbitrator(config));
             runtime.shutdown_background();
-            told(done)
+            report_exit(done)
         }
-        Err(fault) => told(Err(format!("cannot start threads: {fault}"))),
+        Err(fault) => report_exit(Err(format!("cannot start threads: {fault}"))),
     }
 }
 
-fn run_proxy(options: proxy::Options) -> ExitCode {
+fn run_proxy(options: proxy::ProxyArgs) -> ExitCode {
     logging::start(&options.log);
-    raise_open_files();
-    match threads("proxy", cores(), 0) {
+    raise_open_file_limit();
+    match build_runtime("proxy", core_count(), 0) {
         Ok(runtime) => {
             let done = runtime.block_on(proxy::run(options));
             runtime.shutdown_background();
-            told(done)
+            report_exit(done)
         }
-        Err(fault) => told(Err(format!("cannot start threads: {fault}"))),
+        Err(fault) => report_exit(Err(format!("cannot start threads: {fault}"))),
     }
 }
 
-fn restore(config: Config, gone: &[u32]) -> ExitCode {
-    prepare(&config);
-    match threads("restore", cores(), 0) {
-        Ok(runtime) => told(runtime.block_on(process::restore(config, gone))),
-        Err(fault) => told(Err(format!("cannot start threads: {fault}"))),
+fn run_quorum_recovery(config: Config, gone: &[u32]) -> ExitCode {
+    prepare_process(&config);
+    match build_runtime("restore", core_count(), 0) {
+        Ok(runtime) => report_exit(runtime.block_on(process::force_metadata_recovery(config, gone))),
+        Err(fault) => report_exit(Err(format!("cannot start threads: {fault}"))),
     }
 }
 
 /// Prints the error, if there is one, and returns the exit code.
-fn told(done: Result<(), impl std::fmt::Display>) -> ExitCode {
+fn report_exit(done: Result<(), impl std::fmt::Display>) -> ExitCode {
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(fault) => {
-            say::trouble(fault);
-            ExitCode::from(CANNOT_START)
+            stdio::print_error(fault);
+            ExitCode::from(EXIT_CANNOT_START)
         }
     }
 }
 
 fn serve(config: Config) -> ExitCode {
-    let data_mode = prepare(&config);
-    let cores = cores();
+    let data_mode = prepare_process(&config);
+    let cores = core_count();
     let usual = (QUERY_THREADS_PER_CORE * cores).max(QUERY_THREADS_MIN);
-    let total = budget::Budget::here(&config).map(|budget| budget.total);
+    let total = budget::MemoryBudget::for_this_machine(&config).map(|budget| budget.total);
     let affordable = total.as_ref().map_or(usual, |total| (total / QUERY_THREAD_BYTES) as usize);
     if let Ok(total) = total
-        && let Err(fault) = allocator::Reclaimer::watch(total)
+        && let Err(fault) = allocator::Reclaimer::spawn(total)
     {
         tracing::warn!(%fault, "could not start the thread that returns freed memory to the operating system");
     }
-    let queries = threads("query", usual.min(affordable.max(8 * cores)), QUERY_NICE);
-    let (runtime, queries) = match (threads("serve", THREADS_PER_CORE * cores, 0), queries) {
+    let queries = build_runtime("query", usual.min(affordable.max(8 * cores)), QUERY_NICE);
+    let (runtime, queries) = match (build_runtime("serve", THREADS_PER_CORE * cores, 0), queries) {
         (Ok(runtime), Ok(queries)) => (runtime, queries),
-        (Err(fault), _) | (_, Err(fault)) => return told(Err(format!("cannot start threads: {fault}"))),
+        (Err(fault), _) | (_, Err(fault)) => return report_exit(Err(format!("cannot start threads: {fault}"))),
     };
     let done = runtime.block_on(process::run(config, data_mode, queries.handle().clone()));
     // Tasks that are still running can be abandoned, because the log has been synced.
     queries.shutdown_background();
     runtime.shutdown_background();
-    told(done)
+    report_exit(done)
 }

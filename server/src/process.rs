@@ -20,14 +20,14 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::budget::Budget;
+use crate::budget::MemoryBudget;
 use crate::config::Config;
-use crate::size::share;
-use crate::wire::{self, Encryption, EngineBackend, Phase, Shared};
-use crate::{http, say, series};
+use crate::size::percent_of;
+use crate::wire::{self, Encryption, EngineBackend, ServerPhase, WireState};
+use crate::{http, prometheus, stdio};
 
 /// The maximum time from the stop signal to the end of the process.
-const SHUTDOWN_MAX: Duration = Duration::from_secs(9);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(9);
 /// The part of the shutdown time that is reserved for the dnode to flush.
 const FLUSH_MIN: Duration = Duration::from_secs(2);
 /// The maximum number of connections that wait to be accepted.
@@ -35,7 +35,7 @@ const BACKLOG: u32 = 1024;
 /// The minimum and the maximum number of rows in a query's batches.
 const BATCH_ROWS: (usize, usize) = (256, 8192);
 /// The time that connections get to report to their clients that their statements were cancelled at shutdown.
-const STOPPING: Duration = Duration::from_secs(1);
+const CANCEL_GRACE: Duration = Duration::from_secs(1);
 
 /// The reason why a server could not start or had to stop. It is printed for the operator, and the exit code is 2.
 #[derive(Debug, thiserror::Error)]
@@ -61,7 +61,7 @@ pub(crate) enum StartError {
 }
 
 /// The listening sockets of a server.
-struct Ports {
+struct Listeners {
     pg: TcpListener,
     http: TcpListener,
     /// The socket for other dnodes.
@@ -89,7 +89,7 @@ pub(crate) fn listen(address: SocketAddr, what: &'static str, setting: &str) -> 
     })
 }
 
-impl Ports {
+impl Listeners {
     fn bind(config: &Config) -> Result<Self, StartError> {
         Ok(Self {
             pg: listen(config.pg_listen, "PostgreSQL clients", "pg_listen")?,
@@ -110,51 +110,52 @@ pub(crate) async fn run(config: Config, data_mode: Option<u32>, queries: Handle)
     let other = |fault: String| StartError::Other(fault);
     let mut interrupt = signal(SignalKind::interrupt()).map_err(|fault| other(fault.to_string()))?;
     let mut terminate = signal(SignalKind::terminate()).map_err(|fault| other(fault.to_string()))?;
-    writable(&config.data_dir)?;
-    let ports = Ports::bind(&config)?;
-    let metrics = series::record().map_err(|fault| other(fault.to_string()))?;
-    let budget = Budget::here(&config).map_err(other)?;
-    let mut settings = config.dnode(&budget);
+    ensure_writable(&config.data_dir)?;
+    let ports = Listeners::bind(&config)?;
+    let metrics = prometheus::install_recorder().map_err(|fault| other(fault.to_string()))?;
+    let budget = MemoryBudget::for_this_machine(&config).map_err(other)?;
+    let mut settings = config.dnode_settings(&budget);
     if config.endpoint.is_empty()
         && let Ok(bound) = ports.rpc.local_addr()
     {
         settings.endpoint = bound.to_string();
     }
-    let (certificates, encryption) = (certificates(&config, &settings.endpoint)?, encryption(&config)?);
+    let (certificates, encryption) = (load_peer_tls(&config, &settings.endpoint)?, load_client_tls(&config)?);
     // Listen for other dnodes before this one has started, because a new dnode learns about its cluster from them.
     let network = WireNetwork::new(&settings.endpoint, certificates);
-    let peers = tokio::spawn(peers(Arc::clone(&network), ports.rpc, only_peer_user(&config)));
-    let bound = (ports.pg.local_addr(), ports.http.local_addr());
-    let site = http::Site::default();
+    let peers = tokio::spawn(serve_peers(Arc::clone(&network), ports.rpc, required_peer_uid(&config)));
+    let pg_address = ports.pg.local_addr().unwrap_or(config.pg_listen);
+    let http_address = ports.http.local_addr().unwrap_or(config.http_listen);
+    let site = http::HttpState::default();
     let answering = tokio::spawn(http::serve(ports.http, site.clone()));
     let node = tokio::select! {
-        node = Node::start_telling(world(network), settings, site.waiting.clone()) => node?,
-        never = wire::turn_away(&ports.pg, &site.waiting) => never,
+        node = Node::start_telling(production_environment(network), settings, site.startup.clone()) => node?,
+        never = wire::reject_during_startup(&ports.pg, &site.startup) => never,
         _ = interrupt.recv() => return Ok(()),
         _ = terminate.recv() => return Ok(()),
     };
     let plane = node.plane();
-    let planning = planning(&config, &budget, queries)?;
+    let planning = planner_settings(&config, &budget, queries)?;
     let planner = Planner::new(Arc::clone(&plane), &planning).map_err(|error| other(error.to_string()))?;
-    let engine = Engine::new(plane, planner, wire::verifier);
-    let (phase, watching) = watch::channel(Phase::Serving);
-    let shared = Shared::new(EngineBackend { engine: Arc::clone(&engine) }, config.pg_connections_max, encryption);
-    if let Err(why) = shared.check() {
-        let _ = node.shutdown(SHUTDOWN_MAX).await;
+    let engine = Engine::new(plane, planner, wire::derive_verifier);
+    let (phase, watching) = watch::channel(ServerPhase::Serving);
+    let shared = WireState::new(EngineBackend { engine: Arc::clone(&engine) }, config.pg_connections_max, encryption);
+    if let Err(why) = shared.check_file_limit() {
+        let _ = node.shutdown(SHUTDOWN_TIMEOUT).await;
         return Err(other(why));
     }
-    tell_settings(&engine, &config, data_mode);
-    engine.observed_by(Arc::clone(&shared.registry) as Arc<dyn sql::catalogs::Observer>);
+    publish_settings(&engine, &config, data_mode);
+    engine.set_observer(Arc::clone(&shared.registry) as Arc<dyn sql::catalogs::SessionObserver>);
     node.serves(Arc::clone(&shared.registry) as Arc<dyn model::connection::Connections>);
     let serving = tokio::spawn(wire::serve(ports.pg, shared, watching.clone()));
-    site.open(http::Pages {
+    site.set_running(http::ServerComponents {
         node: Arc::clone(&node),
         engine: Arc::clone(&engine),
         budget: Arc::new(budget),
         metrics,
         phase: watching,
     });
-    announce(&config, bound.0.unwrap_or(config.pg_listen), bound.1.unwrap_or(config.http_listen), began.elapsed());
+    announce_ready(&config, pg_address, http_address, began.elapsed());
     let dismissed = tokio::select! {
         why = node.dismissed() => Err(other(why)),
         // Only a restart can fix this, and a supervisor notices the failure only if the process exits.
@@ -166,7 +167,7 @@ pub(crate) async fn run(config: Config, data_mode: Option<u32>, queries: Handle)
     // A second signal skips the clean shutdown. No acknowledged write is lost, because the log is replayed at the next
     // start.
     let stopped = tokio::select! {
-        stopped = stop(&config, &node, &phase, serving, told) => stopped,
+        stopped = shut_down(&config, &node, &phase, serving, told) => stopped,
         _ = interrupt.recv() => Err(other("clean shutdown aborted by a second signal".to_owned())),
         _ = terminate.recv() => Err(other("clean shutdown aborted by a second signal".to_owned())),
     };
@@ -176,15 +177,15 @@ pub(crate) async fn run(config: Config, data_mode: Option<u32>, queries: Handle)
 }
 
 /// Passes the process-level settings to the SQL engine, for SHOW.
-fn tell_settings(engine: &Engine, config: &Config, data_mode: Option<u32>) {
+fn publish_settings(engine: &Engine, config: &Config, data_mode: Option<u32>) {
     let mode = data_mode.map(|mode| ("data_directory_mode", format!("{mode:04o}")));
     let most = ("max_connections", config.pg_connections_max.to_string());
-    engine.states(mode.into_iter().chain([most]).collect());
-    engine.configured(config.variables());
+    engine.set_server_settings(mode.into_iter().chain([most]).collect());
+    engine.set_variables(config.variables());
 }
 
 /// Loads the certificates for mutual TLS between dnodes, if `rpc_tls_dir` is set.
-fn certificates(config: &Config, endpoint: &str) -> Result<Option<Arc<PeerTls>>, StartError> {
+fn load_peer_tls(config: &Config, endpoint: &str) -> Result<Option<Arc<PeerTls>>, StartError> {
     if config.rpc_tls_dir.is_empty() {
         return Ok(None);
     }
@@ -193,7 +194,7 @@ fn certificates(config: &Config, endpoint: &str) -> Result<Option<Arc<PeerTls>>,
 }
 
 /// Loads the TLS configuration for PostgreSQL clients, if `pg_tls_cert` is set.
-fn encryption(config: &Config) -> Result<Option<Encryption>, StartError> {
+fn load_client_tls(config: &Config) -> Result<Option<Encryption>, StartError> {
     if config.pg_tls_cert.is_empty() {
         return Ok(None);
     }
@@ -207,39 +208,40 @@ fn encryption(config: &Config) -> Result<Option<Encryption>, StartError> {
 /// # Errors
 ///
 /// If the arbitrator cannot start, or cannot continue.
-pub(crate) async fn arbitrate(config: Config) -> Result<(), StartError> {
+pub(crate) async fn run_arbitrator(config: Config) -> Result<(), StartError> {
     let other = |fault: String| StartError::Other(fault);
     let mut interrupt = signal(SignalKind::interrupt()).map_err(|fault| other(fault.to_string()))?;
     let mut terminate = signal(SignalKind::terminate()).map_err(|fault| other(fault.to_string()))?;
-    writable(&config.data_dir)?;
+    ensure_writable(&config.data_dir)?;
     let rpc = listen(config.rpc_listen, "dnodes", "another port with -p")?;
-    let budget = Budget::here(&config).map_err(other)?;
-    let mut settings = config.dnode(&budget);
+    let budget = MemoryBudget::for_this_machine(&config).map_err(other)?;
+    let mut settings = config.dnode_settings(&budget);
     if config.endpoint.is_empty()
         && let Ok(bound) = rpc.local_addr()
     {
         settings.endpoint = bound.to_string();
     }
-    let (version, data, endpoint) = (env!("CARGO_PKG_VERSION"), whole(&config.data_dir), settings.endpoint.clone());
-    say::news(format_args!(
+    let (version, data, endpoint) =
+        (env!("CARGO_PKG_VERSION"), absolute_path(&config.data_dir), settings.endpoint.clone());
+    stdio::print_status(format_args!(
         "marigraph {version} arbitrator is listening: start the dnodes with --set arbitrator={endpoint}   \
              [data in {}]",
         data.display()
     ));
-    let network = WireNetwork::new(&endpoint, certificates(&config, &endpoint)?);
-    let peers = tokio::spawn(peers(Arc::clone(&network), rpc, only_peer_user(&config)));
+    let network = WireNetwork::new(&endpoint, load_peer_tls(&config, &endpoint)?);
+    let peers = tokio::spawn(serve_peers(Arc::clone(&network), rpc, required_peer_uid(&config)));
     let node = tokio::select! {
-        node = Node::start(world(network), settings) => node?,
+        node = Node::start(production_environment(network), settings) => node?,
         _ = interrupt.recv() => return Ok(()),
         _ = terminate.recv() => return Ok(()),
     };
-    say::news(format_args!("the arbitrator belongs to cluster {:016x}", node.plane().catalog().cluster_id));
+    stdio::print_status(format_args!("the arbitrator belongs to cluster {:016x}", node.plane().catalog().cluster_id));
     let ended = tokio::select! {
         why = node.failed() => Err(other(why)),
         _ = interrupt.recv() => Ok(()),
         _ = terminate.recv() => Ok(()),
     };
-    let stopped = node.shutdown(SHUTDOWN_MAX).await;
+    let stopped = node.shutdown(SHUTDOWN_TIMEOUT).await;
     peers.abort();
     ended.and(stopped.map_err(|fault| other(format!("could not sync the write-ahead log at shutdown: {fault}"))))
 }
@@ -250,22 +252,22 @@ pub(crate) async fn arbitrate(config: Config) -> Result<(), StartError> {
 /// # Errors
 ///
 /// If the configuration is invalid, or the recovery is rejected or fails.
-pub(crate) async fn restore(config: Config, gone: &[u32]) -> Result<(), StartError> {
-    let settings = config.dnode(&Budget::here(&config).map_err(StartError::Other)?);
-    let network = WireNetwork::new(&settings.endpoint, certificates(&config, &settings.endpoint)?);
-    say::news(cluster::restore(World::real(network), &settings, gone).await?);
+pub(crate) async fn force_metadata_recovery(config: Config, gone: &[u32]) -> Result<(), StartError> {
+    let settings = config.dnode_settings(&MemoryBudget::for_this_machine(&config).map_err(StartError::Other)?);
+    let network = WireNetwork::new(&settings.endpoint, load_peer_tls(&config, &settings.endpoint)?);
+    stdio::print_status(cluster::restore(World::real(network), &settings, gone).await?);
     Ok(())
 }
 
 /// Returns the production environment of a dnode: the real machine, `network` for other dnodes, and the PostgreSQL
 /// protocol for other clusters.
-fn world(network: Arc<WireNetwork>) -> World {
-    World { sources: Some(Arc::new(crate::client::Clusters::default())), ..World::real(network) }
+fn production_environment(network: Arc<WireNetwork>) -> World {
+    World { sources: Some(Arc::new(crate::client::PgSourceConnector::default())), ..World::real(network) }
 }
 
 /// Returns the settings of the query planner, including its shares of the memory budget. This process must already have
 /// locked the data directory.
-fn planning(config: &Config, budget: &Budget, queries: Handle) -> Result<PlannerSettings, StartError> {
+fn planner_settings(config: &Config, budget: &MemoryBudget, queries: Handle) -> Result<PlannerSettings, StartError> {
     let bytes = |value: u64| usize::try_from(value).unwrap_or(usize::MAX);
     Ok(PlannerSettings {
         target_partitions: config.query_partitions,
@@ -273,13 +275,13 @@ fn planning(config: &Config, budget: &Budget, queries: Handle) -> Result<Planner
         batch_rows: bytes(budget.queries >> 17).clamp(BATCH_ROWS.0, BATCH_ROWS.1),
         memory_bytes: bytes(budget.queries),
         staging_bytes: bytes(budget.staging),
-        temp: Some(temp_files(config)?),
+        temp: Some(prepare_temp_dir(config)?),
         threads: Some(queries),
     })
 }
 
 /// Creates an empty directory for temporary files, deleting any that a killed process left behind.
-fn temp_files(config: &Config) -> Result<TempFiles, StartError> {
+fn prepare_temp_dir(config: &Config) -> Result<TempFiles, StartError> {
     let folder = config.data_dir.join("temp");
     let failed = |fault: std::io::Error| {
         StartError::Other(format!("could not clear the directory for temporary files {}: {fault}", folder.display()))
@@ -290,12 +292,12 @@ fn temp_files(config: &Config) -> Result<TempFiles, StartError> {
     }
     let disk = rustix::fs::statvfs(&folder).map_err(|fault| failed(fault.into()))?;
     let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-    Ok(TempFiles { bytes_max: config.temp_bytes.bytes(free, share(free, 50)), folder })
+    Ok(TempFiles { bytes_max: config.temp_bytes.to_bytes(free, percent_of(free, 50)), folder })
 }
 
 /// Returns the only operating-system user whose processes may connect to the port for dnodes, if nothing else protects
 /// that port.
-fn only_peer_user(config: &Config) -> Option<u32> {
+fn required_peer_uid(config: &Config) -> Option<u32> {
     if !config.join_token.is_empty() || !config.rpc_tls_dir.is_empty() {
         return None;
     }
@@ -307,38 +309,38 @@ fn only_peer_user(config: &Config) -> Option<u32> {
 }
 
 /// Serves requests from other dnodes until the task is aborted.
-async fn peers(network: Arc<WireNetwork>, listener: TcpListener, only_user: Option<u32>) {
+async fn serve_peers(network: Arc<WireNetwork>, listener: TcpListener, only_user: Option<u32>) {
     if let Err(fault) = cluster::peers::wire::serve(network, listener, only_user, std::future::pending()).await {
         tracing::error!(%fault, "the listener for other dnodes failed, so they can no longer reach this dnode");
     }
 }
 
 /// Shuts down cleanly: drains the client connections, then stops the dnode.
-async fn stop(
+async fn shut_down(
     config: &Config,
     node: &Node,
-    phase: &watch::Sender<Phase>,
+    phase: &watch::Sender<ServerPhase>,
     mut serving: JoinHandle<()>,
     told: Instant,
 ) -> Result<(), StartError> {
     tracing::info!("stopping");
-    phase.send_replace(Phase::Draining);
-    let drain = Duration::from_millis(config.drain_ms).min(SHUTDOWN_MAX - FLUSH_MIN - STOPPING);
+    phase.send_replace(ServerPhase::Draining);
+    let drain = Duration::from_millis(config.drain_ms).min(SHUTDOWN_TIMEOUT - FLUSH_MIN - CANCEL_GRACE);
     if tokio::time::timeout(drain, &mut serving).await.is_err() {
-        phase.send_replace(Phase::Stopping);
-        if tokio::time::timeout(STOPPING, &mut serving).await.is_err() {
+        phase.send_replace(ServerPhase::Stopping);
+        if tokio::time::timeout(CANCEL_GRACE, &mut serving).await.is_err() {
             tracing::warn!("closing connections that did not finish within the shutdown timeout");
             serving.abort();
         }
     }
-    let left = SHUTDOWN_MAX.saturating_sub(told.elapsed());
+    let left = SHUTDOWN_TIMEOUT.saturating_sub(told.elapsed());
     node.shutdown(left)
         .await
         .map_err(|fault| StartError::Other(format!("could not sync the write-ahead log at shutdown: {fault}")))
 }
 
 /// Creates the data directory and checks that it is writable, so that the operator gets a clear message if it is not.
-fn writable(directory: &Path) -> Result<(), StartError> {
+fn ensure_writable(directory: &Path) -> Result<(), StartError> {
     let refuse = |fault: std::io::Error| {
         let name = directory.display();
         StartError::Other(format!(
@@ -358,19 +360,19 @@ fn writable(directory: &Path) -> Result<(), StartError> {
 
 /// Returns the absolute path, for messages. A relative path is ambiguous to a reader who does not know the working
 /// directory.
-fn whole(path: &Path) -> PathBuf {
+fn absolute_path(path: &Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
 }
 
 /// Prints the line that shows how to connect, and notifies the service manager that the server is ready.
-fn announce(config: &Config, pg: SocketAddr, http: SocketAddr, took: Duration) {
+fn announce_ready(config: &Config, pg: SocketAddr, http: SocketAddr, took: Duration) {
     let host = if pg.ip().is_unspecified() { "127.0.0.1".to_owned() } else { pg.ip().to_string() };
-    say::news(format_args!(
+    stdio::print_status(format_args!(
         "marigraph {} is ready ({:.1} s): psql -h {host} -p {} -U root   [http://{http}/health, data in {}]",
         env!("CARGO_PKG_VERSION"),
         took.as_secs_f64(),
         pg.port(),
-        whole(&config.data_dir).display(),
+        absolute_path(&config.data_dir).display(),
     ));
     // systemd waits for this notification if it started the process.
     if let Err(fault) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {

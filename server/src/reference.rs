@@ -7,9 +7,9 @@ use model::SqlState;
 use model::sqlstate::Retry;
 use sql::settings::SETTINGS;
 
-use crate::{config, http, series};
+use crate::{config, http, prometheus};
 
-const HEAD: &str = "\
+const PAGE_HEADER: &str = "\
 # Reference
 
 This page lists all settings, metrics and error codes. It is generated from the source code, so do not edit it by hand.
@@ -25,15 +25,15 @@ and from flags (`--set data_dir=…`). Flags override the environment, and the e
 ";
 
 /// Escapes text for a cell of a Markdown table.
-fn cell(text: &str) -> String {
+fn escape_cell(text: &str) -> String {
     text.trim().replace('|', "\\|")
 }
 
-fn page() -> String {
-    let mut page = HEAD.to_owned();
+fn render_page() -> String {
+    let mut page = PAGE_HEADER.to_owned();
     let mut line = |text: std::fmt::Arguments<'_>| writeln!(page, "{text}").expect("writing to a string cannot fail");
-    for (name, default, what) in config::described() {
-        line(format_args!("| `{name}` | {} | {} |", cell(&default), cell(&what)));
+    for (name, default, what) in config::setting_descriptions() {
+        line(format_args!("| `{name}` | {} | {} |", escape_cell(&default), escape_cell(&what)));
     }
     line(format_args!(
         "\n## Settings of a session\n\n\
@@ -42,17 +42,17 @@ fn page() -> String {
     ));
     for setting in SETTINGS {
         let default = if setting.default.is_empty() { String::new() } else { format!("`{}`", setting.default) };
-        line(format_args!("| `{}` | {default} | {} |", setting.name, cell(setting.description)));
+        line(format_args!("| `{}` | {default} | {} |", setting.name, escape_cell(setting.description)));
     }
     line(format_args!(
         "\n## Metrics\n\n\
          Each server exports these Prometheus metrics for monitoring at `/metrics` on its `http_listen` address.\n\n\
          | metric | description |\n|---|---|"
     ));
-    let mut metrics: Vec<_> = series::described().chain(http::described()).collect();
+    let mut metrics: Vec<_> = prometheus::metric_descriptions().chain(http::gauge_descriptions()).collect();
     metrics.sort_unstable();
     for (name, what) in metrics {
-        line(format_args!("| `{name}` | {} |", cell(what)));
+        line(format_args!("| `{name}` | {} |", escape_cell(what)));
     }
     line(format_args!(
         "\n## Error codes\n\n\
@@ -67,17 +67,17 @@ fn page() -> String {
             Retry::Later => "later",
             Retry::Unknown => "**outcome unknown: it may have taken effect**",
         };
-        line(format_args!("| {} | {} | {again} |", state.code(), cell(state.meaning())));
+        line(format_args!("| {} | {} | {again} |", state.code(), escape_cell(state.meaning())));
     }
     page
 }
 
 #[test]
-fn the_reference_says_what_the_code_has() {
+fn reference_page_is_current() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference.md");
     if std::env::var_os("WRITE").is_some() {
-        std::fs::write(path, page()).expect("the page can be written");
+        std::fs::write(path, render_page()).expect("the page can be written");
     }
     let written = std::fs::read_to_string(path).expect("the page is there");
-    assert!(written == page(), "docs/reference.md is out of date: regenerate it with WRITE=1 make test");
+    assert!(written == render_page(), "docs/reference.md is out of date: regenerate it with WRITE=1 make test");
 }

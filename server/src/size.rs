@@ -47,7 +47,7 @@ impl Size {
     }
 
     /// Formats the size as TOML.
-    pub(crate) fn show(self) -> String {
+    pub(crate) fn to_toml(self) -> String {
         match self {
             Self::Auto => "\"auto\"".to_owned(),
             Self::Bytes(bytes) => bytes.to_string(),
@@ -56,22 +56,22 @@ impl Size {
     }
 
     /// Returns the size in bytes. A percentage is taken of `whole`, and `auto` gives `usual`.
-    pub(crate) fn bytes(self, whole: u64, usual: u64) -> u64 {
+    pub(crate) fn to_bytes(self, whole: u64, usual: u64) -> u64 {
         match self {
             Self::Auto => usual,
             Self::Bytes(bytes) => bytes,
-            Self::Percent(percent) => share(whole, u64::from(percent)),
+            Self::Percent(percent) => percent_of(whole, u64::from(percent)),
         }
     }
 }
 
 /// Returns `percent` percent of `whole`, without overflow.
-pub(crate) fn share(whole: u64, percent: u64) -> u64 {
+pub(crate) fn percent_of(whole: u64, percent: u64) -> u64 {
     whole / 100 * percent + whole % 100 * percent / 100
 }
 
 /// Formats a number of bytes for display, such as `256 MiB`.
-pub(crate) fn shown(bytes: u64) -> String {
+pub(crate) fn format_bytes(bytes: u64) -> String {
     let units = [(30, "GiB"), (20, "MiB"), (10, "KiB")];
     match units.iter().find(|(shift, _)| bytes >= 1 << shift) {
         Some((shift, unit)) if bytes.trailing_zeros() >= *shift => format!("{} {unit}", bytes >> shift),
@@ -85,7 +85,7 @@ pub(crate) fn shown(bytes: u64) -> String {
 pub(crate) fn machine_memory() -> u64 {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let machine = memory_total(&read("/proc/meminfo")).unwrap_or(2 << 30);
-    let group = group_limit(Path::new("/sys/fs/cgroup"), &read("/proc/self/cgroup"));
+    let group = cgroup_limit(Path::new("/sys/fs/cgroup"), &read("/proc/self/cgroup"));
     group.map_or(machine, |group| machine.min(group))
 }
 
@@ -97,7 +97,7 @@ fn memory_total(meminfo: &str) -> Option<u64> {
 
 /// Returns the lowest memory limit of this process's control groups (v1 or v2). `groups` is the content of
 /// `/proc/self/cgroup`.
-fn group_limit(root: &Path, groups: &str) -> Option<u64> {
+fn cgroup_limit(root: &Path, groups: &str) -> Option<u64> {
     let mut least = None;
     for line in groups.lines() {
         let mut fields = line.splitn(3, ':').skip(1);
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_are_read_with_their_units() {
+    fn parses_sizes_with_units() {
         let read = |text: &str| Size::parse(text);
         assert_eq!(read("4GiB"), Ok(Size::Bytes(4 << 30)));
         assert_eq!(read(" 512 MB "), Ok(Size::Bytes(512 << 20)));
@@ -135,35 +135,35 @@ mod tests {
             assert!(read(bad).is_err(), "{bad}");
         }
         for size in [Size::Auto, Size::Bytes(12_345), Size::Percent(7)] {
-            assert_eq!(Size::parse(size.show().trim_matches('"')), Ok(size));
+            assert_eq!(Size::parse(size.to_toml().trim_matches('"')), Ok(size));
         }
     }
 
     #[test]
-    fn bytes_are_shown_for_people() {
-        assert_eq!(shown(256 << 20), "256 MiB");
-        assert_eq!(shown((1 << 30) + (1 << 29)), "1.5 GiB");
-        assert_eq!(shown(12), "12 bytes");
+    fn formats_bytes_with_units() {
+        assert_eq!(format_bytes(256 << 20), "256 MiB");
+        assert_eq!(format_bytes((1 << 30) + (1 << 29)), "1.5 GiB");
+        assert_eq!(format_bytes(12), "12 bytes");
     }
 
     #[test]
-    fn the_least_limit_of_the_control_groups_counts() {
+    fn lowest_cgroup_limit_applies() {
         let folder = tempfile::tempdir().unwrap();
         let root = folder.path();
         let inner = root.join("a/b");
         std::fs::create_dir_all(&inner).unwrap();
         std::fs::write(inner.join("memory.max"), "max\n").unwrap();
-        assert_eq!(group_limit(root, "0::/a/b\n"), None);
+        assert_eq!(cgroup_limit(root, "0::/a/b\n"), None);
         std::fs::write(root.join("a/memory.max"), "1000\n").unwrap();
-        assert_eq!(group_limit(root, "0::/a/b\n"), Some(1000));
+        assert_eq!(cgroup_limit(root, "0::/a/b\n"), Some(1000));
         std::fs::write(inner.join("memory.max"), "700\n").unwrap();
-        assert_eq!(group_limit(root, "0::/a/b\n"), Some(700));
+        assert_eq!(cgroup_limit(root, "0::/a/b\n"), Some(700));
         std::fs::create_dir_all(root.join("memory/c")).unwrap();
         std::fs::write(root.join("memory/c/memory.limit_in_bytes"), "500\n").unwrap();
-        assert_eq!(group_limit(root, "5:cpu,cpuacct:/c\n4:memory:/c\n"), Some(500));
+        assert_eq!(cgroup_limit(root, "5:cpu,cpuacct:/c\n4:memory:/c\n"), Some(500));
         // For a path of the host, the limit in the container's root directory applies.
         std::fs::write(root.join("memory.max"), "900\n").unwrap();
-        assert_eq!(group_limit(root, "0::/docker/1234\n"), Some(900));
+        assert_eq!(cgroup_limit(root, "0::/docker/1234\n"), Some(900));
         assert_eq!(memory_total("MemTotal:       16 kB\nMemFree: 1 kB\n"), Some(16 << 10));
     }
 }

@@ -20,52 +20,52 @@ pub fn to_datafusion(error: Error) -> DataFusionError {
 #[must_use]
 pub fn from_datafusion(error: DataFusionError) -> Error {
     match &error {
-        DataFusionError::Context(_, inner) | DataFusionError::Diagnostic(_, inner) => clone_of(inner),
-        DataFusionError::Shared(inner) => clone_of(inner),
+        DataFusionError::Context(_, inner) | DataFusionError::Diagnostic(_, inner) => convert_error(inner),
+        DataFusionError::Shared(inner) => convert_error(inner),
         DataFusionError::Collection(errors) => {
-            errors.first().map_or_else(|| Error::internal("DataFusion returned an empty list of errors"), clone_of)
+            errors.first().map_or_else(|| Error::internal("DataFusion returned an empty list of errors"), convert_error)
         }
-        other => clone_of(other),
+        other => convert_error(other),
     }
 }
 
-fn clone_of(error: &DataFusionError) -> Error {
+fn convert_error(error: &DataFusionError) -> Error {
     match error {
-        DataFusionError::Context(_, inner) | DataFusionError::Diagnostic(_, inner) => clone_of(inner),
-        DataFusionError::Shared(inner) => clone_of(inner),
+        DataFusionError::Context(_, inner) | DataFusionError::Diagnostic(_, inner) => convert_error(inner),
+        DataFusionError::Shared(inner) => convert_error(inner),
         DataFusionError::Collection(errors) => {
-            errors.first().map_or_else(|| Error::internal("DataFusion returned an empty list of errors"), clone_of)
+            errors.first().map_or_else(|| Error::internal("DataFusion returned an empty list of errors"), convert_error)
         }
-        DataFusionError::External(inner) => of_boxed(inner.as_ref()),
-        DataFusionError::ArrowError(arrow, _) => of_arrow(arrow),
-        DataFusionError::SchemaError(schema, _) => of_schema(schema),
-        DataFusionError::NotImplemented(message) => not_there(message),
-        DataFusionError::Plan(message) => of_plan(message),
-        DataFusionError::Execution(message) => of_execution(message),
-        DataFusionError::SQL(parser, _) => Error::new(SqlState::SyntaxError, tidy(&parser.to_string())),
-        DataFusionError::Configuration(message) => Error::new(SqlState::InvalidParameterValue, tidy(message)),
+        DataFusionError::External(inner) => from_boxed(inner.as_ref()),
+        DataFusionError::ArrowError(arrow, _) => from_arrow(arrow),
+        DataFusionError::SchemaError(schema, _) => from_schema_error(schema),
+        DataFusionError::NotImplemented(message) => from_not_implemented(message),
+        DataFusionError::Plan(message) => from_plan_message(message),
+        DataFusionError::Execution(message) => from_execution_message(message),
+        DataFusionError::SQL(parser, _) => Error::new(SqlState::SyntaxError, clean_message(&parser.to_string())),
+        DataFusionError::Configuration(message) => Error::new(SqlState::InvalidParameterValue, clean_message(message)),
         DataFusionError::ResourcesExhausted(message) => out_of_memory(message),
-        DataFusionError::IoError(io) => of_io(io),
+        DataFusionError::IoError(io) => from_io(io),
         other => {
             let message = other.strip_backtrace();
-            of_clause(&message).unwrap_or_else(|| Error::internal(tidy(&message)))
+            from_clause_message(&message).unwrap_or_else(|| Error::internal(clean_message(&message)))
         }
     }
 }
 
 /// Returns error 53200. Its detail says which operator requested how much memory.
 fn out_of_memory(message: &str) -> Error {
-    error!(OutOfMemory, "the query exceeded its memory limit").with_detail(tidy(message)).with_hint(
+    error!(OutOfMemory, "the query exceeded its memory limit").with_detail(clean_message(message)).with_hint(
         "Narrow the time range, select fewer columns, or give the server more memory (setting memory, or query_memory_bytes)",
     )
 }
 
 /// Converts an I/O error on a temporary file.
-fn of_io(io: &std::io::Error) -> Error {
+fn from_io(io: &std::io::Error) -> Error {
     let text = io.to_string();
     if text.contains("used disk space during the spilling process") {
         return error!(ConfigurationLimitExceeded, "the query exceeded the size limit for temporary files")
-            .with_detail(tidy(text.split(". Please").next().unwrap_or(&text)))
+            .with_detail(clean_message(text.split(". Please").next().unwrap_or(&text)))
             .with_hint(
                 "Narrow the time range, select fewer columns, or raise the limit for temporary files \
                      (setting temp_bytes)",
@@ -79,7 +79,7 @@ fn of_io(io: &std::io::Error) -> Error {
 }
 
 /// Converts DataFusion's "not implemented" error into a readable message.
-fn not_there(message: &str) -> Error {
+fn from_not_implemented(message: &str) -> Error {
     let has = |words: &str| message.contains(words);
     if has("OuterReferenceColumn") || has("InSubquery") || has("Exists(") || has("ScalarSubquery") {
         return unsupported_subquery();
@@ -89,7 +89,7 @@ fn not_there(message: &str) -> Error {
         let kind = tree.split(|letter: char| !letter.is_alphanumeric()).next().unwrap_or(tree);
         return error!(FeatureNotSupported, "expressions of type {kind} are not supported");
     }
-    Error::new(SqlState::FeatureNotSupported, tidy(message))
+    Error::new(SqlState::FeatureNotSupported, clean_message(message))
 }
 
 /// Returns error 0A000 for a correlated subquery that cannot be planned.
@@ -98,61 +98,63 @@ pub fn unsupported_subquery() -> Error {
     error!(FeatureNotSupported, "this form of correlated subquery is not supported").with_hint("Write it as a join.")
 }
 
-fn of_boxed(error: &(dyn std::error::Error + Send + Sync + 'static)) -> Error {
+fn from_boxed(error: &(dyn std::error::Error + Send + Sync + 'static)) -> Error {
     if let Some(own) = error.downcast_ref::<Error>() {
         return own.clone();
     }
-    if let Some(spotted) = error.downcast_ref::<Spotted>() {
+    if let Some(spotted) = error.downcast_ref::<LocatedError>() {
         return spotted.error().clone();
     }
     if let Some(datafusion) = error.downcast_ref::<DataFusionError>() {
-        return clone_of(datafusion);
+        return convert_error(datafusion);
     }
     if let Some(arrow) = error.downcast_ref::<ArrowError>() {
-        return of_arrow(arrow);
+        return from_arrow(arrow);
     }
     if let Some(io) = error.downcast_ref::<std::io::Error>() {
-        return of_io(io);
+        return from_io(io);
     }
     let message = error.to_string();
     if message.contains("regex parse error") {
-        return bad_regex(&message);
+        return invalid_regex(&message);
     }
     Error::internal(error)
 }
 
-fn of_arrow(error: &ArrowError) -> Error {
+fn from_arrow(error: &ArrowError) -> Error {
     match error {
-        ArrowError::ExternalError(inner) => of_boxed(inner.as_ref()),
-        ArrowError::IoError(text, io) if !text.is_empty() => of_io(io),
+        ArrowError::ExternalError(inner) => from_boxed(inner.as_ref()),
+        ArrowError::IoError(text, io) if !text.is_empty() => from_io(io),
         ArrowError::DivideByZero => error!(DivisionByZero, "division by zero"),
         ArrowError::ArithmeticOverflow(_) => error!(NumericValueOutOfRange, "value out of range"),
-        ArrowError::CastError(message) => of_cast(message),
-        ArrowError::ParseError(message) => of_cast(message),
+        ArrowError::CastError(message) => from_cast_message(message),
+        ArrowError::ParseError(message) => from_cast_message(message),
         ArrowError::ComputeError(message) if message.contains("verflow") => {
             error!(NumericValueOutOfRange, "value out of range")
         }
-        ArrowError::ComputeError(message) if message.contains("regex parse error") => bad_regex(message),
-        ArrowError::InvalidArgumentError(message) => Error::new(SqlState::InvalidParameterValue, tidy(message)),
-        ArrowError::NotYetImplemented(message) => Error::new(SqlState::FeatureNotSupported, tidy(message)),
+        ArrowError::ComputeError(message) if message.contains("regex parse error") => invalid_regex(message),
+        ArrowError::InvalidArgumentError(message) => {
+            Error::new(SqlState::InvalidParameterValue, clean_message(message))
+        }
+        ArrowError::NotYetImplemented(message) => Error::new(SqlState::FeatureNotSupported, clean_message(message)),
         other => Error::internal(other),
     }
 }
 
-fn of_cast(message: &str) -> Error {
+fn from_cast_message(message: &str) -> Error {
     let time = ["imestamp", "Date", "date", "Time", "Interval", "interval"].iter().any(|word| message.contains(word));
     if message.contains("Can't cast value") || message.contains("out of range") || message.contains("overflow") {
-        return Error::new(SqlState::NumericValueOutOfRange, tidy(message));
+        return Error::new(SqlState::NumericValueOutOfRange, clean_message(message));
     }
     let state = if time { SqlState::InvalidDatetimeFormat } else { SqlState::InvalidTextRepresentation };
     // Arrow's message is "Cannot cast string 'x' to value of Int32 type".
-    if let Some((text, kind)) = quoted_and_type(message) {
+    if let Some((text, kind)) = parse_cast_message(message) {
         return Error::new(state, format!("invalid input syntax for type {kind}: \"{text}\""));
     }
-    Error::new(state, tidy(message))
+    Error::new(state, clean_message(message))
 }
 
-fn quoted_and_type(message: &str) -> Option<(&str, &'static str)> {
+fn parse_cast_message(message: &str) -> Option<(&str, &'static str)> {
     let rest = message.strip_prefix("Cannot cast string '")?;
     let (text, rest) = rest.split_once("' to value of ")?;
     let kind = match rest.split(' ').next()? {
@@ -171,9 +173,9 @@ fn quoted_and_type(message: &str) -> Option<(&str, &'static str)> {
 /// Returns the error `column "x" does not exist`, including the qualifier if the query has one.
 #[must_use]
 pub fn undefined_column(column: &Column) -> Error {
-    let name = shown(&column.name);
+    let name = strip_name_suffix(&column.name);
     if let Some(relation) = &column.relation {
-        return error!(UndefinedColumn, "column {}.{name} does not exist", shown(relation.table()));
+        return error!(UndefinedColumn, "column {}.{name} does not exist", strip_name_suffix(relation.table()));
     }
     let error = error!(UndefinedColumn, "column \"{name}\" does not exist");
     let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_' || !byte.is_ascii();
@@ -183,36 +185,38 @@ pub fn undefined_column(column: &Column) -> Error {
     error.with_hint("Double quotes are for names: write strings as '…', or SET double_quotes = 'string'.")
 }
 
-fn of_schema(error: &SchemaError) -> Error {
+fn from_schema_error(error: &SchemaError) -> Error {
     match error {
         SchemaError::FieldNotFound { field, valid_fields } => {
             let error = undefined_column(field);
             let alike = valid_fields.iter().find(|valid| valid.name.eq_ignore_ascii_case(&field.name));
             match alike {
-                Some(valid) => error.with_hint(format!("there is a column \"{}\": quote it", shown(&valid.name))),
+                Some(valid) => {
+                    error.with_hint(format!("there is a column \"{}\": quote it", strip_name_suffix(&valid.name)))
+                }
                 None => error,
             }
         }
         SchemaError::AmbiguousReference { field } => {
-            error!(AmbiguousColumn, "column reference \"{}\" is ambiguous", shown(&field.name))
+            error!(AmbiguousColumn, "column reference \"{}\" is ambiguous", strip_name_suffix(&field.name))
         }
         SchemaError::DuplicateQualifiedField { name, .. } | SchemaError::DuplicateUnqualifiedField { name } => {
-            error!(DuplicateColumn, "column \"{}\" specified more than once", shown(name))
+            error!(DuplicateColumn, "column \"{}\" specified more than once", strip_name_suffix(name))
         }
     }
 }
 
-fn of_plan(message: &str) -> Error {
+fn from_plan_message(message: &str) -> Error {
     let has = |words: &str| message.contains(words);
     // DataFusion wraps the argument type errors of our own functions in more text.
     if let Some((_, own)) = message.split_once("External error: ") {
         let own = own.split_once(". No function matches").map_or(own, |(own, _)| own);
-        return Error::new(SqlState::UndefinedFunction, tidy(own));
+        return Error::new(SqlState::UndefinedFunction, clean_message(own));
     }
     if has("must be part of GROUP BY") || has("must appear in the GROUP BY") || has("GROUP BY clause or") {
-        return Error::new(SqlState::GroupingError, grouping(message));
+        return Error::new(SqlState::GroupingError, translate_grouping_message(message));
     }
-    if let Some(error) = of_clause(message) {
+    if let Some(error) = from_clause_message(message) {
         return error;
     }
     let any = |words: &[&str]| words.iter().any(|words| message.contains(words));
@@ -239,11 +243,11 @@ fn of_plan(message: &str) -> Error {
     } else {
         SqlState::SyntaxError
     };
-    Error::new(state, plan_words(message))
+    Error::new(state, translate_plan_message(message))
 }
 
 /// Translates DataFusion's errors about clauses into PostgreSQL's wording. Returns `None` for other messages.
-fn of_clause(message: &str) -> Option<Error> {
+fn from_clause_message(message: &str) -> Option<Error> {
     let has = |words: &str| message.contains(words);
     Some(match () {
         () if has("Aggregate functions are not allowed in the WHERE") => {
@@ -261,7 +265,7 @@ fn of_clause(message: &str) -> Option<Error> {
         () if has("For SELECT DISTINCT, ORDER BY expressions") => {
             error!(InvalidColumnReference, "for SELECT DISTINCT, ORDER BY expressions must appear in select list")
         }
-        () if has("regex parse error") || has("Regular expression did not compile") => bad_regex(message),
+        () if has("regex parse error") || has("Regular expression did not compile") => invalid_regex(message),
         () if has("Unary operator 'NOT' requires a boolean") => {
             let arrow = message.rsplit("got ").next().unwrap_or_default();
             error!(DatatypeMismatch, "argument of NOT must be type boolean, not type {}", sql_type(arrow))
@@ -282,9 +286,9 @@ fn of_clause(message: &str) -> Option<Error> {
     })
 }
 
-fn bad_regex(message: &str) -> Error {
+fn invalid_regex(message: &str) -> Error {
     let reason = message.rsplit("error: ").next().unwrap_or_default();
-    error!(InvalidRegularExpression, "invalid regular expression: {}", tidy(reason))
+    error!(InvalidRegularExpression, "invalid regular expression: {}", clean_message(reason))
 }
 
 /// Returns PostgreSQL's name for an Arrow type, given the name that DataFusion prints.
@@ -313,30 +317,30 @@ fn sql_type(arrow: &str) -> String {
 }
 
 /// Translates the most common planning errors into PostgreSQL's wording.
-fn plan_words(message: &str) -> String {
+fn translate_plan_message(message: &str) -> String {
     if let Some(rest) = message.strip_prefix("Invalid function '")
         && let Some((name, _)) = rest.split_once('\'')
     {
         return format!("function {name} does not exist");
     }
-    tidy(message)
+    clean_message(message)
 }
 
 /// Translates the message "Column in SELECT must be in GROUP BY or an aggregate function: …: Column "t.v" must appear
 /// …".
-fn grouping(message: &str) -> String {
-    let column = message.split('"').nth(1).map(shown);
+fn translate_grouping_message(message: &str) -> String {
+    let column = message.split('"').nth(1).map(strip_name_suffix);
     match column {
         Some(column) => {
             format!("column \"{column}\" must appear in the GROUP BY clause or be used in an aggregate function")
         }
-        None => tidy(message),
+        None => clean_message(message),
     }
 }
 
-fn of_execution(message: &str) -> Error {
+fn from_execution_message(message: &str) -> Error {
     let has = |words: &str| message.contains(words);
-    if let Some(error) = of_clause(message) {
+    if let Some(error) = from_clause_message(message) {
         return error;
     }
     let state = if has("returned more than one row") || has("more than one row") {
@@ -354,46 +358,46 @@ fn of_execution(message: &str) -> Error {
     } else {
         SqlState::InvalidParameterValue
     };
-    Error::new(state, tidy(message))
+    Error::new(state, clean_message(message))
 }
 
 /// Returns `name` without the suffix that lowering adds to distinguish columns of the same name.
 #[must_use]
-pub fn shown(name: &str) -> &str {
+pub fn strip_name_suffix(name: &str) -> &str {
     name.split('\u{1}').next().unwrap_or(name)
 }
 
 /// Joins a message into one line and removes the marker characters that lowering puts into names.
-fn tidy(message: &str) -> String {
+fn clean_message(message: &str) -> String {
     let line = message.lines().map(str::trim).filter(|line| !line.is_empty()).collect::<Vec<_>>().join(" ");
     line.chars().filter(|c| *c != '\u{1}').collect::<String>().trim_end_matches('.').to_owned()
 }
 
 /// An error located at one of several expressions whose types must agree, such as the branches of a CASE.
 #[derive(Debug)]
-pub(super) struct Spotted {
+pub(super) struct LocatedError {
     error: Error,
     /// The SQL construct that holds the expressions: `CASE`, `COALESCE`, `UNION`, …
     pub(crate) construct: String,
     /// The index of the expression. For a set operation it is the index of the SELECT, and for VALUES that of the row.
-    pub(crate) at: usize,
+    pub(crate) index: usize,
     /// The index of the column, for a set operation or VALUES.
     pub(crate) column: usize,
 }
 
-impl fmt::Display for Spotted {
+impl fmt::Display for LocatedError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.error.fmt(f)
     }
 }
 
-impl std::error::Error for Spotted {
+impl std::error::Error for LocatedError {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         Some(&self.error)
     }
 }
 
-impl Spotted {
+impl LocatedError {
     /// Returns the error without its location.
     pub(super) fn error(&self) -> &Error {
         &self.error
@@ -401,14 +405,14 @@ impl Spotted {
 }
 
 /// Wraps `error` as a DataFusion error that is located at expression `at` of `construct`.
-pub(super) fn spotted(error: Error, construct: &str, at: usize, column: usize) -> DataFusionError {
-    DataFusionError::External(Box::new(Spotted { error, construct: construct.to_owned(), at, column }))
+pub(super) fn located_error(error: Error, construct: &str, at: usize, column: usize) -> DataFusionError {
+    DataFusionError::External(Box::new(LocatedError { error, construct: construct.to_owned(), index: at, column }))
 }
 
 /// Changes the column of a located error to `to`. Returns other errors unchanged.
-pub(super) fn moved(fault: DataFusionError, to: usize) -> DataFusionError {
+pub(super) fn with_error_column(fault: DataFusionError, to: usize) -> DataFusionError {
     match fault {
-        DataFusionError::External(inner) => match inner.downcast::<Spotted>() {
+        DataFusionError::External(inner) => match inner.downcast::<LocatedError>() {
             Ok(mut spotted) => {
                 spotted.column = to;
                 DataFusionError::External(spotted)

@@ -6,7 +6,7 @@
 //! ([`syntax::insert`], [`copy`]).
 //!
 //! This crate does not depend on the cluster, the disk or the wire protocol, and it is the only crate that uses
-//! DataFusion. Its modules are layered: see `FLOORS` in `tests/tidy.rs`. Start reading at [`session::Session`].
+//! DataFusion. Its modules are layered: see `MODULE_LAYERS` in `tests/tidy.rs`. Start reading at [`session::Session`].
 
 mod asynchronous;
 pub mod catalogs;

@@ -1,12 +1,12 @@
 //! Session settings: their current values, and the values that apply once the transaction ends or rolls back.
 //!
 //! Unknown names are rejected, as in PostgreSQL. Names with a dot are custom settings and accept any text. Start
-//! reading at [`Settings::set`]. [`known`] lists the settings, and [`check`] validates their values.
+//! reading at [`Settings::set`]. [`definitions`] lists the settings, and [`check`] validates their values.
 
 mod check;
+mod definitions;
 mod derived;
 mod dialect;
-mod known;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,10 +16,10 @@ use std::time::Duration;
 use model::{Result, error, fail};
 use parking_lot::Mutex;
 
-pub use known::{SERVER_VERSION, SERVER_VERSION_NUM, SETTINGS, Setting};
+pub use definitions::{SERVER_VERSION, SERVER_VERSION_NUM, SETTINGS, Setting};
 
-use derived::Derived;
-use known::find;
+use definitions::find;
+use derived::DerivedSettings;
 use syntax::pgvalue::{DateOrder, DateStyle, TimeZone, ValueSettings, parse_date_style};
 use syntax::statement::ParserOptions;
 
@@ -42,15 +42,15 @@ pub struct Settings {
     startup: BTreeMap<String, String>,
     /// Whether the client's startup parameters specified the order of day, month and year. Most clients only send
     /// `ISO`.
-    orders_dates: bool,
-    derived: Derived,
-    stage: Stage,
-    restraint: Option<Restraint>,
+    has_date_order: bool,
+    derived: DerivedSettings,
+    progress: TransactionProgress,
+    read_only_reason: Option<ReadOnlyReason>,
 }
 
 /// The reason why a session is read-only regardless of its settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Restraint {
+pub(crate) enum ReadOnlyReason {
     /// The cluster is a standby of another cluster.
     Standby,
     /// The mnode group has had no leader since the session started.
@@ -60,11 +60,11 @@ pub(crate) enum Restraint {
 /// The facts about a transaction that determine whether its isolation level, read-only mode and deferrable mode can
 /// still be changed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Stage {
+struct TransactionProgress {
     /// A statement that reads or writes has run.
-    queried: bool,
+    accessed_data: bool,
     /// The transaction has an open savepoint.
-    nested: bool,
+    has_savepoint: bool,
 }
 
 impl Default for Settings {
@@ -74,12 +74,12 @@ impl Default for Settings {
                 session: BTreeMap::new(),
                 local: BTreeMap::new(),
                 startup: BTreeMap::new(),
-                orders_dates: false,
-                derived: Derived::default(),
-                stage: Stage::default(),
-                restraint: None,
+                has_date_order: false,
+                derived: DerivedSettings::default(),
+                progress: TransactionProgress::default(),
+                read_only_reason: None,
             };
-            fresh.settle();
+            fresh.refresh_derived();
             fresh
         });
         FRESH.clone()
@@ -97,17 +97,17 @@ impl Settings {
     /// case-insensitive.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&str> {
-        let key = known::lowercase(name);
+        let key = definitions::lowercase(name);
         if let (Some(_), "transaction_read_only" | "default_transaction_read_only")
-        | (Some(Restraint::Standby), "in_hot_standby") = (self.restraint, &*key)
+        | (Some(ReadOnlyReason::Standby), "in_hot_standby") = (self.read_only_reason, &*key)
         {
             return Some("on");
         }
-        if key == dialect::CONFORMING {
+        if key == dialect::CONFORMING_STRINGS {
             return Some(if self.value("backslashes") == "escape" { "off" } else { "on" });
         }
         let layers = [&self.local, &self.session, &self.startup];
-        if let Some(value) = layers.into_iter().find_map(|layer| dialect::said(layer, &key)) {
+        if let Some(value) = layers.into_iter().find_map(|layer| dialect::effective_value(layer, &key)) {
             return Some(value);
         }
         match CHARACTERISTICS.iter().find(|(own, _)| *own == &*key) {
@@ -118,9 +118,9 @@ impl Settings {
 
     /// Returns the value of a setting as SHOW prints it.
     #[must_use]
-    pub fn shown(&self, name: &str) -> Option<String> {
+    pub fn display_value(&self, name: &str) -> Option<String> {
         let value = self.get(name)?;
-        Some(find(name).map_or_else(|| value.to_owned(), |setting| check::shown(setting, value)))
+        Some(find(name).map_or_else(|| value.to_owned(), |setting| check::format_value(setting, value)))
     }
 
     /// Returns the value of a setting that is known to exist.
@@ -132,7 +132,11 @@ impl Settings {
     #[must_use]
     pub fn all(&self) -> Vec<(String, String, String)> {
         let known = SETTINGS.iter().map(|setting| {
-            (setting.name.to_owned(), check::shown(setting, self.value(setting.name)), setting.description.to_owned())
+            (
+                setting.name.to_owned(),
+                check::format_value(setting, self.value(setting.name)),
+                setting.description.to_owned(),
+            )
         });
         let mut all: Vec<_> = known.collect();
         let custom = self.session.keys().chain(self.local.keys()).filter(|name| name.contains('.'));
@@ -174,8 +178,8 @@ impl Settings {
 
     /// Returns whether plans are cached and reused across statements.
     #[must_use]
-    pub fn keeps_plans(&self) -> bool {
-        self.derived.keeps_plans
+    pub fn caches_plans(&self) -> bool {
+        self.derived.caches_plans
     }
 
     /// Returns whether the most common queries are planned without DataFusion's planner.
@@ -216,8 +220,8 @@ impl Settings {
 
     /// Returns whether `client_min_messages` allows messages of this severity to be sent.
     #[must_use]
-    pub fn passes(&self, severity: &str) -> bool {
-        let rank = |word: &str| known::MESSAGES.iter().position(|level| level.eq_ignore_ascii_case(word));
+    pub fn allows_severity(&self, severity: &str) -> bool {
+        let rank = |word: &str| definitions::MESSAGE_LEVELS.iter().position(|level| level.eq_ignore_ascii_case(word));
         // INFO is not one of the levels, so it is always sent.
         let least = rank(self.value("client_min_messages")).unwrap_or(5);
         rank(severity).is_none_or(|rank| rank >= least)
@@ -233,7 +237,7 @@ impl Settings {
     #[must_use]
     pub fn date_order(&self) -> Option<DateOrder> {
         let set = [&self.local, &self.session].iter().any(|layer| layer.contains_key("datestyle"));
-        (set || self.orders_dates).then_some(self.derived.values.date_order)
+        (set || self.has_date_order).then_some(self.derived.values.date_order)
     }
 
     /// Sets `name` for the session, or only for the transaction if `local` is true.
@@ -245,29 +249,29 @@ impl Settings {
     pub fn set(&mut self, name: &str, value: &str, local: bool) -> Result<()> {
         let key = name.to_ascii_lowercase();
         let value = match find(&key) {
-            Some(setting) => check::checked(setting, value, self.value(&key))?,
+            Some(setting) => check::validate_value(setting, value, self.value(&key))?,
             None => {
-                check_custom(name)?;
+                check_custom_name(name)?;
                 value.to_owned()
             }
         };
-        if key == dialect::CONFORMING {
+        if key == dialect::CONFORMING_STRINGS {
             return self.set("backslashes", if value == "on" { "plain" } else { "escape" }, local);
         }
-        self.check_stage(&key, &value)?;
+        self.check_characteristic(&key, &value)?;
         if let Some((own, _)) = CHARACTERISTICS.iter().find(|(_, default)| *default == key) {
             // The current transaction keeps the value that it started with.
             let now = self.value(own).to_owned();
             self.local.entry((*own).to_owned()).or_insert(now);
         }
-        dialect::forget(&mut self.local, &key);
+        dialect::remove_setting(&mut self.local, &key);
         if local || CHARACTERISTICS.iter().any(|(own, _)| *own == key) {
             self.local.insert(key, value);
         } else {
-            dialect::forget(&mut self.session, &key);
+            dialect::remove_setting(&mut self.session, &key);
             self.session.insert(key, value);
         }
-        self.settle();
+        self.refresh_derived();
         Ok(())
     }
 
@@ -278,7 +282,7 @@ impl Settings {
     /// As [`Settings::set`].
     pub fn set_list(&mut self, name: &str, values: Option<&[String]>, local: bool) -> Result<()> {
         match values {
-            Some(values) => self.set(name, &check::joined(name, find(name), values)?, local),
+            Some(values) => self.set(name, &check::join_values(name, find(name), values)?, local),
             None if local => {
                 let mut fresh = self.clone();
                 fresh.reset(name)?;
@@ -296,16 +300,16 @@ impl Settings {
     /// As [`Settings::set`].
     pub fn set_at_startup(&mut self, name: &str, value: &str) -> Result<()> {
         self.set(name, value, false)?;
-        let key = dialect::key(name);
+        let key = dialect::storage_key(name);
         if key == "datestyle" {
             let order = |old| parse_date_style(value, (DateStyle::Iso, old)).map(|(_, order)| order);
-            self.orders_dates = order(DateOrder::Dmy)? == order(DateOrder::Mdy)?;
+            self.has_date_order = order(DateOrder::Dmy)? == order(DateOrder::Mdy)?;
         }
         if let Some(value) = self.session.remove(&key) {
             self.startup.insert(key, value);
         }
         self.end_transaction();
-        self.settle();
+        self.refresh_derived();
         Ok(())
     }
 
@@ -316,12 +320,12 @@ impl Settings {
     /// # Errors
     ///
     /// As [`Settings::set`].
-    pub(crate) fn start_with<'a>(
+    pub(crate) fn apply_startup_values<'a>(
         &mut self,
         mut source: impl Iterator<Item = (&'a String, &'a String)> + Clone,
     ) -> Result<()> {
         if source.clone().any(|(name, _)| name.eq_ignore_ascii_case("dialect")) {
-            dialect::forget(&mut self.startup, "dialect");
+            dialect::remove_setting(&mut self.startup, "dialect");
         }
         source.try_for_each(|(name, value)| self.set_at_startup(name, value))
     }
@@ -331,17 +335,17 @@ impl Settings {
     /// # Errors
     ///
     /// As [`Settings::set`].
-    pub(crate) fn preset(name: &str, values: &[String]) -> Result<String> {
+    pub(crate) fn validate_default(name: &str, values: &[String]) -> Result<String> {
         if let Some((_, default)) = CHARACTERISTICS.iter().find(|(own, _)| *own == name) {
             return Err(error!(CantChangeRuntimeParam, "parameter \"{name}\" applies only to a single transaction")
                 .with_hint(format!("Set {default} instead.")));
         }
-        let value = check::joined(name, find(name), values)?;
+        let value = check::join_values(name, find(name), values)?;
         Self::default().set_at_startup(name, &value).map(|()| value)
     }
 
     /// Sets the value of a read-only setting that differs between sessions or servers. `name` must be in lowercase.
-    pub(super) fn state(&mut self, name: &str, value: &str) {
+    pub(super) fn set_internal(&mut self, name: &str, value: &str) {
         self.startup.insert(name.to_owned(), value.to_owned());
     }
 
@@ -351,22 +355,22 @@ impl Settings {
     ///
     /// `UndefinedObject` for an unknown name, `CantChangeRuntimeParam` for a read-only setting.
     pub fn reset(&mut self, name: &str) -> Result<()> {
-        let key = dialect::key(name);
+        let key = dialect::storage_key(name);
         match find(&key) {
-            Some(setting) if check::is_fixed(setting) => {
+            Some(setting) if check::is_read_only(setting) => {
                 fail!(CantChangeRuntimeParam, "parameter \"{}\" cannot be changed", setting.name)
             }
             Some(_) => {
-                dialect::forget(&mut self.local, &key);
-                dialect::forget(&mut self.session, &key);
+                dialect::remove_setting(&mut self.local, &key);
+                dialect::remove_setting(&mut self.session, &key);
             }
             None => {
-                check_custom(name)?;
+                check_custom_name(name)?;
                 self.local.remove(&key);
                 self.session.insert(key, String::new());
             }
         }
-        self.settle();
+        self.refresh_derived();
         Ok(())
     }
 
@@ -377,7 +381,7 @@ impl Settings {
             name.contains('.')
         });
         self.local.retain(|name, _| CHARACTERISTICS.iter().any(|(own, _)| own == name));
-        self.settle();
+        self.refresh_derived();
     }
 
     /// Returns the names and values of the settings that are reported to clients.
@@ -389,8 +393,8 @@ impl Settings {
 
     /// Rejects a change to the transaction's isolation level, read-only mode or deferrable mode if it is too late for
     /// it, for example after the first query.
-    fn check_stage(&self, key: &str, value: &str) -> Result<()> {
-        let Stage { queried, nested } = self.stage;
+    fn check_characteristic(&self, key: &str, value: &str) -> Result<()> {
+        let TransactionProgress { accessed_data: queried, has_savepoint: nested } = self.progress;
         if self.value(key) == value {
             return Ok(());
         }
@@ -418,23 +422,23 @@ impl Settings {
     }
 
     /// Recomputes the cached values that are derived from the settings.
-    fn settle(&mut self) {
-        self.derived = Derived::of(self);
+    fn refresh_derived(&mut self) {
+        self.derived = DerivedSettings::from_settings(self);
     }
 
     /// Discards the transaction-local values. Also called when no transaction has started.
     fn end_transaction(&mut self) {
-        self.stage = Stage::default();
+        self.progress = TransactionProgress::default();
         if !std::mem::take(&mut self.local).is_empty() {
-            self.settle();
+            self.refresh_derived();
         }
     }
 }
 
 /// Checks that a custom name consists of two or more identifiers separated by dots.
-fn check_custom(name: &str) -> Result<()> {
+fn check_custom_name(name: &str) -> Result<()> {
     if !name.contains('.') {
-        return Err(unknown(name));
+        return Err(unknown_setting(name));
     }
     let first = |c: char| c.is_ascii_alphabetic() || c == '_' || !c.is_ascii();
     let simple =
@@ -447,7 +451,7 @@ fn check_custom(name: &str) -> Result<()> {
 }
 
 /// Returns the error for an unknown setting name.
-pub(crate) fn unknown(name: &str) -> model::Error {
+pub(crate) fn unknown_setting(name: &str) -> model::Error {
     error!(UndefinedObject, "unrecognized configuration parameter \"{name}\"")
         .with_hint("SHOW ALL lists the settings; a name with a dot, such as my.setting, may hold anything.")
 }
@@ -455,12 +459,12 @@ pub(crate) fn unknown(name: &str) -> model::Error {
 /// A shared handle to a session's settings, so that its queries can also read and change them (`current_setting`,
 /// `set_config`).
 #[derive(Clone, Default)]
-pub struct LiveSettings(Arc<Mutex<Arc<Settings>>>);
+pub struct SharedSettings(Arc<Mutex<Arc<Settings>>>);
 
-impl LiveSettings {
+impl SharedSettings {
     /// Returns a snapshot of the current settings.
     #[must_use]
-    pub fn now(&self) -> Arc<Settings> {
+    pub fn snapshot(&self) -> Arc<Settings> {
         self.0.lock().clone()
     }
 
@@ -469,7 +473,7 @@ impl LiveSettings {
     /// # Errors
     ///
     /// The error that `change` returns.
-    pub fn change<T>(&self, change: impl FnOnce(&mut Settings) -> Result<T>) -> Result<T> {
+    pub fn update<T>(&self, change: impl FnOnce(&mut Settings) -> Result<T>) -> Result<T> {
         let mut now = self.0.lock();
         let mut next = Settings::clone(&now);
         let done = change(&mut next)?;
@@ -478,24 +482,24 @@ impl LiveSettings {
     }
 
     /// Returns the reason why the session is forced to be read-only, if it is.
-    pub(super) fn restraint(&self) -> Option<Restraint> {
-        self.0.lock().restraint
+    pub(super) fn read_only_reason(&self) -> Option<ReadOnlyReason> {
+        self.0.lock().read_only_reason
     }
 
     /// Sets or clears the reason why the session is forced to be read-only.
-    pub(super) fn restrain(&self, restraint: Option<Restraint>) {
+    pub(super) fn set_read_only_reason(&self, restraint: Option<ReadOnlyReason>) {
         let mut now = self.0.lock();
-        if now.restraint != restraint {
-            Arc::make_mut(&mut now).restraint = restraint;
+        if now.read_only_reason != restraint {
+            Arc::make_mut(&mut now).read_only_reason = restraint;
         }
     }
 
     /// Returns an independent copy that does not follow later changes.
-    pub(crate) fn detached(&self) -> Self {
-        Self(Arc::new(Mutex::new(self.now())))
+    pub(crate) fn detached_copy(&self) -> Self {
+        Self(Arc::new(Mutex::new(self.snapshot())))
     }
 
-    /// Restores a snapshot that [`LiveSettings::now`] returned earlier.
+    /// Restores a snapshot that [`SharedSettings::snapshot`] returned earlier.
     pub(super) fn restore(&self, before: Arc<Settings>) {
         *self.0.lock() = before;
     }
@@ -503,25 +507,25 @@ impl LiveSettings {
     /// Reverts SET LOCAL at the end of a transaction.
     pub(super) fn end_transaction(&self) {
         let mut now = self.0.lock();
-        if !now.local.is_empty() || now.stage != Stage::default() {
+        if !now.local.is_empty() || now.progress != TransactionProgress::default() {
             Arc::make_mut(&mut now).end_transaction();
         }
     }
 
     /// Records that a statement that reads or writes has run in the transaction.
-    pub(super) fn queried(&self) {
+    pub(super) fn mark_data_accessed(&self) {
         let mut now = self.0.lock();
-        if !now.stage.queried {
-            Arc::make_mut(&mut now).stage.queried = true;
+        if !now.progress.accessed_data {
+            Arc::make_mut(&mut now).progress.accessed_data = true;
         }
     }
 
     /// Records whether the transaction has an open savepoint. If `read_only` is given, also restores
     /// `transaction_read_only` to that value, because a change to it lasts only until the enclosing savepoint ends.
-    pub(super) fn nested(&self, nested: bool, read_only: Option<bool>) {
+    pub(super) fn set_savepoint_state(&self, nested: bool, read_only: Option<bool>) {
         let mut now = self.0.lock();
         let now = Arc::make_mut(&mut now);
-        now.stage.nested = nested;
+        now.progress.has_savepoint = nested;
         if let Some(read_only) = read_only {
             let value = if read_only { "on" } else { "off" };
             now.local.insert("transaction_read_only".to_owned(), value.to_owned());
@@ -529,9 +533,9 @@ impl LiveSettings {
     }
 }
 
-impl fmt::Debug for LiveSettings {
+impl fmt::Debug for SharedSettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.now().fmt(f)
+        self.snapshot().fmt(f)
     }
 }
 

@@ -1,10 +1,10 @@
 //! Buffers the rows of a statement until all have arrived: in memory while they are few, and in a temporary file beyond
 //! that.
 //!
-//! COPY FROM, INSERT … SELECT, CREATE TABLE AS and UPDATE collect their rows in a [`Staged`], which stays within its
-//! share of memory. After the last row it becomes a [`Whole`], which returns the rows in their original order, in
-//! groups of bounded size. Temporary files are deleted on drop. Those left by a killed process are removed at the next
-//! start.
+//! COPY FROM, INSERT … SELECT, CREATE TABLE AS and UPDATE collect their rows in a [`StagingBuffer`], which stays within
+//! its share of memory. After the last row it becomes a [`StagedRows`], which returns the rows in their original order,
+//! in groups of bounded size. Temporary files are deleted on drop. Those left by a killed process are removed at the
+//! next start.
 
 mod order;
 
@@ -22,38 +22,39 @@ use datafusion::execution::{SpillFile, SpillWriter};
 use model::write::{Keys, RowBatch, TableRef, WriteColumn};
 use model::{ColumnId, DataType, DatabaseId, Error, Name, Result, Suid, error};
 
-pub(crate) use order::Order;
+pub(crate) use order::TimeOrderTracker;
 
 use crate::error::from_datafusion;
-use crate::memory::Memory;
-use syntax::insert::Batch;
+use crate::memory::SqlMemory;
+use syntax::insert::InsertBatch;
 
 /// The most bytes that one statement holds in memory. Capped at a quarter of the staging memory.
-const HELD_BYTES_MAX: usize = 32 << 20;
+const IN_MEMORY_BYTES_MAX: usize = 32 << 20;
 /// The most bytes of rows that are read back and written at once. Capped at an eighth of the staging memory.
 const GROUP_BYTES_MAX: usize = 16 << 20;
-/// The minimum and maximum threshold, in bytes, at which a producer must pass its collected rows to [`Staged::push`].
+/// The minimum and maximum threshold, in bytes, at which a producer must pass its collected rows to
+/// [`StagingBuffer::push`].
 const CHUNK_BYTES: (usize, usize) = (64 << 10, 8 << 20);
 
 /// A buffer that collects the rows of one statement and spills them to temporary files when they outgrow memory.
-pub(crate) struct Staged {
-    memory: Memory,
+pub(crate) struct StagingBuffer {
+    memory: SqlMemory,
     /// The name of the statement, for error messages.
-    what: &'static str,
+    statement: &'static str,
     /// Memory reserved for the batches held here, and for the table names of spilled rows.
     reserved: MemoryReservation,
     /// Memory reserved for rows that the caller holds and has not pushed yet.
-    ahead: MemoryReservation,
-    held: Vec<Batch>,
-    spills: Vec<Spill>,
+    caller_reserved: MemoryReservation,
+    in_memory: Vec<InsertBatch>,
+    spills: Vec<ActiveSpill>,
     rows: u64,
-    order: Order,
+    order: TimeOrderTracker,
 }
 
 /// All rows that a statement will write, in memory or in temporary files. They can be read any number of times.
-pub(crate) struct Whole {
-    held: Vec<Batch>,
-    files: Vec<Arc<Source>>,
+pub(crate) struct StagedRows {
+    in_memory: Vec<InsertBatch>,
+    files: Vec<Arc<FinishedSpill>>,
     rows: u64,
     ordered: bool,
     group_bytes: usize,
@@ -63,17 +64,17 @@ pub(crate) struct Whole {
 
 /// The layout that all batches in one temporary file share.
 #[derive(Clone, Debug, PartialEq)]
-struct Shape {
+struct SpillLayout {
     database: DatabaseId,
     suid: Suid,
     version: u32,
     keyed: bool,
-    columns: Vec<ShapeColumn>,
+    columns: Vec<SpillColumn>,
 }
 
-/// One column of a [`Shape`].
+/// One column of a [`SpillLayout`].
 #[derive(Clone, Debug, PartialEq)]
-struct ShapeColumn {
+struct SpillColumn {
     id: ColumnId,
     data_type: DataType,
     arrow: Arrow,
@@ -82,44 +83,44 @@ struct ShapeColumn {
 }
 
 /// A temporary file that is being written.
-struct Spill {
-    shape: Shape,
+struct ActiveSpill {
+    layout: SpillLayout,
     schema: SchemaRef,
     /// The tables of all batches in the file. `places` maps their names to indexes in this list.
     tables: Vec<TableRef>,
-    places: HashMap<Name, u32>,
+    table_indexes: HashMap<Name, u32>,
     file: Arc<dyn SpillFile>,
     writer: StreamWriter<Box<dyn SpillWriter>>,
 }
 
 /// A temporary file that has been written completely.
-struct Source {
-    shape: Shape,
+struct FinishedSpill {
+    layout: SpillLayout,
     tables: Vec<TableRef>,
     file: Arc<dyn SpillFile>,
 }
 
-impl Staged {
+impl StagingBuffer {
     /// Creates an empty buffer. `what` names the statement in error messages.
-    pub(crate) fn new(memory: &Memory, what: &'static str) -> Self {
+    pub(crate) fn new(memory: &SqlMemory, what: &'static str) -> Self {
         Self {
-            what,
-            reserved: memory.stage(what),
-            ahead: memory.stage(what),
+            statement: what,
+            reserved: memory.staging_reservation(what),
+            caller_reserved: memory.staging_reservation(what),
             memory: memory.clone(),
-            held: Vec::new(),
+            in_memory: Vec::new(),
             spills: Vec::new(),
             rows: 0,
-            order: Order::default(),
+            order: TimeOrderTracker::default(),
         }
     }
 
     /// Returns whether a producer that has collected `bytes` bytes of rows must pass them to [`Self::push`] now, to
     /// stay within the memory limit.
-    pub(crate) fn is_enough(&self, bytes: usize) -> bool {
+    pub(crate) fn must_push(&self, bytes: usize) -> bool {
         let (least, most) = CHUNK_BYTES;
         let chunk = (self.memory.staging_max() / 16).clamp(least, most);
-        bytes >= chunk || (self.ahead.try_resize(bytes).is_err() && bytes >= least)
+        bytes >= chunk || (self.caller_reserved.try_resize(bytes).is_err() && bytes >= least)
     }
 
     /// Adds a batch of rows, spilling to a temporary file if necessary.
@@ -128,25 +129,25 @@ impl Staged {
     ///
     /// A disk error; 53400 if temporary files would exceed their limit; 53200 if the table names alone do not fit in
     /// memory.
-    pub(crate) async fn push(&mut self, batch: Batch) -> Result<()> {
+    pub(crate) async fn push(&mut self, batch: InsertBatch) -> Result<()> {
         self.rows += batch.rows.rows() as u64;
         self.order.add(&batch.rows);
-        self.ahead.free();
+        self.caller_reserved.free();
         let bytes = batch.rows.bytes();
-        let most = HELD_BYTES_MAX.min(self.memory.staging_max() / 4);
+        let most = IN_MEMORY_BYTES_MAX.min(self.memory.staging_max() / 4);
         let fits = self.spills.is_empty() && self.reserved.size() + bytes <= most;
         if fits && self.reserved.try_grow(bytes).is_ok() {
-            self.held.push(batch);
+            self.in_memory.push(batch);
             return Ok(());
         }
         let first = self.spills.is_empty();
-        let mut out = std::mem::take(&mut self.held);
+        let mut out = std::mem::take(&mut self.in_memory);
         out.push(batch);
-        let (memory, what, mut spills) = (self.memory.clone(), self.what, std::mem::take(&mut self.spills));
+        let (memory, what, mut spills) = (self.memory.clone(), self.statement, std::mem::take(&mut self.spills));
         let written = tokio::task::spawn_blocking(move || {
             let mut grown = 0;
             for batch in out {
-                grown += append(&memory, what, &mut spills, batch)?;
+                grown += spill_batch(&memory, what, &mut spills, batch)?;
             }
             Ok::<_, Error>((spills, grown))
         });
@@ -156,7 +157,7 @@ impl Staged {
             self.reserved.free();
         }
         self.reserved.try_grow(grown).map_err(|fault| {
-            let error = error!(OutOfMemory, "{} writes to too many tables for the available memory", self.what);
+            let error = error!(OutOfMemory, "{} writes to too many tables for the available memory", self.statement);
             error.with_detail(fault.strip_backtrace()).with_hint("Write to fewer tables at once")
         })
     }
@@ -166,8 +167,8 @@ impl Staged {
     /// # Errors
     ///
     /// A disk error.
-    pub(crate) async fn finish(self) -> Result<Whole> {
-        let (what, spills) = (self.what, self.spills);
+    pub(crate) async fn finish(self) -> Result<StagedRows> {
+        let (what, spills) = (self.statement, self.spills);
         let files = if spills.is_empty() {
             Vec::new()
         } else {
@@ -175,17 +176,29 @@ impl Staged {
             tokio::task::spawn_blocking(close).await.map_err(Error::internal)??
         };
         let group_bytes = GROUP_BYTES_MAX.min(self.memory.staging_max() / 8);
-        let ordered = !self.order.is_broken();
-        Ok(Whole { held: self.held, files, rows: self.rows, ordered, group_bytes, _reserved: self.reserved })
+        let ordered = !self.order.may_have_duplicates();
+        Ok(StagedRows {
+            in_memory: self.in_memory,
+            files,
+            rows: self.rows,
+            ordered,
+            group_bytes,
+            _reserved: self.reserved,
+        })
     }
 }
 
 /// Spills a batch to the most recent temporary file if its relation and columns match, and to a new file otherwise.
 /// Returns the additional memory, in bytes, needed for the names of tables that are new to that file.
-fn append(memory: &Memory, what: &'static str, spills: &mut Vec<Spill>, batch: Batch) -> Result<usize> {
-    let shape = Shape::of(&batch);
-    if spills.last().is_none_or(|spill| spill.shape != shape) {
-        spills.push(Spill::create(memory, what, shape)?);
+fn spill_batch(
+    memory: &SqlMemory,
+    what: &'static str,
+    spills: &mut Vec<ActiveSpill>,
+    batch: InsertBatch,
+) -> Result<usize> {
+    let shape = SpillLayout::from_batch(&batch);
+    if spills.last().is_none_or(|spill| spill.layout != shape) {
+        spills.push(ActiveSpill::create(memory, what, shape)?);
     }
     let Some(spill) = spills.last_mut() else {
         return Err(Error::internal("the temporary file that was just created is missing"));
@@ -193,10 +206,10 @@ fn append(memory: &Memory, what: &'static str, spills: &mut Vec<Spill>, batch: B
     spill.append(what, batch.rows)
 }
 
-impl Shape {
-    fn of(batch: &Batch) -> Self {
+impl SpillLayout {
+    fn from_batch(batch: &InsertBatch) -> Self {
         let rows = &batch.rows;
-        let column = |column: &WriteColumn| ShapeColumn {
+        let column = |column: &WriteColumn| SpillColumn {
             id: column.id,
             data_type: column.data_type,
             arrow: column.values.data_type().clone(),
@@ -228,13 +241,13 @@ impl Shape {
     }
 }
 
-impl Spill {
-    fn create(memory: &Memory, what: &'static str, shape: Shape) -> Result<Self> {
+impl ActiveSpill {
+    fn create(memory: &SqlMemory, what: &'static str, shape: SpillLayout) -> Result<Self> {
         let file = memory.runtime().disk_manager.create_tmp_file(what).map_err(from_datafusion)?;
         let schema = shape.schema();
         let writer = file.open_writer().map_err(from_datafusion)?;
-        let writer = StreamWriter::try_new(writer, &schema).map_err(failed(what))?;
-        Ok(Self { shape, schema, tables: Vec::new(), places: HashMap::new(), file, writer })
+        let writer = StreamWriter::try_new(writer, &schema).map_err(spill_error(what))?;
+        Ok(Self { layout: shape, schema, tables: Vec::new(), table_indexes: HashMap::new(), file, writer })
     }
 
     /// Writes `rows` to the file. Returns the memory in bytes needed for the names of new tables.
@@ -243,12 +256,12 @@ impl Spill {
         let mut grown = 0;
         let mut places = Vec::with_capacity(rows.tables.len());
         for table in rows.tables {
-            let place = match self.places.get(&table.name) {
+            let place = match self.table_indexes.get(&table.name) {
                 Some(place) => *place,
                 None => {
                     grown += 160 + 2 * table.name.len() + table.create.as_ref().map_or(0, |tags| 48 * tags.len());
                     let place = u32::try_from(self.tables.len()).map_err(Error::internal)?;
-                    self.places.insert(table.name.clone(), place);
+                    self.table_indexes.insert(table.name.clone(), place);
                     self.tables.push(table);
                     place
                 }
@@ -270,18 +283,18 @@ impl Spill {
             columns.extend(column.absent.map(|bits| Arc::new(BooleanArray::new(bits, None)) as ArrayRef));
         }
         let batch = RecordBatch::try_new(Arc::clone(&self.schema), columns).map_err(Error::internal)?;
-        self.writer.write(&batch).map_err(failed(what))?;
+        self.writer.write(&batch).map_err(spill_error(what))?;
         Ok(grown)
     }
 
-    fn close(mut self, what: &'static str) -> Result<Arc<Source>> {
-        self.writer.finish().map_err(failed(what))?;
-        Ok(Arc::new(Source { shape: self.shape, tables: self.tables, file: self.file }))
+    fn close(mut self, what: &'static str) -> Result<Arc<FinishedSpill>> {
+        self.writer.finish().map_err(spill_error(what))?;
+        Ok(Arc::new(FinishedSpill { layout: self.layout, tables: self.tables, file: self.file }))
     }
 }
 
 /// Returns a function that converts an Arrow error on a temporary file of the statement `what`.
-fn failed(what: &'static str) -> impl Fn(datafusion::arrow::error::ArrowError) -> Error {
+fn spill_error(what: &'static str) -> impl Fn(datafusion::arrow::error::ArrowError) -> Error {
     move |fault| {
         let error = from_datafusion(fault.into());
         let context = format!("temporary file of {what}");
@@ -289,7 +302,7 @@ fn failed(what: &'static str) -> impl Fn(datafusion::arrow::error::ArrowError) -
     }
 }
 
-impl Whole {
+impl StagedRows {
     /// Returns the number of rows.
     pub(crate) fn rows(&self) -> u64 {
         self.rows
@@ -297,11 +310,11 @@ impl Whole {
 
     /// Returns the relations that the rows belong to, possibly with duplicates.
     pub(crate) fn relations(&self) -> impl Iterator<Item = Suid> {
-        let held = self.held.iter().map(|batch| batch.rows.suid);
-        held.chain(self.files.iter().map(|source| source.shape.suid))
+        let held = self.in_memory.iter().map(|batch| batch.rows.suid);
+        held.chain(self.files.iter().map(|source| source.layout.suid))
     }
 
-    /// Returns whether the rows are known to have no duplicate keys within a time series. See [`Order`].
+    /// Returns whether the rows are known to have no duplicate keys within a time series. See [`TimeOrderTracker`].
     pub(crate) fn is_ordered(&self) -> bool {
         self.ordered
     }
@@ -311,59 +324,59 @@ impl Whole {
     /// # Errors
     ///
     /// `InternalError` if the rows are being read.
-    pub(crate) fn settle(&mut self, suid: Suid, version: u32) -> Result<()> {
-        for batch in &mut self.held {
+    pub(crate) fn assign_relation(&mut self, suid: Suid, version: u32) -> Result<()> {
+        for batch in &mut self.in_memory {
             (batch.rows.suid, batch.rows.version) = (suid, version);
         }
         for source in &mut self.files {
             let source = Arc::get_mut(source)
                 .ok_or_else(|| Error::internal("cannot assign staged rows to a table while they are being read"))?;
-            (source.shape.suid, source.shape.version) = (suid, version);
+            (source.layout.suid, source.layout.version) = (suid, version);
         }
         Ok(())
     }
 
     /// Returns whether all rows are in memory.
-    pub(crate) fn is_held(&self) -> bool {
+    pub(crate) fn is_in_memory(&self) -> bool {
         self.files.is_empty()
     }
 
-    /// Returns the batches that are in memory. These are all the rows if [`Self::is_held`] is true.
-    pub(crate) fn held(&self) -> &[Batch] {
-        &self.held
+    /// Returns the batches that are in memory. These are all the rows if [`Self::is_in_memory`] is true.
+    pub(crate) fn memory_batches(&self) -> &[InsertBatch] {
+        &self.in_memory
     }
 
     /// Removes and returns the batches that are in memory.
-    pub(crate) fn take_held(&mut self) -> Vec<Batch> {
-        std::mem::take(&mut self.held)
+    pub(crate) fn take_memory_batches(&mut self) -> Vec<InsertBatch> {
+        std::mem::take(&mut self.in_memory)
     }
 
     /// Returns a reader over the spilled rows, from the beginning.
-    pub(crate) fn read(&self) -> Reader {
-        Reader { files: self.files.iter().cloned().collect(), open: None, group_bytes: self.group_bytes }
+    pub(crate) fn read_spilled(&self) -> SpillReader {
+        SpillReader { files: self.files.iter().cloned().collect(), open: None, group_bytes: self.group_bytes }
     }
 }
 
 /// Reads spilled rows back in groups of bounded size.
-pub(crate) struct Reader {
-    files: VecDeque<Arc<Source>>,
-    open: Option<Open>,
+pub(crate) struct SpillReader {
+    files: VecDeque<Arc<FinishedSpill>>,
+    open: Option<SpillFileReader>,
     group_bytes: usize,
 }
 
 /// A temporary file that is being read.
-struct Open {
-    source: Arc<Source>,
+struct SpillFileReader {
+    source: Arc<FinishedSpill>,
     batches: StreamReader<BufReader<File>>,
 }
 
-impl Reader {
+impl SpillReader {
     /// Returns the next group of rows in their original order, or `None` at the end.
     ///
     /// # Errors
     ///
     /// A disk error.
-    pub(crate) async fn next(&mut self) -> Result<Option<Vec<Batch>>> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Vec<InsertBatch>>> {
         let (mut files, mut open) = (std::mem::take(&mut self.files), self.open.take());
         let most = self.group_bytes;
         let read = tokio::task::spawn_blocking(move || {
@@ -392,23 +405,23 @@ impl Reader {
     }
 }
 
-impl Source {
-    fn open(self: Arc<Self>) -> Result<Open> {
+impl FinishedSpill {
+    fn open(self: Arc<Self>) -> Result<SpillFileReader> {
         let path = self.file.path().ok_or_else(|| Error::internal("a temporary file has no path"))?;
         let file = File::open(path).map_err(|fault| from_datafusion(fault.into()))?;
-        let batches = StreamReader::try_new_buffered(file, None).map_err(failed("staged rows"))?;
-        Ok(Open { source: self, batches })
+        let batches = StreamReader::try_new_buffered(file, None).map_err(spill_error("staged rows"))?;
+        Ok(SpillFileReader { source: self, batches })
     }
 }
 
-impl Open {
-    fn next(&mut self) -> Result<Option<Batch>> {
+impl SpillFileReader {
+    fn next(&mut self) -> Result<Option<InsertBatch>> {
         let Some(batch) = self.batches.next() else { return Ok(None) };
-        let batch = batch.map_err(failed("staged rows"))?;
-        let shape = &self.source.shape;
+        let batch = batch.map_err(spill_error("staged rows"))?;
+        let shape = &self.source.layout;
         let mut columns = batch.columns().iter();
         let mut next = || columns.next().ok_or_else(|| Error::internal("a temporary file is missing a column"));
-        let (tables, ordinals) = self.source.tables_of(next()?.as_primitive::<UInt32Type>().values())?;
+        let (tables, ordinals) = self.source.remap_tables(next()?.as_primitive::<UInt32Type>().values())?;
         let keys = match shape.keyed {
             true => Keys::Given(next()?.as_primitive::<Int64Type>().values().to_vec()),
             false => Keys::Assigned(batch.num_rows()),
@@ -421,14 +434,14 @@ impl Open {
         }
         let (suid, version) = (shape.suid, shape.version);
         let rows = RowBatch { suid, version, tables, ordinals, keys, columns: written };
-        Ok(Some(Batch { database: shape.database, rows }))
+        Ok(Some(InsertBatch { database: shape.database, rows }))
     }
 }
 
-impl Source {
+impl FinishedSpill {
     /// Builds the table list of one batch that was read back. `of_rows` holds each row's index into the file's table
     /// list. Returns the tables that the batch uses, and each row's index into that shorter list.
-    fn tables_of(&self, of_rows: &[u32]) -> Result<(Vec<TableRef>, Vec<u32>)> {
+    fn remap_tables(&self, of_rows: &[u32]) -> Result<(Vec<TableRef>, Vec<u32>)> {
         let mut places: HashMap<u32, u32> = HashMap::new();
         let (mut tables, mut ordinals) = (Vec::new(), Vec::with_capacity(of_rows.len()));
         let mut last = None;

@@ -26,14 +26,14 @@ use parking_lot::Mutex;
 /// An in-memory data plane without a log, a disk or a clock.
 #[derive(Default)]
 pub struct FakePlane {
-    inner: Mutex<Inner>,
+    inner: Mutex<FakeState>,
 }
 
 /// The catalog and the data of a [`FakePlane`].
 #[derive(Default)]
-struct Inner {
+struct FakeState {
     catalog: Arc<Catalog>,
-    series: BTreeMap<(Suid, String), SeriesOf>,
+    series: BTreeMap<(Suid, String), FakeSeries>,
     next_sid: u32,
     next_row: i64,
     /// Simulates vgroups without a leader, so that name lookups never return.
@@ -42,7 +42,7 @@ struct Inner {
 
 /// The tags and rows of one series.
 #[derive(Clone, Default)]
-struct SeriesOf {
+struct FakeSeries {
     sid: u32,
     tags: HashMap<ColumnId, Value>,
     rows: BTreeMap<i64, HashMap<ColumnId, ScalarValue>>,
@@ -59,7 +59,7 @@ impl FakePlane {
     }
 
     fn add_database(&self, name: &str, options: DatabaseOptions) {
-        self.change(|catalog| {
+        self.update_catalog(|catalog| {
             let id = catalog.next.database;
             catalog.next.database = id.next();
             let mut vgroups = Vec::new();
@@ -84,12 +84,12 @@ impl FakePlane {
     }
 
     /// Sets whether the vgroups behave as if they had no leader.
-    pub fn without_leaders(&self, leaderless: bool) {
+    pub fn set_leaderless(&self, leaderless: bool) {
         self.inner.lock().leaderless = leaderless;
     }
 
     /// Modifies the catalog directly.
-    pub fn change(&self, change: impl FnOnce(&mut Catalog)) {
+    pub fn update_catalog(&self, change: impl FnOnce(&mut Catalog)) {
         let mut inner = self.inner.lock();
         let mut catalog = inner.catalog.as_ref().clone();
         change(&mut catalog);
@@ -98,7 +98,7 @@ impl FakePlane {
     }
 
     /// Creates a relation. The key of a time series is its first column.
-    pub fn relation(
+    pub fn create_relation(
         &self,
         database: &str,
         name: &str,
@@ -107,7 +107,7 @@ impl FakePlane {
         tags: &[(&str, DataType)],
     ) -> Suid {
         let mut made = Suid(0);
-        self.change(|catalog| {
+        self.update_catalog(|catalog| {
             let suid = catalog.next.suid;
             catalog.next.suid = suid.next();
             made = suid;
@@ -137,19 +137,19 @@ impl FakePlane {
             Arc::make_mut(database).relations.insert(name.to_owned(), Arc::new(relation));
         });
         if kind != RelationKind::Super {
-            self.child(made, name, &[]);
+            self.create_child(made, name, &[]);
         }
         made
     }
 
     /// Creates a child table, or the single series of a normal or plain table.
-    pub fn child(&self, suid: Suid, name: &str, tags: &[Value]) {
+    pub fn create_child(&self, suid: Suid, name: &str, tags: &[Value]) {
         let mut inner = self.inner.lock();
         let relation = Arc::clone(inner.catalog.relation(suid).expect("the relation was made first").1);
         inner.next_sid += 1;
         let sid = inner.next_sid;
         let tags = relation.tags.iter().map(|tag| tag.id).zip(tags.iter().cloned()).collect();
-        inner.series.insert((suid, name.to_owned()), SeriesOf { sid, tags, rows: BTreeMap::new() });
+        inner.series.insert((suid, name.to_owned()), FakeSeries { sid, tags, rows: BTreeMap::new() });
     }
 
     /// Inserts a row. For a time series the key comes first, followed by the other columns in order.
@@ -175,7 +175,7 @@ impl FakePlane {
         series.rows.entry(key).or_default().extend(cells);
     }
 
-    fn define_now(&self, change: CatalogChange) -> Result<Defined> {
+    fn apply_catalog_change(&self, change: CatalogChange) -> Result<Defined> {
         match change {
             CatalogChange::CreateDatabase { name, options, .. } => {
                 self.add_database(&name, options);
@@ -190,12 +190,12 @@ impl FakePlane {
                 fn borrowed(list: &[(String, DataType)]) -> Vec<(&str, DataType)> {
                     list.iter().map(|(name, of)| (name.as_str(), *of)).collect()
                 }
-                let suid = self.relation(&database, &name, kind, &borrowed(&columns), &borrowed(&tags));
+                let suid = self.create_relation(&database, &name, kind, &borrowed(&columns), &borrowed(&tags));
                 Ok(Defined::Relation(suid))
             }
             CatalogChange::CreateView { database, name, query, .. } => {
                 let mut made = Suid(0);
-                self.change(|catalog| {
+                self.update_catalog(|catalog| {
                     made = catalog.next.suid;
                     catalog.next.suid = made.next();
                     let view = model::catalog::View { suid: made, name: name.clone(), query, created_ms: 0 };
@@ -211,7 +211,7 @@ impl FakePlane {
     }
 }
 
-impl Inner {
+impl FakeState {
     fn precision(&self, suid: Suid) -> Precision {
         self.catalog.relation(suid).map_or(Precision::Milli, |(database, _)| database.options.precision)
     }
@@ -221,14 +221,14 @@ impl Inner {
         self.catalog.vgroup_of(database, name).id
     }
 
-    fn rows(&mut self, batch: &RowBatch) -> u64 {
+    fn write_rows(&mut self, batch: &RowBatch) -> u64 {
         let mut tables = Vec::new();
         for table in &batch.tables {
             let key = (batch.suid, table.name.to_string());
             if !self.series.contains_key(&key) {
                 self.next_sid += 1;
                 let tags = table.create.clone().unwrap_or_default().into_iter().collect();
-                self.series.insert(key.clone(), SeriesOf { sid: self.next_sid, tags, rows: BTreeMap::new() });
+                self.series.insert(key.clone(), FakeSeries { sid: self.next_sid, tags, rows: BTreeMap::new() });
             }
             tables.push(key);
         }
@@ -255,12 +255,12 @@ impl Inner {
     fn apply(&mut self, change: &Change) -> Effect {
         let mut effect = Effect::default();
         match change {
-            Change::Rows(batch) => effect.written = self.rows(batch),
+            Change::Rows(batch) => effect.written = self.write_rows(batch),
             Change::CreateTables { suid, tables, .. } => {
                 for NewTable { name, tags } in tables {
                     self.next_sid += 1;
                     let tags = tags.iter().cloned().collect();
-                    let series = SeriesOf { sid: self.next_sid, tags, rows: BTreeMap::new() };
+                    let series = FakeSeries { sid: self.next_sid, tags, rows: BTreeMap::new() };
                     self.series.entry((*suid, name.clone())).or_insert(series);
                     effect.created += 1;
                 }
@@ -302,8 +302,8 @@ impl Inner {
     }
 
     /// Returns the tables of one vgroup that a request selects, ordered by sid.
-    fn chosen(&self, vgroup: VgroupId, suid: Suid, series: &Series) -> Vec<(String, SeriesOf)> {
-        let meant = |name: &String, of: &SeriesOf| match series {
+    fn select_tables(&self, vgroup: VgroupId, suid: Suid, series: &Series) -> Vec<(String, FakeSeries)> {
+        let meant = |name: &String, of: &FakeSeries| match series {
             Series::All => true,
             Series::Sids(sids) => sids.contains(&Sid(of.sid)),
             Series::Named(names) => names.contains(name),
@@ -333,7 +333,7 @@ fn tag_value(value: Option<&Value>, data_type: DataType, precision: Precision) -
     scalar.cast_to(&arrow).expect("a value of the tag's type")
 }
 
-fn array_of(values: Vec<ScalarValue>, data_type: &datafusion::arrow::datatypes::DataType) -> ArrayRef {
+fn build_array(values: Vec<ScalarValue>, data_type: &datafusion::arrow::datatypes::DataType) -> ArrayRef {
     if values.is_empty() {
         return new_null_array(data_type, 0);
     }
@@ -341,7 +341,7 @@ fn array_of(values: Vec<ScalarValue>, data_type: &datafusion::arrow::datatypes::
 }
 
 /// Returns whether a cell is outside the bounds of a numeric predicate.
-fn fails(cell: Option<&ScalarValue>, condition: &ColumnFilter) -> bool {
+fn violates_filter(cell: Option<&ScalarValue>, condition: &ColumnFilter) -> bool {
     let number = |value: &Value| match value {
         Value::Int(value) => *value as f64,
         Value::UInt(value) => *value as f64,
@@ -354,12 +354,12 @@ fn fails(cell: Option<&ScalarValue>, condition: &ColumnFilter) -> bool {
         || condition.max.as_ref().is_some_and(|max| value > number(max))
 }
 
-fn scan_rows(inner: &Inner, vgroup: VgroupId, request: &RowsRequest) -> RecordBatch {
+fn scan_rows(inner: &FakeState, vgroup: VgroupId, request: &RowsRequest) -> RecordBatch {
     let relation = &request.relation;
-    let mut rows: Vec<(u32, i64, String, SeriesOf)> = Vec::new();
-    for (name, series) in inner.chosen(vgroup, relation.suid, &request.series) {
+    let mut rows: Vec<(u32, i64, String, FakeSeries)> = Vec::new();
+    for (name, series) in inner.select_tables(vgroup, relation.suid, &request.series) {
         let cell = |key: &i64, of: &ColumnFilter| series.rows[key].get(&of.column);
-        let satisfies = |key: &i64| !request.conditions.iter().any(|one| fails(cell(key, one), one));
+        let satisfies = |key: &i64| !request.conditions.iter().any(|one| violates_filter(cell(key, one), one));
         let inside = |key: &i64| request.range.contains(*key) && satisfies(key);
         let keys = series.rows.keys().copied().filter(inside).collect::<Vec<_>>();
         rows.extend(keys.into_iter().map(|key| (series.sid, key, name.clone(), series.clone())));
@@ -373,7 +373,7 @@ fn scan_rows(inner: &Inner, vgroup: VgroupId, request: &RowsRequest) -> RecordBa
     let schema = request.schema();
     let column = |(at, output): (usize, &Output)| {
         let of = schema.field(at).data_type();
-        let cell = |(sid, key, name, series): &(u32, i64, String, SeriesOf)| match output {
+        let cell = |(sid, key, name, series): &(u32, i64, String, FakeSeries)| match output {
             Output::Column(id) if *id == ColumnId::KEY => ScalarValue::Int64(Some(*key)).cast_to(of).expect("ticks"),
             Output::Column(id) => {
                 let cell = series.rows[key].get(id).cloned();
@@ -386,15 +386,15 @@ fn scan_rows(inner: &Inner, vgroup: VgroupId, request: &RowsRequest) -> RecordBa
             Output::TableName => ScalarValue::Utf8(Some(name.clone())),
             Output::Sid => ScalarValue::UInt32(Some(*sid)),
         };
-        array_of(rows.iter().map(cell).collect(), of)
+        build_array(rows.iter().map(cell).collect(), of)
     };
     let columns = request.output.iter().enumerate().map(column).collect();
     let options = RecordBatchOptions::new().with_row_count(Some(rows.len()));
     RecordBatch::try_new_with_options(request.schema(), columns, &options).expect("the schema of the request")
 }
 
-fn scan_tags(inner: &Inner, vgroup: VgroupId, request: &TagsRequest) -> RecordBatch {
-    let tables = inner.chosen(vgroup, request.relation.suid, &request.series);
+fn scan_tags(inner: &FakeState, vgroup: VgroupId, request: &TagsRequest) -> RecordBatch {
+    let tables = inner.select_tables(vgroup, request.relation.suid, &request.series);
     let zeros = Int64Array::from(vec![0; tables.len()]);
     let mut columns: Vec<ArrayRef> = vec![
         Arc::new(UInt32Array::from_iter_values(tables.iter().map(|(_, series)| series.sid))),
@@ -407,21 +407,22 @@ fn scan_tags(inner: &Inner, vgroup: VgroupId, request: &TagsRequest) -> RecordBa
     }
     for id in &request.tags {
         let tag = request.relation.tags.iter().find(|tag| tag.id == *id).expect("the planner takes tags from it");
-        let cell = |(_, series): &(String, SeriesOf)| tag_value(series.tags.get(id), tag.data_type, request.precision);
-        columns.push(array_of(tables.iter().map(cell).collect(), &tag.data_type.arrow(request.precision)));
+        let cell =
+            |(_, series): &(String, FakeSeries)| tag_value(series.tags.get(id), tag.data_type, request.precision);
+        columns.push(build_array(tables.iter().map(cell).collect(), &tag.data_type.arrow(request.precision)));
     }
     RecordBatch::try_new(request.schema(), columns).expect("the schema of the request")
 }
 
-fn count_rows(inner: &Inner, vgroup: VgroupId, request: &StatisticsRequest) -> RecordBatch {
-    let tables = inner.chosen(vgroup, request.relation.suid, &Series::All);
+fn count_rows(inner: &FakeState, vgroup: VgroupId, request: &StatisticsRequest) -> RecordBatch {
+    let tables = inner.select_tables(vgroup, request.relation.suid, &Series::All);
     let rows = tables.iter().flat_map(|(_, series)| series.rows.keys()).filter(|key| request.range.contains(**key));
     let counts =
         [tables.len(), rows.count(), 0].map(|count| Arc::new(Int64Array::from(vec![count as i64])) as ArrayRef);
     RecordBatch::try_new(statistics_schema(), counts.to_vec()).expect("three counts")
 }
 
-mod reduce;
+mod aggregation;
 
 #[async_trait]
 impl DataPlane for FakePlane {
@@ -464,7 +465,7 @@ impl DataPlane for FakePlane {
     }
 
     async fn define(&self, change: CatalogChange) -> Result<Defined> {
-        self.define_now(change)
+        self.apply_catalog_change(change)
     }
 
     async fn write(&self, batch: WriteBatch) -> Result<Outcome> {
@@ -499,7 +500,7 @@ impl DataPlane for FakePlane {
                 for change in &request.rows.overlay {
                     inner.apply(change);
                 }
-                let batch = reduce::groups(&inner, vgroup, request);
+                let batch = aggregation::aggregate_groups(&inner, vgroup, request);
                 inner.series = kept;
                 batch
             }

@@ -24,23 +24,23 @@ impl Connection {
 
 /// A server error, formatted so that a script can match it.
 #[derive(Debug)]
-pub struct Failure {
-    state: Option<String>,
+pub struct ServerError {
+    sqlstate: Option<String>,
     text: String,
 }
 
-impl std::fmt::Display for Failure {
+impl std::fmt::Display for ServerError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.text)
     }
 }
 
-impl std::error::Error for Failure {}
+impl std::error::Error for ServerError {}
 
-impl From<tokio_postgres::Error> for Failure {
+impl From<tokio_postgres::Error> for ServerError {
     fn from(error: tokio_postgres::Error) -> Self {
         let Some(db) = error.as_db_error() else {
-            return Self { state: None, text: format!("{error:?}") };
+            return Self { sqlstate: None, text: format!("{error:?}") };
         };
         let mut text = format!("{}: {}", db.code().code(), db.message());
         if let Some(tokio_postgres::error::ErrorPosition::Original(position)) = db.position() {
@@ -49,16 +49,16 @@ impl From<tokio_postgres::Error> for Failure {
         for more in [db.detail(), db.hint(), db.where_()].into_iter().flatten() {
             text.push_str(&format!("; {more}"));
         }
-        Self { state: Some(db.code().code().to_owned()), text }
+        Self { sqlstate: Some(db.code().code().to_owned()), text }
     }
 }
 
 #[async_trait]
 impl AsyncDB for Connection {
-    type Error = Failure;
+    type Error = ServerError;
     type ColumnType = DefaultColumnType;
 
-    async fn run(&mut self, sql: &str) -> Result<DBOutput<Self::ColumnType>, Failure> {
+    async fn run(&mut self, sql: &str) -> Result<DBOutput<Self::ColumnType>, ServerError> {
         let client = self.client.as_ref().expect("the connection is open");
         let (mut rows, mut width, mut complete) = (Vec::new(), None, 0);
         for message in client.simple_query(sql).await? {
@@ -94,7 +94,7 @@ impl AsyncDB for Connection {
         tokio::time::sleep(duration).await;
     }
 
-    fn error_sql_state(error: &Failure) -> Option<String> {
-        error.state.clone()
+    fn error_sql_state(error: &ServerError) -> Option<String> {
+        error.sqlstate.clone()
     }
 }

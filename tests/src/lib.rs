@@ -3,25 +3,25 @@
 //! Start reading at [`Server::start`].
 
 pub mod grammar;
+mod memory_sampler;
 mod ports;
 pub mod postgres;
 pub mod raw;
-mod watch;
 
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant, SystemTime};
 
+pub use memory_sampler::MemorySampler;
 pub use ports::free_port;
 use tokio_postgres::{Client, NoTls};
-pub use watch::Watch;
 
 /// The longest time that a server may take to start before the test fails.
-const START_MAX: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The longest time that [`until`] waits.
-const UNTIL_MAX: Duration = Duration::from_secs(60);
+/// The longest time that [`wait_for`] waits.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A failed test shows this much of the end of each server's log.
 const LOG_SHOWN_BYTES_MAX: usize = 16 << 10;
@@ -49,7 +49,7 @@ pub struct Options {
     /// The port for other dnodes, which must stay the same across restarts in a cluster. `None` picks a free one.
     pub rpc_port: Option<u16>,
     /// Whether stdout and stderr are broken pipes, without a reader.
-    pub unheard: bool,
+    pub broken_pipes: bool,
     /// Another build of the server. `None` uses the one next to the test binary.
     pub binary: Option<PathBuf>,
 }
@@ -110,7 +110,7 @@ pub fn binary() -> PathBuf {
     for room in
         ["archive/src", "server/src", "sql/src", "sql/syntax/src", "cluster/src", "storage/src", "storage/model/src"]
     {
-        if let Some(newer) = changed_since(&root().join(room), built) {
+        if let Some(newer) = find_newer_source(&root().join(room), built) {
             panic!("{} is newer than the server's binary: add `--test cli`, which builds it", newer.display());
         }
     }
@@ -119,12 +119,12 @@ pub fn binary() -> PathBuf {
 
 /// Returns a source file that was modified after `built`, if there is one. Test files are ignored, because they are not
 /// part of the binary.
-fn changed_since(folder: &Path, built: SystemTime) -> Option<PathBuf> {
+fn find_newer_source(folder: &Path, built: SystemTime) -> Option<PathBuf> {
     std::fs::read_dir(folder).ok()?.flatten().find_map(|entry| {
         let path = entry.path();
         let test = path.file_name().and_then(|name| name.to_str()).is_some_and(|name| name.starts_with("test"));
         if path.is_dir() {
-            return if test { None } else { changed_since(&path, built) };
+            return if test { None } else { find_newer_source(&path, built) };
         }
         let source = path.extension().is_some_and(|extension| extension == "rs");
         let changed = entry.metadata().and_then(|file| file.modified()).is_ok_and(|changed| changed > built);
@@ -148,7 +148,11 @@ impl Server {
             if server.try_connect("postgres").await.is_ok() {
                 return server;
             }
-            assert!(start.elapsed() < START_MAX, "the server is not ready after {START_MAX:?}:\n{}", server.log());
+            assert!(
+                start.elapsed() < START_TIMEOUT,
+                "the server is not ready after {START_TIMEOUT:?}:\n{}",
+                server.log()
+            );
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
@@ -171,7 +175,7 @@ impl Server {
             .args(["--http-listen", &format!("127.0.0.1:{http_port}")])
             .args(options.settings.iter().flat_map(|setting| ["--set", setting]))
             .envs(options.environment.iter().map(|(name, value)| (name, value)));
-        Self::run(command, data, (port, http_port), options.unheard)
+        Self::spawn_command(command, data, (port, http_port), options.broken_pipes)
     }
 
     /// Starts an arbitrator that dnodes reach at `port`, without waiting for it. It accepts no clients.
@@ -180,10 +184,10 @@ impl Server {
     ///
     /// If the process cannot be spawned.
     #[must_use]
-    pub fn arbitrator(data: &Path, port: u16) -> Self {
+    pub fn spawn_arbitrator(data: &Path, port: u16) -> Self {
         let mut command = Command::new(binary());
         command.args(["arbitrator", "-p", &port.to_string(), "--data-dir"]).arg(data);
-        Self::run(command, data, (0, 0), false)
+        Self::spawn_command(command, data, (0, 0), false)
     }
 
     /// Starts `marigraph proxy` with these flags on a free port, and waits until it listens.
@@ -191,22 +195,22 @@ impl Server {
     /// # Panics
     ///
     /// If it does not start. The message includes its log.
-    pub async fn proxy(flags: &[&str]) -> Self {
+    pub async fn start_proxy(flags: &[&str]) -> Self {
         let (port, mut command, start) = (free_port(), Command::new(binary()), Instant::now());
         command.args(["proxy", "--listen", &format!("127.0.0.1:{port}")]).args(flags).env_remove("PGPASSFILE");
-        let mut proxy = Self::run(command, Path::new(""), (port, 0), false);
+        let mut proxy = Self::spawn_command(command, Path::new(""), (port, 0), false);
         while std::net::TcpStream::connect(("127.0.0.1", port)).is_err() {
             let ended = proxy.child.try_wait().expect("a child can be waited for");
-            assert!(ended.is_none() && start.elapsed() < START_MAX, "the proxy does not listen:\n{}", proxy.log());
+            assert!(ended.is_none() && start.elapsed() < START_TIMEOUT, "the proxy does not listen:\n{}", proxy.log());
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         proxy
     }
 
-    fn run(mut command: Command, data: &Path, (port, http_port): (u16, u16), unheard: bool) -> Self {
+    fn spawn_command(mut command: Command, data: &Path, (port, http_port): (u16, u16), unheard: bool) -> Self {
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
         if unheard {
-            command.stdout(without_reader()).stderr(without_reader());
+            command.stdout(broken_pipe()).stderr(broken_pipe());
         }
         let mut child = command.spawn().expect("the server's binary can be run");
         let log = std::sync::Arc::new(std::sync::Mutex::new(String::new()));
@@ -313,8 +317,8 @@ impl Server {
     ///
     /// If the process has exited.
     #[must_use]
-    pub fn memory(&self) -> u64 {
-        watch::status(self.pid(), "VmRSS:").expect("the server runs")
+    pub fn resident_bytes(&self) -> u64 {
+        memory_sampler::read_proc_status(self.pid(), "VmRSS:").expect("the server runs")
     }
 }
 
@@ -324,7 +328,7 @@ impl Server {
 ///
 /// If no pipe can be created.
 #[must_use]
-pub fn without_reader() -> Stdio {
+pub fn broken_pipe() -> Stdio {
     let (_, writer) = std::io::pipe().expect("a pipe can be made");
     writer.into()
 }
@@ -362,14 +366,14 @@ pub async fn column(client: &Client, sql: &str) -> Vec<String> {
 /// # Panics
 ///
 /// If the query fails, or still returns something else after a minute.
-pub async fn until(client: &Client, sql: &str, wanted: impl ToString) {
+pub async fn wait_for(client: &Client, sql: &str, wanted: impl ToString) {
     let (start, wanted) = (Instant::now(), [wanted.to_string()]);
     loop {
         let found = column(client, sql).await;
         if found == wanted {
             return;
         }
-        assert!(start.elapsed() < UNTIL_MAX, "{sql} gives {found:?}, not {wanted:?}");
+        assert!(start.elapsed() < WAIT_TIMEOUT, "{sql} gives {found:?}, not {wanted:?}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }

@@ -15,7 +15,7 @@ use tokio::net::TcpSocket;
 const PORTS: Range<u16> = 10_000..32_000;
 
 /// The number of ports that are claimed at a time.
-const BLOCK: u16 = 100;
+const BLOCK_SIZE: u16 = 100;
 
 /// Returns a free port that no other caller will get.
 ///
@@ -24,35 +24,35 @@ const BLOCK: u16 = 100;
 /// If the machine has no free port.
 #[must_use]
 pub fn free_port() -> u16 {
-    static OWN: Mutex<Ports> = Mutex::new(Ports::new());
+    static OWN: Mutex<PortAllocator> = Mutex::new(PortAllocator::new());
     OWN.lock().expect("nobody panics with the ports").next().expect("there is a free port")
 }
 
 /// An iterator over free ports, which claims further blocks as needed.
-struct Ports {
+struct PortAllocator {
     claims: Vec<UdpSocket>,
     /// The unused ports of the newest block.
-    left: Range<u16>,
+    unused: Range<u16>,
 }
 
-impl Ports {
+impl PortAllocator {
     const fn new() -> Self {
-        Self { claims: Vec::new(), left: 0..0 }
+        Self { claims: Vec::new(), unused: 0..0 }
     }
 }
 
-impl Iterator for Ports {
+impl Iterator for PortAllocator {
     type Item = u16;
 
     fn next(&mut self) -> Option<u16> {
         loop {
-            if let Some(port) = self.left.find(|port| is_free(*port)) {
+            if let Some(port) = self.unused.find(|port| is_free(*port)) {
                 return Some(port);
             }
             let claim = |first| Some((first, UdpSocket::bind((Ipv4Addr::LOCALHOST, first)).ok()?));
-            let (first, claim) = PORTS.step_by(BLOCK.into()).find_map(claim)?;
+            let (first, claim) = PORTS.step_by(BLOCK_SIZE.into()).find_map(claim)?;
             self.claims.push(claim);
-            self.left = first..first + BLOCK;
+            self.unused = first..first + BLOCK_SIZE;
         }
     }
 }
@@ -76,8 +76,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_port_is_given_twice_though_nobody_listens_yet() {
-        let (mut one, mut other) = (Ports::new(), Ports::new());
+    fn unbound_ports_are_not_allocated_twice() {
+        let (mut one, mut other) = (PortAllocator::new(), PortAllocator::new());
         let mut all: Vec<u16> = one.by_ref().zip(&mut other).take(1000).flat_map(<[u16; 2]>::from).collect();
         let script = "from three_dnodes import PORTS\nfor _ in range(1000): print(next(PORTS))";
         let mut python = Command::new(crate::root().join("target/venv/bin/python3"));
@@ -88,11 +88,11 @@ mod tests {
     }
 
     #[test]
-    fn a_port_that_a_stranger_listens_on_is_left_out() {
-        let mut ports = Ports::new();
+    fn port_in_use_is_skipped() {
+        let mut ports = PortAllocator::new();
         let taken = ports.next().expect("there is one");
         let _stranger = TcpListener::bind((Ipv4Addr::LOCALHOST, taken)).expect("it is free");
-        ports.left.start = taken;
+        ports.unused.start = taken;
         assert_ne!(ports.next(), Some(taken));
     }
 }

@@ -17,7 +17,7 @@ pub struct Postgres {
 }
 
 /// Finds `initdb` or `postgres`, which Debian does not put on the PATH.
-fn program(name: &str) -> PathBuf {
+fn find_program(name: &str) -> PathBuf {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let debian = ["/usr/lib/postgresql/15/bin"].map(PathBuf::from);
     let found = std::env::split_paths(&path).chain(debian).map(|folder| folder.join(name)).find(|file| file.is_file());
@@ -54,7 +54,7 @@ impl Postgres {
             assert!(status.expect("chown can be run").success());
         }
         let data = folder.join("data");
-        let made = as_postgres(&program("initdb"))
+        let made = as_postgres(&find_program("initdb"))
             .args(["-A", "trust", "-U", "root", "--no-sync", "-E", "UTF8", "--locale=C", "-D"])
             .arg(&data)
             .current_dir(&folder)
@@ -62,7 +62,7 @@ impl Postgres {
             .expect("initdb can be run");
         assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
         let port = free_port();
-        let child = as_postgres(&program("postgres"))
+        let child = as_postgres(&find_program("postgres"))
             .arg("-D")
             .arg(&data)
             .args(["-h", "127.0.0.1", "-p", &port.to_string(), "-c", "timezone=UTC", "-k"])

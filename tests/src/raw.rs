@@ -1,19 +1,19 @@
 //! A raw PostgreSQL protocol client, for testing what drivers hide. It sends hand-built messages and returns each
 //! response as one line of text.
 //!
-//! Start reading at [`Raw::query`].
+//! Start reading at [`RawClient::query`].
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
 /// A connection that sends hand-built protocol messages.
-pub struct Raw {
+pub struct RawClient {
     stream: TcpStream,
 }
 
 /// The longest time to wait for a response.
-const ANSWER_MAX: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Builds a protocol message from its type and body.
 #[must_use]
@@ -24,20 +24,20 @@ pub fn message(kind: u8, body: &[u8]) -> Vec<u8> {
     bytes
 }
 
-fn text(text: &str) -> Vec<u8> {
+fn encode_cstring(text: &str) -> Vec<u8> {
     [text.as_bytes(), &[0]].concat()
 }
 
 /// Builds a Query message.
 #[must_use]
 pub fn query(sql: &str) -> Vec<u8> {
-    message(b'Q', &text(sql))
+    message(b'Q', &encode_cstring(sql))
 }
 
 /// Builds a Parse message with these parameter types.
 #[must_use]
 pub fn parse(name: &str, sql: &str, types: &[u32]) -> Vec<u8> {
-    let mut body = [text(name), text(sql)].concat();
+    let mut body = [encode_cstring(name), encode_cstring(sql)].concat();
     body.extend((types.len() as u16).to_be_bytes());
     types.iter().for_each(|oid| body.extend(oid.to_be_bytes()));
     message(b'P', &body)
@@ -46,7 +46,7 @@ pub fn parse(name: &str, sql: &str, types: &[u32]) -> Vec<u8> {
 /// Builds a Bind message with text parameters.
 #[must_use]
 pub fn bind(portal: &str, statement: &str, values: &[&str]) -> Vec<u8> {
-    let mut body = [text(portal), text(statement), vec![0, 0]].concat();
+    let mut body = [encode_cstring(portal), encode_cstring(statement), vec![0, 0]].concat();
     body.extend((values.len() as u16).to_be_bytes());
     for value in values {
         body.extend((value.len() as u32).to_be_bytes());
@@ -59,19 +59,19 @@ pub fn bind(portal: &str, statement: &str, values: &[&str]) -> Vec<u8> {
 /// Builds a Describe message for a statement (`S`) or portal (`P`).
 #[must_use]
 pub fn describe(kind: u8, name: &str) -> Vec<u8> {
-    message(b'D', &[vec![kind], text(name)].concat())
+    message(b'D', &[vec![kind], encode_cstring(name)].concat())
 }
 
 /// Builds an Execute message. A `limit` of 0 means no limit.
 #[must_use]
 pub fn execute(portal: &str, limit: u32) -> Vec<u8> {
-    message(b'E', &[text(portal), limit.to_be_bytes().to_vec()].concat())
+    message(b'E', &[encode_cstring(portal), limit.to_be_bytes().to_vec()].concat())
 }
 
 /// Builds a Close message for a statement (`S`) or portal (`P`).
 #[must_use]
 pub fn close(kind: u8, name: &str) -> Vec<u8> {
-    message(b'C', &[vec![kind], text(name)].concat())
+    message(b'C', &[vec![kind], encode_cstring(name)].concat())
 }
 
 /// Builds Parse, Bind and Execute for an unnamed statement without parameters.
@@ -86,7 +86,7 @@ pub fn sync() -> Vec<u8> {
     message(b'S', &[])
 }
 
-impl Raw {
+impl RawClient {
     /// Logs in as root without a password.
     ///
     /// # Panics
@@ -105,12 +105,12 @@ impl Raw {
     #[must_use]
     pub fn connect_as(port: u16, user: &str, database: &str) -> Self {
         let stream = TcpStream::connect(("127.0.0.1", port)).expect("the server listens");
-        stream.set_read_timeout(Some(ANSWER_MAX)).expect("a time can be set");
+        stream.set_read_timeout(Some(RESPONSE_TIMEOUT)).expect("a time can be set");
         let mut raw = Self { stream };
-        let parameters = ["user", user, "database", database].map(text).concat();
+        let parameters = ["user", user, "database", database].map(encode_cstring).concat();
         let body = [&196_608_u32.to_be_bytes()[..], &parameters, &[0]].concat();
         raw.send(&[&(body.len() as u32 + 4).to_be_bytes()[..], &body].concat());
-        raw.until_ready();
+        raw.read_until_ready();
         raw
     }
 
@@ -124,14 +124,14 @@ impl Raw {
     }
 
     /// Sends bytes and returns the responses up to ReadyForQuery, or up to the end of the connection.
-    pub fn ask(&mut self, bytes: &[u8]) -> Vec<String> {
+    pub fn exchange(&mut self, bytes: &[u8]) -> Vec<String> {
         self.send(bytes);
-        self.until_ready()
+        self.read_until_ready()
     }
 
     /// Runs a query with the simple protocol and returns the responses.
     pub fn query(&mut self, sql: &str) -> Vec<String> {
-        self.ask(&query(sql))
+        self.exchange(&query(sql))
     }
 
     /// Returns the responses up to ReadyForQuery. If the connection closes first, the last one is `end`.
@@ -139,14 +139,14 @@ impl Raw {
     /// # Panics
     ///
     /// If no response arrives in time.
-    pub fn until_ready(&mut self) -> Vec<String> {
+    pub fn read_until_ready(&mut self) -> Vec<String> {
         let mut answers = Vec::new();
         loop {
-            let Some((kind, body)) = self.answer() else {
+            let Some((kind, body)) = self.read_message() else {
                 answers.push("end".to_owned());
                 return answers;
             };
-            let (shown, ready) = (shown(kind, &body), kind == b'Z');
+            let (shown, ready) = (format_response(kind, &body), kind == b'Z');
             answers.extend(shown);
             if ready {
                 return answers;
@@ -159,16 +159,16 @@ impl Raw {
     /// # Panics
     ///
     /// If no response arrives in time.
-    pub fn next_answer(&mut self) -> Option<String> {
-        self.answer().and_then(|(kind, body)| shown(kind, &body))
+    pub fn next_response(&mut self) -> Option<String> {
+        self.read_message().and_then(|(kind, body)| format_response(kind, &body))
     }
 
-    fn answer(&mut self) -> Option<(u8, Vec<u8>)> {
+    fn read_message(&mut self) -> Option<(u8, Vec<u8>)> {
         let mut head = [0; 5];
         match self.stream.read_exact(&mut head) {
             Ok(()) => {}
             Err(fault) if matches!(fault.kind(), std::io::ErrorKind::WouldBlock | std::io::ErrorKind::TimedOut) => {
-                panic!("no answer after {ANSWER_MAX:?}")
+                panic!("no answer after {RESPONSE_TIMEOUT:?}")
             }
             Err(_) => return None,
         }
@@ -180,29 +180,29 @@ impl Raw {
 }
 
 /// Splits a message body into its NUL-terminated strings.
-fn texts(body: &[u8]) -> Vec<String> {
+fn split_cstrings(body: &[u8]) -> Vec<String> {
     body.split(|byte| *byte == 0).map(|text| String::from_utf8_lossy(text).into_owned()).collect()
 }
 
-fn number(bytes: &[u8]) -> usize {
+fn decode_number(bytes: &[u8]) -> usize {
     bytes.iter().fold(0, |number, byte| number << 8 | usize::from(*byte))
 }
 
 /// Formats a response as one line, omitting what differs between any two servers.
-fn shown(kind: u8, body: &[u8]) -> Option<String> {
+fn format_response(kind: u8, body: &[u8]) -> Option<String> {
     Some(match kind {
-        b'T' => format!("columns {}", columns(body)),
-        b'D' => format!("row {}", values(body)),
-        b'C' => format!("complete {}", texts(body)[0]),
+        b'T' => format!("columns {}", format_columns(body)),
+        b'D' => format!("row {}", format_values(body)),
+        b'C' => format!("complete {}", split_cstrings(body)[0]),
         b'E' | b'N' => {
-            let texts = texts(body);
+            let texts = split_cstrings(body);
             let field = |wanted: char| texts.iter().find_map(|text| text.strip_prefix(wanted)).unwrap_or_default();
             format!("{} {} {}", field('S').to_lowercase(), field('C'), field('M'))
         }
-        b'S' => format!("status {}={}", texts(body)[0], texts(body)[1]),
+        b'S' => format!("status {}={}", split_cstrings(body)[0], split_cstrings(body)[1]),
         b'Z' => format!("ready {}", char::from(body[0])),
         b't' => {
-            let oids = body[2..].chunks(4).map(|oid| number(oid).to_string());
+            let oids = body[2..].chunks(4).map(|oid| decode_number(oid).to_string());
             format!("parameters {}", oids.collect::<Vec<_>>().join(" "))
         }
         b'1' => "parsed".to_owned(),
@@ -221,18 +221,18 @@ fn shown(kind: u8, body: &[u8]) -> Option<String> {
     })
 }
 
-fn columns(body: &[u8]) -> String {
+fn format_columns(body: &[u8]) -> String {
     let mut rest = &body[2..];
     let mut columns = Vec::new();
     while let Some(end) = rest.iter().position(|byte| *byte == 0) {
         let (name, fixed) = (String::from_utf8_lossy(&rest[..end]).into_owned(), &rest[end + 1..]);
-        columns.push(format!("{name}:{}:{}", number(&fixed[6..10]), number(&fixed[16..18])));
+        columns.push(format!("{name}:{}:{}", decode_number(&fixed[6..10]), decode_number(&fixed[16..18])));
         rest = &fixed[18..];
     }
     columns.join(" ")
 }
 
-fn values(body: &[u8]) -> String {
+fn format_values(body: &[u8]) -> String {
     let mut rest = &body[2..];
     let mut values = Vec::new();
     while let Some(length) = rest.first_chunk::<4>() {

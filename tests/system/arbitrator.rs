@@ -4,17 +4,17 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use tests::{Options, Server, column, free_port, until};
+use tests::{Options, Server, column, free_port, wait_for};
 
 /// The timeout for every step of these tests.
-const LONGEST: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the roles of the database's vnodes, which show whether either of them can take over.
 const IN_SYNC: &str =
     "SELECT string_agg(status, ' ' ORDER BY status) FROM information_schema.ins_vnodes WHERE db_name = 'd'";
 
 /// A cluster of two dnodes and an arbitrator.
-struct Trio {
+struct ArbitratedCluster {
     dnodes: Vec<Server>,
     options: Vec<Options>,
     arbitrator: Server,
@@ -24,25 +24,25 @@ struct Trio {
     rows: usize,
 }
 
-impl Trio {
+impl ArbitratedCluster {
     async fn start() -> Self {
         let data = tempfile::tempdir().expect("a directory");
         let (port, first) = (free_port(), free_port());
         let named = Options::default().set(&format!("arbitrator=127.0.0.1:{port}")).set("leader_wait_ms=3000");
         let options = vec![named.clone().dnode(first, None), named.dnode(free_port(), Some(first))];
         // The arbitrator need not start last, and needs no addresses of the others.
-        let arbitrator = Server::arbitrator(&data.path().join("arbitrator"), port);
+        let arbitrator = Server::spawn_arbitrator(&data.path().join("arbitrator"), port);
         let mut trio = Self { dnodes: Vec::new(), options, arbitrator, port, data, rows: 0 };
         for at in 0..2 {
-            let server = trio.run(at).await;
+            let server = trio.start_dnode(at).await;
             trio.dnodes.push(server);
         }
         let client = trio.dnodes[0].connect("postgres").await;
         let ready =
             "SELECT string_agg(role, ' ' ORDER BY role) FROM information_schema.ins_dnodes WHERE status = 'ready'";
-        until(&client, ready, "any any arb").await;
+        wait_for(&client, ready, "any any arb").await;
         let voting = "SELECT count(*) FROM information_schema.ins_mnodes WHERE role IN ('leader', 'follower')";
-        until(&client, voting, "3").await;
+        wait_for(&client, voting, "3").await;
         let create = "CREATE DATABASE d REPLICA 2 VGROUPS 1; CREATE TABLE d.t (ts TIMESTAMP, n INT)";
         client.batch_execute(create).await.expect("created");
         trio
@@ -52,7 +52,7 @@ impl Trio {
         self.data.path().join(name)
     }
 
-    async fn run(&self, at: usize) -> Server {
+    async fn start_dnode(&self, at: usize) -> Server {
         Server::start(&self.directory(&at.to_string()), &self.options[at]).await
     }
 
@@ -63,20 +63,20 @@ impl Trio {
         while let Err(error) = client.batch_execute(&insert).await {
             let state = error.code().map(|code| code.code().to_owned());
             assert!(matches!(state.as_deref(), Some("57P03" | "40003")), "{error:?}");
-            assert!(begin.elapsed() < LONGEST, "{error:?}");
+            assert!(begin.elapsed() < TIMEOUT, "{error:?}");
         }
         self.rows += 1;
         begin.elapsed()
     }
 
     /// Asserts that all acknowledged rows are visible through a dnode.
-    async fn whole(&self, at: usize) {
+    async fn assert_all_rows(&self, at: usize) {
         let client = self.dnodes[at].connect("d").await;
         assert_eq!(column(&client, "SELECT count(*) FROM t").await, [self.rows.to_string()]);
     }
 
-    async fn in_sync(&self, at: usize) {
-        until(&self.dnodes[at].connect("d").await, IN_SYNC, "arb follower leader").await;
+    async fn wait_for_sync(&self, at: usize) {
+        wait_for(&self.dnodes[at].connect("d").await, IN_SYNC, "arb follower leader").await;
     }
 
     /// Returns the index of the dnode that leads the database's vgroup.
@@ -90,45 +90,45 @@ impl Trio {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_replicas_and_an_arbitrator_outlive_each_of_them() {
-    let mut trio = Trio::start().await;
+async fn two_replicas_with_arbitrator_survive_any_single_failure() {
+    let mut trio = ArbitratedCluster::start().await;
     trio.insert(0).await;
-    trio.in_sync(0).await;
+    trio.wait_for_sync(0).await;
 
     trio.arbitrator.kill();
     println!("the arbitrator fails: the next INSERT took {:?}", trio.insert(0).await);
-    trio.arbitrator = Server::arbitrator(&trio.directory("arbitrator"), trio.port);
-    trio.in_sync(1).await;
+    trio.arbitrator = Server::spawn_arbitrator(&trio.directory("arbitrator"), trio.port);
+    trio.wait_for_sync(1).await;
 
     let leader = trio.leader().await;
     for (who, what) in [(1 - leader, "the vnode that follows"), (leader, "the vnode that leads")] {
         let other = 1 - who;
         trio.dnodes[who].kill();
         println!("{what} fails after sync: the next INSERT took {:?}", trio.insert(other).await);
-        trio.whole(other).await;
+        trio.assert_all_rows(other).await;
         let (client, pair) = (trio.dnodes[other].connect("d").await, "FROM information_schema.ins_arbgroups");
-        until(&client, &format!("SELECT count(assigned_dnode) - sum(is_sync) {pair}"), 1).await;
-        trio.dnodes[who] = trio.run(who).await;
-        trio.in_sync(other).await;
-        trio.whole(who).await;
-        until(&client, &format!("SELECT sum(is_sync) - count(assigned_dnode) {pair}"), 1).await;
+        wait_for(&client, &format!("SELECT count(assigned_dnode) - sum(is_sync) {pair}"), 1).await;
+        trio.dnodes[who] = trio.start_dnode(who).await;
+        trio.wait_for_sync(other).await;
+        trio.assert_all_rows(who).await;
+        wait_for(&client, &format!("SELECT sum(is_sync) - count(assigned_dnode) {pair}"), 1).await;
     }
 
     // Both dnodes fail. The first one to return has all rows.
     trio.dnodes[0].kill();
     trio.dnodes[1].kill();
-    trio.dnodes[1] = trio.run(1).await;
+    trio.dnodes[1] = trio.start_dnode(1).await;
     println!("both fail after sync and one returns: the next INSERT took {:?}", trio.insert(1).await);
-    trio.whole(1).await;
-    trio.dnodes[0] = trio.run(0).await;
-    trio.in_sync(1).await;
+    trio.assert_all_rows(1).await;
+    trio.dnodes[0] = trio.start_dnode(0).await;
+    trio.wait_for_sync(1).await;
 
     // One dnode fails and a row is written. The other fails before the first has caught up, so the first must wait for
     // it.
     trio.dnodes[0].kill();
     trio.insert(1).await;
     trio.dnodes[1].kill();
-    trio.dnodes[0] = trio.run(0).await;
+    trio.dnodes[0] = trio.start_dnode(0).await;
     let client = trio.dnodes[0].connect("d").await;
     let asked = Instant::now();
     let refused = client.simple_query("SELECT count(*) FROM t").await.expect_err("a row is missing");
@@ -136,20 +136,20 @@ async fn two_replicas_and_an_arbitrator_outlive_each_of_them() {
     let message = refused.as_db_error().expect("said").message();
     println!("the vnode with newer rows fails before sync: after {:?} \"{message}\"", asked.elapsed());
     assert!(message.contains("is unreachable"), "{refused:?}");
-    trio.dnodes[1] = trio.run(1).await;
+    trio.dnodes[1] = trio.start_dnode(1).await;
     println!("it returns: the next INSERT took {:?}", trio.insert(0).await);
-    trio.whole(0).await;
-    trio.whole(1).await;
+    trio.assert_all_rows(0).await;
+    trio.assert_all_rows(1).await;
 
     // An arbitrator that has lost its votes is refused, and logs the reason.
     trio.arbitrator.kill();
     std::fs::remove_dir_all(trio.directory("arbitrator")).expect("wiped");
-    trio.arbitrator = Server::arbitrator(&trio.directory("arbitrator"), trio.port);
-    assert_eq!(trio.arbitrator.wait(LONGEST).await.code(), Some(2));
+    trio.arbitrator = Server::spawn_arbitrator(&trio.directory("arbitrator"), trio.port);
+    assert_eq!(trio.arbitrator.wait(TIMEOUT).await.code(), Some(2));
     // Its last log lines may arrive after it has exited.
     let begin = Instant::now();
     while !trio.arbitrator.log().contains("with a different data directory") {
-        assert!(begin.elapsed() < LONGEST, "{}", trio.arbitrator.log());
+        assert!(begin.elapsed() < TIMEOUT, "{}", trio.arbitrator.log());
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     trio.insert(1).await;

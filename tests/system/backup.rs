@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use tests::{Options, Server, column, root, sqlstate, until};
+use tests::{Options, Server, column, root, sqlstate, wait_for};
 use tokio_postgres::{Client, SimpleQueryMessage};
 
 const SCHEMA: &str = "
@@ -20,7 +20,7 @@ const SCHEMA: &str = "
     ALTER TABLE m DROP COLUMN b";
 
 /// Queries that return every row, every tag and every table.
-pub(crate) const ALL: [&str; 7] = [
+pub(crate) const DUMP_QUERIES: [&str; 7] = [
     "SELECT tbname, ts, i, f, t, n, u, d, x, late, site, kind FROM m ORDER BY 1, 2",
     "SELECT ts, v FROM normal ORDER BY 1",
     "SELECT id, name, \"Odd One\", at FROM plain ORDER BY 1",
@@ -31,7 +31,7 @@ pub(crate) const ALL: [&str; 7] = [
 ];
 
 /// Returns the rows of a statement, with `|` between their values.
-pub(crate) async fn lines(client: &Client, sql: &str) -> Vec<String> {
+pub(crate) async fn query_lines(client: &Client, sql: &str) -> Vec<String> {
     let line = |message: &SimpleQueryMessage| {
         let SimpleQueryMessage::Row(row) = message else { return None };
         Some((0..row.len()).map(|at| row.get(at).unwrap_or("NULL")).collect::<Vec<_>>().join("|"))
@@ -39,13 +39,13 @@ pub(crate) async fn lines(client: &Client, sql: &str) -> Vec<String> {
     client.simple_query(sql).await.unwrap_or_else(|error| panic!("{sql}: {error:?}")).iter().filter_map(line).collect()
 }
 
-/// Returns the results of all queries in [`ALL`].
-pub(crate) async fn state(client: &Client) -> Vec<String> {
-    lines(client, &ALL.join(";")).await
+/// Returns the results of all queries in [`DUMP_QUERIES`].
+pub(crate) async fn dump_database(client: &Client) -> Vec<String> {
+    query_lines(client, &DUMP_QUERIES.join(";")).await
 }
 
 /// Inserts 300 rows into each time series, starting at row number `from`, and 500 into the plain table.
-pub(crate) async fn fill(client: &Client, from: u32) {
+pub(crate) async fn insert_rows(client: &Client, from: u32) {
     for table in 0..8 {
         let row = |n: u32| {
             let (i, second) = (if n.is_multiple_of(7) { "NULL".to_owned() } else { n.to_string() }, n % 60);
@@ -78,13 +78,13 @@ pub(crate) async fn fill(client: &Client, from: u32) {
 }
 
 /// Creates and fills the database `d`, with flushed and unflushed rows and with deletes. Returns a connection to it.
-pub(crate) async fn filled(server: &Server) -> Client {
+pub(crate) async fn create_filled_database(server: &Server) -> Client {
     server.connect("postgres").await.batch_execute("CREATE DATABASE d VGROUPS 3 KEEP 36500").await.expect("made");
     let client = server.connect("d").await;
     client.batch_execute(SCHEMA).await.expect("a schema");
-    fill(&client, 0).await;
+    insert_rows(&client, 0).await;
     client.batch_execute("FLUSH DATABASE d").await.expect("flushed");
-    fill(&client, 300).await;
+    insert_rows(&client, 300).await;
     for sql in [
         "DELETE FROM m WHERE ts < '2024-03-01 10:02:00'",
         "DELETE FROM m3",
@@ -115,7 +115,7 @@ impl Site {
     }
 
     /// Writes an encryption key and returns the setting that refers to it.
-    pub(crate) fn key(&self) -> String {
+    pub(crate) fn write_key(&self) -> String {
         std::fs::write(self.path("key"), [7; 32]).expect("written");
         format!("backup_key_file={}", self.path("key").display())
     }
@@ -126,9 +126,9 @@ impl Site {
     }
 
     /// Enables the WAL archive of `d` and waits for its base backup.
-    async fn archive(&self, client: &Client) {
+    async fn enable_archive(&self, client: &Client) {
         run(client, &format!("ALTER DATABASE d WAL_ARCHIVE '{}' ARCHIVE_INTERVAL 1", self.url())).await;
-        shows(client, "SHOW WAL ARCHIVE", "|archiving|").await;
+        wait_for_row(client, "SHOW WAL ARCHIVE", "|archiving|").await;
     }
 }
 
@@ -137,9 +137,9 @@ pub(crate) async fn run(client: &Client, sql: &str) {
 }
 
 /// Waits until a statement returns a row that contains `wanted`.
-pub(crate) async fn shows(client: &Client, sql: &str, wanted: &str) {
+pub(crate) async fn wait_for_row(client: &Client, sql: &str, wanted: &str) {
     let begun = Instant::now();
-    while let rows = lines(client, sql).await
+    while let rows = query_lines(client, sql).await
         && !rows.iter().any(|row| row.contains(wanted))
     {
         assert!(begun.elapsed() < Duration::from_secs(60), "{sql} gives {rows:?}, without {wanted:?}");
@@ -156,7 +156,7 @@ pub(crate) async fn now(client: &Client) -> String {
 }
 
 /// Runs the command line tool against a server, and asserts its exit code and that its output contains `says`.
-pub(crate) fn command(server: &Server, words: &str, code: i32, says: &str) {
+pub(crate) fn assert_cli(server: &Server, words: &str, code: i32, says: &str) {
     let url = format!("postgresql://root@127.0.0.1:{}", server.port);
     let output =
         Command::new(tests::binary()).args(words.split(' ')).env("MARIGRAPH_URL", url).output().expect("it runs");
@@ -165,7 +165,7 @@ pub(crate) fn command(server: &Server, words: &str, code: i32, says: &str) {
 }
 
 /// Flips one bit in the largest file under a directory.
-pub(crate) fn damage(folder: &Path) {
+pub(crate) fn corrupt_largest_file(folder: &Path) {
     let (mut files, mut folders) = (Vec::new(), vec![folder.to_owned()]);
     while let Some(folder) = folders.pop() {
         for entry in std::fs::read_dir(folder).expect("it is there").flatten() {
@@ -179,55 +179,55 @@ pub(crate) fn damage(folder: &Path) {
     std::fs::write(largest, bytes).expect("written");
 }
 
-const IDLE: &str = "SELECT count(*) FROM information_schema.ins_transactions";
+const TRANSACTION_COUNT: &str = "SELECT count(*) FROM information_schema.ins_transactions";
 
 #[tokio::test]
-async fn a_database_comes_back_as_it_was_saved() {
+async fn restored_database_matches_backup() {
     let site = Site::new();
-    let server = site.start("one", &[&site.key(), "backup_age_max=1"]).await;
-    let client = filled(&server).await;
-    let saved = state(&client).await;
+    let server = site.start("one", &[&site.write_key(), "backup_age_max=1"]).await;
+    let client = create_filled_database(&server).await;
+    let saved = dump_database(&client).await;
     assert!(saved.len() > 4_000, "{}", saved.len());
-    shows(&client, "SHOW ALERTS", "database \"d\" has had no backup").await;
-    command(&server, "backup create -d d", 0, "were new");
+    wait_for_row(&client, "SHOW ALERTS", "database \"d\" has had no backup").await;
+    assert_cli(&server, "backup create -d d", 0, "were new");
     run(&client, "DELETE FROM m; DROP TABLE normal; CREATE USER u PASSWORD 'secret-1'").await;
-    command(&server, "backup restore -d d --as D\"2 --keep-days 40000", 0, "as of");
+    assert_cli(&server, "backup restore -d d --as D\"2 --keep-days 40000", 0, "as of");
     let beside = server.connect("D\"2").await;
-    assert_eq!(state(&beside).await, saved);
+    assert_eq!(dump_database(&beside).await, saved);
     assert_eq!(column(&client, "SELECT count(*) FROM m").await, ["0"], "the old one is as it was");
-    fill(&beside, 600).await;
+    insert_rows(&beside, 600).await;
     assert_eq!(
         column(&beside, "SELECT count(*) FROM plain WHERE id > 1000").await,
         ["500"],
         "no number is given twice"
     );
-    let later = state(&beside).await;
+    let later = dump_database(&beside).await;
     run(&client, "BACKUP CLUSTER TO ''").await;
     let first = column(&client, "SHOW BACKUPS").await.remove(0);
-    command(&server, &format!("backup verify {}", site.url()), 2, "is encrypted with key");
+    assert_cli(&server, &format!("backup verify {}", site.url()), 2, "is encrypted with key");
     drop(server);
 
-    let server = site.start("two", &[&site.key()]).await;
+    let server = site.start("two", &[&site.write_key()]).await;
     let client = server.connect("postgres").await;
     run(&client, &format!("RESTORE DATABASE d FROM '' WITH (BACKUP = '{first}', KEEP = 40000d, REPLICA = 1)")).await;
-    assert_eq!(state(&server.connect("d").await).await, saved);
+    assert_eq!(dump_database(&server.connect("d").await).await, saved);
     assert_eq!(sqlstate(&client, "RESTORE CLUSTER FROM ''").await, "42P04", "d is there");
     run(&client, "DROP DATABASE d; RESTORE CLUSTER FROM ''").await;
     assert_eq!(column(&client, "SHOW USERS").await, ["root", "u"]);
     drop(server);
     let server = site.start("two", &[]).await;
     let beside = server.connect("D\"2").await;
-    assert_eq!(state(&beside).await, later, "after kill -9");
+    assert_eq!(dump_database(&beside).await, later, "after kill -9");
     run(&beside, "COMPACT DATABASE \"D\"\"2\"").await;
-    assert_eq!(state(&beside).await, later, "after merges");
+    assert_eq!(dump_database(&beside).await, later, "after merges");
     assert_eq!(sqlstate(&beside, "RESTORE DATABASE d FROM '' AS e").await, "55000", "without the key");
 }
 
 #[tokio::test]
-async fn what_cannot_be_saved_or_restored_is_said_and_leaves_nothing() {
+async fn failed_backup_or_restore_is_reported_and_cleaned_up() {
     let site = Site::new();
     let server = site.start("one", &[]).await;
-    let client = filled(&server).await;
+    let client = create_filled_database(&server).await;
     run(&client, "BACKUP DATABASE d TO ''; CREATE USER u CREATEDB").await;
     for (sql, expected) in [
         ("BACKUP DATABASE nosuch TO ''", "3D000"),
@@ -258,10 +258,10 @@ async fn what_cannot_be_saved_or_restored_is_said_and_leaves_nothing() {
     ] {
         assert_eq!(sqlstate(&other, sql).await, "42501", "{sql}");
     }
-    damage(&site.path("store/piece"));
-    command(&server, &format!("backup list {}", site.url()), 0, "  d\n");
-    command(&server, &format!("backup verify --read {}", site.url()), 1, "is damaged: ");
-    command(&server, "backup restore -d d --as e", 1, "The damage affects ");
+    corrupt_largest_file(&site.path("store/piece"));
+    assert_cli(&server, &format!("backup list {}", site.url()), 0, "  d\n");
+    assert_cli(&server, &format!("backup verify --read {}", site.url()), 1, "is damaged: ");
+    assert_cli(&server, "backup restore -d d --as e", 1, "The damage affects ");
     let begun = Instant::now();
     while std::fs::read_dir(site.path("one/vnode"))
         .expect("listed")
@@ -272,16 +272,16 @@ async fn what_cannot_be_saved_or_restored_is_said_and_leaves_nothing() {
         assert!(begun.elapsed() < Duration::from_secs(60), "files of the restore are left");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    command(&server, "backup restore -d d --as e --skip-damaged", 0, "skipped damaged data");
-    let (whole, rest) = (state(&client).await.len(), state(&server.connect("e").await).await.len());
+    assert_cli(&server, "backup restore -d d --as e --skip-damaged", 0, "skipped damaged data");
+    let (whole, rest) = (dump_database(&client).await.len(), dump_database(&server.connect("e").await).await.len());
     assert!(whole / 3 < rest && rest < whole, "{rest} of {whole}");
-    command(&server, "backup create -d d --full", 0, "were new");
-    command(&server, &format!("backup delete --keep 1 {}", site.url()), 0, "deleted ");
-    command(&server, &format!("backup verify --read {}", site.url()), 0, "damaged: 0");
+    assert_cli(&server, "backup create -d d --full", 0, "were new");
+    assert_cli(&server, &format!("backup delete --keep 1 {}", site.url()), 0, "deleted ");
+    assert_cli(&server, &format!("backup verify --read {}", site.url()), 0, "damaged: 0");
 }
 
 #[tokio::test]
-async fn updates_of_rows_that_are_left_out_go_with_them() {
+async fn skipping_damaged_rows_also_skips_their_updates() {
     let site = Site::new();
     let server = site.start("one", &[]).await;
     run(&server.connect("postgres").await, "CREATE DATABASE d VGROUPS 1").await;
@@ -296,62 +296,68 @@ async fn updates_of_rows_that_are_left_out_go_with_them() {
     ] {
         run(&client, sql).await;
     }
-    damage(&site.path("store/piece"));
+    corrupt_largest_file(&site.path("store/piece"));
     run(&client, "RESTORE DATABASE d FROM '' AS e WITH (DAMAGED = 'skip')").await;
-    assert_eq!(lines(&client, "SELECT * FROM e.p").await, ["2001|late|1"]);
+    assert_eq!(query_lines(&client, "SELECT * FROM e.p").await, ["2001|late|1"]);
 }
 
 #[tokio::test]
-async fn a_backup_is_watched_killed_and_outlives_its_server() {
+async fn backup_can_be_monitored_and_killed_and_survives_restart() {
     let site = Site::new();
     let server = site.start("one", &["backup_bytes_per_second=1"]).await;
-    let client = filled(&server).await;
+    let client = create_filled_database(&server).await;
     let begin = |other: Client| tokio::spawn(async move { other.batch_execute("BACKUP CLUSTER TO ''").await });
     let first = begin(server.connect("d").await);
-    until(&client, &format!("{IDLE} WHERE oper = 'backup' AND bytes_done > 0 AND bytes_done < bytes"), 1).await;
-    fill(&client, 600).await;
+    wait_for(
+        &client,
+        &format!("{TRANSACTION_COUNT} WHERE oper = 'backup' AND bytes_done > 0 AND bytes_done < bytes"),
+        1,
+    )
+    .await;
+    insert_rows(&client, 600).await;
     run(&client, &format!("KILL TRANSACTION {}", column(&client, "SHOW TRANSACTIONS").await[0])).await;
     assert_eq!(first.await.expect("it ends").expect_err("killed").code().map(|code| code.code()), Some("57014"));
-    let (saved, _second) = (state(&client).await, begin(server.connect("d").await));
-    until(&client, IDLE, 1).await;
+    let (saved, _second) = (dump_database(&client).await, begin(server.connect("d").await));
+    wait_for(&client, TRANSACTION_COUNT, 1).await;
     drop(server);
     let server = site.start("one", &[]).await;
     let client = server.connect("d").await;
-    shows(&client, "SHOW BACKUPS", "|complete").await;
+    wait_for_row(&client, "SHOW BACKUPS", "|complete").await;
     run(&client, "RESTORE DATABASE d FROM '' AS e").await;
-    assert_eq!(state(&server.connect("e").await).await, saved);
+    assert_eq!(dump_database(&server.connect("e").await).await, saved);
 }
 
 #[tokio::test]
-async fn a_standby_follows_refuses_writes_and_takes_over() {
+async fn standby_follows_rejects_writes_and_can_be_promoted() {
     let site = Site::new();
-    let (first, second) = (site.start("one", &[&site.key()]).await, site.start("two", &[&site.key()]).await);
-    let client = filled(&first).await;
+    let (first, second) =
+        (site.start("one", &[&site.write_key()]).await, site.start("two", &[&site.write_key()]).await);
+    let client = create_filled_database(&first).await;
     run(&client, "ALTER DATABASE d SET my.early = 1").await;
-    site.archive(&client).await;
+    site.enable_archive(&client).await;
     run(&client, &format!("CREATE DATABASE short VGROUPS 1 WAL_ARCHIVE '{}'", site.url())).await;
-    until(&client, IDLE, 0).await;
-    command(&second, "backup restore --follow", 0, "database \"d\" as of");
+    wait_for(&client, TRANSACTION_COUNT, 0).await;
+    assert_cli(&second, "backup restore --follow", 0, "database \"d\" as of");
     let standby = second.connect("d").await;
     let flags = "SELECT pg_is_in_recovery(), current_setting('in_hot_standby'), current_setting('default_transaction_read_only')";
-    assert_eq!(lines(&standby, flags).await, ["t|on|on"]);
+    assert_eq!(query_lines(&standby, flags).await, ["t|on|on"]);
     for sql in
         ["INSERT INTO normal VALUES (now, 1)", "SET transaction_read_only = off; DROP TABLE normal", "SPLIT VGROUP 3"]
     {
         assert_eq!(sqlstate(&standby, sql).await, "25006", "{sql}");
     }
     run(&client, "DROP DATABASE short; CREATE USER u; SPLIT VGROUP 3").await;
-    until(&standby, "SELECT count(*) FROM information_schema.ins_vgroups WHERE db_name <> 'postgres'", 4).await;
-    until(&standby, "SELECT vgroups FROM information_schema.ins_databases WHERE name = 'd'", 4).await;
-    fill(&client, 600).await;
+    wait_for(&standby, "SELECT count(*) FROM information_schema.ins_vgroups WHERE db_name <> 'postgres'", 4).await;
+    wait_for(&standby, "SELECT vgroups FROM information_schema.ins_databases WHERE name = 'd'", 4).await;
+    insert_rows(&client, 600).await;
     run(&client, "ALTER TABLE normal ADD COLUMN w INT; DROP TABLE m1; CREATE TABLE last AS SELECT 1 AS one").await;
     run(&client, "ALTER USER u SET dialect = tdengine; ALTER TABLE normal TTL 9; ALTER TABLE m2 TTL 8").await;
-    let expected = state(&client).await;
+    let expected = dump_database(&client).await;
     run(&client, "ALTER DATABASE d WAL_ARCHIVE ''").await;
     drop(first);
-    command(&second, "standby promote", 0, "database \"d\" as of");
-    assert_eq!(lines(&standby, flags).await, ["f|off|off"]);
-    assert_eq!(state(&standby).await, expected);
+    assert_cli(&second, "standby promote", 0, "database \"d\" as of");
+    assert_eq!(query_lines(&standby, flags).await, ["f|off|off"]);
+    assert_eq!(dump_database(&standby).await, expected);
     assert_eq!(column(&standby, "SHOW USERS").await, ["root", "u"]);
     assert_eq!(
         column(&standby, "SELECT ttl FROM information_schema.ins_tables WHERE ttl > 0 ORDER BY 1").await,
@@ -361,17 +367,17 @@ async fn a_standby_follows_refuses_writes_and_takes_over() {
         column(&standby, "SELECT setconfig FROM pg_db_role_setting ORDER BY setrole").await,
         ["{my.early=1}", "{dialect=tdengine}"]
     );
-    fill(&standby, 900).await;
+    insert_rows(&standby, 900).await;
     run(&standby, "CREATE TABLE new AS SELECT one + 1 AS two FROM last").await;
     assert_eq!(column(&standby, "SELECT * FROM new").await, ["2"]);
 }
 
 #[tokio::test]
-async fn a_store_that_is_away_costs_no_write_and_at_worst_a_gap() {
+async fn store_outage_fails_no_write_and_at_worst_leaves_gap() {
     let site = Site::new();
     let server = site.start("one", &["archive_log_bytes=1"]).await;
-    let client = filled(&server).await;
-    site.archive(&client).await;
+    let client = create_filled_database(&server).await;
+    site.enable_archive(&client).await;
     // Replace the object store's directory by a file.
     drop(server);
     std::fs::rename(site.path("store"), site.path("away"))
@@ -379,9 +385,9 @@ async fn a_store_that_is_away_costs_no_write_and_at_worst_a_gap() {
         .expect("moved");
     let server = site.start("one", &["archive_log_bytes=1"]).await;
     let client = server.connect("d").await;
-    fill(&client, 600).await;
+    insert_rows(&client, 600).await;
     let lost = now(&client).await;
-    shows(&client, "SHOW ALERTS", "the WAL archive of \"d\" is failing").await;
+    wait_for_row(&client, "SHOW ALERTS", "the WAL archive of \"d\" is failing").await;
     assert_eq!(sqlstate(&client, "DROP DATABASE d").await, "55000");
     let begun = Instant::now();
     while !server.log().contains("WAL retention limit reached") {
@@ -394,22 +400,22 @@ async fn a_store_that_is_away_costs_no_write_and_at_worst_a_gap() {
         .expect("moved");
     let server = site.start("one", &[]).await;
     let client = server.connect("d").await;
-    shows(&client, "SHOW WAL ARCHIVE", "was purged before it was archived").await;
-    shows(&client, "SHOW WAL ARCHIVE", "|archiving|").await;
+    wait_for_row(&client, "SHOW WAL ARCHIVE", "was purged before it was archived").await;
+    wait_for_row(&client, "SHOW WAL ARCHIVE", "|archiving|").await;
     assert_eq!(sqlstate(&client, &format!("RESTORE DATABASE d FROM '' AS e TO TIMESTAMP '{lost}'")).await, "22023");
-    fill(&client, 900).await;
+    insert_rows(&client, 900).await;
     run(&client, "RESTORE DATABASE d FROM '' AS e").await;
-    assert_eq!(state(&server.connect("e").await).await, state(&client).await);
-    damage(&site.path("store/log"));
-    command(&server, "backup restore -d d --as f", 1, "The damage affects the writes to vgroup");
-    command(&server, "backup restore -d d --as f --skip-damaged", 0, "object store: the writes to vgroup");
+    assert_eq!(dump_database(&server.connect("e").await).await, dump_database(&client).await);
+    corrupt_largest_file(&site.path("store/log"));
+    assert_cli(&server, "backup restore -d d --as f", 1, "The damage affects the writes to vgroup");
+    assert_cli(&server, "backup restore -d d --as f --skip-damaged", 0, "object store: the writes to vgroup");
 }
 
 #[tokio::test]
-async fn a_copy_of_a_cluster_is_kept_out_of_its_archive() {
+async fn cloned_cluster_is_fenced_from_archive() {
     let site = Site::new();
     let mut server = site.start("one", &[]).await;
-    site.archive(&filled(&server).await).await;
+    site.enable_archive(&create_filled_database(&server).await).await;
     server.stop().await;
     assert!(
         Command::new("cp").arg("-a").args([site.path("one"), site.path("copy")]).status().expect("it runs").success()
@@ -421,22 +427,22 @@ async fn a_copy_of_a_cluster_is_kept_out_of_its_archive() {
     let copy = site.start("copy", &[]).await;
     let other = copy.connect("d").await;
     run(&other, "DELETE FROM m2").await;
-    shows(&other, "SHOW WAL ARCHIVE", "a copy of this cluster").await;
+    wait_for_row(&other, "SHOW WAL ARCHIVE", "a copy of this cluster").await;
     run(&client, "RESTORE DATABASE d FROM '' AS f").await;
-    assert_eq!(state(&server.connect("f").await).await, state(&client).await);
+    assert_eq!(dump_database(&server.connect("f").await).await, dump_database(&client).await);
 }
 
 /// Restores a checked-in object store of format 1. Manifests and archive segments contain serialized catalog types, so
 /// any change to those types must keep this store readable.
 #[tokio::test]
-async fn a_store_of_the_first_format_is_restored() {
+async fn format_1_store_is_restored() {
     let site = Site::new();
     crate::released::unpack(&root().join("tests/data/store-1.tar.zst"), site.0.path());
-    let server = site.start("one", &[&site.key()]).await;
+    let server = site.start("one", &[&site.write_key()]).await;
     run(&server.connect("postgres").await, "RESTORE CLUSTER FROM ''").await;
     let client = server.connect("d").await;
     assert_eq!(
-        lines(&client, "SELECT tbname, k, v, w FROM m ORDER BY 1; TABLE names").await,
+        query_lines(&client, "SELECT tbname, k, v, w FROM m ORDER BY 1; TABLE names").await,
         ["a|1|1|NULL", "b|2|2|3", "1|x"]
     );
     assert_eq!(column(&client, "SHOW USERS").await, ["root", "u"]);

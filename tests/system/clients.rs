@@ -5,7 +5,7 @@ use std::process::Command;
 use futures::TryStreamExt;
 use tests::{Options, Server, root};
 
-async fn started() -> (tempfile::TempDir, Server) {
+async fn start_server() -> (tempfile::TempDir, Server) {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let server = Server::start(folder.path(), &Options::default()).await;
     let admin = server.connect("postgres").await;
@@ -15,7 +15,7 @@ async fn started() -> (tempfile::TempDir, Server) {
 
 #[tokio::test]
 async fn tokio_postgres_binds_and_reads_typed_values() {
-    let (_folder, server) = started().await;
+    let (_folder, server) = start_server().await;
     let mut client = server.connect("driven").await;
     client
         .batch_execute(
@@ -74,7 +74,7 @@ fn psql(server: &Server, database: &str, commands: &[&str]) -> String {
 
 #[tokio::test]
 async fn psql_describes_fetches_and_copies() {
-    let (_folder, server) = started().await;
+    let (_folder, server) = start_server().await;
     psql(&server, "driven", &["CREATE STABLE meters (ts TIMESTAMP, voltage INT) TAGS (place VARCHAR(16))"]);
     psql(
         &server,
@@ -96,8 +96,8 @@ async fn psql_describes_fetches_and_copies() {
 }
 
 #[tokio::test]
-async fn psycopg_works_with_its_usual_habits() {
-    let (_folder, server) = started().await;
+async fn typical_psycopg_usage_works() {
+    let (_folder, server) = start_server().await;
     let script = root().join("tests/system/psycopg_client.py");
     let python = root().join("target/venv/bin/python3");
     assert!(python.exists(), "{} is not there: `make test` makes it", python.display());

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use tests::{Options, Server, column, free_port, sqlstate, until};
+use tests::{Options, Server, column, free_port, sqlstate, wait_for};
 use tokio::task::JoinHandle;
 use tokio_postgres::{Client, NoTls};
 
@@ -15,7 +15,7 @@ const BATCH: u64 = 20;
 /// First timestamp, in milliseconds.
 const START_MS: u64 = 1_700_000_000_000;
 /// The timeout for every step of these tests.
-const LONGEST: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The servers of one cluster, each on its own ports.
 struct Cluster {
@@ -32,14 +32,14 @@ impl Cluster {
         let options: Vec<Options> = (0..dnodes).map(|at| Options::default().dnode(ports[at], first(at))).collect();
         let mut cluster = Self { servers: Vec::new(), options, data };
         for at in 0..dnodes {
-            let server = cluster.run(at).await;
+            let server = cluster.start_dnode(at).await;
             cluster.servers.push(server);
         }
         let client = cluster.servers[0].connect("postgres").await;
         let mnodes = if dnodes < 3 { 1 } else { 3 };
-        until(&client, "SELECT count(*) FROM information_schema.ins_dnodes WHERE status = 'ready'", dnodes).await;
+        wait_for(&client, "SELECT count(*) FROM information_schema.ins_dnodes WHERE status = 'ready'", dnodes).await;
         let voting = "SELECT count(*) FROM information_schema.ins_mnodes WHERE role IN ('leader', 'follower')";
-        until(&client, voting, mnodes).await;
+        wait_for(&client, voting, mnodes).await;
         cluster
     }
 
@@ -47,14 +47,14 @@ impl Cluster {
         self.data.path().join(at.to_string())
     }
 
-    async fn run(&self, at: usize) -> Server {
+    async fn start_dnode(&self, at: usize) -> Server {
         Server::start(Path::new(&self.directory(at)), &self.options[at]).await
     }
 }
 
 /// A writer's progress.
 #[derive(Default)]
-struct Written {
+struct WriterProgress {
     /// Rows acknowledged.
     rows: AtomicU64,
     /// Longest time between two acknowledgements, in milliseconds.
@@ -63,8 +63,8 @@ struct Written {
 
 /// Writes rows 0, 1, 2, … into table `w{writer}` through the server at `port`, retrying each batch until it is
 /// acknowledged. Retrying a batch with an unknown outcome is safe, because each row has its own key.
-fn writer(port: Arc<AtomicU64>, writer: usize, stop: Arc<AtomicBool>) -> (Arc<Written>, JoinHandle<()>) {
-    let written = Arc::new(Written::default());
+fn spawn_writer(port: Arc<AtomicU64>, writer: usize, stop: Arc<AtomicBool>) -> (Arc<WriterProgress>, JoinHandle<()>) {
+    let written = Arc::new(WriterProgress::default());
     let told = written.clone();
     let task = tokio::spawn(async move {
         let mut client: Option<Client> = None;
@@ -107,16 +107,16 @@ fn writer(port: Arc<AtomicU64>, writer: usize, stop: Arc<AtomicBool>) -> (Arc<Wr
 }
 
 /// The stop flag, the port that each writer uses, and the writers.
-type Writers = (Arc<AtomicBool>, Vec<Arc<AtomicU64>>, Vec<(Arc<Written>, JoinHandle<()>)>);
+type Writers = (Arc<AtomicBool>, Vec<Arc<AtomicU64>>, Vec<(Arc<WriterProgress>, JoinHandle<()>)>);
 
 /// Starts one writer for each of three dnodes, writing into the database `demo`.
-async fn write_everywhere(cluster: &Cluster, client: &Client) -> Writers {
+async fn spawn_writers(cluster: &Cluster, client: &Client) -> Writers {
     let super_table = "CREATE STABLE demo.writers (ts TIMESTAMP, serial BIGINT) TAGS (writer INT)";
     client.batch_execute(super_table).await.expect("created");
     let stop = Arc::new(AtomicBool::new(false));
     let ports: Vec<Arc<AtomicU64>> =
         cluster.servers.iter().map(|server| Arc::new(AtomicU64::new(u64::from(server.port)))).collect();
-    let writers: Vec<_> = (0..3).map(|at| writer(ports[at].clone(), at, stop.clone())).collect();
+    let writers: Vec<_> = (0..3).map(|at| spawn_writer(ports[at].clone(), at, stop.clone())).collect();
     (stop, ports, writers)
 }
 
@@ -125,7 +125,7 @@ async fn acknowledged_rows_survive_each_dnode_dying_and_hanging() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.servers[0].connect("postgres").await;
     client.batch_execute("CREATE DATABASE demo REPLICA 3 VGROUPS 2").await.expect("created");
-    let (stop, ports, writers) = write_everywhere(&cluster, &client).await;
+    let (stop, ports, writers) = spawn_writers(&cluster, &client).await;
     let progress = |at: usize| writers[at].0.rows.load(Ordering::Relaxed);
     for (away, port) in ports.iter().enumerate() {
         let others = [(away + 1) % 3, (away + 2) % 3];
@@ -133,21 +133,21 @@ async fn acknowledged_rows_survive_each_dnode_dying_and_hanging() {
             let before = others.map(progress);
             let start = Instant::now();
             while others.iter().zip(before).any(|(at, before)| progress(*at) < before + 5 * BATCH) {
-                assert!(start.elapsed() < LONGEST, "the others do not go on while dnode {} is {what}", away + 1);
+                assert!(start.elapsed() < TIMEOUT, "the others do not go on while dnode {} is {what}", away + 1);
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
         cluster.servers[away].kill();
         going_on("dead").await;
-        let server = cluster.run(away).await;
+        let server = cluster.start_dnode(away).await;
         port.store(u64::from(server.port), Ordering::Relaxed);
         cluster.servers[away] = server;
         let ready = cluster.servers[others[0]].connect("postgres").await;
-        until(&ready, "SELECT count(*) FROM information_schema.ins_dnodes WHERE status = 'ready'", 3).await;
+        wait_for(&ready, "SELECT count(*) FROM information_schema.ins_dnodes WHERE status = 'ready'", 3).await;
         cluster.servers[away].signal("STOP");
         going_on("hanging").await;
         cluster.servers[away].signal("CONT");
-        until(&ready, "SELECT count(*) FROM information_schema.ins_dnodes WHERE status = 'ready'", 3).await;
+        wait_for(&ready, "SELECT count(*) FROM information_schema.ins_dnodes WHERE status = 'ready'", 3).await;
     }
     stop.store(true, Ordering::Relaxed);
     let mut acknowledged = Vec::new();
@@ -175,7 +175,7 @@ async fn acknowledged_rows_survive_each_dnode_dying_and_hanging() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn any_dnode_takes_any_statement() {
+async fn any_dnode_serves_any_statement() {
     let cluster = Cluster::start(2).await;
     let (one, other) = (cluster.servers[0].connect("postgres").await, cluster.servers[1].connect("postgres").await);
     let refused = one.batch_execute("CREATE DATABASE d REPLICA 3").await.expect_err("two dnodes");
@@ -221,7 +221,7 @@ async fn any_dnode_takes_any_statement() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn statements_and_sessions_are_seen_and_ended_from_any_dnode() {
+async fn any_dnode_lists_and_kills_statements_and_sessions() {
     let cluster = Cluster::start(2).await;
     let (one, other) = (cluster.servers[0].connect("postgres").await, cluster.servers[1].connect("postgres").await);
     let long = "SELECT count(*) FROM generate_series(1, 1000000000) a, generate_series(1, 1000000) b";
@@ -234,7 +234,7 @@ async fn statements_and_sessions_are_seen_and_ended_from_any_dnode() {
         if let [id] = column(&one, &shown).await.as_slice() {
             break id.clone();
         }
-        assert!(start.elapsed() < LONGEST, "the query of the other dnode is not shown");
+        assert!(start.elapsed() < TIMEOUT, "the query of the other dnode is not shown");
         tokio::time::sleep(Duration::from_millis(20)).await;
     };
     assert!(query.starts_with("2:"), "{query}");
@@ -249,22 +249,23 @@ async fn statements_and_sessions_are_seen_and_ended_from_any_dnode() {
     let shown = format!("SELECT conn_id FROM performance_schema.perf_connections WHERE pid = {backend}");
     let id = &column(&one, &shown).await[0];
     one.batch_execute(&format!("KILL CONNECTION {id}")).await.expect("ended");
-    until(&other, &format!("SELECT count(*) FROM performance_schema.perf_connections WHERE pid = {backend}"), 0).await;
+    wait_for(&other, &format!("SELECT count(*) FROM performance_schema.perf_connections WHERE pid = {backend}"), 0)
+        .await;
     assert!(victim.simple_query("SELECT 1").await.is_err(), "the session is over");
 }
 
 /// Counts the running cluster transactions.
-const UNDER_WAY: &str = "SELECT count(*) FROM information_schema.ins_transactions";
+const TRANSACTION_COUNT: &str = "SELECT count(*) FROM information_schema.ins_transactions";
 
 /// Splits a vgroup of `demo`, and checks that concurrent queries never fail and never see fewer rows.
-async fn split(cluster: &Cluster, client: &Client) {
+async fn split_under_queries(cluster: &Cluster, client: &Client) {
     let vgroups = "SELECT vgroup_id FROM information_schema.ins_vgroups WHERE db_name = 'demo' ORDER BY 1";
     let before = column(client, vgroups).await;
     let reader = cluster.servers[0].connect("demo").await;
     let prepared = reader.prepare("SELECT count(*) FROM writers WHERE serial >= $1").await.expect("prepared");
     client.batch_execute(&format!("SPLIT VGROUP {}", before[0])).await.expect("begun");
     let (mut known, mut reads) = (0, 0);
-    while reads < 10 || column(client, UNDER_WAY).await != ["0"] {
+    while reads < 10 || column(client, TRANSACTION_COUNT).await != ["0"] {
         let told: i64 = column(&reader, "SELECT count(*) FROM writers").await[0].parse().expect("a count");
         let asked: i64 = reader.query_one(&prepared, &[&0_i64]).await.expect("it never fails").get(0);
         assert!(known <= told && told <= asked, "{known}, {told}, {asked} rows");
@@ -280,34 +281,34 @@ async fn replicas_move_while_rows_are_written_and_a_source_dies() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.servers[1].connect("postgres").await;
     client.batch_execute("CREATE DATABASE demo VGROUPS 3").await.expect("created");
-    let (stop, ports, writers) = write_everywhere(&cluster, &client).await;
+    let (stop, ports, writers) = spawn_writers(&cluster, &client).await;
     let stalls = || writers.iter().map(|(written, _)| written.stall_ms.swap(0, Ordering::Relaxed)).max();
 
     tokio::time::sleep(Duration::from_secs(1)).await;
     let start = Instant::now();
     client.batch_execute("ALTER DATABASE demo REPLICA 3").await.expect("begun");
-    until(&client, UNDER_WAY, 0).await;
+    wait_for(&client, TRANSACTION_COUNT, 0).await;
     println!("REPLICA 1 to 3: {:?}, longest stall {:?} ms", start.elapsed(), stalls());
 
-    split(&cluster, &client).await;
+    split_under_queries(&cluster, &client).await;
     println!("SPLIT VGROUP: longest stall {:?} ms", stalls());
 
     // A fourth dnode joins and receives its replicas, while one of the source dnodes crashes.
     let (port, first) = (free_port(), cluster.options[0].rpc_port.expect("a dnode"));
     cluster.options.push(Options::default().dnode(port, Some(first)));
-    let server = cluster.run(3).await;
+    let server = cluster.start_dnode(3).await;
     cluster.servers.push(server);
     let moving = Instant::now();
-    while column(&client, UNDER_WAY).await == ["0"] && moving.elapsed() < Duration::from_secs(5) {
+    while column(&client, TRANSACTION_COUNT).await == ["0"] && moving.elapsed() < Duration::from_secs(5) {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     cluster.servers[2].kill();
-    let server = cluster.run(2).await;
+    let server = cluster.start_dnode(2).await;
     ports[2].store(u64::from(server.port), Ordering::Relaxed);
     cluster.servers[2] = server;
     let carried = "SELECT count(*) FROM information_schema.ins_dnodes WHERE id = 4 AND vnodes >= 2";
-    until(&client, carried, 1).await;
-    until(&client, UNDER_WAY, 0).await;
+    wait_for(&client, carried, 1).await;
+    wait_for(&client, TRANSACTION_COUNT, 0).await;
     println!(
         "a fourth dnode was given its part and a source killed: {:?}, longest stall {:?} ms",
         moving.elapsed(),
@@ -318,10 +319,10 @@ async fn replicas_move_while_rows_are_written_and_a_source_dies() {
     ports[0].store(u64::from(cluster.servers[3].port), Ordering::Relaxed);
     let start = Instant::now();
     client.batch_execute("DROP DNODE 1").await.expect("begun");
-    until(&client, "SELECT count(*) FROM information_schema.ins_dnodes", 3).await;
-    until(&client, UNDER_WAY, 0).await;
+    wait_for(&client, "SELECT count(*) FROM information_schema.ins_dnodes", 3).await;
+    wait_for(&client, TRANSACTION_COUNT, 0).await;
     println!("DROP DNODE: {:?}, longest stall {:?} ms", start.elapsed(), stalls());
-    let ended = cluster.servers[0].wait(LONGEST).await;
+    let ended = cluster.servers[0].wait(TIMEOUT).await;
     assert_eq!(ended.code(), Some(2), "{}", cluster.servers[0].log());
     tokio::time::sleep(Duration::from_secs(2)).await;
     stop.store(true, Ordering::Relaxed);

@@ -19,7 +19,7 @@ async fn run(client: &Client, sql: &str) {
     client.batch_execute(sql).await.unwrap_or_else(|error| panic!("{sql}: {error:?}"));
 }
 
-async fn farm(folder: &tempfile::TempDir, options: &Options) -> (Server, Client) {
+async fn start_with_schema(folder: &tempfile::TempDir, options: &Options) -> (Server, Client) {
     let server = Server::start(&folder.path().join("data"), options).await;
     let root = server.connect("postgres").await;
     run(&root, "CREATE DATABASE farm VGROUPS 2; CREATE USER ida SYSINFO 0").await;
@@ -27,14 +27,14 @@ async fn farm(folder: &tempfile::TempDir, options: &Options) -> (Server, Client)
     (server, root)
 }
 
-async fn state(client: &Client) -> String {
+async fn dialect_settings(client: &Client) -> String {
     column(client, "SELECT current_setting('double_quotes') || ' ' || current_setting('division')").await.concat()
 }
 
 #[tokio::test]
-async fn the_connection_goes_before_the_user_and_the_user_before_the_database() {
+async fn setting_precedence_is_connection_then_user_then_database() {
     let folder = tempfile::tempdir().expect("a folder");
-    let (mut server, root) = farm(&folder, &Options::default()).await;
+    let (mut server, root) = start_with_schema(&folder, &Options::default()).await;
     run(&root, "ALTER DATABASE farm SET dialect TO tdengine; ALTER ROLE ida SET division = 'integer'").await;
     server.stop().await;
     let server = Server::start(&server.data, &Options::default()).await;
@@ -47,10 +47,10 @@ async fn the_connection_goes_before_the_user_and_the_user_before_the_database() 
         ("root", "-c standard_conforming_strings=on", "string double"),
     ] {
         let client = log_in(&server, user, options).await;
-        assert_eq!(state(&client).await, expected, "{user} {options}");
+        assert_eq!(dialect_settings(&client).await, expected, "{user} {options}");
         run(&client, "SET dialect = postgresql").await;
         run(&client, "DISCARD ALL").await;
-        assert_eq!(state(&client).await, expected, "{user} {options}");
+        assert_eq!(dialect_settings(&client).await, expected, "{user} {options}");
     }
     let root = server.connect("postgres").await;
     run(&root, "DROP USER ida; DROP DATABASE farm; CREATE USER ida").await;
@@ -58,22 +58,22 @@ async fn the_connection_goes_before_the_user_and_the_user_before_the_database() 
 }
 
 #[tokio::test]
-async fn a_restored_cluster_has_the_settings_of_the_users_that_it_adds() {
+async fn cluster_restore_includes_settings_of_added_users() {
     let folder = tempfile::tempdir().expect("a folder");
     let store = folder.path().join("store").display().to_string();
-    let (server, root) = farm(&folder, &Options::default().set(&format!("backup_dir={store}"))).await;
+    let (server, root) = start_with_schema(&folder, &Options::default().set(&format!("backup_dir={store}"))).await;
     run(&root, "ALTER USER ida SET dialect = tdengine; ALTER USER root SET dialect = tdengine").await;
     run(&root, &format!("BACKUP CLUSTER TO 'file://{store}' WITH (USERS = 'plain')")).await;
     run(&root, "USE postgres; DROP DATABASE farm; DROP USER ida; ALTER USER root RESET ALL").await;
     run(&root, &format!("RESTORE CLUSTER FROM 'file://{store}'")).await;
-    assert_eq!(state(&log_in(&server, "ida", "").await).await, "string double");
-    assert_eq!(state(&log_in(&server, "root", "").await).await, "identifier integer");
+    assert_eq!(dialect_settings(&log_in(&server, "ida", "").await).await, "string double");
+    assert_eq!(dialect_settings(&log_in(&server, "root", "").await).await, "identifier integer");
 }
 
 #[tokio::test]
-async fn users_set_their_own_and_see_the_cluster_only_with_sysinfo() {
+async fn users_change_own_settings_and_need_sysinfo_to_see_cluster() {
     let folder = tempfile::tempdir().expect("a folder");
-    let (server, root) = farm(&folder, &Options::default()).await;
+    let (server, root) = start_with_schema(&folder, &Options::default()).await;
     let ida = log_in(&server, "ida", "").await;
     run(&ida, "ALTER USER ida SET dialect = tdengine; ALTER ROLE CURRENT_USER RESET dialect; SHOW STABLES").await;
     let hidden = [
@@ -95,9 +95,9 @@ async fn users_set_their_own_and_see_the_cluster_only_with_sysinfo() {
 }
 
 #[tokio::test]
-async fn kept_plans_mix_up_neither_names_nor_strings() {
+async fn cached_plans_do_not_confuse_identifiers_and_strings() {
     let folder = tempfile::tempdir().expect("a folder");
-    let (server, root) = farm(&folder, &Options::default()).await;
+    let (server, root) = start_with_schema(&folder, &Options::default()).await;
     let children: Vec<_> = (0..3000).map(|n| format!("IF NOT EXISTS w{n} USING wells TAGS ({n}) TTL 5")).collect();
     run(&root, &format!("CREATE TABLE {}", children.join(" "))).await;
     assert_eq!(column(&root, "SELECT count(*) FROM information_schema.ins_tables WHERE ttl = 5").await, ["3000"]);

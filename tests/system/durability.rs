@@ -33,14 +33,14 @@ fn small_memtable() -> Options {
 /// A writer's progress: the rows that were acknowledged, and the rows that were sent, including a batch with an unknown
 /// outcome.
 #[derive(Default)]
-struct Heard {
+struct WriterProgress {
     acknowledged: u64,
     sent: u64,
 }
 
 /// Inserts consecutive rows for `writer` until the connection breaks. Each row of a writer has its own timestamp.
-async fn write_until_broken(client: Client, writer: u64, first: u64, stop: Arc<AtomicBool>) -> Heard {
-    let mut heard = Heard { acknowledged: first, sent: first };
+async fn write_until_broken(client: Client, writer: u64, first: u64, stop: Arc<AtomicBool>) -> WriterProgress {
+    let mut heard = WriterProgress { acknowledged: first, sent: first };
     while !stop.load(Ordering::Relaxed) {
         let rows: Vec<String> =
             (heard.acknowledged..heard.acknowledged + BATCH).map(|n| format!("({}, {n})", START_MS + n)).collect();
@@ -59,7 +59,7 @@ async fn write_until_broken(client: Client, writer: u64, first: u64, stop: Arc<A
 }
 
 /// Asserts that every acknowledged row exists, and no row that was never sent.
-async fn check(server: &Server, writer: u64, heard: &Heard) {
+async fn assert_rows(server: &Server, writer: u64, heard: &WriterProgress) {
     let client = server.connect("crash").await;
     let values = column(&client, &format!("SELECT n FROM writers WHERE id = {writer} ORDER BY ts")).await;
     let found: BTreeSet<u64> = values.iter().map(|n| n.parse().expect("n is a number")).collect();
@@ -74,7 +74,7 @@ async fn check(server: &Server, writer: u64, heard: &Heard) {
     assert!(found.last().is_none_or(|last| *last < heard.sent), "writer {writer}: a row is there that was never sent");
 }
 
-async fn create(server: &Server, policy: &str) {
+async fn create_database(server: &Server, policy: &str) {
     let admin = server.connect("postgres").await;
     let sql = format!("CREATE DATABASE crash {policy} KEEP 36500 VGROUPS 2");
     admin.batch_execute(&sql).await.expect("the database can be created");
@@ -86,7 +86,7 @@ async fn create(server: &Server, policy: &str) {
 }
 
 /// Resumes the writers and runs them until `end` has stopped the server.
-async fn load<F: AsyncFnOnce(&mut Server)>(server: &mut Server, heard: &mut [Heard], end: F) {
+async fn run_writers<F: AsyncFnOnce(&mut Server)>(server: &mut Server, heard: &mut [WriterProgress], end: F) {
     let stop = Arc::new(AtomicBool::new(false));
     let mut writers = Vec::new();
     for (writer, heard) in heard.iter().enumerate() {
@@ -98,26 +98,26 @@ async fn load<F: AsyncFnOnce(&mut Server)>(server: &mut Server, heard: &mut [Hea
     for (heard, writer) in heard.iter_mut().zip(writers) {
         let now = writer.await.expect("a writer does not panic");
         // A batch whose response was lost may have been stored. Sending it again just updates the same rows.
-        *heard = Heard { acknowledged: now.acknowledged, sent: now.sent.max(heard.sent) };
+        *heard = WriterProgress { acknowledged: now.acknowledged, sent: now.sent.max(heard.sent) };
     }
 }
 
-async fn kill_rounds(policy: &str, rounds: u32) {
+async fn run_kill_rounds(policy: &str, rounds: u32) {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let data = folder.path().join("data");
-    let mut heard: Vec<Heard> = (0..WRITERS).map(|_| Heard::default()).collect();
+    let mut heard: Vec<WriterProgress> = (0..WRITERS).map(|_| WriterProgress::default()).collect();
     let mut server = Server::start(&data, &small_memtable()).await;
-    create(&server, policy).await;
+    create_database(&server, policy).await;
     for round in 0..rounds {
         let pause = Duration::from_millis(300 + 170 * u64::from(round));
-        load(&mut server, &mut heard, async |server| {
+        run_writers(&mut server, &mut heard, async |server| {
             tokio::time::sleep(pause).await;
             server.kill();
         })
         .await;
         server = Server::start(&data, &small_memtable()).await;
         for (writer, heard) in heard.iter().enumerate() {
-            check(&server, writer as u64, heard).await;
+            assert_rows(&server, writer as u64, heard).await;
         }
     }
     let rows: u64 = heard.iter().map(|heard| heard.acknowledged).sum();
@@ -128,7 +128,7 @@ async fn kill_rounds(policy: &str, rounds: u32) {
 #[tokio::test]
 async fn every_acknowledged_row_survives_kills_under_each_policy() {
     for (_, policy) in POLICIES {
-        kill_rounds(policy, 3).await;
+        run_kill_rounds(policy, 3).await;
     }
 }
 
@@ -145,21 +145,21 @@ const FAILPOINTS: [&str; 8] = [
 ];
 
 #[tokio::test]
-async fn every_acknowledged_row_survives_a_death_at_each_failpoint() {
+async fn acknowledged_rows_survive_crash_at_each_failpoint() {
     for failpoint in FAILPOINTS {
         let folder = tempfile::tempdir().expect("a temporary folder can be made");
-        die_at(failpoint, &folder.path().join("data")).await;
+        crash_at_failpoint(failpoint, &folder.path().join("data")).await;
     }
 }
 
-async fn die_at(failpoint: &str, data: &Path) {
-    let mut heard: Vec<Heard> = (0..WRITERS).map(|_| Heard::default()).collect();
+async fn crash_at_failpoint(failpoint: &str, data: &Path) {
+    let mut heard: Vec<WriterProgress> = (0..WRITERS).map(|_| WriterProgress::default()).collect();
     // The first few hits are skipped, so that there is data to lose.
     let armed = small_memtable().env("FAILPOINTS", &format!("{failpoint}=3*off->return"));
     let mut server = Server::start(data, &armed).await;
-    create(&server, "WAL_LEVEL 1").await;
+    create_database(&server, "WAL_LEVEL 1").await;
     let dropper = tokio::spawn(drop_and_create(server.connect("crash").await));
-    load(&mut server, &mut heard, async |server| {
+    run_writers(&mut server, &mut heard, async |server| {
         // A failpoint that is never hit leaves the server running, and this fails.
         let status = server.wait(Duration::from_secs(60)).await;
         assert!(!status.success(), "{failpoint}: the server ended in peace");
@@ -168,7 +168,7 @@ async fn die_at(failpoint: &str, data: &Path) {
     dropper.await.expect("the dropper does not panic");
     let server = Server::start(data, &small_memtable()).await;
     for (writer, heard) in heard.iter().enumerate() {
-        check(&server, writer as u64, heard).await;
+        assert_rows(&server, writer as u64, heard).await;
     }
     println!(
         "{failpoint}: hit, {} acknowledged rows, none lost",
@@ -197,7 +197,7 @@ async fn drop_and_create(client: Client) {
 async fn a_clean_stop_and_start_keeps_everything() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let mut server = Server::start(folder.path(), &Options::default()).await;
-    create(&server, "WAL_LEVEL 1").await;
+    create_database(&server, "WAL_LEVEL 1").await;
     let client = server.connect("crash").await;
     client
         .batch_execute("INSERT INTO a USING writers TAGS (7) VALUES (1700000000000, 1)(1700000000001, 2)")
@@ -212,7 +212,7 @@ async fn a_clean_stop_and_start_keeps_everything() {
 /// Regression test for a block whose keys do not compress. The keys fill a whole chunk and the row versions are in the
 /// next chunk, which was once misread as corruption.
 #[tokio::test]
-async fn blocks_whose_keys_do_not_pack_are_read_back() {
+async fn blocks_with_incompressible_keys_are_readable() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let server = Server::start(folder.path(), &Options::default()).await;
     let admin = server.connect("postgres").await;

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use tests::raw::{Raw, query};
+use tests::raw::{RawClient, query};
 use tests::{Options, Server, column};
 use tokio_postgres::{Client, NoTls};
 
@@ -14,14 +14,14 @@ const JOIN: &str = "SELECT count(*) FROM generate_series(1, 300000) a (x) JOIN g
 const CANCEL_MAX: Duration = Duration::from_secs(1);
 
 /// Measures how long `SELECT 1` takes.
-async fn answer_time(client: &Client) -> Duration {
+async fn measure_latency(client: &Client) -> Duration {
     let began = Instant::now();
     assert_eq!(column(client, "SELECT 1").await, ["1"]);
     began.elapsed()
 }
 
 #[tokio::test]
-async fn joins_that_hold_the_processors_are_cancelled_and_starve_nobody() {
+async fn cpu_bound_joins_are_cancellable_and_starve_no_client() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let server = Server::start(folder.path(), &Options::default()).await;
     let bystander = server.connect("postgres").await;
@@ -35,7 +35,7 @@ async fn joins_that_hold_the_processors_are_cancelled_and_starve_nobody() {
     tokio::time::sleep(Duration::from_secs(2)).await;
     let mut times = Vec::new();
     for _ in 0..20 {
-        times.push(answer_time(&bystander).await);
+        times.push(measure_latency(&bystander).await);
     }
     times.sort_unstable();
     assert!(times[times.len() / 2] < CANCEL_MAX, "SELECT 1 beside 16 joins takes {times:?}");
@@ -48,27 +48,27 @@ async fn joins_that_hold_the_processors_are_cancelled_and_starve_nobody() {
         assert_eq!(error.code().map(|code| code.code()), Some("57014"), "{error:?}");
         assert!(began.elapsed() < CANCEL_MAX, "cancelled after {:?}", began.elapsed());
     }
-    assert!(answer_time(&bystander).await < CANCEL_MAX);
+    assert!(measure_latency(&bystander).await < CANCEL_MAX);
 }
 
 #[tokio::test]
-async fn clients_that_never_answer_hold_up_nobody() {
+async fn stalled_clients_do_not_block_others() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let mut server = Server::start(folder.path(), &Options::default()).await;
     let port = server.port;
     // One client sends nothing, one stops in the middle of a message, and several never read their results.
     let silent = std::net::TcpStream::connect(("127.0.0.1", port)).expect("the server listens");
-    let mut halfway = Raw::connect(port, "postgres");
+    let mut halfway = RawClient::connect(port, "postgres");
     halfway.send(&query("SELECT 1")[..7]);
-    let deaf: Vec<Raw> = (0..8)
+    let deaf: Vec<RawClient> = (0..8)
         .map(|_| {
-            let mut raw = Raw::connect(port, "postgres");
+            let mut raw = RawClient::connect(port, "postgres");
             raw.send(&query("SELECT repeat('x', 1000) FROM generate_series(1, 10000000)"));
             raw
         })
         .collect();
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let memory = server.memory();
+    let memory = server.resident_bytes();
     let client = server.connect("postgres").await;
     for _ in 0..20 {
         let began = Instant::now();
@@ -76,7 +76,7 @@ async fn clients_that_never_answer_hold_up_nobody() {
         assert!(began.elapsed() < Duration::from_secs(1), "{:?}", began.elapsed());
     }
     tokio::time::sleep(Duration::from_secs(2)).await;
-    let grown = server.memory().saturating_sub(memory);
+    let grown = server.resident_bytes().saturating_sub(memory);
     assert!(grown < 200 << 20, "rows that nobody reads take {} MiB", grown >> 20);
     drop(client);
     let status = server.stop().await;

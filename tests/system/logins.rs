@@ -6,8 +6,8 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use tests::raw::Raw;
-use tests::{Options, Server, column, free_port, sqlstate, until};
+use tests::raw::RawClient;
+use tests::{Options, Server, column, free_port, sqlstate, wait_for};
 use tokio_postgres::{Client, NoTls};
 
 /// Returns a session, or the SQLSTATE with which the login was refused.
@@ -28,15 +28,15 @@ async fn the_sessions_of_a_disabled_user_end_on_every_dnode() {
     let second = Server::start(&folder.path().join("2"), &Options::default().dnode(free_port(), Some(port))).await;
     let (root, root_at_second) = (first.connect("postgres").await, second.connect("postgres").await);
     root_at_second.batch_execute("CREATE USER ann").await.expect("created");
-    let mut idle = Raw::connect_as(second.port, "ann", "postgres");
+    let mut idle = RawClient::connect_as(second.port, "ann", "postgres");
     let busy = log_in(&second, "ann", "").await.expect("ann is enabled");
     let running = tokio::spawn(async move { sqlstate(&busy, "SELECT pg_sleep(600)").await });
-    until(&root_at_second, &format!("{SESSIONS_OF_ANN} AND state = 'active'"), 1).await;
+    wait_for(&root_at_second, &format!("{SESSIONS_OF_ANN} AND state = 'active'"), 1).await;
 
     root.batch_execute("ALTER USER ann ENABLE 0").await.expect("disabled");
-    until(&root_at_second, SESSIONS_OF_ANN, 0).await;
+    wait_for(&root_at_second, SESSIONS_OF_ANN, 0).await;
     assert_eq!(running.await.expect("the statement fails"), "28000");
-    assert_eq!(idle.until_ready(), ["fatal 28000 role \"ann\" is not permitted to log in", "end"]);
+    assert_eq!(idle.read_until_ready(), ["fatal 28000 role \"ann\" is not permitted to log in", "end"]);
     assert_eq!(log_in(&second, "ann", "").await.err().as_deref(), Some("28000"));
 }
 
@@ -61,7 +61,7 @@ async fn changing_the_password_in_a_loop_does_not_undo_other_changes() {
         changing.await.expect("the loop ends");
         let flags = "SELECT concat(enable, sysinfo) FROM information_schema.ins_users WHERE name = 'ann'";
         assert_eq!(column(&root, flags).await, ["00"]);
-        until(&root, SESSIONS_OF_ANN, 0).await;
+        wait_for(&root, SESSIONS_OF_ANN, 0).await;
     }
 }
 
@@ -90,7 +90,7 @@ async fn a_superuser_logs_in_while_another_user_holds_every_session() {
     let server = Server::start(folder.path(), &Options::default().set("pg_connections_max=4")).await;
     let root = server.connect("postgres").await;
     root.batch_execute("CREATE USER ann").await.expect("created");
-    until(&root, "SELECT count(*) FROM pg_stat_activity", 1).await;
+    wait_for(&root, "SELECT count(*) FROM pg_stat_activity", 1).await;
     let mut sessions = Vec::new();
     for user in ["ann", "root"] {
         for _ in 0..3 {
@@ -101,7 +101,7 @@ async fn a_superuser_logs_in_while_another_user_holds_every_session() {
 }
 
 #[tokio::test]
-async fn a_user_is_no_superuser_and_may_kill_only_its_own_statements() {
+async fn ordinary_user_can_kill_only_own_statements() {
     let folder = tempfile::tempdir().expect("a folder");
     let server = Server::start(folder.path(), &Options::default()).await;
     let root = server.connect("postgres").await;
@@ -113,7 +113,7 @@ async fn a_user_is_no_superuser_and_may_kill_only_its_own_statements() {
 
     let running = tokio::spawn(async move { sqlstate(&busy, "SELECT pg_sleep(600)").await });
     let sleeping = "FROM performance_schema.perf_queries WHERE \"sql\" LIKE 'SELECT pg_sleep%'";
-    until(&ann, &format!("SELECT count(*) {sleeping}"), 1).await;
+    wait_for(&ann, &format!("SELECT count(*) {sleeping}"), 1).await;
     let kill = format!("KILL QUERY '{}'", column(&ann, &format!("SELECT kill_id {sleeping}")).await[0]);
     assert_eq!(sqlstate(&bob, &kill).await, "42501");
     ann.batch_execute(&kill).await.expect("her own statement");
@@ -128,7 +128,7 @@ fn is_served(port: u16, uid: u32) -> bool {
 }
 
 #[tokio::test]
-async fn without_a_token_the_port_for_dnodes_serves_only_the_user_of_the_server() {
+async fn rpc_port_without_token_serves_only_same_os_user() {
     const NOBODY: u32 = 65534;
     for token in ["", "secret"] {
         let (folder, port) = (tempfile::tempdir().expect("a folder"), free_port());

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use tests::{Options, Server, root};
 
 /// Returns the code blocks of a page, as (language, content).
-fn fences(page: &str) -> Vec<(String, String)> {
+fn code_blocks(page: &str) -> Vec<(String, String)> {
     let mut fences = Vec::new();
     let mut lines = page.lines();
     while let Some(line) = lines.next() {
@@ -19,12 +19,12 @@ fn fences(page: &str) -> Vec<(String, String)> {
 }
 
 /// Removes trailing spaces from each line, because Markdown does not keep them.
-fn trimmed(answer: &str) -> String {
+fn trim_lines(answer: &str) -> String {
     answer.trim_matches('\n').lines().map(str::trim_end).collect::<Vec<_>>().join("\n")
 }
 
 /// Runs the examples in one psql session and returns the output of each.
-fn answers(port: u16, examples: &[&str]) -> Vec<String> {
+fn run_examples(port: u16, examples: &[&str]) -> Vec<String> {
     let mut script = "\\set ON_ERROR_STOP on\n".to_owned();
     for example in examples {
         script.push_str(&format!("{example}\n\\echo ---next---\n"));
@@ -42,16 +42,16 @@ fn answers(port: u16, examples: &[&str]) -> Vec<String> {
     let output = psql.wait_with_output().expect("psql ends");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let said = String::from_utf8(output.stdout).expect("it is text");
-    said.split("---next---\n").map(trimmed).collect()
+    said.split("---next---\n").map(trim_lines).collect()
 }
 
 #[tokio::test]
-async fn every_example_of_the_manual_answers_what_it_says() {
+async fn examples_print_documented_output() {
     let docs = std::fs::read_dir(root().join("docs")).expect("there are pages").flatten().map(|entry| entry.path());
     let pages = docs.filter(|path| path.extension().is_some_and(|of| of == "md")).chain([root().join("README.md")]);
     let mut compared = 0;
     for path in pages {
-        let fences = fences(&std::fs::read_to_string(&path).expect("a page can be read"));
+        let fences = code_blocks(&std::fs::read_to_string(&path).expect("a page can be read"));
         let examples: Vec<&str> =
             fences.iter().filter(|(word, _)| word == "sql").map(|(_, text)| text.as_str()).collect();
         if examples.is_empty() {
@@ -60,11 +60,11 @@ async fn every_example_of_the_manual_answers_what_it_says() {
         let folder = tempfile::tempdir().expect("a temporary folder can be made");
         let options = Options::default().set(&format!("backup_dir={}/backups", folder.path().display()));
         let server = Server::start(&folder.path().join("data"), &options).await;
-        let mut answers = answers(server.port, &examples).into_iter();
+        let mut answers = run_examples(server.port, &examples).into_iter();
         for (at, _) in fences.iter().enumerate().filter(|(_, (word, _))| word == "sql") {
             let answer = answers.next().unwrap_or_default();
             if let Some((_, expected)) = fences.get(at + 1).filter(|(word, _)| word == "text") {
-                assert_eq!(answer, trimmed(expected), "{}: {}", path.display(), fences[at].1);
+                assert_eq!(answer, trim_lines(expected), "{}: {}", path.display(), fences[at].1);
                 compared += 1;
             }
         }
@@ -75,11 +75,11 @@ async fn every_example_of_the_manual_answers_what_it_says() {
 #[tokio::test]
 async fn readme_tour_and_manual_can_be_followed_on_one_server() {
     let [readme, manual] = ["README.md", "docs/sql.md"].map(|page| {
-        let fences = fences(&std::fs::read_to_string(root().join(page)).expect("it can be read"));
+        let fences = code_blocks(&std::fs::read_to_string(root().join(page)).expect("it can be read"));
         fences.into_iter().find(|(word, _)| word == "sql").expect("it has an example").1
     });
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let server = Server::start(folder.path(), &Options::default()).await;
-    let answers = answers(server.port, &[&readme, "\\i docs/tour.sql", "SELECT count(*) FROM etth1;", &manual]);
+    let answers = run_examples(server.port, &[&readme, "\\i docs/tour.sql", "SELECT count(*) FROM etth1;", &manual]);
     assert!(answers[2].ends_with(" 17420"), "{}", answers[2]);
 }

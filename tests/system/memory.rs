@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use futures::{SinkExt, StreamExt};
-use tests::{Options, Server, Watch, column};
+use tests::{MemorySampler, Options, Server, column};
 use tokio_postgres::Client;
 
 /// The server's `memory` setting.
@@ -18,7 +18,7 @@ pub(crate) const PAD: usize = 1_100;
 /// First timestamp, in milliseconds.
 pub(crate) const START_MS: u64 = 1_700_000_000_000;
 
-pub(crate) fn mixed(seed: u64) -> u64 {
+pub(crate) fn splitmix64(seed: u64) -> u64 {
     let mut x = seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
     x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -26,16 +26,16 @@ pub(crate) fn mixed(seed: u64) -> u64 {
 }
 
 /// Returns the text of row `n`, which is unique and in no particular order.
-fn pad(n: u64) -> String {
-    let word = format!("{:016x}", mixed(n));
+fn row_text(n: u64) -> String {
+    let word = format!("{:016x}", splitmix64(n));
     word.repeat(PAD.div_ceil(16))
 }
 
 /// Returns the COPY lines for these rows.
-fn lines(rows: std::ops::Range<u64>) -> Vec<u8> {
+fn copy_lines(rows: std::ops::Range<u64>) -> Vec<u8> {
     let mut data = Vec::new();
     for n in rows {
-        data.extend(format!("t{}\t{}\t{n}\t{}\t{}\n", n % 20, START_MS + n, pad(n), n % 20).bytes());
+        data.extend(format!("t{}\t{}\t{n}\t{}\t{}\n", n % 20, START_MS + n, row_text(n), n % 20).bytes());
     }
     data
 }
@@ -52,14 +52,14 @@ pub(crate) async fn copy_in(
     let mut at = rows.start;
     while at < rows.end {
         let next = (at + 500).min(rows.end);
-        sink.send(Cursor::new(lines(at..next))).await?;
+        sink.send(Cursor::new(copy_lines(at..next))).await?;
         at = next;
     }
     sink.finish().await
 }
 
 /// Runs a query that must return the single value `answer`. If `may_fail` is true, it may run out of memory instead.
-async fn ask(client: &Client, sql: &str, answer: &str, may_fail: bool) -> &'static str {
+async fn check_query(client: &Client, sql: &str, answer: &str, may_fail: bool) -> &'static str {
     match client.simple_query(sql).await {
         Ok(messages) => {
             let row = messages.iter().find_map(|message| match message {
@@ -71,13 +71,13 @@ async fn ask(client: &Client, sql: &str, answer: &str, may_fail: bool) -> &'stat
         }
         Err(error) => {
             assert!(may_fail, "{sql}: {error:?}");
-            refused(&error, sql)
+            assert_out_of_memory(&error, sql)
         }
     }
 }
 
 /// Asserts that `error` is an out-of-memory error with a detail and a hint.
-pub(crate) fn refused(error: &tokio_postgres::Error, what: &str) -> &'static str {
+pub(crate) fn assert_out_of_memory(error: &tokio_postgres::Error, what: &str) -> &'static str {
     let db = error.as_db_error().unwrap_or_else(|| panic!("{what}: {error:?}"));
     assert_eq!(db.code().code(), "53200", "{what}: {error:?}");
     assert!(db.detail().is_some() && db.hint().is_some_and(|hint| hint.contains("memory")), "{db:?}");
@@ -95,12 +95,12 @@ pub(crate) fn metric(server: &Server, name: &str) -> f64 {
 }
 
 /// Counts the files under a directory.
-pub(crate) fn files(folder: &Path) -> usize {
+pub(crate) fn count_files(folder: &Path) -> usize {
     let Ok(entries) = std::fs::read_dir(folder) else { return 0 };
-    entries.flatten().map(|entry| if entry.path().is_dir() { files(&entry.path()) } else { 1 }).sum()
+    entries.flatten().map(|entry| if entry.path().is_dir() { count_files(&entry.path()) } else { 1 }).sum()
 }
 
-pub(crate) async fn prepared(server: &Server) -> Client {
+pub(crate) async fn create_schema(server: &Server) -> Client {
     let admin = server.connect("postgres").await;
     admin.batch_execute("CREATE DATABASE m KEEP 36500 VGROUPS 2").await.expect("a database");
     let client = server.connect("m").await;
@@ -110,9 +110,9 @@ pub(crate) async fn prepared(server: &Server) -> Client {
 }
 
 /// Sorts all rows by their text and checks the order.
-async fn sorted(client: &Client) -> &'static str {
+async fn check_sort(client: &Client) -> &'static str {
     let mut order: Vec<u64> = (0..ROWS).collect();
-    order.sort_unstable_by_key(|n| format!("{:016x}", mixed(*n)));
+    order.sort_unstable_by_key(|n| format!("{:016x}", splitmix64(*n)));
     match client.simple_query("SELECT v FROM s ORDER BY pad").await {
         Ok(rows) => {
             let values = rows.iter().filter_map(|message| match message {
@@ -122,7 +122,7 @@ async fn sorted(client: &Client) -> &'static str {
             assert!(values.eq(order), "rows come sorted");
             "answered"
         }
-        Err(error) => refused(&error, "the sort"),
+        Err(error) => assert_out_of_memory(&error, "the sort"),
     }
 }
 
@@ -132,17 +132,17 @@ pub(crate) fn rss_limit(budget: u64) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_needs_more_than_its_share_spills_or_fails_and_the_server_lives() {
+async fn oversized_statements_spill_or_fail_and_server_survives() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let options = Options::default().set(&format!("memory={BUDGET}"));
     let mut server = Server::start(folder.path(), &options).await;
-    let client = prepared(&server).await;
-    let watch = Watch::start(server.pid());
+    let client = create_schema(&server).await;
+    let watch = MemorySampler::start(server.pid());
     let limit = rss_limit(BUDGET);
     let mut over = Vec::new();
     let mut began = Instant::now();
     let mut said = |what: &str, how: &str| {
-        let peak = watch.peak();
+        let peak = watch.take_peak();
         println!("{what}: {how} in {:.1} s, peak {} MiB", began.elapsed().as_secs_f64(), peak >> 20);
         if peak > limit {
             over.push(format!("{what}: {} MiB", peak >> 20));
@@ -166,7 +166,7 @@ async fn what_needs_more_than_its_share_spills_or_fails_and_the_server_lives() {
     let bytes: usize = rows.map(|piece| piece.expect("data").len()).fold(0, |sum, len| async move { sum + len }).await;
     assert!(bytes as u64 > ROWS * PAD as u64, "{bytes}");
     said("copy out", "read");
-    said("sort", sorted(&client).await);
+    said("sort", check_sort(&client).await);
     for (what, sql, answer, may_fail) in [
         ("group by", "SELECT sum(c) FROM (SELECT pad, count(*) AS c FROM s GROUP BY pad) q", &count, true),
         ("distinct", "SELECT count(*) FROM (SELECT DISTINCT pad FROM s) q", &count, true),
@@ -181,11 +181,11 @@ async fn what_needs_more_than_its_share_spills_or_fails_and_the_server_lives() {
             true,
         ),
     ] {
-        let how = ask(&client, sql, answer, may_fail).await;
+        let how = check_query(&client, sql, answer, may_fail).await;
         said(what, how);
         assert_eq!(column(&client, "SELECT count(*) FROM s").await, [count.as_str()], "the session goes on");
     }
-    assert_eq!((metric(&server, "marigraph_temp_files"), files(&folder.path().join("temp"))), (0.0, 0));
+    assert_eq!((metric(&server, "marigraph_temp_files"), count_files(&folder.path().join("temp"))), (0.0, 0));
     assert!(over.is_empty(), "more than {} MiB: {over:?}", limit >> 20);
     let pages = std::fs::read_to_string(format!("/proc/{}/smaps_rollup", server.pid())).expect("the kernel tells");
     let huge = pages.lines().find(|line| line.starts_with("AnonHugePages:")).expect("it counts huge pages");
@@ -196,26 +196,26 @@ async fn what_needs_more_than_its_share_spills_or_fails_and_the_server_lives() {
 }
 
 #[tokio::test]
-async fn a_copy_that_dies_leaves_neither_rows_nor_files() {
+async fn aborted_copy_leaves_no_rows_or_files() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let options = Options::default().set("memory=128MiB");
     let mut server = Server::start(folder.path(), &options).await;
-    let client = prepared(&server).await;
+    let client = create_schema(&server).await;
     let temp = folder.path().join("temp");
     // An invalid line after many valid ones discards all rows.
     let sink = client.copy_in::<_, Cursor<Vec<u8>>>("COPY s (tbname, ts, v, pad, id) FROM STDIN").await.expect("COPY");
     let mut sink = std::pin::pin!(sink);
     for start in (0..20_000).step_by(1000) {
-        sink.send(Cursor::new(lines(start..start + 1000))).await.expect("data");
+        sink.send(Cursor::new(copy_lines(start..start + 1000))).await.expect("data");
     }
     assert!(metric(&server, "marigraph_temp_bytes") > 10e6, "rows are in a file");
     assert!(metric(&server, "marigraph_memory_bytes{part=\"staging\"}") < 6.5e6);
-    assert!(files(&temp) > 0);
+    assert!(count_files(&temp) > 0);
     sink.send(Cursor::new(b"t0\tnonsense\t1\tx\t0\n".to_vec())).await.expect("data");
     let error = sink.finish().await.expect_err("a bad line");
     let db = error.as_db_error().unwrap_or_else(|| panic!("{error:?}"));
     assert!(db.where_().is_some_and(|place| place.contains("line 20001")), "{db:?}");
-    assert_eq!((files(&temp), metric(&server, "marigraph_temp_bytes")), (0, 0.0));
+    assert_eq!((count_files(&temp), metric(&server, "marigraph_temp_bytes")), (0, 0.0));
     assert_eq!(column(&client, "SELECT count(*) FROM s").await, ["0"]);
     // A client disconnects in the middle of a COPY.
     let other = server.connect("m").await;
@@ -224,12 +224,12 @@ async fn a_copy_that_dies_leaves_neither_rows_nor_files() {
             other.copy_in::<_, Cursor<Vec<u8>>>("COPY s (tbname, ts, v, pad, id) FROM STDIN").await.expect("COPY");
         let mut sink = std::pin::pin!(sink);
         for start in (0..20_000).step_by(1000) {
-            sink.send(Cursor::new(lines(start..start + 1000))).await.expect("data");
+            sink.send(Cursor::new(copy_lines(start..start + 1000))).await.expect("data");
         }
     }
     drop(other);
     let began = Instant::now();
-    while files(&temp) > 0 {
+    while count_files(&temp) > 0 {
         assert!(began.elapsed() < Duration::from_secs(10), "files stay behind a client that left");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -237,15 +237,15 @@ async fn a_copy_that_dies_leaves_neither_rows_nor_files() {
     let sink = client.copy_in::<_, Cursor<Vec<u8>>>("COPY s (tbname, ts, v, pad, id) FROM STDIN").await.expect("COPY");
     let mut sink = std::pin::pin!(sink);
     for start in (0..20_000).step_by(1000) {
-        sink.send(Cursor::new(lines(start..start + 1000))).await.expect("data");
+        sink.send(Cursor::new(copy_lines(start..start + 1000))).await.expect("data");
     }
-    while files(&temp) == 0 {
+    while count_files(&temp) == 0 {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     server.kill();
-    assert!(files(&temp) > 0, "a killed process leaves its files");
+    assert!(count_files(&temp) > 0, "a killed process leaves its files");
     let server = Server::start(folder.path(), &options).await;
-    assert_eq!(files(&temp), 0, "and the next one removes them");
+    assert_eq!(count_files(&temp), 0, "and the next one removes them");
     let client = server.connect("m").await;
     assert_eq!(column(&client, "SELECT count(*) FROM s").await, ["0"]);
     assert_eq!(copy_in(&client, "s", 0..20_000).await.expect("COPY"), 20_000);
@@ -256,7 +256,7 @@ async fn a_copy_that_dies_leaves_neither_rows_nor_files() {
 async fn writers_wait_for_memtables_and_lose_nothing() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let server = Server::start(folder.path(), &Options::default().set("memory=128MiB")).await;
-    prepared(&server).await;
+    create_schema(&server).await;
     let mut most = 0.0_f64;
     let mut writers = Vec::new();
     for writer in 0..4_u64 {

@@ -3,7 +3,7 @@
 
 use tests::column;
 use tests::postgres::Postgres;
-use tests::raw::{Raw, bind, execute, parse, sync};
+use tests::raw::{RawClient, bind, execute, parse, sync};
 use tests::{Options, Server};
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, SimpleQueryMessage};
@@ -41,7 +41,7 @@ const STATEMENTS: [(&str, &str); 22] = [
 ];
 
 /// Returns a statement's parameter types and the rows that it returns for the value.
-async fn answers(client: &Client, (sql, value): (&str, &str)) -> String {
+async fn describe_and_run(client: &Client, (sql, value): (&str, &str)) -> String {
     let types = match client.prepare(sql).await {
         Ok(statement) => format!("{:?}", statement.params()),
         Err(error) => format!("{error:?}"),
@@ -59,14 +59,14 @@ async fn answers(client: &Client, (sql, value): (&str, &str)) -> String {
 }
 
 /// Runs a DELETE with a parameter and returns the remaining ids.
-async fn deleted(client: &Client, table: &str) -> String {
+async fn ids_after_delete(client: &Client, table: &str) -> String {
     let run = format!("PREPARE q AS DELETE FROM {table} WHERE ts::date = $1; EXECUTE q('2024-04-02'); DEALLOCATE q");
     client.simple_query(&run).await.expect("rows go");
     column(client, &format!("SELECT id FROM {table} ORDER BY id")).await.join(" ")
 }
 
 #[tokio::test]
-async fn types_beside_casts_are_those_of_the_casts() {
+async fn parameter_types_are_inferred_from_casts() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let server = Server::start(folder.path(), &Options::default()).await;
     let postgres = Postgres::start().await;
@@ -83,13 +83,13 @@ async fn types_beside_casts_are_those_of_the_casts() {
     }
     let mut wrong = Vec::new();
     for statement in STATEMENTS {
-        let (ours, theirs) = (answers(&ours, statement).await, answers(&theirs, statement).await);
+        let (ours, theirs) = (describe_and_run(&ours, statement).await, describe_and_run(&theirs, statement).await);
         if ours != theirs {
             wrong.push(format!("{}\n  ours   {ours}\n  theirs {theirs}", statement.0));
         }
     }
     assert_eq!(wrong, Vec::<String>::new());
-    assert_eq!(deleted(&ours, "d1").await, deleted(&theirs, "d1").await);
+    assert_eq!(ids_after_delete(&ours, "d1").await, ids_after_delete(&theirs, "d1").await);
 }
 
 /// The columns of the table `w`, with their types in Marigraph and in PostgreSQL.
@@ -123,7 +123,7 @@ const TEXTS: [(u32, &str); 15] = [
     (16, "false"),
 ];
 
-async fn tables() -> (tempfile::TempDir, Server, Postgres) {
+async fn start_with_tables() -> (tempfile::TempDir, Server, Postgres) {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let server = Server::start(folder.path(), &Options::default()).await;
     let postgres = Postgres::start().await;
@@ -137,7 +137,7 @@ async fn tables() -> (tempfile::TempDir, Server, Postgres) {
 }
 
 /// Returns a column's value after an INSERT, or the INSERT's error. Empties the table afterwards.
-async fn stored(client: &Client, table: &str, name: &str, refused: Option<String>) -> String {
+async fn take_stored_value(client: &Client, table: &str, name: &str, refused: Option<String>) -> String {
     let rows = column(client, &format!("SELECT {name} FROM {table}")).await;
     client.batch_execute(&format!("DELETE FROM {table}")).await.expect("rows go");
     match refused {
@@ -147,14 +147,14 @@ async fn stored(client: &Client, table: &str, name: &str, refused: Option<String
     }
 }
 
-fn insert(table: &str, name: &str) -> String {
+fn insert_sql(table: &str, name: &str) -> String {
     match table {
         "w" => format!("INSERT INTO w (ts, {name}) VALUES ('2024-01-01', $1)"),
         _ => format!("INSERT INTO p (k, {name}) VALUES (1, $1)"),
     }
 }
 
-fn compared(wrong: &mut Vec<String>, what: String, both: [String; 2]) {
+fn record_mismatch(wrong: &mut Vec<String>, what: String, both: [String; 2]) {
     if both[0] != both[1] {
         wrong.push(format!("{what}: ours {}, theirs {}", both[0], both[1]));
     }
@@ -162,7 +162,7 @@ fn compared(wrong: &mut Vec<String>, what: String, both: [String; 2]) {
 
 #[tokio::test]
 async fn text_of_another_type_is_converted() {
-    let (_folder, server, postgres) = tables().await;
+    let (_folder, server, postgres) = start_with_tables().await;
     let clients = [server.connect("postgres").await, postgres.connect().await];
     let ports = [server.port, postgres.port];
     let mut wrong = Vec::new();
@@ -171,17 +171,17 @@ async fn text_of_another_type_is_converted() {
             for table in ["w", "p"] {
                 let mut both = [String::new(), String::new()];
                 for (at, client) in clients.iter().enumerate() {
-                    let (port, sql) = (ports[at], insert(table, name));
+                    let (port, sql) = (ports[at], insert_sql(table, name));
                     let answers = tokio::task::spawn_blocking(move || {
                         let sent = [parse("", &sql, &[oid]), bind("", "", &[value]), execute("", 0), sync()].concat();
-                        Raw::connect(port, "postgres").ask(&sent)
+                        RawClient::connect(port, "postgres").exchange(&sent)
                     });
                     let answers = answers.await.expect("the statement runs");
                     let refused =
                         answers.iter().find_map(|answer| Some(answer.strip_prefix("error ")?[..5].to_owned()));
-                    both[at] = stored(client, table, name, refused).await;
+                    both[at] = take_stored_value(client, table, name, refused).await;
                 }
-                compared(&mut wrong, format!("{value} of type {oid} in {table}.{name}"), both);
+                record_mismatch(&mut wrong, format!("{value} of type {oid} in {table}.{name}"), both);
             }
         }
     }
@@ -190,7 +190,7 @@ async fn text_of_another_type_is_converted() {
 
 #[tokio::test]
 async fn binary_numbers_of_another_type_are_converted() {
-    let (_folder, server, postgres) = tables().await;
+    let (_folder, server, postgres) = start_with_tables().await;
     let clients = [server.connect("postgres").await, postgres.connect().await];
     let values: [(Type, Box<dyn ToSql + Sync>); 10] = [
         (Type::INT2, Box::new(5_i16)),
@@ -210,14 +210,14 @@ async fn binary_numbers_of_another_type_are_converted() {
             for table in ["w", "p"] {
                 let mut both = [String::new(), String::new()];
                 for (client, answer) in clients.iter().zip(&mut both) {
-                    let done = match client.prepare_typed(&insert(table, name), std::slice::from_ref(of)).await {
+                    let done = match client.prepare_typed(&insert_sql(table, name), std::slice::from_ref(of)).await {
                         Ok(statement) => client.execute(&statement, &[value.as_ref()]).await.map(|_| ()),
                         Err(error) => Err(error),
                     };
                     let refused = done.err().map(|error| error.code().map_or("?", |code| code.code()).to_owned());
-                    *answer = stored(client, table, name, refused).await;
+                    *answer = take_stored_value(client, table, name, refused).await;
                 }
-                compared(&mut wrong, format!("{value:?} of type {of} in {table}.{name}"), both);
+                record_mismatch(&mut wrong, format!("{value:?} of type {of} in {table}.{name}"), both);
             }
         }
     }

@@ -1,22 +1,22 @@
 //! Compares with PostgreSQL 15 what drivers rely on besides rows: portals used from SQL, and the fields of errors.
 
 use tests::postgres::Postgres;
-use tests::raw::{Raw, bind, close, execute, parse, sync};
+use tests::raw::{RawClient, bind, close, execute, parse, sync};
 use tests::{Options, Server};
 use tokio_postgres::Client;
 
 /// Moves, fetches and closes a portal from SQL by its name, before its first Execute and between two.
-fn moved(port: u16) -> Vec<String> {
-    let mut raw = Raw::connect(port, "postgres");
+fn use_portal_from_sql(port: u16) -> Vec<String> {
+    let mut raw = RawClient::connect(port, "postgres");
     let mut answers = raw.query("BEGIN");
-    answers.extend(raw.ask(&[parse("s", "SELECT n FROM generate_series(1, 12) AS n", &[]), sync()].concat()));
-    answers.extend(raw.ask(&[bind("p", "s", &[]), bind("q", "s", &[]), sync()].concat()));
+    answers.extend(raw.exchange(&[parse("s", "SELECT n FROM generate_series(1, 12) AS n", &[]), sync()].concat()));
+    answers.extend(raw.exchange(&[bind("p", "s", &[]), bind("q", "s", &[]), sync()].concat()));
     answers.extend(raw.query("MOVE FORWARD 3 \"p\""));
-    answers.extend(raw.ask(&[execute("p", 2), sync()].concat()));
+    answers.extend(raw.exchange(&[execute("p", 2), sync()].concat()));
     answers.extend(raw.query("FETCH 1 FROM p"));
-    answers.extend(raw.ask(&[execute("q", 2), sync()].concat()));
+    answers.extend(raw.exchange(&[execute("q", 2), sync()].concat()));
     answers.extend(raw.query("MOVE 4 IN q"));
-    answers.extend(raw.ask(&[execute("q", 0), sync()].concat()));
+    answers.extend(raw.exchange(&[execute("q", 0), sync()].concat()));
     answers.extend(raw.query("CLOSE p"));
     answers.extend(raw.query("FETCH 1 FROM p"));
     answers
@@ -28,10 +28,10 @@ fn list_session_objects(port: u16) -> Vec<String> {
         "SELECT name, statement, parameter_types, from_sql, generic_plans, custom_plans, prepare_time IS NULL
         FROM pg_prepared_statements ORDER BY 1";
     let cursors = "SELECT name, statement, is_holdable, is_binary, is_scrollable FROM pg_cursors ORDER BY 1";
-    let mut raw = Raw::connect(port, "postgres");
+    let mut raw = RawClient::connect(port, "postgres");
     let mut answers = raw.query("BEGIN");
-    raw.ask(&[parse("s", "SELECT $1::int", &[]), bind("p", "s", &["1"]), bind("q", "s", &["2"]), sync()].concat());
-    raw.ask(&[parse("closed", "SELECT 1", &[]), close(b'S', "closed"), sync()].concat());
+    raw.exchange(&[parse("s", "SELECT $1::int", &[]), bind("p", "s", &["1"]), bind("q", "s", &["2"]), sync()].concat());
+    raw.exchange(&[parse("closed", "SELECT 1", &[]), close(b'S', "closed"), sync()].concat());
     for step in [
         "PREPARE a (bigint) AS SELECT $1, $2::text",
         "PREPARE b AS SELECT 1",
@@ -52,7 +52,7 @@ fn list_session_objects(port: u16) -> Vec<String> {
 
 #[tokio::test]
 async fn portals_are_cursors() {
-    compare_with_postgres(moved).await;
+    compare_with_postgres(use_portal_from_sql).await;
 }
 
 #[tokio::test]
@@ -71,7 +71,7 @@ async fn compare_with_postgres(script: fn(u16) -> Vec<String>) {
 }
 
 /// Returns the SQLSTATE and the object fields of a statement's error.
-async fn refused(client: &Client, sql: &str) -> [Option<String>; 6] {
+async fn error_fields(client: &Client, sql: &str) -> [Option<String>; 6] {
     let error = client.batch_execute(sql).await.expect_err("it is refused");
     let error = error.as_db_error().expect("the server refuses it");
     let own = |text: Option<&str>| text.map(str::to_owned);
@@ -82,7 +82,7 @@ async fn refused(client: &Client, sql: &str) -> [Option<String>; 6] {
 }
 
 #[tokio::test]
-async fn errors_name_their_subject() {
+async fn error_fields_name_the_object() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let server = Server::start(folder.path(), &Options::default()).await;
     let postgres = Postgres::start().await;
@@ -99,7 +99,7 @@ async fn errors_name_their_subject() {
         "INSERT INTO t SELECT 3, 'three', NULL",
     ];
     for sql in statements {
-        assert_eq!(refused(&clients[0], sql).await, refused(&clients[1], sql).await, "{sql}");
+        assert_eq!(error_fields(&clients[0], sql).await, error_fields(&clients[1], sql).await, "{sql}");
     }
     for client in &clients {
         let prepared = client.prepare("SELECT * FROM t").await.expect("a query");

@@ -60,7 +60,7 @@ const FIGURES: [(&str, &str, &str); 7] = [
     ),
 ];
 
-async fn texts(client: &Client, sql: &str) -> Vec<Vec<String>> {
+async fn fetch_rows(client: &Client, sql: &str) -> Vec<Vec<String>> {
     let messages = client.simple_query(sql).await.unwrap_or_else(|error| panic!("{sql}: {error:?}"));
     let rows = messages.iter().filter_map(|message| match message {
         SimpleQueryMessage::Row(row) => Some((0..row.len()).map(|i| row.get(i).unwrap_or("NULL").to_owned()).collect()),
@@ -70,7 +70,7 @@ async fn texts(client: &Client, sql: &str) -> Vec<Vec<String>> {
 }
 
 /// Returns whether two values are equal as text, or as numbers to 12 significant digits.
-fn agree(ours: &str, theirs: &str) -> bool {
+fn values_match(ours: &str, theirs: &str) -> bool {
     if ours == theirs {
         return true;
     }
@@ -78,7 +78,7 @@ fn agree(ours: &str, theirs: &str) -> bool {
     (ours - theirs).abs() <= theirs.abs().max(ours.abs()) * 1e-12
 }
 
-async fn copy(client: &Client, sql: &str, file: &str) {
+async fn copy_file(client: &Client, sql: &str, file: &str) {
     use futures::SinkExt;
     let data = std::fs::read(root().join("tests/data").join(file)).expect("the data is in the project");
     let mut sink = Box::pin(client.copy_in(sql).await.expect("COPY starts"));
@@ -94,7 +94,7 @@ async fn load_postgres(client: &Client) {
         .await
         .expect("tables");
     for (name, file) in [("etth1", "ETTh1.csv"), ("etth2", "ETTh2.csv")] {
-        copy(client, "COPY raw FROM STDIN WITH (FORMAT csv, HEADER true)", file).await;
+        copy_file(client, "COPY raw FROM STDIN WITH (FORMAT csv, HEADER true)", file).await;
         client
             .batch_execute(&format!("INSERT INTO etth SELECT '{name}', * FROM raw; TRUNCATE raw"))
             .await
@@ -102,7 +102,7 @@ async fn load_postgres(client: &Client) {
     }
 }
 
-async fn load_ours(server: &Server) -> Client {
+async fn load_marigraph(server: &Server) -> Client {
     let admin = server.connect("postgres").await;
     admin.batch_execute("CREATE DATABASE power KEEP 36500 DURATION 30").await.expect("a database");
     let client = server.connect("power").await;
@@ -115,38 +115,39 @@ async fn load_ours(server: &Server) -> Client {
         .await
         .expect("tables");
     for (table, file) in [("etth1", "ETTh1.csv"), ("etth2", "ETTh2.csv")] {
-        copy(&client, &format!("COPY {table} FROM STDIN WITH (FORMAT csv, HEADER true)"), file).await;
+        copy_file(&client, &format!("COPY {table} FROM STDIN WITH (FORMAT csv, HEADER true)"), file).await;
     }
     client
 }
 
-async fn compare(ours: &Client, theirs: &Client, when: &str) {
+async fn compare_figures(ours: &Client, theirs: &Client, when: &str) {
     for (what, our_sql, their_sql) in FIGURES {
-        let (ours, theirs) = (texts(ours, our_sql).await, texts(theirs, their_sql).await);
+        let (ours, theirs) = (fetch_rows(ours, our_sql).await, fetch_rows(theirs, their_sql).await);
         assert_eq!(ours.len(), theirs.len(), "{what} ({when}): as many rows");
         assert!(!ours.is_empty(), "{what}: some rows");
         for (ours, theirs) in ours.iter().zip(&theirs) {
-            let same = ours.len() == theirs.len() && ours.iter().zip(theirs).all(|(ours, theirs)| agree(ours, theirs));
+            let same =
+                ours.len() == theirs.len() && ours.iter().zip(theirs).all(|(ours, theirs)| values_match(ours, theirs));
             assert!(same, "{what} ({when}):\n ours   {ours:?}\n theirs {theirs:?}");
         }
     }
 }
 
 #[tokio::test]
-async fn the_tours_figures_are_postgresqls() {
+async fn tour_figures_match_postgres() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let mut server = Server::start(folder.path(), &Options::default()).await;
     let postgres = Postgres::start().await;
     let theirs = postgres.connect().await;
     load_postgres(&theirs).await;
-    let ours = load_ours(&server).await;
-    compare(&ours, &theirs, "from the memtable").await;
+    let ours = load_marigraph(&server).await;
+    compare_figures(&ours, &theirs, "from the memtable").await;
     ours.batch_execute("FLUSH DATABASE power").await.expect("flushed");
-    compare(&ours, &theirs, "from blocks").await;
+    compare_figures(&ours, &theirs, "from blocks").await;
     server.kill();
     let server = Server::start(folder.path(), &Options::default()).await;
     let ours = server.connect("power").await;
-    compare(&ours, &theirs, "after kill -9 and a restart").await;
+    compare_figures(&ours, &theirs, "after kill -9 and a restart").await;
     // Run the tour itself twice. It uses IF NOT EXISTS, and loading again updates the same rows.
     drop(ours);
     server.connect("postgres").await.batch_execute("DROP DATABASE power").await.expect("dropped");
@@ -176,7 +177,7 @@ fn psql(port: u16, user: &str, database: &str, text: &str) -> String {
 }
 
 #[tokio::test]
-async fn psqls_d_prints_the_same_for_the_same_schema() {
+async fn psql_describe_output_matches_postgres() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let server = Server::start(folder.path(), &Options::default()).await;
     let postgres = Postgres::start().await;

@@ -5,10 +5,10 @@ use std::net::TcpListener;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use tests::{Options, Server, binary, free_port, sqlstate, without_reader};
+use tests::{Options, Server, binary, broken_pipe, free_port, sqlstate};
 
 /// Runs a server that is expected to fail at startup, and returns its exit code and stderr.
-fn refused(arguments: &[&str]) -> (Option<i32>, String) {
+fn run_failing_server(arguments: &[&str]) -> (Option<i32>, String) {
     let output = Command::new(binary())
         .arg("serve")
         .args(arguments)
@@ -18,7 +18,7 @@ fn refused(arguments: &[&str]) -> (Option<i32>, String) {
     (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
-fn listens() -> [String; 6] {
+fn listen_flags() -> [String; 6] {
     let listen = |_| format!("127.0.0.1:{}", free_port());
     let [pg, rpc, http] = [0, 1, 2].map(listen);
     ["--pg-listen".into(), pg, "--rpc-listen".into(), rpc, "--http-listen".into(), http]
@@ -28,10 +28,10 @@ fn listens() -> [String; 6] {
 async fn one_process_per_data_directory() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let _server = Server::start(folder.path(), &Options::default()).await;
-    let listens = listens();
+    let listens = listen_flags();
     let mut arguments = vec!["--data-dir", folder.path().to_str().expect("a temporary path is UTF-8")];
     arguments.extend(listens.iter().map(String::as_str));
-    let (code, said) = refused(&arguments);
+    let (code, said) = run_failing_server(&arguments);
     assert_eq!(code, Some(2), "{said}");
     assert!(said.contains("in use"), "{said}");
 }
@@ -41,19 +41,19 @@ fn a_port_in_use_is_a_clear_error() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let taken = TcpListener::bind("127.0.0.1:0").expect("there is a free port");
     let address = taken.local_addr().expect("a listener has an address").to_string();
-    let mut listens = listens();
+    let mut listens = listen_flags();
     listens[1].clone_from(&address);
     let mut arguments = vec!["--data-dir", folder.path().to_str().expect("a temporary path is UTF-8")];
     arguments.extend(listens.iter().map(String::as_str));
-    let (code, said) = refused(&arguments);
+    let (code, said) = run_failing_server(&arguments);
     assert_eq!(code, Some(2), "{said}");
     assert!(said.contains(&address), "{said}");
 }
 
 #[tokio::test]
-async fn a_server_goes_on_when_nobody_reads_its_log() {
+async fn server_survives_broken_log_pipe() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let unheard = Options { unheard: true, ..Options::default() }.set("log=debug");
+    let unheard = Options { broken_pipes: true, ..Options::default() }.set("log=debug");
     let mut server = Server::start(folder.path(), &unheard).await;
     let client = server.connect("postgres").await;
     assert_eq!(sqlstate(&client, "SELECT nosuch").await, "42703");
@@ -63,7 +63,7 @@ async fn a_server_goes_on_when_nobody_reads_its_log() {
 }
 
 #[tokio::test]
-async fn every_series_says_what_it_is() {
+async fn every_metric_is_described() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let server = Server::start(folder.path(), &Options::default()).await;
     let client = server.connect("postgres").await;
@@ -82,11 +82,11 @@ async fn every_series_says_what_it_is() {
 }
 
 #[test]
-fn commands_end_quietly_when_nobody_reads_on() {
+fn commands_exit_quietly_on_broken_pipe() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let ca = folder.path().join("ca");
     for arguments in [&["config"][..], &["cert", "ca", "--out", ca.to_str().expect("UTF-8")], &["--help"]] {
-        let output = Command::new(binary()).args(arguments).stdout(without_reader()).output();
+        let output = Command::new(binary()).args(arguments).stdout(broken_pipe()).output();
         let output = output.expect("the server's binary can be run");
         assert!(output.status.success() && output.stderr.is_empty(), "{arguments:?}: {output:?}");
     }
@@ -94,14 +94,14 @@ fn commands_end_quietly_when_nobody_reads_on() {
 }
 
 #[test]
-fn unknown_settings_are_refused_all_at_once() {
-    let (code, said) = refused(&["--set", "nosuch=1", "--set", "flush_rows=many"]);
+fn unknown_settings_are_reported_together() {
+    let (code, said) = run_failing_server(&["--set", "nosuch=1", "--set", "flush_rows=many"]);
     assert_eq!(code, Some(2), "{said}");
     assert!(said.contains("nosuch") && said.contains("flush_rows"), "{said}");
 }
 
 #[tokio::test]
-async fn health_and_metrics_answer() {
+async fn health_and_metrics_endpoints_respond() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let server = Server::start(folder.path(), &Options::default()).await;
     let get = |path: &str| {
@@ -118,7 +118,7 @@ async fn health_and_metrics_answer() {
 }
 
 #[tokio::test]
-async fn sigterm_ends_running_statements_and_leaves_in_time() {
+async fn sigterm_cancels_statements_and_exits_in_time() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let mut server = Server::start(folder.path(), &Options::default()).await;
     let client = server.connect("postgres").await;

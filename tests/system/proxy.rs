@@ -8,8 +8,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use tests::raw::{Raw, bind, close, describe, execute, message, parse, query, statement, sync};
-use tests::{Options, Server, column, sqlstate, until};
+use tests::raw::{RawClient, bind, close, describe, execute, message, parse, query, statement, sync};
+use tests::{Options, Server, column, sqlstate, wait_for};
 use tokio_postgres::NoTls;
 
 use crate::backup::run;
@@ -40,24 +40,24 @@ impl Sites {
         }
         let hosts = [&primary, &secondary].map(|server| format!("127.0.0.1:{}", server.port));
         let sites = ["--primary", &hosts[0], "--secondary", &hosts[1], "--reconnect-interval-ms", "50"];
-        let proxy = Server::proxy(&[&sites, flags].concat()).await;
+        let proxy = Server::start_proxy(&[&sites, flags].concat()).await;
         Self { primary, secondary, proxy, _folder: folder }
     }
 
-    fn raw(&self) -> Raw {
-        Raw::connect(self.proxy.port, "d")
+    fn connect_raw(&self) -> RawClient {
+        RawClient::connect(self.proxy.port, "d")
     }
 
     /// Waits until the primary is running `count` slow statements.
-    async fn until_slow(&self, count: usize) {
+    async fn wait_for_slow_statements(&self, count: usize) {
         let running = "SELECT count(*) FROM pg_stat_activity \
             WHERE state = 'active' AND query LIKE '%pg_sleep%' AND pid <> pg_backend_pid()";
-        until(&self.primary.connect("d").await, running, count).await;
+        wait_for(&self.primary.connect("d").await, running, count).await;
     }
 }
 
 /// Waits until the proxy has logged `count` times that a server is reachable again.
-pub(crate) async fn until_returned(proxy: &Server, count: usize) {
+pub(crate) async fn wait_for_reachable(proxy: &Server, count: usize) {
     let start = Instant::now();
     while proxy.log().matches("is reachable again").count() < count {
         assert!(start.elapsed() < Duration::from_secs(60), "{}", proxy.log());
@@ -66,7 +66,7 @@ pub(crate) async fn until_returned(proxy: &Server, count: usize) {
 }
 
 /// Joins responses into one line, omitting column descriptions and error messages.
-fn brief(answers: Vec<String>) -> String {
+fn summarize(answers: Vec<String>) -> String {
     let shorten = |answer: String| match answer.split(' ').collect::<Vec<_>>()[..] {
         ["columns", ..] => None,
         [severity @ ("error" | "fatal" | "warning"), code, ..] => Some(format!("{severity} {code}")),
@@ -80,7 +80,7 @@ fn run_prepared(name: &str, values: &[&str]) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn the_proxy_answers_as_the_server_does() {
+async fn proxy_responses_match_server() {
     let sites = Sites::start(&[]).await;
     let (data, done) = (message(b'd', b"1\n2\n"), message(b'c', b""));
     let script = [
@@ -109,11 +109,11 @@ async fn the_proxy_answers_as_the_server_does() {
         (message(b'?', b""), 1),
     ];
     let [direct, proxied] = [&sites.primary, &sites.proxy].map(|server| {
-        let mut raw = Raw::connect(server.port, "d");
+        let mut raw = RawClient::connect(server.port, "d");
         let mut answers = Vec::new();
         for (bytes, batches) in &script {
             raw.send(bytes);
-            answers.extend((0..*batches).map(|_| raw.until_ready()));
+            answers.extend((0..*batches).map(|_| raw.read_until_ready()));
         }
         answers
     });
@@ -123,7 +123,7 @@ async fn the_proxy_answers_as_the_server_does() {
 #[tokio::test]
 async fn a_failover_restores_the_database_the_settings_and_prepared_statements() {
     let mut sites = Sites::start(&[]).await;
-    let mut raw = Raw::connect(sites.proxy.port, "postgres");
+    let mut raw = RawClient::connect(sites.proxy.port, "postgres");
     for sql in [
         "USE d; CREATE TABLE later (v INT)",
         "PREPARE discarded AS SELECT 1; SET my.discarded = 1",
@@ -139,38 +139,38 @@ async fn a_failover_restores_the_database_the_settings_and_prepared_statements()
     ] {
         raw.query(sql);
     }
-    raw.ask(
+    raw.exchange(
         &[parse("", "SELECT set_config($1, upper($2), false)", &[]), run_prepared("", &["my.config", "c"])].concat(),
     );
-    raw.ask(
+    raw.exchange(
         &[parse("site", "SELECT name FROM site", &[]), parse("closed", "SELECT 1", &[]), close(b'S', "closed"), sync()]
             .concat(),
     );
-    raw.ask(&[parse("later", "SELECT count(*) FROM later WHERE v = $1", &[23]), sync()].concat());
+    raw.exchange(&[parse("later", "SELECT count(*) FROM later WHERE v = $1", &[23]), sync()].concat());
     let settings = raw.query("SHOW ALL");
     assert!(settings.iter().any(|row| row.starts_with("row my.config|C|")), "{settings:?}");
-    raw.ask(&[parse("", "SELECT 7 / 2", &[]), sync()].concat());
+    raw.exchange(&[parse("", "SELECT 7 / 2", &[]), sync()].concat());
 
     sites.primary.kill();
-    let unnamed = brief(raw.ask(&run_prepared("", &[])));
+    let unnamed = summarize(raw.exchange(&run_prepared("", &[])));
     assert_eq!(unnamed, "warning 01000, bound, row 3.5, complete SELECT 1, ready I", "the cursor is lost");
     // RESET leaves a custom setting empty, while one that was never set is absent.
     let without_empty = |rows: Vec<String>| rows.into_iter().filter(|row| !row.ends_with("||")).collect::<Vec<_>>();
     assert_eq!(without_empty(raw.query("SHOW ALL")), without_empty(settings));
-    assert_eq!(brief(raw.ask(&run_prepared("site", &[]))), "bound, row secondary, complete SELECT 1, ready I");
-    assert_eq!(brief(raw.query("EXECUTE twice(4)")), "row 8, complete SELECT 1, ready I");
+    assert_eq!(summarize(raw.exchange(&run_prepared("site", &[]))), "bound, row secondary, complete SELECT 1, ready I");
+    assert_eq!(summarize(raw.query("EXECUTE twice(4)")), "row 8, complete SELECT 1, ready I");
     for name in ["discarded", "gone", "closed"] {
-        assert_eq!(brief(raw.ask(&run_prepared(name, &[]))), "error 26000, ready I", "{name}");
+        assert_eq!(summarize(raw.exchange(&run_prepared(name, &[]))), "error 26000, ready I", "{name}");
     }
-    assert_eq!(brief(raw.ask(&run_prepared("later", &["1"]))), "error 42P01, ready I");
+    assert_eq!(summarize(raw.exchange(&run_prepared("later", &["1"]))), "error 42P01, ready I");
     raw.query("CREATE TABLE later (v INT)");
-    assert_eq!(brief(raw.ask(&run_prepared("later", &["1"]))), "bound, row 0, complete SELECT 1, ready I");
+    assert_eq!(summarize(raw.exchange(&run_prepared("later", &["1"]))), "bound, row 0, complete SELECT 1, ready I");
     raw.query("RESET ALL");
-    assert_eq!(brief(raw.query("SELECT current_database()")), "row postgres, complete SELECT 1, ready I");
+    assert_eq!(summarize(raw.query("SELECT current_database()")), "row postgres, complete SELECT 1, ready I");
 }
 
 #[tokio::test]
-async fn reads_in_flight_are_repeated_and_writes_are_reported_as_unknown() {
+async fn inflight_reads_are_retried_and_writes_report_unknown_outcome() {
     let mut sites = Sites::start(&[]).await;
     let repeated = "row secondary, complete SELECT 1, ready I";
     let cases = [
@@ -185,34 +185,34 @@ async fn reads_in_flight_are_repeated_and_writes_are_reported_as_unknown() {
         ("BEGIN", query(SLOW_WRITE), "error 40001, ready E".to_owned()),
         ("BEGIN", query(&format!("{SLOW_WRITE}; COMMIT")), "error 40003, ready I".to_owned()),
     ];
-    let mut uncommitted = sites.raw();
+    let mut uncommitted = sites.connect_raw();
     uncommitted.send(&statement("INSERT INTO t VALUES (7)"));
     let mut sessions = Vec::new();
     for (before, request, _) in &cases {
-        let mut raw = sites.raw();
+        let mut raw = sites.connect_raw();
         raw.query(before);
         // The second batch of a pipeline has not been sent to the server that fails.
         raw.send(&[request.clone(), query("ROLLBACK; INSERT INTO t VALUES (1)")].concat());
         sessions.push(raw);
     }
-    let (mut copying, mut streaming) = (sites.raw(), sites.raw());
+    let (mut copying, mut streaming) = (sites.connect_raw(), sites.connect_raw());
     copying.send(&[query("COPY t FROM STDIN"), message(b'd', b"7\n")].concat());
     streaming.send(&query(LARGE_READ));
-    sites.until_slow(cases.len()).await;
-    assert_eq!(copying.next_answer().as_deref(), Some("copy in"));
-    assert!(streaming.next_answer().is_some_and(|answer| answer.starts_with("columns")));
+    sites.wait_for_slow_statements(cases.len()).await;
+    assert_eq!(copying.next_response().as_deref(), Some("copy in"));
+    assert!(streaming.next_response().is_some_and(|answer| answer.starts_with("columns")));
 
     sites.primary.kill();
     for (at, (raw, (_, _, expected))) in sessions.iter_mut().zip(&cases).enumerate() {
-        assert_eq!(&brief(raw.until_ready()), expected, "case {at}");
-        assert!(brief(raw.until_ready()).ends_with("complete INSERT 0 1, ready I"), "case {at}");
+        assert_eq!(&summarize(raw.read_until_ready()), expected, "case {at}");
+        assert!(summarize(raw.read_until_ready()).ends_with("complete INSERT 0 1, ready I"), "case {at}");
     }
-    let answers = brief(uncommitted.ask(&sync()));
+    let answers = summarize(uncommitted.exchange(&sync()));
     assert!(answers.ends_with("error 40003, ready I") && !answers.contains("complete"), "{answers}");
-    assert_eq!(brief(copying.ask(&message(b'c', b""))), "error 40003, ready I");
-    assert!(brief(streaming.until_ready()).ends_with("xxx, error 40001, ready I"));
+    assert_eq!(summarize(copying.exchange(&message(b'c', b""))), "error 40003, ready I");
+    assert!(summarize(streaming.read_until_ready()).ends_with("xxx, error 40001, ready I"));
     for raw in [&mut copying, &mut streaming] {
-        assert_eq!(brief(raw.query("SELECT name FROM site")), repeated);
+        assert_eq!(summarize(raw.query("SELECT name FROM site")), repeated);
     }
     let written = column(&sites.secondary.connect("d").await, "SELECT sum(v) FROM t").await;
     assert_eq!(written, [cases.len().to_string()], "no write was repeated");
@@ -222,7 +222,7 @@ async fn reads_in_flight_are_repeated_and_writes_are_reported_as_unknown() {
 async fn an_open_transaction_fails_until_it_is_ended() {
     let mut sites = Sites::start(&[]).await;
     let [mut continued, mut committed, mut rolled_back, mut extended] = [(); 4].map(|()| {
-        let mut raw = sites.raw();
+        let mut raw = sites.connect_raw();
         raw.query("BEGIN; SET TimeZone = 'Asia/Tokyo'; INSERT INTO t VALUES (1); SAVEPOINT s");
         raw
     });
@@ -235,25 +235,25 @@ async fn an_open_transaction_fails_until_it_is_ended() {
         ("ROLLBACK", "complete ROLLBACK, ready I"),
         ("SELECT count(*) FROM t", "status TimeZone=UTC, row 0, complete SELECT 1, ready I"),
     ] {
-        assert_eq!(brief(continued.query(sql)), expected, "{sql}");
+        assert_eq!(summarize(continued.query(sql)), expected, "{sql}");
     }
-    assert_eq!(brief(committed.query("COMMIT")), "error 40001, ready I");
-    assert_eq!(brief(rolled_back.query("ROLLBACK")), "complete ROLLBACK, ready I");
+    assert_eq!(summarize(committed.query("COMMIT")), "error 40001, ready I");
+    assert_eq!(summarize(rolled_back.query("ROLLBACK")), "complete ROLLBACK, ready I");
     let commit = [parse("commit", "COMMIT", &[]), run_prepared("commit", &[])].concat();
-    assert_eq!(brief(extended.ask(&commit)), "parsed, bound, error 40001, ready I");
+    assert_eq!(summarize(extended.exchange(&commit)), "parsed, bound, error 40001, ready I");
     extended.query("BEGIN; INSERT INTO t VALUES (3)");
-    assert_eq!(brief(extended.ask(&run_prepared("commit", &[]))), "bound, complete COMMIT, ready I");
+    assert_eq!(summarize(extended.exchange(&run_prepared("commit", &[]))), "bound, complete COMMIT, ready I");
     assert_eq!(column(&sites.secondary.connect("d").await, "SELECT v FROM t").await, ["3"]);
 }
 
 #[tokio::test]
-async fn a_hung_server_is_left_and_a_long_statement_is_not() {
+async fn hung_server_triggers_failover_but_slow_statement_does_not() {
     let sites = Sites::start(&["--server-timeout-ms", "2000"]).await;
     let (client, site) = (sites.proxy.connect("d").await, "SELECT name FROM site");
     let long = "SELECT name FROM site WHERE pg_sleep(4) IS NULL OR seconds >= 0";
     assert_eq!(column(&client, long).await, ["primary"]);
     let (answer, ()) = tokio::join!(column(&client, SLOW_READ), async {
-        sites.until_slow(1).await;
+        sites.wait_for_slow_statements(1).await;
         sites.primary.signal("STOP");
     });
     assert_eq!(answer, ["secondary"]);
@@ -266,7 +266,7 @@ async fn a_hung_server_is_left_and_a_long_statement_is_not() {
     assert_eq!(refused.as_ref().and_then(|error| error.code()).map(|code| code.code()), Some("57P03"));
     for (server, returns) in [(&sites.secondary, 1), (&sites.primary, 2)] {
         server.signal("CONT");
-        until_returned(&sites.proxy, returns).await;
+        wait_for_reachable(&sites.proxy, returns).await;
     }
 
     // Sessions return to the primary only on the operator's signal, and not in the middle of a transaction.
@@ -274,20 +274,20 @@ async fn a_hung_server_is_left_and_a_long_statement_is_not() {
     assert_eq!(column(&other, site).await, ["secondary"]);
     run(&client, "BEGIN").await;
     sites.proxy.signal("USR1");
-    until(&other, site, "primary").await;
+    wait_for(&other, site, "primary").await;
     assert_eq!(column(&client, site).await, ["secondary"]);
     run(&client, "COMMIT").await;
     assert_eq!(column(&client, site).await, ["primary"]);
 }
 
 #[tokio::test]
-async fn sessions_fail_back_by_themselves_if_that_is_configured() {
+async fn sessions_fail_back_automatically_if_configured() {
     let sites = Sites::start(&["--server-timeout-ms", "2000", "--failback-after-ms", "100"]).await;
     let client = sites.proxy.connect("d").await;
     sites.primary.signal("STOP");
     assert_eq!(column(&client, "SELECT name FROM site").await, ["secondary"]);
     sites.primary.signal("CONT");
-    until(&client, "SELECT name FROM site", "primary").await;
+    wait_for(&client, "SELECT name FROM site", "primary").await;
 }
 
 #[tokio::test]
@@ -298,33 +298,33 @@ async fn cancel_requests_follow_the_session_and_a_terminated_session_stays_ended
     let (admin, sleeping) =
         (sites.secondary.connect("d").await, "FROM pg_stat_activity WHERE query = 'SELECT pg_sleep(600)'");
     let (state, ()) = tokio::join!(sqlstate(&client, "SELECT pg_sleep(600)"), async {
-        until(&admin, &format!("SELECT count(*) {sleeping} AND state = 'active'"), 1).await;
+        wait_for(&admin, &format!("SELECT count(*) {sleeping} AND state = 'active'"), 1).await;
         client.cancel_token().cancel_query(NoTls).await.expect("the request is sent");
     });
     assert_eq!(state, "57014");
 
-    let mut raw = sites.raw();
+    let mut raw = sites.connect_raw();
     raw.send(&query("SELECT pg_sleep(600)"));
-    until(&admin, &format!("SELECT count(*) {sleeping} AND state = 'active'"), 1).await;
+    wait_for(&admin, &format!("SELECT count(*) {sleeping} AND state = 'active'"), 1).await;
     run(&admin, &format!("SELECT pg_terminate_backend(pid) {sleeping} AND state = 'active'")).await;
-    assert_eq!(brief(raw.until_ready()), "fatal 57P01, end");
+    assert_eq!(summarize(raw.read_until_ready()), "fatal 57P01, end");
     assert!(sites.proxy.stop().await.success());
 }
 
 #[tokio::test]
 async fn a_large_result_for_a_slow_client_takes_little_memory() {
     let sites = Sites::start(&[]).await;
-    let mut raw = sites.raw();
+    let mut raw = sites.connect_raw();
     raw.query("SELECT 1");
-    let (before, mut most) = (sites.proxy.memory(), 0);
+    let (before, mut most) = (sites.proxy.resident_bytes(), 0);
     raw.send(&query(LARGE_READ));
     for row in 0..=200_000 {
-        assert!(raw.next_answer().is_some());
+        assert!(raw.next_response().is_some());
         if row % 1000 == 0 {
-            most = most.max(sites.proxy.memory());
+            most = most.max(sites.proxy.resident_bytes());
         }
     }
-    assert_eq!(brief(raw.until_ready()), "complete SELECT 200000, ready I");
+    assert_eq!(summarize(raw.read_until_ready()), "complete SELECT 200000, ready I");
     assert!(most < before + (20 << 20), "{before} bytes grew to {most} for a result of 200 MB");
 }
 
@@ -346,7 +346,7 @@ async fn clients_are_checked_by_the_password_file_and_servers_by_their_certifica
     let refused = Command::new(tests::binary()).arg("proxy").args(flags).output().expect("it runs");
     assert!(refused.status.code() == Some(2) && String::from_utf8_lossy(&refused.stderr).contains("chmod 600"));
     chmod(0o600);
-    let proxy = Server::proxy(&flags).await;
+    let proxy = Server::start_proxy(&flags).await;
     let ann = proxy.connect("postgres user=ann password=a:1").await;
     assert_eq!(column(&ann, "SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()").await, ["t"]);
     for login in ["user=ann password=other", "user=bob password=b", "user=root password=x"] {

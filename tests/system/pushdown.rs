@@ -6,7 +6,7 @@ use tests::{Options, Server};
 use tokio_postgres::{Client, SimpleQueryMessage};
 
 /// The execution strategies, as session settings.
-const WAYS: [(&str, &str); 5] = [
+const STRATEGIES: [(&str, &str); 5] = [
     ("rows", "SET push_aggregates = off; SET push_conditions = off; SET last_cache = off"),
     ("conditions", "SET push_aggregates = off; SET push_conditions = on"),
     ("reduced", "SET push_aggregates = on; SET block_statistics = off"),
@@ -15,7 +15,7 @@ const WAYS: [(&str, &str); 5] = [
 ];
 
 /// The execution strategies for joins.
-const PARTNERS: [(&str, &str); 2] =
+const JOIN_STRATEGIES: [(&str, &str); 2] =
     [("all rows", "SET push_joins = off"), ("rows with a partner", "SET push_joins = on")];
 
 const QUERIES: [&str; 49] = [
@@ -70,7 +70,7 @@ const QUERIES: [&str; 49] = [
     "SELECT v, w FROM p WHERE w > 0.25 AND v < 3.5 ORDER BY 1, 2",
 ];
 
-/// Join queries, which run with each strategy in [`PARTNERS`].
+/// Join queries, which run with each strategy in [`JOIN_STRATEGIES`].
 const JOINS: [&str; 18] = [
     "SELECT count(*), sum(m.i) FROM m JOIN q ON m.site = q.site WHERE q.id = 1",
     "SELECT q.id, count(*), max(m.f) FROM m JOIN q ON m.kind = q.id GROUP BY q.id ORDER BY 1",
@@ -93,7 +93,7 @@ const JOINS: [&str; 18] = [
 ];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn aggregates_agree_on_every_way() {
+async fn all_strategies_return_same_results() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let server = Server::start(folder.path(), &Options::default()).await;
     let admin = server.connect("postgres").await;
@@ -103,14 +103,14 @@ async fn aggregates_agree_on_every_way() {
     zone.batch_execute("SET TIME ZONE 'America/New_York'").await.expect("a zone");
     for (step, (what, sql)) in history().into_iter().enumerate() {
         client.batch_execute(&sql).await.unwrap_or_else(|error| panic!("{what}: {error:?}"));
-        compare(&client, what, step).await;
+        compare_strategies(&client, what, step).await;
     }
-    compare(&zone, "a zone with summer time", 0).await;
+    compare_strategies(&zone, "a zone with summer time", 0).await;
     client
         .batch_execute("BEGIN; INSERT INTO m1 (ts, i) VALUES ('2024-01-01 00:00:01', 7); DELETE FROM m2")
         .await
         .expect("held");
-    compare(&client, "rows that a transaction holds", 1).await;
+    compare_strategies(&client, "rows that a transaction holds", 1).await;
     client.batch_execute("ROLLBACK").await.expect("rolled back");
 }
 
@@ -179,13 +179,14 @@ fn history() -> Vec<(&'static str, String)> {
 
 /// Compares all strategies on every second query. The other queries run at the next step, which builds on this one, so
 /// each query sees the effects of all steps.
-async fn compare(client: &Client, when: &str, step: usize) {
-    let queries = QUERIES.iter().map(|sql| (sql, &WAYS[..])).chain(JOINS.iter().map(|sql| (sql, &PARTNERS[..])));
+async fn compare_strategies(client: &Client, when: &str, step: usize) {
+    let queries =
+        QUERIES.iter().map(|sql| (sql, &STRATEGIES[..])).chain(JOINS.iter().map(|sql| (sql, &JOIN_STRATEGIES[..])));
     for (sql, ways) in queries.skip(step % 2).step_by(2) {
         let mut answers = Vec::new();
         for (way, set) in ways {
             client.batch_execute(set).await.expect("a setting");
-            answers.push((way, answer(client, sql).await));
+            answers.push((way, fetch_result(client, sql).await));
         }
         for (way, answer) in &answers[1..] {
             assert_eq!(answer, &answers[0].1, "{sql}\n{way}, {when}");
@@ -194,7 +195,7 @@ async fn compare(client: &Client, when: &str, step: usize) {
 }
 
 /// Returns a query's rows as text, with numbers rounded to 12 digits, or else its error code.
-async fn answer(client: &Client, sql: &str) -> Vec<String> {
+async fn fetch_result(client: &Client, sql: &str) -> Vec<String> {
     let messages = match client.simple_query(sql).await {
         Ok(messages) => messages,
         Err(error) => return vec![format!("{:?}", error.code())],

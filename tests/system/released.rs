@@ -13,7 +13,7 @@ use std::process::Command;
 use tests::{Options, Server, root};
 
 /// Runs a query with the psql options that the recorded results were made with.
-fn ask(server: &Server, database: &str, question: &str) -> String {
+fn run_psql(server: &Server, database: &str, question: &str) -> String {
     let output = Command::new("psql")
         .args(["-X", "-A", "-t", "-h", "127.0.0.1", "-U", "root", "-p", &server.port.to_string(), "-d", database])
         .args(["-c", "SET TIME ZONE 'UTC'", "-c", question])
@@ -25,13 +25,13 @@ fn ask(server: &Server, database: &str, question: &str) -> String {
 }
 
 /// Runs the queries of the selected databases, and returns every result that differs from the recorded one.
-fn differences(server: &Server, answers: &str, is_selected: impl Fn(&str) -> bool) -> Vec<String> {
+fn find_differences(server: &Server, answers: &str, is_selected: impl Fn(&str) -> bool) -> Vec<String> {
     let questions = answers.split("-- ").filter(|part| !part.is_empty());
     questions
         .filter_map(|part| {
             let (asked, wanted) = part.split_once('\n').expect("an answer follows its question");
             let (database, question) = asked.split_once(": ").expect("a question names its database");
-            let said = is_selected(database).then(|| ask(server, database, question))?;
+            let said = is_selected(database).then(|| run_psql(server, database, question))?;
             (said != wanted).then(|| format!("{database}: {question}\n{said}instead of\n{wanted}"))
         })
         .collect()
@@ -39,7 +39,7 @@ fn differences(server: &Server, answers: &str, is_selected: impl Fn(&str) -> boo
 
 /// Checks the results of a released directory after two starts, because what the first start rewrites must be readable
 /// too.
-async fn opens_whole(version: &str, archive: &str) {
+async fn check_directory(version: &str, archive: &str) {
     let released = root().join("tests/data/released").join(version);
     let answers = std::fs::read_to_string(released.join("answers.txt")).expect("the answers are there");
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
@@ -47,10 +47,10 @@ async fn opens_whole(version: &str, archive: &str) {
     std::fs::set_permissions(folder.path(), Permissions::from_mode(0o755)).expect("the folder is ours");
     for start in ["first", "second"] {
         let mut server = Server::start(folder.path(), &Options::default()).await;
-        let differences = differences(&server, &answers, |_| true);
+        let differences = find_differences(&server, &answers, |_| true);
         assert!(differences.is_empty(), "{start} start of {version}/{archive}\n{}", differences.join("\n"));
-        assert_eq!(open_to_others(folder.path()), "", "{start} start of {version}/{archive}");
-        assert_eq!(ask(&server, "postgres", "SHOW data_directory_mode"), "SET\n0700\n");
+        assert_eq!(list_exposed_files(folder.path()), "", "{start} start of {version}/{archive}");
+        assert_eq!(run_psql(&server, "postgres", "SHOW data_directory_mode"), "SET\n0700\n");
         assert!(server.stop().await.success(), "{}", server.log());
     }
 }
@@ -61,54 +61,54 @@ pub(crate) fn unpack(archive: &Path, folder: &Path) {
 }
 
 /// Lists the files that other users of the machine may read, write or enter.
-fn open_to_others(folder: &Path) -> String {
+fn list_exposed_files(folder: &Path) -> String {
     let output = Command::new("find").arg(folder).args(["-perm", "/077"]).output().expect("find can be run");
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
 #[tokio::test]
-async fn a_directory_that_was_stopped_in_order_opens_whole() {
-    opens_whole("c9b4cb0", "clean.tar.zst").await;
+async fn first_release_directory_opens_after_clean_shutdown() {
+    check_directory("c9b4cb0", "clean.tar.zst").await;
 }
 
 #[tokio::test]
-async fn a_directory_whose_server_was_killed_opens_whole() {
-    opens_whole("c9b4cb0", "killed.tar.zst").await;
+async fn first_release_directory_opens_after_kill() {
+    check_directory("c9b4cb0", "killed.tar.zst").await;
 }
 
 #[tokio::test]
-async fn a_directory_of_the_second_release_that_was_stopped_in_order_opens_whole() {
-    opens_whole("7503629", "clean.tar.zst").await;
+async fn second_release_directory_opens_after_clean_shutdown() {
+    check_directory("7503629", "clean.tar.zst").await;
 }
 
 #[tokio::test]
-async fn a_directory_of_the_second_release_whose_server_was_killed_opens_whole() {
-    opens_whole("7503629", "killed.tar.zst").await;
+async fn second_release_directory_opens_after_kill() {
+    check_directory("7503629", "killed.tar.zst").await;
 }
 
 const ANSWERS: &str = include_str!("../data/released/7503629/answers.txt");
 
 /// Runs `restore` on a new cluster, with `URL` replaced by the URL of the released object store, and compares the
 /// results of `databases`.
-async fn restores_whole(restore: &str, answers: &str, databases: &[&str]) {
+async fn check_restore(restore: &str, answers: &str, databases: &[&str]) {
     let released = root().join("tests/data/released/7503629");
     let (store, data) = (tempfile::tempdir().expect("a folder"), tempfile::tempdir().expect("a folder"));
     unpack(&released.join("store.tar.zst"), store.path());
     let options = Options::default().set(&format!("backup_dir={}", store.path().display()));
     let server = Server::start(data.path(), &options).await;
-    ask(&server, "postgres", &restore.replace("URL", &format!("file://{}", store.path().display())));
-    let differences = differences(&server, answers, |database| databases.contains(&database));
+    run_psql(&server, "postgres", &restore.replace("URL", &format!("file://{}", store.path().display())));
+    let differences = find_differences(&server, answers, |database| databases.contains(&database));
     assert!(differences.is_empty(), "{restore}\n{}", differences.join("\n"));
 }
 
 #[tokio::test]
-async fn a_backup_of_the_second_release_is_restored_whole() {
+async fn second_release_backup_is_restored() {
     // The backup is older than the last writes to `b.r`. This is what the release itself restores from it.
     let answers = ANSWERS.replace("2000500.0000000002\nr2|9|1666|-4165833|\n", "3125625.0000000005\n");
-    restores_whole("RESTORE CLUSTER FROM 'URL/full'", &answers, &["a", "b"]).await;
+    check_restore("RESTORE CLUSTER FROM 'URL/full'", &answers, &["a", "b"]).await;
 }
 
 #[tokio::test]
-async fn an_archived_log_of_the_second_release_is_restored_whole() {
-    restores_whole("RESTORE DATABASE b FROM 'URL/log'", ANSWERS, &["b"]).await;
+async fn second_release_wal_archive_is_restored() {
+    check_restore("RESTORE DATABASE b FROM 'URL/log'", ANSWERS, &["b"]).await;
 }

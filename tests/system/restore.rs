@@ -1,10 +1,12 @@
 //! Tests that a restore does what the operator intends: it uses the right cluster's backup and live dnodes, and
 //! restores a database or one table to the point before a mistake. A verified copy can then replace the original.
 
-use tests::{Options, Server, column, free_port, sqlstate, until};
+use tests::{Options, Server, column, free_port, sqlstate, wait_for};
 use tokio_postgres::Client;
 
-use crate::backup::{ALL, Site, command, filled, lines, now, shows, state};
+use crate::backup::{
+    DUMP_QUERIES, Site, assert_cli, create_filled_database, dump_database, now, query_lines, wait_for_row,
+};
 use crate::memory::metric;
 use crate::switchover::notices;
 
@@ -19,7 +21,7 @@ pub(crate) async fn run(client: &Client, statements: &str) {
 }
 
 /// Starts three dnodes that share an object store, and waits until all of them vote.
-pub(crate) async fn three_dnodes(site: &Site) -> Vec<Server> {
+pub(crate) async fn start_three_dnodes(site: &Site) -> Vec<Server> {
     let (first, mut servers) = (free_port(), Vec::new());
     for number in 1..=3 {
         let options = Options::default().set(&format!("backup_dir={}", site.path("store").display()));
@@ -27,17 +29,18 @@ pub(crate) async fn three_dnodes(site: &Site) -> Vec<Server> {
         servers.push(Server::start(&site.path(&format!("dnode{number}")), &options).await);
     }
     let client = servers[0].connect("postgres").await;
-    until(&client, "SELECT count(*) FROM information_schema.ins_mnodes WHERE role IN ('leader', 'follower')", 3).await;
+    wait_for(&client, "SELECT count(*) FROM information_schema.ins_mnodes WHERE role IN ('leader', 'follower')", 3)
+        .await;
     servers
 }
 
-async fn count(client: &Client, table: &str) -> String {
+async fn count_rows(client: &Client, table: &str) -> String {
     column(client, &format!("SELECT count(*) FROM {table}")).await.remove(0)
 }
 
 /// Returns the time to restore to in order to undo an archived DDL statement: its `restore_to` column.
-async fn moment_before(client: &Client, statement: &str) -> String {
-    let rows = lines(client, "SHOW ARCHIVED DDL").await;
+async fn restore_point_before(client: &Client, statement: &str) -> String {
+    let rows = query_lines(client, "SHOW ARCHIVED DDL").await;
     let found: Vec<&String> = rows.iter().filter(|row| row.contains(&format!("|{statement}|"))).collect();
     assert_eq!(found.len(), 1, "{statement} in {rows:#?}");
     found[0].split('|').nth(1).expect("it has columns").to_owned()
@@ -46,7 +49,7 @@ async fn moment_before(client: &Client, statement: &str) -> String {
 #[tokio::test]
 async fn a_restore_uses_the_dnodes_that_are_alive() {
     let site = Site::new();
-    let mut servers = three_dnodes(&site).await;
+    let mut servers = start_three_dnodes(&site).await;
     let client = servers[0].connect("postgres").await;
     run(&client, &format!("CREATE DATABASE d VGROUPS 3; {ROWS}; BACKUP DATABASE d TO ''")).await;
     // The cluster detects the failure only after the first restore has placed a vgroup on that dnode.
@@ -55,7 +58,7 @@ async fn a_restore_uses_the_dnodes_that_are_alive() {
     run(&client, "RESTORE DATABASE d FROM '' AS afterwards; CREATE DATABASE new VGROUPS 3").await;
     run(&client, "RESTORE DATABASE d FROM '' AS replicated WITH (REPLICA = 3)").await;
     for table in ["meanwhile.t", "afterwards.t", "replicated.t"] {
-        assert_eq!(count(&client, table).await, "100", "{table}");
+        assert_eq!(count_rows(&client, table).await, "100", "{table}");
     }
 }
 
@@ -72,17 +75,17 @@ async fn a_restore_that_waits_for_a_dnode_names_it() {
     large.kill();
     let other = small.connect("postgres").await;
     let restore = tokio::spawn(async move { run(&other, "RESTORE DATABASE d FROM '' AS e").await });
-    shows(&client, "SHOW TRANSACTIONS", "stalled: dnode 2 at").await;
-    shows(&client, "SHOW ALERTS", "the restore of \"e\" makes no progress: dnode 2 at").await;
+    wait_for_row(&client, "SHOW TRANSACTIONS", "stalled: dnode 2 at").await;
+    wait_for_row(&client, "SHOW ALERTS", "the restore of \"e\" makes no progress: dnode 2 at").await;
     assert_eq!(metric(&small, "marigraph_restores_stalled"), 1.0);
     assert_eq!(sqlstate(&client, "RESTORE DATABASE d FROM '' AS f").await, "57P03");
     let _large = Server::start(&site.path("large"), &options).await;
     restore.await.expect("it goes on when the dnode is back");
-    assert_eq!((count(&client, "e.t").await, metric(&small, "marigraph_restores_stalled")), ("100".into(), 0.0));
+    assert_eq!((count_rows(&client, "e.t").await, metric(&small, "marigraph_restores_stalled")), ("100".into(), 0.0));
 }
 
 #[tokio::test]
-async fn views_follow_their_database_to_another_name() {
+async fn views_follow_database_restored_under_new_name() {
     let site = Site::new();
     let server = site.start("one", &[]).await;
     let client = server.connect("postgres").await;
@@ -100,7 +103,7 @@ async fn views_follow_their_database_to_another_name() {
         .await;
     let counts = async |database: &str| {
         let selects: Vec<_> = (0..views.len()).map(|number| format!("SELECT * FROM {database}.v{number}")).collect();
-        lines(&client, &selects.join(";")).await
+        query_lines(&client, &selects.join(";")).await
     };
     assert_eq!(counts("\"Odd One\"").await, ["100"; 4]);
     run(&client, "CREATE VIEW outside AS SELECT * FROM d.t").await;
@@ -109,7 +112,7 @@ async fn views_follow_their_database_to_another_name() {
 }
 
 #[tokio::test]
-async fn a_restore_names_the_other_databases_that_may_be_meant() {
+async fn ambiguous_restore_lists_other_candidates() {
     let site = Site::new();
     let (one, two) = (site.start("one", &[]).await, site.start("two", &[]).await);
     let (client, other) = (one.connect("postgres").await, two.connect("postgres").await);
@@ -123,12 +126,12 @@ async fn a_restore_names_the_other_databases_that_may_be_meant() {
     run(&client, "DROP DATABASE d; BACKUP CLUSTER TO ''").await;
     run(&other, "BACKUP DATABASE d TO ''").await;
 
-    shows(&client, "SHOW BACKUPS", &format!("|{stranger}")).await;
+    wait_for_row(&client, "SHOW BACKUPS", &format!("|{stranger}")).await;
     let said = notices(&one, "RESTORE DATABASE d FROM '' AS e");
-    assert_eq!(count(&client, "e.t").await, "100", "{said}");
+    assert_eq!(count_rows(&client, "e.t").await, "100", "{said}");
     assert!(said.contains(&format!("of cluster {own}")) && said.contains(&format!("CLUSTER = '{stranger}'")), "{said}");
-    command(&one, &format!("backup restore -d d --as theirs --cluster {stranger}"), 0, &stranger);
-    assert_eq!(count(&client, "theirs.t").await, "0");
+    assert_cli(&one, &format!("backup restore -d d --as theirs --cluster {stranger}"), 0, &stranger);
+    assert_eq!(count_rows(&client, "theirs.t").await, "0");
     assert_eq!(sqlstate(&client, "RESTORE DATABASE d FROM '' AS f WITH (CLUSTER = 'abc')").await, "42704");
     assert_eq!(sqlstate(&client, "RESTORE DATABASE d FROM '' AS f WITH (CLUSTER = 'one')").await, "22023");
     run(&client, "ALTER DATABASE only_here RENAME TO renamed; BACKUP DATABASE renamed TO ''").await;
@@ -140,11 +143,11 @@ async fn a_restore_names_the_other_databases_that_may_be_meant() {
     let said = notices(&one, "RESTORE DATABASE d FROM '' AS newer");
     let advice = said.split_once("dropped or renamed: ").and_then(|(_, rest)| rest.split_once(" restores it"));
     run(&client, &format!("RESTORE DATABASE d FROM '' AS older {}", advice.expect(&said).0)).await;
-    assert_eq!(count(&client, "older.t").await, "100");
+    assert_eq!(count_rows(&client, "older.t").await, "100");
 }
 
 #[tokio::test]
-async fn a_cluster_is_restored_to_a_time_though_a_database_has_only_backups() {
+async fn point_in_time_cluster_restore_allows_database_without_archive() {
     let site = Site::new();
     let (one, two) = (site.start("one", &[]).await, site.start("two", &[]).await);
     let client = one.connect("postgres").await;
@@ -154,16 +157,16 @@ async fn a_cluster_is_restored_to_a_time_though_a_database_has_only_backups() {
     run(&client, "DELETE FROM d.t WHERE v > 10; DROP DATABASE d").await;
     let said = notices(&two, &format!("RESTORE CLUSTER FROM '' TO TIMESTAMP '{then}'"));
     assert!(said.contains("\"saved\" is older than the requested time"), "{said}");
-    assert_eq!(count(&two.connect("saved").await, "d.t").await, "100");
+    assert_eq!(count_rows(&two.connect("saved").await, "d.t").await, "100");
 }
 
 #[tokio::test]
-async fn archived_ddl_leads_to_the_moment_before_each_mistake() {
+async fn archived_ddl_gives_restore_point_before_each_statement() {
     let site = Site::new();
     let server = site.start("one", &[]).await;
-    let client = filled(&server).await;
+    let client = create_filled_database(&server).await;
     run(&client, &format!("ALTER DATABASE d WAL_ARCHIVE '{}'", site.url())).await;
-    shows(&client, "SHOW WAL ARCHIVE", "|archiving|").await;
+    wait_for_row(&client, "SHOW WAL ARCHIVE", "|archiving|").await;
     let mistakes = [
         ("m1", "TRUNCATE m1"),
         ("m2", "DROP TABLE m2"),
@@ -174,54 +177,54 @@ async fn archived_ddl_leads_to_the_moment_before_each_mistake() {
     ];
     for (table, statement) in mistakes {
         run(&client, &format!("INSERT INTO {table} (ts) VALUES (now)")).await;
-        let before = count(&client, table).await.parse::<u32>().expect("a number");
+        let before = count_rows(&client, table).await.parse::<u32>().expect("a number");
         // The mistake follows the last write immediately.
         run(&client, &format!("INSERT INTO {table} (ts) VALUES (now + 1h); {statement}")).await;
-        let then = moment_before(&client, statement).await;
+        let then = restore_point_before(&client, statement).await;
         run(&client, &format!("RESTORE TABLE {table} FROM '' AS postgres.{table} TO TIMESTAMP '{then}'")).await;
-        assert_eq!(count(&client, &format!("postgres.{table}")).await, (before + 1).to_string(), "{statement}");
+        assert_eq!(count_rows(&client, &format!("postgres.{table}")).await, (before + 1).to_string(), "{statement}");
         run(&client, &format!("DROP TABLE postgres.{table}")).await;
         assert!(server.log().contains(statement), "{statement} is not in the server's log");
     }
     let since = now(&client).await;
     run(&client, "DROP TABLE plain; CREATE TABLE last (v INT); INSERT INTO last VALUES (1); DROP DATABASE d").await;
     let client = server.connect("postgres").await;
-    let listed = lines(&client, &format!("SHOW ARCHIVED DDL FROM '' DATABASE d SINCE '{since}'")).await;
+    let listed = query_lines(&client, &format!("SHOW ARCHIVED DDL FROM '' DATABASE d SINCE '{since}'")).await;
     let statements: Vec<_> = listed.iter().filter_map(|row| row.split('|').nth(3)).collect();
     assert_eq!(statements, ["DROP TABLE plain", "CREATE TABLE last", "DROP DATABASE"]);
-    let then = moment_before(&client, "DROP DATABASE").await;
+    let then = restore_point_before(&client, "DROP DATABASE").await;
     run(&client, &format!("RESTORE DATABASE d FROM '' TO TIMESTAMP '{then}'; CREATE USER u")).await;
-    assert_eq!(count(&client, "d.last").await, "1");
-    command(&server, &format!("backup ddl {} -d d --since 2020-01-01", site.url()), 0, "  DROP TABLE m2\n");
+    assert_eq!(count_rows(&client, "d.last").await, "1");
+    assert_cli(&server, &format!("backup ddl {} -d d --since 2020-01-01", site.url()), 0, "  DROP TABLE m2\n");
     assert_eq!(sqlstate(&server.connect("postgres user=u").await, "SHOW ARCHIVED DDL").await, "42501");
 }
 
 #[tokio::test]
-async fn each_kind_of_table_is_restored_by_itself() {
+async fn each_table_kind_is_restored_individually() {
     let site = Site::new();
     let server = site.start("one", &[]).await;
-    let client = filled(&server).await;
-    let (before, rows) = (state(&client).await, count(&client, "m").await);
+    let client = create_filled_database(&server).await;
+    let (before, rows) = (dump_database(&client).await, count_rows(&client, "m").await);
     run(&client, "BACKUP DATABASE d TO ''; DROP STABLE m; DROP TABLE normal, plain").await;
     run(&client, "RESTORE TABLE m FROM ''; RESTORE TABLE d.normal FROM ''; RESTORE TABLE public.plain FROM ''").await;
-    assert_eq!(state(&client).await, before);
+    assert_eq!(dump_database(&client).await, before);
     run(&client, "DROP TABLE m1, empty; RESTORE TABLE m1 FROM ''; RESTORE TABLE empty FROM ''").await;
-    assert_eq!(state(&client).await, before);
+    assert_eq!(dump_database(&client).await, before);
     // The rows above 900 were deleted before the backup, and their numbers are not used again.
     run(&client, "INSERT INTO plain (name) VALUES ('next')").await;
-    assert_eq!(count(&client, "plain WHERE id > 1000").await, "1");
+    assert_eq!(count_rows(&client, "plain WHERE id > 1000").await, "1");
     assert_eq!(sqlstate(&client, "INSERT INTO plain (id) VALUES (1)").await, "23505");
 
     run(&client, "RESTORE TABLE m FROM '' AS copy; ALTER STABLE m DROP COLUMN f; RESTORE TABLE m1 FROM '' AS twin")
         .await;
-    assert_eq!(count(&client, "copy").await, rows);
+    assert_eq!(count_rows(&client, "copy").await, rows);
     let cells =
-        async |table: &str| lines(&client, &format!("SELECT ts, i, t, late, site FROM {table} ORDER BY 1")).await;
+        async |table: &str| query_lines(&client, &format!("SELECT ts, i, t, late, site FROM {table} ORDER BY 1")).await;
     assert_eq!((cells("copy_m1").await, cells("twin").await), (cells("m1").await, cells("m1").await));
-    command(&server, "backup restore -d d -t plain --into postgres --as p", 0, "restored 900 rows");
+    assert_cli(&server, "backup restore -d d -t plain --into postgres --as p", 0, "restored 900 rows");
 
     run(&client, "CREATE DATABASE fine VGROUPS 1 PRECISION 'us'").await;
-    let tables = lines(&client, ALL[4]).await;
+    let tables = query_lines(&client, DUMP_QUERIES[4]).await;
     for (sql, expected) in [
         ("RESTORE TABLE m FROM ''", "42P07"),
         ("RESTORE TABLE m FROM '' AS other WITH (CHILD_PREFIX = '')", "42P07"),
@@ -234,7 +237,7 @@ async fn each_kind_of_table_is_restored_by_itself() {
     ] {
         assert_eq!(sqlstate(&client, sql).await, expected, "{sql}");
     }
-    assert_eq!(lines(&client, ALL[4]).await, tables);
+    assert_eq!(query_lines(&client, DUMP_QUERIES[4]).await, tables);
     assert_eq!(column(&client, "SHOW STABLES").await, ["copy", "m"]);
 
     // Simulate what a dnode leaves behind if it crashes during a restore.
@@ -244,7 +247,7 @@ async fn each_kind_of_table_is_restored_by_itself() {
 }
 
 #[tokio::test]
-async fn a_checked_copy_takes_the_place_of_the_original() {
+async fn verified_copy_replaces_original() {
     let site = Site::new();
     let (mut server, standby) = (site.start("one", &[]).await, site.start("two", &[]).await);
     let (client, reader) = (server.connect("postgres").await, standby.connect("postgres").await);
@@ -281,15 +284,15 @@ async fn a_checked_copy_takes_the_place_of_the_original() {
     run(&client, "INSERT INTO t VALUES (now + 1h, 0)").await;
     assert_eq!(counted().await, 101);
     let names = "SELECT string_agg(name, ',' ORDER BY name) FROM information_schema.ins_databases WHERE name < 'f'";
-    until(&reader, names, "broken,d").await;
-    until(&reader, "SELECT count(*) FROM d.t", 101).await;
+    wait_for(&reader, names, "broken,d").await;
+    wait_for(&reader, "SELECT count(*) FROM d.t", 101).await;
 
     server.kill();
     let server = site.start("one", &[]).await;
     let client = server.connect("broken").await;
     assert_eq!(column(&client, "SHOW timezone").await, ["Asia/Tokyo"]);
     run(&client, &format!("RESTORE DATABASE d FROM '' AS earlier TO TIMESTAMP '{then}'")).await;
-    assert_eq!(count(&client, "earlier.t").await, "100");
+    assert_eq!(count_rows(&client, "earlier.t").await, "100");
     run(&client, "USE postgres; ALTER DATABASE broken RENAME TO retired").await;
     let by_former_name = format!("RESTORE DATABASE broken FROM '' AS x TO TIMESTAMP '{}'", now(&client).await);
     run(&client, "ALTER DATABASE retired RENAME TO broken").await;
@@ -298,7 +301,7 @@ async fn a_checked_copy_takes_the_place_of_the_original() {
     let client = heir.connect("postgres").await;
     run(&client, "RESTORE CLUSTER FROM ''").await;
     assert_eq!(column(&client, names).await, ["broken,d"]);
-    assert_eq!((count(&client, "d.t").await, count(&client, "broken.t").await), ("101".into(), "10".into()));
+    assert_eq!((count_rows(&client, "d.t").await, count_rows(&client, "broken.t").await), ("101".into(), "10".into()));
 }
 
 #[tokio::test]
@@ -315,9 +318,9 @@ async fn comments_of_children_survive_a_crash_a_split_and_restores() {
     let server = Server::start(&site.path("data"), &options).await;
     let client = server.connect("d").await;
     run(&client, &format!("SPLIT VGROUP {}", column(&client, "SHOW VGROUPS").await[0])).await;
-    until(&client, "SELECT count(*) FROM information_schema.ins_transactions", 0).await;
+    wait_for(&client, "SELECT count(*) FROM information_schema.ins_transactions", 0).await;
     run(&client, "BACKUP DATABASE d TO ''; RESTORE DATABASE d FROM '' AS e; DROP TABLE a; RESTORE TABLE a FROM ''")
         .await;
     let comments = "SELECT db_name, table_name, table_comment FROM information_schema.ins_tables ORDER BY 1, 2";
-    assert_eq!(lines(&client, comments).await, ["d|a|flushed", "d|b|logged", "e|a|flushed", "e|b|logged"]);
+    assert_eq!(query_lines(&client, comments).await, ["d|a|flushed", "d|b|logged", "e|a|flushed", "e|b|logged"]);
 }

@@ -5,21 +5,21 @@
 //! further line is one message. Pipelines are defined in this file.
 
 use tests::postgres::Postgres;
-use tests::raw::{Raw, bind, close, describe, execute, message, parse, query, statement, sync};
+use tests::raw::{RawClient, bind, close, describe, execute, message, parse, query, statement, sync};
 use tests::{Options, Server, root};
 
 /// A sequence of messages. The responses to each are read up to ReadyForQuery.
 struct Script {
-    what: String,
+    name: String,
     messages: Vec<Vec<u8>>,
 }
 
 fn script(what: &str, messages: Vec<Vec<u8>>) -> Script {
-    Script { what: what.to_owned(), messages }
+    Script { name: what.to_owned(), messages }
 }
 
 /// Reads the scripts of a file.
-fn scripts(name: &str) -> Vec<Script> {
+fn read_scripts(name: &str) -> Vec<Script> {
     let text = std::fs::read_to_string(root().join("tests/data/session").join(name)).expect("the scripts are there");
     let mut scripts: Vec<Script> = Vec::new();
     for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
@@ -32,22 +32,22 @@ fn scripts(name: &str) -> Vec<Script> {
 }
 
 /// Sends the scripts to both servers and asserts that the responses are equal.
-async fn compare(scripts: Vec<Script>) {
+async fn compare_with_postgres(scripts: Vec<Script>) {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let server = Server::start(folder.path(), &Options::default()).await;
     let postgres = Postgres::start().await;
     let done = tokio::task::spawn_blocking(move || {
         let mut wrong = Vec::new();
-        for Script { what, messages } in scripts {
-            let mut ours = Raw::connect(server.port, "postgres");
-            let mut theirs = Raw::connect(postgres.port, "postgres");
+        for Script { name: what, messages } in scripts {
+            let mut ours = RawClient::connect(server.port, "postgres");
+            let mut theirs = RawClient::connect(postgres.port, "postgres");
             for raw in [&mut ours, &mut theirs] {
                 let made =
                     raw.query("DROP TABLE IF EXISTS t; CREATE TABLE t (a int); SET client_min_messages = notice");
                 assert!(made.iter().all(|answer| !answer.starts_with("error")), "{made:?}");
             }
             for (at, message) in messages.iter().enumerate() {
-                let (ours, theirs) = (ours.ask(message), theirs.ask(message));
+                let (ours, theirs) = (ours.exchange(message), theirs.exchange(message));
                 if ours != theirs {
                     let sent = String::from_utf8_lossy(message).replace(|c: char| c.is_control(), " ");
                     wrong.push(format!(
@@ -67,17 +67,17 @@ async fn compare(scripts: Vec<Script>) {
 
 #[tokio::test]
 async fn transactions() {
-    compare(scripts("transactions.txt")).await;
+    compare_with_postgres(read_scripts("transactions.txt")).await;
 }
 
 #[tokio::test]
 async fn read_only_transactions() {
-    compare(scripts("read_only.txt")).await;
+    compare_with_postgres(read_scripts("read_only.txt")).await;
 }
 
 #[tokio::test]
 async fn settings() {
-    compare(scripts("settings.txt")).await;
+    compare_with_postgres(read_scripts("settings.txt")).await;
 }
 
 #[tokio::test]
@@ -111,7 +111,7 @@ async fn encodings() {
         with(b"SELECT $1::text", "\u{e9}t\u{e9}".as_bytes()),
         query("RESET client_encoding"),
     ];
-    compare(scripts.into_iter().chain([script("SQL_ASCII", ascii)]).collect()).await;
+    compare_with_postgres(scripts.into_iter().chain([script("SQL_ASCII", ascii)]).collect()).await;
 }
 
 /// Builds a pipeline of these statements, ending with Sync.
@@ -122,7 +122,7 @@ fn pipeline(texts: &[&str]) -> Vec<u8> {
 
 #[tokio::test]
 async fn pipelines() {
-    compare(vec![
+    compare_with_postgres(vec![
         script(
             "a pipeline is one transaction up to Sync",
             vec![
@@ -163,7 +163,7 @@ async fn pipelines() {
 async fn names_are_shared_by_sql_and_protocol() {
     let fetch = |name: &str, limit| [describe(b'P', name), execute(name, limit), sync()].concat();
     let unnamed = |name: &str, values: &[&str]| [bind("", name, values), execute("", 0), sync()].concat();
-    compare(vec![
+    compare_with_postgres(vec![
         script(
             "a cursor is a portal",
             vec![
@@ -259,7 +259,7 @@ const PARAMETERS: &[&str] = &[
 ];
 
 #[tokio::test]
-async fn parameters_have_the_types_of_their_places() {
+async fn parameter_types_are_inferred_from_context() {
     let described = |sql: &&str| [parse("", sql, &[]), describe(b'S', ""), sync()].concat();
-    compare(vec![script("types of parameters", PARAMETERS.iter().map(described).collect())]).await;
+    compare_with_postgres(vec![script("types of parameters", PARAMETERS.iter().map(described).collect())]).await;
 }

@@ -8,29 +8,31 @@ use std::io::Cursor;
 use std::time::{Duration, Instant};
 
 use futures::TryStreamExt;
-use tests::{Options, Server, Watch, column};
+use tests::{MemorySampler, Options, Server, column};
 use tokio_postgres::{Client, SimpleQueryMessage};
 
-use crate::memory::{PAD, START_MS, copy_in, files, metric, mixed, prepared, refused, rss_limit};
+use crate::memory::{
+    PAD, START_MS, assert_out_of_memory, copy_in, count_files, create_schema, metric, rss_limit, splitmix64,
+};
 
 /// The number of rows, each over a kilobyte. That is six times the query memory, of which sorts get half.
 const ROWS: u64 = 130_000;
 /// The memory limit of all queries.
-const QUERIES: u64 = 24 << 20;
+const QUERY_MEMORY_BYTES: u64 = 24 << 20;
 
 /// The expected outcome of a query.
 #[derive(Clone, Copy, PartialEq)]
-enum End {
+enum ExpectedOutcome {
     /// The query spills and succeeds.
     Spills,
     /// The query cannot spill, and fails.
-    Refused,
+    Fails,
     /// Either outcome is allowed: the query sorts both of its sides at once, which may leave too little for a merge.
     Either,
 }
 
 /// Returns the first column of all rows, or the error.
-async fn values(client: &Client, sql: &str) -> Result<Vec<String>, tokio_postgres::Error> {
+async fn try_column(client: &Client, sql: &str) -> Result<Vec<String>, tokio_postgres::Error> {
     let rows = client.simple_query(sql).await?;
     let value = |message: &SimpleQueryMessage| match message {
         SimpleQueryMessage::Row(row) => Some(row.get(0).unwrap_or("").to_owned()),
@@ -40,18 +42,18 @@ async fn values(client: &Client, sql: &str) -> Result<Vec<String>, tokio_postgre
 }
 
 /// Returns the values of column `v` in the order that sorting by column `pad` must produce.
-fn sorted() -> Vec<u64> {
+fn expected_order() -> Vec<u64> {
     let mut order: Vec<u64> = (0..ROWS).collect();
-    order.sort_unstable_by_key(|n| format!("{:016x}", mixed(*n)));
+    order.sort_unstable_by_key(|n| format!("{:016x}", splitmix64(*n)));
     order
 }
 
 /// Waits until a server's queries have released all their memory and temporary files.
-async fn settled(server: &Server, what: &str) {
+async fn wait_for_cleanup(server: &Server, what: &str) {
     let temp = server.data.join("temp");
     let began = Instant::now();
     loop {
-        let (left, held) = (files(&temp), metric(server, "marigraph_memory_bytes{part=\"queries\"}"));
+        let (left, held) = (count_files(&temp), metric(server, "marigraph_memory_bytes{part=\"queries\"}"));
         if left == 0 && held == 0.0 {
             return;
         }
@@ -62,12 +64,13 @@ async fn settled(server: &Server, what: &str) {
 
 const JOIN: &str = "SELECT count(*) FROM s a JOIN s b ON a.pad = b.pad AND a.v = b.v";
 /// An ASOF join that matches each row with the previous row of its table. There are twenty tables.
-const NEAREST: &str = "SELECT count(b.pad) FROM s a ASOF JOIN s b ON a.id = b.id AND a.ts > b.ts WHERE a.v = b.v + 20";
+const ASOF_JOIN: &str =
+    "SELECT count(b.pad) FROM s a ASOF JOIN s b ON a.id = b.id AND a.ts > b.ts WHERE a.v = b.v + 20";
 
-const SPILLED: &str = "marigraph_spilled_bytes_total";
+const SPILL_METRIC: &str = "marigraph_spilled_bytes_total";
 
-async fn load(server: &Server) -> Client {
-    let client = prepared(server).await;
+async fn load_rows(server: &Server) -> Client {
+    let client = create_schema(server).await;
     for start in (0..ROWS).step_by(65_000) {
         copy_in(&client, "s", start..start + 65_000).await.expect("COPY takes any number of rows");
     }
@@ -75,20 +78,22 @@ async fn load(server: &Server) -> Client {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn queries_of_many_times_their_memory_spill() {
+async fn queries_larger_than_memory_spill() {
+    use ExpectedOutcome::{Either, Fails, Spills};
     const BUDGET: u64 = 384 << 20;
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let options = Options::default().set(&format!("memory={BUDGET}")).set(&format!("query_memory_bytes={QUERIES}"));
+    let options =
+        Options::default().set(&format!("memory={BUDGET}")).set(&format!("query_memory_bytes={QUERY_MEMORY_BYTES}"));
     let mut server = Server::start(folder.path(), &options).await;
-    let watch = Watch::start(server.pid());
-    let client = load(&server).await;
-    let order = sorted();
+    let watch = MemorySampler::start(server.pid());
+    let client = load_rows(&server).await;
+    let order = expected_order();
     let numbers = |some: &[u64]| some.iter().map(u64::to_string).collect::<Vec<_>>();
     let count = vec![ROWS.to_string()];
     let few = order.len() - 100;
     let mut over = Vec::new();
     let mut said = |what: &str, how: &str, began: Instant| {
-        let peak = watch.peak();
+        let peak = watch.take_peak();
         println!("{what}: {how} in {:.1} s, peak {} MiB", began.elapsed().as_secs_f64(), peak >> 20);
         if peak > rss_limit(BUDGET) {
             over.push(format!("{what}: {} MiB", peak >> 20));
@@ -98,37 +103,32 @@ async fn queries_of_many_times_their_memory_spill() {
     let rows_numbered = "SELECT sum(n) FROM (SELECT row_number() OVER (PARTITION BY id ORDER BY pad) AS n FROM s) q";
     let numbered = vec![(20 * (ROWS / 20) * (ROWS / 20 + 1) / 2).to_string()];
     for (what, sql, answer, end) in [
-        ("sort", "SELECT v FROM s ORDER BY pad".to_owned(), numbers(&order), End::Spills),
-        ("limit", format!("SELECT v FROM s ORDER BY pad LIMIT {few}"), numbers(&order[..few]), End::Spills),
-        (
-            "group",
-            "SELECT sum(c) FROM (SELECT pad, count(*) c FROM s GROUP BY pad) q".into(),
-            count.clone(),
-            End::Spills,
-        ),
-        ("distinct", "SELECT count(*) FROM (SELECT DISTINCT pad FROM s) q".into(), count.clone(), End::Spills),
-        ("join", JOIN.into(), count.clone(), End::Either),
-        ("nearest", NEAREST.into(), vec![(ROWS - 20).to_string()], End::Spills),
-        ("window", rows_numbered.into(), numbered, End::Spills),
-        ("whole window", "SELECT pad, sum(v) OVER () FROM s".into(), Vec::new(), End::Refused),
-        ("string_agg", "SELECT length(string_agg(pad, ',')) FROM s".into(), Vec::new(), End::Refused),
+        ("sort", "SELECT v FROM s ORDER BY pad".to_owned(), numbers(&order), Spills),
+        ("limit", format!("SELECT v FROM s ORDER BY pad LIMIT {few}"), numbers(&order[..few]), Spills),
+        ("group", "SELECT sum(c) FROM (SELECT pad, count(*) c FROM s GROUP BY pad) q".into(), count.clone(), Spills),
+        ("distinct", "SELECT count(*) FROM (SELECT DISTINCT pad FROM s) q".into(), count.clone(), Spills),
+        ("join", JOIN.into(), count.clone(), Either),
+        ("nearest", ASOF_JOIN.into(), vec![(ROWS - 20).to_string()], Spills),
+        ("window", rows_numbered.into(), numbered, Spills),
+        ("whole window", "SELECT pad, sum(v) OVER () FROM s".into(), Vec::new(), Fails),
+        ("string_agg", "SELECT length(string_agg(pad, ',')) FROM s".into(), Vec::new(), Fails),
     ] {
-        let (began, before) = (Instant::now(), metric(&server, SPILLED));
-        let ended = values(&client, &sql).await;
-        let spilled = metric(&server, SPILLED) - before;
+        let (began, before) = (Instant::now(), metric(&server, SPILL_METRIC));
+        let ended = try_column(&client, &sql).await;
+        let spilled = metric(&server, SPILL_METRIC) - before;
         match ended {
             Ok(rows) => {
-                assert!(end != End::Refused, "{what} was answered");
+                assert!(end != Fails, "{what} was answered");
                 assert!(rows == answer, "{what}: {} rows, {:?}…", rows.len(), rows.first());
                 said(what, &format!("{} MiB spilled", spilled as u64 >> 20), began);
                 assert!(spilled > 0.0, "{what} spills");
             }
             Err(error) => {
-                assert!(end != End::Spills, "{what}: {error:?}");
-                said(what, refused(&error, what), began);
+                assert!(end != Spills, "{what}: {error:?}");
+                said(what, assert_out_of_memory(&error, what), began);
             }
         }
-        settled(&server, what).await;
+        wait_for_cleanup(&server, what).await;
     }
     let began = Instant::now();
     let copied = client.copy_out("COPY (SELECT v FROM s ORDER BY pad) TO STDOUT").await.expect("COPY TO");
@@ -138,24 +138,24 @@ async fn queries_of_many_times_their_memory_spill() {
             assert!(lines.lines().eq(numbers(&order).iter().map(String::as_str)), "COPY TO comes sorted");
             said("copy out", "sorted", began);
         }
-        Err(error) => said("copy out", refused(&error, "copy out"), began),
+        Err(error) => said("copy out", assert_out_of_memory(&error, "copy out"), began),
     }
-    settled(&server, "copy out").await;
+    wait_for_cleanup(&server, "copy out").await;
     assert!(over.is_empty(), "more than {} MiB: {over:?}", rss_limit(BUDGET) >> 20);
     drop(client);
     assert_eq!(server.stop().await.code(), Some(0), "{}", server.log());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_stopped_while_it_spills_leaves_no_files() {
+async fn interrupted_spill_leaves_no_files() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let options = Options::default().set("memory=192MiB").set(&format!("query_memory_bytes={QUERIES}"));
+    let options = Options::default().set("memory=192MiB").set(&format!("query_memory_bytes={QUERY_MEMORY_BYTES}"));
     let mut server = Server::start(folder.path(), &options).await;
-    let client = load(&server).await;
+    let client = load_rows(&server).await;
     let temp = folder.path().join("temp");
     let spilling = async || {
         let began = Instant::now();
-        while files(&temp) == 0 {
+        while count_files(&temp) == 0 {
             assert!(began.elapsed() < Duration::from_secs(60), "it spills");
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
@@ -165,32 +165,33 @@ async fn what_is_stopped_while_it_spills_leaves_no_files() {
         spilling().await;
         token.cancel_query(tokio_postgres::NoTls).await.expect("a cancel request can be sent");
     };
-    let query = values(&client, "SELECT v FROM s ORDER BY pad");
+    let query = try_column(&client, "SELECT v FROM s ORDER BY pad");
     let (ended, ()) = tokio::join!(query, cancel);
     let error = ended.expect_err("it was cancelled");
     assert_eq!(error.code().map(tokio_postgres::error::SqlState::code), Some("57014"), "{error:?}");
-    settled(&server, "a cancelled query").await;
+    wait_for_cleanup(&server, "a cancelled query").await;
     let other = server.connect("m").await;
-    let query = tokio::spawn(async move { values(&other, "SELECT DISTINCT pad FROM s").await.map(|rows| rows.len()) });
+    let query =
+        tokio::spawn(async move { try_column(&other, "SELECT DISTINCT pad FROM s").await.map(|rows| rows.len()) });
     spilling().await;
     server.kill();
     assert!(query.await.expect("the task lives").is_err());
     let server = Server::start(folder.path(), &options).await;
-    assert_eq!(files(&temp), 0, "a new process removes what a killed one has left");
+    assert_eq!(count_files(&temp), 0, "a new process removes what a killed one has left");
     let client = server.connect("m").await;
     assert_eq!(column(&client, "SELECT count(*) FROM s").await, [ROWS.to_string()]);
 }
 
 /// Runs writers and queries concurrently, with each query larger than its share of memory.
-async fn crowd(budget: u64) {
+async fn run_mixed_load(budget: u64) {
     const PARTS: u64 = 12;
     let part = 2_500;
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let server = Server::start(folder.path(), &Options::default().set(&format!("memory={budget}"))).await;
-    let client = prepared(&server).await;
+    let client = create_schema(&server).await;
     let first = 60_000;
     copy_in(&client, "s", 0..first).await.expect("COPY");
-    let watch = Watch::start(server.pid());
+    let watch = MemorySampler::start(server.pid());
     let mut writers = Vec::new();
     for writer in 0..2_u64 {
         let client = server.connect("m").await;
@@ -217,12 +218,12 @@ async fn crowd(budget: u64) {
         readers.push(tokio::spawn(async move {
             let mut ends = Vec::new();
             for _ in 0..2 {
-                ends.push(match values(&client, &sql).await {
+                ends.push(match try_column(&client, &sql).await {
                     Ok(rows) => {
                         assert_eq!(rows, [answer.to_string()], "{what}");
                         "answered"
                     }
-                    Err(error) => refused(&error, what),
+                    Err(error) => assert_out_of_memory(&error, what),
                 });
             }
             (what, ends)
@@ -234,10 +235,10 @@ async fn crowd(budget: u64) {
     for writer in writers {
         writer.await.expect("a writer does not fail");
     }
-    let peak = watch.peak();
+    let peak = watch.take_peak();
     println!("{} MiB: peak {} MiB", budget >> 20, peak >> 20);
     assert!(peak <= rss_limit(budget), "{} MiB of {}", peak >> 20, budget >> 20);
-    settled(&server, "a crowd").await;
+    wait_for_cleanup(&server, "a crowd").await;
     assert_eq!(column(&client, "SELECT count(*) FROM s").await, [(first + 2 * PARTS * part).to_string()]);
 }
 
@@ -245,43 +246,43 @@ async fn crowd(budget: u64) {
 const PAD_LENGTH: u64 = PAD.div_ceil(16) as u64 * 16;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_process_stays_within_a_bound() {
+async fn process_memory_stays_bounded() {
     for budget in [256, 1024] {
-        crowd(budget << 20).await;
+        run_mixed_load(budget << 20).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_large_query_that_nobody_reads_holds_up_no_other() {
+async fn unread_large_result_does_not_block_other_queries() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let server = Server::start(folder.path(), &Options::default().set("memory=384MiB")).await;
-    let client = load(&server).await;
+    let client = load_rows(&server).await;
     client.batch_execute("BEGIN; DECLARE c CURSOR FOR SELECT v, pad FROM s ORDER BY pad").await.expect("a cursor");
-    let order = sorted();
-    assert_eq!(values(&client, "FETCH 1 FROM c").await.expect("a row"), [order[0].to_string()]);
+    let order = expected_order();
+    assert_eq!(try_column(&client, "FETCH 1 FROM c").await.expect("a row"), [order[0].to_string()]);
     // The cursor has sorted all rows and waits for its client. Another query can still run, or time out.
     let other = server.connect("m").await;
     other.batch_execute("SET statement_timeout = '50ms'").await.expect("a setting");
-    let error = values(&other, "SELECT v FROM s ORDER BY pad").await.expect_err("its time is up");
+    let error = try_column(&other, "SELECT v FROM s ORDER BY pad").await.expect_err("its time is up");
     assert_eq!(error.code().map(tokio_postgres::error::SqlState::code), Some("57014"), "{error:?}");
     other.batch_execute("SET statement_timeout = 0").await.expect("a setting");
     let distinct = "SELECT count(*) FROM (SELECT DISTINCT pad FROM s) q";
-    assert_eq!(values(&other, distinct).await.expect("it runs"), [ROWS.to_string()]);
-    assert_eq!(values(&client, "FETCH 1 FROM c").await.expect("a row"), [order[1].to_string()]);
+    assert_eq!(try_column(&other, distinct).await.expect("it runs"), [ROWS.to_string()]);
+    assert_eq!(try_column(&client, "FETCH 1 FROM c").await.expect("a row"), [order[1].to_string()]);
     client.batch_execute("COMMIT").await.expect("the end");
-    settled(&server, "a cursor").await;
+    wait_for_cleanup(&server, "a cursor").await;
 }
 
 #[tokio::test]
-async fn a_message_that_there_is_no_memory_for_is_refused_and_the_session_goes_on() {
+async fn message_exceeding_memory_is_rejected_and_session_continues() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let server = Server::start(folder.path(), &Options::default().set("memory=128MiB")).await;
     let client = server.connect("postgres").await;
-    let watch = Watch::start(server.pid());
+    let watch = MemorySampler::start(server.pid());
     for _ in 0..3 {
         let text = format!("SELECT length('{}')", "x".repeat(40 << 20));
         let error = client.simple_query(&text).await.expect_err("it is larger than what statements may have");
-        refused(&error, "a message of 40 MiB");
+        assert_out_of_memory(&error, "a message of 40 MiB");
         assert_eq!(column(&client, "SELECT 1").await, ["1"], "the session goes on");
     }
     let text = format!("SELECT length('{}')", "x".repeat(2 << 20));
@@ -296,7 +297,7 @@ async fn a_message_that_there_is_no_memory_for_is_refused_and_the_session_goes_o
         Ok(()) => sink.finish().await.expect_err("too large"),
         Err(error) => error,
     };
-    refused(&error, "a piece of COPY data");
+    assert_out_of_memory(&error, "a piece of COPY data");
     assert_eq!(column(&client, "SELECT count(*) FROM c").await, ["0"]);
-    assert!(watch.peak() <= rss_limit(128 << 20), "{} MiB", watch.peak() >> 20);
+    assert!(watch.take_peak() <= rss_limit(128 << 20), "{} MiB", watch.take_peak() >> 20);
 }

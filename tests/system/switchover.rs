@@ -3,12 +3,12 @@
 
 use std::process::Command;
 
-use tests::raw::Raw;
-use tests::{Server, column, sqlstate, until};
+use tests::raw::RawClient;
+use tests::{Server, column, sqlstate, wait_for};
 use tokio_postgres::Client;
 
-use crate::backup::{Site, command, lines, run, shows};
-use crate::last_cuts::{TABLE, Writers, eventually};
+use crate::backup::{Site, assert_cli, query_lines, run, wait_for_row};
+use crate::final_segments::{TABLE, Writers, eventually};
 
 const ROW: &str = "INSERT INTO d.t USING d.m TAGS (1) VALUES";
 
@@ -20,20 +20,20 @@ fn metric(server: &Server, series: &str) -> Option<f64> {
 
 /// Runs a statement that must succeed, and returns its notices.
 pub(crate) fn notices(server: &Server, sql: &str) -> String {
-    let answers = Raw::connect(server.port, "postgres").query(sql).join("\n");
+    let answers = RawClient::connect(server.port, "postgres").query(sql).join("\n");
     assert!(answers.contains("complete "), "{sql}: {answers}");
     answers
 }
 
 /// Returns `name|url` of each database that SHOW WAL ARCHIVE lists, with the site's URL left out.
-async fn archives(site: &Site, client: &Client) -> Vec<String> {
-    let rows = lines(client, "SHOW WAL ARCHIVE").await;
+async fn list_archives(site: &Site, client: &Client) -> Vec<String> {
+    let rows = query_lines(client, "SHOW WAL ARCHIVE").await;
     rows.iter().map(|row| row.split('|').take(2).collect::<Vec<_>>().join("|").replace(&site.url(), "")).collect()
 }
 
 /// Sets up a standby as the manual describes.
-async fn standby(site: &Site, name: &str) -> (Server, Client) {
-    let server = site.start(name, &[&site.key()]).await;
+async fn start_standby(site: &Site, name: &str) -> (Server, Client) {
+    let server = site.start(name, &[&site.write_key()]).await;
     let client = server.connect("postgres").await;
     run(&client, &format!("ALTER CLUSTER WAL_ARCHIVE '{0}'; RESTORE CLUSTER FROM '{0}' FOLLOW", site.url())).await;
     (server, client)
@@ -41,15 +41,15 @@ async fn standby(site: &Site, name: &str) -> (Server, Client) {
 
 /// Follows the steps of docs/recovery.md, "Planned switchover".
 #[tokio::test]
-async fn a_switchover_and_the_way_back_lose_no_row() {
+async fn switchover_and_switchback_lose_no_row() {
     let (site, mut writers) = (Site::new(), Writers::default());
-    let mut primary = site.start("a", &[&site.key()]).await;
+    let mut primary = site.start("a", &[&site.write_key()]).await;
     let client = primary.connect("postgres").await;
     run(&client, &format!("ALTER CLUSTER WAL_ARCHIVE '{}'; CREATE DATABASE d VGROUPS 2; {TABLE}", site.url())).await;
     for (round, name) in ["b", "a-again"].into_iter().enumerate() {
-        let (next, client) = standby(&site, name).await;
+        let (next, client) = start_standby(&site, name).await;
         writers.start(&primary, 2).await;
-        shows(&client, "SHOW WAL ARCHIVE", "|following|").await;
+        wait_for_row(&client, "SHOW WAL ARCHIVE", "|following|").await;
         let late = format!(
             "CREATE DATABASE late{round} VGROUPS 1; CREATE VIEW late{round}.v AS SELECT 1; CREATE USER u{round}"
         );
@@ -61,13 +61,13 @@ async fn a_switchover_and_the_way_back_lose_no_row() {
         let said = notices(&next, "PROMOTE STANDBY");
         assert!(!said.contains("unprotected") && !said.contains("may lack"), "{said}");
         writers.assert_all_in(&client, "d.m").await;
-        until(&client, "SELECT count(*) FROM information_schema.ins_transactions", 0).await;
+        wait_for(&client, "SELECT count(*) FROM information_schema.ins_transactions", 0).await;
         primary = next;
     }
     let client = primary.connect("postgres").await;
     assert_eq!(column(&client, "SELECT * FROM late0.v UNION ALL SELECT * FROM late1.v").await, ["1", "1"]);
     assert_eq!(column(&client, "SHOW USERS").await, ["root", "u0", "u1"]);
-    assert_eq!(archives(&site, &client).await, ["d|", "late0|", "late1|", "*|"]);
+    assert_eq!(list_archives(&site, &client).await, ["d|", "late0|", "late1|", "*|"]);
 }
 
 #[tokio::test]
@@ -76,7 +76,7 @@ async fn the_cluster_archive_covers_every_database_and_its_absence_is_reported()
     let (server, url) = (site.start("one", &["background_ms=200"]).await, site.url());
     let client = server.connect("postgres").await;
     run(&client, &format!("CREATE DATABASE d VGROUPS 1; CREATE DATABASE own VGROUPS 1 WAL_ARCHIVE '{url}/own'")).await;
-    shows(&client, "SHOW ALERTS", "database \"d\" is not archived").await;
+    wait_for_row(&client, "SHOW ALERTS", "database \"d\" is not archived").await;
     assert_eq!(metric(&server, "marigraph_databases_unarchived "), Some(1.0));
     run(&client, "BACKUP DATABASE d TO ''; CREATE USER u CREATEDB").await;
     assert!(notices(&server, "RESTORE DATABASE d FROM '' AS e").contains("database \"e\" is unprotected"));
@@ -92,33 +92,38 @@ async fn the_cluster_archive_covers_every_database_and_its_absence_is_reported()
     run(&client, &format!("CREATE DATABASE remote VGROUPS 1 WAL_REMOTE '{url}/remote'")).await;
     run(&client, "CREATE DATABASE scratch VGROUPS 1 WAL_ARCHIVE ''; CREATE TABLE t (ts TIMESTAMP, v INT)").await;
     let all = ["d|", "e|", "f|", "new|", "own|/own", "postgres|", "remote|/remote", "*|"];
-    assert_eq!(archives(&site, &client).await, all);
-    shows(&client, "SHOW CREATE DATABASE new", "ARCHIVE_INTERVAL 2").await;
-    shows(&client, "SHOW ALERTS", "database \"scratch\" is not archived").await;
-    shows(&client, "SHOW BACKUPS", "|postgres|").await;
-    assert!(lines(&client, "SHOW BACKUPS").await.iter().all(|row| !row.contains("scratch") && !row.contains("remote")));
+    assert_eq!(list_archives(&site, &client).await, all);
+    wait_for_row(&client, "SHOW CREATE DATABASE new", "ARCHIVE_INTERVAL 2").await;
+    wait_for_row(&client, "SHOW ALERTS", "database \"scratch\" is not archived").await;
+    wait_for_row(&client, "SHOW BACKUPS", "|postgres|").await;
+    assert!(
+        query_lines(&client, "SHOW BACKUPS")
+            .await
+            .iter()
+            .all(|row| !row.contains("scratch") && !row.contains("remote"))
+    );
 
     run(&client, "ALTER DATABASE remote WAL_REMOTE ''").await;
-    assert!(archives(&site, &client).await.contains(&"remote|".to_owned()));
+    assert!(list_archives(&site, &client).await.contains(&"remote|".to_owned()));
     run(&client, "ALTER CLUSTER WAL_ARCHIVE ''; CREATE DATABASE after VGROUPS 1").await;
-    assert_eq!(archives(&site, &client).await, ["own|/own"]);
+    assert_eq!(list_archives(&site, &client).await, ["own|/own"]);
 }
 
 #[tokio::test]
-async fn a_standby_follows_the_heir_of_a_remote_log() {
+async fn standby_follows_new_owner_of_remote_wal() {
     let site = Site::new();
-    let (key, url) = (site.key(), site.url());
+    let (key, url) = (site.write_key(), site.url());
     let mut owner = site.start("one", &[&key]).await;
     let create =
         format!("CREATE DATABASE d VGROUPS 1 WAL_REMOTE '{url}'; CREATE DATABASE e VGROUPS 1 WAL_ARCHIVE '{url}'");
     run(&owner.connect("postgres").await, &format!("{create}; {TABLE}; {ROW} (now, 1)")).await;
-    let (server, client) = standby(&site, "standby").await;
+    let (server, client) = start_standby(&site, "standby").await;
     owner.kill();
     let heir = site.start("two", &[&key, &format!("recover_from={url}")]).await;
     let writer = heir.connect("postgres").await;
     run(&writer, &format!("{ROW} (now, 2)")).await;
 
-    shows(&client, "SHOW WAL ARCHIVE", "without database \"e\"").await;
+    wait_for_row(&client, "SHOW WAL ARCHIVE", "without database \"e\"").await;
     assert_eq!(metric(&server, "marigraph_standby_stuck "), Some(1.0));
     assert_eq!(sqlstate(&client, "PROMOTE STANDBY").await, "55000");
     run(&writer, &format!("RESTORE DATABASE e FROM ''; ALTER DATABASE e WAL_ARCHIVE '{url}'; {ROW} (now, 3)")).await;
@@ -127,13 +132,13 @@ async fn a_standby_follows_the_heir_of_a_remote_log() {
 }
 
 #[tokio::test]
-async fn a_standby_knows_its_lag_and_says_why_it_gets_nothing() {
+async fn standby_reports_lag_and_stall_reason() {
     let site = Site::new();
-    let (key, url) = (site.key(), site.url());
+    let (key, url) = (site.write_key(), site.url());
     let source = site.start("one", &[&key]).await;
     let writer = source.connect("postgres").await;
     run(&writer, &format!("CREATE DATABASE d VGROUPS 1 WAL_ARCHIVE '{url}' ARCHIVE_INTERVAL 1; {TABLE}")).await;
-    shows(&writer, "SHOW WAL ARCHIVE", "|archiving|").await;
+    wait_for_row(&writer, "SHOW WAL ARCHIVE", "|archiving|").await;
     let server = site.start("two", &[&key, "background_ms=200"]).await;
     let client = server.connect("postgres").await;
     run(&client, "RESTORE CLUSTER FROM '' FOLLOW").await;
@@ -149,21 +154,21 @@ async fn a_standby_knows_its_lag_and_says_why_it_gets_nothing() {
 
     run(&writer, &format!("{ROW} (now, 1)")).await;
     run(&writer, "ALTER DATABASE d WAL_ARCHIVE ''").await;
-    shows(&client, "SHOW ALERTS", "the source ended the archive of database \"d\"").await;
-    shows(&client, "SHOW WAL ARCHIVE", "|failing|").await;
+    wait_for_row(&client, "SHOW ALERTS", "the source ended the archive of database \"d\"").await;
+    wait_for_row(&client, "SHOW WAL ARCHIVE", "|failing|").await;
     assert_eq!(column(&client, "SELECT v FROM d.m").await, ["1"]);
 
     // Another cluster continues the database in the same object store.
     let other = site.start("three", &[&key]).await;
     run(&other.connect("postgres").await, &format!("RESTORE CLUSTER FROM ''; {ROW} (now, 2); BACKUP CLUSTER TO ''"))
         .await;
-    command(&server, "standby promote", 2, "has continued database \"d\"");
+    assert_cli(&server, "standby promote", 2, "has continued database \"d\"");
     let said = notices(&server, "PROMOTE STANDBY FORCE");
     assert!(said.contains("may lack writes") && said.contains("database \"d\" is unprotected"), "{said}");
 }
 
 #[tokio::test]
-async fn a_remote_log_that_fails_shows_in_a_metric() {
+async fn remote_wal_failure_shows_in_metric() {
     let site = Site::new();
     let server = site.start("one", &[]).await;
     let client = server.connect("postgres").await;
@@ -177,27 +182,32 @@ async fn a_remote_log_that_fails_shows_in_a_metric() {
 }
 
 #[tokio::test]
-async fn a_standby_and_its_source_say_what_they_know_when_the_store_is_gone() {
+async fn standby_and_source_report_status_during_store_outage() {
     let site = Site::new();
-    let (source, url) = (site.start("one", &[&site.key()]).await, site.url());
+    let (source, url) = (site.start("one", &[&site.write_key()]).await, site.url());
     let writer = source.connect("postgres").await;
     run(&writer, &format!("CREATE DATABASE d VGROUPS 1 WAL_ARCHIVE '{url}' ARCHIVE_INTERVAL 1; {TABLE}")).await;
-    shows(&writer, "SHOW WAL ARCHIVE", "|archiving|").await;
+    wait_for_row(&writer, "SHOW WAL ARCHIVE", "|archiving|").await;
     run(&writer, "BACKUP CLUSTER TO ''").await;
-    let newest = lines(&writer, "SHOW BACKUPS").await.pop().expect("there is a backup");
+    let newest = query_lines(&writer, "SHOW BACKUPS").await.pop().expect("there is a backup");
     let [_, _, made, log_until, ..] = newest.split('|').collect::<Vec<_>>()[..] else { panic!("{newest}") };
     assert!(log_until.starts_with("20"), "the empty database postgres needs no log: {newest}");
-    command(&source, &format!("backup delete {url} --keep 1 --key-file {}", site.path("key").display()), 0, "deleted");
+    assert_cli(
+        &source,
+        &format!("backup delete {url} --keep 1 --key-file {}", site.path("key").display()),
+        0,
+        "deleted",
+    );
 
-    let server = site.start("two", &[&site.key()]).await;
+    let server = site.start("two", &[&site.write_key()]).await;
     let client = server.connect("postgres").await;
     run(&client, "RESTORE CLUSTER FROM '' FOLLOW").await;
-    shows(&client, "SHOW WAL ARCHIVE", "|following|").await;
+    wait_for_row(&client, "SHOW WAL ARCHIVE", "|following|").await;
     assert!(!notices(&server, &format!("ALTER CLUSTER WAL_ARCHIVE '{url}'")).contains("its own prefix"));
 
     std::fs::rename(site.path("store"), site.path("away")).expect("the store can be moved");
     run(&writer, &format!("{ROW} (now, 1)")).await;
-    shows(&writer, "SHOW WAL ARCHIVE", &format!("|failing|{made}|")).await;
-    command(&server, "standby promote", 2, "is missing or empty");
+    wait_for_row(&writer, "SHOW WAL ARCHIVE", &format!("|failing|{made}|")).await;
+    assert_cli(&server, "standby promote", 2, "is missing or empty");
     assert!(notices(&server, "PROMOTE STANDBY FORCE").contains("no backup schedule"));
 }

@@ -9,7 +9,7 @@ use futures::{SinkExt, StreamExt};
 use tests::{Options, Server, column, sqlstate};
 use tokio_postgres::Client;
 
-async fn started() -> (tempfile::TempDir, Server, Client) {
+async fn start_server() -> (tempfile::TempDir, Server, Client) {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let server = Server::start(folder.path(), &Options::default()).await;
     let admin = server.connect("postgres").await;
@@ -30,8 +30,8 @@ async fn rows(client: &Client) -> String {
 }
 
 #[tokio::test]
-async fn bad_values_are_refused_and_nothing_is_written() {
-    let (_folder, _server, client) = started().await;
+async fn invalid_values_are_rejected_and_nothing_is_written() {
+    let (_folder, _server, client) = start_server().await;
     for (sql, state) in [
         ("INSERT INTO d1 VALUES (now(), 1.5, 'abc', 'x')", "22P02"),
         ("INSERT INTO d1 VALUES (now(), 1.5, 2147483648, 'x')", "22003"),
@@ -56,8 +56,8 @@ async fn bad_values_are_refused_and_nothing_is_written() {
 }
 
 #[tokio::test]
-async fn an_error_says_where_it_is() {
-    let (_folder, _server, client) = started().await;
+async fn error_reports_position() {
+    let (_folder, _server, client) = start_server().await;
     for (sql, position) in [("SELECT 1 FROM FROM d1", 15), ("INSERT INTO d1 VALUES (now(), 1.5, 'abc', 'x')", 36)] {
         let error = client.simple_query(sql).await.map(|_| ()).expect_err(sql);
         let db = error.as_db_error().expect("the server answers");
@@ -67,8 +67,8 @@ async fn an_error_says_where_it_is() {
 }
 
 #[tokio::test]
-async fn deep_nesting_is_refused() {
-    let (_folder, _server, client) = started().await;
+async fn deep_nesting_is_rejected() {
+    let (_folder, _server, client) = start_server().await;
     for depth in [1_000, 100_000] {
         let sql = format!("SELECT {}1{}", "(".repeat(depth), ")".repeat(depth));
         assert_eq!(sqlstate(&client, &sql).await, "54001", "{depth}");
@@ -80,8 +80,8 @@ async fn deep_nesting_is_refused() {
 }
 
 #[tokio::test]
-async fn a_bad_copy_line_keeps_nothing_and_says_its_number() {
-    let (_folder, _server, client) = started().await;
+async fn invalid_copy_line_writes_nothing_and_reports_line_number() {
+    let (_folder, _server, client) = start_server().await;
     let mut sink = Box::pin(client.copy_in("COPY d1 FROM STDIN WITH (FORMAT csv)").await.expect("COPY starts"));
     let data = "2025-01-01 00:00:00,1.5,1,a\n2025-01-01 00:00:01,1.5,1,b\n2025-01-01 00:00:02,1.5,oops,c\n";
     sink.send(bytes(data)).await.expect("data is taken");
@@ -99,8 +99,8 @@ fn bytes(text: &str) -> std::io::Cursor<Vec<u8>> {
 }
 
 #[tokio::test]
-async fn copy_goes_out_as_it_came_in() {
-    let (_folder, _server, client) = started().await;
+async fn copy_round_trips() {
+    let (_folder, _server, client) = start_server().await;
     let data = "2025-01-01 00:00:00+00,1.5,1,a\n2025-01-01 00:00:01+00,,2,\"b,c\"\n";
     let mut sink = Box::pin(client.copy_in("COPY d1 FROM STDIN WITH (FORMAT csv)").await.expect("COPY starts"));
     sink.send(bytes(data)).await.expect("data is taken");
@@ -112,9 +112,9 @@ async fn copy_goes_out_as_it_came_in() {
 }
 
 #[tokio::test]
-async fn a_message_of_two_gigabytes_is_refused_at_once() {
-    let (_folder, server, client) = started().await;
-    let before = server.memory();
+async fn two_gigabyte_message_is_rejected_immediately() {
+    let (_folder, server, client) = start_server().await;
+    let before = server.resident_bytes();
     let mut socket = TcpStream::connect(("127.0.0.1", server.port)).expect("the server listens");
     socket.set_read_timeout(Some(Duration::from_secs(10))).expect("a timeout can be set");
     let mut startup = vec![0, 3, 0, 0];
@@ -131,13 +131,13 @@ async fn a_message_of_two_gigabytes_is_refused_at_once() {
     assert!(start.elapsed() < Duration::from_secs(5), "the server waits for two gigabytes");
     let said = String::from_utf8_lossy(&said);
     assert!(said.contains("08P01"), "{said}");
-    assert!(server.memory() < before + (64 << 20), "memory was taken for it");
+    assert!(server.resident_bytes() < before + (64 << 20), "memory was taken for it");
     assert_eq!(column(&client, "SELECT 1").await, ["1"]);
 }
 
 #[tokio::test]
-async fn rows_of_a_statement_come_before_the_next_one_fails() {
-    let (_folder, _server, client) = started().await;
+async fn rows_are_sent_before_next_statement_fails() {
+    let (_folder, _server, client) = start_server().await;
     let mut seen = Vec::new();
     let mut stream = Box::pin(client.simple_query_raw("SELECT 1; SELECT nosuch; SELECT 3").await.expect("it starts"));
     let error = loop {
@@ -153,7 +153,7 @@ async fn rows_of_a_statement_come_before_the_next_one_fails() {
 
 #[tokio::test]
 async fn cancel_and_statement_timeout_stop_the_work() {
-    let (_folder, _server, client) = started().await;
+    let (_folder, _server, client) = start_server().await;
     let long = "SELECT count(*) FROM generate_series(1, 1000000000) a, generate_series(1, 1000000) b";
     let token = client.cancel_token();
     let start = Instant::now();
@@ -173,8 +173,8 @@ async fn cancel_and_statement_timeout_stop_the_work() {
 }
 
 #[tokio::test]
-async fn a_transaction_is_held_until_commit() {
-    let (_folder, server, client) = started().await;
+async fn transaction_writes_are_buffered_until_commit() {
+    let (_folder, server, client) = start_server().await;
     let other = server.connect("bad").await;
     client.batch_execute("BEGIN; INSERT INTO d1 VALUES ('2025-01-01', 1, 1, 'x')").await.expect("held");
     assert_eq!(rows(&client).await, "1", "a transaction sees its own rows");

@@ -5,16 +5,16 @@ use std::fmt::Write;
 use ::tests::raw;
 use bytes::{BufMut, Bytes};
 
-use super::{Cell, Dialect, Kind, Rows, Table};
+use super::{Cell, ColumnType, Dialect, Rows, Table};
 
 /// Microseconds from the Unix epoch to PostgreSQL's, 2000-01-01.
 const POSTGRES_EPOCH_US: i64 = 946_684_800_000_000;
 /// The size of one COPY data message.
-const PIECE_BYTES: usize = 64 << 10;
+const COPY_MESSAGE_BYTES: usize = 64 << 10;
 
 /// The form in which rows are sent to the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Form {
+pub(crate) enum IngestForm {
     CopyBinary,
     CopyCsv,
     Insert,
@@ -22,7 +22,7 @@ pub(crate) enum Form {
     Prepared,
 }
 
-impl Form {
+impl IngestForm {
     pub(crate) const ALL: [Self; 4] = [Self::Insert, Self::Prepared, Self::CopyCsv, Self::CopyBinary];
 
     /// Returns the form's name in reports.
@@ -48,19 +48,19 @@ impl Form {
 pub(crate) struct Batch {
     pub(crate) rows: usize,
     /// COPY data split into messages, the text of an INSERT, or extended protocol messages.
-    pub(crate) pieces: Vec<Bytes>,
+    pub(crate) chunks: Vec<Bytes>,
 }
 
 impl Table {
-    /// Returns the COPY or prepared INSERT statement for batches of this form. It is empty for [`Form::Insert`], whose
-    /// batches are complete statements.
-    pub(crate) fn statement(&self, form: Form, dialect: Dialect) -> String {
-        let (name, list) = (self.name, self.list(dialect));
+    /// Returns the COPY or prepared INSERT statement for batches of this form. It is empty for [`IngestForm::Insert`],
+    /// whose batches are complete statements.
+    pub(crate) fn statement(&self, form: IngestForm, dialect: Dialect) -> String {
+        let (name, list) = (self.name, self.column_list(dialect));
         match form {
-            Form::CopyBinary => format!("COPY {name} ({list}) FROM STDIN (FORMAT binary)"),
-            Form::CopyCsv => format!("COPY {name} ({list}) FROM STDIN (FORMAT csv)"),
-            Form::Insert => String::new(),
-            Form::Prepared => {
+            IngestForm::CopyBinary => format!("COPY {name} ({list}) FROM STDIN (FORMAT binary)"),
+            IngestForm::CopyCsv => format!("COPY {name} ({list}) FROM STDIN (FORMAT csv)"),
+            IngestForm::Insert => String::new(),
+            IngestForm::Prepared => {
                 let marks = (1..=self.columns.len() + 2).map(|n| format!("${n}")).collect::<Vec<_>>().join(", ");
                 format!("INSERT INTO {name} ({list}) VALUES ({marks})")
             }
@@ -68,7 +68,7 @@ impl Table {
     }
 
     /// Encodes rows as batches of at most `size` rows.
-    pub(crate) fn batches(&self, rows: &Rows, form: Form, dialect: Dialect, size: usize) -> Vec<Batch> {
+    pub(crate) fn encode_batches(&self, rows: &Rows, form: IngestForm, dialect: Dialect, size: usize) -> Vec<Batch> {
         let names: Vec<String> = (0..self.series.len()).map(|series| self.series_name(series, dialect)).collect();
         let firsts = (0..rows.len()).step_by(size);
         let of = |first: usize| {
@@ -76,20 +76,20 @@ impl Table {
             let some =
                 range.clone().map(|at| rows.row(at)).map(|(series, ms, cells)| (names[series].as_str(), ms, cells));
             let pieces = match form {
-                Form::CopyBinary => self.binary(some),
-                Form::CopyCsv => cut(&csv(some)),
-                Form::Insert => vec![Bytes::from(self.insert(some, dialect))],
-                Form::Prepared => vec![prepared(some)],
+                IngestForm::CopyBinary => self.encode_binary(some),
+                IngestForm::CopyCsv => split_into_messages(&encode_csv(some)),
+                IngestForm::Insert => vec![Bytes::from(self.encode_insert(some, dialect))],
+                IngestForm::Prepared => vec![encode_prepared(some)],
             };
-            Batch { rows: range.len(), pieces }
+            Batch { rows: range.len(), chunks: pieces }
         };
         firsts.map(of).collect()
     }
 
     /// Returns the messages of a binary COPY of (series name, time, values).
-    pub(crate) fn binary<'a>(&self, rows: impl Iterator<Item = (&'a str, i64, &'a [Cell])>) -> Vec<Bytes> {
+    pub(crate) fn encode_binary<'a>(&self, rows: impl Iterator<Item = (&'a str, i64, &'a [Cell])>) -> Vec<Bytes> {
         // A message ends with the row that fills it.
-        let start_piece = || Vec::with_capacity(PIECE_BYTES + PIECE_BYTES / 16);
+        let start_piece = || Vec::with_capacity(COPY_MESSAGE_BYTES + COPY_MESSAGE_BYTES / 16);
         let (mut pieces, mut out) = (Vec::new(), start_piece());
         out.put_slice(b"PGCOPY\n\xff\r\n\0");
         out.put_i32(0);
@@ -103,7 +103,7 @@ impl Table {
             for (cell, (_, kind)) in cells.iter().zip(&self.columns) {
                 put_binary(&mut out, *cell, *kind);
             }
-            if out.len() >= PIECE_BYTES {
+            if out.len() >= COPY_MESSAGE_BYTES {
                 pieces.push(std::mem::replace(&mut out, start_piece()).into());
             }
         }
@@ -113,15 +113,15 @@ impl Table {
     }
 
     /// Returns one INSERT statement for the rows.
-    pub(crate) fn insert<'a>(
+    pub(crate) fn encode_insert<'a>(
         &self,
         rows: impl Iterator<Item = (&'a str, i64, &'a [Cell])>,
         dialect: Dialect,
     ) -> String {
-        let mut out = format!("INSERT INTO {} ({}) VALUES ", self.name, self.list(dialect));
+        let mut out = format!("INSERT INTO {} ({}) VALUES ", self.name, self.column_list(dialect));
         for (n, (name, ms, cells)) in rows.enumerate() {
             let comma = if n > 0 { "," } else { "" };
-            let _ = write!(out, "{comma}('{name}','{}'", time_text(ms));
+            let _ = write!(out, "{comma}('{name}','{}'", format_time(ms));
             for cell in cells {
                 let _ = match cell {
                     Cell::Null => write!(out, ",NULL"),
@@ -135,7 +135,7 @@ impl Table {
     }
 }
 
-fn put_binary(out: &mut Vec<u8>, cell: Cell, kind: Kind) {
+fn put_binary(out: &mut Vec<u8>, cell: Cell, kind: ColumnType) {
     let (integer, number) = match cell {
         Cell::Null => {
             out.put_i32(-1);
@@ -144,20 +144,20 @@ fn put_binary(out: &mut Vec<u8>, cell: Cell, kind: Kind) {
         Cell::Integer(value) => (value, value as f64),
         Cell::Number(value) => (value as i64, value),
     };
-    out.put_i32(if matches!(kind, Kind::Bigint | Kind::Double) { 8 } else { 4 });
+    out.put_i32(if matches!(kind, ColumnType::Bigint | ColumnType::Double) { 8 } else { 4 });
     match kind {
-        Kind::Bigint | Kind::Text => out.put_i64(integer),
-        Kind::Int => out.put_i32(integer as i32),
-        Kind::Double => out.put_f64(number),
-        Kind::Float => out.put_f32(number as f32),
+        ColumnType::Bigint | ColumnType::Text => out.put_i64(integer),
+        ColumnType::Int => out.put_i32(integer as i32),
+        ColumnType::Double => out.put_f64(number),
+        ColumnType::Float => out.put_f32(number as f32),
     }
 }
 
 /// Encodes rows as `name,ts,values…` lines, for COPY and for other engines.
-pub(crate) fn csv<'a>(rows: impl Iterator<Item = (&'a str, i64, &'a [Cell])>) -> Bytes {
+pub(crate) fn encode_csv<'a>(rows: impl Iterator<Item = (&'a str, i64, &'a [Cell])>) -> Bytes {
     let mut out = String::with_capacity(1 << 20);
     for (name, ms, cells) in rows {
-        let _ = write!(out, "{name},{}", time_text(ms));
+        let _ = write!(out, "{name},{}", format_time(ms));
         for cell in cells {
             let _ = match cell {
                 Cell::Null => write!(out, ","),
@@ -171,11 +171,11 @@ pub(crate) fn csv<'a>(rows: impl Iterator<Item = (&'a str, i64, &'a [Cell])>) ->
 }
 
 /// Encodes Bind and Execute for each row, followed by Sync. The unnamed statement must have been parsed already.
-fn prepared<'a>(rows: impl Iterator<Item = (&'a str, i64, &'a [Cell])>) -> Bytes {
+fn encode_prepared<'a>(rows: impl Iterator<Item = (&'a str, i64, &'a [Cell])>) -> Bytes {
     let mut out = Vec::with_capacity(1 << 18);
     let execute = raw::execute("", 0);
     for (name, ms, cells) in rows {
-        bind(&mut out, name, ms, cells);
+        put_bind(&mut out, name, ms, cells);
         out.extend_from_slice(&execute);
     }
     out.extend(raw::sync());
@@ -183,7 +183,7 @@ fn prepared<'a>(rows: impl Iterator<Item = (&'a str, i64, &'a [Cell])>) -> Bytes
 }
 
 /// Appends a Bind message for the unnamed statement, with all parameters as text.
-fn bind(out: &mut Vec<u8>, name: &str, ms: i64, cells: &[Cell]) {
+fn put_bind(out: &mut Vec<u8>, name: &str, ms: i64, cells: &[Cell]) {
     let mut body = vec![0, 0, 0, 0];
     body.extend((cells.len() as u16 + 2).to_be_bytes());
     let mut put = |text: Option<&str>| {
@@ -191,7 +191,7 @@ fn bind(out: &mut Vec<u8>, name: &str, ms: i64, cells: &[Cell]) {
         body.extend(text.unwrap_or_default().as_bytes());
     };
     put(Some(name));
-    put(Some(&time_text(ms)));
+    put(Some(&format_time(ms)));
     for cell in cells {
         match cell {
             Cell::Null => put(None),
@@ -205,9 +205,9 @@ fn bind(out: &mut Vec<u8>, name: &str, ms: i64, cells: &[Cell]) {
 
 /// Encodes rows in InfluxDB's line protocol, with times in milliseconds. A row without values gets no line.
 pub(crate) fn line_protocol(table: &Table, rows: &Rows) -> Bytes {
-    let heads: Vec<String> = (0..table.series.len()).map(|series| head(table, series)).collect();
+    let heads: Vec<String> = (0..table.series.len()).map(|series| line_prefix(table, series)).collect();
     let mut out = String::with_capacity(rows.len() * 350);
-    for (series, ms, cells) in rows.each() {
+    for (series, ms, cells) in rows.iter() {
         let values = cells.iter().zip(&table.columns).filter(|(cell, _)| **cell != Cell::Null);
         let mut sign = ' ';
         let start = out.len();
@@ -230,7 +230,7 @@ pub(crate) fn line_protocol(table: &Table, rows: &Rows) -> Bytes {
 }
 
 /// Returns the `measurement,tag=value,…` prefix of a series. The key appears as a tag exactly once.
-fn head(table: &Table, series: usize) -> String {
+fn line_prefix(table: &Table, series: usize) -> String {
     let series = &table.series[series];
     let mut head = format!("{},{}={}", table.name, table.key, series.name);
     for ((tag, _), value) in table.tags.iter().zip(&series.tags).filter(|((tag, _), _)| *tag != table.key) {
@@ -239,33 +239,36 @@ fn head(table: &Table, series: usize) -> String {
     head
 }
 
-fn cut(data: &Bytes) -> Vec<Bytes> {
-    (0..data.len()).step_by(PIECE_BYTES).map(|at| data.slice(at..data.len().min(at + PIECE_BYTES))).collect()
+fn split_into_messages(data: &Bytes) -> Vec<Bytes> {
+    (0..data.len())
+        .step_by(COPY_MESSAGE_BYTES)
+        .map(|at| data.slice(at..data.len().min(at + COPY_MESSAGE_BYTES)))
+        .collect()
 }
 
 /// Formats a time as `2016-01-01 00:00:00+00`, with milliseconds if they are not zero.
-pub(crate) fn time_text(ms: i64) -> String {
+pub(crate) fn format_time(ms: i64) -> String {
     let time = chrono::DateTime::from_timestamp_millis(ms).expect("the time is in range");
     format!("{}+00", time.naive_utc())
 }
 
 /// Writes rows as CSV, using the peers' series names.
 pub(crate) fn write_csv(table: &Table, rows: &Rows, out: &mut impl std::io::Write) -> std::io::Result<()> {
-    let named = rows.each().map(|(series, ms, cells)| (table.series[series].name.as_str(), ms, cells));
-    out.write_all(&csv(named))
+    let named = rows.iter().map(|(series, ms, cells)| (table.series[series].name.as_str(), ms, cells));
+    out.write_all(&encode_csv(named))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::{START_MS, Source};
+    use super::super::{RowSource, START_MS};
     use super::*;
     use crate::shapes::{Meters, Trucks};
 
     #[test]
-    fn times_are_text_as_postgresql_reads_it() {
-        assert_eq!(time_text(START_MS), "2016-01-01 00:00:00+00");
-        assert_eq!(time_text(START_MS + 86_400_000 + 3_661_005), "2016-01-02 01:01:01.005+00");
-        assert_eq!(time_text(START_MS + 365 * 86_400_000), "2016-12-31 00:00:00+00");
+    fn times_use_postgres_format() {
+        assert_eq!(format_time(START_MS), "2016-01-01 00:00:00+00");
+        assert_eq!(format_time(START_MS + 86_400_000 + 3_661_005), "2016-01-02 01:01:01.005+00");
+        assert_eq!(format_time(START_MS + 365 * 86_400_000), "2016-12-31 00:00:00+00");
     }
 
     #[test]
@@ -275,18 +278,19 @@ mod tests {
         let table = &meters.tables()[0];
         let (_, _, cells) = rows.row(1);
         let [Cell::Number(current), Cell::Integer(voltage), Cell::Number(phase)] = *cells else { panic!("{cells:?}") };
-        let only = |form| table.batches(&rows.pick(&[1]), form, Dialect::Ours, 10).remove(0).pieces.remove(0);
-        assert_eq!(only(Form::CopyCsv), format!("d1,2016-01-01 00:00:00+00,{current},{voltage},{phase}\n"));
+        let only =
+            |form| table.encode_batches(&rows.pick(&[1]), form, Dialect::Marigraph, 10).remove(0).chunks.remove(0);
+        assert_eq!(only(IngestForm::CopyCsv), format!("d1,2016-01-01 00:00:00+00,{current},{voltage},{phase}\n"));
         let insert = format!(
             "INSERT INTO meters (tbname, ts, current, voltage, phase) VALUES \
              ('d1','2016-01-01 00:00:00+00',{current},{voltage},{phase})"
         );
-        assert_eq!(only(Form::Insert), insert);
-        let binary = only(Form::CopyBinary);
+        assert_eq!(only(IngestForm::Insert), insert);
+        let binary = only(IngestForm::CopyBinary);
         let row = [&[0, 5, 0, 0, 0, 2][..], b"d1", &[0, 0, 0, 8]].concat();
         assert_eq!(binary[19..19 + row.len()], row);
         assert!(binary.ends_with(&[&(phase as f32).to_be_bytes()[..], &[0xff, 0xff]].concat()));
-        assert_eq!(&only(Form::Prepared)[..1], b"B");
+        assert_eq!(&only(IngestForm::Prepared)[..1], b"B");
         let location = &table.series[1].tags;
         let line = format!(
             "meters,name=d1,groupid={},location={} current={current},voltage={voltage}i,phase={phase} {START_MS}\n",
@@ -296,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_null_is_left_out_of_lines_and_empty_in_csv() {
+    fn null_is_omitted_in_line_protocol_and_empty_in_csv() {
         let trucks = Trucks::new(1);
         let table = &trucks.tables()[1];
         let mut rows = Rows::new(1, 3);
@@ -305,7 +309,7 @@ mod tests {
         let lines = String::from_utf8(line_protocol(table, &rows).to_vec()).expect("lines are text");
         assert_eq!(lines.lines().count(), 1);
         assert!(lines.ends_with(&format!(" current_load=12 {START_MS}\n")), "{lines}");
-        let csv = table.batches(&rows, Form::CopyCsv, Dialect::Postgres, 1).remove(0).pieces.remove(0);
+        let csv = table.encode_batches(&rows, IngestForm::CopyCsv, Dialect::Postgres, 1).remove(0).chunks.remove(0);
         assert_eq!(csv, "truck_0,2016-01-01 00:00:00+00,,12,\n");
     }
 }

@@ -4,7 +4,7 @@
 //! PostgreSQL, and DuckDB if it is installed, apply the same changes with `ON CONFLICT DO UPDATE`. Every result is
 //! compared value by value, in each state of our server and with each comparison setting turned off.
 //!
-//! [`script`] generates the changes, and [`run`] applies them to every engine.
+//! [`generate_steps`] generates the changes, and [`run`] applies them to every engine.
 
 use std::collections::HashSet;
 use std::time::Instant;
@@ -15,21 +15,21 @@ use rand::{Rng, SeedableRng};
 use tests::postgres::Postgres;
 use tokio_postgres::SimpleQueryMessage;
 
-use crate::answers::{Answer, is_ordered};
 use crate::arguments::Arguments;
-use crate::data::{Dialect, Form, HOUR_MS, Rows, START_MS, STEP_ROWS, Source, Table, step_ticks, time_text};
+use crate::data::{Dialect, HOUR_MS, IngestForm, RowSource, Rows, START_MS, STEP_ROWS, Table, format_time, step_ticks};
 use crate::embedded;
-use crate::load::deliver;
+use crate::load::send_batch;
 use crate::report::Report;
-use crate::servers::{Ours, Subject, postgres_subject};
+use crate::results::{QueryResult, is_ordered};
+use crate::servers::{BenchSubject, MarigraphServer, connect_postgres};
 use crate::shapes::Shape;
-use crate::suites::{Extent, Question, questions};
+use crate::suites::{DataExtent, SuiteQuery, suite_queries};
 
 /// The number of rows that are written at once.
 const BATCH: usize = 1_000;
 /// The phrase in a setting's description that marks it as a comparison setting: a switch for an optimization that must
 /// not change results.
-const TO_COMPARE: &str = "off to compare";
+const COMPARISON_MARKER: &str = "off to compare";
 
 /// One change to the data.
 enum Step {
@@ -42,19 +42,19 @@ enum Step {
 
 /// Runs the mode. Returns false if any result differs.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
-    let asked = questions(arguments.shape);
+    let asked = suite_queries(arguments.shape);
     if asked.is_empty() {
         report.line(&format!("{} has no queries to compare.\n", arguments.shape.name()));
         return true;
     }
     let source = arguments.shape.source(arguments.hosts);
-    let steps = script(arguments);
-    let mut ours = Ours::start(arguments, &arguments.database()).await;
-    let subject = ours.subject("ours", 1).await;
-    subject.make_tables(&*source).await;
+    let steps = generate_steps(arguments);
+    let mut ours = MarigraphServer::start(arguments, &arguments.database_options()).await;
+    let subject = ours.connect("ours", 1).await;
+    subject.create_tables(&*source).await;
     let postgres = Postgres::start().await;
-    let theirs = postgres_subject(&postgres, "PostgreSQL 15", 1).await;
-    theirs.make_tables(&*source).await;
+    let theirs = connect_postgres(&postgres, "PostgreSQL 15", 1).await;
+    theirs.create_tables(&*source).await;
     for table in source.tables() {
         theirs.run(&format!("ALTER TABLE {} ADD UNIQUE ({}, ts)", table.name, table.key)).await;
     }
@@ -65,7 +65,7 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
         if n == steps.len() / 2 {
             subject.run("FLUSH DATABASE bench").await;
         }
-        happen(n, step, source.tables(), &subject, &theirs, &mut duckdb).await;
+        apply_step(n, step, source.tables(), &subject, &theirs, &mut duckdb).await;
         match step {
             Step::Put { rows: some, .. } => rows += some.len(),
             Step::Delete { .. } => deletes += 1,
@@ -75,16 +75,16 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     report.line(&format!(
         "{}: {rows} rows written, {deletes} deletes; {} rows are left; {} queries × {}.\n",
         arguments.shape.name(),
-        theirs.number(&format!("SELECT count(*) FROM {}", source.tables()[0].name)).await,
+        theirs.query_number(&format!("SELECT count(*) FROM {}", source.tables()[0].name)).await,
         asked.len(),
         arguments.instances
     ));
-    let expected = expect(&asked, &theirs, arguments).await;
+    let expected = fetch_expected(&asked, &theirs, arguments).await;
     let mut differences = compare_duckdb(arguments, &asked, &expected, &duckdb, report).await;
     let mut table = Vec::new();
     for state in STATES {
-        let subject = reach(state, &mut ours).await;
-        differences.extend(check(state, &expected, &subject, &mut table).await);
+        let subject = enter_state(state, &mut ours).await;
+        differences.extend(check_state(state, &expected, &subject, &mut table).await);
     }
     report.table(&["state", "settings off", "answers", "differences"], &table);
     for what in differences.iter().take(20) {
@@ -96,10 +96,10 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
 /// The server states in which all queries are run, in order.
 const STATES: [&str; 5] = ["loaded", "flushed", "compacted", "restarted", "killed and restarted"];
 
-async fn reach(state: &str, ours: &mut Ours) -> Subject {
+async fn enter_state(state: &str, ours: &mut MarigraphServer) -> BenchSubject {
     match state {
-        "flushed" => ours.subject("ours", 1).await.run("FLUSH DATABASE bench").await,
-        "compacted" => ours.subject("ours", 1).await.run("COMPACT DATABASE bench").await,
+        "flushed" => ours.connect("ours", 1).await.run("FLUSH DATABASE bench").await,
+        "compacted" => ours.connect("ours", 1).await.run("COMPACT DATABASE bench").await,
         "restarted" => {
             ours.server.stop().await;
             ours.restart().await;
@@ -110,43 +110,48 @@ async fn reach(state: &str, ours: &mut Ours) -> Subject {
         }
         _ => {}
     }
-    ours.subject("ours", 1).await
+    ours.connect("ours", 1).await
 }
 
 /// One query instance with the result that PostgreSQL returned for it.
-struct Expected {
+struct ExpectedResult {
     name: &'static str,
     instance: usize,
     sql: String,
     ordered: bool,
-    answer: Answer,
+    answer: QueryResult,
 }
 
-fn extent(arguments: &Arguments) -> Extent {
-    Extent { series: arguments.hosts, hours: arguments.hours }
+fn extent(arguments: &Arguments) -> DataExtent {
+    DataExtent { series: arguments.hosts, hours: arguments.hours }
 }
 
-async fn expect(asked: &[Question], theirs: &Subject, arguments: &Arguments) -> Vec<Expected> {
+async fn fetch_expected(asked: &[SuiteQuery], theirs: &BenchSubject, arguments: &Arguments) -> Vec<ExpectedResult> {
     let mut expected = Vec::new();
     for question in asked {
         let texts = |dialect| question.instances(arguments.instances, extent(arguments), dialect);
-        let pairs = texts(Dialect::Ours).into_iter().flatten().zip(texts(Dialect::Postgres).into_iter().flatten());
+        let pairs = texts(Dialect::Marigraph).into_iter().flatten().zip(texts(Dialect::Postgres).into_iter().flatten());
         for (instance, (sql, peer)) in pairs.enumerate() {
-            let (ordered, answer) = (is_ordered(&sql), answer(theirs, &peer).await);
-            expected.push(Expected { name: question.name, instance, sql, ordered, answer });
+            let (ordered, answer) = (is_ordered(&sql), fetch_result(theirs, &peer).await);
+            expected.push(ExpectedResult { name: question.name, instance, sql, ordered, answer });
         }
     }
     expected
 }
 
-async fn answer(subject: &Subject, sql: &str) -> Answer {
+async fn fetch_result(subject: &BenchSubject, sql: &str) -> QueryResult {
     let messages = subject.client().simple_query(sql).await;
-    Answer::of(&messages.unwrap_or_else(|error| panic!("{}: {sql}: {error:?}", subject.name)))
+    QueryResult::from_messages(&messages.unwrap_or_else(|error| panic!("{}: {sql}: {error:?}", subject.name)))
 }
 
 /// Runs all queries in one server state: with the defaults, with each comparison setting off, and with all of them off.
-async fn check(state: &str, expected: &[Expected], subject: &Subject, table: &mut Vec<Vec<String>>) -> Vec<String> {
-    let settings = settings(subject).await;
+async fn check_state(
+    state: &str,
+    expected: &[ExpectedResult],
+    subject: &BenchSubject,
+    table: &mut Vec<Vec<String>>,
+) -> Vec<String> {
+    let settings = comparison_settings(subject).await;
     let mut sets: Vec<Vec<&String>> = vec![Vec::new()];
     sets.extend(settings.iter().map(|setting| vec![setting]));
     if settings.len() > 1 {
@@ -162,7 +167,7 @@ async fn check(state: &str, expected: &[Expected], subject: &Subject, table: &mu
         for one in expected {
             // Run each query twice, so that cached plans and values are compared too.
             for turn in ["", ", second run"] {
-                if let Some(what) = answer(subject, &one.sql).await.difference(&one.answer, one.ordered) {
+                if let Some(what) = fetch_result(subject, &one.sql).await.difference(&one.answer, one.ordered) {
                     differences
                         .push(format!("{state}, off: {off}{turn}: {} {}: {what}: {}", one.name, one.instance, one.sql));
                 }
@@ -179,21 +184,21 @@ async fn check(state: &str, expected: &[Expected], subject: &Subject, table: &mu
     differences
 }
 
-/// Returns the names of the settings that switch off an optimization, as marked by [`TO_COMPARE`].
-async fn settings(subject: &Subject) -> Vec<String> {
+/// Returns the names of the settings that switch off an optimization, as marked by [`COMPARISON_MARKER`].
+async fn comparison_settings(subject: &BenchSubject) -> Vec<String> {
     let messages = subject.client().simple_query("SHOW ALL").await.expect("settings are shown");
     let rows = messages.iter().filter_map(|message| match message {
         SimpleQueryMessage::Row(row) => Some((row.get(0)?, row.get(2)?)),
         _ => None,
     });
     let found: Vec<String> =
-        rows.filter(|(_, text)| text.contains(TO_COMPARE)).map(|(name, _)| name.to_owned()).collect();
+        rows.filter(|(_, text)| text.contains(COMPARISON_MARKER)).map(|(name, _)| name.to_owned()).collect();
     assert!(!found.is_empty(), "no setting is described as a comparison setting");
     found
 }
 
 /// Generates the changes, which are the same in every run.
-fn script(arguments: &Arguments) -> Vec<Step> {
+fn generate_steps(arguments: &Arguments) -> Vec<Step> {
     let mut random = StdRng::seed_from_u64(5);
     let mut source = arguments.shape.source(arguments.hosts);
     let mut steps: Vec<(f64, Step)> = Vec::new();
@@ -214,13 +219,13 @@ fn script(arguments: &Arguments) -> Vec<Step> {
             .collect();
         order.extend(again);
         order.sort_by(|(a, ..), (b, ..)| a.total_cmp(b));
-        puts(&rows, &order, &mut steps);
+        add_put_steps(&rows, &order, &mut steps);
         let mut partial: Vec<usize> = (0..rows.len()).collect();
         partial.shuffle(&mut random);
         for some in partial[..rows.len() / 100].chunks(200) {
             steps.push((random.random_range(0.3..1.0), Step::Put { rows: rows.pick(some), first_column_only: true }));
         }
-        for delete in deletes(&mut random, arguments, table) {
+        for delete in generate_deletes(&mut random, arguments, table) {
             steps.push((random.random_range(0.3..1.0), delete));
         }
     }
@@ -228,13 +233,13 @@ fn script(arguments: &Arguments) -> Vec<Step> {
     steps.into_iter().map(|(_, step)| step).collect()
 }
 
-fn all_rows(source: &mut dyn Source, ticks: usize) -> Vec<Rows> {
+fn all_rows(source: &mut dyn RowSource, ticks: usize) -> Vec<Rows> {
     let (step, mut left) = (step_ticks(source, STEP_ROWS), ticks);
     let mut all: Vec<Rows> = Vec::new();
     let mut add = |some: Vec<Rows>| {
         for rows in some {
             match all.iter_mut().find(|known| known.table == rows.table) {
-                Some(known) => rows.each().for_each(|(series, ms, cells)| known.push(series, ms, cells)),
+                Some(known) => rows.iter().for_each(|(series, ms, cells)| known.push(series, ms, cells)),
                 None => all.push(rows),
             }
         }
@@ -244,13 +249,13 @@ fn all_rows(source: &mut dyn Source, ticks: usize) -> Vec<Rows> {
         left -= ticks;
         add(source.next(ticks));
     }
-    add(source.rest());
+    add(source.drain_late_rows());
     all
 }
 
 /// Splits rows in this order into steps. A key occurs at most once per step, as PostgreSQL requires within one
 /// statement.
-fn puts(rows: &Rows, order: &[(f64, usize, Option<usize>)], steps: &mut Vec<(f64, Step)>) {
+fn add_put_steps(rows: &Rows, order: &[(f64, usize, Option<usize>)], steps: &mut Vec<(f64, Step)>) {
     let mut batch = rows.pick(&[]);
     let mut keys = HashSet::new();
     for (when, at, other) in order {
@@ -268,7 +273,7 @@ fn puts(rows: &Rows, order: &[(f64, usize, Option<usize>)], steps: &mut Vec<(f64
 
 /// Generates deletes: half an hour of some series, a minute of all series, one whole series, and rows selected by
 /// value.
-fn deletes(random: &mut StdRng, arguments: &Arguments, table: usize) -> Vec<Step> {
+fn generate_deletes(random: &mut StdRng, arguments: &Arguments, table: usize) -> Vec<Step> {
     let end = START_MS + arguments.hours * HOUR_MS;
     let mut deletes = Vec::new();
     let mut delete = |series, length: i64, above, random: &mut StdRng| {
@@ -288,20 +293,27 @@ fn deletes(random: &mut StdRng, arguments: &Arguments, table: usize) -> Vec<Step
 }
 
 /// Applies a step to our server and to PostgreSQL, and records it for DuckDB.
-async fn happen(n: usize, step: &Step, tables: &[Table], ours: &Subject, theirs: &Subject, duckdb: &mut Vec<String>) {
+async fn apply_step(
+    n: usize,
+    step: &Step,
+    tables: &[Table],
+    ours: &BenchSubject,
+    theirs: &BenchSubject,
+    duckdb: &mut Vec<String>,
+) {
     match step {
         Step::Delete { table, series, from, to, above } => {
             let table = &tables[*table];
             let sql = |dialect: Dialect| {
                 let mut conditions =
-                    vec![format!("ts >= '{}'", time_text(*from)), format!("ts < '{}'", time_text(*to))];
+                    vec![format!("ts >= '{}'", format_time(*from)), format!("ts < '{}'", format_time(*to))];
                 conditions.extend(
                     series.map(|series| format!("{} = '{}'", table.key(dialect), table.series_name(series, dialect))),
                 );
                 conditions.extend(above.map(|above| format!("{} > {above}", table.columns[0].0)));
                 format!("DELETE FROM {} WHERE {}", table.name, conditions.join(" AND "))
             };
-            ours.run(&sql(Dialect::Ours)).await;
+            ours.run(&sql(Dialect::Marigraph)).await;
             theirs.run(&sql(Dialect::Postgres)).await;
             duckdb.push(sql(Dialect::DuckDb));
         }
@@ -313,7 +325,7 @@ async fn happen(n: usize, step: &Step, tables: &[Table], ours: &Subject, theirs:
                 tags: Vec::new(),
                 ..*table
             };
-            put_ours(n, &narrow, rows, ours).await;
+            write_to_marigraph(n, &narrow, rows, ours).await;
             let upsert = upsert(&narrow, rows);
             theirs.run(&upsert).await;
             duckdb.push(upsert);
@@ -322,25 +334,25 @@ async fn happen(n: usize, step: &Step, tables: &[Table], ours: &Subject, theirs:
 }
 
 /// Writes rows to our server, rotating through the forms.
-async fn put_ours(n: usize, table: &Table, rows: &Rows, ours: &Subject) {
-    let form = [Form::Insert, Form::CopyCsv, Form::CopyBinary][n % 3];
-    let statement = table.statement(form, Dialect::Ours);
-    let narrowed = rows.narrowed(table.columns.len());
-    for batch in table.batches(&narrowed, form, Dialect::Ours, BATCH) {
-        deliver(ours.client(), form, &statement, batch).await;
+async fn write_to_marigraph(n: usize, table: &Table, rows: &Rows, ours: &BenchSubject) {
+    let form = [IngestForm::Insert, IngestForm::CopyCsv, IngestForm::CopyBinary][n % 3];
+    let statement = table.statement(form, Dialect::Marigraph);
+    let narrowed = rows.first_columns(table.columns.len());
+    for batch in table.encode_batches(&narrowed, form, Dialect::Marigraph, BATCH) {
+        send_batch(ours.client(), form, &statement, batch).await;
     }
 }
 
 /// Returns the upsert statement for PostgreSQL and DuckDB.
 fn upsert(table: &Table, rows: &Rows) -> String {
-    let narrowed = rows.narrowed(table.columns.len());
-    let named = narrowed.each().map(|(series, ms, cells)| (table.series[series].name.as_str(), ms, cells));
+    let narrowed = rows.first_columns(table.columns.len());
+    let named = narrowed.iter().map(|(series, ms, cells)| (table.series[series].name.as_str(), ms, cells));
     let sets = table.columns.iter().map(|(name, _)| format!("{name} = excluded.{name}")).collect::<Vec<_>>().join(", ");
-    let insert = table.insert(named, Dialect::Postgres);
+    let insert = table.encode_insert(named, Dialect::Postgres);
     format!("{insert} ON CONFLICT ({}, ts) DO UPDATE SET {sets}", table.key)
 }
 
-fn duckdb_tables(source: &dyn Source) -> Vec<String> {
+fn duckdb_tables(source: &dyn RowSource) -> Vec<String> {
     let mut statements = Vec::new();
     for table in source.tables() {
         for sql in table.schema(Dialect::DuckDb) {
@@ -354,8 +366,8 @@ fn duckdb_tables(source: &dyn Source) -> Vec<String> {
 
 async fn compare_duckdb(
     arguments: &Arguments,
-    asked: &[Question],
-    expected: &[Expected],
+    asked: &[SuiteQuery],
+    expected: &[ExpectedResult],
     statements: &[String],
     report: &mut Report,
 ) -> Vec<String> {
@@ -365,7 +377,7 @@ async fn compare_duckdb(
     let texts = asked.iter().filter_map(|question| {
         Some((question.name, question.instances(arguments.instances, extent(arguments), Dialect::DuckDb)?))
     });
-    let Some(answers) = embedded::duckdb_answers(statements, texts, report).await else { return Vec::new() };
+    let Some(answers) = embedded::duckdb_results(statements, texts, report).await else { return Vec::new() };
     let mut differences = Vec::new();
     for one in expected {
         let theirs = &answers[&(one.name.to_owned(), one.instance)];

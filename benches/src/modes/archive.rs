@@ -3,9 +3,9 @@
 
 use crate::arguments::Arguments;
 use crate::cpu;
-use crate::load::{Lane, race};
+use crate::load::{Loader, load_in_turns};
 use crate::report::Report;
-use crate::servers::Ours;
+use crate::servers::MarigraphServer;
 
 /// Runs the mode and prints its table.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
@@ -18,17 +18,17 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
         let mut servers = Vec::new();
         for (number, name) in ["none", "plain", "encrypted"].into_iter().enumerate() {
             let url = if number == 0 { String::new() } else { format!("file://{store}/{name}") };
-            let options = format!("{} WAL_ARCHIVE '{url}'", arguments.database());
-            let server = Ours::start_with(arguments, &options, &settings[..number]).await;
-            servers.push((server.subject(name, arguments.clients[0]).await, server));
+            let options = format!("{} WAL_ARCHIVE '{url}'", arguments.database_options());
+            let server = MarigraphServer::start_with(arguments, &options, &settings[..number]).await;
+            servers.push((server.connect(name, arguments.clients[0]).await, server));
         }
         let (mut lanes, mut before, mut first) = (Vec::new(), Vec::new(), None);
         for (subject, _) in &servers {
             let source = arguments.shape.source(arguments.hosts);
-            lanes.push(Lane::new(subject, source, *form, arguments.batch_rows(*form), arguments.ticks()).await);
+            lanes.push(Loader::new(subject, source, *form, arguments.batch_rows(*form), arguments.ticks()).await);
             before.push(cpu::seconds(subject.pid));
         }
-        race(&mut lanes).await;
+        load_in_turns(&mut lanes).await;
         for ((lane, (subject, _)), before) in lanes.iter().zip(&servers).zip(before) {
             subject.run(&format!("ALTER DATABASE {0} WAL_ARCHIVE ''; FLUSH DATABASE {0}", subject.database())).await;
             let rate = lane.load.rows as f64 / (cpu::seconds(subject.pid) - before);

@@ -1,12 +1,12 @@
 //! Measures the cost of late rows: 0, 5 or 30 percent of the rows arrive at random, up to an hour late. There is one
 //! server for each share, and they are loaded in turns. The CPU time of a final flush and compaction is counted too.
 
-use super::rates;
+use super::format_rates;
 use crate::arguments::Arguments;
 use crate::cpu;
-use crate::load::{Lane, race};
+use crate::load::{Loader, load_in_turns};
 use crate::report::Report;
-use crate::servers::Ours;
+use crate::servers::MarigraphServer;
 use crate::shapes::Disorder;
 
 /// Runs the mode and prints its table.
@@ -14,27 +14,27 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
     let (form, clients) = (*arguments.forms.last().expect("there is a form"), arguments.clients[0]);
     let (mut servers, mut subjects) = (Vec::new(), Vec::new());
     for late in &arguments.late {
-        let server = Ours::start(arguments, &arguments.database()).await;
-        subjects.push(server.subject(&format!("{late} %"), clients).await);
+        let server = MarigraphServer::start(arguments, &arguments.database_options()).await;
+        subjects.push(server.connect(&format!("{late} %"), clients).await);
         servers.push(server);
     }
     let mut lanes = Vec::new();
     for (subject, late) in subjects.iter().zip(&arguments.late) {
         let source = Box::new(Disorder::new(arguments.shape.source(arguments.hosts), *late as f64 / 100.0));
-        lanes.push(Lane::new(subject, source, form, arguments.batch_rows(form), arguments.ticks()).await);
+        lanes.push(Loader::new(subject, source, form, arguments.batch_rows(form), arguments.ticks()).await);
     }
-    race(&mut lanes).await;
+    load_in_turns(&mut lanes).await;
     let mut rows: Vec<Vec<String>> = Vec::new();
     let mut first = None;
     for ((lane, subject), server) in lanes.iter().zip(&subjects).zip(&servers) {
         let load = lane.load;
         let before = cpu::seconds(subject.pid);
-        subject.settle().await;
+        subject.flush_and_compact().await;
         let settled = cpu::seconds(subject.pid) - before;
         let all = load.cpu_seconds + settled;
         let (seconds, cpu_seconds, whole) = *first.get_or_insert((load.seconds, load.cpu_seconds, all));
         let mut row = vec![subject.name.clone()];
-        row.extend(rates(&load));
+        row.extend(format_rates(&load));
         row.push(format!("{settled:.1}"));
         row.extend(
             [load.seconds / seconds, load.cpu_seconds / cpu_seconds, all / whole].map(|ratio| format!("{ratio:.2}")),

@@ -5,18 +5,18 @@ use tempfile::TempDir;
 use tests::{Options, Server, column, free_port};
 
 use super::suite::load;
-use crate::answers::is_ordered;
 use crate::arguments::Arguments;
-use crate::data::{Dialect, Form};
-use crate::queries::{self, Line};
-use crate::report::{Report, count};
-use crate::servers::{DATABASE, Ours, Subject};
-use crate::suites::{Extent, questions};
+use crate::data::{Dialect, IngestForm};
+use crate::queries::{self, QueryComparison};
+use crate::report::{Report, format_count};
+use crate::results::is_ordered;
+use crate::servers::{BenchSubject, DATABASE, MarigraphServer};
+use crate::suites::{DataExtent, suite_queries};
 
 const DNODES: usize = 3;
 
 /// The prefix of the EXPLAIN ANALYZE line that gives the bytes received from other dnodes.
-const RECEIVED: &str = "Received From Other Dnodes: ";
+const RECEIVED_PREFIX: &str = "Received From Other Dnodes: ";
 
 /// A cluster of several dnodes on this machine.
 pub(super) struct Cluster {
@@ -45,46 +45,47 @@ impl Cluster {
 
     /// Creates the benchmark database with the given number of replicas and vgroups.
     pub(super) async fn create_database(&self, arguments: &Arguments, replicas: usize, vgroups: usize) {
-        let (admin, options) = (self.servers[0].connect("postgres").await, arguments.database());
+        let (admin, options) = (self.servers[0].connect("postgres").await, arguments.database_options());
         let create = format!("CREATE DATABASE {DATABASE} KEEP 36500 REPLICA {replicas} VGROUPS {vgroups} {options}");
         admin.batch_execute(&create).await.unwrap_or_else(|error| panic!("{create}: {error:?}"));
     }
 
     /// Connects to the first dnode and returns it as a benchmark subject.
-    pub(super) async fn subject(&self) -> Subject {
+    pub(super) async fn connect(&self) -> BenchSubject {
         let first = &self.servers[0];
         let connections = vec![first.connect(DATABASE).await];
-        let (name, dialect) = (format!("{} dnodes", self.servers.len()), Dialect::Ours);
-        Subject { name, dialect, connections, port: first.port, pid: first.pid() }
+        let (name, dialect) = (format!("{} dnodes", self.servers.len()), Dialect::Marigraph);
+        BenchSubject { name, dialect, connections, port: first.port, pid: first.pid() }
     }
 }
 
 /// Runs the mode. Returns false if the cluster's results differ from the single dnode's.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
-    let alone = Ours::start(arguments, &arguments.database()).await;
+    let alone = MarigraphServer::start(arguments, &arguments.database_options()).await;
     let cluster = Cluster::start(arguments, DNODES, Options::default).await;
     cluster.create_database(arguments, 1, arguments.vgroups.next_multiple_of(DNODES)).await;
-    let (one, several) = (alone.subject("one dnode", 1).await, cluster.subject().await);
+    let (one, several) = (alone.connect("one dnode", 1).await, cluster.connect().await);
     for subject in [&one, &several] {
-        load(arguments, subject, Form::CopyBinary).await;
-        subject.settle().await;
+        load(arguments, subject, IngestForm::CopyBinary).await;
+        subject.flush_and_compact().await;
     }
-    let extent = Extent { series: arguments.hosts, hours: arguments.hours };
+    let extent = DataExtent { series: arguments.hosts, hours: arguments.hours };
     let (mut lines, mut travelled) = (Vec::new(), Vec::new());
-    for question in questions(arguments.shape) {
-        let texts = question.instances(arguments.instances + 1, extent, Dialect::Ours).expect("it is our own SQL");
-        let ours = queries::one(&one, &texts).await;
-        let spread = queries::one(&several, &texts).await;
-        let whole = queries::one_after(&several, "SET distributed = off", &texts).await;
-        lines.push(Line {
+    for question in suite_queries(arguments.shape) {
+        let texts = question.instances(arguments.instances + 1, extent, Dialect::Marigraph).expect("it is our own SQL");
+        let ours = queries::time_query(&one, &texts).await;
+        let spread = queries::time_query(&several, &texts).await;
+        let whole = queries::time_query_with_setup(&several, "SET distributed = off", &texts).await;
+        lines.push(QueryComparison {
             name: question.name,
             ordered: is_ordered(&texts[0]),
             ours,
             peers: vec![Some(spread), Some(whole)],
         });
-        let (some, all) = (received(&several, "on", &texts[0]).await, received(&several, "off", &texts[0]).await);
+        let (some, all) =
+            (received_bytes(&several, "on", &texts[0]).await, received_bytes(&several, "off", &texts[0]).await);
         let share = format!("{:.2} %", 100.0 * some as f64 / all.max(1) as f64);
-        travelled.push(vec![question.name.to_owned(), count(some as f64), count(all as f64), share]);
+        travelled.push(vec![question.name.to_owned(), format_count(some as f64), format_count(all as f64), share]);
     }
     let names = [format!("{DNODES} dnodes"), "distributed = off".to_owned()];
     let alike = queries::print(report, &lines, &names);
@@ -97,10 +98,10 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
 }
 
 /// Returns the bytes that other dnodes send for a query.
-async fn received(subject: &Subject, distributed: &str, sql: &str) -> u64 {
+async fn received_bytes(subject: &BenchSubject, distributed: &str, sql: &str) -> u64 {
     subject.run(&format!("SET distributed = {distributed}")).await;
     let lines = column(subject.client(), &format!("EXPLAIN ANALYZE {sql}")).await;
-    let bytes = lines.iter().find_map(|line| line.strip_prefix(RECEIVED)?.strip_suffix(" bytes")?.parse().ok());
+    let bytes = lines.iter().find_map(|line| line.strip_prefix(RECEIVED_PREFIX)?.strip_suffix(" bytes")?.parse().ok());
     bytes
         .unwrap_or_else(|| panic!("EXPLAIN ANALYZE does not report the bytes from other dnodes:\n{}", lines.join("\n")))
 }

@@ -3,13 +3,13 @@
 use std::ops::Range;
 use std::time::Instant;
 
-use tests::Watch;
+use tests::MemorySampler;
 
 use crate::arguments::Arguments;
-use crate::data::{HOUR_MS, START_MS, time_text};
+use crate::data::{HOUR_MS, START_MS, format_time};
 use crate::queries::run_in_turns;
 use crate::report::Report;
-use crate::servers::{Ours, Subject};
+use crate::servers::{BenchSubject, MarigraphServer};
 
 /// A device reports every ten minutes.
 const ROWS_PER_DAY: i64 = 144;
@@ -18,14 +18,14 @@ const TURNS: usize = 5;
 
 /// Runs the mode. Returns false if a server's row count differs from the number of rows that were loaded.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
-    let options = format!("DURATION 1d {}", arguments.database());
+    let options = format!("DURATION 1d {}", arguments.database_options());
     let (mut stores, mut servers, mut subjects, mut watches) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     for days in &arguments.steps {
         let store = tempfile::tempdir().expect("a temporary folder can be made");
         let settings = ["memory=512MiB".to_owned(), format!("backup_dir={}", store.path().display())];
-        let server = Ours::start_with(arguments, &options, &settings).await;
-        let subject = server.subject(&format!("{days} days"), 1).await;
-        watches.push(Watch::start(subject.pid));
+        let server = MarigraphServer::start_with(arguments, &options, &settings).await;
+        let subject = server.connect(&format!("{days} days"), 1).await;
+        watches.push(MemorySampler::start(subject.pid));
         load_history(&subject, arguments.hosts, *days).await;
         stores.push(store);
         servers.push(server);
@@ -36,12 +36,13 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
         let runs = run_in_turns(&subjects, &sql, arguments.instances, TURNS).await;
         rows.push(format_row(name, runs.iter().map(|run| run.median)));
     }
-    rows.push(format_row("peak memory so far, MiB", watches.into_iter().map(|watch| (watch.peak() >> 20) as f64)));
+    rows.push(format_row("peak memory so far, MiB", watches.into_iter().map(|watch| (watch.take_peak() >> 20) as f64)));
     let (mut operations, mut is_complete) = (Vec::new(), true);
     for (server, days) in servers.iter_mut().zip(&arguments.steps) {
         operations.push(time_operations(server, arguments.hosts, *days).await);
         let sent = (arguments.hosts as i64 * (days + 1) + 1) * ROWS_PER_DAY;
-        is_complete &= server.subject("ours", 1).await.number("SELECT count(*) FROM readings").await == sent as f64;
+        is_complete &=
+            server.connect("ours", 1).await.query_number("SELECT count(*) FROM readings").await == sent as f64;
     }
     for (at, (name, _)) in operations[0].iter().enumerate() {
         rows.push(format_row(name, operations.iter().map(|times| times[at].1)));
@@ -64,8 +65,8 @@ fn format_row(name: &str, values: impl Iterator<Item = f64>) -> Vec<String> {
 }
 
 /// Runs each of an operator's routine steps once. Returns their names and milliseconds.
-async fn time_operations(server: &mut Ours, devices: usize, days: i64) -> Vec<(&'static str, f64)> {
-    let subject = server.subject("ours", 1).await;
+async fn time_operations(server: &mut MarigraphServer, devices: usize, days: i64) -> Vec<(&'static str, f64)> {
+    let subject = server.connect("ours", 1).await;
     let (mut times, mut start) = (Vec::new(), Instant::now());
     let mut record = |name| {
         times.push((name, start.elapsed().as_secs_f64() * 1e3));
@@ -83,13 +84,13 @@ async fn time_operations(server: &mut Ours, devices: usize, days: i64) -> Vec<(&
     record("backup of that day");
     server.server.kill();
     server.restart().await;
-    let subject = server.subject("ours", 1).await;
-    subject.number("SELECT last(v0) FROM d1").await;
+    let subject = server.connect("ours", 1).await;
+    subject.query_number("SELECT last(v0) FROM d1").await;
     record("restart after kill -9");
     let vgroups = "FROM information_schema.ins_vgroups WHERE db_name = 'bench'";
-    let vgroup = subject.number(&format!("SELECT min(vgroup_id) {vgroups}")).await;
+    let vgroup = subject.query_number(&format!("SELECT min(vgroup_id) {vgroups}")).await;
     subject.run(&format!("SPLIT VGROUP {vgroup}")).await;
-    tests::until(subject.client(), &format!("SELECT count(*) {vgroups} AND vgroup_id = {vgroup}"), 0).await;
+    tests::wait_for(subject.client(), &format!("SELECT count(*) {vgroups} AND vgroup_id = {vgroup}"), 0).await;
     record("split of a vgroup");
     times
 }
@@ -99,17 +100,17 @@ fn list_columns(text: fn(usize) -> String) -> String {
 }
 
 /// Creates the super table `readings` and loads its first days.
-pub(super) async fn load_history(subject: &Subject, devices: usize, days: i64) {
+pub(super) async fn load_history(subject: &BenchSubject, devices: usize, days: i64) {
     let columns = list_columns(|n| format!("v{n} INT"));
     subject.run(&format!("CREATE STABLE readings (ts TIMESTAMP, {columns}) TAGS (device INT)")).await;
     load_days(subject, devices, 0..days).await;
 }
 
 /// Loads the devices `d1` to `dN` day by day. The device `d0` reports only on the first day.
-async fn load_days(subject: &Subject, devices: usize, days: Range<i64>) {
+async fn load_days(subject: &BenchSubject, devices: usize, days: Range<i64>) {
     let (names, values) = (list_columns(|n| format!("v{n}")), list_columns(|n| format!("(n * 7 + d + {n}) % 100")));
     for day in days {
-        let (start, first_device) = (time_text(START_MS), day.min(1));
+        let (start, first_device) = (format_time(START_MS), day.min(1));
         let insert = format!(
             "INSERT INTO readings (tbname, device, ts, {names}) SELECT name, d, ts, {values} \
              FROM (SELECT d, 'd' || d AS name FROM generate_series({first_device}, {devices}) a(d)) devices, \
@@ -123,7 +124,8 @@ async fn load_days(subject: &Subject, devices: usize, days: Range<i64>) {
 }
 
 fn list_queries() -> [(&'static str, String); 8] {
-    let hour = format!("ts >= '{}' AND ts < '{}'", time_text(START_MS + HOUR_MS), time_text(START_MS + 2 * HOUR_MS));
+    let hour =
+        format!("ts >= '{}' AND ts < '{}'", format_time(START_MS + HOUR_MS), format_time(START_MS + 2 * HOUR_MS));
     [
         ("last value of a device", "SELECT last(v0) FROM d1"),
         ("last value of a silent device", "SELECT last(v0) FROM d0"),

@@ -10,7 +10,7 @@ use super::dnodes::Cluster;
 use crate::arguments::Arguments;
 use crate::cpu;
 use crate::report::Report;
-use crate::servers::Subject;
+use crate::servers::BenchSubject;
 
 /// With this many tables for each vgroup, a write to all tables almost certainly reaches every vgroup.
 const TABLES_PER_VGROUP: usize = 12;
@@ -41,7 +41,7 @@ async fn measure(arguments: &Arguments, replicas: usize, binary: Option<&Path>) 
     let options = || Options { binary: binary.map(Path::to_owned), ..Options::default() };
     let mut cluster = Cluster::start(arguments, replicas, options).await;
     cluster.create_database(arguments, replicas, arguments.vgroups).await;
-    let subject = cluster.subject().await;
+    let subject = cluster.connect().await;
     subject.run("CREATE STABLE idle (ts TIMESTAMP, v INT) TAGS (device INT)").await;
     let tables =
         (0..arguments.vgroups * TABLES_PER_VGROUP).map(|n| format!("t{n} USING idle TAGS ({n}) VALUES (now, 1)"));
@@ -73,7 +73,7 @@ async fn measure(arguments: &Arguments, replicas: usize, binary: Option<&Path>) 
 }
 
 /// Repeats a write until it succeeds. Returns the milliseconds since `begun` as a cell of the table.
-async fn time_write(subject: &Subject, insert: &str, begun: Instant) -> String {
+async fn time_write(subject: &BenchSubject, insert: &str, begun: Instant) -> String {
     while let Err(error) = subject.client().batch_execute(insert).await {
         assert!(begun.elapsed() < WRITE_TIMEOUT, "the write keeps failing: {error:?}");
         sleep(RETRY_PAUSE).await;

@@ -4,12 +4,12 @@
 
 use tests::postgres::Postgres;
 
-use super::{rates, share};
+use super::{format_percent, format_rates};
 use crate::arguments::Arguments;
-use crate::data::Form;
-use crate::load::{Lane, Load, race};
+use crate::data::IngestForm;
+use crate::load::{LoadStats, Loader, load_in_turns};
 use crate::report::Report;
-use crate::servers::{Ours, Subject, postgres_subject};
+use crate::servers::{BenchSubject, MarigraphServer, connect_postgres};
 
 const POLICIES: [(&str, &str); 3] = [
     ("level 1", "WAL_LEVEL 1"),
@@ -24,20 +24,20 @@ const COMMITS: [(&str, &str); 2] = [("PostgreSQL, off", "off"), ("PostgreSQL, on
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
     let mut servers = Vec::new();
     for (_, wal) in POLICIES {
-        servers.push(Ours::start(arguments, &format!("{wal} {}", arguments.options)).await);
+        servers.push(MarigraphServer::start(arguments, &format!("{wal} {}", arguments.options)).await);
     }
     let postgres = if arguments.peer { Some(Postgres::start().await) } else { None };
     let mut rows = Vec::new();
     for form in &arguments.forms {
         for clients in &arguments.clients {
-            let loads = cell(arguments, &servers, postgres.as_ref(), *form, *clients).await;
+            let loads = measure_policies(arguments, &servers, postgres.as_ref(), *form, *clients).await;
             let mut row = vec![form.name().to_owned(), clients.to_string(), arguments.batch_rows(*form).to_string()];
             for load in &loads {
-                row.extend(rates(load));
+                row.extend(format_rates(load));
             }
-            row.push(share(loads[1].rate(), loads[0].rate()));
-            row.push(share(loads[1].cpu_rate(), loads[0].cpu_rate()));
-            row.push(share(loads[2].rate(), loads[1].rate()));
+            row.push(format_percent(loads[1].rate(), loads[0].rate()));
+            row.push(format_percent(loads[1].cpu_rate(), loads[0].cpu_rate()));
+            row.push(format_percent(loads[2].rate(), loads[1].rate()));
             println!("{}", row.join("  "));
             rows.push(row);
         }
@@ -52,43 +52,43 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
 }
 
 /// Measures one form and client count under all WAL policies.
-async fn cell(
+async fn measure_policies(
     arguments: &Arguments,
-    servers: &[Ours],
+    servers: &[MarigraphServer],
     postgres: Option<&Postgres>,
-    form: Form,
+    form: IngestForm,
     clients: usize,
-) -> Vec<Load> {
-    let mut subjects: Vec<Subject> = Vec::new();
+) -> Vec<LoadStats> {
+    let mut subjects: Vec<BenchSubject> = Vec::new();
     for (server, (name, wal)) in servers.iter().zip(POLICIES) {
-        server.anew(arguments, &format!("{wal} {}", arguments.options)).await;
-        subjects.push(server.subject(name, clients).await);
+        server.recreate_database(arguments, &format!("{wal} {}", arguments.options)).await;
+        subjects.push(server.connect(name, clients).await);
     }
     let mut loads = Vec::new();
     // PostgreSQL's two configurations share a server, so they run one after the other, after ours.
     {
         let mut lanes = Vec::new();
         for subject in &subjects {
-            lanes.push(lane(arguments, subject, form).await);
+            lanes.push(create_loader(arguments, subject, form).await);
         }
-        race(&mut lanes).await;
+        load_in_turns(&mut lanes).await;
         loads.extend(lanes.iter().map(|lane| lane.load));
     }
     if let Some(postgres) = postgres {
         for (name, commit) in COMMITS {
             // The setting applies to sessions that start afterwards.
-            let admin = postgres_subject(postgres, name, 1).await;
+            let admin = connect_postgres(postgres, name, 1).await;
             admin.run(&format!("ALTER ROLE root SET synchronous_commit = {commit}")).await;
-            let subject = postgres_subject(postgres, name, clients).await;
-            let mut lanes = [lane(arguments, &subject, form).await];
-            race(&mut lanes).await;
+            let subject = connect_postgres(postgres, name, clients).await;
+            let mut lanes = [create_loader(arguments, &subject, form).await];
+            load_in_turns(&mut lanes).await;
             loads.push(lanes[0].load);
         }
     }
     loads
 }
 
-async fn lane<'a>(arguments: &Arguments, subject: &'a Subject, form: Form) -> Lane<'a> {
+async fn create_loader<'a>(arguments: &Arguments, subject: &'a BenchSubject, form: IngestForm) -> Loader<'a> {
     let source = arguments.shape.source(arguments.hosts);
-    Lane::new(subject, source, form, arguments.batch_rows(form), arguments.ticks()).await
+    Loader::new(subject, source, form, arguments.batch_rows(form), arguments.ticks()).await
 }

@@ -2,15 +2,15 @@
 //! loop. Also measures the write amplification of compaction.
 
 use crate::arguments::Arguments;
-use crate::data::Form;
-use crate::load::Lane;
+use crate::data::IngestForm;
+use crate::load::Loader;
 use crate::modes::recovery::metric;
-use crate::report::{Report, count};
-use crate::servers::{Ours, Subject};
+use crate::report::{Report, format_count};
+use crate::servers::{BenchSubject, MarigraphServer};
 use crate::shapes::Disorder;
 
 /// The share of rows that arrive late, so that compaction has work to do.
-const LATE: f64 = 0.05;
+const LATE_FRACTION: f64 = 0.05;
 
 /// Runs the mode and prints its table.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
@@ -20,17 +20,17 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
     let mut rows = Vec::new();
     for form in &arguments.forms {
         for compacts in [false, true] {
-            let ours = Ours::start_with(arguments, &arguments.database(), &settings).await;
-            let subject = ours.subject("ours", arguments.clients[0]).await;
-            rows.push(phase(arguments, &ours, &subject, *form, compacts).await);
+            let ours = MarigraphServer::start_with(arguments, &arguments.database_options(), &settings).await;
+            let subject = ours.connect("ours", arguments.clients[0]).await;
+            rows.push(measure_phase(arguments, &ours, &subject, *form, compacts).await);
         }
     }
     report.line(&format!(
         "{}, {} clients, 5 % of the rows up to an hour late, a flush of each vgroup every {} rows; {}.\n",
         arguments.shape.name(),
         arguments.clients[0],
-        count(per_flush as f64),
-        arguments.database()
+        format_count(per_flush as f64),
+        arguments.database_options()
     ));
     let head = [
         "form",
@@ -54,10 +54,16 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
 }
 
 /// Runs one load, optionally with COMPACT DATABASE running in a loop, and returns its table row.
-async fn phase(arguments: &Arguments, ours: &Ours, subject: &Subject, form: Form, compacts: bool) -> Vec<String> {
-    let source = Box::new(Disorder::new(arguments.shape.source(arguments.hosts), LATE));
-    let mut lane = Lane::new(subject, source, form, arguments.batch_rows(form), arguments.ticks()).await;
-    let admin = ours.subject("ours", 1).await;
+async fn measure_phase(
+    arguments: &Arguments,
+    ours: &MarigraphServer,
+    subject: &BenchSubject,
+    form: IngestForm,
+    compacts: bool,
+) -> Vec<String> {
+    let source = Box::new(Disorder::new(arguments.shape.source(arguments.hosts), LATE_FRACTION));
+    let mut lane = Loader::new(subject, source, form, arguments.batch_rows(form), arguments.ticks()).await;
+    let admin = ours.connect("ours", 1).await;
     let loading = async { while lane.step().await {} };
     let mut compactions = 0;
     let compacting = async {
@@ -86,7 +92,7 @@ async fn phase(arguments: &Arguments, ours: &Ours, subject: &Subject, form: Form
     let at = |share: f64| times.get(((times.len() - 1) as f64 * share).round() as usize).copied().unwrap_or(f64::NAN);
     let mib = |bytes: f64| format!("{:.0}", bytes / f64::from(1 << 20));
     let mut row = vec![form.name().to_owned(), if compacts { "in a loop" } else { "no" }.to_owned()];
-    row.extend([times.len().to_string(), arguments.batch_rows(form).to_string(), count(lane.load.rate())]);
+    row.extend([times.len().to_string(), arguments.batch_rows(form).to_string(), format_count(lane.load.rate())]);
     row.extend([0.5, 0.99, 1.0].map(|share| format!("{:.1}", at(share))));
     row.extend([flushes, merges].map(|number| format!("{number:.0}")));
     row.push(compactions.to_string());

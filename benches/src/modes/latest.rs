@@ -2,15 +2,15 @@
 
 use super::history::load_history;
 use crate::arguments::Arguments;
-use crate::queries::one;
+use crate::queries::time_query;
 use crate::report::Report;
-use crate::servers::{Ours, Subject};
+use crate::servers::{BenchSubject, MarigraphServer};
 
 /// The queries take this many turns, so that a change in the machine's speed affects all of them.
 const TURNS: usize = 5;
 
 /// The equivalent queries. All of them return the same rows as the first.
-const SPELLINGS: [(&str, &str); 11] = [
+const QUERY_VARIANTS: [(&str, &str); 11] = [
     ("last_row", "SELECT device, last_row(ts), last_row(v0) FROM readings PARTITION BY tbname, device"),
     ("DISTINCT ON", "SELECT DISTINCT ON (device) device, ts, v0 FROM readings ORDER BY device, ts DESC"),
     (
@@ -60,8 +60,8 @@ const SPELLINGS: [(&str, &str); 11] = [
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     let mut agrees = true;
     for days in &arguments.steps {
-        let server = Ours::start(arguments, &format!("DURATION 1d {}", arguments.database())).await;
-        let subject = server.subject(&format!("{days} days"), 1).await;
+        let server = MarigraphServer::start(arguments, &format!("DURATION 1d {}", arguments.database_options())).await;
+        let subject = server.connect(&format!("{days} days"), 1).await;
         load_history(&subject, arguments.hosts, *days).await;
         subject.run("CREATE TABLE devices (id INT PRIMARY KEY)").await;
         subject.run("INSERT INTO devices SELECT DISTINCT device FROM readings").await;
@@ -70,17 +70,17 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     agrees
 }
 
-async fn measure(subject: &Subject, instances: usize, report: &mut Report) -> bool {
-    let mut turns = SPELLINGS.map(|_| Vec::new());
+async fn measure(subject: &BenchSubject, instances: usize, report: &mut Report) -> bool {
+    let mut turns = QUERY_VARIANTS.map(|_| Vec::new());
     for _ in 0..TURNS {
-        for ((_, sql), runs) in SPELLINGS.iter().zip(&mut turns) {
-            runs.push(one(subject, &vec![(*sql).to_owned(); instances + 1]).await);
+        for ((_, sql), runs) in QUERY_VARIANTS.iter().zip(&mut turns) {
+            runs.push(time_query(subject, &vec![(*sql).to_owned(); instances + 1]).await);
         }
     }
     turns.iter_mut().for_each(|runs| runs.sort_by(|one, other| one.median.total_cmp(&other.median)));
     let baseline = &turns[0][TURNS / 2];
     let (mut rows, mut agrees) = (Vec::new(), true);
-    for ((name, _), runs) in SPELLINGS.iter().zip(&turns) {
+    for ((name, _), runs) in QUERY_VARIANTS.iter().zip(&turns) {
         let median = runs[TURNS / 2].median;
         let difference = runs.iter().find_map(|run| run.first.difference(&baseline.first, false));
         agrees &= difference.is_none();

@@ -3,38 +3,40 @@
 
 use std::time::Instant;
 
-use tests::Watch;
+use tests::MemorySampler;
 
-use super::share;
+use super::format_percent;
 use crate::arguments::Arguments;
 use crate::load::load_cpu;
 use crate::report::Report;
-use crate::servers::Ours;
+use crate::servers::MarigraphServer;
 
 /// The `memory` settings of the servers, in MiB.
 const BUDGETS: [u64; 2] = [256, 512];
 /// The factor by which the process may exceed its memory setting.
-const MOST: f64 = 1.2;
+const OVERSHOOT_FACTOR_MAX: f64 = 1.2;
 
 /// Runs the mode. Returns false if a server exceeded its memory limit.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     let mut rows = Vec::new();
     let mut within = true;
     for budget in BUDGETS {
-        let ours = Ours::start_with(arguments, &arguments.database(), &[format!("memory={budget}MiB")]).await;
-        let subject = ours.subject("ours", arguments.clients[0]).await;
-        let watch = Watch::start(subject.pid);
+        let ours =
+            MarigraphServer::start_with(arguments, &arguments.database_options(), &[format!("memory={budget}MiB")])
+                .await;
+        let subject = ours.connect("ours", arguments.clients[0]).await;
+        let watch = MemorySampler::start(subject.pid);
         let mut said = |what: &str, seconds: f64, peak: u64| {
             let peak = peak as f64 / f64::from(1 << 20);
-            within &= peak <= MOST * budget as f64;
+            within &= peak <= OVERSHOOT_FACTOR_MAX * budget as f64;
             let row = [budget.to_string(), what.to_owned(), format!("{seconds:.1}"), format!("{peak:.0}")];
-            rows.push([row.as_slice(), &[share(peak, budget as f64)]].concat());
+            rows.push([row.as_slice(), &[format_percent(peak, budget as f64)]].concat());
             println!("{}", rows[rows.len() - 1].join("  "));
         };
         let began = Instant::now();
         load_cpu(arguments, &subject).await;
-        said("load, including row generation", began.elapsed().as_secs_f64(), watch.peak());
-        let last = subject.number("SELECT count(*) FROM cpu").await - 1.0;
+        said("load, including row generation", began.elapsed().as_secs_f64(), watch.take_peak());
+        let last = subject.query_number("SELECT count(*) FROM cpu").await - 1.0;
         for (what, sql) in [
             ("sort of all columns", format!("SELECT * FROM cpu ORDER BY usage_user, usage_idle, ts OFFSET {last} LIMIT 1")),
             (
@@ -51,10 +53,10 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
         ] {
             let began = Instant::now();
             subject.run(&sql).await;
-            said(what, began.elapsed().as_secs_f64(), watch.peak());
+            said(what, began.elapsed().as_secs_f64(), watch.take_peak());
         }
     }
-    report.line(&format!("{} series, {} h; {}.\n", arguments.hosts, arguments.hours, arguments.database()));
+    report.line(&format!("{} series, {} h; {}.\n", arguments.hosts, arguments.hours, arguments.database_options()));
     report.table(&["memory, MiB", "what", "s", "peak memory, MiB", "share of the budget"], &rows);
     within
 }

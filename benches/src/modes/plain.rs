@@ -4,9 +4,9 @@
 use tests::postgres::Postgres;
 
 use crate::arguments::Arguments;
-use crate::queries::{Run, one};
-use crate::report::{Report, count};
-use crate::servers::{Ours, Subject, postgres_subject};
+use crate::queries::{QueryTiming, time_query};
+use crate::report::{Report, format_count};
+use crate::servers::{BenchSubject, MarigraphServer, connect_postgres};
 
 /// The first timestamp. There is one row per second after it.
 const FIRST: &str = "2016-01-01 00:00:00+00";
@@ -16,25 +16,26 @@ const RANGES: [(&str, usize); 4] = [("a minute", 60), ("an hour", 3_600), ("a da
 
 /// Runs the mode. Returns false if the tables return different results.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
-    let ours = Ours::start(arguments, &arguments.database()).await;
-    let subject = ours.subject("ours", 1).await;
-    fill(&subject, "series", "ts TIMESTAMP, host INT, usage DOUBLE", arguments.rows).await;
-    fill(&subject, "plain", "ts TIMESTAMPTZ, host INT, usage DOUBLE PRECISION", arguments.rows).await;
-    subject.settle().await;
-    let mut columns = vec![ask(&subject, "series", arguments).await, ask(&subject, "plain", arguments).await];
+    let ours = MarigraphServer::start(arguments, &arguments.database_options()).await;
+    let subject = ours.connect("ours", 1).await;
+    fill_table(&subject, "series", "ts TIMESTAMP, host INT, usage DOUBLE", arguments.rows).await;
+    fill_table(&subject, "plain", "ts TIMESTAMPTZ, host INT, usage DOUBLE PRECISION", arguments.rows).await;
+    subject.flush_and_compact().await;
+    let mut columns =
+        vec![time_ranges(&subject, "series", arguments).await, time_ranges(&subject, "plain", arguments).await];
     let mut head = vec!["range, median ms (min)", "series", "plain table", "plain / series"];
     if arguments.peer {
         let postgres = Postgres::start().await;
-        let theirs = postgres_subject(&postgres, "PostgreSQL 15", 1).await;
-        fill(&theirs, "plain", "ts TIMESTAMPTZ, host INT, usage DOUBLE PRECISION", arguments.rows).await;
+        let theirs = connect_postgres(&postgres, "PostgreSQL 15", 1).await;
+        fill_table(&theirs, "plain", "ts TIMESTAMPTZ, host INT, usage DOUBLE PRECISION", arguments.rows).await;
         theirs.run("CREATE INDEX ON plain (ts)").await;
-        theirs.settle().await;
-        columns.push(ask(&theirs, "plain", arguments).await);
+        theirs.flush_and_compact().await;
+        columns.push(time_ranges(&theirs, "plain", arguments).await);
         head.push("PostgreSQL 15, with an index");
     }
     let (mut rows, mut alike) = (Vec::new(), true);
     for (n, (name, _)) in RANGES.iter().enumerate() {
-        let shown = |run: &Run| format!("{:.2} ({:.2})", run.median, run.least);
+        let shown = |run: &QueryTiming| format!("{:.2} ({:.2})", run.median, run.min);
         let runs = columns.iter().map(|column| &column[n]).collect::<Vec<_>>();
         let mut row = vec![(*name).to_owned(), shown(runs[0]), shown(runs[1])];
         row.push(format!("{:.2}", runs[1].median / runs[0].median));
@@ -44,7 +45,7 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     }
     report.line(&format!(
         "{} rows, one a second; count, average and maximum of each range.\n",
-        count(arguments.rows as f64)
+        format_count(arguments.rows as f64)
     ));
     report.table(&head, &rows);
     if !alike {
@@ -53,7 +54,7 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     alike
 }
 
-async fn fill(subject: &Subject, table: &str, columns: &str, rows: usize) {
+async fn fill_table(subject: &BenchSubject, table: &str, columns: &str, rows: usize) {
     subject.run(&format!("CREATE TABLE {table} ({columns})")).await;
     subject
         .run(&format!(
@@ -65,7 +66,7 @@ async fn fill(subject: &Subject, table: &str, columns: &str, rows: usize) {
 }
 
 /// Times every range length, with each instance at a different offset.
-async fn ask(subject: &Subject, table: &str, arguments: &Arguments) -> Vec<Run> {
+async fn time_ranges(subject: &BenchSubject, table: &str, arguments: &Arguments) -> Vec<QueryTiming> {
     let mut runs = Vec::new();
     for (_, seconds) in RANGES {
         let places = arguments.rows.saturating_sub(seconds).max(1);
@@ -79,7 +80,7 @@ async fn ask(subject: &Subject, table: &str, arguments: &Arguments) -> Vec<Run> 
                 moment(from + seconds)
             )
         };
-        runs.push(one(subject, &(0..=arguments.instances).map(text).collect::<Vec<_>>()).await);
+        runs.push(time_query(subject, &(0..=arguments.instances).map(text).collect::<Vec<_>>()).await);
     }
     runs
 }

@@ -8,34 +8,34 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tests::raw;
 
-use crate::answers::Answer;
 use crate::arguments::Arguments;
 use crate::cpu;
-use crate::data::{Dialect, HOUR_MS, START_MS, time_text};
+use crate::data::{Dialect, HOUR_MS, START_MS, format_time};
 use crate::load::load_cpu;
 use crate::modes::recovery::metric;
-use crate::report::{Report, count};
-use crate::servers::{Ours, Peer, Subject};
-use crate::wire::Wire;
+use crate::report::{Report, format_count};
+use crate::results::QueryResult;
+use crate::servers::{BenchSubject, MarigraphServer, Peer};
+use crate::wire::WireClient;
 
 /// The number of different query instances, which are run in rotation.
 const INSTANCES: usize = 512;
 /// The number of instances whose results are compared.
-const COMPARED: usize = 5;
+const COMPARED_INSTANCES: usize = 5;
 /// The number of queries whose planning is timed.
-const PLANNED: usize = 200;
+const PLANNING_SAMPLES: usize = 200;
 
 /// A single-host query.
 #[derive(Clone, Copy)]
-enum Point {
+enum PointQuery {
     /// The greatest value of each minute of an hour: single-groupby-1-1-1.
     Minutes,
     /// The rows of the last hour.
     LastHour,
 }
 
-const POINTS: [(&str, Point); 2] =
-    [("single-groupby-1-1-1", Point::Minutes), ("last hour of one host", Point::LastHour)];
+const POINT_QUERIES: [(&str, PointQuery); 2] =
+    [("single-groupby-1-1-1", PointQuery::Minutes), ("last hour of one host", PointQuery::LastHour)];
 
 /// The protocol with which a query is sent.
 #[derive(Clone, Copy, PartialEq)]
@@ -50,12 +50,12 @@ enum Protocol {
 const PROTOCOLS: [(&str, Protocol); 3] =
     [("simple", Protocol::Simple), ("prepared", Protocol::Prepared), ("Parse each time", Protocol::Unnamed)];
 
-impl Point {
+impl PointQuery {
     /// Returns the query's text with the given host, start and end.
     fn text(self, dialect: Dialect, [host, from, to]: [&str; 3]) -> String {
-        let key = if dialect == Dialect::Ours { "tbname" } else { "hostname" };
+        let key = if dialect == Dialect::Marigraph { "tbname" } else { "hostname" };
         match (self, dialect) {
-            (Self::Minutes, Dialect::Ours) => format!(
+            (Self::Minutes, Dialect::Marigraph) => format!(
                 "SELECT _wstart, max(usage_user) FROM cpu WHERE {key} = {host} AND ts >= {from} AND ts < {to} \
                  INTERVAL(1m) ORDER BY 1"
             ),
@@ -78,7 +78,7 @@ impl Point {
             Self::Minutes => random.random_range(START_MS..end - HOUR_MS / 2) / 1_000 * 1_000,
             Self::LastHour => end - HOUR_MS,
         };
-        [host, time_text(from), time_text(from + HOUR_MS)]
+        [host, format_time(from), format_time(from + HOUR_MS)]
     }
 
     fn instances(self, arguments: &Arguments) -> Vec<[String; 3]> {
@@ -92,7 +92,12 @@ impl Point {
     }
 
     /// Returns the setup messages, and the messages of each instance.
-    fn messages(self, protocol: Protocol, subject: &Subject, instances: &[[String; 3]]) -> (Vec<u8>, Vec<Vec<u8>>) {
+    fn messages(
+        self,
+        protocol: Protocol,
+        subject: &BenchSubject,
+        instances: &[[String; 3]],
+    ) -> (Vec<u8>, Vec<Vec<u8>>) {
         let parameters = self.text(subject.dialect, ["$1", "$2", "$3"]);
         let parse = |name: &str| raw::parse(name, &parameters, &[25, 1184, 1184]);
         let run = |name: &str, values: &[String; 3]| {
@@ -121,12 +126,12 @@ struct Rate {
 
 /// Runs the mode. Returns false if the peer returns different results.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
-    let ours = Ours::start(arguments, &arguments.database()).await;
-    let own = ours.subject("ours", 1).await;
+    let ours = MarigraphServer::start(arguments, &arguments.database_options()).await;
+    let own = ours.connect("ours", 1).await;
     load_cpu(arguments, &own).await;
-    let peer = Peer::start(arguments, &arguments.database()).await;
+    let peer = Peer::start(arguments, &arguments.database_options()).await;
     let theirs = match &peer {
-        Some(peer) => Some(peer.subject(1).await),
+        Some(peer) => Some(peer.connect(1).await),
         None => None,
     };
     let mut differences = Vec::new();
@@ -135,15 +140,19 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
         differences = compare(arguments, &own, theirs).await;
     }
     let mut rows = Vec::new();
-    for (query, point) in POINTS {
+    for (query, point) in POINT_QUERIES {
         for (name, protocol) in PROTOCOLS {
             for clients in &arguments.clients {
-                let rate = asked(arguments, &own, point, protocol, *clients).await;
+                let rate = measure_rate(arguments, &own, point, protocol, *clients).await;
                 let mut row = vec![query.to_owned(), name.to_owned(), clients.to_string()];
-                row.extend([count(rate.wall), count(rate.cpu)]);
+                row.extend([format_count(rate.wall), format_count(rate.cpu)]);
                 if let Some(theirs) = &theirs {
-                    let peer = asked(arguments, theirs, point, protocol, *clients).await;
-                    row.extend([count(peer.wall), count(peer.cpu), format!("{:.2}", rate.cpu / peer.cpu)]);
+                    let peer = measure_rate(arguments, theirs, point, protocol, *clients).await;
+                    row.extend([
+                        format_count(peer.wall),
+                        format_count(peer.cpu),
+                        format!("{:.2}", rate.cpu / peer.cpu),
+                    ]);
                 }
                 println!("{}", row.join("  "));
                 rows.push(row);
@@ -152,25 +161,27 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     }
     let mut head = ["query", "protocol", "clients", "ours /s", "ours /CPU s"].map(str::to_owned).to_vec();
     if let Some(theirs) = &theirs {
-        head.extend(theirs.head());
+        head.extend(theirs.column_headings());
     }
     report.table(&head.iter().map(String::as_str).collect::<Vec<_>>(), &rows);
-    planning(arguments, report, &ours, &own).await;
+    report_planning_time(arguments, report, &ours, &own).await;
     for what in &differences {
         report.line(what);
     }
     differences.is_empty()
 }
 
-async fn compare(arguments: &Arguments, own: &Subject, theirs: &Subject) -> Vec<String> {
+async fn compare(arguments: &Arguments, own: &BenchSubject, theirs: &BenchSubject) -> Vec<String> {
     let mut differences = Vec::new();
-    for (name, point) in POINTS {
-        for values in point.instances(arguments).iter().take(COMPARED) {
+    for (name, point) in POINT_QUERIES {
+        for values in point.instances(arguments).iter().take(COMPARED_INSTANCES) {
             let mut answers = Vec::new();
             for subject in [own, theirs] {
                 let sql = point.simple(subject.dialect, values);
                 let answer = subject.client().simple_query(&sql).await;
-                answers.push(Answer::of(&answer.unwrap_or_else(|error| panic!("{}: {sql}: {error:?}", subject.name))));
+                answers.push(QueryResult::from_messages(
+                    &answer.unwrap_or_else(|error| panic!("{}: {sql}: {error:?}", subject.name)),
+                ));
             }
             assert!(answers[0].len() > 0, "{name}: the query returns rows");
             differences.extend(answers[0].difference(&answers[1], true).map(|what| format!("- {name}: {what}")));
@@ -180,17 +191,23 @@ async fn compare(arguments: &Arguments, own: &Subject, theirs: &Subject) -> Vec<
 }
 
 /// Measures the query rate of `clients` connections that each send one query after another for `--seconds`.
-async fn asked(arguments: &Arguments, subject: &Subject, point: Point, protocol: Protocol, clients: usize) -> Rate {
+async fn measure_rate(
+    arguments: &Arguments,
+    subject: &BenchSubject,
+    point: PointQuery,
+    protocol: Protocol,
+    clients: usize,
+) -> Rate {
     let (before, messages) = point.messages(protocol, subject, &point.instances(arguments));
     let mut wires = Vec::new();
     for _ in 0..clients {
-        let mut wire = Wire::connect(subject.port, subject.database()).await;
+        let mut wire = WireClient::connect(subject.port, subject.database()).await;
         if !before.is_empty() {
-            wire.ask(&before).await;
+            wire.exchange(&before).await;
         }
         // Warm up enough for all caches to be filled.
         for message in messages.iter().take(8) {
-            wire.ask(message).await;
+            wire.exchange(message).await;
         }
         wires.push(wire);
     }
@@ -201,7 +218,7 @@ async fn asked(arguments: &Arguments, subject: &Subject, point: Point, protocol:
         async move {
             let mut done = 0;
             while begun.elapsed() < most {
-                let completed = wire.ask(&messages[(client * 61 + done) % messages.len()]).await;
+                let completed = wire.exchange(&messages[(client * 61 + done) % messages.len()]).await;
                 assert_eq!(completed, 1, "every query is answered");
                 done += 1;
             }
@@ -214,21 +231,21 @@ async fn asked(arguments: &Arguments, subject: &Subject, point: Point, protocol:
 }
 
 /// Reports the time from the arrival of a query until its plan runs, without and with the plan cache.
-async fn planning(arguments: &Arguments, report: &mut Report, ours: &Ours, own: &Subject) {
+async fn report_planning_time(arguments: &Arguments, report: &mut Report, ours: &MarigraphServer, own: &BenchSubject) {
     let mut rows = Vec::new();
-    for (name, point) in POINTS {
+    for (name, point) in POINT_QUERIES {
         let mut row = vec![name.to_owned()];
         for (setting, kind) in [("off", "misses"), ("on", "hits")] {
             own.run(&format!("SET plan_cache = {setting}")).await;
             let instances = point.instances(arguments);
             for values in instances.iter().take(4) {
-                own.run(&point.simple(Dialect::Ours, values)).await;
+                own.run(&point.simple(Dialect::Marigraph, values)).await;
             }
-            let before = planned(ours, kind).await;
-            for values in instances.iter().take(PLANNED) {
-                own.run(&point.simple(Dialect::Ours, values)).await;
+            let before = read_planning_metrics(ours, kind).await;
+            for values in instances.iter().take(PLANNING_SAMPLES) {
+                own.run(&point.simple(Dialect::Marigraph, values)).await;
             }
-            let after = planned(ours, kind).await;
+            let after = read_planning_metrics(ours, kind).await;
             row.push(format!("{:.3}", (after.0 - before.0) / (after.1 - before.1).max(1.0) / 1e3));
         }
         rows.push(row);
@@ -238,7 +255,7 @@ async fn planning(arguments: &Arguments, report: &mut Report, ours: &Ours, own: 
 }
 
 /// Returns the total planning microseconds and the number of statements, for plan cache `hits` or `misses`.
-async fn planned(ours: &Ours, kind: &str) -> (f64, f64) {
+async fn read_planning_metrics(ours: &MarigraphServer, kind: &str) -> (f64, f64) {
     let name = |of: &str| format!("marigraph_plan_cache_{kind}{of}");
     (metric(ours, &name("_microseconds_total")).await, metric(ours, &name("_total")).await)
 }

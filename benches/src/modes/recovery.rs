@@ -5,10 +5,10 @@ use std::time::Instant;
 
 use crate::arguments::Arguments;
 use crate::cpu;
-use crate::http::Http;
-use crate::load::Lane;
-use crate::report::{Report, count};
-use crate::servers::{Ours, Subject};
+use crate::http::HttpClient;
+use crate::load::Loader;
+use crate::report::{Report, format_count};
+use crate::servers::{BenchSubject, MarigraphServer};
 
 /// Settings under which the server flushes only if the WAL grows too long.
 const SETTINGS: [&str; 3] = ["memtable_bytes=2147483648", "flush_rows=1000000000000", "flush_interval_ms=86400000"];
@@ -16,17 +16,17 @@ const SETTINGS: [&str; 3] = ["memtable_bytes=2147483648", "flush_rows=1000000000
 /// Runs the mode and prints its table.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
     let settings = SETTINGS.map(str::to_owned);
-    let options = format!("{} BUFFER 16384", arguments.database());
+    let options = format!("{} BUFFER 16384", arguments.database_options());
     let mut rows = Vec::new();
     for form in &arguments.forms {
-        let mut ours = Ours::start_with(arguments, &options, &settings).await;
-        let subject = ours.subject("ours", arguments.clients[0]).await;
+        let mut ours = MarigraphServer::start_with(arguments, &options, &settings).await;
+        let subject = ours.connect("ours", arguments.clients[0]).await;
         let source = arguments.shape.source(arguments.hosts);
         let tables: Vec<&str> = source.tables().iter().map(|table| table.name).collect();
-        let mut lane = Lane::new(&subject, source, *form, arguments.batch_rows(*form), arguments.ticks()).await;
+        let mut lane = Loader::new(&subject, source, *form, arguments.batch_rows(*form), arguments.ticks()).await;
         while lane.step().await {}
         let loaded = lane.load.rows;
-        let before = counted(&subject, &tables).await;
+        let before = count_rows(&subject, &tables).await;
         let log = metric(&ours, "wal_written_bytes").await;
         let flushes = metric(&ours, "storage_flushes_total").await;
         drop(lane);
@@ -35,22 +35,22 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
         let start = Instant::now();
         ours.restart().await;
         let ready = start.elapsed().as_secs_f64();
-        let subject = ours.subject("ours", 1).await;
-        let after = counted(&subject, &tables).await;
+        let subject = ours.connect("ours", 1).await;
+        let after = count_rows(&subject, &tables).await;
         let answered = start.elapsed().as_secs_f64();
         let cpu_seconds = cpu::seconds(ours.server.pid());
         assert_eq!((before, after), (loaded, loaded), "every row that was acknowledged is there after kill -9");
         let gib = log / f64::from(1 << 30);
         rows.push(vec![
             form.name().to_owned(),
-            count(loaded as f64),
+            format_count(loaded as f64),
             format!("{gib:.3}"),
             format!("{flushes:.0}"),
             format!("{ready:.2}"),
             format!("{answered:.2}"),
             format!("{cpu_seconds:.2}"),
             format!("{:.1}", answered / gib),
-            count(loaded as f64 / answered),
+            format_count(loaded as f64 / answered),
         ]);
     }
     report.line("If part of the WAL was flushed before the kill, only the rest is replayed.\n");
@@ -68,18 +68,18 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
     report.table(&head, &rows);
 }
 
-async fn counted(subject: &Subject, tables: &[&str]) -> usize {
+async fn count_rows(subject: &BenchSubject, tables: &[&str]) -> usize {
     let mut all = 0;
     for table in tables {
-        all += subject.number(&format!("SELECT count(*) FROM {table}")).await as usize;
+        all += subject.query_number(&format!("SELECT count(*) FROM {table}")).await as usize;
     }
     all
 }
 
 /// Returns a metric from /metrics, summed over its labels, or 0 if it is absent.
-pub(crate) async fn metric(ours: &Ours, name: &str) -> f64 {
-    let mut http = Http::connect(ours.server.http_port).await.expect("the server answers HTTP");
-    let body = http.ask("GET", "/metrics", b"").await.expect("the server serves /metrics");
+pub(crate) async fn metric(ours: &MarigraphServer, name: &str) -> f64 {
+    let mut http = HttpClient::connect(ours.server.http_port).await.expect("the server answers HTTP");
+    let body = http.request("GET", "/metrics", b"").await.expect("the server serves /metrics");
     let text = String::from_utf8_lossy(&body).into_owned();
     let of = |line: &str| {
         let (head, value) = line.rsplit_once(' ')?;

@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 
 use tests::postgres::Postgres;
 
-use crate::answers::Answer;
 use crate::arguments::Arguments;
 use crate::cpu;
-use crate::data::{Dialect, HOUR_MS, START_MS, time_text};
+use crate::data::{Dialect, HOUR_MS, START_MS, format_time};
 use crate::embedded;
 use crate::load::load_cpu;
-use crate::report::{Report, count};
-use crate::servers::{Ours, Subject, postgres_subject};
+use crate::report::{Report, format_count};
+use crate::results::QueryResult;
+use crate::servers::{BenchSubject, MarigraphServer, connect_postgres};
 
 /// The maximum number of runs of one query.
 const RUNS_MAX: usize = 20_000;
@@ -63,16 +63,16 @@ const SCANS: [Scan; 6] = [
 
 impl Scan {
     fn sql(&self, dialect: Dialect) -> String {
-        let theirs = usize::from(dialect != Dialect::Ours);
+        let theirs = usize::from(dialect != Dialect::Marigraph);
         let (columns, tail) = (self.columns[theirs], self.tail[theirs]);
         if !self.hour {
             return format!("SELECT {columns} FROM cpu {tail}");
         }
         let time = |ms: i64| match dialect {
-            Dialect::Ours | Dialect::Postgres => time_text(ms),
-            _ => time_text(ms).trim_end_matches("+00").to_owned(),
+            Dialect::Marigraph | Dialect::Postgres => format_time(ms),
+            _ => format_time(ms).trim_end_matches("+00").to_owned(),
         };
-        let key = if dialect == Dialect::Ours { "tbname" } else { "hostname" };
+        let key = if dialect == Dialect::Marigraph { "tbname" } else { "hostname" };
         let (from, to) = (time(START_MS), time(START_MS + HOUR_MS));
         format!("SELECT {columns} FROM cpu WHERE {key} = 'host_1' AND ts >= '{from}' AND ts < '{to}' {tail}")
     }
@@ -84,33 +84,33 @@ impl Scan {
 }
 
 /// The timing and result of one query on one engine.
-struct Taken {
+struct ScanTiming {
     /// Median, in milliseconds.
     median: f64,
     /// The server's CPU time per run in milliseconds, if it is known.
     cpu: Option<f64>,
-    answer: Answer,
+    answer: QueryResult,
 }
 
 /// Runs the mode. Returns false if PostgreSQL returns different results.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
-    let ours = Ours::start(arguments, &arguments.database()).await;
-    let subject = ours.subject("ours", 1).await;
+    let ours = MarigraphServer::start(arguments, &arguments.database_options()).await;
+    let subject = ours.connect("ours", 1).await;
     load_cpu(arguments, &subject).await;
-    let pinned = pin(subject.pid);
-    let mut taken: Vec<Vec<Option<Taken>>> = Vec::new();
+    let pinned = pin_to_core(subject.pid);
+    let mut taken: Vec<Vec<Option<ScanTiming>>> = Vec::new();
     for scan in &SCANS {
-        taken.push(vec![Some(ask(arguments, &subject, scan).await)]);
+        taken.push(vec![Some(time_scan(arguments, &subject, scan).await)]);
     }
     let mut names = Vec::new();
     let mut differences = Vec::new();
     if arguments.peer {
         let postgres = Postgres::start().await;
-        let theirs = postgres_subject(&postgres, "PostgreSQL 15", 1).await;
+        let theirs = connect_postgres(&postgres, "PostgreSQL 15", 1).await;
         load_cpu(arguments, &theirs).await;
         theirs.run("SET max_parallel_workers_per_gather = 0").await;
         for (scan, taken) in SCANS.iter().zip(&mut taken) {
-            let run = ask(arguments, &theirs, scan).await;
+            let run = time_scan(arguments, &theirs, scan).await;
             let own = taken[0].as_ref().expect("Marigraph was measured first");
             differences.extend(own.answer.difference(&run.answer, true).map(|what| format!("- {}: {what}", scan.name)));
             taken.push(Some(run));
@@ -119,16 +119,16 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     }
     if arguments.embedded {
         let texts = |dialect| SCANS.iter().map(|scan| (scan.name, vec![scan.sql(dialect); 6])).collect();
-        for (name, mut done) in embedded::times(texts, arguments, report).await {
+        for (name, mut done) in embedded::time_queries(texts, arguments, report).await {
             names.push(name);
             for (scan, taken) in SCANS.iter().zip(&mut taken) {
                 let run = done.remove(scan.name);
-                taken.push(run.map(|run| Taken { median: run.median, cpu: None, answer: run.first }));
+                taken.push(run.map(|run| ScanTiming { median: run.median, cpu: None, answer: run.first }));
             }
         }
     }
     let cores = if pinned { "one core" } else { "all cores, since `taskset` is not available," };
-    let rows = count((arguments.hosts * arguments.ticks()) as f64);
+    let rows = format_count((arguments.hosts * arguments.ticks()) as f64);
     report.line(&format!("{rows} rows; our server on {cores}, peers with one thread.\n"));
     print(report, arguments, &names, &taken);
     for what in &differences {
@@ -138,28 +138,28 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
 }
 
 /// Pins a process and all its threads to one core. Returns whether that succeeded.
-pub(super) fn pin(pid: u32) -> bool {
+pub(super) fn pin_to_core(pid: u32) -> bool {
     let done = Command::new("taskset").args(["-a", "-c", "-p", "0", &pid.to_string()]).output();
     done.is_ok_and(|done| done.status.success())
 }
 
 /// Repeats a query for `--seconds`, after one warm-up run and three more that fill the plan cache.
-async fn ask(arguments: &Arguments, subject: &Subject, scan: &Scan) -> Taken {
-    let own = subject.dialect == Dialect::Ours;
+async fn time_scan(arguments: &Arguments, subject: &BenchSubject, scan: &Scan) -> ScanTiming {
+    let own = subject.dialect == Dialect::Marigraph;
     if let Some(setting) = scan.off.filter(|_| own) {
         subject.run(&format!("SET {setting} = off")).await;
     }
     let sql = scan.sql(subject.dialect);
-    let answer = Answer::of(&once(subject, &sql).await);
+    let answer = QueryResult::from_messages(&run_once(subject, &sql).await);
     for _ in 0..if own { 3 } else { 0 } {
-        once(subject, &sql).await;
+        run_once(subject, &sql).await;
     }
     let most = Duration::from_secs(arguments.seconds as u64);
     let (begun, cpu) = (Instant::now(), cpu::seconds(subject.pid));
     let mut times = Vec::new();
     while times.is_empty() || (begun.elapsed() < most && times.len() < RUNS_MAX) {
         let start = Instant::now();
-        once(subject, &sql).await;
+        run_once(subject, &sql).await;
         times.push(start.elapsed().as_secs_f64() * 1e3);
     }
     let cpu = (cpu::seconds(subject.pid) - cpu) * 1e3 / times.len() as f64;
@@ -167,14 +167,14 @@ async fn ask(arguments: &Arguments, subject: &Subject, scan: &Scan) -> Taken {
         subject.run(&format!("RESET {setting}")).await;
     }
     times.sort_by(f64::total_cmp);
-    Taken { median: times[times.len() / 2], cpu: Some(cpu), answer }
+    ScanTiming { median: times[times.len() / 2], cpu: Some(cpu), answer }
 }
 
-async fn once(subject: &Subject, sql: &str) -> Vec<tokio_postgres::SimpleQueryMessage> {
+async fn run_once(subject: &BenchSubject, sql: &str) -> Vec<tokio_postgres::SimpleQueryMessage> {
     subject.client().simple_query(sql).await.unwrap_or_else(|error| panic!("{}: {sql}: {error:?}", subject.name))
 }
 
-fn print(report: &mut Report, arguments: &Arguments, names: &[&str], taken: &[Vec<Option<Taken>>]) {
+fn print(report: &mut Report, arguments: &Arguments, names: &[&str], taken: &[Vec<Option<ScanTiming>>]) {
     let mut head = ["median ms", "ours", "CPU ms of the server", "rows/s", "rows/CPU s"].map(str::to_owned).to_vec();
     for name in names {
         head.extend([(*name).to_owned(), "ratio".to_owned()]);
@@ -183,7 +183,7 @@ fn print(report: &mut Report, arguments: &Arguments, names: &[&str], taken: &[Ve
     for (scan, taken) in SCANS.iter().zip(taken) {
         let own = taken[0].as_ref().expect("Marigraph was measured");
         let cpu = own.cpu.unwrap_or(f64::NAN);
-        let rate = |ms: f64| count(scan.rows(arguments) as f64 * 1e3 / ms.max(1e-3));
+        let rate = |ms: f64| format_count(scan.rows(arguments) as f64 * 1e3 / ms.max(1e-3));
         let mut row = vec![scan.name.to_owned(), format!("{:.3}", own.median), format!("{cpu:.3}")];
         row.extend([rate(own.median), rate(cpu)]);
         for peer in &taken[1..] {

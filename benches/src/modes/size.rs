@@ -5,15 +5,15 @@ use tests::postgres::Postgres;
 
 use super::suite::postgres_bytes;
 use crate::arguments::Arguments;
-use crate::load::Lane;
+use crate::load::Loader;
 use crate::modes::recovery::metric;
-use crate::report::{Report, count};
-use crate::servers::{Ours, Subject, postgres_subject};
+use crate::report::{Report, format_count};
+use crate::servers::{BenchSubject, MarigraphServer, connect_postgres};
 
 /// Runs the mode and prints its table.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
-    let ours = Ours::start(arguments, &arguments.database()).await;
-    let subject = ours.subject("ours", arguments.clients[0]).await;
+    let ours = MarigraphServer::start(arguments, &arguments.database_options()).await;
+    let subject = ours.connect("ours", arguments.clients[0]).await;
     let rows = load(arguments, &subject).await;
     let per_row = |bytes: f64| format!("{:.2}", bytes / rows.max(1) as f64);
     subject.run("FLUSH DATABASE bench").await;
@@ -32,16 +32,21 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
     ];
     if arguments.peer {
         let postgres = Postgres::start().await;
-        let theirs = postgres_subject(&postgres, "PostgreSQL 15", arguments.clients[0]).await;
+        let theirs = connect_postgres(&postgres, "PostgreSQL 15", arguments.clients[0]).await;
         load(arguments, &theirs).await;
-        theirs.settle().await;
+        theirs.flush_and_compact().await;
         table.push(vec![
             "PostgreSQL with its indexes".to_owned(),
             per_row(postgres_bytes(&theirs).await),
             String::new(),
         ]);
     }
-    report.line(&format!("{}: {} rows of {} series.\n", arguments.shape.name(), count(rows as f64), arguments.hosts));
+    report.line(&format!(
+        "{}: {} rows of {} series.\n",
+        arguments.shape.name(),
+        format_count(rows as f64),
+        arguments.hosts
+    ));
     report.table(&["", "bytes/row", "written by flushes and merges so far, bytes/row"], &table);
     report.line(&format!(
         "Before compaction, the data is {:.2} times its compacted size.\n",
@@ -49,10 +54,10 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
     ));
 }
 
-async fn load(arguments: &Arguments, subject: &Subject) -> usize {
+async fn load(arguments: &Arguments, subject: &BenchSubject) -> usize {
     let form = *arguments.forms.last().expect("there is a form");
     let source = arguments.shape.source(arguments.hosts);
-    let mut lane = Lane::new(subject, source, form, arguments.batch_rows(form), arguments.ticks()).await;
+    let mut lane = Loader::new(subject, source, form, arguments.batch_rows(form), arguments.ticks()).await;
     while lane.step().await {}
     lane.load.rows
 }

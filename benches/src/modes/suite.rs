@@ -1,27 +1,27 @@
 //! Loads one data shape in each form and then runs its queries, compared with PostgreSQL and the other peers on the
 //! same data.
 
-use super::rates;
+use super::format_rates;
 use crate::arguments::Arguments;
-use crate::data::Form;
-use crate::load::{Lane, Load, race};
+use crate::data::IngestForm;
+use crate::load::{LoadStats, Loader, load_in_turns};
 use crate::report::Report;
-use crate::servers::{Ours, Peer, Subject};
+use crate::servers::{BenchSubject, MarigraphServer, Peer};
 use crate::shapes::Shape;
-use crate::suites::{Extent, questions};
-use crate::{embedded, lines, queries};
+use crate::suites::{DataExtent, suite_queries};
+use crate::{embedded, line_protocol_peers, queries};
 
 /// The number of rows per COPY. It covers all rows of a step, as when loading a file.
 const COPY_ROWS: usize = 1_000_000;
 
 /// Runs the mode. Returns false if the engines return different results.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
-    let ours = Ours::start(arguments, &arguments.database()).await;
-    let peer = Peer::start(arguments, &arguments.database()).await;
+    let ours = MarigraphServer::start(arguments, &arguments.database_options()).await;
+    let peer = Peer::start(arguments, &arguments.database_options()).await;
     let clients = arguments.clients[0];
-    let subject = ours.subject("ours", clients).await;
+    let subject = ours.connect("ours", clients).await;
     let theirs = match &peer {
-        Some(peer) => Some(peer.subject(clients).await),
+        Some(peer) => Some(peer.connect(clients).await),
         None => None,
     };
     report.line(&format!(
@@ -29,13 +29,13 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
         arguments.shape.name(),
         arguments.hosts,
         arguments.hours,
-        arguments.database()
+        arguments.database_options()
     ));
     let rows = load_forms(arguments, report, &ours, &subject, peer.as_ref().zip(theirs.as_ref())).await;
-    subject.settle().await;
-    sizes(report, &ours, peer.as_ref().zip(theirs.as_ref()), rows).await;
-    let extent = Extent { series: arguments.hosts, hours: arguments.hours };
-    let asked = questions(arguments.shape);
+    subject.flush_and_compact().await;
+    report_sizes(report, &ours, peer.as_ref().zip(theirs.as_ref()), rows).await;
+    let extent = DataExtent { series: arguments.hosts, hours: arguments.hours };
+    let asked = suite_queries(arguments.shape);
     let mut answers = queries::run(&asked, &subject, theirs.as_ref(), arguments.instances, extent).await;
     let mut names: Vec<String> = theirs.iter().map(|theirs| theirs.name.clone()).collect();
     if arguments.embedded && matches!(arguments.shape, Shape::Cpu) {
@@ -46,11 +46,11 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
         );
     }
     if arguments.debian {
-        names.extend(lines::run(&mut answers, &asked, arguments, report).await);
+        names.extend(line_protocol_peers::run(&mut answers, &asked, arguments, report).await);
     }
     let alike = answers.is_empty() || queries::print(report, &answers, &names);
     if arguments.against.is_some() {
-        queries::slower(report, &answers);
+        queries::report_regressions(report, &answers);
     }
     if arguments.wait {
         println!("port {}, pid {}: press Ctrl-C to end", ours.server.port, ours.server.pid());
@@ -63,57 +63,62 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
 async fn load_forms(
     arguments: &Arguments,
     report: &mut Report,
-    ours: &Ours,
-    subject: &Subject,
-    theirs: Option<(&Peer, &Subject)>,
+    ours: &MarigraphServer,
+    subject: &BenchSubject,
+    theirs: Option<(&Peer, &BenchSubject)>,
 ) -> usize {
     let mut rows = Vec::new();
     let mut loaded = 0;
-    let forms = Form::ALL.into_iter().filter(|form| arguments.forms.contains(form));
+    let forms = IngestForm::ALL.into_iter().filter(|form| arguments.forms.contains(form));
     for (n, form) in forms.enumerate() {
         if n > 0 {
-            ours.anew(arguments, &arguments.database()).await;
+            ours.recreate_database(arguments, &arguments.database_options()).await;
             if let Some((peer, _)) = theirs {
-                peer.anew(arguments, &arguments.database()).await;
+                peer.recreate_database(arguments, &arguments.database_options()).await;
             }
         }
         let own = load(arguments, subject, form).await;
         loaded = own.rows;
         let mut row = vec![form.name().to_owned()];
-        row.extend(rates(&own));
+        row.extend(format_rates(&own));
         if let Some((_, theirs)) = theirs {
             let peer = load(arguments, theirs, form).await;
-            row.extend(rates(&peer));
+            row.extend(format_rates(&peer));
             row.push(format!("{:.1}", own.cpu_rate() / peer.cpu_rate()));
         }
         rows.push(row);
     }
     let mut head = ["load, rows", "ours /s", "ours /CPU s"].map(str::to_owned).to_vec();
     if let Some((_, theirs)) = theirs {
-        head.extend(theirs.head());
+        head.extend(theirs.column_headings());
     }
     report.table(&head.iter().map(String::as_str).collect::<Vec<_>>(), &rows);
     loaded
 }
 
 /// Loads the shape in one form.
-pub(super) async fn load(arguments: &Arguments, subject: &Subject, form: Form) -> Load {
+pub(super) async fn load(arguments: &Arguments, subject: &BenchSubject, form: IngestForm) -> LoadStats {
     let batch = match form {
-        Form::CopyBinary | Form::CopyCsv => arguments.batch.unwrap_or(COPY_ROWS),
-        Form::Insert | Form::Prepared => arguments.batch_rows(form),
+        IngestForm::CopyBinary | IngestForm::CopyCsv => arguments.batch.unwrap_or(COPY_ROWS),
+        IngestForm::Insert | IngestForm::Prepared => arguments.batch_rows(form),
     };
     let source = arguments.shape.source(arguments.hosts);
-    let mut lanes = [Lane::new(subject, source, form, batch, arguments.ticks()).await];
-    race(&mut lanes).await;
+    let mut lanes = [Loader::new(subject, source, form, batch, arguments.ticks()).await];
+    load_in_turns(&mut lanes).await;
     lanes[0].load
 }
 
-async fn sizes(report: &mut Report, ours: &Ours, theirs: Option<(&Peer, &Subject)>, rows: usize) {
+async fn report_sizes(
+    report: &mut Report,
+    ours: &MarigraphServer,
+    theirs: Option<(&Peer, &BenchSubject)>,
+    rows: usize,
+) {
     let per_row = |bytes: f64| bytes / rows.max(1) as f64;
     let mut text = format!(
         "{rows} rows; ours {:.1} bytes per row after compaction, {} MiB of memory",
         per_row(ours.data_bytes() as f64),
-        ours.server.memory() >> 20
+        ours.server.resident_bytes() >> 20
     );
     match theirs {
         Some((Peer::Postgres(_), theirs)) => {
@@ -121,7 +126,7 @@ async fn sizes(report: &mut Report, ours: &Ours, theirs: Option<(&Peer, &Subject
             text.push_str(&format!("; PostgreSQL {bytes:.1} bytes per row with its indexes"));
         }
         Some((Peer::Build(other), theirs)) => {
-            theirs.settle().await;
+            theirs.flush_and_compact().await;
             text.push_str(&format!("; {} {:.1} bytes per row", theirs.name, per_row(other.data_bytes() as f64)));
         }
         None => {}
@@ -130,6 +135,6 @@ async fn sizes(report: &mut Report, ours: &Ours, theirs: Option<(&Peer, &Subject
 }
 
 /// Returns the size of all PostgreSQL tables with their indexes, in bytes.
-pub(crate) async fn postgres_bytes(theirs: &Subject) -> f64 {
-    theirs.number("SELECT sum(pg_total_relation_size(relid)) FROM pg_stat_user_tables").await
+pub(crate) async fn postgres_bytes(theirs: &BenchSubject) -> f64 {
+    theirs.query_number("SELECT sum(pg_total_relation_size(relid)) FROM pg_stat_user_tables").await
 }

@@ -1,14 +1,14 @@
 //! Measures row windows, streaming window functions such as DIFF, and joins by time, on many times the server's memory.
 //! Our server is pinned to one core. DuckDB has one thread and unlimited memory.
 
-use tests::Watch;
+use tests::MemorySampler;
 
-use super::scan::pin;
+use super::scan::pin_to_core;
 use crate::arguments::Arguments;
 use crate::data::Dialect;
 use crate::load::load_cpu;
-use crate::report::{Report, count};
-use crate::servers::Ours;
+use crate::report::{Report, format_count};
+use crate::servers::MarigraphServer;
 use crate::{embedded, queries};
 
 /// The number of runs of each query. The first is a warm-up.
@@ -16,7 +16,7 @@ const RUNS: usize = 2;
 const BY_HOST: &str = "WINDOW w AS (PARTITION BY hostname ORDER BY ts ROWS UNBOUNDED PRECEDING)";
 
 /// Returns each query's name and its text in our SQL and in DuckDB's. Every query returns rows with a number `x`.
-fn questions() -> Vec<(&'static str, [String; 2])> {
+fn list_queries() -> Vec<(&'static str, [String; 2])> {
     let windows = |clause: &str, numbered: String| {
         [
             format!("SELECT max(usage_user) AS x FROM cpu PARTITION BY tbname {clause}"),
@@ -59,36 +59,43 @@ fn questions() -> Vec<(&'static str, [String; 2])> {
     ]
 }
 
-fn summed(rows: &str) -> Vec<String> {
+fn checksum_queries(rows: &str) -> Vec<String> {
     vec![format!("SELECT count(*), sum(x) FROM ({rows}) q"); RUNS]
 }
 
 /// Runs the mode. Returns false if DuckDB returns different results.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
-    let ours = Ours::start_with(arguments, &arguments.database(), &["memory=256MiB".to_owned()]).await;
-    let subject = ours.subject("ours", 1).await;
+    let ours =
+        MarigraphServer::start_with(arguments, &arguments.database_options(), &["memory=256MiB".to_owned()]).await;
+    let subject = ours.connect("ours", 1).await;
     load_cpu(arguments, &subject).await;
-    let cores = if pin(subject.pid) { "one core" } else { "all cores" };
-    let questions = questions();
+    let cores = if pin_to_core(subject.pid) { "one core" } else { "all cores" };
+    let questions = list_queries();
     let texts = |dialect| {
-        questions.iter().filter(|_| dialect == Dialect::DuckDb).map(|(name, sql)| (*name, summed(&sql[1]))).collect()
+        questions
+            .iter()
+            .filter(|_| dialect == Dialect::DuckDb)
+            .map(|(name, sql)| (*name, checksum_queries(&sql[1])))
+            .collect()
     };
-    let peers = if arguments.embedded { embedded::times(texts, arguments, report).await } else { Vec::new() };
-    let (all, watch) = ((arguments.hosts * arguments.ticks()) as f64, Watch::start(subject.pid));
+    let peers = if arguments.embedded { embedded::time_queries(texts, arguments, report).await } else { Vec::new() };
+    let (all, watch) = ((arguments.hosts * arguments.ticks()) as f64, MemorySampler::start(subject.pid));
     let (mut rows, mut same) = (Vec::new(), true);
     for (name, sql) in &questions {
-        let own = queries::one(&subject, &summed(&sql[0])).await;
+        let own = queries::time_query(&subject, &checksum_queries(&sql[0])).await;
         let peer = peers.first().and_then(|(_, runs)| runs.get(*name));
         if let Some(what) = peer.and_then(|peer| own.first.difference(&peer.first, true)) {
             report.line(&format!("- {name}: DuckDB returns a different result: {what}"));
             same = false;
         }
-        let beside = peer.map(|peer| [count(all * 1e3 / peer.median), format!("{:.1}", peer.median / own.median)]);
-        let mut row = vec![(*name).to_owned(), count(all * 1e3 / own.median), (watch.peak() >> 20).to_string()];
+        let beside =
+            peer.map(|peer| [format_count(all * 1e3 / peer.median), format!("{:.1}", peer.median / own.median)]);
+        let mut row =
+            vec![(*name).to_owned(), format_count(all * 1e3 / own.median), (watch.take_peak() >> 20).to_string()];
         row.extend(beside.unwrap_or_else(|| ["–"; 2].map(str::to_owned)));
         rows.push(row);
     }
-    report.line(&format!("{} rows; our server on {cores} with 256 MiB.\n", count(all)));
+    report.line(&format!("{} rows; our server on {cores} with 256 MiB.\n", format_count(all)));
     report.table(&["rows per second", "ours", "peak memory, MiB", "DuckDB", "ratio"], &rows);
     same
 }

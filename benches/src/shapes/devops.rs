@@ -5,7 +5,7 @@
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use crate::data::{Cell, Column, Kind, Rows, START_MS, STEP_MS, Series, Source, Table, normal};
+use crate::data::{Cell, Column, ColumnType, RowSource, Rows, START_MS, STEP_MS, Series, Table, sample_normal};
 
 /// The fields of the cpu measurement, which the fifteen queries read.
 pub(crate) const GAUGES: [&str; 10] = [
@@ -48,7 +48,7 @@ const REGIONS: [(&str, &str); 9] = [
 
 /// The way in which a value changes from one timestamp to the next.
 #[derive(Clone, Copy)]
-enum Walk {
+enum ValueModel {
     /// A random walk with normally distributed steps: (standard deviation, minimum, maximum).
     Clamped(f64, f64, f64),
     /// A counter that grows by steps around this mean.
@@ -57,29 +57,29 @@ enum Walk {
     Constant(f64),
 }
 
-use Walk::{Clamped, Constant, Counter};
+use ValueModel::{Clamped, Constant, Counter};
 
 /// A measurement: its name, its additional tags and its fields. Each field is an integer or a double.
 struct Measurement {
     name: &'static str,
     tags: &'static [&'static str],
-    fields: &'static [(&'static str, Kind, Walk)],
+    fields: &'static [(&'static str, ColumnType, ValueModel)],
 }
 
-const fn count(name: &'static str, mean: f64) -> (&'static str, Kind, Walk) {
-    (name, Kind::Bigint, Counter(mean))
+const fn counter(name: &'static str, mean: f64) -> (&'static str, ColumnType, ValueModel) {
+    (name, ColumnType::Bigint, Counter(mean))
 }
 
-const fn level(name: &'static str, most: f64, step: f64) -> (&'static str, Kind, Walk) {
-    (name, Kind::Bigint, Clamped(step, 0.0, most))
+const fn gauge(name: &'static str, most: f64, step: f64) -> (&'static str, ColumnType, ValueModel) {
+    (name, ColumnType::Bigint, Clamped(step, 0.0, most))
 }
 
-const fn percent(name: &'static str) -> (&'static str, Kind, Walk) {
-    (name, Kind::Double, Clamped(1.0, 0.0, 100.0))
+const fn percent(name: &'static str) -> (&'static str, ColumnType, ValueModel) {
+    (name, ColumnType::Double, Clamped(1.0, 0.0, 100.0))
 }
 
-const fn fixed(name: &'static str, most: f64) -> (&'static str, Kind, Walk) {
-    (name, Kind::Bigint, Constant(most))
+const fn fixed(name: &'static str, most: f64) -> (&'static str, ColumnType, ValueModel) {
+    (name, ColumnType::Bigint, Constant(most))
 }
 
 const GIB: f64 = 1_073_741_824.0;
@@ -90,29 +90,29 @@ const MEASUREMENTS: [Measurement; 9] = [
         name: "cpu",
         tags: &[],
         fields: &[
-            level(GAUGES[0], 100.0, 1.0),
-            level(GAUGES[1], 100.0, 1.0),
-            level(GAUGES[2], 100.0, 1.0),
-            level(GAUGES[3], 100.0, 1.0),
-            level(GAUGES[4], 100.0, 1.0),
-            level(GAUGES[5], 100.0, 1.0),
-            level(GAUGES[6], 100.0, 1.0),
-            level(GAUGES[7], 100.0, 1.0),
-            level(GAUGES[8], 100.0, 1.0),
-            level(GAUGES[9], 100.0, 1.0),
+            gauge(GAUGES[0], 100.0, 1.0),
+            gauge(GAUGES[1], 100.0, 1.0),
+            gauge(GAUGES[2], 100.0, 1.0),
+            gauge(GAUGES[3], 100.0, 1.0),
+            gauge(GAUGES[4], 100.0, 1.0),
+            gauge(GAUGES[5], 100.0, 1.0),
+            gauge(GAUGES[6], 100.0, 1.0),
+            gauge(GAUGES[7], 100.0, 1.0),
+            gauge(GAUGES[8], 100.0, 1.0),
+            gauge(GAUGES[9], 100.0, 1.0),
         ],
     },
     Measurement {
         name: "diskio",
         tags: &["serial"],
         fields: &[
-            count("reads", 50.0),
-            count("writes", 50.0),
-            count("read_bytes", 100.0),
-            count("write_bytes", 100.0),
-            count("read_time", 5.0),
-            count("write_time", 5.0),
-            count("io_time", 5.0),
+            counter("reads", 50.0),
+            counter("writes", 50.0),
+            counter("read_bytes", 100.0),
+            counter("write_bytes", 100.0),
+            counter("read_time", 5.0),
+            counter("write_time", 5.0),
+            counter("io_time", 5.0),
         ],
     },
     Measurement {
@@ -120,12 +120,12 @@ const MEASUREMENTS: [Measurement; 9] = [
         tags: &["path", "fstype"],
         fields: &[
             fixed("total", 1024.0 * GIB),
-            level("free", 1024.0 * GIB, 1_048_576.0),
-            level("used", 1024.0 * GIB, 1_048_576.0),
-            level("used_percent", 100.0, 0.1),
+            gauge("free", 1024.0 * GIB, 1_048_576.0),
+            gauge("used", 1024.0 * GIB, 1_048_576.0),
+            gauge("used_percent", 100.0, 0.1),
             fixed("inodes_total", 268_435_456.0),
-            level("inodes_free", 268_435_456.0, 64.0),
-            level("inodes_used", 268_435_456.0, 64.0),
+            gauge("inodes_free", 268_435_456.0, 64.0),
+            gauge("inodes_used", 268_435_456.0, 64.0),
         ],
     },
     Measurement {
@@ -133,11 +133,11 @@ const MEASUREMENTS: [Measurement; 9] = [
         tags: &[],
         fields: &[
             fixed("boot_time", 240.0),
-            count("interrupts", 5.0),
-            count("context_switches", 5.0),
-            count("processes_forked", 5.0),
-            count("disk_pages_in", 5.0),
-            count("disk_pages_out", 5.0),
+            counter("interrupts", 5.0),
+            counter("context_switches", 5.0),
+            counter("processes_forked", 5.0),
+            counter("disk_pages_in", 5.0),
+            counter("disk_pages_out", 5.0),
         ],
     },
     Measurement {
@@ -145,11 +145,11 @@ const MEASUREMENTS: [Measurement; 9] = [
         tags: &[],
         fields: &[
             fixed("total", 16.0 * GIB),
-            level("available", 16.0 * GIB, 16_777_216.0),
-            level("used", 16.0 * GIB, 16_777_216.0),
-            level("free", 16.0 * GIB, 16_777_216.0),
-            level("cached", 16.0 * GIB, 16_777_216.0),
-            level("buffered", 16.0 * GIB, 16_777_216.0),
+            gauge("available", 16.0 * GIB, 16_777_216.0),
+            gauge("used", 16.0 * GIB, 16_777_216.0),
+            gauge("free", 16.0 * GIB, 16_777_216.0),
+            gauge("cached", 16.0 * GIB, 16_777_216.0),
+            gauge("buffered", 16.0 * GIB, 16_777_216.0),
             percent("used_percent"),
             percent("available_percent"),
             percent("buffered_percent"),
@@ -159,86 +159,86 @@ const MEASUREMENTS: [Measurement; 9] = [
         name: "net",
         tags: &["interface"],
         fields: &[
-            count("bytes_sent", 50.0),
-            count("bytes_recv", 50.0),
-            count("packets_sent", 50.0),
-            count("packets_recv", 50.0),
-            count("err_in", 5.0),
-            count("err_out", 5.0),
-            count("drop_in", 5.0),
-            count("drop_out", 5.0),
+            counter("bytes_sent", 50.0),
+            counter("bytes_recv", 50.0),
+            counter("packets_sent", 50.0),
+            counter("packets_recv", 50.0),
+            counter("err_in", 5.0),
+            counter("err_out", 5.0),
+            counter("drop_in", 5.0),
+            counter("drop_out", 5.0),
         ],
     },
     Measurement {
         name: "nginx",
         tags: &["port", "server"],
         fields: &[
-            count("accepts", 5.0),
-            level("active", 100.0, 5.0),
-            count("handled", 5.0),
-            level("reading", 100.0, 5.0),
-            count("requests", 5.0),
-            level("waiting", 100.0, 5.0),
-            level("writing", 100.0, 5.0),
+            counter("accepts", 5.0),
+            gauge("active", 100.0, 5.0),
+            counter("handled", 5.0),
+            gauge("reading", 100.0, 5.0),
+            counter("requests", 5.0),
+            gauge("waiting", 100.0, 5.0),
+            gauge("writing", 100.0, 5.0),
         ],
     },
     Measurement {
         name: "postgresl",
         tags: &[],
         fields: &[
-            level("numbackends", 1000.0, 5.0),
-            level("xact_commit", 1000.0, 5.0),
-            level("xact_rollback", 1000.0, 5.0),
-            level("blks_read", 1000.0, 5.0),
-            level("blks_hit", 1000.0, 5.0),
-            level("tup_returned", 1000.0, 5.0),
-            level("tup_fetched", 1000.0, 5.0),
-            level("tup_inserted", 1000.0, 5.0),
-            level("tup_updated", 1000.0, 5.0),
-            level("tup_deleted", 1000.0, 5.0),
-            level("conflicts", 1000.0, 5.0),
-            level("temp_files", 1000.0, 5.0),
-            level("temp_bytes", 1_048_576.0, 1024.0),
-            level("deadlocks", 1000.0, 5.0),
-            level("blk_read_time", 1000.0, 5.0),
-            level("blk_write_time", 1000.0, 5.0),
+            gauge("numbackends", 1000.0, 5.0),
+            gauge("xact_commit", 1000.0, 5.0),
+            gauge("xact_rollback", 1000.0, 5.0),
+            gauge("blks_read", 1000.0, 5.0),
+            gauge("blks_hit", 1000.0, 5.0),
+            gauge("tup_returned", 1000.0, 5.0),
+            gauge("tup_fetched", 1000.0, 5.0),
+            gauge("tup_inserted", 1000.0, 5.0),
+            gauge("tup_updated", 1000.0, 5.0),
+            gauge("tup_deleted", 1000.0, 5.0),
+            gauge("conflicts", 1000.0, 5.0),
+            gauge("temp_files", 1000.0, 5.0),
+            gauge("temp_bytes", 1_048_576.0, 1024.0),
+            gauge("deadlocks", 1000.0, 5.0),
+            gauge("blk_read_time", 1000.0, 5.0),
+            gauge("blk_write_time", 1000.0, 5.0),
         ],
     },
     Measurement {
         name: "redis",
         tags: &["port", "server"],
         fields: &[
-            count("uptime_in_seconds", 10.0),
-            count("total_connections_received", 5.0),
-            count("expired_keys", 50.0),
-            count("evicted_keys", 50.0),
-            count("keyspace_hits", 50.0),
-            count("keyspace_misses", 50.0),
-            level("instantaneous_ops_per_sec", 1000.0, 1.0),
-            level("instantaneous_input_kbps", 1000.0, 1.0),
-            level("instantaneous_output_kbps", 1000.0, 1.0),
-            level("connected_clients", 10_000.0, 50.0),
-            level("used_memory", 16.0 * GIB, 52_428_800.0),
-            level("used_memory_rss", 16.0 * GIB, 52_428_800.0),
-            level("used_memory_peak", 16.0 * GIB, 52_428_800.0),
-            level("used_memory_lua", 16.0 * GIB, 52_428_800.0),
-            level("rdb_changes_since_last_save", 10_000.0, 50.0),
-            count("sync_full", 5.0),
-            count("sync_partial_ok", 5.0),
-            count("sync_partial_err", 5.0),
-            count("pubsub_channels", 5.0),
-            count("pubsub_patterns", 5.0),
-            count("latest_fork_usec", 5.0),
-            count("connected_slaves", 5.0),
-            count("master_repl_offset", 5.0),
-            count("repl_backlog_active", 5.0),
-            count("repl_backlog_size", 5.0),
-            count("repl_backlog_histlen", 5.0),
-            count("mem_fragmentation_ratio", 5.0),
-            count("used_cpu_sys", 5.0),
-            count("used_cpu_user", 5.0),
-            count("used_cpu_sys_children", 5.0),
-            count("used_cpu_user_children", 5.0),
+            counter("uptime_in_seconds", 10.0),
+            counter("total_connections_received", 5.0),
+            counter("expired_keys", 50.0),
+            counter("evicted_keys", 50.0),
+            counter("keyspace_hits", 50.0),
+            counter("keyspace_misses", 50.0),
+            gauge("instantaneous_ops_per_sec", 1000.0, 1.0),
+            gauge("instantaneous_input_kbps", 1000.0, 1.0),
+            gauge("instantaneous_output_kbps", 1000.0, 1.0),
+            gauge("connected_clients", 10_000.0, 50.0),
+            gauge("used_memory", 16.0 * GIB, 52_428_800.0),
+            gauge("used_memory_rss", 16.0 * GIB, 52_428_800.0),
+            gauge("used_memory_peak", 16.0 * GIB, 52_428_800.0),
+            gauge("used_memory_lua", 16.0 * GIB, 52_428_800.0),
+            gauge("rdb_changes_since_last_save", 10_000.0, 50.0),
+            counter("sync_full", 5.0),
+            counter("sync_partial_ok", 5.0),
+            counter("sync_partial_err", 5.0),
+            counter("pubsub_channels", 5.0),
+            counter("pubsub_patterns", 5.0),
+            counter("latest_fork_usec", 5.0),
+            counter("connected_slaves", 5.0),
+            counter("master_repl_offset", 5.0),
+            counter("repl_backlog_active", 5.0),
+            counter("repl_backlog_size", 5.0),
+            counter("repl_backlog_histlen", 5.0),
+            counter("mem_fragmentation_ratio", 5.0),
+            counter("used_cpu_sys", 5.0),
+            counter("used_cpu_user", 5.0),
+            counter("used_cpu_sys_children", 5.0),
+            counter("used_cpu_user_children", 5.0),
         ],
     },
 ];
@@ -315,9 +315,9 @@ fn table(random: &mut StdRng, measurement: &Measurement, hosts: &[Series]) -> Ta
         prefix: if measurement.name == "cpu" { "" } else { prefix(measurement.name) },
         key: "hostname",
         columns,
-        tags: all.map(|tag| (*tag, Kind::Text)).collect(),
+        tags: all.map(|tag| (*tag, ColumnType::Text)).collect(),
         series,
-        tags_apart: false,
+        has_tags_table: false,
     }
 }
 
@@ -335,7 +335,7 @@ fn prefix(measurement: &str) -> &'static str {
     }
 }
 
-impl Source for Hosts {
+impl RowSource for Hosts {
     fn tables(&self) -> &[Table] {
         &self.tables
     }
@@ -350,7 +350,11 @@ impl Source for Hosts {
                 for (host, values) in values.chunks_mut(fields.len()).enumerate() {
                     for ((value, (_, kind, walk)), cell) in values.iter_mut().zip(fields).zip(&mut cells) {
                         *value = step(&mut self.random, *value, *walk);
-                        *cell = if *kind == Kind::Double { Cell::Number(*value) } else { Cell::Integer(*value as i64) };
+                        *cell = if *kind == ColumnType::Double {
+                            Cell::Number(*value)
+                        } else {
+                            Cell::Integer(*value as i64)
+                        };
                     }
                     rows.push(host, self.next_ms + tick as i64 * STEP_MS, &cells);
                 }
@@ -362,10 +366,10 @@ impl Source for Hosts {
     }
 }
 
-fn step(random: &mut StdRng, value: f64, walk: Walk) -> f64 {
+fn step(random: &mut StdRng, value: f64, walk: ValueModel) -> f64 {
     match walk {
-        Clamped(step, least, most) => (value + step * normal(random)).clamp(least, most),
-        Counter(mean) => value + (mean + normal(random)).max(0.0),
+        Clamped(step, least, most) => (value + step * sample_normal(random)).clamp(least, most),
+        Counter(mean) => value + (mean + sample_normal(random)).max(0.0),
         Constant(_) => value,
     }
 }

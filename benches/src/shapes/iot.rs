@@ -8,7 +8,7 @@
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use crate::data::{Cell, Kind, Rows, START_MS, STEP_MS, Series, Source, Table};
+use crate::data::{Cell, ColumnType, RowSource, Rows, START_MS, STEP_MS, Series, Table};
 
 /// The number of entries in a batch.
 const BATCH: usize = 10;
@@ -52,7 +52,7 @@ impl Trucks {
         let mut random = StdRng::seed_from_u64(123);
         let series: Vec<Series> = (0..trucks).map(|truck| tags(&mut random, truck)).collect();
         let trucks = (0..trucks).map(|_| Truck::new(&mut random)).collect();
-        let number = |name| (name, Kind::Double);
+        let number = |name| (name, ColumnType::Double);
         let readings = ["latitude", "longitude", "elevation", "velocity", "heading", "grade", "fuel_consumption"];
         let table = |name, prefix, columns, tags_apart| Table {
             name,
@@ -60,20 +60,20 @@ impl Trucks {
             key: "name",
             columns,
             tags: [
-                ("name", Kind::Text),
-                ("fleet", Kind::Text),
-                ("driver", Kind::Text),
-                ("model", Kind::Text),
-                ("device_version", Kind::Text),
-                ("load_capacity", Kind::Double),
-                ("fuel_capacity", Kind::Double),
-                ("nominal_fuel_consumption", Kind::Double),
+                ("name", ColumnType::Text),
+                ("fleet", ColumnType::Text),
+                ("driver", ColumnType::Text),
+                ("model", ColumnType::Text),
+                ("device_version", ColumnType::Text),
+                ("load_capacity", ColumnType::Double),
+                ("fuel_capacity", ColumnType::Double),
+                ("nominal_fuel_consumption", ColumnType::Double),
             ]
             .to_vec(),
             series: series.clone(),
-            tags_apart,
+            has_tags_table: tags_apart,
         };
-        let diagnostics = vec![number("fuel_state"), number("current_load"), ("status", Kind::Bigint)];
+        let diagnostics = vec![number("fuel_state"), number("current_load"), ("status", ColumnType::Bigint)];
         let tables = vec![
             table("readings", "r_", readings.map(number).to_vec(), true),
             table("diagnostics", "d_", diagnostics, false),
@@ -201,11 +201,11 @@ impl Truck {
         if random.random_bool(0.05) {
             self.load = random.random::<f64>() * 5_000.0;
         }
-        self.status = (self.status + crate::data::normal(random)).clamp(0.0, 5.0);
+        self.status = (self.status + crate::data::sample_normal(random)).clamp(0.0, 5.0);
     }
 }
 
-impl Source for Trucks {
+impl RowSource for Trucks {
     fn tables(&self) -> &[Table] {
         &self.tables
     }
@@ -223,7 +223,7 @@ impl Source for Trucks {
         out
     }
 
-    fn rest(&mut self) -> Vec<Rows> {
+    fn drain_late_rows(&mut self) -> Vec<Rows> {
         let mut out = self.empty();
         for batch in std::mem::take(&mut self.late_batches) {
             deliver(batch, &mut out);

@@ -4,7 +4,7 @@
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use crate::data::{Cell, Kind, Rows, START_MS, STEP_MS, Series, Source, Table};
+use crate::data::{Cell, ColumnType, RowSource, Rows, START_MS, STEP_MS, Series, Table};
 
 const LOCATIONS: [&str; 10] = [
     "California.SanFrancisco",
@@ -39,16 +39,16 @@ impl Meters {
             name: "meters",
             prefix: "",
             key: "name",
-            columns: vec![("current", Kind::Float), ("voltage", Kind::Int), ("phase", Kind::Float)],
-            tags: vec![("groupid", Kind::Int), ("location", Kind::Text)],
+            columns: vec![("current", ColumnType::Float), ("voltage", ColumnType::Int), ("phase", ColumnType::Float)],
+            tags: vec![("groupid", ColumnType::Int), ("location", ColumnType::Text)],
             series: series.collect(),
-            tags_apart: false,
+            has_tags_table: false,
         };
         Self { tables: vec![table], random, next_ms: START_MS }
     }
 }
 
-impl Source for Meters {
+impl RowSource for Meters {
     fn tables(&self) -> &[Table] {
         &self.tables
     }

@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::path::Path;
 
 use super::{GAUGES, Hosts};
-use crate::data::{Cell, Dialect, HOUR_MS, Rows, START_MS, Source, Table, csv};
+use crate::data::{Cell, Dialect, HOUR_MS, RowSource, Rows, START_MS, Table, encode_csv};
 
 /// A host reports every two minutes, so 4,000 hosts send 1,051 million rows in a year.
 pub(crate) const TICKS_PER_DAY: usize = 720;
@@ -50,9 +50,9 @@ impl RotatingDay {
 
     /// Writes the first day to `file`, and returns statements with which DuckDB generates the rows of all days from it.
     pub(crate) fn export_to_duckdb(&self, days: usize, file: &Path) -> std::io::Result<Vec<String>> {
-        std::fs::write(file, csv(self.generate_rows(0..TICKS_PER_DAY)))?;
+        std::fs::write(file, encode_csv(self.generate_rows(0..TICKS_PER_DAY)))?;
         let table = self.table();
-        let (hosts, gauges, columns) = (table.series.len(), GAUGES.join(", "), table.list(Dialect::DuckDb));
+        let (hosts, gauges, columns) = (table.series.len(), GAUGES.join(", "), table.column_list(Dialect::DuckDb));
         let path = file.display().to_string().replace('\'', "''");
         let mut statements = table.schema(Dialect::DuckDb);
         statements.push(format!("COPY cpu ({columns}) FROM '{path}' (HEADER false)"));

@@ -3,7 +3,7 @@
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use super::{Extent, chosen, during, stretch, time};
+use super::{DataExtent, pick_distinct, pick_time_range, time_condition, time_literal};
 use crate::data::{Dialect, HOUR_MS, START_MS};
 use crate::shapes::GAUGES;
 
@@ -43,8 +43,8 @@ pub(super) const QUERIES: [(&str, Query); 15] = [
 ];
 
 /// Returns the column that identifies a host.
-const fn host(dialect: Dialect) -> &'static str {
-    if matches!(dialect, Dialect::Ours) { "tbname" } else { "hostname" }
+const fn host_column(dialect: Dialect) -> &'static str {
+    if matches!(dialect, Dialect::Marigraph) { "tbname" } else { "hostname" }
 }
 
 /// Returns the select item for the start of a row's minute or hour, and the clause that groups by it. InfluxQL returns
@@ -53,7 +53,7 @@ fn windows(unit: &str, dialect: Dialect) -> (String, String) {
     let by = "GROUP BY 1".to_owned();
     let initial = &unit[..1];
     match dialect {
-        Dialect::Ours => ("_wstart, ".to_owned(), format!("INTERVAL(1{initial})")),
+        Dialect::Marigraph => ("_wstart, ".to_owned(), format!("INTERVAL(1{initial})")),
         Dialect::Postgres | Dialect::DuckDb => (format!("date_trunc('{unit}', ts), "), by),
         Dialect::ClickHouse => (format!("toStartOf{}{}(ts), ", initial.to_uppercase(), &unit[1..]), by),
         Dialect::Influx => (String::new(), format!("GROUP BY time(1{initial})")),
@@ -61,58 +61,62 @@ fn windows(unit: &str, dialect: Dialect) -> (String, String) {
 }
 
 /// Returns `function(gauge), …` for the first `gauges` gauges.
-fn each(function: &str, gauges: usize) -> String {
+fn aggregate_list(function: &str, gauges: usize) -> String {
     GAUGES[..gauges].iter().map(|gauge| format!("{function}({gauge})")).collect::<Vec<_>>().join(", ")
 }
 
 /// Returns a condition that selects `many` random hosts.
-fn hosts(random: &mut StdRng, extent: Extent, many: usize, dialect: Dialect) -> String {
-    let names = chosen(random, extent.series, many).into_iter().map(|host| format!("'host_{host}'"));
+fn host_condition(random: &mut StdRng, extent: DataExtent, many: usize, dialect: Dialect) -> String {
+    let names = pick_distinct(random, extent.series, many).into_iter().map(|host| format!("'host_{host}'"));
     if dialect == Dialect::Influx {
         let any: Vec<String> = names.map(|name| format!("hostname = {name}")).collect();
         return format!("({})", any.join(" OR "));
     }
-    format!("{} IN ({})", host(dialect), names.collect::<Vec<_>>().join(", "))
+    format!("{} IN ({})", host_column(dialect), names.collect::<Vec<_>>().join(", "))
 }
 
 impl Query {
     /// Returns one instance of the query. Hosts and times are drawn from `random`, so the same state gives the same
     /// instance in every dialect.
-    pub(super) fn sql(self, random: &mut StdRng, extent: Extent, dialect: Dialect) -> String {
+    pub(super) fn sql(self, random: &mut StdRng, extent: DataExtent, dialect: Dialect) -> String {
         let influx = dialect == Dialect::Influx;
         let order = if influx { "fill(none)" } else { "ORDER BY 1" };
         match self {
             Self::SingleGroupBy(gauges, many, wanted) => {
                 let (window, by) = windows("minute", dialect);
-                let when = during(stretch(random, wanted * HOUR_MS, extent.hours), dialect);
-                let which = hosts(random, extent, many, dialect);
-                format!("SELECT {window}{} FROM cpu WHERE {which} AND {when} {by} {order}", each("max", gauges))
+                let when = time_condition(pick_time_range(random, wanted * HOUR_MS, extent.hours), dialect);
+                let which = host_condition(random, extent, many, dialect);
+                format!(
+                    "SELECT {window}{} FROM cpu WHERE {which} AND {when} {by} {order}",
+                    aggregate_list("max", gauges)
+                )
             }
             Self::MaxAll(many) => {
                 let (window, by) = windows("hour", dialect);
-                let when = during(stretch(random, 8 * HOUR_MS, extent.hours), dialect);
-                let which = hosts(random, extent, many, dialect);
-                format!("SELECT {window}{} FROM cpu WHERE {which} AND {when} {by} {order}", each("max", 10))
+                let when = time_condition(pick_time_range(random, 8 * HOUR_MS, extent.hours), dialect);
+                let which = host_condition(random, extent, many, dialect);
+                format!("SELECT {window}{} FROM cpu WHERE {which} AND {when} {by} {order}", aggregate_list("max", 10))
             }
             Self::DoubleGroupBy(gauges) => {
                 let (window, by) = windows("hour", dialect);
-                let when = during(stretch(random, 12 * HOUR_MS, extent.hours), dialect);
-                let (averages, name) = (each("avg", gauges), host(dialect));
+                let when = time_condition(pick_time_range(random, 12 * HOUR_MS, extent.hours), dialect);
+                let (averages, name) = (aggregate_list("avg", gauges), host_column(dialect));
                 match dialect {
                     Dialect::Influx => {
-                        let means = each("mean", gauges);
+                        let means = aggregate_list("mean", gauges);
                         format!("SELECT {means} FROM cpu WHERE {when} {by}, hostname fill(none)")
                     }
-                    Dialect::Ours => format!(
+                    Dialect::Marigraph => format!(
                         "SELECT {window}{name}, {averages} FROM cpu WHERE {when} PARTITION BY tbname {by} ORDER BY 1, 2"
                     ),
                     _ => format!("SELECT {window}{name}, {averages} FROM cpu WHERE {when} {by}, 2 ORDER BY 1, 2"),
                 }
             }
             Self::HighCpu(all) => {
-                let when = during(stretch(random, 12 * HOUR_MS, extent.hours), dialect);
-                let which = if all { String::new() } else { format!("{} AND ", hosts(random, extent, 1, dialect)) };
-                let (name, columns) = (host(dialect), GAUGES.join(", "));
+                let when = time_condition(pick_time_range(random, 12 * HOUR_MS, extent.hours), dialect);
+                let which =
+                    if all { String::new() } else { format!("{} AND ", host_condition(random, extent, 1, dialect)) };
+                let (name, columns) = (host_column(dialect), GAUGES.join(", "));
                 let time = if influx { "" } else { "ts, " };
                 format!("SELECT {name}, {time}{columns} FROM cpu WHERE {which}usage_user > 90 AND {when}")
             }
@@ -120,7 +124,7 @@ impl Query {
             Self::OrderByLimit => {
                 let end = random.random_range(START_MS + HOUR_MS / 2..START_MS + extent.hours * HOUR_MS) / 1000 * 1000;
                 let (window, by) = windows("minute", dialect);
-                let end = time(end, dialect);
+                let end = time_literal(end, dialect);
                 if influx {
                     return format!(
                         "SELECT max(usage_user) FROM cpu WHERE time < '{end}' {by} fill(none) ORDER BY time DESC LIMIT 5"
@@ -137,7 +141,7 @@ fn last_point(dialect: Dialect) -> String {
     let newest = |function: &str| GAUGES.map(|gauge| format!("{function}({gauge}, ts)")).join(", ");
     let gauges = GAUGES.join(", ");
     match dialect {
-        Dialect::Ours => "SELECT tbname, last_row(*) FROM cpu GROUP BY tbname".to_owned(),
+        Dialect::Marigraph => "SELECT tbname, last_row(*) FROM cpu GROUP BY tbname".to_owned(),
         Dialect::Postgres => {
             format!("SELECT DISTINCT ON (hostname) hostname, ts, {gauges} FROM cpu ORDER BY hostname, ts DESC")
         }

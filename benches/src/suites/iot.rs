@@ -6,7 +6,7 @@
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use super::{Extent, chosen, during, stretch};
+use super::{DataExtent, pick_distinct, pick_time_range, time_condition};
 use crate::data::{Dialect, HOUR_MS};
 use crate::shapes::FLEETS;
 
@@ -47,32 +47,32 @@ pub(super) const QUERIES: [(&str, Query); 13] = [
 ];
 
 /// PostgreSQL's expression for the start of a row's ten-minute interval.
-const TEN: &str = "date_bin('10 minutes', r.ts, '2016-01-01 00:00:00+00')";
+const TEN_MINUTE_BIN: &str = "date_bin('10 minutes', r.ts, '2016-01-01 00:00:00+00')";
 
 impl Query {
     /// Returns one instance of the query, or `None` for dialects other than ours and PostgreSQL's.
-    pub(super) fn sql(self, random: &mut StdRng, extent: Extent, dialect: Dialect) -> Option<String> {
+    pub(super) fn sql(self, random: &mut StdRng, extent: DataExtent, dialect: Dialect) -> Option<String> {
         let fleet = FLEETS[random.random_range(0..FLEETS.len())];
-        let truck = chosen(random, extent.series, 1)[0];
+        let truck = pick_distinct(random, extent.series, 1)[0];
         let wanted = match self {
             Self::Stationary => HOUR_MS / 6,
             Self::LongSessions(hours, _) => hours * HOUR_MS,
             _ => extent.hours * HOUR_MS,
         };
-        let (from, to) = stretch(random, wanted, extent.hours);
+        let (from, to) = pick_time_range(random, wanted, extent.hours);
         let least = match self {
             Self::LongSessions(_, rest) => (to - from) / HOUR_MS * (60 - rest) / 10,
             _ => 0,
         };
-        let when = during((from, to), dialect);
+        let when = time_condition((from, to), dialect);
         match dialect {
-            Dialect::Ours => Some(self.ours(fleet, truck, &when, least)),
-            Dialect::Postgres => Some(self.postgres(fleet, truck, &when, least)),
+            Dialect::Marigraph => Some(self.marigraph_sql(fleet, truck, &when, least)),
+            Dialect::Postgres => Some(self.postgres_sql(fleet, truck, &when, least)),
             _ => None,
         }
     }
 
-    fn ours(self, fleet: &str, truck: usize, when: &str, least: i64) -> String {
+    fn marigraph_sql(self, fleet: &str, truck: usize, when: &str, least: i64) -> String {
         match self {
             Self::SingleLastLocation => format!(
                 "SELECT name, driver, last_row(longitude), last_row(latitude) FROM readings \
@@ -108,25 +108,25 @@ impl Query {
                  FROM readings PARTITION BY fleet, name, driver INTERVAL(10m)) r WHERE v > 1 \
                  PARTITION BY fleet, name, driver INTERVAL(1d)) d GROUP BY fleet, name, driver"
                 .to_owned(),
-            Self::DailySession => session(
+            Self::DailySession => daily_session_sql(
                 "SELECT name, _wstart AS w, avg(velocity) > 5 AS driving FROM readings PARTITION BY name INTERVAL(10m)",
             ),
             Self::AverageLoad => "SELECT fleet, model, load_capacity, avg(load / load_capacity) FROM (SELECT name, \
                  fleet, model, load_capacity, avg(current_load) AS load FROM diagnostics \
                  GROUP BY name, fleet, model, load_capacity) d GROUP BY fleet, model, load_capacity"
                 .to_owned(),
-            Self::DailyActivity => activity(
+            Self::DailyActivity => daily_activity_sql(
                 "SELECT _wstart AS w, name, fleet, model, count(*) AS n, avg(status) AS s FROM diagnostics \
                  PARTITION BY name, fleet, model INTERVAL(10m)",
             ),
-            Self::Breakdowns => breakdowns(
+            Self::Breakdowns => breakdowns_sql(
                 "SELECT _wstart AS w, name, model, sum(CASE WHEN status = 0 THEN 1 ELSE 0 END) * 2 >= count(*) AS down \
                  FROM diagnostics PARTITION BY name, model INTERVAL(10m)",
             ),
         }
     }
 
-    fn postgres(self, fleet: &str, truck: usize, when: &str, least: i64) -> String {
+    fn postgres_sql(self, fleet: &str, truck: usize, when: &str, least: i64) -> String {
         let newest = |columns: &str, table: &str, condition: &str| {
             format!(
                 "SELECT t.name, t.driver, {columns} FROM tags t JOIN LATERAL (SELECT * FROM {table} r \
@@ -152,7 +152,7 @@ impl Query {
                  GROUP BY t.name, t.driver HAVING avg(r.velocity) < 1"
             ),
             Self::LongSessions(..) => format!(
-                "SELECT t.name, t.driver FROM (SELECT {TEN} AS w, r.name FROM readings r WHERE {when} GROUP BY 1, 2 \
+                "SELECT t.name, t.driver FROM (SELECT {TEN_MINUTE_BIN} AS w, r.name FROM readings r WHERE {when} GROUP BY 1, 2 \
                  HAVING avg(velocity) > 1) x JOIN tags t ON t.name = x.name WHERE t.fleet = '{fleet}' \
                  GROUP BY t.name, t.driver HAVING count(*) > {least}"
             ),
@@ -162,23 +162,23 @@ impl Query {
             ),
             Self::DailyDuration => format!(
                 "SELECT t.fleet, t.name, t.driver, avg(hours) FROM (SELECT date_trunc('day', w) AS day, name, \
-                 count(*) / 6 AS hours FROM (SELECT {TEN} AS w, r.name FROM readings r GROUP BY 1, 2 \
+                 count(*) / 6 AS hours FROM (SELECT {TEN_MINUTE_BIN} AS w, r.name FROM readings r GROUP BY 1, 2 \
                  HAVING avg(velocity) > 1) x GROUP BY 1, 2) d JOIN tags t ON t.name = d.name \
                  GROUP BY t.fleet, t.name, t.driver"
             ),
-            Self::DailySession => session(&format!(
-                "SELECT r.name, {TEN} AS w, avg(velocity) > 5 AS driving FROM readings r GROUP BY 1, 2"
+            Self::DailySession => daily_session_sql(&format!(
+                "SELECT r.name, {TEN_MINUTE_BIN} AS w, avg(velocity) > 5 AS driving FROM readings r GROUP BY 1, 2"
             )),
             Self::AverageLoad => "SELECT t.fleet, t.model, t.load_capacity, avg(load / t.load_capacity) FROM \
                  (SELECT name, avg(current_load) AS load FROM diagnostics GROUP BY name) d \
                  JOIN tags t ON t.name = d.name GROUP BY t.fleet, t.model, t.load_capacity"
                 .to_owned(),
-            Self::DailyActivity => activity(&format!(
-                "SELECT {TEN} AS w, t.name, t.fleet, t.model, count(*) AS n, avg(r.status) AS s FROM diagnostics r \
+            Self::DailyActivity => daily_activity_sql(&format!(
+                "SELECT {TEN_MINUTE_BIN} AS w, t.name, t.fleet, t.model, count(*) AS n, avg(r.status) AS s FROM diagnostics r \
                  JOIN tags t ON t.name = r.name GROUP BY 1, 2, 3, 4"
             )),
-            Self::Breakdowns => breakdowns(&format!(
-                "SELECT {TEN} AS w, t.name, t.model, sum(CASE WHEN r.status = 0 THEN 1 ELSE 0 END) * 2 >= count(*) \
+            Self::Breakdowns => breakdowns_sql(&format!(
+                "SELECT {TEN_MINUTE_BIN} AS w, t.name, t.model, sum(CASE WHEN r.status = 0 THEN 1 ELSE 0 END) * 2 >= count(*) \
                  AS down FROM diagnostics r JOIN tags t ON t.name = r.name GROUP BY 1, 2, 3"
             )),
         }
@@ -187,7 +187,7 @@ impl Query {
 
 /// Returns the query for each truck's average driving time without a stop, per day. `status` must return (name, w,
 /// driving) for each ten minutes.
-fn session(status: &str) -> String {
+fn daily_session_sql(status: &str) -> String {
     format!(
         "WITH status AS ({status}), changes AS (SELECT name, w, driving, \
          lead(w) OVER (PARTITION BY name ORDER BY w) AS stop FROM (SELECT name, w, driving, \
@@ -199,7 +199,7 @@ fn session(status: &str) -> String {
 
 /// Returns the query for the part of each day that the trucks of a fleet and model were in service. `tens` must return
 /// (w, fleet, model, n, s).
-fn activity(tens: &str) -> String {
+fn daily_activity_sql(tens: &str) -> String {
     format!(
         "SELECT fleet, model, date_trunc('day', w), sum(n) / 144.0 FROM ({tens}) x WHERE s < 1 \
          GROUP BY fleet, model, date_trunc('day', w) ORDER BY 3, 1, 2"
@@ -208,7 +208,7 @@ fn activity(tens: &str) -> String {
 
 /// Returns the query for how often the trucks of each model broke down. `tens` must return (w, name, model, down) for
 /// each ten minutes.
-fn breakdowns(tens: &str) -> String {
+fn breakdowns_sql(tens: &str) -> String {
     format!(
         "SELECT model, count(*) FROM (SELECT model, down, lead(down) OVER (PARTITION BY name ORDER BY w) AS later \
          FROM ({tens}) x) y WHERE NOT down AND later GROUP BY model"

@@ -5,17 +5,17 @@ use clap::Args;
 use cluster::world::{Clock, SystemClock};
 use model::ddl_log::DdlFilter;
 use model::{Precision, Result};
-use syntax::literal::{Reading, timestamp};
+use syntax::literal::{LiteralContext, parse_timestamp};
 use syntax::pgvalue::TimeZone;
 
-use super::Answer;
-use super::store::Store;
+use super::CommandOutput;
+use super::store::StoreArgs;
 
 /// The arguments of `marigraph backup ddl`.
 #[derive(Debug, Args)]
-pub(crate) struct Ddl {
+pub(crate) struct DdlArgs {
     #[command(flatten)]
-    store: Store,
+    store: StoreArgs,
     /// List only the statements of this database.
     #[arg(long, short)]
     database: Option<String>,
@@ -25,12 +25,12 @@ pub(crate) struct Ddl {
     since: Option<String>,
 }
 
-impl Ddl {
+impl DdlArgs {
     /// Returns the matching DDL statements, formatted as a table.
-    pub(super) async fn list(self) -> Result<Answer> {
+    pub(super) async fn list(self) -> Result<CommandOutput> {
         let reading =
-            Reading { timezone: TimeZone::UTC, now_nanos: SystemClock.now_ms() * 1_000_000, date_order: None };
-        let since_ms = self.since.map(|since| timestamp(&since, Precision::Milli, &reading)).transpose()?;
+            LiteralContext { timezone: TimeZone::UTC, now_nanos: SystemClock.now_ms() * 1_000_000, date_order: None };
+        let since_ms = self.since.map(|since| parse_timestamp(&since, Precision::Milli, &reading)).transpose()?;
         let (archive, found) = self.store.open().await?;
         let rows = archive.ddl_log(&found, &DdlFilter { url: None, database: self.database, since_ms }).await?;
         let width = rows.iter().map(|row| row.database.chars().count()).fold("database".len(), usize::max);
@@ -43,6 +43,6 @@ impl Ddl {
                 (row.restore_to_ms.map(time).unwrap_or_default(), format!("{:016x}", row.cluster));
             lines.push(line([time(row.time_ms), restore_to, cluster, row.database, row.statement]));
         }
-        Ok(Answer { lines, damaged: false })
+        Ok(CommandOutput { lines, damaged: false })
     }
 }

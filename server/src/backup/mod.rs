@@ -15,31 +15,31 @@ use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use model::{Error, Result, SqlState};
 
-use crate::{CANNOT_START, say};
-use remote::Server;
-pub(crate) use replica::Replica;
-use store::Store;
+use crate::{EXIT_CANNOT_START, stdio};
+use remote::ServerArgs;
+pub(crate) use replica::ReplicaSubcommand;
+use store::StoreArgs;
 
 pub(crate) const EXIT_CODES: &str =
     "Exit codes: 0 success, 1 damage found, 2 rejected or failed, 3 outcome unknown (see SHOW TRANSACTIONS).";
-const DAMAGED: u8 = 1;
-const UNKNOWN: u8 = 3;
+const EXIT_DAMAGED: u8 = 1;
+const EXIT_OUTCOME_UNKNOWN: u8 = 3;
 
 /// The subcommands of `marigraph backup`.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Backup {
+pub(crate) enum BackupSubcommand {
     /// Create an online backup through a server. It is incremental: only data that the object store lacks is uploaded.
     /// Writes are not blocked.
-    Create(Create),
+    Create(CreateArgs),
     /// List the backups in an object store, oldest first. Needs no server.
-    List(Store),
+    List(StoreArgs),
     /// List the archived DDL statements in an object store, each with the time to restore to in order to undo it. Needs
     /// no server.
-    Ddl(ddl::Ddl),
+    Ddl(ddl::DdlArgs),
     /// Check that an object store has all objects that its backups and WAL archives need. Needs no server.
     Verify {
         #[command(flatten)]
-        store: Store,
+        store: StoreArgs,
         /// Check only this backup and the WAL archived after it.
         #[arg(long)]
         id: Option<String>,
@@ -51,7 +51,7 @@ pub(crate) enum Backup {
     /// server.
     Delete {
         #[command(flatten)]
-        store: Store,
+        store: StoreArgs,
         /// Keep this many of the newest backups of each database.
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
         keep: u32,
@@ -63,12 +63,12 @@ pub(crate) enum Backup {
         dry_run: bool,
     },
     /// Restore a table, a database or the whole cluster through a server, optionally to a point in time.
-    Restore(Restore),
+    Restore(RestoreArgs),
 }
 
 /// The arguments of `marigraph backup create`.
 #[derive(Debug, Args)]
-pub(crate) struct Create {
+pub(crate) struct CreateArgs {
     /// The object store: s3://bucket/prefix, or file:///folder inside the server's backup_dir. Defaults to backup_dir.
     url: Option<String>,
     /// The database to back up. May be repeated. Defaults to the whole cluster.
@@ -86,12 +86,12 @@ pub(crate) struct Create {
     #[arg(long)]
     new_store: bool,
     #[command(flatten)]
-    server: Server,
+    server: ServerArgs,
 }
 
 /// The arguments of `marigraph backup restore`.
 #[derive(Debug, Args)]
-pub(crate) struct Restore {
+pub(crate) struct RestoreArgs {
     /// The object store to restore from. Defaults to the server's backup_dir.
     url: Option<String>,
     /// The database to restore. Defaults to the whole cluster.
@@ -129,12 +129,12 @@ pub(crate) struct Restore {
     #[arg(long, conflicts_with_all = ["database", "time", "id", "skip_damaged"])]
     follow: bool,
     #[command(flatten)]
-    server: Server,
+    server: ServerArgs,
 }
 
 /// The subcommands of `marigraph standby`.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Standby {
+pub(crate) enum StandbySubcommand {
     /// Fail over to the standby: replay the rest of the WAL archive, stop following, and accept writes. This does not
     /// stop the old primary.
     Promote {
@@ -142,79 +142,82 @@ pub(crate) enum Standby {
         #[arg(long)]
         force: bool,
         #[command(flatten)]
-        server: Server,
+        server: ServerArgs,
     },
 }
 
 /// The result of a command: the lines to print, and whether it found damaged or differing data.
-pub(crate) struct Answer {
+pub(crate) struct CommandOutput {
     lines: Vec<String>,
     damaged: bool,
 }
 
-impl Backup {
+impl BackupSubcommand {
     /// Runs a `marigraph backup` subcommand, and returns its output.
-    pub(crate) async fn answer(self) -> Result<Answer> {
+    pub(crate) async fn execute(self) -> Result<CommandOutput> {
         match self {
-            Self::Create(create) => create.server.run(&create.statement(), "backup").await,
+            Self::Create(create) => create.server.execute_with_progress(&create.statement(), "backup").await,
             Self::List(store) => store.list().await,
             Self::Ddl(ddl) => ddl.list().await,
             Self::Verify { store, id, read } => store.verify(id.as_deref(), read).await,
             Self::Delete { store, keep, keep_days, dry_run } => {
                 store.delete(Kept { newest: keep as usize, days: keep_days }, dry_run).await
             }
-            Self::Restore(restore) => restore.server.run(&restore.statement(), "restore").await,
+            Self::Restore(restore) => restore.server.execute_with_progress(&restore.statement(), "restore").await,
         }
     }
 }
 
-impl Standby {
+impl StandbySubcommand {
     /// Runs a `marigraph standby` subcommand, and returns its output.
-    pub(crate) async fn answer(self) -> Result<Answer> {
+    pub(crate) async fn execute(self) -> Result<CommandOutput> {
         let Self::Promote { force, server } = self;
-        server.run(if force { "PROMOTE STANDBY FORCE" } else { "PROMOTE STANDBY" }, "restore").await
+        server.execute_with_progress(if force { "PROMOTE STANDBY FORCE" } else { "PROMOTE STANDBY" }, "restore").await
     }
 }
 
-fn name(text: &str) -> String {
+fn quote_name(text: &str) -> String {
     format!("\"{}\"", text.replace('"', "\"\""))
 }
 
-fn literal(text: &str) -> String {
+fn quote_literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 
-fn subject(databases: &[String]) -> String {
-    let names: Vec<String> = databases.iter().map(|database| name(database)).collect();
+fn scope_clause(databases: &[String]) -> String {
+    let names: Vec<String> = databases.iter().map(|database| quote_name(database)).collect();
     if names.is_empty() { "CLUSTER".to_owned() } else { format!("DATABASE {}", names.join(", ")) }
 }
 
-impl Create {
+impl CreateArgs {
     fn statement(&self) -> String {
-        let (subject, url) = (subject(&self.database), literal(self.url.as_deref().unwrap_or_default()));
+        let (subject, url) = (scope_clause(&self.database), quote_literal(self.url.as_deref().unwrap_or_default()));
         let users = if self.plain_users { "plain" } else { "encrypted" };
         let new_store = if self.new_store { ", NEW_STORE" } else { "" };
         format!("BACKUP {subject} TO {url} WITH (FULL = {}, USERS = '{users}'{new_store})", self.full)
     }
 }
 
-impl Restore {
+impl RestoreArgs {
     fn statement(&self) -> String {
         let (subject, new_name) = match (&self.database, &self.table) {
             (Some(database), Some(table)) => {
                 let (into, new) = (self.into.as_ref().unwrap_or(database), self.name.as_ref().unwrap_or(table));
-                (format!("TABLE {}.{}", name(database), name(table)), Some(format!("{}.{}", name(into), name(new))))
+                (
+                    format!("TABLE {}.{}", quote_name(database), quote_name(table)),
+                    Some(format!("{}.{}", quote_name(into), quote_name(new))),
+                )
             }
-            _ => (subject(self.database.as_slice()), self.name.as_deref().map(name)),
+            _ => (scope_clause(self.database.as_slice()), self.name.as_deref().map(quote_name)),
         };
-        let url = literal(self.url.as_deref().unwrap_or_default());
+        let url = quote_literal(self.url.as_deref().unwrap_or_default());
         let clauses = [
             new_name.map(|new| format!(" AS {new}")),
-            self.time.as_ref().map(|time| format!(" TO TIMESTAMP {}", literal(time))),
+            self.time.as_ref().map(|time| format!(" TO TIMESTAMP {}", quote_literal(time))),
             self.follow.then(|| " FOLLOW".to_owned()),
             Some(format!(" WITH (DAMAGED = '{}'", if self.skip_damaged { "skip" } else { "fail" })),
-            self.id.as_ref().map(|id| format!(", BACKUP = {}", literal(id))),
-            self.cluster.as_ref().map(|cluster| format!(", CLUSTER = {}", literal(cluster))),
+            self.id.as_ref().map(|id| format!(", BACKUP = {}", quote_literal(id))),
+            self.cluster.as_ref().map(|cluster| format!(", CLUSTER = {}", quote_literal(cluster))),
             self.replica.map(|replica| format!(", REPLICA = {replica}")),
             self.keep_days.map(|days| format!(", KEEP = {days}")),
         ];
@@ -233,12 +236,12 @@ fn progress_bar() -> ProgressBar {
 }
 
 /// Runs a command to completion, prints its output or error, and returns the exit code.
-pub(crate) fn run(command: impl Future<Output = Result<Answer>>) -> ExitCode {
+pub(crate) fn run(command: impl Future<Output = Result<CommandOutput>>) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     match runtime.map_err(Error::internal).and_then(|runtime| runtime.block_on(command)) {
-        Ok(Answer { lines, damaged }) => {
-            match say::output(&lines.into_iter().map(|line| line + "\n").collect::<String>()) {
-                ExitCode::SUCCESS if damaged => ExitCode::from(DAMAGED),
+        Ok(CommandOutput { lines, damaged }) => {
+            match stdio::print_output(&lines.into_iter().map(|line| line + "\n").collect::<String>()) {
+                ExitCode::SUCCESS if damaged => ExitCode::from(EXIT_DAMAGED),
                 code => code,
             }
         }
@@ -247,11 +250,11 @@ pub(crate) fn run(command: impl Future<Output = Result<Answer>>) -> ExitCode {
             for line in error.fields().detail.iter().chain(&error.fields().hint) {
                 let _ = write!(text, "\n{line}");
             }
-            say::trouble(text);
+            stdio::print_error(text);
             ExitCode::from(match error.state() {
-                SqlState::DataCorrupted => DAMAGED,
-                SqlState::StatementCompletionUnknown | SqlState::AdminShutdown => UNKNOWN,
-                _ => CANNOT_START,
+                SqlState::DataCorrupted => EXIT_DAMAGED,
+                SqlState::StatementCompletionUnknown | SqlState::AdminShutdown => EXIT_OUTCOME_UNKNOWN,
+                _ => EXIT_CANNOT_START,
             })
         }
     }

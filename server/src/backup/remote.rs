@@ -8,18 +8,18 @@ use clap::Args;
 use model::{Result, error};
 use tokio_postgres::{Client, SimpleQueryMessage};
 
-use super::{Answer, progress_bar};
-use crate::client::{self, failure};
+use super::{CommandOutput, progress_bar};
+use crate::client::{self, server_error_or};
 
 /// The interval between two queries for the progress.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-const PROGRESS: &str = "SELECT coalesce(sum(bytes_done), 0)::int8, coalesce(sum(bytes), 0)::int8, \
+const PROGRESS_QUERY: &str = "SELECT coalesce(sum(bytes_done), 0)::int8, coalesce(sum(bytes), 0)::int8, \
     coalesce(max(last_action_info), '')::text FROM information_schema.ins_transactions WHERE oper = $1";
 
 /// The server that a command connects to.
 #[derive(Debug, Args)]
-pub(crate) struct Server {
+pub(crate) struct ServerArgs {
     /// The connection URL of the server, with a superuser. The password may come from PGPASSWORD. sslmode and
     /// sslrootcert work as in libpq.
     #[arg(long, value_name = "URL", env = crate::config::URL_VARIABLE, hide_env_values = true)]
@@ -28,7 +28,7 @@ pub(crate) struct Server {
 }
 
 /// Formats rows as a table with borders. The first row holds the column names.
-fn table(rows: &[Vec<&str>]) -> Vec<String> {
+fn format_table(rows: &[Vec<&str>]) -> Vec<String> {
     let Some(names) = rows.first() else { return Vec::new() };
     let width = |at: usize| rows.iter().map(|row| row[at].chars().count()).max().unwrap_or(0);
     let widths: Vec<usize> = (0..names.len()).map(width).collect();
@@ -40,17 +40,17 @@ fn table(rows: &[Vec<&str>]) -> Vec<String> {
 }
 
 /// Formats the rows among the results of statements as a table.
-pub(super) fn message_table(messages: &[SimpleQueryMessage]) -> Vec<String> {
+pub(super) fn format_results(messages: &[SimpleQueryMessage]) -> Vec<String> {
     let rows = messages.iter().filter_map(|message| match message {
         SimpleQueryMessage::RowDescription(columns) => Some(columns.iter().map(|column| column.name()).collect()),
         SimpleQueryMessage::Row(row) => Some((0..row.len()).map(|at| row.get(at).unwrap_or_default()).collect()),
         _ => None,
     });
-    table(&rows.collect::<Vec<_>>())
+    format_table(&rows.collect::<Vec<_>>())
 }
 
-impl Server {
-    pub(super) fn at(server: &str) -> Self {
+impl ServerArgs {
+    pub(super) fn new(server: &str) -> Self {
         Self { server: server.to_owned() }
     }
 
@@ -59,13 +59,15 @@ impl Server {
             error!(CannotConnectNow, "{why}")
                 .with_hint("Specify the server as host:port or postgresql://user@host:port/database")
         };
-        client::connect(&client::config(&self.server)?, notices).await.map_err(|fault| failure(&fault, away))
+        client::connect(&client::parse_config(&self.server)?, notices)
+            .await
+            .map_err(|fault| server_error_or(&fault, away))
     }
 
     /// Runs statements, and returns their notices followed by their rows as a table.
-    pub(super) async fn tell(&self, statements: &str) -> Result<Answer> {
+    pub(super) async fn execute(&self, statements: &str) -> Result<CommandOutput> {
         let (notices, messages) = self.query(statements).await?;
-        Ok(Answer { lines: [notices, message_table(&messages)].concat(), damaged: false })
+        Ok(CommandOutput { lines: [notices, format_results(&messages)].concat(), damaged: false })
     }
 
     /// Runs statements, and returns their notices and their results.
@@ -75,21 +77,25 @@ impl Server {
                 .with_hint("The operation may still be running in the cluster. Check SHOW TRANSACTIONS")
         };
         let (notices, heard) = channel();
-        let said =
-            self.connect(notices).await?.simple_query(statements).await.map_err(|fault| failure(&fault, lost))?;
+        let said = self
+            .connect(notices)
+            .await?
+            .simple_query(statements)
+            .await
+            .map_err(|fault| server_error_or(&fault, lost))?;
         Ok((heard.try_iter().collect(), said))
     }
 
     /// Runs a query, and returns its rows.
-    pub(super) async fn rows(&self, query: &str) -> Result<Vec<tokio_postgres::Row>> {
+    pub(super) async fn query_rows(&self, query: &str) -> Result<Vec<tokio_postgres::Row>> {
         let lost = |why| error!(CannotConnectNow, "{why}");
-        self.connect(channel().0).await?.query_typed(query, &[]).await.map_err(|fault| failure(&fault, lost))
+        self.connect(channel().0).await?.query_typed(query, &[]).await.map_err(|fault| server_error_or(&fault, lost))
     }
 
-    /// Runs a statement like [`Self::tell`], and shows a progress bar for the transactions of this `operation`.
-    pub(super) async fn run(&self, statement: &str, operation: &str) -> Result<Answer> {
+    /// Runs a statement like [`Self::execute`], and shows a progress bar for the transactions of this `operation`.
+    pub(super) async fn execute_with_progress(&self, statement: &str, operation: &str) -> Result<CommandOutput> {
         tokio::select! {
-            answer = self.tell(statement) => answer,
+            answer = self.execute(statement) => answer,
             never = self.show_progress(operation) => never,
         }
     }
@@ -100,12 +106,12 @@ impl Server {
         if !bar.is_hidden()
             && let Ok(client) = self.connect(channel().0).await
         {
-            while let Ok(row) = client.query_one(PROGRESS, &[&operation]).await {
+            while let Ok(row) = client.query_one(PROGRESS_QUERY, &[&operation]).await {
                 let [done, all] = [0, 1].map(|at| row.get::<_, i64>(at).unsigned_abs());
                 bar.set_length(all.max(1));
                 bar.set_position(done);
                 bar.set_message(row.get::<_, String>(2));
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
         std::future::pending().await

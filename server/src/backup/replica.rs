@@ -6,33 +6,33 @@ use std::collections::BTreeSet;
 use clap::{Args, Subcommand, ValueEnum};
 use model::Result;
 
-use super::remote::Server;
-use super::{Answer, literal, name};
+use super::remote::ServerArgs;
+use super::{CommandOutput, quote_literal, quote_name};
 use crate::client;
 
 /// The subcommands of `marigraph replica`.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Replica {
+pub(crate) enum ReplicaSubcommand {
     /// Start replication from a source cluster to a sink (target) cluster, beginning with an initial copy. With --both,
     /// replicate in both directions (active-active).
-    Start(Start),
+    Start(StartArgs),
     /// Show the status of replication to and from a cluster.
     Status {
         /// Show only these replicas.
         id: Vec<String>,
         #[command(flatten)]
-        sink: Sink,
+        sink: SinkArgs,
     },
     /// Pause replication. The source retains what is needed to resume it later.
     Stop {
         #[command(flatten)]
-        tasks: Tasks,
+        tasks: LinkSelection,
         /// Stop only the current databases, and keep checking the source for new ones.
         #[arg(long)]
         no_new_databases: bool,
     },
     /// Resume replication after a stop.
-    Restart(Tasks),
+    Restart(LinkSelection),
     /// Change the source or the options of a replica.
     Update {
         /// The name of the replica.
@@ -41,22 +41,22 @@ pub(crate) enum Replica {
         #[arg(short, long, value_name = "SERVER")]
         from: Option<String>,
         #[command(flatten)]
-        options: Options,
+        options: LinkOptions,
         /// Stop replicating users.
         #[arg(long, conflicts_with = "users")]
         no_users: bool,
         #[command(flatten)]
-        sink: Sink,
+        sink: SinkArgs,
     },
     /// Show the replication lag of each vgroup, in entries of the source's log and in seconds.
-    Diff(Tasks),
+    Diff(LinkSelection),
     /// Compare the data of the sink and the source, and list the differences. Writes are not blocked.
     #[command(after_help = super::verify::EXIT_CODES)]
     Verify {
         #[command(flatten)]
         verify: super::verify::VerifyOptions,
         #[command(flatten)]
-        sink: Sink,
+        sink: SinkArgs,
     },
     /// Remove replication that has been stopped. No rows are deleted.
     Remove {
@@ -66,7 +66,7 @@ pub(crate) enum Replica {
         #[arg(long)]
         force: bool,
         #[command(flatten)]
-        sink: Sink,
+        sink: SinkArgs,
     },
     /// Switch over or fail over to this cluster, which becomes the writer of the plain tables. Without --force the
     /// other cluster transfers them, and no row is lost.
@@ -78,13 +78,13 @@ pub(crate) enum Replica {
         #[arg(long)]
         force: bool,
         #[command(flatten)]
-        sink: Sink,
+        sink: SinkArgs,
     },
 }
 
 /// The sink cluster that a `marigraph replica` command connects to.
 #[derive(Debug, Args)]
-pub(crate) struct Sink {
+pub(crate) struct SinkArgs {
     /// The sink (target) cluster: host:port, or a URL with a superuser. The password may come from PGPASSWORD.
     #[arg(short, long, alias = "server", value_name = "SERVER", env = crate::config::URL_VARIABLE, hide_env_values = true)]
     #[arg(default_value = "127.0.0.1:5433")]
@@ -93,18 +93,18 @@ pub(crate) struct Sink {
 
 /// The replicas and databases that a `marigraph replica` command applies to.
 #[derive(Debug, Args)]
-pub(crate) struct Tasks {
+pub(crate) struct LinkSelection {
     /// The name of the replica. Defaults to all replicas.
     id: Option<String>,
     /// The databases of the replica. Defaults to all of them.
     database: Vec<String>,
     #[command(flatten)]
-    sink: Sink,
+    sink: SinkArgs,
 }
 
 /// The arguments of `marigraph replica start`.
 #[derive(Debug, Args)]
-pub(crate) struct Start {
+pub(crate) struct StartArgs {
     /// The source cluster, as the sink's dnodes reach it: host:port, or a URL with a superuser and its password. List
     /// several hosts for failover.
     #[arg(short, long, value_name = "SERVER", required_unless_present = "id")]
@@ -121,17 +121,17 @@ pub(crate) struct Start {
     #[arg(required_unless_present = "from")]
     database: Vec<String>,
     #[command(flatten)]
-    options: Options,
+    options: LinkOptions,
     #[command(flatten)]
-    sink: Sink,
+    sink: SinkArgs,
 }
 
 /// The replica options that `start` and `update` share.
 #[derive(Debug, Args)]
-pub(crate) struct Options {
+pub(crate) struct LinkOptions {
     /// The replication mode, which determines whether writes at the source wait for the sink.
     #[arg(long)]
-    mode: Option<Mode>,
+    mode: Option<ModeArg>,
     /// If the sink does not respond in time, fall back to asynchronous replication until it has caught up. Without this
     /// option, such writes fail with 40003 (outcome unknown).
     #[arg(long, requires = "mode")]
@@ -149,20 +149,20 @@ pub(crate) struct Options {
 
 /// The values of `--mode`.
 #[derive(Clone, Copy, Debug, ValueEnum)]
-enum Mode {
+enum ModeArg {
     /// Writes do not wait for the sink.
     Async,
     /// Writes wait until the sink has their rows on disk.
     Sync,
 }
 
-impl Options {
+impl LinkOptions {
     /// Returns the options in SQL syntax.
-    fn list(&self) -> Vec<String> {
+    fn to_sql(&self) -> Vec<String> {
         let mode = self.mode.map(|mode| match (mode, self.or_async) {
-            (Mode::Async, _) => "MODE = 'async'".to_owned(),
-            (Mode::Sync, false) => "MODE = 'sync'".to_owned(),
-            (Mode::Sync, true) => "MODE = 'sync-or-async'".to_owned(),
+            (ModeArg::Async, _) => "MODE = 'async'".to_owned(),
+            (ModeArg::Sync, false) => "MODE = 'sync'".to_owned(),
+            (ModeArg::Sync, true) => "MODE = 'sync-or-async'".to_owned(),
         });
         let seconds = self.new_database_checking_interval.or(self.no_new_databases.then_some(0));
         let users = self.users.then(|| "USERS".to_owned());
@@ -170,13 +170,13 @@ impl Options {
     }
 }
 
-impl Sink {
-    fn server(&self) -> Server {
-        Server::at(&self.to)
+impl SinkArgs {
+    fn server(&self) -> ServerArgs {
+        ServerArgs::new(&self.to)
     }
 
-    async fn run(&self, statement: &str) -> Result<Answer> {
-        self.server().tell(statement).await
+    async fn run(&self, statement: &str) -> Result<CommandOutput> {
+        self.server().execute(statement).await
     }
 
     /// Returns the name and the sink's hosts of each outgoing replication link in `ids`, so that a command can be
@@ -184,26 +184,33 @@ impl Sink {
     /// is left out, and empty `ids` selects nothing if the server has any incoming link.
     async fn remote_sinks(&self, ids: &[String]) -> Result<BTreeSet<(String, String)>> {
         let columns = "replica::text, sink::text, status = 'subscribed'";
-        let query = format!("SELECT {columns} FROM information_schema.ins_replicas WHERE {}", among("replica", ids));
-        let rows = self.server().rows(&query).await?;
+        let query =
+            format!("SELECT {columns} FROM information_schema.ins_replicas WHERE {}", in_condition("replica", ids));
+        let rows = self.server().query_rows(&query).await?;
         let (subscribers, own): (Vec<_>, Vec<_>) = rows.iter().partition(|row| row.get::<_, bool>(2));
         let is_own = |name: &str| own.iter().any(|row| ids.is_empty() || row.get::<_, &str>(0) == name);
         Ok(subscribers.iter().filter(|row| !is_own(row.get(0))).map(|row| (row.get(0), row.get(1))).collect())
     }
 
     /// Runs a statement on the cluster at `hosts`, which replicates from this server, with the same credentials.
-    async fn pass_on(&self, hosts: &str, statement: &str) -> Result<Answer> {
-        Server::at(&with_hosts(&self.to, hosts)).tell(statement).await.map_err(|error| match error.fields().detail {
-            Some(_) => error,
-            None => error.with_detail(format!(
-                "The command was forwarded to the replica's sink {hosts}. Use -t to specify a different \
+    async fn forward(&self, hosts: &str, statement: &str) -> Result<CommandOutput> {
+        ServerArgs::new(&with_hosts(&self.to, hosts)).execute(statement).await.map_err(|error| {
+            match error.fields().detail {
+                Some(_) => error,
+                None => error.with_detail(format!(
+                    "The command was forwarded to the replica's sink {hosts}. Use -t to specify a different \
                      address for it."
-            )),
+                )),
+            }
         })
     }
 
     /// Runs a statement for the replication link `id`, or for all links, on the cluster that is the link's sink.
-    async fn route(&self, id: Option<&String>, statement: impl Fn(Option<&String>) -> String) -> Result<Answer> {
+    async fn run_at_owner(
+        &self,
+        id: Option<&String>,
+        statement: impl Fn(Option<&String>) -> String,
+    ) -> Result<CommandOutput> {
         let sinks = self.remote_sinks(id.map(std::slice::from_ref).unwrap_or_default()).await?;
         if sinks.is_empty() {
             return self.run(&statement(id)).await;
@@ -211,21 +218,21 @@ impl Sink {
         let mut lines = Vec::new();
         for (id, hosts) in sinks {
             // Specify the replica by name, because the sink may also have replicas of other sources.
-            lines.extend(self.pass_on(&hosts, &statement(Some(&id))).await?.lines);
+            lines.extend(self.forward(&hosts, &statement(Some(&id))).await?.lines);
         }
-        Ok(Answer { lines, damaged: false })
+        Ok(CommandOutput { lines, damaged: false })
     }
 
     /// Runs VERIFY REPLICA at the sink of each selected replica.
-    async fn verify(&self, mut options: super::verify::VerifyOptions) -> Result<Answer> {
+    async fn verify(&self, mut options: super::verify::VerifyOptions) -> Result<CommandOutput> {
         let sinks = self.remote_sinks(options.id.as_slice()).await?;
         if sinks.is_empty() {
-            return options.answer(&self.server()).await;
+            return options.execute(&self.server()).await;
         }
-        let mut all = Answer { lines: Vec::new(), damaged: false };
+        let mut all = CommandOutput { lines: Vec::new(), damaged: false };
         for (id, hosts) in sinks {
             options.id = Some(id);
-            let answer = options.answer(&Server::at(&with_hosts(&self.to, &hosts))).await?;
+            let answer = options.execute(&ServerArgs::new(&with_hosts(&self.to, &hosts))).await?;
             all.lines.extend(answer.lines);
             all.damaged |= answer.damaged;
         }
@@ -234,14 +241,14 @@ impl Sink {
 
     /// Lists replicas. Only a sink knows whether a replica is running, so the sink's list is appended to that of the
     /// source.
-    async fn status(&self, ids: &[String]) -> Result<Answer> {
+    async fn status(&self, ids: &[String]) -> Result<CommandOutput> {
         let columns = "replica, task, source, sink, db_name AS database, status, note, mode";
         let query = |ids: &[String]| {
-            format!("SELECT {columns} FROM information_schema.ins_replicas WHERE {}", among("replica", ids))
+            format!("SELECT {columns} FROM information_schema.ins_replicas WHERE {}", in_condition("replica", ids))
         };
         let mut answer = self.run(&query(ids)).await?;
         for (id, hosts) in self.remote_sinks(ids).await? {
-            match self.pass_on(&hosts, &query(&[id])).await {
+            match self.forward(&hosts, &query(&[id])).await {
                 Ok(theirs) => answer.lines.extend([format!("At the sink {hosts}:")].into_iter().chain(theirs.lines)),
                 Err(error) => answer.lines.push(format!("Could not query the sink {hosts}: {error}")),
             }
@@ -258,31 +265,34 @@ fn with_hosts(server: &str, hosts: &str) -> String {
 }
 
 /// Returns the quoted name of a replica, or `ALL`.
-fn which(id: Option<&String>) -> String {
-    id.map_or_else(|| "ALL".to_owned(), |id| name(id))
+fn name_or_all(id: Option<&String>) -> String {
+    id.map_or_else(|| "ALL".to_owned(), |id| quote_name(id))
 }
 
 /// Returns the clause ` DATABASE a, b`, or an empty string if there are no names.
-fn databases(names: &[String]) -> String {
-    if names.is_empty() { String::new() } else { format!(" {}", super::subject(names)) }
+fn database_clause(names: &[String]) -> String {
+    if names.is_empty() { String::new() } else { format!(" {}", super::scope_clause(names)) }
 }
 
 /// Returns the SQL condition that `column` is one of `values`, or `true` if there are none.
-fn among(column: &str, values: &[String]) -> String {
-    let values: Vec<String> = values.iter().map(|value| literal(value)).collect();
+fn in_condition(column: &str, values: &[String]) -> String {
+    let values: Vec<String> = values.iter().map(|value| quote_literal(value)).collect();
     if values.is_empty() { "true".to_owned() } else { format!("{column} IN ({})", values.join(", ")) }
 }
 
-impl Start {
+impl StartArgs {
     fn statement(&self) -> Result<String> {
         let (id, databases, mut options) =
-            (self.id.as_deref().map(name), databases(&self.database), self.options.list());
+            (self.id.as_deref().map(quote_name), database_clause(&self.database), self.options.to_sql());
         let id = id.unwrap_or_default();
         Ok(match &self.from {
             Some(from) => {
-                options.push(format!("SINK = {}", literal(&client::hosts(&client::config(&self.sink.to)?))));
-                options.extend(self.both.then(|| format!("REVERSE = {}", literal(&self.sink.to))));
-                format!("CREATE REPLICA {id} FROM {}{databases} WITH ({})", literal(from), options.join(", "))
+                options.push(format!(
+                    "SINK = {}",
+                    quote_literal(&client::format_hosts(&client::parse_config(&self.sink.to)?))
+                ));
+                options.extend(self.both.then(|| format!("REVERSE = {}", quote_literal(&self.sink.to))));
+                format!("CREATE REPLICA {id} FROM {}{databases} WITH ({})", quote_literal(from), options.join(", "))
             }
             None if options.is_empty() => format!("ALTER REPLICA {id} ADD{databases}"),
             None => format!("ALTER REPLICA {id} SET ({}); ALTER REPLICA {id} ADD{databases}", options.join(", ")),
@@ -290,21 +300,23 @@ impl Start {
     }
 }
 
-impl Tasks {
-    async fn alter(&self, action: &str) -> Result<Answer> {
-        let databases = databases(&self.database);
-        self.sink.route(self.id.as_ref(), |id| format!("ALTER REPLICA {} {action}{databases}", which(id))).await
+impl LinkSelection {
+    async fn alter(&self, action: &str) -> Result<CommandOutput> {
+        let databases = database_clause(&self.database);
+        self.sink
+            .run_at_owner(self.id.as_ref(), |id| format!("ALTER REPLICA {} {action}{databases}", name_or_all(id)))
+            .await
     }
 }
 
-impl Replica {
+impl ReplicaSubcommand {
     /// Runs a `marigraph replica` subcommand, and returns its output.
-    pub(crate) async fn answer(self) -> Result<Answer> {
+    pub(crate) async fn execute(self) -> Result<CommandOutput> {
         match self {
             Self::Start(start) if start.from.is_some() => start.sink.run(&start.statement()?).await,
             Self::Start(start) => {
                 let statement = start.statement()?;
-                start.sink.route(start.id.as_ref(), |_| statement.clone()).await
+                start.sink.run_at_owner(start.id.as_ref(), |_| statement.clone()).await
             }
             Self::Status { id, sink } => sink.status(&id).await,
             Self::Stop { tasks, no_new_databases } => {
@@ -314,35 +326,40 @@ impl Replica {
             }
             Self::Restart(tasks) => tasks.alter("RESTART").await,
             Self::Update { id, from, options, no_users, sink } => {
-                let source = from.map(|from| format!("SOURCE = {}", literal(&from)));
+                let source = from.map(|from| format!("SOURCE = {}", quote_literal(&from)));
                 let options: Vec<String> = source
                     .into_iter()
-                    .chain(options.list())
+                    .chain(options.to_sql())
                     .chain(no_users.then(|| "USERS = false".to_owned()))
                     .collect();
                 if options.is_empty() {
                     return Err(model::error!(InvalidParameterValue, "no option to change was specified")
                         .with_hint("Run marigraph replica update --help to list the options"));
                 }
-                sink.route(Some(&id), |_| format!("ALTER REPLICA {} SET ({})", name(&id), options.join(", "))).await
+                sink.run_at_owner(Some(&id), |_| {
+                    format!("ALTER REPLICA {} SET ({})", quote_name(&id), options.join(", "))
+                })
+                .await
             }
-            Self::Diff(Tasks { id, database, sink }) => {
+            Self::Diff(LinkSelection { id, database, sink }) => {
                 let columns =
                     "replica, db_name AS database, source, sink, vgroup_id, \"current\", latest, diff, lag_seconds";
-                let database = among("db_name", &database);
+                let database = in_condition("db_name", &database);
                 let query = |id: Option<&String>| {
-                    let id = among("replica", id.map(std::slice::from_ref).unwrap_or_default());
+                    let id = in_condition("replica", id.map(std::slice::from_ref).unwrap_or_default());
                     format!("SELECT {columns} FROM information_schema.ins_replica_vgroups WHERE {id} AND {database}")
                 };
-                sink.route(id.as_ref(), query).await
+                sink.run_at_owner(id.as_ref(), query).await
             }
             Self::Verify { verify, sink } => sink.verify(verify).await,
             Self::Remove { id, force, sink } => {
-                sink.route(id.as_ref(), |id| format!("DROP REPLICA {}{}", which(id), if force { " FORCE" } else { "" }))
-                    .await
+                sink.run_at_owner(id.as_ref(), |id| {
+                    format!("DROP REPLICA {}{}", name_or_all(id), if force { " FORCE" } else { "" })
+                })
+                .await
             }
             Self::Takeover { database, force, sink } => {
-                sink.run(&format!("TAKE OVER{}{}", databases(&database), if force { " FORCE" } else { "" })).await
+                sink.run(&format!("TAKE OVER{}{}", database_clause(&database), if force { " FORCE" } else { "" })).await
             }
         }
     }

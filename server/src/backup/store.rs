@@ -10,11 +10,11 @@ use cluster::world::{Clock, SystemClock};
 use model::{Error, Result, SqlState, fail};
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::{Answer, progress_bar};
+use super::{CommandOutput, progress_bar};
 
 /// The object store that a command works on, and its encryption key.
 #[derive(Debug, Args)]
-pub(crate) struct Store {
+pub(crate) struct StoreArgs {
     /// The object store: file:///folder, or s3://bucket/prefix with AWS_ACCESS_KEY_ID and the related variables in the
     /// environment.
     url: String,
@@ -23,11 +23,11 @@ pub(crate) struct Store {
     key_file: Option<PathBuf>,
 }
 
-fn megabytes(bytes: Option<u64>) -> String {
+fn format_megabytes(bytes: Option<u64>) -> String {
     bytes.map(|bytes| format!("{:.1}", bytes as f64 / 1e6)).unwrap_or_default()
 }
 
-impl Store {
+impl StoreArgs {
     /// Opens the object store and lists its backups. A store without backups is an error, because its URL is most
     /// likely wrong.
     pub(super) async fn open(&self) -> Result<(Archive, Vec<Found>)> {
@@ -41,7 +41,7 @@ impl Store {
     }
 
     /// Returns the backups in the object store, formatted as a table.
-    pub(super) async fn list(&self) -> Result<Answer> {
+    pub(super) async fn list(&self) -> Result<CommandOutput> {
         let (archive, found) = self.open().await?;
         let damaged = found.iter().filter_map(Found::fault).any(|error| error.state() == SqlState::DataCorrupted);
         let line = |[id, time, until, all, new, what]: [String; 6]| {
@@ -61,17 +61,17 @@ impl Store {
                     if let Some(cluster) = of.cluster.filter(|_| clusters.len() > 1) {
                         databases = format!("{databases} (cluster {cluster:016x})");
                     }
-                    line([of.id, time, until, megabytes(of.bytes), megabytes(of.new_bytes), databases])
+                    line([of.id, time, until, format_megabytes(of.bytes), format_megabytes(of.new_bytes), databases])
                 }
                 None => format!("{:<25}{}", of.id, of.state),
             });
         }
-        Ok(Answer { lines, damaged })
+        Ok(CommandOutput { lines, damaged })
     }
 
     /// Checks all complete backups, or the one with `id`, and returns a line for each missing or damaged object.
     /// Without `read`, only sizes are compared.
-    pub(super) async fn verify(&self, id: Option<&str>, read: bool) -> Result<Answer> {
+    pub(super) async fn verify(&self, id: Option<&str>, read: bool) -> Result<CommandOutput> {
         let (archive, mut found) = self.open().await?;
         found.retain(|of| of.manifest.is_some() && id.is_none_or(|id| of.id == id));
         if found.is_empty() {
@@ -90,24 +90,27 @@ impl Store {
         lines.extend(faults().map(ToString::to_string));
         let (wrong, how) = (lines.len(), if read { "read" } else { "checked" });
         lines.push(format!("backups {how}: {}; objects missing or damaged: {wrong}", found.len()));
-        Ok(Answer { lines, damaged: wrong > 0 })
+        Ok(CommandOutput { lines, damaged: wrong > 0 })
     }
 
     /// Deletes the backups that the retention policy `kept` does not keep. With `dry_run`, only lists them.
-    pub(super) async fn delete(&self, kept: Kept, dry_run: bool) -> Result<Answer> {
+    pub(super) async fn delete(&self, kept: Kept, dry_run: bool) -> Result<CommandOutput> {
         let (archive, now_ms) = (self.open().await?.0, SystemClock.now_ms());
         let ((ids, bytes), deleted, freed) = if dry_run {
             (archive.preview_delete(kept, now_ms).await?, "would delete", "would be freed")
         } else {
-            (archive.delete_until(kept, now_ms, interruption()?).await?, "deleted", "were freed")
+            (archive.delete_until(kept, now_ms, stop_signal()?).await?, "deleted", "were freed")
         };
         let lines = ids.iter().map(|id| format!("{deleted} {id}"));
-        Ok(Answer { lines: lines.chain([format!("{} MB {freed}", megabytes(Some(bytes)))]).collect(), damaged: false })
+        Ok(CommandOutput {
+            lines: lines.chain([format!("{} MB {freed}", format_megabytes(Some(bytes)))]).collect(),
+            damaged: false,
+        })
     }
 }
 
 /// Catches SIGINT and SIGTERM, and returns a future that completes at the first of them.
-fn interruption() -> Result<impl Future<Output = ()>> {
+fn stop_signal() -> Result<impl Future<Output = ()>> {
     let catch = |kind| signal(kind).map_err(Error::internal);
     let (mut interrupt, mut terminate) = (catch(SignalKind::interrupt())?, catch(SignalKind::terminate())?);
     Ok(async move {

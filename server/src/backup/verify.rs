@@ -6,8 +6,8 @@ use model::verification::FindingStatus;
 use model::{Result, error};
 use tokio_postgres::SimpleQueryMessage;
 
-use super::remote::{Server, message_table};
-use super::{Answer, name, subject};
+use super::remote::{ServerArgs, format_results};
+use super::{CommandOutput, quote_name, scope_clause};
 
 pub(super) const EXIT_CODES: &str = "Exit codes: 0 equal or repaired, 1 differences remain, 2 rejected or failed, 3 comparison incomplete (the \
      source is unreachable, or replication is lagging).";
@@ -27,25 +27,26 @@ pub(crate) struct VerifyOptions {
 
 impl VerifyOptions {
     fn statement(&self) -> String {
-        let replica = self.id.as_deref().map_or_else(|| "ALL".to_owned(), name);
-        let databases = if self.database.is_empty() { String::new() } else { format!(" {}", subject(&self.database)) };
+        let replica = self.id.as_deref().map_or_else(|| "ALL".to_owned(), quote_name);
+        let databases =
+            if self.database.is_empty() { String::new() } else { format!(" {}", scope_clause(&self.database)) };
         format!("VERIFY REPLICA {replica}{databases}{}", if self.repair { " REPAIR" } else { "" })
     }
 
     /// Runs VERIFY REPLICA at the sink, and returns its findings. Fails if no difference was found but the comparison
     /// is incomplete.
-    pub(super) async fn answer(&self, sink: &Server) -> Result<Answer> {
+    pub(super) async fn execute(&self, sink: &ServerArgs) -> Result<CommandOutput> {
         let (_, messages) = sink.query(&self.statement()).await?;
         let found = |status: FindingStatus| {
             let has_status = |message: &SimpleQueryMessage| matches!(message, SimpleQueryMessage::Row(row) if row.get("status") == Some(status.name()));
             messages.iter().any(has_status)
         };
-        let (lines, damaged) = (message_table(&messages), found(FindingStatus::Different));
+        let (lines, damaged) = (format_results(&messages), found(FindingStatus::Different));
         if !damaged && found(FindingStatus::Unknown) {
             return Err(error!(StatementCompletionUnknown, "could not compare all data of the sink and the source")
                 .with_detail(lines.join("\n"))
                 .with_hint("Retry when marigraph replica status shows that replication is running"));
         }
-        Ok(Answer { lines, damaged })
+        Ok(CommandOutput { lines, damaged })
     }
 }

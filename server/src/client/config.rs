@@ -16,10 +16,10 @@ const DEFAULT_PORT: u16 = 5432;
 
 /// A parsed connection string.
 #[derive(Clone)]
-pub(crate) struct Config {
+pub(crate) struct ClientConfig {
     /// The hosts in order of preference. There is at least one.
     pub(crate) addresses: Vec<Address>,
-    pub(crate) tls: Tls,
+    pub(crate) tls: TlsConfig,
     /// The user, the password, the database and all other parameters.
     pub(crate) login: tokio_postgres::Config,
 }
@@ -36,10 +36,10 @@ pub(crate) struct Address {
 
 /// The TLS settings of a connection: whether it is encrypted, and how the server's certificate is checked.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Tls {
+pub(crate) struct TlsConfig {
     mode: TlsMode,
     /// `sslrootcert`: a file, or `system`.
-    authorities: Option<String>,
+    root_cert: Option<String>,
 }
 
 /// The value of `sslmode`, with the same meanings as in libpq.
@@ -52,7 +52,7 @@ enum TlsMode {
     VerifyFull,
 }
 
-impl Config {
+impl ClientConfig {
     /// Parses a URL, `key=value` pairs, or `host:port[,host:port…]`.
     ///
     /// # Errors
@@ -76,10 +76,10 @@ impl Config {
             };
             value.map(|raw| decode(raw).ok_or_else(invalid_address)).transpose()
         };
-        let tls = Tls::new(take("sslmode")?, take("sslrootcert")?)?;
+        let tls = TlsConfig::new(take("sslmode")?, take("sslrootcert")?)?;
         let login: tokio_postgres::Config =
             format!("{head}{}", parameters.join(separator)).parse().map_err(|_| invalid_address())?;
-        Ok(Self { addresses: addresses(&login).ok_or_else(invalid_address)?, tls, login })
+        Ok(Self { addresses: pair_addresses(&login).ok_or_else(invalid_address)?, tls, login })
     }
 
     /// Returns whether the string sets anything but hosts, ports and TLS.
@@ -148,7 +148,7 @@ fn value_length(text: &str) -> usize {
 }
 
 /// Pairs hosts with their ports; None if there is no host or the lists do not match.
-fn addresses(login: &tokio_postgres::Config) -> Option<Vec<Address>> {
+fn pair_addresses(login: &tokio_postgres::Config) -> Option<Vec<Address>> {
     let (hosts, ips, ports) = (login.get_hosts(), login.get_hostaddrs(), login.get_ports());
     let matching = (ports.len() <= 1 || ports.len() == hosts.len()) && (ips.is_empty() || ips.len() == hosts.len());
     let address = |(at, host): (usize, &Host)| Address {
@@ -175,7 +175,7 @@ impl fmt::Display for Address {
     }
 }
 
-impl Tls {
+impl TlsConfig {
     /// Builds the settings from `sslmode` and `sslrootcert`, which default to `PGSSLMODE` and `PGSSLROOTCERT`.
     fn new(mode: Option<String>, authorities: Option<String>) -> Result<Self> {
         let or_variable = |value: Option<String>, variable| {
@@ -198,7 +198,7 @@ impl Tls {
         if system && mode != TlsMode::VerifyFull {
             fail!(InvalidParameterValue, "sslrootcert=system requires sslmode=verify-full");
         }
-        Ok(Self { mode, authorities })
+        Ok(Self { mode, root_cert: authorities })
     }
 
     /// Returns whether TLS is never, possibly or always used.
@@ -213,7 +213,7 @@ impl Tls {
     /// Builds the TLS connector. The CA certificates are read each time, so that replacing them needs no restart.
     pub(crate) fn connector(&self) -> Result<MakeRustlsConnect, String> {
         let default_file = || Some(std::env::home_dir()?.join(".postgresql/root.crt")).filter(|file| file.exists());
-        let file = match self.authorities.as_deref() {
+        let file = match self.root_cert.as_deref() {
             _ if matches!(self.mode, TlsMode::Disable | TlsMode::Prefer) => None,
             Some("system") => None,
             Some(file) => Some(PathBuf::from(file)),
@@ -237,13 +237,13 @@ mod tests {
 
     #[test]
     fn tls_parameters_are_read_from_urls_and_from_pairs() {
-        let expected = Tls { mode: TlsMode::VerifyFull, authorities: Some("/my ca.crt".to_owned()) };
+        let expected = TlsConfig { mode: TlsMode::VerifyFull, root_cert: Some("/my ca.crt".to_owned()) };
         for server in [
             "postgresql://u:p?w@a:1/d?sslmode=verify-full&application_name=x&sslrootcert=/my%20ca.crt",
             "host=a sslrootcert = '/my ca.crt' password='p?w' sslmode=verify-full application_name=x",
             r"sslmode=disable host=a password=p?w application_name=x sslmode=verify-full sslrootcert=/my\ ca.crt",
         ] {
-            let config = Config::parse(server).unwrap();
+            let config = ClientConfig::parse(server).unwrap();
             assert_eq!(config.tls, expected, "{server}");
             assert_eq!(config.login.get_password(), Some(&b"p?w"[..]), "{server}");
             assert_eq!(config.login.get_application_name(), Some("x"), "{server}");
@@ -251,7 +251,7 @@ mod tests {
         for server in
             ["host=a sslmode=maybe", "host=a sslmode=require sslrootcert=system", "host=a,b,c port=1,2", "a b=c"]
         {
-            assert!(Config::parse(server).is_err(), "{server}");
+            assert!(ClientConfig::parse(server).is_err(), "{server}");
         }
     }
 }

@@ -1,7 +1,8 @@
 //! Checks that a PostgreSQL port answers, without logging in.
 //!
-//! The kernel accepts connections and acknowledges data for a process that hangs, so TCP cannot tell a hung server from a long
-//! statement. A probe on a second connection can: a live server answers a request for GSS encryption at once, with one byte.
+//! The kernel accepts connections and acknowledges data for a process that hangs, so TCP cannot tell a hung server from
+//! a long statement. A probe on a second connection can: a live server answers a request for GSS encryption at once,
+//! with one byte.
 
 use std::io;
 use std::time::Duration;
@@ -15,9 +16,9 @@ use super::Address;
 pub(crate) const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The GSSENCRequest message.
-const REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x30];
+const GSS_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x30];
 /// A CancelRequest for no session, which ends the connection without a line in the server's log.
-const GOODBYE: [u8; 16] = [0, 0, 0, 16, 0x04, 0xd2, 0x16, 0x2e, 0, 0, 0, 0, 0, 0, 0, 0];
+const EMPTY_CANCEL_REQUEST: [u8; 16] = [0, 0, 0, 16, 0x04, 0xd2, 0x16, 0x2e, 0, 0, 0, 0, 0, 0, 0, 0];
 
 const WRONG_PORT: &str = "use the server's PostgreSQL port (pg_listen, 5433 by default)";
 
@@ -25,7 +26,7 @@ const WRONG_PORT: &str = "use the server's PostgreSQL port (pg_listen, 5433 by d
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProbeError {
     #[error("no response within {} ms", .0.as_millis())]
-    Silent(Duration),
+    TimedOut(Duration),
     #[error("{0}")]
     Unreachable(io::Error),
     #[error("the connection was closed without a response; if this is the wrong port, {WRONG_PORT}")]
@@ -56,24 +57,24 @@ impl Address {
         }
         let exchange = async {
             let mut stream = self.connect_tcp().await.map_err(ProbeError::Unreachable)?;
-            stream.write_all(&REQUEST).await.map_err(|_| ProbeError::Closed)?;
+            stream.write_all(&GSS_REQUEST).await.map_err(|_| ProbeError::Closed)?;
             match stream.read_u8().await.map_err(|_| ProbeError::Closed)? {
-                b'N' => _ = stream.write_all(&GOODBYE).await,
+                b'N' => _ = stream.write_all(&EMPTY_CANCEL_REQUEST).await,
                 b'G' | b'E' => {}
                 b'H' => return Err(ProbeError::HttpPort),
                 _ => return Err(ProbeError::OtherPort),
             }
             Ok(())
         };
-        tokio::time::timeout(timeout, exchange).await.unwrap_or(Err(ProbeError::Silent(timeout)))
+        tokio::time::timeout(timeout, exchange).await.unwrap_or(Err(ProbeError::TimedOut(timeout)))
     }
 
     /// Probes the server until a probe gets no response within `timeout`. A refused connection does not count: such a
     /// server may still be finishing its statements, and will close their connections itself.
-    pub(super) async fn until_silent(&self, timeout: Duration) -> ProbeError {
+    pub(super) async fn until_probe_timeout(&self, timeout: Duration) -> ProbeError {
         loop {
             tokio::time::sleep(2 * PROBE_INTERVAL).await;
-            if let Err(silent @ ProbeError::Silent(_)) = self.probe(timeout).await {
+            if let Err(silent @ ProbeError::TimedOut(_)) = self.probe(timeout).await {
                 return silent;
             }
         }

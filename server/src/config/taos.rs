@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 /// TDengine's settings and their equivalents here. `fqdn`, `serverPort` and `firstEp` depend on each other, and are
-/// handled by [`endpoints`].
-const EQUALS: [(&str, &str); 8] = [
+/// handled by [`derive_endpoints`].
+const EQUIVALENTS: [(&str, &str); 8] = [
     ("datadir", "data_dir"),
     ("arbitrator", "arbitrator"),
     ("numofmnodes", "num_of_mnodes"),
@@ -19,11 +19,11 @@ const EQUALS: [(&str, &str); 8] = [
 ];
 
 /// TDengine's server-wide defaults for new databases. Here they are options of each database.
-const DATABASE: [&str; 12] = [
+const DATABASE_OPTIONS: [&str; 12] = [
     "blocks", "cache", "comp", "days", "fsync", "keep", "maxrows", "minrows", "quorum", "replica", "update", "wallevel",
 ];
 
-const PORT: &str = "6030";
+const DEFAULT_PORT: &str = "6030";
 
 /// Returns the settings in the file under Marigraph's names, and warnings about the ignored ones. The file may also use
 /// Marigraph's own names, which `is_ours` recognizes.
@@ -34,7 +34,7 @@ pub(super) fn read(text: &str, is_ours: impl Fn(&str) -> bool) -> (Vec<(String, 
         let mut words = line.split_whitespace().take_while(|word| !word.starts_with('#'));
         let Some(name) = words.next() else { continue };
         let (key, value) = (name.to_ascii_lowercase(), words.next().unwrap_or_default().to_owned());
-        match EQUALS.iter().find(|(theirs, _)| *theirs == key) {
+        match EQUIVALENTS.iter().find(|(theirs, _)| *theirs == key) {
             Some((_, ours)) => {
                 // TDengine allows several data directories, each followed by its tier and a primary flag.
                 if key == "datadir" && settings.iter().any(|(known, _)| known == ours) {
@@ -45,11 +45,11 @@ pub(super) fn read(text: &str, is_ours: impl Fn(&str) -> bool) -> (Vec<(String, 
             }
             None if matches!(key.as_str(), "fqdn" | "serverport" | "firstep") => drop(named.insert(key, value)),
             None if is_ours(name) => settings.push((name.to_owned(), value)),
-            None if DATABASE.contains(&key.as_str()) => databases.push(name),
+            None if DATABASE_OPTIONS.contains(&key.as_str()) => databases.push(name),
             None => unknown.push(name),
         }
     }
-    endpoints(&named, &mut settings);
+    derive_endpoints(&named, &mut settings);
     if !databases.is_empty() {
         warnings.push(format!(
             "ignoring settings that are options of CREATE DATABASE in Marigraph: {}",
@@ -64,9 +64,9 @@ pub(super) fn read(text: &str, is_ours: impl Fn(&str) -> bool) -> (Vec<(String, 
 
 /// Derives `rpc_listen`, `endpoint` and `first_ep` from TDengine's settings. TDengine's `firstEp` may be the dnode
 /// itself, and is then omitted.
-fn endpoints(named: &BTreeMap<String, String>, settings: &mut Vec<(String, String)>) {
+fn derive_endpoints(named: &BTreeMap<String, String>, settings: &mut Vec<(String, String)>) {
     let of = |name: &str| named.get(name).filter(|value| !value.is_empty());
-    let port = of("serverport").map_or(PORT, String::as_str);
+    let port = of("serverport").map_or(DEFAULT_PORT, String::as_str);
     if of("serverport").is_some() {
         settings.push(("rpc_listen".to_owned(), format!("127.0.0.1:{port}")));
     }
@@ -76,7 +76,8 @@ fn endpoints(named: &BTreeMap<String, String>, settings: &mut Vec<(String, Strin
     });
     let Some(host) = host else { return };
     let endpoint = format!("{host}:{port}");
-    let first = of("firstep").map(|first| if first.contains(':') { first.clone() } else { format!("{first}:{PORT}") });
+    let first =
+        of("firstep").map(|first| if first.contains(':') { first.clone() } else { format!("{first}:{DEFAULT_PORT}") });
     let own = [&endpoint, &format!("localhost:{port}"), &format!("127.0.0.1:{port}")];
     if let Some(first) = first.filter(|first| !own.contains(&first)) {
         settings.push(("first_ep".to_owned(), first));
@@ -97,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_an_equal_is_taken_and_the_rest_told() {
+    fn maps_equivalent_settings_and_warns_about_others() {
         let text = "# a comment\n\nfirstEp  h1:6030\nfqdn h2 # this one\ndataDir /data/a 0 1\ndataDir /data/b 1 0\n\
                     offlineThreshold\t864000\nmaxShellConns 500\nwalLevel 2\npg_listen 0.0.0.0:5433\nmDebugFlag 135\nlogDir /log\n";
         let (found, warnings) = read(text, |name| name == "pg_listen");
@@ -121,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_dnode_joins_nobody() {
+    fn own_first_ep_is_omitted() {
         let alone = [("rpc_listen", "127.0.0.1:7030"), ("endpoint", "h1:7030")];
         assert_eq!(settings("fqdn h1\nserverPort 7030\nfirstEp h1:7030"), pairs(&alone));
         assert_eq!(settings("FQDN h1\nserverport 7030\nfirstEp localhost:7030"), pairs(&alone));

@@ -6,10 +6,10 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use syntax::calls::{Argument, SetConfig, side_effects};
 use syntax::insert::is_insert;
 use syntax::parser::{self, split::split};
 use syntax::pgtype::PgType;
+use syntax::side_effects::{Argument, SetConfig, side_effects};
 use syntax::statement::{ParserOptions, Statement};
 
 /// The effect of one statement.
@@ -42,7 +42,7 @@ pub(super) enum Action {
     ResetAll,
     DiscardAll,
     Use(String),
-    Prepare(String, Arc<Prepared>),
+    Prepare(String, Arc<PreparedStatement>),
     Execute(String),
     /// Deallocates the named prepared statement, or all of them for `None`.
     Deallocate(Option<String>),
@@ -63,14 +63,14 @@ pub(super) struct Setting {
 
 /// A statement prepared by a Parse message or by PREPARE. Both use the same namespace.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Prepared {
+pub(super) struct PreparedStatement {
     pub(super) text: String,
     /// The OIDs of the parameters' types; 0 lets the server infer one.
     pub(super) types: Vec<u32>,
     pub(super) action: Action,
 }
 
-impl Prepared {
+impl PreparedStatement {
     /// Classifies `text` and creates a prepared statement. A text with several statements is assumed to write.
     pub(super) fn new(text: String, types: Vec<u32>, escapes: bool) -> Arc<Self> {
         let mut actions = classify(&text, escapes);
@@ -82,7 +82,8 @@ impl Prepared {
 /// Returns the action of each statement in `text`, at least one. `escapes` specifies whether backslashes are escapes in
 /// strings.
 pub(super) fn classify(text: &str, escapes: bool) -> VecDeque<Action> {
-    // Servers do not report `double_quotes`, so both of its values are tried. TDengine's dialect sets it together with escapes.
+    // Servers do not report `double_quotes`, so both of its values are tried. TDengine's dialect sets it together with
+    // escapes.
     let [likely, unlikely] = [escapes, !escapes].map(|double_quotes_are_strings| ParserOptions {
         double_quotes_are_strings,
         backslash_escapes: escapes,
@@ -93,11 +94,11 @@ pub(super) fn classify(text: &str, escapes: bool) -> VecDeque<Action> {
         if is_insert(text) {
             return Action::WriteRows;
         }
-        let statement = parser::statement(text, &likely).or_else(|_| parser::statement(text, &unlikely));
-        statement.map_or(Action::Immediate, |statement| action_of(statement, escapes))
+        let statement = parser::parse_statement(text, &likely).or_else(|_| parser::parse_statement(text, &unlikely));
+        statement.map_or(Action::Immediate, |statement| classify_statement(statement, escapes))
     };
     let mut actions: VecDeque<Action> = pieces.iter().map(|piece| classify_one(piece.text)).collect();
-    if likely.finds_escapes(text) && split(text, unlikely) != pieces {
+    if likely.may_have_escapes(text) && split(text, unlikely) != pieces {
         actions.push_back(Action::Immediate);
     }
     if actions.is_empty() {
@@ -106,7 +107,7 @@ pub(super) fn classify(text: &str, escapes: bool) -> VecDeque<Action> {
     actions
 }
 
-fn action_of(statement: Statement, escapes: bool) -> Action {
+fn classify_statement(statement: Statement, escapes: bool) -> Action {
     let setting = |name, values| Setting { name, values, joined: false };
     match statement {
         Statement::Empty => Action::Empty,
@@ -115,15 +116,17 @@ fn action_of(statement: Statement, escapes: bool) -> Action {
             effects if effects.settings.is_empty() => Action::Read,
             effects => Action::SetConfig(effects.settings),
         },
-        Statement::Explain { analyze: true, statement, .. } => read_without_rows(action_of(*statement, escapes)),
-        Statement::Declare { name, hold, query, .. } => match action_of(Statement::Query(query), escapes) {
+        Statement::Explain { analyze: true, statement, .. } => {
+            read_without_rows(classify_statement(*statement, escapes))
+        }
+        Statement::Declare { name, hold, query, .. } => match classify_statement(Statement::Query(query), escapes) {
             Action::Read if hold => Action::HoldCursor(name),
             action => read_without_rows(action),
         },
-        Statement::Copy(copy) if copy.from => Action::CopyIn,
-        Statement::Copy(copy) => {
-            copy.query.map_or(Action::Read, |query| read_without_rows(action_of(Statement::Query(query), escapes)))
-        }
+        Statement::Copy(copy) if copy.is_from => Action::CopyIn,
+        Statement::Copy(copy) => copy
+            .query
+            .map_or(Action::Read, |query| read_without_rows(classify_statement(Statement::Query(query), escapes))),
         Statement::Explain { analyze: false, .. }
         | Statement::Describe(_)
         | Statement::Show(_)
@@ -153,10 +156,11 @@ fn action_of(statement: Statement, escapes: bool) -> Action {
         Statement::Discard(_) => Action::Read,
         Statement::Use(database) => Action::Use(database),
         Statement::Prepare { name, types, text } => {
-            let oid = |name: &String| PgType::of_name(name).filter(|of| *of != PgType::UNKNOWN).map_or(0, |of| of.oid);
-            Action::Prepare(name, Prepared::new(text, types.iter().map(oid).collect(), escapes))
+            let oid =
+                |name: &String| PgType::from_name(name).filter(|of| *of != PgType::UNKNOWN).map_or(0, |of| of.oid);
+            Action::Prepare(name, PreparedStatement::new(text, types.iter().map(oid).collect(), escapes))
         }
-        Statement::Execute { name, arguments } if !arguments.iter().any(syntax::calls::has_side_effects) => {
+        Statement::Execute { name, arguments } if !arguments.iter().any(syntax::side_effects::has_side_effects) => {
             Action::Execute(name)
         }
         Statement::Deallocate(name) => Action::Deallocate(name),
@@ -199,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_certain_reads_are_reads() {
+    fn uncertain_statements_count_as_writes() {
         for text in [
             "/* INSERT */ SELECT 'DELETE; DROP TABLE t'",
             "WITH a AS (SELECT 1) SELECT * FROM a",

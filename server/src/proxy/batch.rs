@@ -1,7 +1,7 @@
 //! Tracks a batch: the messages of a client up to a Sync or a Query, and the server's replies to them.
 //!
 //! Only one batch is in flight at a time. It records whether its requests can be retried on another server
-//! ([`Batch::is_repeatable`]), and whether they may have written anything ([`Batch::may_have_written`]).
+//! ([`Batch::is_retryable`]), and whether they may have written anything ([`Batch::may_have_written`]).
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use model::{Error, Result, fail};
 use sql::session::TransactionStatus;
 
-use super::action::{Action, Prepared, classify};
+use super::action::{Action, PreparedStatement, classify};
 use super::message::{Message, reply, request};
 use super::state::SessionState;
 use crate::wire::charset::Charset;
@@ -22,7 +22,7 @@ pub(super) struct Request {
 
 /// The type of a request, with the action of the statement that it refers to.
 pub(super) enum RequestKind {
-    Parse(String, Arc<Prepared>),
+    Parse(String, Arc<PreparedStatement>),
     Bind(Action),
     Describe(Action),
     /// A Close message. Its action deallocates the statement or closes the cursor.
@@ -64,7 +64,7 @@ pub(super) struct Batch {
     /// The requests whose answers the client has not received in full, oldest first.
     pending: VecDeque<Request>,
     /// The statements that this batch prepares, which it may use before the server has confirmed them.
-    prepared: HashMap<String, Arc<Prepared>>,
+    prepared: HashMap<String, Arc<PreparedStatement>>,
     transaction: Transaction,
     /// The batch has at least one request.
     pub(super) started: bool,
@@ -112,8 +112,8 @@ impl Batch {
             other => fail!(ProtocolViolation, "invalid frontend message type {other}"),
         };
         match &kind {
-            RequestKind::Execute(action) => self.anticipate(action),
-            RequestKind::Query(actions) => actions.iter().for_each(|action| self.anticipate(action)),
+            RequestKind::Execute(action) => self.assume_success(action),
+            RequestKind::Query(actions) => actions.iter().for_each(|action| self.assume_success(action)),
             _ => {}
         }
         self.skipping &= matches!(kind, RequestKind::Sync);
@@ -123,7 +123,8 @@ impl Batch {
     }
 
     fn decode_query(&mut self, message: &Message, state: &SessionState, format: TextFormat) -> RequestKind {
-        // A Query runs even if earlier requests of its batch have failed, so nothing that they prepare can be relied on.
+        // A Query runs even if earlier requests of its batch have failed, so nothing that they prepare can be relied
+        // on.
         self.may_have_written |= self.started;
         let Some(text) = message.fields(format.charset).string() else {
             return RequestKind::Query([Action::Immediate].into());
@@ -142,7 +143,7 @@ impl Batch {
         Some(match message.kind() {
             request::PARSE => {
                 let (text, types) = (fields.string()?, fields.list(|fields| fields.int32().map(i32::cast_unsigned))?);
-                let statement = Prepared::new(text, types, format.escapes);
+                let statement = PreparedStatement::new(text, types, format.escapes);
                 self.prepared.insert(name.clone(), Arc::clone(&statement));
                 RequestKind::Parse(name, statement)
             }
@@ -184,7 +185,7 @@ impl Batch {
     }
 
     /// Updates the transaction state on the assumption that a statement that is being sent will succeed.
-    fn anticipate(&mut self, action: &Action) {
+    fn assume_success(&mut self, action: &Action) {
         let transaction = &mut self.transaction;
         match action {
             Action::WriteRows | Action::CopyIn if transaction.in_block => transaction.holds_writes = true,
@@ -199,7 +200,8 @@ impl Batch {
         }
     }
 
-    /// Records a reply that the client is about to receive, and applies it to `state`. ReadyForQuery starts the next batch.
+    /// Records a reply that the client is about to receive, and applies it to `state`. ReadyForQuery starts the next
+    /// batch.
     pub(super) fn record(&mut self, message: &Message, state: &mut SessionState, charset: Charset) {
         let kind = message.kind();
         match (kind, self.pending.front_mut().map(|request| &mut request.kind)) {
@@ -224,7 +226,7 @@ impl Batch {
             }
             (reply::COMMAND_COMPLETE | reply::EMPTY_QUERY, Some(RequestKind::Query(actions))) => {
                 self.answered = true;
-                actions.pop_front().into_iter().for_each(|action| state.complete(action));
+                actions.pop_front().into_iter().for_each(|action| state.record_success(action));
             }
             (reply::ROW_DESCRIPTION | reply::NO_DATA, Some(RequestKind::Describe(_)))
             | (reply::PARSE_COMPLETE | reply::BIND_COMPLETE | reply::CLOSE_COMPLETE, _)
@@ -243,12 +245,12 @@ impl Batch {
     fn complete_request(&mut self, state: &mut SessionState) {
         self.flushed = self.flushed.saturating_sub(1);
         match self.pending.pop_front().map(|request| request.kind) {
-            Some(RequestKind::Parse(name, statement)) => state.complete(Action::Prepare(name, statement)),
+            Some(RequestKind::Parse(name, statement)) => state.record_success(Action::Prepare(name, statement)),
             Some(RequestKind::Describe(_)) => self.half_described = false,
-            Some(RequestKind::Close(action)) => state.complete(action),
+            Some(RequestKind::Close(action)) => state.record_success(action),
             Some(RequestKind::Execute(action)) => {
                 self.answered = true;
-                state.complete(action);
+                state.record_success(action);
             }
             _ => self.answered = true,
         }
@@ -262,7 +264,7 @@ impl Batch {
         if matches!(failed, Some(RequestKind::Parse(name, _)) if name.is_empty()) {
             state.statements.remove("");
         }
-        state.fail(ends_block);
+        state.record_error(ends_block);
         // The COMMIT or ROLLBACK that was anticipated may have been discarded.
         self.transaction.in_block = state.in_block();
         self.transaction.holds_writes = state.in_block();
@@ -276,13 +278,13 @@ impl Batch {
         if self.pending.back().is_some_and(|request| request.message.kind() == request::QUERY) {
             state.statements.remove("");
         }
-        state.ready(status);
+        state.record_ready(status);
         let transaction = if state.in_block() { std::mem::take(&mut self.transaction) } else { Transaction::default() };
         *self = Self { transaction: Transaction { in_block: state.in_block(), ..transaction }, ..Self::default() };
     }
 
     /// Records a Flush message from the client.
-    pub(super) fn flush(&mut self) {
+    pub(super) fn record_flush(&mut self) {
         self.flushed = self.pending.len();
     }
 
@@ -293,7 +295,7 @@ impl Batch {
     }
 
     /// Returns the oldest request that has not been answered.
-    pub(super) fn running(&self) -> Option<&Request> {
+    pub(super) fn current_request(&self) -> Option<&Request> {
         self.pending.front()
     }
 
@@ -307,7 +309,7 @@ impl Batch {
     }
 
     /// Returns whether the pending requests can be retried from the start without the client noticing.
-    pub(super) fn is_repeatable(&self) -> bool {
+    pub(super) fn is_retryable(&self) -> bool {
         !self.answered && !self.half_described && !self.may_have_written
     }
 

@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::server::Backend;
+use super::server::BackendKey;
 
 /// The sessions, by the process id and the secret that their clients know.
 #[derive(Default)]
@@ -17,14 +17,14 @@ pub(super) struct CancelRegistry(Mutex<HashMap<(i32, i32), Weak<CancelTarget>>>)
 pub(super) struct CancelTarget {
     pub(super) key: (i32, i32),
     /// The session on the current server.
-    backend: Mutex<Backend>,
+    backend: Mutex<BackendKey>,
     /// Whether a cancel request has arrived during the current batch.
     requested: watch::Sender<bool>,
 }
 
 impl CancelRegistry {
     /// Registers a session until [`CancelRegistry::remove`]. Its process id is that of its first server.
-    pub(super) fn register(&self, backend: &Backend) -> Arc<CancelTarget> {
+    pub(super) fn register(&self, backend: &BackendKey) -> Arc<CancelTarget> {
         let mut sessions = self.0.lock();
         let mut key = (backend.pid, rand::random());
         while sessions.contains_key(&key) {
@@ -52,7 +52,7 @@ impl CancelRegistry {
 
 impl CancelTarget {
     /// Directs future cancel requests to the session's new server.
-    pub(super) fn move_to(&self, backend: &Backend) {
+    pub(super) fn move_to(&self, backend: &BackendKey) {
         *self.backend.lock() = backend.clone();
     }
 

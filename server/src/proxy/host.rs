@@ -7,16 +7,16 @@ use tokio::time::Instant;
 
 use super::router::Site;
 use crate::client::probe::{PROBE_INTERVAL, ProbeError};
-use crate::client::{Address, Tls};
+use crate::client::{Address, TlsConfig};
 
 /// The maximum time for which a stopping server refuses connections while it finishes its statements. After that,
 /// connections that still look open are dead.
-const STOP_MAX: Duration = Duration::from_secs(15);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// One server that the proxy can connect to, with its current health.
 pub(super) struct Host {
     pub(super) address: Address,
-    pub(super) tls: Tls,
+    pub(super) tls: TlsConfig,
     pub(super) site: Site,
     /// The maximum time that the server may take to respond to a probe.
     pub(super) timeout: Duration,
@@ -31,15 +31,15 @@ pub(super) struct Health {
     /// The time of the last failure, or the start of the proxy.
     pub(super) last_failure: Instant,
     /// The last probe was answered.
-    pub(super) answers: bool,
+    pub(super) responsive: bool,
     /// The last probe timed out.
-    silent: bool,
-    /// No probe has been answered for [`STOP_MAX`].
+    timed_out: bool,
+    /// No probe has been answered for [`SHUTDOWN_TIMEOUT`].
     stopped: bool,
 }
 
 impl Host {
-    pub(super) fn new(address: Address, tls: Tls, site: Site, timeout: Duration) -> Self {
+    pub(super) fn new(address: Address, tls: TlsConfig, site: Site, timeout: Duration) -> Self {
         Self { address, tls, site, timeout, health: watch::Sender::new(Health::new(Instant::now())) }
     }
 
@@ -50,14 +50,16 @@ impl Host {
 
     /// Records whether the server was available for a login.
     pub(super) fn record_login(&self, available: bool) {
-        self.update(|health| if available { health.failing_since = None } else { health.fail(Instant::now()) });
+        self.update(
+            |health| if available { health.failing_since = None } else { health.record_failure(Instant::now()) },
+        );
     }
 
     /// Probes the server periodically and updates its health. Never returns.
     pub(super) async fn monitor(&self) {
         let mut unanswered_since = None;
         loop {
-            let (began, answered_before) = (Instant::now(), self.health().answers);
+            let (began, answered_before) = (Instant::now(), self.health().responsive);
             match self.address.probe(self.timeout).await {
                 Ok(()) if answered_before => {}
                 Ok(()) => {
@@ -69,11 +71,11 @@ impl Host {
                     if answered_before {
                         tracing::warn!(server = %self.address, %reason, "the server is unreachable");
                     }
-                    let stopped = unanswered_since.get_or_insert(began).elapsed() > STOP_MAX;
-                    let silent = matches!(reason, ProbeError::Silent(_));
+                    let stopped = unanswered_since.get_or_insert(began).elapsed() > SHUTDOWN_TIMEOUT;
+                    let silent = matches!(reason, ProbeError::TimedOut(_));
                     self.update(|health| {
-                        health.fail(began);
-                        (health.answers, health.silent, health.stopped) = (false, silent, stopped);
+                        health.record_failure(began);
+                        (health.responsive, health.timed_out, health.stopped) = (false, silent, stopped);
                     });
                 }
             }
@@ -82,15 +84,15 @@ impl Host {
     }
 
     /// Waits until a probe has timed out.
-    pub(super) async fn until_silent(&self) {
-        let _ = self.health.subscribe().wait_for(|health| health.silent).await;
+    pub(super) async fn until_probe_timeout(&self) {
+        let _ = self.health.subscribe().wait_for(|health| health.timed_out).await;
     }
 
     /// Waits until failed probes show that a connection to this server is dead, although its socket may still be open.
     /// `heard` is when the connection last received data: a server that is too busy for probes but still sends results
     /// keeps its connection.
     pub(super) async fn until_dead(&self, heard: Instant) {
-        let is_dead = |health: &Health| health.silent || health.stopped;
+        let is_dead = |health: &Health| health.timed_out || health.stopped;
         let mut health = self.health.subscribe();
         loop {
             let _ = health.wait_for(is_dead).await;
@@ -102,26 +104,26 @@ impl Host {
     }
 
     /// Returns the message for a server whose probe has timed out.
-    pub(super) fn silence(&self) -> String {
-        ProbeError::Silent(self.timeout).to_string()
+    pub(super) fn timeout_message(&self) -> String {
+        ProbeError::TimedOut(self.timeout).to_string()
     }
 
     /// Applies `change` to the server's health, and wakes waiting sessions only if the change affects them.
     fn update(&self, change: impl FnOnce(&mut Health)) {
         self.health.send_if_modified(|health| {
-            let before = (health.silent, health.stopped);
+            let before = (health.timed_out, health.stopped);
             change(health);
-            (health.silent, health.stopped) != before
+            (health.timed_out, health.stopped) != before
         });
     }
 }
 
 impl Health {
     fn new(last_failure: Instant) -> Self {
-        Self { failing_since: None, last_failure, answers: true, silent: false, stopped: false }
+        Self { failing_since: None, last_failure, responsive: true, timed_out: false, stopped: false }
     }
 
-    fn fail(&mut self, since: Instant) {
+    fn record_failure(&mut self, since: Instant) {
         self.failing_since.get_or_insert(since);
         self.last_failure = Instant::now();
     }

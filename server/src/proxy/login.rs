@@ -20,12 +20,12 @@ use super::passfile::{Passfile, Passwords};
 use super::session::Session;
 use super::state::SessionState;
 use crate::client::Address;
-use crate::wire::encryption::Caller;
+use crate::wire::encryption::PendingClient;
 use crate::wire::frame::{Input, MESSAGE_BYTES_MAX};
-use crate::wire::guard::Stop;
-use crate::wire::lobby::Guest;
+use crate::wire::guard::WireError;
 use crate::wire::output::Output;
-use crate::wire::{self, SILENCE_MAX, STARTUP_TIMEOUT, startup};
+use crate::wire::pre_auth::PendingConnection;
+use crate::wire::{self, FIRST_PACKET_TIMEOUT, STARTUP_TIMEOUT, startup};
 
 /// A client that has been authenticated.
 pub(super) struct Login {
@@ -62,23 +62,25 @@ fn read_passwords(passfile: &Passfile) -> Result<Passwords> {
 }
 
 /// Serves one connection, from its first byte to its last.
-pub(super) async fn serve(proxy: Arc<Proxy>, stream: TcpStream, address: SocketAddr, guest: Guest) {
+pub(super) async fn serve(proxy: Arc<Proxy>, stream: TcpStream, address: SocketAddr, guest: PendingConnection) {
     let _ = stream.set_nodelay(true);
     let (reader, writer) = stream.into_split();
     let (mut input, mut output) = (Input::new(reader), Output::new(writer));
-    let caller = Caller { address, guest, shown: None };
-    let admitted = timeout(STARTUP_TIMEOUT, admit(&proxy, &caller, &mut input, &mut output)).await;
+    let caller = PendingClient { address, pending: guest, server_chain: None };
+    let admitted = timeout(STARTUP_TIMEOUT, authenticate_client(&proxy, &caller, &mut input, &mut output)).await;
     // Release the pre-authentication slot, so that waiting for a server does not block clients that have yet to log in.
     drop(caller);
-    let login = match admitted.unwrap_or_else(|_| Err(wire::too_late())) {
+    let login = match admitted.unwrap_or_else(|_| Err(wire::login_timeout_error())) {
         Ok(Some(login)) => login,
-        Ok(None) | Err(Stop::Gone) => return,
-        Err(Stop::Error(error) | Stop::Fatal(error)) => return refuse(address, &mut output, &error).await,
+        Ok(None) | Err(WireError::Disconnected) => return,
+        Err(WireError::Statement(error) | WireError::Fatal(error)) => {
+            return reject_client(address, &mut output, &error).await;
+        }
     };
     let state = SessionState::new();
     let connected = tokio::select! {
         connected = proxy.router.connect(&login, &state) => connected,
-        _ = input.until_gone() => return,
+        _ = input.until_disconnected() => return,
     };
     match connected {
         Ok(server) => {
@@ -88,31 +90,33 @@ pub(super) async fn serve(proxy: Arc<Proxy>, stream: TcpStream, address: SocketA
                 .run()
                 .await;
         }
-        Err(error) => refuse(address, &mut output, &error).await,
+        Err(error) => reject_client(address, &mut output, &error).await,
     }
 }
 
 /// Authenticates the client. Returns None after a cancel request.
-async fn admit(
+async fn authenticate_client(
     proxy: &Proxy,
-    caller: &Caller,
+    caller: &PendingClient,
     input: &mut Input<OwnedReadHalf>,
     output: &mut Output<OwnedWriteHalf>,
-) -> Result<Option<Login>, Stop> {
+) -> Result<Option<Login>, WireError> {
     let mut cancel_key = None;
-    let packet = startup::startup_packet(|pid, secret| cancel_key = Some((pid, secret)), caller, input, output);
-    let Some(packet) = timeout(SILENCE_MAX, packet).await.unwrap_or_else(|_| Err(wire::too_late()))? else {
+    let packet = startup::read_startup_packet(|pid, secret| cancel_key = Some((pid, secret)), caller, input, output);
+    let Some(packet) =
+        timeout(FIRST_PACKET_TIMEOUT, packet).await.unwrap_or_else(|_| Err(wire::login_timeout_error()))?
+    else {
         if let Some(key) = cancel_key {
             proxy.cancels.cancel(key).await;
         }
         return Ok(None);
     };
-    caller.guest.may_stay()?;
+    caller.pending.check_file_limit()?;
     packet.negotiate(output);
     let mut parameters = packet.parameters;
     parameters.retain(|(name, _)| !name.starts_with("_pq_."));
-    let sql::session::Login { user, database, .. } = startup::login_of(parameters.clone(), caller)?;
-    let account = account(proxy, &database, &user)?;
+    let sql::session::Login { user, database, .. } = startup::build_login(parameters.clone(), caller)?;
+    let account = user_from_passfile(proxy, &database, &user)?;
     startup::authenticate(|_| Some(account.clone()), &proxy.throttle, caller, &user, input, output).await?;
     let (is_local, has_password) = (caller.address.ip().to_canonical().is_loopback(), account.password.is_some());
     Ok(Some(Login { user, database, parameters, is_local, has_password, passfile: proxy.passfile.clone() }))
@@ -121,21 +125,21 @@ async fn admit(
 /// Builds the account against which a client is authenticated. Its password comes from the password file's line for the
 /// first server that has one. A user without any line gets a random password, so the login fails like any other with a
 /// wrong password.
-fn account(proxy: &Proxy, database: &str, user: &str) -> Result<User> {
+fn user_from_passfile(proxy: &Proxy, database: &str, user: &str) -> Result<User> {
     let passwords = read_passwords(&proxy.passfile)?;
     let found: Vec<&str> =
         proxy.router.hosts().iter().filter_map(|host| passwords.find(&host.address, database, user)).collect();
     let password = match found.iter().find(|password| !password.is_empty()) {
-        Some(password) => Some(wire::verifier(password)?),
-        None if found.is_empty() => Some(wire::verifier(&rand::random::<u128>().to_string())?),
+        Some(password) => Some(wire::derive_verifier(password)?),
+        None if found.is_empty() => Some(wire::derive_verifier(&rand::random::<u128>().to_string())?),
         None => None,
     };
     let name = user.to_owned();
     Ok(User { name, password, superuser: false, enabled: true, sysinfo: false, createdb: false, created_ms: 0 })
 }
 
-async fn refuse(peer: SocketAddr, output: &mut Output<OwnedWriteHalf>, error: &Error) {
+async fn reject_client(peer: SocketAddr, output: &mut Output<OwnedWriteHalf>, error: &Error) {
     tracing::info!(%peer, sqlstate = error.state().code(), %error, "connection refused");
-    output.fatal(error);
-    let _ = timeout(wire::FAREWELL, output.flush()).await;
+    output.put_fatal(error);
+    let _ = timeout(wire::CLOSE_TIMEOUT, output.flush()).await;
 }

@@ -78,8 +78,8 @@ impl Message {
     }
 
     /// Returns a reader of the fields, whose strings are in `charset`.
-    pub(super) fn fields(&self, charset: Charset) -> Fields<'_> {
-        Fields { rest: self.body(), charset }
+    pub(super) fn fields(&self, charset: Charset) -> FieldReader<'_> {
+        FieldReader { rest: self.body(), charset }
     }
 
     /// Decodes ParameterStatus.
@@ -109,12 +109,12 @@ impl Message {
 }
 
 /// A reader for the fields of a message. Every method returns `None` if the message is malformed.
-pub(super) struct Fields<'a> {
+pub(super) struct FieldReader<'a> {
     rest: &'a [u8],
     charset: Charset,
 }
 
-impl<'a> Fields<'a> {
+impl<'a> FieldReader<'a> {
     /// Reads one byte.
     pub(super) fn byte(&mut self) -> Option<u8> {
         self.rest.try_get_u8().ok()
@@ -153,7 +153,7 @@ impl<'a> Fields<'a> {
     }
 
     fn decode(&self, text: &'a [u8]) -> Option<String> {
-        String::from_utf8(self.charset.read(text).ok()?.into_owned()).ok()
+        String::from_utf8(self.charset.decode(text).ok()?.into_owned()).ok()
     }
 }
 

@@ -31,21 +31,21 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::wire::lobby::Lobby;
+use crate::wire::pre_auth::PreAuthPool;
 use crate::wire::throttle::LoginThrottle;
-use crate::{process, say};
+use crate::{process, stdio};
 use cancel::CancelRegistry;
 use passfile::Passfile;
 use router::Router;
 
 /// How long running statements and open transactions may take to finish after SIGTERM.
-const DRAIN_MAX: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause after a failure to accept, such as too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The flags of `marigraph proxy`.
 #[derive(Args, Debug)]
-pub(crate) struct Options {
+pub(crate) struct ProxyArgs {
     /// The servers of the preferred site: host:port[,host:port…], or a URL with sslmode and sslrootcert.
     #[arg(long, value_name = "SERVERS")]
     primary: String,
@@ -93,7 +93,7 @@ struct Proxy {
 /// # Errors
 ///
 /// If the proxy cannot start.
-pub(crate) async fn run(options: Options) -> Result<(), String> {
+pub(crate) async fn run(options: ProxyArgs) -> Result<(), String> {
     let listen_for = |kind| signal(kind).map_err(|fault| format!("cannot handle signals: {fault}"));
     let (mut interrupt, mut terminate) = (listen_for(SignalKind::interrupt())?, listen_for(SignalKind::terminate())?);
     let mut fail_back = listen_for(SignalKind::user_defined1())?;
@@ -108,7 +108,10 @@ pub(crate) async fn run(options: Options) -> Result<(), String> {
         stopping: watch::Sender::new(false),
     });
     let listener = process::listen(options.listen, "clients", "--listen").map_err(|fault| fault.to_string())?;
-    say::news(format_args!("marigraph proxy is ready on {}", listener.local_addr().unwrap_or(options.listen)));
+    stdio::print_status(format_args!(
+        "marigraph proxy is ready on {}",
+        listener.local_addr().unwrap_or(options.listen)
+    ));
 
     let mut sessions = JoinSet::new();
     let follow_operator = async {
@@ -117,25 +120,25 @@ pub(crate) async fn run(options: Options) -> Result<(), String> {
         }
     };
     tokio::select! {
-        () = accept(listener, &proxy, &mut sessions) => {}
+        () = accept_clients(listener, &proxy, &mut sessions) => {}
         () = proxy.router.monitor() => {}
         () = follow_operator => {}
         _ = interrupt.recv() => {}
         _ = terminate.recv() => {}
     }
     proxy.stopping.send_replace(true);
-    let _ = tokio::time::timeout(DRAIN_MAX, sessions.join_all()).await;
+    let _ = tokio::time::timeout(DRAIN_TIMEOUT, sessions.join_all()).await;
     Ok(())
 }
 
 /// Accepts clients and starts a task for each. As in a server, a pre-authentication pool limits the connections that
 /// have not logged in.
-async fn accept(listener: TcpListener, proxy: &Arc<Proxy>, sessions: &mut JoinSet<()>) {
-    let lobby = Lobby::new(getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX));
+async fn accept_clients(listener: TcpListener, proxy: &Arc<Proxy>, sessions: &mut JoinSet<()>) {
+    let lobby = PreAuthPool::new(getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX));
     loop {
         match listener.accept().await {
             Ok((stream, address)) => {
-                let guest = lobby.enter(&stream).await;
+                let guest = lobby.acquire(&stream).await;
                 sessions.spawn(login::serve(Arc::clone(proxy), stream, address, guest));
             }
             Err(fault) => {

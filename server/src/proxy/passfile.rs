@@ -97,14 +97,14 @@ impl Entry {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::Config;
+    use crate::client::ClientConfig;
 
     #[test]
     fn the_first_matching_line_wins() {
         let text = "# sites\r\na:1:d:ann:first\r\n\n*:*:\\*:ann:star\n\\:\\:1:*:*:ann:v6\n*:*:*:ann:a\\:b\\\\c\n";
         let passwords = Passwords::parse(text).unwrap();
         let find =
-            |server, database, user| passwords.find(&Config::parse(server).unwrap().addresses[0], database, user);
+            |server, database, user| passwords.find(&ClientConfig::parse(server).unwrap().addresses[0], database, user);
         assert_eq!(find("a:1", "d", "ann"), Some("first"));
         assert_eq!(find("a:2", "d", "ann"), Some(r"a:b\c"));
         assert_eq!(find("a:2", "*", "ann"), Some("star"));

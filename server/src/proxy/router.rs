@@ -15,13 +15,13 @@ use model::{Error, Result, SqlState, error};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::Options;
+use super::ProxyArgs;
 use super::host::Host;
 use super::login::Login;
-use super::server::Server;
+use super::server::ServerConnection;
 use super::state::SessionState;
 use crate::client::probe::PROBE_INTERVAL;
-use crate::client::{Config, Fault};
+use crate::client::{ClientConfig, ClientError};
 
 /// One of the proxy's two sites: the preferred one, or the one that it fails over to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,11 +52,12 @@ impl Site {
 
 impl Router {
     /// Creates a router from the command line. Fails if the servers of a site are invalid.
-    pub(super) fn new(options: &Options) -> Result<Self, String> {
+    pub(super) fn new(options: &ProxyArgs) -> Result<Self, String> {
         let (mut hosts, timeout) = (Vec::new(), Duration::from_millis(options.server_timeout_ms.into()));
         let secondary = options.secondary.as_ref().map(|servers| (Site::Secondary, "--secondary", servers));
         for (site, flag, servers) in [(Site::Primary, "--primary", &options.primary)].into_iter().chain(secondary) {
-            let Config { addresses, tls, .. } = parse_site(servers).map_err(|reason| format!("{flag}: {reason}"))?;
+            let ClientConfig { addresses, tls, .. } =
+                parse_site(servers).map_err(|reason| format!("{flag}: {reason}"))?;
             for address in addresses {
                 if address.is_unix() {
                     return Err(format!("{flag}: Unix sockets are not supported"));
@@ -96,7 +97,7 @@ impl Router {
     ///
     /// 57P03 if no server is available. Otherwise the error with which an available server rejected the login, such as
     /// a wrong password.
-    pub(super) async fn connect(&self, login: &Login, state: &SessionState) -> Result<Server> {
+    pub(super) async fn connect(&self, login: &Login, state: &SessionState) -> Result<ServerConnection> {
         let (mut attempts, mut attempts_everywhere) = (0_u32, 0_u32);
         loop {
             let may_switch = attempts >= self.retries || self.is_exhausted(self.current());
@@ -126,7 +127,12 @@ impl Router {
     /// and `may_switch` is set.
     ///
     /// A rejected login never causes a failover: one user's wrong password must not move all sessions.
-    pub(super) async fn try_sites(&self, login: &Login, state: &SessionState, may_switch: bool) -> Result<Server> {
+    pub(super) async fn try_sites(
+        &self,
+        login: &Login,
+        state: &SessionState,
+        may_switch: bool,
+    ) -> Result<ServerConnection> {
         let (current, mut reasons) = (self.current(), Vec::new());
         let standby = match self.try_site(current, login, state, &mut reasons).await? {
             Some(server) if !server.is_standby() => return Ok(server),
@@ -159,17 +165,17 @@ impl Router {
         login: &Login,
         state: &SessionState,
         reasons: &mut Vec<String>,
-    ) -> Result<Option<Server>> {
+    ) -> Result<Option<ServerConnection>> {
         let (mut hosts, mut refusal) = (self.hosts_of(site).collect::<Vec<_>>(), None);
         hosts.sort_by_cached_key(|host| host.health().failing_since.is_some());
         for host in hosts {
-            let (available, reason) = match Server::connect(host, login, state).await {
+            let (available, reason) = match ServerConnection::connect(host, login, state).await {
                 Ok(server) => {
                     host.record_login(true);
                     return Ok(Some(server));
                 }
-                Err(Fault::Connection(reason)) => (false, reason),
-                Err(Fault::Refused(error)) => {
+                Err(ClientError::Connection(reason)) => (false, reason),
+                Err(ClientError::Rejected(error)) => {
                     let available = !matches!(error.state(), SqlState::CannotConnectNow | SqlState::AdminShutdown);
                     refusal = refusal.or(available.then(|| error.clone()));
                     (available, error.to_string())
@@ -182,9 +188,10 @@ impl Router {
     }
 
     /// Returns whether a session on `server` should look for another one.
-    pub(super) fn prefers_other_than(&self, server: &Server) -> bool {
+    pub(super) fn prefers_other_than(&self, server: &ServerConnection) -> bool {
         let site = server.host().site;
-        site != self.current() || (server.is_standby() && self.hosts_of(site.other()).any(|host| host.health().answers))
+        site != self.current()
+            || (server.is_standby() && self.hosts_of(site.other()).any(|host| host.health().responsive))
     }
 
     /// Makes the primary the current site. Sessions move there between their transactions.
@@ -207,7 +214,7 @@ impl Router {
             loop {
                 tokio::time::sleep(PROBE_INTERVAL).await;
                 let is_stable =
-                    |host: &Arc<Host>| host.health().answers && host.health().last_failure.elapsed() >= delay;
+                    |host: &Arc<Host>| host.health().responsive && host.health().last_failure.elapsed() >= delay;
                 let switched = self.current.lock().1;
                 if switched.elapsed() >= delay && self.hosts_of(Site::Primary).any(is_stable) {
                     self.fail_back("the primary has been healthy for --failback-after-ms");
@@ -218,8 +225,8 @@ impl Router {
     }
 }
 
-fn parse_site(servers: &str) -> Result<Config, String> {
-    let config = Config::parse(servers).map_err(|error| match &error.fields().hint {
+fn parse_site(servers: &str) -> Result<ClientConfig, String> {
+    let config = ClientConfig::parse(servers).map_err(|error| match &error.fields().hint {
         Some(hint) => format!("{error}. {hint}"),
         None => error.to_string(),
     })?;

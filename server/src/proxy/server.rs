@@ -16,17 +16,17 @@ use tokio::time::Instant;
 use tokio_postgres::config::SslMode;
 use tokio_postgres::tls::{MakeTlsConnect, TlsConnect};
 
-use super::action::Prepared;
+use super::action::PreparedStatement;
 use super::host::Host;
 use super::login::Login;
 use super::message::{Message, MessageReader, reply, request};
 use super::state::{SessionState, quote_name};
-use crate::client::Fault;
+use crate::client::ClientError;
 use crate::wire::charset::Charset;
 use crate::wire::output::Output;
 
 /// How long a server that answers probes may take for a login.
-const LOGIN_MAX: Duration = Duration::from_secs(30);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// The longest reply; PostgreSQL has the same limit.
 const REPLY_BYTES_MAX: usize = 1 << 30;
 
@@ -42,14 +42,14 @@ trait Stream: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Stream for T {}
 
 /// The proxy's connection to a server, on behalf of one client session.
-pub(super) struct Server {
+pub(super) struct ServerConnection {
     reader: MessageReader<ReadHalf<Box<dyn Stream>>>,
     output: Output<WriteHalf<Box<dyn Stream>>>,
     /// Whether a flush is needed. TLS may still hold bytes when the output buffer is empty.
     unflushed: bool,
     /// The time at which the last bytes arrived.
-    heard: Instant,
-    backend: Backend,
+    last_received: Instant,
+    backend: BackendKey,
     /// The values of ParameterStatus.
     pub(super) parameters: BTreeMap<String, String>,
     /// The names of the prepared statements that could not be restored, and the reasons.
@@ -58,37 +58,37 @@ pub(super) struct Server {
 
 /// Identifies a session on a server, for cancel requests.
 #[derive(Clone)]
-pub(super) struct Backend {
+pub(super) struct BackendKey {
     host: Arc<Host>,
     pub(super) pid: i32,
     secret: i32,
 }
 
-fn broken(reason: impl Display) -> Fault {
-    Fault::Connection(reason.to_string())
+fn connection_error(reason: impl Display) -> ClientError {
+    ClientError::Connection(reason.to_string())
 }
 
 /// Opens a connection, and encrypts it according to `sslmode`.
-async fn open_stream(host: &Host) -> Result<Box<dyn Stream>, Fault> {
-    let mut stream = host.address.connect_tcp().await.map_err(broken)?;
+async fn open_stream(host: &Host) -> Result<Box<dyn Stream>, ClientError> {
+    let mut stream = host.address.connect_tcp().await.map_err(connection_error)?;
     if host.tls.ssl_mode() == SslMode::Disable {
         return Ok(Box::new(stream));
     }
     let mut request = BytesMut::new();
     frontend::ssl_request(&mut request);
-    stream.write_all(&request).await.map_err(broken)?;
-    match stream.read_u8().await.map_err(broken)? {
+    stream.write_all(&request).await.map_err(connection_error)?;
+    match stream.read_u8().await.map_err(connection_error)? {
         b'S' => {
-            let mut connector = host.tls.connector().map_err(broken)?;
+            let mut connector = host.tls.connector().map_err(connection_error)?;
             let Ok(tls) = MakeTlsConnect::<TcpStream>::make_tls_connect(&mut connector, &host.address.host);
-            Ok(Box::new(tls.connect(stream).await.map_err(broken)?))
+            Ok(Box::new(tls.connect(stream).await.map_err(connection_error)?))
         }
         b'N' if host.tls.ssl_mode() == SslMode::Prefer => Ok(Box::new(stream)),
-        _ => Err(broken("the server does not offer TLS")),
+        _ => Err(connection_error("the server does not offer TLS")),
     }
 }
 
-impl Backend {
+impl BackendKey {
     /// Asks the server to cancel the running statement, and waits until it has read the request.
     pub(super) async fn cancel(&self) {
         let send = async {
@@ -102,105 +102,111 @@ impl Backend {
     }
 }
 
-impl Server {
+impl ServerConnection {
     /// Logs in at `host` and restores `state` there.
-    pub(super) async fn connect(host: &Arc<Host>, login: &Login, state: &SessionState) -> Result<Self, Fault> {
+    pub(super) async fn connect(host: &Arc<Host>, login: &Login, state: &SessionState) -> Result<Self, ClientError> {
         // Skip a host whose last probe timed out, instead of waiting for another timeout. The monitor notices when it
         // responds again.
         let opened = tokio::select! {
             biased;
-            () = host.until_silent() => return Err(broken(host.silence())),
-            opened = tokio::time::timeout(LOGIN_MAX, Self::log_in(host, login)) => opened,
+            () = host.until_probe_timeout() => return Err(connection_error(host.timeout_message())),
+            opened = tokio::time::timeout(LOGIN_TIMEOUT, Self::log_in(host, login)) => opened,
         };
-        let mut server =
-            match opened.map_err(|_| broken(format_args!("login timed out after {} s", LOGIN_MAX.as_secs())))? {
-                // The probe recognizes a wrong port.
-                Err(Fault::Connection(reason)) => {
-                    return Err(host.address.probe(host.timeout).await.map_or_else(broken, |()| broken(reason)));
-                }
-                other => other?,
-            };
+        let mut server = match opened
+            .map_err(|_| connection_error(format_args!("login timed out after {} s", LOGIN_TIMEOUT.as_secs())))?
+        {
+            // The probe recognizes a wrong port.
+            Err(ClientError::Connection(reason)) => {
+                return Err(host
+                    .address
+                    .probe(host.timeout)
+                    .await
+                    .map_or_else(connection_error, |()| connection_error(reason)));
+            }
+            other => other?,
+        };
         server.check_leader().await?;
         server.restore(state).await?;
         Ok(server)
     }
 
-    async fn log_in(host: &Arc<Host>, login: &Login) -> Result<Self, Fault> {
+    async fn log_in(host: &Arc<Host>, login: &Login) -> Result<Self, ClientError> {
         let (reader, writer) = tokio::io::split(open_stream(host).await?);
         let mut server = Self {
             reader: MessageReader::new(reader, BytesMut::new(), REPLY_BYTES_MAX),
             output: Output::new(writer),
             unflushed: false,
-            heard: Instant::now(),
-            backend: Backend { host: Arc::clone(host), pid: 0, secret: 0 },
+            last_received: Instant::now(),
+            backend: BackendKey { host: Arc::clone(host), pid: 0, secret: 0 },
             parameters: BTreeMap::new(),
             unrestored: Vec::new(),
         };
         let parameters = login.parameters.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-        frontend::startup_message(parameters, server.buffer()).map_err(broken)?;
+        frontend::startup_message(parameters, server.buffer()).map_err(connection_error)?;
         server.authenticate(login).await?;
-        server.until_ready().await?.map_or(Ok(server), |error| Err(Fault::Refused(error)))
+        server.until_ready().await?.map_or(Ok(server), |error| Err(ClientError::Rejected(error)))
     }
 
-    async fn authenticate(&mut self, login: &Login) -> Result<(), Fault> {
+    async fn authenticate(&mut self, login: &Login) -> Result<(), ClientError> {
         let (user, address) = (&login.user, self.host().address.clone());
-        match self.authentication().await?.0 {
+        match self.read_authentication().await?.0 {
             // The server may trust the proxy's loopback address, which must not extend to clients on other machines.
-            AUTHENTICATION_OK if !login.is_local => Err(Fault::Refused(
+            AUTHENTICATION_OK if !login.is_local => Err(ClientError::Rejected(
                 error!(InvalidAuthorizationSpecification, "user \"{user}\" has no password")
                     .with_hint("A user without a password may connect from loopback only."),
             )),
             AUTHENTICATION_OK => Ok(()),
             SASL => {
-                let password = login.server_password(&address).map_err(Fault::Refused)?;
+                let password = login.server_password(&address).map_err(ClientError::Rejected)?;
                 let mut scram = ScramSha256::new(password.as_bytes(), ChannelBinding::unsupported());
-                frontend::sasl_initial_response(SCRAM_SHA_256, scram.message(), self.buffer()).map_err(broken)?;
-                scram.update(&self.expect(SASL_CONTINUE).await?).map_err(broken)?;
-                frontend::sasl_response(scram.message(), self.buffer()).map_err(broken)?;
-                scram.finish(&self.expect(SASL_FINAL).await?).map_err(broken)?;
-                self.expect(AUTHENTICATION_OK).await.map(drop)
+                frontend::sasl_initial_response(SCRAM_SHA_256, scram.message(), self.buffer())
+                    .map_err(connection_error)?;
+                scram.update(&self.expect_authentication(SASL_CONTINUE).await?).map_err(connection_error)?;
+                frontend::sasl_response(scram.message(), self.buffer()).map_err(connection_error)?;
+                scram.finish(&self.expect_authentication(SASL_FINAL).await?).map_err(connection_error)?;
+                self.expect_authentication(AUTHENTICATION_OK).await.map(drop)
             }
-            _ => Err(broken("the server requested an authentication method other than SCRAM-SHA-256")),
+            _ => Err(connection_error("the server requested an authentication method other than SCRAM-SHA-256")),
         }
     }
 
     /// Reads an Authentication message, and returns its code and its data.
-    async fn authentication(&mut self) -> Result<(i32, Vec<u8>), Fault> {
+    async fn read_authentication(&mut self) -> Result<(i32, Vec<u8>), ClientError> {
         let message = self.receive().await?;
         match (message.kind(), message.body().split_first_chunk()) {
             (reply::AUTHENTICATION, Some((code, data))) => Ok((i32::from_be_bytes(*code), data.to_vec())),
-            (reply::ERROR, _) => Err(Fault::Refused(message.error())),
-            _ => Err(broken("unexpected message during authentication")),
+            (reply::ERROR, _) => Err(ClientError::Rejected(message.error())),
+            _ => Err(connection_error("unexpected message during authentication")),
         }
     }
 
-    async fn expect(&mut self, expected: i32) -> Result<Vec<u8>, Fault> {
-        let (code, data) = self.authentication().await?;
-        if code == expected { Ok(data) } else { Err(broken("unexpected message during authentication")) }
+    async fn expect_authentication(&mut self, expected: i32) -> Result<Vec<u8>, ClientError> {
+        let (code, data) = self.read_authentication().await?;
+        if code == expected { Ok(data) } else { Err(connection_error("unexpected message during authentication")) }
     }
 
     /// Rejects a dnode that has lost contact with its cluster. Such a dnode admits superusers to a read-only session,
     /// and warns them at their first statement.
-    async fn check_leader(&mut self) -> Result<(), Fault> {
+    async fn check_leader(&mut self) -> Result<(), ClientError> {
         if self.is_on("default_transaction_read_only") && !self.is_standby() {
-            frontend::query("", self.buffer()).map_err(broken)?;
+            frontend::query("", self.buffer()).map_err(connection_error)?;
             self.until_ready().await?;
         }
         Ok(())
     }
 
-    async fn restore(&mut self, state: &SessionState) -> Result<(), Fault> {
+    async fn restore(&mut self, state: &SessionState) -> Result<(), ClientError> {
         if state.is_fresh() {
             return Ok(());
         }
         let (statements, encoding) = state.restoring_statements();
         for statement in ["SET client_encoding = 'UTF8'"].into_iter().chain(statements.iter().map(String::as_str)) {
-            frontend::query(statement, self.buffer()).map_err(broken)?;
+            frontend::query(statement, self.buffer()).map_err(connection_error)?;
         }
         for _ in 0..=statements.len() {
             if let Some(error) = self.until_ready().await? {
                 let context = format!("The proxy was restoring the session on {}.", self.host().address);
-                return Err(Fault::Refused(error.with_detail(context)));
+                return Err(ClientError::Rejected(error.with_detail(context)));
             }
         }
         let named: Vec<_> = state.statements.iter().filter(|(name, _)| !name.is_empty()).collect();
@@ -214,7 +220,7 @@ impl Server {
         // Fall back to PREPARE, which does not resolve tables. If a table is missing here, the client gets the error
         // when it runs the statement.
         for (name, statement, error) in refused {
-            frontend::query(&prepare_statement(name, statement), self.buffer()).map_err(broken)?;
+            frontend::query(&prepare_statement(name, statement), self.buffer()).map_err(connection_error)?;
             if self.until_ready().await?.is_some() {
                 self.unrestored.push((name.clone(), error));
             }
@@ -224,30 +230,35 @@ impl Server {
 
     /// Prepares the session's unnamed statement again, and then restores `client_encoding`. The encoding is set through
     /// a named statement, because a Query message would discard the unnamed one.
-    async fn restore_unnamed(&mut self, unnamed: Option<&Arc<Prepared>>, encoding: &str) -> Result<(), Fault> {
+    async fn restore_unnamed(
+        &mut self,
+        unnamed: Option<&Arc<PreparedStatement>>,
+        encoding: &str,
+    ) -> Result<(), ClientError> {
         const NAME: &str = "marigraph proxy";
         if let Some(statement) = unnamed {
             self.send_parse("", statement)?;
             // Drivers rarely reuse the unnamed statement, so a failure is left for the server to report if they do.
             self.until_ready().await?;
         }
-        frontend::parse(NAME, encoding, [], self.buffer()).map_err(broken)?;
+        frontend::parse(NAME, encoding, [], self.buffer()).map_err(connection_error)?;
         self.send(&Message::new(request::BIND, format!("\0{NAME}\0\0\0\0\0\0\0").as_bytes()));
-        frontend::execute("", 0, self.buffer()).map_err(broken)?;
-        frontend::close(request::STATEMENT, NAME, self.buffer()).map_err(broken)?;
+        frontend::execute("", 0, self.buffer()).map_err(connection_error)?;
+        frontend::close(request::STATEMENT, NAME, self.buffer()).map_err(connection_error)?;
         frontend::sync(self.buffer());
-        self.until_ready().await?.map_or(Ok(()), |error| Err(Fault::Refused(error)))
+        self.until_ready().await?.map_or(Ok(()), |error| Err(ClientError::Rejected(error)))
     }
 
-    fn send_parse(&mut self, name: &str, statement: &Prepared) -> Result<(), Fault> {
-        frontend::parse(name, &statement.text, statement.types.iter().copied(), self.buffer()).map_err(broken)?;
+    fn send_parse(&mut self, name: &str, statement: &PreparedStatement) -> Result<(), ClientError> {
+        frontend::parse(name, &statement.text, statement.types.iter().copied(), self.buffer())
+            .map_err(connection_error)?;
         frontend::sync(self.buffer());
         Ok(())
     }
 
     /// Reads replies up to ReadyForQuery, and returns the statement's error as `Ok(Some(_))` if there was one. A fatal
     /// error returns `Err`, and so does 57P03 (cannot connect now), even as a warning.
-    async fn until_ready(&mut self) -> Result<Option<Error>, Fault> {
+    async fn until_ready(&mut self) -> Result<Option<Error>, ClientError> {
         let mut error = None;
         loop {
             let message = self.receive().await?;
@@ -256,7 +267,7 @@ impl Server {
                 reply::ERROR | reply::NOTICE
                     if message.is_fatal() || message.error().state() == SqlState::CannotConnectNow =>
                 {
-                    return Err(Fault::Refused(message.error()));
+                    return Err(ClientError::Rejected(message.error()));
                 }
                 reply::ERROR => error = Some(message.error()),
                 reply::BACKEND_KEY => {
@@ -268,11 +279,11 @@ impl Server {
         }
     }
 
-    async fn receive(&mut self) -> Result<Message, Fault> {
+    async fn receive(&mut self) -> Result<Message, ClientError> {
         loop {
-            match self.next().map_err(broken)? {
+            match self.next().map_err(connection_error)? {
                 Some(message) => return Ok(message),
-                None => self.exchange(true).await.map_err(broken)?,
+                None => self.exchange(true).await.map_err(connection_error)?,
             }
         }
     }
@@ -281,13 +292,13 @@ impl Server {
     pub(super) fn next(&mut self) -> model::Result<Option<Message>> {
         let message = self.reader.next()?;
         if let Some(status) = message.as_ref().filter(|message| message.kind() == reply::PARAMETER_STATUS) {
-            let charset = Charset::of(self.parameters.get("client_encoding").map_or("", String::as_str));
+            let charset = Charset::from_name(self.parameters.get("client_encoding").map_or("", String::as_str));
             self.parameters.extend(status.parameter(charset));
         }
         Ok(message)
     }
 
-    /// Queues a message for [`Server::exchange`].
+    /// Queues a message for [`ServerConnection::exchange`].
     pub(super) fn send(&mut self, message: &Message) {
         self.buffer().extend_from_slice(message.bytes());
     }
@@ -298,7 +309,7 @@ impl Server {
     }
 
     /// Returns the number of bytes that are queued.
-    pub(super) fn unsent(&mut self) -> usize {
+    pub(super) fn unsent_bytes(&mut self) -> usize {
         self.output.buffer().len()
     }
 
@@ -320,10 +331,10 @@ impl Server {
                 Ok(())
             }
             filled = self.reader.fill(), if read => {
-                self.heard = Instant::now();
+                self.last_received = Instant::now();
                 filled.map_err(|fault| fault.to_string())
             }
-            () = host.until_dead(self.heard), if read => Err(host.silence()),
+            () = host.until_dead(self.last_received), if read => Err(host.timeout_message()),
             else => std::future::pending().await,
         }
     }
@@ -334,7 +345,7 @@ impl Server {
     }
 
     /// Returns the identity of the session on the server, for cancel requests.
-    pub(super) fn backend(&self) -> &Backend {
+    pub(super) fn backend(&self) -> &BackendKey {
         &self.backend
     }
 
@@ -349,7 +360,7 @@ impl Server {
 }
 
 /// Returns the SQL text of a PREPARE that recreates `statement` under `name`.
-fn prepare_statement(name: &str, statement: &Prepared) -> String {
+fn prepare_statement(name: &str, statement: &PreparedStatement) -> String {
     let type_name = |oid: &u32| match PgType::from_oid(*oid).map(|of| (of.name, PgType::from_oid(of.element))) {
         Some((_, Some(element))) => format!("{}[]", element.name),
         Some((name, None)) => name.to_owned(),

@@ -3,7 +3,7 @@
 //! Replies are [held back](HeldReplies) until the client waits for them. Each direction stops reading when its receiver
 //! stops accepting data, and this backpressure bounds the memory.
 //!
-//! Start reading at [`Session::run`]; [`Session::lose_server`] decides what a failure means for the client.
+//! Start reading at [`Session::run`]; [`Session::handle_server_loss`] decides what a failure means for the client.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -21,9 +21,9 @@ use super::batch::{Batch, RequestKind, TextFormat};
 use super::cancel::CancelTarget;
 use super::login::Login;
 use super::message::{Message, MessageReader, reply, request};
-use super::server::Server;
+use super::server::ServerConnection;
 use super::state::SessionState;
-use crate::wire::FAREWELL;
+use crate::wire::CLOSE_TIMEOUT;
 use crate::wire::charset::Charset;
 use crate::wire::frame::READ_AHEAD_BYTES_MAX;
 use crate::wire::guard::shutting_down;
@@ -37,18 +37,18 @@ const RETAINED_BYTES_MAX: usize = 1 << 20;
 /// The maximum bytes queued for the client or the server. Above it, the proxy stops reading from the sending side.
 const UNSENT_BYTES_MAX: usize = 256 << 10;
 /// The maximum number of retries of one batch. The batch itself may be what makes its servers fail.
-const REPEATS_MAX: u32 = 3;
+const RETRIES_MAX: u32 = 3;
 /// The minimum time between two attempts to move a session from a working server to a preferred one.
 const MOVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The reason why a session ends.
-enum End {
+enum SessionEnd {
     /// The client has disconnected, or has already been sent the fatal error.
     Closed,
     Fatal(Error),
 }
 
-impl From<Error> for End {
+impl From<Error> for SessionEnd {
     fn from(error: Error) -> Self {
         Self::Fatal(error)
     }
@@ -82,12 +82,12 @@ pub(super) struct Session {
     batch: Batch,
     held: HeldReplies,
     /// The number of times that the current batch has been retried.
-    repeats: u32,
+    retries: u32,
     /// The current server. `None` from a failure until the next request that needs a server. A transaction block
     /// without a server is lost.
-    server: Option<Server>,
+    server: Option<ServerConnection>,
     /// Whether the server has reported an error that suggests that it is partitioned from its cluster.
-    suspect: bool,
+    maybe_partitioned: bool,
     /// The time before which the session does not try to leave a server that works.
     next_move: Instant,
     /// A description of the last server failure, sent to the client in the DETAIL field of errors.
@@ -103,7 +103,7 @@ impl Session {
         login: Login,
         input: MessageReader<OwnedReadHalf>,
         output: Output<OwnedWriteHalf>,
-        server: Server,
+        server: ServerConnection,
     ) -> Self {
         let mut session = Self {
             cancel: proxy.cancels.register(server.backend()),
@@ -116,17 +116,17 @@ impl Session {
             state: SessionState::new(),
             batch: Batch::default(),
             held: HeldReplies::default(),
-            repeats: 0,
+            retries: 0,
             server: None,
-            suspect: false,
+            maybe_partitioned: false,
             next_move: Instant::now(),
             failure: String::new(),
             loss_reported: false,
         };
-        session.adopt(server);
+        session.attach_server(server);
         let (pid, secret) = session.cancel.key;
         session.output.put(&BackendKeyData::new(pid, SecretKey::I32(secret)));
-        session.ready();
+        session.send_ready();
         session
     }
 
@@ -138,21 +138,21 @@ impl Session {
             }
         };
         self.server = None;
-        if let End::Fatal(error) = end {
-            self.output.fatal(&error);
+        if let SessionEnd::Fatal(error) = end {
+            self.output.put_fatal(&error);
         }
-        let _ = tokio::time::timeout(FAREWELL, self.output.flush()).await;
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.output.flush()).await;
     }
 
     /// Handles all complete messages, and then waits until a socket is ready.
-    async fn step(&mut self) -> Result<(), End> {
+    async fn step(&mut self) -> Result<(), SessionEnd> {
         self.handle_replies().await?;
         // All at once: the server treats an Execute differently if its Sync has not arrived yet.
         while let Some(message) = self.next_request()? {
             self.handle_request(message).await?;
         }
         if self.batch.is_awaited() {
-            self.release();
+            self.release_replies();
             // A reply may have allowed the next request.
             if self.queue.front().is_some_and(|message| self.accepts(message)) {
                 return Ok(());
@@ -161,7 +161,7 @@ impl Session {
         let unsent = self.output.buffer().len();
         let read_server = unsent < UNSENT_BYTES_MAX;
         let read_client = read_server
-            && self.server.as_mut().is_none_or(|server| server.unsent() < UNSENT_BYTES_MAX)
+            && self.server.as_mut().is_none_or(|server| server.unsent_bytes() < UNSENT_BYTES_MAX)
             && (self.queue.is_empty() || self.input.buffered() < READ_AHEAD_BYTES_MAX);
         let is_idle = unsent == 0 && !self.batch.started && !self.state.in_block();
         let (server, mut stopping) = (&mut self.server, self.proxy.stopping.subscribe());
@@ -173,19 +173,19 @@ impl Session {
         };
         let exchanged = tokio::select! {
             biased;
-            sent = self.output.flush(), if unsent > 0 => return sent.map_err(|_| End::Closed),
+            sent = self.output.flush(), if unsent > 0 => return sent.map_err(|_| SessionEnd::Closed),
             exchanged = exchange => exchanged,
             _ = stopping.wait_for(|stopping| *stopping), if is_idle => return Err(shutting_down().into()),
-            read = self.input.fill(), if read_client => return read.map_err(|_| End::Closed),
+            read = self.input.fill(), if read_client => return read.map_err(|_| SessionEnd::Closed),
         };
         if let Err(reason) = exchanged {
-            self.lose_server(&reason);
+            self.handle_server_loss(&reason);
         }
         Ok(())
     }
 
     /// Returns the client's next message, or `None` if it is incomplete or cannot be handled yet.
-    fn next_request(&mut self) -> Result<Option<Message>, End> {
+    fn next_request(&mut self) -> Result<Option<Message>, SessionEnd> {
         if self.queue.is_empty() {
             self.queue.extend(self.input.next()?);
         }
@@ -203,9 +203,9 @@ impl Session {
         }
     }
 
-    async fn handle_request(&mut self, message: Message) -> Result<(), End> {
+    async fn handle_request(&mut self, message: Message) -> Result<(), SessionEnd> {
         match message.kind() {
-            request::TERMINATE => return Err(End::Closed),
+            request::TERMINATE => return Err(SessionEnd::Closed),
             // The server ignores these during a COPY, unless the COPY has just failed. The proxy could not know which.
             request::SYNC | request::FLUSH if self.batch.copying => {}
             kind if self.batch.copying => {
@@ -215,7 +215,7 @@ impl Session {
             // These are the rest of a COPY that has failed.
             request::COPY_DATA | request::COPY_DONE | request::COPY_FAIL => {}
             request::FLUSH => {
-                self.batch.flush();
+                self.batch.record_flush();
                 self.send(&message);
             }
             kind if self.batch.skipping && !matches!(kind, request::SYNC | request::QUERY) => {}
@@ -245,42 +245,42 @@ impl Session {
 
     /// Moves the session to a preferred server before a new batch, if one is available and no session state is lost.
     async fn start_batch(&mut self) {
-        if self.repeats == 0 {
+        if self.retries == 0 {
             self.cancel.clear();
         }
         let Some(server) = self.server.as_ref().filter(|_| self.state.is_movable()) else { return };
-        if self.suspect {
+        if self.maybe_partitioned {
             self.server = None;
         } else if self.proxy.router.prefers_other_than(server) && Instant::now() >= self.next_move {
             if let Ok(server) = self.proxy.router.try_sites(&self.login, &self.state, false).await {
-                self.adopt(server);
+                self.attach_server(server);
             }
             self.next_move = Instant::now() + MOVE_INTERVAL;
         }
     }
 
     /// Connects to a server for the pending request. If that fails, sends the client an error and returns false.
-    async fn reconnect(&mut self) -> Result<bool, End> {
+    async fn reconnect(&mut self) -> Result<bool, SessionEnd> {
         let connected = tokio::select! {
             biased;
             () = self.cancel.until_requested() => Err(error!(QueryCanceled, "canceling statement due to user request")),
             connected = self.proxy.router.connect(&self.login, &self.state) => connected,
-            () = self.input.until_closed(READ_AHEAD_BYTES_MAX) => return Err(End::Closed),
+            () = self.input.until_closed(READ_AHEAD_BYTES_MAX) => return Err(SessionEnd::Closed),
         };
         match connected {
-            Ok(server) => self.adopt(server),
+            Ok(server) => self.attach_server(server),
             Err(error) => self.reject(&error),
         }
         Ok(self.server.is_some())
     }
 
     /// Makes `server` the session's server, and notifies the client of changed parameters and lost session state.
-    fn adopt(&mut self, mut server: Server) {
+    fn attach_server(&mut self, mut server: ServerConnection) {
         tracing::debug!(user = self.login.user, server = %server.host().address, "connected");
         for (name, value) in &server.parameters {
             if self.parameters.get(name) != Some(value) {
                 self.record_parameter(name.clone(), value.clone());
-                self.output.parameters(vec![(name.clone(), value.clone())]);
+                self.output.put_parameters(vec![(name.clone(), value.clone())]);
             }
         }
         let mut losses = self.state.take_losses();
@@ -289,14 +289,14 @@ impl Session {
             losses.push(format!("prepared statement \"{name}\" could not be restored: {error}"));
         }
         let warning = |message| Notice { severity: "WARNING", code: "01000", message };
-        self.output.notices(losses.into_iter().map(warning).collect());
+        self.output.put_notices(losses.into_iter().map(warning).collect());
         self.cancel.move_to(server.backend());
-        (self.server, self.suspect) = (Some(server), false);
+        (self.server, self.maybe_partitioned) = (Some(server), false);
     }
 
     /// Answers the pending request if it needs no server, or belongs to a lost transaction. Returns whether it did.
     fn answer_without_server(&mut self) -> bool {
-        let Some(request) = self.batch.running() else { return true };
+        let Some(request) = self.batch.current_request() else { return true };
         let action = request.kind.action();
         let is_single = !matches!(&request.kind, RequestKind::Query(actions) if actions.len() > 1);
         let is_rollback = action == Some(&Action::Rollback { chain: false });
@@ -321,7 +321,8 @@ impl Session {
             _ => {
                 let is_end =
                     matches!(action, Some(Action::Commit { .. } | Action::Rollback { .. } | Action::RollbackTo(_)));
-                let error = if self.loss_reported && !is_end { aborted() } else { transaction_lost(&self.failure) };
+                let error =
+                    if self.loss_reported && !is_end { transaction_aborted() } else { transaction_lost(&self.failure) };
                 self.loss_reported = true;
                 self.reject(&error);
                 return true;
@@ -331,12 +332,12 @@ impl Session {
             self.deliver(&Message::new(*kind, body.as_bytes()));
         }
         if self.batch.closed {
-            self.ready();
+            self.send_ready();
         }
         true
     }
 
-    async fn handle_replies(&mut self) -> Result<(), End> {
+    async fn handle_replies(&mut self) -> Result<(), SessionEnd> {
         while let Some(server) = &mut self.server {
             let Some(message) = server.next()? else { break };
             if message.is_fatal() {
@@ -344,9 +345,9 @@ impl Session {
             }
             let state = (message.kind() == reply::ERROR).then(|| message.error().state());
             if matches!(state, Some(SqlState::CannotConnectNow | SqlState::StatementCompletionUnknown)) {
-                self.suspect = self.proxy.router.hosts().len() > 1;
-                if self.suspect && self.repeats == 0 && self.batch.is_repeatable() && self.state.is_movable() {
-                    self.lose_server(&message.error().to_string());
+                self.maybe_partitioned = self.proxy.router.hosts().len() > 1;
+                if self.maybe_partitioned && self.retries == 0 && self.batch.is_retryable() && self.state.is_movable() {
+                    self.handle_server_loss(&message.error().to_string());
                     break;
                 }
             }
@@ -356,34 +357,34 @@ impl Session {
     }
 
     /// Fails over if the server is stopping. Any other fatal error is meant for this session, and ends it.
-    async fn handle_fatal(&mut self, message: &Message) -> Result<(), End> {
+    async fn handle_fatal(&mut self, message: &Message) -> Result<(), SessionEnd> {
         let error = message.error();
         // pg_terminate_backend sends the same error as a stopping server, but that one has closed its port before.
         if let (Some(server), SqlState::AdminShutdown | SqlState::CannotConnectNow) = (&self.server, error.state())
             && server.host().address.probe(server.host().timeout).await.is_err()
         {
-            self.lose_server("the server is stopping");
+            self.handle_server_loss("the server is stopping");
             return Ok(());
         }
-        self.release();
+        self.release_replies();
         self.output.buffer().extend_from_slice(message.bytes());
-        Err(End::Closed)
+        Err(SessionEnd::Closed)
     }
 
     fn hold_or_deliver(&mut self, message: Message) {
         if self.batch.is_awaited() || matches!(message.kind(), reply::READY | reply::ERROR | reply::COPY_IN) {
-            self.release();
+            self.release_replies();
             return self.deliver(&message);
         }
         let is_full = self.held.reply_bytes >= HELD_BYTES_MAX || self.held.request_bytes >= RETAINED_BYTES_MAX;
-        if is_full || !self.batch.is_repeatable() {
-            self.release();
+        if is_full || !self.batch.is_retryable() {
+            self.release_replies();
         }
         self.held.reply_bytes += message.bytes().len();
         self.held.replies.push(message);
     }
 
-    fn release(&mut self) {
+    fn release_replies(&mut self) {
         for message in std::mem::take(&mut self.held).replies {
             self.deliver(&message);
         }
@@ -396,7 +397,7 @@ impl Session {
             reply::PARAMETER_STATUS => {
                 message.parameter(charset).into_iter().for_each(|(name, value)| self.record_parameter(name, value));
             }
-            reply::READY => self.repeats = 0,
+            reply::READY => self.retries = 0,
             _ => {}
         }
         self.batch.record(message, &mut self.state, charset);
@@ -405,7 +406,7 @@ impl Session {
 
     fn record_parameter(&mut self, name: String, value: String) {
         if name == "client_encoding" {
-            self.output.charset = Charset::of(&value);
+            self.output.charset = Charset::from_name(&value);
         }
         self.parameters.insert(name, value);
     }
@@ -419,14 +420,14 @@ impl Session {
     ///
     /// A transaction block is lost in both cases. If its batch is retried, [`Session::answer_without_server`] reports
     /// the loss.
-    fn lose_server(&mut self, reason: &str) {
+    fn handle_server_loss(&mut self, reason: &str) {
         let Some(server) = self.server.take() else { return };
         tracing::info!(user = self.login.user, server = %server.host().address, reason, "a session lost the connection to its server");
         self.failure = format!("The connection to {} failed: {reason}.", server.host().address);
         (self.held, self.loss_reported) = (HeldReplies::default(), false);
-        if self.batch.is_repeatable() && self.repeats < REPEATS_MAX {
+        if self.batch.is_retryable() && self.retries < RETRIES_MAX {
             self.state.abort(self.state.in_block());
-            self.repeats += u32::from(self.batch.started);
+            self.retries += u32::from(self.batch.started);
             for message in self.batch.rewind(&self.state).into_iter().rev() {
                 self.queue.push_front(message);
             }
@@ -437,7 +438,7 @@ impl Session {
         if self.batch.skipping {
             // The client has already received an error for this batch.
             if self.batch.closed {
-                self.ready();
+                self.send_ready();
             }
             return;
         }
@@ -454,23 +455,23 @@ impl Session {
 
     /// Answers the pending request with an error, as a server would. If none is pending, the next one gets the error.
     fn reject(&mut self, error: &Error) {
-        if self.batch.running().is_none() {
+        if self.batch.current_request().is_none() {
             self.batch.deferred_error = Some(error.clone());
             return;
         }
-        self.output.error(error);
+        self.output.put_error(error);
         self.batch.record_error(&mut self.state);
         if self.batch.closed {
-            self.ready();
+            self.send_ready();
         }
     }
 
     /// Ends the batch by sending the client a ReadyForQuery from the proxy itself, for use when no server is connected.
-    fn ready(&mut self) {
+    fn send_ready(&mut self) {
         let status = self.state.status();
-        self.output.ready(status);
+        self.output.put_ready(status);
         self.batch.finish(status, &mut self.state);
-        self.repeats = 0;
+        self.retries = 0;
     }
 }
 
@@ -501,6 +502,6 @@ fn read_interrupted(failure: &str) -> Error {
         .with_hint("Retry the statement on this connection.")
 }
 
-fn aborted() -> Error {
+fn transaction_aborted() -> Error {
     error!(InFailedSqlTransaction, "current transaction is aborted, commands ignored until end of transaction block")
 }

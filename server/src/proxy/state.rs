@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use sql::session::TransactionStatus;
-use syntax::calls::{Argument, SetConfig};
+use syntax::side_effects::{Argument, SetConfig};
 
-use super::action::{Action, Prepared, Setting};
+use super::action::{Action, PreparedStatement, Setting};
 
 /// The state of a session that its client has observed, which a failover must restore.
 pub(super) struct SessionState {
@@ -24,7 +24,7 @@ pub(super) struct SessionState {
     /// The settings at each savepoint, oldest first.
     savepoints: Vec<(String, Settings)>,
     /// The prepared statements by name. The unnamed statement has the empty name.
-    pub(super) statements: BTreeMap<String, Arc<Prepared>>,
+    pub(super) statements: BTreeMap<String, Arc<PreparedStatement>>,
     /// The cursors WITH HOLD, which a failover loses.
     held_cursors: BTreeSet<String>,
 }
@@ -76,15 +76,15 @@ impl SessionState {
     }
 
     /// Records that a statement has succeeded.
-    pub(super) fn complete(&mut self, action: Action) {
+    pub(super) fn record_success(&mut self, action: Action) {
         match action {
             Action::Begin => self.status = TransactionStatus::InBlock,
             Action::Commit { chain } => self.end_transaction(self.status != TransactionStatus::Failed, chain),
             Action::Rollback { chain } => self.end_transaction(false, chain),
             Action::Savepoint(name) => self.savepoints.push((name, self.settings.clone())),
-            Action::Release(name) => self.savepoints.truncate(self.savepoint(&name).unwrap_or(usize::MAX)),
+            Action::Release(name) => self.savepoints.truncate(self.find_savepoint(&name).unwrap_or(usize::MAX)),
             Action::RollbackTo(name) => {
-                if let Some(at) = self.savepoint(&name) {
+                if let Some(at) = self.find_savepoint(&name) {
                     self.savepoints.truncate(at + 1);
                     self.settings = self.savepoints[at].1.clone();
                 }
@@ -95,7 +95,7 @@ impl SessionState {
             Action::ResetAll => (self.settings, self.database) = Default::default(),
             Action::DiscardAll => {
                 for action in [Action::ResetAll, Action::Deallocate(None), Action::CloseCursor(None)] {
-                    self.complete(action);
+                    self.record_success(action);
                 }
             }
             Action::Use(database) => self.database = Some(database),
@@ -116,7 +116,7 @@ impl SessionState {
 
     /// Records the values that calls of `set_config` have returned in a row.
     pub(super) fn record_row(&mut self, calls: &[SetConfig], row: &[Option<String>]) {
-        for call in calls.iter().filter(|call| truth(&call.is_local) == Some(false)) {
+        for call in calls.iter().filter(|call| parse_bool(&call.is_local) == Some(false)) {
             if let (Argument::Literal(name), Some(Some(value))) = (&call.name, call.column.and_then(|at| row.get(at))) {
                 let (name, values) = (name.to_ascii_lowercase(), Some(vec![value.clone()]));
                 self.settings.set(Setting { name, values, joined: true });
@@ -124,8 +124,9 @@ impl SessionState {
         }
     }
 
-    /// Records an error. A transaction block fails and stays open, unless `ends_block`; any other transaction is rolled back.
-    pub(super) fn fail(&mut self, ends_block: bool) {
+    /// Records an error. A transaction block fails and stays open, unless `ends_block`; any other transaction is rolled
+    /// back.
+    pub(super) fn record_error(&mut self, ends_block: bool) {
         if self.in_block() && !ends_block {
             self.status = TransactionStatus::Failed;
         } else {
@@ -134,7 +135,7 @@ impl SessionState {
     }
 
     /// Records ReadyForQuery, which commits an implicit transaction.
-    pub(super) fn ready(&mut self, status: TransactionStatus) {
+    pub(super) fn record_ready(&mut self, status: TransactionStatus) {
         if status == TransactionStatus::Idle {
             self.end_transaction(self.status != TransactionStatus::Failed, false);
         }
@@ -159,7 +160,7 @@ impl SessionState {
         self.status = if chain { TransactionStatus::InBlock } else { TransactionStatus::Idle };
     }
 
-    fn savepoint(&self, name: &str) -> Option<usize> {
+    fn find_savepoint(&self, name: &str) -> Option<usize> {
         self.savepoints.iter().rposition(|(own, _)| own == name)
     }
 
@@ -212,7 +213,7 @@ impl SessionState {
 
 /// Returns whether a call may have changed the session in a way that [`SessionState::record_row`] cannot follow.
 fn is_untracked(call: &SetConfig) -> bool {
-    match truth(&call.is_local) {
+    match parse_bool(&call.is_local) {
         Some(true) => false,
         Some(false) => call.column.is_none() || !matches!(call.name, Argument::Literal(_)),
         None => true,
@@ -220,7 +221,7 @@ fn is_untracked(call: &SetConfig) -> bool {
 }
 
 /// Reads a boolean argument in text or binary format.
-fn truth(argument: &Argument) -> Option<bool> {
+fn parse_bool(argument: &Argument) -> Option<bool> {
     let Argument::Literal(text) = argument else { return None };
     match text.to_ascii_lowercase().as_str() {
         "t" | "true" | "on" | "1" | "\u{1}" => Some(true),

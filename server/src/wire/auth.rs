@@ -13,42 +13,42 @@ use pgwire::api::auth::sasl::scram::{
 };
 use pgwire::messages::startup::{Authentication, PasswordMessageFamily};
 
-use super::encryption::Caller;
+use super::encryption::PendingClient;
 
 const MECHANISM: &str = "SCRAM-SHA-256";
 /// The mechanism with channel binding to the server's certificate, which prevents man-in-the-middle attacks.
-const BOUND_MECHANISM: &str = "SCRAM-SHA-256-PLUS";
+const CHANNEL_BINDING_MECHANISM: &str = "SCRAM-SHA-256-PLUS";
 
 /// A random key for deriving the salts of unknown users. It is generated once, because a salt must not change between
 /// attempts.
-static UNKNOWN: LazyLock<[u8; 32]> = LazyLock::new(rand::random);
+static MOCK_SALT_KEY: LazyLock<[u8; 32]> = LazyLock::new(rand::random);
 
 /// The authentication that one login requires.
-pub(crate) enum Login {
+pub(crate) enum AuthMethod {
     /// No password is required.
     Trusted,
     /// A SCRAM exchange that has not started yet.
-    Scram(Box<Exchange>),
+    Scram(Box<ScramExchange>),
 }
 
 /// The server's state in a SCRAM exchange.
-pub(crate) struct Exchange {
+pub(crate) struct ScramExchange {
     user: String,
     server: ScramServerAuth,
     /// Whether channel binding is available.
-    bound: bool,
+    channel_binding: bool,
     secret: Option<ScramSecret>,
-    waiting: Option<ScramServerAuthWaitingForClientFinal>,
-    known: bool,
+    awaiting_final: Option<ScramServerAuthWaitingForClientFinal>,
+    user_exists: bool,
 }
 
-impl Login {
+impl AuthMethod {
     /// Chooses the authentication for a client that claims to be the user `name`.
     ///
     /// # Errors
     ///
     /// `InvalidAuthorizationSpecification` if the user has no password and does not connect from loopback.
-    pub(crate) fn begin(name: &str, user: Option<&User>, caller: &Caller) -> Result<Self> {
+    pub(crate) fn choose(name: &str, user: Option<&User>, caller: &PendingClient) -> Result<Self> {
         let verifier = match user {
             Some(User { password: Some(verifier), .. }) => Some(verifier.clone()),
             Some(_) if caller.address.ip().to_canonical().is_loopback() => return Ok(Self::Trusted),
@@ -61,27 +61,27 @@ impl Login {
             None => None,
         };
         let known = verifier.is_some();
-        let verifier = verifier.unwrap_or_else(|| unknown(name));
+        let verifier = verifier.unwrap_or_else(|| mock_verifier(name));
         let mut server = ScramServerAuth::new();
         server.set_iterations(verifier.iterations as usize);
         // Some kinds of certificates have no standard channel binding.
-        let bound = caller.shown.as_ref().is_some_and(|shown| server.configure_certificate(shown).is_ok());
-        Ok(Self::Scram(Box::new(Exchange {
+        let bound = caller.server_chain.as_ref().is_some_and(|shown| server.configure_certificate(shown).is_ok());
+        Ok(Self::Scram(Box::new(ScramExchange {
             user: name.to_owned(),
             server,
-            bound,
+            channel_binding: bound,
             secret: Some(ScramSecret::SaltedPassword {
                 salt: verifier.salt,
                 salted_password: verifier.salted_password,
             }),
-            waiting: None,
-            known,
+            awaiting_final: None,
+            user_exists: known,
         })))
     }
 }
 
 /// Derives the SCRAM verifier to store for a password, with a random salt. Rejects an empty password.
-pub(crate) fn verifier(password: &str) -> Result<ScramVerifier> {
+pub(crate) fn derive_verifier(password: &str) -> Result<ScramVerifier> {
     if password.is_empty() {
         fail!(InvalidParameterValue, "a password must not be empty");
     }
@@ -91,8 +91,8 @@ pub(crate) fn verifier(password: &str) -> Result<ScramVerifier> {
 }
 
 /// Returns a verifier for an unknown user, which no password matches.
-fn unknown(name: &str) -> ScramVerifier {
-    let key: String = UNKNOWN.iter().map(|byte| format!("{byte:02x}")).collect();
+fn mock_verifier(name: &str) -> ScramVerifier {
+    let key: String = MOCK_SALT_KEY.iter().map(|byte| format!("{byte:02x}")).collect();
     let salt = gen_salted_password(name, key.as_bytes(), 1);
     ScramVerifier {
         iterations: SCRAM_ITERATIONS as u32,
@@ -101,17 +101,17 @@ fn unknown(name: &str) -> ScramVerifier {
     }
 }
 
-impl Exchange {
+impl ScramExchange {
     /// Returns the message that lists the supported SASL mechanisms.
-    pub(crate) fn offer(&self) -> Authentication {
+    pub(crate) fn offer_mechanisms(&self) -> Authentication {
         Authentication::SASL(self.mechanisms().map(str::to_owned).collect())
     }
 
     fn mechanisms(&self) -> impl Iterator<Item = &'static str> {
-        self.bound.then_some(BOUND_MECHANISM).into_iter().chain([MECHANISM])
+        self.channel_binding.then_some(CHANNEL_BINDING_MECHANISM).into_iter().chain([MECHANISM])
     }
 
-    fn failed(&self) -> model::Error {
+    fn password_error(&self) -> model::Error {
         wrong_password(&self.user)
     }
 
@@ -125,21 +125,23 @@ impl Exchange {
             fail!(ProtocolViolation, "expected SASL response");
         };
         let body = body.freeze();
-        if let Some(waiting) = &self.waiting {
+        if let Some(waiting) = &self.awaiting_final {
             let answer = waiting.on_client_final_message(&body).map_err(|fault| match fault {
-                pgwire::error::PgWireError::InvalidPassword(_) => self.failed(),
-                other => malformed(&other),
+                pgwire::error::PgWireError::InvalidPassword(_) => self.password_error(),
+                other => malformed_message(&other),
             })?;
-            if !self.known {
-                return Err(self.failed());
+            if !self.user_exists {
+                return Err(self.password_error());
             }
             return Ok((Authentication::SASLFinal(Bytes::from(answer)), true));
         }
         let first = self.initial_response(&body)?;
-        let secret = self.secret.take().ok_or_else(|| self.failed())?;
-        let (answer, waiting) =
-            self.server.on_client_first_message_with_secret(&first, secret).map_err(|fault| malformed(&fault))?;
-        self.waiting = Some(waiting);
+        let secret = self.secret.take().ok_or_else(|| self.password_error())?;
+        let (answer, waiting) = self
+            .server
+            .on_client_first_message_with_secret(&first, secret)
+            .map_err(|fault| malformed_message(&fault))?;
+        self.awaiting_final = Some(waiting);
         Ok((Authentication::SASLContinue(Bytes::from(answer)), false))
     }
 
@@ -164,6 +166,6 @@ pub(crate) fn wrong_password(user: &str) -> model::Error {
     error!(InvalidPassword, "password authentication failed for user \"{user}\"")
 }
 
-fn malformed(fault: &pgwire::error::PgWireError) -> model::Error {
+fn malformed_message(fault: &pgwire::error::PgWireError) -> model::Error {
     error!(ProtocolViolation, "malformed SCRAM message").with_detail(fault.to_string())
 }

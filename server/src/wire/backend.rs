@@ -12,7 +12,7 @@ use model::catalog::User;
 use model::{Result, fail};
 use sql::catalogs::session_objects::CursorInfo;
 use sql::copy::CopyIn;
-use sql::session::{Kept, Login, Notice, Outcome, Parameter, Rows, TransactionStatus};
+use sql::session::{Login, NamedStatement, Notice, Outcome, Parameter, Rows, TransactionStatus};
 use syntax::pgtype::{OutputColumn, PgType};
 use syntax::pgvalue::ValueSettings;
 
@@ -27,17 +27,17 @@ pub(crate) trait Backend: Send + Sync + 'static {
     fn user(&self, name: &str) -> Option<User>;
 
     /// Reserves memory for a message. The reservation lasts until the returned value is dropped.
-    fn room(&self, _bytes: usize) -> Result<Box<dyn Send>> {
+    fn reserve_memory(&self, _bytes: usize) -> Result<Box<dyn Send>> {
         Ok(Box::new(()))
     }
 
     /// Opens a session for an authenticated user.
-    fn open(&self, login: Login) -> BoxFuture<'_, Result<Self::Session>>;
+    fn open_session(&self, login: Login) -> BoxFuture<'_, Result<Self::Session>>;
 }
 
 /// The parameter types and the result columns of a prepared statement.
 #[derive(Clone, Debug)]
-pub(crate) struct Shape {
+pub(crate) struct StatementDescription {
     /// The types of the parameters.
     pub(crate) parameters: Vec<PgType>,
     /// The result columns, or `None` if the statement returns no rows.
@@ -61,11 +61,11 @@ pub(crate) trait WireSession: Send {
     }
     /// Looks up a single-statement text in the plan cache, ignoring its literals. Returns `None` if the text must be
     /// parsed.
-    fn recall(&mut self, _text: &str) -> Option<Self::Parsed> {
+    fn find_cached(&mut self, _text: &str) -> Option<Self::Parsed> {
         None
     }
     /// Performs the work that was deferred until the client had its response.
-    fn rest(&mut self) -> BoxFuture<'_, ()> {
+    fn run_deferred(&mut self) -> BoxFuture<'_, ()> {
         Box::pin(async move {})
     }
     /// Prepares a statement and resolves its parameter types. `types` are the OIDs that the client specified, with 0
@@ -89,7 +89,7 @@ pub(crate) trait WireSession: Send {
         })
     }
     /// Returns the parameter types and the result columns of a prepared statement.
-    fn shape(&self, prepared: &Self::Prepared) -> Shape;
+    fn describe(&self, prepared: &Self::Prepared) -> StatementDescription;
     /// Executes a prepared statement.
     fn execute<'a>(
         &'a mut self,
@@ -98,7 +98,7 @@ pub(crate) trait WireSession: Send {
     ) -> BoxFuture<'a, Result<Outcome>>;
     /// Executes a prepared statement synchronously, if that is fast and needs no waiting. Returns `None` if it did not
     /// run.
-    fn execute_at_once(&mut self, _prepared: &Self::Prepared, _parameters: &[Parameter]) -> Option<Result<Outcome>> {
+    fn try_execute_sync(&mut self, _prepared: &Self::Prepared, _parameters: &[Parameter]) -> Option<Result<Outcome>> {
         None
     }
     /// Prepares a statement without parameters and runs it.
@@ -134,7 +134,7 @@ pub(crate) trait WireSession: Send {
     /// Returns how long the client may be idle in the current transaction status.
     fn idle_timeout(&self) -> Option<Duration>;
     /// Returns all parameters that are reported to the client at the start of the session.
-    fn reported(&self) -> Vec<(String, String)>;
+    fn reported_parameters(&self) -> Vec<(String, String)>;
     /// Returns the reported parameters that changed since the last call.
     fn take_parameter_changes(&mut self) -> Vec<(String, String)>;
     /// Returns the notices that were raised since the last call.
@@ -142,11 +142,11 @@ pub(crate) trait WireSession: Send {
 
     /// Stores a named statement in the same namespace as PREPARE. Returns a serial number that distinguishes it from
     /// other statements that have had this name.
-    fn keep(&mut self, name: &str, text: &str, types: &[u32], parameters: &[PgType]) -> Result<u64>;
-    /// Returns a named statement, unless DEALLOCATE or [`WireSession::forget`] has removed it.
-    fn kept(&self, name: &str) -> Option<&Kept>;
+    fn store_statement(&mut self, name: &str, text: &str, types: &[u32], parameters: &[PgType]) -> Result<u64>;
+    /// Returns a named statement, unless DEALLOCATE or [`WireSession::remove_statement`] has removed it.
+    fn stored_statement(&self, name: &str) -> Option<&NamedStatement>;
     /// Removes a named statement.
-    fn forget(&mut self, name: &str);
+    fn remove_statement(&mut self, name: &str);
 
     /// Returns the columns of the SQL cursor with this name, and whether it is BINARY. Such a cursor is also a portal.
     fn cursor(&self, name: &str) -> Option<(Arc<[OutputColumn]>, bool)>;
@@ -155,13 +155,13 @@ pub(crate) trait WireSession: Send {
     /// Closes the named cursor, if it exists.
     fn close_portal(&mut self, name: &str);
     /// Returns the cursor that a FETCH, MOVE or CLOSE statement refers to.
-    fn names_cursor(_parsed: &Self::Parsed) -> Option<&str> {
+    fn referenced_cursor(_parsed: &Self::Parsed) -> Option<&str> {
         None
     }
     /// Turns the remaining rows of a portal into an SQL cursor with this name.
     fn open_cursor(&mut self, _name: &str, _rows: Rows, _info: Option<Arc<CursorInfo>>) {}
     /// Lists a portal in `pg_cursors` until the result is dropped.
-    fn list_portal(&self, _name: &str, _statement: &str) -> Option<Arc<CursorInfo>> {
+    fn register_portal(&self, _name: &str, _statement: &str) -> Option<Arc<CursorInfo>> {
         None
     }
 }

@@ -23,31 +23,31 @@ pub(crate) enum Charset {
 }
 
 /// The characters for the WIN1252 bytes from 0x80 on. NUL marks an undefined byte.
-const WINDOWS: [char; 32] = [
+const WIN1252_CHARS: [char; 32] = [
     '€', '\0', '‚', 'ƒ', '„', '…', '†', '‡', 'ˆ', '‰', 'Š', '‹', 'Œ', '\0', 'Ž', '\0', '\0', '‘', '’', '“', '”', '•',
     '–', '—', '˜', '™', 'š', '›', 'œ', '\0', 'ž', 'Ÿ',
 ];
 
 /// The kind of content of a value in a row, which determines how its encoding is converted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Value {
+pub(crate) enum ValueKind {
     Text,
     /// A non-text value in binary format, such as a number.
     Bytes,
     /// An array of strings in binary format.
-    Texts,
+    TextArray,
 }
 
-impl Value {
+impl ValueKind {
     /// Classifies a value by its type and format.
-    pub(crate) fn of(pg_type: PgType, binary: bool) -> Self {
+    pub(crate) fn classify(pg_type: PgType, binary: bool) -> Self {
         let is_text = |oid: u32| {
             let texts = [PgType::TEXT, PgType::VARCHAR, PgType::BPCHAR, PgType::NAME, PgType::JSON, PgType::JSONB];
             oid == PgType::UNKNOWN.oid || texts.iter().any(|of| of.oid == oid)
         };
         match pg_type {
             _ if !binary || is_text(pg_type.oid) => Self::Text,
-            array if is_text(array.element) => Self::Texts,
+            array if is_text(array.element) => Self::TextArray,
             _ => Self::Bytes,
         }
     }
@@ -55,7 +55,7 @@ impl Value {
 
 impl Charset {
     /// Returns the encoding for a value of `client_encoding`. Any other name means UTF-8.
-    pub(crate) fn of(name: &str) -> Self {
+    pub(crate) fn from_name(name: &str) -> Self {
         match name {
             "LATIN1" => Self::Latin1,
             "WIN1252" => Self::Win1252,
@@ -71,15 +71,16 @@ impl Charset {
         }
     }
 
-    fn character(self, byte: u8) -> Option<char> {
-        match byte.checked_sub(0x80).and_then(|at| WINDOWS.get(usize::from(at))) {
+    fn decode_byte(self, byte: u8) -> Option<char> {
+        match byte.checked_sub(0x80).and_then(|at| WIN1252_CHARS.get(usize::from(at))) {
             Some(own) if self == Self::Win1252 => Some(*own).filter(|own| *own != '\0'),
             _ => Some(char::from(byte)),
         }
     }
 
-    fn byte(self, character: char) -> Option<u8> {
-        let windows = || WINDOWS.iter().position(|own| *own == character && *own != '\0').map(|at| 0x80 + at as u8);
+    fn encode_char(self, character: char) -> Option<u8> {
+        let windows =
+            || WIN1252_CHARS.iter().position(|own| *own == character && *own != '\0').map(|at| 0x80 + at as u8);
         match u8::try_from(u32::from(character)) {
             Ok(0x80..=0x9f) if self == Self::Win1252 => None,
             Ok(byte) => Some(byte),
@@ -93,13 +94,13 @@ impl Charset {
     /// # Errors
     ///
     /// 22P05 for a byte that is undefined in the encoding.
-    pub(crate) fn read(self, bytes: &[u8]) -> Result<Cow<'_, [u8]>> {
+    pub(crate) fn decode(self, bytes: &[u8]) -> Result<Cow<'_, [u8]>> {
         if self == Self::Utf8 || bytes.is_ascii() {
             return Ok(Cow::Borrowed(bytes));
         }
         let mut text = String::with_capacity(bytes.len() + bytes.len() / 8);
         for byte in bytes {
-            match self.character(*byte) {
+            match self.decode_byte(*byte) {
                 Some(character) => text.push(character),
                 None => fail!(
                     UntranslatableCharacter,
@@ -113,10 +114,10 @@ impl Charset {
 
     /// Converts UTF-8 to the client's encoding and appends it. A character that the encoding lacks is replaced by
     /// `instead`, or is an error if that is `None`.
-    fn write(self, text: &[u8], instead: Option<u8>, out: &mut BytesMut) -> Result<()> {
+    fn encode(self, text: &[u8], instead: Option<u8>, out: &mut BytesMut) -> Result<()> {
         for chunk in text.utf8_chunks() {
             for character in chunk.valid().chars() {
-                let Some(byte) = self.byte(character).or(instead) else {
+                let Some(byte) = self.encode_char(character).or(instead) else {
                     let bytes: Vec<String> =
                         character.to_string().bytes().map(|byte| format!("0x{byte:02x}")).collect();
                     fail!(
@@ -139,8 +140,8 @@ impl Charset {
     /// # Errors
     ///
     /// 22P05 for a character that the encoding lacks. The text is then removed from `out`.
-    pub(crate) fn text(self, out: &mut BytesMut, at: usize) -> Result<()> {
-        self.rewrite(out, at, |text, out| self.write(text, None, out))
+    pub(crate) fn convert_text(self, out: &mut BytesMut, at: usize) -> Result<()> {
+        self.rewrite(out, at, |text, out| self.encode(text, None, out))
     }
 
     /// Converts the row in `out` from offset `at` on. It consists of the field count, and the length and value of each
@@ -148,8 +149,8 @@ impl Charset {
     ///
     /// # Errors
     ///
-    /// The same errors as [`Charset::text`].
-    pub(crate) fn fields(self, out: &mut BytesMut, at: usize, values: &[Value]) -> Result<()> {
+    /// The same errors as [`Charset::convert_text`].
+    pub(crate) fn convert_fields(self, out: &mut BytesMut, at: usize, values: &[ValueKind]) -> Result<()> {
         self.rewrite(out, at, |row, out| self.put_fields(row, values, out))
     }
 
@@ -157,12 +158,12 @@ impl Charset {
     ///
     /// # Errors
     ///
-    /// The same errors as [`Charset::text`].
-    pub(crate) fn data_rows(self, out: &mut BytesMut, at: usize, values: &[Value]) -> Result<()> {
+    /// The same errors as [`Charset::convert_text`].
+    pub(crate) fn convert_data_rows(self, out: &mut BytesMut, at: usize, values: &[ValueKind]) -> Result<()> {
         self.rewrite(out, at, |mut rows, out| {
             while rows.has_remaining() {
                 let (kind, length) = (rows.get_u8(), rows.get_u32() as usize - 4);
-                framed(kind, out, |out| self.put_fields(&rows[..length], values, out))?;
+                put_frame(kind, out, |out| self.put_fields(&rows[..length], values, out))?;
                 rows.advance(length);
             }
             Ok(())
@@ -170,16 +171,16 @@ impl Charset {
     }
 
     /// Converts the text in the message at offset `at`: column names, errors, notices, command tags and settings.
-    pub(crate) fn message(self, out: &mut BytesMut, at: usize) {
+    pub(crate) fn convert_message(self, out: &mut BytesMut, at: usize) {
         let done = self.rewrite(out, at, |message, out| {
             let (kind, body) = (message[0], &message[5..]);
-            framed(kind, out, |out| match kind {
-                b'E' | b'N' | b'S' | b'C' => self.write(body, Some(b'?'), out),
+            put_frame(kind, out, |out| match kind {
+                b'E' | b'N' | b'S' | b'C' => self.encode(body, Some(b'?'), out),
                 b'T' => {
                     out.put_slice(&body[..2]);
                     let mut rest = &body[2..];
                     while let Some(end) = memchr::memchr(0, rest) {
-                        self.write(&rest[..end], Some(b'?'), out)?;
+                        self.encode(&rest[..end], Some(b'?'), out)?;
                         // Copy the NUL, and the 18 bytes that describe the column's origin and type.
                         out.put_slice(&rest[end..end + 19]);
                         rest = &rest[end + 19..];
@@ -195,7 +196,7 @@ impl Charset {
         debug_assert!(done.is_ok(), "a conversion with a replacement character cannot fail");
     }
 
-    fn put_fields(self, mut row: &[u8], values: &[Value], out: &mut BytesMut) -> Result<()> {
+    fn put_fields(self, mut row: &[u8], values: &[ValueKind], out: &mut BytesMut) -> Result<()> {
         out.put_u16(row.get_u16());
         for value in values {
             let length = row.get_i32();
@@ -206,9 +207,9 @@ impl Charset {
             let at = out.len();
             out.put_i32(0);
             match value {
-                Value::Text => self.write(&row[..length], None, out)?,
-                Value::Bytes => out.put_slice(&row[..length]),
-                Value::Texts => return Err(no_arrays()),
+                ValueKind::Text => self.encode(&row[..length], None, out)?,
+                ValueKind::Bytes => out.put_slice(&row[..length]),
+                ValueKind::TextArray => return Err(text_arrays_unsupported()),
             }
             row.advance(length);
             let written = (out.len() - at - 4) as u32;
@@ -234,13 +235,13 @@ impl Charset {
 }
 
 /// Returns the error for text arrays in binary format, whose encoding cannot be converted.
-pub(crate) fn no_arrays() -> model::Error {
+pub(crate) fn text_arrays_unsupported() -> model::Error {
     error!(FeatureNotSupported, "text arrays in binary format require client_encoding UTF8")
         .with_hint("Use text format, or SET client_encoding = 'UTF8'.")
 }
 
 /// Appends a message of type `kind` with the output of `body`, and fills in its length.
-fn framed(kind: u8, out: &mut BytesMut, body: impl FnOnce(&mut BytesMut) -> Result<()>) -> Result<()> {
+fn put_frame(kind: u8, out: &mut BytesMut, body: impl FnOnce(&mut BytesMut) -> Result<()>) -> Result<()> {
     let at = out.len();
     out.put_u8(kind);
     out.put_u32(0);
@@ -254,16 +255,16 @@ fn framed(kind: u8, out: &mut BytesMut, body: impl FnOnce(&mut BytesMut) -> Resu
 mod tests {
     use super::*;
 
-    const OTHERS: [Charset; 2] = [Charset::Latin1, Charset::Win1252];
+    const SINGLE_BYTE_CHARSETS: [Charset; 2] = [Charset::Latin1, Charset::Win1252];
 
     #[test]
-    fn every_byte_comes_back() {
-        for charset in OTHERS {
+    fn every_byte_round_trips() {
+        for charset in SINGLE_BYTE_CHARSETS {
             for byte in 0..=u8::MAX {
-                match charset.read(&[byte]) {
+                match charset.decode(&[byte]) {
                     Ok(text) => {
                         let mut out = BytesMut::from(&text[..]);
-                        charset.text(&mut out, 0).unwrap();
+                        charset.convert_text(&mut out, 0).unwrap();
                         assert_eq!(out[..], [byte], "{charset:?}");
                     }
                     Err(error) => {
@@ -278,21 +279,21 @@ mod tests {
     }
 
     #[test]
-    fn a_character_that_is_not_there_is_an_error_and_leaves_nothing() {
+    fn unmappable_character_fails_without_output() {
         let mut out = BytesMut::from("begun 5 €".as_bytes());
-        let error = Charset::Latin1.text(&mut out, 6).unwrap_err();
+        let error = Charset::Latin1.convert_text(&mut out, 6).unwrap_err();
         assert_eq!((error.state().code(), &out[..]), ("22P05", &b"begun "[..]));
         assert_eq!(
             error.fields().message,
             "character with byte sequence 0xe2 0x82 0xac in encoding \"UTF8\" has no equivalent in encoding \"LATIN1\""
         );
         out.put_slice("5 €".as_bytes());
-        Charset::Win1252.text(&mut out, 0).unwrap();
+        Charset::Win1252.convert_text(&mut out, 0).unwrap();
         assert_eq!(out[..], *b"begun 5 \x80");
     }
 
     #[test]
-    fn rows_keep_their_frames() {
+    fn converted_rows_keep_valid_framing() {
         let row = |values: &[Option<&[u8]>]| {
             let mut body = BytesMut::new();
             body.put_u16(values.len() as u16);
@@ -305,10 +306,10 @@ mod tests {
             message.put_slice(&body);
             message
         };
-        let kinds = [Value::Text, Value::Bytes, Value::Text];
+        let kinds = [ValueKind::Text, ValueKind::Bytes, ValueKind::Text];
         let mut out = row(&[Some("für".as_bytes()), Some(&[0xc3, 0xbc]), None]);
         out.extend_from_slice(&row(&[Some(b"x"), None, Some("é".as_bytes())]));
-        Charset::Latin1.data_rows(&mut out, 0, &kinds).unwrap();
+        Charset::Latin1.convert_data_rows(&mut out, 0, &kinds).unwrap();
         let mut wanted = row(&[Some(b"f\xfcr"), Some(&[0xc3, 0xbc]), None]);
         wanted.extend_from_slice(&row(&[Some(b"x"), None, Some(b"\xe9")]));
         assert_eq!(out, wanted);

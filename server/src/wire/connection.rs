@@ -17,24 +17,24 @@ use tokio::time::Instant;
 use super::backend::WireSession;
 use super::charset::Charset;
 use super::extended::{Portal, Statement};
-use super::frame::{Gone, Input};
-use super::guard::{Guard, Phase, Stop};
+use super::frame::{Disconnected, Input};
+use super::guard::{ServerPhase, StatementGuard, WireError};
 use super::output::Output;
 use super::registry::Activity;
-use super::rows::{self, Cursor, Fetched};
+use super::rows::{self, FetchOutcome, ResultCursor};
 
 /// The bytes of output that are buffered between the statements of one Query message before they are sent.
-const ANSWER_BYTES: usize = 8 << 10;
+const STATEMENT_FLUSH_BYTES: usize = 8 << 10;
 
 /// An authenticated client connection, with its session and its protocol state.
 pub(crate) struct Connection<S: WireSession, R, W> {
     pub(super) session: S,
     pub(super) input: Input<R>,
     pub(super) output: Output<W>,
-    pub(super) guard: Guard,
+    pub(super) guard: StatementGuard,
     activity: Arc<Activity>,
     /// The counter of started statements.
-    begun: metrics::Counter,
+    statement_counter: metrics::Counter,
     /// Prepared statements by name; the unnamed one is the empty name.
     pub(super) statements: HashMap<String, Arc<Statement<S>>>,
     /// Portals by name; the unnamed one is the empty name.
@@ -44,7 +44,7 @@ pub(crate) struct Connection<S: WireSession, R, W> {
     /// Whether an error has occurred, so that messages of the extended protocol are skipped until Sync.
     pub(super) skipping: bool,
     /// The deadline of the idle timeout. Set only while nothing has been read since ReadyForQuery.
-    idle_until: Option<Instant>,
+    idle_deadline: Option<Instant>,
 }
 
 impl<S, R, W> Connection<S, R, W>
@@ -53,10 +53,16 @@ where
     R: AsyncRead + Unpin + Send,
     W: AsyncWrite + Unpin + Send,
 {
-    pub(crate) fn new(session: S, input: Input<R>, output: Output<W>, guard: Guard, activity: Arc<Activity>) -> Self {
+    pub(crate) fn new(
+        session: S,
+        input: Input<R>,
+        output: Output<W>,
+        guard: StatementGuard,
+        activity: Arc<Activity>,
+    ) -> Self {
         let mut connection = Self {
             activity,
-            begun: metrics::counter!("marigraph_pg_statements_total"),
+            statement_counter: metrics::counter!("marigraph_pg_statements_total"),
             session,
             input,
             output,
@@ -65,29 +71,29 @@ where
             portals: HashMap::new(),
             implicit: false,
             skipping: false,
-            idle_until: None,
+            idle_deadline: None,
         };
-        connection.follow_charset();
+        connection.apply_charset();
         connection
     }
 
     /// Applies the session's `client_encoding`. A change takes effect at the end of the statement that made it.
-    fn follow_charset(&mut self) {
+    fn apply_charset(&mut self) {
         let charset = self.session.charset();
         (self.input.charset, self.output.charset) = (charset, charset);
     }
 
     /// Serves the client until it leaves or the process ends.
     pub(crate) async fn run(mut self) {
-        self.begin_idling();
+        self.start_idle_timeout();
         loop {
-            match self.turn().await {
+            match self.handle_message().await {
                 Ok(true) => {}
-                Ok(false) | Err(Stop::Gone) => break,
-                Err(Stop::Error(error) | Stop::Fatal(error)) => {
-                    self.output.fatal(&error);
+                Ok(false) | Err(WireError::Disconnected) => break,
+                Err(WireError::Statement(error) | WireError::Fatal(error)) => {
+                    self.output.put_fatal(&error);
                     // The client may never read it.
-                    let _ = tokio::time::timeout(super::FAREWELL, self.output.flush()).await;
+                    let _ = tokio::time::timeout(super::CLOSE_TIMEOUT, self.output.flush()).await;
                     self.output.close().await;
                     break;
                 }
@@ -96,46 +102,46 @@ where
     }
 
     /// Handles one message. Returns false if the client sent Terminate.
-    async fn turn(&mut self) -> Result<bool, Stop> {
+    async fn handle_message(&mut self) -> Result<bool, WireError> {
         let (kind, message) = self.next_message().await?;
         let simple = matches!(kind, b'Q' | b'F');
         let done = match message {
-            Err(error) => Err(Stop::Error(error)),
+            Err(error) => Err(WireError::Statement(error)),
             Ok(Message::Terminate(_)) => return Ok(false),
-            Ok(Message::Query(query)) => self.simple(query.query).await,
-            Ok(Message::Sync(_)) => return self.sync().await.map(|()| true),
+            Ok(Message::Query(query)) => self.handle_query(query.query).await,
+            Ok(Message::Sync(_)) => return self.handle_sync().await.map(|()| true),
             Ok(Message::PasswordMessageFamily(_)) => {
-                return Err(Stop::Fatal(error!(ProtocolViolation, "unexpected password message")));
+                return Err(WireError::Fatal(error!(ProtocolViolation, "unexpected password message")));
             }
             // Ignore the remaining messages of a COPY that failed.
             Ok(Message::CopyData(_) | Message::CopyDone(_) | Message::CopyFail(_)) => return Ok(true),
             Ok(_) if self.skipping => return Ok(true),
-            Ok(message) => self.extended(message).await,
+            Ok(message) => self.handle_extended(message).await,
         };
         match done {
             Ok(()) => {}
-            Err(Stop::Error(error)) => {
-                self.failed(&error);
+            Err(WireError::Statement(error)) => {
+                self.report_error(&error);
                 self.skipping = !simple;
             }
             Err(stop) => return Err(stop),
         }
         if simple {
             self.skipping = false;
-            self.ready().await?;
+            self.send_ready().await?;
         }
         Ok(true)
     }
 
     /// Waits for the next message, and sends the buffered output before waiting.
-    async fn next_message(&mut self) -> Result<(u8, Result<Message>), Stop> {
+    async fn next_message(&mut self) -> Result<(u8, Result<Message>), WireError> {
         loop {
-            if let Some(message) = self.input.message().map_err(Stop::Fatal)? {
-                self.idle_until = None;
+            if let Some(message) = self.input.next_message().map_err(WireError::Fatal)? {
+                self.idle_deadline = None;
                 return Ok(message);
             }
             self.flush().await?;
-            let idle_until = self.idle_until;
+            let idle_until = self.idle_deadline;
             let too_long = async move {
                 match idle_until {
                     Some(until) => tokio::time::sleep_until(until).await,
@@ -145,19 +151,19 @@ where
             tokio::select! {
                 biased;
                 // Discard a cancel request that arrived while nothing was running.
-                read = self.input.fill() => { read?; self.idle_until = None; self.guard.cancel.clear(); },
-                () = self.guard.ended(Phase::Draining) => return Err(Stop::Fatal(self.guard.cancel.termination_error())),
-                () = too_long => return Err(Stop::Fatal(self.idle_too_long())),
+                read = self.input.fill() => { read?; self.idle_deadline = None; self.guard.cancel.clear(); },
+                () = self.guard.until_phase_or_terminated(ServerPhase::Draining) => return Err(WireError::Fatal(self.guard.cancel.termination_error())),
+                () = too_long => return Err(WireError::Fatal(self.idle_timeout_error())),
             }
         }
     }
 
     /// Starts the idle timeout.
-    fn begin_idling(&mut self) {
-        self.idle_until = self.session.idle_timeout().map(|timeout| Instant::now() + timeout);
+    fn start_idle_timeout(&mut self) {
+        self.idle_deadline = self.session.idle_timeout().map(|timeout| Instant::now() + timeout);
     }
 
-    fn idle_too_long(&self) -> model::Error {
+    fn idle_timeout_error(&self) -> model::Error {
         match self.session.status() {
             TransactionStatus::Idle => {
                 error!(IdleSessionTimeout, "terminating connection due to idle-session timeout")
@@ -167,16 +173,16 @@ where
     }
 
     /// Sends the buffered output, unless the process stops first.
-    pub(super) async fn flush(&mut self) -> Result<(), Stop> {
+    pub(super) async fn flush(&mut self) -> Result<(), WireError> {
         tokio::select! {
             biased;
             sent = self.output.flush() => Ok(sent?),
-            () = self.guard.ended(Phase::Stopping) => Err(Stop::Gone),
+            () = self.guard.until_phase_or_terminated(ServerPhase::Stopping) => Err(WireError::Disconnected),
         }
     }
 
     /// Reports an error to the client, and aborts the open transaction, if there is one.
-    pub(super) fn failed(&mut self, error: &model::Error) {
+    pub(super) fn report_error(&mut self, error: &model::Error) {
         metrics::counter!("marigraph_pg_errors_total", "sqlstate" => error.state().code()).increment(1);
         match error.state() {
             // A syntax error quotes the statement, which may contain a password.
@@ -184,13 +190,13 @@ where
             state => tracing::debug!(sqlstate = state.code(), %error, "statement failed"),
         }
         self.session.fail();
-        self.side_messages();
-        self.output.error(error);
+        self.queue_notices();
+        self.output.put_error(error);
     }
 
     /// Queues the session's pending notices for the client.
-    pub(super) fn side_messages(&mut self) {
-        self.output.notices(self.session.take_notices());
+    pub(super) fn queue_notices(&mut self) {
+        self.output.put_notices(self.session.take_notices());
     }
 
     /// Queues a ParameterStatus for each changed setting. As in PostgreSQL, this happens once for each Query message or
@@ -198,47 +204,47 @@ where
     fn report_settings(&mut self) {
         let changes = self.session.take_parameter_changes();
         if let Some((_, name)) = changes.iter().find(|(name, _)| name == "application_name") {
-            self.activity.renamed(name);
+            self.activity.set_application(name);
         }
         if changes.iter().any(|(name, _)| name == "client_encoding") {
-            self.follow_charset();
+            self.apply_charset();
         }
-        self.output.parameters(changes);
+        self.output.put_parameters(changes);
     }
 
     /// Sends ReadyForQuery and flushes the output.
-    pub(super) async fn ready(&mut self) -> Result<(), Stop> {
-        self.side_messages();
+    pub(super) async fn send_ready(&mut self) -> Result<(), WireError> {
+        self.queue_notices();
         self.report_settings();
         let status = self.session.status();
         if status == TransactionStatus::Idle {
             self.portals.clear();
         }
-        self.output.ready(status);
-        self.activity.rests(status, self.session.database());
+        self.output.put_ready(status);
+        self.activity.set_idle(status, self.session.database());
         self.flush().await?;
         // From here on, a cancel request applies to the client's next statement, or to nothing.
         self.guard.cancel.clear();
         self.guard.deadline = None;
-        self.session.rest().await;
-        self.begin_idling();
+        self.session.run_deferred().await;
+        self.start_idle_timeout();
         Ok(())
     }
 
     /// Records the start of a statement, and starts its timeout.
     pub(super) fn begin_statement(&mut self, text: &str) {
-        self.activity.works(text);
-        self.begun.increment(1);
-        self.begin_time();
+        self.activity.set_active(text);
+        self.statement_counter.increment(1);
+        self.start_statement_timeout();
     }
 
     /// Starts the `statement_timeout`.
-    pub(super) fn begin_time(&mut self) {
+    pub(super) fn start_statement_timeout(&mut self) {
         self.guard.deadline = self.session.statement_timeout().map(|timeout| Instant::now() + timeout);
     }
 
     /// Handles a Query message. Its statements run in order, and the rows of each are sent before the next one runs.
-    async fn simple(&mut self, mut text: String) -> Result<(), Stop> {
+    async fn handle_query(&mut self, mut text: String) -> Result<(), WireError> {
         self.portals.remove("");
         self.statements.remove("");
         if std::mem::take(&mut self.implicit) {
@@ -247,7 +253,7 @@ where
         self.begin_statement(&text);
         let session = &mut self.session;
         let read = async {
-            match session.recall(&text) {
+            match session.find_cached(&text) {
                 Some(known) => Ok(vec![known]),
                 None => session.parse_to_run(&mut text).await,
             }
@@ -259,18 +265,18 @@ where
         }
         if parsed.len() == 1 {
             for statement in parsed {
-                let tag = self.simple_statement(statement).await?;
-                self.completed(tag);
+                let tag = self.run_statement(statement).await?;
+                self.queue_completion(tag);
             }
             return Ok(());
         }
-        match self.simple_statements(&text, parsed).await {
+        match self.run_statements(&text, parsed).await {
             // Roll back, and report the original error rather than one from the rollback.
-            Err(Stop::Error(error)) => {
+            Err(WireError::Statement(error)) => {
                 self.session.fail();
                 self.guard.deadline = None;
                 let _ = self.guard.run(&mut self.input, self.session.end_implicit(false)).await;
-                Err(Stop::Error(error))
+                Err(WireError::Statement(error))
             }
             done => done,
         }
@@ -278,90 +284,94 @@ where
 
     /// Runs several statements in one implicit transaction, which is committed before the last CommandComplete is sent.
     /// The statements after a COMMIT or ROLLBACK form a new transaction.
-    async fn simple_statements(&mut self, text: &str, parsed: Vec<S::Parsed>) -> Result<(), Stop> {
+    async fn run_statements(&mut self, text: &str, parsed: Vec<S::Parsed>) -> Result<(), WireError> {
         let mut tag = None;
         for statement in parsed {
             if let Some(tag) = tag {
-                self.completed(tag);
+                self.queue_completion(tag);
             }
             // A client that sent thousands of statements gets the first results while the others still run.
-            if self.output.buffer().len() >= ANSWER_BYTES {
+            if self.output.buffer().len() >= STATEMENT_FLUSH_BYTES {
                 self.flush().await?;
             }
             self.begin_statement(text);
             self.session.begin_implicit();
-            tag = Some(self.simple_statement(statement).await?);
+            tag = Some(self.run_statement(statement).await?);
         }
         self.guard.run(&mut self.input, self.session.end_implicit(true)).await?;
         if let Some(tag) = tag {
-            self.completed(tag);
+            self.queue_completion(tag);
         }
         Ok(())
     }
 
     /// Queues pending notices, followed by CommandComplete, or by EmptyQueryResponse if there is no tag.
-    pub(super) fn completed(&mut self, tag: Option<String>) {
-        self.side_messages();
+    pub(super) fn queue_completion(&mut self, tag: Option<String>) {
+        self.queue_notices();
         match tag {
             Some(tag) => {
                 if tag == "SET" {
-                    self.follow_charset();
+                    self.apply_charset();
                 }
-                self.output.complete(&tag);
+                self.output.put_complete(&tag);
             }
             None => self.output.put(&EmptyQueryResponse::new()),
         }
     }
 
     /// Runs one statement of the simple protocol, and returns its command tag.
-    async fn simple_statement(&mut self, statement: S::Parsed) -> Result<Option<String>, Stop> {
-        self.share_portal(S::names_cursor(&statement).map(str::to_owned)).await?;
+    async fn run_statement(&mut self, statement: S::Parsed) -> Result<Option<String>, WireError> {
+        self.convert_portal_to_cursor(S::referenced_cursor(&statement).map(str::to_owned)).await?;
         let outcome = self.guard.run(&mut self.input, self.session.run_once(statement)).await?;
         let rows = match outcome {
             Outcome::Rows(rows) => rows,
-            other => return self.without_rows(other).await,
+            other => return self.handle_non_row_outcome(other).await,
         };
         let binary = rows.binary;
-        self.output.row_description(&rows.columns, |_| binary);
-        let mut cursor = Cursor::new(rows, |_| binary, self.session.settings());
+        self.output.put_row_description(&rows.columns, |_| binary);
+        let mut cursor = ResultCursor::new(rows, |_| binary, self.session.settings());
         match self.guard.run(&mut self.input, cursor.fetch(&mut self.output, None)).await? {
-            Fetched::End(tag) => Ok(Some(tag)),
-            Fetched::Suspended => Err(Stop::Error(model::Error::internal("a fetch without limit was suspended"))),
+            FetchOutcome::End(tag) => Ok(Some(tag)),
+            FetchOutcome::Suspended => {
+                Err(WireError::Statement(model::Error::internal("a fetch without limit was suspended")))
+            }
         }
     }
 
     /// Handles any outcome other than rows. Returns the command tag, or `None` for an empty statement.
-    pub(super) async fn without_rows(&mut self, outcome: Outcome) -> Result<Option<String>, Stop> {
+    pub(super) async fn handle_non_row_outcome(&mut self, outcome: Outcome) -> Result<Option<String>, WireError> {
         match outcome {
             Outcome::Empty => Ok(None),
             Outcome::Command(tag) => Ok(Some(tag)),
             Outcome::CopyIn(copy) => self.copy_in(*copy).await.map(Some),
             Outcome::CopyOut(rows, format, encoding) => {
-                let charset = encoding.map_or(self.output.charset, Charset::of);
+                let charset = encoding.map_or(self.output.charset, Charset::from_name);
                 let copy = rows::copy_out(rows, (format, charset), self.session.settings(), &mut self.output);
                 self.guard.run(&mut self.input, copy).await.map(Some)
             }
-            Outcome::Rows(_) => Err(Stop::Error(model::Error::internal("a statement unexpectedly returned rows"))),
+            Outcome::Rows(_) => {
+                Err(WireError::Statement(model::Error::internal("a statement unexpectedly returned rows")))
+            }
         }
     }
 
     /// Handles COPY FROM STDIN: reads data until CopyDone, and returns the command tag.
-    async fn copy_in(&mut self, mut copy: CopyIn) -> Result<String, Stop> {
-        let charset = copy.encoding().map_or(self.input.charset, Charset::of);
+    async fn copy_in(&mut self, mut copy: CopyIn) -> Result<String, WireError> {
+        let charset = copy.encoding().map_or(self.input.charset, Charset::from_name);
         if copy.is_binary() && charset != Charset::Utf8 {
             return Err(error!(FeatureNotSupported, "COPY FROM in binary format requires client_encoding UTF8")
                 .with_hint("SET client_encoding = 'UTF8', or send text or CSV.")
                 .into());
         }
-        self.output.copy_in(copy.columns(), copy.is_binary());
+        self.output.put_copy_in(copy.columns(), copy.is_binary());
         self.flush().await?;
         loop {
-            let message = self.copy_message().await?;
+            let message = self.next_copy_message().await?;
             match message {
                 Message::CopyData(data) => {
                     let copy = &mut copy;
-                    let data = charset.read(&data.data)?;
-                    self.guard.watch(async move { copy.feed(&data).await.map_err(Stop::from) }).await?;
+                    let data = charset.decode(&data.data)?;
+                    self.guard.run_with_io(async move { copy.feed(&data).await.map_err(WireError::from) }).await?;
                 }
                 Message::CopyDone(_) => break,
                 Message::CopyFail(why) => {
@@ -369,37 +379,37 @@ where
                 }
                 // A pipelining client sends these before it knows that the server expects COPY data.
                 Message::Flush(_) | Message::Sync(_) => {}
-                Message::Terminate(_) => return Err(Gone.into()),
-                _ => return Err(unexpected().into()),
+                Message::Terminate(_) => return Err(Disconnected.into()),
+                _ => return Err(unexpected_message().into()),
             }
         }
         self.guard.run(&mut self.input, self.session.finish_copy(copy)).await
     }
 
-    async fn copy_message(&mut self) -> Result<Message, Stop> {
+    async fn next_copy_message(&mut self) -> Result<Message, WireError> {
         loop {
-            if let Some((_, message)) = self.input.message().map_err(Stop::Fatal)? {
+            if let Some((_, message)) = self.input.next_message().map_err(WireError::Fatal)? {
                 return Ok(message?);
             }
             let input = &mut self.input;
-            self.guard.watch(async { Ok(input.fill().await?) }).await?;
+            self.guard.run_with_io(async { Ok(input.fill().await?) }).await?;
         }
     }
 
     /// Handles Sync, which ends the pipeline and its implicit transaction.
-    async fn sync(&mut self) -> Result<(), Stop> {
+    async fn handle_sync(&mut self) -> Result<(), WireError> {
         let ok = !std::mem::take(&mut self.skipping);
         if std::mem::take(&mut self.implicit) {
             match self.guard.run(&mut self.input, self.session.end_implicit(ok)).await {
-                Err(Stop::Error(error)) => self.failed(&error),
+                Err(WireError::Statement(error)) => self.report_error(&error),
                 done => done?,
             }
         }
-        self.ready().await
+        self.send_ready().await
     }
 }
 
-fn unexpected() -> model::Error {
+fn unexpected_message() -> model::Error {
     error!(ProtocolViolation, "unexpected message type during COPY from stdin")
 }
 
@@ -407,7 +417,7 @@ fn unexpected() -> model::Error {
 pub(super) const NAMES_MAX: usize = 10_000;
 
 /// Fails if `count` has reached [`NAMES_MAX`]. `what` is the kind of object, for the message.
-pub(super) fn room_for_more(count: usize, what: &str) -> Result<()> {
+pub(super) fn check_name_limit(count: usize, what: &str) -> Result<()> {
     if count >= NAMES_MAX {
         fail!(ConfigurationLimitExceeded, "too many {what} on this connection: the limit is {NAMES_MAX}");
     }

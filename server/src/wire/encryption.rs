@@ -8,14 +8,14 @@ use cluster::tls::{ServerTls, TlsStream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::lobby::Guest;
+use super::pre_auth::PendingConnection;
 
 pub(super) const SSL_REQUEST: u32 = 80_877_103;
 pub(super) const GSS_REQUEST: u32 = 80_877_104;
 /// The one-byte response that declines a client's request for TLS or GSS encryption.
-pub(super) const REFUSED: &[u8] = b"N";
+pub(super) const ENCRYPTION_DECLINED: &[u8] = b"N";
 /// The response that accepts a request for TLS. The handshake follows.
-const TAKEN: &[u8] = b"S";
+const TLS_ACCEPTED: &[u8] = b"S";
 /// The size of a request for encryption: a length and a code. No startup packet is shorter.
 const REQUEST_BYTES: usize = 8;
 
@@ -27,37 +27,37 @@ pub(crate) struct Encryption {
 }
 
 /// A client that has not logged in yet: its address, its pre-authentication slot and its TLS state.
-pub(crate) struct Caller {
+pub(crate) struct PendingClient {
     pub(crate) address: SocketAddr,
     /// The client's slot in the pre-authentication pool.
-    pub(crate) guest: Guest,
+    pub(crate) pending: PendingConnection,
     /// The certificate chain (PEM) that the server presented, if the connection is encrypted.
-    pub(crate) shown: Option<Arc<[u8]>>,
+    pub(crate) server_chain: Option<Arc<[u8]>>,
 }
 
 /// A client connection after encryption has been negotiated.
-pub(crate) enum Asked {
+pub(crate) enum NegotiatedStream {
     /// An unencrypted connection, with the first bytes that were already read from it.
-    Nothing(TcpStream, [u8; REQUEST_BYTES]),
+    Plain(TcpStream, [u8; REQUEST_BYTES]),
     /// An established TLS connection, with the certificate chain (PEM) that the server presented.
     Tls(Box<TlsStream<TcpStream>>, Arc<[u8]>),
 }
 
 /// Responds to a client's requests for encryption, and performs the TLS handshake if requested. It never reads beyond a
 /// request, because the following bytes belong to TLS or to the session.
-pub(crate) async fn asked(tls: &ServerTls, mut stream: TcpStream) -> io::Result<Asked> {
+pub(crate) async fn negotiate_tls(tls: &ServerTls, mut stream: TcpStream) -> io::Result<NegotiatedStream> {
     loop {
         let mut request = [0; REQUEST_BYTES];
         stream.read_exact(&mut request).await?;
         let is = |code: u32| request[..4] == (REQUEST_BYTES as u32).to_be_bytes() && request[4..] == code.to_be_bytes();
         if is(SSL_REQUEST) {
-            stream.write_all(TAKEN).await?;
+            stream.write_all(TLS_ACCEPTED).await?;
             let (stream, shown) = tls.accept(stream).await?;
-            return Ok(Asked::Tls(Box::new(stream), shown));
+            return Ok(NegotiatedStream::Tls(Box::new(stream), shown));
         }
         if !is(GSS_REQUEST) {
-            return Ok(Asked::Nothing(stream, request));
+            return Ok(NegotiatedStream::Plain(stream, request));
         }
-        stream.write_all(REFUSED).await?;
+        stream.write_all(ENCRYPTION_DECLINED).await?;
     }
 }

@@ -8,12 +8,14 @@ use model::Result;
 use model::catalog::User;
 use sql::catalogs::session_objects::CursorInfo;
 use sql::copy::CopyIn;
-use sql::session::{Engine, Kept, Login, Notice, Outcome, Parameter, Prepared, Rows, Session, TransactionStatus};
+use sql::session::{
+    Engine, Login, NamedStatement, Notice, Outcome, Parameter, PreparedStatement, Rows, Session, TransactionStatus,
+};
 use syntax::pgtype::{OutputColumn, PgType};
 use syntax::pgvalue::ValueSettings;
-use syntax::statement::{Parsed, Statement};
+use syntax::statement::{ParsedStatement, Statement};
 
-use super::backend::{Backend, Shape, WireSession};
+use super::backend::{Backend, StatementDescription, WireSession};
 use super::charset::Charset;
 
 /// The production backend, which opens sessions on one SQL engine.
@@ -28,60 +30,72 @@ impl Backend for EngineBackend {
         self.engine.plane().catalog().users.get(name).cloned()
     }
 
-    fn room(&self, bytes: usize) -> Result<Box<dyn Send>> {
-        self.engine.memory().message(bytes)
+    fn reserve_memory(&self, bytes: usize) -> Result<Box<dyn Send>> {
+        self.engine.memory().reserve_message(bytes)
     }
 
-    fn open(&self, login: Login) -> BoxFuture<'_, Result<Session>> {
-        Box::pin(self.engine.session(login))
+    fn open_session(&self, login: Login) -> BoxFuture<'_, Result<Session>> {
+        Box::pin(self.engine.open_session(login))
     }
 }
 
 impl WireSession for Session {
-    type Parsed = Parsed;
-    type Prepared = Arc<Prepared>;
+    type Parsed = ParsedStatement;
+    type Prepared = Arc<PreparedStatement>;
 
-    fn parse(&mut self, text: &str) -> Result<Vec<Parsed>> {
+    fn parse(&mut self, text: &str) -> Result<Vec<ParsedStatement>> {
         Self::parse(self, text)
     }
 
-    fn parse_to_run<'a>(&'a mut self, text: &'a mut String) -> BoxFuture<'a, Result<Vec<Parsed>>> {
-        Box::pin(Self::parse_to_run(self, text))
+    fn parse_to_run<'a>(&'a mut self, text: &'a mut String) -> BoxFuture<'a, Result<Vec<ParsedStatement>>> {
+        Box::pin(Self::parse_simple_query(self, text))
     }
 
-    fn recall(&mut self, text: &str) -> Option<Parsed> {
-        Self::recall(self, text)
+    fn find_cached(&mut self, text: &str) -> Option<ParsedStatement> {
+        Self::find_cached_query(self, text)
     }
 
-    fn rest(&mut self) -> BoxFuture<'_, ()> {
-        Box::pin(Self::rest(self))
+    fn run_deferred(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(Self::cache_last_plan(self))
     }
 
-    fn prepare<'a>(&'a mut self, parsed: Parsed, types: &'a [u32]) -> BoxFuture<'a, Result<Arc<Prepared>>> {
+    fn prepare<'a>(
+        &'a mut self,
+        parsed: ParsedStatement,
+        types: &'a [u32],
+    ) -> BoxFuture<'a, Result<Arc<PreparedStatement>>> {
         Box::pin(async move { Self::prepare(self, parsed, types).await.map(Arc::new) })
     }
 
-    fn prepare_text<'a>(&'a mut self, text: &'a str, types: &'a [u32]) -> BoxFuture<'a, Result<Option<Arc<Prepared>>>> {
+    fn prepare_text<'a>(
+        &'a mut self,
+        text: &'a str,
+        types: &'a [u32],
+    ) -> BoxFuture<'a, Result<Option<Arc<PreparedStatement>>>> {
         Box::pin(Self::prepare_text(self, text, types))
     }
 
-    fn shape(&self, prepared: &Arc<Prepared>) -> Shape {
-        Shape { parameters: prepared.parameters.clone(), columns: prepared.columns.clone() }
+    fn describe(&self, prepared: &Arc<PreparedStatement>) -> StatementDescription {
+        StatementDescription { parameters: prepared.parameters.clone(), columns: prepared.columns.clone() }
     }
 
     fn execute<'a>(
         &'a mut self,
-        prepared: &'a Arc<Prepared>,
+        prepared: &'a Arc<PreparedStatement>,
         parameters: Vec<Parameter>,
     ) -> BoxFuture<'a, Result<Outcome>> {
         Box::pin(Self::execute(self, prepared, parameters))
     }
 
-    fn execute_at_once(&mut self, prepared: &Arc<Prepared>, parameters: &[Parameter]) -> Option<Result<Outcome>> {
-        Self::execute_at_once(self, prepared, parameters)
+    fn try_execute_sync(
+        &mut self,
+        prepared: &Arc<PreparedStatement>,
+        parameters: &[Parameter],
+    ) -> Option<Result<Outcome>> {
+        Self::try_execute_sync(self, prepared, parameters)
     }
 
-    fn run_once(&mut self, parsed: Parsed) -> BoxFuture<'_, Result<Outcome>> {
+    fn run_once(&mut self, parsed: ParsedStatement) -> BoxFuture<'_, Result<Outcome>> {
         Box::pin(Self::run_once(self, parsed))
     }
 
@@ -98,13 +112,13 @@ impl WireSession for Session {
             if ok {
                 return Self::end_implicit(self).await;
             }
-            Self::fail(self);
+            Self::abort_transaction(self);
             Ok(())
         })
     }
 
     fn fail(&mut self) {
-        Self::fail(self);
+        Self::abort_transaction(self);
     }
 
     fn status(&self) -> TransactionStatus {
@@ -120,7 +134,7 @@ impl WireSession for Session {
     }
 
     fn charset(&self) -> Charset {
-        Charset::of(Self::settings(self).get("client_encoding").unwrap_or_default())
+        Charset::from_name(Self::settings(self).get("client_encoding").unwrap_or_default())
     }
 
     fn statement_timeout(&self) -> Option<Duration> {
@@ -131,7 +145,7 @@ impl WireSession for Session {
         Self::settings(self).idle_timeout(Self::status(self) != TransactionStatus::Idle)
     }
 
-    fn reported(&self) -> Vec<(String, String)> {
+    fn reported_parameters(&self) -> Vec<(String, String)> {
         Self::settings(self).reported()
     }
 
@@ -143,20 +157,20 @@ impl WireSession for Session {
         Self::take_notices(self)
     }
 
-    fn keep(&mut self, name: &str, text: &str, types: &[u32], parameters: &[PgType]) -> Result<u64> {
-        Self::keep(self, name, text, types, parameters)
+    fn store_statement(&mut self, name: &str, text: &str, types: &[u32], parameters: &[PgType]) -> Result<u64> {
+        Self::add_named_statement(self, name, text, types, parameters)
     }
 
-    fn kept(&self, name: &str) -> Option<&Kept> {
-        Self::kept(self, name)
+    fn stored_statement(&self, name: &str) -> Option<&NamedStatement> {
+        Self::named_statement(self, name)
     }
 
-    fn forget(&mut self, name: &str) {
-        Self::forget(self, name);
+    fn remove_statement(&mut self, name: &str) {
+        Self::remove_named_statement(self, name);
     }
 
     fn cursor(&self, name: &str) -> Option<(Arc<[OutputColumn]>, bool)> {
-        Self::cursor(self, name)
+        Self::describe_cursor(self, name)
     }
 
     fn fetch_portal<'a>(&'a mut self, name: &'a str, limit: Option<u64>) -> BoxFuture<'a, Result<Rows>> {
@@ -167,7 +181,7 @@ impl WireSession for Session {
         Self::close_portal(self, name);
     }
 
-    fn names_cursor(parsed: &Parsed) -> Option<&str> {
+    fn referenced_cursor(parsed: &ParsedStatement) -> Option<&str> {
         match &parsed.statement {
             Statement::Fetch { cursor, .. } => Some(cursor),
             Statement::Close(cursor) => cursor.as_deref(),
@@ -179,7 +193,7 @@ impl WireSession for Session {
         Self::open_cursor(self, name, rows, info);
     }
 
-    fn list_portal(&self, name: &str, statement: &str) -> Option<Arc<CursorInfo>> {
-        Some(self.list_cursor(name, Arc::from(statement), false, false))
+    fn register_portal(&self, name: &str, statement: &str) -> Option<Arc<CursorInfo>> {
+        Some(self.register_cursor(name, Arc::from(statement), false, false))
     }
 }

@@ -17,19 +17,19 @@ use sql::catalogs::session_objects::CursorInfo;
 use sql::session::{Outcome, Parameter};
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::backend::{Shape, WireSession};
-use super::charset::{Charset, Value, no_arrays};
-use super::connection::{Connection, room_for_more};
-use super::guard::Stop;
-use super::rows::{Cursor, Fetched, same_shape};
+use super::backend::{StatementDescription, WireSession};
+use super::charset::{Charset, ValueKind, text_arrays_unsupported};
+use super::connection::{Connection, check_name_limit};
+use super::guard::WireError;
+use super::rows::{FetchOutcome, ResultCursor, check_result_types};
 
 /// The maximum number of characters of a prepared statement that are kept for monitoring views.
-const TEXT_SHOWN_MAX: usize = 1024;
+const TRACKED_TEXT_MAX: usize = 1024;
 
 /// A prepared statement of the extended protocol. `prepared` is `None` if its text was empty.
 pub(crate) struct Statement<S: WireSession> {
     prepared: Option<S::Prepared>,
-    shape: Shape,
+    description: StatementDescription,
     /// The number of the session's stored statement that this was prepared from, or 0 for the unnamed statement.
     number: u64,
     /// The statement text, for monitoring views.
@@ -42,17 +42,17 @@ pub(crate) struct Portal<S: WireSession> {
     parameters: Vec<Parameter>,
     /// The result format codes as the client sent them: none, one for all columns, or one for each column.
     formats: Vec<i16>,
-    state: State,
+    state: PortalState,
     /// Keeps a named portal listed in `pg_cursors`, until a cursor takes its place.
     info: Option<Arc<CursorInfo>>,
 }
 
 /// The execution state of a portal.
-enum State {
+enum PortalState {
     Bound,
-    Running(Box<Cursor>),
+    Running(Box<ResultCursor>),
     /// An SQL statement referred to the portal, so its rows now belong to the session's cursor of the same name.
-    Shared,
+    SqlCursor,
     /// The portal has returned all its rows.
     Exhausted,
     /// The statement returns no rows. It has run, and cannot run again.
@@ -67,7 +67,7 @@ fn is_binary(formats: &[i16], at: usize) -> bool {
     }
 }
 
-fn checked_formats(formats: &[i16], count: usize, what: &str, of: impl FnOnce() -> String) -> Result<()> {
+fn check_formats(formats: &[i16], count: usize, what: &str, of: impl FnOnce() -> String) -> Result<()> {
     if formats.len() > 1 && formats.len() != count {
         fail!(ProtocolViolation, "bind message has {} {what} formats but {}", formats.len(), of());
     }
@@ -77,14 +77,14 @@ fn checked_formats(formats: &[i16], count: usize, what: &str, of: impl FnOnce() 
     }
 }
 
-fn no_statement(name: &str) -> model::Error {
+fn unknown_statement(name: &str) -> model::Error {
     match name {
         "" => error!(InvalidSqlStatementName, "unnamed prepared statement does not exist"),
         name => error!(InvalidSqlStatementName, "prepared statement \"{name}\" does not exist"),
     }
 }
 
-fn no_portal(name: &str) -> model::Error {
+fn unknown_portal(name: &str) -> model::Error {
     error!(InvalidCursorName, "portal \"{name}\" does not exist")
 }
 
@@ -95,7 +95,7 @@ where
     W: AsyncWrite + Unpin + Send,
 {
     /// Handles any message of the extended protocol except Sync.
-    pub(super) async fn extended(&mut self, message: Message) -> Result<(), Stop> {
+    pub(super) async fn handle_extended(&mut self, message: Message) -> Result<(), WireError> {
         match message {
             Message::Parse(parse) => self.parse(parse).await,
             Message::Bind(bind) => self.bind(bind).await,
@@ -103,54 +103,59 @@ where
             Message::Execute(execute) => self.execute(&execute).await,
             Message::Close(close) => Ok(self.close(&close)?),
             Message::Flush(_) => self.flush().await,
-            _ => Err(Stop::Fatal(error!(ProtocolViolation, "unexpected message"))),
+            _ => Err(WireError::Fatal(error!(ProtocolViolation, "unexpected message"))),
         }
     }
 
-    async fn parse(&mut self, parse: Parse) -> Result<(), Stop> {
+    async fn parse(&mut self, parse: Parse) -> Result<(), WireError> {
         let name = parse.name.unwrap_or_default();
         if name.is_empty() {
             self.statements.remove("");
-        } else if self.session.kept(&name).is_some() {
+        } else if self.session.stored_statement(&name).is_some() {
             return Err(error!(DuplicatePreparedStatement, "prepared statement \"{name}\" already exists").into());
         }
         self.guard.deadline = self.session.statement_timeout().map(|timeout| tokio::time::Instant::now() + timeout);
         let mut statement = self.prepare(&parse.query, &parse.type_oids).await?;
         if !name.is_empty() {
-            statement.number = self.session.keep(&name, &parse.query, &parse.type_oids, &statement.shape.parameters)?;
+            statement.number = self.session.store_statement(
+                &name,
+                &parse.query,
+                &parse.type_oids,
+                &statement.description.parameters,
+            )?;
         }
         self.statements.insert(name, Arc::new(statement));
         self.output.put(&ParseComplete::new());
         Ok(())
     }
 
-    async fn prepare(&mut self, text: &str, types: &[u32]) -> Result<Statement<S>, Stop> {
-        self.begin_time();
+    async fn prepare(&mut self, text: &str, types: &[u32]) -> Result<Statement<S>, WireError> {
+        self.start_statement_timeout();
         if self.portals.keys().any(|name| !name.is_empty()) {
             let parsed = self.session.parse(text)?;
-            let named = parsed.first().and_then(S::names_cursor).map(str::to_owned);
+            let named = parsed.first().and_then(S::referenced_cursor).map(str::to_owned);
             drop(parsed);
-            self.share_portal(named).await?;
+            self.convert_portal_to_cursor(named).await?;
         }
         let prepared = self.guard.run(&mut self.input, self.session.prepare_text(text, types)).await;
         // The time until the client binds does not count towards the statement timeout.
         self.guard.deadline = None;
         let prepared = prepared?;
-        let nothing = || Shape { parameters: Vec::new(), columns: None };
-        let shape = prepared.as_ref().map_or_else(nothing, |prepared| self.session.shape(prepared));
-        Ok(Statement { prepared, shape, number: 0, text: text.chars().take(TEXT_SHOWN_MAX).collect() })
+        let nothing = || StatementDescription { parameters: Vec::new(), columns: None };
+        let shape = prepared.as_ref().map_or_else(nothing, |prepared| self.session.describe(prepared));
+        Ok(Statement { prepared, description: shape, number: 0, text: text.chars().take(TRACKED_TEXT_MAX).collect() })
     }
 
     /// Returns the statement with this name, whether Parse or PREPARE created it. The session is the authority on which
     /// names exist.
-    async fn statement(&mut self, name: &str) -> Result<Arc<Statement<S>>, Stop> {
+    async fn find_statement(&mut self, name: &str) -> Result<Arc<Statement<S>>, WireError> {
         let known = self.statements.get(name).cloned();
         if name.is_empty() {
-            return Ok(known.ok_or_else(|| no_statement(name))?);
+            return Ok(known.ok_or_else(|| unknown_statement(name))?);
         }
-        let Some(kept) = self.session.kept(name) else {
+        let Some(kept) = self.session.stored_statement(name) else {
             self.statements.remove(name);
-            return Err(no_statement(name).into());
+            return Err(unknown_statement(name).into());
         };
         if let Some(known) = known.filter(|known| known.number == kept.number) {
             return Ok(known);
@@ -161,38 +166,38 @@ where
         Ok(statement)
     }
 
-    async fn bind(&mut self, bind: Bind) -> Result<(), Stop> {
+    async fn bind(&mut self, bind: Bind) -> Result<(), WireError> {
         let name = bind.statement_name.clone().unwrap_or_default();
-        let statement = self.statement(&name).await?;
-        if let Some(kept) = self.session.kept(&name) {
+        let statement = self.find_statement(&name).await?;
+        if let Some(kept) = self.session.stored_statement(&name) {
             kept.info.count_execution();
         }
         Ok(self.bind_to(statement, &name, bind)?)
     }
 
     fn bind_to(&mut self, statement: Arc<Statement<S>>, statement_name: &str, bind: Bind) -> Result<()> {
-        let (given, wanted) = (bind.parameters.len(), statement.shape.parameters.len());
+        let (given, wanted) = (bind.parameters.len(), statement.description.parameters.len());
         let formats = &bind.parameter_format_codes;
-        checked_formats(formats, given, "parameter", || format!("{given} parameters"))?;
+        check_formats(formats, given, "parameter", || format!("{given} parameters"))?;
         if given != wanted {
             fail!(
                 ProtocolViolation,
                 "bind message supplies {given} parameters, but prepared statement \"{statement_name}\" requires {wanted}"
             );
         }
-        if let Some(columns) = &statement.shape.columns {
+        if let Some(columns) = &statement.description.columns {
             let of = || format!("query has {} columns", columns.len());
-            checked_formats(&bind.result_column_format_codes, columns.len(), "result", of)?;
+            check_formats(&bind.result_column_format_codes, columns.len(), "result", of)?;
         }
         let charset = self.input.charset;
         let value = |(at, value): (usize, Option<Bytes>)| {
             let binary = is_binary(formats, at);
             let value = match value {
                 Some(value) if charset != Charset::Utf8 => {
-                    Some(match Value::of(statement.shape.parameters[at], binary) {
-                        Value::Text => Bytes::from(charset.read(&value)?.into_owned()),
-                        Value::Bytes => value,
-                        Value::Texts => return Err(no_arrays()),
+                    Some(match ValueKind::classify(statement.description.parameters[at], binary) {
+                        ValueKind::Text => Bytes::from(charset.decode(&value)?.into_owned()),
+                        ValueKind::Bytes => value,
+                        ValueKind::TextArray => return Err(text_arrays_unsupported()),
                     })
                 }
                 value => value,
@@ -204,23 +209,23 @@ where
         if !name.is_empty() && (self.portals.contains_key(&name) || self.session.cursor(&name).is_some()) {
             fail!(DuplicateCursor, "cursor \"{name}\" already exists");
         }
-        room_for_more(self.portals.len(), "portals")?;
-        let info = if name.is_empty() { None } else { self.session.list_portal(&name, &statement.text) };
+        check_name_limit(self.portals.len(), "portals")?;
+        let info = if name.is_empty() { None } else { self.session.register_portal(&name, &statement.text) };
         let portal =
-            Portal { statement, parameters, formats: bind.result_column_format_codes, state: State::Bound, info };
+            Portal { statement, parameters, formats: bind.result_column_format_codes, state: PortalState::Bound, info };
         self.portals.insert(name, portal);
         self.output.put(&BindComplete::new());
         Ok(())
     }
 
-    async fn describe(&mut self, describe: &Describe) -> Result<(), Stop> {
+    async fn describe(&mut self, describe: &Describe) -> Result<(), WireError> {
         let name = describe.name.as_deref().unwrap_or_default();
         if describe.target_type == b'S' {
-            let statement = self.statement(name).await?;
-            let types = statement.shape.parameters.iter().map(|pg_type| pg_type.oid).collect();
+            let statement = self.find_statement(name).await?;
+            let types = statement.description.parameters.iter().map(|pg_type| pg_type.oid).collect();
             self.output.put(&ParameterDescription::new(types));
-            match &statement.shape.columns {
-                Some(columns) => self.output.row_description(columns, |_| false),
+            match &statement.description.columns {
+                Some(columns) => self.output.put_row_description(columns, |_| false),
                 None => self.output.put(&NoData::new()),
             }
             return Ok(());
@@ -230,14 +235,14 @@ where
             return Err(error!(ProtocolViolation, "invalid DESCRIBE message subtype {kind}").into());
         }
         match self.portals.get(name) {
-            Some(portal) => match &portal.statement.shape.columns {
-                Some(columns) => self.output.row_description(columns, |at| is_binary(&portal.formats, at)),
+            Some(portal) => match &portal.statement.description.columns {
+                Some(columns) => self.output.put_row_description(columns, |at| is_binary(&portal.formats, at)),
                 None => self.output.put(&NoData::new()),
             },
             // Cursors of DECLARE are portals too.
             None => {
-                let (columns, binary) = self.session.cursor(name).ok_or_else(|| no_portal(name))?;
-                self.output.row_description(&columns, |_| binary);
+                let (columns, binary) = self.session.cursor(name).ok_or_else(|| unknown_portal(name))?;
+                self.output.put_row_description(&columns, |_| binary);
             }
         }
         Ok(())
@@ -248,7 +253,7 @@ where
         match close.target_type {
             b'S' => {
                 self.statements.remove(name);
-                self.session.forget(name);
+                self.session.remove_statement(name);
             }
             b'P' => {
                 self.portals.remove(name);
@@ -261,36 +266,36 @@ where
     }
 
     /// Runs or resumes a portal. The portal is removed from the map while it runs, so a failure discards it.
-    async fn execute(&mut self, execute: &Execute) -> Result<(), Stop> {
+    async fn execute(&mut self, execute: &Execute) -> Result<(), WireError> {
         let name = execute.name.clone().unwrap_or_default();
         // Zero or a negative number means no limit.
         let limit = u64::try_from(execute.max_rows).ok().filter(|limit| *limit > 0);
-        let shared = self.portals.get(&name).filter(|portal| matches!(portal.state, State::Shared));
+        let shared = self.portals.get(&name).filter(|portal| matches!(portal.state, PortalState::SqlCursor));
         if let Some(formats) = shared.map(|portal| portal.formats.clone()) {
             return self.execute_cursor(&name, limit, Some(&formats)).await;
         }
         let Some(mut portal) = self.portals.remove(&name) else { return self.execute_cursor(&name, limit, None).await };
         self.begin_statement(&portal.statement.text);
-        if matches!(portal.state, State::Bound) {
-            self.start(&mut portal).await?;
-        } else if matches!(portal.state, State::Done) {
+        if matches!(portal.state, PortalState::Bound) {
+            self.start_portal(&mut portal).await?;
+        } else if matches!(portal.state, PortalState::Done) {
             return Err(error!(InvalidCursorState, "portal \"{name}\" cannot be run").into());
         }
         match &mut portal.state {
-            State::Running(cursor) => {
+            PortalState::Running(cursor) => {
                 match self.guard.run(&mut self.input, cursor.fetch(&mut self.output, limit)).await? {
-                    Fetched::Suspended => {
-                        self.side_messages();
+                    FetchOutcome::Suspended => {
+                        self.queue_notices();
                         self.output.put(&PortalSuspended::new());
                     }
-                    Fetched::End(tag) => {
-                        portal.state = State::Exhausted;
-                        self.completed(Some(tag));
+                    FetchOutcome::End(tag) => {
+                        portal.state = PortalState::Exhausted;
+                        self.queue_completion(Some(tag));
                     }
                 }
             }
-            State::Exhausted => self.completed(Some("SELECT 0".to_owned())),
-            State::Bound | State::Shared | State::Done => {}
+            PortalState::Exhausted => self.queue_completion(Some("SELECT 0".to_owned())),
+            PortalState::Bound | PortalState::SqlCursor | PortalState::Done => {}
         }
         self.portals.insert(name, portal);
         self.output.flush_if_full().await?;
@@ -299,12 +304,12 @@ where
 
     /// Turns a portal that FETCH, MOVE or CLOSE refers to into an SQL cursor. Portals and the cursors of DECLARE share
     /// one namespace.
-    pub(super) async fn share_portal(&mut self, name: Option<String>) -> Result<(), Stop> {
+    pub(super) async fn convert_portal_to_cursor(&mut self, name: Option<String>) -> Result<(), WireError> {
         let Some(name) = name.filter(|name| !name.is_empty()) else { return Ok(()) };
         let Some(portal) = self.portals.get_mut(&name) else { return Ok(()) };
-        let rows = match std::mem::replace(&mut portal.state, State::Shared) {
-            State::Running(cursor) => cursor.into_rest(),
-            State::Bound if portal.statement.shape.columns.is_some() => {
+        let rows = match std::mem::replace(&mut portal.state, PortalState::SqlCursor) {
+            PortalState::Running(cursor) => cursor.into_remaining(),
+            PortalState::Bound if portal.statement.description.columns.is_some() => {
                 let (statement, parameters) = (Arc::clone(&portal.statement), std::mem::take(&mut portal.parameters));
                 let Some(prepared) = &statement.prepared else { return Ok(()) };
                 match self.guard.run(&mut self.input, self.session.execute(prepared, parameters)).await? {
@@ -323,28 +328,33 @@ where
 
     /// Handles Execute for an SQL cursor. If the cursor used to be a portal, `formats` are that portal's result
     /// formats.
-    async fn execute_cursor(&mut self, name: &str, limit: Option<u64>, formats: Option<&[i16]>) -> Result<(), Stop> {
-        let (_, binary) = self.session.cursor(name).ok_or_else(|| no_portal(name))?;
+    async fn execute_cursor(
+        &mut self,
+        name: &str,
+        limit: Option<u64>,
+        formats: Option<&[i16]>,
+    ) -> Result<(), WireError> {
+        let (_, binary) = self.session.cursor(name).ok_or_else(|| unknown_portal(name))?;
         let binary = |at| formats.map_or(binary, |formats| is_binary(formats, at));
         self.begin_statement(&format!("FETCH FROM {name}"));
         let rows = self.guard.run(&mut self.input, self.session.fetch_portal(name, limit)).await?;
-        let mut cursor = Cursor::new(rows, binary, self.session.settings());
+        let mut cursor = ResultCursor::new(rows, binary, self.session.settings());
         match self.guard.run(&mut self.input, cursor.fetch(&mut self.output, limit)).await? {
-            Fetched::Suspended => {
-                self.side_messages();
+            FetchOutcome::Suspended => {
+                self.queue_notices();
                 self.output.put(&PortalSuspended::new());
             }
-            Fetched::End(tag) => self.completed(Some(tag)),
+            FetchOutcome::End(tag) => self.queue_completion(Some(tag)),
         }
         Ok(self.output.flush_if_full().await?)
     }
 
     /// Starts the statement of a portal. A statement that returns no rows runs to completion.
-    async fn start(&mut self, portal: &mut Portal<S>) -> Result<(), Stop> {
+    async fn start_portal(&mut self, portal: &mut Portal<S>) -> Result<(), WireError> {
         let statement = Arc::clone(&portal.statement);
         let Some(prepared) = &statement.prepared else {
-            portal.state = State::Done;
-            self.completed(None);
+            portal.state = PortalState::Done;
+            self.queue_completion(None);
             return Ok(());
         };
         if self.implicit || !self.input.sync_is_next() {
@@ -354,26 +364,26 @@ where
         // A portal runs only once, so its parameters can be moved out.
         let parameters = std::mem::take(&mut portal.parameters);
         let session = &mut self.session;
-        let outcome = match self.guard.at_once(|| session.execute_at_once(prepared, &parameters)) {
+        let outcome = match self.guard.run_sync(|| session.try_execute_sync(prepared, &parameters)) {
             Some(outcome) => outcome?,
             None => self.guard.run(&mut self.input, self.session.execute(prepared, parameters)).await?,
         };
         match outcome {
             Outcome::Rows(rows) => {
-                if let Some(told) = &statement.shape.columns {
-                    same_shape(told, &rows.columns)?;
+                if let Some(told) = &statement.description.columns {
+                    check_result_types(told, &rows.columns)?;
                 }
                 let formats = &portal.formats;
-                checked_formats(formats, rows.columns.len(), "result", || {
+                check_formats(formats, rows.columns.len(), "result", || {
                     "query has a different number of columns".to_owned()
                 })?;
-                let cursor = Cursor::new(rows, |at| is_binary(formats, at), self.session.settings());
-                portal.state = State::Running(Box::new(cursor));
+                let cursor = ResultCursor::new(rows, |at| is_binary(formats, at), self.session.settings());
+                portal.state = PortalState::Running(Box::new(cursor));
             }
             other => {
-                let tag = self.without_rows(other).await?;
-                portal.state = State::Done;
-                self.completed(tag);
+                let tag = self.handle_non_row_outcome(other).await?;
+                portal.state = PortalState::Done;
+                self.queue_completion(tag);
             }
         }
         Ok(())

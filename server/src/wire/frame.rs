@@ -24,29 +24,29 @@ pub(crate) const SMALL_MESSAGE_BYTES_MAX: usize = 10_000;
 /// The maximum bytes that are read ahead while a statement runs. Beyond that, the client has to wait.
 pub(crate) const READ_AHEAD_BYTES_MAX: usize = 1 << 20;
 /// The message size above which memory must be reserved before the message is read.
-const LARGE_BYTES: usize = 1 << 20;
+const LARGE_MESSAGE_BYTES: usize = 1 << 20;
 /// Capacity that a drained buffer may keep.
 const KEEP_BYTES_MAX: usize = 256 << 10;
 const READ_BYTES: usize = 16 << 10;
 
 /// The error that indicates that the client has disconnected.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Gone;
+pub(crate) struct Disconnected;
 
 /// A function that reserves memory until its result is dropped.
-pub(crate) type Reserve = Arc<dyn Fn(usize) -> Result<Box<dyn Send>> + Send + std::marker::Sync>;
+pub(crate) type ReserveMemory = Arc<dyn Fn(usize) -> Result<Box<dyn Send>> + Send + std::marker::Sync>;
 
 /// The buffered input from a client, from which messages are decoded.
 pub(crate) struct Input<R> {
     reader: R,
     buffer: BytesMut,
-    reserve: Option<Reserve>,
+    reserve: Option<ReserveMemory>,
     /// The memory reservation for the current or last message, if it is large.
-    room: Option<Box<dyn Send>>,
+    reservation: Option<Box<dyn Send>>,
     /// Whether the length of the incoming message has been read, and its memory reserved.
     announced: bool,
     /// The remaining bytes of a rejected message, which must be discarded when they arrive.
-    refused: usize,
+    discard_bytes: usize,
     /// The client's text encoding.
     pub(crate) charset: Charset,
 }
@@ -54,17 +54,17 @@ pub(crate) struct Input<R> {
 impl<R: AsyncRead + Unpin> Input<R> {
     pub(crate) fn new(reader: R) -> Self {
         let (buffer, charset) = (BytesMut::new(), Charset::Utf8);
-        Self { reader, buffer, reserve: None, room: None, announced: false, refused: 0, charset }
+        Self { reader, buffer, reserve: None, reservation: None, announced: false, discard_bytes: 0, charset }
     }
 
     /// Starts the input with `first`, the bytes that were already read from the stream.
-    pub(crate) fn after(mut self, first: &[u8]) -> Self {
+    pub(crate) fn with_prefix(mut self, first: &[u8]) -> Self {
         self.buffer.extend_from_slice(first);
         self
     }
 
     /// Sets the function that reserves memory before a large message is read. Without one, large messages are rejected.
-    pub(crate) fn reserving(self, reserve: Reserve) -> Self {
+    pub(crate) fn with_reserve(self, reserve: ReserveMemory) -> Self {
         Self { reserve: Some(reserve), ..self }
     }
 
@@ -74,35 +74,35 @@ impl<R: AsyncRead + Unpin> Input<R> {
     }
 
     /// Discards the bytes of a rejected message that have arrived.
-    fn pass_over(&mut self) {
-        let here = self.refused.min(self.buffer.len());
+    fn discard_rejected(&mut self) {
+        let here = self.discard_bytes.min(self.buffer.len());
         self.buffer.advance(here);
-        self.refused -= here;
+        self.discard_bytes -= here;
     }
 
     /// Reads more bytes. It is cancel-safe: dropping the future loses no data.
-    pub(crate) async fn fill(&mut self) -> std::result::Result<(), Gone> {
+    pub(crate) async fn fill(&mut self) -> std::result::Result<(), Disconnected> {
         if self.buffer.is_empty() && self.buffer.capacity() > KEEP_BYTES_MAX {
             self.buffer = BytesMut::new();
         }
         self.buffer.reserve(READ_BYTES);
         match self.reader.read_buf(&mut self.buffer).await {
-            Ok(0) | Err(_) => Err(Gone),
+            Ok(0) | Err(_) => Err(Disconnected),
             Ok(_) => {
-                self.pass_over();
+                self.discard_rejected();
                 Ok(())
             }
         }
     }
 
     /// Reads ahead until the client disconnects. Once the read-ahead limit is reached, it waits forever.
-    pub(crate) async fn until_gone(&mut self) -> Gone {
+    pub(crate) async fn until_disconnected(&mut self) -> Disconnected {
         loop {
             if self.buffer.len() >= READ_AHEAD_BYTES_MAX {
                 std::future::pending::<()>().await;
             }
             if self.fill().await.is_err() {
-                return Gone;
+                return Disconnected;
             }
         }
     }
@@ -140,7 +140,7 @@ impl<R: AsyncRead + Unpin> Input<R> {
     /// `ProtocolViolation` if the framing is broken, after which the connection must end. A correctly framed message
     /// that is malformed, or for which there is no memory, is returned as `Ok(Some((its type, Err(_))))`.
     #[allow(clippy::type_complexity, reason = "two kinds of failure, one of which ends the connection")]
-    pub(crate) fn message(&mut self) -> Result<Option<(u8, Result<Message>)>> {
+    pub(crate) fn next_message(&mut self) -> Result<Option<(u8, Result<Message>)>> {
         let Some((kind, rest)) = self.buffer.split_first() else { return Ok(None) };
         let kind = *kind;
         let limit = match kind {
@@ -156,16 +156,16 @@ impl<R: AsyncRead + Unpin> Input<R> {
                 .with_detail(format!("A message of type '{}' may have at most {limit} bytes.", char::from(kind))));
         }
         if !std::mem::replace(&mut self.announced, true) {
-            self.room = None;
+            self.reservation = None;
             // Reserve twice the length, for the message and for what is built from it. COPY data is processed
             // incrementally and needs no extra memory.
             let wanted = if kind == b'd' { length } else { 2 * length };
-            if let Some(reserve) = self.reserve.as_ref().filter(|_| length > LARGE_BYTES) {
+            if let Some(reserve) = self.reserve.as_ref().filter(|_| length > LARGE_MESSAGE_BYTES) {
                 match reserve(wanted) {
-                    Ok(room) => self.room = Some(room),
+                    Ok(room) => self.reservation = Some(room),
                     Err(error) => {
-                        (self.announced, self.refused) = (false, length + 1);
-                        self.pass_over();
+                        (self.announced, self.discard_bytes) = (false, length + 1);
+                        self.discard_rejected();
                         return Ok(Some((kind, Err(error))));
                     }
                 }
@@ -182,12 +182,12 @@ impl<R: AsyncRead + Unpin> Input<R> {
 }
 
 /// A reader for the fields of one message.
-struct Fields {
+struct FieldReader {
     bytes: Bytes,
     charset: Charset,
 }
 
-impl Fields {
+impl FieldReader {
     fn malformed(&self) -> model::Error {
         error!(ProtocolViolation, "insufficient data left in message")
     }
@@ -197,7 +197,7 @@ impl Fields {
             memchr::memchr(0, &self.bytes).ok_or_else(|| error!(ProtocolViolation, "invalid string in message"))?;
         let text = self.bytes.split_to(end);
         self.bytes.advance(1);
-        let text = self.charset.read(&text)?;
+        let text = self.charset.decode(&text)?;
         match std::str::from_utf8(&text) {
             Ok(text) => Ok(text.to_owned()),
             Err(fault) => {
@@ -240,7 +240,7 @@ impl Fields {
         }
     }
 
-    fn end(&self) -> Result<()> {
+    fn expect_end(&self) -> Result<()> {
         if self.bytes.is_empty() {
             return Ok(());
         }
@@ -252,7 +252,7 @@ fn decode(kind: u8, frame: BytesMut, charset: Charset) -> Result<Message> {
     if kind == b'p' {
         return Ok(Message::PasswordMessageFamily(PasswordMessageFamily::Raw(frame)));
     }
-    let mut fields = Fields { bytes: frame.freeze(), charset };
+    let mut fields = FieldReader { bytes: frame.freeze(), charset };
     let message = match kind {
         b'Q' => Message::Query(Query::new(fields.cstring()?)),
         b'P' => {
@@ -279,6 +279,6 @@ fn decode(kind: u8, frame: BytesMut, charset: Charset) -> Result<Message> {
         b'f' => Message::CopyFail(CopyFail::new(fields.cstring()?)),
         _ => fail!(FeatureNotSupported, "function call messages are not supported"),
     };
-    fields.end()?;
+    fields.expect_end()?;
     Ok(message)
 }

@@ -13,12 +13,12 @@ use tokio::io::AsyncRead;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::frame::{Gone, Input};
-use super::registry::Cancel;
+use super::frame::{Disconnected, Input};
+use super::registry::CancelSignal;
 
 /// The shutdown phase of the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Phase {
+pub(crate) enum ServerPhase {
     /// The server is running normally.
     Serving,
     /// Running statements may finish, but no new ones start.
@@ -29,31 +29,31 @@ pub(crate) enum Phase {
 
 /// The reason why a client's message could not be handled.
 #[derive(Debug)]
-pub(crate) enum Stop {
+pub(crate) enum WireError {
     /// The statement failed, and the session continues.
-    Error(Error),
+    Statement(Error),
     /// The connection ends with this message.
     Fatal(Error),
     /// The client has disconnected.
-    Gone,
+    Disconnected,
 }
 
-impl From<Error> for Stop {
+impl From<Error> for WireError {
     fn from(error: Error) -> Self {
-        Self::Error(error)
+        Self::Statement(error)
     }
 }
 
-impl From<Gone> for Stop {
-    fn from(_: Gone) -> Self {
-        Self::Gone
+impl From<Disconnected> for WireError {
+    fn from(_: Disconnected) -> Self {
+        Self::Disconnected
     }
 }
 
 /// Watches the statements of one connection, and interrupts them on a cancel request, a timeout or a shutdown.
-pub(crate) struct Guard {
-    pub(crate) cancel: Arc<Cancel>,
-    pub(crate) phase: watch::Receiver<Phase>,
+pub(crate) struct StatementGuard {
+    pub(crate) cancel: Arc<CancelSignal>,
+    pub(crate) phase: watch::Receiver<ServerPhase>,
     /// The time at which the running statement times out.
     pub(crate) deadline: Option<Instant>,
 }
@@ -63,64 +63,67 @@ pub(crate) fn shutting_down() -> Error {
     error!(AdminShutdown, "terminating connection due to administrator command")
 }
 
-impl Guard {
+impl StatementGuard {
     /// Waits until the shutdown has reached `phase`.
-    pub(crate) async fn reached(&mut self, phase: Phase) {
+    pub(crate) async fn until_phase(&mut self, phase: ServerPhase) {
         // An error means that the sender was dropped, in which case the process is ending too.
         let _ = self.phase.wait_for(|now| *now >= phase).await;
     }
 
     /// Waits until the shutdown has reached `phase`, or this connection is terminated.
-    pub(crate) async fn ended(&mut self, phase: Phase) {
+    pub(crate) async fn until_phase_or_terminated(&mut self, phase: ServerPhase) {
         let cancel = Arc::clone(&self.cancel);
         tokio::select! {
-            () = cancel.terminated() => {}
-            () = self.reached(phase) => {}
+            () = cancel.until_terminated() => {}
+            () = self.until_phase(phase) => {}
         }
     }
 
     /// Returns whether no cancel request, timeout or shutdown is pending.
-    fn is_quiet(&self) -> bool {
+    fn is_uninterrupted(&self) -> bool {
         let in_time = self.deadline.is_none_or(|deadline| Instant::now() < deadline);
-        in_time && !self.cancel.is_asked() && *self.phase.borrow() < Phase::Stopping
+        in_time && !self.cancel.is_requested() && *self.phase.borrow() < ServerPhase::Stopping
     }
 
     /// Runs short synchronous `work`, and turns a panic into an error. Returns `None` if an interruption is pending, or
     /// if `work` returns `None`.
-    pub(crate) fn at_once<T>(&self, work: impl FnOnce() -> Option<Result<T, Error>>) -> Option<Result<T, Stop>> {
-        if !self.is_quiet() {
+    pub(crate) fn run_sync<T>(&self, work: impl FnOnce() -> Option<Result<T, Error>>) -> Option<Result<T, WireError>> {
+        if !self.is_uninterrupted() {
             return None;
         }
         let done = std::panic::catch_unwind(AssertUnwindSafe(work));
-        let done = done.unwrap_or_else(|panic| Some(Err(of_panic(&*panic))))?;
-        Some(done.map_err(Stop::Error))
+        let done = done.unwrap_or_else(|panic| Some(Err(panic_to_error(&*panic))))?;
+        Some(done.map_err(WireError::Statement))
     }
 
     /// Runs `work` until it finishes or is interrupted. Meanwhile the client's input is read ahead, so that a
     /// disconnect is noticed.
-    pub(crate) async fn run<T, E: Into<Stop>, R: AsyncRead + Unpin>(
+    pub(crate) async fn run<T, E: Into<WireError>, R: AsyncRead + Unpin>(
         &mut self,
         input: &mut Input<R>,
         work: impl Future<Output = Result<T, E>>,
-    ) -> Result<T, Stop> {
+    ) -> Result<T, WireError> {
         let work = async {
             tokio::select! {
                 biased;
                 done = work => done.map_err(Into::into),
-                _ = input.until_gone() => Err(Stop::Gone),
+                _ = input.until_disconnected() => Err(WireError::Disconnected),
             }
         };
-        self.watch(work).await
+        self.run_with_io(work).await
     }
 
     /// Runs `work`, which does its own I/O with the client, until it finishes or is interrupted.
-    pub(crate) async fn watch<T>(&mut self, work: impl Future<Output = Result<T, Stop>>) -> Result<T, Stop> {
+    pub(crate) async fn run_with_io<T>(
+        &mut self,
+        work: impl Future<Output = Result<T, WireError>>,
+    ) -> Result<T, WireError> {
         let mut work = pin!(AssertUnwindSafe(work).catch_unwind());
-        let told = |done: std::thread::Result<Result<T, Stop>>| {
-            done.unwrap_or_else(|panic| Err(Stop::Error(of_panic(&*panic))))
+        let told = |done: std::thread::Result<Result<T, WireError>>| {
+            done.unwrap_or_else(|panic| Err(WireError::Statement(panic_to_error(&*panic))))
         };
         // Most work completes at the first poll, and needs no timer or watchers.
-        if self.is_quiet()
+        if self.is_uninterrupted()
             && let Poll::Ready(done) = futures::poll!(&mut work)
         {
             return told(done);
@@ -135,19 +138,19 @@ impl Guard {
         let cancel = Arc::clone(&self.cancel);
         tokio::select! {
             biased;
-            () = cancel.asked() => {
+            () = cancel.until_requested() => {
                 cancel.clear();
-                Err(Stop::Error(error!(QueryCanceled, "canceling statement due to user request")))
+                Err(WireError::Statement(error!(QueryCanceled, "canceling statement due to user request")))
             }
-            () = timeout => Err(Stop::Error(error!(QueryCanceled, "canceling statement due to statement timeout"))),
-            () = self.ended(Phase::Stopping) => Err(Stop::Fatal(cancel.termination_error())),
+            () = timeout => Err(WireError::Statement(error!(QueryCanceled, "canceling statement due to statement timeout"))),
+            () = self.until_phase_or_terminated(ServerPhase::Stopping) => Err(WireError::Fatal(cancel.termination_error())),
             done = work => told(done),
         }
     }
 }
 
 /// Logs a panic and converts it to an internal error for the client. The session continues.
-pub(crate) fn of_panic(panic: &(dyn std::any::Any + Send)) -> Error {
+pub(crate) fn panic_to_error(panic: &(dyn std::any::Any + Send)) -> Error {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     let text = text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default();
     tracing::error!(panic = %text, "a statement panicked");

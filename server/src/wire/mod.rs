@@ -1,8 +1,8 @@
 //! The server side of the PostgreSQL wire protocol: connections, authentication and messages. This module owns the
 //! dependency on pgwire.
 //!
-//! A new connection takes a slot in the pre-authentication pool ([`lobby`]), negotiates TLS if the client requests it
-//! ([`encryption`]), and logs in ([`startup`]). Then [`connection`] handles its messages, while [`guard`] cancels
+//! A new connection takes a slot in the pre-authentication pool ([`pre_auth`]), negotiates TLS if the client requests
+//! it ([`encryption`]), and logs in ([`startup`]). Then [`connection`] handles its messages, while [`guard`] cancels
 //! statements when necessary. Statements run in a [`backend::WireSession`], which [`engine`] implements with the `sql`
 //! crate.
 //!
@@ -12,14 +12,14 @@ mod auth;
 pub(crate) mod backend;
 pub(crate) mod charset;
 mod connection;
-mod early;
 pub(crate) mod encryption;
 mod engine;
 mod extended;
 pub(crate) mod frame;
 pub(crate) mod guard;
-pub(crate) mod lobby;
+mod not_ready;
 pub(crate) mod output;
+pub(crate) mod pre_auth;
 mod registry;
 mod rows;
 pub(crate) mod startup;
@@ -39,65 +39,65 @@ use tokio::task::JoinSet;
 
 use backend::Backend;
 use connection::Connection;
-use encryption::{Asked, Caller};
+use encryption::{NegotiatedStream, PendingClient};
 use frame::Input;
-use guard::{Guard, Stop};
-use lobby::Lobby;
+use guard::{StatementGuard, WireError};
 use output::Output;
-use registry::Registry;
-use startup::Opened;
+use pre_auth::PreAuthPool;
+use registry::SessionRegistry;
+use startup::StartupOutcome;
 use throttle::LoginThrottle;
 
-pub(crate) use auth::verifier;
-pub(crate) use early::turn_away;
+pub(crate) use auth::derive_verifier;
 pub(crate) use encryption::Encryption;
 pub(crate) use engine::EngineBackend;
-pub(crate) use guard::Phase;
+pub(crate) use guard::ServerPhase;
+pub(crate) use not_ready::reject_during_startup;
 
 /// The time within which a connection must log in, or it is closed.
 pub(crate) const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time within which a client must send its startup packet, or the connection is closed.
-pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(10);
+pub(crate) const FIRST_PACKET_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a closing connection tries to send its last message.
-pub(crate) const FAREWELL: Duration = Duration::from_millis(500);
+pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Pause after a failure to accept, such as too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Time between two searches for sessions of disabled users.
 const DISABLED_USERS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The state that all client connections share.
-pub(crate) struct Shared<B> {
+pub(crate) struct WireState<B> {
     pub(crate) backend: B,
-    pub(crate) registry: Arc<Registry>,
+    pub(crate) registry: Arc<SessionRegistry>,
     /// The TLS configuration, or `None` if TLS is disabled.
     pub(crate) encryption: Option<Encryption>,
-    lobby: Arc<Lobby>,
+    pre_auth: Arc<PreAuthPool>,
     throttle: LoginThrottle,
 }
 
-impl<B: Backend> Shared<B> {
+impl<B: Backend> WireState<B> {
     /// Creates the shared state for at most `connections_max` concurrent sessions.
     pub(crate) fn new(backend: B, connections_max: usize, encryption: Option<Encryption>) -> Arc<Self> {
         Arc::new(Self {
             backend,
             encryption,
-            registry: Arc::new(Registry::new(connections_max)),
-            lobby: Lobby::new(getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)),
+            registry: Arc::new(SessionRegistry::new(connections_max)),
+            pre_auth: PreAuthPool::new(getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)),
             throttle: LoginThrottle::default(),
         })
     }
 
     /// Checks that the open file limit leaves file descriptors for sessions, after the dnode has opened its files.
-    pub(crate) fn check(&self) -> Result<(), String> {
-        self.lobby.check()
+    pub(crate) fn check_file_limit(&self) -> Result<(), String> {
+        self.pre_auth.check_file_limit()
     }
 }
 
-/// Accepts connections until the process leaves [`Phase::Serving`], then waits until all connections have ended.
+/// Accepts connections until the process leaves [`ServerPhase::Serving`], then waits until all connections have ended.
 pub(crate) async fn serve<B: Backend>(
     listener: TcpListener,
-    shared: Arc<Shared<B>>,
-    mut phase: watch::Receiver<Phase>,
+    shared: Arc<WireState<B>>,
+    mut phase: watch::Receiver<ServerPhase>,
 ) {
     let mut connections = JoinSet::new();
     let mut user_checks = tokio::time::interval(DISABLED_USERS_INTERVAL);
@@ -105,7 +105,7 @@ pub(crate) async fn serve<B: Backend>(
     loop {
         let accepted = tokio::select! {
             biased;
-            _ = phase.wait_for(|now| *now > Phase::Serving) => break,
+            _ = phase.wait_for(|now| *now > ServerPhase::Serving) => break,
             Some(_) = connections.join_next(), if !connections.is_empty() => continue,
             _ = user_checks.tick() => {
                 // A user may be disabled on any dnode or by a partner cluster, so the catalog must be polled.
@@ -124,13 +124,13 @@ pub(crate) async fn serve<B: Backend>(
         };
         let guest = tokio::select! {
             biased;
-            _ = phase.wait_for(|now| *now > Phase::Serving) => break,
-            guest = shared.lobby.enter(&stream) => guest,
+            _ = phase.wait_for(|now| *now > ServerPhase::Serving) => break,
+            guest = shared.pre_auth.acquire(&stream) => guest,
         };
         let _ = stream.set_nodelay(true);
         let (shared, phase) = (Arc::clone(&shared), phase.clone());
-        let caller = Caller { address: peer, shown: None, guest };
-        connections.spawn(async move { welcome(&shared, stream, caller, phase).await });
+        let caller = PendingClient { address: peer, server_chain: None, pending: guest };
+        connections.spawn(async move { negotiate_and_serve(&shared, stream, caller, phase).await });
     }
     drop(listener);
     while connections.join_next().await.is_some() {}
@@ -138,36 +138,36 @@ pub(crate) async fn serve<B: Backend>(
 }
 
 /// Serves a new connection, after negotiating TLS if it is enabled and the client requests it.
-async fn welcome<B: Backend>(
-    shared: &Arc<Shared<B>>,
+async fn negotiate_and_serve<B: Backend>(
+    shared: &Arc<WireState<B>>,
     stream: TcpStream,
-    mut caller: Caller,
-    phase: watch::Receiver<Phase>,
+    mut caller: PendingClient,
+    phase: watch::Receiver<ServerPhase>,
 ) {
     let Some(offered) = &shared.encryption else {
         let (reader, writer) = stream.into_split();
-        return connection(shared, caller, Input::new(reader), Output::new(writer), phase).await;
+        return serve_connection(shared, caller, Input::new(reader), Output::new(writer), phase).await;
     };
     // Until the client has sent something, it can still be sent an unencrypted error.
-    let begins = tokio::time::timeout(SILENCE_MAX, caller.guest.hears(stream.readable())).await;
-    if let Err(Stop::Fatal(error)) = begins.unwrap_or_else(|_| Err(too_late())) {
-        return refuse(&caller, &mut Output::new(stream), &error).await;
+    let begins = tokio::time::timeout(FIRST_PACKET_TIMEOUT, caller.pending.await_client(stream.readable())).await;
+    if let Err(WireError::Fatal(error)) = begins.unwrap_or_else(|_| Err(login_timeout_error())) {
+        return reject_client(&caller, &mut Output::new(stream), &error).await;
     }
     let mut waiting = phase.clone();
     let asked = tokio::select! {
-        asked = caller.guest.hears(encryption::asked(&offered.tls, stream)) => asked,
+        asked = caller.pending.await_client(encryption::negotiate_tls(&offered.tls, stream)) => asked,
         () = tokio::time::sleep(STARTUP_TIMEOUT) => return,
-        _ = waiting.wait_for(|now| *now > Phase::Serving) => return,
+        _ = waiting.wait_for(|now| *now > ServerPhase::Serving) => return,
     };
     match asked {
-        Ok(Ok(Asked::Nothing(stream, first))) => {
+        Ok(Ok(NegotiatedStream::Plain(stream, first))) => {
             let (reader, writer) = stream.into_split();
-            connection(shared, caller, Input::new(reader).after(&first), Output::new(writer), phase).await;
+            serve_connection(shared, caller, Input::new(reader).with_prefix(&first), Output::new(writer), phase).await;
         }
-        Ok(Ok(Asked::Tls(stream, shown))) => {
+        Ok(Ok(NegotiatedStream::Tls(stream, shown))) => {
             let (reader, writer) = tokio::io::split(stream);
-            caller.shown = Some(shown);
-            connection(shared, caller, Input::new(reader), Output::new(writer), phase).await;
+            caller.server_chain = Some(shown);
+            serve_connection(shared, caller, Input::new(reader), Output::new(writer), phase).await;
         }
         Ok(Err(fault)) => tracing::info!(peer = %caller.address, %fault, "could not negotiate TLS with a client"),
         Err(_) => {}
@@ -175,25 +175,25 @@ async fn welcome<B: Backend>(
 }
 
 /// Returns the fatal error for a client that did not log in before the timeout.
-pub(crate) fn too_late() -> Stop {
-    Stop::Fatal(error!(QueryCanceled, "canceling authentication due to timeout"))
+pub(crate) fn login_timeout_error() -> WireError {
+    WireError::Fatal(error!(QueryCanceled, "canceling authentication due to timeout"))
 }
 
 /// Sends a client the error that refuses its connection, and closes the connection.
-async fn refuse<W: AsyncWrite + Unpin>(caller: &Caller, output: &mut Output<W>, error: &model::Error) {
+async fn reject_client<W: AsyncWrite + Unpin>(caller: &PendingClient, output: &mut Output<W>, error: &model::Error) {
     tracing::info!(peer = %caller.address, sqlstate = error.state().code(), %error, "connection refused");
-    output.fatal(error);
-    let _ = tokio::time::timeout(FAREWELL, output.flush()).await;
+    output.put_fatal(error);
+    let _ = tokio::time::timeout(CLOSE_TIMEOUT, output.flush()).await;
     output.close().await;
 }
 
 /// Serves one connection, from its startup packet until it closes.
-async fn connection<B: Backend, R, W>(
-    shared: &Arc<Shared<B>>,
-    caller: Caller,
+async fn serve_connection<B: Backend, R, W>(
+    shared: &Arc<WireState<B>>,
+    caller: PendingClient,
     mut input: Input<R>,
     mut output: Output<W>,
-    phase: watch::Receiver<Phase>,
+    phase: watch::Receiver<ServerPhase>,
 ) where
     R: AsyncRead + Unpin + Send,
     W: AsyncWrite + Unpin + Send,
@@ -201,21 +201,21 @@ async fn connection<B: Backend, R, W>(
     let peer = caller.address;
     let mut waiting = phase.clone();
     let opened = tokio::select! {
-        opened = startup::open(shared, &caller, &mut input, &mut output) => opened,
-        () = tokio::time::sleep(STARTUP_TIMEOUT) => Err(too_late()),
-        _ = waiting.wait_for(|now| *now > Phase::Serving) => Err(Stop::Fatal(guard::shutting_down())),
+        opened = startup::open_session(shared, &caller, &mut input, &mut output) => opened,
+        () = tokio::time::sleep(STARTUP_TIMEOUT) => Err(login_timeout_error()),
+        _ = waiting.wait_for(|now| *now > ServerPhase::Serving) => Err(WireError::Fatal(guard::shutting_down())),
     };
     match opened {
-        Ok(Opened::Session(session, seat)) => {
+        Ok(StartupOutcome::Session(session, seat)) => {
             drop(caller);
             tracing::debug!(%peer, pid = seat.pid, "connected");
             let keeper = Arc::clone(shared);
-            let input = input.reserving(Arc::new(move |bytes| keeper.backend.room(bytes)));
-            let guard = Guard { cancel: Arc::clone(&seat.cancel), phase, deadline: None };
+            let input = input.with_reserve(Arc::new(move |bytes| keeper.backend.reserve_memory(bytes)));
+            let guard = StatementGuard { cancel: Arc::clone(&seat.cancel), phase, deadline: None };
             Connection::new(*session, input, output, guard, Arc::clone(&seat.activity)).run().await;
             tracing::debug!(%peer, pid = seat.pid, "disconnected");
         }
-        Ok(Opened::Cancel) | Err(Stop::Gone) => {}
-        Err(Stop::Error(error) | Stop::Fatal(error)) => refuse(&caller, &mut output, &error).await,
+        Ok(StartupOutcome::Cancel) | Err(WireError::Disconnected) => {}
+        Err(WireError::Statement(error) | WireError::Fatal(error)) => reject_client(&caller, &mut output, &error).await,
     }
 }

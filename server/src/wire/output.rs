@@ -15,7 +15,7 @@ use syntax::pgtype::OutputColumn;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 use super::charset::Charset;
-use super::frame::Gone;
+use super::frame::Disconnected;
 
 /// The number of buffered bytes at which the output is sent.
 pub(crate) const FLUSH_BYTES: usize = 64 << 10;
@@ -50,25 +50,25 @@ impl<W: AsyncWrite + Unpin> Output<W> {
             self.buffer.truncate(at);
             tracing::error!(%fault, "could not encode a protocol message, so it was not sent");
         }
-        self.charset.message(&mut self.buffer, at);
+        self.charset.convert_message(&mut self.buffer, at);
     }
 
     /// Sends the buffered bytes. It is cancel-safe: bytes that were sent are not sent again.
-    pub(crate) async fn flush(&mut self) -> Result<(), Gone> {
+    pub(crate) async fn flush(&mut self) -> Result<(), Disconnected> {
         while !self.buffer.is_empty() {
             match self.writer.write_buf(&mut self.buffer).await {
-                Ok(0) | Err(_) => return Err(Gone),
+                Ok(0) | Err(_) => return Err(Disconnected),
                 Ok(_) => {}
             }
         }
         if self.buffer.capacity() > KEEP_BYTES_MAX {
             self.buffer = BytesMut::new();
         }
-        self.writer.flush().await.map_err(|_| Gone)
+        self.writer.flush().await.map_err(|_| Disconnected)
     }
 
     /// Sends the buffered bytes if they have reached the flush threshold.
-    pub(crate) async fn flush_if_full(&mut self) -> Result<(), Gone> {
+    pub(crate) async fn flush_if_full(&mut self) -> Result<(), Disconnected> {
         if self.buffer.len() >= FLUSH_BYTES { self.flush().await } else { Ok(()) }
     }
 
@@ -78,41 +78,41 @@ impl<W: AsyncWrite + Unpin> Output<W> {
     }
 
     /// Appends an ErrorResponse with severity ERROR.
-    pub(crate) fn error(&mut self, error: &Error) {
+    pub(crate) fn put_error(&mut self, error: &Error) {
         self.put(&ErrorResponse::new(error_fields("ERROR", error)));
     }
 
     /// Appends an ErrorResponse with severity FATAL.
-    pub(crate) fn fatal(&mut self, error: &Error) {
+    pub(crate) fn put_fatal(&mut self, error: &Error) {
         self.put(&ErrorResponse::new(error_fields("FATAL", error)));
     }
 
     /// Appends a NoticeResponse for each notice.
-    pub(crate) fn notices(&mut self, notices: Vec<Notice>) {
+    pub(crate) fn put_notices(&mut self, notices: Vec<Notice>) {
         for notice in notices {
             self.put(&NoticeResponse::new(vec![
                 (b'S', notice.severity.to_owned()),
                 (b'V', notice.severity.to_owned()),
                 (b'C', notice.code.to_owned()),
-                (b'M', shortened(&notice.message)),
+                (b'M', sanitize_field(&notice.message)),
             ]));
         }
     }
 
     /// Appends a ParameterStatus for each name and value.
-    pub(crate) fn parameters(&mut self, parameters: Vec<(String, String)>) {
+    pub(crate) fn put_parameters(&mut self, parameters: Vec<(String, String)>) {
         for (name, value) in parameters {
             self.put(&ParameterStatus::new(name, value));
         }
     }
 
     /// Appends a CommandComplete with this tag.
-    pub(crate) fn complete(&mut self, tag: &str) {
+    pub(crate) fn put_complete(&mut self, tag: &str) {
         self.put(&CommandComplete::new(tag.to_owned()));
     }
 
     /// Appends a ReadyForQuery with this transaction status.
-    pub(crate) fn ready(&mut self, status: TransactionStatus) {
+    pub(crate) fn put_ready(&mut self, status: TransactionStatus) {
         self.put(&ReadyForQuery::new(match status {
             TransactionStatus::Idle => WireStatus::Idle,
             TransactionStatus::InBlock => WireStatus::Transaction,
@@ -121,7 +121,7 @@ impl<W: AsyncWrite + Unpin> Output<W> {
     }
 
     /// Appends a RowDescription. `binary` returns whether the column at an index is in binary format.
-    pub(crate) fn row_description(&mut self, columns: &[OutputColumn], binary: impl Fn(usize) -> bool) {
+    pub(crate) fn put_row_description(&mut self, columns: &[OutputColumn], binary: impl Fn(usize) -> bool) {
         let field = |(at, column): (usize, &OutputColumn)| {
             FieldDescription::new(
                 column.name.clone(),
@@ -137,17 +137,21 @@ impl<W: AsyncWrite + Unpin> Output<W> {
     }
 
     /// Appends a CopyInResponse.
-    pub(crate) fn copy_in(&mut self, columns: usize, binary: bool) {
+    pub(crate) fn put_copy_in(&mut self, columns: usize, binary: bool) {
         self.put(&CopyInResponse::new(i8::from(binary), columns as i16, vec![i16::from(binary); columns]));
     }
 
     /// Appends a CopyOutResponse.
-    pub(crate) fn copy_out(&mut self, columns: usize, binary: bool) {
+    pub(crate) fn put_copy_out(&mut self, columns: usize, binary: bool) {
         self.put(&CopyOutResponse::new(i8::from(binary), columns as i16, vec![i16::from(binary); columns]));
     }
 
     /// Appends a message of type `kind` whose body `body` writes. If it fails, nothing is appended.
-    pub(crate) fn framed<E>(&mut self, kind: u8, body: impl FnOnce(&mut BytesMut) -> Result<(), E>) -> Result<(), E> {
+    pub(crate) fn put_frame<E>(
+        &mut self,
+        kind: u8,
+        body: impl FnOnce(&mut BytesMut) -> Result<(), E>,
+    ) -> Result<(), E> {
         let at = self.buffer.len();
         self.buffer.put_u8(kind);
         self.buffer.put_i32(0);
@@ -168,9 +172,9 @@ fn error_fields(severity: &str, error: &Error) -> Vec<(u8, String)> {
         (b'S', severity.to_owned()),
         (b'V', severity.to_owned()),
         (b'C', parts.state.code().to_owned()),
-        (b'M', shortened(&parts.message)),
+        (b'M', sanitize_field(&parts.message)),
     ];
-    let mut optional = |kind, text: Option<String>| fields.extend(text.map(|text| (kind, shortened(&text))));
+    let mut optional = |kind, text: Option<String>| fields.extend(text.map(|text| (kind, sanitize_field(&text))));
     optional(b'D', parts.detail.clone());
     optional(b'H', parts.hint.clone());
     optional(b'P', parts.position.map(|position| position.to_string()));
@@ -186,7 +190,7 @@ fn error_fields(severity: &str, error: &Error) -> Vec<(u8, String)> {
 
 /// Makes text safe for an error field: replaces NUL, which would end the field, and truncates it at a character
 /// boundary.
-fn shortened(text: &str) -> String {
+fn sanitize_field(text: &str) -> String {
     let text = text.replace('\0', "\u{fffd}");
     if text.len() <= FIELD_BYTES_MAX {
         return text;

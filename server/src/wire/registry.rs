@@ -9,32 +9,32 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use model::connection::{Connection, Connections, State, Stop};
 use model::{DnodeId, Error, Result, error};
 use parking_lot::Mutex;
-use sql::catalogs::Observer;
+use sql::catalogs::SessionObserver;
 use sql::session::{Login, TransactionStatus};
 use tokio::sync::Notify;
 
 /// The maximum bytes of a statement that other sessions can see, like PostgreSQL's `track_activity_query_size`.
-const SHOWN_BYTES_MAX: usize = 1024;
+const TRACKED_QUERY_BYTES_MAX: usize = 1024;
 
 /// The number of extra sessions that superusers may open at the connection limit, if other users have sessions too.
 const RESERVED_SESSIONS: usize = 3;
 
-const NOTHING: u8 = 0;
+const NO_REQUEST: u8 = 0;
 const CANCEL: u8 = 1;
 const TERMINATE: u8 = 2;
 
 /// The pending request, if any, to cancel a connection's statement or to terminate the connection.
 #[derive(Default)]
-pub(crate) struct Cancel {
-    asked: AtomicU8,
+pub(crate) struct CancelSignal {
+    requested: AtomicU8,
     notify: Notify,
     /// The reason for the termination, unless an administrator requested it.
     reason: OnceLock<Error>,
 }
 
-impl Cancel {
-    fn ask(&self, what: u8) {
-        self.asked.fetch_max(what, Ordering::AcqRel);
+impl CancelSignal {
+    fn request(&self, what: u8) {
+        self.requested.fetch_max(what, Ordering::AcqRel);
         self.notify.notify_waiters();
     }
 
@@ -45,28 +45,28 @@ impl Cancel {
 
     /// Discards a cancel request that arrived while nothing was running.
     pub(crate) fn clear(&self) {
-        let _ = self.asked.compare_exchange(CANCEL, NOTHING, Ordering::AcqRel, Ordering::Acquire);
+        let _ = self.requested.compare_exchange(CANCEL, NO_REQUEST, Ordering::AcqRel, Ordering::Acquire);
     }
 
     /// Returns whether a request to cancel or to terminate is pending.
-    pub(crate) fn is_asked(&self) -> bool {
-        self.asked.load(Ordering::Acquire) != NOTHING
+    pub(crate) fn is_requested(&self) -> bool {
+        self.requested.load(Ordering::Acquire) != NO_REQUEST
     }
 
     /// Waits for a request to stop the statement.
-    pub(crate) async fn asked(&self) {
+    pub(crate) async fn until_requested(&self) {
         self.wait_for(CANCEL).await;
     }
 
     /// Waits for a request to end the connection.
-    pub(crate) async fn terminated(&self) {
+    pub(crate) async fn until_terminated(&self) {
         self.wait_for(TERMINATE).await;
     }
 
     async fn wait_for(&self, what: u8) {
         loop {
             let notified = self.notify.notified();
-            if self.asked.load(Ordering::Acquire) == what {
+            if self.requested.load(Ordering::Acquire) == what {
                 return;
             }
             notified.await;
@@ -80,7 +80,7 @@ pub(crate) struct Activity(Mutex<Connection>);
 
 impl Activity {
     /// Records the start of a session.
-    pub(crate) fn logged_in(&self, login: &Login) {
+    pub(crate) fn record_login(&self, login: &Login) {
         let mut shown = self.0.lock();
         let application = login.parameters.iter().find(|(name, _)| name == "application_name");
         *shown = Connection {
@@ -100,9 +100,9 @@ impl Activity {
     }
 
     /// Records the start of a statement. Its text is truncated, and never includes a password.
-    pub(crate) fn works(&self, query: &str) {
-        let end = (0..=query.len().min(SHOWN_BYTES_MAX)).rev().find(|at| query.is_char_boundary(*at));
-        let query = before_password(&query[..end.unwrap_or(0)]);
+    pub(crate) fn set_active(&self, query: &str) {
+        let end = (0..=query.len().min(TRACKED_QUERY_BYTES_MAX)).rev().find(|at| query.is_char_boundary(*at));
+        let query = truncate_at_password(&query[..end.unwrap_or(0)]);
         let mut shown = self.0.lock();
         if shown.query != query {
             query.clone_into(&mut shown.query);
@@ -113,7 +113,7 @@ impl Activity {
     }
 
     /// Records that the connection is waiting for its client.
-    pub(crate) fn rests(&self, status: TransactionStatus, database: &str) {
+    pub(crate) fn set_idle(&self, status: TransactionStatus, database: &str) {
         let mut shown = self.0.lock();
         if shown.database != database {
             database.clone_into(&mut shown.database);
@@ -126,19 +126,19 @@ impl Activity {
     }
 
     /// Records a change of `application_name`.
-    pub(crate) fn renamed(&self, application: &str) {
+    pub(crate) fn set_application(&self, application: &str) {
         application.clone_into(&mut self.0.lock().application);
     }
 }
 
 /// Truncates a statement before its first password, which not even a superuser may see. It cuts before a string that
 /// follows PASS or PASSWORD, and before the source URL of a replication link, which may contain a password.
-fn before_password(query: &str) -> &str {
+fn truncate_at_password(query: &str) -> &str {
     let bytes = query.as_bytes();
-    let password = ends_of(bytes, 0, ["pass", "password"]).find(|end| begins_with_string(&bytes[*end..]));
-    let verb = ends_of(bytes, 0, ["create"]).chain(ends_of(bytes, 0, ["alter"])).min();
-    let source = verb.and_then(|verb| ends_of(bytes, verb, ["replica"]).next()).and_then(|replica| {
-        let ends = ends_of(bytes, replica, ["from"]).chain(ends_of(bytes, replica, ["source"]));
+    let password = find_word_ends(bytes, 0, ["pass", "password"]).find(|end| begins_with_string(&bytes[*end..]));
+    let verb = find_word_ends(bytes, 0, ["create"]).chain(find_word_ends(bytes, 0, ["alter"])).min();
+    let source = verb.and_then(|verb| find_word_ends(bytes, verb, ["replica"]).next()).and_then(|replica| {
+        let ends = find_word_ends(bytes, replica, ["from"]).chain(find_word_ends(bytes, replica, ["source"]));
         let value = |end: usize| bytes[end..].trim_ascii_start();
         ends.filter(|end| begins_with_string(value(*end).strip_prefix(b"=").unwrap_or_else(|| value(*end)))).min()
     });
@@ -147,7 +147,7 @@ fn before_password(query: &str) -> &str {
 
 /// Returns the end offsets of all occurrences of `words` from offset `from` on. The words must be in lower case and
 /// start with the same letter.
-fn ends_of<const N: usize>(bytes: &[u8], from: usize, words: [&'static str; N]) -> impl Iterator<Item = usize> {
+fn find_word_ends<const N: usize>(bytes: &[u8], from: usize, words: [&'static str; N]) -> impl Iterator<Item = usize> {
     let is_name = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'$') || !byte.is_ascii();
     let letter = words[0].as_bytes()[0];
     let starts = memchr::memchr2_iter(letter, letter.to_ascii_uppercase(), &bytes[from..]).map(move |at| from + at);
@@ -176,30 +176,30 @@ struct Entry {
     /// Whether the session is one of the [`RESERVED_SESSIONS`].
     reserved: bool,
     secret: i32,
-    cancel: Arc<Cancel>,
+    cancel: Arc<CancelSignal>,
     activity: Arc<Activity>,
 }
 
 /// The registry of all connections that have logged in.
-pub(crate) struct Registry {
+pub(crate) struct SessionRegistry {
     entries: Mutex<HashMap<i32, Entry>>,
     connections_max: usize,
 }
 
 /// A session's slot in the registry, which counts towards the connection limit until it is dropped.
-pub(crate) struct Seat {
-    registry: Arc<Registry>,
+pub(crate) struct ConnectionSlot {
+    registry: Arc<SessionRegistry>,
     /// The process id that the client sees.
     pub(crate) pid: i32,
     /// The secret key for cancel requests.
     pub(crate) secret: i32,
     /// The pending request to cancel or to terminate.
-    pub(crate) cancel: Arc<Cancel>,
+    pub(crate) cancel: Arc<CancelSignal>,
     /// The activity that monitoring views show.
     pub(crate) activity: Arc<Activity>,
 }
 
-impl Registry {
+impl SessionRegistry {
     pub(crate) fn new(connections_max: usize) -> Self {
         Self { entries: Mutex::default(), connections_max }
     }
@@ -209,7 +209,7 @@ impl Registry {
     /// # Errors
     ///
     /// `TooManyConnections` at either limit, unless a superuser can have a reserved slot.
-    pub(crate) fn enter(self: &Arc<Self>, superuser: bool, open_files: Result<()>) -> Result<Seat> {
+    pub(crate) fn register(self: &Arc<Self>, superuser: bool, open_files: Result<()>) -> Result<ConnectionSlot> {
         let mut entries = self.entries.lock();
         let room = if entries.len() < self.connections_max {
             open_files
@@ -230,19 +230,19 @@ impl Registry {
                 break pid;
             }
         };
-        let (secret, cancel, activity) = (rand::random(), Arc::<Cancel>::default(), Arc::<Activity>::default());
+        let (secret, cancel, activity) = (rand::random(), Arc::<CancelSignal>::default(), Arc::<Activity>::default());
         entries.insert(
             pid,
             Entry { superuser, reserved, secret, cancel: Arc::clone(&cancel), activity: Arc::clone(&activity) },
         );
         metrics::gauge!("marigraph_pg_connections").set(entries.len() as f64);
-        Ok(Seat { registry: Arc::clone(self), pid, secret, cancel, activity })
+        Ok(ConnectionSlot { registry: Arc::clone(self), pid, secret, cancel, activity })
     }
 
     /// Handles a cancel request. A request with a wrong key is silently ignored.
     pub(crate) fn cancel(&self, pid: i32, secret: i32) {
         if let Some(entry) = self.entries.lock().get(&pid).filter(|entry| entry.secret == secret) {
-            entry.cancel.ask(CANCEL);
+            entry.cancel.request(CANCEL);
         }
     }
 
@@ -252,7 +252,7 @@ impl Registry {
         for entry in self.entries.lock().values() {
             if let Some(error) = refusal(&entry.activity.0.lock().user) {
                 entry.cancel.reason.get_or_init(|| error);
-                entry.cancel.ask(TERMINATE);
+                entry.cancel.request(TERMINATE);
             }
         }
     }
@@ -263,9 +263,9 @@ impl Registry {
     }
 }
 
-impl Observer for Registry {}
+impl SessionObserver for SessionRegistry {}
 
-impl Connections for Registry {
+impl Connections for SessionRegistry {
     fn connections(&self) -> Vec<Connection> {
         let entries = self.entries.lock();
         let mut all: Vec<Connection> = entries.values().map(|entry| entry.activity.0.lock().clone()).collect();
@@ -279,8 +279,8 @@ impl Connections for Registry {
         let entries = self.entries.lock();
         let Some(entry) = entries.get(&backend) else { return false };
         match what {
-            Stop::Session => entry.cancel.ask(TERMINATE),
-            Stop::Running => entry.cancel.ask(CANCEL),
+            Stop::Session => entry.cancel.request(TERMINATE),
+            Stop::Running => entry.cancel.request(CANCEL),
             Stop::Statement(number) => {
                 // Hold the lock so that the statement cannot end between the check and the request, which would then
                 // cancel the next statement.
@@ -288,14 +288,14 @@ impl Connections for Registry {
                 if shown.state != State::Active || shown.statement != number {
                     return false;
                 }
-                entry.cancel.ask(CANCEL);
+                entry.cancel.request(CANCEL);
             }
         }
         true
     }
 }
 
-impl Drop for Seat {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         let mut entries = self.registry.entries.lock();
         entries.remove(&self.pid);
@@ -308,7 +308,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn passwords_are_shown_to_nobody() {
+    fn passwords_are_removed_from_query_text() {
         for (query, shown) in [
             ("ALTER USER u PASSWORD 'secret'", "ALTER USER u PASSWORD"),
             ("create user u pass'secret' sysinfo 1", "create user u pass"),
@@ -324,7 +324,7 @@ mod tests {
                 "ALTER REPLICA r SET (MODE = 'sync', SOURCE",
             ),
         ] {
-            assert_eq!(before_password(query), shown);
+            assert_eq!(truncate_at_password(query), shown);
         }
         for plain in [
             "SELECT password, pass FROM t WHERE password = 'x'",
@@ -334,7 +334,7 @@ mod tests {
             "ALTER USER u PASSWORD NULL",
             "p",
         ] {
-            assert_eq!(before_password(plain), plain);
+            assert_eq!(truncate_at_password(plain), plain);
         }
     }
 }

@@ -12,22 +12,22 @@ use syntax::pgtype::OutputColumn;
 use syntax::pgvalue::{BatchEncoder, CopyEncoder, CopyFormat, RowEncoder, ValueSettings};
 use tokio::io::AsyncWrite;
 
-use super::charset::{Charset, Value};
-use super::guard::Stop;
+use super::charset::{Charset, ValueKind};
+use super::guard::WireError;
 use super::output::{FLUSH_BYTES, Output};
 
 /// A query result that is being sent to the client, and can be suspended partway.
-pub(crate) struct Cursor {
+pub(crate) struct ResultCursor {
     rows: Rows,
     encoder: RowEncoder,
     /// The kind of each column, for converting text to the client's encoding.
-    values: Vec<Value>,
-    batch: Option<Batch>,
+    value_kinds: Vec<ValueKind>,
+    batch: Option<CurrentBatch>,
     done: bool,
 }
 
 /// The record batch that a cursor is sending, and the position in it.
-struct Batch {
+struct CurrentBatch {
     source: RecordBatch,
     encoder: BatchEncoder,
     next: usize,
@@ -35,25 +35,25 @@ struct Batch {
 }
 
 /// The reason why a fetch ended.
-pub(crate) enum Fetched {
+pub(crate) enum FetchOutcome {
     /// All rows were sent. Holds the command tag.
     End(String),
     /// The row limit was reached.
     Suspended,
 }
 
-impl Cursor {
+impl ResultCursor {
     /// Creates a cursor over `rows`. `binary` returns whether the column at an index is in binary format.
     pub(crate) fn new(rows: Rows, binary: impl Fn(usize) -> bool, settings: Arc<ValueSettings>) -> Self {
         let columns: Vec<_> =
             rows.columns.iter().enumerate().map(|(at, column)| (column.pg_type, binary(at))).collect();
-        let values = columns.iter().map(|(pg_type, binary)| Value::of(*pg_type, *binary)).collect();
+        let values = columns.iter().map(|(pg_type, binary)| ValueKind::classify(*pg_type, *binary)).collect();
         let encoder = RowEncoder::new(columns, settings);
-        Self { rows, encoder, values, batch: None, done: false }
+        Self { rows, encoder, value_kinds: values, batch: None, done: false }
     }
 
     /// Returns the rows that have not been sent yet.
-    pub(crate) fn into_rest(self) -> Rows {
+    pub(crate) fn into_remaining(self) -> Rows {
         let left = self.batch.map(|batch| Ok(batch.source.slice(batch.next, batch.rows - batch.next)));
         Rows { stream: futures::stream::iter(left).chain(self.rows.stream).boxed(), ..self.rows }
     }
@@ -63,13 +63,13 @@ impl Cursor {
         &mut self,
         output: &mut Output<W>,
         limit: Option<u64>,
-    ) -> Result<Fetched, Stop> {
+    ) -> Result<FetchOutcome, WireError> {
         let mut sent = 0;
         while limit != Some(sent) {
             let Some(batch) = &mut self.batch else {
                 if self.done || !self.next_batch().await? {
                     self.done = true;
-                    return Ok(Fetched::End(tag(self.rows.tag, sent)));
+                    return Ok(FetchOutcome::End(command_tag(self.rows.tag, sent)));
                 }
                 continue;
             };
@@ -77,8 +77,8 @@ impl Cursor {
                 let left = limit.and_then(|limit| usize::try_from(limit - sent).ok()).unwrap_or(usize::MAX);
                 let rows = batch.next..batch.rows.min(batch.next.saturating_add(left));
                 let (charset, at) = (output.charset, output.buffer().len());
-                let many = batch.encoder.data_rows(rows, FLUSH_BYTES, output.buffer())?;
-                charset.data_rows(output.buffer(), at, &self.values)?;
+                let many = batch.encoder.put_data_rows(rows, FLUSH_BYTES, output.buffer())?;
+                charset.convert_data_rows(output.buffer(), at, &self.value_kinds)?;
                 batch.next += many;
                 sent += many as u64;
                 if output.buffer().len() >= FLUSH_BYTES {
@@ -89,24 +89,24 @@ impl Cursor {
                 self.batch = None;
             }
         }
-        Ok(Fetched::Suspended)
+        Ok(FetchOutcome::Suspended)
     }
 
     /// Loads the next batch. Returns false at the end of the result.
-    async fn next_batch(&mut self) -> Result<bool, Stop> {
+    async fn next_batch(&mut self) -> Result<bool, WireError> {
         tokio::task::consume_budget().await;
         let Some(batch) = self.rows.stream.next().await.transpose()? else { return Ok(false) };
         if batch.num_rows() > 0 {
-            let encoder = self.encoder.batch(&batch)?;
+            let encoder = self.encoder.prepare_batch(&batch)?;
             let rows = batch.num_rows();
-            self.batch = Some(Batch { source: batch, encoder, next: 0, rows });
+            self.batch = Some(CurrentBatch { source: batch, encoder, next: 0, rows });
         }
         Ok(true)
     }
 }
 
 /// Returns the command tag for a result of `rows` rows. The tags of SHOW and EXPLAIN have no count.
-fn tag(word: &str, rows: u64) -> String {
+fn command_tag(word: &str, rows: u64) -> String {
     match word {
         "SHOW" | "EXPLAIN" => word.to_owned(),
         counted => format!("{counted} {rows}"),
@@ -114,7 +114,7 @@ fn tag(word: &str, rows: u64) -> String {
 }
 
 /// Checks that the result columns still have the types that were described to the client.
-pub(crate) fn same_shape(told: &[OutputColumn], now: &[OutputColumn]) -> Result<()> {
+pub(crate) fn check_result_types(told: &[OutputColumn], now: &[OutputColumn]) -> Result<()> {
     let types = |columns: &[OutputColumn]| columns.iter().map(|column| column.pg_type.oid).collect::<Vec<_>>();
     if types(told) == types(now) {
         return Ok(());
@@ -132,21 +132,21 @@ pub(crate) async fn copy_out<W: AsyncWrite + Unpin>(
     (format, charset): (CopyFormat, Charset),
     settings: Arc<ValueSettings>,
     output: &mut Output<W>,
-) -> Result<String, Stop> {
+) -> Result<String, WireError> {
     let columns: Vec<_> = rows.columns.iter().map(|column| (column.name.clone(), column.pg_type)).collect();
     let mut encoder = CopyEncoder::new(&columns, format, settings);
     let is_binary = encoder.is_binary();
-    let values: Vec<Value> = columns.iter().map(|(_, pg_type)| Value::of(*pg_type, is_binary)).collect();
-    output.copy_out(columns.len(), is_binary);
-    let nothing = |result: Result<(), Error>| result.map_err(Stop::from);
+    let values: Vec<ValueKind> = columns.iter().map(|(_, pg_type)| ValueKind::classify(*pg_type, is_binary)).collect();
+    output.put_copy_out(columns.len(), is_binary);
+    let nothing = |result: Result<(), Error>| result.map_err(WireError::from);
     // Use PostgreSQL's framing: the header line is a separate message, but the binary signature shares a message with
     // the data after it.
     let mut pending = bytes::BytesMut::new();
-    encoder.header(&mut pending);
+    encoder.put_header(&mut pending);
     if !is_binary && !pending.is_empty() {
-        charset.text(&mut pending, 0)?;
+        charset.convert_text(&mut pending, 0)?;
         let header = pending.split();
-        nothing(output.framed(b'd', |body| {
+        nothing(output.put_frame(b'd', |body| {
             body.extend_from_slice(&header);
             Ok(())
         }))?;
@@ -154,22 +154,22 @@ pub(crate) async fn copy_out<W: AsyncWrite + Unpin>(
     let mut sent = 0u64;
     while let Some(batch) = rows.stream.next().await.transpose()? {
         tokio::task::consume_budget().await;
-        let prepared = encoder.batch(&batch)?;
+        let prepared = encoder.prepare_batch(&batch)?;
         for row in 0..batch.num_rows() {
-            nothing(output.framed(b'd', |body| {
+            nothing(output.put_frame(b'd', |body| {
                 body.extend_from_slice(&pending);
                 let at = body.len();
-                encoder.row(&prepared, row, body)?;
-                if is_binary { charset.fields(body, at, &values) } else { charset.text(body, at) }
+                encoder.put_row(&prepared, row, body)?;
+                if is_binary { charset.convert_fields(body, at, &values) } else { charset.convert_text(body, at) }
             }))?;
             pending.clear();
             sent += 1;
             output.flush_if_full().await?;
         }
     }
-    encoder.trailer(&mut pending);
+    encoder.put_trailer(&mut pending);
     if !pending.is_empty() {
-        nothing(output.framed(b'd', |body| {
+        nothing(output.put_frame(b'd', |body| {
             body.extend_from_slice(&pending);
             Ok(())
         }))?;

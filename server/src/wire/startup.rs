@@ -12,91 +12,93 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
 
 use super::backend::{Backend, WireSession};
-use super::encryption::{Caller, GSS_REQUEST, REFUSED, SSL_REQUEST};
-use super::frame::{Gone, Input};
-use super::guard::Stop;
+use super::encryption::{ENCRYPTION_DECLINED, GSS_REQUEST, PendingClient, SSL_REQUEST};
+use super::frame::{Disconnected, Input};
+use super::guard::WireError;
 use super::output::Output;
-use super::registry::Seat;
+use super::registry::ConnectionSlot;
 use super::throttle::LoginThrottle;
-use super::{Shared, auth};
+use super::{WireState, auth};
 
 const CANCEL_REQUEST: u32 = 80_877_102;
 /// The newest supported protocol version, 3.0, in the encoding of the startup packet.
-const PROTOCOL: i32 = 3 << 16;
+const PROTOCOL_VERSION: i32 = 3 << 16;
 /// The log shows this much of the user name in a failed login.
 const LOGGED_NAME_BYTES_MAX: usize = 64;
 
 /// The result of a connection's startup.
-pub(crate) enum Opened<S> {
+pub(crate) enum StartupOutcome<S> {
     /// A session that is ready for queries.
-    Session(Box<S>, Seat),
+    Session(Box<S>, ConnectionSlot),
     /// The connection was a cancel request, which has been handled.
     Cancel,
 }
 
 /// The protocol version and the parameters of a startup packet.
-pub(crate) struct Startup {
+pub(crate) struct StartupPacket {
     minor: u16,
     pub(crate) parameters: Vec<(String, String)>,
 }
 
-impl Startup {
+impl StartupPacket {
     /// Sends NegotiateProtocolVersion if the client requested a newer minor version or protocol options.
     pub(crate) fn negotiate<W: AsyncWrite + Unpin>(&self, output: &mut Output<W>) {
         let unsupported: Vec<_> =
             self.parameters.iter().map(|(name, _)| name.clone()).filter(|name| name.starts_with("_pq_.")).collect();
         if self.minor > 0 || !unsupported.is_empty() {
-            output.put(&NegotiateProtocolVersion::new(PROTOCOL, unsupported));
+            output.put(&NegotiateProtocolVersion::new(PROTOCOL_VERSION, unsupported));
         }
     }
 }
 
 /// Handles a connection's startup and authentication, up to its first ReadyForQuery.
-pub(crate) async fn open<B: Backend, R, W>(
-    shared: &Shared<B>,
-    caller: &Caller,
+pub(crate) async fn open_session<B: Backend, R, W>(
+    shared: &WireState<B>,
+    caller: &PendingClient,
     input: &mut Input<R>,
     output: &mut Output<W>,
-) -> std::result::Result<Opened<B::Session>, Stop>
+) -> std::result::Result<StartupOutcome<B::Session>, WireError>
 where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
 {
-    let packet = startup_packet(|pid, secret| shared.registry.cancel(pid, secret), caller, input, output);
-    let packet = tokio::time::timeout(super::SILENCE_MAX, packet).await;
-    let Some(startup) = packet.unwrap_or_else(|_| Err(super::too_late()))? else { return Ok(Opened::Cancel) };
-    let fatal = Stop::Fatal;
-    if caller.shown.is_none() && shared.encryption.as_ref().is_some_and(|offered| offered.required) {
+    let packet = read_startup_packet(|pid, secret| shared.registry.cancel(pid, secret), caller, input, output);
+    let packet = tokio::time::timeout(super::FIRST_PACKET_TIMEOUT, packet).await;
+    let Some(startup) = packet.unwrap_or_else(|_| Err(super::login_timeout_error()))? else {
+        return Ok(StartupOutcome::Cancel);
+    };
+    let fatal = WireError::Fatal;
+    if caller.server_chain.is_none() && shared.encryption.as_ref().is_some_and(|offered| offered.required) {
         let error = error!(InvalidAuthorizationSpecification, "this server accepts only encrypted (TLS) connections");
         return Err(fatal(error.with_hint("Connect with sslmode=require.")));
     }
     startup.negotiate(output);
-    let mut login = login_of(startup.parameters, caller).map_err(fatal)?;
+    let mut login = build_login(startup.parameters, caller).map_err(fatal)?;
     let user =
         authenticate(|name| shared.backend.user(name), &shared.throttle, caller, &login.user, input, output).await?;
     // Take a slot only after authentication, so that unauthenticated clients cannot use up the connection limit.
-    let seat = shared.registry.enter(user.superuser, caller.guest.may_stay()).map_err(fatal)?;
+    let seat = shared.registry.register(user.superuser, caller.pending.check_file_limit()).map_err(fatal)?;
     login.backend = seat.pid;
     let activity = Arc::clone(&seat.activity);
-    let session = shared.backend.open(login.clone()).await.map_err(fatal)?;
-    activity.logged_in(&login);
-    activity.rests(TransactionStatus::Idle, session.database());
+    let session = shared.backend.open_session(login.clone()).await.map_err(fatal)?;
+    activity.record_login(&login);
+    activity.set_idle(TransactionStatus::Idle, session.database());
     output.put(&Authentication::Ok);
-    output.parameters(session.reported());
+    output.put_parameters(session.reported_parameters());
     output.put(&BackendKeyData::new(seat.pid, SecretKey::I32(seat.secret)));
-    output.ready(TransactionStatus::Idle);
+    output.put_ready(TransactionStatus::Idle);
     output.flush().await?;
-    Ok(Opened::Session(Box::new(session), seat))
+    Ok(StartupOutcome::Session(Box::new(session), seat))
 }
 
 /// Reads the startup packet, and declines any requests for encryption before it. For a cancel request, passes its key
 /// to `cancel` and returns `None`.
-pub(crate) async fn startup_packet<R, W>(
+pub(crate) async fn read_startup_packet<R, W>(
     cancel: impl FnOnce(i32, i32),
-    caller: &Caller,
+    caller: &PendingClient,
     input: &mut Input<R>,
     output: &mut Output<W>,
-) -> std::result::Result<Option<Startup>, Stop>
+) -> std::result::Result<Option<StartupPacket>, WireError>
 where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
@@ -104,9 +106,9 @@ where
     let (mut ssl, mut gss) = (false, false);
     loop {
         let mut packet = loop {
-            match input.startup_packet().map_err(Stop::Fatal)? {
+            match input.startup_packet().map_err(WireError::Fatal)? {
                 Some(packet) => break packet,
-                None => caller.guest.hears(input.fill()).await??,
+                None => caller.pending.await_client(input.fill()).await??,
             }
         };
         match packet.get_u32() {
@@ -118,21 +120,21 @@ where
             }
             // A longer secret belongs to a newer protocol version, which was not negotiated.
             CANCEL_REQUEST => return Ok(None),
-            version => return startup_of(version, packet).map(Some).map_err(Stop::Fatal),
+            version => return parse_startup_packet(version, packet).map(Some).map_err(WireError::Fatal),
         }
         // Data sent before the response to an encryption request could be mistaken for encrypted data.
         if !input.is_empty() {
-            return Err(Stop::Fatal(error!(
+            return Err(WireError::Fatal(error!(
                 ProtocolViolation,
                 "received unencrypted data after an encryption request"
             )));
         }
-        output.buffer().extend_from_slice(REFUSED);
+        output.buffer().extend_from_slice(ENCRYPTION_DECLINED);
         output.flush().await?;
     }
 }
 
-fn startup_of(version: u32, packet: Bytes) -> Result<Startup> {
+fn parse_startup_packet(version: u32, packet: Bytes) -> Result<StartupPacket> {
     let (major, minor) = (version >> 16, version as u16);
     if major != 3 {
         fail!(FeatureNotSupported, "unsupported frontend protocol {major}.{minor}: server supports 3.0 to 3.0");
@@ -158,18 +160,18 @@ fn startup_of(version: u32, packet: Bytes) -> Result<Startup> {
     while let (Some(name), Some(value)) = (texts.next(), texts.next()) {
         parameters.push((name, value));
     }
-    Ok(Startup { minor, parameters })
+    Ok(StartupPacket { minor, parameters })
 }
 
 /// Builds a login from the startup parameters, separating the user and the database from session settings.
-pub(crate) fn login_of(parameters: Vec<(String, String)>, caller: &Caller) -> Result<Login> {
-    let (address, encrypted) = (caller.address.to_string(), caller.shown.is_some());
+pub(crate) fn build_login(parameters: Vec<(String, String)>, caller: &PendingClient) -> Result<Login> {
+    let (address, encrypted) = (caller.address.to_string(), caller.server_chain.is_some());
     let mut login = Login { address, encrypted, ..Login::default() };
     for (name, value) in parameters {
         match name.as_str() {
             "user" => login.user = value,
             "database" => login.database = value,
-            "options" => login.parameters.extend(options(&value)?),
+            "options" => login.parameters.extend(parse_options(&value)?),
             "replication" if matches!(value.as_str(), "false" | "off" | "no" | "0") => {}
             "replication" => fail!(FeatureNotSupported, "the replication protocol is not supported"),
             protocol if protocol.starts_with("_pq_.") => {}
@@ -186,7 +188,7 @@ pub(crate) fn login_of(parameters: Vec<(String, String)>, caller: &Caller) -> Re
 }
 
 /// Parses the `options` parameter: `-c name=value` and `--name=value`, with spaces escaped by backslashes.
-fn options(text: &str) -> Result<Vec<(String, String)>> {
+fn parse_options(text: &str) -> Result<Vec<(String, String)>> {
     let mut words = vec![String::new()];
     let mut characters = text.chars();
     while let Some(character) = characters.next() {
@@ -217,49 +219,49 @@ fn options(text: &str) -> Result<Vec<(String, String)>> {
 pub(crate) async fn authenticate<R, W>(
     find_user: impl Fn(&str) -> Option<User>,
     throttle: &LoginThrottle,
-    caller: &Caller,
+    caller: &PendingClient,
     name: &str,
     input: &mut Input<R>,
     output: &mut Output<W>,
-) -> std::result::Result<User, Stop>
+) -> std::result::Result<User, WireError>
 where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
 {
     let user = find_user(name);
-    let login = auth::Login::begin(name, user.as_ref(), caller).map_err(Stop::Fatal)?;
-    if let auth::Login::Scram(mut exchange) = login {
-        let mut challenge = exchange.offer();
+    let login = auth::AuthMethod::choose(name, user.as_ref(), caller).map_err(WireError::Fatal)?;
+    if let auth::AuthMethod::Scram(mut exchange) = login {
+        let mut challenge = exchange.offer_mechanisms();
         let verdict = loop {
             output.put(&challenge);
             output.flush().await?;
             let Message::PasswordMessageFamily(message) = next_message(caller, input).await? else {
-                return Err(Stop::Fatal(error!(ProtocolViolation, "expected SASL response")));
+                return Err(WireError::Fatal(error!(ProtocolViolation, "expected SASL response")));
             };
             match exchange.step(message) {
                 Ok((answer, false)) => challenge = answer,
                 Ok((answer, true)) => break Ok(answer),
                 Err(error) if error.state() == SqlState::InvalidPassword => break Err(error),
-                Err(error) => return Err(Stop::Fatal(error)),
+                Err(error) => return Err(WireError::Fatal(error)),
             }
         };
-        delay_verdict(throttle, caller, name, verdict.is_ok()).await?;
-        output.put(&verdict.map_err(Stop::Fatal)?);
+        throttle_login(throttle, caller, name, verdict.is_ok()).await?;
+        output.put(&verdict.map_err(WireError::Fatal)?);
     }
     // The client controls how long the exchange takes, so the user may have changed meanwhile.
     let user = find_user(name).filter(|current| user.is_some_and(|user| user.password == current.password));
-    let user = user.ok_or_else(|| Stop::Fatal(auth::wrong_password(name)))?;
-    user.check_enabled().map_err(Stop::Fatal)?;
+    let user = user.ok_or_else(|| WireError::Fatal(auth::wrong_password(name)))?;
+    user.check_enabled().map_err(WireError::Fatal)?;
     Ok(user)
 }
 
 /// Logs a wrong password, and waits until the client may be told whether its password was right.
-async fn delay_verdict(
+async fn throttle_login(
     throttle: &LoginThrottle,
-    caller: &Caller,
+    caller: &PendingClient,
     name: &str,
     accepted: bool,
-) -> std::result::Result<(), Stop> {
+) -> std::result::Result<(), WireError> {
     let (address, now) = (caller.address.ip().to_canonical(), Instant::now());
     let answer_at = if accepted {
         throttle.record_success(address, name, now)
@@ -273,20 +275,20 @@ async fn delay_verdict(
     match answer_at {
         // A delayed connection counts as waiting for its client, so that a new connection can evict it from the
         // pre-authentication pool.
-        Some(answer_at) => caller.guest.hears(tokio::time::sleep_until(answer_at)).await,
+        Some(answer_at) => caller.pending.await_client(tokio::time::sleep_until(answer_at)).await,
         None => Ok(()),
     }
 }
 
 async fn next_message<R: AsyncRead + Unpin>(
-    caller: &Caller,
+    caller: &PendingClient,
     input: &mut Input<R>,
-) -> std::result::Result<Message, Stop> {
+) -> std::result::Result<Message, WireError> {
     loop {
-        match input.message().map_err(Stop::Fatal)? {
-            Some((_, Ok(Message::Terminate(_)))) => return Err(Gone.into()),
-            Some((_, message)) => return message.map_err(Stop::Fatal),
-            None => caller.guest.hears(input.fill()).await??,
+        match input.next_message().map_err(WireError::Fatal)? {
+            Some((_, Ok(Message::Terminate(_)))) => return Err(Disconnected.into()),
+            Some((_, message)) => return message.map_err(WireError::Fatal),
+            None => caller.pending.await_client(input.fill()).await??,
         }
     }
 }
@@ -296,10 +298,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn options_are_settings() {
-        let parsed = options(r"-c statement_timeout=5s --search-path=a\ b -cTimeZone=UTC").unwrap();
+    fn options_parameter_is_parsed_into_settings() {
+        let parsed = parse_options(r"-c statement_timeout=5s --search-path=a\ b -cTimeZone=UTC").unwrap();
         let pairs: Vec<_> = parsed.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         assert_eq!(pairs, [("statement_timeout", "5s"), ("search_path", "a b"), ("TimeZone", "UTC")]);
-        assert!(options("-x").is_err());
+        assert!(parse_options("-x").is_err());
     }
 }

@@ -1,5 +1,7 @@
 //! Tests the protocol against a mock session, by checking every message that the server sends in response.
 
+mod messages;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,23 +13,24 @@ use futures::future::BoxFuture;
 use model::catalog::User;
 use model::{Result, error, fail};
 use sql::copy::CopyIn;
-use sql::session::{Kept, Login, Notice, Outcome, Parameter, Rows, TransactionStatus};
+use sql::session::{Login, NamedStatement, Notice, Outcome, Parameter, Rows, TransactionStatus};
 use syntax::pgtype::{OutputColumn, PgType};
 use syntax::pgvalue::{CopyFormat, ValueSettings};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::watch;
 
-use super::backend::{Backend, Shape, WireSession};
-use super::encryption::Caller;
+use self::messages::{bind, describe, execute, packet, parse, query, startup, strings, sync};
+use super::backend::{Backend, StatementDescription, WireSession};
+use super::encryption::PendingClient;
 use super::frame::{Input, SMALL_MESSAGE_BYTES_MAX};
 use super::output::Output;
-use super::{Phase, Shared, connection};
+use super::{ServerPhase, WireState, serve_connection};
 
 /// A mock session. Its statements are keywords, such as `rows n`, `forever`, `fail`, `panic`, `copy n` and `echo`.
-struct Pretender {
+struct MockSession {
     status: TransactionStatus,
     implicit: bool,
-    kept: HashMap<String, Kept>,
+    kept: HashMap<String, NamedStatement>,
     log: Vec<&'static str>,
     timeout: Option<Duration>,
     notices: Vec<Notice>,
@@ -55,7 +58,7 @@ fn rows(count: usize) -> Rows {
     Rows { columns, schema, stream: Box::pin(futures::stream::iter(batches)), tag: "SELECT", binary: false }
 }
 
-impl WireSession for Pretender {
+impl WireSession for MockSession {
     type Parsed = String;
     type Prepared = String;
 
@@ -71,9 +74,9 @@ impl WireSession for Pretender {
         Box::pin(async move { Ok(parsed) })
     }
 
-    fn shape(&self, prepared: &String) -> Shape {
+    fn describe(&self, prepared: &String) -> StatementDescription {
         let columns = prepared.starts_with("rows").then(|| rows(0).columns);
-        Shape { parameters: if prepared == "echo" { vec![PgType::TEXT] } else { vec![] }, columns }
+        StatementDescription { parameters: if prepared == "echo" { vec![PgType::TEXT] } else { vec![] }, columns }
     }
 
     fn execute<'a>(&'a mut self, prepared: &'a String, parameters: Vec<Parameter>) -> BoxFuture<'a, Result<Outcome>> {
@@ -152,7 +155,7 @@ impl WireSession for Pretender {
         self.timeout
     }
 
-    fn reported(&self) -> Vec<(String, String)> {
+    fn reported_parameters(&self) -> Vec<(String, String)> {
         vec![("server_version".to_owned(), "15.0".to_owned())]
     }
 
@@ -172,20 +175,20 @@ impl WireSession for Pretender {
         None
     }
 
-    fn keep(&mut self, name: &str, text: &str, types: &[u32], _: &[PgType]) -> Result<u64> {
+    fn store_statement(&mut self, name: &str, text: &str, types: &[u32], _: &[PgType]) -> Result<u64> {
         let number = self.kept.len() as u64 + 1;
         self.kept.insert(
             name.to_owned(),
-            Kept { text: text.to_owned(), types: types.to_vec(), number, info: Arc::default() },
+            NamedStatement { text: text.to_owned(), types: types.to_vec(), number, info: Arc::default() },
         );
         Ok(number)
     }
 
-    fn kept(&self, name: &str) -> Option<&Kept> {
+    fn stored_statement(&self, name: &str) -> Option<&NamedStatement> {
         self.kept.get(name)
     }
 
-    fn forget(&mut self, name: &str) {
+    fn remove_statement(&mut self, name: &str) {
         self.kept.remove(name);
     }
 
@@ -201,14 +204,14 @@ impl WireSession for Pretender {
 }
 
 /// A mock backend with two users, `root` and `secret`.
-struct Pretend {
+struct MockBackend {
     timeout: Option<Duration>,
 }
 
 fn user(name: &str, password: Option<&str>) -> User {
     User {
         name: name.to_owned(),
-        password: password.map(|password| super::auth::verifier(password).unwrap()),
+        password: password.map(|password| super::auth::derive_verifier(password).unwrap()),
         superuser: true,
         enabled: true,
         sysinfo: true,
@@ -217,8 +220,8 @@ fn user(name: &str, password: Option<&str>) -> User {
     }
 }
 
-impl Backend for Pretend {
-    type Session = Pretender;
+impl Backend for MockBackend {
+    type Session = MockSession;
 
     fn user(&self, name: &str) -> Option<User> {
         match name {
@@ -228,12 +231,12 @@ impl Backend for Pretend {
         }
     }
 
-    fn open(&self, login: Login) -> BoxFuture<'_, Result<Pretender>> {
+    fn open_session(&self, login: Login) -> BoxFuture<'_, Result<MockSession>> {
         Box::pin(async move {
             if login.database == "absent" {
                 fail!(InvalidCatalogName, "database \"absent\" does not exist");
             }
-            Ok(Pretender {
+            Ok(MockSession {
                 status: TransactionStatus::Idle,
                 implicit: false,
                 kept: HashMap::new(),
@@ -246,91 +249,33 @@ impl Backend for Pretend {
     }
 }
 
-async fn caller(shared: &Shared<Pretend>, address: &str) -> Caller {
-    let guest = shared.lobby.enter(&std::io::stdin()).await;
-    Caller { address: format!("{address}:1").parse().unwrap(), shown: None, guest }
+async fn caller(shared: &WireState<MockBackend>, address: &str) -> PendingClient {
+    let guest = shared.pre_auth.acquire(&std::io::stdin()).await;
+    PendingClient { address: format!("{address}:1").parse().unwrap(), server_chain: None, pending: guest }
 }
 
 /// A client that writes bytes and reads messages.
 struct Client {
     stream: DuplexStream,
-    shared: Arc<Shared<Pretend>>,
-    phase: watch::Sender<Phase>,
+    shared: Arc<WireState<MockBackend>>,
+    phase: watch::Sender<ServerPhase>,
     pid: i32,
     secret: i32,
 }
 
-fn packet(kind: Option<u8>, body: &[u8]) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    bytes.extend(kind);
-    bytes.put_u32(body.len() as u32 + 4);
-    bytes.extend_from_slice(body);
-    bytes
-}
-
-fn startup(pairs: &[&str]) -> Vec<u8> {
-    let mut body = 196_608u32.to_be_bytes().to_vec();
-    for text in pairs {
-        body.extend_from_slice(text.as_bytes());
-        body.push(0);
-    }
-    body.push(0);
-    packet(None, &body)
-}
-
-fn strings(texts: &[&str]) -> Vec<u8> {
-    texts.iter().flat_map(|text| text.bytes().chain([0])).collect()
-}
-
-fn query(text: &str) -> Vec<u8> {
-    packet(Some(b'Q'), &strings(&[text]))
-}
-
-fn parse(name: &str, text: &str) -> Vec<u8> {
-    packet(Some(b'P'), &[strings(&[name, text]), vec![0, 0]].concat())
-}
-
-/// Encodes a Bind message with text parameters and the result formats `formats`.
-fn bind(portal: &str, statement: &str, parameters: &[&str], formats: &[i16]) -> Vec<u8> {
-    let mut body = strings(&[portal, statement]);
-    body.put_u16(0);
-    body.put_u16(parameters.len() as u16);
-    for value in parameters {
-        body.put_u32(value.len() as u32);
-        body.extend_from_slice(value.as_bytes());
-    }
-    body.put_u16(formats.len() as u16);
-    for format in formats {
-        body.put_i16(*format);
-    }
-    packet(Some(b'B'), &body)
-}
-
-fn describe(kind: u8, name: &str) -> Vec<u8> {
-    packet(Some(b'D'), &[vec![kind], strings(&[name])].concat())
-}
-
-fn execute(portal: &str, max_rows: i32) -> Vec<u8> {
-    packet(Some(b'E'), &[strings(&[portal]), max_rows.to_be_bytes().to_vec()].concat())
-}
-
-fn sync() -> Vec<u8> {
-    packet(Some(b'S'), &[])
-}
-
 impl Client {
     async fn open(timeout: Option<Duration>, hello: &[u8], address: &str) -> (Self, Vec<String>) {
-        let shared = Shared::new(Pretend { timeout }, 3, None);
+        let shared = WireState::new(MockBackend { timeout }, 3, None);
         Self::join(shared, hello, address).await
     }
 
-    async fn join(shared: Arc<Shared<Pretend>>, hello: &[u8], address: &str) -> (Self, Vec<String>) {
+    async fn join(shared: Arc<WireState<MockBackend>>, hello: &[u8], address: &str) -> (Self, Vec<String>) {
         let (stream, server) = tokio::io::duplex(1 << 20);
-        let (phase, watching) = watch::channel(Phase::Serving);
+        let (phase, watching) = watch::channel(ServerPhase::Serving);
         let (caller, of) = (caller(&shared, address).await, Arc::clone(&shared));
         tokio::spawn(async move {
             let (reader, writer) = tokio::io::split(server);
-            connection(&of, caller, Input::new(reader), Output::new(writer), watching).await;
+            serve_connection(&of, caller, Input::new(reader), Output::new(writer), watching).await;
         });
         let mut client = Self { stream, shared, phase, pid: 0, secret: 0 };
         let answer = client.ask(hello).await;
@@ -414,7 +359,7 @@ impl Client {
 }
 
 #[tokio::test]
-async fn startup_and_refusals() {
+async fn startup_and_rejections() {
     let (_, told) = Client::open(None, &startup(&["user", "root", "database", "d"]), "127.0.0.1").await;
     assert_eq!(told, ["Auth Ok", "Status server_version|15.0|", "Key", "Ready I"]);
     let (_, told) = Client::open(None, &startup(&["user", "root", "_pq_.x", "1"]), "127.0.0.1").await;
@@ -434,15 +379,21 @@ async fn startup_and_refusals() {
 }
 
 #[tokio::test]
-async fn encryption_is_refused_then_the_session_starts() {
-    let shared = Shared::new(Pretend { timeout: None }, 3, None);
+async fn session_starts_after_declined_encryption() {
+    let shared = WireState::new(MockBackend { timeout: None }, 3, None);
     let (mut client, _) = Client::join(Arc::clone(&shared), &startup(&["user", "root"]), "127.0.0.1").await;
     let (mut stream, server) = tokio::io::duplex(1 << 10);
-    let (phase, watching) = watch::channel(Phase::Serving);
+    let (phase, watching) = watch::channel(ServerPhase::Serving);
     tokio::spawn(async move {
         let (reader, writer) = tokio::io::split(server);
-        connection(&shared, caller(&shared, "127.0.0.1").await, Input::new(reader), Output::new(writer), watching)
-            .await;
+        serve_connection(
+            &shared,
+            caller(&shared, "127.0.0.1").await,
+            Input::new(reader),
+            Output::new(writer),
+            watching,
+        )
+        .await;
     });
     for code in [80_877_103u32, 80_877_104] {
         stream.write_all(&packet(None, &code.to_be_bytes())).await.unwrap();
@@ -475,7 +426,7 @@ async fn wrong_passwords_and_unknown_users_fail_alike() {
 }
 
 #[tokio::test]
-async fn nobody_sends_much_before_the_login() {
+async fn large_messages_are_rejected_before_login() {
     let (mut client, _) = Client::open(None, &startup(&["user", "secret"]), "127.0.0.1").await;
     let told = client.ask(&query(&"x".repeat(SMALL_MESSAGE_BYTES_MAX))[..100]).await;
     assert!(told[0].starts_with("Error SFATAL C08P01 Minvalid message length"), "{told:?}");
@@ -523,7 +474,7 @@ async fn simple_protocol() {
 }
 
 #[tokio::test]
-async fn copy_out_as_postgresql_frames_it() {
+async fn copy_out_framing_matches_postgresql() {
     let mut client = Client::root().await;
     assert_eq!(
         client.ask(&query("copy 2")).await,
@@ -607,7 +558,7 @@ async fn a_pipeline_is_one_transaction() {
 }
 
 #[tokio::test]
-async fn portals_wait_and_outlive_sync_inside_a_transaction() {
+async fn suspended_portals_survive_sync_in_transaction() {
     let mut client = Client::root().await;
     client.ask(&query("begin")).await;
     let first = [parse("", "rows 5"), bind("c", "", &[], &[]), execute("c", 3), sync()];
@@ -623,7 +574,7 @@ async fn portals_wait_and_outlive_sync_inside_a_transaction() {
 }
 
 #[tokio::test]
-async fn cancel_timeout_and_the_end_of_the_process() {
+async fn cancel_timeout_and_shutdown() {
     let (mut client, _) = Client::open(None, &startup(&["user", "root"]), "127.0.0.1").await;
     let (pid, secret, shared) = (client.pid, client.secret, Arc::clone(&client.shared));
     // Nothing is running, so the cancel request is discarded.
@@ -643,7 +594,7 @@ async fn cancel_timeout_and_the_end_of_the_process() {
     });
     assert_eq!(told.0, ["Error SERROR C57014 Mcanceling statement due to user request", "Ready I"]);
     assert!(told.1.1.is_empty());
-    client.phase.send_replace(Phase::Draining);
+    client.phase.send_replace(ServerPhase::Draining);
     let told = client.ask(&[]).await;
     assert_eq!(told, ["Error SFATAL C57P01 Mterminating connection due to administrator command"]);
 
@@ -653,14 +604,14 @@ async fn cancel_timeout_and_the_end_of_the_process() {
 
     let mut client = Client::root().await;
     client.stream.write_all(&query("forever")).await.unwrap();
-    client.phase.send_replace(Phase::Draining);
-    client.phase.send_replace(Phase::Stopping);
+    client.phase.send_replace(ServerPhase::Draining);
+    client.phase.send_replace(ServerPhase::Stopping);
     let told = client.ask(&[]).await;
     assert_eq!(told, ["Error SFATAL C57P01 Mterminating connection due to administrator command"]);
 }
 
 #[tokio::test]
-async fn a_client_that_leaves_frees_its_seat() {
+async fn disconnect_frees_connection_slot() {
     let mut client = Client::root().await;
     client.stream.write_all(&query("forever")).await.unwrap();
     let shared = Arc::clone(&client.shared);
@@ -678,7 +629,7 @@ async fn a_client_that_leaves_frees_its_seat() {
 }
 
 #[tokio::test]
-async fn impossible_lengths_end_the_connection() {
+async fn invalid_lengths_close_connection() {
     for (kind, length) in [(b'Q', 0x7fff_ffffu32), (b'Q', 3), (b'S', 100_000), (b'!', 4)] {
         let mut client = Client::root().await;
         let mut bytes = BytesMut::new();
@@ -690,7 +641,7 @@ async fn impossible_lengths_end_the_connection() {
 }
 
 #[tokio::test]
-async fn a_long_result_arrives_whole_through_a_narrow_pipe() {
+async fn large_result_is_complete_under_backpressure() {
     let mut client = Client::root().await;
     let told = client.ask(&query("rows 100000")).await;
     assert_eq!(told.len(), 100_003);

@@ -78,28 +78,28 @@ mod tests {
 
     use super::*;
 
-    const HERE: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+    const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
     #[test]
     fn delays_double_until_the_right_password_arrives() {
         let (throttle, mut now) = (LoginThrottle::default(), Instant::now());
         for expected_ms in [250, 500, 1000, 2000, 2000] {
-            let answer_at = throttle.record_failure(HERE, "ann", now).answer_at;
+            let answer_at = throttle.record_failure(LOOPBACK, "ann", now).answer_at;
             assert_eq!((answer_at - now).as_millis(), expected_ms);
             now = answer_at;
         }
-        assert_eq!(throttle.record_success(HERE, "ann", now), None);
-        assert_eq!(throttle.record_failure(HERE, "ann", now).count, 1);
-        assert_eq!(throttle.record_failure(HERE, "ann", now + FORGET_AFTER * 2).count, 1);
+        assert_eq!(throttle.record_success(LOOPBACK, "ann", now), None);
+        assert_eq!(throttle.record_failure(LOOPBACK, "ann", now).count, 1);
+        assert_eq!(throttle.record_failure(LOOPBACK, "ann", now + FORGET_AFTER * 2).count, 1);
     }
 
     #[test]
     fn parallel_guesses_queue_and_delay_only_their_own_user_and_address() {
         let (throttle, now) = (LoginThrottle::default(), Instant::now());
-        let waits = (0..6).map(|_| (throttle.record_failure(HERE, "ann", now).answer_at - now).as_millis());
+        let waits = (0..6).map(|_| (throttle.record_failure(LOOPBACK, "ann", now).answer_at - now).as_millis());
         assert_eq!(waits.collect::<Vec<_>>(), [250, 750, 1750, 3750, 5000, 5000]);
-        assert_eq!(throttle.record_success(HERE, "ann", now), Some(now + WAIT_MAX));
-        assert_eq!(throttle.record_success(HERE, "bob", now), None);
+        assert_eq!(throttle.record_success(LOOPBACK, "ann", now), Some(now + WAIT_MAX));
+        assert_eq!(throttle.record_success(LOOPBACK, "bob", now), None);
         assert_eq!(throttle.record_success(Ipv4Addr::new(127, 0, 0, 2).into(), "ann", now), None);
     }
 
@@ -107,7 +107,7 @@ mod tests {
     fn the_number_of_remembered_clients_is_bounded() {
         let (throttle, now) = (LoginThrottle::default(), Instant::now());
         for user in 0..CLIENTS_MAX + 10 {
-            throttle.record_failure(HERE, &user.to_string(), now);
+            throttle.record_failure(LOOPBACK, &user.to_string(), now);
         }
         assert_eq!(throttle.failures.lock().len(), CLIENTS_MAX);
     }

@@ -15,11 +15,11 @@ use tokio::time::{Instant, timeout_at};
 
 /// The timeout for the object store requests of SHOW WAL ARCHIVE. It is short, because operators need the statement
 /// most when an object store hangs.
-const STORE_PATIENCE: Duration = Duration::from_secs(2);
+const OBJECT_STORE_TIMEOUT: Duration = Duration::from_secs(2);
 
-const BASE_LOST: &str = "the base backups are missing from the object store; a new one will be made";
+const BASE_BACKUPS_MISSING: &str = "the base backups are missing from the object store; a new one will be made";
 
-async fn list(plane: &dyn DataPlane, url: &str) -> Result<Vec<BackupStatus>> {
+async fn list_backups(plane: &dyn DataPlane, url: &str) -> Result<Vec<BackupStatus>> {
     match plane.admin(Command::Recovery(Order::List(url.to_owned()))).await? {
         Reply::Backups(all) => Ok(all),
         other => Err(Error::internal(format!("unexpected reply to a request to list backups: {other:?}"))),
@@ -27,24 +27,24 @@ async fn list(plane: &dyn DataPlane, url: &str) -> Result<Vec<BackupStatus>> {
 }
 
 /// Returns the result of SHOW BACKUPS: one row for each backup in the object store at `url`.
-pub(crate) async fn stored(plane: &dyn DataPlane, url: &str) -> Result<RecordBatch> {
-    let all = list(plane, url).await?;
-    batch([
-        ("id", texts(&all, |of| of.id.clone())),
-        ("databases", texts(&all, |of| of.databases.join(", "))),
-        ("time", times(&all, |of| of.time_ms)),
-        ("log_until", times(&all, |of| of.until_ms)),
-        ("bytes", numbers(&all, |of| of.bytes)),
-        ("new_bytes", numbers(&all, |of| of.new_bytes)),
-        ("state", texts(&all, |of| of.state.clone())),
-        ("dropped", texts(&all, |of| of.dropped.join(", "))),
-        ("cluster", texts(&all, |of| of.cluster.map(|id| format!("{id:016x}")).unwrap_or_default())),
+pub(crate) async fn show_backups(plane: &dyn DataPlane, url: &str) -> Result<RecordBatch> {
+    let all = list_backups(plane, url).await?;
+    build_batch([
+        ("id", text_column(&all, |of| of.id.clone())),
+        ("databases", text_column(&all, |of| of.databases.join(", "))),
+        ("time", timestamp_column(&all, |of| of.time_ms)),
+        ("log_until", timestamp_column(&all, |of| of.until_ms)),
+        ("bytes", bigint_column(&all, |of| of.bytes)),
+        ("new_bytes", bigint_column(&all, |of| of.new_bytes)),
+        ("state", text_column(&all, |of| of.state.clone())),
+        ("dropped", text_column(&all, |of| of.dropped.join(", "))),
+        ("cluster", text_column(&all, |of| of.cluster.map(|id| format!("{id:016x}")).unwrap_or_default())),
     ])
 }
 
 /// One row of SHOW WAL ARCHIVE: a time range of one database.
 #[derive(Clone, Copy, Default)]
-struct Span<'a> {
+struct ArchiveRow<'a> {
     database: &'a str,
     url: &'a str,
     state: &'a str,
@@ -56,15 +56,15 @@ struct Span<'a> {
 
 /// Returns the result of SHOW WAL ARCHIVE. An archived database has one row for each gap (a period that cannot be
 /// restored) and one for the restorable range after the gaps. A standby has one row for each database that it follows.
-pub(crate) async fn archives(plane: &dyn DataPlane, now_ms: i64) -> Result<RecordBatch> {
+pub(crate) async fn show_wal_archive(plane: &dyn DataPlane, now_ms: i64) -> Result<RecordBatch> {
     let (catalog, mut stores, mut all) = (plane.catalog(), BTreeMap::new(), Vec::new());
-    let deadline = Instant::now() + STORE_PATIENCE;
+    let deadline = Instant::now() + OBJECT_STORE_TIMEOUT;
     for (name, database) in &catalog.databases {
         let Some(own) = catalog.recovery.archives.get(&database.id) else { continue };
         // Only the object store knows which base backups were deleted. If it is unreachable, only the newest is certain
         // to exist.
         if !stores.contains_key(&own.url) && !matches!(own.health, Health::Failing(_)) {
-            let listed = timeout_at(deadline, list(plane, &own.url)).await;
+            let listed = timeout_at(deadline, list_backups(plane, &own.url)).await;
             stores.insert(&own.url, listed.ok().and_then(Result::ok));
         }
         let listed = stores.get(&own.url).and_then(Option::as_ref);
@@ -72,11 +72,12 @@ pub(crate) async fn archives(plane: &dyn DataPlane, now_ms: i64) -> Result<Recor
         let oldest = |(first, newest)| {
             kept().filter_map(|backup| backup.time_ms).filter(|ms| *ms >= first).min().unwrap_or(newest)
         };
-        all.extend(archived(name, own, own.bases_ms.map(oldest), now_ms));
+        all.extend(archive_rows(name, own, own.bases_ms.map(oldest), now_ms));
         // The server also detects this within a minute, and makes a new base backup.
         let has_lost_base = listed.is_some() && kept().next().is_none();
         if let Some(last) = all.last_mut().filter(|last| has_lost_base && last.state == "archiving") {
-            *last = Span { state: "failing", since_ms: None, until_ms: None, reason: BASE_LOST, ..*last };
+            *last =
+                ArchiveRow { state: "failing", since_ms: None, until_ms: None, reason: BASE_BACKUPS_MISSING, ..*last };
         }
         if let Some(last) = all.last_mut().filter(|_| catalog.remote_logs.contains_key(&database.id)) {
             // With a remote WAL, every acknowledged write is already in the object store.
@@ -86,29 +87,34 @@ pub(crate) async fn archives(plane: &dyn DataPlane, now_ms: i64) -> Result<Recor
             }
         }
     }
-    all.extend(catalog.recovery.standby.iter().flat_map(|standby| followed(standby, now_ms)));
+    all.extend(catalog.recovery.standby.iter().flat_map(|standby| standby_rows(standby, now_ms)));
     // The mnode group cannot record in the catalog that it has no leader.
     let leaderless = plane.leaderless().map(|why| why.to_string());
     if let Some(why) = &leaderless {
         all.iter_mut().filter(|of| of.state != "gap").for_each(|of| (of.state, of.reason) = ("failing", why));
     }
     let setting = catalog.archival.cluster.as_ref();
-    all.extend(setting.map(|setting| Span { database: "*", url: &setting.url, state: "cluster", ..Span::default() }));
+    all.extend(setting.map(|setting| ArchiveRow {
+        database: "*",
+        url: &setting.url,
+        state: "cluster",
+        ..ArchiveRow::default()
+    }));
     let lags: Float64Array = all.iter().map(|of| of.lag_ms.map(|ms| ms as f64 / 1e3)).collect();
-    batch([
-        ("db_name", texts(&all, |of| of.database.to_owned())),
-        ("url", texts(&all, |of| of.url.to_owned())),
-        ("state", texts(&all, |of| of.state.to_owned())),
-        ("since", times(&all, |of| of.since_ms)),
-        ("until", times(&all, |of| of.until_ms)),
+    build_batch([
+        ("db_name", text_column(&all, |of| of.database.to_owned())),
+        ("url", text_column(&all, |of| of.url.to_owned())),
+        ("state", text_column(&all, |of| of.state.to_owned())),
+        ("since", timestamp_column(&all, |of| of.since_ms)),
+        ("until", timestamp_column(&all, |of| of.until_ms)),
         ("lag_seconds", Arc::new(lags)),
-        ("reason", texts(&all, |of| of.reason.to_owned())),
+        ("reason", text_column(&all, |of| of.reason.to_owned())),
     ])
 }
 
-fn archived<'a>(database: &'a str, own: &'a Archiving, since_ms: Option<i64>, now_ms: i64) -> Vec<Span<'a>> {
-    let span = Span { database, url: &own.url, state: "gap", ..Span::default() };
-    let gaps = own.gaps.iter().map(|gap| Span {
+fn archive_rows<'a>(database: &'a str, own: &'a Archiving, since_ms: Option<i64>, now_ms: i64) -> Vec<ArchiveRow<'a>> {
+    let span = ArchiveRow { database, url: &own.url, state: "gap", ..ArchiveRow::default() };
+    let gaps = own.gaps.iter().map(|gap| ArchiveRow {
         since_ms: Some(gap.from_ms),
         until_ms: gap.to_ms,
         reason: &gap.reason,
@@ -120,13 +126,13 @@ fn archived<'a>(database: &'a str, own: &'a Archiving, since_ms: Option<i64>, no
         _ => ("archiving", ""),
     };
     let until_ms = own.bases_ms.map(|(_, newest_ms)| newest_ms.max(now_ms - own.lag_ms(now_ms)));
-    gaps.chain([Span { state, since_ms, until_ms, lag_ms: Some(own.lag_ms(now_ms)), reason, ..span }]).collect()
+    gaps.chain([ArchiveRow { state, since_ms, until_ms, lag_ms: Some(own.lag_ms(now_ms)), reason, ..span }]).collect()
 }
 
-fn followed(standby: &Standby, now_ms: i64) -> impl Iterator<Item = Span<'_>> {
+fn standby_rows(standby: &Standby, now_ms: i64) -> impl Iterator<Item = ArchiveRow<'_>> {
     let (state, reason) = standby.trouble.as_deref().map_or(("following", ""), |why| ("failing", why));
-    let span = Span { url: &standby.options.url, state, reason, ..Span::default() };
-    let databases = standby.databases.iter().map(move |(database, own)| Span {
+    let span = ArchiveRow { url: &standby.options.url, state, reason, ..ArchiveRow::default() };
+    let databases = standby.databases.iter().map(move |(database, own)| ArchiveRow {
         database,
         until_ms: Some(own.until_ms),
         lag_ms: Some(own.lag_ms(now_ms)),
@@ -137,23 +143,23 @@ fn followed(standby: &Standby, now_ms: i64) -> impl Iterator<Item = Span<'_>> {
 }
 
 /// Builds a text column with one value for each of `rows`.
-pub(super) fn texts<T>(rows: &[T], of: impl Fn(&T) -> String) -> ArrayRef {
+pub(super) fn text_column<T>(rows: &[T], of: impl Fn(&T) -> String) -> ArrayRef {
     Arc::new(StringArray::from_iter_values(rows.iter().map(of)))
 }
 
 /// Builds a nullable bigint column with one value for each of `rows`.
-pub(super) fn numbers<T>(rows: &[T], of: impl Fn(&T) -> Option<u64>) -> ArrayRef {
+pub(super) fn bigint_column<T>(rows: &[T], of: impl Fn(&T) -> Option<u64>) -> ArrayRef {
     Arc::new(rows.iter().map(|row| i64::try_from(of(row)?).ok()).collect::<Int64Array>())
 }
 
 /// Builds a nullable timestamp column, in milliseconds, with one value for each of `rows`.
-pub(super) fn times<T>(rows: &[T], of: impl Fn(&T) -> Option<i64>) -> ArrayRef {
+pub(super) fn timestamp_column<T>(rows: &[T], of: impl Fn(&T) -> Option<i64>) -> ArrayRef {
     let times: TimestampMillisecondArray = rows.iter().map(of).collect();
     Arc::new(times.with_data_type(DataType::Timestamp.arrow(Precision::Milli)))
 }
 
 /// Builds a record batch from named, nullable columns.
-pub(super) fn batch<const N: usize>(columns: [(&str, ArrayRef); N]) -> Result<RecordBatch> {
+pub(super) fn build_batch<const N: usize>(columns: [(&str, ArrayRef); N]) -> Result<RecordBatch> {
     RecordBatch::try_from_iter_with_nullable(columns.map(|(name, values)| (name, values, true)))
         .map_err(Error::internal)
 }

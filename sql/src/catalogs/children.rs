@@ -16,22 +16,22 @@ use model::scan::{ScanRequest, Series, TagsRequest};
 use model::schema::{ChildTable, Column, Relation, RelationKind};
 use model::{DataType, Error, Result, VgroupId};
 
-use super::provider::Wanted;
+use super::provider::EqualityFilters;
 use super::relations::SystemRelation;
-use super::rows::{Cell, Rows, moment};
-use super::tdengine::{every_relation, system_tables, type_name};
-use super::{CatalogContext, newest};
+use super::rows::{Cell, RowsBuilder, timestamp_cell};
+use super::tdengine::{all_relations, system_tables, type_name};
+use super::{CatalogContext, latest_catalog};
 
 /// Streams the rows of `ins_tables` or `ins_tags`: first the relations in the catalog, then the child tables of each
 /// super table, by vgroup.
 pub(super) fn list_children(
     relation: &'static SystemRelation,
     context: Arc<CatalogContext>,
-    wanted: Wanted,
+    wanted: EqualityFilters,
 ) -> BoxStream<'static, Result<RecordBatch>> {
     let tables = relation.name == "ins_tables";
-    let mut own = Rows::of(relation);
-    if tables && context.settings.now().tdengine_results() {
+    let mut own = RowsBuilder::new(relation);
+    if tables && context.settings.snapshot().tdengine_results() {
         for table in system_tables() {
             own.add([
                 ("table_name", table.name.into()),
@@ -42,13 +42,14 @@ pub(super) fn list_children(
         }
     }
     let mut asked = Vec::new();
-    for (database, of) in every_relation(&context) {
+    for (database, of) in all_relations(&context) {
         if !wanted.allows("db_name", &database.name) {
             continue;
         }
         if of.kind == RelationKind::Super {
             if wanted.allows("stable_name", &of.name) {
-                asked.extend(vgroups_asked(&context, database, &wanted).map(|id| (database.clone(), of.clone(), id)));
+                asked
+                    .extend(matching_vgroups(&context, database, &wanted).map(|id| (database.clone(), of.clone(), id)));
             }
         } else if tables && wanted.allows("table_name", &of.name) {
             let vgroup = context.catalog.vgroup_of(database, &of.name).id;
@@ -62,7 +63,7 @@ pub(super) fn list_children(
     let named = wanted.value("table_name").map(str::to_owned);
     let scans = futures::stream::iter(asked).then(move |(database, of, vgroup)| {
         let (context, named) = (context.clone(), named.clone());
-        async move { children_of(relation, context, database, of, vgroup, named).await }
+        async move { scan_children(relation, context, database, of, vgroup, named).await }
     });
     let scans = scans.flat_map(|result| match result {
         Ok(stream) => stream,
@@ -72,8 +73,12 @@ pub(super) fn list_children(
 }
 
 /// Returns the vgroups that may hold the requested child tables: one if the table name is given, otherwise all.
-fn vgroups_asked(context: &CatalogContext, database: &Arc<Database>, wanted: &Wanted) -> std::vec::IntoIter<VgroupId> {
-    let (catalog, database) = newest(context.plane.as_ref(), &context.catalog, database);
+fn matching_vgroups(
+    context: &CatalogContext,
+    database: &Arc<Database>,
+    wanted: &EqualityFilters,
+) -> std::vec::IntoIter<VgroupId> {
+    let (catalog, database) = latest_catalog(context.plane.as_ref(), &context.catalog, database);
     let vgroups = match wanted.value("table_name") {
         Some(name) => vec![catalog.vgroup_of(&database, name).id],
         None => database.vgroups.clone(),
@@ -81,7 +86,7 @@ fn vgroups_asked(context: &CatalogContext, database: &Arc<Database>, wanted: &Wa
     vgroups.into_iter()
 }
 
-async fn children_of(
+async fn scan_children(
     system: &'static SystemRelation,
     context: Arc<CatalogContext>,
     database: Arc<Database>,
@@ -90,7 +95,7 @@ async fn children_of(
     named: Option<String>,
 ) -> Result<BoxStream<'static, Result<RecordBatch>>> {
     let tags = system.name == "ins_tags";
-    let tdengine_results = context.settings.now().tdengine_results();
+    let tdengine_results = context.settings.snapshot().tdengine_results();
     // The hidden tags are read as those of a super table with no others.
     let hidden = || Arc::new(Relation { tags: ChildTable::hidden_tags().into(), ..Relation::clone(&relation) });
     let scanned = if tags { relation.clone() } else { hidden() };
@@ -105,17 +110,23 @@ async fn children_of(
     Ok(stream
         .map(move |batch| {
             let batch = batch?;
-            let mut rows = Rows::of(system);
+            let mut rows = RowsBuilder::new(system);
             match tags {
-                true => tag_rows(&mut rows, &database, &relation, &batch, tdengine_results)?,
-                false => table_rows(&mut rows, &database, &relation, vgroup, &batch),
+                true => add_tag_rows(&mut rows, &database, &relation, &batch, tdengine_results)?,
+                false => add_table_rows(&mut rows, &database, &relation, vgroup, &batch),
             }
             rows.finish()
         })
         .boxed())
 }
 
-fn table_rows(rows: &mut Rows, database: &Database, relation: &Relation, vgroup: VgroupId, batch: &RecordBatch) {
+fn add_table_rows(
+    rows: &mut RowsBuilder,
+    database: &Database,
+    relation: &Relation,
+    vgroup: VgroupId,
+    batch: &RecordBatch,
+) {
     let names = batch.column(1).as_string::<i32>();
     let uids = batch.column(2).as_primitive::<Int64Type>();
     let created = batch.column(3).as_primitive::<Int64Type>();
@@ -149,7 +160,7 @@ fn table_cells(
     vec![
         name.into(),
         (&database.name).into(),
-        moment(created_ms),
+        timestamp_cell(created_ms),
         (relation.columns.len() as i64).into(),
         child.map(|_| relation.name.clone()).into(),
         uid.into(),
@@ -160,8 +171,8 @@ fn table_cells(
     ]
 }
 
-fn tag_rows(
-    rows: &mut Rows,
+fn add_tag_rows(
+    rows: &mut RowsBuilder,
     database: &Database,
     relation: &Relation,
     batch: &RecordBatch,

@@ -20,7 +20,7 @@ pub fn describe(table: &Table) -> Result<RecordBatch> {
         Table::Relation(relation) => relation,
         Table::Child(child) => &child.parent,
     };
-    let columns = relation.columns.iter().map(|column| (column, note(relation, column)));
+    let columns = relation.columns.iter().map(|column| (column, column_note(relation, column)));
     let all: Vec<_> = columns.chain(relation.tags.iter().map(|tag| (tag, "TAG"))).collect();
     let text = |of: &dyn Fn(&Column) -> Option<String>| {
         Arc::new(all.iter().map(|(column, _)| of(column)).collect::<StringArray>()) as ArrayRef
@@ -44,7 +44,8 @@ pub fn describe(table: &Table) -> Result<RecordBatch> {
     name_columns(arrays)
 }
 
-/// Returns `field, type, length, note` for the outputs of a query. A type that no table can have is named as in PostgreSQL.
+/// Returns `field, type, length, note` for the outputs of a query. A type that no table can have is named as in
+/// PostgreSQL.
 pub(crate) fn describe_outputs(columns: &[(&OutputColumn, Option<DataType>)], note: &str) -> Result<RecordBatch> {
     let types =
         columns.iter().map(|(column, data_type)| data_type.map_or(column.pg_type.name, DataType::name).to_uppercase());
@@ -63,7 +64,7 @@ fn name_columns(arrays: Vec<ArrayRef>) -> Result<RecordBatch> {
     RecordBatch::try_new(Arc::new(Schema::new(fields.collect::<Vec<_>>())), arrays).map_err(Error::internal)
 }
 
-fn note(relation: &Relation, column: &Column) -> &'static str {
+fn column_note(relation: &Relation, column: &Column) -> &'static str {
     if relation.primary_key.contains(&column.id) { "PRIMARY KEY" } else { "" }
 }
 

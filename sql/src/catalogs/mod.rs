@@ -4,32 +4,32 @@
 //! database. Child tables are not in `pg_class`, because a client that lists tables should not receive a million of
 //! them. They appear in `ins_tables` and `ins_tags`, which read them from the vgroups.
 //!
-//! Start reading at [`table`]. [`relations`] defines the columns, [`pg`] and its sibling modules generate the rows, and
-//! [`names`] assigns the oids.
+//! Start reading at [`table_provider`]. [`relations`] defines the columns, [`pg`] and its sibling modules generate the
+//! rows, and [`names`] assigns the oids.
 
 pub(crate) mod backups;
 mod children;
-pub(crate) mod definitions;
 pub mod describe;
-pub mod information;
+pub mod information_schema;
+mod monitoring;
 pub mod names;
 pub mod pg;
-mod presets;
 mod provider;
 pub(crate) mod recovery;
 pub mod relations;
 mod replicas;
+mod role_settings;
 pub mod rows;
 pub mod session_objects;
 pub mod show;
+pub(crate) mod show_create;
 #[cfg(test)]
 mod show_tests;
-pub mod statics;
+pub mod static_rows;
 mod sysinfo;
 pub mod tdengine;
 #[cfg(test)]
 pub(crate) mod tests;
-mod work;
 
 use std::any::Any;
 use std::collections::HashMap;
@@ -42,7 +42,7 @@ use model::catalog::Database;
 use model::connection::Connections;
 use model::{Catalog, DataPlane, Suid};
 
-use crate::settings::LiveSettings;
+use crate::settings::SharedSettings;
 use syntax::pgtype::OutputColumn;
 
 /// The columns of each view of a database. A view whose query fails has none.
@@ -66,7 +66,7 @@ pub struct CatalogContext {
     /// The current `search_path`. `pg_catalog` is always searched, whether or not it is listed.
     pub search_path: Vec<String>,
     /// The settings of the session, which its functions read and change.
-    pub settings: LiveSettings,
+    pub settings: SharedSettings,
     /// `pg_backend_pid()`.
     pub backend: i32,
     /// The client's address, empty if unknown.
@@ -76,7 +76,7 @@ pub struct CatalogContext {
     /// The server's start time, in milliseconds since the epoch.
     pub started_ms: i64,
     /// The source of server state that is not in the catalog.
-    pub observer: Option<Arc<dyn Observer>>,
+    pub observer: Option<Arc<dyn SessionObserver>>,
     /// The configuration of this server process.
     pub variables: Option<Variables>,
     /// The columns of the current database's views. Filled in only if the statement reads them.
@@ -87,7 +87,7 @@ pub struct CatalogContext {
 
 /// Gives system tables access to the list of client sessions, which the server maintains outside this crate. An
 /// implementation may return empty results.
-pub trait Observer: Connections {}
+pub trait SessionObserver: Connections {}
 
 impl fmt::Debug for CatalogContext {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -111,7 +111,7 @@ impl CatalogContext {
             database,
             user,
             search_path: vec!["public".into()],
-            settings: LiveSettings::default(),
+            settings: SharedSettings::default(),
             backend: 0,
             address: String::new(),
             now_us: 0,
@@ -125,22 +125,22 @@ impl CatalogContext {
 
     /// Returns the current database, if it exists.
     #[must_use]
-    pub fn current(&self) -> Option<&Arc<Database>> {
+    pub fn current_database(&self) -> Option<&Arc<Database>> {
         self.catalog.database(&self.database)
     }
 
     /// Returns the session's value of a setting, or else its default, in the setting's base unit.
     #[must_use]
     pub fn setting(&self, name: &str) -> Option<String> {
-        let own = self.settings.now().get(name).map(str::to_owned);
-        own.or_else(|| statics::default_setting(name).map(str::to_owned))
+        let own = self.settings.snapshot().get(name).map(str::to_owned);
+        own.or_else(|| static_rows::default_setting(name).map(str::to_owned))
     }
 
     /// Returns the value of a setting as SHOW prints it.
     #[must_use]
-    pub fn shown_setting(&self, name: &str) -> Option<String> {
-        let own = self.settings.now().shown(name);
-        own.or_else(|| statics::default_setting(name).map(str::to_owned))
+    pub fn display_setting(&self, name: &str) -> Option<String> {
+        let own = self.settings.snapshot().display_value(name);
+        own.or_else(|| static_rows::default_setting(name).map(str::to_owned))
     }
 
     /// Wraps the context as an extension of DataFusion's `ConfigOptions`, where the functions of
@@ -153,7 +153,7 @@ impl CatalogContext {
 
 /// Returns the table provider of a system relation, or `None` if there is no relation of that name.
 #[must_use]
-pub fn table(schema: &str, name: &str, context: &Arc<CatalogContext>) -> Option<Arc<dyn TableProvider>> {
+pub fn table_provider(schema: &str, name: &str, context: &Arc<CatalogContext>) -> Option<Arc<dyn TableProvider>> {
     let relation = relations::find(schema, name)?;
     Some(Arc::new(provider::SystemTable::new(relation, Arc::clone(context))))
 }
@@ -196,7 +196,7 @@ impl ExtensionOptions for SessionExtension {
 
 /// Returns the newest catalog and its version of `database`, because a vgroup may have been split since the statement
 /// was planned. If the database has been dropped, returns the given versions.
-pub(crate) fn newest(
+pub(crate) fn latest_catalog(
     plane: &dyn DataPlane,
     catalog: &Arc<Catalog>,
     database: &Arc<Database>,

@@ -6,7 +6,7 @@ use model::catalog::{Database, User};
 use model::schema::{Column, Relation};
 use model::{DataType, DatabaseId, Result, Suid, error};
 
-use super::{CatalogContext, relations, statics};
+use super::{CatalogContext, relations, static_rows};
 use syntax::pgtype::PgType;
 use syntax::pgvalue::OidNames;
 
@@ -23,7 +23,7 @@ pub const BTREE: u32 = 403;
 /// Oid of the role `pg_database_owner`, which owns the schema `public`.
 pub const DATABASE_OWNER: u32 = 6171;
 /// The offset added to a relation's oid to get the oid of its primary key index and constraint.
-const INDEX: u32 = 0x4000_0000;
+const INDEX_OID_OFFSET: u32 = 0x4000_0000;
 
 /// Returns the oid of a relation or view.
 #[must_use]
@@ -34,7 +34,7 @@ pub const fn relation_oid(suid: Suid) -> u32 {
 /// Returns the oid of a relation's primary key index.
 #[must_use]
 pub const fn index_oid(suid: Suid) -> u32 {
-    relation_oid(suid) + INDEX
+    relation_oid(suid) + INDEX_OID_OFFSET
 }
 
 /// Returns the oid of a database.
@@ -46,22 +46,22 @@ pub const fn database_oid(id: DatabaseId) -> u32 {
 /// Returns the oid of a user: 10 for `root`, otherwise a hash of the name.
 #[must_use]
 pub fn user_oid(name: &str) -> u32 {
-    if name == "root" { statics::OWNER } else { 0x2000_0000 | (model::hash::table_hash(name) >> 4) }
+    if name == "root" { static_rows::OWNER } else { 0x2000_0000 | (model::hash::table_hash(name) >> 4) }
 }
 
 /// Returns the name of the user with this oid.
 #[must_use]
-pub fn user_of(context: &CatalogContext, oid: u32) -> Option<String> {
+pub fn user_name_by_oid(context: &CatalogContext, oid: u32) -> Option<String> {
     if oid == DATABASE_OWNER {
         return Some("pg_database_owner".into());
     }
     let named = context.catalog.users.values().find(|user: &&User| user_oid(&user.name) == oid);
-    named.map(|user| user.name.clone()).or_else(|| (oid == statics::OWNER).then(|| "root".to_owned()))
+    named.map(|user| user.name.clone()).or_else(|| (oid == static_rows::OWNER).then(|| "root".to_owned()))
 }
 
 /// Returns the columns and then the tags, in the order of `SELECT *`, each with its attribute number. Numbers start
 /// at 1.
-pub fn columns(relation: &Relation) -> impl Iterator<Item = (i16, &Column)> {
+pub fn numbered_columns(relation: &Relation) -> impl Iterator<Item = (i16, &Column)> {
     relation.columns.iter().chain(&relation.tags).zip(1..).map(|(column, number)| (number, column))
 }
 
@@ -128,27 +128,27 @@ pub fn format_type(oid: u32, typmod: Option<i32>) -> String {
 }
 
 fn numeric_modifier(typmod: i32) -> String {
-    let (precision, scale) = numeric(typmod);
+    let (precision, scale) = decode_numeric_typmod(typmod);
     format!("{precision},{scale}")
 }
 
 /// Decodes the precision and scale from the type modifier of a numeric.
 #[must_use]
-pub const fn numeric(typmod: i32) -> (i32, i32) {
+pub const fn decode_numeric_typmod(typmod: i32) -> (i32, i32) {
     let digits = typmod - 4;
     (digits >> 16, ((digits & 0x7ff) ^ 1024) - 1024)
 }
 
 /// Looks up a type by the name that SQL and `format_type` use for it.
 #[must_use]
-pub fn type_of_name(text: &str) -> Option<PgType> {
+pub fn type_by_sql_name(text: &str) -> Option<PgType> {
     let text = text.trim();
     let text = text.strip_prefix("pg_catalog.").unwrap_or(text);
     if let Some(element) = text.strip_suffix("[]") {
-        return type_of_name(element)?.array_of();
+        return type_by_sql_name(element)?.array_type();
     }
     if let Some(quoted) = text.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
-        return relations::type_named(quoted);
+        return relations::type_by_typname(quoted);
     }
     let lower = text.to_ascii_lowercase();
     let base = match lower.split_once('(') {
@@ -168,7 +168,7 @@ pub fn type_of_name(text: &str) -> Option<PgType> {
         "time without time zone" => PgType::TIME,
         "timestamp without time zone" => PgType::TIMESTAMP,
         "timestamp with time zone" => PgType::TIMESTAMPTZ,
-        other => return relations::type_named(other),
+        other => return relations::type_by_typname(other),
     })
 }
 
@@ -192,7 +192,7 @@ const PSEUDO_TYPES: [(&str, u32); 12] = [
 #[must_use]
 pub fn type_oid(name: &str) -> Option<u32> {
     let other = || PSEUDO_TYPES.iter().find(|(of, _)| *of == name.trim().trim_matches('"')).map(|(_, oid)| *oid);
-    type_of_name(name).map(|of| of.oid).or_else(other)
+    type_by_sql_name(name).map(|of| of.oid).or_else(other)
 }
 
 /// Formats an identifier as PostgreSQL does, quoting it only if necessary.
@@ -272,7 +272,7 @@ pub fn parse_ident(text: &str) -> Option<Vec<String>> {
 
 /// Resolves a name in this session to the oid of a relation, view, index or system relation.
 #[must_use]
-pub fn relation_of_name(context: &CatalogContext, text: &str) -> Option<u32> {
+pub fn resolve_relation_oid(context: &CatalogContext, text: &str) -> Option<u32> {
     let mut parts = parse_ident(text)?;
     let name = parts.pop()?;
     let schema = parts.pop();
@@ -285,7 +285,7 @@ pub fn relation_of_name(context: &CatalogContext, text: &str) -> Option<u32> {
         };
         relation.or_else(|| database.views.get(&name).map(|of| relation_oid(of.suid))).or_else(index)
     };
-    let current = || context.current().and_then(|database| own(database));
+    let current = || context.current_database().and_then(|database| own(database));
     match schema.as_deref() {
         None => system("pg_catalog").or_else(current),
         Some("public") => current(),
@@ -301,12 +301,12 @@ pub fn index_name(relation: &Relation) -> Option<String> {
 
 /// Returns the name of the relation with this oid, qualified by its schema if the search path would not find it.
 #[must_use]
-pub fn name_of_relation(context: &CatalogContext, oid: u32) -> Option<String> {
+pub fn relation_name_by_oid(context: &CatalogContext, oid: u32) -> Option<String> {
     if let Some(system) = relations::all().iter().find(|of| of.oid == oid) {
         let hidden = system.schema != "pg_catalog";
         return Some(if hidden { format!("{}.{}", system.schema, system.name) } else { system.name.to_owned() });
     }
-    let database = context.current()?;
+    let database = context.current_database()?;
     let relation = database.relations.values().find(|of| relation_oid(of.suid) == oid).map(|of| of.name.clone());
     let view = || database.views.values().find(|of| relation_oid(of.suid) == oid).map(|of| of.name.clone());
     let index = || database.relations.values().find(|of| index_oid(of.suid) == oid).and_then(|of| index_name(of));
@@ -318,7 +318,7 @@ pub fn name_of_relation(context: &CatalogContext, oid: u32) -> Option<String> {
 #[must_use]
 pub fn schema_name(oid: u32) -> Option<&'static str> {
     match oid {
-        statics::PG_CATALOG => Some("pg_catalog"),
+        static_rows::PG_CATALOG => Some("pg_catalog"),
         PUBLIC => Some("public"),
         INFORMATION_SCHEMA => Some("information_schema"),
         _ => None,
@@ -328,7 +328,7 @@ pub fn schema_name(oid: u32) -> Option<&'static str> {
 /// Returns the oid of the schema with this name.
 #[must_use]
 pub fn schema_oid(name: &str) -> Option<u32> {
-    [statics::PG_CATALOG, PUBLIC, INFORMATION_SCHEMA].into_iter().find(|oid| schema_name(*oid) == Some(name))
+    [static_rows::PG_CATALOG, PUBLIC, INFORMATION_SCHEMA].into_iter().find(|oid| schema_name(*oid) == Some(name))
 }
 
 impl OidNames for CatalogContext {
@@ -337,9 +337,9 @@ impl OidNames for CatalogContext {
             return Some("-".into());
         }
         match kind {
-            PgType::REGCLASS => name_of_relation(self, oid),
+            PgType::REGCLASS => relation_name_by_oid(self, oid),
             PgType::REGTYPE => PgType::from_oid(oid).map(|of| format_type(of.oid, Some(-1))),
-            PgType::REGPROC => statics::function(oid).map(|of| of.name.to_owned()),
+            PgType::REGPROC => static_rows::function(oid).map(|of| of.name.to_owned()),
             PgType::REGNAMESPACE => schema_name(oid).map(str::to_owned),
             _ => None,
         }
@@ -349,7 +349,7 @@ impl OidNames for CatalogContext {
         let name = name.trim();
         let (found, absent) = match kind {
             PgType::REGCLASS => {
-                (relation_of_name(self, name), error!(UndefinedTable, "relation \"{name}\" does not exist"))
+                (resolve_relation_oid(self, name), error!(UndefinedTable, "relation \"{name}\" does not exist"))
             }
             PgType::REGTYPE => (type_oid(name), error!(UndefinedObject, "type \"{name}\" does not exist")),
             PgType::REGNAMESPACE => (schema_oid(name), error!(InvalidSchemaName, "schema \"{name}\" does not exist")),
@@ -358,7 +358,7 @@ impl OidNames for CatalogContext {
                 let bare = name.strip_prefix("pg_catalog.").unwrap_or(name);
                 let bare = bare.split_once('(').map_or(bare, |(bare, _)| bare.trim_end());
                 let absent = error!(UndefinedFunction, "function \"{name}\" does not exist");
-                (statics::function_oid(bare), absent)
+                (static_rows::function_oid(bare), absent)
             }
         };
         found.ok_or(absent)

@@ -1,8 +1,8 @@
 //! Generates the rows of `pg_catalog` that derive from the cluster's catalog: databases, users, relations, columns and
 //! indexes.
 //!
-//! A system relation that has neither a case in [`fill`] nor a list in [`super::statics`] is empty, because this server
-//! has no such objects.
+//! A system relation that has neither a case in [`add_rows`] nor a list in [`super::static_rows`] is empty, because
+//! this server has no such objects.
 
 use std::sync::Arc;
 
@@ -13,13 +13,13 @@ use model::schema::Relation;
 use super::CatalogContext;
 use super::names::{self, BTREE, HEAP, INFORMATION_SCHEMA, PUBLIC};
 use super::relations::{self, SystemRelation};
-use super::rows::{Cell, Rows, moment};
-use super::statics::{OWNER, PG_CATALOG};
+use super::rows::{Cell, RowsBuilder, timestamp_cell};
+use super::static_rows::{OWNER, PG_CATALOG};
 use syntax::kill;
 use syntax::pgtype::{OutputColumn, PgType};
 
 /// Generates the contents of one `pg_catalog` relation into `rows`. `rows.relation()` selects the relation.
-pub(super) fn fill(context: &CatalogContext, rows: &mut Rows) {
+pub(super) fn add_rows(context: &CatalogContext, rows: &mut RowsBuilder) {
     match rows.relation().name {
         "pg_class" => classes(context, rows),
         "pg_attribute" => attributes(context, rows),
@@ -33,7 +33,7 @@ pub(super) fn fill(context: &CatalogContext, rows: &mut Rows) {
         "pg_depend" => dependencies(context, rows),
         "pg_roles" | "pg_authid" => roles(context, rows),
         "pg_user" | "pg_shadow" => users(context, rows),
-        "pg_db_role_setting" => super::presets::fill(context, rows),
+        "pg_db_role_setting" => super::role_settings::add_rows(context, rows),
         "pg_cursors" => super::session_objects::list_cursors(context, rows),
         "pg_prepared_statements" => super::session_objects::list_statements(context, rows),
         "pg_tables" => tables(context, rows),
@@ -50,13 +50,13 @@ pub(super) fn fill(context: &CatalogContext, rows: &mut Rows) {
 }
 
 /// Returns the relations of the current database, sorted by name.
-pub(super) fn relations_of(context: &CatalogContext) -> impl Iterator<Item = &Arc<Relation>> {
-    context.current().into_iter().flat_map(|database| database.relations.values())
+pub(super) fn current_relations(context: &CatalogContext) -> impl Iterator<Item = &Arc<Relation>> {
+    context.current_database().into_iter().flat_map(|database| database.relations.values())
 }
 
 /// Returns the views of the current database, sorted by name.
-fn views_of(context: &CatalogContext) -> impl Iterator<Item = &Arc<View>> {
-    context.current().into_iter().flat_map(|database| database.views.values())
+fn current_views(context: &CatalogContext) -> impl Iterator<Item = &Arc<View>> {
+    context.current_database().into_iter().flat_map(|database| database.views.values())
 }
 
 /// The schemas that clients see, with their oids.
@@ -69,7 +69,7 @@ pub(super) fn system_relations() -> impl Iterator<Item = (&'static SystemRelatio
     relations::all().iter().filter_map(|of| Some((of, names::schema_oid(of.schema)?)))
 }
 
-fn classes(context: &CatalogContext, rows: &mut Rows) {
+fn classes(context: &CatalogContext, rows: &mut RowsBuilder) {
     let class = |oid: u32, name: &str, schema: u32, kind: &str, natts: usize| {
         let table = kind == "r";
         vec![
@@ -90,7 +90,7 @@ fn classes(context: &CatalogContext, rows: &mut Rows) {
     for (system, schema) in system_relations() {
         rows.add(class(system.oid, system.name, schema, system.kind, system.columns.len()));
     }
-    for relation in relations_of(context) {
+    for relation in current_relations(context) {
         let natts = relation.columns.len() + relation.tags.len();
         let mut cells = class(names::relation_oid(relation.suid), &relation.name, PUBLIC, "r", natts);
         let index = names::index_name(relation);
@@ -103,7 +103,7 @@ fn classes(context: &CatalogContext, rows: &mut Rows) {
             rows.add(cells);
         }
     }
-    for view in views_of(context) {
+    for view in current_views(context) {
         let natts = view_columns(context, view).len();
         let mut cells = class(names::relation_oid(view.suid), &view.name, PUBLIC, "v", natts);
         cells.push(("relhasrules", true.into()));
@@ -117,7 +117,7 @@ pub(super) fn view_columns<'a>(context: &'a CatalogContext, view: &View) -> &'a 
 }
 
 /// Returns `attalign` and `attstorage` for a type.
-fn layout(of: PgType) -> (&'static str, &'static str) {
+fn storage_layout(of: PgType) -> (&'static str, &'static str) {
     let align = match of.len {
         1 => "c",
         2 => "s",
@@ -135,7 +135,7 @@ fn layout(of: PgType) -> (&'static str, &'static str) {
 }
 
 /// Returns `attbyval` for a type.
-fn by_value(of: PgType) -> bool {
+fn is_passed_by_value(of: PgType) -> bool {
     matches!(of.len, 1 | 2 | 4 | 8)
 }
 
@@ -149,9 +149,9 @@ pub(super) fn collation(of: PgType) -> u32 {
     }
 }
 
-fn attribute(rows: &mut Rows, relation: u32, name: &str, number: i16, of: (PgType, i32), rest: [bool; 2]) {
+fn add_attribute(rows: &mut RowsBuilder, relation: u32, name: &str, number: i16, of: (PgType, i32), rest: [bool; 2]) {
     let (pg_type, typmod) = of;
-    let (align, storage) = layout(pg_type);
+    let (align, storage) = storage_layout(pg_type);
     let [required, has_default] = rest;
     rows.add([
         ("attrelid", relation.into()),
@@ -163,7 +163,7 @@ fn attribute(rows: &mut Rows, relation: u32, name: &str, number: i16, of: (PgTyp
         ("attndims", i64::from(pg_type.element != 0).into()),
         ("attcacheoff", (-1).into()),
         ("atttypmod", typmod.into()),
-        ("attbyval", by_value(pg_type).into()),
+        ("attbyval", is_passed_by_value(pg_type).into()),
         ("attalign", align.into()),
         ("attstorage", storage.into()),
         ("attnotnull", required.into()),
@@ -173,42 +173,42 @@ fn attribute(rows: &mut Rows, relation: u32, name: &str, number: i16, of: (PgTyp
     ]);
 }
 
-fn attributes(context: &CatalogContext, rows: &mut Rows) {
+fn attributes(context: &CatalogContext, rows: &mut RowsBuilder) {
     for (system, _) in system_relations() {
         for (column, number) in system.columns.iter().zip(1..) {
-            attribute(rows, system.oid, column.name, number, (column.pg_type, -1), [column.required, false]);
+            add_attribute(rows, system.oid, column.name, number, (column.pg_type, -1), [column.not_null, false]);
         }
     }
-    for relation in relations_of(context) {
+    for relation in current_relations(context) {
         let oid = names::relation_oid(relation.suid);
-        for (number, column) in names::columns(relation) {
+        for (number, column) in names::numbered_columns(relation) {
             let rest = [!column.nullable, column.default.is_some()];
-            attribute(rows, oid, &column.name, number, names::column_type(column.data_type), rest);
+            add_attribute(rows, oid, &column.name, number, names::column_type(column.data_type), rest);
         }
         if names::index_name(relation).is_some() {
             for (column, number) in key_columns(relation).zip(1..) {
                 let of = names::column_type(column.1.data_type);
-                attribute(rows, names::index_oid(relation.suid), &column.1.name, number, of, [false, false]);
+                add_attribute(rows, names::index_oid(relation.suid), &column.1.name, number, of, [false, false]);
             }
         }
     }
-    for view in views_of(context) {
+    for view in current_views(context) {
         for (column, number) in view_columns(context, view).iter().zip(1..) {
             let of = (column.pg_type, column.typmod);
-            attribute(rows, names::relation_oid(view.suid), &column.name, number, of, [false, false]);
+            add_attribute(rows, names::relation_oid(view.suid), &column.name, number, of, [false, false]);
         }
     }
 }
 
 /// Returns the columns of a relation's primary key in key order, each with its attribute number.
 pub(crate) fn key_columns(relation: &Relation) -> impl Iterator<Item = (i16, &model::schema::Column)> {
-    relation.primary_key.iter().filter_map(|id| names::columns(relation).find(|(_, column)| column.id == *id))
+    relation.primary_key.iter().filter_map(|id| names::numbered_columns(relation).find(|(_, column)| column.id == *id))
 }
 
-fn defaults(context: &CatalogContext, rows: &mut Rows) {
+fn defaults(context: &CatalogContext, rows: &mut RowsBuilder) {
     let mut oid = names::FIRST_OID;
-    for relation in relations_of(context) {
-        for (number, column) in names::columns(relation) {
+    for relation in current_relations(context) {
+        for (number, column) in names::numbered_columns(relation) {
             let Some(default) = &column.default else { continue };
             rows.add([
                 ("oid", oid.into()),
@@ -221,14 +221,14 @@ fn defaults(context: &CatalogContext, rows: &mut Rows) {
     }
 }
 
-fn namespaces(rows: &mut Rows) {
+fn namespaces(rows: &mut RowsBuilder) {
     for (name, oid) in SCHEMAS {
         let owner = if oid == PUBLIC { names::DATABASE_OWNER } else { OWNER };
         rows.add([("oid", oid.into()), ("nspname", name.into()), ("nspowner", owner.into())]);
     }
 }
 
-fn databases(context: &CatalogContext, rows: &mut Rows) {
+fn databases(context: &CatalogContext, rows: &mut RowsBuilder) {
     for database in context.catalog.databases.values() {
         rows.add([
             ("oid", names::database_oid(database.id).into()),
@@ -245,7 +245,7 @@ fn databases(context: &CatalogContext, rows: &mut Rows) {
     }
 }
 
-fn descriptions(context: &CatalogContext, rows: &mut Rows) {
+fn descriptions(context: &CatalogContext, rows: &mut RowsBuilder) {
     let mut add = |oid: u32, number: i16, text: &Option<String>| {
         let Some(text) = text else { return };
         rows.add([
@@ -255,10 +255,10 @@ fn descriptions(context: &CatalogContext, rows: &mut Rows) {
             ("description", text.into()),
         ]);
     };
-    for relation in relations_of(context) {
+    for relation in current_relations(context) {
         let oid = names::relation_oid(relation.suid);
         add(oid, 0, &relation.comment);
-        for (number, column) in names::columns(relation) {
+        for (number, column) in names::numbered_columns(relation) {
             add(oid, number, &column.comment);
         }
     }
@@ -268,8 +268,8 @@ fn key_numbers(relation: &Relation) -> Vec<i64> {
     key_columns(relation).map(|(number, _)| i64::from(number)).collect()
 }
 
-fn indexes(context: &CatalogContext, rows: &mut Rows) {
-    for relation in relations_of(context).filter(|of| names::index_name(of).is_some()) {
+fn indexes(context: &CatalogContext, rows: &mut RowsBuilder) {
+    for relation in current_relations(context).filter(|of| names::index_name(of).is_some()) {
         let keys = key_numbers(relation);
         let collations = key_columns(relation).map(|(_, of)| i64::from(collation(names::column_type(of.data_type).0)));
         rows.add([
@@ -291,8 +291,8 @@ fn indexes(context: &CatalogContext, rows: &mut Rows) {
     }
 }
 
-fn constraints(context: &CatalogContext, rows: &mut Rows) {
-    for relation in relations_of(context) {
+fn constraints(context: &CatalogContext, rows: &mut RowsBuilder) {
+    for relation in current_relations(context) {
         let Some(name) = names::index_name(relation) else { continue };
         rows.add([
             ("oid", names::index_oid(relation.suid).into()),
@@ -313,8 +313,8 @@ fn constraints(context: &CatalogContext, rows: &mut Rows) {
 }
 
 /// Adds the `_RETURN` rule of each view. PostgreSQL clients do not treat a relation as a view without it.
-fn rules(context: &CatalogContext, rows: &mut Rows) {
-    for view in views_of(context) {
+fn rules(context: &CatalogContext, rows: &mut RowsBuilder) {
+    for view in current_views(context) {
         rows.add([
             ("oid", names::index_oid(view.suid).into()),
             ("rulename", "_RETURN".into()),
@@ -330,7 +330,7 @@ fn rules(context: &CatalogContext, rows: &mut Rows) {
 
 /// Adds the rows of `pg_depend`: a key constraint depends on its columns, an index on its constraint, and a rule on its
 /// view.
-fn dependencies(context: &CatalogContext, rows: &mut Rows) {
+fn dependencies(context: &CatalogContext, rows: &mut RowsBuilder) {
     const CLASS: u32 = 1259;
     const CONSTRAINT: u32 = 2606;
     const RULE: u32 = 2618;
@@ -344,19 +344,19 @@ fn dependencies(context: &CatalogContext, rows: &mut Rows) {
             ("deptype", kind.into()),
         ]);
     };
-    for relation in relations_of(context).filter(|of| names::index_name(of).is_some()) {
+    for relation in current_relations(context).filter(|of| names::index_name(of).is_some()) {
         let (table, key) = (names::relation_oid(relation.suid), names::index_oid(relation.suid));
         for (number, _) in key_columns(relation) {
             add([CONSTRAINT, key], [CLASS, table], number, "a");
         }
         add([CLASS, key], [CONSTRAINT, key], 0, "i");
     }
-    for view in views_of(context) {
+    for view in current_views(context) {
         add([RULE, names::index_oid(view.suid)], [CLASS, names::relation_oid(view.suid)], 0, "i");
     }
 }
 
-fn roles(context: &CatalogContext, rows: &mut Rows) {
+fn roles(context: &CatalogContext, rows: &mut RowsBuilder) {
     rows.add([
         ("oid", names::DATABASE_OWNER.into()),
         ("rolname", "pg_database_owner".into()),
@@ -377,14 +377,14 @@ fn roles(context: &CatalogContext, rows: &mut Rows) {
             ("rolbypassrls", user.superuser.into()),
         ];
         if rows.relation().name == "pg_roles" {
-            cells.push(("rolconfig", super::presets::of_user(context, &user.name)));
+            cells.push(("rolconfig", super::role_settings::user_config(context, &user.name)));
             cells.push(("rolpassword", "********".into()));
         }
         rows.add(cells);
     }
 }
 
-fn users(context: &CatalogContext, rows: &mut Rows) {
+fn users(context: &CatalogContext, rows: &mut RowsBuilder) {
     let can_login = |user: &&User| user.enabled;
     for user in context.catalog.users.values().filter(can_login) {
         let mut cells = vec![
@@ -402,7 +402,7 @@ fn users(context: &CatalogContext, rows: &mut Rows) {
     }
 }
 
-fn tables(context: &CatalogContext, rows: &mut Rows) {
+fn tables(context: &CatalogContext, rows: &mut RowsBuilder) {
     let mut add = |schema: &str, name: &str, index: bool| {
         rows.add([
             ("schemaname", schema.into()),
@@ -415,10 +415,10 @@ fn tables(context: &CatalogContext, rows: &mut Rows) {
         ]);
     };
     system_relations().filter(|(of, _)| of.kind == "r").for_each(|(of, _)| add(of.schema, of.name, false));
-    relations_of(context).for_each(|of| add("public", &of.name, names::index_name(of).is_some()));
+    current_relations(context).for_each(|of| add("public", &of.name, names::index_name(of).is_some()));
 }
 
-fn views(context: &CatalogContext, rows: &mut Rows) {
+fn views(context: &CatalogContext, rows: &mut RowsBuilder) {
     let mut add = |schema: &str, name: &str, query: Cell| {
         rows.add([
             ("schemaname", schema.into()),
@@ -428,7 +428,7 @@ fn views(context: &CatalogContext, rows: &mut Rows) {
         ]);
     };
     system_relations().filter(|(of, _)| of.kind == "v").for_each(|(of, _)| add(of.schema, of.name, Cell::Null));
-    for view in views_of(context) {
+    for view in current_views(context) {
         add("public", &view.name, (&view.query).into());
     }
 }
@@ -441,8 +441,8 @@ pub(crate) fn index_definition(relation: &Relation) -> Option<String> {
     Some(format!("CREATE UNIQUE INDEX {name} ON public.{table} USING btree ({})", keys.join(", ")))
 }
 
-fn index_list(context: &CatalogContext, rows: &mut Rows) {
-    for relation in relations_of(context) {
+fn index_list(context: &CatalogContext, rows: &mut RowsBuilder) {
+    for relation in current_relations(context) {
         let Some(definition) = index_definition(relation) else { continue };
         rows.add([
             ("schemaname", "public".into()),
@@ -453,8 +453,8 @@ fn index_list(context: &CatalogContext, rows: &mut Rows) {
     }
 }
 
-fn table_statistics(context: &CatalogContext, rows: &mut Rows) {
-    for relation in relations_of(context) {
+fn table_statistics(context: &CatalogContext, rows: &mut RowsBuilder) {
+    for relation in current_relations(context) {
         rows.add([
             ("relid", names::relation_oid(relation.suid).into()),
             ("schemaname", "public".into()),
@@ -463,7 +463,7 @@ fn table_statistics(context: &CatalogContext, rows: &mut Rows) {
     }
 }
 
-fn database_statistics(context: &CatalogContext, rows: &mut Rows) {
+fn database_statistics(context: &CatalogContext, rows: &mut RowsBuilder) {
     for database in context.catalog.databases.values() {
         rows.add([("datid", names::database_oid(database.id).into()), ("datname", (&database.name).into())]);
     }
@@ -489,7 +489,7 @@ pub(super) fn connections(context: &CatalogContext) -> Vec<Connection> {
     }]
 }
 
-fn activity(context: &CatalogContext, rows: &mut Rows) {
+fn activity(context: &CatalogContext, rows: &mut RowsBuilder) {
     for of in connections(context) {
         let database = context.catalog.database(&of.database).map(|of| names::database_oid(of.id));
         rows.add([
@@ -500,17 +500,17 @@ fn activity(context: &CatalogContext, rows: &mut Rows) {
             ("usename", (&of.user).into()),
             ("application_name", (&of.application).into()),
             ("client_addr", (!of.address.is_empty()).then_some(&of.address).map(Cell::from).unwrap_or(Cell::Null)),
-            ("backend_start", moment(of.login_ms)),
-            ("query_start", moment(of.query_ms)),
-            ("state_change", moment(of.query_ms)),
+            ("backend_start", timestamp_cell(of.login_ms)),
+            ("query_start", timestamp_cell(of.query_ms)),
+            ("state_change", timestamp_cell(of.query_ms)),
             ("state", of.state.name().into()),
-            ("query", kill::readable(&context.catalog, &context.user, &of).into()),
+            ("query", kill::visible_query(&context.catalog, &context.user, &of).into()),
             ("backend_type", "client backend".into()),
         ]);
     }
 }
 
-fn encryption(context: &CatalogContext, rows: &mut Rows) {
+fn encryption(context: &CatalogContext, rows: &mut RowsBuilder) {
     let gss = rows.relation().name == "pg_stat_gssapi";
     for of in connections(context) {
         let flags: &[_] =
@@ -519,13 +519,13 @@ fn encryption(context: &CatalogContext, rows: &mut Rows) {
     }
 }
 
-fn tablespaces(rows: &mut Rows) {
+fn tablespaces(rows: &mut RowsBuilder) {
     for (oid, name) in [(1663, "pg_default"), (1664, "pg_global")] {
         rows.add([("oid", oid.into()), ("spcname", name.into()), ("spcowner", OWNER.into())]);
     }
 }
 
-fn timezones(context: &CatalogContext, rows: &mut Rows) {
+fn timezones(context: &CatalogContext, rows: &mut RowsBuilder) {
     let now_s = context.now_us.div_euclid(1_000_000);
     let now = chrono::DateTime::from_timestamp(now_s, 0).unwrap_or_default();
     for tz in chrono_tz::TZ_VARIANTS {

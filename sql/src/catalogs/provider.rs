@@ -16,16 +16,16 @@ use futures::StreamExt as _;
 use futures::stream::BoxStream;
 
 use super::relations::SystemRelation;
-use super::rows::Rows;
-use super::{CatalogContext, information, pg, statics, tdengine};
+use super::rows::RowsBuilder;
+use super::{CatalogContext, information_schema, pg, static_rows, tdengine};
 use crate::asynchronous::asynchronous;
 use crate::error::to_datafusion;
 
 /// The `column = 'text'` conditions of a query. Every row that the query needs satisfies all of them.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Wanted(Vec<(String, String)>);
+pub(super) struct EqualityFilters(Vec<(String, String)>);
 
-impl Wanted {
+impl EqualityFilters {
     /// Returns whether a row whose `column` is `value` can satisfy the conditions.
     pub(super) fn allows(&self, column: &str, value: &str) -> bool {
         self.0.iter().all(|(name, wanted)| name != column || wanted == value)
@@ -36,13 +36,13 @@ impl Wanted {
         self.0.iter().find(|(name, _)| name == column).map(|(_, value)| value.as_str())
     }
 
-    fn of(filters: &[Expr]) -> Self {
-        Self(filters.iter().filter_map(equality).collect())
+    fn from_exprs(filters: &[Expr]) -> Self {
+        Self(filters.iter().filter_map(extract_equality).collect())
     }
 }
 
 /// Extracts the column and the text from `column = 'text'` or `'text' = column`.
-fn equality(filter: &Expr) -> Option<(String, String)> {
+fn extract_equality(filter: &Expr) -> Option<(String, String)> {
     let Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq, right }) = filter else { return None };
     let text = |expr: &Expr| match expr {
         Expr::Literal(
@@ -75,9 +75,12 @@ impl SystemTable {
         filters: &[Expr],
         _limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        super::sysinfo::check(&self.context, self.relation, projection).map_err(to_datafusion)?;
-        let source =
-            SystemScan { relation: self.relation, context: Arc::clone(&self.context), wanted: Wanted::of(filters) };
+        super::sysinfo::check_access(&self.context, self.relation, projection).map_err(to_datafusion)?;
+        let source = SystemScan {
+            relation: self.relation,
+            context: Arc::clone(&self.context),
+            filters: EqualityFilters::from_exprs(filters),
+        };
         let schema = Arc::clone(&self.relation.arrow);
         Ok(Arc::new(StreamingTableExec::try_new(schema, vec![Arc::new(source)], projection, None, false, None)?))
     }
@@ -99,7 +102,7 @@ impl TableProvider for SystemTable {
     }
 
     fn supports_filters_pushdown(&self, filters: &[&Expr]) -> Result<Vec<TableProviderFilterPushDown>> {
-        let of = |filter: &&Expr| match equality(filter) {
+        let of = |filter: &&Expr| match extract_equality(filter) {
             Some(_) => TableProviderFilterPushDown::Inexact,
             None => TableProviderFilterPushDown::Unsupported,
         };
@@ -113,7 +116,7 @@ impl TableProvider for SystemTable {
 struct SystemScan {
     relation: &'static SystemRelation,
     context: Arc<CatalogContext>,
-    wanted: Wanted,
+    filters: EqualityFilters,
 }
 
 impl fmt::Debug for SystemScan {
@@ -128,29 +131,29 @@ impl PartitionStream for SystemScan {
     }
 
     fn execute(&self, _task: Arc<TaskContext>) -> SendableRecordBatchStream {
-        let batches = batches(self.relation, Arc::clone(&self.context), self.wanted.clone());
+        let batches = stream_batches(self.relation, Arc::clone(&self.context), self.filters.clone());
         let batches = batches.map(|batch| batch.map_err(to_datafusion));
         Box::pin(RecordBatchStreamAdapter::new(Arc::clone(&self.relation.arrow), batches))
     }
 }
 
 /// Streams the rows of `relation` in batches.
-fn batches(
+fn stream_batches(
     relation: &'static SystemRelation,
     context: Arc<CatalogContext>,
-    wanted: Wanted,
+    wanted: EqualityFilters,
 ) -> BoxStream<'static, model::Result<RecordBatch>> {
     match relation.name {
         "ins_tables" | "ins_tags" => super::children::list_children(relation, context, wanted),
         _ => futures::stream::once(async move {
-            let mut rows = Rows::of(relation);
+            let mut rows = RowsBuilder::new(relation);
             if relation.schema == "pg_catalog" {
-                statics::fill(&context, &mut rows)?;
-                pg::fill(&context, &mut rows);
+                static_rows::add_rows(&context, &mut rows)?;
+                pg::add_rows(&context, &mut rows);
             } else if relation.name.starts_with("ins_") || relation.name.starts_with("perf_") {
-                tdengine::fill(&context, &mut rows).await?;
+                tdengine::add_rows(&context, &mut rows).await?;
             } else {
-                information::fill(&context, &mut rows);
+                information_schema::add_rows(&context, &mut rows);
             }
             rows.finish()
         })

@@ -19,7 +19,7 @@ pub struct SystemColumn {
     /// The type that clients see.
     pub pg_type: PgType,
     /// Whether the column is never null.
-    pub required: bool,
+    pub not_null: bool,
 }
 
 /// One system table or view.
@@ -53,11 +53,11 @@ pub fn all() -> &'static [SystemRelation] {
             let (oid, rest) = line.split_once(' ').expect("each line of relations.txt starts with an oid");
             let (name, rest) = rest.split_once(' ').expect("in relations.txt, a name follows the oid");
             let (kind, columns) = rest.split_once(' ').expect("in relations.txt, a kind follows the name");
-            relation(oid.parse().expect("oids are numbers"), name, kind, columns)
+            parse_relation(oid.parse().expect("oids are numbers"), name, kind, columns)
         });
         let tdengine = TDENGINE.lines().zip(TDENGINE_OID..).map(|(line, oid)| {
             let (name, columns) = line.split_once(' ').expect("each line of tdengine.txt starts with a name");
-            relation(oid, name, "v", columns)
+            parse_relation(oid, name, "v", columns)
         });
         postgres.chain(tdengine).collect()
     })
@@ -70,25 +70,25 @@ pub fn find(schema: &str, name: &str) -> Option<&'static SystemRelation> {
     by_name.get(&(schema, name)).copied()
 }
 
-fn relation(oid: u32, name: &'static str, kind: &'static str, columns: &'static str) -> SystemRelation {
+fn parse_relation(oid: u32, name: &'static str, kind: &'static str, columns: &'static str) -> SystemRelation {
     let (schema, name) = name.split_once('.').expect("names have a schema");
-    let columns: Vec<_> = columns.split(' ').map(column).collect();
-    let fields: Vec<_> = columns.iter().map(|of| field(of.name, of.pg_type, !of.required)).collect();
+    let columns: Vec<_> = columns.split(' ').map(parse_column).collect();
+    let fields: Vec<_> = columns.iter().map(|of| field(of.name, of.pg_type, !of.not_null)).collect();
     SystemRelation { oid, schema, name, kind, columns, arrow: Arc::new(Schema::new(fields)) }
 }
 
-fn column(text: &'static str) -> SystemColumn {
+fn parse_column(text: &'static str) -> SystemColumn {
     let (name, of) = text.split_once(':').expect("a column has a type");
     let (of, required) = of.strip_suffix('!').map_or((of, false), |of| (of, true));
-    let pg_type = type_named(of).unwrap_or_else(|| panic!("unknown type {of} for system column {name}"));
-    SystemColumn { name, pg_type, required }
+    let pg_type = type_by_typname(of).unwrap_or_else(|| panic!("unknown type {of} for system column {name}"));
+    SystemColumn { name, pg_type, not_null: required }
 }
 
 /// Looks up a type by its `typname`. An array type has the name of its element with a leading `_`.
 #[must_use]
-pub fn type_named(name: &str) -> Option<PgType> {
+pub fn type_by_typname(name: &str) -> Option<PgType> {
     let scalar = |name: &str| PgType::SCALARS.iter().find(|of| of.name == name).copied();
-    scalar(name).or_else(|| scalar(name.strip_prefix('_')?)?.array_of())
+    scalar(name).or_else(|| scalar(name.strip_prefix('_')?)?.array_type())
 }
 
 /// Creates an Arrow field whose metadata records its PostgreSQL type.

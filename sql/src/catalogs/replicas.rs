@@ -6,13 +6,13 @@ use model::plane::{Command, Reply};
 use model::replication::{Mode, Replica};
 
 use super::CatalogContext;
-use super::rows::{Cell, Rows};
+use super::rows::{Cell, RowsBuilder};
 
 const ABANDONED: &str = "abandoned: the link had more than replica_deletes_max pending deletes. See SHOW ALERTS";
 
 /// Adds the rows of `ins_replicas`: one for each database that is replicated into this cluster, one for each database
 /// that has a subscriber, and one for a link without any database.
-pub(super) fn links(context: &CatalogContext, rows: &mut Rows) {
+pub(super) fn add_link_rows(context: &CatalogContext, rows: &mut RowsBuilder) {
     let catalog = &context.catalog;
     for (name, replica) in &catalog.replication.replicas {
         let all = catalog.databases.values().filter_map(|database| Some((database, catalog.inbound(database.id)?)));
@@ -23,10 +23,10 @@ pub(super) fn links(context: &CatalogContext, rows: &mut Rows) {
                 false => catalog.interruption(database.id),
             };
             let task = [("task", database.id.0.into()), ("db_name", (&database.name).into())];
-            rows.add(taken(name, replica, inbound.stopped, note.as_ref()).into_iter().chain(task));
+            rows.add(inbound_link_cells(name, replica, inbound.stopped, note.as_ref()).into_iter().chain(task));
         }
         if own.is_empty() || (replica.note.is_some() && !replica.stopped) {
-            rows.add(taken(name, replica, replica.stopped, replica.note.as_ref()));
+            rows.add(inbound_link_cells(name, replica, replica.stopped, replica.note.as_ref()));
         }
     }
     for database in catalog.databases.values() {
@@ -46,7 +46,12 @@ pub(super) fn links(context: &CatalogContext, rows: &mut Rows) {
     }
 }
 
-fn taken(name: &str, replica: &Replica, stopped: bool, note: Option<&String>) -> [(&'static str, Cell); 6] {
+fn inbound_link_cells(
+    name: &str,
+    replica: &Replica,
+    stopped: bool,
+    note: Option<&String>,
+) -> [(&'static str, Cell); 6] {
     let status = match note {
         _ if stopped => "stopped",
         Some(_) => "interrupted",
@@ -64,7 +69,7 @@ fn taken(name: &str, replica: &Replica, stopped: bool, note: Option<&String>) ->
 
 /// Adds the rows of `ins_replica_vgroups`: one for each pair of a local vgroup and a source vgroup that have tables in
 /// common.
-pub(super) async fn vgroups(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
+pub(super) async fn add_vgroup_rows(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()> {
     let catalog = &context.catalog;
     if catalog.replication.replicas.is_empty() {
         return Ok(());

@@ -78,21 +78,21 @@ impl<T: Into<Self>> From<Option<T>> for Cell {
 
 /// Converts milliseconds since the epoch to a timestamp cell.
 #[must_use]
-pub fn moment(ms: i64) -> Cell {
+pub fn timestamp_cell(ms: i64) -> Cell {
     Cell::Int(ms.saturating_mul(1000))
 }
 
 /// A builder for the rows of one system relation.
-pub struct Rows {
+pub struct RowsBuilder {
     relation: &'static SystemRelation,
     columns: Vec<Vec<Cell>>,
     count: usize,
 }
 
-impl Rows {
+impl RowsBuilder {
     /// Creates an empty builder for `relation`.
     #[must_use]
-    pub fn of(relation: &'static SystemRelation) -> Self {
+    pub fn new(relation: &'static SystemRelation) -> Self {
         Self { relation, columns: relation.columns.iter().map(|_| Vec::new()).collect(), count: 0 }
     }
 
@@ -123,7 +123,7 @@ impl Rows {
         self.count += 1;
         for (column, of) in self.columns.iter_mut().zip(&self.relation.columns) {
             if column.len() < self.count {
-                column.push(if of.required { zero(&of.pg_type.arrow()) } else { Cell::Null });
+                column.push(if of.not_null { zero_value(&of.pg_type.arrow()) } else { Cell::Null });
             }
         }
     }
@@ -144,14 +144,15 @@ impl Rows {
     /// An internal error if a cell does not match its column's type.
     pub fn finish(self) -> Result<RecordBatch> {
         let fields = self.relation.arrow.fields();
-        let arrays: Result<Vec<_>> = fields.iter().zip(&self.columns).map(|(of, cells)| array(of, cells)).collect();
+        let arrays: Result<Vec<_>> =
+            fields.iter().zip(&self.columns).map(|(of, cells)| build_array(of, cells)).collect();
         let options = arrow::array::RecordBatchOptions::new().with_row_count(Some(self.count));
         RecordBatch::try_new_with_options(self.relation.arrow.clone(), arrays?, &options)
             .map_err(|error| Error::internal(format!("{}: {error}", self.relation.name)))
     }
 }
 
-fn zero(of: &DataType) -> Cell {
+fn zero_value(of: &DataType) -> Cell {
     match of {
         DataType::Boolean => Cell::Bool(false),
         DataType::Utf8 => Cell::Text(String::new()),
@@ -162,7 +163,7 @@ fn zero(of: &DataType) -> Cell {
 }
 
 /// Converts `cells` into an Arrow array of the type of `field`.
-pub(crate) fn array(field: &FieldRef, cells: &[Cell]) -> Result<ArrayRef> {
+pub(crate) fn build_array(field: &FieldRef, cells: &[Cell]) -> Result<ArrayRef> {
     macro_rules! build {
         ($builder:expr, $($pattern:pat => $value:expr),+) => {{
             let mut builder = $builder;
@@ -170,7 +171,7 @@ pub(crate) fn array(field: &FieldRef, cells: &[Cell]) -> Result<ArrayRef> {
                 match cell {
                     Cell::Null => builder.append_null(),
                     $($pattern => builder.append_value($value),)+
-                    other => return Err(mismatch(field, other)),
+                    other => return Err(type_mismatch(field, other)),
                 }
             }
             Arc::new(builder.finish()) as ArrayRef
@@ -178,8 +179,8 @@ pub(crate) fn array(field: &FieldRef, cells: &[Cell]) -> Result<ArrayRef> {
     }
     Ok(match field.data_type() {
         DataType::Boolean => build!(BooleanBuilder::new(), Cell::Bool(value) => *value),
-        DataType::Int16 => build!(Int16Builder::new(), Cell::Int(value) => narrow(field, *value)?),
-        DataType::Int32 => build!(Int32Builder::new(), Cell::Int(value) => narrow(field, *value)?),
+        DataType::Int16 => build!(Int16Builder::new(), Cell::Int(value) => narrow_integer(field, *value)?),
+        DataType::Int32 => build!(Int32Builder::new(), Cell::Int(value) => narrow_integer(field, *value)?),
         DataType::Int64 => build!(Int64Builder::new(), Cell::Int(value) => *value),
         DataType::Float32 => build!(Float32Builder::new(), Cell::Float(value) => *value as f32),
         DataType::Float64 => build!(Float64Builder::new(), Cell::Float(value) => *value),
@@ -188,18 +189,18 @@ pub(crate) fn array(field: &FieldRef, cells: &[Cell]) -> Result<ArrayRef> {
             TimestampMicrosecondBuilder::new().with_data_type(field.data_type().clone()),
             Cell::Int(value) => *value
         ),
-        DataType::Date32 => build!(Date32Builder::new(), Cell::Int(value) => narrow(field, *value)?),
+        DataType::Date32 => build!(Date32Builder::new(), Cell::Int(value) => narrow_integer(field, *value)?),
         DataType::Interval(IntervalUnit::MonthDayNano) => build!(
             IntervalMonthDayNanoBuilder::new(),
             Cell::Int(micros) => IntervalMonthDayNano::new(0, 0, micros.saturating_mul(1000))
         ),
-        DataType::List(item) => list(field, item, cells)?,
+        DataType::List(item) => build_list_array(field, item, cells)?,
         other if cells.iter().all(|cell| *cell == Cell::Null) => new_null_array(other, cells.len()),
-        _ => return Err(mismatch(field, &cells[0])),
+        _ => return Err(type_mismatch(field, &cells[0])),
     })
 }
 
-fn list(field: &FieldRef, item: &FieldRef, cells: &[Cell]) -> Result<ArrayRef> {
+fn build_list_array(field: &FieldRef, item: &FieldRef, cells: &[Cell]) -> Result<ArrayRef> {
     fn fill<B: ArrayBuilder>(
         field: &FieldRef,
         item: &FieldRef,
@@ -214,7 +215,7 @@ fn list(field: &FieldRef, item: &FieldRef, cells: &[Cell]) -> Result<ArrayRef> {
             } else if put(list.values(), cell)? {
                 list.append(true);
             } else {
-                return Err(mismatch(field, cell));
+                return Err(type_mismatch(field, cell));
             }
         }
         Ok(Arc::new(list.finish()))
@@ -224,7 +225,7 @@ fn list(field: &FieldRef, item: &FieldRef, cells: &[Cell]) -> Result<ArrayRef> {
             fill(field, item, cells, <$builder>::new(), |builder, cell| {
                 let Cell::Ints(values) = cell else { return Ok(false) };
                 for value in values {
-                    builder.append_value(narrow(field, *value)?);
+                    builder.append_value(narrow_integer(field, *value)?);
                 }
                 Ok(true)
             })
@@ -243,14 +244,14 @@ fn list(field: &FieldRef, item: &FieldRef, cells: &[Cell]) -> Result<ArrayRef> {
             Ok(true)
         }),
         _ if cells.iter().all(|cell| *cell == Cell::Null) => Ok(new_null_array(field.data_type(), cells.len())),
-        _ => Err(mismatch(field, &cells[0])),
+        _ => Err(type_mismatch(field, &cells[0])),
     }
 }
 
-fn narrow<T: TryFrom<i64>>(field: &FieldRef, value: i64) -> Result<T> {
+fn narrow_integer<T: TryFrom<i64>>(field: &FieldRef, value: i64) -> Result<T> {
     T::try_from(value).map_err(|_| Error::internal(format!("{value} does not fit into system column {}", field.name())))
 }
 
-fn mismatch(field: &FieldRef, cell: &Cell) -> Error {
+fn type_mismatch(field: &FieldRef, cell: &Cell) -> Error {
     Error::internal(format!("system column {} cannot hold {cell:?}", field.name()))
 }

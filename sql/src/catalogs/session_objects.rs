@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 
 use super::CatalogContext;
-use super::rows::{Cell, Rows};
+use super::rows::{Cell, RowsBuilder};
 
 /// Describes a cursor or a named portal.
 #[derive(Debug)]
@@ -75,7 +75,7 @@ impl<T> WeakList<T> {
 }
 
 /// Adds the rows of `pg_cursors`.
-pub(super) fn list_cursors(context: &CatalogContext, rows: &mut Rows) {
+pub(super) fn list_cursors(context: &CatalogContext, rows: &mut RowsBuilder) {
     for cursor in context.objects.iter().flat_map(|objects| objects.cursors.values()) {
         rows.add([
             ("name", (&cursor.name).into()),
@@ -90,7 +90,7 @@ pub(super) fn list_cursors(context: &CatalogContext, rows: &mut Rows) {
 
 /// Adds the rows of `pg_prepared_statements`. Parameter values are always substituted into a plan, so executions count
 /// as generic plans only if the statement has no parameters.
-pub(super) fn list_statements(context: &CatalogContext, rows: &mut Rows) {
+pub(super) fn list_statements(context: &CatalogContext, rows: &mut RowsBuilder) {
     for prepared in context.objects.iter().flat_map(|objects| objects.statements.values()) {
         let executions = prepared.executions.load(Ordering::Relaxed);
         let generic = if prepared.parameter_types.is_empty() { executions } else { 0 };

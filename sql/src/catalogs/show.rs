@@ -8,15 +8,15 @@ use syntax::statement::{Show, TableName};
 
 /// Returns the SELECT that is equivalent to a SHOW statement.
 ///
-/// Returns `None` for statements that have no such SELECT, such as SHOW CREATE (see `definitions.rs`).
+/// Returns `None` for statements that have no such SELECT, such as SHOW CREATE (see `show_create.rs`).
 ///
 /// # Errors
 ///
 /// `InvalidCatalogName` if there is no current database, `FeatureNotSupported` for an unsupported kind of SHOW.
-pub fn show(show: &Show, context: &CatalogContext) -> Result<Option<String>> {
+pub fn translate_show(show: &Show, context: &CatalogContext) -> Result<Option<String>> {
     let database = |given: &Option<String>| match given.as_ref().unwrap_or(&context.database) {
         name if super::is_system_schema(name) => Ok(name.clone()),
-        name => known(context, name),
+        name => require_database(context, name),
     };
     Ok(Some(match show {
         Show::Databases => "SELECT name FROM information_schema.ins_databases ORDER BY create_time, name".into(),
@@ -24,7 +24,7 @@ pub fn show(show: &Show, context: &CatalogContext) -> Result<Option<String>> {
             ORDER BY create_time, name"
             .into(),
         Show::Tables(kind, given, like) => {
-            tables(context, kind, given.as_ref().unwrap_or(&context.database), like.as_deref())?
+            tables_query(context, kind, given.as_ref().unwrap_or(&context.database), like.as_deref())?
         }
         Show::Stables(given, like) => {
             let db = quote_literal(&database(given)?);
@@ -38,20 +38,20 @@ pub fn show(show: &Show, context: &CatalogContext) -> Result<Option<String>> {
             format!("SELECT * FROM information_schema.ins_vgroups WHERE db_name = {db} ORDER BY vgroup_id")
         }
         Show::Tags(table) => {
-            let (db, name) = home(context, table)?;
+            let (db, name) = resolve_table_name(context, table)?;
             format!(
                 "SELECT * FROM information_schema.ins_tags WHERE db_name = {} AND table_name = {}",
                 quote_literal(&db),
                 quote_literal(&name)
             )
         }
-        Show::TableTags(tags, table) => table_tags(context, tags, table)?,
+        Show::TableTags(tags, table) => table_tags_query(context, tags, table)?,
         Show::Alive(None) => "SELECT CASE WHEN count(*) FILTER (WHERE status <> 'ready') = 0 THEN 1 \
             WHEN count(*) FILTER (WHERE status = 'ready') = 0 THEN 0 ELSE 2 END AS status \
             FROM information_schema.ins_dnodes"
             .into(),
         Show::Alive(Some(name)) => {
-            let db = quote_literal(&known(context, name)?);
+            let db = quote_literal(&require_database(context, name)?);
             format!(
                 "SELECT CASE WHEN count(*) = sum(led) THEN 1 WHEN sum(led) = 0 THEN 0 ELSE 2 END AS status FROM \
                  (SELECT CASE WHEN vgroup_id IN (SELECT vgroup_id FROM information_schema.ins_vnodes \
@@ -64,24 +64,24 @@ pub fn show(show: &Show, context: &CatalogContext) -> Result<Option<String>> {
             format!("SELECT view_name FROM information_schema.ins_views WHERE db_name = {db}{like} ORDER BY view_name")
         }
         Show::Streams(name) => {
-            let db = quote_literal(&known(context, name)?);
+            let db = quote_literal(&require_database(context, name)?);
             format!("SELECT * FROM information_schema.ins_streams WHERE source_db = {db}")
         }
-        Show::Indexes(_) => thing_query("indexes")?,
-        Show::VnodesOn(id) => format!("{} ORDER BY vgroup_id", of_dnode(context, "ins_vnodes", *id)?),
-        Show::Variables(dnode, like) => variables(context, *dnode, like.as_deref())?,
+        Show::Indexes(_) => system_table_query("indexes")?,
+        Show::VnodesOn(id) => format!("{} ORDER BY vgroup_id", dnode_query(context, "ins_vnodes", *id)?),
+        Show::Variables(dnode, like) => variables_query(context, *dnode, like.as_deref())?,
         Show::Compact(id) => format!(
             "SELECT * FROM information_schema.ins_compact_details WHERE compact_id = {id} ORDER BY vgroup_id, dnode_id"
         ),
         Show::ArchivedDdl(_) | Show::BackupSchedules => return Ok(None),
-        Show::Thing(thing) => thing_query(thing)?,
+        Show::Thing(thing) => system_table_query(thing)?,
         Show::CreateTable(_) | Show::CreateDatabase(_) | Show::CreateView(_) | Show::Backups(_) | Show::WalArchive => {
             return Ok(None);
         }
     }))
 }
 
-fn tables(context: &CatalogContext, kind: &str, database: &str, like: Option<&str>) -> Result<String> {
+fn tables_query(context: &CatalogContext, kind: &str, database: &str, like: Option<&str>) -> Result<String> {
     let (db, like) = (quote_literal(database), like_clause("table_name", like));
     let kind = match kind {
         "normal" => " AND type = 'NORMAL_TABLE'",
@@ -93,28 +93,28 @@ fn tables(context: &CatalogContext, kind: &str, database: &str, like: Option<&st
         let rows: Vec<_> = own.map(|relation| format!("('{}', {db}, 'SYSTEM_TABLE')", relation.name)).collect();
         format!("(VALUES {}) AS own (table_name, db_name, type)", rows.join(", "))
     } else {
-        known(context, database)?;
+        require_database(context, database)?;
         "information_schema.ins_tables".to_owned()
     };
     Ok(format!("SELECT table_name FROM {source} WHERE db_name = {db}{kind}{like} ORDER BY table_name"))
 }
 
-fn of_dnode(context: &CatalogContext, table: &str, id: i64) -> Result<String> {
+fn dnode_query(context: &CatalogContext, table: &str, id: i64) -> Result<String> {
     if !context.catalog.dnodes.keys().any(|dnode| i64::from(dnode.0) == id) {
         return Err(error!(UndefinedObject, "dnode {id} does not exist").with_hint("SHOW DNODES lists the dnodes"));
     }
     Ok(format!("SELECT * FROM information_schema.{table} WHERE dnode_id = {id}"))
 }
 
-fn variables(context: &CatalogContext, dnode: Option<i64>, like: Option<&str>) -> Result<String> {
+fn variables_query(context: &CatalogContext, dnode: Option<i64>, like: Option<&str>) -> Result<String> {
     let like = format!("name ILIKE {}", quote_literal(like.unwrap_or("%")));
     Ok(match dnode {
-        Some(id) => format!("{} AND {like}", of_dnode(context, "ins_dnode_variables", id)?),
+        Some(id) => format!("{} AND {like}", dnode_query(context, "ins_dnode_variables", id)?),
         None => format!("SELECT * FROM information_schema.ins_configs WHERE {like}"),
     })
 }
 
-fn known(context: &CatalogContext, name: &str) -> Result<String> {
+fn require_database(context: &CatalogContext, name: &str) -> Result<String> {
     match context.catalog.database(name) {
         Some(_) => Ok(name.to_owned()),
         None => fail!(InvalidCatalogName, "database \"{name}\" does not exist"),
@@ -122,10 +122,10 @@ fn known(context: &CatalogContext, name: &str) -> Result<String> {
 }
 
 /// Resolves a table name to its database and its unqualified name.
-fn home(context: &CatalogContext, table: &TableName) -> Result<(String, String)> {
+fn resolve_table_name(context: &CatalogContext, table: &TableName) -> Result<(String, String)> {
     let database = match table.qualifier.first() {
-        Some(first) if first != "public" => known(context, first)?,
-        _ => known(context, &context.database)?,
+        Some(first) if first != "public" => require_database(context, first)?,
+        _ => require_database(context, &context.database)?,
     };
     Ok((database, table.name.clone()))
 }
@@ -134,8 +134,8 @@ fn like_clause(column: &str, pattern: Option<&str>) -> String {
     pattern.map(|pattern| format!(" AND {column} LIKE {}", quote_literal(pattern))).unwrap_or_default()
 }
 
-fn table_tags(context: &CatalogContext, tags: &[String], table: &TableName) -> Result<String> {
-    let (db, name) = home(context, table)?;
+fn table_tags_query(context: &CatalogContext, tags: &[String], table: &TableName) -> Result<String> {
+    let (db, name) = resolve_table_name(context, table)?;
     let ident = super::names::quote_ident;
     let Some(relation) = context.catalog.database(&db).and_then(|database| database.relations.get(&name)) else {
         fail!(UndefinedTable, "super table \"{name}\" does not exist");
@@ -147,7 +147,7 @@ fn table_tags(context: &CatalogContext, tags: &[String], table: &TableName) -> R
     Ok(format!("SELECT DISTINCT tbname, {list} FROM {}.{} ORDER BY tbname", ident(&db), ident(&name)))
 }
 
-fn thing_query(thing: &str) -> Result<String> {
+fn system_table_query(thing: &str) -> Result<String> {
     let table = match thing {
         "dnodes" | "mnodes" | "vnodes" | "users" | "cluster" | "qnodes" | "snodes" | "arbgroups" | "topics"
         | "subscriptions" | "streams" | "indexes" | "compacts" | "vgroups" | "alerts" | "versions" | "replicas" => {

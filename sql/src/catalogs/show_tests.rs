@@ -5,9 +5,9 @@ use std::fmt::Write as _;
 use model::schema::{ChildTable, Table};
 use model::{Value, VgroupId};
 
-use super::definitions::DefinitionWriter;
 use super::describe::describe;
-use super::show::show;
+use super::show::translate_show;
+use super::show_create::DefinitionWriter;
 use super::tests::{context, print, run};
 use syntax::statement::{Show, TableName};
 
@@ -17,7 +17,7 @@ fn table(name: &str) -> TableName {
     TableName { qualifier: Vec::new(), name: name.into(), position: 0 }
 }
 
-fn shows() -> Vec<Show> {
+fn show_statements() -> Vec<Show> {
     let things = [
         "dnodes",
         "mnodes",
@@ -60,12 +60,12 @@ const QUERIES: [&str; 8] = [
     "SELECT count(*) FROM information_schema.ins_tables WHERE db_name = 'postgres'",
 ];
 
-async fn script() -> String {
+async fn run_script() -> String {
     let context = context();
     let mut out = String::new();
-    for of in shows() {
+    for of in show_statements() {
         let _ = writeln!(out, "> {of:?}");
-        match show(&of, &context) {
+        match translate_show(&of, &context) {
             Ok(Some(sql)) => {
                 let _ = writeln!(out, "{sql}");
                 match run(&sql, &context, "UTC").await {
@@ -88,7 +88,7 @@ async fn script() -> String {
         }
         out.push('\n');
     }
-    let power = context.current().expect("the fixture has it");
+    let power = context.current_database().expect("the fixture has it");
     let writer = DefinitionWriter::default();
     for name in ["meters", "t2", "log"] {
         let of = Table::Relation(power.relations[name].clone());
@@ -119,13 +119,13 @@ async fn script() -> String {
 }
 
 #[tokio::test]
-async fn shows_answer_as_written() {
-    let got = script().await;
+async fn show_output_matches_golden_file() {
+    let got = run_script().await;
     assert!(got.trim_end() == GOLDEN.trim_end(), "{got}");
 }
 
 #[tokio::test]
-async fn every_system_relation_is_read() {
+async fn every_system_relation_can_be_scanned() {
     let context = context();
     for of in super::relations::all() {
         let sql = format!("SELECT * FROM {}.{}", of.schema, of.name);

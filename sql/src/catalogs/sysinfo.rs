@@ -6,7 +6,11 @@ use super::CatalogContext;
 use super::relations::SystemRelation;
 
 /// Checks that the user may read these columns of a system table. `None` means all columns.
-pub(super) fn check(context: &CatalogContext, relation: &SystemRelation, columns: Option<&Vec<usize>>) -> Result<()> {
+pub(super) fn check_access(
+    context: &CatalogContext,
+    relation: &SystemRelation,
+    columns: Option<&Vec<usize>>,
+) -> Result<()> {
     if context.catalog.users.get(&context.user).is_none_or(|user| user.sysinfo || user.superuser) {
         return Ok(());
     }

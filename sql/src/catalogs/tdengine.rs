@@ -9,7 +9,7 @@ use model::schema::{Relation, RelationKind};
 use model::{DataPlane, DataType, Error, Result, VgroupId};
 
 use super::relations::{self, SystemRelation};
-use super::rows::{Cell, Rows, moment};
+use super::rows::{Cell, RowsBuilder, timestamp_cell};
 use super::{CatalogContext, pg};
 use syntax::kill;
 
@@ -17,7 +17,7 @@ use syntax::kill;
 const MNODES_MAX: usize = 3;
 
 /// Generates the contents of one TDengine system table into `rows`. `rows.relation()` selects the table.
-pub(super) async fn fill(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
+pub(super) async fn add_rows(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()> {
     match rows.relation().name {
         "ins_databases" => databases(context, rows).await?,
         "ins_stables" => stables(context, rows),
@@ -34,12 +34,12 @@ pub(super) async fn fill(context: &CatalogContext, rows: &mut Rows) -> Result<()
         "ins_compacts" => compacts(context, rows).await?,
         "ins_compact_details" => compact_details(context, rows).await?,
         "ins_transactions" | "perf_trans" => {
-            super::work::transactions(context, rows, &status(context.plane.as_ref()).await?).await?
+            super::monitoring::transactions(context, rows, &fetch_status(context.plane.as_ref()).await?).await?
         }
-        "ins_alerts" => super::work::alerts(context, rows, &status(context.plane.as_ref()).await?).await?,
-        "ins_replicas" => super::replicas::links(context, rows),
-        "ins_replica_vgroups" => super::replicas::vgroups(context, rows).await?,
-        "ins_versions" => super::work::versions(context, rows).await?,
+        "ins_alerts" => super::monitoring::alerts(context, rows, &fetch_status(context.plane.as_ref()).await?).await?,
+        "ins_replicas" => super::replicas::add_link_rows(context, rows),
+        "ins_replica_vgroups" => super::replicas::add_vgroup_rows(context, rows).await?,
+        "ins_versions" => super::monitoring::versions(context, rows).await?,
         "ins_configs" => variables(context, rows),
         "ins_dnode_variables" => dnode_variables(context, rows),
         "ins_arbgroups" => arbgroups(context, rows).await?,
@@ -52,7 +52,7 @@ pub(super) async fn fill(context: &CatalogContext, rows: &mut Rows) -> Result<()
 }
 
 /// Fetches the status of all vnodes, mnodes and dnodes.
-pub(crate) async fn status(plane: &dyn DataPlane) -> Result<Status> {
+pub(crate) async fn fetch_status(plane: &dyn DataPlane) -> Result<Status> {
     match plane.admin(Command::Status).await? {
         Reply::Status(status) => Ok(status),
         other => Err(Error::internal(format!("unexpected reply to a request for the cluster status: {other:?}"))),
@@ -72,24 +72,24 @@ pub(super) fn system_tables() -> impl Iterator<Item = &'static SystemRelation> {
     relations::all().iter().filter(|table| table.name.starts_with("ins_") || table.name.starts_with("perf_"))
 }
 
-async fn databases(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
-    let status = status(context.plane.as_ref()).await?;
-    let tdengine_results = context.settings.now().tdengine_results();
+async fn databases(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()> {
+    let status = fetch_status(context.plane.as_ref()).await?;
+    let tdengine_results = context.settings.snapshot().tdengine_results();
     if tdengine_results {
         for name in ["information_schema", "performance_schema"] {
             let tables = system_tables().filter(|table| table.schema == name).count();
-            rows.add([("name", name.into()), ("ntables", count(tables as u64)), ("status", "ready".into())]);
+            rows.add([("name", name.into()), ("ntables", count_cell(tables as u64)), ("status", "ready".into())]);
         }
     }
     let minutes = |minutes| format_minutes(minutes, tdengine_results);
     for database in context.catalog.databases.values() {
         let of = &database.options;
-        let tables: u64 = database.vgroups.iter().map(|id| tables_in(&status, *id)).sum();
+        let tables: u64 = database.vgroups.iter().map(|id| count_tables(&status, *id)).sum();
         rows.add([
             ("name", (&database.name).into()),
-            ("create_time", moment(database.created_ms)),
+            ("create_time", timestamp_cell(database.created_ms)),
             ("vgroups", of.vgroups.into()),
-            ("ntables", count(tables)),
+            ("ntables", count_cell(tables)),
             ("replica", of.replica.into()),
             ("strict", "on".into()),
             ("duration", minutes(of.duration_minutes).into()),
@@ -119,31 +119,31 @@ async fn databases(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
     Ok(())
 }
 
-fn count(n: u64) -> Cell {
+fn count_cell(n: u64) -> Cell {
     Cell::Int(i64::try_from(n).unwrap_or(i64::MAX))
 }
 
 /// Returns the number of tables in a vgroup, as reported by its leader, or else by the replica that has the most.
-fn tables_in(status: &Status, vgroup: VgroupId) -> u64 {
+fn count_tables(status: &Status, vgroup: VgroupId) -> u64 {
     let of = status.vnodes.iter().filter(|of| of.vgroup == vgroup);
     of.max_by_key(|of| (of.role == "leader", of.tables)).map_or(0, |of| of.tables)
 }
 
 /// Returns every relation of every database, each with its database.
-pub(super) fn every_relation(context: &CatalogContext) -> impl Iterator<Item = (&Arc<Database>, &Arc<Relation>)> {
+pub(super) fn all_relations(context: &CatalogContext) -> impl Iterator<Item = (&Arc<Database>, &Arc<Relation>)> {
     let databases = context.catalog.databases.values();
     databases.flat_map(|database| database.relations.values().map(move |relation| (database, relation)))
 }
 
-fn stables(context: &CatalogContext, rows: &mut Rows) {
-    for (database, relation) in every_relation(context).filter(|(_, of)| of.kind == RelationKind::Super) {
+fn stables(context: &CatalogContext, rows: &mut RowsBuilder) {
+    for (database, relation) in all_relations(context).filter(|(_, of)| of.kind == RelationKind::Super) {
         rows.add([
             ("stable_name", (&relation.name).into()),
             ("db_name", (&database.name).into()),
-            ("create_time", moment(relation.created_ms)),
+            ("create_time", timestamp_cell(relation.created_ms)),
             ("columns", (relation.columns.len() as i64).into()),
             ("tags", (relation.tags.len() as i64).into()),
-            ("last_update", moment(relation.altered_ms)),
+            ("last_update", timestamp_cell(relation.altered_ms)),
             ("table_comment", relation.comment.clone().into()),
             ("uid", relation.suid.0.into()),
         ]);
@@ -162,8 +162,8 @@ pub(super) fn type_name(of: DataType) -> String {
     }
 }
 
-fn columns(context: &CatalogContext, rows: &mut Rows) {
-    for (database, relation) in every_relation(context) {
+fn columns(context: &CatalogContext, rows: &mut RowsBuilder) {
+    for (database, relation) in all_relations(context) {
         let kind = if relation.kind == RelationKind::Super { "SUPER_TABLE" } else { "NORMAL_TABLE" };
         for of in &relation.columns {
             let decimal = match of.data_type {
@@ -185,14 +185,14 @@ fn columns(context: &CatalogContext, rows: &mut Rows) {
     }
 }
 
-fn views(context: &CatalogContext, rows: &mut Rows) {
+fn views(context: &CatalogContext, rows: &mut RowsBuilder) {
     for database in context.catalog.databases.values() {
         for view in database.views.values() {
             rows.add([
                 ("view_name", (&view.name).into()),
                 ("db_name", (&database.name).into()),
                 ("effective_user", "root".into()),
-                ("create_time", moment(view.created_ms)),
+                ("create_time", timestamp_cell(view.created_ms)),
                 ("type", "view".into()),
                 ("query_sql", (&view.query).into()),
             ]);
@@ -200,7 +200,7 @@ fn views(context: &CatalogContext, rows: &mut Rows) {
     }
 }
 
-fn users(context: &CatalogContext, rows: &mut Rows) {
+fn users(context: &CatalogContext, rows: &mut RowsBuilder) {
     for user in context.catalog.users.values() {
         let open = user.password.is_some();
         rows.add([
@@ -209,13 +209,13 @@ fn users(context: &CatalogContext, rows: &mut Rows) {
             ("enable", i64::from(user.enabled).into()),
             ("sysinfo", i64::from(user.sysinfo).into()),
             ("createdb", i64::from(user.createdb || user.superuser).into()),
-            ("create_time", moment(user.created_ms)),
+            ("create_time", timestamp_cell(user.created_ms)),
             ("allowed_host", if open { "0.0.0.0/0" } else { "127.0.0.1/32" }.into()),
         ]);
     }
 }
 
-fn privileges(context: &CatalogContext, rows: &mut Rows) {
+fn privileges(context: &CatalogContext, rows: &mut RowsBuilder) {
     for user in context.catalog.users.values().filter(|user| user.superuser) {
         rows.add([("user_name", (&user.name).into()), ("privilege", "all".into()), ("db_name", "all".into())]);
     }
@@ -225,15 +225,15 @@ fn database_name(context: &CatalogContext, vgroup: &Vgroup) -> Cell {
     context.catalog.database_by_id(vgroup.database).map(|of| of.name.clone()).into()
 }
 
-async fn vgroups(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
+async fn vgroups(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()> {
     const REPLICAS: [(&str, &str); 4] =
         [("v1_dnode", "v1_status"), ("v2_dnode", "v2_status"), ("v3_dnode", "v3_status"), ("v4_dnode", "v4_status")];
-    let status = status(context.plane.as_ref()).await?;
+    let status = fetch_status(context.plane.as_ref()).await?;
     for vgroup in context.catalog.vgroups.values() {
         let mut cells = vec![
             ("vgroup_id", vgroup.id.0.into()),
             ("db_name", database_name(context, vgroup)),
-            ("tables", count(tables_in(&status, vgroup.id))),
+            ("tables", count_cell(count_tables(&status, vgroup.id))),
             ("cacheload", 0.into()),
             ("cacheelements", 0.into()),
             ("tsma", 0.into()),
@@ -250,24 +250,24 @@ async fn vgroups(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
     Ok(())
 }
 
-async fn vnodes(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
-    for of in status(context.plane.as_ref()).await?.vnodes {
+async fn vnodes(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()> {
+    for of in fetch_status(context.plane.as_ref()).await?.vnodes {
         let vgroup = context.catalog.vgroups.get(&of.vgroup);
         rows.add([
             ("dnode_id", of.dnode.0.into()),
             ("vgroup_id", of.vgroup.0.into()),
             ("db_name", vgroup.map_or(Cell::Null, |vgroup| database_name(context, vgroup))),
             ("status", of.role.into()),
-            ("role_time", moment(of.role_ms)),
-            ("start_time", moment(of.start_ms)),
+            ("role_time", timestamp_cell(of.role_ms)),
+            ("start_time", timestamp_cell(of.start_ms)),
             ("restored", of.restored.into()),
         ]);
     }
     Ok(())
 }
 
-async fn dnodes(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
-    let status = status(context.plane.as_ref()).await?;
+async fn dnodes(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()> {
+    let status = fetch_status(context.plane.as_ref()).await?;
     for dnode in context.catalog.dnodes.values() {
         let of = status.dnodes.iter().find(|of| of.dnode == dnode.id);
         let carried = context.catalog.vgroups.values();
@@ -278,8 +278,8 @@ async fn dnodes(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
             ("vnodes", (carried as i64).into()),
             ("support_vnodes", dnode.support_vnodes.into()),
             ("status", of.map_or("offline".into(), |of| (&of.status).into())),
-            ("create_time", moment(dnode.created_ms)),
-            ("reboot_time", of.filter(|of| of.reboot_ms > 0).map_or(Cell::Null, |of| moment(of.reboot_ms))),
+            ("create_time", timestamp_cell(dnode.created_ms)),
+            ("reboot_time", of.filter(|of| of.reboot_ms > 0).map_or(Cell::Null, |of| timestamp_cell(of.reboot_ms))),
             ("note", of.map_or("".into(), |of| (&of.note).into())),
             ("role", if dnode.is_arbitrator() { "arb" } else { "any" }.into()),
             ("zone", context.catalog.work.zones.get(&dnode.id).map_or("", String::as_str).into()),
@@ -288,8 +288,8 @@ async fn dnodes(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
     Ok(())
 }
 
-async fn mnodes(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
-    let status = status(context.plane.as_ref()).await?;
+async fn mnodes(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()> {
+    let status = fetch_status(context.plane.as_ref()).await?;
     for (dnode, mnode) in &context.catalog.mnodes {
         let of = status.mnodes.iter().find(|of| of.dnode == *dnode);
         rows.add([
@@ -297,19 +297,19 @@ async fn mnodes(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
             ("endpoint", context.catalog.dnodes.get(dnode).map(|of| of.endpoint.clone()).into()),
             ("role", of.map_or("offline".into(), |of| (&of.role).into())),
             ("status", of.map_or("offline".into(), |of| (&of.status).into())),
-            ("create_time", moment(mnode.created_ms)),
-            ("role_time", of.map_or(Cell::Null, |of| moment(of.role_ms))),
+            ("create_time", timestamp_cell(mnode.created_ms)),
+            ("role_time", of.map_or(Cell::Null, |of| timestamp_cell(of.role_ms))),
         ]);
     }
     if context.catalog.mnodes.len() < MNODES_MAX {
-        without_vote(context, &status, rows);
+        add_learners(context, &status, rows);
     }
     Ok(())
 }
 
 /// Adds rows to `ins_mnodes` for the dnodes that replicate the catalog without voting, and marks those that DROP MNODE
 /// has excluded from becoming mnodes. These rows appear only while the cluster has fewer mnodes than the maximum.
-fn without_vote(context: &CatalogContext, status: &Status, rows: &mut Rows) {
+fn add_learners(context: &CatalogContext, status: &Status, rows: &mut RowsBuilder) {
     let catalog = &context.catalog;
     for of in status.mnodes.iter().filter(|of| !catalog.mnodes.contains_key(&of.dnode)) {
         let Some(dnode) = catalog.dnodes.get(&of.dnode) else { continue };
@@ -319,13 +319,13 @@ fn without_vote(context: &CatalogContext, status: &Status, rows: &mut Rows) {
             ("endpoint", (&dnode.endpoint).into()),
             ("role", (&of.role).into()),
             ("status", if exempt { "exempt".into() } else { (&of.status).into() }),
-            ("create_time", moment(dnode.created_ms)),
-            ("role_time", moment(of.role_ms)),
+            ("create_time", timestamp_cell(dnode.created_ms)),
+            ("role_time", timestamp_cell(of.role_ms)),
         ]);
     }
 }
 
-fn cluster(context: &CatalogContext, rows: &mut Rows) {
+fn cluster(context: &CatalogContext, rows: &mut RowsBuilder) {
     let id = context.catalog.cluster_id;
     let uptime_s = (context.now_us / 1000 - context.started_ms).max(0) / 1000;
     rows.add([
@@ -333,70 +333,74 @@ fn cluster(context: &CatalogContext, rows: &mut Rows) {
         ("id", Cell::Int(i64::from_ne_bytes(id.to_ne_bytes()))),
         ("name", format!("{id:016x}").into()),
         ("uptime", uptime_s.into()),
-        ("create_time", moment(context.catalog.created_ms)),
+        ("create_time", timestamp_cell(context.catalog.created_ms)),
         ("version", env!("CARGO_PKG_VERSION").into()),
     ]);
 }
 
-async fn disk_usage(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
-    for of in status(context.plane.as_ref()).await?.vnodes {
+async fn disk_usage(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()> {
+    for of in fetch_status(context.plane.as_ref()).await?.vnodes {
         let vgroup = context.catalog.vgroups.get(&of.vgroup);
         rows.add([
             ("db_name", vgroup.map_or(Cell::Null, |vgroup| database_name(context, vgroup))),
             ("vgroup_id", of.vgroup.0.into()),
-            ("data1", count(of.disk_bytes)),
+            ("data1", count_cell(of.disk_bytes)),
         ]);
     }
     Ok(())
 }
 
 /// Adds one row for each running COMPACT DATABASE.
-async fn compacts(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
-    let mut all = status(context.plane.as_ref()).await?.compacts;
+async fn compacts(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()> {
+    let mut all = fetch_status(context.plane.as_ref()).await?.compacts;
     all.sort_by_key(|of| of.id);
     all.dedup_by_key(|of| of.id);
     for of in all {
         let database = context.catalog.database_by_id(of.database).map(|of| of.name.clone());
-        rows.add([("compact_id", count(of.id)), ("db_name", database.into()), ("start_time", moment(of.start_ms))]);
+        rows.add([
+            ("compact_id", count_cell(of.id)),
+            ("db_name", database.into()),
+            ("start_time", timestamp_cell(of.start_ms)),
+        ]);
     }
     Ok(())
 }
 
 /// Adds one row for each vnode of each running COMPACT DATABASE. TDengine's file sets correspond to time buckets.
-async fn compact_details(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
-    for of in status(context.plane.as_ref()).await?.compacts {
+async fn compact_details(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()> {
+    for of in fetch_status(context.plane.as_ref()).await?.compacts {
         let percent = of.done.saturating_mul(100).checked_div(of.bytes).unwrap_or(if of.started { 100 } else { 0 });
         let elapsed_s = (context.now_us / 1000 - of.start_ms).max(0) as u64 / 1000;
         let left = of.bytes.saturating_sub(of.done);
         let remaining = (u128::from(elapsed_s) * u128::from(left)).checked_div(u128::from(of.done));
         rows.add([
-            ("compact_id", count(of.id)),
+            ("compact_id", count_cell(of.id)),
             ("vgroup_id", of.vgroup.0.into()),
             ("dnode_id", of.dnode.0.into()),
-            ("number_fileset", count(of.buckets)),
-            ("finished", count(of.finished)),
-            ("start_time", moment(of.start_ms)),
-            ("progress(%)", count(percent.min(100))),
+            ("number_fileset", count_cell(of.buckets)),
+            ("finished", count_cell(of.finished)),
+            ("start_time", timestamp_cell(of.start_ms)),
+            ("progress(%)", count_cell(percent.min(100))),
             ("remain_time(s)", remaining.map_or(Cell::Null, |seconds| Cell::Int(seconds.min(1 << 40) as i64))),
-            ("bytes", count(of.bytes)),
-            ("bytes_done", count(of.done.min(of.bytes))),
+            ("bytes", count_cell(of.bytes)),
+            ("bytes_done", count_cell(of.done.min(of.bytes))),
         ]);
     }
     Ok(())
 }
 
 /// Adds the configuration of this server process and the settings of the session.
-fn variables(context: &CatalogContext, rows: &mut Rows) {
+fn variables(context: &CatalogContext, rows: &mut RowsBuilder) {
     for (name, value) in context.variables.as_deref().unwrap_or_default() {
         rows.add([("name", (*name).into()), ("value", value.into())]);
     }
-    for (name, value, _) in context.settings.now().all() {
+    for (name, value, _) in context.settings.snapshot().all() {
         rows.add([("name", name.into()), ("value", value.into())]);
     }
 }
 
 /// Adds the settings that the catalog records for each dnode. The session's settings are listed under the first dnode.
-fn dnode_variables(context: &CatalogContext, rows: &mut Rows) {
+fn dnode_variables(context: &CatalogContext, rows: &mut RowsBuilder) {
     let mut add = |dnode: u32, name: &str, value: &str, scope: &str| {
         rows.add([("dnode_id", dnode.into()), ("name", name.into()), ("value", value.into()), ("scope", scope.into())]);
     };
@@ -407,13 +411,13 @@ fn dnode_variables(context: &CatalogContext, rows: &mut Rows) {
         add(id.0, "supportVnodes", &dnode.support_vnodes.to_string(), "server");
     }
     let first = context.catalog.dnodes.keys().next().map_or(0, |id| id.0);
-    context.settings.now().all().iter().for_each(|(name, value, _)| add(first, name, value, "session"));
+    context.settings.snapshot().all().iter().for_each(|(name, value, _)| add(first, name, value, "session"));
 }
 
 /// Adds one row to `ins_arbgroups` for each vgroup with two replicas. In TDengine's terms, a leader is "assigned" while
 /// it runs without the other replica.
-async fn arbgroups(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
-    let status = status(context.plane.as_ref()).await?;
+async fn arbgroups(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()> {
+    let status = fetch_status(context.plane.as_ref()).await?;
     for vgroup in context.catalog.vgroups.values() {
         let [first, second] = vgroup.vnodes().collect::<Vec<_>>()[..] else { continue };
         let who = |role: &str| status.vnodes.iter().find(|of| of.vgroup == vgroup.id && of.role == role);
@@ -431,48 +435,48 @@ async fn arbgroups(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
 }
 
 /// Returns the sessions of all dnodes, or at least the current session.
-async fn sessions(context: &CatalogContext) -> Result<Vec<Connection>> {
+async fn fetch_sessions(context: &CatalogContext) -> Result<Vec<Connection>> {
     match context.plane.admin(Command::Connections).await? {
         Reply::Connections(all) if !all.is_empty() => Ok(all),
         _ => Ok(pg::connections(context)),
     }
 }
 
-async fn connections(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
-    for of in sessions(context).await? {
+async fn connections(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()> {
+    for of in fetch_sessions(context).await? {
         rows.add([
             ("conn_id", kill::connection_id(&of).into()),
             ("user", (&of.user).into()),
             ("app", (&of.application).into()),
             ("pid", of.backend.into()),
             ("end_point", (&of.address).into()),
-            ("login_time", moment(of.login_ms)),
-            ("last_access", moment(of.query_ms)),
+            ("login_time", timestamp_cell(of.login_ms)),
+            ("last_access", timestamp_cell(of.query_ms)),
         ]);
     }
     Ok(())
 }
 
 /// Adds the reserved words, as `pg_get_keywords()` returns them.
-fn keywords(rows: &mut Rows) {
+fn keywords(rows: &mut RowsBuilder) {
     for word in super::names::RESERVED {
         rows.add([("word", (*word).into()), ("catcode", "R".into()), ("catdesc", "reserved".into())]);
     }
 }
 
-async fn queries(context: &CatalogContext, rows: &mut Rows) -> Result<()> {
-    for of in sessions(context).await?.into_iter().filter(|of| of.state == State::Active) {
+async fn queries(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()> {
+    for of in fetch_sessions(context).await?.into_iter().filter(|of| of.state == State::Active) {
         rows.add([
             ("kill_id", kill::query_id(&of).into()),
-            ("query_id", count(of.statement)),
+            ("query_id", count_cell(of.statement)),
             ("conn_id", kill::connection_id(&of).into()),
             ("app", (&of.application).into()),
             ("pid", of.backend.into()),
             ("user", (&of.user).into()),
             ("end_point", (&of.address).into()),
-            ("create_time", moment(of.query_ms)),
+            ("create_time", timestamp_cell(of.query_ms)),
             ("exec_usec", (context.now_us - of.query_ms.saturating_mul(1000)).max(0).into()),
-            ("sql", kill::readable(&context.catalog, &context.user, &of).into()),
+            ("sql", kill::visible_query(&context.catalog, &context.user, &of).into()),
         ]);
     }
     Ok(())

@@ -22,12 +22,12 @@ use sqlparser::ast::Statement;
 use sqlparser::dialect::PostgreSqlDialect;
 use sqlparser::parser::Parser;
 
-use super::{CatalogContext, names, table};
+use super::{CatalogContext, names, table_provider};
 use crate::plan::coerce::coerce;
-use crate::plan::dependent;
+use crate::plan::decorrelate;
 use crate::tables::PlanContext;
 use syntax::pgtype::{OutputColumn, PgType};
-use syntax::pgvalue::{OidNames, ValueSettings, text_of};
+use syntax::pgvalue::{OidNames, ValueSettings, value_text};
 
 fn column(id: u16, name: &str, data_type: DataType, nullable: bool) -> Column {
     let mut column = Column::new(ColumnId(id), name, data_type);
@@ -51,7 +51,7 @@ fn relation(suid: u32, name: &str, kind: RelationKind, columns: Vec<Column>, tag
     }
 }
 
-fn power() -> Database {
+fn power_database() -> Database {
     let meters = relation(
         0,
         "meters",
@@ -115,7 +115,7 @@ pub(crate) fn catalog() -> Catalog {
         createdb: superuser,
         created_ms: 1_500_000_000_000,
     };
-    let power = power();
+    let power = power_database();
     let postgres = Database {
         id: DatabaseId(1),
         name: "postgres".into(),
@@ -151,10 +151,10 @@ pub(crate) fn catalog() -> Catalog {
 
 /// A test data plane in which `meters` has the child tables `d1001` and `d1002`. Each is in the vgroup that its name
 /// hashes to.
-struct Plane(Arc<Catalog>);
+struct FixturePlane(Arc<Catalog>);
 
 #[async_trait]
-impl DataPlane for Plane {
+impl DataPlane for FixturePlane {
     fn catalog(&self) -> Arc<Catalog> {
         self.0.clone()
     }
@@ -236,10 +236,11 @@ impl DataPlane for Plane {
 /// Returns the context of a session of `root` in the database `power`.
 pub(crate) fn context() -> Arc<CatalogContext> {
     let catalog = Arc::new(catalog());
-    let mut context = CatalogContext::new(catalog.clone(), Arc::new(Plane(catalog)), "power", "root");
+    let mut context = CatalogContext::new(catalog.clone(), Arc::new(FixturePlane(catalog)), "power", "root");
     context.now_us = 1_600_000_000_000_000;
     context.backend = 42;
-    let views = context.current().map(|database| database.views.values().map(|view| view.suid).collect::<Vec<_>>());
+    let views =
+        context.current_database().map(|database| database.views.values().map(|view| view.suid).collect::<Vec<_>>());
     let column = |name: &str, pg_type| OutputColumn { name: name.into(), pg_type, typmod: -1, table_oid: 0, attnum: 0 };
     let columns: Arc<[_]> = [column("id", PgType::INT4), column("name", PgType::TEXT)].into();
     context.views = Arc::new(views.into_iter().flatten().map(|suid| (suid, Arc::clone(&columns))).collect());
@@ -249,10 +250,10 @@ pub(crate) fn context() -> Arc<CatalogContext> {
 /// A schema provider for the system relations. `public` has the fixture's tables, without rows, and also resolves those
 /// of `pg_catalog`.
 #[derive(Debug)]
-struct Schema(&'static str, Arc<CatalogContext>);
+struct FixtureSchema(&'static str, Arc<CatalogContext>);
 
 #[async_trait]
-impl SchemaProvider for Schema {
+impl SchemaProvider for FixtureSchema {
     fn table_names(&self) -> Vec<String> {
         Vec::new()
     }
@@ -260,16 +261,16 @@ impl SchemaProvider for Schema {
     async fn table(&self, name: &str) -> datafusion::common::Result<Option<Arc<dyn TableProvider>>> {
         let Self(schema, context) = self;
         if *schema != "public" {
-            return Ok(table(schema, name, context));
+            return Ok(table_provider(schema, name, context));
         }
-        if let Some(found) = table("pg_catalog", name, context) {
+        if let Some(found) = table_provider("pg_catalog", name, context) {
             return Ok(Some(found));
         }
-        let relation = context.current().and_then(|database| database.relations.get(name));
+        let relation = context.current_database().and_then(|database| database.relations.get(name));
         let empty = |of: &Arc<Relation>| {
             let field =
                 |column: &Column| super::relations::field(&column.name, names::column_type(column.data_type).0, true);
-            let fields: Vec<_> = names::columns(of).map(|(_, column)| field(column)).collect();
+            let fields: Vec<_> = names::numbered_columns(of).map(|(_, column)| field(column)).collect();
             Arc::new(EmptyTable::new(Arc::new(arrow::datatypes::Schema::new(fields)))) as Arc<dyn TableProvider>
         };
         Ok(relation.map(empty))
@@ -277,7 +278,7 @@ impl SchemaProvider for Schema {
 
     fn table_exist(&self, name: &str) -> bool {
         let (Self(schema, context), system) = (self, if self.0 == "public" { "pg_catalog" } else { self.0 });
-        let own = *schema == "public" && context.current().is_some_and(|of| of.relations.contains_key(name));
+        let own = *schema == "public" && context.current_database().is_some_and(|of| of.relations.contains_key(name));
         own || super::relations::find(system, name).is_some()
     }
 }
@@ -302,19 +303,20 @@ pub(crate) async fn run(
     let catalog = MemoryCatalogProvider::new();
     for schema in ["public", "pg_catalog", "information_schema", "performance_schema"] {
         catalog
-            .register_schema(schema, Arc::new(Schema(schema, context.clone())))
+            .register_schema(schema, Arc::new(FixtureSchema(schema, context.clone())))
             .map_err(|error| error.to_string())?;
     }
     let mut state = SessionStateBuilder::new_with_default_features().with_config(config).build();
     crate::functions::pg::register(&mut state as &mut dyn FunctionRegistry).map_err(|error| error.to_string())?;
     let session = SessionContext::new_with_state(state);
-    session.register_udtf(crate::functions::pg::TIMES, Arc::new(crate::functions::pg::SeriesOfTimes));
+    session
+        .register_udtf(crate::functions::pg::TIMESTAMP_SERIES, Arc::new(crate::functions::pg::TimestampSeriesFunction));
     session.register_catalog("power", Arc::new(catalog));
     let statement = DfStatement::Statement(Box::new(Statement::Query(query)));
     let plan = session.state().statement_to_plan(statement).await.map_err(|error| format!("plan: {error}"))?;
     let planning = PlanContext::new(Arc::clone(&context.catalog), "power", context.now_us);
-    let plan = dependent::spell(plan).and_then(|plan| coerce(plan, &planning));
-    let plan = plan.and_then(|plan| dependent::join(plan, &AliasGenerator::new()));
+    let plan = decorrelate::expand_predicates(plan).and_then(|plan| coerce(plan, &planning));
+    let plan = plan.and_then(|plan| decorrelate::rewrite_as_joins(plan, &AliasGenerator::new()));
     let plan = plan.map_err(|error| format!("plan: {error}"))?;
     let frame = session.execute_logical_plan(plan).await.map_err(|error| format!("execute: {error}"))?;
     frame.collect().await.map_err(|error| format!("run: {error}"))
@@ -334,7 +336,7 @@ pub(crate) fn print(batches: &[RecordBatch], context: &Arc<CatalogContext>, zone
         let schema = batch.schema();
         for row in 0..batch.num_rows() {
             let cells = batch.columns().iter().zip(schema.fields()).map(|(array, field)| {
-                let shown = text_of(array, row, PgType::of(field), &settings);
+                let shown = value_text(array, row, PgType::from_field(field), &settings);
                 shown.unwrap_or_else(|error| panic!("{}: {error}", field.name()))
             });
             let cells: Vec<_> = cells.map(Option::unwrap_or_default).collect();

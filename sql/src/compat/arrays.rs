@@ -7,7 +7,7 @@ use sqlparser::ast::{AccessExpr, Array, ArrayElemTypeDef, DataType, Expr, Functi
 
 use super::system_name;
 use crate::functions::pg::ArrayLiteral;
-use syntax::build::{call, cast, folded, literal, null, number, take, text};
+use syntax::build::{as_string_literal, call, cast, fold_ident, null, number, take, text};
 use syntax::visit::visit_expressions_mut;
 
 /// The maximum size, in bytes, of an array literal that is expanded into its elements here. A longer literal is parsed
@@ -22,12 +22,12 @@ pub(super) fn rewrite(expr: &mut Expr) -> Result<()> {
     match expr {
         Expr::Cast { expr: inner, data_type, .. } => {
             let Some(element) = element_type(data_type).cloned() else { return Ok(()) };
-            if let Some(written) = literal(inner).filter(|written| written.len() <= ARRAY_TEXT_MAX) {
-                **inner = constructor(ArrayLiteral::parse(written)?).unwrap_or_else(|| text("{}"));
+            if let Some(written) = as_string_literal(inner).filter(|written| written.len() <= ARRAY_TEXT_MAX) {
+                **inner = literal_to_constructor(ArrayLiteral::parse(written)?).unwrap_or_else(|| text("{}"));
             }
             // Without a cast of the whole array, small bigint constants would become integers.
             let needs_cast =
-                matches!(element, DataType::BigInt(_) | DataType::Int8(_)) || super::casts::is_object_name(&element);
+                matches!(element, DataType::BigInt(_) | DataType::Int8(_)) || super::casts::is_oid_alias(&element);
             if cast_elements(inner, &element) && !needs_cast {
                 *expr = take(inner);
             } else {
@@ -36,7 +36,7 @@ pub(super) fn rewrite(expr: &mut Expr) -> Result<()> {
             }
         }
         Expr::CompoundFieldAccess { root, access_chain } => {
-            if let Some(call) = access(root, access_chain) {
+            if let Some(call) = rewrite_access(root, access_chain) {
                 *expr = call;
             }
         }
@@ -47,7 +47,7 @@ pub(super) fn rewrite(expr: &mut Expr) -> Result<()> {
 
 /// Replaces each `ARRAY[…]` with a call of `make_array`. DataFusion would plan the elements of `ARRAY[…]` without
 /// access to outer columns, CTEs and parameter types.
-pub(super) fn call_constructors(query: &mut Query) {
+pub(super) fn rewrite_constructors(query: &mut Query) {
     let _ = visit_expressions_mut(query, |expr| {
         if let Expr::Array(array) = expr {
             *expr = call("make_array", std::mem::take(&mut array.elem));
@@ -63,7 +63,7 @@ pub(super) fn element_type(data_type: &DataType) -> Option<&DataType> {
 }
 
 /// Converts an array literal to `ARRAY[…]`. Returns `None` if it is empty.
-fn constructor(literal: ArrayLiteral) -> Option<Expr> {
+fn literal_to_constructor(literal: ArrayLiteral) -> Option<Expr> {
     let mut parts: Vec<Expr> = literal.elements.iter().map(|of| of.as_deref().map_or_else(null, text)).collect();
     for length in literal.dimensions.into_iter().rev() {
         parts =
@@ -98,7 +98,7 @@ fn is_constant(expr: &Expr) -> bool {
 
 /// Rewrites `t.column[i][j]` or `(row).field` into function calls. Returns `None` to leave the expression to
 /// DataFusion.
-fn access(root: &Expr, chain: &[AccessExpr]) -> Option<Expr> {
+fn rewrite_access(root: &Expr, chain: &[AccessExpr]) -> Option<Expr> {
     let is_subscript = |step: &AccessExpr| matches!(step, AccessExpr::Subscript(_));
     let mut value = root.clone();
     for steps in chain.chunk_by(|one, next| is_subscript(one) && is_subscript(next)) {
@@ -110,19 +110,19 @@ fn access(root: &Expr, chain: &[AccessExpr]) -> Option<Expr> {
                 Expr::CompoundIdentifier(parts.into_iter().chain([name.clone()]).collect())
             }
             (row, [AccessExpr::Dot(Expr::Identifier(name))]) => {
-                call("get_field", vec![unwrap(row), text(&folded(name))])
+                call("get_field", vec![strip_parentheses(row), text(&fold_ident(name))])
             }
-            (container, _) => subscript(unwrap(container), steps)?,
+            (container, _) => rewrite_subscript(strip_parentheses(container), steps)?,
         };
     }
     Some(value)
 }
 
-fn unwrap(expr: Expr) -> Expr {
-    if let Expr::Nested(inner) = expr { unwrap(*inner) } else { expr }
+fn strip_parentheses(expr: Expr) -> Expr {
+    if let Expr::Nested(inner) = expr { strip_parentheses(*inner) } else { expr }
 }
 
-fn subscript(container: Expr, steps: &[AccessExpr]) -> Option<Expr> {
+fn rewrite_subscript(container: Expr, steps: &[AccessExpr]) -> Option<Expr> {
     let container = match &container {
         // Everywhere else, a cast to `name` yields text.
         Expr::Cast { data_type: DataType::Custom(name, _), .. } if system_name(name).as_deref() == Some("name") => {

@@ -1,20 +1,20 @@
 //! Rewrites casts that DataFusion cannot plan.
 //!
-//! These are casts to types that it lacks (`name`, `"char"`, `oid`, `regclass` and the other OID aliases, and arrays of
-//! them), and casts to types with a length or precision, such as `varchar(n)` and `timestamp(n)`.
+//! These are casts to types that it lacks (`name`, `"char"`, `oid`, `regclass` and the other OID aliases,
+//! and arrays of them), and casts to types with a length or precision, such as `varchar(n)` and `timestamp(n)`.
 
 use sqlparser::ast::{ArrayElemTypeDef, CharacterLength, DataType, ExactNumberInfo, Expr, TimezoneInfo};
 
 use super::system_name;
-use syntax::build::{call, cast, is_placeholder, literal, take};
+use syntax::build::{as_string_literal, call, cast, is_placeholder, take};
 
 /// Rewrites the cast `inner::data_type`. Returns `None` if the expression remains a cast, whose `data_type` may have
 /// been changed.
 pub(super) fn rewrite(inner: &mut Expr, data_type: &mut DataType) -> Option<Expr> {
     if let DataType::Array(ArrayElemTypeDef::SquareBracket(element, _)) = data_type {
-        return array(inner, element);
+        return rewrite_array_cast(inner, element);
     }
-    if let Some((precision, scale)) = numeric(data_type) {
+    if let Some((precision, scale)) = numeric_modifiers(data_type) {
         // Keep the cast, because it determines the type of the parameter.
         if is_placeholder(inner) && precision.is_none() {
             *data_type = DataType::Numeric(ExactNumberInfo::None);
@@ -23,14 +23,14 @@ pub(super) fn rewrite(inner: &mut Expr, data_type: &mut DataType) -> Option<Expr
         let modifier = [precision, scale].into_iter().flatten().map(syntax::build::number);
         return Some(call("pg_numeric", std::iter::once(take(inner)).chain(modifier).collect()));
     }
-    if let Some((function, length)) = text_like(data_type)
+    if let Some((function, length)) = text_cast_function(data_type)
         && (function != "pg_varchar" || length.is_some() || !is_placeholder(inner))
     {
         let value = if is_placeholder(inner) { cast(take(inner), DataType::Text) } else { take(inner) };
         let length = length.map(|length| syntax::build::number(i64::try_from(length).unwrap_or(i64::MAX)));
         return Some(call(function, std::iter::once(value).chain(length).collect()));
     }
-    if let Some(digits) = second_digits(data_type) {
+    if let Some(digits) = take_time_precision(data_type) {
         let mut value = cast(take(inner), data_type.clone());
         super::exprs::rewrite(&mut value);
         return Some(call("pg_precision", vec![value, digits]));
@@ -44,11 +44,13 @@ pub(super) fn rewrite(inner: &mut Expr, data_type: &mut DataType) -> Option<Expr
         "regrole" => "pg_regrole",
         "int2vector" => "pg_int2vector",
         "oidvector" => "pg_oidvector",
-        "oid" | "xid" | "cid" => return oid(inner, data_type),
+        "oid" | "xid" | "cid" => return rewrite_oid_cast(inner, data_type),
         "char" if !is_placeholder(inner) => return Some(call("pg_char", vec![take(inner)])),
-        "text" | "varchar" | "name" | "char" | "bpchar" | "cstring" | "unknown" => return text(inner, data_type),
+        "text" | "varchar" | "name" | "char" | "bpchar" | "cstring" | "unknown" => {
+            return rewrite_text_cast(inner, data_type);
+        }
         _ => {
-            *data_type = builtin(&name)?;
+            *data_type = builtin_type(&name)?;
             return rewrite(inner, data_type);
         }
     };
@@ -56,7 +58,7 @@ pub(super) fn rewrite(inner: &mut Expr, data_type: &mut DataType) -> Option<Expr
 }
 
 /// Returns the precision and scale if the type is `numeric` or one of its aliases.
-fn numeric(data_type: &DataType) -> Option<(Option<i64>, Option<i64>)> {
+fn numeric_modifiers(data_type: &DataType) -> Option<(Option<i64>, Option<i64>)> {
     let (DataType::Numeric(info) | DataType::Decimal(info) | DataType::Dec(info)) = data_type else { return None };
     let whole = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
     Some(match *info {
@@ -67,7 +69,7 @@ fn numeric(data_type: &DataType) -> Option<(Option<i64>, Option<i64>)> {
 }
 
 /// Removes the precision from `timestamp(n)`, `timestamptz(n)` or `time(n)` and returns it.
-fn second_digits(data_type: &mut DataType) -> Option<Expr> {
+fn take_time_precision(data_type: &mut DataType) -> Option<Expr> {
     let (DataType::Timestamp(digits, _) | DataType::Time(digits, _)) = data_type else { return None };
     digits.take().map(|digits| syntax::build::number(i64::try_from(digits).unwrap_or(i64::MAX)))
 }
@@ -84,7 +86,7 @@ fn type_name(data_type: &DataType) -> Option<String> {
 }
 
 /// Returns the SQL type for one of PostgreSQL's internal type names, such as `int4`.
-fn builtin(name: &str) -> Option<DataType> {
+fn builtin_type(name: &str) -> Option<DataType> {
     Some(match name {
         "int2" | "smallint" => DataType::SmallInt(None),
         "int4" | "int" | "integer" => DataType::Int(None),
@@ -102,7 +104,7 @@ fn builtin(name: &str) -> Option<DataType> {
     })
 }
 
-fn oid(inner: &mut Expr, data_type: &mut DataType) -> Option<Expr> {
+fn rewrite_oid_cast(inner: &mut Expr, data_type: &mut DataType) -> Option<Expr> {
     if is_placeholder(inner) {
         *data_type = DataType::BigInt(None);
         return None;
@@ -112,8 +114,8 @@ fn oid(inner: &mut Expr, data_type: &mut DataType) -> Option<Expr> {
 
 /// Rewrites a cast to a text type into `pg_text`, which formats values as PostgreSQL does. A literal needs no
 /// formatting and keeps a plain cast. So does a parameter, whose type the cast determines.
-fn text(inner: &mut Expr, data_type: &mut DataType) -> Option<Expr> {
-    if is_placeholder(inner) || literal(inner).is_some() {
+fn rewrite_text_cast(inner: &mut Expr, data_type: &mut DataType) -> Option<Expr> {
+    if is_placeholder(inner) || as_string_literal(inner).is_some() {
         *data_type = DataType::Text;
         return None;
     }
@@ -122,7 +124,7 @@ fn text(inner: &mut Expr, data_type: &mut DataType) -> Option<Expr> {
 
 /// Returns the cast function and the length for a type that is stored as text but has a length limit or its own format,
 /// such as `varchar(n)` or `json`.
-pub(super) fn text_like(data_type: &DataType) -> Option<(&'static str, Option<u64>)> {
+pub(super) fn text_cast_function(data_type: &DataType) -> Option<(&'static str, Option<u64>)> {
     let length = |of: &Option<CharacterLength>| match of {
         Some(CharacterLength::IntegerLength { length, .. }) => Some(*length),
         _ => None,
@@ -144,21 +146,21 @@ pub(super) fn text_like(data_type: &DataType) -> Option<(&'static str, Option<u6
     })
 }
 
-fn array(inner: &mut Expr, element: &mut Box<DataType>) -> Option<Expr> {
-    if let Some((function @ ("pg_json" | "pg_jsonb"), _)) = text_like(element) {
+fn rewrite_array_cast(inner: &mut Expr, element: &mut Box<DataType>) -> Option<Expr> {
+    if let Some((function @ ("pg_json" | "pg_jsonb"), _)) = text_cast_function(element) {
         return Some(call(&format!("{function}_array"), vec![take(inner)]));
     }
     let name = type_name(element)?;
     match name.as_str() {
-        _ if is_object_name(element) => Some(call("pg_names", vec![take(inner), syntax::build::text(&name)])),
+        _ if is_oid_alias(element) => Some(call("pg_names", vec![take(inner), syntax::build::text(&name)])),
         // An array that is given as a literal or a parameter stays text, and is parsed where it is used.
         _ if is_placeholder(inner) => Some(take(inner)),
-        "text" | "varchar" if literal(inner).is_none() => Some(call("pg_text_array", vec![take(inner)])),
+        "text" | "varchar" if as_string_literal(inner).is_none() => Some(call("pg_text_array", vec![take(inner)])),
         _ => {
             **element = match name.as_str() {
                 "text" | "varchar" | "name" | "char" | "bpchar" => DataType::Text,
                 "oid" | "xid" => DataType::BigInt(None),
-                other => builtin(other)?,
+                other => builtin_type(other)?,
             };
             None
         }
@@ -166,6 +168,6 @@ fn array(inner: &mut Expr, element: &mut Box<DataType>) -> Option<Expr> {
 }
 
 /// Returns whether an array of this element type displays object names instead of OIDs.
-pub(super) fn is_object_name(element: &DataType) -> bool {
+pub(super) fn is_oid_alias(element: &DataType) -> bool {
     matches!(type_name(element).as_deref(), Some("regtype" | "regclass" | "regproc"))
 }

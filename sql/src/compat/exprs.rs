@@ -8,18 +8,18 @@ use sqlparser::ast::{
     ObjectName, OrderByExpr, SelectItem, UnaryOperator, Value, ValueWithSpan, Values,
 };
 
-use super::{aggregates, casts, json, system_name, tables, times};
-use crate::functions::pg::{given, parse_number};
-use syntax::build::{arguments, call, cast, literal, number, take, text};
-use syntax::parser::chains::balanced;
+use super::{aggregates, casts, datetime, json, system_name, tables};
+use crate::functions::pg::{parse_number, values_marker};
+use syntax::build::{arguments, as_string_literal, call, cast, number, take, text};
+use syntax::parser::chains::build_balanced;
 
 /// Rewrites one expression. Its subexpressions must have been rewritten already.
 pub(super) fn rewrite(expr: &mut Expr) {
     let new = match expr {
         Expr::BinaryOp { left, op, right } => {
-            operator(op);
+            unqualify_operator(op);
             if matches!(op, BinaryOperator::Eq | BinaryOperator::NotEq) {
-                flag(left, right);
+                rewrite_flag_literal(left, right);
             }
             operator_function(op).map(|function| call(function, vec![take(left), take(right)]))
         }
@@ -29,10 +29,10 @@ pub(super) fn rewrite(expr: &mut Expr) {
             let matches = call("pg_similar", args);
             Some(if *negated { Expr::UnaryOp { op: UnaryOperator::Not, expr: Box::new(matches) } } else { matches })
         }
-        Expr::RLike { negated, expr: inner, pattern, .. } => Some(regexp(*negated, inner, pattern)),
+        Expr::RLike { negated, expr: inner, pattern, .. } => Some(rewrite_regexp(*negated, inner, pattern)),
         Expr::Collate { expr: inner, .. } => Some(take(inner)),
-        Expr::Function(function) if ranking(function).is_some() => {
-            ranking(function).map(|data_type| cast(take(expr), data_type))
+        Expr::Function(function) if ranking_result_type(function).is_some() => {
+            ranking_result_type(function).map(|data_type| cast(take(expr), data_type))
         }
         Expr::Function(function)
             if matches!(system_name(&function.name).as_deref(), Some("array_position" | "array_ndims")) =>
@@ -41,18 +41,18 @@ pub(super) fn rewrite(expr: &mut Expr) {
         }
         Expr::Cast { expr: inner, data_type, kind: CastKind::Cast | CastKind::DoubleColon, .. } => {
             let cast = casts::rewrite(inner, data_type);
-            cast.or_else(|| times::constant(inner, data_type))
+            cast.or_else(|| datetime::rewrite_literal_cast(inner, data_type))
         }
-        Expr::AnyOp { left, compare_op: BinaryOperator::Eq, right, .. } => any(left, right, false),
-        Expr::AllOp { left, compare_op: BinaryOperator::NotEq, right } => any(left, right, true),
-        Expr::AnyOp { left, compare_op, right, .. } => each(left, compare_op, right, BinaryOperator::Or),
-        Expr::AllOp { left, compare_op, right } => each(left, compare_op, right, BinaryOperator::And),
-        Expr::Like { .. } | Expr::ILike { .. } if patterns(expr).is_some() => patterns(expr),
+        Expr::AnyOp { left, compare_op: BinaryOperator::Eq, right, .. } => rewrite_any(left, right, false),
+        Expr::AllOp { left, compare_op: BinaryOperator::NotEq, right } => rewrite_any(left, right, true),
+        Expr::AnyOp { left, compare_op, right, .. } => expand_comparison(left, compare_op, right, BinaryOperator::Or),
+        Expr::AllOp { left, compare_op, right } => expand_comparison(left, compare_op, right, BinaryOperator::And),
+        Expr::Like { .. } | Expr::ILike { .. } if expand_like_patterns(expr).is_some() => expand_like_patterns(expr),
         Expr::Like { pattern, escape_char, .. } | Expr::ILike { pattern, escape_char, .. } => {
-            like_escape(pattern, escape_char);
+            rewrite_like_escape(pattern, escape_char);
             None
         }
-        Expr::Function(function) => self::function(function),
+        Expr::Function(function) => self::rewrite_function(function),
         Expr::Substring { expr: inner, substring_from: Some(from), substring_for: None, .. } if is_text(from) => {
             Some(call("pg_substring", vec![take(inner), take(from)]))
         }
@@ -60,16 +60,16 @@ pub(super) fn rewrite(expr: &mut Expr) {
             Some(call("pg_extract", vec![text(&field.to_string().to_lowercase()), take(inner)]))
         }
         Expr::AtTimeZone { timestamp, time_zone } => Some(call("timezone", vec![take(time_zone), take(timestamp)])),
-        Expr::Interval(interval) => times::rewrite_interval(interval),
-        Expr::UnaryOp { op, expr: inner } => unary(*op, inner),
-        Expr::TypedString(typed) => times::typed(typed).or_else(|| {
+        Expr::Interval(interval) => datetime::rewrite_interval(interval),
+        Expr::UnaryOp { op, expr: inner } => rewrite_unary(*op, inner),
+        Expr::TypedString(typed) => datetime::rewrite_typed_literal(typed).or_else(|| {
             // `uuid '…'` is a cast of a literal.
             let mut inner = Expr::Value(typed.value.clone());
             casts::rewrite(&mut inner, &mut typed.data_type.clone())
         }),
-        Expr::Identifier(ident) => bare(ident),
+        Expr::Identifier(ident) => rewrite_keyword_function(ident),
         Expr::Value(of) => match &of.value {
-            Value::Number(digits, _) => huge(digits),
+            Value::Number(digits, _) => cast_oversized_number(digits),
             _ => None,
         },
         _ => None,
@@ -80,7 +80,7 @@ pub(super) fn rewrite(expr: &mut Expr) {
 }
 
 /// Rewrites `text [NOT] REGEXP pattern` into the operator `~` or `!~`.
-fn regexp(negated: bool, text: &mut Expr, pattern: &mut Expr) -> Expr {
+fn rewrite_regexp(negated: bool, text: &mut Expr, pattern: &mut Expr) -> Expr {
     let op = if negated { BinaryOperator::PGRegexNotMatch } else { BinaryOperator::PGRegexMatch };
     Expr::BinaryOp { left: Box::new(take(text)), op, right: Box::new(take(pattern)) }
 }
@@ -92,12 +92,12 @@ fn is_text(expr: &Expr) -> bool {
         Expr::Nested(inner) => is_text(inner),
         Expr::BinaryOp { op: BinaryOperator::StringConcat, .. } => true,
         Expr::Function(function) => matches!(system_name(&function.name).as_deref(), Some("pg_text" | "pg_varchar")),
-        _ => literal(expr).is_some(),
+        _ => as_string_literal(expr).is_some(),
     }
 }
 
 /// Rewrites the prefix operators that DataFusion lacks or evaluates differently.
-fn unary(op: UnaryOperator, inner: &mut Expr) -> Option<Expr> {
+fn rewrite_unary(op: UnaryOperator, inner: &mut Expr) -> Option<Expr> {
     match (op, &*inner) {
         (UnaryOperator::PGAbs, _) => Some(call("abs", vec![take(inner)])),
         (UnaryOperator::BitwiseNot, _) => {
@@ -106,8 +106,8 @@ fn unary(op: UnaryOperator, inner: &mut Expr) -> Option<Expr> {
             Some(Expr::Nested(Box::new(Expr::BinaryOp { left: less_one, op: BinaryOperator::Minus, right })))
         }
         // DataFusion would negate only the first number of the interval.
-        (UnaryOperator::Minus, Expr::Interval(interval)) => times::negated(interval).map(Expr::Interval),
-        (UnaryOperator::Minus, _) if has_own_type(inner) => {
+        (UnaryOperator::Minus, Expr::Interval(interval)) => datetime::negate_interval(interval).map(Expr::Interval),
+        (UnaryOperator::Minus, _) if may_be_unsigned(inner) => {
             let signed = Box::new(call("pg_signed", vec![take(inner)]));
             Some(Expr::UnaryOp { op, expr: signed })
         }
@@ -116,9 +116,9 @@ fn unary(op: UnaryOperator, inner: &mut Expr) -> Option<Expr> {
 }
 
 /// Returns whether the operand of a minus sign may be an unsigned number, which DataFusion cannot negate.
-fn has_own_type(operand: &Expr) -> bool {
+fn may_be_unsigned(operand: &Expr) -> bool {
     match operand {
-        Expr::Nested(inner) => has_own_type(inner),
+        Expr::Nested(inner) => may_be_unsigned(inner),
         Expr::Identifier(_)
         | Expr::CompoundIdentifier(_)
         | Expr::Case { .. }
@@ -130,7 +130,7 @@ fn has_own_type(operand: &Expr) -> bool {
 }
 
 /// Expands `x LIKE ANY (ARRAY[a, b])` and `x LIKE ALL (…)` into one LIKE for each pattern.
-fn patterns(like: &Expr) -> Option<Expr> {
+fn expand_like_patterns(like: &Expr) -> Option<Expr> {
     let (Expr::Like { any, pattern, .. } | Expr::ILike { any, pattern, .. }) = like else { return None };
     let (list, op) = match pattern.as_ref() {
         Expr::Function(call) if system_name(&call.name).as_deref() == Some("all") => {
@@ -150,11 +150,11 @@ fn patterns(like: &Expr) -> Option<Expr> {
         Expr::Nested(Box::new(like))
     });
     let join = |left, right| Expr::BinaryOp { left: Box::new(left), op: op.clone(), right: Box::new(right) };
-    balanced(each.collect(), |left, right| Expr::Nested(Box::new(join(left, right))))
+    build_balanced(each.collect(), |left, right| Expr::Nested(Box::new(join(left, right))))
 }
 
 /// Rewrites `LIKE pattern ESCAPE 'c'` so that the pattern uses a backslash as its escape character.
-fn like_escape(pattern: &mut Expr, escape: &mut Option<ValueWithSpan>) {
+fn rewrite_like_escape(pattern: &mut Expr, escape: &mut Option<ValueWithSpan>) {
     let Some(of) = escape.take() else { return };
     match &of.value {
         Value::SingleQuotedString(c) if c == "\\" => {}
@@ -165,7 +165,7 @@ fn like_escape(pattern: &mut Expr, escape: &mut Option<ValueWithSpan>) {
 
 /// Rewrites a comparison of a boolean catalog column with a string, such as `indisprimary = 't'`, by replacing the
 /// string with a boolean literal.
-fn flag(left: &Expr, right: &mut Expr) {
+fn rewrite_flag_literal(left: &Expr, right: &mut Expr) {
     const PREFIXES: [&str; 9] = ["indis", "relis", "relhas", "attis", "attnotnull", "atthas", "typis", "rol", "datis"];
     let column = match left {
         Expr::Identifier(ident) => Some(ident),
@@ -176,7 +176,7 @@ fn flag(left: &Expr, right: &mut Expr) {
     if name == "rolname" || !PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
         return;
     }
-    let value = match literal(right) {
+    let value = match as_string_literal(right) {
         Some("t" | "true") => true,
         Some("f" | "false") => false,
         _ => return,
@@ -185,7 +185,7 @@ fn flag(left: &Expr, right: &mut Expr) {
 }
 
 /// Casts a number literal to double precision if it has more digits than our `numeric` supports.
-fn huge(digits: &str) -> Option<Expr> {
+fn cast_oversized_number(digits: &str) -> Option<Expr> {
     const DIGITS_MAX: i64 = 70;
     let (mantissa, exponent) = digits.split_once(['e', 'E']).unwrap_or((digits, "0"));
     let exponent: i64 = exponent.parse().unwrap_or(i64::MAX);
@@ -211,7 +211,7 @@ fn operator_function(op: &BinaryOperator) -> Option<&'static str> {
 }
 
 /// Replaces a qualified operator, such as `OPERATOR(pg_catalog.~)`, with the plain operator.
-fn operator(op: &mut BinaryOperator) {
+fn unqualify_operator(op: &mut BinaryOperator) {
     let BinaryOperator::PGCustomBinaryOperator(parts) = op else { return };
     let known = match parts.last().map(String::as_str) {
         Some("~") => BinaryOperator::PGRegexMatch,
@@ -238,7 +238,7 @@ fn operator(op: &mut BinaryOperator) {
 
 /// Rewrites `x = ANY(array)` or, if `negated`, `x <> ALL(array)`. A subquery operand becomes `IN`, which DataFusion
 /// supports.
-fn any(left: &mut Expr, right: &mut Expr, negated: bool) -> Option<Expr> {
+fn rewrite_any(left: &mut Expr, right: &mut Expr, negated: bool) -> Option<Expr> {
     let expr = Box::new(take(left));
     let right = match take(right) {
         Expr::Nested(inner) => *inner,
@@ -248,7 +248,7 @@ fn any(left: &mut Expr, right: &mut Expr, negated: bool) -> Option<Expr> {
         return Some(Expr::InSubquery { expr, subquery, negated });
     }
     let list = match &right {
-        Expr::Array(array) => Some(elements(array)),
+        Expr::Array(array) => Some(flatten_elements(array)),
         _ => None,
     };
     if let Some(list) = list.filter(|list| !list.is_empty()) {
@@ -259,16 +259,16 @@ fn any(left: &mut Expr, right: &mut Expr, negated: bool) -> Option<Expr> {
 }
 
 /// Flattens a possibly nested `ARRAY[…]` expression into the list of its innermost elements.
-fn elements(array: &sqlparser::ast::Array) -> Vec<Expr> {
+fn flatten_elements(array: &sqlparser::ast::Array) -> Vec<Expr> {
     array
         .elem
         .iter()
-        .flat_map(|part| if let Expr::Array(inner) = part { elements(inner) } else { vec![part.clone()] })
+        .flat_map(|part| if let Expr::Array(inner) = part { flatten_elements(inner) } else { vec![part.clone()] })
         .collect()
 }
 
 /// Expands `x < ANY(ARRAY[a, b])` into one comparison for each element. Other kinds of arrays are left to DataFusion.
-fn each(left: &Expr, op: &BinaryOperator, right: &Expr, joined: BinaryOperator) -> Option<Expr> {
+fn expand_comparison(left: &Expr, op: &BinaryOperator, right: &Expr, joined: BinaryOperator) -> Option<Expr> {
     let Expr::Array(array) = right else { return None };
     let compare = |member: &Expr| {
         Expr::Nested(Box::new(Expr::BinaryOp {
@@ -277,14 +277,14 @@ fn each(left: &Expr, op: &BinaryOperator, right: &Expr, joined: BinaryOperator) 
             right: Box::new(member.clone()),
         }))
     };
-    let elements = elements(array);
+    let elements = flatten_elements(array);
     let all = elements.iter().map(compare);
     let join = |left, right| Expr::BinaryOp { left: Box::new(left), op: joined.clone(), right: Box::new(right) };
     all.reduce(join).map(|of| Expr::Nested(Box::new(of)))
 }
 
 /// Rewrites calls of PostgreSQL functions that DataFusion has under another name, or as a function that returns a list.
-fn function(function: &mut Function) -> Option<Expr> {
+fn rewrite_function(function: &mut Function) -> Option<Expr> {
     let name = system_name(&function.name)?;
     if function.name.0.len() > 1 {
         function.name = ObjectName::from(vec![Ident::new(name.clone())]);
@@ -298,13 +298,13 @@ fn function(function: &mut Function) -> Option<Expr> {
     }
     match name.as_str() {
         "_pg_expandarray" => unnest("pg_expandarray"),
-        "server_status" => syntax::parser::expression(
+        "server_status" => syntax::parser::parse_expression(
             "(SELECT CASE WHEN count(*) FILTER (WHERE status <> 'ready') = 0 THEN 1 ELSE 0 END \
              FROM information_schema.ins_dnodes)",
         )
         .ok(),
         "aclexplode" => unnest("pg_aclexplode"),
-        "generate_series" => Some(super::series::unnested(args()?)),
+        "generate_series" => Some(super::series::unnest_series(args()?)),
         "variance" | "every" | "gen_random_uuid" => {
             let other = match name.as_str() {
                 "variance" => "var_samp",
@@ -318,13 +318,13 @@ fn function(function: &mut Function) -> Option<Expr> {
             let [digits] = <[Expr; 1]>::try_from(args()?).ok()?;
             Some(call("pg_precision", vec![call(&name, Vec::new()), digits]))
         }
-        "percentile_cont" | "percentile_disc" => percentile(function, &name, args()?.pop()?),
+        "percentile_cont" | "percentile_disc" => rewrite_percentile(function, &name, args()?.pop()?),
         // DataFusion's versions affect only the first match.
         "array_remove" => Some(call("pg_array_remove", args()?)),
         "array_replace" => Some(call("array_replace_all", args()?)),
         "string_agg" => aggregates::string_agg(function),
         "array_agg" => Some(aggregates::collect_values(function)),
-        "to_number" => constant_number(&args()?),
+        "to_number" => fold_to_number(&args()?),
         "mod" => {
             let [left, right] = args()?.try_into().ok()?;
             let [left, right] = [left, right].map(|side| Box::new(Expr::Nested(Box::new(side))));
@@ -339,19 +339,21 @@ fn function(function: &mut Function) -> Option<Expr> {
             rewrite(&mut cast);
             Some(cast)
         }
-        _ => json::rewrite_call(&name, function).or_else(|| tables::select_rows(&name, &arguments(function)?)),
+        _ => {
+            json::rewrite_call(&name, function).or_else(|| tables::rewrite_set_returning(&name, &arguments(function)?))
+        }
     }
 }
 
 /// Folds `to_number` of two literals into a numeric constant, which keeps its trailing zeros.
-fn constant_number(args: &[Expr]) -> Option<Expr> {
+fn fold_to_number(args: &[Expr]) -> Option<Expr> {
     let [given, pattern] = args else { return None };
-    let digits = parse_number(literal(given)?, literal(pattern)?).ok()??;
+    let digits = parse_number(as_string_literal(given)?, as_string_literal(pattern)?).ok()??;
     Some(call("pg_numeric", vec![text(&digits)]))
 }
 
 /// Rewrites `percentile_cont(fraction) WITHIN GROUP (ORDER BY x)` into a function over the array of all values of `x`.
-fn percentile(function: &mut Function, name: &str, fraction: Expr) -> Option<Expr> {
+fn rewrite_percentile(function: &mut Function, name: &str, fraction: Expr) -> Option<Expr> {
     let [order] = <[OrderByExpr; 1]>::try_from(std::mem::take(&mut function.within_group)).ok()?;
     let descending = syntax::build::boolean(order.options.asc == Some(false));
     function.name = ObjectName::from(vec![Ident::new("array_agg")]);
@@ -362,20 +364,21 @@ fn percentile(function: &mut Function, name: &str, fraction: Expr) -> Option<Exp
 }
 
 /// Keywords that call a function without parentheses.
-const WORDS: [&str; 6] = ["current_schema", "current_catalog", "current_role", "current_user", "session_user", "user"];
+const KEYWORD_FUNCTIONS: [&str; 6] =
+    ["current_schema", "current_catalog", "current_role", "current_user", "session_user", "user"];
 
 /// Returns whether an identifier is a function call without parentheses, such as `current_user`, rather than a name.
-pub(crate) fn is_word(ident: &Ident) -> bool {
-    ident.quote_style.is_none() && WORDS.iter().any(|word| ident.value.eq_ignore_ascii_case(word))
+pub(crate) fn is_keyword_function(ident: &Ident) -> bool {
+    ident.quote_style.is_none() && KEYWORD_FUNCTIONS.iter().any(|word| ident.value.eq_ignore_ascii_case(word))
 }
 
-fn bare(ident: &Ident) -> Option<Expr> {
-    is_word(ident).then(|| call(&ident.value.to_ascii_lowercase(), Vec::new()))
+fn rewrite_keyword_function(ident: &Ident) -> Option<Expr> {
+    is_keyword_function(ident).then(|| call(&ident.value.to_ascii_lowercase(), Vec::new()))
 }
 
 /// Appends a number to duplicate column names in a select list. DataFusion requires unique names, while PostgreSQL does
 /// not.
-pub(super) fn tell_apart(items: &mut [SelectItem]) {
+pub(super) fn deduplicate_names(items: &mut [SelectItem]) {
     let mut seen = HashSet::new();
     for (at, item) in items.iter_mut().enumerate() {
         let name = match item {
@@ -425,13 +428,13 @@ pub(super) fn mark_values(values: &mut Values) {
         for expr in values.rows.iter_mut().filter_map(|row| row.content.get_mut(at)) {
             let inner = take(expr);
             let args = if own { vec![inner] } else { vec![inner, number(0)] };
-            *expr = call(given::NAME, args);
+            *expr = call(values_marker::NAME, args);
         }
     }
 }
 
 /// Returns PostgreSQL's result type for counting functions such as `row_number`, which are unsigned in DataFusion.
-fn ranking(function: &Function) -> Option<DataType> {
+fn ranking_result_type(function: &Function) -> Option<DataType> {
     match system_name(&function.name)?.as_str() {
         "row_number" | "rank" | "dense_rank" | "regr_count" => Some(DataType::BigInt(None)),
         "ntile" => Some(DataType::Int(None)),

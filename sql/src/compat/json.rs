@@ -8,7 +8,7 @@ use sqlparser::ast::{
 };
 
 use super::{aggregates, arrays, casts, system_name};
-use syntax::build::{arguments, boolean, call, cast, folded, number, text};
+use syntax::build::{arguments, boolean, call, cast, fold_ident, number, text};
 
 /// Splits a name such as `jsonb_each` into `jsonb` and `each`. Returns `None` if it is not the name of a JSON function.
 pub(super) fn split_name(function: &str) -> Option<(&str, &str)> {
@@ -16,12 +16,12 @@ pub(super) fn split_name(function: &str) -> Option<(&str, &str)> {
 }
 
 /// Casts an argument to `json` or `jsonb`. The cast also validates a literal.
-fn document(json_type: &str, value: &Expr) -> Expr {
+fn cast_to_json(json_type: &str, value: &Expr) -> Expr {
     call(&format!("pg_{json_type}"), vec![value.clone()])
 }
 
 /// Rejects jsonpath expressions, and record-returning JSON functions outside FROM.
-pub(super) fn check(expr: &Expr) -> Result<()> {
+pub(super) fn reject_unsupported(expr: &Expr) -> Result<()> {
     let is_path = match expr {
         Expr::BinaryOp { op, .. } => matches!(op, BinaryOperator::AtQuestion | BinaryOperator::AtAt),
         Expr::Cast { data_type: DataType::Custom(name, _), .. } => system_name(name).as_deref() == Some("jsonpath"),
@@ -50,7 +50,7 @@ pub(super) fn rewrite_call(name: &str, function: &mut Function) -> Option<Expr> 
         "extract_path" | "extract_path_text" => {
             let args = arguments(function).filter(|args| args.len() > 1)?;
             let keys = args[1..].iter().map(|&key| call("pg_text", vec![key.clone()])).collect();
-            let args = vec![document(json_type, args[0]), call("make_array", keys)];
+            let args = vec![cast_to_json(json_type, args[0]), call("make_array", keys)];
             Some(call(&operation.replace("extract", "pg_json"), args))
         }
         _ => None,
@@ -61,7 +61,7 @@ pub(super) fn rewrite_call(name: &str, function: &mut Function) -> Option<Expr> 
 /// if the function defines one.
 pub(super) fn column_lists(function: &str, args: &[Expr]) -> Option<Vec<(Option<&'static str>, Expr)>> {
     let ((json_type, operation), [value]) = (split_name(function)?, args) else { return None };
-    let list = |name, list: &str| (name, call(list, vec![document(json_type, value)]));
+    let list = |name, list: &str| (name, call(list, vec![cast_to_json(json_type, value)]));
     Some(match operation {
         "array_elements" => vec![list(Some("value"), "pg_json_elements")],
         "array_elements_text" => vec![list(Some("value"), "pg_json_elements_text")],
@@ -109,7 +109,7 @@ pub(super) fn record_objects(function: &str, args: &[Expr]) -> Result<Expr> {
     };
     Ok(call(
         if operation.ends_with("set") { "pg_json_elements" } else { "make_array" },
-        vec![document(json_type, value)],
+        vec![cast_to_json(json_type, value)],
     ))
 }
 
@@ -122,10 +122,10 @@ pub(super) fn record_column(object: Expr, column: &TableAliasColumnDef) -> Optio
         Some(element) => ("pg_json_column_array", Some(boolean(!is_json(element)))),
         None if is_json(data_type) => ("pg_json_column", None),
         None => {
-            let length = casts::text_like(data_type).and_then(|(_, length)| length?.try_into().ok());
+            let length = casts::text_cast_function(data_type).and_then(|(_, length)| length?.try_into().ok());
             ("pg_json_column_text", length.map(number))
         }
     };
-    let args = [object, text(&folded(&column.name))].into_iter().chain(option).collect();
+    let args = [object, text(&fold_ident(&column.name))].into_iter().chain(option).collect();
     Some(cast(call(function, args), data_type.clone()))
 }

@@ -9,8 +9,9 @@
 
 mod aggregates;
 mod arrays;
-mod blank;
 mod casts;
+mod datetime;
+mod empty_catalogs;
 mod exprs;
 mod json;
 mod rows;
@@ -19,17 +20,16 @@ mod subqueries;
 mod tables;
 #[cfg(test)]
 mod tests;
-mod times;
 mod windows;
 
 use std::ops::ControlFlow;
 
-pub(crate) use exprs::is_word;
+pub(crate) use exprs::is_keyword_function;
 pub(crate) use json::populated_table;
 use sqlparser::ast::{self, Expr, Query, Select, TableFactor};
 
 use syntax::visit::{VisitMut as _, VisitorMut};
-pub(crate) use tables::gives_rows;
+pub(crate) use tables::contains_set_returning;
 
 /// Applies all PostgreSQL compatibility rewrites to a query, in place. Syntax that is not recognized is left for
 /// DataFusion to reject.
@@ -38,38 +38,38 @@ pub(crate) use tables::gives_rows;
 ///
 /// Fails if a construct is invalid, for example with 42601 if two compared rows have different numbers of fields.
 pub fn rewrite(query: &mut Query) -> model::Result<()> {
-    let mut rewriter = Rewriter { has_arrays: false };
+    let mut rewriter = CompatRewriter { has_arrays: false };
     if let ControlFlow::Break(error) = query.visit(&mut rewriter) {
         return Err(error);
     }
     if rewriter.has_arrays {
-        arrays::call_constructors(query);
+        arrays::rewrite_constructors(query);
     }
     Ok(())
 }
 
 /// The AST visitor that applies the rewrites of this module to each node.
-struct Rewriter {
+struct CompatRewriter {
     has_arrays: bool,
 }
 
-impl VisitorMut for Rewriter {
+impl VisitorMut for CompatRewriter {
     type Break = model::Error;
 
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<model::Error> {
-        blank::end_recursion(query);
-        stop_on_error(windows::spell_out(query))
+        empty_catalogs::remove_empty_recursion(query);
+        stop_on_error(windows::expand_named_windows(query))
     }
 
     fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<model::Error> {
-        blank::blank_if_empty(select);
-        series::alone(select);
+        empty_catalogs::simplify_if_empty(select);
+        series::move_into_from(select);
         ControlFlow::Continue(())
     }
 
     fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<model::Error> {
-        tables::detach_outer_sides(select);
-        exprs::tell_apart(&mut select.projection);
+        tables::remove_outer_lateral(select);
+        exprs::deduplicate_names(&mut select.projection);
         ControlFlow::Continue(())
     }
 
@@ -86,17 +86,19 @@ impl VisitorMut for Rewriter {
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<model::Error> {
         subqueries::rewrite(expr);
-        stop_on_error(json::check(expr).and_then(|()| arrays::rewrite(expr)))
+        stop_on_error(json::reject_unsupported(expr).and_then(|()| arrays::rewrite(expr)))
     }
 
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<model::Error> {
         self.has_arrays |= matches!(expr, Expr::Array(_));
-        match windows::check(expr).and_then(|()| times::order_named_arguments(expr)).and_then(|()| rows::rewrite(expr))
+        match windows::reject_undefined_window(expr)
+            .and_then(|()| datetime::order_named_arguments(expr))
+            .and_then(|()| rows::rewrite(expr))
         {
             Ok(Some(fields)) => *expr = fields,
             Ok(None) => {
                 exprs::rewrite(expr);
-                rows::among(expr);
+                rows::rewrite_in_subquery(expr);
             }
             Err(error) => return ControlFlow::Break(error),
         }

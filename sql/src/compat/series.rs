@@ -6,16 +6,16 @@ use sqlparser::ast::{
     TableAliasColumnDef, TableFactor, TimezoneInfo, Value,
 };
 
-use crate::functions::pg::TIMES;
-use syntax::build::{arguments, call, cast, is_placeholder, literal};
+use crate::functions::pg::TIMESTAMP_SERIES;
+use syntax::build::{arguments, as_string_literal, call, cast, is_placeholder};
 
 /// Returns `unnest(pg_series(…))`, which replaces `generate_series` in a select list.
-pub(super) fn unnested(args: Vec<Expr>) -> Expr {
-    call("unnest", vec![call("pg_series", typed(args))])
+pub(super) fn unnest_series(args: Vec<Expr>) -> Expr {
+    call("unnest", vec![call("pg_series", cast_arguments(args))])
 }
 
 /// Rewrites `generate_series(…) [WITH ORDINALITY] AS alias` in FROM into a lateral subquery.
-pub(super) fn table(args: Vec<Expr>, ordinality: bool, alias: Option<TableAlias>) -> TableFactor {
+pub(super) fn rewrite_table_call(args: Vec<Expr>, ordinality: bool, alias: Option<TableAlias>) -> TableFactor {
     let alias = alias.unwrap_or_else(|| TableAlias {
         explicit: true,
         name: Ident::new("generate_series"),
@@ -27,22 +27,24 @@ pub(super) fn table(args: Vec<Expr>, ordinality: bool, alias: Option<TableAlias>
     for (name, given) in names.iter_mut().zip(&alias.columns) {
         *name = given.name.clone();
     }
-    let narrow = args.iter().all(|arg| whole(arg).is_some_and(|n| i32::try_from(n).is_ok()));
-    let plain = !ordinality && (2..=3).contains(&args.len()) && args.iter().all(|arg| whole(arg).is_some());
+    let narrow = args.iter().all(|arg| integer_literal(arg).is_some_and(|n| i32::try_from(n).is_ok()));
+    let plain = !ordinality && (2..=3).contains(&args.len()) && args.iter().all(|arg| integer_literal(arg).is_some());
     let mut select = syntax::build::empty_select();
     // A series with literal arguments is streamed rather than collected in a list, so it may be of any length.
     let times = literal_times(&args).filter(|_| !ordinality);
-    let columns = if times.is_some() || plain && args.get(2).is_none_or(|step| whole(step) != Some(0)) {
+    let columns = if times.is_some() || plain && args.get(2).is_none_or(|step| integer_literal(step) != Some(0)) {
         let narrow = narrow && times.is_none();
         let relation = match times {
-            Some(times) => stream(TIMES, times.into_iter().map(|of| syntax::build::text(&of)).collect()),
-            None => stream("generate_series", args),
+            Some(times) => {
+                table_function_call(TIMESTAMP_SERIES, times.into_iter().map(|of| syntax::build::text(&of)).collect())
+            }
+            None => table_function_call("generate_series", args),
         };
         select.from = vec![sqlparser::ast::TableWithJoins { relation, joins: Vec::new() }];
         let value = Expr::Identifier(Ident::new("generate_series"));
         vec![if narrow { cast(value, DataType::Int(None)) } else { value }]
     } else {
-        let list = call("pg_series", typed(args));
+        let list = call("pg_series", cast_arguments(args));
         let ordinals = ordinality
             .then(|| cast(call("unnest", vec![call("pg_subscripts", vec![list.clone()])]), DataType::BigInt(None)));
         std::iter::once(call("unnest", vec![list])).chain(ordinals).collect()
@@ -66,12 +68,12 @@ fn literal_times(args: &[Expr]) -> Option<[String; 4]> {
     let [first, last, step] = args else { return None };
     let mut bound = |arg: &Expr| {
         let (given, of) = match arg {
-            Expr::Cast { expr, data_type, .. } => (literal(expr)?, Some(data_type)),
+            Expr::Cast { expr, data_type, .. } => (as_string_literal(expr)?, Some(data_type)),
             Expr::TypedString(typed) => match &typed.value.value {
                 Value::SingleQuotedString(given) => (given.as_str(), Some(&typed.data_type)),
                 _ => return None,
             },
-            other => (literal(other)?, None),
+            other => (as_string_literal(other)?, None),
         };
         match of {
             None => {}
@@ -86,9 +88,9 @@ fn literal_times(args: &[Expr]) -> Option<[String; 4]> {
     };
     let (first, last) = (bound(first)?, bound(last)?);
     let step = match step {
-        Expr::Interval(of) if of.leading_field.is_none() => literal(&of.value)?,
-        Expr::Cast { expr, data_type: DataType::Interval { .. }, .. } => literal(expr)?,
-        other if zoned || naive => literal(other)?,
+        Expr::Interval(of) if of.leading_field.is_none() => as_string_literal(&of.value)?,
+        Expr::Cast { expr, data_type: DataType::Interval { .. }, .. } => as_string_literal(expr)?,
+        other if zoned || naive => as_string_literal(other)?,
         _ => return None,
     };
     let kind = if naive && !zoned { "timestamp" } else { "timestamptz" };
@@ -96,7 +98,7 @@ fn literal_times(args: &[Expr]) -> Option<[String; 4]> {
 }
 
 /// Moves the call of a `SELECT generate_series(…)` without FROM into FROM, where its values are streamed.
-pub(super) fn alone(select: &mut Select) {
+pub(super) fn move_into_from(select: &mut Select) {
     let [SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. }] = select.projection.as_mut_slice()
     else {
         return;
@@ -109,14 +111,16 @@ pub(super) fn alone(select: &mut Select) {
         return;
     }
     let Some(args) = arguments(function).map(|args| args.into_iter().cloned().collect::<Vec<_>>()) else { return };
-    if literal_times(&args).is_some() || args.iter().all(|arg| whole(arg).is_some()) {
-        select.from = vec![sqlparser::ast::TableWithJoins { relation: table(args, false, None), joins: Vec::new() }];
+    if literal_times(&args).is_some() || args.iter().all(|arg| integer_literal(arg).is_some()) {
+        select.from =
+            vec![sqlparser::ast::TableWithJoins { relation: rewrite_table_call(args, false, None), joins: Vec::new() }];
         *expr = Expr::Identifier(Ident::new("generate_series"));
     }
 }
 
-/// Builds a call of a streaming table function: DataFusion's `generate_series`, which takes integers, or [`TIMES`].
-fn stream(function: &str, args: Vec<Expr>) -> TableFactor {
+/// Builds a call of a streaming table function: DataFusion's `generate_series`, which takes integers, or
+/// [`TIMESTAMP_SERIES`].
+fn table_function_call(function: &str, args: Vec<Expr>) -> TableFactor {
     let args = args.into_iter().map(|arg| FunctionArg::Unnamed(FunctionArgExpr::Expr(arg))).collect();
     TableFactor::Function {
         lateral: false,
@@ -133,10 +137,10 @@ fn stream(function: &str, args: Vec<Expr>) -> TableFactor {
 }
 
 /// Returns the value of an integer literal.
-fn whole(expr: &Expr) -> Option<i64> {
+fn integer_literal(expr: &Expr) -> Option<i64> {
     match expr {
-        Expr::Nested(inner) => whole(inner),
-        Expr::UnaryOp { op: sqlparser::ast::UnaryOperator::Minus, expr } => whole(expr)?.checked_neg(),
+        Expr::Nested(inner) => integer_literal(inner),
+        Expr::UnaryOp { op: sqlparser::ast::UnaryOperator::Minus, expr } => integer_literal(expr)?.checked_neg(),
         Expr::Value(value) => match &value.value {
             Value::Number(digits, _) => digits.parse().ok(),
             _ => None,
@@ -146,10 +150,10 @@ fn whole(expr: &Expr) -> Option<i64> {
 }
 
 /// Returns the number of digits after the decimal point of a number literal.
-fn scale(expr: &Expr) -> Option<usize> {
+fn literal_scale(expr: &Expr) -> Option<usize> {
     match expr {
-        Expr::Nested(inner) => scale(inner),
-        Expr::UnaryOp { op: sqlparser::ast::UnaryOperator::Minus, expr } => scale(expr),
+        Expr::Nested(inner) => literal_scale(inner),
+        Expr::UnaryOp { op: sqlparser::ast::UnaryOperator::Minus, expr } => literal_scale(expr),
         Expr::Value(value) => match &value.value {
             Value::Number(digits, _) if digits.bytes().all(|b| b.is_ascii_digit() || b == b'.') => {
                 Some(digits.split_once('.')?.1.len()).filter(|scale| *scale <= 18)
@@ -161,9 +165,9 @@ fn scale(expr: &Expr) -> Option<usize> {
 }
 
 /// Returns the type of an argument if it is evident from the syntax.
-fn said(expr: &Expr) -> Option<DataType> {
+fn syntactic_type(expr: &Expr) -> Option<DataType> {
     match expr {
-        Expr::Nested(inner) => said(inner),
+        Expr::Nested(inner) => syntactic_type(inner),
         Expr::Cast { data_type, .. } => Some(data_type.clone()),
         Expr::TypedString(typed) => Some(typed.data_type.clone()),
         Expr::Interval(_) => Some(DataType::Interval { fields: None, precision: None }),
@@ -181,12 +185,12 @@ fn timestamptz() -> DataType {
 }
 
 /// Casts literal and parameter arguments to the types that PostgreSQL would infer for them.
-fn typed(args: Vec<Expr>) -> Vec<Expr> {
-    let bounds: Vec<DataType> = args.iter().take(2).filter_map(said).collect();
-    let step = args.get(2).and_then(said);
+fn cast_arguments(args: Vec<Expr>) -> Vec<Expr> {
+    let bounds: Vec<DataType> = args.iter().take(2).filter_map(syntactic_type).collect();
+    let step = args.get(2).and_then(syntactic_type);
     let of_time = |of: &DataType| matches!(of, DataType::Timestamp(..) | DataType::Date);
     let times = bounds.iter().any(of_time) || matches!(step, Some(DataType::Interval { .. }));
-    let fits = |arg: &Expr| is_placeholder(arg) || whole(arg).is_some_and(|n| i32::try_from(n).is_ok());
+    let fits = |arg: &Expr| is_placeholder(arg) || integer_literal(arg).is_some_and(|n| i32::try_from(n).is_ok());
     let narrow = args.iter().all(fits) && !args.iter().all(is_placeholder);
     let one = |(at, arg): (usize, Expr)| {
         if times {
@@ -198,7 +202,7 @@ fn typed(args: Vec<Expr>) -> Vec<Expr> {
             };
             return if is_placeholder(&arg) { cast(arg, of) } else { arg };
         }
-        match scale(&arg) {
+        match literal_scale(&arg) {
             Some(scale) => cast(arg, DataType::Numeric(ExactNumberInfo::PrecisionAndScale(38, scale as i64))),
             None if narrow => cast(arg, DataType::Int(None)),
             None if is_placeholder(&arg) => cast(arg, DataType::BigInt(None)),

@@ -7,28 +7,28 @@ use sqlparser::ast::{
     Query, Select, SelectItem, SetExpr, Value,
 };
 
-use super::blank::{end_recursion, is_blank, null_of, typed};
+use super::empty_catalogs::{is_always_empty, remove_empty_recursion, typed_empty_query, typed_null};
 use super::system_name;
-use super::tables::gives_rows;
-use syntax::build::{call, call_with, folded, nothing, take};
+use super::tables::contains_set_returning;
+use syntax::build::{call, call_with_clauses, empty_query, fold_ident, take};
 use syntax::visit::{Visit, Visitor, visit_expressions};
 
 /// Returns whether a SELECT aggregates without GROUP BY, and so always returns exactly one row.
-pub(super) fn is_grouped(select: &Select) -> bool {
+pub(super) fn is_scalar_aggregate(select: &Select) -> bool {
     let grouped = match &select.group_by {
         GroupByExpr::Expressions(exprs, modifiers) => !exprs.is_empty() || !modifiers.is_empty(),
         GroupByExpr::All(_) => true,
     };
     // Without GROUP BY, an aggregate returns a row even for empty input.
     let aggregate = |item: &SelectItem| match item {
-        SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => is_aggregate(expr),
+        SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => calls_common_aggregate(expr),
         _ => false,
     };
     !grouped && select.projection.iter().any(aggregate)
 }
 
 /// Returns whether an expression calls one of the common aggregate functions, outside of its subqueries.
-pub(super) fn is_aggregate(expr: &Expr) -> bool {
+pub(super) fn calls_common_aggregate(expr: &Expr) -> bool {
     const NAMES: [&str; 16] = [
         "count",
         "sum",
@@ -74,19 +74,21 @@ pub(super) fn rewrite(expr: &mut Expr) {
     match expr {
         Expr::Function(function) if system_name(&function.name).as_deref() == Some("array") => {
             if let FunctionArguments::Subquery(query) = &mut function.args {
-                end_recursion(query);
+                remove_empty_recursion(query);
                 let texts =
-                    || null_of(DataType::Array(ArrayElemTypeDef::SquareBracket(Box::new(DataType::Text), None)));
-                let gathered = match is_blank(query) {
-                    true => typed(query).and_then(|mut query| gather(&mut query)).unwrap_or_else(texts),
-                    false => gather(query).unwrap_or_else(|| gather_rows(query)),
+                    || typed_null(DataType::Array(ArrayElemTypeDef::SquareBracket(Box::new(DataType::Text), None)));
+                let gathered = match is_always_empty(query) {
+                    true => typed_empty_query(query)
+                        .and_then(|mut query| inline_array_agg(&mut query))
+                        .unwrap_or_else(texts),
+                    false => inline_array_agg(query).unwrap_or_else(|| wrap_in_array_agg(query)),
                 };
                 *expr = call("pg_array", vec![gathered]);
             }
         }
-        Expr::Subquery(query) if is_blank(query) => match typed(query) {
+        Expr::Subquery(query) if is_always_empty(query) => match typed_empty_query(query) {
             Some(typed) => **query = typed,
-            None => *expr = null_of(DataType::Text),
+            None => *expr = typed_null(DataType::Text),
         },
         _ => {}
     }
@@ -100,16 +102,16 @@ fn select_of(query: &mut Query) -> Option<&mut Select> {
 }
 
 /// Wraps any query in `(SELECT array_agg(x) FROM (…))`.
-fn gather_rows(query: &mut Query) -> Expr {
+fn wrap_in_array_agg(query: &mut Query) -> Expr {
     let column = Ident::with_quote('"', "_f0");
     let item = SelectItem::UnnamedExpr(call("array_agg", vec![Expr::Identifier(column.clone())]));
-    let gathered = syntax::build::over_rows(item, std::mem::replace(query, nothing()), vec![column]);
+    let gathered = syntax::build::select_from_rows(item, std::mem::replace(query, empty_query()), vec![column]);
     Expr::Subquery(Box::new(gathered))
 }
 
 /// Rewrites `(SELECT x FROM … ORDER BY …)` into `(SELECT array_agg(x ORDER BY …) FROM …)`. Returns `None` if the query
 /// is more complex than that.
-fn gather(query: &mut Query) -> Option<Expr> {
+fn inline_array_agg(query: &mut Query) -> Option<Expr> {
     if query.with.is_some() || query.limit_clause.is_some() || query.fetch.is_some() {
         return None;
     }
@@ -117,12 +119,12 @@ fn gather(query: &mut Query) -> Option<Expr> {
     let order = query.order_by.take();
     let select = select_of(query)?;
     let has_keys = select.group_by != GroupByExpr::Expressions(Vec::new(), Vec::new());
-    if select.distinct.is_some() || has_keys || is_grouped(select) || select.having.is_some() {
+    if select.distinct.is_some() || has_keys || is_scalar_aggregate(select) || select.having.is_some() {
         query.order_by = order;
         return None;
     }
     let alias = match select.projection.first() {
-        Some(SelectItem::ExprWithAlias { alias, .. }) => Some(folded(alias)),
+        Some(SelectItem::ExprWithAlias { alias, .. }) => Some(fold_ident(alias)),
         _ => None,
     };
     let [SelectItem::UnnamedExpr(item) | SelectItem::ExprWithAlias { expr: item, .. }] =
@@ -135,7 +137,7 @@ fn gather(query: &mut Query) -> Option<Expr> {
         Expr::Function(function) if function.over.is_some() => ControlFlow::Break(()),
         _ => ControlFlow::Continue(()),
     });
-    if gives_rows(item) || window.is_break() {
+    if contains_set_returning(item) || window.is_break() {
         query.order_by = order;
         return None;
     }
@@ -143,7 +145,7 @@ fn gather(query: &mut Query) -> Option<Expr> {
     let mut clauses = Vec::new();
     if let Some(OrderByKind::Expressions(mut exprs)) = order.map(|order| order.kind) {
         for by in &mut exprs {
-            let is_alias = matches!(&by.expr, Expr::Identifier(name) if Some(folded(name)) == alias);
+            let is_alias = matches!(&by.expr, Expr::Identifier(name) if Some(fold_ident(name)) == alias);
             if is_alias || matches!(&by.expr, Expr::Value(of) if of.value == Value::Number("1".into(), false)) {
                 by.expr = value.clone();
             }
@@ -151,6 +153,6 @@ fn gather(query: &mut Query) -> Option<Expr> {
         clauses.push(FunctionArgumentClause::OrderBy(exprs));
     }
     let select = select_of(query)?;
-    select.projection = vec![SelectItem::UnnamedExpr(call_with("array_agg", vec![value], clauses))];
-    Some(Expr::Subquery(Box::new(std::mem::replace(query, nothing()))))
+    select.projection = vec![SelectItem::UnnamedExpr(call_with_clauses("array_agg", vec![value], clauses))];
+    Some(Expr::Subquery(Box::new(std::mem::replace(query, empty_query()))))
 }

@@ -9,11 +9,11 @@ use sqlparser::ast::{
 };
 
 use super::{json, system_name};
-use syntax::build::{self, WHOLE_ROW, arguments, call, folded};
+use syntax::build::{self, WHOLE_ROW, arguments, call, fold_ident};
 use syntax::visit::visit_expressions;
 
 /// Functions that are implemented as system tables, as pairs of function name and table name.
-const TABLES: [(&str, &str); 7] = [
+const TABLE_FUNCTIONS: [(&str, &str); 7] = [
     ("pg_available_extensions", "pg_available_extensions"),
     ("pg_available_extension_versions", "pg_available_extension_versions"),
     ("pg_get_keywords", "perf_keywords"),
@@ -39,11 +39,11 @@ pub(super) fn rewrite(table: &mut TableFactor) -> Result<()> {
     }
     let (function, args, ordinality, alias) = match table {
         TableFactor::Table { name, args: Some(args), alias, with_ordinality, .. } => {
-            (system_name(name), args.args.iter().map(plain).collect(), *with_ordinality, alias)
+            (system_name(name), args.args.iter().map(argument_expr).collect(), *with_ordinality, alias)
         }
         // LATERAL is redundant before a function, which is always lateral.
         TableFactor::Function { lateral: true, name, args, with_ordinality, alias } => {
-            (system_name(name), args.iter().map(plain).collect(), *with_ordinality, alias)
+            (system_name(name), args.iter().map(argument_expr).collect(), *with_ordinality, alias)
         }
         TableFactor::UNNEST { alias, array_exprs, with_ordinality, with_offset: false, .. } => {
             (Some("unnest".to_owned()), Some(array_exprs.clone()), *with_ordinality, alias)
@@ -58,11 +58,11 @@ pub(super) fn rewrite(table: &mut TableFactor) -> Result<()> {
         _ => return Ok(()),
     };
     let (Some(function), Some(args)) = (function, args) else { return Ok(()) };
-    if let Some((_, rows)) = TABLES.iter().find(|(name, _)| *name == function) {
+    if let Some((_, rows)) = TABLE_FUNCTIONS.iter().find(|(name, _)| *name == function) {
         let schema = if rows.starts_with("perf_") { "performance_schema" } else { "pg_catalog" };
         *table = build::table(ObjectName::from(vec![Ident::new(schema), Ident::new(*rows)]), alias.take());
     } else if function == "generate_series" {
-        *table = super::series::table(args, ordinality, alias.take());
+        *table = super::series::rewrite_table_call(args, ordinality, alias.take());
     } else if function != "range" {
         let alias = alias.take().unwrap_or_else(|| build::alias(&function));
         *table = function_subquery(&function, args, ordinality, alias)?;
@@ -72,7 +72,7 @@ pub(super) fn rewrite(table: &mut TableFactor) -> Result<()> {
 
 /// Removes LATERAL from the right side of RIGHT and FULL joins. That side cannot refer to the left one, and DataFusion
 /// rejects the keyword there.
-pub(super) fn detach_outer_sides(select: &mut Select) {
+pub(super) fn remove_outer_lateral(select: &mut Select) {
     for join in select.from.iter_mut().flat_map(|table| &mut table.joins) {
         if let JoinOperator::Right(_) | JoinOperator::RightOuter(_) | JoinOperator::FullOuter(_) = join.join_operator
             && let TableFactor::Derived { lateral, .. } = &mut join.relation
@@ -84,10 +84,11 @@ pub(super) fn detach_outer_sides(select: &mut Select) {
 
 /// Rewrites a function call in FROM into a lateral subquery.
 fn function_subquery(function: &str, args: Vec<Expr>, ordinality: bool, mut alias: TableAlias) -> Result<TableFactor> {
-    let table_name = folded(&alias.name);
+    let table_name = fold_ident(&alias.name);
     let (mut columns, lists): (Vec<(String, Expr)>, Vec<Expr>) = if json::returns_records(function) {
         let objects = json::record_objects(function, &args)?;
-        let column = |of: &TableAliasColumnDef| Some((folded(&of.name), json::record_column(unnest(&objects), of)?));
+        let column =
+            |of: &TableAliasColumnDef| Some((fold_ident(&of.name), json::record_column(unnest(&objects), of)?));
         match alias.columns.iter().map(column).collect::<Option<Vec<_>>>() {
             Some(columns) if !columns.is_empty() => (columns, vec![objects]),
             _ => fail!(SyntaxError, "a column definition list is required for functions returning \"record\""),
@@ -99,7 +100,7 @@ fn function_subquery(function: &str, args: Vec<Expr>, ordinality: bool, mut alia
         lists.into_iter().map(|(name, list)| ((name.unwrap_or(unnamed).to_owned(), unnest(&list)), list)).unzip()
     } else {
         let value = call(function, args);
-        if super::subqueries::is_aggregate(&value) {
+        if super::subqueries::calls_common_aggregate(&value) {
             fail!(GroupingError, "aggregate functions are not allowed in functions in FROM");
         }
         (vec![(table_name.clone(), value)], Vec::new())
@@ -115,17 +116,18 @@ fn function_subquery(function: &str, args: Vec<Expr>, ordinality: bool, mut alia
             "table \"{table_name}\" has {has} columns available but {given} columns specified"
         );
     }
-    let mut names: Vec<String> = alias.columns.iter().map(|column| folded(&column.name)).collect();
+    let mut names: Vec<String> = alias.columns.iter().map(|column| fold_ident(&column.name)).collect();
     for (at, (name, _)) in columns.iter().enumerate().skip(given) {
-        // Duplicate names get a unique suffix, after the marker character that `crate::error::shown` strips.
+        // Duplicate names get a unique suffix, after the marker character that `crate::error::strip_name_suffix`
+        // strips.
         names.push(if names.contains(name) { format!("{name}\u{1}{at}") } else { name.clone() });
     }
     let mut select = build::empty_select();
     select.projection =
-        columns.iter().enumerate().map(|(at, of)| build::named(of.1.clone(), format!("_f{at}"))).collect();
+        columns.iter().enumerate().map(|(at, of)| build::aliased_item(of.1.clone(), format!("_f{at}"))).collect();
     // The table alias also refers to the table's only column.
     if is_scalar && given == 0 && names[0] != table_name {
-        select.projection.push(build::named(columns.swap_remove(0).1, WHOLE_ROW));
+        select.projection.push(build::aliased_item(columns.swap_remove(0).1, WHOLE_ROW));
         names.push(table_name);
     }
     alias.columns =
@@ -165,8 +167,8 @@ fn flatten(array: &Expr) -> Expr {
 }
 
 /// Rewrites a call of a set-returning function in a select list. Returns `None` for other functions.
-pub(super) fn select_rows(function: &str, args: &[&Expr]) -> Option<Expr> {
-    if !returns_rows(function, args.len()) {
+pub(super) fn rewrite_set_returning(function: &str, args: &[&Expr]) -> Option<Expr> {
+    if !is_set_returning(function, args.len()) {
         return None;
     }
     match column_lists(function, &args.iter().copied().cloned().collect::<Vec<_>>())?.as_slice() {
@@ -178,16 +180,16 @@ pub(super) fn select_rows(function: &str, args: &[&Expr]) -> Option<Expr> {
     }
 }
 
-fn returns_rows(function: &str, argument_count: usize) -> bool {
+fn is_set_returning(function: &str, argument_count: usize) -> bool {
     column_lists(function, &vec![build::null(); argument_count]).is_some()
 }
 
 /// Returns whether an expression calls a set-returning function outside of its subqueries.
-pub(crate) fn gives_rows(expr: &Expr) -> bool {
+pub(crate) fn contains_set_returning(expr: &Expr) -> bool {
     let found = visit_expressions(expr, |inner| match inner {
         Expr::Subquery(_) | Expr::Exists { .. } | Expr::InSubquery { .. } => ControlFlow::Break(false),
         Expr::Function(function) => match system_name(&function.name).zip(arguments(function)) {
-            Some((name, args)) if name == "generate_series" || returns_rows(&name, args.len()) => {
+            Some((name, args)) if name == "generate_series" || is_set_returning(&name, args.len()) => {
                 ControlFlow::Break(true)
             }
             _ => ControlFlow::Continue(()),
@@ -197,7 +199,7 @@ pub(crate) fn gives_rows(expr: &Expr) -> bool {
     found == ControlFlow::Break(true)
 }
 
-fn plain(arg: &FunctionArg) -> Option<Expr> {
+fn argument_expr(arg: &FunctionArg) -> Option<Expr> {
     match arg {
         FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => Some(expr.clone()),
         _ => None,

@@ -12,7 +12,7 @@ const PSQL: &str = include_str!("testdata/psql.golden");
 const RUN_MIN: usize = 119;
 
 /// Substitutes the parameter values that the client would send into a statement.
-fn bound(statement: &str) -> String {
+fn bind_parameters(statement: &str) -> String {
     let text = statement.replace("$1::oid[]", "'{1009}'::oid[]");
     let text = text
         .replace("'jit', $1", "'jit', 'off'")
@@ -27,7 +27,7 @@ async fn captured_statements_run() {
     let statements: Vec<_> = CLIENTS.split(";\n").map(str::trim).filter(|of| !of.is_empty()).collect();
     let mut failed = Vec::new();
     for statement in &statements {
-        match run(&bound(statement), &context, "UTC").await {
+        match run(&bind_parameters(statement), &context, "UTC").await {
             Ok(rows) => {
                 print(&rows, &context, "UTC");
             }
@@ -40,7 +40,7 @@ async fn captured_statements_run() {
 }
 
 #[tokio::test]
-async fn psql_sees_what_postgres_shows() {
+async fn psql_queries_match_postgres() {
     let context = context();
     let mut wrong = Vec::new();
     for pair in PSQL.split("\n====\n").filter(|pair| !pair.trim().is_empty()) {

@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use model::{Error, Result, error};
 use sqlparser::ast::{Expr, Ident, NamedWindowExpr, OrderByKind, Query, Select, SetExpr, WindowSpec, WindowType};
 
-use syntax::build::folded;
+use syntax::build::fold_ident;
 use syntax::parser::markers::position_of;
 use syntax::visit::{VisitMut, VisitorMut};
 
@@ -15,24 +15,24 @@ use syntax::visit::{VisitMut, VisitorMut};
 /// # Errors
 ///
 /// 42704 if a window is not defined. 42P20 if a window overrides a clause of the window that it builds on.
-pub(super) fn spell_out(query: &mut Query) -> Result<()> {
+pub(super) fn expand_named_windows(query: &mut Query) -> Result<()> {
     let SetExpr::Select(select) = query.body.as_mut() else { return Ok(()) };
     if select.named_window.is_empty() {
         return Ok(());
     }
     let mut known: Vec<(String, WindowSpec)> = Vec::new();
     for definition in std::mem::take(&mut select.named_window) {
-        let name = folded(&definition.0);
+        let name = fold_ident(&definition.0);
         if known.iter().any(|(other, _)| *other == name) {
-            return Err(at(error!(WindowingError, "window \"{name}\" is already defined"), &definition.0));
+            return Err(locate_error(error!(WindowingError, "window \"{name}\" is already defined"), &definition.0));
         }
         let spec = match definition.1 {
-            NamedWindowExpr::NamedWindow(other) => find(&known, &other)?.clone(),
-            NamedWindowExpr::WindowSpec(spec) => built(spec, &known)?,
+            NamedWindowExpr::NamedWindow(other) => find_window(&known, &other)?.clone(),
+            NamedWindowExpr::WindowSpec(spec) => merge_with_base(spec, &known)?,
         };
         known.push((name, spec));
     }
-    let mut windows = Windows { known, depth: 0 };
+    let mut windows = WindowExpander { definitions: known, depth: 0 };
     let mut visited = visit_list(select, &mut windows);
     if let Some(order) = &mut query.order_by
         && let OrderByKind::Expressions(exprs) = &mut order.kind
@@ -46,19 +46,19 @@ pub(super) fn spell_out(query: &mut Query) -> Result<()> {
     }
 }
 
-fn visit_list(select: &mut Select, windows: &mut Windows) -> ControlFlow<Error> {
+fn visit_list(select: &mut Select, windows: &mut WindowExpander) -> ControlFlow<Error> {
     select.projection.visit(windows)?;
     select.qualify.visit(windows)
 }
 
 /// A visitor that expands references to the named windows of one SELECT.
-struct Windows {
-    known: Vec<(String, WindowSpec)>,
+struct WindowExpander {
+    definitions: Vec<(String, WindowSpec)>,
     /// The current subquery depth. Subqueries have their own named windows.
     depth: usize,
 }
 
-impl VisitorMut for Windows {
+impl VisitorMut for WindowExpander {
     type Break = Error;
 
     fn pre_visit_query(&mut self, _: &mut Query) -> ControlFlow<Error> {
@@ -77,8 +77,8 @@ impl VisitorMut for Windows {
             return ControlFlow::Continue(());
         }
         let spec = match function.over.take() {
-            Some(WindowType::NamedWindow(name)) => find(&self.known, &name).cloned(),
-            Some(WindowType::WindowSpec(spec)) => built(spec, &self.known),
+            Some(WindowType::NamedWindow(name)) => find_window(&self.definitions, &name).cloned(),
+            Some(WindowType::WindowSpec(spec)) => merge_with_base(spec, &self.definitions),
             None => return ControlFlow::Continue(()),
         };
         match spec {
@@ -90,21 +90,22 @@ impl VisitorMut for Windows {
 }
 
 /// Fails with 42704 if a window function refers to an undefined window.
-pub(super) fn check(expr: &Expr) -> Result<()> {
+pub(super) fn reject_undefined_window(expr: &Expr) -> Result<()> {
     let Expr::Function(function) = expr else { return Ok(()) };
     match &function.over {
         Some(WindowType::NamedWindow(name) | WindowType::WindowSpec(WindowSpec { window_name: Some(name), .. })) => {
-            find(&[], name).map(|_| ())
+            find_window(&[], name).map(|_| ())
         }
         _ => Ok(()),
     }
 }
 
 /// Merges a window specification with the named window that it builds on.
-fn built(mut spec: WindowSpec, known: &[(String, WindowSpec)]) -> Result<WindowSpec> {
+fn merge_with_base(mut spec: WindowSpec, known: &[(String, WindowSpec)]) -> Result<WindowSpec> {
     let Some(name) = spec.window_name.take() else { return Ok(spec) };
-    let base = find(known, &name)?;
-    let refuse = |what: &str| Err(at(error!(WindowingError, "{what} of window \"{}\"", folded(&name)), &name));
+    let base = find_window(known, &name)?;
+    let refuse =
+        |what: &str| Err(locate_error(error!(WindowingError, "{what} of window \"{}\"", fold_ident(&name)), &name));
     if !spec.partition_by.is_empty() {
         return refuse("cannot override PARTITION BY clause");
     }
@@ -112,8 +113,9 @@ fn built(mut spec: WindowSpec, known: &[(String, WindowSpec)]) -> Result<WindowS
         return refuse("cannot override ORDER BY clause");
     }
     if base.window_frame.is_some() {
-        let error = error!(WindowingError, "cannot copy window \"{}\" because it has a frame clause", folded(&name));
-        return Err(at(error.with_hint("Omit the parentheses in this OVER clause."), &name));
+        let error =
+            error!(WindowingError, "cannot copy window \"{}\" because it has a frame clause", fold_ident(&name));
+        return Err(locate_error(error.with_hint("Omit the parentheses in this OVER clause."), &name));
     }
     spec.partition_by.clone_from(&base.partition_by);
     if spec.order_by.is_empty() {
@@ -122,13 +124,13 @@ fn built(mut spec: WindowSpec, known: &[(String, WindowSpec)]) -> Result<WindowS
     Ok(spec)
 }
 
-fn find<'k>(known: &'k [(String, WindowSpec)], name: &Ident) -> Result<&'k WindowSpec> {
-    let wanted = folded(name);
+fn find_window<'k>(known: &'k [(String, WindowSpec)], name: &Ident) -> Result<&'k WindowSpec> {
+    let wanted = fold_ident(name);
     let found = known.iter().find(|(known, _)| *known == wanted).map(|(_, spec)| spec);
-    found.ok_or_else(|| at(error!(UndefinedObject, "window \"{wanted}\" does not exist"), name))
+    found.ok_or_else(|| locate_error(error!(UndefinedObject, "window \"{wanted}\" does not exist"), name))
 }
 
-fn at(error: Error, name: &Ident) -> Error {
+fn locate_error(error: Error, name: &Ident) -> Error {
     match position_of(&Expr::Identifier(name.clone())) {
         0 => error,
         position => error.at(position),

@@ -15,21 +15,21 @@ const CRITICAL_FLAGS: u32 = 0xffff_0000;
 const EXTENSION_BYTES_MAX: usize = 1 << 20;
 
 /// Parses the complete rows in `data`. Returns the number of bytes used.
-pub(super) fn consume(rows: &mut CopyRows, framing: &mut Framing, data: &[u8]) -> Result<usize> {
+pub(super) fn parse_rows(rows: &mut CopyRows, framing: &mut Framing, data: &[u8]) -> Result<usize> {
     let mut at = 0;
     if !framing.started {
-        match header(data)? {
+        match parse_header(data)? {
             Some(length) => at = length,
             None => return Ok(0),
         }
         framing.started = true;
     }
-    let mut numbers = Numbers::of(rows);
+    let mut numbers = TrailingNumbers::new(rows);
     while at < data.len() {
         if framing.ended {
-            return Err(bad(rows, "received copy data after EOF marker"));
+            return Err(format_error(rows, "received copy data after EOF marker"));
         }
-        let Some(count) = word(data, at) else { break };
+        let Some(count) = read_bytes(data, at) else { break };
         let count = i16::from_be_bytes(count);
         if count == -1 {
             framing.ended = true;
@@ -39,20 +39,20 @@ pub(super) fn consume(rows: &mut CopyRows, framing: &mut Framing, data: &[u8]) -
         let columns = rows.target.slots.len();
         if usize::try_from(count) != Ok(columns) {
             rows.line += 1;
-            return Err(bad(rows, &format!("row field count is {count}, expected {columns}")));
+            return Err(format_error(rows, &format!("row field count is {count}, expected {columns}")));
         }
         let others = columns - numbers.widths.len();
         let (end, own) = match row_end(data, at + 2, others) {
-            Ok(Some(start)) if numbers.begin_at(data, start) => (Ok(Some(start)), others),
+            Ok(Some(start)) if numbers.all_present_at(data, start) => (Ok(Some(start)), others),
             _ => (row_end(data, at + 2, columns), columns),
         };
         match end {
             Ok(Some(end)) => {
                 rows.line += 1;
                 if own == columns {
-                    numbers.take(rows, data);
+                    numbers.copy_into(rows, data);
                 }
-                row(rows, &data[at + 2..end], own)?;
+                parse_row(rows, &data[at + 2..end], own)?;
                 at = end;
                 if own < columns {
                     numbers.starts.push(end);
@@ -62,17 +62,17 @@ pub(super) fn consume(rows: &mut CopyRows, framing: &mut Framing, data: &[u8]) -
             Ok(None) => break,
             Err(length) => {
                 rows.line += 1;
-                return Err(bad(rows, &format!("invalid field size {length}")));
+                return Err(format_error(rows, &format!("invalid field size {length}")));
             }
         }
     }
-    numbers.take(rows, data);
+    numbers.copy_into(rows, data);
     Ok(at)
 }
 
 /// A fast path for the fixed-width numeric columns at the end of each binary row. Most rows have no NULL in these
 /// columns, so their offsets are recorded while a chunk is scanned, and the values are then copied column by column.
-struct Numbers {
+struct TrailingNumbers {
     /// The width of each column's values, in bytes.
     widths: Vec<usize>,
     /// The total size of the trailing numeric columns in one row, including the length prefixes.
@@ -81,8 +81,8 @@ struct Numbers {
     starts: Vec<usize>,
 }
 
-impl Numbers {
-    fn of(rows: &CopyRows) -> Self {
+impl TrailingNumbers {
+    fn new(rows: &CopyRows) -> Self {
         let slots = rows.target.slots.iter().rev();
         let mut widths: Vec<usize> = slots.map_while(|slot| rows.stage.binary_width(&rows.target, *slot)).collect();
         widths.reverse();
@@ -91,41 +91,41 @@ impl Numbers {
     }
 
     /// Returns whether the bytes at `start` hold a non-null value for each of the trailing numeric columns.
-    fn begin_at(&self, data: &[u8], start: usize) -> bool {
+    fn all_present_at(&self, data: &[u8], start: usize) -> bool {
         let Some(mut rest) = data.get(start..start + self.bytes).filter(|rest| !rest.is_empty()) else { return false };
         self.widths.iter().all(|width| {
-            let length = word(rest, 0).map(u32::from_be_bytes);
+            let length = read_bytes(rest, 0).map(u32::from_be_bytes);
             rest = &rest[4 + width..];
             length == Some(*width as u32)
         })
     }
 
-    fn take(&mut self, rows: &mut CopyRows, data: &[u8]) {
+    fn copy_into(&mut self, rows: &mut CopyRows, data: &[u8]) {
         let first = rows.target.slots.len() - self.widths.len();
         let mut offset = 4;
         for (slot, width) in rows.target.slots[first..].iter().zip(&self.widths) {
-            rows.stage.put_binaries(&rows.target, *slot, data, &self.starts, offset);
+            rows.stage.put_binary_column(&rows.target, *slot, data, &self.starts, offset);
             offset += 4 + width;
         }
         self.starts.clear();
     }
 }
 
-fn bad(rows: &CopyRows, message: &str) -> model::Error {
-    rows.in_line(error!(BadCopyFileFormat, "{message}"), b"")
+fn format_error(rows: &CopyRows, message: &str) -> model::Error {
+    rows.add_line_context(error!(BadCopyFileFormat, "{message}"), b"")
 }
 
-fn word<const N: usize>(data: &[u8], at: usize) -> Option<[u8; N]> {
+fn read_bytes<const N: usize>(data: &[u8], at: usize) -> Option<[u8; N]> {
     data.get(at..at + N)?.try_into().ok()
 }
 
 /// Validates the header and returns its length, or `None` if it is incomplete.
-fn header(data: &[u8]) -> Result<Option<usize>> {
+fn parse_header(data: &[u8]) -> Result<Option<usize>> {
     let compared = data.len().min(SIGNATURE.len());
     if data[..compared] != SIGNATURE[..compared] {
         return Err(error!(BadCopyFileFormat, "COPY file signature not recognized"));
     }
-    let (Some(flags), Some(extension)) = (word(data, 11), word(data, 15)) else { return Ok(None) };
+    let (Some(flags), Some(extension)) = (read_bytes(data, 11), read_bytes(data, 15)) else { return Ok(None) };
     if u32::from_be_bytes(flags) & CRITICAL_FLAGS != 0 {
         return Err(error!(BadCopyFileFormat, "unrecognized critical flags in COPY file header"));
     }
@@ -140,7 +140,7 @@ fn header(data: &[u8]) -> Result<Option<usize>> {
 /// prefix is invalid, returns that length as the error.
 fn row_end(data: &[u8], mut at: usize, columns: usize) -> std::result::Result<Option<usize>, i32> {
     for _ in 0..columns {
-        let Some(length) = word(data, at).map(i32::from_be_bytes) else { return Ok(None) };
+        let Some(length) = read_bytes(data, at).map(i32::from_be_bytes) else { return Ok(None) };
         at += 4;
         if length >= 0 {
             at += length as usize;
@@ -152,11 +152,11 @@ fn row_end(data: &[u8], mut at: usize, columns: usize) -> std::result::Result<Op
 }
 
 /// Adds a row and stores the values of its first `columns` columns.
-fn row(rows: &mut CopyRows, data: &[u8], columns: usize) -> Result<()> {
-    rows.begin();
+fn parse_row(rows: &mut CopyRows, data: &[u8], columns: usize) -> Result<()> {
+    rows.begin_row();
     let mut at = 0;
     for column in 0..columns {
-        let length = word(data, at).map_or(-1, i32::from_be_bytes);
+        let length = read_bytes(data, at).map_or(-1, i32::from_be_bytes);
         at += 4;
         let slot = rows.target.slots[column];
         let put = if length < 0 {
@@ -171,5 +171,5 @@ fn row(rows: &mut CopyRows, data: &[u8], columns: usize) -> Result<()> {
             error.with_context(format!("COPY {}, line {}, column {column}", rows.name, rows.line))
         })?;
     }
-    rows.end(rows.target.slots.len(), b"")
+    rows.end_row(rows.target.slots.len(), b"")
 }

@@ -6,7 +6,7 @@ use model::{Result, error};
 use super::{CopyRows, Framing, LineEnd};
 
 /// The options of the CSV format.
-pub(super) struct Shape<'a> {
+pub(super) struct CsvOptions<'a> {
     pub(super) delimiter: u8,
     pub(super) null: &'a [u8],
     pub(super) header: bool,
@@ -16,25 +16,25 @@ pub(super) struct Shape<'a> {
 
 /// Parses the complete records in `data`. If `last` is true, the final record need not have a line ending. Returns the
 /// number of bytes used.
-pub(super) fn consume(
+pub(super) fn parse_rows(
     rows: &mut CopyRows,
     framing: &mut Framing,
-    shape: &Shape<'_>,
+    shape: &CsvOptions<'_>,
     data: &[u8],
     last: bool,
 ) -> Result<usize> {
-    let first = || LineEnd::of_first_line(data, last, |line_end| record_end(data, shape, line_end).0);
+    let first = || LineEnd::detect(data, last, |line_end| record_end(data, shape, line_end).0);
     let Some(line_end) = framing.line_end.or_else(first) else { return Ok(0) };
     framing.line_end = Some(line_end);
     let mut at = 0;
     let mut scratch = Vec::new();
-    let numbers = line_end == LineEnd::LineFeed && rows.takes_numbers(shape.delimiter, shape.null);
+    let numbers = line_end == LineEnd::LineFeed && rows.allows_fast_numbers(shape.delimiter, shape.null);
     while at < data.len() {
-        let (end, in_quotes) = match plain_end(&data[at..], shape) {
+        let (end, in_quotes) = match unquoted_record_end(&data[at..], shape) {
             Some(end) if numbers && (framing.started || !shape.header) => {
                 if let Some(text) = rows.plain_line(&data[at..=at + end]) {
                     rows.line += 1;
-                    plain_row(rows, shape, text)?;
+                    parse_unquoted_row(rows, shape, text)?;
                     at += end + 1;
                     continue;
                 }
@@ -50,11 +50,11 @@ pub(super) fn consume(
         rows.line += 1 + memchr::memchr_iter(b'\n', record).count() as u64;
         let record = record.strip_suffix(b"\r").unwrap_or(record);
         if end.is_none() && in_quotes {
-            return Err(rows.in_line(error!(BadCopyFileFormat, "unterminated CSV quoted field"), record));
+            return Err(rows.add_line_context(error!(BadCopyFileFormat, "unterminated CSV quoted field"), record));
         }
         if line_end == LineEnd::CarriageReturn && record_end(record, shape, LineEnd::LineFeed).0.is_some() {
             let error = error!(BadCopyFileFormat, "unquoted newline found in data");
-            return Err(rows.in_line(error.with_hint("Use quoted CSV field to represent newline."), record));
+            return Err(rows.add_line_context(error.with_hint("Use quoted CSV field to represent newline."), record));
         }
         at = next;
         if shape.header && !framing.started {
@@ -66,43 +66,43 @@ pub(super) fn consume(
             framing.ended = true;
             return Ok(data.len());
         }
-        row(rows, shape, record, &mut scratch)?;
+        parse_row(rows, shape, record, &mut scratch)?;
     }
     Ok(at)
 }
 
 /// Returns the position of the line feed that ends the first record, if that record has no quotes.
-fn plain_end(data: &[u8], shape: &Shape<'_>) -> Option<usize> {
+fn unquoted_record_end(data: &[u8], shape: &CsvOptions<'_>) -> Option<usize> {
     let end = memchr::memchr(b'\n', data)?;
     memchr::memchr2(shape.quote, shape.escape, &data[..end]).is_none().then_some(end)
 }
 
 /// Parses a record without quotes, including its line feed. Short numbers are parsed directly into their columns.
-fn plain_row(rows: &mut CopyRows, shape: &Shape<'_>, text: &str) -> Result<()> {
+fn parse_unquoted_row(rows: &mut CopyRows, shape: &CsvOptions<'_>, text: &str) -> Result<()> {
     let record = &text[..text.len() - 1];
-    rows.begin();
+    rows.begin_row();
     let (mut at, mut count) = (0, 0);
     loop {
         let rest = &text.as_bytes()[at..];
-        let end = match rows.number(count, rest, shape.delimiter) {
+        let end = match rows.parse_number(count, rest, shape.delimiter) {
             Some(length) => length,
             None => {
                 let end = memchr::memchr(shape.delimiter, rest).unwrap_or(rest.len() - 1);
                 let value = Some(&text[at..at + end]).filter(|value| value.as_bytes() != shape.null);
-                rows.text(count, value, record.as_bytes())?;
+                rows.put_text(count, value, record.as_bytes())?;
                 end
             }
         };
         count += 1;
         at += end + 1;
         if at >= text.len() {
-            return rows.end(count, record.as_bytes());
+            return rows.end_row(count, record.as_bytes());
         }
     }
 }
 
 /// Returns where the first record ends, and whether the data ends inside quotes.
-fn record_end(data: &[u8], shape: &Shape<'_>, line_end: LineEnd) -> (Option<usize>, bool) {
+fn record_end(data: &[u8], shape: &CsvOptions<'_>, line_end: LineEnd) -> (Option<usize>, bool) {
     let line_end = line_end as u8;
     let mut in_quotes = false;
     let mut from = 0;
@@ -124,8 +124,8 @@ fn record_end(data: &[u8], shape: &Shape<'_>, line_end: LineEnd) -> (Option<usiz
     (None, in_quotes)
 }
 
-fn row(rows: &mut CopyRows, shape: &Shape<'_>, record: &[u8], scratch: &mut Vec<u8>) -> Result<()> {
-    rows.begin();
+fn parse_row(rows: &mut CopyRows, shape: &CsvOptions<'_>, record: &[u8], scratch: &mut Vec<u8>) -> Result<()> {
+    rows.begin_row();
     let (mut at, mut count) = (0, 0);
     loop {
         let end = memchr::memchr2(shape.delimiter, shape.quote, &record[at..]).map(|found| at + found);
@@ -133,24 +133,24 @@ fn row(rows: &mut CopyRows, shape: &Shape<'_>, record: &[u8], scratch: &mut Vec<
         let next = if plain {
             let field = &record[at..end.unwrap_or(record.len())];
             let value = if field == shape.null { None } else { Some(field) };
-            rows.field(count, value, record)?;
+            rows.put_field(count, value, record)?;
             end
         } else {
             scratch.clear();
-            let next = quoted(shape, record, at, scratch);
-            rows.field(count, Some(scratch), record)?;
+            let next = read_quoted_field(shape, record, at, scratch);
+            rows.put_field(count, Some(scratch), record)?;
             next
         };
         count += 1;
         match next {
             Some(end) => at = end + 1,
-            None => return rows.end(count, record),
+            None => return rows.end_row(count, record),
         }
     }
 }
 
 /// Reads a field that contains quotes into `out`. Returns the position of the delimiter after it.
-fn quoted(shape: &Shape<'_>, record: &[u8], mut at: usize, out: &mut Vec<u8>) -> Option<usize> {
+fn read_quoted_field(shape: &CsvOptions<'_>, record: &[u8], mut at: usize, out: &mut Vec<u8>) -> Option<usize> {
     let mut in_quotes = false;
     while let Some(byte) = record.get(at).copied() {
         let next = record.get(at + 1).copied();

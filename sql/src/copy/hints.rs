@@ -12,7 +12,7 @@ impl CopyRows {
     /// Records whether the header line lists the table's columns in a different order. As in PostgreSQL, the header
     /// does not affect which column a value goes to.
     pub(super) fn read_header(&mut self, line: &[u8]) -> Result<()> {
-        self.checked(line)?;
+        self.check_utf8(line)?;
         let relation = self.stage.relation(&self.target);
         let known = relation.columns.iter().chain(&relation.tags).map(|column| column.name.as_str()).chain(["tbname"]);
         let known: HashMap<String, &str> = known.map(|name| (name.to_lowercase(), name)).collect();
@@ -30,7 +30,7 @@ impl CopyRows {
     }
 
     /// Returns advice to list the columns explicitly, if the header has them in a different order.
-    pub(super) fn advise_on_header(&self) -> Option<String> {
+    pub(super) fn header_hint(&self) -> Option<String> {
         let (table, columns) = (quote_ident(&self.name), self.reordered_header.as_ref()?);
         Some(format!(
             "The header lists the columns in a different order, and HEADER only skips that line. List them \
@@ -39,18 +39,18 @@ impl CopyRows {
     }
 
     /// Adds a hint if the line is empty, or if the header lists the columns in a different order.
-    pub(super) fn explain_line(&self, error: Error, line: &[u8]) -> Error {
+    pub(super) fn add_line_hint(&self, error: Error, line: &[u8]) -> Error {
         if line.iter().all(|byte| *byte == self.delimiter || *byte == b' ') {
             return error.with_hint("The line is empty: remove it.");
         }
-        match self.advise_on_header() {
+        match self.header_hint() {
             Some(advice) => error.with_hint(advice),
             None => error,
         }
     }
 
     /// Adds a hint if an integer is written with a decimal point or an exponent, as spreadsheets do.
-    pub(super) fn explain_value(&self, error: Error, slot: Slot, value: &str) -> Error {
+    pub(super) fn add_value_hint(&self, error: Error, slot: Slot, value: &str) -> Error {
         if error.state() == SqlState::InvalidTextRepresentation
             && self.stage.data_type(&self.target, slot).is_some_and(DataType::is_whole)
             && value.trim().parse::<f64>().is_ok_and(f64::is_finite)
@@ -65,7 +65,7 @@ impl CopyRows {
 
     /// Adds a hint that the file may use a different delimiter, if `text` contains one. `text` must come from the start
     /// of a line.
-    pub(super) fn about_delimiter(&self, error: Error, at: usize, text: &str) -> Error {
+    pub(super) fn add_delimiter_hint(&self, error: Error, at: usize, text: &str) -> Error {
         let columns = self.target.slots.len();
         let other = [(';', "';'"), ('\t', "E'\\t'"), (',', "','"), ('|', "'|'")]
             .into_iter()

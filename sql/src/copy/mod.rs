@@ -1,4 +1,4 @@
-//! Parses the data of COPY FROM into typed columns, which are collected in a [`Staged`].
+//! Parses the data of COPY FROM into typed columns, which are collected in a [`StagingBuffer`].
 
 mod binary;
 mod csv;
@@ -10,10 +10,10 @@ mod text;
 use model::schema::{RelationKind, Table};
 use model::{Result, error};
 
-use crate::staging::{Staged, Whole};
-use syntax::insert::Resolved;
-use syntax::insert::stage::{Slot, Stage, Target};
-use syntax::literal::{Literal, Reading};
+use crate::staging::{StagedRows, StagingBuffer};
+use syntax::insert::ResolvedTable;
+use syntax::insert::stage::{RowStage, RowTarget, Slot};
+use syntax::literal::{Literal, LiteralContext};
 use syntax::pgvalue::CopyFormat;
 use syntax::statement::{ColumnName, TableName};
 
@@ -22,7 +22,7 @@ const LINE_BYTES_MAX: usize = 64 << 20;
 /// The typical size of a record, in bytes.
 const RECORD_BYTES: usize = 1 << 10;
 /// The number of input bytes to parse between two checks of memory use.
-const PIECE_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// A COPY FROM in progress. Feed it bytes in chunks of any size, and then finish it.
 ///
@@ -30,7 +30,7 @@ const PIECE_BYTES: usize = 1 << 20;
 /// COPY: drop this value then, and nothing is written.
 pub struct CopyIn {
     rows: CopyRows,
-    staged: Staged,
+    staged: StagingBuffer,
     format: CopyFormat,
     encoding: Option<&'static str>,
     /// The bytes of an incomplete record.
@@ -42,8 +42,8 @@ pub struct CopyIn {
 struct CopyRows {
     /// The table name to use in error messages.
     name: String,
-    stage: Stage,
-    target: Target,
+    stage: RowStage,
+    target: RowTarget,
     /// The number of lines read so far, or of rows for binary data.
     line: u64,
     /// The byte that separates the values of a line.
@@ -75,7 +75,7 @@ enum LineEnd {
 impl LineEnd {
     /// Detects the line ending of the first line, or returns `None` if that line is incomplete. `find` returns the
     /// position where the line would end with a given ending.
-    fn of_first_line(data: &[u8], last: bool, find: impl Fn(Self) -> Option<usize>) -> Option<Self> {
+    fn detect(data: &[u8], last: bool, find: impl Fn(Self) -> Option<usize>) -> Option<Self> {
         match (find(Self::CarriageReturn), find(Self::LineFeed)) {
             (Some(carriage), feed) if feed.is_none_or(|feed| carriage + 1 < feed) => {
                 (last || carriage + 1 < data.len()).then_some(Self::CarriageReturn)
@@ -95,17 +95,17 @@ impl CopyIn {
     /// 42703 for an unknown column, 42701 for a duplicate column, 42809 for a super table without `tbname`.
     pub(crate) fn new(
         name: &str,
-        table: &Resolved,
+        table: &ResolvedTable,
         columns: Option<&[ColumnName]>,
         format: CopyFormat,
-        reading: Reading,
-        staged: Staged,
+        reading: LiteralContext,
+        staged: StagingBuffer,
     ) -> Result<Self> {
-        let mut stage = Stage::new(reading);
-        let every = every_column(table);
+        let mut stage = RowStage::new(reading);
+        let every = default_columns(table);
         let named = TableName { qualifier: Vec::new(), name: name.to_owned(), position: 0 };
         let columns = columns.or(every.as_deref());
-        let target = stage.target(&named, table, None, columns)?;
+        let target = stage.add_target(&named, table, None, columns)?;
         let delimiter = match &format {
             CopyFormat::Text { delimiter, .. } | CopyFormat::Csv { delimiter, .. } => *delimiter,
             CopyFormat::Binary => 0,
@@ -115,7 +115,7 @@ impl CopyIn {
     }
 
     /// Sets the encoding that the statement specifies for its data.
-    pub(crate) fn encoded(self, encoding: Option<&'static str>) -> Self {
+    pub(crate) fn with_encoding(self, encoding: Option<&'static str>) -> Self {
         Self { encoding, ..self }
     }
 
@@ -133,7 +133,7 @@ impl CopyIn {
     }
 
     /// Returns whether the data omits a column that has a default, so that defaults must be filled in afterwards.
-    pub(crate) fn lacks_defaults(&self) -> bool {
+    pub(crate) fn needs_defaults(&self) -> bool {
         let relation = self.rows.stage.relation(&self.rows.target);
         let lacks = |at: usize| !self.rows.target.slots.contains(&Slot::Column(at));
         relation.columns.iter().enumerate().any(|(at, column)| column.default.is_some() && lacks(at))
@@ -141,7 +141,7 @@ impl CopyIn {
 
     /// Returns a warning if the header line suggests that values have gone into the wrong columns.
     pub(crate) fn header_warning(&self) -> Option<String> {
-        self.rows.advise_on_header().map(|advice| format!("values may be in the wrong columns. {advice}"))
+        self.rows.header_hint().map(|advice| format!("values may be in the wrong columns. {advice}"))
     }
 
     /// Returns whether the data is in binary format.
@@ -157,20 +157,20 @@ impl CopyIn {
     /// An error for an invalid line, with the line number in its context; the whole COPY must then be discarded. 54000
     /// for a line that is too long, and any error from a temporary file.
     pub async fn feed(&mut self, data: &[u8]) -> Result<()> {
-        for piece in data.chunks(PIECE_BYTES) {
-            self.take(piece)?;
-            if self.staged.is_enough(self.buffer.len() + self.rows.stage.bytes()) {
-                self.hand_over().await?;
+        for piece in data.chunks(CHUNK_BYTES) {
+            self.parse_chunk(piece)?;
+            if self.staged.must_push(self.buffer.len() + self.rows.stage.bytes()) {
+                self.flush_rows().await?;
             }
         }
         Ok(())
     }
 
-    fn take(&mut self, data: &[u8]) -> Result<()> {
-        let begun = self.end_record(data)?;
+    fn parse_chunk(&mut self, data: &[u8]) -> Result<()> {
+        let begun = self.complete_record(data)?;
         if self.buffer.is_empty() {
             let rest = &data[begun..];
-            let used = self.consume(rest, false)?;
+            let used = self.parse_records(rest, false)?;
             self.buffer.extend_from_slice(&rest[used..]);
         }
         if self.buffer.len() > LINE_BYTES_MAX {
@@ -185,14 +185,14 @@ impl CopyIn {
     /// number of bytes used. If all were used, the record may still be incomplete.
     ///
     /// The buffer doubles at each step, so that a long record is not rescanned many times.
-    fn end_record(&mut self, data: &[u8]) -> Result<usize> {
+    fn complete_record(&mut self, data: &[u8]) -> Result<usize> {
         let mut taken = 0;
         while !self.buffer.is_empty() && taken < data.len() {
             let before = self.buffer.len();
             let more = data.len().min(taken + before.max(RECORD_BYTES));
             let mut buffer = std::mem::take(&mut self.buffer);
             buffer.extend_from_slice(&data[taken..more]);
-            let used = self.consume(&buffer, false)?;
+            let used = self.parse_records(&buffer, false)?;
             if used >= before {
                 return Ok(taken + used - before);
             }
@@ -203,7 +203,7 @@ impl CopyIn {
         Ok(taken)
     }
 
-    async fn hand_over(&mut self) -> Result<()> {
+    async fn flush_rows(&mut self) -> Result<()> {
         for batch in self.rows.stage.take() {
             self.staged.push(batch).await?;
         }
@@ -215,9 +215,9 @@ impl CopyIn {
     /// # Errors
     ///
     /// As [`Self::feed`], for the last line.
-    pub(crate) async fn finish(mut self) -> Result<Whole> {
+    pub(crate) async fn finish(mut self) -> Result<StagedRows> {
         let buffer = std::mem::take(&mut self.buffer);
-        let used = self.consume(&buffer, true)?;
+        let used = self.parse_records(&buffer, true)?;
         if used < buffer.len() || (self.is_binary() && !self.framing.started) {
             return Err(error!(BadCopyFileFormat, "unexpected EOF in COPY data").with_context(format!(
                 "COPY {}, line {}",
@@ -225,39 +225,39 @@ impl CopyIn {
                 self.rows.line + 1
             )));
         }
-        self.hand_over().await?;
+        self.flush_rows().await?;
         self.staged.finish().await
     }
 
     /// Parses the complete records in `data`, and also the remainder if `last` is true. Returns the number of bytes
     /// used.
-    fn consume(&mut self, data: &[u8], last: bool) -> Result<usize> {
+    fn parse_records(&mut self, data: &[u8], last: bool) -> Result<usize> {
         if self.framing.ended && self.format != CopyFormat::Binary {
             // PostgreSQL ignores everything after `\.`.
             return Ok(data.len());
         }
         match &self.format {
-            CopyFormat::Binary => binary::consume(&mut self.rows, &mut self.framing, data),
+            CopyFormat::Binary => binary::parse_rows(&mut self.rows, &mut self.framing, data),
             CopyFormat::Text { delimiter, null, header } => {
-                let shape = text::Shape { delimiter: *delimiter, null: null.as_bytes(), header: *header };
-                text::consume(&mut self.rows, &mut self.framing, &shape, data, last)
+                let shape = text::TextOptions { delimiter: *delimiter, null: null.as_bytes(), header: *header };
+                text::parse_rows(&mut self.rows, &mut self.framing, &shape, data, last)
             }
             CopyFormat::Csv { delimiter, null, header, quote, escape, .. } => {
-                let shape = csv::Shape {
+                let shape = csv::CsvOptions {
                     delimiter: *delimiter,
                     null: null.as_bytes(),
                     header: *header,
                     quote: *quote,
                     escape: *escape,
                 };
-                csv::consume(&mut self.rows, &mut self.framing, &shape, data, last)
+                csv::parse_rows(&mut self.rows, &mut self.framing, &shape, data, last)
             }
         }
     }
 }
 
 /// Returns the columns that COPY uses for a super table when there is no column list, or `None` for other tables.
-fn every_column(table: &Resolved) -> Option<Vec<ColumnName>> {
+fn default_columns(table: &ResolvedTable) -> Option<Vec<ColumnName>> {
     let Table::Relation(relation) = &table.table else { return None };
     if relation.kind != RelationKind::Super {
         return None;
@@ -268,13 +268,13 @@ fn every_column(table: &Resolved) -> Option<Vec<ColumnName>> {
 }
 
 impl CopyRows {
-    fn begin(&mut self) {
+    fn begin_row(&mut self) {
         self.stage.begin_row(&self.target);
     }
 
-    /// Returns whether the fast number parser [`Self::number`] can be used. Returns false if the delimiter or the NULL
-    /// string could be mistaken for part of a number.
-    fn takes_numbers(&self, delimiter: u8, null: &[u8]) -> bool {
+    /// Returns whether the fast number parser [`Self::parse_number`] can be used. Returns false if the delimiter or the
+    /// NULL string could be mistaken for part of a number.
+    fn allows_fast_numbers(&self, delimiter: u8, null: &[u8]) -> bool {
         let numeric = |byte: &u8| byte.is_ascii_digit() || matches!(byte, b'-' | b'+' | b'.' | b'e' | b'E');
         !numeric(&delimiter) && !null.first().is_some_and(numeric)
     }
@@ -288,7 +288,7 @@ impl CopyRows {
 
     /// Fast path for a field that consists only of a short number. Parses the field at the start of `rest` into the
     /// column at position `at`, and returns its length in bytes. Returns `None` for any other field.
-    fn number(&mut self, at: usize, rest: &[u8], delimiter: u8) -> Option<usize> {
+    fn parse_number(&mut self, at: usize, rest: &[u8], delimiter: u8) -> Option<usize> {
         let slot = self.target.slots.get(at).copied().filter(|slot| *slot != Slot::Key)?;
         match rest.first() {
             Some(b'0'..=b'9' | b'-') => self.stage.put_number(&self.target, slot, rest, [delimiter, b'\n']),
@@ -298,17 +298,17 @@ impl CopyRows {
 
     /// Stores the value for the column at position `at`, where `None` is NULL. `line` is shown in the error if there is
     /// no such column.
-    fn field(&mut self, at: usize, value: Option<&[u8]>, line: &[u8]) -> Result<()> {
+    fn put_field(&mut self, at: usize, value: Option<&[u8]>, line: &[u8]) -> Result<()> {
         match value.map(std::str::from_utf8).transpose() {
-            Ok(value) => self.text(at, value, line),
-            Err(_) if at >= self.target.slots.len() => self.text(at, None, line),
-            Err(_) => self.checked(value.unwrap_or_default()),
+            Ok(value) => self.put_text(at, value, line),
+            Err(_) if at >= self.target.slots.len() => self.put_text(at, None, line),
+            Err(_) => self.check_utf8(value.unwrap_or_default()),
         }
     }
 
     /// Rejects bytes that are not UTF-8. The header is checked too, because some clients send only the header of a
     /// UTF-16 file.
-    fn checked(&self, bytes: &[u8]) -> Result<()> {
+    fn check_utf8(&self, bytes: &[u8]) -> Result<()> {
         let Err(fault) = std::str::from_utf8(bytes) else { return Ok(()) };
         let byte = bytes[fault.valid_up_to()];
         let error = error!(CharacterNotInRepertoire, "invalid byte sequence for encoding \"UTF8\": 0x{byte:02x}");
@@ -316,20 +316,20 @@ impl CopyRows {
             0xfe | 0xff => "The file seems to be UTF-16: save it as UTF-8.",
             _ => "Specify the encoding of the file: COPY … WITH (ENCODING 'WIN1252').",
         };
-        Err(self.in_line(error.with_hint(hint), b""))
+        Err(self.add_line_context(error.with_hint(hint), b""))
     }
 
-    /// Like [`Self::field`], for a value that is known to be valid UTF-8.
-    fn text(&mut self, at: usize, value: Option<&str>, line: &[u8]) -> Result<()> {
+    /// Like [`Self::put_field`], for a value that is known to be valid UTF-8.
+    fn put_text(&mut self, at: usize, value: Option<&str>, line: &[u8]) -> Result<()> {
         let Some(slot) = self.target.slots.get(at).copied() else {
-            let error = self.in_line(error!(BadCopyFileFormat, "extra data after last expected column"), line);
-            return Err(self.explain_line(error, line));
+            let error = self.add_line_context(error!(BadCopyFileFormat, "extra data after last expected column"), line);
+            return Err(self.add_line_hint(error, line));
         };
-        self.put(at, slot, value.map_or(Literal::Null, Literal::Text), value)
-            .map_err(|error| self.explain_line(self.explain_value(error, slot, value.unwrap_or_default()), line))
+        self.put_literal(at, slot, value.map_or(Literal::Null, Literal::Text), value)
+            .map_err(|error| self.add_line_hint(self.add_value_hint(error, slot, value.unwrap_or_default()), line))
     }
 
-    fn put(&mut self, at: usize, slot: Slot, literal: Literal<'_>, shown: Option<&str>) -> Result<()> {
+    fn put_literal(&mut self, at: usize, slot: Slot, literal: Literal<'_>, shown: Option<&str>) -> Result<()> {
         self.stage.put(&self.target, slot, literal).map_err(|error| {
             let column = self.column_name(at);
             let value = match shown {
@@ -337,18 +337,18 @@ impl CopyRows {
                 None => "null input".to_owned(),
             };
             let error = error.with_context(format!("COPY {}, line {}, column {column}: {value}", self.name, self.line));
-            self.about_delimiter(error, at, shown.unwrap_or_default())
+            self.add_delimiter_hint(error, at, shown.unwrap_or_default())
         })
     }
 
     /// Ends a row that had `fields` values.
-    fn end(&mut self, fields: usize, line: &[u8]) -> Result<()> {
+    fn end_row(&mut self, fields: usize, line: &[u8]) -> Result<()> {
         if fields < self.target.slots.len() {
             let column = self.column_name(fields);
-            let error = self.in_line(error!(BadCopyFileFormat, "missing data for column \"{column}\""), line);
-            return Err(self.explain_line(self.about_delimiter(error, 0, &String::from_utf8_lossy(line)), line));
+            let error = self.add_line_context(error!(BadCopyFileFormat, "missing data for column \"{column}\""), line);
+            return Err(self.add_line_hint(self.add_delimiter_hint(error, 0, &String::from_utf8_lossy(line)), line));
         }
-        self.stage.end_row(&self.target).map_err(|error| self.in_line(error, line))
+        self.stage.end_row(&self.target).map_err(|error| self.add_line_context(error, line))
     }
 
     fn column_name(&self, at: usize) -> String {
@@ -356,7 +356,7 @@ impl CopyRows {
         slot.and_then(|slot| self.stage.column(&self.target, slot)).map_or("tbname", |column| &column.name).to_owned()
     }
 
-    fn in_line(&self, error: model::Error, line: &[u8]) -> model::Error {
+    fn add_line_context(&self, error: model::Error, line: &[u8]) -> model::Error {
         let shown = syntax::parser::excerpt(&String::from_utf8_lossy(line));
         let text = if line.is_empty() { String::new() } else { format!(": \"{shown}\"") };
         error.with_context(format!("COPY {}, line {}{text}", self.name, self.line))

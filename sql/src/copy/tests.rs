@@ -4,17 +4,17 @@ use model::Precision;
 use proptest::prelude::*;
 
 use super::CopyIn;
-use crate::memory::{Memory, PlannerSettings};
-use crate::staging::Staged;
+use crate::memory::{PlannerSettings, SqlMemory};
+use crate::staging::StagingBuffer;
 use fixtures::{Tables, describe, print, reading};
-use syntax::insert::{Batch, Resolved, Resolver};
+use syntax::insert::{InsertBatch, ResolvedTable, TableResolver};
 use syntax::pgvalue::CopyFormat;
 use syntax::statement::{ColumnName, TableName};
 
 #[path = "../../syntax/src/insert/fixtures.rs"]
 mod fixtures;
 
-fn get<'t>(tables: &'t Tables, name: &str) -> &'t Resolved {
+fn get<'t>(tables: &'t Tables, name: &str) -> &'t ResolvedTable {
     let name = TableName { qualifier: Vec::new(), name: name.to_owned(), position: 0 };
     tables.resolve(&name).expect("it is one of the fixtures")
 }
@@ -36,7 +36,7 @@ fn copy(table: &str, columns: Option<&str>, format: CopyFormat, pieces: &[&[u8]]
     let tables = Tables::new(Precision::Milli);
     let columns = columns.map(names);
     let run = async {
-        let staged = Staged::new(&memory(256 << 20), "COPY");
+        let staged = StagingBuffer::new(&memory(256 << 20), "COPY");
         let mut copy = CopyIn::new(table, get(&tables, table), columns.as_deref(), format, reading(), staged)?;
         for piece in pieces {
             copy.feed(piece).await?;
@@ -44,40 +44,40 @@ fn copy(table: &str, columns: Option<&str>, format: CopyFormat, pieces: &[&[u8]]
         copy.finish().await
     };
     match futures::executor::block_on(run) {
-        Ok(whole) => format!("{}{}", print(whole.held()), whole.rows()),
+        Ok(whole) => format!("{}{}", print(whole.memory_batches()), whole.rows()),
         Err(error) => describe(&error),
     }
 }
 
-fn memory(staging_bytes: usize) -> Memory {
+fn memory(staging_bytes: usize) -> SqlMemory {
     let settings = PlannerSettings { staging_bytes, ..PlannerSettings::default() };
-    Memory::new(&settings).expect("the settings are fine")
+    SqlMemory::new(&settings).expect("the settings are fine")
 }
 
-fn whole(table: &str, columns: Option<&str>, format: CopyFormat, data: &str) -> String {
+fn copy_str(table: &str, columns: Option<&str>, format: CopyFormat, data: &str) -> String {
     copy(table, columns, format, &[data.as_bytes()])
 }
 
 #[test]
-fn text_takes_escapes_and_nulls() {
+fn text_parses_escapes_and_nulls() {
     let data = "1000\t1\ta\\tb\t1.5\t\\N\n2000\t\\N\t\\\\N\tNaN\t2024-01-01 00:00:00\r\n3000\t3\t\\x41\\101\t0\t\\N\n\\.\nrest";
     assert_eq!(
-        whole("d1", None, text(false), data),
+        copy_str("d1", None, text(false), data),
         "st1 of db1:\n  d1 1000 c1=1 c2=a\tb c3=1.5 c4=NULL\n  d1 2000 c1=NULL c2=\\N c3=NaN c4=2024-01-01T00:00:00Z\n  \
          d1 3000 c1=3 c2=AA c3=0.0 c4=NULL\n3"
     );
-    assert_eq!(whole("d1", Some("ts b"), text(true), "ts\tb\n5\ta\\\nb"), "st1 of db1:\n  d1 5 c2=a\nb\n1");
+    assert_eq!(copy_str("d1", Some("ts b"), text(true), "ts\tb\n5\ta\\\nb"), "st1 of db1:\n  d1 5 c2=a\nb\n1");
 }
 
 #[test]
-fn csv_takes_quotes_and_line_feeds() {
+fn csv_parses_quotes_and_line_feeds() {
     let data = "ts,b,a\n1,\"x,\ny\",2\r\n2,\"\",\n3,,\"4\"\n";
     assert_eq!(
-        whole("d1", Some("ts b a"), csv(true), data),
+        copy_str("d1", Some("ts b a"), csv(true), data),
         "st1 of db1:\n  d1 1 c1=2 c2=x,\ny\n  d1 2 c1=NULL c2=\n  d1 3 c1=4 c2=NULL\n3"
     );
     assert_eq!(
-        whole("d1", Some("ts b"), csv(false), "1,\"a\"\"b\"\n2,x\"y\"z"),
+        copy_str("d1", Some("ts b"), csv(false), "1,\"a\"\"b\"\n2,x\"y\"z"),
         "st1 of db1:\n  d1 1 c2=a\"b\n  d1 2 c2=xyz\n2"
     );
 }
@@ -90,16 +90,16 @@ fn lines_may_end_with_carriage_returns() {
         (text(true), "ts\tb\r1\tx\\ny\r2\tz\r"),
     ] {
         let expected = "st1 of db1:\n  d1 1 c2=x\ny\n  d1 2 c2=z\n2";
-        assert_eq!(whole("d1", Some("ts b"), format.clone(), data), expected);
+        assert_eq!(copy_str("d1", Some("ts b"), format.clone(), data), expected);
         let pieces = data.as_bytes().chunks(1).collect::<Vec<_>>();
         assert_eq!(copy("d1", Some("ts b"), format, &pieces), expected);
     }
-    let mixed = whole("d1", Some("ts b"), csv(false), "1,x\r2,y\n3,z\r");
+    let mixed = copy_str("d1", Some("ts b"), csv(false), "1,x\r2,y\n3,z\r");
     assert!(mixed.starts_with("Error: 22P04 unquoted newline found in data"), "{mixed}");
 }
 
 #[test]
-fn what_is_no_utf8_is_refused_in_the_header_too() {
+fn invalid_utf8_in_header_is_rejected() {
     for (format, byte) in [(csv(true), 0xff), (text(true), 0xff), (csv(true), 0xe4)] {
         let data = [byte, b't', b's', b'\n'];
         let error = copy("d1", Some("ts"), format, &[&data]);
@@ -109,18 +109,18 @@ fn what_is_no_utf8_is_refused_in_the_header_too() {
 }
 
 #[test]
-fn a_line_without_values_is_told_of() {
-    let error = whole("d1", Some("ts b"), csv(false), "1,x\n,\n");
+fn line_without_values_gets_a_hint() {
+    let error = copy_str("d1", Some("ts b"), csv(false), "1,x\n,\n");
     assert!(error.starts_with("Error: 23502") && error.contains("remove it"), "{error}");
 }
 
 #[test]
 fn a_super_table_creates_children_from_its_tags() {
     assert_eq!(
-        whole("st", Some("tbname loc ts a"), csv(false), "n1,here,1,1\nd1,,2,2\nn1,there,3,3\n"),
+        copy_str("st", Some("tbname loc ts a"), csv(false), "n1,here,1,1\nd1,,2,2\nn1,there,3,3\n"),
         "st1 of db1:\n  create n1 [(c5, Text(\"here\"))]\n  create d1 []\n  n1 1 c1=1\n  d1 2 c1=2\n  n1 3 c1=3\n3"
     );
-    assert!(whole("st", Some("ts a"), csv(false), "").starts_with("Error: 42809"));
+    assert!(copy_str("st", Some("ts a"), csv(false), "").starts_with("Error: 42809"));
     assert_eq!(
         CopyIn::new(
             "st",
@@ -128,7 +128,7 @@ fn a_super_table_creates_children_from_its_tags() {
             None,
             csv(false),
             reading(),
-            Staged::new(&memory(1 << 20), "COPY")
+            StagingBuffer::new(&memory(1 << 20), "COPY")
         )
         .map_or(0, |c| c.columns()),
         8
@@ -137,11 +137,11 @@ fn a_super_table_creates_children_from_its_tags() {
 
 #[test]
 fn a_plain_table_may_lack_columns() {
-    assert_eq!(whole("p", Some("id"), csv(false), "1\n"), "st4 of db1:\n  p new c1=1\n1");
+    assert_eq!(copy_str("p", Some("id"), csv(false), "1\n"), "st4 of db1:\n  p new c1=1\n1");
 }
 
 #[test]
-fn a_bad_line_says_where() {
+fn invalid_line_error_has_its_position() {
     for (format, data, expected) in [
         (
             text(false),
@@ -172,23 +172,23 @@ fn a_bad_line_says_where() {
              context: COPY d1, line 1, column ts: null input\n",
         ),
     ] {
-        assert_eq!(whole("d1", Some("ts a"), format, data), expected);
+        assert_eq!(copy_str("d1", Some("ts a"), format, data), expected);
     }
     let broken = copy("d1", Some("ts b"), text(false), &[b"1\t\xff\n"]);
     assert!(broken.starts_with("Error: 22021"), "{broken}");
-    let long = whole("d1", Some("ts b"), text(false), "1\tsixsix\n");
+    let long = copy_str("d1", Some("ts b"), text(false), "1\tsixsix\n");
     assert!(long.starts_with("Error: 22001") && long.contains("column b"), "{long}");
-    let old = whole("d1", Some("ts"), text(false), "1969-01-01\n");
+    let old = copy_str("d1", Some("ts"), text(false), "1969-01-01\n");
     assert!(old.contains("KEEP") && old.contains("line 1, column ts"), "{old}");
 }
 
 /// Encodes rows of (timestamp, int) in binary COPY format. `None` is NULL.
-fn binary(rows: &[(i64, Option<i32>)]) -> Vec<u8> {
+fn encode_binary(rows: &[(i64, Option<i32>)]) -> Vec<u8> {
     let row = |(ts, a): &(i64, Option<i32>)| vec![Some(ts.to_be_bytes().to_vec()), a.map(|a| a.to_be_bytes().to_vec())];
-    binary_of(&rows.iter().map(row).collect::<Vec<_>>())
+    encode_binary_fields(&rows.iter().map(row).collect::<Vec<_>>())
 }
 
-fn binary_of(rows: &[Vec<Option<Vec<u8>>>]) -> Vec<u8> {
+fn encode_binary_fields(rows: &[Vec<Option<Vec<u8>>>]) -> Vec<u8> {
     let mut data = b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0".to_vec();
     for row in rows {
         data.extend((row.len() as i16).to_be_bytes());
@@ -202,8 +202,8 @@ fn binary_of(rows: &[Vec<Option<Vec<u8>>>]) -> Vec<u8> {
 }
 
 #[test]
-fn binary_is_read_and_its_damage_refused() {
-    let data = binary(&[(0, Some(5)), (1_500, None)]);
+fn binary_is_parsed_and_corruption_rejected() {
+    let data = encode_binary(&[(0, Some(5)), (1_500, None)]);
     let run = |data: &[u8]| copy("d1", Some("ts a"), CopyFormat::Binary, &[data]);
     assert_eq!(run(&data), "st1 of db1:\n  d1 946684800000 c1=5\n  d1 946684800002 c1=NULL\n2");
     assert!(run(b"nonsense").starts_with("Error: 22P04"));
@@ -249,7 +249,7 @@ const FIELDS: &[&str] = &[
 proptest! {
     /// Unquoted numbers take a fast path. It must give the same rows as quoted CSV and as the text format.
     #[test]
-    fn plain_lines_and_quoted_ones_agree(
+    fn unquoted_and_quoted_lines_agree(
         columns in prop::sample::select(&["tbname ts a c", "ts c a tbname", "a ts tbname c"][..]),
         lines in prop::collection::vec(prop::collection::vec(prop::sample::select(FIELDS), 4), 1..4),
         end in prop::sample::select(&["\n", "\r\n"][..]),
@@ -258,14 +258,14 @@ proptest! {
             let line = |fields: &Vec<&str>| fields.iter().map(|field| format!("{quote}{field}{quote}")).collect::<Vec<_>>();
             lines.iter().map(|fields| line(fields).join(separator) + end).collect()
         };
-        let quoted = whole("st", Some(columns), csv(false), &join(",", "\"", "\n"));
-        prop_assert_eq!(&whole("st", Some(columns), csv(false), &join(",", "", end)), &quoted);
-        prop_assert_eq!(&whole("st", Some(columns), text(false), &join("\t", "", end)), &quoted);
+        let quoted = copy_str("st", Some(columns), csv(false), &join(",", "\"", "\n"));
+        prop_assert_eq!(&copy_str("st", Some(columns), csv(false), &join(",", "", end)), &quoted);
+        prop_assert_eq!(&copy_str("st", Some(columns), text(false), &join("\t", "", end)), &quoted);
     }
 
     /// Trailing numbers of binary rows are copied column by column if none is NULL. The rows must equal those from CSV.
     #[test]
-    fn binary_rows_are_those_of_csv(
+    fn binary_and_csv_rows_agree(
         rows in prop::collection::vec((any::<u8>(), prop::option::weighted(0.9, any::<i32>()), prop::option::weighted(0.9, any::<i8>())), 0..30),
         numbers_last in any::<bool>(), cuts in prop::collection::vec(0..1000_usize, 0..4),
     ) {
@@ -283,22 +283,22 @@ proptest! {
             if numbers_last { format!("{name},{ts},{a},{c}\n") } else { format!("{a},{name},{c},{ts}\n") }
         };
         let columns = if numbers_last { "tbname ts a c" } else { "a tbname c ts" };
-        let data = binary_of(&rows.iter().map(bytes).collect::<Vec<_>>());
+        let data = encode_binary_fields(&rows.iter().map(bytes).collect::<Vec<_>>());
         let mut cuts: Vec<usize> = cuts.into_iter().map(|cut| cut.min(data.len())).chain([0, data.len()]).collect();
         cuts.sort_unstable();
         let pieces: Vec<&[u8]> = cuts.windows(2).map(|pair| &data[pair[0]..pair[1]]).collect();
         let lines: String = rows.iter().map(line).collect();
-        prop_assert_eq!(copy("st", Some(columns), CopyFormat::Binary, &pieces), whole("st", Some(columns), csv(false), &lines));
+        prop_assert_eq!(copy("st", Some(columns), CopyFormat::Binary, &pieces), copy_str("st", Some(columns), csv(false), &lines));
     }
 
     /// The rows and errors are the same however the input is split into chunks.
     #[test]
-    fn pieces_do_not_matter(which in 0..4_usize, cuts in prop::collection::vec(0..200_usize, 0..8)) {
+    fn chunk_boundaries_do_not_affect_result(which in 0..4_usize, cuts in prop::collection::vec(0..200_usize, 0..8)) {
         let (format, data) = match which {
             0 => (text(false), b"1\t2\n3\t\\N\r\n4\t5\\\n6\n".to_vec()),
             1 => (csv(true), b"ts,\"a\n\"\n1,\"2\"\n\"3\",\n4,\"5\n\"\n5,6".to_vec()),
             2 => (text(false), b"1\t2\n3\tx\\\ty\n".to_vec()),
-            _ => (CopyFormat::Binary, binary(&[(0, Some(5)), (1_500, None), (7, Some(-1))])),
+            _ => (CopyFormat::Binary, encode_binary(&[(0, Some(5)), (1_500, None), (7, Some(-1))])),
         };
         let mut cuts: Vec<usize> = cuts.into_iter().map(|cut| cut.min(data.len())).collect();
         cuts.sort_unstable();
@@ -311,7 +311,7 @@ proptest! {
 }
 
 /// Returns the rows of `batches` as text, independent of the batch boundaries.
-fn rows_of(batches: &[Batch]) -> Vec<String> {
+fn format_rows(batches: &[InsertBatch]) -> Vec<String> {
     let text = print(batches);
     text.lines().filter(|line| line.starts_with("  ") && !line.starts_with("  create")).map(str::to_owned).collect()
 }
@@ -327,11 +327,11 @@ fn many_lines(count: usize) -> String {
 }
 
 #[tokio::test]
-async fn rows_that_do_not_fit_come_back_from_a_file_in_their_order() {
+async fn spilled_rows_are_read_back_in_order() {
     let data = many_lines(60_000);
     let tables = Tables::new(Precision::Milli);
-    let start = |memory: &Memory| {
-        let staged = Staged::new(memory, "COPY");
+    let start = |memory: &SqlMemory| {
+        let staged = StagingBuffer::new(memory, "COPY");
         let columns = names("tbname loc ts a b");
         CopyIn::new("st", get(&tables, "st"), Some(&columns), csv(false), reading(), staged).expect("a COPY")
     };
@@ -339,40 +339,40 @@ async fn rows_that_do_not_fit_come_back_from_a_file_in_their_order() {
     let mut copy = start(&large);
     copy.feed(data.as_bytes()).await.expect("good lines");
     let held = copy.finish().await.expect("good lines");
-    assert!(held.is_held() && held.rows() == 60_000);
-    let expected = rows_of(held.held());
+    assert!(held.is_in_memory() && held.rows() == 60_000);
+    let expected = format_rows(held.memory_batches());
     assert_eq!(expected.len(), 60_000);
     let mut copy = start(&small);
     for piece in data.as_bytes().chunks(7_000) {
         copy.feed(piece).await.expect("good lines");
-        let used = small.used();
+        let used = small.usage();
         assert!(used.staging <= 400 << 10, "{used:?}");
     }
     let whole = copy.finish().await.expect("good lines");
-    assert!(!whole.is_held() && whole.held().is_empty() && whole.rows() == 60_000);
-    assert!(small.used().spilled > 1 << 20 && small.used().files == 1, "{:?}", small.used());
+    assert!(!whole.is_in_memory() && whole.memory_batches().is_empty() && whole.rows() == 60_000);
+    assert!(small.usage().spilled > 1 << 20 && small.usage().files == 1, "{:?}", small.usage());
     // The rows can be read repeatedly, in groups of bounded size that list only their own tables.
     for _ in 0..2 {
-        let (mut reader, mut found, mut groups) = (whole.read(), Vec::new(), 0);
+        let (mut reader, mut found, mut groups) = (whole.read_spilled(), Vec::new(), 0);
         while let Some(batches) = reader.next().await.expect("readable") {
             for batch in &batches {
                 assert!(batch.rows.ordinals.iter().all(|ordinal| (*ordinal as usize) < batch.rows.tables.len()));
                 assert!(batch.rows.tables.iter().all(|table| table.create.is_some()));
             }
-            found.extend(rows_of(&batches));
+            found.extend(format_rows(&batches));
             groups += 1;
         }
         assert!(groups > 5, "{groups}");
         assert_eq!(found, expected);
     }
     drop(whole);
-    assert_eq!((small.used().files, small.used().spilled, small.used().staging), (0, 0, 0));
+    assert_eq!((small.usage().files, small.usage().spilled, small.usage().staging), (0, 0, 0));
     // An invalid last line is reported with its number, and leaves no file behind.
     let mut copy = start(&small);
     let bad = format!("{data}n1,here,soon,1,x\n");
     let error = copy.feed(bad.as_bytes()).await.expect_err("a bad line");
     assert!(describe(&error).contains("COPY st, line 60001, column ts"), "{}", describe(&error));
-    assert_eq!(small.used().files, 1);
+    assert_eq!(small.usage().files, 1);
     drop(copy);
-    assert_eq!((small.used().files, small.used().staging), (0, 0));
+    assert_eq!((small.usage().files, small.usage().staging), (0, 0));
 }

@@ -5,7 +5,7 @@ use model::{Result, error};
 use super::{CopyRows, Framing, LineEnd};
 
 /// The options of the text format.
-pub(super) struct Shape<'a> {
+pub(super) struct TextOptions<'a> {
     pub(super) delimiter: u8,
     pub(super) null: &'a [u8],
     pub(super) header: bool,
@@ -13,19 +13,19 @@ pub(super) struct Shape<'a> {
 
 /// Parses the complete lines in `data`. If `last` is true, the final line need not have a line ending. Returns the
 /// number of bytes used.
-pub(super) fn consume(
+pub(super) fn parse_rows(
     rows: &mut CopyRows,
     framing: &mut Framing,
-    shape: &Shape<'_>,
+    shape: &TextOptions<'_>,
     data: &[u8],
     last: bool,
 ) -> Result<usize> {
-    let first = || LineEnd::of_first_line(data, last, |line_end| end_of_line(data, line_end));
+    let first = || LineEnd::detect(data, last, |line_end| end_of_line(data, line_end));
     let Some(line_end) = framing.line_end.or_else(first) else { return Ok(0) };
     framing.line_end = Some(line_end);
     let mut at = 0;
     let mut scratch = Vec::new();
-    let numbers = line_end == LineEnd::LineFeed && rows.takes_numbers(shape.delimiter, shape.null);
+    let numbers = line_end == LineEnd::LineFeed && rows.allows_fast_numbers(shape.delimiter, shape.null);
     while at < data.len() {
         let (line, next) = match end_of_line(&data[at..], line_end) {
             Some(end) => (&data[at..at + end], at + end + 1),
@@ -37,7 +37,7 @@ pub(super) fn consume(
         rows.line += 1;
         if line_end == LineEnd::CarriageReturn && end_of_line(line, LineEnd::LineFeed).is_some() {
             let error = error!(BadCopyFileFormat, "literal newline found in data");
-            return Err(rows.in_line(error.with_hint("Use \"\\n\" to represent newline."), line));
+            return Err(rows.add_line_context(error.with_hint("Use \"\\n\" to represent newline."), line));
         }
         if shape.header && !framing.started {
             rows.read_header(line)?;
@@ -48,7 +48,7 @@ pub(super) fn consume(
             framing.ended = true;
             return Ok(data.len());
         }
-        row(rows, shape, line, numbers, &mut scratch)?;
+        parse_row(rows, shape, line, numbers, &mut scratch)?;
     }
     Ok(at)
 }
@@ -66,13 +66,19 @@ fn end_of_line(data: &[u8], line_end: LineEnd) -> Option<usize> {
     }
 }
 
-/// Parses one line, without its line ending. `numbers` is the result of [`CopyRows::takes_numbers`].
-fn row(rows: &mut CopyRows, shape: &Shape<'_>, line: &[u8], numbers: bool, scratch: &mut Vec<u8>) -> Result<()> {
-    rows.begin();
+/// Parses one line, without its line ending. `numbers` is the result of [`CopyRows::allows_fast_numbers`].
+fn parse_row(
+    rows: &mut CopyRows,
+    shape: &TextOptions<'_>,
+    line: &[u8],
+    numbers: bool,
+    scratch: &mut Vec<u8>,
+) -> Result<()> {
+    rows.begin_row();
     let plain = memchr::memchr(b'\\', line).is_none();
     let (mut from, mut count) = (0, 0);
     loop {
-        if let Some(length) = numbers.then(|| rows.number(count, &line[from..], shape.delimiter)).flatten() {
+        if let Some(length) = numbers.then(|| rows.parse_number(count, &line[from..], shape.delimiter)).flatten() {
             count += 1;
             // A delimiter follows. The last number of a line never matches here, because `line` has no line ending.
             from += length + 1;
@@ -85,18 +91,18 @@ fn row(rows: &mut CopyRows, shape: &Shape<'_>, line: &[u8], numbers: bool, scrat
         };
         let field = &line[from..end.unwrap_or(line.len())];
         if field == shape.null {
-            rows.field(count, None, line)?;
+            rows.put_field(count, None, line)?;
         } else if plain || memchr::memchr(b'\\', field).is_none() {
-            rows.field(count, Some(field), line)?;
+            rows.put_field(count, Some(field), line)?;
         } else {
             scratch.clear();
-            unescape(field, scratch).map_err(|error| rows.in_line(error, line))?;
-            rows.field(count, Some(scratch), line)?;
+            unescape(field, scratch).map_err(|error| rows.add_line_context(error, line))?;
+            rows.put_field(count, Some(scratch), line)?;
         }
         count += 1;
         match end {
             Some(end) => from = end + 1,
-            None => return rows.end(count, line),
+            None => return rows.end_row(count, line),
         }
     }
 }

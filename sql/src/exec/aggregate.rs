@@ -25,21 +25,21 @@ use model::scan::{ScanRequest, Series};
 use model::{ColumnId, DataPlane, VgroupId, error};
 
 use super::boilerplate::plan_methods;
-use super::reading;
-use super::scan::Places;
+use super::scan::ScanTargets;
+use super::vgroup_read;
 use crate::error::to_datafusion;
 
 /// Describes how one output column is computed from a column of the vgroups' response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Part {
+pub enum StateColumn {
     /// The column, unchanged.
     Column(usize),
     /// An integer sum that must fit the output type. Overflow fails with 22003.
-    Checked(usize),
+    CheckedSum(usize),
     /// An integer sum, converted to a float.
-    Rounded(usize),
-    /// The difference between an exact integer sum and its float value, which [`Part::Rounded`] returns.
-    RoundedOff(usize),
+    FloatSum(usize),
+    /// The difference between an exact integer sum and its float value, which [`StateColumn::FloatSum`] returns.
+    RoundingError(usize),
     /// A float column, with NULL replaced by zero.
     OrZero(usize),
 }
@@ -49,7 +49,7 @@ pub struct VgroupAggregateExec {
     plane: Arc<dyn DataPlane>,
     table: String,
     requests: Vec<(VgroupId, AggregateRequest)>,
-    parts: Arc<[Part]>,
+    state_columns: Arc<[StateColumn]>,
     properties: Arc<PlanProperties>,
     metrics: ExecutionPlanMetricsSet,
 }
@@ -61,7 +61,7 @@ impl VgroupAggregateExec {
         plane: Arc<dyn DataPlane>,
         table: String,
         requests: Vec<(VgroupId, AggregateRequest)>,
-        parts: Vec<Part>,
+        parts: Vec<StateColumn>,
         schema: SchemaRef,
     ) -> Self {
         let properties = PlanProperties::new(
@@ -71,13 +71,13 @@ impl VgroupAggregateExec {
             Boundedness::Bounded,
         );
         let (parts, properties) = (parts.into(), Arc::new(properties));
-        Self { plane, table, requests, parts, properties, metrics: ExecutionPlanMetricsSet::new() }
+        Self { plane, table, requests, state_columns: parts, properties, metrics: ExecutionPlanMetricsSet::new() }
     }
 }
 
 impl VgroupAggregateExec {
     /// Returns whether the rows of each group are all in one vgroup, and each group appears at most once in a batch.
-    pub(crate) fn has_whole_groups(&self) -> bool {
+    pub(crate) fn has_local_groups(&self) -> bool {
         let [(_, request), ..] = &self.requests[..] else { return false };
         let one_vgroup = self.requests.len() == 1 && request.series.is_empty();
         one_vgroup || request.series.contains(&SeriesKey::TableName)
@@ -90,12 +90,12 @@ impl VgroupAggregateExec {
 
     /// Returns a copy of this operator that reads the tables and time range in `places`. Returns `None` if the number
     /// of partitions would change, or if the window boundaries depend on the time range.
-    pub(crate) fn moved(&self, places: &Places) -> Option<Self> {
+    pub(crate) fn with_targets(&self, places: &ScanTargets) -> Option<Self> {
         let of = |((_, request), (vgroup, series)): (&(VgroupId, AggregateRequest), &(VgroupId, Series))| {
             if matches!(request.windows, Some(Windows::Starts(_))) {
                 return None;
             }
-            let rows = super::scan::moved(&request.rows, series, places)?;
+            let rows = super::scan::retarget_request(&request.rows, series, places)?;
             Some((*vgroup, AggregateRequest { rows, ..request.clone() }))
         };
         let pairs = self.requests.iter().zip(&places.targets);
@@ -105,7 +105,7 @@ impl VgroupAggregateExec {
             plane: Arc::clone(&self.plane),
             table: self.table.clone(),
             requests,
-            parts: Arc::clone(&self.parts),
+            state_columns: Arc::clone(&self.state_columns),
             properties: Arc::clone(&self.properties),
             metrics: ExecutionPlanMetricsSet::new(),
         })
@@ -142,7 +142,7 @@ impl DisplayAs for VgroupAggregateExec {
             write!(f, ", newest={newest}")?;
         }
         let requests = self.requests.iter().map(|(_, request)| &request.rows);
-        super::scan::describe(f, requests)
+        super::scan::describe_requests(f, requests)
     }
 }
 
@@ -152,14 +152,14 @@ impl ExecutionPlan for VgroupAggregateExec {
     fn execute(&self, partition: usize, _: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let (vgroup, request) = self.requests[partition].clone();
         let baseline = BaselineMetrics::new(&self.metrics, partition);
-        let (schema, parts) = (self.schema(), Arc::clone(&self.parts));
+        let (schema, parts) = (self.schema(), Arc::clone(&self.state_columns));
         let request = (vgroup, ScanRequest::Aggregate(request));
-        let groups = reading::read(Arc::clone(&self.plane), request, &self.metrics, partition);
+        let groups = vgroup_read::read_vgroup(Arc::clone(&self.plane), request, &self.metrics, partition);
         let output = Arc::clone(&schema);
         let batches = groups.map(move |batch| {
             let batch = batch?;
             baseline.record_output(batch.num_rows());
-            let column = |(at, part): (usize, &Part)| part.of(&batch, schema.field(at).data_type());
+            let column = |(at, part): (usize, &StateColumn)| part.compute(&batch, schema.field(at).data_type());
             let columns = parts.iter().enumerate().map(column).collect::<Result<Vec<_>>>()?;
             Ok(RecordBatch::try_new(Arc::clone(&schema), columns)?)
         });
@@ -169,16 +169,16 @@ impl ExecutionPlan for VgroupAggregateExec {
     }
 }
 
-impl Part {
-    fn of(self, batch: &RecordBatch, wanted: &DataType) -> Result<ArrayRef> {
+impl StateColumn {
+    fn compute(self, batch: &RecordBatch, wanted: &DataType) -> Result<ArrayRef> {
         let array = match self {
             Self::Column(at) => Arc::clone(batch.column(at)),
-            Self::Checked(at) => return checked(batch.column(at), wanted),
-            Self::Rounded(at) => {
+            Self::CheckedSum(at) => return narrow_sums(batch.column(at), wanted),
+            Self::FloatSum(at) => {
                 let sums = batch.column(at).as_primitive::<Decimal128Type>();
                 Arc::new(sums.iter().map(|sum| Some(sum.unwrap_or(0) as f64)).collect::<Float64Array>())
             }
-            Self::RoundedOff(at) => {
+            Self::RoundingError(at) => {
                 let sums = batch.column(at).as_primitive::<Decimal128Type>();
                 let off = |sum: i128| sum.checked_sub(sum as f64 as i128).unwrap_or(0) as f64;
                 Arc::new(sums.iter().map(|sum| Some(sum.map_or(0.0, off))).collect::<Float64Array>())
@@ -193,7 +193,7 @@ impl Part {
 }
 
 /// Narrows sums of up to [`SUM_DIGITS`] digits to the result type of `sum`. Fails with 22003 on overflow.
-fn checked(sums: &ArrayRef, wanted: &DataType) -> Result<ArrayRef> {
+fn narrow_sums(sums: &ArrayRef, wanted: &DataType) -> Result<ArrayRef> {
     debug_assert!(matches!(sums.data_type(), DataType::Decimal128(SUM_DIGITS, 0)));
     let sums = sums.as_primitive::<Decimal128Type>();
     let outside = |name: &str| to_datafusion(error!(NumericValueOutOfRange, "{name} out of range"));

@@ -19,22 +19,22 @@ use model::scan::{Output, RowsRequest};
 use model::{ColumnId, VgroupId};
 use parking_lot::Mutex;
 
-use super::once::{Made, collect_reserved};
+use super::materialized_cte::{SharedBatches, collect_reserved};
 use crate::settings::Pushdown;
 
 type Batches = BoxStream<'static, Result<RecordBatch>>;
 
 /// Selects the oldest or the newest row of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum End {
+pub(crate) enum SeriesEnd {
     Oldest,
     Newest,
 }
 
-impl End {
+impl SeriesEnd {
     /// Maps the aggregate `name`, applied to the timestamp, to the row that it selects: the oldest for `min` and the
     /// newest for `max`.
-    pub(crate) fn of_function(name: &str) -> Option<Self> {
+    pub(crate) fn from_function(name: &str) -> Option<Self> {
         match name {
             "min" => Some(Self::Oldest),
             "max" => Some(Self::Newest),
@@ -46,7 +46,7 @@ impl End {
 /// Restricts a scan to one row of each table.
 #[derive(Clone, Debug)]
 pub(crate) struct EndRows {
-    pub(crate) end: End,
+    pub(crate) end: SeriesEnd,
     /// The key under which several scans share one read of each vgroup. Scans with equal keys must have the same
     /// columns and predicates.
     pub(crate) shared_as: Option<String>,
@@ -55,7 +55,7 @@ pub(crate) struct EndRows {
 impl EndRows {
     /// Converts `rows` into an aggregate request. Also returns the position of each output of `rows` in the response.
     pub(crate) fn build_request(&self, rows: RowsRequest, pushdown: Pushdown) -> (AggregateRequest, Vec<usize>) {
-        let function = if self.end == End::Newest { Function::LastRow } else { Function::First };
+        let function = if self.end == SeriesEnd::Newest { Function::LastRow } else { Function::First };
         let as_key = |output: &Output| match output {
             Output::Column(_) => None,
             Output::Tag(id) => Some(SeriesKey::Tag(*id)),
@@ -94,7 +94,7 @@ impl EndRows {
         request: &AggregateRequest,
         context: &TaskContext,
     ) -> Batches {
-        if self.end == End::Oldest {
+        if self.end == SeriesEnd::Oldest {
             let keys = request.series.len();
             answer = answer.map(move |batch| clear_later_values(&batch?, keys)).boxed();
         }
@@ -125,4 +125,4 @@ fn clear_later_values(batch: &RecordBatch, keys: usize) -> Result<RecordBatch> {
 /// A cache of the oldest or newest rows read from each vgroup during one execution of a plan. It lets several scans see
 /// identical rows. The key is [`EndRows::shared_as`] and the vgroup.
 #[derive(Default)]
-pub(crate) struct SharedReads(Mutex<HashMap<(String, VgroupId), Made>>);
+pub(crate) struct SharedReads(Mutex<HashMap<(String, VgroupId), SharedBatches>>);

@@ -2,7 +2,7 @@
 //!
 //! The input is sorted by partition and window start. One partition is buffered at a time.
 //!
-//! Start reading at [`Filling::fill`].
+//! Start reading at [`FillParams::fill_partition`].
 
 use std::fmt;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ use super::boilerplate::plan_methods;
 use super::gapfill::{Buckets, GapFill};
 use crate::error::to_datafusion;
 use crate::functions::floats;
-use crate::functions::grid::{Windows, ticks_of};
+use crate::functions::grid::{IntervalWindows, parse_duration_ticks};
 use syntax::parser::markers::FillMode;
 
 /// The maximum number of windows that FILL produces for one partition.
@@ -45,14 +45,14 @@ pub const FILLED_ROWS_MAX: usize = 10_000_000;
 #[derive(Clone, Debug)]
 pub enum FillGrid {
     /// The windows of INTERVAL, or the points of INTERP.
-    Windows(Windows),
+    Windows(IntervalWindows),
     /// The buckets of `time_bucket_gapfill`.
     Buckets(Buckets),
 }
 
 /// The parameters of one FILL operation, resolved for execution.
 #[derive(Clone, Debug)]
-pub struct Filling {
+pub struct FillParams {
     /// The times at which the result has rows.
     pub grid: FillGrid,
     /// The method that fills missing values.
@@ -70,17 +70,17 @@ pub struct Filling {
     /// SURROUND.
     pub needs_sample: bool,
     /// Whether this operation implements INTERP, so that the grid holds interpolation points rather than window starts.
-    pub points: bool,
+    pub is_interp: bool,
 }
 
-impl Filling {
+impl FillParams {
     /// Returns whether a value at `time` is close enough to fill `point` under the SURROUND limit.
-    pub(super) fn reaches(&self, point: i64, time: i64) -> bool {
+    pub(super) fn is_within_surround(&self, point: i64, time: i64) -> bool {
         self.surround.is_none_or(|most| point.abs_diff(time) <= most)
     }
 
     /// Returns the start times of all windows in the range.
-    fn grid(&self) -> Result<Vec<i64>> {
+    fn build_grid(&self) -> Result<Vec<i64>> {
         let mut grid = Vec::new();
         if self.range.is_empty() {
             return Ok(grid);
@@ -89,30 +89,30 @@ impl Filling {
             FillGrid::Windows(windows) => windows,
             FillGrid::Buckets(buckets) => return buckets.list_starts(self.range),
         };
-        let mut start = windows.first(self.range.min).ok_or_else(outside)?;
+        let mut start = windows.earliest_start(self.range.min).ok_or_else(range_overflow_error)?;
         let span = i128::from(self.range.max) - i128::from(start);
         if windows.fixed_step().is_some_and(|step| span / i128::from(step) >= FILLED_ROWS_MAX as i128) {
-            return Err(too_many_rows());
+            return Err(too_many_rows_error());
         }
         while start <= self.range.max {
             if grid.len() == FILLED_ROWS_MAX {
-                return Err(too_many_rows());
+                return Err(too_many_rows_error());
             }
             grid.push(start);
-            start = windows.next(start).ok_or_else(outside)?;
+            start = windows.next(start).ok_or_else(range_overflow_error)?;
         }
         Ok(grid)
     }
 
     fn is_forced(&self) -> bool {
-        self.points || matches!(self.mode, FillMode::NullForced | FillMode::ValueForced)
+        self.is_interp || matches!(self.mode, FillMode::NullForced | FillMode::ValueForced)
     }
 
     /// Returns one partition with a row for every window of the grid. `rows` holds the windows that have data, in
     /// ascending order.
-    fn fill(&self, rows: &RecordBatch, grid: &[i64], schema: &SchemaRef) -> Result<RecordBatch> {
-        if self.points {
-            return super::interp::points(self, rows, grid, schema);
+    fn fill_partition(&self, rows: &RecordBatch, grid: &[i64], schema: &SchemaRef) -> Result<RecordBatch> {
+        if self.is_interp {
+            return super::interp::interpolate_partition(self, rows, grid, schema);
         }
         if rows.column(0).null_count() > 0 {
             return Err(to_datafusion(error!(
@@ -122,7 +122,7 @@ impl Filling {
         }
         let starts = cast(rows.column(0), &DataType::Int64)?;
         let starts = starts.as_primitive::<Int64Type>().values();
-        let (ticks, source) = merge(grid, starts);
+        let (ticks, source) = merge_grid(grid, starts);
         let mut columns: Vec<ArrayRef> = vec![cast(&Int64Array::from(ticks.clone()), schema.field(0).data_type())?];
         let first = UInt64Array::from(vec![0; ticks.len()]);
         for at in 1..=self.groups {
@@ -130,7 +130,7 @@ impl Filling {
         }
         for (at, column) in rows.columns()[1 + self.groups..].iter().enumerate() {
             columns.push(match &self.grid {
-                FillGrid::Windows(_) => self.column(column, &self.values[at], &source, &ticks)?,
+                FillGrid::Windows(_) => self.fill_column(column, &self.values[at], &source, &ticks)?,
                 FillGrid::Buckets(buckets) => buckets.methods[at].apply(column, &source, &ticks)?,
             });
         }
@@ -138,7 +138,7 @@ impl Filling {
     }
 
     /// Fills one column. `source` holds the input row of each window, or `None` if the window has no data.
-    fn column(
+    fn fill_column(
         &self,
         column: &ArrayRef,
         value: &ScalarValue,
@@ -146,7 +146,7 @@ impl Filling {
         ticks: &[i64],
     ) -> Result<ArrayRef> {
         if self.mode == FillMode::Linear && column.data_type().is_numeric() {
-            return linear(column, source, ticks);
+            return interpolate_linear(column, source, ticks);
         }
         // A window whose rows are all NULL is filled like one without rows.
         let own = |window: usize| source[window].filter(|row| column.is_valid(*row as usize));
@@ -156,7 +156,7 @@ impl Filling {
             let window = if self.mode == FillMode::Next { source.len() - 1 - step } else { step };
             let carried = known.filter(|_| matches!(self.mode, FillMode::Prev | FillMode::Next));
             known = own(window).map(|row| (row, ticks[window])).or(carried);
-            if let Some((row, _)) = known.filter(|(_, time)| self.reaches(ticks[window], *time)) {
+            if let Some((row, _)) = known.filter(|(_, time)| self.is_within_surround(ticks[window], *time)) {
                 rows[window] = row;
             }
         }
@@ -165,18 +165,18 @@ impl Filling {
 }
 
 /// Returns the error for a result that would exceed [`FILLED_ROWS_MAX`] rows.
-pub(super) fn too_many_rows() -> datafusion::error::DataFusionError {
+pub(super) fn too_many_rows_error() -> datafusion::error::DataFusionError {
     let error = error!(ConfigurationLimitExceeded, "FILL would return more than {FILLED_ROWS_MAX} rows");
     to_datafusion(error.with_hint("narrow the time range or use a larger INTERVAL"))
 }
 
-fn outside() -> datafusion::error::DataFusionError {
+fn range_overflow_error() -> datafusion::error::DataFusionError {
     to_datafusion(error!(DatetimeFieldOverflow, "time range of FILL is outside the supported range of timestamps"))
 }
 
 /// Merges the grid with the window starts of the data. Returns all times in ascending order, and the input row for each
 /// time that has one.
-fn merge(grid: &[i64], starts: &[i64]) -> (Vec<i64>, Vec<Option<u64>>) {
+fn merge_grid(grid: &[i64], starts: &[i64]) -> (Vec<i64>, Vec<Option<u64>>) {
     let mut ticks = Vec::with_capacity(grid.len());
     let mut source = Vec::with_capacity(grid.len());
     let mut row = 0;
@@ -203,8 +203,8 @@ fn merge(grid: &[i64], starts: &[i64]) -> (Vec<i64>, Vec<Option<u64>>) {
 
 /// Interpolates linearly between the nearest non-null values. The result is NULL where there is no such value on one
 /// side.
-fn linear(column: &ArrayRef, source: &[Option<u64>], ticks: &[i64]) -> Result<ArrayRef> {
-    let values = floats::nearest(column, &DataType::Float64)?;
+fn interpolate_linear(column: &ArrayRef, source: &[Option<u64>], ticks: &[i64]) -> Result<ArrayRef> {
+    let values = floats::cast_nearest(column, &DataType::Float64)?;
     let values = values.as_primitive::<Float64Type>();
     let at = |row: Option<u64>| {
         let row = usize::try_from(row?).ok()?;
@@ -232,7 +232,7 @@ fn linear(column: &ArrayRef, source: &[Option<u64>], ticks: &[i64]) -> Result<Ar
 #[derive(Debug)]
 pub struct FillExec {
     input: Arc<dyn ExecutionPlan>,
-    filling: Filling,
+    params: FillParams,
     order: LexOrdering,
     properties: Arc<PlanProperties>,
     metrics: ExecutionPlanMetricsSet,
@@ -245,7 +245,7 @@ impl FillExec {
     /// # Errors
     ///
     /// Fails if the input has no columns.
-    pub fn try_new(input: Arc<dyn ExecutionPlan>, schema: SchemaRef, filling: Filling) -> Result<Self> {
+    pub fn try_new(input: Arc<dyn ExecutionPlan>, schema: SchemaRef, filling: FillParams) -> Result<Self> {
         let column = |at: usize| {
             let expr: Arc<dyn PhysicalExpr> = Arc::new(Column::new(schema.field(at).name(), at));
             PhysicalSortExpr::new_default(expr)
@@ -261,18 +261,18 @@ impl FillExec {
             Boundedness::Bounded,
         );
         let properties = Arc::new(properties);
-        Ok(Self { input, filling, order, properties, metrics: ExecutionPlanMetricsSet::new() })
+        Ok(Self { input, params: filling, order, properties, metrics: ExecutionPlanMetricsSet::new() })
     }
 
     fn keys(&self) -> Vec<Arc<dyn PhysicalExpr>> {
-        self.order.iter().take(self.filling.groups).map(|sort| Arc::clone(&sort.expr)).collect()
+        self.order.iter().take(self.params.groups).map(|sort| Arc::clone(&sort.expr)).collect()
     }
 }
 
 impl DisplayAs for FillExec {
     fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let TimeRange { min, max } = self.filling.range;
-        write!(f, "FillExec: mode={:?}, range=[{min}, {max}]", self.filling.mode)
+        let TimeRange { min, max } = self.params.range;
+        write!(f, "FillExec: mode={:?}, range=[{min}, {max}]", self.params.mode)
     }
 }
 
@@ -280,7 +280,7 @@ impl ExecutionPlan for FillExec {
     plan_methods!(name = "FillExec", properties, one_input, no_expressions, metrics);
 
     fn input_distribution_requirements(&self) -> InputDistributionRequirements {
-        InputDistributionRequirements::new(vec![match self.filling.groups {
+        InputDistributionRequirements::new(vec![match self.params.groups {
             0 => Distribution::SinglePartition,
             _ => Distribution::KeyPartitioned(self.keys()),
         }])
@@ -297,7 +297,7 @@ impl ExecutionPlan for FillExec {
 
     fn with_new_children(self: Arc<Self>, mut children: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
         let input = children.pop().ok_or_else(|| to_datafusion(model::Error::internal("FillExec has no input")))?;
-        Ok(Arc::new(Self::try_new(input, self.schema(), self.filling.clone())?))
+        Ok(Arc::new(Self::try_new(input, self.schema(), self.params.clone())?))
     }
 
     fn execute(&self, at: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
@@ -305,18 +305,18 @@ impl ExecutionPlan for FillExec {
         let baseline = BaselineMetrics::new(&self.metrics, at);
         let rows = context.session_config().batch_size();
         let reserved = MemoryConsumer::new("FILL").register(context.memory_pool());
-        let work = Work {
+        let work = FillStream {
             reserved,
             input: self.input.execute(at, context)?,
-            filling: self.filling.clone(),
+            params: self.params.clone(),
             grid: None,
-            held: Vec::new(),
+            buffered: Vec::new(),
             pending: Vec::new(),
             ready: Vec::new(),
             schema: Arc::clone(&schema),
-            any: false,
+            has_output: false,
             done: false,
-            rows,
+            batch_rows: rows,
         };
         let batches = futures::stream::unfold(work, |mut work| async move {
             let batch = work.next().await.transpose()?;
@@ -332,44 +332,44 @@ impl ExecutionPlan for FillExec {
 }
 
 /// The execution state of one output partition of [`FillExec`].
-struct Work {
+struct FillStream {
     /// Memory for the buffered partition, the grid and the most recently filled partition.
     reserved: MemoryReservation,
     input: SendableRecordBatchStream,
-    filling: Filling,
+    params: FillParams,
     grid: Option<Vec<i64>>,
     /// The rest of the last input batch, split by partition, in reverse order.
     pending: Vec<RecordBatch>,
     /// The rows of the current partition, which may continue in the next batch.
-    held: Vec<RecordBatch>,
+    buffered: Vec<RecordBatch>,
     /// Filled batches that have not been returned yet, in reverse order.
     ready: Vec<RecordBatch>,
     schema: SchemaRef,
-    any: bool,
+    has_output: bool,
     done: bool,
     /// The number of rows per output batch.
-    rows: usize,
+    batch_rows: usize,
 }
 
-impl Work {
+impl FillStream {
     async fn next(&mut self) -> Result<Option<RecordBatch>> {
         loop {
             if let Some(batch) = self.ready.pop() {
                 return Ok(Some(batch));
             }
             if let Some(rows) = self.pending.pop() {
-                self.hold(rows)?;
+                self.buffer_rows(rows)?;
                 continue;
             }
             if self.done {
                 return Ok(None);
             }
             match self.input.next().await {
-                Some(batch) => self.take(&batch?)?,
+                Some(batch) => self.split_batch(&batch?)?,
                 None => {
                     self.done = true;
-                    if !self.any && self.filling.groups == 0 && self.filling.is_forced() {
-                        self.held.push(RecordBatch::new_empty(self.input.schema()));
+                    if !self.has_output && self.params.groups == 0 && self.params.is_forced() {
+                        self.buffered.push(RecordBatch::new_empty(self.input.schema()));
                     }
                     self.flush()?;
                 }
@@ -378,33 +378,33 @@ impl Work {
     }
 
     /// Splits a sorted batch by partition. A partition is filled only after the previous one has been returned.
-    fn take(&mut self, batch: &RecordBatch) -> Result<()> {
+    fn split_batch(&mut self, batch: &RecordBatch) -> Result<()> {
         if batch.num_rows() == 0 {
             return Ok(());
         }
-        self.any = true;
-        if self.filling.groups == 0 {
-            return self.hold(batch.clone());
+        self.has_output = true;
+        if self.params.groups == 0 {
+            return self.buffer_rows(batch.clone());
         }
-        let ranges = partition(&batch.columns()[1..=self.filling.groups])?.ranges();
+        let ranges = partition(&batch.columns()[1..=self.params.groups])?.ranges();
         self.pending = ranges.into_iter().rev().map(|range| batch.slice(range.start, range.len())).collect();
         Ok(())
     }
 
     /// Buffers rows of one partition. If they start a new partition, the previous one is filled first.
-    fn hold(&mut self, rows: RecordBatch) -> Result<()> {
-        if !self.goes_on(&rows)? {
+    fn buffer_rows(&mut self, rows: RecordBatch) -> Result<()> {
+        if !self.continues_partition(&rows)? {
             self.flush()?;
         }
         self.reserved.try_grow(cell_bytes(&rows))?;
-        self.held.push(rows);
+        self.buffered.push(rows);
         Ok(())
     }
 
     /// Returns whether `rows` belong to the partition that is currently buffered.
-    fn goes_on(&self, rows: &RecordBatch) -> Result<bool> {
-        let Some(held) = self.held.last() else { return Ok(true) };
-        for at in 1..=self.filling.groups {
+    fn continues_partition(&self, rows: &RecordBatch) -> Result<bool> {
+        let Some(held) = self.buffered.last() else { return Ok(true) };
+        for at in 1..=self.params.groups {
             let (old, new) = (held.column(at), rows.column(at));
             if ScalarValue::try_from_array(old, 0)? != ScalarValue::try_from_array(new, 0)? {
                 return Ok(false);
@@ -414,21 +414,21 @@ impl Work {
     }
 
     fn flush(&mut self) -> Result<()> {
-        let held = std::mem::take(&mut self.held);
+        let held = std::mem::take(&mut self.buffered);
         let Some(first) = held.first() else { return Ok(()) };
         let rows = concat_batches(&first.schema(), &held)?;
         if self.grid.is_none() {
-            self.grid = Some(self.filling.grid()?);
+            self.grid = Some(self.params.build_grid()?);
         }
         let grid = self.grid.as_deref().unwrap_or_default();
         // Estimated bytes per window: its time and source row, and about as much again for each column.
         let width = size_of::<(i64, Option<u64>)>() + size_of::<Option<f64>>() * rows.num_columns();
         let held: usize = held.iter().map(cell_bytes).sum();
         self.reserved.try_grow(held + (grid.len() + rows.num_rows()) * width)?;
-        let filled = self.filling.fill(&rows, grid, &self.schema)?;
+        let filled = self.params.fill_partition(&rows, grid, &self.schema)?;
         self.reserved.resize(size_of_val(grid) + cell_bytes(&filled));
-        let starts = (0..filled.num_rows()).step_by(self.rows.max(1)).rev();
-        self.ready = starts.map(|at| filled.slice(at, self.rows.min(filled.num_rows() - at))).collect();
+        let starts = (0..filled.num_rows()).step_by(self.batch_rows.max(1)).rev();
+        self.ready = starts.map(|at| filled.slice(at, self.batch_rows.min(filled.num_rows() - at))).collect();
         Ok(())
     }
 }
@@ -453,7 +453,7 @@ pub struct FillSpec {
     pub zone: String,
     /// The number of partition columns.
     pub groups: usize,
-    /// Whether INTERP omits points without any sample; see [`Filling::needs_sample`].
+    /// Whether INTERP omits points without any sample; see [`FillParams::needs_sample`].
     pub needs_sample: bool,
     /// For `time_bucket_gapfill`, the method of each filled column.
     pub gap_fills: Option<Vec<GapFill>>,
@@ -468,22 +468,22 @@ pub struct FillSpec {
 impl FillSpec {
     /// Parses the window definition for timestamps of precision `unit`. Anchored windows are aligned to the start of
     /// `range`.
-    pub(crate) fn windows(&self, range: TimeRange, unit: TimeUnit) -> model::Result<Windows> {
-        let windows = Windows::parse(&self.width, &self.offset, &self.sliding, &self.zone, unit)?;
-        if self.anchored && !range.is_empty() { windows.anchored(range.min) } else { Ok(windows) }
+    pub(crate) fn parse_windows(&self, range: TimeRange, unit: TimeUnit) -> model::Result<IntervalWindows> {
+        let windows = IntervalWindows::parse(&self.width, &self.offset, &self.sliding, &self.zone, unit)?;
+        if self.anchored && !range.is_empty() { windows.align_to(range.min) } else { Ok(windows) }
     }
 
     /// Resolves the clause for execution. Converts SURROUND to ticks, and the fill values in `given` to the types of
     /// their columns.
-    pub(crate) fn filling(
+    pub(crate) fn resolve(
         &self,
         grid: FillGrid,
         given: &[ScalarValue],
         range: TimeRange,
         unit: TimeUnit,
         fields: &datafusion::arrow::datatypes::Fields,
-    ) -> Result<Filling> {
-        let surround = self.surround.as_ref().map(|length| ticks_of(length, unit).map(i64::unsigned_abs));
+    ) -> Result<FillParams> {
+        let surround = self.surround.as_ref().map(|length| parse_duration_ticks(length, unit).map(i64::unsigned_abs));
         let surround = surround.transpose().map_err(to_datafusion)?;
         let points = self.calls > 0;
         let each = if points { 2 } else { 1 };
@@ -492,18 +492,18 @@ impl FillSpec {
             let null = || ScalarValue::try_from(field.data_type());
             let value = match given.get(at) {
                 Some(value) if !value.is_null() => convert_value(value, field.data_type()).map_err(|_| {
-                    let of = syntax::pgtype::PgType::of(field).name;
+                    let of = syntax::pgtype::PgType::from_field(field).name;
                     to_datafusion(error!(InvalidTextRepresentation, "FILL value {value} is not valid for type {of}"))
                 })?,
                 _ => null()?,
             };
             values.push(value);
         }
-        Ok(Filling {
+        Ok(FillParams {
             grid,
             needs_sample: self.needs_sample,
             surround,
-            points,
+            is_interp: points,
             mode: self.mode,
             values,
             range,

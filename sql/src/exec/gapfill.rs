@@ -11,10 +11,10 @@ use datafusion::common::Result;
 use datafusion::physical_expr::PhysicalExpr;
 use model::{TimeRange, error};
 
-use super::fill::{FILLED_ROWS_MAX, too_many_rows};
+use super::fill::{FILLED_ROWS_MAX, too_many_rows_error};
 use crate::error::to_datafusion;
-use crate::functions::numbers;
-use crate::memory::work::check_wanted;
+use crate::functions::to_numbers;
+use crate::memory::query_context::check_cancelled;
 
 const MINUTE_NANOS: i128 = 60_000_000_000;
 const DAY_NANOS: i128 = 1440 * MINUTE_NANOS;
@@ -57,7 +57,7 @@ fn interpolate(values: &ArrayRef, source: &[Option<u64>], starts: &[i64]) -> Res
     if !data_type.is_numeric() {
         return Err(to_datafusion(error!(UndefinedFunction, "interpolate requires a numeric argument")));
     }
-    let doubles = numbers::<Float64Type>(values)?;
+    let doubles = to_numbers::<Float64Type>(values)?;
     let present: Vec<usize> = (0..source.len()).filter(|at| source[*at].is_some()).collect();
     let mut lines = vec![None; source.len()];
     for ends in present.windows(2).filter(|ends| ends.iter().all(|end| doubles.is_valid(*end))) {
@@ -99,7 +99,7 @@ impl Buckets {
         }
         let ticks = |nanos: i128| usize::try_from(nanos / i128::from(self.tick_nanos)).unwrap_or(usize::MAX).max(1);
         if range.max.abs_diff(range.min) as usize / ticks(width) >= FILLED_ROWS_MAX {
-            return Err(too_many_rows());
+            return Err(too_many_rows_error());
         }
         // A daylight saving time change shortens a bucket by up to two hours.
         let shortest =
@@ -107,11 +107,11 @@ impl Buckets {
         let mut samples = (range.min..range.max).step_by(ticks(shortest)).chain([range.max]).peekable();
         let mut starts = Vec::new();
         while samples.peek().is_some() {
-            check_wanted()?;
+            check_cancelled()?;
             let times = Int64Array::from_iter_values(samples.by_ref().take(SAMPLES_PER_BATCH));
             let batch =
                 RecordBatch::try_new(Arc::clone(&self.schema), vec![cast(&times, self.schema.field(0).data_type())?])?;
-            let buckets = numbers::<Int64Type>(&self.call.evaluate(&batch)?.into_array(times.len())?)?;
+            let buckets = to_numbers::<Int64Type>(&self.call.evaluate(&batch)?.into_array(times.len())?)?;
             starts.extend(buckets.values().chunk_by(PartialEq::eq).map(|equal| equal[0]));
         }
         starts.sort_unstable();

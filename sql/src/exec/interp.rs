@@ -12,8 +12,8 @@ use arrow::compute::{cast, filter_record_batch, interleave, take_arrays};
 use arrow::datatypes::{Float64Type, Int64Type, SchemaRef};
 use datafusion::common::{Result, ScalarValue};
 
-use super::fill::Filling;
-use crate::functions::numbers;
+use super::fill::FillParams;
+use crate::functions::to_numbers;
 use syntax::parser::markers::FillMode;
 
 /// Indexes of the four arrays that supply result values: the first samples, the last samples, the fill value, and the
@@ -28,71 +28,82 @@ const LINES: usize = 3;
 struct Sample {
     time: i64,
     /// The index of the array and the row in it.
-    place: (usize, usize),
+    location: (usize, usize),
 }
 
 /// The source of the value at one point: none, the fill value, a sample, or a line between two samples.
 #[derive(Clone, Copy)]
-enum Found {
+enum PointSource {
     Nothing,
-    Value,
+    FillValue,
     Sample(Sample),
     Line(Sample, Sample),
 }
 
 /// Computes the INTERP rows of one partition. Points at which no call has a value are omitted.
-pub(super) fn points(filling: &Filling, rows: &RecordBatch, grid: &[i64], schema: &SchemaRef) -> Result<RecordBatch> {
+pub(super) fn interpolate_partition(
+    filling: &FillParams,
+    rows: &RecordBatch,
+    grid: &[i64],
+    schema: &SchemaRef,
+) -> Result<RecordBatch> {
     let mut columns = vec![cast(&Int64Array::from(grid.to_vec()), schema.field(0).data_type())?];
     columns.extend(take_arrays(&rows.columns()[1..=filling.groups], &UInt32Array::from_value(0, grid.len()), None)?);
     let (firsts, lasts) = rows.columns()[columns.len()..].split_at(2 * filling.values.len());
     let mut kept = vec![false; grid.len()];
     for ((firsts, lasts), value) in firsts.chunks(2).zip(lasts.chunks(2)).zip(&filling.values) {
-        let (mut ahead, mut behind) =
-            (samples(&firsts[0], FIRSTS)?.into_iter().peekable(), samples(&lasts[0], LASTS)?.into_iter().peekable());
+        let (mut ahead, mut behind) = (
+            collect_samples(&firsts[0], FIRSTS)?.into_iter().peekable(),
+            collect_samples(&lasts[0], LASTS)?.into_iter().peekable(),
+        );
         let mut before = None;
         let found = grid.iter().map(|point| {
             while ahead.next_if(|sample| sample.time < *point).is_some() {}
             before = std::iter::from_fn(|| behind.next_if(|sample| sample.time < *point)).last().or(before);
-            find(filling, *point, before, ahead.peek().copied())
+            find_point_source(filling, *point, before, ahead.peek().copied())
         });
-        let found: Vec<Found> = found.collect();
-        kept.iter_mut().zip(&found).for_each(|(kept, found)| *kept |= !matches!(found, Found::Nothing));
-        let times = found.iter().map(|found| if let Found::Sample(sample) = found { Some(sample.time) } else { None });
+        let found: Vec<PointSource> = found.collect();
+        kept.iter_mut().zip(&found).for_each(|(kept, found)| *kept |= !matches!(found, PointSource::Nothing));
+        let times =
+            found.iter().map(|found| if let PointSource::Sample(sample) = found { Some(sample.time) } else { None });
         columns.push(cast(&times.collect::<Int64Array>(), firsts[0].data_type())?);
         // The first sample comes out of a CASE, which widens unsigned numbers.
         let last = cast(&lasts[1], firsts[1].data_type())?;
-        columns.push(values(&found, grid, [&firsts[1], &last], value, filling.mode)?);
+        columns.push(build_value_column(&found, grid, [&firsts[1], &last], value, filling.mode)?);
     }
     Ok(filter_record_batch(&RecordBatch::try_new(Arc::clone(schema), columns)?, &BooleanArray::from(kept))?)
 }
 
-fn samples(times: &ArrayRef, array: usize) -> Result<Vec<Sample>> {
-    let times = numbers::<Int64Type>(times)?;
-    let samples = times.iter().enumerate().filter_map(|(row, time)| Some(Sample { time: time?, place: (array, row) }));
+fn collect_samples(times: &ArrayRef, array: usize) -> Result<Vec<Sample>> {
+    let times = to_numbers::<Int64Type>(times)?;
+    let samples =
+        times.iter().enumerate().filter_map(|(row, time)| Some(Sample { time: time?, location: (array, row) }));
     Ok(samples.collect())
 }
 
-fn find(filling: &Filling, point: i64, before: Option<Sample>, next: Option<Sample>) -> Found {
+fn find_point_source(filling: &FillParams, point: i64, before: Option<Sample>, next: Option<Sample>) -> PointSource {
     let sample = match filling.mode {
         _ if next.is_some_and(|next| next.time == point) => next,
         FillMode::None => None,
         FillMode::Prev => before,
         FillMode::Next => next,
         FillMode::Near => before.into_iter().chain(next).min_by_key(|sample| sample.time.abs_diff(point)),
-        FillMode::Linear => return before.zip(next).map_or(Found::Nothing, |(before, next)| Found::Line(before, next)),
-        _ => return Found::Value,
+        FillMode::Linear => {
+            return before.zip(next).map_or(PointSource::Nothing, |(before, next)| PointSource::Line(before, next));
+        }
+        _ => return PointSource::FillValue,
     };
-    match sample.filter(|sample| filling.reaches(point, sample.time)) {
-        Some(sample) => Found::Sample(sample),
-        None if filling.surround.is_some() && (sample.is_some() || !filling.needs_sample) => Found::Value,
-        None => Found::Nothing,
+    match sample.filter(|sample| filling.is_within_surround(point, sample.time)) {
+        Some(sample) => PointSource::Sample(sample),
+        None if filling.surround.is_some() && (sample.is_some() || !filling.needs_sample) => PointSource::FillValue,
+        None => PointSource::Nothing,
     }
 }
 
 /// Builds the result column of one call. `value` is the fill value. It is NULL in every mode in which a point can end
 /// up without a value.
-fn values(
-    found: &[Found],
+fn build_value_column(
+    found: &[PointSource],
     grid: &[i64],
     samples: [&ArrayRef; 2],
     value: &ScalarValue,
@@ -100,11 +111,11 @@ fn values(
 ) -> Result<ArrayRef> {
     let of = samples[FIRSTS].data_type();
     let lines = if mode == FillMode::Linear && of.is_numeric() {
-        let doubles = [numbers::<Float64Type>(samples[FIRSTS])?, numbers::<Float64Type>(samples[LASTS])?];
+        let doubles = [to_numbers::<Float64Type>(samples[FIRSTS])?, to_numbers::<Float64Type>(samples[LASTS])?];
         let at = |(array, row): (usize, usize)| doubles[array].is_valid(row).then(|| doubles[array].value(row));
-        let line = |(found, point): (&Found, &i64)| {
-            let Found::Line(from, to) = found else { return None };
-            let (low, high) = (at(from.place)?, at(to.place)?);
+        let line = |(found, point): (&PointSource, &i64)| {
+            let PointSource::Line(from, to) = found else { return None };
+            let (low, high) = (at(from.location)?, at(to.location)?);
             Some(low + (high - low) * point.abs_diff(from.time) as f64 / to.time.abs_diff(from.time) as f64)
         };
         cast(&found.iter().zip(grid).map(line).collect::<Float64Array>(), of)?
@@ -112,9 +123,9 @@ fn values(
         new_null_array(of, grid.len())
     };
     let places = found.iter().enumerate().map(|(point, found)| match found {
-        Found::Nothing | Found::Value => (VALUE, 0),
-        Found::Sample(sample) => sample.place,
-        Found::Line(..) => (LINES, point),
+        PointSource::Nothing | PointSource::FillValue => (VALUE, 0),
+        PointSource::Sample(sample) => sample.location,
+        PointSource::Line(..) => (LINES, point),
     });
     Ok(interleave(&[samples[FIRSTS], samples[LASTS], &value.to_array()?, &lines], &places.collect::<Vec<_>>())?)
 }

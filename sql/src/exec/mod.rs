@@ -3,23 +3,23 @@
 //! Start reading at [`scan`], the leaf of every plan that reads our tables.
 
 pub mod aggregate;
+pub(crate) mod asof_join;
 pub(crate) mod boilerplate;
 pub(crate) mod end_rows;
 pub mod fill;
+pub(crate) mod fused;
 pub mod gapfill;
-pub(crate) mod grouped;
-pub(crate) mod held;
+pub(crate) mod grouping_sets;
 mod interp;
-pub(crate) mod nearest;
-pub(crate) mod once;
-pub(crate) mod partners;
-pub(crate) mod pieces;
+pub(crate) mod join_filter;
+mod key_runs;
+pub(crate) mod local_aggregate;
+pub(crate) mod materialized_cte;
+pub(crate) mod memory_accounting;
 pub(crate) mod pipe;
 pub(crate) mod rank;
-pub(crate) mod reading;
-mod runs;
+pub(crate) mod rebatch;
 pub mod scan;
-pub(crate) mod short;
+pub(crate) mod streaming_window;
 pub(crate) mod time_bounds;
-pub(crate) mod walk;
-pub(crate) mod whole;
+pub(crate) mod vgroup_read;

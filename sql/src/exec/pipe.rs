@@ -16,19 +16,24 @@ use futures::stream::BoxStream;
 use crate::exec::boilerplate::plan_methods;
 
 /// A function that transforms the stream of batches of one partition.
-pub(crate) type Pipe = fn(SendableRecordBatchStream, &TaskContext) -> BoxStream<'static, Result<RecordBatch>>;
+pub(crate) type StreamTransform =
+    fn(SendableRecordBatchStream, &TaskContext) -> BoxStream<'static, Result<RecordBatch>>;
 
 /// Wraps `input` in an operator that applies `pipe` to each partition. EXPLAIN shows the operator as `name`.
-pub(crate) fn piped(name: &'static str, input: Arc<dyn ExecutionPlan>, pipe: Pipe) -> Arc<dyn ExecutionPlan> {
+pub(crate) fn wrap_in_pipe(
+    name: &'static str,
+    input: Arc<dyn ExecutionPlan>,
+    pipe: StreamTransform,
+) -> Arc<dyn ExecutionPlan> {
     Arc::new(PipeExec { name, input, pipe })
 }
 
-/// An operator that applies a [`Pipe`] to its input and preserves the input's order and other properties.
+/// An operator that applies a [`StreamTransform`] to its input and preserves the input's order and other properties.
 #[derive(Debug)]
 struct PipeExec {
     name: &'static str,
     input: Arc<dyn ExecutionPlan>,
-    pipe: Pipe,
+    pipe: StreamTransform,
 }
 
 impl DisplayAs for PipeExec {
@@ -54,7 +59,7 @@ impl ExecutionPlan for PipeExec {
 
     fn with_new_children(self: Arc<Self>, mut children: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
         match children.pop() {
-            Some(input) => Ok(piped(self.name, input, self.pipe)),
+            Some(input) => Ok(wrap_in_pipe(self.name, input, self.pipe)),
             None => internal_err!("{} has no input", self.name),
         }
     }

@@ -29,9 +29,9 @@ type Plan = Arc<dyn ExecutionPlan>;
 
 /// The rule that inserts [`RankExec`]. It must run after the rules that sort and partition the input.
 #[derive(Debug)]
-pub(crate) struct SortedRanks;
+pub(crate) struct SortedRankRule;
 
-impl PhysicalOptimizerRule for SortedRanks {
+impl PhysicalOptimizerRule for SortedRankRule {
     fn optimize(&self, plan: Plan, _: &ConfigOptions) -> Result<Plan> {
         plan.transform_up(|node| {
             let rank = node.downcast_ref().and_then(RankExec::replace_window);

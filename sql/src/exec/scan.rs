@@ -29,10 +29,10 @@ use model::scan::{ColumnFilter, Order, Output, RowsRequest, ScanRequest, Series,
 use model::{ColumnId, DataPlane, TimeRange, VgroupId};
 
 use super::boilerplate::plan_methods;
-use super::end_rows::{End, EndRows};
+use super::end_rows::{EndRows, SeriesEnd};
 use super::time_bounds::SubqueryBound;
-use super::{partners, pieces, reading};
-use crate::memory::work;
+use super::{join_filter, rebatch, vgroup_read};
+use crate::memory::query_context;
 
 /// Reads one relation from the vgroups that store it.
 pub struct VgroupScanExec {
@@ -40,9 +40,9 @@ pub struct VgroupScanExec {
     table: String,
     requests: Vec<(VgroupId, ScanRequest)>,
     /// The positions of the output columns in the request's schema.
-    keep: Vec<usize>,
+    projection: Vec<usize>,
     /// Dynamic filters on the output. Their values are known once a join above has read its other side.
-    awaited: Vec<Arc<dyn PhysicalExpr>>,
+    dynamic_filters: Vec<Arc<dyn PhysicalExpr>>,
     /// Time bounds whose values are known once the plan's scalar subqueries have run.
     bounds: Vec<SubqueryBound>,
     /// The estimated number of rows, if the planner needs one.
@@ -66,7 +66,7 @@ impl VgroupScanExec {
         keep: Vec<usize>,
         schema: SchemaRef,
     ) -> Self {
-        let equivalences = match ordering(&requests, &keep, &schema) {
+        let equivalences = match derive_ordering(&requests, &keep, &schema) {
             Some(ordering) => EquivalenceProperties::new_with_orderings(schema, [ordering]),
             None => EquivalenceProperties::new(schema),
         };
@@ -81,8 +81,8 @@ impl VgroupScanExec {
             plane,
             table,
             requests,
-            keep,
-            awaited: Vec::new(),
+            projection: keep,
+            dynamic_filters: Vec::new(),
             bounds: Vec::new(),
             estimate: None,
             number: 0,
@@ -117,25 +117,25 @@ impl VgroupScanExec {
     /// it. Returns `None` if there are no such bounds.
     pub(crate) fn with_subquery_bounds(&self, predicate: &Arc<dyn PhysicalExpr>) -> Option<Self> {
         let ScanRequest::Rows(rows @ RowsRequest { limit: None, .. }) = &self.requests.first()?.1 else { return None };
-        let key = (0..self.keep.len()).find(|at| self.output(*at) == Some(Output::Column(ColumnId::KEY)))?;
+        let key = (0..self.projection.len()).find(|at| self.output(*at) == Some(Output::Column(ColumnId::KEY)))?;
         let bounds = SubqueryBound::find_all(predicate, key, rows.precision);
-        (!bounds.is_empty()).then(|| Self { bounds, ..self.same(self.requests.clone()) })
+        (!bounds.is_empty()).then(|| Self { bounds, ..self.with_requests(self.requests.clone()) })
     }
 
     /// Returns a copy of the scan that also applies the given dynamic filters, once their values are known.
-    fn awaiting(&self, awaited: Vec<Arc<dyn PhysicalExpr>>) -> Self {
-        Self { awaited, ..self.same(self.requests.clone()) }
+    fn with_dynamic_filters(&self, awaited: Vec<Arc<dyn PhysicalExpr>>) -> Self {
+        Self { dynamic_filters: awaited, ..self.with_requests(self.requests.clone()) }
     }
 
     /// Returns a copy of the scan with other requests. They must have the same number of partitions and the same row
     /// order.
-    fn same(&self, requests: Vec<(VgroupId, ScanRequest)>) -> Self {
+    fn with_requests(&self, requests: Vec<(VgroupId, ScanRequest)>) -> Self {
         Self {
             plane: Arc::clone(&self.plane),
             table: self.table.clone(),
             requests,
-            keep: self.keep.clone(),
-            awaited: self.awaited.clone(),
+            projection: self.projection.clone(),
+            dynamic_filters: self.dynamic_filters.clone(),
             bounds: self.bounds.clone(),
             estimate: self.estimate,
             number: self.number,
@@ -147,7 +147,7 @@ impl VgroupScanExec {
 
     /// Builds the request of one partition, narrowed by the subquery bounds and dynamic filters. Returns `None` if
     /// there is nothing to read.
-    fn request(&self, partition: usize) -> impl Future<Output = Result<Option<ScanRequest>>> + Send + 'static {
+    fn build_request(&self, partition: usize) -> impl Future<Output = Result<Option<ScanRequest>>> + Send + 'static {
         let (vgroup, mut request) = self.requests[partition].clone();
         if let ScanRequest::Rows(rows) = &mut request {
             rows.range = self
@@ -156,13 +156,13 @@ impl VgroupScanExec {
                 .filter_map(|bound| bound.evaluate(rows.precision))
                 .fold(rows.range, TimeRange::intersect);
         }
-        let (plane, awaited) = (Arc::clone(&self.plane), self.awaited.clone());
+        let (plane, awaited) = (Arc::clone(&self.plane), self.dynamic_filters.clone());
 
-        let outputs: Vec<Output> = (0..self.keep.len()).map_while(|column| self.output(column)).collect();
+        let outputs: Vec<Output> = (0..self.projection.len()).map_while(|column| self.output(column)).collect();
         async move {
             match request {
                 ScanRequest::Rows(rows) if !awaited.is_empty() => {
-                    let rows = partners::narrowed(plane.as_ref(), vgroup, rows, &awaited, &outputs).await?;
+                    let rows = join_filter::narrow_request(plane.as_ref(), vgroup, rows, &awaited, &outputs).await?;
                     Ok(rows.map(ScanRequest::Rows))
                 }
                 // Narrow only the set of tables. With a different time range, a different row would be the oldest or
@@ -170,7 +170,8 @@ impl VgroupScanExec {
                 ScanRequest::Aggregate(mut request) if !awaited.is_empty() => {
                     let rows = &request.rows;
                     let narrowed =
-                        partners::narrowed(plane.as_ref(), vgroup, rows.clone(), &awaited, &rows.output).await?;
+                        join_filter::narrow_request(plane.as_ref(), vgroup, rows.clone(), &awaited, &rows.output)
+                            .await?;
                     Ok(narrowed.map(|rows| {
                         request.rows.series = rows.series;
                         ScanRequest::Aggregate(request)
@@ -184,7 +185,11 @@ impl VgroupScanExec {
 
 /// Returns the output order, if all requests return rows in the same time order and the key is an output column. The
 /// rows of a single table are always in time order.
-fn ordering(requests: &[(VgroupId, ScanRequest)], keep: &[usize], schema: &SchemaRef) -> Option<Vec<PhysicalSortExpr>> {
+fn derive_ordering(
+    requests: &[(VgroupId, ScanRequest)],
+    keep: &[usize],
+    schema: &SchemaRef,
+) -> Option<Vec<PhysicalSortExpr>> {
     let descends = |(_, request): &(VgroupId, ScanRequest)| match request {
         ScanRequest::Rows(rows) => match (rows.order, &rows.series) {
             (Order::TimeAscending, _) => Some(false),
@@ -207,7 +212,7 @@ fn ordering(requests: &[(VgroupId, ScanRequest)], keep: &[usize], schema: &Schem
 }
 
 /// The part of a relation that a scan reads: its tables, time range and column predicates.
-pub(crate) struct Places {
+pub(crate) struct ScanTargets {
     /// The vgroups to read, with the tables in each.
     pub(crate) targets: Vec<(VgroupId, Series)>,
     /// The range of keys to read.
@@ -219,7 +224,7 @@ pub(crate) struct Places {
 impl VgroupScanExec {
     /// Returns a copy of the scan that reads in time order, with at most `limit` rows from each vgroup. Returns `None`
     /// if the scan does not read rows, or already has a limit or filters.
-    pub(crate) fn by_time(&self, descending: bool, limit: Option<usize>) -> Option<Self> {
+    pub(crate) fn with_time_order(&self, descending: bool, limit: Option<usize>) -> Option<Self> {
         let order = if descending { Order::TimeDescending } else { Order::TimeAscending };
         if self
             .requests
@@ -228,12 +233,12 @@ impl VgroupScanExec {
         {
             return None;
         }
-        self.changed(|rows| (rows.order, rows.limit) = (order, limit))
+        self.map_requests(|rows| (rows.order, rows.limit) = (order, limit))
     }
 
     /// Returns a copy of the scan with `change` applied to each request. Returns `None` if the scan does not read rows,
     /// or has a limit.
-    pub(crate) fn changed(&self, change: impl Fn(&mut RowsRequest)) -> Option<Self> {
+    pub(crate) fn map_requests(&self, change: impl Fn(&mut RowsRequest)) -> Option<Self> {
         let mut requests = self.requests.clone();
         for (_, request) in &mut requests {
             match request {
@@ -242,18 +247,18 @@ impl VgroupScanExec {
             }
         }
         Some(
-            Self::new(Arc::clone(&self.plane), self.table.clone(), requests, self.keep.clone(), self.schema())
+            Self::new(Arc::clone(&self.plane), self.table.clone(), requests, self.projection.clone(), self.schema())
                 .with_number(self.number),
         )
     }
 
     /// Returns a copy of the scan that reads the tables and time range in `places`. Returns `None` if the number of
     /// partitions or the row order would change.
-    pub(crate) fn moved(&self, places: &Places) -> Option<Self> {
+    pub(crate) fn with_targets(&self, places: &ScanTargets) -> Option<Self> {
         let of = |((_, request), (vgroup, series)): (&(VgroupId, ScanRequest), &(VgroupId, Series))| match request {
-            ScanRequest::Rows(rows) => Some((*vgroup, ScanRequest::Rows(moved(rows, series, places)?))),
+            ScanRequest::Rows(rows) => Some((*vgroup, ScanRequest::Rows(retarget_request(rows, series, places)?))),
             ScanRequest::Aggregate(request) => {
-                let rows = moved(&request.rows, series, places)?;
+                let rows = retarget_request(&request.rows, series, places)?;
                 Some((*vgroup, ScanRequest::Aggregate(AggregateRequest { rows, ..request.clone() })))
             }
             ScanRequest::Tags(tags) => {
@@ -264,13 +269,13 @@ impl VgroupScanExec {
         let pairs = self.requests.iter().zip(&places.targets);
         let requests =
             (self.requests.len() == places.targets.len()).then(|| pairs.map(of).collect::<Option<Vec<_>>>())??;
-        Some(Self { awaited: Vec::new(), bounds: Vec::new(), ..self.same(requests) })
+        Some(Self { dynamic_filters: Vec::new(), bounds: Vec::new(), ..self.with_requests(requests) })
     }
 
     /// Returns the column, tag or pseudo-column that is read into the output at position `column`.
     pub(crate) fn output(&self, column: usize) -> Option<Output> {
         match &self.requests.first()?.1 {
-            ScanRequest::Rows(rows) => rows.output.get(*self.keep.get(column)?).copied(),
+            ScanRequest::Rows(rows) => rows.output.get(*self.projection.get(column)?).copied(),
             _ => None,
         }
     }
@@ -298,7 +303,7 @@ impl VgroupScanExec {
 
 /// Returns a copy of a request with the tables in `series`, and with the time range and predicates of `places`.
 /// Predicates that were added after the scan's own are kept. Returns `None` if the row order would change.
-pub(super) fn moved(rows: &RowsRequest, series: &Series, places: &Places) -> Option<RowsRequest> {
+pub(super) fn retarget_request(rows: &RowsRequest, series: &Series, places: &ScanTargets) -> Option<RowsRequest> {
     let alike = match (&rows.series, series) {
         (Series::All, Series::All) | (Series::Sids(_), Series::Sids(_)) => true,
         (Series::Named(old), Series::Named(new)) => (old.len() == 1) == (new.len() == 1),
@@ -327,7 +332,7 @@ impl DisplayAs for VgroupScanExec {
                     ScanRequest::Rows(rows) | ScanRequest::Aggregate(AggregateRequest { rows, .. }) => Some(rows),
                     _ => None,
                 });
-                describe(f, requests)?;
+                describe_requests(f, requests)?;
                 for filter in &rows.filters {
                     write!(f, ", {} in [{:?}, {:?}]", filter.column, filter.min, filter.max)?;
                 }
@@ -345,13 +350,13 @@ impl DisplayAs for VgroupScanExec {
                     write!(f, ", limit={limit}")?;
                 }
                 if let Some(EndRows { end, shared_as }) = &self.end_rows {
-                    write!(f, ", {} row of each table", if *end == End::Newest { "newest" } else { "oldest" })?;
+                    write!(f, ", {} row of each table", if *end == SeriesEnd::Newest { "newest" } else { "oldest" })?;
                     shared_as.iter().try_for_each(|name| write!(f, ", shared as {name}"))?;
                 }
                 if !self.bounds.is_empty() {
                     write!(f, ", range from a subquery")?;
                 }
-                if !self.awaited.is_empty() {
+                if !self.dynamic_filters.is_empty() {
                     write!(f, ", with partners only")?;
                 }
                 Ok(())
@@ -367,7 +372,7 @@ const SHARED_BYTES_MAX: usize = 64 << 10;
 
 /// Copies a column if it is a small slice of a large buffer. Otherwise a few rows of a memtable would keep the whole
 /// buffer alive, and would be accounted at its full size.
-fn own(values: &ArrayRef) -> ArrayRef {
+fn copy_small_slice(values: &ArrayRef) -> ArrayRef {
     let held = values.get_array_memory_size();
     if held <= SHARED_BYTES_MAX {
         return Arc::clone(values);
@@ -379,7 +384,7 @@ fn own(values: &ArrayRef) -> ArrayRef {
     }
 }
 
-fn bound(tick: i64) -> String {
+fn format_bound(tick: i64) -> String {
     match tick {
         i64::MIN => "-∞".into(),
         i64::MAX => "∞".into(),
@@ -388,7 +393,7 @@ fn bound(tick: i64) -> String {
 }
 
 /// Writes the number of tables and the time range of a leaf operator's requests, for EXPLAIN.
-pub(super) fn describe<'a>(
+pub(super) fn describe_requests<'a>(
     f: &mut fmt::Formatter<'_>,
     requests: impl Iterator<Item = &'a RowsRequest> + Clone,
 ) -> fmt::Result {
@@ -401,7 +406,9 @@ pub(super) fn describe<'a>(
         write!(f, ", series={series}")?;
     }
     match requests.map(|rows| rows.range).next() {
-        Some(range) if range != TimeRange::ALL => write!(f, ", range=[{}, {}]", bound(range.min), bound(range.max)),
+        Some(range) if range != TimeRange::ALL => {
+            write!(f, ", range=[{}, {}]", format_bound(range.min), format_bound(range.max))
+        }
         _ => Ok(()),
     }
 }
@@ -413,19 +420,20 @@ impl ExecutionPlan for VgroupScanExec {
         &self,
         f: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
     ) -> Result<TreeNodeRecursion> {
-        apply_expression_roots(&self.awaited, f)
+        apply_expression_roots(&self.dynamic_filters, f)
     }
 
     /// Drops the dynamic filters, because the next execution belongs to a different instance of the join.
     fn reset_state(self: Arc<Self>) -> Result<Arc<dyn ExecutionPlan>> {
-        Ok(if self.awaited.is_empty() { self } else { Arc::new(self.awaiting(Vec::new())) })
+        Ok(if self.dynamic_filters.is_empty() { self } else { Arc::new(self.with_dynamic_filters(Vec::new())) })
     }
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let baseline = BaselineMetrics::new(&self.metrics, partition);
-        let (schema, keep) = (self.schema(), self.keep.clone());
-        let (vgroup, request) = (self.requests[partition].0, self.request(partition));
-        let mut rows = reading::read_once(Arc::clone(&self.plane), vgroup, request, &self.metrics, partition).boxed();
+        let (schema, keep) = (self.schema(), self.projection.clone());
+        let (vgroup, request) = (self.requests[partition].0, self.build_request(partition));
+        let mut rows =
+            vgroup_read::read_vgroup_lazily(Arc::clone(&self.plane), vgroup, request, &self.metrics, partition).boxed();
         if let (Some(end_rows), ScanRequest::Aggregate(request)) = (&self.end_rows, &self.requests[partition].1) {
             rows = end_rows.read_rows(rows, vgroup, request, &context);
         }
@@ -435,17 +443,17 @@ impl ExecutionPlan for VgroupScanExec {
         let batches = rows.map(move |batch| {
             let batch = batch?;
             baseline.record_output(batch.num_rows());
-            let columns = keep.iter().map(|at| own(batch.column(*at))).collect();
+            let columns = keep.iter().map(|at| copy_small_slice(batch.column(*at))).collect();
             let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
             let batch = RecordBatch::try_new_with_options(Arc::clone(&schema), columns, &options)?;
             if any_width {
-                work::look_at(cell_bytes(&batch), batch.num_rows(), most)?;
+                query_context::check_row_width(cell_bytes(&batch), batch.num_rows(), most)?;
             }
             Ok(batch)
         });
         // Drop the empty batches that a vgroup sends when it has scanned much data without a match. Also limit the rows
         // per batch, because operators measure batches in rows and the limit is low for wide rows.
-        let batches = pieces::cut(batches, most);
+        let batches = rebatch::split_batches(batches, most);
         Ok(Box::pin(RecordBatchStreamAdapter::new(output, batches)))
     }
 
@@ -466,7 +474,8 @@ impl ExecutionPlan for VgroupScanExec {
         result: ChildPushdownResult,
         _: &ConfigOptions,
     ) -> Result<FilterPushdownPropagation<Arc<dyn ExecutionPlan>>> {
-        let awaited: Vec<_> = result.parent_filters.iter().filter_map(|of| partners::awaited(&of.filter)).collect();
+        let awaited: Vec<_> =
+            result.parent_filters.iter().filter_map(|of| join_filter::as_dynamic_filter(&of.filter)).collect();
         let unlimited =
             |(_, request): &(VgroupId, ScanRequest)| matches!(request, ScanRequest::Rows(rows) if rows.limit.is_none());
         let can_narrow = match &self.end_rows {
@@ -477,6 +486,6 @@ impl ExecutionPlan for VgroupScanExec {
         if phase != FilterPushdownPhase::Post || awaited.is_empty() || !can_narrow {
             return Ok(propagation);
         }
-        Ok(propagation.with_updated_node(Arc::new(self.awaiting(awaited))))
+        Ok(propagation.with_updated_node(Arc::new(self.with_dynamic_filters(awaited))))
     }
 }

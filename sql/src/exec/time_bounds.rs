@@ -11,19 +11,21 @@ use datafusion::physical_expr::expressions::{BinaryExpr, CastExpr, Column};
 use datafusion::physical_expr::scalar_subquery::ScalarSubqueryExpr;
 use datafusion::physical_expr::{PhysicalExpr, split_conjunction};
 use model::{Precision, TimeRange};
-use syntax::pgvalue::{nanos_of, unit_nanos};
+use syntax::pgvalue::{nullable_instant_nanos, unit_nanos};
 
-pub(crate) const NOTHING: TimeRange = TimeRange { min: 1, max: 0 };
+pub(crate) const EMPTY_RANGE: TimeRange = TimeRange { min: 1, max: 0 };
 
 /// Returns the range of ticks `t` for which `t op value` holds. `tick` is the length of one tick in nanoseconds.
 ///
 /// Returns `None` if `value` is not a timestamp with time zone, or if `op` is not a comparison.
 #[must_use]
-pub(crate) fn range_of(op: Operator, value: &ScalarValue, tick: i64) -> Option<TimeRange> {
+pub(crate) fn comparison_to_range(op: Operator, value: &ScalarValue, tick: i64) -> Option<TimeRange> {
     if value.is_null() {
-        return matches!(value, ScalarValue::Null).then_some(NOTHING).or_else(|| nanos_of(value).map(|_| NOTHING));
+        return matches!(value, ScalarValue::Null)
+            .then_some(EMPTY_RANGE)
+            .or_else(|| nullable_instant_nanos(value).map(|_| EMPTY_RANGE));
     }
-    let nanos = nanos_of(value)??;
+    let nanos = nullable_instant_nanos(value)??;
     let tick = i128::from(tick);
     let (floor, whole) = (nanos.div_euclid(tick), nanos.rem_euclid(tick) == 0);
     let ceil = if whole { floor } else { floor + 1 };
@@ -37,7 +39,7 @@ pub(crate) fn range_of(op: Operator, value: &ScalarValue, tick: i64) -> Option<T
         _ => return None,
     };
     let clamp = |n: i128| n.clamp(i128::from(i64::MIN), i128::from(i64::MAX)) as i64;
-    Some(if min > max { NOTHING } else { TimeRange { min: clamp(min), max: clamp(max) } })
+    Some(if min > max { EMPTY_RANGE } else { TimeRange { min: clamp(min), max: clamp(max) } })
 }
 
 /// A condition such as `ts > (SELECT max(ts) FROM t) - interval '1 hour'`, whose value is known only at run time.
@@ -74,7 +76,7 @@ impl SubqueryBound {
         let values = self.value.evaluate(&row).ok()?.into_array(1).ok()?;
         // NULL sets no bound, because IS DISTINCT FROM NULL holds for every key.
         let value = ScalarValue::try_from_array(&values, 0).ok().filter(|value| !value.is_null())?;
-        range_of(self.op, &value, precision.nanos_per_tick())
+        comparison_to_range(self.op, &value, precision.nanos_per_tick())
     }
 }
 

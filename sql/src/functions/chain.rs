@@ -3,9 +3,9 @@
 //! As a tree, `a + b - c …` is as deep as it is long, and computing the type or the name of a node visits all nodes
 //! below it. Planning time would then be cubic in the length of the chain.
 //!
-//! Start reading at [`flat`].
+//! Start reading at [`flatten_chain`].
 
-mod plain;
+mod operators;
 
 use std::sync::Arc;
 
@@ -18,15 +18,15 @@ use datafusion::logical_expr::{
     Volatility,
 };
 
-pub(crate) use plain::operator_of;
+pub(crate) use operators::operator_of;
 
 /// The minimum number of nested operators, as in `a + b + c …`, that are flattened into one function call. Shorter
 /// chains remain expression trees in the plan.
-const LONG: usize = 32;
+const FLATTEN_THRESHOLD: usize = 32;
 
 /// A sequence of binary functions. Each is applied to the result of the previous one and to the next argument.
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct Chain {
+struct OperatorChain {
     name: String,
     steps: Vec<Arc<ScalarUDF>>,
     /// The result type of the last step.
@@ -34,7 +34,7 @@ struct Chain {
     signature: Signature,
 }
 
-impl Chain {
+impl OperatorChain {
     fn call(steps: Vec<Arc<ScalarUDF>>, args: Vec<Expr>, returns: DataType) -> Expr {
         // Expressions are identified by name, so the name must include every step.
         let name = steps.iter().map(|step| step.name()).collect::<Vec<_>>().join("_");
@@ -44,25 +44,25 @@ impl Chain {
     }
 }
 
-fn chain_of(call: &ScalarFunction) -> Option<&Chain> {
+fn as_chain(call: &ScalarFunction) -> Option<&OperatorChain> {
     (call.func.inner().as_ref() as &dyn std::any::Any).downcast_ref()
 }
 
 /// Returns the result type of a flattened chain, or `None` if `call` is not a chain.
-pub(crate) fn type_of(call: &ScalarFunction) -> Option<&DataType> {
-    chain_of(call).map(|chain| &chain.returns)
+pub(crate) fn result_type(call: &ScalarFunction) -> Option<&DataType> {
+    as_chain(call).map(|chain| &chain.returns)
 }
 
 /// Flattens `expr` and the operators on its left side into one call if there are many of them. Otherwise returns `expr`
 /// unchanged. `is_step` selects the binary functions that count as operators too.
-pub(crate) fn flat(
+pub(crate) fn flatten_chain(
     expr: Expr,
     is_step: impl Fn(&ScalarUDF) -> bool,
     type_of: impl Fn(&Expr) -> Option<DataType>,
 ) -> Expr {
     let top = |expr: &Expr| match expr {
         Expr::ScalarFunction(call) if is_step(&call.func) => Some(Arc::clone(&call.func)),
-        Expr::BinaryExpr(binary) => plain::function(binary.op).map(Arc::clone),
+        Expr::BinaryExpr(binary) => operators::function(binary.op).map(Arc::clone),
         _ => None,
     };
     if !is_long(&expr, |expr| top(expr).is_some()) {
@@ -85,18 +85,19 @@ pub(crate) fn flat(
         first = left;
     }
     let (mut steps, mut args) = match first {
-        Expr::ScalarFunction(call) if chain_of(&call).is_some() => (steps_of(&call).unwrap_or_default(), call.args),
+        Expr::ScalarFunction(call) if as_chain(&call).is_some() => (steps_of(&call).unwrap_or_default(), call.args),
         first => (Vec::new(), vec![first]),
     };
     steps.extend(last_steps.into_iter().rev());
     args.extend(last_args.into_iter().rev());
-    Chain::call(steps, args, returns)
+    OperatorChain::call(steps, args, returns)
 }
 
-/// Returns whether `expr` has [`LONG`] consecutive operators, or at least one operator applied to a flattened chain.
+/// Returns whether `expr` has [`FLATTEN_THRESHOLD`] consecutive operators, or at least one operator applied to a
+/// flattened chain.
 fn is_long(expr: &Expr, is_operator: impl Fn(&Expr) -> bool) -> bool {
     let (mut at, mut operators) = (expr, 0);
-    while operators < LONG && is_operator(at) {
+    while operators < FLATTEN_THRESHOLD && is_operator(at) {
         at = match at {
             Expr::BinaryExpr(binary) => &binary.left,
             Expr::ScalarFunction(call) if !call.args.is_empty() => &call.args[0],
@@ -104,15 +105,16 @@ fn is_long(expr: &Expr, is_operator: impl Fn(&Expr) -> bool) -> bool {
         };
         operators += 1;
     }
-    operators == LONG || operators > 0 && matches!(at, Expr::ScalarFunction(call) if chain_of(call).is_some())
+    operators == FLATTEN_THRESHOLD
+        || operators > 0 && matches!(at, Expr::ScalarFunction(call) if as_chain(call).is_some())
 }
 
 /// Returns the functions of a flattened chain, or `None` if `call` is not a chain.
 pub(crate) fn steps_of(call: &ScalarFunction) -> Option<Vec<Arc<ScalarUDF>>> {
-    chain_of(call).map(|chain| chain.steps.clone())
+    as_chain(call).map(|chain| chain.steps.clone())
 }
 
-impl ScalarUDFImpl for Chain {
+impl ScalarUDFImpl for OperatorChain {
     fn name(&self) -> &str {
         &self.name
     }
@@ -129,7 +131,7 @@ impl ScalarUDFImpl for Chain {
         let [first, rest @ ..] = args.arg_fields else { return internal_err!("operator chain has no arguments") };
         let mut done = Arc::clone(first);
         for (step, field) in self.steps.iter().zip(rest) {
-            (_, done) = fields(step, [done, Arc::clone(field)])?;
+            (_, done) = coerce_step_fields(step, [done, Arc::clone(field)])?;
         }
         Ok(Arc::new(Field::new(&self.name, done.data_type().clone(), true)))
     }
@@ -140,7 +142,7 @@ impl ScalarUDFImpl for Chain {
             return internal_err!("operator chain has no arguments");
         };
         for (step, (next, next_field)) in self.steps.iter().zip(rest) {
-            let (arg_fields, return_field) = fields(step, [field, next_field])?;
+            let (arg_fields, return_field) = coerce_step_fields(step, [field, next_field])?;
             let given = [value, next].into_iter().zip(&arg_fields);
             field = Arc::clone(&return_field);
             value = step.invoke_with_args(ScalarFunctionArgs {
@@ -156,7 +158,7 @@ impl ScalarUDFImpl for Chain {
 }
 
 /// Returns the coerced argument fields and the result field of `step` for the given arguments.
-fn fields(step: &ScalarUDF, given: [FieldRef; 2]) -> Result<(Vec<FieldRef>, FieldRef)> {
+fn coerce_step_fields(step: &ScalarUDF, given: [FieldRef; 2]) -> Result<(Vec<FieldRef>, FieldRef)> {
     let taken = fields_with_udf(&given, step)?;
     let gives = step.return_field_from_args(ReturnFieldArgs { arg_fields: &taken, scalar_arguments: &[None, None] })?;
     Ok((taken, gives))

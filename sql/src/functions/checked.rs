@@ -16,12 +16,12 @@ use datafusion::logical_expr::{
 };
 use model::error;
 
-use super::on_arrays;
+use super::invoke_on_arrays;
 use crate::error::to_datafusion;
 
 /// An arithmetic operator that reports overflow or division by zero as an error.
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct Checked {
+struct CheckedOperator {
     operator: Operator,
     signature: Signature,
 }
@@ -30,7 +30,7 @@ macro_rules! checked {
     ($name:ident, $operator:ident) => {
         static $name: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
             let signature = Signature::any(2, Volatility::Immutable);
-            Arc::new(ScalarUDF::from(Checked { operator: Operator::$operator, signature }))
+            Arc::new(ScalarUDF::from(CheckedOperator { operator: Operator::$operator, signature }))
         });
     };
 }
@@ -58,11 +58,11 @@ pub(crate) fn checked(operator: Operator, types: [&DataType; 2]) -> Option<&'sta
 /// Returns the operator that `function` replaces, or `None` if it is not a checked arithmetic function.
 pub(crate) fn operator_of(function: &ScalarUDF) -> Option<Operator> {
     let inner = function.inner().as_ref() as &dyn std::any::Any;
-    inner.downcast_ref::<Checked>().map(|checked| checked.operator)
+    inner.downcast_ref::<CheckedOperator>().map(|checked| checked.operator)
 }
 
 /// Returns the wider of two signed integer types.
-fn wider(left: &DataType, right: &DataType) -> DataType {
+fn wider_type(left: &DataType, right: &DataType) -> DataType {
     let width = |of: &DataType| of.primitive_width().unwrap_or(8);
     // PostgreSQL has nothing smaller than smallint.
     if *left == DataType::Int8 && *right == DataType::Int8 {
@@ -71,7 +71,7 @@ fn wider(left: &DataType, right: &DataType) -> DataType {
     if width(left) >= width(right) { left.clone() } else { right.clone() }
 }
 
-impl ScalarUDFImpl for Checked {
+impl ScalarUDFImpl for CheckedOperator {
     fn name(&self) -> &str {
         match self.operator {
             Operator::Plus => "checked_add",
@@ -90,17 +90,17 @@ impl ScalarUDFImpl for Checked {
             let single = types.iter().all(|of| *of == DataType::Float32);
             return Ok(if single { DataType::Float32 } else { DataType::Float64 });
         }
-        Ok(wider(&types[0], &types[1]))
+        Ok(wider_type(&types[0], &types[1]))
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let to = args.return_type();
-        on_arrays(&args, |arrays, _| {
+        invoke_on_arrays(&args, |arrays, _| {
             let (left, right) = (cast(&arrays[0], to)?, cast(&arrays[1], to)?);
             let result = match self.operator {
                 Operator::Plus => add(&left, &right),
                 Operator::Minus => sub(&left, &right),
-                Operator::Divide => quotient(&left, &right),
+                Operator::Divide => divide_floats(&left, &right),
                 _ => mul(&left, &right),
             };
             result.map_err(|failure| out_of_range(failure, to))
@@ -121,7 +121,7 @@ fn out_of_range(failure: ArrowError, data_type: &DataType) -> datafusion::error:
 }
 
 /// Divides two float arrays of the same type, and fails on division by zero.
-fn quotient(left: &ArrayRef, right: &ArrayRef) -> std::result::Result<ArrayRef, ArrowError> {
+fn divide_floats(left: &ArrayRef, right: &ArrayRef) -> std::result::Result<ArrayRef, ArrowError> {
     let divisors = cast(right, &DataType::Float64)?;
     let divisors = divisors.as_primitive::<Float64Type>();
     let by_zero = |row: usize| divisors.value(row) == 0.0 && !divisors.is_null(row) && !left.is_null(row);

@@ -14,7 +14,7 @@ use datafusion::logical_expr::{
 /// The function behind `||`. It is named `textcat`, as in PostgreSQL.
 pub(crate) static TEXTCAT: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
     let signature = Signature::new(TypeSignature::Exact(vec![DataType::Utf8; 2]), Volatility::Immutable);
-    super::bounded::joining(ScalarUDF::from(Concatenation { signature }))
+    super::size_limit::limit_concatenation(ScalarUDF::from(Concatenation { signature }))
 });
 
 /// The implementation of `textcat(left, right)`, without the size limit.
@@ -37,7 +37,7 @@ impl ScalarUDFImpl for Concatenation {
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        super::on_arrays(&args, |arrays, _| {
+        super::invoke_on_arrays(&args, |arrays, _| {
             let [left, right] = arrays else { return exec_err!("operator || requires two text operands") };
             Ok(Arc::new(concat_elements_utf8(left.as_string::<i32>(), right.as_string::<i32>())?))
         })

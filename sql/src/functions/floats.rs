@@ -10,7 +10,7 @@ use arrow::compute::cast;
 use arrow::datatypes::{DataType, Float32Type, Float64Type};
 use datafusion::common::{Result, ScalarValue};
 
-use super::pg::numeric::unscaled;
+use super::pg::numeric::to_unscaled;
 
 /// Returns whether Arrow's cast from a decimal type to a float type may miss the nearest float. Arrow divides the
 /// unscaled value by a power of ten, which is accurate if a float represents both numbers exactly.
@@ -22,7 +22,7 @@ pub(crate) fn rounds_twice(from: &DataType, to: &DataType) -> bool {
 }
 
 /// Casts values to a type. Decimals become the nearest floats.
-pub(crate) fn nearest(values: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
+pub(crate) fn cast_nearest(values: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
     match (values.data_type(), to) {
         (from, _) if !rounds_twice(from, to) => Ok(cast(values, to)?),
         (DataType::Decimal128(_, scale) | DataType::Decimal256(_, scale), DataType::Float32) => {
@@ -38,14 +38,14 @@ pub(crate) fn nearest_literal(value: &ScalarValue, to: &DataType) -> Option<Scal
     if value.is_null() || !value.data_type().is_decimal() {
         return None;
     }
-    ScalarValue::try_from_array(&nearest(&value.to_array().ok()?, to).ok()?, 0).ok()
+    ScalarValue::try_from_array(&cast_nearest(&value.to_array().ok()?, to).ok()?, 0).ok()
 }
 
 /// Converts decimals to floats by printing and parsing their digits, because the standard library's parser rounds only
 /// once.
 fn parse<T: ArrowPrimitiveType<Native: FromStr>>(decimals: &ArrayRef, scale: i8) -> Result<ArrayRef> {
     let (mut text, exponent) = (String::new(), -i16::from(scale));
-    let floats: PrimitiveArray<T> = unscaled(decimals)?
+    let floats: PrimitiveArray<T> = to_unscaled(decimals)?
         .iter()
         .map(|digits| {
             let digits = digits?;

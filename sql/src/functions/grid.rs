@@ -9,7 +9,7 @@
 //! (Samoa, 2011-12-30) has no window.
 //!
 //! The unit of the width determines how to count: `INTERVAL(1d) SLIDING(6h)` counts its hours in local time, while
-//! `INTERVAL(48h) SLIDING(1d)` uses days of 24 hours. Start reading at [`Windows::parse`].
+//! `INTERVAL(48h) SLIDING(1d)` uses days of 24 hours. Start reading at [`IntervalWindows::parse`].
 
 use chrono::{DateTime, Datelike, Months, NaiveDate, NaiveDateTime, TimeDelta, TimeZone as _};
 use datafusion::arrow::datatypes::TimeUnit;
@@ -21,7 +21,7 @@ use syntax::pgvalue::{TimeZone, unit_nanos};
 /// The maximum number of INTERVAL windows that one row may belong to.
 pub const WINDOWS_PER_ROW_MAX: usize = 10_000;
 /// The maximum number of COUNT_WINDOW windows that one row may belong to.
-pub const COUNTED_PER_ROW_MAX: usize = 1_000;
+pub const COUNT_WINDOWS_PER_ROW_MAX: usize = 1_000;
 
 /// The maximum number of calendar windows whose starts are sent to storage.
 const GRID_MAX: usize = 10_000;
@@ -44,14 +44,14 @@ enum Grid {
 
 /// The windows defined by `INTERVAL(width, offset) SLIDING(sliding)` for one time zone and timestamp precision.
 #[derive(Clone, Debug)]
-pub struct Windows {
+pub struct IntervalWindows {
     grid: Grid,
     zone: TimeZone,
     /// Nanoseconds in one tick.
     tick: i64,
 }
 
-impl Windows {
+impl IntervalWindows {
     /// Parses the durations of an INTERVAL clause, in the format that [`Duration`] prints. `offset` and `sliding` are
     /// empty if they were omitted.
     ///
@@ -61,20 +61,28 @@ impl Windows {
     pub fn parse(width: &str, offset: &str, sliding: &str, zone: &str, unit: TimeUnit) -> Result<Self> {
         let tick = unit_nanos(unit);
         let zone = zone.parse().map_err(|_| error!(InvalidParameterValue, "time zone {zone:?} is not recognized"))?;
-        let width = read(width)?;
-        let sliding = if sliding.is_empty() { width } else { read(sliding)? };
-        let offset = if offset.is_empty() { Duration { count: 0, unit: width.unit } } else { read(offset)? };
+        let width = parse_length(width)?;
+        let sliding = if sliding.is_empty() { width } else { parse_length(sliding)? };
+        let offset = if offset.is_empty() { Duration { count: 0, unit: width.unit } } else { parse_length(offset)? };
         let grid = match width.unit {
-            Unit::Month | Unit::Year if sliding.months().is_none() => sliding_months(width, offset, sliding, tick)?,
-            Unit::Month | Unit::Year => months(width, offset, sliding, tick)?,
+            Unit::Month | Unit::Year if sliding.months().is_none() => sliding_month_grid(width, offset, sliding, tick)?,
+            Unit::Month | Unit::Year => month_grid(width, offset, sliding, tick)?,
             Unit::Day | Unit::Week => {
-                let [width, offset, sliding] = [nanos(width, tick)?, nanos(offset, tick)?, nanos(sliding, tick)?];
-                check(width, offset, sliding)?;
+                let [width, offset, sliding] = [
+                    duration_to_nanos(width, tick)?,
+                    duration_to_nanos(offset, tick)?,
+                    duration_to_nanos(sliding, tick)?,
+                ];
+                check_lengths(width, offset, sliding)?;
                 Grid::Wall { width, sliding, offset }
             }
             _ => {
-                let [width, offset, sliding] = [ticks(width, tick)?, ticks(offset, tick)?, ticks(sliding, tick)?];
-                check(width.into(), offset.into(), sliding.into())?;
+                let [width, offset, sliding] = [
+                    duration_to_ticks(width, tick)?,
+                    duration_to_ticks(offset, tick)?,
+                    duration_to_ticks(sliding, tick)?,
+                ];
+                check_lengths(width.into(), offset.into(), sliding.into())?;
                 Grid::Ticks { width, sliding, offset }
             }
         };
@@ -87,15 +95,15 @@ impl Windows {
     ///
     /// 22023 if monthly windows would start on a day that not every month has. 22008 if `tick` is outside the
     /// calendar's range.
-    pub fn anchored(mut self, tick: i64) -> Result<Self> {
-        let wall = self.wall(tick).and_then(naive).ok_or_else(outside)?;
+    pub fn align_to(mut self, tick: i64) -> Result<Self> {
+        let wall = self.to_local_time(tick).and_then(nanos_to_datetime).ok_or_else(out_of_range)?;
         self.grid = match self.grid {
             Grid::Ticks { width, sliding, .. } => Grid::Ticks { width, sliding, offset: tick.rem_euclid(sliding) },
             Grid::Wall { width, sliding, .. } => {
-                Grid::Wall { width, sliding, offset: nanos_of(wall).rem_euclid(sliding) }
+                Grid::Wall { width, sliding, offset: datetime_to_nanos(wall).rem_euclid(sliding) }
             }
             Grid::SlidingMonths { months, sliding, .. } => {
-                Grid::SlidingMonths { months, sliding, offset: nanos_of(wall).rem_euclid(sliding) }
+                Grid::SlidingMonths { months, sliding, offset: datetime_to_nanos(wall).rem_euclid(sliding) }
             }
             Grid::Months { width, sliding, .. } => {
                 if wall.day() > 28 {
@@ -104,30 +112,30 @@ impl Windows {
                         "a step of months or years must start on one of the first 28 days of a month"
                     );
                 }
-                let after = i128::from(wall.day0()) * DAY + nanos_of(wall).rem_euclid(DAY);
-                Grid::Months { width, sliding, offset: month_of(wall).rem_euclid(sliding), after }
+                let after = i128::from(wall.day0()) * DAY + datetime_to_nanos(wall).rem_euclid(DAY);
+                Grid::Months { width, sliding, offset: months_since_1900(wall).rem_euclid(sliding), after }
             }
         };
         Ok(self)
     }
 
     /// Returns the local time at `tick`, in nanoseconds since 1970-01-01.
-    fn wall(&self, tick: i64) -> Option<i128> {
+    fn to_local_time(&self, tick: i64) -> Option<i128> {
         let per_second = 1_000_000_000 / self.tick;
         let below = u32::try_from(tick.rem_euclid(per_second) * self.tick).ok()?;
         let instant = DateTime::from_timestamp(tick.div_euclid(per_second), below)?;
-        Some(nanos_of(instant.with_timezone(&self.zone).naive_local()))
+        Some(datetime_to_nanos(instant.with_timezone(&self.zone).naive_local()))
     }
 
     /// Returns the first tick at which the local clock shows `wall` or a later time.
-    fn tick_of(&self, wall: i128) -> Option<i64> {
-        let instant = first_instant(self.zone, naive(wall)?)?;
+    fn first_tick_at(&self, wall: i128) -> Option<i64> {
+        let instant = first_instant(self.zone, nanos_to_datetime(wall)?)?;
         let nanos = i128::from(instant.timestamp()) * SECOND + i128::from(instant.timestamp_subsec_nanos());
         i64::try_from(nanos.div_euclid(self.tick.into())).ok()
     }
 
     /// Returns the start of the window with grid index `at`, in ticks, or the end of that window if `end` is true.
-    fn point(&self, at: i64, end: bool) -> Option<i64> {
+    fn grid_point(&self, at: i64, end: bool) -> Option<i64> {
         match self.grid {
             Grid::Ticks { width, sliding, offset } => {
                 let start = sliding.checked_mul(at)?.checked_add(offset)?;
@@ -135,40 +143,44 @@ impl Windows {
             }
             Grid::Wall { width, sliding, offset } => {
                 let start = sliding.checked_mul(at.into())?.checked_add(offset)?;
-                self.tick_of(if end { start.checked_add(width)? } else { start })
+                self.first_tick_at(if end { start.checked_add(width)? } else { start })
             }
             Grid::SlidingMonths { months, sliding, offset } => {
-                let start = naive(sliding.checked_mul(at.into())?.checked_add(offset)?)?;
-                self.tick_of(nanos_of(if end { start.checked_add_months(Months::new(months))? } else { start }))
+                let start = nanos_to_datetime(sliding.checked_mul(at.into())?.checked_add(offset)?)?;
+                self.first_tick_at(datetime_to_nanos(if end {
+                    start.checked_add_months(Months::new(months))?
+                } else {
+                    start
+                }))
             }
             Grid::Months { width, sliding, offset, after } => {
                 let month = sliding.checked_mul(at)?.checked_add(offset)?;
                 let month = if end { month.checked_add(width)? } else { month };
                 let year = i32::try_from(1900 + month.div_euclid(12)).ok()?;
                 let first = NaiveDate::from_ymd_opt(year, u32::try_from(month.rem_euclid(12)).ok()? + 1, 1)?;
-                self.tick_of(nanos_of(first.and_hms_opt(0, 0, 0)?).checked_add(after)?)
+                self.first_tick_at(datetime_to_nanos(first.and_hms_opt(0, 0, 0)?).checked_add(after)?)
             }
         }
     }
 
     /// Returns the grid index of the latest window that starts at or before `tick`.
-    fn index(&self, tick: i64) -> Option<i64> {
+    fn grid_index(&self, tick: i64) -> Option<i64> {
         let near = match self.grid {
             Grid::Ticks { sliding, offset, .. } => return Some(tick.checked_sub(offset)?.div_euclid(sliding)),
             Grid::Wall { sliding, offset, .. } | Grid::SlidingMonths { sliding, offset, .. } => {
-                i64::try_from((self.wall(tick)? - offset).div_euclid(sliding)).ok()?
+                i64::try_from((self.to_local_time(tick)? - offset).div_euclid(sliding)).ok()?
             }
             Grid::Months { sliding, offset, after, .. } => {
-                let month = month_of(naive(self.wall(tick)? - after)?);
+                let month = months_since_1900(nanos_to_datetime(self.to_local_time(tick)? - after)?);
                 (month - offset).div_euclid(sliding)
             }
         };
         // The clock may have been set back or forward between the grid point and `tick`.
         let mut at = near;
-        while self.point(at, false)? > tick {
+        while self.grid_point(at, false)? > tick {
             at = at.checked_sub(1)?;
         }
-        while self.point(at.checked_add(1)?, false)? <= tick {
+        while self.grid_point(at.checked_add(1)?, false)? <= tick {
             at += 1;
         }
         Some(at)
@@ -177,23 +189,23 @@ impl Windows {
     /// Returns the latest window start at or before `tick`, or `None` if it is outside the calendar's range.
     #[must_use]
     pub fn floor(&self, tick: i64) -> Option<i64> {
-        self.point(self.index(tick)?, false)
+        self.grid_point(self.grid_index(tick)?, false)
     }
 
     /// Returns the first tick after the window that starts at `start`.
     #[must_use]
     pub fn end(&self, start: i64) -> Option<i64> {
-        self.point(self.index(start)?, true)
+        self.grid_point(self.grid_index(start)?, true)
     }
 
     /// Returns the start of the window that follows the one starting at `start`.
     #[must_use]
     pub fn next(&self, start: i64) -> Option<i64> {
-        let mut at = self.index(start)?;
+        let mut at = self.grid_index(start)?;
         loop {
             // A clock change can map several grid points to the same tick. They count as one.
             at = at.checked_add(1)?;
-            let next = self.point(at, false)?;
+            let next = self.grid_point(at, false)?;
             if next > start {
                 return Some(next);
             }
@@ -212,7 +224,7 @@ impl Windows {
     /// Returns the windows that cover `range`, in the form that storage uses for aggregation. Returns `None` if windows
     /// overlap, or if more than [`GRID_MAX`] calendar windows would be needed.
     #[must_use]
-    pub fn grid(&self, range: TimeRange) -> Option<aggregate::Windows> {
+    pub fn storage_windows(&self, range: TimeRange) -> Option<aggregate::Windows> {
         let fixed = |step: i64, offset: i64| aggregate::Windows::Fixed { step, offset: offset.rem_euclid(step) };
         match self.grid {
             Grid::Ticks { width, sliding, offset } => return (width == sliding).then(|| fixed(sliding, offset)),
@@ -246,15 +258,15 @@ impl Windows {
 
     /// Returns the grid index of the earliest window that contains `tick`. `own` is the index of the latest window that
     /// starts at or before `tick`.
-    fn earliest(&self, tick: i64, own: i64) -> Option<i64> {
+    fn earliest_index(&self, tick: i64, own: i64) -> Option<i64> {
         match self.grid {
             Grid::Ticks { width, sliding, .. } => {
-                let back = (width - (tick.checked_sub(self.point(own, false)?)?) - 1).div_euclid(sliding);
+                let back = (width - (tick.checked_sub(self.grid_point(own, false)?)?) - 1).div_euclid(sliding);
                 own.checked_sub(back)
             }
             Grid::SlidingMonths { months, sliding, .. } => {
                 let most = i64::try_from((i128::from(months) * 31 + 1) * DAY / sliding).ok()?;
-                (own.checked_sub(most)?..=own).find(|at| self.point(*at, true) > Some(tick))
+                (own.checked_sub(most)?..=own).find(|at| self.grid_point(*at, true) > Some(tick))
             }
             Grid::Wall { width, sliding, .. } if width == sliding => Some(own),
             Grid::Months { width, sliding, .. } if width == sliding => Some(own),
@@ -262,7 +274,7 @@ impl Windows {
                 let mut at = own;
                 for _ in 0..WINDOWS_PER_ROW_MAX {
                     let before = at.checked_sub(1)?;
-                    if self.point(before, true)? <= tick {
+                    if self.grid_point(before, true)? <= tick {
                         break;
                     }
                     at = before;
@@ -274,9 +286,9 @@ impl Windows {
 
     /// Returns the start of the earliest window that contains `tick`.
     #[must_use]
-    pub fn first(&self, tick: i64) -> Option<i64> {
-        let own = self.index(tick)?;
-        self.point(self.earliest(tick, own)?, false)
+    pub fn earliest_start(&self, tick: i64) -> Option<i64> {
+        let own = self.grid_index(tick)?;
+        self.grid_point(self.earliest_index(tick, own)?, false)
     }
 
     /// Appends the starts of all windows that contain `tick` to `starts`, in ascending order.
@@ -284,9 +296,9 @@ impl Windows {
     /// # Errors
     ///
     /// 53400 if there are more than [`WINDOWS_PER_ROW_MAX`] windows. 22008 if a window is outside the calendar's range.
-    pub fn all(&self, tick: i64, starts: &mut Vec<i64>) -> Result<()> {
-        let own = self.index(tick).ok_or_else(outside)?;
-        let earliest = self.earliest(tick, own).ok_or_else(outside)?;
+    pub fn starts_containing(&self, tick: i64, starts: &mut Vec<i64>) -> Result<()> {
+        let own = self.grid_index(tick).ok_or_else(out_of_range)?;
+        let earliest = self.earliest_index(tick, own).ok_or_else(out_of_range)?;
         if own - earliest >= WINDOWS_PER_ROW_MAX as i64 {
             return Err(too_many_windows());
         }
@@ -294,9 +306,9 @@ impl Windows {
         // Such windows do not end in strictly ascending order: those starting on January 29 to 31 all end on
         // February 28.
         let has_ended =
-            |at: &i64| matches!(self.grid, Grid::SlidingMonths { .. }) && self.point(*at, true) <= Some(tick);
+            |at: &i64| matches!(self.grid, Grid::SlidingMonths { .. }) && self.grid_point(*at, true) <= Some(tick);
         for at in (earliest..=own).filter(|at| !has_ended(at)) {
-            let start = self.point(at, false).ok_or_else(outside)?;
+            let start = self.grid_point(at, false).ok_or_else(out_of_range)?;
             if starts.len() == before || starts.last() != Some(&start) {
                 starts.push(start);
             }
@@ -330,31 +342,31 @@ fn first_instant(zone: TimeZone, wall: NaiveDateTime) -> Option<DateTime<TimeZon
     zone.timestamp_opt(late, 0).single()
 }
 
-fn outside() -> model::Error {
+fn out_of_range() -> model::Error {
     error!(DatetimeFieldOverflow, "timestamp is out of range for a time window")
 }
 
 /// Returns the number of months since 1900-01.
-fn month_of(wall: NaiveDateTime) -> i64 {
+fn months_since_1900(wall: NaiveDateTime) -> i64 {
     i64::from(wall.year() - 1900) * 12 + i64::from(wall.month0())
 }
 
-fn nanos_of(wall: NaiveDateTime) -> i128 {
+fn datetime_to_nanos(wall: NaiveDateTime) -> i128 {
     let wall = wall.and_utc();
     i128::from(wall.timestamp()) * SECOND + i128::from(wall.timestamp_subsec_nanos())
 }
 
-fn naive(nanos: i128) -> Option<NaiveDateTime> {
+fn nanos_to_datetime(nanos: i128) -> Option<NaiveDateTime> {
     let below = u32::try_from(nanos.rem_euclid(SECOND)).ok()?;
     Some(DateTime::from_timestamp(i64::try_from(nanos.div_euclid(SECOND)).ok()?, below)?.naive_utc())
 }
 
-fn read(text: &str) -> Result<Duration> {
+fn parse_length(text: &str) -> Result<Duration> {
     Duration::parse(text).ok_or_else(|| error!(InvalidParameterValue, "invalid duration: {text}"))
 }
 
 /// Converts a duration to nanoseconds. Fails unless it is a whole number of ticks.
-fn nanos(length: Duration, tick: i64) -> Result<i128> {
+fn duration_to_nanos(length: Duration, tick: i64) -> Result<i128> {
     let wrong = || error!(InvalidParameterValue, "duration {length} is not a multiple of the timestamp precision");
     let unit = if length.unit == Unit::Tick { tick } else { length.unit.nanos().ok_or_else(wrong)? };
     let nanos = i128::from(length.count) * i128::from(unit);
@@ -366,16 +378,16 @@ fn nanos(length: Duration, tick: i64) -> Result<i128> {
 /// # Errors
 ///
 /// 22023 if the duration is not a whole number of ticks.
-pub fn ticks_of(length: &str, unit: TimeUnit) -> Result<i64> {
-    ticks(read(length)?, unit_nanos(unit))
+pub fn parse_duration_ticks(length: &str, unit: TimeUnit) -> Result<i64> {
+    duration_to_ticks(parse_length(length)?, unit_nanos(unit))
 }
 
-fn ticks(length: Duration, tick: i64) -> Result<i64> {
-    i64::try_from(nanos(length, tick)? / i128::from(tick))
+fn duration_to_ticks(length: Duration, tick: i64) -> Result<i64> {
+    i64::try_from(duration_to_nanos(length, tick)? / i128::from(tick))
         .map_err(|_| error!(InvalidParameterValue, "duration {length} is too long"))
 }
 
-fn months(width: Duration, offset: Duration, sliding: Duration, tick: i64) -> Result<Grid> {
+fn month_grid(width: Duration, offset: Duration, sliding: Duration, tick: i64) -> Result<Grid> {
     let count = |length: Duration| {
         let months = length.months().filter(|months| months.abs() <= 12 * 10_000);
         months.ok_or_else(|| {
@@ -385,18 +397,19 @@ fn months(width: Duration, offset: Duration, sliding: Duration, tick: i64) -> Re
     let (width, sliding) = (count(width)?, count(sliding)?);
     let (offset, after) = match offset.months() {
         Some(_) => (count(offset)?, 0),
-        None => (0, nanos(offset, tick)?),
+        None => (0, duration_to_nanos(offset, tick)?),
     };
-    check(width.into(), offset.into(), sliding.into())?;
+    check_lengths(width.into(), offset.into(), sliding.into())?;
     // A month has at least 28 days, so a longer offset could fall into the previous window.
-    check(i128::from(width) * 28 * DAY, after, 1)?;
+    check_lengths(i128::from(width) * 28 * DAY, after, 1)?;
     Ok(Grid::Months { width, sliding, offset, after })
 }
 
-fn sliding_months(width: Duration, offset: Duration, sliding: Duration, tick: i64) -> Result<Grid> {
+fn sliding_month_grid(width: Duration, offset: Duration, sliding: Duration, tick: i64) -> Result<Grid> {
     let months = width.months().and_then(|months| u32::try_from(months).ok()).unwrap_or(0);
-    let (sliding, offset) = (nanos(sliding, tick)?, if offset.count == 0 { 0 } else { nanos(offset, tick)? });
-    check(i128::from(months) * 28 * DAY, offset, sliding)?;
+    let (sliding, offset) =
+        (duration_to_nanos(sliding, tick)?, if offset.count == 0 { 0 } else { duration_to_nanos(offset, tick)? });
+    check_lengths(i128::from(months) * 28 * DAY, offset, sliding)?;
     if i128::from(months) * 31 * DAY / sliding > WINDOWS_PER_ROW_MAX as i128 {
         return Err(too_many_windows());
     }
@@ -410,7 +423,7 @@ fn too_many_windows() -> model::Error {
     )
 }
 
-fn check(width: i128, offset: i128, sliding: i128) -> Result<()> {
+fn check_lengths(width: i128, offset: i128, sliding: i128) -> Result<()> {
     if width <= 0 {
         fail!(InvalidParameterValue, "INTERVAL must be greater than zero");
     }
@@ -430,8 +443,9 @@ mod tests {
 
     use super::*;
 
-    fn windows(width: &str, offset: &str, sliding: &str, zone: Tz) -> Windows {
-        Windows::parse(width, offset, sliding, zone.name(), TimeUnit::Millisecond).expect("the lengths go together")
+    fn windows(width: &str, offset: &str, sliding: &str, zone: Tz) -> IntervalWindows {
+        IntervalWindows::parse(width, offset, sliding, zone.name(), TimeUnit::Millisecond)
+            .expect("the lengths go together")
     }
 
     fn utc(text: &str) -> i64 {
@@ -489,7 +503,7 @@ mod tests {
         /// Every instant is in a window, and window starts ascend. Without SLIDING, windows have no gaps and do not
         /// overlap.
         #[test]
-        fn windows_tile(
+        fn windows_cover_every_instant(
             zone in prop::sample::select(chrono_tz::TZ_VARIANTS.to_vec()),
             (width, offset, sliding) in lengths(),
             second in -2_000_000_000i64..2_200_000_000,
@@ -506,10 +520,10 @@ mod tests {
                 prop_assert_eq!(windows.floor(next - 1), Some(own));
                 prop_assert!(!tiled || end == next, "{end} {next}");
                 let mut all = Vec::new();
-                windows.all(tick, &mut all).expect("few windows");
+                windows.starts_containing(tick, &mut all).expect("few windows");
                 prop_assert!(all.is_sorted_by(|a, b| a < b) && all.last() == Some(&own));
                 prop_assert!(all.iter().all(|start| windows.end(*start).is_some_and(|end| end > tick)));
-                prop_assert_eq!(windows.first(tick), all.first().copied());
+                prop_assert_eq!(windows.earliest_start(tick), all.first().copied());
                 let before = windows.floor(all[0] - 1).expect("inside");
                 prop_assert!(windows.end(before).expect("inside") <= tick, "{before} {tick}");
                 tick = next;
@@ -527,7 +541,7 @@ mod tests {
             let windows = windows(&width, &offset, &sliding, zone);
             let min = second * 1000;
             let max = min + 400 * 86_400_000;
-            if let Some(grid) = windows.grid(TimeRange { min, max }) {
+            if let Some(grid) = windows.storage_windows(TimeRange { min, max }) {
                 for tick in days.into_iter().map(|day| min + day * 86_400_000) {
                     let (start, last) = grid.around(tick);
                     prop_assert_eq!(Some(start), windows.floor(tick));
@@ -540,7 +554,7 @@ mod tests {
 
         /// A local day starts at the first instant that has its date or a later one.
         #[test]
-        fn days_are_dates(
+        fn day_windows_match_local_dates(
             zone in prop::sample::select(chrono_tz::TZ_VARIANTS.to_vec()),
             second in -2_000_000_000i64..2_200_000_000,
         ) {

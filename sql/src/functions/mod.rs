@@ -1,21 +1,21 @@
 //! SQL functions that DataFusion lacks, or that behave differently in DataFusion than in PostgreSQL and TDengine.
 //!
-//! They include time windows, TDengine's aggregates and row functions ([`timeseries`], [`walk`]), and PostgreSQL's
-//! functions ([`pg`]). [`bounded`] limits the size of the results of DataFusion's built-in functions.
+//! They include time windows, TDengine's aggregates and row functions ([`timeseries`], [`streaming`]), and PostgreSQL's
+//! functions ([`pg`]). [`size_limit`] limits the size of the results of DataFusion's built-in functions.
 
 pub mod aggregate;
-pub(crate) mod bounded;
+pub(crate) mod asof_marker;
 pub(crate) mod cast_markers;
 pub(crate) mod chain;
 pub(crate) mod checked;
 pub(crate) mod concatenation;
 pub(crate) mod floats;
 pub mod grid;
-pub(crate) mod nearest;
 pub mod pg;
+pub(crate) mod size_limit;
+pub(crate) mod streaming;
 pub(crate) mod strict;
 pub mod timeseries;
-pub(crate) mod walk;
 pub mod window;
 
 use std::sync::Arc;
@@ -28,7 +28,7 @@ use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs};
 
 /// Calls `body` with the arguments as arrays and the number of rows. If all arguments are scalars, the arrays have one
 /// row and the result is a scalar too.
-pub(crate) fn on_arrays(
+pub(crate) fn invoke_on_arrays(
     args: &ScalarFunctionArgs,
     body: impl FnOnce(&[ArrayRef], usize) -> Result<ArrayRef>,
 ) -> Result<ColumnarValue> {
@@ -45,9 +45,9 @@ pub(crate) fn on_arrays(
 }
 
 /// Converts an array to the numeric type `T`. Timestamps become their tick counts.
-pub(crate) fn numbers<T: ArrowPrimitiveType>(cells: &ArrayRef) -> Result<PrimitiveArray<T>> {
+pub(crate) fn to_numbers<T: ArrowPrimitiveType>(cells: &ArrayRef) -> Result<PrimitiveArray<T>> {
     match cells.as_primitive_opt() {
         Some(same) => Ok(same.clone()),
-        None => Ok(floats::nearest(cells, &T::DATA_TYPE)?.as_primitive().clone()),
+        None => Ok(floats::cast_nearest(cells, &T::DATA_TYPE)?.as_primitive().clone()),
     }
 }

@@ -8,19 +8,19 @@ use arrow::datatypes::DataType;
 use datafusion::common::Result;
 use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature};
 
-use super::on_arrays;
+use super::invoke_on_arrays;
 
 /// Wraps `function` so that it returns NULL if any argument is NULL. The wrapper keeps the function's name, because the
 /// arguments are coerced to a common type based on that name.
-pub(crate) fn strict(function: Arc<ScalarUDF>) -> Arc<ScalarUDF> {
-    Arc::new(ScalarUDF::from(Strict(function)))
+pub(crate) fn make_strict(function: Arc<ScalarUDF>) -> Arc<ScalarUDF> {
+    Arc::new(ScalarUDF::from(StrictFunction(function)))
 }
 
 /// A wrapper that replaces a function's result with NULL in every row that has a NULL argument.
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct Strict(Arc<ScalarUDF>);
+struct StrictFunction(Arc<ScalarUDF>);
 
-impl ScalarUDFImpl for Strict {
+impl ScalarUDFImpl for StrictFunction {
     fn name(&self) -> &str {
         self.0.name()
     }
@@ -39,7 +39,7 @@ impl ScalarUDFImpl for Strict {
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let result = self.0.invoke_with_args(args.clone())?;
-        on_arrays(&args, |arrays, rows| {
+        invoke_on_arrays(&args, |arrays, rows| {
             arrays.iter().try_fold(result.into_array(rows)?, |result, arg| Ok(nullif(&result, &is_null(arg)?)?))
         })
     }

@@ -18,25 +18,25 @@ use datafusion::logical_expr::{
 };
 use model::error;
 
-use super::aggregate::twa::{averages, points_of};
-use super::numbers;
+use super::aggregate::twa::{decode_points, window_averages};
+use super::to_numbers;
 use crate::error::to_datafusion;
 use syntax::pgvalue::unit_nanos;
 
 /// Returns the scalar functions `__spread` and `__elapsed`.
 #[must_use]
-pub fn scalars() -> Vec<ScalarUDF> {
+pub fn scalar_functions() -> Vec<ScalarUDF> {
     let signature = || Signature::variadic_any(Volatility::Immutable);
     vec![
-        ScalarUDF::from(Span { elapsed: false, signature: signature() }),
-        ScalarUDF::from(Span { elapsed: true, signature: signature() }),
+        ScalarUDF::from(SpanFunction { elapsed: false, signature: signature() }),
+        ScalarUDF::from(SpanFunction { elapsed: true, signature: signature() }),
     ]
 }
 
 /// Returns the window function `__twa`.
 #[must_use]
-pub fn windows() -> Vec<WindowUDF> {
-    vec![WindowUDF::from(Neighbours { signature: Signature::variadic_any(Volatility::Immutable) })]
+pub fn window_functions() -> Vec<WindowUDF> {
+    vec![WindowUDF::from(TwaWindowFunction { signature: Signature::variadic_any(Volatility::Immutable) })]
 }
 
 /// The functions `__spread(max, min)` and `__elapsed(min, max, unit[, overall min, overall max, start, end])`. Both
@@ -45,12 +45,12 @@ pub fn windows() -> Vec<WindowUDF> {
 /// In a time window, the elapsed time is measured from `start` if there are rows before the window, and up to `end` if
 /// there are rows after it.
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct Span {
+struct SpanFunction {
     elapsed: bool,
     signature: Signature,
 }
 
-impl ScalarUDFImpl for Span {
+impl ScalarUDFImpl for SpanFunction {
     fn name(&self) -> &'static str {
         if self.elapsed { "__elapsed" } else { "__spread" }
     }
@@ -76,7 +76,7 @@ impl ScalarUDFImpl for Span {
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let arrays = ColumnarValue::values_to_arrays(&args.args)?;
         if !self.elapsed {
-            return Ok(ColumnarValue::Array(Arc::new(differences_of(&arrays[1], &arrays[0])?)));
+            return Ok(ColumnarValue::Array(Arc::new(subtract_to_doubles(&arrays[1], &arrays[0])?)));
         }
         let DataType::Timestamp(of, _) = *arrays[0].data_type() else {
             return Err(to_datafusion(error!(UndefinedFunction, "elapsed requires a timestamp argument")));
@@ -86,11 +86,11 @@ impl ScalarUDFImpl for Span {
                 // Use the window's boundary if the partition has rows beyond it.
                 let low = zip(&lt(first, start)?, start, min)?;
                 let high = zip(&gt_eq(last, end)?, end, max)?;
-                let spans = differences_of(&low, &high)?;
+                let spans = subtract_to_doubles(&low, &high)?;
                 let own = min.nulls().cloned();
                 Float64Array::new(spans.values().clone(), own)
             }
-            _ => differences_of(&arrays[0], &arrays[1])?,
+            _ => subtract_to_doubles(&arrays[0], &arrays[1])?,
         };
         let unit = cast(&arrays[2], &DataType::Int64)?;
         let unit = unit.as_primitive::<Int64Type>().iter().next().flatten().unwrap_or(0);
@@ -101,7 +101,7 @@ impl ScalarUDFImpl for Span {
 
 /// Returns `high - low` as doubles. Integers and timestamps are subtracted before the conversion, which may lose
 /// digits.
-fn differences_of(low: &ArrayRef, high: &ArrayRef) -> Result<Float64Array> {
+fn subtract_to_doubles(low: &ArrayRef, high: &ArrayRef) -> Result<Float64Array> {
     let of = low.data_type();
     if *of == DataType::UInt64 {
         let pairs = low.as_primitive::<UInt64Type>().iter().zip(high.as_primitive::<UInt64Type>());
@@ -115,19 +115,19 @@ fn differences_of(low: &ArrayRef, high: &ArrayRef) -> Result<Float64Array> {
     if of.is_decimal()
         && let Ok(exact) = sub(high, low)
     {
-        return numbers(&exact);
+        return to_numbers(&exact);
     }
-    numbers(&sub(&numbers::<Float64Type>(high)?, &numbers::<Float64Type>(low)?)?)
+    to_numbers(&sub(&to_numbers::<Float64Type>(high)?, &to_numbers::<Float64Type>(low)?)?)
 }
 
 /// The window function `__twa(points, start, end)`, which returns the time-weighted average of a time window. See
 /// [`super::aggregate::twa`].
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct Neighbours {
+struct TwaWindowFunction {
     signature: Signature,
 }
 
-impl WindowUDFImpl for Neighbours {
+impl WindowUDFImpl for TwaWindowFunction {
     fn name(&self) -> &'static str {
         "__twa"
     }
@@ -141,24 +141,24 @@ impl WindowUDFImpl for Neighbours {
     }
 
     fn partition_evaluator(&self, _: PartitionEvaluatorArgs) -> Result<Box<dyn PartitionEvaluator>> {
-        Ok(Box::new(Averages))
+        Ok(Box::new(TwaEvaluator))
     }
 }
 
 /// Evaluates `__twa` for all time windows of a partition at once.
 #[derive(Debug)]
-struct Averages;
+struct TwaEvaluator;
 
-impl PartitionEvaluator for Averages {
+impl PartitionEvaluator for TwaEvaluator {
     fn evaluate_all(&mut self, values: &[ArrayRef], _: usize) -> Result<ArrayRef> {
         let [start, end] = [cast(&values[1], &DataType::Int64)?, cast(&values[2], &DataType::Int64)?];
         let (start, end) = (start.as_primitive::<Int64Type>(), end.as_primitive::<Int64Type>());
         // The last tick of a window is the one before its end.
         let spans: Vec<(i64, i64)> =
             start.values().iter().zip(end.values()).map(|(start, end)| (*start, end - 1)).collect();
-        let points = |list: Option<ArrayRef>| list.as_ref().map(points_of).unwrap_or_default();
+        let points = |list: Option<ArrayRef>| list.as_ref().map(decode_points).unwrap_or_default();
         let windows: Vec<_> = values[0].as_list::<i32>().iter().map(points).collect();
-        Ok(Arc::new(Float64Array::from(averages(&windows, &spans))))
+        Ok(Arc::new(Float64Array::from(window_averages(&windows, &spans))))
     }
 
     fn evaluate(&mut self, _: &[ArrayRef], _: &Range<usize>) -> Result<ScalarValue> {

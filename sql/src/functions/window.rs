@@ -1,4 +1,4 @@
-//! The scalar functions into which an INTERVAL clause is lowered. [`Windows`] does the arithmetic.
+//! The scalar functions into which an INTERVAL clause is lowered. [`IntervalWindows`] does the arithmetic.
 //!
 //! | function | result |
 //! |---|---|
@@ -8,7 +8,7 @@
 //! | `__window_ticks(start, …)` | the window's length in ticks |
 //! | `__query_start(time, n, bound, …)`, `__query_end(…)` | the first or last tick that satisfies WHERE |
 //! | `__query_ticks(first, last)` | the number of ticks from `first` to `last`, inclusive |
-//! | `__window_point(ts, width, first, '', zone, last)` | the last INTERP point at or before `ts`, or [`BEFORE`] |
+//! | `__window_point(ts, width, first, '', zone, last)` | the last INTERP point at or before `ts`, or [`BEFORE_FIRST_POINT`] |
 //! | `__shifted(ts, length)` | `ts` plus the duration `length` |
 //! | `__from_ticks(time, ticks)`, `__to_ticks(time, other)` | the second argument, converted in the first's precision |
 //!
@@ -27,17 +27,17 @@ use datafusion::logical_expr::{
 };
 use model::{TimeRange, error};
 
-use super::grid::{Windows, ticks_of};
-use super::numbers;
+use super::grid::{IntervalWindows, parse_duration_ticks};
+use super::to_numbers;
 use crate::error::to_datafusion;
 use syntax::pgvalue::{instant_nanos, unit_nanos};
 
 /// The window start assigned to all rows that precede the first point of INTERP.
-pub(crate) const BEFORE: i64 = i64::MIN;
+pub(crate) const BEFORE_FIRST_POINT: i64 = i64::MIN;
 
 /// Identifies an internal time window function, such as `__window_start`. The module documentation lists them all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Kind {
+enum TimeWindowKind {
     Start,
     Starts,
     End,
@@ -53,52 +53,60 @@ enum Kind {
 
 /// A scalar function that computes the bounds of time windows or of the query's time range.
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct WindowFunction {
-    kind: Kind,
+struct TimeWindowFunction {
+    kind: TimeWindowKind,
     signature: Signature,
 }
 
 /// Returns the time window functions that lowered queries call by name.
 #[must_use]
 pub fn all() -> Vec<ScalarUDF> {
-    let windows = [Kind::Start, Kind::Starts, Kind::End, Kind::Ticks, Kind::Point, Kind::Shifted];
-    let kinds = windows.into_iter().chain([Kind::QueryStart, Kind::QueryEnd, Kind::QueryTicks]);
-    let udf = |kind| WindowFunction { kind, signature: Signature::variadic_any(Volatility::Immutable) };
+    let windows = [
+        TimeWindowKind::Start,
+        TimeWindowKind::Starts,
+        TimeWindowKind::End,
+        TimeWindowKind::Ticks,
+        TimeWindowKind::Point,
+        TimeWindowKind::Shifted,
+    ];
+    let kinds =
+        windows.into_iter().chain([TimeWindowKind::QueryStart, TimeWindowKind::QueryEnd, TimeWindowKind::QueryTicks]);
+    let udf = |kind| TimeWindowFunction { kind, signature: Signature::variadic_any(Volatility::Immutable) };
     kinds.map(|kind| ScalarUDF::from(udf(kind))).collect()
 }
 
 /// Returns an expression that converts a tick count to the timestamp type `time`. A cast would interpret the number in
 /// the precision of the current database.
 pub(crate) fn from_ticks(ticks: Expr, time: &DataType) -> Expr {
-    call_conversion(Kind::FromTicks, ticks, time)
+    call_conversion(TimeWindowKind::FromTicks, ticks, time)
 }
 
 /// Returns an expression that converts a timestamp to ticks of the type `time`. A cast would keep the column's
 /// PostgreSQL type in its metadata.
 pub(crate) fn to_ticks(value: Expr, time: &DataType) -> Expr {
-    call_conversion(Kind::ToTicks, value, time)
+    call_conversion(TimeWindowKind::ToTicks, value, time)
 }
 
-fn call_conversion(kind: Kind, value: Expr, time: &DataType) -> Expr {
-    let function = WindowFunction { kind, signature: Signature::any(2, Volatility::Immutable) };
+fn call_conversion(kind: TimeWindowKind, value: Expr, time: &DataType) -> Expr {
+    let function = TimeWindowFunction { kind, signature: Signature::any(2, Volatility::Immutable) };
     ScalarUDF::from(function)
         .call(vec![Expr::Literal(ScalarValue::try_from(time).unwrap_or(ScalarValue::Null), None), value])
 }
 
-impl ScalarUDFImpl for WindowFunction {
+impl ScalarUDFImpl for TimeWindowFunction {
     fn name(&self) -> &'static str {
         match self.kind {
-            Kind::Start => "__window_start",
-            Kind::Starts => "__window_starts",
-            Kind::End => "__window_end",
-            Kind::Ticks => "__window_ticks",
-            Kind::QueryStart => "__query_start",
-            Kind::QueryEnd => "__query_end",
-            Kind::QueryTicks => "__query_ticks",
-            Kind::Point => "__window_point",
-            Kind::Shifted => "__shifted",
-            Kind::FromTicks => "__from_ticks",
-            Kind::ToTicks => "__to_ticks",
+            TimeWindowKind::Start => "__window_start",
+            TimeWindowKind::Starts => "__window_starts",
+            TimeWindowKind::End => "__window_end",
+            TimeWindowKind::Ticks => "__window_ticks",
+            TimeWindowKind::QueryStart => "__query_start",
+            TimeWindowKind::QueryEnd => "__query_end",
+            TimeWindowKind::QueryTicks => "__query_ticks",
+            TimeWindowKind::Point => "__window_point",
+            TimeWindowKind::Shifted => "__shifted",
+            TimeWindowKind::FromTicks => "__from_ticks",
+            TimeWindowKind::ToTicks => "__to_ticks",
         }
     }
 
@@ -112,8 +120,8 @@ impl ScalarUDFImpl for WindowFunction {
             to_datafusion(error!(DatatypeMismatch, "INTERVAL requires a TIMESTAMP column as the time column"))
         })?;
         Ok(match self.kind {
-            Kind::Starts => DataType::List(Arc::new(Field::new("item", time, true))),
-            Kind::Ticks | Kind::QueryTicks | Kind::ToTicks => DataType::Int64,
+            TimeWindowKind::Starts => DataType::List(Arc::new(Field::new("item", time, true))),
+            TimeWindowKind::Ticks | TimeWindowKind::QueryTicks | TimeWindowKind::ToTicks => DataType::Int64,
             _ => time,
         })
     }
@@ -122,11 +130,11 @@ impl ScalarUDFImpl for WindowFunction {
     /// vgroups.
     fn simplify(&self, args: Vec<Expr>, info: &SimplifyContext) -> Result<ExprSimplifyResult> {
         let literal = |arg: &Expr| arg.as_literal().cloned().map(ColumnarValue::Scalar);
-        if matches!(self.kind, Kind::QueryStart | Kind::QueryEnd)
+        if matches!(self.kind, TimeWindowKind::QueryStart | TimeWindowKind::QueryEnd)
             && let Some(bounds) = args[1..].iter().map(literal).collect::<Option<Vec<_>>>()
             && let time @ DataType::Timestamp(unit, _) = info.get_data_type(&args[0])?
         {
-            let bound = ScalarValue::Int64(query_bound(self.kind == Kind::QueryStart, &bounds, unit)?);
+            let bound = ScalarValue::Int64(query_bound(self.kind == TimeWindowKind::QueryStart, &bounds, unit)?);
             return Ok(ExprSimplifyResult::Simplified(Expr::Literal(bound.cast_to(&time)?, None)));
         }
         Ok(ExprSimplifyResult::Original(args))
@@ -137,53 +145,53 @@ impl ScalarUDFImpl for WindowFunction {
         let DataType::Timestamp(unit, _) = first.data_type().clone() else {
             return Err(to_datafusion(error!(DatatypeMismatch, "a time window requires a TIMESTAMP column")));
         };
-        if matches!(self.kind, Kind::QueryStart | Kind::QueryEnd) {
-            let bound = query_bound(self.kind == Kind::QueryStart, &args.args[1..], unit)?;
+        if matches!(self.kind, TimeWindowKind::QueryStart | TimeWindowKind::QueryEnd) {
+            let bound = query_bound(self.kind == TimeWindowKind::QueryStart, &args.args[1..], unit)?;
             let ticks = Int64Array::from(vec![bound; first.len()]);
             return Ok(ColumnarValue::Array(cast(&ticks, first.data_type())?));
         }
-        if self.kind == Kind::ToTicks {
+        if self.kind == TimeWindowKind::ToTicks {
             return args.args[1].cast_to(first.data_type(), None)?.cast_to(&DataType::Int64, None);
         }
-        if self.kind == Kind::FromTicks {
+        if self.kind == TimeWindowKind::FromTicks {
             return args.args[1].cast_to(&DataType::Int64, None)?.cast_to(first.data_type(), None);
         }
-        if self.kind == Kind::QueryTicks {
+        if self.kind == TimeWindowKind::QueryTicks {
             let [first, last] = [first, args.args[1].to_array(args.number_rows)?].map(|of| cast(&of, &DataType::Int64));
             let (first, last) = (first?, last?);
             let pairs = first.as_primitive::<Int64Type>().iter().zip(last.as_primitive::<Int64Type>());
             let ticks = |(first, last): (Option<i64>, Option<i64>)| last?.checked_sub(first?)?.checked_add(1);
             return Ok(ColumnarValue::Array(Arc::new(pairs.map(ticks).collect::<Int64Array>())));
         }
-        let constants = args.args[1..].iter().map(scalar).collect::<Result<Vec<_>>>()?;
-        let ticks = &numbers::<Int64Type>(&first)?;
-        if self.kind == Kind::Shifted {
-            let length = ticks_of(text(&constants, 0), unit).map_err(to_datafusion)?;
+        let constants = args.args[1..].iter().map(constant_argument).collect::<Result<Vec<_>>>()?;
+        let ticks = &to_numbers::<Int64Type>(&first)?;
+        if self.kind == TimeWindowKind::Shifted {
+            let length = parse_duration_ticks(text_argument(&constants, 0), unit).map_err(to_datafusion)?;
             let shifted: Int64Array = ticks.unary(|tick| tick.saturating_add(length));
             return Ok(ColumnarValue::Array(cast(&shifted, first.data_type())?));
         }
-        let windows = windows_of(&constants, unit).map_err(to_datafusion)?;
-        if self.kind == Kind::Starts {
-            return Ok(ColumnarValue::Array(lists(ticks, &windows, first.data_type())?));
+        let windows = parse_windows(&constants, unit).map_err(to_datafusion)?;
+        if self.kind == TimeWindowKind::Starts {
+            return Ok(ColumnarValue::Array(window_start_lists(ticks, &windows, first.data_type())?));
         }
-        let result = self.evaluate(&windows, ticks, points_of(&constants)).map_err(to_datafusion)?;
+        let result = self.evaluate(&windows, ticks, interp_range(&constants)).map_err(to_datafusion)?;
         let result = match self.kind {
-            Kind::Ticks => result,
+            TimeWindowKind::Ticks => result,
             _ => cast(&result, first.data_type())?,
         };
         Ok(ColumnarValue::Array(result))
     }
 }
 
-impl WindowFunction {
-    fn evaluate(&self, windows: &Windows, ticks: &Int64Array, points: TimeRange) -> model::Result<ArrayRef> {
+impl TimeWindowFunction {
+    fn evaluate(&self, windows: &IntervalWindows, ticks: &Int64Array, points: TimeRange) -> model::Result<ArrayRef> {
         let outside = || error!(DatetimeFieldOverflow, "timestamp is out of range for a time window");
         // Adjacent rows are usually in the same window, so the last window's bounds are cached.
         let mut known = (i64::MAX, i64::MIN);
         let mut one = |tick: i64| -> Option<i64> {
             match self.kind {
-                Kind::Point if tick < points.min => Some(BEFORE),
-                Kind::Start | Kind::Point => {
+                TimeWindowKind::Point if tick < points.min => Some(BEFORE_FIRST_POINT),
+                TimeWindowKind::Start | TimeWindowKind::Point => {
                     let tick = tick.min(points.max);
                     if tick < known.0 || tick >= known.1 {
                         let start = windows.floor(tick)?;
@@ -191,7 +199,7 @@ impl WindowFunction {
                     }
                     Some(known.0)
                 }
-                Kind::End => windows.end(tick),
+                TimeWindowKind::End => windows.end(tick),
                 _ => windows.end(tick).map(|end| end - tick),
             }
         };
@@ -204,23 +212,25 @@ impl WindowFunction {
 }
 
 /// Builds the windows described by the constant arguments that follow the timestamp.
-pub(crate) fn windows_of(constants: &[ScalarValue], unit: TimeUnit) -> model::Result<Windows> {
-    let [width, offset, sliding, zone] = [0, 1, 2, 3].map(|at| text(constants, at));
-    let windows = Windows::parse(width, offset, sliding, zone, unit)?;
-    let Some(anchor) = tick(constants, 1) else { return Ok(windows) };
-    windows.anchored(anchor)
+pub(crate) fn parse_windows(constants: &[ScalarValue], unit: TimeUnit) -> model::Result<IntervalWindows> {
+    let [width, offset, sliding, zone] = [0, 1, 2, 3].map(|at| text_argument(constants, at));
+    let windows = IntervalWindows::parse(width, offset, sliding, zone, unit)?;
+    let Some(anchor) = tick_argument(constants, 1) else { return Ok(windows) };
+    windows.align_to(anchor)
 }
 
 /// Returns the RANGE of INTERP from the constant arguments, or the unbounded range if they have none.
-pub(crate) fn points_of(constants: &[ScalarValue]) -> TimeRange {
-    tick(constants, 1).zip(tick(constants, 4)).map_or(TimeRange::ALL, |(min, max)| TimeRange { min, max })
+pub(crate) fn interp_range(constants: &[ScalarValue]) -> TimeRange {
+    tick_argument(constants, 1)
+        .zip(tick_argument(constants, 4))
+        .map_or(TimeRange::ALL, |(min, max)| TimeRange { min, max })
 }
 
-fn text(constants: &[ScalarValue], at: usize) -> &str {
+fn text_argument(constants: &[ScalarValue], at: usize) -> &str {
     constants.get(at).and_then(|value| value.try_as_str()?).unwrap_or_default()
 }
 
-fn tick(constants: &[ScalarValue], at: usize) -> Option<i64> {
+fn tick_argument(constants: &[ScalarValue], at: usize) -> Option<i64> {
     match constants.get(at)? {
         ScalarValue::TimestampSecond(tick, _)
         | ScalarValue::TimestampMillisecond(tick, _)
@@ -231,7 +241,7 @@ fn tick(constants: &[ScalarValue], at: usize) -> Option<i64> {
 }
 
 /// Returns the value of an argument that is the same in every row.
-fn scalar(value: &ColumnarValue) -> Result<ScalarValue> {
+fn constant_argument(value: &ColumnarValue) -> Result<ScalarValue> {
     match value {
         ColumnarValue::Scalar(value) => Ok(value.clone()),
         ColumnarValue::Array(array) if !array.is_empty() => ScalarValue::try_from_array(array, 0),
@@ -239,12 +249,12 @@ fn scalar(value: &ColumnarValue) -> Result<ScalarValue> {
     }
 }
 
-fn lists(ticks: &Int64Array, windows: &Windows, time: &DataType) -> Result<ArrayRef> {
+fn window_start_lists(ticks: &Int64Array, windows: &IntervalWindows, time: &DataType) -> Result<ArrayRef> {
     let mut starts = Vec::with_capacity(ticks.len());
     let mut ends: Vec<i32> = vec![0];
     for tick in ticks {
         if let Some(tick) = tick {
-            windows.all(tick, &mut starts).map_err(to_datafusion)?;
+            windows.starts_containing(tick, &mut starts).map_err(to_datafusion)?;
         }
         let end = i32::try_from(starts.len());
         ends.push(end.map_err(|_| to_datafusion(error!(ConfigurationLimitExceeded, "too many windows in one batch")))?);
@@ -261,7 +271,7 @@ fn query_bound(lower: bool, args: &[ColumnarValue], unit: TimeUnit) -> Result<Op
     let tick = i128::from(unit_nanos(unit));
     let mut tightest: Option<i64> = None;
     for pair in args.chunks_exact(2) {
-        let (correction, value) = (scalar(&pair[0])?, scalar(&pair[1])?);
+        let (correction, value) = (constant_argument(&pair[0])?, constant_argument(&pair[1])?);
         let correction = correction.cast_to(&DataType::Int64)?;
         let ScalarValue::Int64(Some(correction)) = correction else { continue };
         let ticks = match (instant_nanos(&value), value.cast_to(&DataType::Int64)) {

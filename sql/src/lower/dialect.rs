@@ -10,8 +10,8 @@ use sqlparser::ast::{
     UnaryOperator, Value,
 };
 
-use super::calls::{instant, literal};
-use super::walk::{name_of, with_args};
+use super::calls::{cast_to_timestamptz, parse_literal};
+use super::expressions::{function_name, with_args};
 use crate::functions::cast_markers::AS_TIME;
 use syntax::build::{self, call, take};
 use syntax::functions;
@@ -19,7 +19,7 @@ use syntax::visit::{VisitMut, VisitorMut};
 
 /// Expands `last(a, b)` in a select list into `last(a), last(b)`, and likewise `first` and `last_row`. Must run before
 /// the output columns are named.
-pub(super) fn spread(query: &mut Query) {
+pub(super) fn expand_multi_column_calls(query: &mut Query) {
     /// A visitor that expands multi-column calls in each select list.
     struct Lists;
     impl VisitorMut for Lists {
@@ -27,17 +27,18 @@ pub(super) fn spread(query: &mut Query) {
 
         fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
             let items = std::mem::take(&mut select.projection).into_iter();
-            select.projection = items.flat_map(|item| each_column(&item).unwrap_or_else(|| vec![item])).collect();
+            select.projection =
+                items.flat_map(|item| split_call_by_column(&item).unwrap_or_else(|| vec![item])).collect();
             ControlFlow::Continue(())
         }
     }
     let _ = query.visit(&mut Lists);
 }
 
-fn each_column(item: &SelectItem) -> Option<Vec<SelectItem>> {
+fn split_call_by_column(item: &SelectItem) -> Option<Vec<SelectItem>> {
     let SelectItem::UnnamedExpr(Expr::Function(function)) = item else { return None };
-    let name = name_of(function).filter(|name| matches!(name.as_str(), "first" | "last" | "last_row"))?;
-    let one = |arg: &Expr| build::named(with_args(function, &name, vec![arg.clone()]), format!("{name}({arg})"));
+    let name = function_name(function).filter(|name| matches!(name.as_str(), "first" | "last" | "last_row"))?;
+    let one = |arg: &Expr| build::aliased_item(with_args(function, &name, vec![arg.clone()]), format!("{name}({arg})"));
     Some(build::arguments(function).filter(|args| args.len() > 1)?.into_iter().map(one).collect())
 }
 
@@ -54,7 +55,7 @@ pub(super) fn rewrite(query: &mut Query) {
         }
 
         fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-            if let Some(new) = meant(expr) {
+            if let Some(new) = rewrite_expr(expr) {
                 *expr = new;
             }
             ControlFlow::Continue(())
@@ -86,11 +87,11 @@ pub(super) fn as_condition(expr: &mut Expr) {
 
 /// Applies TDengine's semantics to an expression whose subexpressions are already rewritten. Either modifies it in
 /// place or returns a replacement.
-fn meant(expr: &mut Expr) -> Option<Expr> {
+fn rewrite_expr(expr: &mut Expr) -> Option<Expr> {
     match expr {
-        Expr::Function(function) if function.name.0.len() == 1 => return of_call(function),
+        Expr::Function(function) if function.name.0.len() == 1 => return rewrite_call(function),
         Expr::BinaryOp { op: BinaryOperator::Divide | BinaryOperator::Modulo, right, .. } => {
-            **right = divisor(take(right))
+            **right = null_if_zero(take(right))
         }
         // `30 * 86400 * 1000` would overflow an integer.
         Expr::BinaryOp { .. } => {
@@ -114,12 +115,12 @@ fn meant(expr: &mut Expr) -> Option<Expr> {
             ..
         } => {
             *zone = TimezoneInfo::Tz;
-            if !build::is_placeholder(expr) && build::literal(expr).is_none() {
+            if !build::is_placeholder(expr) && build::as_string_literal(expr).is_none() {
                 **expr = call(AS_TIME, vec![take(expr)]);
             }
         }
         Expr::Cast { kind: CastKind::Cast, expr, data_type, .. } if !build::is_placeholder(expr) => {
-            **expr = fitted(take(expr), data_type)
+            **expr = make_castable(take(expr), data_type)
         }
         _ => {}
     }
@@ -141,14 +142,14 @@ fn fold_integers(expr: &Expr) -> Option<i64> {
             let right = fold_integers(right)?;
             operation(fold_integers(left)?, right)
         }
-        _ => literal(expr),
+        _ => parse_literal(expr),
     }
 }
 
 /// Rewrites SUBSTRING into a call of `function`, unless it matches a pattern.
 pub(super) fn call_substring(function: &str, substring: &mut Expr) -> Option<Expr> {
     let Expr::Substring { expr, substring_from: Some(from), substring_for, .. } = substring else { return None };
-    build::literal(from).is_none().then(|| {
+    build::as_string_literal(from).is_none().then(|| {
         let numbers = std::iter::once(from).chain(substring_for).map(|number| truncate(take(number)));
         call(function, std::iter::once(take(expr)).chain(numbers).collect())
     })
@@ -159,20 +160,20 @@ fn truncate(number: Expr) -> Expr {
     if build::is_placeholder(&number) || fold_integers(&number).is_some() {
         number
     } else {
-        fitted(number, &DataType::BigInt(None))
+        make_castable(number, &DataType::BigInt(None))
     }
 }
 
-fn of_call(function: &mut Function) -> Option<Expr> {
-    let name = name_of(function)?;
+fn rewrite_call(function: &mut Function) -> Option<Expr> {
+    let name = function_name(function)?;
     if matches!(name.as_str(), "repeat" | "substring_index") {
         let mut args: Vec<Expr> = build::arguments(function)?.into_iter().cloned().collect();
         let count = truncate(args.pop()?);
         return Some(call(&name, [args, vec![count]].concat()));
     }
-    let known = functions::Function::named(if name == "power" { "pow" } else { &name })?;
+    let known = functions::Function::lookup(if name == "power" { "pow" } else { &name })?;
     let args = || {
-        let args = build::arguments(function).filter(|args| known.takes(args.len()))?;
+        let args = build::arguments(function).filter(|args| known.accepts_arity(args.len()))?;
         Some(args.into_iter().cloned().collect::<Vec<_>>())
     };
     let other = match known.name {
@@ -184,7 +185,7 @@ fn of_call(function: &mut Function) -> Option<Expr> {
         "sqrt" | "asin" | "acos" | "pow" | "exp" => return Some(call(&format!("__{}", known.name), args()?)),
         "mod" => {
             let [left, right] = args()?.try_into().ok()?;
-            return Some(call("mod", vec![left, divisor(right)]));
+            return Some(call("mod", vec![left, null_if_zero(right)]));
         }
         "concat" | "concat_ws" => {
             let mut texts = args()?.into_iter().map(|arg| build::cast(arg, DataType::Text));
@@ -195,9 +196,9 @@ fn of_call(function: &mut Function) -> Option<Expr> {
         "to_unixtimestamp" => {
             let text = args().filter(|args| args.get(1) != Some(&build::number(1)))?.swap_remove(0);
             return Some(Expr::Nested(Box::new(build::binary(
-                instant(text),
+                cast_to_timestamptz(text),
                 BinaryOperator::Minus,
-                instant(build::text("epoch")),
+                cast_to_timestamptz(build::text("epoch")),
             ))));
         }
         _ => return None,
@@ -207,7 +208,7 @@ fn of_call(function: &mut Function) -> Option<Expr> {
 }
 
 /// Wraps a divisor so that zero becomes NULL.
-fn divisor(expr: Expr) -> Expr {
+fn null_if_zero(expr: Expr) -> Expr {
     let never_zero = |digits: &str| digits.parse::<f64>().is_ok_and(|number| number != 0.0);
     match &expr {
         Expr::Value(value) if !matches!(&value.value, Value::Number(digits, _) if !never_zero(digits)) => expr,
@@ -216,7 +217,7 @@ fn divisor(expr: Expr) -> Expr {
 }
 
 /// Wraps a value so that casting it to the numeric or boolean type `to` cannot fail.
-fn fitted(value: Expr, to: &DataType) -> Expr {
+fn make_castable(value: Expr, to: &DataType) -> Expr {
     let (least, greatest): (i64, i64) = match to {
         DataType::TinyInt(_) => (i8::MIN.into(), i8::MAX.into()),
         DataType::SmallInt(_) => (i16::MIN.into(), i16::MAX.into()),
@@ -226,7 +227,7 @@ fn fitted(value: Expr, to: &DataType) -> Expr {
         DataType::SmallIntUnsigned(_) => (0, u16::MAX.into()),
         DataType::IntUnsigned(_) | DataType::IntegerUnsigned(_) => (0, u32::MAX.into()),
         DataType::Float(_) | DataType::Double(_) => return call("__double", vec![value]),
-        DataType::Bool if build::literal(&value).is_none() => {
+        DataType::Bool if build::as_string_literal(&value).is_none() => {
             return build::binary(call("__double", vec![value]), BinaryOperator::NotEq, build::number(0));
         }
         _ => return value,

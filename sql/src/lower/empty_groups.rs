@@ -8,20 +8,20 @@ use std::ops::ControlFlow;
 use model::schema::RelationKind;
 use sqlparser::ast::{BinaryOperator, Expr, GroupByExpr, Join, JoinConstraint, JoinOperator, TableFactor};
 
+use super::expressions::called_name;
 use super::group::aggregates_in;
-use super::scope::{Class, Item, Scope, named_table};
-use super::select::{Listed, Parts};
-use super::walk::called_name;
-use super::window::{columns_in, replace};
+use super::scope::{ColumnRole, FromItem, Scope, named_table};
+use super::select::{Clauses, SelectColumn};
+use super::window::{columns_in, replace_exprs};
 use super::{Lowering, has_group_by};
-use syntax::build::{self, ROWS};
+use syntax::build::{self, ROWS_ALIAS};
 use syntax::visit::visit_expressions;
 
 impl Lowering<'_> {
     /// Adds or removes the rows for empty groups in a SELECT without windows, to match TDengine.
-    pub(super) fn adjust_empty_groups(&mut self, list: &mut [Listed], parts: &mut Parts<'_>, scope: &Scope) {
+    pub(super) fn adjust_empty_groups(&mut self, list: &mut [SelectColumn], parts: &mut Clauses<'_>, scope: &Scope) {
         // ARRAY(…) and ALL (…) are rewritten to aggregates, which must always return a row.
-        if !scope.reads_time_series || scope.item(ROWS).is_some() {
+        if !scope.reads_time_series || scope.item(ROWS_ALIAS).is_some() {
             return;
         }
         let mut calls = Vec::new();
@@ -35,19 +35,19 @@ impl Lowering<'_> {
         if calls.iter().any(is_count) {
             self.join_all_tables(&calls, list, parts, scope);
         } else if !calls.is_empty() && !has_group_by(parts.select) {
-            build::restrict(&mut parts.select.having, require_rows(&calls, scope));
+            build::add_condition(&mut parts.select.having, require_rows(&calls, scope));
         }
     }
 
     /// If the query groups only by tags, aggregates the rows in a subquery and joins it to the list of child tables, so
     /// that empty groups appear too.
-    fn join_all_tables(&mut self, calls: &[Expr], list: &mut [Listed], parts: &mut Parts<'_>, scope: &Scope) {
+    fn join_all_tables(&mut self, calls: &[Expr], list: &mut [SelectColumn], parts: &mut Clauses<'_>, scope: &Scope) {
         let mut keys = parts.group_keys(list, scope);
         if keys.is_empty() || keys.iter().any(|key| reads_rows(key, scope)) {
             return;
         }
         let Some(tables) = scope.single_source().and_then(|(item, _)| self.list_tables(item, parts)) else { return };
-        let name = self.unique("groups");
+        let name = self.unique_name("groups");
         let mut groups = build::empty_select();
         groups.from = std::mem::replace(&mut parts.select.from, build::from(tables));
         groups.selection = parts.select.selection.take();
@@ -58,7 +58,7 @@ impl Lowering<'_> {
 
         let mut select = |expr: &Expr| {
             let column = format!("_e{}", groups.projection.len());
-            groups.projection.push(build::named(expr.clone(), &column));
+            groups.projection.push(build::aliased_item(expr.clone(), &column));
             build::qualified(&name, &column)
         };
         let same_keys = keys.iter().map(|key| Expr::IsNotDistinctFrom(Box::new(key.clone()), Box::new(select(key))));
@@ -68,7 +68,7 @@ impl Lowering<'_> {
         parts.select.from[0].joins.push(Join { relation, global: false, join_operator: JoinOperator::Left(on) });
 
         for expr in list.iter_mut().map(|listed| &mut listed.expr).chain(parts.output_exprs()) {
-            replace(expr, &|candidate| {
+            replace_exprs(expr, &|candidate| {
                 let result = results[calls.iter().position(|call| call == candidate)?].clone();
                 Some(if is_count(candidate) { build::call("coalesce", vec![result, build::number(0)]) } else { result })
             });
@@ -79,14 +79,14 @@ impl Lowering<'_> {
     }
 
     /// Builds a derived table that has the name of `item` and one row of tags for each of its child tables.
-    fn list_tables(&mut self, item: &Item, parts: &Parts<'_>) -> Option<TableFactor> {
+    fn list_tables(&mut self, item: &FromItem, parts: &Clauses<'_>) -> Option<TableFactor> {
         let source = item.relation.as_ref().filter(|source| source.kind == RelationKind::Super)?;
         let TableFactor::Table { alias: Some(alias), .. } = &parts.select.from.first()?.relation else { return None };
-        let (table, name) = (self.ours.get(&source.table)?.clone(), self.unique("tables"));
-        self.ours.insert(name.clone(), table.with_tags_only());
-        let tags = item.columns.iter().filter(|column| matches!(column.class, Class::Tag | Class::Hidden));
+        let (table, name) = (self.stored_tables.get(&source.table)?.clone(), self.unique_name("tables"));
+        self.stored_tables.insert(name.clone(), table.with_tags_only());
+        let tags = item.columns.iter().filter(|column| matches!(column.role, ColumnRole::Tag | ColumnRole::Hidden));
         let mut select = build::empty_select();
-        select.projection = tags.map(|tag| build::named(build::column(&tag.name), &tag.name)).collect();
+        select.projection = tags.map(|tag| build::aliased_item(build::column(&tag.name), &tag.name)).collect();
         select.from = build::from(named_table(&name, alias.clone()));
         Some(build::derived(build::query(select), &item.qualifier))
     }
@@ -103,8 +103,9 @@ fn is_count(call: &Expr) -> bool {
 /// Returns whether `expr` can differ between the rows of one table. Inside a subquery, only qualified names are
 /// recognized.
 pub(super) fn reads_rows(expr: &Expr, scope: &Scope) -> bool {
-    let is_of_row =
-        |expr: &Expr| scope.resolve(expr).is_some_and(|(_, column)| matches!(column.class, Class::Key | Class::Data));
+    let is_of_row = |expr: &Expr| {
+        scope.resolve(expr).is_some_and(|(_, column)| matches!(column.role, ColumnRole::Key | ColumnRole::Data))
+    };
     let elsewhere = visit_expressions(expr, |part| match part {
         Expr::CompoundIdentifier(_) if is_of_row(part) => ControlFlow::Break(()),
         _ if calls_any(part, &["random", "rand"]) => ControlFlow::Break(()),

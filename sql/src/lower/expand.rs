@@ -4,11 +4,11 @@
 use model::{Result, error};
 use sqlparser::ast::{Expr, FunctionArg, FunctionArgExpr, FunctionArguments};
 
+use super::expressions::{function_name, with_args};
 use super::naming;
-use super::scope::{Class, Scope};
-use super::select::{Listed, listed};
-use super::walk::{name_of, with_args};
-use syntax::build::{self, folded, parts_of};
+use super::scope::{ColumnRole, Scope};
+use super::select::{SelectColumn, select_column};
+use syntax::build::{self, fold_ident, fold_name_parts};
 use syntax::parser::markers::split_alias;
 
 /// Splits a multi-column call into the argument that is repeated for each column, and the arguments that select the
@@ -17,7 +17,7 @@ fn split_arguments(expr: &Expr) -> Option<(Option<&Expr>, &[FunctionArg])> {
     use FunctionArg::Unnamed;
     let Expr::Function(function) = expr else { return None };
     let FunctionArguments::List(list) = &function.args else { return None };
-    match (name_of(function)?.as_str(), list.args.as_slice()) {
+    match (function_name(function)?.as_str(), list.args.as_slice()) {
         (
             "first" | "last" | "last_row",
             [Unnamed(FunctionArgExpr::Wildcard | FunctionArgExpr::QualifiedWildcard(_))],
@@ -37,11 +37,11 @@ pub(super) fn is_expanded(expr: &Expr) -> bool {
 }
 
 /// Expands a multi-column call into its columns. Returns `None` if `expr` is an ordinary expression.
-pub(super) fn expand_call(expr: &Expr, scope: &Scope) -> Result<Option<Vec<Listed>>> {
+pub(super) fn expand_call(expr: &Expr, scope: &Scope) -> Result<Option<Vec<SelectColumn>>> {
     let (Expr::Function(function), Some((selection, arguments))) = (expr, split_arguments(expr)) else {
         return Ok(None);
     };
-    let name = name_of(function).unwrap_or_default();
+    let name = function_name(function).unwrap_or_default();
     let mut list = Vec::new();
     for argument in arguments {
         list.extend(list_columns(argument, scope)?);
@@ -53,17 +53,17 @@ pub(super) fn expand_call(expr: &Expr, scope: &Scope) -> Result<Option<Vec<Liste
     Ok(Some(list))
 }
 
-fn list_columns(argument: &FunctionArg, scope: &Scope) -> Result<Vec<Listed>> {
+fn list_columns(argument: &FunctionArg, scope: &Scope) -> Result<Vec<SelectColumn>> {
     let items = match argument {
         FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => {
-            let (expr, name) =
-                split_alias(expr).map_or_else(|| (expr, naming::name_of(expr)), |(expr, alias)| (expr, folded(alias)));
-            return Ok(vec![listed(expr.clone(), Some(name), scope)]);
+            let (expr, name) = split_alias(expr)
+                .map_or_else(|| (expr, naming::default_column_name(expr)), |(expr, alias)| (expr, fold_ident(alias)));
+            return Ok(vec![select_column(expr.clone(), Some(name), scope)]);
         }
         FunctionArg::Unnamed(FunctionArgExpr::Wildcard) => scope.items.as_slice(),
         FunctionArg::Unnamed(FunctionArgExpr::QualifiedWildcard(name)) => {
-            let table = parts_of(name).pop().unwrap_or_default();
-            scope.check_open(&table)?;
+            let table = fold_name_parts(name).pop().unwrap_or_default();
+            scope.check_visible(&table)?;
             let missing = || error!(UndefinedTable, "missing FROM-clause entry for table \"{table}\"");
             std::slice::from_ref(scope.item(&table).ok_or_else(missing)?)
         }
@@ -71,10 +71,12 @@ fn list_columns(argument: &FunctionArg, scope: &Scope) -> Result<Vec<Listed>> {
     };
     let mut list = Vec::new();
     for item in items {
-        let columns =
-            item.columns.iter().filter(|column| column.starred && matches!(column.class, Class::Key | Class::Data));
+        let columns = item
+            .columns
+            .iter()
+            .filter(|column| column.in_star && matches!(column.role, ColumnRole::Key | ColumnRole::Data));
         list.extend(
-            columns.map(|column| listed(scope.reference(item, &column.name), Some(column.name.clone()), scope)),
+            columns.map(|column| select_column(scope.reference(item, &column.name), Some(column.name.clone()), scope)),
         );
     }
     Ok(list)

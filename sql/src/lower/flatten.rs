@@ -3,42 +3,42 @@
 
 use sqlparser::ast::Expr;
 
-use super::scope::{Class, Column, Item, Scope};
-use super::select::{Listed, Parts};
-use super::window::{is_output, replace};
-use super::{Lowering, item_of};
+use super::scope::{ColumnRole, FromItem, Scope, ScopeColumn};
+use super::select::{Clauses, SelectColumn};
+use super::window::{is_output, replace_exprs};
+use super::{Lowering, derived_item};
 use syntax::build;
-use syntax::parser::markers::Windowing;
+use syntax::parser::markers::WindowClauses;
 
-const TIME: &str = "_t";
+const TIME_COLUMN: &str = "_t";
 
 impl Lowering<'_> {
     /// Moves FROM and WHERE into a subquery, rewrites the other clauses to use its columns, and returns its scope.
     pub(super) fn flatten_join(
         &mut self,
-        list: &mut [Listed],
-        parts: &mut Parts<'_>,
-        windowing: &mut Windowing,
+        list: &mut [SelectColumn],
+        parts: &mut Clauses<'_>,
+        windowing: &mut WindowClauses,
         scope: &Scope,
     ) -> Scope {
-        let flat_name = |item: &Item, column: &Column| format!("{}.{}", item.qualifier, column.name);
-        let (mut rows, mut flat) = (build::empty_select(), item_of(self.unique("join"), &[]));
+        let flat_name = |item: &FromItem, column: &ScopeColumn| format!("{}.{}", item.qualifier, column.name);
+        let (mut rows, mut flat) = (build::empty_select(), derived_item(self.unique_name("join"), &[]));
         if let Some(key) = scope.key() {
-            rows.projection.push(build::named(key, TIME));
-            flat.columns.push(Column {
-                name: TIME.to_owned(),
-                class: Class::Key,
-                time: true,
-                nchar: false,
-                starred: false,
-                sorted: None,
+            rows.projection.push(build::aliased_item(key, TIME_COLUMN));
+            flat.columns.push(ScopeColumn {
+                name: TIME_COLUMN.to_owned(),
+                role: ColumnRole::Key,
+                is_time: true,
+                is_nchar: false,
+                in_star: false,
+                sort_key: None,
             });
         }
         for item in &scope.items {
             for column in &item.columns {
                 let name = flat_name(item, column);
-                rows.projection.push(build::named(scope.reference(item, &column.name), &name));
-                flat.columns.push(Column { name, class: Class::Data, sorted: None, ..column.clone() });
+                rows.projection.push(build::aliased_item(scope.reference(item, &column.name), &name));
+                flat.columns.push(ScopeColumn { name, role: ColumnRole::Data, sort_key: None, ..column.clone() });
             }
         }
         rows.from = std::mem::take(&mut parts.select.from);
@@ -48,9 +48,9 @@ impl Lowering<'_> {
         let names: Vec<String> = list.iter().map(|listed| listed.name.clone()).collect();
         let clauses = parts.output_exprs().into_iter().filter(|expr| !is_output(expr, &names));
         let redirect = |expr: &Expr| scope.resolve(expr).map(|(item, column)| build::column(&flat_name(item, column)));
-        for expr in list.iter_mut().map(|listed| &mut listed.expr).chain(clauses).chain(windowing.expressions()) {
-            replace(expr, &redirect);
+        for expr in list.iter_mut().map(|listed| &mut listed.expr).chain(clauses).chain(windowing.expressions_mut()) {
+            replace_exprs(expr, &redirect);
         }
-        Scope::of(flat)
+        Scope::from_item(flat)
     }
 }

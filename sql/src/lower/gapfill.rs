@@ -3,50 +3,51 @@
 //! The query has the same structure as one with INTERVAL: an inner SELECT groups the rows, FILL adds the missing
 //! buckets, and an outer SELECT computes the select list. Each filled column has its own fill method.
 //!
-//! Start reading at [`Lowering::fill_gaps`].
+//! Start reading at [`Lowering::lower_gapfill`].
 
 use std::cell::RefCell;
 
 use model::{Result, error, fail};
 use sqlparser::ast::{DataType, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr};
 
+use super::expressions::{at_expr, called_name};
 use super::group::{Aggregation, is_aggregate};
 use super::range::as_time;
 use super::scope::Scope;
-use super::select::{Listed, Parts, finish};
-use super::walk::{called_name, placed};
+use super::select::{Clauses, SelectColumn, finish_select_list};
 use super::window::{
-    Columns, START, default_order, grouped_select, is_constant, is_output, level, partition_columns, replace,
+    AggregateColumns, WINDOW_START, apply_default_order, grouped_select, is_constant, is_output, partition_columns,
+    passthrough_select, replace_exprs,
 };
-use super::{Lowering, Out};
+use super::{Lowering, QueryColumn};
 use crate::exec::fill::FillSpec;
 use crate::exec::gapfill::GapFill;
 use crate::functions::cast_markers::AS_INEXACT;
-use syntax::build::{self, folded};
-use syntax::parser::markers::{FillMode, Windowing};
+use syntax::build::{self, fold_ident};
+use syntax::parser::markers::{FillMode, WindowClauses};
 use syntax::visit::visit_expressions;
 
 const GAPFILL: &str = "time_bucket_gapfill";
 
 /// Returns the `time_bucket_gapfill` call among the GROUP BY keys, if there is one.
-pub(super) fn find(list: &[Listed], parts: &Parts<'_>, scope: &Scope) -> Result<Option<Expr>> {
+pub(super) fn find_gapfill_call(list: &[SelectColumn], parts: &Clauses<'_>, scope: &Scope) -> Result<Option<Expr>> {
     let mut calls =
         parts.group_keys(list, scope).into_iter().filter(|key| called_name(key).as_deref() == Some(GAPFILL));
     let Some(call) = calls.next() else {
-        return list.iter().try_for_each(|listed| refuse_calls(&listed.expr)).map(|()| None);
+        return list.iter().try_for_each(|listed| reject_gapfill_calls(&listed.expr)).map(|()| None);
     };
     match calls.find(|other| *other != call) {
-        Some(other) => Err(placed(error!(FeatureNotSupported, "multiple {GAPFILL} calls are not allowed"), &other)),
+        Some(other) => Err(at_expr(error!(FeatureNotSupported, "multiple {GAPFILL} calls are not allowed"), &other)),
         None => Ok(Some(call)),
     }
 }
 
-fn refuse_calls(expr: &Expr) -> Result<()> {
+fn reject_gapfill_calls(expr: &Expr) -> Result<()> {
     let found = visit_expressions(expr, |part| match called_name(part).as_deref() {
         Some(name @ (GAPFILL | "locf" | "interpolate")) => {
             let error = error!(FeatureNotSupported, "{name} is not allowed here");
             let hint = format!("{GAPFILL} must be a GROUP BY key, and calls of locf and interpolate cannot be nested.");
-            std::ops::ControlFlow::Break(placed(error.with_hint(hint), part))
+            std::ops::ControlFlow::Break(at_expr(error.with_hint(hint), part))
         }
         _ => std::ops::ControlFlow::Continue(()),
     });
@@ -60,8 +61,8 @@ fn list_arguments(call: &Expr) -> Vec<(Option<String>, &FunctionArgExpr)> {
     };
     let arguments = list.args.iter().map(|argument| match argument {
         FunctionArg::Unnamed(arg) => (None, arg),
-        FunctionArg::Named { name, arg, .. } => (Some(folded(name)), arg),
-        FunctionArg::ExprNamed { name, arg, .. } => (Some(super::naming::name_of(name)), arg),
+        FunctionArg::Named { name, arg, .. } => (Some(fold_ident(name)), arg),
+        FunctionArg::ExprNamed { name, arg, .. } => (Some(super::naming::default_column_name(name)), arg),
     });
     arguments.collect()
 }
@@ -70,7 +71,7 @@ fn list_arguments(call: &Expr) -> Vec<(Option<String>, &FunctionArgExpr)> {
 fn bind_arguments<const N: usize>(call: &Expr, parameters: [&str; N], required: usize) -> Result<[Expr; N]> {
     let usage = || {
         let name = called_name(call).unwrap_or_default();
-        placed(
+        at_expr(
             error!(
                 UndefinedFunction,
                 "invalid arguments for function {name}, whose parameters are {}",
@@ -100,7 +101,8 @@ fn read_buckets(call: &Expr) -> Result<(Expr, [Expr; 4])> {
     // The third argument is a time zone, unless it is the first of two bounds or starts with a digit.
     let is_bound = |third: &Expr| {
         arguments.len() == 4 && arguments[3].0.is_none()
-            || build::literal(third).is_some_and(|text| text.starts_with(|first: char| first.is_ascii_digit()))
+            || build::as_string_literal(third)
+                .is_some_and(|text| text.starts_with(|first: char| first.is_ascii_digit()))
     };
     let [width, time, zone, start, finish] = match arguments.get(2) {
         Some((None, FunctionArgExpr::Expr(third))) if is_bound(third) => {
@@ -109,14 +111,15 @@ fn read_buckets(call: &Expr) -> Result<(Expr, [Expr; 4])> {
         }
         _ => bind_arguments(call, ["bucket_width", "ts", "timezone", "start", "finish"], 2)?,
     };
-    let bound =
-        |bound: Expr| if build::is_placeholder(&bound) { super::calls::instant(bound) } else { as_time(&bound) };
+    let bound = |bound: Expr| {
+        if build::is_placeholder(&bound) { super::calls::cast_to_timestamptz(bound) } else { as_time(&bound) }
+    };
     let width = build::cast(width, DataType::Interval { fields: None, precision: None });
     let zoned = (zone != build::null()).then(|| zone.clone());
     let bucket = build::call("time_bucket", [width.clone(), time].into_iter().chain(zoned).collect());
     let constants = [width, zone, bound(start), bound(finish)];
     if !constants.iter().all(is_constant) {
-        return Err(placed(
+        return Err(at_expr(
             error!(InvalidParameterValue, "bucket width, time zone, start and finish of {GAPFILL} must be constants"),
             call,
         ));
@@ -127,20 +130,20 @@ fn read_buckets(call: &Expr) -> Result<(Expr, [Expr; 4])> {
 /// The aggregated columns of the inner SELECT, with the method that fills each.
 #[derive(Default)]
 struct FilledColumns {
-    columns: Columns,
+    columns: AggregateColumns,
     methods: Vec<GapFill>,
 }
 
 impl FilledColumns {
     fn add(&mut self, value: Expr, method: GapFill) -> Result<Expr> {
-        refuse_calls(&value)?;
+        reject_gapfill_calls(&value)?;
         self.methods.push(method);
         Ok(self.columns.add(value))
     }
 
     /// Adds a filled column for an aggregate, `locf` or `interpolate`, and returns the outer SELECT's expression for
     /// it.
-    fn take(&mut self, call: &Expr) -> Option<Result<Expr>> {
+    fn lower_call(&mut self, call: &Expr) -> Option<Result<Expr>> {
         match called_name(call)?.as_str() {
             "locf" => Some(self.carry_forward(call)),
             "interpolate" => Some(self.interpolate(call)),
@@ -170,7 +173,7 @@ impl FilledColumns {
         let [value, earlier, later] = bind_arguments(call, ["value", "prev", "next"], 1)?;
         if earlier != build::null() || later != build::null() {
             let error = error!(FeatureNotSupported, "arguments prev and next of interpolate are not supported");
-            return Err(placed(error.with_hint("Fill a wider range in a subquery, and filter its buckets."), call));
+            return Err(at_expr(error.with_hint("Fill a wider range in a subquery, and filter its buckets."), call));
         }
         self.add(build::call(AS_INEXACT, vec![value]), GapFill::Linear)
     }
@@ -178,14 +181,14 @@ impl FilledColumns {
 
 impl Lowering<'_> {
     /// Lowers a SELECT that groups by the `time_bucket_gapfill` call `call`. `parts` becomes the outer SELECT.
-    pub(super) fn fill_gaps(
+    pub(super) fn lower_gapfill(
         &mut self,
         call: &Expr,
-        mut list: Vec<Listed>,
-        mut parts: Parts<'_>,
-        windowing: &Windowing,
+        mut list: Vec<SelectColumn>,
+        mut parts: Clauses<'_>,
+        windowing: &WindowClauses,
         scope: &Scope,
-    ) -> Result<Vec<Out>> {
+    ) -> Result<Vec<QueryColumn>> {
         if windowing.slimit.or(windowing.soffset).is_some() {
             fail!(FeatureNotSupported, "SLIMIT and SOFFSET are not supported with {GAPFILL}");
         }
@@ -195,45 +198,45 @@ impl Lowering<'_> {
         parts.select.group_by = GroupByExpr::Expressions(Vec::new(), Vec::new());
         let mut having = parts.select.having.take();
         if let Some(having) = &mut having {
-            replace(having, &|candidate| (candidate == call).then(|| bucket.clone()));
-            refuse_calls(having)?;
+            replace_exprs(having, &|candidate| (candidate == call).then(|| bucket.clone()));
+            reject_gapfill_calls(having)?;
         }
 
         let (filled, failure) = (RefCell::new(FilledColumns::default()), RefCell::new(None));
         let names: Vec<String> = list.iter().map(|listed| listed.name.clone()).collect();
         let clauses = parts.output_exprs().into_iter().filter(|expr| !is_output(expr, &names));
         for expr in list.iter_mut().map(|listed| &mut listed.expr).chain(clauses) {
-            replace(expr, &|candidate| match candidate == call {
-                true => Some(build::column(START)),
-                false => filled.borrow_mut().take(candidate)?.map_err(|error| failure.replace(Some(error))).ok(),
+            replace_exprs(expr, &|candidate| match candidate == call {
+                true => Some(build::column(WINDOW_START)),
+                false => filled.borrow_mut().lower_call(candidate)?.map_err(|error| failure.replace(Some(error))).ok(),
             });
-            failure.take().map_or_else(|| refuse_calls(expr), Err)?;
-            aggregation.references(expr, &mut |column| column)?;
+            failure.take().map_or_else(|| reject_gapfill_calls(expr), Err)?;
+            aggregation.rewrite_references(expr, &mut |column| column)?;
         }
 
         let (FilledColumns { columns, methods }, groups) = (filled.into_inner(), aggregation.groups);
-        let (columns, partition) = (Vec::from_iter(columns.named()), partition_columns(groups.len()));
-        let mut buckets = level(groups.len());
-        buckets.projection.extend(columns.iter().map(|(_, name)| build::named(build::column(name), name)));
+        let (columns, partition) = (Vec::from_iter(columns.into_named()), partition_columns(groups.len()));
+        let mut buckets = passthrough_select(groups.len());
+        buckets.projection.extend(columns.iter().map(|(_, name)| build::aliased_item(build::column(name), name)));
         // Subqueries such as the `prev` of locf refer to the keys by their original names.
         let item =
             scope.items.first().ok_or_else(|| error!(FeatureNotSupported, "{GAPFILL} requires a FROM clause"))?;
         for column in &item.columns {
             let is_column = |key| scope.resolve(key).is_some_and(|(_, found)| std::ptr::eq(found, column));
-            buckets
-                .projection
-                .extend(groups.iter().position(is_column).map(|at| build::named(partition[at].clone(), &column.name)));
+            buckets.projection.extend(
+                groups.iter().position(is_column).map(|at| build::aliased_item(partition[at].clone(), &column.name)),
+            );
         }
         let spec = FillSpec {
             mode: FillMode::NullForced,
             constants: constants.len(),
             gap_fills: Some(methods),
-            ..self.fill(windowing, groups.len(), 0)?
+            ..self.resolve_fill(windowing, groups.len(), 0)?
         };
         let inner = grouped_select(&mut parts, bucket, &groups, columns, having);
-        buckets.from = build::from(self.filled(inner, spec, constants.iter()));
+        buckets.from = build::from(self.wrap_in_fill(inner, spec, constants.iter()));
         parts.select.from = build::from(build::derived(build::query(buckets), &item.qualifier));
-        default_order(&mut parts, &partition, &[build::column(START)]);
-        Ok(finish(list, parts.select))
+        apply_default_order(&mut parts, &partition, &[build::column(WINDOW_START)]);
+        Ok(finish_select_list(list, parts.select))
     }
 }

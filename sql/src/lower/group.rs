@@ -4,7 +4,7 @@
 //! column is allowed next to exactly one selection function (`max`, `min`, `first`, `last` or `last_row`) and takes its
 //! value from the selected row. Such a *companion* column becomes, for example, `__at_max(column, value, key)`.
 //!
-//! Start reading at [`Lowering::grouped`].
+//! Start reading at [`Lowering::lower_grouping`].
 
 use std::collections::HashSet;
 use std::ops::ControlFlow;
@@ -14,16 +14,18 @@ use model::schema::RelationKind;
 use model::{Result, fail};
 use sqlparser::ast::{BinaryOperator, Expr, GroupByExpr, OrderBy, OrderByKind, Query};
 
-use super::range::range_column;
-use super::scope::{Class, Column, Item, Scope};
-use super::select::{Listed, Parts, refuse_window_columns};
-use super::walk::{key, name_of, plain_args};
-use super::window::{Slices, columns_in, default_order, is_output, replace, slice};
+use super::expressions::{function_name, plain_args, require_time_column};
+use super::range::as_range_column;
+use super::scope::{ColumnRole, FromItem, Scope, ScopeColumn};
+use super::select::{Clauses, SelectColumn, reject_window_columns};
+use super::window::{
+    PartitionRange, apply_default_order, apply_partition_limits, columns_in, is_output, replace_exprs,
+};
 use super::{Lowering, has_group_by, subtotals};
-use crate::functions::pg::MAYBE;
+use crate::functions::pg::AS_NULLABLE;
 use syntax::build;
-use syntax::build::folded;
-use syntax::parser::markers::Windowing;
+use syntax::build::fold_ident;
+use syntax::parser::markers::WindowClauses;
 use syntax::visit::{Visit, Visitor};
 
 /// The grouping keys of one SELECT, and the information needed to resolve ungrouped columns next to its aggregates.
@@ -40,35 +42,35 @@ pub(super) struct Aggregation<'s> {
 
 impl<'s> Aggregation<'s> {
     /// Analyzes a SELECT that groups by `groups`, and finds the selection function in its select list.
-    pub(super) fn new(scope: &'s Scope, groups: Vec<Expr>, list: &[Listed]) -> Result<Self> {
+    pub(super) fn new(scope: &'s Scope, groups: Vec<Expr>, list: &[SelectColumn]) -> Result<Self> {
         let tbname = |expr: &Expr| scope.resolve(expr).is_some_and(|(_, column)| column.name == "tbname");
         let single =
             scope.single_source().is_some_and(|(_, source)| source.child || source.kind == RelationKind::Normal);
         let by_table = single || groups.iter().any(tbname);
         let mut selections: Vec<Expr> = Vec::new();
-        for call in list.iter().flat_map(|listed| aggregates_in(&without_spans(&listed.expr))) {
-            if picker(&call).is_some() && !selections.contains(&call) {
+        for call in list.iter().flat_map(|listed| aggregates_in(&strip_spread_and_elapsed(&listed.expr))) {
+            if companion_function(&call).is_some() && !selections.contains(&call) {
                 selections.push(call);
             }
         }
         // All LAST_ROW calls select the same row.
-        let same = selections.iter().all(|call| picker(call) == Some("__at_last_row"));
+        let same = selections.iter().all(|call| companion_function(call) == Some("__at_last_row"));
         let selection = if selections.len() == 1 || same { selections.pop() } else { None };
         Ok(Self { scope, groups, by_table, selection })
     }
 
     /// Returns the position of `expr` among the grouping keys.
-    pub(super) fn group(&self, expr: &Expr) -> Option<usize> {
-        let wanted = self.canonical(expr);
-        self.groups.iter().position(|group| self.canonical(group) == wanted)
+    pub(super) fn group_position(&self, expr: &Expr) -> Option<usize> {
+        let wanted = self.canonical_text(expr);
+        self.groups.iter().position(|group| self.canonical_text(group) == wanted)
     }
 
     /// Returns whether two expressions refer to the same column.
-    pub(super) fn same(&self, left: &Expr, right: &Expr) -> bool {
-        self.canonical(left) == self.canonical(right)
+    pub(super) fn is_same_column(&self, left: &Expr, right: &Expr) -> bool {
+        self.canonical_text(left) == self.canonical_text(right)
     }
 
-    fn canonical(&self, expr: &Expr) -> String {
+    fn canonical_text(&self, expr: &Expr) -> String {
         match self.scope.resolve(expr) {
             Some((item, column)) => format!("{}\u{1}{}", item.qualifier, column.name),
             None => expr.to_string(),
@@ -77,30 +79,37 @@ impl<'s> Aggregation<'s> {
 
     /// Rewrites the ungrouped columns in `expr` into valid SQL. Each becomes a grouping key, or takes its value from
     /// the row that a selection function such as `max` selects.
-    pub(super) fn complete(&mut self, expr: &mut Expr) -> Result<()> {
-        self.stand_ins(expr, &mut |_, companion| companion, false)
+    pub(super) fn resolve_ungrouped(&mut self, expr: &mut Expr) -> Result<()> {
+        self.replace_companions(expr, &mut |_, companion| companion, false)
     }
 
     /// Rewrites `expr`, which contains no aggregates, to read the output of the grouping SELECT. Grouping keys become
     /// the columns `_p0 …`. Each companion column (an ungrouped column next to a selection function such as `max`) is
     /// replaced with the result of `take`.
-    pub(super) fn references(&mut self, expr: &mut Expr, take: &mut dyn FnMut(Expr) -> Expr) -> Result<()> {
-        self.stand_ins(expr, &mut |_, companion| take(companion), true)
+    pub(super) fn rewrite_references(&mut self, expr: &mut Expr, take: &mut dyn FnMut(Expr) -> Expr) -> Result<()> {
+        self.replace_companions(expr, &mut |_, companion| take(companion), true)
     }
 
     /// Replaces the companion columns in `expr` (ungrouped columns next to a selection function such as `max`) with the
     /// result of `take`. Also replaces grouping keys if `outer` is set. Aggregates and generated columns, whose names
     /// start with `_`, are left alone.
-    fn stand_ins(&mut self, expr: &mut Expr, take: &mut dyn FnMut(&Self, Expr) -> Expr, outer: bool) -> Result<()> {
+    fn replace_companions(
+        &mut self,
+        expr: &mut Expr,
+        take: &mut dyn FnMut(&Self, Expr) -> Expr,
+        outer: bool,
+    ) -> Result<()> {
         let mut made: Vec<(Expr, Expr)> = Vec::new();
-        for column in self.free_columns(expr) {
+        for column in self.ungrouped_columns(expr) {
             let Some((item, of)) = self.scope.resolve(&column) else { continue };
-            if self.group(&column).is_some() {
+            if self.group_position(&column).is_some() {
                 continue;
             }
-            if self.is_fixed(item, of) {
+            if self.is_constant_in_group(item, of) {
                 self.groups.push(column);
-            } else if let Some(companion) = self.selection.as_ref().and_then(|of| companion(of, &column, self.scope)) {
+            } else if let Some(companion) =
+                self.selection.as_ref().and_then(|of| companion_aggregate(of, &column, self.scope))
+            {
                 let stand_in = take(self, companion);
                 made.push((column, stand_in));
             } else {
@@ -109,18 +118,18 @@ impl<'s> Aggregation<'s> {
                     GroupingError,
                     "column \"{name}\" must appear in the GROUP BY clause or be used in an aggregate function"
                 );
-                return Err(super::walk::placed(error, &column));
+                return Err(super::expressions::at_expr(error, &column));
             }
         }
         let this = &*self;
-        replace(expr, &|candidate| {
+        replace_exprs(expr, &|candidate| {
             if is_aggregate(candidate) {
                 return Some(candidate.clone());
             }
-            if outer && let Some(at) = this.group(candidate) {
+            if outer && let Some(at) = this.group_position(candidate) {
                 return Some(build::column(&format!("_p{at}")));
             }
-            if !outer && this.group(candidate).is_some() {
+            if !outer && this.group_position(candidate).is_some() {
                 return Some(candidate.clone());
             }
             made.iter().find(|(column, _)| column == candidate).map(|(_, stand_in)| stand_in.clone())
@@ -129,29 +138,29 @@ impl<'s> Aggregation<'s> {
     }
 
     /// Returns the columns of `expr` that are neither inside an aggregate nor part of a grouping key.
-    pub(super) fn free_columns(&self, expr: &Expr) -> Vec<Expr> {
+    pub(super) fn ungrouped_columns(&self, expr: &Expr) -> Vec<Expr> {
         let mut rest = expr.clone();
-        replace(&mut rest, &|candidate| {
-            (is_aggregate(candidate) || self.group(candidate).is_some()).then(|| build::number(0))
+        replace_exprs(&mut rest, &|candidate| {
+            (is_aggregate(candidate) || self.group_position(candidate).is_some()).then(|| build::number(0))
         });
         columns_in(&rest)
     }
 
     /// Returns whether a column has the same value in all rows of a group.
-    fn is_fixed(&self, item: &Item, column: &Column) -> bool {
+    fn is_constant_in_group(&self, item: &FromItem, column: &ScopeColumn) -> bool {
         let ours = item.relation.is_some();
-        ours && self.by_table && (column.class == Class::Tag || column.name == "tbname")
+        ours && self.by_table && (column.role == ColumnRole::Tag || column.name == "tbname")
     }
 }
 
 /// Returns an aggregate that yields the value of `column` in the row that the function `selection` selects.
-pub(super) fn companion(selection: &Expr, column: &Expr, scope: &Scope) -> Option<Expr> {
+pub(super) fn companion_aggregate(selection: &Expr, column: &Expr, scope: &Scope) -> Option<Expr> {
     let Expr::Function(function) = selection else { return None };
-    let name = picker(selection)?;
+    let name = companion_function(selection)?;
     let mut args = vec![column.clone()];
     args.extend(plain_args(function)?.into_iter().cloned());
     if matches!(name, "__at_max" | "__at_min") {
-        args.push(scope.key().or_else(|| scope.time())?);
+        args.push(scope.key().or_else(|| scope.only_time_column())?);
     }
     let mut call = build::function(name, args);
     call.filter.clone_from(&function.filter);
@@ -159,21 +168,21 @@ pub(super) fn companion(selection: &Expr, column: &Expr, scope: &Scope) -> Optio
 }
 
 /// Returns `expr` without its SPREAD and ELAPSED calls. The MAX and MIN inside them do not select a row.
-fn without_spans(expr: &Expr) -> Expr {
+fn strip_spread_and_elapsed(expr: &Expr) -> Expr {
     let mut rest = expr.clone();
-    replace(&mut rest, &|candidate| {
+    replace_exprs(&mut rest, &|candidate| {
         let Expr::Function(function) = candidate else { return None };
-        matches!(name_of(function)?.as_str(), "__spread" | "__elapsed").then(|| build::number(0))
+        matches!(function_name(function)?.as_str(), "__spread" | "__elapsed").then(|| build::number(0))
     });
     rest
 }
 
 /// Returns the name of the aggregate that reads another column from the row that `call` selects, such as `__at_max` for
 /// `max`.
-fn picker(call: &Expr) -> Option<&'static str> {
+fn companion_function(call: &Expr) -> Option<&'static str> {
     let Expr::Function(function) = call else { return None };
     let count = plain_args(function)?.len();
-    match (name_of(function)?.as_str(), count) {
+    match (function_name(function)?.as_str(), count) {
         ("max", 1) => Some("__at_max"),
         ("min", 1) => Some("__at_min"),
         ("first", 2) => Some("__at_first"),
@@ -186,61 +195,61 @@ fn picker(call: &Expr) -> Option<&'static str> {
 impl Lowering<'_> {
     /// Lowers the grouping keys and companion columns of a SELECT without INTERVAL. With aggregates, PARTITION BY acts
     /// as GROUP BY.
-    pub(super) fn grouped(
+    pub(super) fn lower_grouping(
         &mut self,
-        list: &mut [Listed],
-        parts: &mut Parts<'_>,
-        windowing: &Windowing,
+        list: &mut [SelectColumn],
+        parts: &mut Clauses<'_>,
+        windowing: &WindowClauses,
         scope: &Scope,
     ) -> Result<()> {
-        refuse_window_columns(list, scope)?;
+        reject_window_columns(list, scope)?;
         if windowing.partition.is_empty() {
             force_single_group(list, parts);
         }
         let aggregates = has_aggregates(list, parts);
         let grouped = has_group_by(parts.select);
         if !aggregates && !grouped {
-            return range_columns(list, parts, scope, &|key| key);
+            return lower_range_columns(list, parts, scope, &|key| key);
         }
         let keys = match &parts.select.group_by {
             GroupByExpr::Expressions(keys, modifiers) if modifiers.is_empty() => keys.clone(),
             _ => return Ok(()),
         };
         if keys.iter().any(is_grouping_set) {
-            let keys = keys.iter().map(subtotals::written_out).collect();
+            let keys = keys.iter().map(subtotals::expand_to_grouping_sets).collect();
             parts.select.group_by = GroupByExpr::Expressions(keys, Vec::new());
-            tell_apart(list);
+            disambiguate_duplicates(list);
             return Ok(());
         }
         if scope.key().is_none() && windowing.partition.is_empty() {
             return Ok(());
         }
-        let mut groups: Vec<Expr> = keys.iter().map(|key| spelled(key, list, scope)).collect();
+        let mut groups: Vec<Expr> = keys.iter().map(|key| resolve_group_key(key, list, scope)).collect();
         groups.extend(windowing.partition.iter().cloned());
         let known = groups.len();
         let mut aggregation = Aggregation::new(scope, groups, list)?;
         for listed in list.iter_mut() {
-            aggregation.complete(&mut listed.expr)?;
+            aggregation.resolve_ungrouped(&mut listed.expr)?;
         }
         let names: Vec<String> = list.iter().map(|listed| listed.name.clone()).collect();
         for expr in parts.order_exprs() {
-            let named = matches!(&*expr, Expr::Identifier(ident) if names.contains(&folded(ident)));
+            let named = matches!(&*expr, Expr::Identifier(ident) if names.contains(&fold_ident(ident)));
             let is_of_rows = |column: &Expr| scope.resolve(column).is_some() && !is_output(column, &names);
             if !named && contains_aggregate(expr) {
-                aggregation.complete(expr)?;
-            } else if self.context.tdengine_functions && aggregation.free_columns(expr).iter().any(is_of_rows) {
+                aggregation.resolve_ungrouped(expr)?;
+            } else if self.context.tdengine_functions && aggregation.ungrouped_columns(expr).iter().any(is_of_rows) {
                 // The result is a single row, so the sort key does not matter.
                 if known == 0 {
                     *expr = build::number(1);
                 } else {
-                    aggregation.complete(expr)?;
+                    aggregation.resolve_ungrouped(expr)?;
                 }
             }
         }
         if let Some(having) = &mut parts.select.having {
-            aggregation.complete(having)?;
+            aggregation.resolve_ungrouped(having)?;
         }
-        range_columns(list, parts, scope, &|key| build::call("min", vec![key]))?;
+        lower_range_columns(list, parts, scope, &|key| build::call("min", vec![key]))?;
 
         if known > keys.len() || aggregation.groups.len() > known {
             parts.select.group_by = GroupByExpr::Expressions(aggregation.groups.clone(), Vec::new());
@@ -250,18 +259,18 @@ impl Lowering<'_> {
 
     /// Applies LIMIT within each partition, and SLIMIT to the partitions. With SLIMIT or `results = 'tdengine'`, groups
     /// count as partitions.
-    pub(super) fn sliced(
+    pub(super) fn lower_partition_limits(
         &mut self,
-        list: &[Listed],
-        parts: &mut Parts<'_>,
-        windowing: &Windowing,
+        list: &[SelectColumn],
+        parts: &mut Clauses<'_>,
+        windowing: &WindowClauses,
         scope: &Scope,
     ) -> Result<()> {
         let has_slimit = windowing.slimit.or(windowing.soffset).is_some();
         let limits_each_group = self.context.tdengine_results
             && scope.key().is_some()
             && parts.limit.is_some()
-            && !parts.limits_whole
+            && !parts.has_global_limit
             && parts.select.distinct.is_none();
         let partition = match &windowing.partition[..] {
             [] if has_slimit || limits_each_group => parts.group_keys(list, scope),
@@ -275,15 +284,15 @@ impl Lowering<'_> {
         };
         let is_grouped = has_group_by(parts.select) || has_aggregates(list, parts);
         let times = [scope.key().filter(|_| !is_grouped).unwrap_or_else(|| first.clone())];
-        default_order(parts, &partition, &times);
-        slice(parts, list, &partition, &Slices::of(windowing), &times);
+        apply_default_order(parts, &partition, &times);
+        apply_partition_limits(parts, list, &partition, &PartitionRange::from_windowing(windowing), &times);
         Ok(())
     }
 }
 
 /// Makes all rows form one group for `GROUP BY ()` and for HAVING without GROUP BY. DataFusion does so only if the
 /// query has an aggregate.
-fn force_single_group(list: &[Listed], parts: &mut Parts<'_>) {
+fn force_single_group(list: &[SelectColumn], parts: &mut Clauses<'_>) {
     let GroupByExpr::Expressions(keys, _) = &mut parts.select.group_by else { return };
     let is_grouped = !keys.is_empty() || parts.select.having.is_some();
     keys.retain(|key| *key != Expr::Tuple(Vec::new()));
@@ -292,11 +301,11 @@ fn force_single_group(list: &[Listed], parts: &mut Parts<'_>) {
         && !list.iter().map(|listed| &listed.expr).chain(&parts.select.having).any(contains_aggregate)
     {
         let count = build::call("count", vec![build::number(1)]);
-        build::restrict(&mut parts.select.having, build::binary(count, BinaryOperator::GtEq, build::number(0)));
+        build::add_condition(&mut parts.select.having, build::binary(count, BinaryOperator::GtEq, build::number(0)));
     }
 }
 
-fn has_aggregates(list: &[Listed], parts: &mut Parts<'_>) -> bool {
+fn has_aggregates(list: &[SelectColumn], parts: &mut Clauses<'_>) -> bool {
     list.iter().any(|listed| contains_aggregate(&listed.expr))
         || parts.select.having.is_some()
         || parts.order_exprs().into_iter().any(|expr| contains_aggregate(expr))
@@ -309,19 +318,24 @@ pub(super) fn is_grouping_set(key: &Expr) -> bool {
 
 /// Makes duplicate select list expressions distinct. In `SELECT i a, i b … GROUP BY a, ROLLUP (b)`, both columns are
 /// the same expression, but only one has subtotals.
-fn tell_apart(list: &mut [Listed]) {
+fn disambiguate_duplicates(list: &mut [SelectColumn]) {
     for at in 1..list.len() {
         let (before, rest) = list.split_at_mut(at);
         let twin = before.iter().any(|other| other.expr == rest[0].expr && other.name != rest[0].name);
         if twin && !contains_aggregate(&rest[0].expr) {
-            rest[0].expr = build::call(MAYBE, vec![rest[0].expr.clone()]);
+            rest[0].expr = build::call(AS_NULLABLE, vec![rest[0].expr.clone()]);
         }
     }
 }
 
 /// Replaces `_qstart` and the other query range pseudo-columns in a query without windows. `time` converts the key
 /// column to an expression that is valid in the select list.
-fn range_columns(list: &mut [Listed], parts: &mut Parts<'_>, scope: &Scope, time: &dyn Fn(Expr) -> Expr) -> Result<()> {
+fn lower_range_columns(
+    list: &mut [SelectColumn],
+    parts: &mut Clauses<'_>,
+    scope: &Scope,
+    time: &dyn Fn(Expr) -> Expr,
+) -> Result<()> {
     let selection = parts.select.selection.clone();
     let mut exprs: Vec<&mut Expr> = list.iter_mut().map(|listed| &mut listed.expr).collect();
     exprs.extend(parts.select.having.as_mut());
@@ -329,26 +343,28 @@ fn range_columns(list: &mut [Listed], parts: &mut Parts<'_>, scope: &Scope, time
         exprs.extend(by.iter_mut().map(|by| &mut by.expr));
     }
     for expr in exprs {
-        let Some(column) = columns_in(expr).into_iter().find(|column| range_column(column).is_some()) else { continue };
+        let Some(column) = columns_in(expr).into_iter().find(|column| as_range_column(column).is_some()) else {
+            continue;
+        };
         if scope.resolve(&column).is_some() {
             continue;
         }
-        let key = key(scope, &column)?;
-        let bounds = super::range::bounds(selection.as_ref(), &key, scope);
-        super::range::pseudo_columns(expr, &bounds, &time(key));
+        let key = require_time_column(scope, &column)?;
+        let bounds = super::range::extract_time_bounds(selection.as_ref(), &key, scope);
+        super::range::replace_range_columns(expr, &bounds, &time(key));
     }
     Ok(())
 }
 
 /// Resolves a GROUP BY key. A position or an alias is replaced with the select list expression that it refers to.
-pub(super) fn spelled(key: &Expr, list: &[Listed], scope: &Scope) -> Expr {
+pub(super) fn resolve_group_key(key: &Expr, list: &[SelectColumn], scope: &Scope) -> Expr {
     let found = match key {
         Expr::Value(value) => {
             let position = value.value.to_string().parse::<usize>().ok();
             position.and_then(|n| list.get(n.checked_sub(1)?))
         }
         Expr::Identifier(ident) if scope.resolve(key).is_none() => {
-            let name = folded(ident);
+            let name = fold_ident(ident);
             list.iter().find(|listed| listed.name == name)
         }
         _ => None,
@@ -371,7 +387,7 @@ pub(super) fn is_aggregate_name(name: &str) -> bool {
 /// Returns whether `expr` itself is an aggregate call without OVER.
 pub(super) fn is_aggregate(expr: &Expr) -> bool {
     let Expr::Function(function) = expr else { return false };
-    function.over.is_none() && name_of(function).is_some_and(|name| is_aggregate_name(&name))
+    function.over.is_none() && function_name(function).is_some_and(|name| is_aggregate_name(&name))
 }
 
 /// Returns whether `expr` contains an aggregate call outside of its subqueries.

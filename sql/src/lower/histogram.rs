@@ -6,14 +6,14 @@
 use model::{Result, error, fail};
 use sqlparser::ast::{Expr, OrderBy, OrderByKind, Query, Select, SelectItem};
 
-use super::calls::whole;
-use super::walk::{called_name, placed, plain_args, with_args};
+use super::calls::integer_in_range;
+use super::expressions::{at_expr, called_name, plain_args, with_args};
 use crate::functions::aggregate::histogram::{HISTOGRAM, parse_edges};
 use syntax::build;
 use syntax::parser::markers::Markers;
 
-const ROW: &str = "_row";
-const BIN: &str = "_bin";
+const ROW_COLUMN: &str = "_row";
+const BIN_COLUMN: &str = "_bin";
 
 /// Rewrites a SELECT that has `histogram` in its select list. Must run before the SELECT is lowered.
 pub(super) fn unnest_bins(select: &mut Select, order_by: &mut Option<OrderBy>, has_limit: bool) -> Result<()> {
@@ -22,7 +22,7 @@ pub(super) fn unnest_bins(select: &mut Select, order_by: &mut Option<OrderBy>, h
         _ => None,
     });
     let Some((at, call)) = found else { return Ok(()) };
-    let bins = lower_call(call).map_err(|error| placed(error, call))?;
+    let bins = lower_call(call).map_err(|error| at_expr(error, call))?;
     let name = |item: &SelectItem| match item {
         SelectItem::ExprWithAlias { expr, alias } if called_name(expr).as_deref() != Some("histogram") => {
             Ok(alias.value.clone())
@@ -37,20 +37,25 @@ pub(super) fn unnest_bins(select: &mut Select, order_by: &mut Option<OrderBy>, h
         fail!(FeatureNotSupported, "histogram cannot be used with a LIMIT that applies to each partition");
     }
     let read = |query: Query| {
-        let projection = names.iter().map(|name| build::named(build::column(name), name)).collect();
+        let projection = names.iter().map(|name| build::aliased_item(build::column(name), name)).collect();
         Select { projection, from: build::from(build::derived(query, "histogram")), ..build::empty_select() }
     };
     let mut numbered = read(Query { order_by: order_by.take(), ..build::query(select.clone()) });
-    numbered.projection.push(build::named(build::over("row_number", Vec::new(), Vec::new(), Vec::new()), ROW));
+    numbered
+        .projection
+        .push(build::aliased_item(build::over("row_number", Vec::new(), Vec::new(), Vec::new()), ROW_COLUMN));
 
     let unnest = |list| build::call("unnest", vec![list]);
     let numbers = build::call("make_array", (0..).take(bins).map(build::number).collect());
     let mut unnested = read(build::query(numbered));
-    unnested.projection[at] = build::named(unnest(build::column(&names[at])), &names[at]);
-    unnested.projection.extend([build::named(build::column(ROW), ROW), build::named(unnest(numbers), BIN)]);
+    unnested.projection[at] = build::aliased_item(unnest(build::column(&names[at])), &names[at]);
+    unnested.projection.extend([
+        build::aliased_item(build::column(ROW_COLUMN), ROW_COLUMN),
+        build::aliased_item(unnest(numbers), BIN_COLUMN),
+    ]);
 
     *select = read(build::query(unnested));
-    let keys = [ROW, BIN].map(|key| build::ordered(build::column(key), true));
+    let keys = [ROW_COLUMN, BIN_COLUMN].map(|key| build::ordered(build::column(key), true));
     *order_by = Some(OrderBy { kind: OrderByKind::Expressions(keys.into()), interpolate: None });
     Ok(())
 }
@@ -64,8 +69,8 @@ fn lower_call(call: &mut Expr) -> Result<usize> {
     let Expr::Function(function) = &*call else { return Err(usage()) };
     let arguments = plain_args(function).unwrap_or_default();
     let [_, kind, bins, normalized] = arguments[..] else { return Err(usage()) };
-    whole(normalized, 0..=1, "the fourth argument of histogram")?;
-    let (kind, bins) = build::literal(kind).zip(build::literal(bins)).ok_or_else(usage)?;
+    integer_in_range(normalized, 0..=1, "the fourth argument of histogram")?;
+    let (kind, bins) = build::as_string_literal(kind).zip(build::as_string_literal(bins)).ok_or_else(usage)?;
     let count = parse_edges(kind, bins)?.len() - 1;
     *call = with_args(function, HISTOGRAM, arguments.into_iter().cloned().collect());
     Ok(count)

@@ -3,25 +3,26 @@
 use model::{Result, fail};
 use sqlparser::ast::{BinaryOperator, Expr, Join, JoinConstraint, JoinOperator, ObjectName, ObjectNamePart};
 
-use super::scope::{Left, Scope};
+use super::scope::{LeftSide, Scope};
 use super::{Env, Lowering};
 use syntax::build;
-use syntax::build::parts_of;
-use syntax::parser::markers::Nearest;
+use syntax::build::fold_name_parts;
+use syntax::parser::markers::TimeJoinClause;
 
 impl Lowering<'_> {
     /// Lowers the condition of a join whose right side has just been added to `scope`.
-    pub(super) fn constraint(&mut self, join: &mut Join, env: &Env, scope: &mut Scope, left: Left) -> Result<()> {
+    pub(super) fn lower_join_constraint(
+        &mut self,
+        join: &mut Join,
+        env: &Env,
+        scope: &mut Scope,
+        left: LeftSide,
+    ) -> Result<()> {
         let kind = join.join_operator.clone();
         let (first, before) = left.items;
-        let (outer_left, outer_right) = match &kind {
-            JoinOperator::Left(_) | JoinOperator::LeftOuter(_) => (false, true),
-            JoinOperator::Right(_) | JoinOperator::RightOuter(_) => (true, false),
-            JoinOperator::FullOuter(_) => (true, true),
-            _ => (false, false),
-        };
-        scope.items[first..before].iter_mut().for_each(|item| item.optional |= outer_left);
-        scope.items[before..].iter_mut().for_each(|item| item.optional |= outer_right);
+        let (outer_left, outer_right) = nullable_sides(&kind);
+        scope.items[first..before].iter_mut().for_each(|item| item.nullable |= outer_left);
+        scope.items[before..].iter_mut().for_each(|item| item.nullable |= outer_right);
         let constraint = match &mut join.join_operator {
             JoinOperator::Join(c)
             | JoinOperator::Inner(c)
@@ -40,18 +41,18 @@ impl Lowering<'_> {
             _ => fail!(FeatureNotSupported, "this kind of join is not supported"),
         };
         match constraint {
-            JoinConstraint::On(condition) => match Nearest::of(condition) {
-                Some(join) => *condition = self.nearest(join, condition, &kind, scope, left, env)?,
+            JoinConstraint::On(condition) => match TimeJoinClause::from_marker(condition) {
+                Some(join) => *condition = self.lower_asof_join(join, condition, &kind, scope, left, env)?,
                 None => {
                     if self.context.tdengine_functions {
                         super::dialect::as_condition(condition);
                     }
-                    self.walk(condition, scope, env)?;
+                    self.lower_expr(condition, scope, env)?;
                 }
             },
             JoinConstraint::Using(columns) => {
-                let names: Vec<String> = columns.iter().filter_map(|name| parts_of(name).pop()).collect();
-                if let Some(condition) = merge_all(&names, scope, left, &kind)? {
+                let names: Vec<String> = columns.iter().filter_map(|name| fold_name_parts(name).pop()).collect();
+                if let Some(condition) = merge_using_columns(&names, scope, left, &kind)? {
                     *constraint = JoinConstraint::On(condition);
                 }
             }
@@ -59,10 +60,10 @@ impl Lowering<'_> {
                 // Hidden columns have the same names in all tables, so expand NATURAL over the visible columns only.
                 let own: Vec<_> = scope.items[first..before].iter().flat_map(|item| &item.columns).cloned().collect();
                 let right = scope.items[before..].iter().flat_map(|item| &item.columns);
-                let shared = right.filter(|c| c.starred && own.iter().any(|l| l.starred && l.name == c.name));
+                let shared = right.filter(|c| c.in_star && own.iter().any(|l| l.in_star && l.name == c.name));
                 let shared: Vec<String> = shared.map(|column| column.name.clone()).collect();
                 let name = |name: &String| ObjectName(vec![ObjectNamePart::Identifier(build::ident(name))]);
-                *constraint = match merge_all(&shared, scope, left, &kind)? {
+                *constraint = match merge_using_columns(&shared, scope, left, &kind)? {
                     Some(condition) => JoinConstraint::On(condition),
                     None if shared.is_empty() => JoinConstraint::On(build::boolean(true)),
                     None => JoinConstraint::Using(shared.iter().map(name).collect()),
@@ -72,21 +73,36 @@ impl Lowering<'_> {
         }
         match kind {
             JoinOperator::Semi(_) | JoinOperator::LeftSemi(_) | JoinOperator::Anti(_) | JoinOperator::LeftAnti(_) => {
-                scope.close(before..scope.items.len());
+                scope.hide_tables(before..scope.items.len());
             }
-            JoinOperator::RightSemi(_) | JoinOperator::RightAnti(_) => scope.close(first..before),
+            JoinOperator::RightSemi(_) | JoinOperator::RightAnti(_) => scope.hide_tables(first..before),
             _ => {}
         }
         Ok(())
     }
 }
 
+/// Returns whether a join can fill its left side and its right side with NULLs.
+fn nullable_sides(kind: &JoinOperator) -> (bool, bool) {
+    match kind {
+        JoinOperator::Left(_) | JoinOperator::LeftOuter(_) => (false, true),
+        JoinOperator::Right(_) | JoinOperator::RightOuter(_) => (true, false),
+        JoinOperator::FullOuter(_) => (true, true),
+        _ => (false, false),
+    }
+}
+
 /// Merges the columns `names` of both sides of a join. Returns an explicit join condition if a column is merged for the
 /// second time, because DataFusion would compare only the first table's column.
-fn merge_all(names: &[String], scope: &mut Scope, left: Left, join: &JoinOperator) -> Result<Option<Expr>> {
+fn merge_using_columns(
+    names: &[String],
+    scope: &mut Scope,
+    left: LeftSide,
+    join: &JoinOperator,
+) -> Result<Option<Expr>> {
     let (mut pairs, mut again) = (Vec::new(), false);
     for (at, name) in names.iter().enumerate() {
-        let (one, other, merged) = scope.merge(name, left, at, join)?;
+        let (one, other, merged) = scope.merge_column(name, left, at, join)?;
         again |= merged;
         pairs.push(build::binary(one, BinaryOperator::Eq, other));
     }

@@ -8,42 +8,43 @@ mod records;
 
 use sqlparser::ast::{BinaryOperator, Expr, UnaryOperator, Value};
 
-use super::walk::{name_of, plain_args};
+use super::expressions::{function_name, plain_args};
 use syntax::build;
 
 /// Returns the replacement for a JSON field access or comparison, or `None` for other expressions. The subexpressions
 /// must be lowered already.
-pub(super) fn replacement(expr: &Expr) -> Option<Expr> {
+pub(super) fn lower_json_access(expr: &Expr) -> Option<Expr> {
     match expr {
         Expr::BinaryOp { left, op, right } => {
-            let of = |name: &str| Some(build::call(name, vec![plain(left), plain(right)]));
+            let of = |name: &str| Some(build::call(name, vec![strip_parentheses(left), strip_parentheses(right)]));
             match op {
                 BinaryOperator::Arrow => of("__json_get"),
                 BinaryOperator::LongArrow => of("__json_text"),
                 BinaryOperator::Question => of("__json_has"),
-                _ if compares(op) => compared(left, op, right),
+                _ if is_comparison(op) => lower_comparison(left, op, right),
                 _ => None,
             }
         }
         Expr::Like { expr: of, .. } | Expr::ILike { expr: of, .. } | Expr::SimilarTo { expr: of, .. } => {
-            let field = taken(of, "__json_string")?;
+            let field = extract_field(of, "__json_string")?;
             with_operand(expr, field)
         }
-        Expr::InList { expr: of, list, .. } => with_operand(expr, taken(of, function(list.first()?))?),
-        Expr::Between { expr: of, low, .. } => with_operand(expr, taken(of, function(low))?),
+        Expr::InList { expr: of, list, .. } => with_operand(expr, extract_field(of, choose_extractor(list.first()?))?),
+        Expr::Between { expr: of, low, .. } => with_operand(expr, extract_field(of, choose_extractor(low))?),
         _ => None,
     }
 }
 
-fn compares(op: &BinaryOperator) -> bool {
+fn is_comparison(op: &BinaryOperator) -> bool {
     use BinaryOperator::{
         Eq, Gt, GtEq, Lt, LtEq, NotEq, PGRegexIMatch, PGRegexMatch, PGRegexNotIMatch, PGRegexNotMatch,
     };
     matches!(op, Eq | NotEq | Lt | LtEq | Gt | GtEq | PGRegexMatch | PGRegexIMatch | PGRegexNotMatch | PGRegexNotIMatch)
 }
 
-fn compared(left: &Expr, op: &BinaryOperator, right: &Expr) -> Option<Expr> {
-    let (new_left, new_right) = (taken(left, function(right)), taken(right, function(left)));
+fn lower_comparison(left: &Expr, op: &BinaryOperator, right: &Expr) -> Option<Expr> {
+    let (new_left, new_right) =
+        (extract_field(left, choose_extractor(right)), extract_field(right, choose_extractor(left)));
     if new_left.is_none() && new_right.is_none() {
         return None;
     }
@@ -52,9 +53,9 @@ fn compared(left: &Expr, op: &BinaryOperator, right: &Expr) -> Option<Expr> {
 }
 
 /// Returns the function that extracts a JSON field in the right type for a comparison with `other`.
-fn function(other: &Expr) -> &'static str {
+fn choose_extractor(other: &Expr) -> &'static str {
     match other {
-        Expr::Nested(inner) => function(inner),
+        Expr::Nested(inner) => choose_extractor(inner),
         Expr::UnaryOp { op: UnaryOperator::Minus | UnaryOperator::Plus, .. } => "__json_number",
         Expr::Value(value) => match &value.value {
             Value::Number(..) => "__json_number",
@@ -67,13 +68,13 @@ fn function(other: &Expr) -> &'static str {
 }
 
 /// Rewrites `j->'key'` to extract the field with the function `with`. Returns `None` for other expressions.
-fn taken(expr: &Expr, with: &str) -> Option<Expr> {
+fn extract_field(expr: &Expr, with: &str) -> Option<Expr> {
     let inner = match expr {
-        Expr::Nested(inner) => return taken(inner, with),
+        Expr::Nested(inner) => return extract_field(inner, with),
         Expr::Function(inner) => inner,
         _ => return None,
     };
-    (name_of(inner)? == "__json_get").then_some(())?;
+    (function_name(inner)? == "__json_get").then_some(())?;
     Some(build::call(with, plain_args(inner)?.into_iter().cloned().collect()))
 }
 
@@ -90,9 +91,9 @@ fn with_operand(expr: &Expr, operand: Expr) -> Option<Expr> {
     Some(new)
 }
 
-fn plain(expr: &Expr) -> Expr {
+fn strip_parentheses(expr: &Expr) -> Expr {
     match expr {
-        Expr::Nested(inner) => plain(inner),
+        Expr::Nested(inner) => strip_parentheses(inner),
         _ => expr.clone(),
     }
 }

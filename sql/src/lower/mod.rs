@@ -9,34 +9,34 @@
 //!
 //! Start reading at [`lower`].
 
+mod asof_join;
 mod calls;
 mod dialect;
-pub(crate) mod edges;
 mod empty_groups;
 mod expand;
+mod expressions;
 mod flatten;
 mod gapfill;
 mod group;
 mod histogram;
+mod interp;
 mod join;
 mod json;
-mod kept;
 mod naming;
-mod nearest;
-mod numbered;
 mod order;
-mod points;
 mod range;
 mod results;
-mod rows;
+mod row_functions;
+mod row_windows;
 mod sample;
 mod scope;
 mod select;
 pub(crate) mod sets;
+mod subquery_order;
 mod subtotals;
-mod time_line;
-mod walk;
+mod time_column;
 mod window;
+pub(crate) mod window_boundaries;
 
 use std::collections::HashMap;
 use std::ops::ControlFlow;
@@ -50,23 +50,23 @@ use sqlparser::ast::{
 
 use crate::catalogs::CatalogContext;
 use crate::exec::fill::FillSpec;
-use crate::exec::once::ONCE;
+use crate::exec::materialized_cte::MATERIALIZE_MARKER;
 use crate::tables::PlanContext;
-use crate::tables::names::Names;
+use crate::tables::names::ResolvedNames;
 use crate::tables::table::RelationTable;
-use syntax::build::{self, folded, parts_of};
+use syntax::build::{self, fold_ident, fold_name_parts};
 
-use kept::Sorted;
-use scope::Item;
+use scope::FromItem;
+use subquery_order::SortKey;
 
 use syntax::visit::{visit_expressions, visit_relations};
 
 /// The separator between a generated or duplicate name and the suffix that makes it unique. Clients never see the
 /// suffix.
-pub const MARK: char = '\u{1}';
+pub const SUFFIX_MARKER: char = '\u{1}';
 
 /// The result of lowering: a query in plain SQL, and the information needed to plan it.
-pub struct Lowered {
+pub struct LoweredQuery {
     /// The query in plain SQL.
     pub query: Query,
     /// The tables that the query reads, by their unique names.
@@ -81,61 +81,66 @@ pub struct Lowered {
 ///
 /// 42P01 if a table does not exist, and 0A000 if a clause is not supported. Each clause can also fail with its own
 /// errors.
-pub fn lower(query: &Query, names: &Names, context: &PlanContext, catalogs: &Arc<CatalogContext>) -> Result<Lowered> {
+pub fn lower(
+    query: &Query,
+    names: &ResolvedNames,
+    context: &PlanContext,
+    catalogs: &Arc<CatalogContext>,
+) -> Result<LoweredQuery> {
     let mut query = query.clone();
     let plane = &catalogs.plane;
-    prepare(&mut query, context)?;
+    prepare_query(&mut query, context)?;
     let mut lowering = Lowering {
         names,
         context,
         catalogs,
         plane,
         tables: HashMap::new(),
-        ours: HashMap::new(),
+        stored_tables: HashMap::new(),
         fills: HashMap::new(),
         counter: 0,
-        views: 0,
+        view_depth: 0,
         time_series: 0,
         has_today_column: false,
     };
     let env = Env { database: context.database.clone(), ctes: Vec::new() };
-    lowering.query(&mut query, &env)?;
+    lowering.lower_query(&mut query, &env)?;
     let mut tables = lowering.tables;
-    for (name, table) in lowering.ours {
+    for (name, table) in lowering.stored_tables {
         tables.insert(name, Arc::new(table));
     }
-    Ok(Lowered { query, tables, fills: lowering.fills })
+    Ok(LoweredQuery { query, tables, fills: lowering.fills })
 }
 
 /// Names every output column as PostgreSQL does, and then rewrites syntax that DataFusion does not support.
-fn prepare(query: &mut Query, context: &PlanContext) -> Result<()> {
+fn prepare_query(query: &mut Query, context: &PlanContext) -> Result<()> {
     if context.tdengine_functions {
-        dialect::spread(query);
+        dialect::expand_multi_column_calls(query);
     }
-    naming::name_all(query);
+    naming::name_output_columns(query);
     if context.tdengine_results {
         results::rewrite(query);
     }
     if context.tdengine_functions {
         dialect::rewrite(query);
     }
-    calls::spell_units(query)?;
+    calls::lower_unit_arguments(query)?;
     crate::compat::rewrite(query)
 }
 
 /// One output column of a query.
 #[derive(Clone, Debug, PartialEq)]
-struct Out {
+struct QueryColumn {
     /// The column's name in the plan.
     name: String,
     /// Whether the column is the timestamp key of its row. Windows and FIRST over a subquery order by it.
-    key: bool,
+    is_key: bool,
     /// Whether the column is a timestamp. Windows order by it if it is the only timestamp column.
-    time: bool,
+    is_time: bool,
     /// Whether the column has type NCHAR.
-    nchar: bool,
+    is_nchar: bool,
     /// The column's role in the sort order of the rows, if any.
-    sorted: Option<Sorted>,
+    sort_key: Option<SortKey>,
 }
 
 /// The context in which a query resolves table names.
@@ -144,32 +149,32 @@ struct Env {
     /// The database of unqualified table names.
     database: String,
     /// The visible CTEs, with the innermost last.
-    ctes: Vec<Known>,
+    ctes: Vec<CteBinding>,
 }
 
 /// A CTE that the current query can refer to.
 #[derive(Clone, Debug)]
-struct Known {
+struct CteBinding {
     name: String,
     /// The CTE's name in the plan.
-    called: String,
-    outs: Vec<Out>,
+    plan_name: String,
+    columns: Vec<QueryColumn>,
 }
 
 /// The state of lowering one query, including its subqueries and views.
 struct Lowering<'a> {
-    names: &'a Names,
+    names: &'a ResolvedNames,
     context: &'a PlanContext,
     catalogs: &'a Arc<CatalogContext>,
     plane: &'a Arc<dyn DataPlane>,
     tables: HashMap<String, Arc<dyn TableProvider>>,
     /// The tables that are stored in vgroups. Lowering may still change how they are scanned.
-    ours: HashMap<String, RelationTable>,
+    stored_tables: HashMap<String, RelationTable>,
     fills: HashMap<String, FillSpec>,
     /// The counter for generating unique names.
     counter: usize,
     /// The current nesting depth of views.
-    views: usize,
+    view_depth: usize,
     /// The number of time series that the query has referred to so far.
     time_series: usize,
     /// Whether a column named `today` was seen. If not, the bare word `today` is treated as a function call.
@@ -179,67 +184,73 @@ struct Lowering<'a> {
 const VIEW_DEPTH_MAX: usize = 32;
 
 impl Lowering<'_> {
-    fn unique(&mut self, stem: &str) -> String {
+    fn unique_name(&mut self, stem: &str) -> String {
         self.counter += 1;
         format!("{stem}#{}", self.counter)
     }
 
     /// Makes the scan of `table` return one row per child table, without reading any data rows.
-    fn tags_scan(&mut self, table: &str) {
-        if let Some(own) = self.ours.remove(table) {
-            self.ours.insert(table.to_owned(), own.with_tags_only());
+    fn use_tags_scan(&mut self, table: &str) {
+        if let Some(own) = self.stored_tables.remove(table) {
+            self.stored_tables.insert(table.to_owned(), own.with_tags_only());
         }
     }
 
     /// Lowers a query in place and returns its output columns.
-    fn query(&mut self, query: &mut Query, outer: &Env) -> Result<Vec<Out>> {
+    fn lower_query(&mut self, query: &mut Query, outer: &Env) -> Result<Vec<QueryColumn>> {
         let mut env = outer.clone();
         if let Some(with) = &mut query.with {
             for (at, cte) in with.cte_tables.iter().enumerate() {
-                let name = folded(&cte.alias.name);
-                if with.cte_tables[..at].iter().any(|before| folded(&before.alias.name) == name) {
+                let name = fold_ident(&cte.alias.name);
+                if with.cte_tables[..at].iter().any(|before| fold_ident(&before.alias.name) == name) {
                     let error = error!(DuplicateAlias, "WITH query name \"{name}\" specified more than once");
-                    return Err(walk::placed(error, &sqlparser::ast::Expr::Identifier(cte.alias.name.clone())));
+                    return Err(expressions::at_expr(error, &sqlparser::ast::Expr::Identifier(cte.alias.name.clone())));
                 }
             }
             for cte in &mut with.cte_tables {
-                let known = self.cte(cte, with.recursive, &env)?;
+                let known = self.lower_cte(cte, with.recursive, &env)?;
                 env.ctes.push(known);
             }
         }
         sets::check_limit(&mut query.limit_clause)?;
         if let SetExpr::Select(select) = query.body.as_mut() {
-            return self.select(select, &mut query.order_by, &mut query.limit_clause, &env);
+            return self.lower_select(select, &mut query.order_by, &mut query.limit_clause, &env);
         }
         let set = matches!(query.body.as_ref(), SetExpr::SetOperation { .. });
-        let outs = self.body(&mut query.body, &env)?;
+        let outs = self.lower_body(&mut query.body, &env)?;
         if set {
             sets::check_order(&query.order_by, &outs)?;
         }
         Ok(outs)
     }
 
-    fn body(&mut self, body: &mut SetExpr, env: &Env) -> Result<Vec<Out>> {
+    fn lower_body(&mut self, body: &mut SetExpr, env: &Env) -> Result<Vec<QueryColumn>> {
         match body {
-            SetExpr::Select(select) => self.select(select, &mut None, &mut None, env),
-            SetExpr::Query(query) => self.query(query, env),
-            SetExpr::SetOperation { .. } => self.sides(body, env),
+            SetExpr::Select(select) => self.lower_select(select, &mut None, &mut None, env),
+            SetExpr::Query(query) => self.lower_query(query, env),
+            SetExpr::SetOperation { .. } => self.lower_set_operation(body, env),
             SetExpr::Values(values) => {
                 let width = values.rows.first().map_or(0, |row| row.content.len());
                 for row in &mut values.rows {
                     for expr in &mut row.content {
-                        self.walk(expr, &scope::Scope::default(), env)?;
+                        self.lower_expr(expr, &scope::Scope::default(), env)?;
                     }
                 }
                 Ok((1..=width)
-                    .map(|n| Out { name: format!("column{n}"), key: false, time: false, nchar: false, sorted: None })
+                    .map(|n| QueryColumn {
+                        name: format!("column{n}"),
+                        is_key: false,
+                        is_time: false,
+                        is_nchar: false,
+                        sort_key: None,
+                    })
                     .collect())
             }
             SetExpr::Table(table) => {
                 let parts = [&table.schema_name, &table.table_name].into_iter().flatten();
                 let name: Vec<Ident> = parts.map(|part| Ident::new(part.clone())).collect();
                 let mut select = build::select_star(name);
-                let outs = self.select(&mut select, &mut None, &mut None, env)?;
+                let outs = self.lower_select(&mut select, &mut None, &mut None, env)?;
                 *body = SetExpr::Select(Box::new(select));
                 Ok(outs)
             }
@@ -249,25 +260,25 @@ impl Lowering<'_> {
     }
 
     /// Lowers a set operation, together with the chain of operations of the same kind on its left.
-    fn sides(&mut self, body: &mut SetExpr, env: &Env) -> Result<Vec<Out>> {
-        let mut chain = sets::Chain::of(std::mem::replace(body, nothing()));
+    fn lower_set_operation(&mut self, body: &mut SetExpr, env: &Env) -> Result<Vec<QueryColumn>> {
+        let mut chain = sets::SetOpChain::flatten(std::mem::replace(body, placeholder_body()));
         let (first, others) = chain.sides.split_at_mut(1);
-        let outs = self.body(&mut first[0], env)?;
+        let outs = self.lower_body(&mut first[0], env)?;
         for side in others {
-            let other = self.body(side, env)?;
+            let other = self.lower_body(side, env)?;
             sets::check_width(chain.op, &outs, &other, side)?;
         }
-        *body = chain.joined(&outs);
+        *body = chain.combine(&outs);
         Ok(outs)
     }
 
-    fn cte(&mut self, cte: &mut Cte, recursive: bool, env: &Env) -> Result<Known> {
-        let (mut inner, name) = (env.clone(), folded(&cte.alias.name));
+    fn lower_cte(&mut self, cte: &mut Cte, recursive: bool, env: &Env) -> Result<CteBinding> {
+        let (mut inner, name) = (env.clone(), fold_ident(&cte.alias.name));
         let once = is_volatile(&cte.query);
         let mut called = name.clone();
         if once || env.ctes.iter().any(|known| known.name == name) {
             self.counter += 1;
-            called = format!("{name}{}{}", if once { ONCE } else { "\u{1}" }, self.counter);
+            called = format!("{name}{}{}", if once { MATERIALIZE_MARKER } else { "\u{1}" }, self.counter);
             cte.alias.name = build::ident(&called);
         }
         if recursive && is_recursive(&cte.query) {
@@ -277,31 +288,31 @@ impl Lowering<'_> {
             if let SetExpr::SetOperation { left, .. } = first.body.as_ref() {
                 first.body = left.clone();
             }
-            let outs = self.query(&mut first, env)?;
-            let outs = renamed(outs, &mut cte.alias)?;
-            inner.ctes.push(Known { name: name.clone(), called: called.clone(), outs });
+            let outs = self.lower_query(&mut first, env)?;
+            let outs = apply_column_aliases(outs, &mut cte.alias)?;
+            inner.ctes.push(CteBinding { name: name.clone(), plan_name: called.clone(), columns: outs });
         }
-        let outs = self.source(&mut cte.query, &inner)?;
-        let outs = renamed(outs, &mut cte.alias)?;
-        Ok(Known { name, called, outs })
+        let outs = self.lower_derived_table(&mut cte.query, &inner)?;
+        let outs = apply_column_aliases(outs, &mut cte.alias)?;
+        Ok(CteBinding { name, plan_name: called, columns: outs })
     }
 
     /// Lowers the query of a view, resolving its names in the view's own database.
-    fn view(&mut self, database: &str, query: &Query) -> Result<(Query, Vec<Out>)> {
-        if self.views == VIEW_DEPTH_MAX {
+    fn lower_view(&mut self, database: &str, query: &Query) -> Result<(Query, Vec<QueryColumn>)> {
+        if self.view_depth == VIEW_DEPTH_MAX {
             fail!(StatementTooComplex, "views are nested more than {VIEW_DEPTH_MAX} levels deep");
         }
-        self.views += 1;
+        self.view_depth += 1;
         let mut query = query.clone();
-        prepare(&mut query, self.context)?;
-        let outs = self.source(&mut query, &Env { database: database.to_owned(), ctes: Vec::new() });
-        self.views -= 1;
+        prepare_query(&mut query, self.context)?;
+        let outs = self.lower_derived_table(&mut query, &Env { database: database.to_owned(), ctes: Vec::new() });
+        self.view_depth -= 1;
         Ok((query, outs?))
     }
 }
 
 /// Returns a placeholder for a query body that is moved out of the AST.
-fn nothing() -> SetExpr {
+fn placeholder_body() -> SetExpr {
     SetExpr::Select(Box::new(build::empty_select()))
 }
 
@@ -314,7 +325,7 @@ fn is_volatile(query: &Query) -> bool {
     const NAMES: [&str; 8] =
         ["random", "rand", "sample", "uuid", "gen_random_uuid", "clock_timestamp", "timeofday", "pg_sleep"];
     let volatile = visit_expressions(query, |expr: &Expr| match expr {
-        Expr::Function(call) if walk::name_of(call).is_some_and(|name| NAMES.contains(&name.as_str())) => {
+        Expr::Function(call) if expressions::function_name(call).is_some_and(|name| NAMES.contains(&name.as_str())) => {
             ControlFlow::Break(())
         }
         _ => ControlFlow::Continue(()),
@@ -325,7 +336,7 @@ fn is_volatile(query: &Query) -> bool {
 /// Rejects ORDER BY, OFFSET, LIMIT and row locks on a recursive query with 0A000. They would apply to all its rows,
 /// which may be infinite.
 fn check_recursion(query: &Query, name: &str) -> Result<()> {
-    let itself = |of: &ObjectName| match parts_of(of).as_slice() {
+    let itself = |of: &ObjectName| match fold_name_parts(of).as_slice() {
         [of] if of == name => ControlFlow::Break(()),
         _ => ControlFlow::Continue(()),
     };
@@ -351,7 +362,7 @@ fn check_recursion(query: &Query, name: &str) -> Result<()> {
 
 /// Renames the output columns according to the column list of `alias`. If that list is shorter than the output, it is
 /// extended with the remaining names.
-fn renamed(mut outs: Vec<Out>, alias: &mut TableAlias) -> Result<Vec<Out>> {
+fn apply_column_aliases(mut outs: Vec<QueryColumn>, alias: &mut TableAlias) -> Result<Vec<QueryColumn>> {
     if alias.columns.len() > outs.len() {
         let (has, given) = (outs.len(), alias.columns.len());
         fail!(
@@ -361,7 +372,7 @@ fn renamed(mut outs: Vec<Out>, alias: &mut TableAlias) -> Result<Vec<Out>> {
         );
     }
     for (out, column) in outs.iter_mut().zip(&alias.columns) {
-        out.name = folded(&column.name);
+        out.name = fold_ident(&column.name);
     }
     if !alias.columns.is_empty() {
         let rest = outs.iter().skip(alias.columns.len());
@@ -372,16 +383,16 @@ fn renamed(mut outs: Vec<Out>, alias: &mut TableAlias) -> Result<Vec<Out>> {
 }
 
 /// Builds a FROM item from the output columns of a query.
-fn item_of(qualifier: String, outs: &[Out]) -> Item {
-    let columns = outs.iter().map(|out| scope::Column {
+fn derived_item(qualifier: String, outs: &[QueryColumn]) -> FromItem {
+    let columns = outs.iter().map(|out| scope::ScopeColumn {
         name: out.name.clone(),
-        class: if out.key { scope::Class::Key } else { scope::Class::Data },
-        time: out.time,
-        nchar: out.nchar,
-        starred: out.sorted.is_none_or(|sorted| !sorted.hidden),
-        sorted: out.sorted,
+        role: if out.is_key { scope::ColumnRole::Key } else { scope::ColumnRole::Data },
+        is_time: out.is_time,
+        is_nchar: out.is_nchar,
+        in_star: out.sort_key.is_none_or(|sorted| !sorted.hidden),
+        sort_key: out.sort_key,
     });
-    Item { qualifier, database: None, columns: columns.collect(), relation: None, oid: None, optional: false }
+    FromItem { qualifier, database: None, columns: columns.collect(), relation: None, oid: None, nullable: false }
 }
 
 /// Returns whether a SELECT has a GROUP BY clause.

@@ -8,32 +8,32 @@ use sqlparser::ast::{
 };
 
 use super::expand::is_expanded;
-use syntax::build::folded;
+use syntax::build::fold_ident;
 use syntax::visit::{VisitMut, VisitorMut};
 
 /// Returns the name that PostgreSQL gives an output column without an alias.
-pub(super) fn name_of(expr: &Expr) -> String {
-    figure(expr).map_or_else(|| "?column?".to_owned(), |(name, _)| name)
+pub(super) fn default_column_name(expr: &Expr) -> String {
+    figure_column_name(expr).map_or_else(|| "?column?".to_owned(), |(name, _)| name)
 }
 
 /// Derives a column name from `expr`, and returns it with its priority. With priority 2, the name survives an enclosing
 /// cast. With priority 1, the cast's type name replaces it.
-fn figure(expr: &Expr) -> Option<(String, u8)> {
+fn figure_column_name(expr: &Expr) -> Option<(String, u8)> {
     let strong = |name: &str| Some((name.to_owned(), 2));
     match expr {
-        Expr::Identifier(ident) => Some((folded(ident), 2)),
-        Expr::CompoundIdentifier(parts) => parts.last().map(|ident| (folded(ident), 2)),
-        Expr::Nested(inner) | Expr::Collate { expr: inner, .. } => figure(inner),
+        Expr::Identifier(ident) => Some((fold_ident(ident), 2)),
+        Expr::CompoundIdentifier(parts) => parts.last().map(|ident| (fold_ident(ident), 2)),
+        Expr::Nested(inner) | Expr::Collate { expr: inner, .. } => figure_column_name(inner),
         Expr::CompoundFieldAccess { root, access_chain } => {
             let field = |access: &AccessExpr| match access {
-                AccessExpr::Dot(Expr::Identifier(field)) => Some((folded(field), 2)),
+                AccessExpr::Dot(Expr::Identifier(field)) => Some((fold_ident(field), 2)),
                 _ => None,
             };
-            access_chain.iter().rev().find_map(field).or_else(|| figure(root))
+            access_chain.iter().rev().find_map(field).or_else(|| figure_column_name(root))
         }
-        Expr::Function(function) => Some((last_of(&function.name), 2)),
+        Expr::Function(function) => Some((last_name_part(&function.name), 2)),
         Expr::Cast { expr, data_type, kind: CastKind::Cast | CastKind::DoubleColon | CastKind::TryCast, .. } => {
-            match figure(expr) {
+            match figure_column_name(expr) {
                 Some((name, 2)) => Some((name, 2)),
                 _ => Some((type_name(data_type), 1)),
             }
@@ -41,15 +41,15 @@ fn figure(expr: &Expr) -> Option<(String, u8)> {
         Expr::TypedString(typed) => Some((type_name(&typed.data_type), 1)),
         Expr::Interval(_) => Some(("interval".into(), 1)),
         Expr::Value(value) if matches!(value.value, Value::Boolean(_)) => Some(("bool".into(), 1)),
-        Expr::Case { else_result, .. } => match else_result.as_deref().and_then(figure) {
+        Expr::Case { else_result, .. } => match else_result.as_deref().and_then(figure_column_name) {
             Some((name, 2)) => Some((name, 2)),
             _ => Some(("case".into(), 1)),
         },
         Expr::Exists { negated: false, .. } => strong("exists"),
         Expr::Subquery(query) => match query.body.as_ref() {
             SetExpr::Select(select) => match select.projection.first() {
-                Some(SelectItem::ExprWithAlias { alias, .. }) => Some((folded(alias), 2)),
-                Some(SelectItem::UnnamedExpr(expr)) => figure(expr),
+                Some(SelectItem::ExprWithAlias { alias, .. }) => Some((fold_ident(alias), 2)),
+                Some(SelectItem::UnnamedExpr(expr)) => figure_column_name(expr),
                 _ => None,
             },
             _ => None,
@@ -72,8 +72,8 @@ fn figure(expr: &Expr) -> Option<(String, u8)> {
     }
 }
 
-fn last_of(name: &ObjectName) -> String {
-    name.0.last().and_then(|part| part.as_ident()).map_or_else(String::new, folded)
+fn last_name_part(name: &ObjectName) -> String {
+    name.0.last().and_then(|part| part.as_ident()).map_or_else(String::new, fold_ident)
 }
 
 /// Returns the `pg_type.typname` for a type as it is written in SQL.
@@ -103,7 +103,7 @@ fn type_name(data_type: &DataType) -> String {
         DataType::Array(ArrayElemTypeDef::SquareBracket(element, _) | ArrayElemTypeDef::AngleBracket(element)) => {
             return type_name(element);
         }
-        DataType::Custom(name, _) => return last_of(name),
+        DataType::Custom(name, _) => return last_name_part(name),
         other => return other.to_string().to_lowercase(),
     };
     name.to_owned()
@@ -112,20 +112,22 @@ fn type_name(data_type: &DataType) -> String {
 /// Gives an explicit, unique alias to every output column of every SELECT in `query`.
 ///
 /// Calls such as `last(*)` are skipped, because they expand to several columns.
-pub(super) fn name_all(query: &mut Query) {
+pub(super) fn name_output_columns(query: &mut Query) {
     /// A visitor that names the output columns of each SELECT.
     struct Namer;
     impl VisitorMut for Namer {
         type Break = ();
         fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
-            let mut unique = Unique::default();
+            let mut unique = UniqueNames::default();
             for item in &mut select.projection {
                 match item {
                     SelectItem::UnnamedExpr(expr) if !is_expanded(expr) => {
-                        let alias = alias(&unique.take(&name_of(expr)));
+                        let alias = quoted_alias(&unique.allocate(&default_column_name(expr)));
                         *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias };
                     }
-                    SelectItem::ExprWithAlias { alias: given, .. } => *given = alias(&unique.take(&folded(given))),
+                    SelectItem::ExprWithAlias { alias: given, .. } => {
+                        *given = quoted_alias(&unique.allocate(&fold_ident(given)))
+                    }
                     _ => {}
                 }
             }
@@ -137,19 +139,19 @@ pub(super) fn name_all(query: &mut Query) {
 
 /// Makes duplicate names unique. The first occurrence keeps its name, and later ones get a marker and a number.
 #[derive(Default)]
-pub(super) struct Unique(std::collections::HashMap<String, usize>);
+pub(super) struct UniqueNames(std::collections::HashMap<String, usize>);
 
-impl Unique {
+impl UniqueNames {
     /// Returns `name`, with a suffix if it has been used before.
-    pub(super) fn take(&mut self, name: &str) -> String {
-        let shown = crate::error::shown(name);
+    pub(super) fn allocate(&mut self, name: &str) -> String {
+        let shown = crate::error::strip_name_suffix(name);
         let count = self.0.entry(shown.to_owned()).or_insert(0);
         *count += 1;
-        if *count == 1 { shown.to_owned() } else { format!("{shown}{}{count}", super::MARK) }
+        if *count == 1 { shown.to_owned() } else { format!("{shown}{}{count}", super::SUFFIX_MARKER) }
     }
 }
 
 /// Returns an alias as a quoted identifier, which is not case-folded.
-pub(super) fn alias(name: &str) -> Ident {
+pub(super) fn quoted_alias(name: &str) -> Ident {
     Ident::with_quote('"', name)
 }

@@ -3,7 +3,7 @@
 //! DataFusion supports subqueries only in the select list, and it cannot refer to a FROM column that has the same name
 //! as an output column. Such a key becomes an extra column of the SELECT, and an enclosing SELECT sorts by it.
 //!
-//! Start reading at [`Lowering::sorted`].
+//! Start reading at [`Lowering::lower_sort_keys`].
 
 use std::ops::ControlFlow;
 
@@ -11,12 +11,12 @@ use sqlparser::ast::{Distinct, Expr, Ident, Query, SelectItem};
 
 use super::group::contains_aggregate;
 use super::scope::Scope;
-use super::select::{Listed, Parts};
-use super::window::replace;
-use super::{Lowering, Out};
-use crate::error::shown;
+use super::select::{Clauses, SelectColumn};
+use super::window::replace_exprs;
+use super::{Lowering, QueryColumn};
+use crate::error::strip_name_suffix;
 use syntax::build;
-use syntax::build::folded;
+use syntax::build::fold_ident;
 use syntax::visit::{Visit, Visitor};
 
 /// Returns whether an expression contains a subquery.
@@ -33,7 +33,7 @@ pub(super) fn has_subquery(expr: &Expr) -> bool {
 }
 
 /// Returns the unqualified name of a column reference.
-fn column_of(expr: &Expr) -> Option<&Ident> {
+fn column_ident(expr: &Expr) -> Option<&Ident> {
     match expr {
         Expr::Identifier(ident) => Some(ident),
         Expr::CompoundIdentifier(parts) => parts.last(),
@@ -42,7 +42,7 @@ fn column_of(expr: &Expr) -> Option<&Ident> {
 }
 
 /// Returns the expression and alias of a select list item.
-fn output(item: &SelectItem) -> Option<(&Expr, &Ident)> {
+fn as_aliased_expr(item: &SelectItem) -> Option<(&Expr, &Ident)> {
     match item {
         SelectItem::ExprWithAlias { expr, alias } => Some((expr, alias)),
         _ => None,
@@ -51,7 +51,7 @@ fn output(item: &SelectItem) -> Option<(&Expr, &Ident)> {
 
 /// Returns whether `key` refers to a FROM column that is shadowed by an output column with the same name but another
 /// value.
-fn is_hidden(key: &Expr, items: &[SelectItem], scope: &Scope, grouped: bool) -> bool {
+fn is_shadowed(key: &Expr, items: &[SelectItem], scope: &Scope, grouped: bool) -> bool {
     /// A visitor that stops at the first shadowed column reference.
     struct Hidden<'a> {
         items: &'a [SelectItem],
@@ -64,14 +64,14 @@ fn is_hidden(key: &Expr, items: &[SelectItem], scope: &Scope, grouped: bool) -> 
         type Break = ();
         fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<()> {
             let bare = matches!(expr, Expr::Identifier(_));
-            let Some(name) = column_of(expr).map(folded) else { return ControlFlow::Continue(()) };
+            let Some(name) = column_ident(expr).map(fold_ident) else { return ControlFlow::Continue(()) };
             if self.scope.resolve(expr).is_none() || bare && self.grouped {
                 return ControlFlow::Continue(());
             }
             let other = |(value, alias): (&Expr, &Ident)| {
-                shown(&alias.value) == name && column_of(value).is_none_or(|own| folded(own) != name)
+                strip_name_suffix(&alias.value) == name && column_ident(value).is_none_or(|own| fold_ident(own) != name)
             };
-            if self.items.iter().filter_map(output).any(other) {
+            if self.items.iter().filter_map(as_aliased_expr).any(other) {
                 ControlFlow::Break(())
             } else {
                 ControlFlow::Continue(())
@@ -82,23 +82,24 @@ fn is_hidden(key: &Expr, items: &[SelectItem], scope: &Scope, grouped: bool) -> 
 }
 
 /// Returns whether a key refers to an output column, by name or position.
-fn is_output(key: &Expr, outs: &[Out]) -> bool {
+fn is_output(key: &Expr, outs: &[QueryColumn]) -> bool {
     match key {
         Expr::Value(_) => true,
-        Expr::Identifier(ident) => outs.iter().any(|out| shown(&out.name) == folded(ident)),
+        Expr::Identifier(ident) => outs.iter().any(|out| strip_name_suffix(&out.name) == fold_ident(ident)),
         _ => false,
     }
 }
 
 /// Replaces a key with the name of a column in `items`, adding that column if necessary.
-fn place(key: &mut Expr, outs: &[Out], items: &mut Vec<SelectItem>) {
+fn project_sort_key(key: &mut Expr, outs: &[QueryColumn], items: &mut Vec<SelectItem>) {
     if is_output(key, outs) {
         return;
     }
-    let known = items.iter().filter_map(output).find(|(value, _)| *value == key).map(|(_, alias)| alias.clone());
+    let known =
+        items.iter().filter_map(as_aliased_expr).find(|(value, _)| *value == key).map(|(_, alias)| alias.clone());
     let alias = known.unwrap_or_else(|| {
         let name = format!("_k{}", items.len());
-        items.push(build::named(key.clone(), &name));
+        items.push(build::aliased_item(key.clone(), &name));
         build::ident(&name)
     });
     *key = Expr::Identifier(alias);
@@ -106,12 +107,12 @@ fn place(key: &mut Expr, outs: &[Out], items: &mut Vec<SelectItem>) {
 
 /// Replaces each sort key of SELECT DISTINCT with the position of the equal output column. The two match even if only
 /// one of them is qualified with its table.
-pub(super) fn match_distinct_outputs(list: &[Listed], parts: &mut Parts<'_>, scope: &Scope) {
+pub(super) fn match_distinct_outputs(list: &[SelectColumn], parts: &mut Clauses<'_>, scope: &Scope) {
     if !matches!(parts.select.distinct, Some(Distinct::Distinct)) {
         return;
     }
     let qualify = |mut expr: Expr| {
-        replace(&mut expr, &|part| {
+        replace_exprs(&mut expr, &|part| {
             scope.resolve(part).map(|(item, column)| build::qualified(&item.qualifier, &column.name))
         });
         expr
@@ -129,7 +130,7 @@ pub(super) fn match_distinct_outputs(list: &[Listed], parts: &mut Parts<'_>, sco
 impl Lowering<'_> {
     /// Wraps the SELECT, whose output columns are `outs`, in an outer SELECT if its sort keys can only be resolved
     /// there.
-    pub(super) fn sorted(&mut self, outs: &[Out], parts: &mut Parts<'_>, scope: &Scope) {
+    pub(super) fn lower_sort_keys(&mut self, outs: &[QueryColumn], parts: &mut Clauses<'_>, scope: &Scope) {
         let by_keys = match &parts.select.distinct {
             None => false,
             Some(Distinct::On(_)) => true,
@@ -137,13 +138,13 @@ impl Lowering<'_> {
             Some(_) => return,
         };
         let items = std::mem::take(&mut parts.select.projection);
-        let listed = |key: &Expr| items.iter().filter_map(output).find(|(value, _)| *value == key);
-        let mut apart = by_keys && items.iter().filter_map(output).any(|(value, _)| has_subquery(value));
-        let grouped = items.iter().filter_map(output).any(|(value, _)| contains_aggregate(value));
+        let listed = |key: &Expr| items.iter().filter_map(as_aliased_expr).find(|(value, _)| *value == key);
+        let mut apart = by_keys && items.iter().filter_map(as_aliased_expr).any(|(value, _)| has_subquery(value));
+        let grouped = items.iter().filter_map(as_aliased_expr).any(|(value, _)| contains_aggregate(value));
         for key in parts.order_exprs().into_iter().filter(|key| !is_output(key, outs)) {
-            match listed(key).filter(|_| !by_keys && is_hidden(key, &items, scope, false)) {
+            match listed(key).filter(|_| !by_keys && is_shadowed(key, &items, scope, false)) {
                 Some((_, alias)) => *key = Expr::Identifier(alias.clone()),
-                None => apart |= has_subquery(key) || is_hidden(key, &items, scope, grouped),
+                None => apart |= has_subquery(key) || is_shadowed(key, &items, scope, grouped),
             }
         }
         parts.select.projection = items;
@@ -151,12 +152,13 @@ impl Lowering<'_> {
             return;
         }
         let mut rows = std::mem::replace(parts.select, build::empty_select());
-        parts.order_exprs().into_iter().for_each(|key| place(key, outs, &mut rows.projection));
+        parts.order_exprs().into_iter().for_each(|key| project_sort_key(key, outs, &mut rows.projection));
         if let Some(Distinct::On(mut keys)) = rows.distinct.take() {
-            keys.iter_mut().for_each(|key| place(key, outs, &mut rows.projection));
+            keys.iter_mut().for_each(|key| project_sort_key(key, outs, &mut rows.projection));
             parts.select.distinct = Some(Distinct::On(keys));
         }
-        parts.select.projection = outs.iter().map(|out| build::named(build::column(&out.name), &out.name)).collect();
-        parts.select.from = build::from(build::derived(build::query(rows), &self.unique("sorted")));
+        parts.select.projection =
+            outs.iter().map(|out| build::aliased_item(build::column(&out.name), &out.name)).collect();
+        parts.select.from = build::from(build::derived(build::query(rows), &self.unique_name("sorted")));
     }
 }

@@ -3,39 +3,39 @@
 use sqlparser::ast::{BinaryOperator, DataType, Expr, TimezoneInfo, Value};
 
 use super::scope::Scope;
-use super::window::{columns_in, replace};
+use super::window::{columns_in, replace_exprs};
 use syntax::build;
-use syntax::build::folded;
+use syntax::build::fold_ident;
 
 /// The pseudo-columns that describe the time range of a query.
 pub(super) const RANGE_COLUMNS: [&str; 3] = ["_qstart", "_qend", "_qduration"];
 
 /// Returns the conjuncts of `selection` that compare `key` with a constant, normalized so that the key is on the left.
-pub(super) fn bounds(selection: Option<&Expr>, key: &Expr, scope: &Scope) -> Vec<(BinaryOperator, Expr)> {
+pub(super) fn extract_time_bounds(selection: Option<&Expr>, key: &Expr, scope: &Scope) -> Vec<(BinaryOperator, Expr)> {
     let mut found = Vec::new();
     if let Some(selection) = selection {
-        collect(selection, key, scope, &mut found);
+        collect_bounds(selection, key, scope, &mut found);
     }
     found
 }
 
-fn collect(expr: &Expr, key: &Expr, scope: &Scope, found: &mut Vec<(BinaryOperator, Expr)>) {
+fn collect_bounds(expr: &Expr, key: &Expr, scope: &Scope, found: &mut Vec<(BinaryOperator, Expr)>) {
     let same = |candidate: &Expr| match (scope.resolve(candidate), scope.resolve(key)) {
         (Some((left, a)), Some((right, b))) => left.qualifier == right.qualifier && a.name == b.name,
         _ => candidate == key,
     };
     let constant = |expr: &Expr| columns_in(expr).is_empty() && !matches!(expr, Expr::Subquery(_));
     match expr {
-        Expr::Nested(inner) => collect(inner, key, scope, found),
+        Expr::Nested(inner) => collect_bounds(inner, key, scope, found),
         Expr::BinaryOp { left, op: BinaryOperator::And, right } => {
-            collect(left, key, scope, found);
-            collect(right, key, scope, found);
+            collect_bounds(left, key, scope, found);
+            collect_bounds(right, key, scope, found);
         }
         Expr::BinaryOp { left, op, right } if same(left) && constant(right) => {
             found.push((op.clone(), as_time(right)));
         }
         Expr::BinaryOp { left, op, right } if same(right) && constant(left) => {
-            found.extend(swapped(op).map(|op| (op, as_time(left))));
+            found.extend(swap_operator(op).map(|op| (op, as_time(left))));
         }
         Expr::Between { expr, negated: false, low, high } if same(expr) && constant(low) && constant(high) => {
             found.push((BinaryOperator::GtEq, as_time(low)));
@@ -47,7 +47,7 @@ fn collect(expr: &Expr, key: &Expr, scope: &Scope, found: &mut Vec<(BinaryOperat
 
 /// Returns the comparison operator that results from swapping the operands. Returns `None` for operators other than
 /// `=`, `<`, `<=`, `>` and `>=`.
-pub(super) fn swapped(op: &BinaryOperator) -> Option<BinaryOperator> {
+pub(super) fn swap_operator(op: &BinaryOperator) -> Option<BinaryOperator> {
     Some(match op {
         BinaryOperator::Eq => BinaryOperator::Eq,
         BinaryOperator::Lt => BinaryOperator::Gt,
@@ -69,27 +69,30 @@ pub(super) fn as_time(expr: &Expr) -> Expr {
 }
 
 /// Returns the name of the pseudo-column if `expr` is `_qstart`, `_qend` or `_qduration`.
-pub(super) fn range_column(expr: &Expr) -> Option<String> {
+pub(super) fn as_range_column(expr: &Expr) -> Option<String> {
     let Expr::Identifier(ident) = expr else { return None };
-    let name = folded(ident);
+    let name = fold_ident(ident);
     (ident.quote_style.is_none() && RANGE_COLUMNS.contains(&name.as_str())).then_some(name)
 }
 
 /// Replaces `_qstart`, `_qend` and `_qduration` in `expr`. `time` supplies only the result type and the number of rows;
 /// its value is ignored.
-pub(super) fn pseudo_columns(expr: &mut Expr, bounds: &[(BinaryOperator, Expr)], time: &Expr) {
-    replace(expr, &|candidate| {
-        Some(match range_column(candidate)?.as_str() {
-            "_qstart" => bound(bounds, true, time),
-            "_qend" => bound(bounds, false, time),
-            _ => build::call("__query_ticks", vec![bound(bounds, true, time), bound(bounds, false, time)]),
+pub(super) fn replace_range_columns(expr: &mut Expr, bounds: &[(BinaryOperator, Expr)], time: &Expr) {
+    replace_exprs(expr, &|candidate| {
+        Some(match as_range_column(candidate)?.as_str() {
+            "_qstart" => build_range_bound(bounds, true, time),
+            "_qend" => build_range_bound(bounds, false, time),
+            _ => build::call(
+                "__query_ticks",
+                vec![build_range_bound(bounds, true, time), build_range_bound(bounds, false, time)],
+            ),
         })
     });
 }
 
 /// Builds the expression for `_qstart` if `lower` is set, and for `_qend` otherwise. It yields the first or last tick
 /// of the range, or NULL if WHERE sets no such bound.
-pub(super) fn bound(bounds: &[(BinaryOperator, Expr)], lower: bool, start: &Expr) -> Expr {
+pub(super) fn build_range_bound(bounds: &[(BinaryOperator, Expr)], lower: bool, start: &Expr) -> Expr {
     let mut args = vec![start.clone()];
     for (op, expr) in bounds {
         let strict = match (op, lower) {

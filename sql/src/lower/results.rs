@@ -5,12 +5,12 @@ use std::ops::ControlFlow;
 
 use sqlparser::ast::{BinaryOperator, CastKind, DataType, Expr, Query, Select, SelectItem};
 
-use super::calls::literal;
+use super::calls::parse_literal;
+use super::expressions::{function_name, plain_args};
 use super::scope::Scope;
-use super::walk::{name_of, plain_args};
 use crate::functions::cast_markers::{AS_NCHAR, AS_VARCHAR};
 use syntax::build::{self, call, take};
-use syntax::parser::markers::duration_of;
+use syntax::parser::markers::as_duration;
 use syntax::visit::{VisitMut, VisitorMut};
 
 /// Rewrites the scalar expressions of a query so that they return the same values as in TDengine.
@@ -46,8 +46,8 @@ pub(super) fn rewrite(query: &mut Query) {
 /// large enough to be a timestamp, because the values of INSERT are also rewritten here.
 fn add_as_number(expr: &mut Expr) {
     let Expr::BinaryOp { left, op: BinaryOperator::Plus | BinaryOperator::Minus, right } = expr else { return };
-    match literal::<i64>(left).and(duration_of(right)) {
-        Some(duration) if duration.months().is_some() && literal::<i32>(left).is_some() => {
+    match parse_literal::<i64>(left).and(as_duration(right)) {
+        Some(duration) if duration.months().is_some() && parse_literal::<i32>(left).is_some() => {
             **right = build::number(duration.count)
         }
         Some(_) => *expr = build::cast(take(expr), DataType::BigInt(None)),
@@ -62,17 +62,17 @@ fn rewrite_expr(expr: &mut Expr) -> Option<Expr> {
         Expr::Cast { kind: CastKind::Cast, expr, data_type, .. } if !build::is_placeholder(expr) => {
             let marker = match data_type {
                 DataType::Varchar(_) | DataType::Binary(_) => AS_VARCHAR,
-                DataType::Custom(name, _) if build::parts_of(name) == ["nchar"] => AS_NCHAR,
+                DataType::Custom(name, _) if build::fold_name_parts(name) == ["nchar"] => AS_NCHAR,
                 _ => return None,
             };
             **expr = call(marker, vec![take(expr)]);
         }
         Expr::Function(function) if function.name.0.len() == 1 => {
             let [argument] = plain_args(function)?[..] else { return None };
-            return match name_of(function)?.as_str() {
+            return match function_name(function)?.as_str() {
                 "length" => Some(call("__length", vec![argument.clone()])),
                 "ascii" => Some(call("__first_byte", vec![argument.clone()])),
-                "to_json" => build::literal(argument).map(|_| build::cast(argument.clone(), DataType::JSON)),
+                "to_json" => build::as_string_literal(argument).map(|_| build::cast(argument.clone(), DataType::JSON)),
                 _ => None,
             };
         }
@@ -82,7 +82,7 @@ fn rewrite_expr(expr: &mut Expr) -> Option<Expr> {
 }
 
 /// Returns an expression for the number of bytes in which TDengine stores `text`.
-pub(super) fn measure(text: &Expr, scope: &Scope) -> Expr {
+pub(super) fn stored_byte_length(text: &Expr, scope: &Scope) -> Expr {
     call(if is_nchar(text, scope) { "__nchar_bytes" } else { "octet_length" }, vec![text.clone()])
 }
 
@@ -95,11 +95,11 @@ pub(super) fn is_nchar(text: &Expr, scope: &Scope) -> bool {
             .map(|when| &when.result)
             .chain(else_result.as_deref())
             .any(|result| is_nchar(result, scope)),
-        Expr::Function(function) => match name_of(function).unwrap_or_default().as_str() {
+        Expr::Function(function) => match function_name(function).unwrap_or_default().as_str() {
             AS_NCHAR => true,
             AS_VARCHAR | "md5" | "to_base64" | "to_char" | "char_length" | "__length" | "__nchar_bytes" => false,
             _ => plain_args(function).unwrap_or_default().into_iter().any(|argument| is_nchar(argument, scope)),
         },
-        _ => scope.resolve(text).is_some_and(|(_, column)| column.nchar),
+        _ => scope.resolve(text).is_some_and(|(_, column)| column.is_nchar),
     }
 }

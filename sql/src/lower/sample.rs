@@ -9,7 +9,7 @@ use sqlparser::ast::{
 use syntax::build;
 
 /// Moves the TABLESAMPLE clause of a SELECT's only table into its WHERE. Any clause that remains is rejected later with
-/// [`unsupported`].
+/// [`unsupported_error`].
 pub(super) fn lower(select: &mut Select) -> Result<()> {
     let [TableWithJoins { relation: TableFactor::Table { sample, .. }, joins }] = select.from.as_mut_slice() else {
         return Ok(());
@@ -28,18 +28,18 @@ pub(super) fn lower(select: &mut Select) -> Result<()> {
         ..
     } = *sample
     else {
-        return Err(unsupported());
+        return Err(unsupported_error());
     };
     if percent.unit.is_some() {
-        return Err(unsupported());
+        return Err(unsupported_error());
     }
     let drawn = build::binary(build::call("random", Vec::new()), BinaryOperator::Multiply, build::number(100));
-    build::restrict(&mut select.selection, build::binary(drawn, BinaryOperator::Lt, percent.value));
+    build::add_condition(&mut select.selection, build::binary(drawn, BinaryOperator::Lt, percent.value));
     Ok(())
 }
 
 /// Returns the error for a form of TABLESAMPLE that is not supported.
-pub(super) fn unsupported() -> model::Error {
+pub(super) fn unsupported_error() -> model::Error {
     error!(FeatureNotSupported, "this form of TABLESAMPLE is not supported")
         .with_hint("Use SYSTEM or BERNOULLI with a percentage, without REPEATABLE, on the only table of a SELECT")
 }

@@ -7,7 +7,7 @@
 //! A chain of operations of the same kind, such as `a EXCEPT b EXCEPT c`, becomes a single grouping. A long chain
 //! therefore does not produce a deep plan.
 //!
-//! Start reading at [`Chain`].
+//! Start reading at [`SetOpChain`].
 
 use model::{Error, error};
 use sqlparser::ast::{
@@ -16,42 +16,42 @@ use sqlparser::ast::{
     TableFactor, TableWithJoins, Value,
 };
 
-use super::Out;
-use super::walk::placed;
-use crate::error::shown;
+use super::QueryColumn;
+use super::expressions::at_expr;
+use crate::error::strip_name_suffix;
 use syntax::build;
-use syntax::build::folded;
+use syntax::build::fold_ident;
 use syntax::parser::markers::position_of;
 
 /// For INTERSECT and EXCEPT, the name of the generated column that records which input a row came from. Both are
 /// lowered to a union, and type coercion recognizes the original operation by this name.
-pub(crate) const SIDES: [(&str, &str); 2] = [("INTERSECT", "\u{1}INTERSECT"), ("EXCEPT", "\u{1}EXCEPT")];
+pub(crate) const SIDE_MARKERS: [(&str, &str); 2] = [("INTERSECT", "\u{1}INTERSECT"), ("EXCEPT", "\u{1}EXCEPT")];
 
 /// Returns the name of column `at` in the union of the inputs.
-fn column(at: usize) -> String {
+fn column_name(at: usize) -> String {
     format!("_c{at}")
 }
 
-const SIDE: &str = "_side";
-const COPY: &str = "_copy";
+const SIDE_COLUMN: &str = "_side";
+const DUPLICATE_COLUMN: &str = "_copy";
 
 /// A sequence of set operations of the same kind, without parentheses.
-pub(super) struct Chain {
+pub(super) struct SetOpChain {
     pub(super) op: SetOperator,
     quantifier: SetQuantifier,
     pub(super) sides: Vec<SetExpr>,
 }
 
-impl Chain {
+impl SetOpChain {
     /// Flattens the chain of set operations that ends in `body`. Any other body becomes a chain with one input.
-    pub(super) fn of(body: SetExpr) -> Self {
+    pub(super) fn flatten(body: SetExpr) -> Self {
         let SetExpr::SetOperation { op, set_quantifier: quantifier, left, right } = body else {
             return Self { op: SetOperator::Union, quantifier: SetQuantifier::All, sides: vec![body] };
         };
         // A right operand is itself a set operation only where the parser has flattened a long chain. It is then of the
         // same kind.
         let is_one = |of: SetOperator, this: SetQuantifier, beside: Option<SetQuantifier>| match beside {
-            None => of == op && continues(op, this, quantifier),
+            None => of == op && can_chain(op, this, quantifier),
             Some(beside) => of == op && this == beside && op != SetOperator::Except,
         };
         let (mut sides, mut open) = (Vec::new(), vec![(*right, Some(quantifier)), (*left, None)]);
@@ -67,10 +67,10 @@ impl Chain {
     }
 
     /// Combines the inputs, which must be lowered already, into one query with the columns `outs`.
-    pub(super) fn joined(self, outs: &[Out]) -> SetExpr {
+    pub(super) fn combine(self, outs: &[QueryColumn]) -> SetExpr {
         let Self { op, quantifier, sides } = self;
         if matches!(op, SetOperator::Intersect | SetOperator::Except) {
-            return as_groups(op, quantifier == SetQuantifier::All, sides, outs);
+            return build_grouping(op, quantifier == SetQuantifier::All, sides, outs);
         }
         let mut all = union_all(sides);
         // Remove duplicates only once, at the end.
@@ -82,7 +82,7 @@ impl Chain {
 }
 
 /// Returns whether an operation can be merged with the next operation of the same kind.
-fn continues(op: SetOperator, this: SetQuantifier, next: SetQuantifier) -> bool {
+fn can_chain(op: SetOperator, this: SetQuantifier, next: SetQuantifier) -> bool {
     let distinct = |of| matches!(of, SetQuantifier::None | SetQuantifier::Distinct);
     match op {
         // Duplicates need not be removed here if the next operation removes them.
@@ -96,8 +96,8 @@ fn continues(op: SetOperator, this: SetQuantifier, next: SetQuantifier) -> bool 
 }
 
 /// Returns the expression that counts the inputs which contain a row.
-fn sides_of_row() -> Expr {
-    let mut call = build::function("count", vec![build::column(SIDE)]);
+fn count_inputs_with_row() -> Expr {
+    let mut call = build::function("count", vec![build::column(SIDE_COLUMN)]);
     if let FunctionArguments::List(list) = &mut call.args {
         list.duplicate_treatment = Some(DuplicateTreatment::Distinct);
     }
@@ -111,35 +111,35 @@ fn union_all(sides: Vec<SetExpr>) -> SetExpr {
         left: Box::new(left),
         right: Box::new(right),
     };
-    sides.into_iter().reduce(both).unwrap_or_else(super::nothing)
+    sides.into_iter().reduce(both).unwrap_or_else(super::placeholder_body)
 }
 
 /// Builds INTERSECT or EXCEPT as a grouping SELECT over the union of all inputs.
-fn as_groups(op: SetOperator, all: bool, sides: Vec<SetExpr>, outs: &[Out]) -> SetExpr {
-    let name = SIDES[usize::from(op == SetOperator::Except)].1;
+fn build_grouping(op: SetOperator, all: bool, sides: Vec<SetExpr>, outs: &[QueryColumn]) -> SetExpr {
+    let name = SIDE_MARKERS[usize::from(op == SetOperator::Except)].1;
     let count = sides.len() as i64;
-    let both = union_all((1..).zip(sides).map(|(at, side)| sided(side, at, name)).collect());
-    let columns: Vec<Expr> = (0..outs.len()).map(|at| build::column(&column(at))).collect();
-    let mut from = derived(both, "_sides", (0..outs.len()).map(column).chain([SIDE.to_owned()]));
+    let both = union_all((1..).zip(sides).map(|(at, side)| add_side_column(side, at, name)).collect());
+    let columns: Vec<Expr> = (0..outs.len()).map(|at| build::column(&column_name(at))).collect();
+    let mut from = derived_table(both, "_sides", (0..outs.len()).map(column_name).chain([SIDE_COLUMN.to_owned()]));
     let mut keys = columns.clone();
     if all {
         let mut partition = columns.clone();
-        partition.push(build::column(SIDE));
+        partition.push(build::column(SIDE_COLUMN));
         let mut select = build::empty_select();
-        let plain = columns.iter().cloned().chain([build::column(SIDE)]);
+        let plain = columns.iter().cloned().chain([build::column(SIDE_COLUMN)]);
         select.projection = plain.map(SelectItem::UnnamedExpr).collect();
         let number = build::over("row_number", Vec::new(), partition, Vec::new());
-        select.projection.push(SelectItem::ExprWithAlias { expr: number, alias: build::ident(COPY) });
+        select.projection.push(SelectItem::ExprWithAlias { expr: number, alias: build::ident(DUPLICATE_COLUMN) });
         select.from = vec![from];
-        let names = (0..outs.len()).map(column).chain([SIDE.to_owned(), COPY.to_owned()]);
-        from = derived(SetExpr::Select(Box::new(select)), "_copies", names);
-        keys.push(build::column(COPY));
+        let names = (0..outs.len()).map(column_name).chain([SIDE_COLUMN.to_owned(), DUPLICATE_COLUMN.to_owned()]);
+        from = derived_table(SetExpr::Select(Box::new(select)), "_copies", names);
+        keys.push(build::column(DUPLICATE_COLUMN));
     }
-    let side = |function: &str| build::call(function, vec![build::column(SIDE)]);
+    let side = |function: &str| build::call(function, vec![build::column(SIDE_COLUMN)]);
     let kept = match op {
         SetOperator::Except => build::binary(side("max"), BinaryOperator::Eq, build::number(1)),
         _ if count == 2 => build::binary(side("min"), BinaryOperator::NotEq, side("max")),
-        _ => build::binary(sides_of_row(), BinaryOperator::Eq, build::number(count)),
+        _ => build::binary(count_inputs_with_row(), BinaryOperator::Eq, build::number(count)),
     };
     let named = columns.into_iter().zip(outs);
     let mut select: Select = build::empty_select();
@@ -151,7 +151,7 @@ fn as_groups(op: SetOperator, all: bool, sides: Vec<SetExpr>, outs: &[Out]) -> S
     SetExpr::Select(Box::new(select))
 }
 
-fn derived(body: SetExpr, name: &str, columns: impl Iterator<Item = String>) -> TableWithJoins {
+fn derived_table(body: SetExpr, name: &str, columns: impl Iterator<Item = String>) -> TableWithJoins {
     let mut query = build::query(build::empty_select());
     query.body = Box::new(body);
     let mut alias = build::alias(name);
@@ -162,7 +162,7 @@ fn derived(body: SetExpr, name: &str, columns: impl Iterator<Item = String>) -> 
 
 /// Adds a column with the number of the input to `body`. The column is added to the select list itself, because
 /// wrapping it in a subquery would make its literals lose their unknown type.
-fn sided(body: SetExpr, side: i64, name: &str) -> SetExpr {
+fn add_side_column(body: SetExpr, side: i64, name: &str) -> SetExpr {
     match body {
         SetExpr::Select(mut select) => {
             let expr = build::number(side);
@@ -176,36 +176,36 @@ fn sided(body: SetExpr, side: i64, name: &str) -> SetExpr {
             SetExpr::Values(values)
         }
         SetExpr::Query(mut query) => {
-            query.body = Box::new(sided(*query.body, side, name));
+            query.body = Box::new(add_side_column(*query.body, side, name));
             SetExpr::Query(query)
         }
         SetExpr::SetOperation { op, set_quantifier, left, right } => SetExpr::SetOperation {
             op,
             set_quantifier,
-            left: Box::new(sided(*left, side, name)),
-            right: Box::new(sided(*right, side, name)),
+            left: Box::new(add_side_column(*left, side, name)),
+            right: Box::new(add_side_column(*right, side, name)),
         },
         other => other,
     }
 }
 
 /// Checks that the ORDER BY of a set operation refers only to output columns, by name or position.
-pub(super) fn check_order(order_by: &Option<OrderBy>, outs: &[Out]) -> Result<(), Error> {
+pub(super) fn check_order(order_by: &Option<OrderBy>, outs: &[QueryColumn]) -> Result<(), Error> {
     let Some(OrderBy { kind: OrderByKind::Expressions(exprs), .. }) = order_by else { return Ok(()) };
     for OrderByExpr { expr, .. } in exprs {
         match expr {
             Expr::Value(_) => super::select::check_position(expr, outs.len(), "ORDER BY")?,
             Expr::Identifier(ident) => {
-                let name = folded(ident);
-                if !outs.iter().any(|out| shown(&out.name) == name) {
-                    return Err(placed(error!(UndefinedColumn, "column \"{name}\" does not exist"), expr));
+                let name = fold_ident(ident);
+                if !outs.iter().any(|out| strip_name_suffix(&out.name) == name) {
+                    return Err(at_expr(error!(UndefinedColumn, "column \"{name}\" does not exist"), expr));
                 }
             }
             _ => {
                 let error = error!(FeatureNotSupported, "invalid UNION/INTERSECT/EXCEPT ORDER BY clause")
                     .with_detail("Only result column names can be used, not expressions or functions.")
                     .with_hint("Add the expression/function to every SELECT, or move the UNION into a FROM clause.");
-                return Err(placed(error, expr));
+                return Err(at_expr(error, expr));
             }
         }
     }
@@ -219,10 +219,10 @@ pub(super) fn check_limit(clause: &mut Option<LimitClause>) -> Result<(), Error>
     for (expr, name) in exprs {
         if let Some(column) = super::window::columns_in(expr).first() {
             let error = error!(InvalidColumnReference, "argument of {name} must not contain variables");
-            return Err(placed(error, column));
+            return Err(at_expr(error, column));
         }
         if super::order::has_subquery(expr) {
-            return Err(placed(error!(FeatureNotSupported, "a subquery in {name} is not supported"), expr));
+            return Err(at_expr(error!(FeatureNotSupported, "a subquery in {name} is not supported"), expr));
         }
         let odd = match &*expr {
             Expr::Value(value) => match &value.value {
@@ -247,7 +247,12 @@ pub(super) fn check_limit(clause: &mut Option<LimitClause>) -> Result<(), Error>
 }
 
 /// Fails with 42601 if two inputs of a set operation have different numbers of columns.
-pub(super) fn check_width(op: SetOperator, left: &[Out], right: &[Out], body: &SetExpr) -> Result<(), Error> {
+pub(super) fn check_width(
+    op: SetOperator,
+    left: &[QueryColumn],
+    right: &[QueryColumn],
+    body: &SetExpr,
+) -> Result<(), Error> {
     if left.len() == right.len() {
         return Ok(());
     }

@@ -5,7 +5,7 @@
 //! output (`_e0 …`). FILL operates on these columns. The name of the derived table identifies the [`FillSpec`] to apply
 //! to it.
 //!
-//! Start reading at [`Lowering::windowed`].
+//! Start reading at [`Lowering::lower_interval`].
 
 use std::ops::ControlFlow;
 
@@ -14,44 +14,46 @@ use sqlparser::ast::{
     BinaryOperator, DataType, Expr, GroupByExpr, LimitClause, Offset, OrderBy, OrderByKind, Query, Select,
 };
 
-use super::edges::{needs_neighbours, with_neighbours};
-use super::group::{Aggregation, aggregates_in, contains_aggregate, is_aggregate, spelled};
-use super::numbered::{FIRST, LAST, Numbers, number};
+use super::expressions::{WINDOW_COLUMNS, at_expr, require_time_column};
+use super::group::{Aggregation, aggregates_in, contains_aggregate, is_aggregate, resolve_group_key};
+use super::row_windows::{FIRST_TIME, LAST_TIME, WindowNumbering, assign_window_numbers};
 use super::scope::Scope;
-use super::select::{Listed, Parts, finish};
-use super::walk::{WINDOW_COLUMNS, key, placed};
-use super::{Lowering, Out};
+use super::select::{Clauses, SelectColumn, finish_select_list};
+use super::window_boundaries::{build_boundary_query, needs_boundary_query};
+use super::{Lowering, QueryColumn};
 use crate::exec::fill::FillSpec;
 use syntax::build;
-use syntax::build::folded;
-use syntax::parser::markers::{Duration, FillMode, OtherWindow, Unit, Windowing};
+use syntax::build::fold_ident;
+use syntax::parser::markers::{Duration, FillMode, RowWindowClause, Unit, WindowClauses};
 use syntax::visit::{Visit, VisitMut, Visitor, VisitorMut};
 
 /// The name of the window start column in the inner SELECT.
-pub(super) const START: &str = "_w";
+pub(super) const WINDOW_START: &str = "_w";
 
 impl Lowering<'_> {
     /// Lowers a SELECT with INTERVAL. `parts` becomes the outer SELECT.
-    pub(super) fn windowed(
+    pub(super) fn lower_interval(
         &mut self,
-        mut list: Vec<Listed>,
-        mut parts: Parts<'_>,
-        windowing: &Windowing,
+        mut list: Vec<SelectColumn>,
+        mut parts: Clauses<'_>,
+        windowing: &WindowClauses,
         scope: &Scope,
-    ) -> Result<Vec<Out>> {
-        let window = self.window(windowing, &mut parts, scope)?;
+    ) -> Result<Vec<QueryColumn>> {
+        let window = self.resolve_window(windowing, &mut parts, scope)?;
         if let Some(having) = &mut parts.select.having {
-            replace(having, &|name| matches!(name, Expr::Identifier(_)).then(|| spelled(name, &list, scope)));
+            replace_exprs(having, &|name| {
+                matches!(name, Expr::Identifier(_)).then(|| resolve_group_key(name, &list, scope))
+            });
         }
         let mut aggregation = Aggregation::new(scope, windowing.partition.clone(), &list)?;
-        let mut columns = Columns::default();
+        let mut columns = AggregateColumns::default();
         // An aggregate that appears twice gets two filled columns, if FILL has a value for each.
         let fills_each =
             fill_values(windowing).count() >= list.iter().filter(|listed| contains_aggregate(&listed.expr)).count();
         for listed in &mut list {
             listed.expr = match fills_each && columns.0.contains(&listed.expr) {
                 true => columns.add(listed.expr.clone()),
-                false => window.outer(listed.expr.clone(), &mut aggregation, &mut columns)?,
+                false => window.rewrite_for_outer(listed.expr.clone(), &mut aggregation, &mut columns)?,
             };
         }
         let listed = columns.0.len();
@@ -60,63 +62,75 @@ impl Lowering<'_> {
         for expr in parts.order_exprs() {
             if !is_output(expr, &names) {
                 // Like HAVING, a sort key is computed from the filled columns.
-                let convert = if is_filled { Window::over_calls } else { Window::outer };
+                let convert =
+                    if is_filled { WindowClause::extract_aggregates } else { WindowClause::rewrite_for_outer };
                 *expr = convert(&window, expr.clone(), &mut aggregation, &mut columns)?;
             }
         }
         let mut having = parts.select.having.take();
         // HAVING is evaluated after FILL.
 
-        let after_fill = having.take_if(|_| is_filled).map(|of| window.over_calls(of, &mut aggregation, &mut columns));
+        let after_fill =
+            having.take_if(|_| is_filled).map(|of| window.extract_aggregates(of, &mut aggregation, &mut columns));
         let after_fill = after_fill.transpose()?;
         if let Some(having) = &mut having {
-            aggregation.complete(having)?;
+            aggregation.resolve_ungrouped(having)?;
         }
-        let neighbours =
-            columns.0.iter().any(|c| needs_neighbours(c, false)) || having.iter().any(|h| needs_neighbours(h, true));
+        let neighbours = columns.0.iter().any(|c| needs_boundary_query(c, false))
+            || having.iter().any(|h| needs_boundary_query(h, true));
         let inner = if neighbours {
-            let name = self.unique("windows");
-            with_neighbours(&mut parts, &window, &aggregation, columns.0, having, &name)?
+            let name = self.unique_name("windows");
+            build_boundary_query(&mut parts, &window, &aggregation, columns.0, having, &name)?
         } else {
-            grouped_select(&mut parts, window.start(), &aggregation.groups, columns.named().collect(), having)
+            grouped_select(&mut parts, window.start(), &aggregation.groups, columns.into_named().collect(), having)
         };
         let groups = aggregation.groups.len();
-        let derived = match self.fill(windowing, groups, listed)? {
-            FillSpec { mode: FillMode::None, .. } => build::derived(inner, &self.unique("window")),
-            spec => self.filled(inner, spec, fill_values(windowing)),
+        let derived = match self.resolve_fill(windowing, groups, listed)? {
+            FillSpec { mode: FillMode::None, .. } => build::derived(inner, &self.unique_name("window")),
+            spec => self.wrap_in_fill(inner, spec, fill_values(windowing)),
         };
         let partition = partition_columns(groups);
-        let start = build::column(START);
-        default_order(&mut parts, &partition, std::slice::from_ref(&start));
+        let start = build::column(WINDOW_START);
+        apply_default_order(&mut parts, &partition, std::slice::from_ref(&start));
         parts.select.from = build::from(derived);
         parts.select.selection = after_fill;
-        slice(&mut parts, &list, &partition, &Slices::of(windowing), &[start]);
-        Ok(finish(list, parts.select))
+        apply_partition_limits(&mut parts, &list, &partition, &PartitionRange::from_windowing(windowing), &[start]);
+        Ok(finish_select_list(list, parts.select))
     }
 
     /// Validates and resolves the window clause of a SELECT. For row-based windows, this also rewrites its FROM.
-    pub(super) fn window(&self, windowing: &Windowing, parts: &mut Parts<'_>, scope: &Scope) -> Result<Window> {
-        check(windowing, self.context.tdengine_functions)?;
-        let key = match (&windowing.other, windowing.partition.first()) {
-            (Some(OtherWindow::Session(time, _)), _) if scope.resolve(time).is_some_and(|(_, column)| !column.time) => {
-                return Err(placed(
+    pub(super) fn resolve_window(
+        &self,
+        windowing: &WindowClauses,
+        parts: &mut Clauses<'_>,
+        scope: &Scope,
+    ) -> Result<WindowClause> {
+        check_interval(windowing, self.context.tdengine_functions)?;
+        let key = match (&windowing.row_window, windowing.partition.first()) {
+            (Some(RowWindowClause::Session(time, _)), _)
+                if scope.resolve(time).is_some_and(|(_, column)| !column.is_time) =>
+            {
+                return Err(at_expr(
                     error!(DatatypeMismatch, "first argument of SESSION must be a timestamp column"),
                     time,
                 ));
             }
-            (Some(OtherWindow::Session(time, _)), _) => *time.clone(),
-            (_, Some(first)) => key(scope, first)?,
-            _ => key(scope, &build::column(START)).map_err(|error| at_clause(error, windowing))?,
+            (Some(RowWindowClause::Session(time, _)), _) => *time.clone(),
+            (_, Some(first)) => require_time_column(scope, first)?,
+            _ => {
+                require_time_column(scope, &build::column(WINDOW_START)).map_err(|error| at_clause(error, windowing))?
+            }
         };
-        let bounds = super::range::bounds(parts.select.selection.as_ref(), &key, scope);
-        let numbers = windowing.other.as_ref().map(|other| number(other, windowing, parts, scope, &key));
+        let bounds = super::range::extract_time_bounds(parts.select.selection.as_ref(), &key, scope);
+        let numbers =
+            windowing.row_window.as_ref().map(|other| assign_window_numbers(other, windowing, parts, scope, &key));
         let numbers = numbers.transpose().map_err(|error| at_clause(error, windowing))?;
-        Ok(Window { spec: self.spec(windowing), numbers, key, bounds })
+        Ok(WindowClause { spec: self.interval_spec(windowing), numbering: numbers, key, bounds })
     }
 
-    fn spec(&self, windowing: &Windowing) -> Spec {
+    fn interval_spec(&self, windowing: &WindowClauses) -> IntervalSpec {
         let text = |duration: Option<Duration>| duration.map_or_else(String::new, |duration| duration.to_string());
-        Spec {
+        IntervalSpec {
             width: text(windowing.interval),
             offset: text(windowing.offset),
             sliding: text(windowing.sliding.filter(|sliding| Some(*sliding) != windowing.interval)),
@@ -127,8 +141,8 @@ impl Lowering<'_> {
 
     /// Validates the FILL and SURROUND clauses and returns their specification. `listed` is the number of aggregated
     /// columns in the select list.
-    pub(super) fn fill(&self, windowing: &Windowing, groups: usize, listed: usize) -> Result<FillSpec> {
-        let Spec { width, offset, sliding, zone, anchored } = self.spec(windowing);
+    pub(super) fn resolve_fill(&self, windowing: &WindowClauses, groups: usize, listed: usize) -> Result<FillSpec> {
+        let IntervalSpec { width, offset, sliding, zone, anchored } = self.interval_spec(windowing);
         let mode = windowing.fill.as_ref().map_or(FillMode::None, |fill| fill.mode);
         let given = fill_values(windowing).count();
         if let Some(value) = fill_values(windowing).find(|value| !is_constant(value)) {
@@ -158,7 +172,7 @@ impl Lowering<'_> {
 
     /// Wraps the inner SELECT in a derived table, and registers `spec` as its FILL. The constants are appended as
     /// columns, so that the planner evaluates them.
-    pub(super) fn filled<'e>(
+    pub(super) fn wrap_in_fill<'e>(
         &mut self,
         mut inner: Query,
         spec: FillSpec,
@@ -166,16 +180,18 @@ impl Lowering<'_> {
     ) -> sqlparser::ast::TableFactor {
         if let sqlparser::ast::SetExpr::Select(select) = inner.body.as_mut() {
             let constants = constants.take(spec.constants).enumerate();
-            select.projection.extend(constants.map(|(n, constant)| build::named(constant.clone(), format!("_v{n}"))));
+            select
+                .projection
+                .extend(constants.map(|(n, constant)| build::aliased_item(constant.clone(), format!("_v{n}"))));
         }
-        let name = self.unique("fill");
+        let name = self.unique_name("fill");
         self.fills.insert(name.clone(), spec);
         build::derived(inner, &name)
     }
 }
 
 /// Sets the position of `error` to that of the first TDengine clause, unless it already has a position.
-pub(super) fn at_clause(error: Error, windowing: &Windowing) -> Error {
+pub(super) fn at_clause(error: Error, windowing: &WindowClauses) -> Error {
     if windowing.position == 0 { error } else { error.or_at(windowing.position) }
 }
 
@@ -185,20 +201,20 @@ pub(super) fn partition_columns(count: usize) -> Vec<Expr> {
 }
 
 /// The range of partitions that SLIMIT and SOFFSET select.
-pub(super) struct Slices {
+pub(super) struct PartitionRange {
     limit: Option<u64>,
     offset: u64,
 }
 
-impl Slices {
+impl PartitionRange {
     /// Returns the range of partitions given by the SLIMIT and SOFFSET clauses.
-    pub(super) fn of(windowing: &Windowing) -> Self {
+    pub(super) fn from_windowing(windowing: &WindowClauses) -> Self {
         Self { limit: windowing.slimit, offset: windowing.soffset.unwrap_or(0) }
     }
 }
 
 /// The parameters of INTERVAL, in the text form that the window functions take as arguments.
-struct Spec {
+struct IntervalSpec {
     width: String,
     offset: String,
     sliding: String,
@@ -208,10 +224,10 @@ struct Spec {
 }
 
 /// The resolved window clause of one SELECT.
-pub(super) struct Window {
-    spec: Spec,
+pub(super) struct WindowClause {
+    spec: IntervalSpec,
     /// The numbering of row-based windows, or `None` for INTERVAL.
-    numbers: Option<Numbers>,
+    numbering: Option<WindowNumbering>,
     /// The time column of the rows.
     pub(super) key: Expr,
     /// The bounds that WHERE sets on the time column. They define `_qstart` and `_qend`.
@@ -220,11 +236,11 @@ pub(super) struct Window {
 
 /// The aggregated columns of the inner SELECT, which become `_e0 …`.
 #[derive(Default)]
-pub(super) struct Columns(pub(super) Vec<Expr>);
+pub(super) struct AggregateColumns(pub(super) Vec<Expr>);
 
-impl Columns {
+impl AggregateColumns {
     /// Returns each column with its name, `_e0 …`.
-    pub(super) fn named(self) -> impl Iterator<Item = (Expr, String)> {
+    pub(super) fn into_named(self) -> impl Iterator<Item = (Expr, String)> {
         self.0.into_iter().enumerate().map(|(n, column)| (column, format!("_e{n}")))
     }
 
@@ -238,31 +254,32 @@ impl Columns {
         build::column(&format!("_e{}", self.0.len() - 1))
     }
 
-    fn take(&mut self, expr: Expr) -> Expr {
+    fn find_or_add(&mut self, expr: Expr) -> Expr {
         self.find(&expr).unwrap_or_else(|| self.add(expr))
     }
 }
 
-impl Window {
+impl WindowClause {
     /// Returns the arguments for a function such as `__window_start`: `time`, followed by the window parameters.
-    fn call(&self, time: Expr) -> Vec<Expr> {
-        let Spec { width, offset, sliding, zone, anchored } = &self.spec;
-        let offset = if *anchored { super::range::bound(&self.bounds, true, &time) } else { build::text(offset) };
+    fn call_arguments(&self, time: Expr) -> Vec<Expr> {
+        let IntervalSpec { width, offset, sliding, zone, anchored } = &self.spec;
+        let offset =
+            if *anchored { super::range::build_range_bound(&self.bounds, true, &time) } else { build::text(offset) };
         vec![time, build::text(width), offset, build::text(sliding), build::text(zone)]
     }
 
     /// Returns the conditions that a row-based window must satisfy to be part of the result.
     pub(super) fn conditions(&self) -> &[Expr] {
-        self.numbers.as_ref().map_or(&[], |numbers| &numbers.conditions)
+        self.numbering.as_ref().map_or(&[], |numbers| &numbers.conditions)
     }
 
     /// Returns the expression for the start of a row's window, or for its number if the windows are row-based. With
     /// overlapping windows, it yields one row per window.
     pub(super) fn start(&self) -> Expr {
-        if let Some(numbers) = &self.numbers {
+        if let Some(numbers) = &self.numbering {
             return numbers.number.clone();
         }
-        let args = self.call(self.key.clone());
+        let args = self.call_arguments(self.key.clone());
         if self.spec.sliding.is_empty() {
             build::call("__window_start", args)
         } else {
@@ -270,53 +287,64 @@ impl Window {
         }
     }
 
-    /// Returns the expression for the first tick after a window. It is valid where the [`START`] column is visible.
+    /// Returns the expression for the first tick after a window. It is valid where the [`WINDOW_START`] column is
+    /// visible.
     pub(super) fn end(&self) -> Expr {
-        build::call("__window_end", self.call(build::column(START)))
+        build::call("__window_end", self.call_arguments(build::column(WINDOW_START)))
     }
 
     /// Rewrites a select list expression for the outer SELECT. Its aggregated parts are added to `columns`.
-    pub(super) fn outer(&self, expr: Expr, aggregation: &mut Aggregation<'_>, columns: &mut Columns) -> Result<Expr> {
+    pub(super) fn rewrite_for_outer(
+        &self,
+        expr: Expr,
+        aggregation: &mut Aggregation<'_>,
+        columns: &mut AggregateColumns,
+    ) -> Result<Expr> {
         let pseudo = columns_in(&expr).iter().any(is_pseudo_column);
         if contains_aggregate(&expr) && !pseudo {
             let mut expr = expr;
-            aggregation.complete(&mut expr)?;
-            return Ok(columns.take(expr));
+            aggregation.resolve_ungrouped(&mut expr)?;
+            return Ok(columns.find_or_add(expr));
         }
-        self.over_calls(expr, aggregation, columns)
+        self.extract_aggregates(expr, aggregation, columns)
     }
 
     /// Rewrites an expression for the outer SELECT, so that each aggregate call becomes a separate column of the inner
     /// SELECT.
-    fn over_calls(&self, mut expr: Expr, aggregation: &mut Aggregation<'_>, columns: &mut Columns) -> Result<Expr> {
-        replace(&mut expr, &|candidate| {
+    fn extract_aggregates(
+        &self,
+        mut expr: Expr,
+        aggregation: &mut Aggregation<'_>,
+        columns: &mut AggregateColumns,
+    ) -> Result<Expr> {
+        replace_exprs(&mut expr, &|candidate| {
             columns.find(candidate).or_else(|| is_aggregate(candidate).then(|| candidate.clone()))
         });
         for call in aggregates_in(&expr) {
-            let column = columns.take(call.clone());
-            replace(&mut expr, &|candidate| (*candidate == call).then(|| column.clone()));
+            let column = columns.find_or_add(call.clone());
+            replace_exprs(&mut expr, &|candidate| (*candidate == call).then(|| column.clone()));
         }
-        self.pseudo_columns(&mut expr);
-        aggregation.references(&mut expr, &mut |companion| columns.take(companion))?;
+        self.replace_pseudo_columns(&mut expr);
+        aggregation.rewrite_references(&mut expr, &mut |companion| columns.find_or_add(companion))?;
         Ok(expr)
     }
 
-    /// Replaces window pseudo-columns, such as `_wstart`, in `expr`. The result is valid where the [`START`] column is
-    /// visible.
-    pub(super) fn pseudo_columns(&self, expr: &mut Expr) {
-        let numbered = self.numbers.is_some();
-        let start = build::column(if numbered { FIRST } else { START });
-        super::range::pseudo_columns(expr, &self.bounds, &start);
-        replace(expr, &|candidate| {
+    /// Replaces window pseudo-columns, such as `_wstart`, in `expr`. The result is valid where the [`WINDOW_START`]
+    /// column is visible.
+    pub(super) fn replace_pseudo_columns(&self, expr: &mut Expr) {
+        let numbered = self.numbering.is_some();
+        let start = build::column(if numbered { FIRST_TIME } else { WINDOW_START });
+        super::range::replace_range_columns(expr, &self.bounds, &start);
+        replace_exprs(expr, &|candidate| {
             Some(match window_column(candidate)?.as_str() {
                 "_wstart" => start.clone(),
-                "_wend" if numbered => build::column(LAST),
+                "_wend" if numbered => build::column(LAST_TIME),
                 "_wduration" if numbered => {
-                    let ticks = build::call("__query_ticks", vec![start.clone(), build::column(LAST)]);
+                    let ticks = build::call("__query_ticks", vec![start.clone(), build::column(LAST_TIME)]);
                     Expr::Nested(Box::new(build::binary(ticks, BinaryOperator::Minus, build::number(1))))
                 }
                 "_wend" => self.end(),
-                "_wduration" => build::call("__window_ticks", self.call(start.clone())),
+                "_wduration" => build::call("__window_ticks", self.call_arguments(start.clone())),
                 _ => return None,
             })
         });
@@ -326,28 +354,28 @@ impl Window {
 /// Returns the name of the window pseudo-column that `expr` refers to, if any.
 fn window_column(expr: &Expr) -> Option<String> {
     let Expr::Identifier(ident) = expr else { return None };
-    let name = folded(ident);
+    let name = fold_ident(ident);
     (ident.quote_style.is_none() && WINDOW_COLUMNS.contains(&name.as_str())).then_some(name)
 }
 
 /// Returns whether `expr` is a pseudo-column of the window or of the query's time range.
 pub(super) fn is_pseudo_column(expr: &Expr) -> bool {
-    window_column(expr).is_some() || super::range::range_column(expr).is_some()
+    window_column(expr).is_some() || super::range::as_range_column(expr).is_some()
 }
 
 /// Returns a SELECT that lists the window start and the `groups` partition keys. The caller adds FROM and further
 /// columns.
-pub(super) fn level(groups: usize) -> Select {
+pub(super) fn passthrough_select(groups: usize) -> Select {
     let mut select = build::empty_select();
-    let names = std::iter::once(START.to_owned()).chain((0..groups).map(|n| format!("_p{n}")));
-    select.projection = names.map(|name| build::named(build::column(&name), &name)).collect();
+    let names = std::iter::once(WINDOW_START.to_owned()).chain((0..groups).map(|n| format!("_p{n}")));
+    select.projection = names.map(|name| build::aliased_item(build::column(&name), &name)).collect();
     select
 }
 
 /// Builds the inner SELECT, which returns `columns` once for each window and partition. It takes over the FROM and
 /// WHERE of `parts`.
 pub(super) fn grouped_select(
-    parts: &mut Parts<'_>,
+    parts: &mut Clauses<'_>,
     start: Expr,
     groups: &[Expr],
     columns: Vec<(Expr, String)>,
@@ -356,9 +384,11 @@ pub(super) fn grouped_select(
     let mut keys = vec![start.clone()];
     keys.extend(groups.iter().cloned());
     let mut inner = build::empty_select();
-    inner.projection.push(build::named(start, START));
-    inner.projection.extend(groups.iter().enumerate().map(|(n, group)| build::named(group.clone(), format!("_p{n}"))));
-    inner.projection.extend(columns.into_iter().map(|(column, name)| build::named(column, name)));
+    inner.projection.push(build::aliased_item(start, WINDOW_START));
+    inner
+        .projection
+        .extend(groups.iter().enumerate().map(|(n, group)| build::aliased_item(group.clone(), format!("_p{n}"))));
+    inner.projection.extend(columns.into_iter().map(|(column, name)| build::aliased_item(column, name)));
     inner.from = std::mem::take(&mut parts.select.from);
     inner.selection = parts.select.selection.take();
     inner.having = having;
@@ -370,13 +400,13 @@ pub(super) fn grouped_select(
 pub(super) fn is_output(expr: &Expr, names: &[String]) -> bool {
     match expr {
         Expr::Value(_) => true,
-        Expr::Identifier(ident) => names.contains(&folded(ident)),
+        Expr::Identifier(ident) => names.contains(&fold_ident(ident)),
         _ => false,
     }
 }
 
 /// Orders the result by partition and time, unless the query has ORDER BY or DISTINCT.
-pub(super) fn default_order(parts: &mut Parts<'_>, partition: &[Expr], times: &[Expr]) {
+pub(super) fn apply_default_order(parts: &mut Clauses<'_>, partition: &[Expr], times: &[Expr]) {
     if parts.order_by.is_some() || parts.select.distinct.is_some() {
         return;
     }
@@ -385,7 +415,13 @@ pub(super) fn default_order(parts: &mut Parts<'_>, partition: &[Expr], times: &[
 }
 
 /// Applies LIMIT within each partition, and SLIMIT to the partitions. Rows that tie in ORDER BY are ordered by `times`.
-pub(super) fn slice(parts: &mut Parts<'_>, list: &[Listed], partition: &[Expr], slices: &Slices, times: &[Expr]) {
+pub(super) fn apply_partition_limits(
+    parts: &mut Clauses<'_>,
+    list: &[SelectColumn],
+    partition: &[Expr],
+    slices: &PartitionRange,
+    times: &[Expr],
+) {
     if partition.is_empty() {
         return;
     }
@@ -401,22 +437,22 @@ pub(super) fn slice(parts: &mut Parts<'_>, list: &[Listed], partition: &[Expr], 
         }
     };
     let ascending = |exprs: &[Expr]| exprs.iter().cloned().map(|expr| build::ordered(expr, true)).collect::<Vec<_>>();
-    if !parts.limits_whole
-        && let Some((limit, offset)) = taken_limit(parts.limit)
+    if !parts.has_global_limit
+        && let Some((limit, offset)) = take_limit(parts.limit)
     {
         let mut order = match parts.order_by {
             Some(OrderBy { kind: OrderByKind::Expressions(exprs), .. }) => exprs.clone(),
             _ => Vec::new(),
         };
         for by in &mut order {
-            if let Some(output) = output_of(&by.expr, list) {
+            if let Some(output) = resolve_output(&by.expr, list) {
                 by.expr = output.clone();
             }
         }
         order.extend(ascending(times));
         let rank = build::over("row_number", Vec::new(), partition.to_vec(), order);
-        let offset = offset.map_or_else(|| build::number(0), |offset| count(offset, 0));
-        between(rank, offset, limit.map(|limit| count(limit, i64::MAX / 2)), &mut conditions);
+        let offset = offset.map_or_else(|| build::number(0), |offset| limit_as_bigint(offset, 0));
+        between(rank, offset, limit.map(|limit| limit_as_bigint(limit, i64::MAX / 2)), &mut conditions);
     }
     if slices.limit.is_some() || slices.offset > 0 {
         let rank = build::over("dense_rank", Vec::new(), Vec::new(), ascending(partition));
@@ -427,7 +463,7 @@ pub(super) fn slice(parts: &mut Parts<'_>, list: &[Listed], partition: &[Expr], 
 }
 
 /// Converts a LIMIT or OFFSET expression to a bigint. NULL becomes `absent`, as if the clause were omitted.
-fn count(expr: Expr, absent: i64) -> Expr {
+fn limit_as_bigint(expr: Expr, absent: i64) -> Expr {
     match &expr {
         Expr::Value(value) if matches!(value.value, sqlparser::ast::Value::Number(..)) => expr,
         _ => build::call("coalesce", vec![build::cast(expr, DataType::BigInt(None)), build::number(absent)]),
@@ -435,14 +471,14 @@ fn count(expr: Expr, absent: i64) -> Expr {
 }
 
 /// Returns the select list expression that an ORDER BY key refers to by position or name.
-fn output_of<'l>(expr: &Expr, list: &'l [Listed]) -> Option<&'l Expr> {
+fn resolve_output<'l>(expr: &Expr, list: &'l [SelectColumn]) -> Option<&'l Expr> {
     let listed = match expr {
         Expr::Value(value) => {
             let position = value.value.to_string().parse::<usize>().ok()?;
             list.get(position.checked_sub(1)?)?
         }
         Expr::Identifier(ident) => {
-            let name = folded(ident);
+            let name = fold_ident(ident);
             list.iter().find(|listed| listed.name == name)?
         }
         _ => return None,
@@ -451,7 +487,7 @@ fn output_of<'l>(expr: &Expr, list: &'l [Listed]) -> Option<&'l Expr> {
 }
 
 /// Removes the LIMIT clause and returns its limit and offset.
-fn taken_limit(limit: &mut Option<LimitClause>) -> Option<(Option<Expr>, Option<Expr>)> {
+fn take_limit(limit: &mut Option<LimitClause>) -> Option<(Option<Expr>, Option<Expr>)> {
     match limit.take()? {
         LimitClause::LimitOffset { limit: None, offset: None, .. } => None,
         LimitClause::LimitOffset { limit, offset, .. } => Some((limit, offset.map(|Offset { value, .. }| value))),
@@ -460,7 +496,7 @@ fn taken_limit(limit: &mut Option<LimitClause>) -> Option<(Option<Expr>, Option<
 }
 
 /// Validates INTERVAL, its offset and SLIDING, as far as that is possible without knowing the database's precision.
-fn check(windowing: &Windowing, months_slide_by_days: bool) -> Result<()> {
+fn check_interval(windowing: &WindowClauses, months_slide_by_days: bool) -> Result<()> {
     let at = |error| at_clause(error, windowing);
     let refuse = |message: String| Err(at(error!(InvalidParameterValue, "{message}")));
     let Some(width) = windowing.interval else { return Ok(()) };
@@ -469,7 +505,7 @@ fn check(windowing: &Windowing, months_slide_by_days: bool) -> Result<()> {
         return refuse(format!("INTERVAL({width}) must be a positive duration"));
     }
     let is_mixed = |s: Duration| calendar(s) != calendar(width) && (calendar(s) || !months_slide_by_days);
-    let slides = |s: &Duration| s.count <= 0 || is_mixed(*s) || longer(*s, width) == Some(true);
+    let slides = |s: &Duration| s.count <= 0 || is_mixed(*s) || is_longer(*s, width) == Some(true);
     if let Some(sliding) = windowing.sliding.filter(slides) {
         return refuse(format!("SLIDING({sliding}) must be positive and no longer than INTERVAL({width})"));
     }
@@ -477,7 +513,7 @@ fn check(windowing: &Windowing, months_slide_by_days: bool) -> Result<()> {
         let fits = match (calendar(width), calendar(offset)) {
             (true, false) => true,
             (false, true) => false,
-            _ => longer(width, offset) != Some(false),
+            _ => is_longer(width, offset) != Some(false),
         };
         if offset.count < 0 || !fits {
             return refuse(format!("window offset {offset} must be non-negative and shorter than INTERVAL({width})"));
@@ -491,7 +527,7 @@ fn check(windowing: &Windowing, months_slide_by_days: bool) -> Result<()> {
 }
 
 /// Returns whether `a` is longer than `b`, or `None` if that depends on the database's precision.
-fn longer(a: Duration, b: Duration) -> Option<bool> {
+fn is_longer(a: Duration, b: Duration) -> Option<bool> {
     let nanos = |d: Duration| d.unit.nanos().map(|n| i128::from(n) * i128::from(d.count));
     match (a.months(), b.months()) {
         (Some(a), Some(b)) => Some(a > b),
@@ -501,7 +537,7 @@ fn longer(a: Duration, b: Duration) -> Option<bool> {
 }
 
 /// Returns the values of FILL and SURROUND.
-pub(super) fn fill_values(windowing: &Windowing) -> impl Iterator<Item = &Expr> {
+pub(super) fn fill_values(windowing: &WindowClauses) -> impl Iterator<Item = &Expr> {
     let values = windowing.fill.iter().flat_map(|fill| &fill.values);
     values.chain(windowing.surround.iter().flat_map(|(_, values)| values))
 }
@@ -540,8 +576,8 @@ pub(super) fn columns_in(expr: &Expr) -> Vec<Expr> {
 
 /// Replaces the subexpressions of `expr` for which `with` returns a value, from the top down. Does not descend into
 /// replacements or subqueries.
-pub(super) fn replace(expr: &mut Expr, with: &dyn Fn(&Expr) -> Option<Expr>) {
-    /// The visitor that implements [`replace`].
+pub(super) fn replace_exprs(expr: &mut Expr, with: &dyn Fn(&Expr) -> Option<Expr>) {
+    /// The visitor that implements [`replace_exprs`].
     struct Replacer<'f> {
         with: &'f dyn Fn(&Expr) -> Option<Expr>,
         queries: usize,

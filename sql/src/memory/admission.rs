@@ -2,10 +2,10 @@
 //!
 //! DataFusion's operators reserve memory from a pool. When a request is denied, sorts and aggregates spill, and other
 //! operators fail with 53200. Here each query has its own pool. A query starts out small. If it needs more than the
-//! fraction given by [`SMALL`], it becomes large and needs one of a few slots. Every slot has the same fixed quota, so
-//! that no query depends on what others have reserved.
+//! fraction given by [`SMALL_QUERY_DIVISOR`], it becomes large and needs one of a few slots. Every slot has the same
+//! fixed quota, so that no query depends on what others have reserved.
 //!
-//! A query that finds no free slot releases all its memory, waits and restarts ([`crate::plan::runtime::running`]).
+//! A query that finds no free slot releases all its memory, waits and restarts ([`crate::plan::runtime::execution`]).
 //! Small queries therefore never wait for large ones. Start reading at [`QueryPool::try_grow`].
 
 use std::fmt;
@@ -17,17 +17,17 @@ use datafusion::execution::memory_pool::{MemoryConsumer, MemoryLimit, MemoryPool
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
-/// A query without a slot may use 1/`SMALL` of the query memory.
-const SMALL: usize = 16;
-/// All queries without a slot together may use 1/`SMALL_ALL` of the query memory. The slots share the rest.
-const SMALL_ALL: usize = 4;
+/// A query without a slot may use 1/`SMALL_QUERY_DIVISOR` of the query memory.
+const SMALL_QUERY_DIVISOR: usize = 16;
+/// All queries without a slot together may use 1/`SMALL_TOTAL_DIVISOR` of the query memory. The slots share the rest.
+const SMALL_TOTAL_DIVISOR: usize = 4;
 /// The maximum number of slots. There is one slot for every `SLOT_BYTES` of query memory.
 const SLOTS_MAX: usize = 2;
 const SLOT_BYTES: usize = 96 << 20;
 /// The memory that an operator which can spill needs to make progress: one scanned batch and a copy of it.
-const LEAST_BYTES: usize = 4 << 20;
-/// The channels between a query's threads may use 1/`CHANNELS` of its quota, regardless of its other operators.
-const CHANNELS: usize = 4;
+const GRANT_BYTES_MIN: usize = 4 << 20;
+/// The channels between a query's threads may use 1/`CHANNEL_DIVISOR` of its quota, regardless of its other operators.
+const CHANNEL_DIVISOR: usize = 4;
 
 /// Admission control for queries. Tracks the memory of all queries and hands out slots to large ones.
 #[derive(Debug)]
@@ -36,41 +36,41 @@ pub(crate) struct Admission {
     /// Bytes that a query with a slot may reserve.
     quota: usize,
     slots: Arc<Semaphore>,
-    slots_all: usize,
+    slot_count: usize,
     /// Bytes reserved by all queries.
-    held: AtomicUsize,
+    reserved: AtomicUsize,
     /// Bytes reserved by small queries.
-    small: AtomicUsize,
+    small_reserved: AtomicUsize,
     waiting: AtomicUsize,
     /// The number of memory requests that have been denied.
-    refusals: AtomicU64,
+    rejections: AtomicU64,
 }
 
 /// The state that survives a restart of a query, including its slot: the permit to run as a large query.
 #[derive(Debug, Default)]
-pub(crate) struct Slot {
+pub(crate) struct QuerySlot {
     permit: Mutex<Option<OwnedSemaphorePermit>>,
     /// Whether the query has ended, so that its rows are no longer needed.
     ended: AtomicBool,
     /// The reduced batch size in rows if the rows are wide, otherwise 0.
     batch_rows: AtomicUsize,
     /// Whether the query takes a slot only if one is free, instead of waiting.
-    in_haste: bool,
+    non_blocking: bool,
 }
 
-impl Slot {
+impl QuerySlot {
     /// Creates the slot of a query that must not restart, and therefore never waits.
-    pub(crate) fn in_haste() -> Self {
-        Self { in_haste: true, ..Self::default() }
+    pub(crate) fn non_blocking() -> Self {
+        Self { non_blocking: true, ..Self::default() }
     }
 
     /// Releases the slot before the query has ended.
-    pub(crate) fn leave(&self) {
+    pub(crate) fn release(&self) {
         self.permit.lock().take();
     }
 
     /// Signals to the query's running work that its results are no longer needed.
-    pub(crate) fn end(&self) {
+    pub(crate) fn mark_ended(&self) {
         self.ended.store(true, Ordering::Relaxed);
     }
 
@@ -86,13 +86,13 @@ impl Admission {
         let slots_all = (size / SLOT_BYTES).clamp(1, SLOTS_MAX);
         Arc::new(Self {
             size,
-            quota: (size - size / SMALL_ALL) / slots_all,
+            quota: (size - size / SMALL_TOTAL_DIVISOR) / slots_all,
             slots: Arc::new(Semaphore::new(slots_all)),
-            slots_all,
-            held: AtomicUsize::new(0),
-            small: AtomicUsize::new(0),
+            slot_count: slots_all,
+            reserved: AtomicUsize::new(0),
+            small_reserved: AtomicUsize::new(0),
             waiting: AtomicUsize::new(0),
-            refusals: AtomicU64::new(0),
+            rejections: AtomicU64::new(0),
         })
     }
 
@@ -103,8 +103,8 @@ impl Admission {
     }
 
     /// Returns the bytes that a query may reserve without a slot.
-    pub(crate) fn small(&self) -> usize {
-        self.size / SMALL
+    pub(crate) fn small_quota(&self) -> usize {
+        self.size / SMALL_QUERY_DIVISOR
     }
 
     /// Returns the bytes that a query with a slot may reserve.
@@ -113,22 +113,22 @@ impl Admission {
     }
 
     /// Returns the bytes that all queries have reserved.
-    pub(crate) fn held(&self) -> usize {
-        self.held.load(Ordering::Relaxed)
+    pub(crate) fn reserved(&self) -> usize {
+        self.reserved.load(Ordering::Relaxed)
     }
 
     /// Returns the number of memory requests that have been denied so far.
-    pub(crate) fn refusals(&self) -> u64 {
-        self.refusals.load(Ordering::Relaxed)
+    pub(crate) fn rejections(&self) -> u64 {
+        self.rejections.load(Ordering::Relaxed)
     }
 
     /// Returns how many queries hold a slot, and how many are waiting for one.
-    pub(crate) fn large(&self) -> (usize, usize) {
-        (self.slots_all - self.slots.available_permits().min(self.slots_all), self.waiting.load(Ordering::Relaxed))
+    pub(crate) fn large_query_counts(&self) -> (usize, usize) {
+        (self.slot_count - self.slots.available_permits().min(self.slot_count), self.waiting.load(Ordering::Relaxed))
     }
 
     /// Waits for a free slot and stores it in `slot`. Waiting queries are served in arrival order.
-    pub(crate) async fn wait(&self, slot: &Slot) {
+    pub(crate) async fn acquire_slot(&self, slot: &QuerySlot) {
         /// Decrements the count of waiting queries on drop, even if the query is cancelled.
         struct Waiting<'a>(&'a AtomicUsize);
         impl Drop for Waiting<'_> {
@@ -144,55 +144,55 @@ impl Admission {
     }
 
     /// Reserves `bytes` from the memory of all queries. Returns false if there is not enough.
-    fn take(&self, bytes: usize) -> bool {
+    fn try_reserve(&self, bytes: usize) -> bool {
         let more = |held: usize| held.checked_add(bytes).filter(|all| *all <= self.size);
-        self.held.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
+        self.reserved.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
     }
 }
 
 /// The memory pool of one query.
 #[derive(Debug)]
 pub(crate) struct QueryPool {
-    all: Arc<Admission>,
-    slot: Arc<Slot>,
-    held: Mutex<Held>,
+    admission: Arc<Admission>,
+    slot: Arc<QuerySlot>,
+    state: Mutex<PoolState>,
     /// Notified when the query has to stop and restart.
     stopped: Notify,
 }
 
 /// The reservations and admission state of one query.
 #[derive(Debug)]
-struct Held {
-    standing: Standing,
+struct PoolState {
+    status: AdmissionState,
     /// Whether the query has returned a row.
-    begun: bool,
+    has_output: bool,
     /// Whether the query was stopped because no slot was free.
-    waits: bool,
+    needs_slot: bool,
     bytes: usize,
     /// Bytes reserved by operators that can spill.
     spillable: usize,
     spillers: usize,
     merges: usize,
     /// Bytes reserved for passing batches between the query's threads.
-    channelled: usize,
+    channel_bytes: usize,
 }
 
 /// The admission state of a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Standing {
+enum AdmissionState {
     /// The query has needed little memory so far, and can restart.
     Small,
     /// The query has needed little memory so far, but can no longer restart.
-    Begun,
+    Streaming,
     /// The query may use the full quota.
     Large,
     /// The query must release all its memory and wait.
     Stopped,
 }
 
-impl Standing {
+impl AdmissionState {
     fn is_small(self) -> bool {
-        matches!(self, Self::Small | Self::Begun)
+        matches!(self, Self::Small | Self::Streaming)
     }
 }
 
@@ -209,53 +209,62 @@ fn is_merge(consumer: &MemoryConsumer) -> bool {
 
 impl QueryPool {
     /// Creates the pool for a query that is starting, whether or not it already holds a slot.
-    pub(crate) fn new(all: &Arc<Admission>, slot: &Arc<Slot>) -> Self {
+    pub(crate) fn new(all: &Arc<Admission>, slot: &Arc<QuerySlot>) -> Self {
         let standing = match *slot.permit.lock() {
-            Some(_) => Standing::Large,
-            None if slot.in_haste => Standing::Begun,
-            None => Standing::Small,
+            Some(_) => AdmissionState::Large,
+            None if slot.non_blocking => AdmissionState::Streaming,
+            None => AdmissionState::Small,
         };
-        Self::with(all, slot, standing)
+        Self::with_state(all, slot, standing)
     }
 
     /// Creates a pool for a consumer that cannot wait or restart. It uses whatever memory is free, without a slot.
-    pub(crate) fn apart(all: &Arc<Admission>) -> Self {
-        Self::with(all, &Arc::default(), Standing::Large)
+    pub(crate) fn without_slot(all: &Arc<Admission>) -> Self {
+        Self::with_state(all, &Arc::default(), AdmissionState::Large)
     }
 
-    fn with(all: &Arc<Admission>, slot: &Arc<Slot>, standing: Standing) -> Self {
-        let (begun, waits) = (standing == Standing::Begun || slot.in_haste, false);
-        let held = Held { standing, begun, waits, bytes: 0, spillable: 0, spillers: 0, merges: 0, channelled: 0 };
-        Self { all: Arc::clone(all), slot: Arc::clone(slot), held: Mutex::new(held), stopped: Notify::new() }
+    fn with_state(all: &Arc<Admission>, slot: &Arc<QuerySlot>, standing: AdmissionState) -> Self {
+        let (begun, waits) = (standing == AdmissionState::Streaming || slot.non_blocking, false);
+        let held = PoolState {
+            status: standing,
+            has_output: begun,
+            needs_slot: waits,
+            bytes: 0,
+            spillable: 0,
+            spillers: 0,
+            merges: 0,
+            channel_bytes: 0,
+        };
+        Self { admission: Arc::clone(all), slot: Arc::clone(slot), state: Mutex::new(held), stopped: Notify::new() }
     }
 
     /// Waits until the query has to restart.
-    pub(crate) async fn stopped(&self) {
+    pub(crate) async fn wait_for_restart(&self) {
         self.stopped.notified().await;
     }
 
     /// Marks the query as having returned rows, so that it can no longer restart. Returns false if it already has to
     /// restart.
-    pub(crate) fn begin(&self) -> bool {
-        let mut held = self.held.lock();
-        if held.standing == Standing::Small {
-            held.standing = Standing::Begun;
+    pub(crate) fn begin_output(&self) -> bool {
+        let mut held = self.state.lock();
+        if held.status == AdmissionState::Small {
+            held.status = AdmissionState::Streaming;
         }
-        held.begun = true;
-        held.standing != Standing::Stopped
+        held.has_output = true;
+        held.status != AdmissionState::Stopped
     }
 
     /// Makes the query restart with `batch_rows` rows per batch. Returns false if it can no longer restart.
-    pub(crate) fn start_over(&self, batch_rows: usize) -> bool {
-        let mut held = self.held.lock();
-        if held.begun {
+    pub(crate) fn request_restart(&self, batch_rows: usize) -> bool {
+        let mut held = self.state.lock();
+        if held.has_output {
             return false;
         }
-        if held.standing != Standing::Stopped {
-            if held.standing.is_small() {
-                self.all.small.fetch_sub(held.bytes, Ordering::Relaxed);
+        if held.status != AdmissionState::Stopped {
+            if held.status.is_small() {
+                self.admission.small_reserved.fetch_sub(held.bytes, Ordering::Relaxed);
             }
-            held.standing = Standing::Stopped;
+            held.status = AdmissionState::Stopped;
             self.slot.batch_rows.store(batch_rows, Ordering::Relaxed);
             self.stopped.notify_one();
         }
@@ -268,8 +277,8 @@ impl QueryPool {
     }
 
     /// Returns whether the query was stopped to wait for a slot.
-    pub(crate) fn waits(&self) -> bool {
-        self.held.lock().waits
+    pub(crate) fn needs_slot(&self) -> bool {
+        self.state.lock().needs_slot
     }
 
     /// Returns whether the query has ended, so that its rows are no longer needed.
@@ -279,45 +288,46 @@ impl QueryPool {
 
     /// Returns the bytes that the query may reserve once it has a slot.
     pub(crate) fn quota(&self) -> usize {
-        self.all.quota
+        self.admission.quota
     }
 
     /// Returns whether a small query is still small after reserving `more` bytes.
-    fn stays_small(&self, held: &Held, more: usize) -> bool {
-        let all = self.all.small.load(Ordering::Relaxed);
-        held.bytes.saturating_add(more) <= self.all.small() && all.saturating_add(more) <= self.all.size / SMALL_ALL
+    fn stays_small(&self, held: &PoolState, more: usize) -> bool {
+        let all = self.admission.small_reserved.load(Ordering::Relaxed);
+        held.bytes.saturating_add(more) <= self.admission.small_quota()
+            && all.saturating_add(more) <= self.admission.size / SMALL_TOTAL_DIVISOR
     }
 
     /// Promotes a small query to a large one, or stops it to wait for a slot.
-    fn enlarge(&self, held: &mut Held) {
-        self.all.small.fetch_sub(held.bytes, Ordering::Relaxed);
-        let free = Arc::clone(&self.all.slots).try_acquire_owned().ok();
-        if free.is_none() && held.standing == Standing::Small {
-            (held.standing, held.waits) = (Standing::Stopped, true);
+    fn promote(&self, held: &mut PoolState) {
+        self.admission.small_reserved.fetch_sub(held.bytes, Ordering::Relaxed);
+        let free = Arc::clone(&self.admission.slots).try_acquire_owned().ok();
+        if free.is_none() && held.status == AdmissionState::Small {
+            (held.status, held.needs_slot) = (AdmissionState::Stopped, true);
             self.stopped.notify_one();
             return;
         }
         // A query that cannot wait continues without a slot, using whatever memory is left.
-        held.standing = Standing::Large;
+        held.status = AdmissionState::Large;
         *self.slot.permit.lock() = free;
     }
 
-    fn refuse(&self, reservation: &MemoryReservation, additional: usize, held: &Held) -> DataFusionError {
-        self.all.refusals.fetch_add(1, Ordering::Relaxed);
+    fn reject_request(&self, reservation: &MemoryReservation, additional: usize, held: &PoolState) -> DataFusionError {
+        self.admission.rejections.fetch_add(1, Ordering::Relaxed);
         DataFusionError::ResourcesExhausted(format!(
             "{} requested {} more and holds {}; its query uses {} of {}, and all queries use {} of {}",
             reservation.consumer().name(),
-            mib(additional),
-            mib(reservation.size()),
-            mib(held.bytes),
-            mib(self.all.quota),
-            mib(self.all.held()),
-            mib(self.all.size)
+            format_mib(additional),
+            format_mib(reservation.size()),
+            format_mib(held.bytes),
+            format_mib(self.admission.quota),
+            format_mib(self.admission.reserved()),
+            format_mib(self.admission.size)
         ))
     }
 }
 
-impl Held {
+impl PoolState {
     /// Returns whether an operator that holds `size` bytes may reserve `more`, in a query whose limit is `quota`.
     ///
     /// Operators that can spill share two fifths of the quota evenly and leave the rest to those that cannot, because a
@@ -327,7 +337,7 @@ impl Held {
     fn fits(&self, consumer: &MemoryConsumer, size: usize, more: usize, quota: usize) -> bool {
         let (all, wanted) = (self.bytes.saturating_add(more), size.saturating_add(more));
         if is_channel(consumer) {
-            return self.channelled.saturating_add(more) <= quota / CHANNELS;
+            return self.channel_bytes.saturating_add(more) <= quota / CHANNEL_DIVISOR;
         }
         if is_merge(consumer) && wanted > quota / 2 / self.merges.max(1) {
             return all <= quota / 2;
@@ -337,11 +347,11 @@ impl Held {
         }
         let fixed = self.bytes - self.spillable;
         let share = (quota / 5 * 2).min(quota.saturating_sub(fixed)) / self.spillers.max(1);
-        let least = (quota / 12).max(LEAST_BYTES).min(quota / 3);
+        let least = (quota / 12).max(GRANT_BYTES_MIN).min(quota / 3);
         wanted <= share || (wanted <= least && all <= quota / 4 * 3)
     }
 
-    fn count(&mut self, consumer: &MemoryConsumer, change: impl Fn(&mut usize)) {
+    fn update_consumers(&mut self, consumer: &MemoryConsumer, change: impl Fn(&mut usize)) {
         if is_merge(consumer) {
             change(&mut self.merges);
         } else if consumer.can_spill() && !is_channel(consumer) {
@@ -349,20 +359,20 @@ impl Held {
         }
     }
 
-    fn change(&mut self, consumer: &MemoryConsumer, change: impl Fn(&mut usize)) {
+    fn update_bytes(&mut self, consumer: &MemoryConsumer, change: impl Fn(&mut usize)) {
         change(&mut self.bytes);
         if consumer.can_spill() {
             change(&mut self.spillable);
         }
         if is_channel(consumer) {
-            change(&mut self.channelled);
+            change(&mut self.channel_bytes);
         }
     }
 }
 
 impl fmt::Display for QueryPool {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "query({} of {})", mib(self.reserved()), mib(self.all.quota))
+        write!(f, "query({} of {})", format_mib(self.reserved()), format_mib(self.admission.quota))
     }
 }
 
@@ -372,29 +382,29 @@ impl MemoryPool for QueryPool {
     }
 
     fn register(&self, consumer: &MemoryConsumer) {
-        self.held.lock().count(consumer, |who| *who += 1);
+        self.state.lock().update_consumers(consumer, |who| *who += 1);
     }
 
     fn unregister(&self, consumer: &MemoryConsumer) {
-        self.held.lock().count(consumer, |who| *who -= 1);
+        self.state.lock().update_consumers(consumer, |who| *who -= 1);
     }
 
     fn grow(&self, reservation: &MemoryReservation, additional: usize) {
-        let mut held = self.held.lock();
-        self.all.held.fetch_add(additional, Ordering::Relaxed);
-        if held.standing.is_small() {
-            self.all.small.fetch_add(additional, Ordering::Relaxed);
+        let mut held = self.state.lock();
+        self.admission.reserved.fetch_add(additional, Ordering::Relaxed);
+        if held.status.is_small() {
+            self.admission.small_reserved.fetch_add(additional, Ordering::Relaxed);
         }
-        held.change(reservation.consumer(), |bytes| *bytes += additional);
+        held.update_bytes(reservation.consumer(), |bytes| *bytes += additional);
     }
 
     fn shrink(&self, reservation: &MemoryReservation, shrink: usize) {
-        let mut held = self.held.lock();
-        self.all.held.fetch_sub(shrink, Ordering::Relaxed);
-        if held.standing.is_small() {
-            self.all.small.fetch_sub(shrink, Ordering::Relaxed);
+        let mut held = self.state.lock();
+        self.admission.reserved.fetch_sub(shrink, Ordering::Relaxed);
+        if held.status.is_small() {
+            self.admission.small_reserved.fetch_sub(shrink, Ordering::Relaxed);
         }
-        held.change(reservation.consumer(), |bytes| *bytes -= shrink);
+        held.update_bytes(reservation.consumer(), |bytes| *bytes -= shrink);
     }
 
     fn try_grow(&self, reservation: &MemoryReservation, additional: usize) -> Result<()> {
@@ -402,33 +412,33 @@ impl MemoryPool for QueryPool {
             return Ok(());
         }
         let consumer = reservation.consumer();
-        let mut held = self.held.lock();
-        if held.standing.is_small() && !self.stays_small(&held, additional) {
-            self.enlarge(&mut held);
+        let mut held = self.state.lock();
+        if held.status.is_small() && !self.stays_small(&held, additional) {
+            self.promote(&mut held);
         }
-        let fits = held.standing != Standing::Stopped
-            && held.fits(consumer, reservation.size(), additional, self.all.quota)
-            && self.all.take(additional);
+        let fits = held.status != AdmissionState::Stopped
+            && held.fits(consumer, reservation.size(), additional, self.admission.quota)
+            && self.admission.try_reserve(additional);
         if !fits {
-            return Err(self.refuse(reservation, additional, &held));
+            return Err(self.reject_request(reservation, additional, &held));
         }
-        if held.standing.is_small() {
-            self.all.small.fetch_add(additional, Ordering::Relaxed);
+        if held.status.is_small() {
+            self.admission.small_reserved.fetch_add(additional, Ordering::Relaxed);
         }
-        held.change(consumer, |bytes| *bytes += additional);
+        held.update_bytes(consumer, |bytes| *bytes += additional);
         Ok(())
     }
 
     fn reserved(&self) -> usize {
-        self.held.lock().bytes
+        self.state.lock().bytes
     }
 
     fn memory_limit(&self) -> MemoryLimit {
-        MemoryLimit::Finite(self.all.quota)
+        MemoryLimit::Finite(self.admission.quota)
     }
 }
 
-fn mib(bytes: usize) -> String {
+fn format_mib(bytes: usize) -> String {
     format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20))
 }
 
@@ -444,7 +454,7 @@ mod tests {
     }
 
     #[test]
-    fn those_who_can_spill_leave_something_to_those_who_cannot() {
+    fn spillable_operators_leave_memory_for_unspillable_ones() {
         // One slot, with 1,200 bytes.
         let all = Admission::new(1600);
         let (_, register) = query(&all);
@@ -466,7 +476,7 @@ mod tests {
     }
 
     #[test]
-    fn merges_leave_something_to_sorts_that_have_not_ended() {
+    fn merges_leave_memory_for_running_sorts() {
         let all = Admission::new(1600);
         let (_, register) = query(&all);
         let merges: Vec<_> = (0..4).map(|n| register(&format!("ExternalSorterMerge[{n}]"), false)).collect();
@@ -483,17 +493,17 @@ mod tests {
         let (first, register) = query(&all);
         let sort = register("a sort", false);
         sort.try_grow(1000).expect("the slot is free");
-        assert!(first.begin() && all.large() == (1, 0));
+        assert!(first.begin_output() && all.large_query_counts() == (1, 0));
         let (second, register) = query(&all);
         let join = register("a join", false);
         join.try_grow(100).expect("a small query needs no slot");
         join.try_grow(1).expect_err("a large one does");
-        second.stopped().await;
-        assert!(!second.begin(), "nobody has seen a row of it");
+        second.wait_for_restart().await;
+        assert!(!second.begin_output(), "nobody has seen a row of it");
         join.shrink(50);
         join.try_grow(1).expect_err("it has to start over");
-        let slot = Arc::new(Slot::default());
-        let waiting = all.wait(&slot);
+        let slot = Arc::new(QuerySlot::default());
+        let waiting = all.acquire_slot(&slot);
         tokio::select! {
             biased;
             () = waiting => panic!("there is a slot"),
@@ -501,38 +511,38 @@ mod tests {
         }
         drop((join, second));
         let waits = async {
-            all.wait(&slot).await;
-            all.large()
+            all.acquire_slot(&slot).await;
+            all.large_query_counts()
         };
         let ends = async {
-            assert_eq!(all.large(), (1, 1));
+            assert_eq!(all.large_query_counts(), (1, 1));
             sort.free();
-            first.slot.leave();
+            first.slot.release();
         };
         assert_eq!(tokio::join!(waits, ends).0, (1, 0));
         let again = Arc::new(QueryPool::new(&all, &slot));
         let join = MemoryConsumer::new("a join").register(&(Arc::clone(&again) as _));
         join.try_grow(1200).expect("all that a slot has");
-        assert!(again.begin());
+        assert!(again.begin_output());
     }
 
     #[test]
-    fn who_cannot_wait_takes_what_is_left() {
+    fn non_waiting_consumer_uses_free_memory() {
         let all = Admission::new(1600);
         let (_first, register) = query(&all);
         let sort = register("a sort", false);
         sort.try_grow(1200).expect("the slot is free");
         let (begun, register) = query(&all);
-        assert!(begun.begin());
+        assert!(begun.begin_output());
         let rows = register("a union", false);
         rows.try_grow(400).expect("what is left");
         rows.try_grow(1).expect_err("and no more");
         drop((sort, rows));
-        assert_eq!(all.held(), 0);
+        assert_eq!(all.reserved(), 0);
     }
 
     #[test]
-    fn many_small_queries_are_as_good_as_a_large_one() {
+    fn small_queries_share_a_total_limit() {
         let all = Admission::new(1600);
         let small = |bytes: usize| {
             let rows = (query(&all).1)("rows", false);
@@ -540,10 +550,13 @@ mod tests {
             rows
         };
         let few: Vec<_> = (0..4).map(|_| small(100)).collect();
-        assert_eq!((all.held(), all.large()), (400, (0, 0)));
+        assert_eq!((all.reserved(), all.large_query_counts()), (400, (0, 0)));
         let more = small(1);
-        assert_eq!((all.held(), all.large()), (401, (1, 0)));
+        assert_eq!((all.reserved(), all.large_query_counts()), (401, (1, 0)));
         drop((few, more));
-        assert_eq!((all.held(), all.small.load(Ordering::Relaxed), all.large()), (0, 0, (0, 0)));
+        assert_eq!(
+            (all.reserved(), all.small_reserved.load(Ordering::Relaxed), all.large_query_counts()),
+            (0, 0, (0, 0))
+        );
     }
 }

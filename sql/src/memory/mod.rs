@@ -3,7 +3,7 @@
 //! [`admission`] decides how much memory each query gets.
 
 pub(crate) mod admission;
-pub(crate) mod work;
+pub(crate) mod query_context;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -21,9 +21,9 @@ use admission::{Admission, QueryPool};
 /// The buffer memory needed to read one temporary file, in addition to the batches that a merge reserves.
 const READER_BYTES: usize = 384 << 10;
 /// The number of merges that a query may run at once in each partition. A join sorts both of its sides.
-const MERGES: usize = 2;
+const MERGES_PER_PARTITION: usize = 2;
 /// The minimum fan-in of a merge. With fewer files, the data would be rewritten too many times.
-const LEAST_FILES: usize = 8;
+const FAN_IN_MIN: usize = 8;
 
 /// Settings of query execution.
 #[derive(Clone, Debug)]
@@ -89,7 +89,7 @@ pub struct QueryMemory {
 
 /// The SQL engine's share of the process's memory. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Memory {
+pub struct SqlMemory {
     /// DataFusion's runtime for queries, which also manages the temporary files.
     runtime: Arc<RuntimeEnv>,
     staging: Arc<dyn MemoryPool>,
@@ -99,45 +99,45 @@ pub struct Memory {
 }
 
 /// A guard that, when dropped, adds the bytes that a query spilled to the total.
-pub(crate) struct Spilling {
+pub(crate) struct SpillGuard {
     plan: Arc<dyn ExecutionPlan>,
     admission: Arc<Admission>,
-    refusals: u64,
+    rejections: u64,
     total: Arc<AtomicU64>,
 }
 
-impl Drop for Spilling {
+impl Drop for SpillGuard {
     fn drop(&mut self) {
         // A query only spills after a memory request has been denied.
-        if self.admission.refusals() != self.refusals {
-            self.total.fetch_add(spilled(&self.plan), Ordering::Relaxed);
+        if self.admission.rejections() != self.rejections {
+            self.total.fetch_add(total_spilled_bytes(&self.plan), Ordering::Relaxed);
         }
     }
 }
 
 /// Returns how many temporary files one merge may read at once, so that the readers' buffers stay within the query's
 /// quota.
-fn merged_files(settings: &PlannerSettings, quota: usize) -> usize {
-    (quota / (MERGES * settings.target_partitions.max(1) * READER_BYTES)).max(LEAST_FILES)
+fn merge_fan_in(settings: &PlannerSettings, quota: usize) -> usize {
+    (quota / (MERGES_PER_PARTITION * settings.target_partitions.max(1) * READER_BYTES)).max(FAN_IN_MIN)
 }
 
-fn spilled(plan: &Arc<dyn ExecutionPlan>) -> u64 {
+fn total_spilled_bytes(plan: &Arc<dyn ExecutionPlan>) -> u64 {
     let own = plan.metrics().and_then(|metrics| metrics.spilled_bytes()).unwrap_or(0) as u64;
-    own + plan.children().into_iter().map(spilled).sum::<u64>()
+    own + plan.children().into_iter().map(total_spilled_bytes).sum::<u64>()
 }
 
-impl Memory {
+impl SqlMemory {
     /// Creates the memory pools and the manager of temporary files.
     pub(crate) fn new(settings: &PlannerSettings) -> Result<Self> {
         let admission = Admission::new(settings.memory_bytes);
-        work::carry();
-        let mut disk = DiskManager::builder().with_max_spill_merge_fan_in(merged_files(settings, admission.quota()));
+        query_context::install_propagator();
+        let mut disk = DiskManager::builder().with_max_spill_merge_fan_in(merge_fan_in(settings, admission.quota()));
         if let Some(temp) = &settings.temp {
             disk = disk.with_mode(DiskManagerMode::Directories(vec![temp.folder.clone()]));
             disk = disk.with_max_temp_directory_size(temp.bytes_max);
         }
         // Each running query gets its own pool.
-        let planning = Arc::new(QueryPool::apart(&admission));
+        let planning = Arc::new(QueryPool::without_slot(&admission));
         let runtime = RuntimeEnvBuilder::new().with_memory_pool(planning).with_disk_manager_builder(disk);
         let staging_max = settings.staging_bytes;
         let staging: Arc<dyn MemoryPool> = Arc::new(GreedyMemoryPool::new(staging_max));
@@ -145,9 +145,9 @@ impl Memory {
     }
 
     /// Returns a guard for a query that is starting. Dropping the guard counts the bytes that the query spilled.
-    pub(crate) fn spilling(&self, plan: &Arc<dyn ExecutionPlan>) -> Spilling {
+    pub(crate) fn track_spills(&self, plan: &Arc<dyn ExecutionPlan>) -> SpillGuard {
         let (admission, total) = (Arc::clone(&self.admission), Arc::clone(&self.spilled));
-        Spilling { plan: Arc::clone(plan), refusals: admission.refusals(), admission, total }
+        SpillGuard { plan: Arc::clone(plan), rejections: admission.rejections(), admission, total }
     }
 
     /// Returns the admission control, which decides which queries may run and how much memory they get.
@@ -162,13 +162,13 @@ impl Memory {
 
     /// Creates a reservation in the staging pool, for the rows of a running statement. `who` names the consumer in
     /// errors.
-    pub(crate) fn stage(&self, who: &'static str) -> MemoryReservation {
+    pub(crate) fn staging_reservation(&self, who: &'static str) -> MemoryReservation {
         MemoryConsumer::new(who).register(&self.staging)
     }
 
     /// Creates a reservation in query memory, for a consumer that holds query results and cannot spill them.
-    pub(crate) fn query(&self, who: &'static str) -> MemoryReservation {
-        MemoryConsumer::new(who).register(&(Arc::new(QueryPool::apart(&self.admission)) as _))
+    pub(crate) fn query_reservation(&self, who: &'static str) -> MemoryReservation {
+        MemoryConsumer::new(who).register(&(Arc::new(QueryPool::without_slot(&self.admission)) as _))
     }
 
     /// Reserves memory for a client message until the returned guard is dropped.
@@ -176,8 +176,8 @@ impl Memory {
     /// # Errors
     ///
     /// `OutOfMemory` (53200) if there is not enough.
-    pub fn message(&self, bytes: usize) -> model::Result<Box<dyn Send>> {
-        let room = self.stage("a client message");
+    pub fn reserve_message(&self, bytes: usize) -> model::Result<Box<dyn Send>> {
+        let room = self.staging_reservation("a client message");
         room.try_grow(bytes).map_err(|fault| {
             model::error!(OutOfMemory, "not enough memory for a client message of this size")
                 .with_detail(fault.strip_backtrace())
@@ -193,12 +193,12 @@ impl Memory {
 
     /// Returns the current usage.
     #[must_use]
-    pub fn used(&self) -> QueryMemory {
+    pub fn usage(&self) -> QueryMemory {
         let disk = &self.runtime.disk_manager;
         let files = disk.spilling_progress();
-        let (large, waiting) = self.admission.large();
+        let (large, waiting) = self.admission.large_query_counts();
         QueryMemory {
-            queries: self.admission.held() as u64,
+            queries: self.admission.reserved() as u64,
             large: large as u64,
             waiting: waiting as u64,
             staging: self.staging.reserved() as u64,
@@ -215,17 +215,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn merges_read_as_many_files_as_there_is_memory_for() {
+    fn merge_fan_in_scales_with_memory() {
         let files = |memory_bytes: usize, target_partitions: usize| {
             let settings = PlannerSettings { target_partitions, ..PlannerSettings::default() };
-            merged_files(&settings, memory_bytes)
+            merge_fan_in(&settings, memory_bytes)
         };
-        assert_eq!(files(1 << 20, 2), LEAST_FILES);
+        assert_eq!(files(1 << 20, 2), FAN_IN_MIN);
         assert_eq!(files(48 << 20, 2), 32);
         assert_eq!(files(48 << 20, 4), 16);
         let settings = PlannerSettings::default();
-        let memory = Memory::new(&settings).expect("a pool");
+        let memory = SqlMemory::new(&settings).expect("a pool");
         let most = memory.runtime().disk_manager.max_spill_merge_fan_in();
-        assert_eq!(most, merged_files(&settings, memory.admission().quota()));
+        assert_eq!(most, merge_fan_in(&settings, memory.admission().quota()));
     }
 }

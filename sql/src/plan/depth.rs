@@ -20,21 +20,21 @@ const EXPRESSIONS_MAX: usize = 1536;
 ///
 /// 54001 if operators or expressions are nested too deeply.
 pub(super) fn check(plan: &LogicalPlan) -> Result<()> {
-    let mut operators = Depth { now: 0, max: OPERATORS_MAX, what: "operators" };
+    let mut operators = DepthChecker { current: 0, max: OPERATORS_MAX, what: "operators" };
     plan.visit_with_subqueries(&mut operators).map(|_| ())
 }
 
 /// Tracks the current nesting depth against a limit. As a visitor, it checks the depth of operators.
-struct Depth {
-    now: usize,
+struct DepthChecker {
+    current: usize,
     max: usize,
     what: &'static str,
 }
 
-impl Depth {
-    fn down(&mut self) -> Result<TreeNodeRecursion> {
-        self.now += 1;
-        if self.now <= self.max {
+impl DepthChecker {
+    fn descend(&mut self) -> Result<TreeNodeRecursion> {
+        self.current += 1;
+        if self.current <= self.max {
             return Ok(TreeNodeRecursion::Continue);
         }
         let Self { max, what, .. } = self;
@@ -45,34 +45,34 @@ impl Depth {
     }
 }
 
-impl<'n> TreeNodeVisitor<'n> for Depth {
+impl<'n> TreeNodeVisitor<'n> for DepthChecker {
     type Node = LogicalPlan;
 
     fn f_down(&mut self, node: &'n LogicalPlan) -> Result<TreeNodeRecursion> {
         node.apply_expressions(|expr| {
-            expr.visit(&mut Expressions(Self { now: 0, max: EXPRESSIONS_MAX, what: "expressions" }))
+            expr.visit(&mut ExprDepthChecker(Self { current: 0, max: EXPRESSIONS_MAX, what: "expressions" }))
         })?;
-        self.down()
+        self.descend()
     }
 
     fn f_up(&mut self, _: &'n LogicalPlan) -> Result<TreeNodeRecursion> {
-        self.now -= 1;
+        self.current -= 1;
         Ok(TreeNodeRecursion::Continue)
     }
 }
 
 /// A visitor that checks the nesting depth of one expression.
-struct Expressions(Depth);
+struct ExprDepthChecker(DepthChecker);
 
-impl<'n> TreeNodeVisitor<'n> for Expressions {
+impl<'n> TreeNodeVisitor<'n> for ExprDepthChecker {
     type Node = Expr;
 
     fn f_down(&mut self, _: &'n Expr) -> Result<TreeNodeRecursion> {
-        self.0.down()
+        self.0.descend()
     }
 
     fn f_up(&mut self, _: &'n Expr) -> Result<TreeNodeRecursion> {
-        self.0.now -= 1;
+        self.0.current -= 1;
         Ok(TreeNodeRecursion::Continue)
     }
 }

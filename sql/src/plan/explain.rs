@@ -14,13 +14,13 @@ use futures::StreamExt;
 use model::scan::RowStream;
 use model::{DnodeId, Result, VgroupId};
 
-use super::{Planned, Planner};
-use crate::catalogs::tdengine::status;
-use crate::error::shown;
+use super::{PlannedQuery, Planner};
+use crate::catalogs::tdengine::fetch_status;
+use crate::error::strip_name_suffix;
 use crate::exec::aggregate::VgroupAggregateExec;
-use crate::exec::reading::{Reading, readings};
 use crate::exec::scan::VgroupScanExec;
-use crate::memory::admission::Slot;
+use crate::exec::vgroup_read::{ReadStats, collect_read_stats};
+use crate::memory::admission::QuerySlot;
 
 /// The options of an EXPLAIN statement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -42,28 +42,32 @@ impl Planner {
     /// Fails as [`Planner::execute`] does.
     pub async fn explain(
         &self,
-        planned: &Planned,
+        planned: &PlannedQuery,
         values: Vec<ScalarValue>,
         options: ExplainOptions,
     ) -> Result<(SchemaRef, RowStream)> {
         let begun = std::time::Instant::now();
-        let (state, plan) = self.physical(planned, values, true).await?;
+        let (state, plan) = self.build_physical(planned, values, true).await?;
         let planning = begun.elapsed();
         let mut rows = None;
         if options.analyze {
             // Do not let the query restart, so that the statistics of all operators come from a single run.
-            let mut stream =
-                self.run_as(Arc::clone(&plan), state.task_ctx(), planned.context.deadline, Slot::in_haste())?;
+            let mut stream = self.run_with_slot(
+                Arc::clone(&plan),
+                state.task_ctx(),
+                planned.context.deadline,
+                QuerySlot::non_blocking(),
+            )?;
             let mut count = 0;
             while let Some(batch) = stream.next().await {
                 count += batch?.num_rows();
             }
             rows = Some(count);
         }
-        let near = planned.context.asked(self.plane.as_ref()).answered_near();
-        let leaders = if options.analyze { Some(self.leaders(&near).await?) } else { None };
+        let near = planned.context.lookup_plane(self.plane.as_ref()).answered_near();
+        let leaders = if options.analyze { Some(self.read_sources(&near).await?) } else { None };
         let lines = if options.json {
-            let tree = serde_json::json!([{ "Plan": json(&plan, leaders.as_ref()) }]);
+            let tree = serde_json::json!([{ "Plan": plan_to_json(&plan, leaders.as_ref()) }]);
             vec![serde_json::to_string_pretty(&tree).map_err(model::Error::internal)?]
         } else {
             let mut lines = Vec::new();
@@ -71,9 +75,9 @@ impl Planner {
                 lines.extend(planned.plan.display_indent().to_string().lines().map(str::to_owned));
                 lines.push(String::new());
             }
-            describe(&plan, 0, leaders.as_ref(), &mut lines);
-            if let Some(leaders) = leaders.filter(|leaders| !leaders.of.is_empty()) {
-                lines.push(format!("Received From Other Dnodes: {} bytes", leaders.received(&plan)));
+            describe_plan(&plan, 0, leaders.as_ref(), &mut lines);
+            if let Some(leaders) = leaders.filter(|leaders| !leaders.by_vgroup.is_empty()) {
+                lines.push(format!("Received From Other Dnodes: {} bytes", leaders.remote_bytes(&plan)));
             }
             if options.analyze && !near.is_empty() {
                 let all: Vec<_> =
@@ -87,35 +91,35 @@ impl Planner {
             }
             lines
         };
-        Ok(text(lines))
+        Ok(lines_to_result(lines))
     }
 
-    async fn leaders(&self, near: &BTreeMap<VgroupId, DnodeId>) -> Result<Leaders> {
-        let status = status(self.plane.as_ref()).await?;
+    async fn read_sources(&self, near: &BTreeMap<VgroupId, DnodeId>) -> Result<ReadSources> {
+        let status = fetch_status(self.plane.as_ref()).await?;
         let alone = status.dnodes.len() < 2;
         let leads = status.vnodes.iter().filter(|vnode| !alone && vnode.role == "leader");
         let of = leads.map(|vnode| (vnode.vgroup, vnode.dnode)).chain(near.clone()).collect();
-        Ok(Leaders { own: status.dnode, of })
+        Ok(ReadSources { local: status.dnode, by_vgroup: of })
     }
 }
 
 /// Records which dnode served the reads of each vgroup.
-struct Leaders {
+struct ReadSources {
     /// The dnode on which the query ran.
-    own: DnodeId,
+    local: DnodeId,
     /// The dnode that served each vgroup. Empty if the cluster has no other dnodes.
-    of: BTreeMap<VgroupId, DnodeId>,
+    by_vgroup: BTreeMap<VgroupId, DnodeId>,
 }
 
-impl Leaders {
+impl ReadSources {
     /// Returns, for each dnode, the read statistics of a leaf operator and the vgroups that it read there.
-    fn read(&self, plan: &Arc<dyn ExecutionPlan>) -> BTreeMap<DnodeId, (Reading, Vec<VgroupId>)> {
+    fn stats_by_dnode(&self, plan: &Arc<dyn ExecutionPlan>) -> BTreeMap<DnodeId, (ReadStats, Vec<VgroupId>)> {
         let scan = plan.downcast_ref::<VgroupScanExec>().map(VgroupScanExec::vgroups);
         let vgroups = scan.or_else(|| plan.downcast_ref::<VgroupAggregateExec>().map(VgroupAggregateExec::vgroups));
-        let mut all: BTreeMap<DnodeId, (Reading, Vec<VgroupId>)> = BTreeMap::new();
+        let mut all: BTreeMap<DnodeId, (ReadStats, Vec<VgroupId>)> = BTreeMap::new();
         let (Some(vgroups), Some(metrics)) = (vgroups, plan.metrics()) else { return all };
-        for (vgroup, reading) in readings(&vgroups, &metrics) {
-            let Some(dnode) = self.of.get(&vgroup) else { continue };
+        for (vgroup, reading) in collect_read_stats(&vgroups, &metrics) {
+            let Some(dnode) = self.by_vgroup.get(&vgroup) else { continue };
             let (sum, vgroups) = all.entry(*dnode).or_default();
             sum.rows += reading.rows;
             sum.bytes += reading.bytes;
@@ -126,15 +130,15 @@ impl Leaders {
     }
 
     /// Returns the number of bytes that a plan received from other dnodes.
-    fn received(&self, plan: &Arc<dyn ExecutionPlan>) -> usize {
-        let read = self.read(plan);
-        let here: usize = read.iter().filter(|(dnode, _)| **dnode != self.own).map(|(_, (of, _))| of.bytes).sum();
-        here + plan.children().into_iter().map(|child| self.received(child)).sum::<usize>()
+    fn remote_bytes(&self, plan: &Arc<dyn ExecutionPlan>) -> usize {
+        let read = self.stats_by_dnode(plan);
+        let here: usize = read.iter().filter(|(dnode, _)| **dnode != self.local).map(|(_, (of, _))| of.bytes).sum();
+        here + plan.children().into_iter().map(|child| self.remote_bytes(child)).sum::<usize>()
     }
 }
 
 /// Converts lines of text into a result with one column.
-fn text(lines: Vec<String>) -> (SchemaRef, RowStream) {
+fn lines_to_result(lines: Vec<String>) -> (SchemaRef, RowStream) {
     let schema = Arc::new(Schema::new(vec![Field::new("QUERY PLAN", DataType::Utf8, false)]));
     let plain = lines.iter().map(|line| line.replace('\u{1}', "_"));
     let column = Arc::new(StringArray::from_iter_values(plain));
@@ -144,19 +148,19 @@ fn text(lines: Vec<String>) -> (SchemaRef, RowStream) {
 
 /// Appends one line for each operator. `ran` is set if the plan was executed, and the lines then include runtime
 /// statistics.
-fn describe(plan: &Arc<dyn ExecutionPlan>, depth: usize, ran: Option<&Leaders>, lines: &mut Vec<String>) {
+fn describe_plan(plan: &Arc<dyn ExecutionPlan>, depth: usize, ran: Option<&ReadSources>, lines: &mut Vec<String>) {
     let mut line = "  ".repeat(depth);
     if depth > 0 {
         line.push_str("-> ");
     }
-    line.push_str(&label(plan));
+    line.push_str(&operator_label(plan));
     if ran.is_some()
         && let Some(metrics) = plan.metrics()
     {
-        let _ = write!(line, "  ({})", figures(&metrics.aggregate_by_name()));
+        let _ = write!(line, "  ({})", format_metrics(&metrics.aggregate_by_name()));
     }
     lines.push(line);
-    for (dnode, (of, vgroups)) in ran.map(|leaders| leaders.read(plan)).unwrap_or_default() {
+    for (dnode, (of, vgroups)) in ran.map(|leaders| leaders.stats_by_dnode(plan)).unwrap_or_default() {
         let vgroups = vgroups.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         let (indent, waited) = ("  ".repeat(depth + 2), of.waited.as_secs_f64() * 1e3);
         let (rows, bytes) = (of.rows, of.bytes);
@@ -166,11 +170,11 @@ fn describe(plan: &Arc<dyn ExecutionPlan>, depth: usize, ran: Option<&Leaders>, 
         ));
     }
     for child in plan.children() {
-        describe(child, depth + 1, ran, lines);
+        describe_plan(child, depth + 1, ran, lines);
     }
 }
 
-fn label(plan: &Arc<dyn ExecutionPlan>) -> String {
+fn operator_label(plan: &Arc<dyn ExecutionPlan>) -> String {
     /// Displays a single operator, without its children.
     struct One<'p>(&'p dyn ExecutionPlan);
     impl std::fmt::Display for One<'_> {
@@ -178,11 +182,11 @@ fn label(plan: &Arc<dyn ExecutionPlan>) -> String {
             self.0.fmt_as(DisplayFormatType::Default, f)
         }
     }
-    shown(&One(plan.as_ref()).to_string()).to_owned()
+    strip_name_suffix(&One(plan.as_ref()).to_string()).to_owned()
 }
 
 /// Formats the rows, time and bytes of one operator for display.
-fn figures(metrics: &MetricsSet) -> String {
+fn format_metrics(metrics: &MetricsSet) -> String {
     let mut parts = Vec::new();
     if let Some(rows) = metrics.output_rows() {
         parts.push(format!("rows={rows}"));
@@ -205,24 +209,24 @@ fn figures(metrics: &MetricsSet) -> String {
     parts.join(", ")
 }
 
-fn json(plan: &Arc<dyn ExecutionPlan>, ran: Option<&Leaders>) -> serde_json::Value {
-    let mut node = serde_json::json!({ "Node Type": plan.name(), "Details": label(plan) });
+fn plan_to_json(plan: &Arc<dyn ExecutionPlan>, ran: Option<&ReadSources>) -> serde_json::Value {
+    let mut node = serde_json::json!({ "Node Type": plan.name(), "Details": operator_label(plan) });
     if let Some(leaders) = ran
         && let Some(metrics) = plan.metrics()
     {
         let metrics = metrics.aggregate_by_name();
         node["Actual Rows"] = metrics.output_rows().into();
         node["Actual Total Time"] = metrics.elapsed_compute().map(|nanos| nanos as f64 / 1e6).into();
-        let dnode = |(dnode, (of, _)): (DnodeId, (Reading, Vec<VgroupId>))| {
+        let dnode = |(dnode, (of, _)): (DnodeId, (ReadStats, Vec<VgroupId>))| {
             let waited = of.waited.as_secs_f64() * 1e3;
             serde_json::json!({ "Dnode": dnode.0, "Rows": of.rows, "Bytes": of.bytes, "Waited": waited })
         };
-        let dnodes: Vec<_> = leaders.read(plan).into_iter().map(dnode).collect();
+        let dnodes: Vec<_> = leaders.stats_by_dnode(plan).into_iter().map(dnode).collect();
         if !dnodes.is_empty() {
             node["Dnodes"] = dnodes.into();
         }
     }
-    let children: Vec<_> = plan.children().into_iter().map(|child| json(child, ran)).collect();
+    let children: Vec<_> = plan.children().into_iter().map(|child| plan_to_json(child, ran)).collect();
     if !children.is_empty() {
         node["Plans"] = children.into();
     }

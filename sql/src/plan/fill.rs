@@ -1,7 +1,7 @@
 //! Plans FILL: the logical node, and its conversion to [`FillExec`].
 //!
 //! Lowering gives a unique name to the derived table below FILL and describes the clause in a [`FillSpec`]. After type
-//! coercion, [`insert`] adds the node above that table, with the time bounds from WHERE.
+//! coercion, [`insert_nodes`] adds the node above that table, with the time bounds from WHERE.
 
 mod buckets;
 
@@ -29,7 +29,7 @@ use model::{TimeRange, error};
 use crate::asynchronous::asynchronous;
 use crate::error::to_datafusion;
 use crate::exec::fill::{FillExec, FillGrid, FillSpec};
-use crate::exec::time_bounds::range_of;
+use crate::exec::time_bounds::comparison_to_range;
 
 use syntax::pgvalue::unit_nanos;
 
@@ -50,7 +50,7 @@ struct FillNode {
 /// # Errors
 ///
 /// 22023 if the time range of the query is unbounded.
-pub fn insert(plan: LogicalPlan, fills: &HashMap<String, FillSpec>) -> Result<LogicalPlan> {
+pub fn insert_nodes(plan: LogicalPlan, fills: &HashMap<String, FillSpec>) -> Result<LogicalPlan> {
     if fills.is_empty() {
         return Ok(plan);
     }
@@ -71,7 +71,7 @@ pub fn insert(plan: LogicalPlan, fills: &HashMap<String, FillSpec>) -> Result<Lo
 impl FillNode {
     fn new(input: LogicalPlan, spec: FillSpec) -> Result<Self> {
         let (input, constants) = split_constants(input, spec.constants)?;
-        let bounds = bounds(&input, spec.gap_fills.is_some())?;
+        let bounds = find_time_bounds(&input, spec.gap_fills.is_some())?;
         let has = |ops: [Operator; 3]| bounds.iter().any(|(op, _)| ops.contains(op));
         let bounded =
             has([Operator::Eq, Operator::Gt, Operator::GtEq]) && has([Operator::Eq, Operator::Lt, Operator::LtEq]);
@@ -105,7 +105,7 @@ fn split_constants(plan: LogicalPlan, count: usize) -> Result<(LogicalPlan, Vec<
 
 /// Returns the conjuncts of the WHERE below `plan` that compare the windows' time column with a constant. For INTERP,
 /// returns the bounds of its RANGE.
-fn bounds(plan: &LogicalPlan, of_buckets: bool) -> Result<Vec<(Operator, Expr)>> {
+fn find_time_bounds(plan: &LogicalPlan, of_buckets: bool) -> Result<Vec<(Operator, Expr)>> {
     let mut key = None;
     let mut node = plan;
     let mut found = Vec::new();
@@ -139,7 +139,7 @@ fn bounds(plan: &LogicalPlan, of_buckets: bool) -> Result<Vec<(Operator, Expr)>>
             return Ok(found);
         }
         if let (LogicalPlan::Filter(filter), Some(key)) = (node, &key) {
-            conjuncts(&filter.predicate, key, &mut found);
+            collect_bounds(&filter.predicate, key, &mut found);
         }
         let inputs = node.inputs();
         match inputs.as_slice() {
@@ -150,12 +150,12 @@ fn bounds(plan: &LogicalPlan, of_buckets: bool) -> Result<Vec<(Operator, Expr)>>
     }
 }
 
-fn conjuncts(expr: &Expr, key: &Expr, found: &mut Vec<(Operator, Expr)>) {
+fn collect_bounds(expr: &Expr, key: &Expr, found: &mut Vec<(Operator, Expr)>) {
     let constant = |expr: &Expr| expr.column_refs().is_empty() && !matches!(expr, Expr::ScalarSubquery(_));
     match expr {
         Expr::BinaryExpr(BinaryExpr { left, op: Operator::And, right }) => {
-            conjuncts(left, key, found);
-            conjuncts(right, key, found);
+            collect_bounds(left, key, found);
+            collect_bounds(right, key, found);
         }
         Expr::BinaryExpr(BinaryExpr { left, op, right }) if left.as_ref() == key && constant(right) => {
             found.push((*op, right.as_ref().clone()));
@@ -263,10 +263,10 @@ impl FillPlanner {
             let bound = match op {
                 // The first point of INTERP is the tick that contains the start of RANGE.
                 Operator::GtEq if fill.spec.calls > 0 && !value.is_null() => {
-                    range_of(Operator::LtEq, &value, unit_nanos(*unit))
+                    comparison_to_range(Operator::LtEq, &value, unit_nanos(*unit))
                         .map(|until| TimeRange { min: until.max, max: i64::MAX })
                 }
-                op => range_of(*op, &value, unit_nanos(*unit)),
+                op => comparison_to_range(*op, &value, unit_nanos(*unit)),
             };
             range = range.intersect(bound.ok_or_else(|| {
                 to_datafusion(error!(
@@ -280,9 +280,9 @@ impl FillPlanner {
             Some(methods) => {
                 (FillGrid::Buckets(buckets::plan_buckets(&constants, methods, time, &mut range, session)?), &[][..])
             }
-            None => (FillGrid::Windows(fill.spec.windows(range, *unit).map_err(to_datafusion)?), &constants[..]),
+            None => (FillGrid::Windows(fill.spec.parse_windows(range, *unit).map_err(to_datafusion)?), &constants[..]),
         };
-        let filling = fill.spec.filling(grid, values, range, *unit, fill.schema.fields())?;
+        let filling = fill.spec.resolve(grid, values, range, *unit, fill.schema.fields())?;
         let schema = Arc::new(fill.schema.as_arrow().clone());
         Ok(Some(Arc::new(FillExec::try_new(input, schema, filling)?)))
     }

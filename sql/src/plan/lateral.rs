@@ -1,8 +1,8 @@
 //! Flattens lateral functions in FROM, such as `FROM t, generate_series(1, t.n) g`.
 //!
 //! DataFusion plans them as a join with a correlated subquery, for which it has no operator. If the subquery only
-//! projects and unnests, these steps are applied directly to the rows of the other tables. [`super::dependent`] handles
-//! the remaining cases.
+//! projects and unnests, these steps are applied directly to the rows of the other tables. [`super::decorrelate`]
+//! handles the remaining cases.
 //!
 //! Start reading at [`flatten`].
 
@@ -21,7 +21,7 @@ use datafusion::logical_expr::{
 /// Fails if DataFusion rejects the rewritten plan.
 pub(super) fn flatten(plan: LogicalPlan) -> Result<LogicalPlan> {
     let flat = plan.transform_up_with_subqueries(|node| match node {
-        LogicalPlan::Join(join) => match inlined(&join)? {
+        LogicalPlan::Join(join) => match inline_join(&join)? {
             Some(plan) => Ok(Transformed::yes(plan)),
             None => Ok(Transformed::no(LogicalPlan::Join(join))),
         },
@@ -31,7 +31,7 @@ pub(super) fn flatten(plan: LogicalPlan) -> Result<LogicalPlan> {
 }
 
 /// Rewrites a lateral join as a chain of operators over its left side. Returns `None` if the join cannot be flattened.
-fn inlined(join: &Join) -> Result<Option<LogicalPlan>> {
+fn inline_join(join: &Join) -> Result<Option<LogicalPlan>> {
     let (subquery, alias) = match join.right.as_ref() {
         LogicalPlan::Subquery(subquery) => (subquery, None),
         LogicalPlan::SubqueryAlias(SubqueryAlias { input, alias, .. }) => match input.as_ref() {
@@ -40,7 +40,9 @@ fn inlined(join: &Join) -> Result<Option<LogicalPlan>> {
         },
         _ => return Ok(None),
     };
-    let Some(steps) = steps(subquery).filter(|_| join.join_type == JoinType::Inner) else { return Ok(None) };
+    let Some(steps) = list_inlinable_steps(subquery).filter(|_| join.join_type == JoinType::Inner) else {
+        return Ok(None);
+    };
     let left = join.left.schema();
     let kept: Vec<String> = (0..left.fields().len()).map(|n| format!("__left{n}")).collect();
     let outer = left.columns();
@@ -49,8 +51,9 @@ fn inlined(join: &Join) -> Result<Option<LogicalPlan>> {
     for step in steps {
         plan = match step {
             LogicalPlan::Projection(projection) => {
-                let own = projection.expr.iter().map(|expr| here(expr.clone(), &outer, &kept));
-                let exprs = kept.iter().map(|name| Ok(bare(name))).chain(own).collect::<Result<Vec<_>>>()?;
+                let own = projection.expr.iter().map(|expr| bind_outer_references(expr.clone(), &outer, &kept));
+                let exprs =
+                    kept.iter().map(|name| Ok(unqualified_column(name))).chain(own).collect::<Result<Vec<_>>>()?;
                 LogicalPlan::Projection(Projection::try_new(exprs, Arc::new(plan))?)
             }
             LogicalPlan::Unnest(unnest) => LogicalPlan::Unnest(Unnest::try_new(
@@ -61,11 +64,11 @@ fn inlined(join: &Join) -> Result<Option<LogicalPlan>> {
             _ => plan,
         };
     }
-    finished(join, alias, plan, &kept).map(Some)
+    restore_join_output(join, alias, plan, &kept).map(Some)
 }
 
 /// Returns the operators of a subquery that only projects and unnests a single row, in execution order.
-fn steps(subquery: &Subquery) -> Option<Vec<&LogicalPlan>> {
+fn list_inlinable_steps(subquery: &Subquery) -> Option<Vec<&LogicalPlan>> {
     let mut steps = Vec::new();
     let mut node = subquery.subquery.as_ref();
     loop {
@@ -87,17 +90,17 @@ fn steps(subquery: &Subquery) -> Option<Vec<&LogicalPlan>> {
     }
 }
 
-fn bare(name: &str) -> Expr {
+fn unqualified_column(name: &str) -> Expr {
     Expr::Column(Column::new_unqualified(name))
 }
 
 /// Rewrites an expression of the subquery so that its outer references read the renamed columns of the left side.
-fn here(expr: Expr, outer: &[Column], kept: &[String]) -> Result<Expr> {
+fn bind_outer_references(expr: Expr, outer: &[Column], kept: &[String]) -> Result<Expr> {
     let name = expr.qualified_name();
     let made = expr.transform_up(|expr| {
         let Expr::OuterReferenceColumn(_, column) = &expr else { return Ok(Transformed::no(expr)) };
         match outer.iter().position(|known| known == column) {
-            Some(at) => Ok(Transformed::yes(bare(&kept[at]))),
+            Some(at) => Ok(Transformed::yes(unqualified_column(&kept[at]))),
             None => Ok(Transformed::no(expr)),
         }
     })?;
@@ -106,10 +109,16 @@ fn here(expr: Expr, outer: &[Column], kept: &[String]) -> Result<Expr> {
 }
 
 /// Restores the join's output columns, and applies its condition as filters.
-fn finished(join: &Join, alias: Option<&TableReference>, plan: LogicalPlan, kept: &[String]) -> Result<LogicalPlan> {
+fn restore_join_output(
+    join: &Join,
+    alias: Option<&TableReference>,
+    plan: LogicalPlan,
+    kept: &[String],
+) -> Result<LogicalPlan> {
     let left = join.left.schema().iter().zip(kept);
-    let mut exprs: Vec<Expr> =
-        left.map(|((qualifier, field), name)| bare(name).alias_qualified(qualifier.cloned(), field.name())).collect();
+    let mut exprs: Vec<Expr> = left
+        .map(|((qualifier, field), name)| unqualified_column(name).alias_qualified(qualifier.cloned(), field.name()))
+        .collect();
     let own = plan.schema().columns().into_iter().skip(kept.len());
     for (column, (qualifier, field)) in own.zip(join.right.schema().iter()) {
         let qualifier = alias.or(qualifier).cloned();

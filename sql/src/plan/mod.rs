@@ -6,31 +6,31 @@
 //!
 //! Start reading at [`Planner::plan_query`].
 
+mod asof_join;
 pub mod coerce;
-pub(crate) mod constant;
-mod covered;
-pub(crate) mod dependent;
+pub(crate) mod decorrelate;
 mod depth;
-pub(crate) mod direct;
+mod error_position;
 mod explain;
+pub(crate) mod fast_path;
 pub mod fill;
 mod lateral;
 mod latest;
-mod nearest;
+pub(crate) mod literal_type;
 mod nested;
 mod origin;
 mod outer_aggregates;
 mod output;
 mod parameters;
-mod places;
-mod planned;
+mod planned_query;
 mod provider;
 pub mod pushdown;
+mod query_state;
+mod range_delete;
 mod rules;
 mod runtime;
 mod scans;
-mod state;
-mod states;
+mod shared_states;
 pub mod template;
 #[cfg(test)]
 mod tests;
@@ -54,23 +54,23 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 pub use explain::ExplainOptions;
-pub use planned::Planned;
+pub use planned_query::PlannedQuery;
 
 use crate::error::from_datafusion;
-use crate::lower::{Lowered, lower};
-use crate::memory::admission::Slot;
-use crate::memory::{Memory, PlannerSettings};
-use crate::tables::{Layouts, PlanContext, names, system};
-use runtime::apart::apart;
-use runtime::aside::Aside;
-use runtime::running::Running;
-use state::QueryState;
-use states::States;
+use crate::lower::{LoweredQuery, lower};
+use crate::memory::admission::QuerySlot;
+use crate::memory::{PlannerSettings, SqlMemory};
+use crate::tables::{LayoutCache, PlanContext, names, system};
+use query_state::QueryState;
+use runtime::execution::QueryExecution;
+use runtime::planner_pool::PlannerPool;
+use runtime::result_stream::spawn_stream;
+use shared_states::SharedStates;
 use syntax::pgtype::PgType;
-use views::Views;
+use views::ViewColumnCache;
 
 /// The maximum number of times that a query is restarted because a vgroup was split just as it started to read.
-const SPLITS_MAX: usize = 8;
+const SPLIT_RETRIES_MAX: usize = 8;
 
 /// The maximum number of parameters in a statement, which is the most that the wire protocol can represent.
 pub const PARAMETERS_MAX: usize = 65_535;
@@ -79,12 +79,12 @@ pub const PARAMETERS_MAX: usize = 65_535;
 #[derive(Clone)]
 pub struct Planner {
     plane: Arc<dyn DataPlane>,
-    memory: Memory,
-    states: Arc<States>,
-    layouts: Arc<Layouts>,
-    aside: Aside,
+    memory: SqlMemory,
+    states: Arc<SharedStates>,
+    layouts: Arc<LayoutCache>,
+    pool: PlannerPool,
     threads: Option<Handle>,
-    views: Arc<Views>,
+    views: Arc<ViewColumnCache>,
 }
 
 impl Planner {
@@ -94,22 +94,30 @@ impl Planner {
     ///
     /// Fails if DataFusion rejects the settings.
     pub fn new(plane: Arc<dyn DataPlane>, settings: &PlannerSettings) -> Result<Self> {
-        crate::functions::pg::series::bound(settings.memory_bytes);
-        let memory = Memory::new(settings).map_err(from_datafusion)?;
-        let (states, layouts) = (Arc::new(States::new(settings, &memory)?), Arc::default());
+        crate::functions::pg::series::set_memory_limit(settings.memory_bytes);
+        let memory = SqlMemory::new(settings).map_err(from_datafusion)?;
+        let (states, layouts) = (Arc::new(SharedStates::new(settings, &memory)?), Arc::default());
         let threads = settings.threads.clone();
-        Ok(Self { plane, memory, states, layouts, aside: Aside::new(threads.clone()), threads, views: Arc::default() })
+        Ok(Self {
+            plane,
+            memory,
+            states,
+            layouts,
+            pool: PlannerPool::new(threads.clone()),
+            threads,
+            views: Arc::default(),
+        })
     }
 
     /// Returns the cache of column layouts that all statements share.
     #[must_use]
-    pub fn layouts(&self) -> &Arc<Layouts> {
+    pub fn layouts(&self) -> &Arc<LayoutCache> {
         &self.layouts
     }
 
     /// Returns the memory pools of queries and of statements in progress.
     #[must_use]
-    pub fn memory(&self) -> &Memory {
+    pub fn memory(&self) -> &SqlMemory {
         &self.memory
     }
 
@@ -124,26 +132,26 @@ impl Planner {
         query: &ast::Query,
         context: Arc<PlanContext>,
         parameter_types: &[Option<PgType>],
-    ) -> Result<Planned> {
+    ) -> Result<PlannedQuery> {
         let mut names = names::resolve(self.plane.as_ref(), query, &context).await?;
         names.views = self.view_columns(&names, &context).await;
-        self.plan_named(query, names, context, parameter_types).await
+        self.plan_resolved(query, names, context, parameter_types).await
     }
 
     /// Plans a query whose names are resolved. A large query is planned on the planner pool, where it does not block
     /// other clients.
-    async fn plan_named(
+    async fn plan_resolved(
         &self,
         query: &ast::Query,
-        names: names::Names,
+        names: names::ResolvedNames,
         context: Arc<PlanContext>,
         parameter_types: &[Option<PgType>],
-    ) -> Result<Planned> {
-        if !names.extent.is_large() {
-            return self.planned(query, names, context, parameter_types);
+    ) -> Result<PlannedQuery> {
+        if !names.size.is_large() {
+            return self.plan_inline(query, names, context, parameter_types);
         }
         let (planner, query, types) = (self.clone(), query.clone(), parameter_types.to_vec());
-        self.aside.run(move || planner.planned(&query, names, context, &types)).await
+        self.pool.run(move || planner.plan_inline(&query, names, context, &types)).await
     }
 
     /// Runs long, CPU-bound `work` on the planner pool, so that it does not block other clients.
@@ -151,49 +159,49 @@ impl Planner {
     /// # Errors
     ///
     /// Returns the error of `work`.
-    pub(crate) async fn aside<T: Send + 'static>(
+    pub(crate) async fn run_on_pool<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        self.aside.run(work).await
+        self.pool.run(work).await
     }
 
     /// Plans a query whose names are resolved, on the current thread.
-    fn planned(
+    fn plan_inline(
         &self,
         query: &ast::Query,
-        names: names::Names,
+        names: names::ResolvedNames,
         context: Arc<PlanContext>,
         parameter_types: &[Option<PgType>],
-    ) -> Result<Planned> {
+    ) -> Result<PlannedQuery> {
         let context = context.with_precision(names.common_precision());
-        let mut catalogs = system::context(&self.plane, &names.catalog, &context);
+        let mut catalogs = system::catalog_context(&self.plane, &names.catalog, &context);
         if !names.views.is_empty() {
             Arc::make_mut(&mut catalogs).views = Arc::clone(&names.views);
         }
-        let mut types = parameter_types_of(query, parameter_types)?;
+        let mut types = collect_parameter_types(query, parameter_types)?;
         let lowered = lower(query, &names, &context, &catalogs)?;
         let state = self.states.for_planning(&context, &catalogs);
-        let place = |error: model::Error| places::placed(error, query);
-        self.infer(&state, &lowered, &context, &mut types, query).map_err(place)?;
-        let parameters = types.decided();
+        let place = |error: model::Error| error_position::add_position(error, query);
+        self.infer_parameters(&state, &lowered, &context, &mut types, query).map_err(place)?;
+        let parameters = types.finish();
         let fields = parameters.iter().enumerate().map(|(n, pg)| Some(parameter_field(n, *pg))).collect();
-        let plan = self.logical(&state, &lowered, &context, fields, query).map_err(place)?;
-        let columns = output::columns(plan.schema().fields());
-        let (large, lookups) = (names.extent.is_large(), names.lookups.into());
-        Ok(Planned { plan, columns, parameters, context, catalogs, large, lookups })
+        let plan = self.build_logical(&state, &lowered, &context, fields, query).map_err(place)?;
+        let columns = output::describe_columns(plan.schema().fields());
+        let (large, lookups) = (names.size.is_large(), names.lookups.into());
+        Ok(PlannedQuery { plan, columns, parameters, context, catalogs, large, lookups })
     }
 
     /// Builds the logical plan of a lowered query.
-    fn logical(
+    fn build_logical(
         &self,
         state: &QueryState,
-        lowered: &Lowered,
+        lowered: &LoweredQuery,
         context: &Arc<PlanContext>,
         parameters: Vec<Option<FieldRef>>,
         query: &ast::Query,
     ) -> Result<LogicalPlan> {
-        let mut provider = provider::Provider::new(state, &lowered.tables, context);
+        let mut provider = provider::StatementProvider::new(state, &lowered.tables, context);
         provider.expr_planners.insert(0, Arc::new(rules::duplicates::DistinctNames::default()));
         let options = ParserOptions {
             parse_float_as_decimal: true,
@@ -213,24 +221,24 @@ impl Planner {
             let mut planning = PlannerContext::new().with_prepare_param_data_types(parameters.clone());
             planner.sql_statement_to_plan_with_context(ast::Statement::Query(Box::new(query)), &mut planning)
         });
-        let place = |fault| places::placed_fault(fault, query);
+        let place = |fault| error_position::to_positioned_error(fault, query);
         let plan = plan
             .and_then(outer_aggregates::lift)
             .and_then(|plan| coerce::totals::convert_operands(plan, context))
             .and_then(lateral::flatten)
-            .and_then(dependent::spell)
+            .and_then(decorrelate::expand_predicates)
             .map_err(place)?;
         let plan = coerce_with_references(plan, context).map_err(place)?;
-        fill::insert(plan, &lowered.fills).map_err(from_datafusion)
+        fill::insert_nodes(plan, &lowered.fills).map_err(from_datafusion)
     }
 
     /// Infers the types of undeclared parameters by planning the query without them.
-    fn infer(
+    fn infer_parameters(
         &self,
         state: &QueryState,
-        lowered: &Lowered,
+        lowered: &LoweredQuery,
         context: &Arc<PlanContext>,
-        types: &mut parameters::Types,
+        types: &mut parameters::ParameterTypes,
         query: &ast::Query,
     ) -> Result<()> {
         if types.known().iter().all(Option::is_some) {
@@ -239,8 +247,8 @@ impl Planner {
         let field = |(n, of): (usize, &Option<PgType>)| of.map(|of| parameter_field(n, of));
         let known = types.known().iter().enumerate().map(field).collect();
         // If planning fails without all types, the unknown ones default to text.
-        if let Ok(plan) = self.logical(state, lowered, context, known, query) {
-            parameters::implied(&plan, types).map_err(from_datafusion)?;
+        if let Ok(plan) = self.build_logical(state, lowered, context, known, query) {
+            parameters::infer_from_plan(&plan, types).map_err(from_datafusion)?;
         }
         Ok(())
     }
@@ -250,27 +258,27 @@ impl Planner {
     /// # Errors
     ///
     /// Returns the errors that occur before the first row. Later errors are reported in the stream.
-    pub async fn execute(&self, planned: &Planned, values: Vec<ScalarValue>) -> Result<(SchemaRef, RowStream)> {
-        for _ in 0..SPLITS_MAX {
-            match self.begun(planned, values.clone()).await {
+    pub async fn execute(&self, planned: &PlannedQuery, values: Vec<ScalarValue>) -> Result<(SchemaRef, RowStream)> {
+        for _ in 0..SPLIT_RETRIES_MAX {
+            match self.start_query(planned, values.clone()).await {
                 // A vgroup has been split and its tables have moved. Refresh the catalog and retry.
                 Err(error) if error.state() == model::SqlState::SerializationFailure => self.plane.refresh().await?,
                 begun => return begun,
             };
         }
-        self.begun(planned, values).await
+        self.start_query(planned, values).await
     }
 
     /// Starts a query.
     ///
     /// During a vgroup split, and if a hash join may run out of memory, this waits for the first batch. The query can
     /// then be retried after a failure, because the client has not seen any rows yet.
-    async fn begun(&self, planned: &Planned, values: Vec<ScalarValue>) -> Result<(SchemaRef, RowStream)> {
+    async fn start_query(&self, planned: &PlannedQuery, values: Vec<ScalarValue>) -> Result<(SchemaRef, RowStream)> {
         let splitting = self.plane.catalog().parts().next().is_some();
-        let (state, plan) = self.physical(planned, values.clone(), true).await?;
+        let (state, plan) = self.build_physical(planned, values.clone(), true).await?;
         let schema = plan.schema();
         let joins = rules::spills::has_hash_join(&plan);
-        let mut stream = self.run(plan, state.task_ctx(), planned.context.deadline)?;
+        let mut stream = self.run_plan(plan, state.task_ctx(), planned.context.deadline)?;
         if !joins && !splitting {
             return Ok((schema, stream));
         }
@@ -278,9 +286,9 @@ impl Planner {
             Some(Err(error)) if error.state() == model::SqlState::SerializationFailure => return Err(error),
             Some(Err(error)) if joins && error.state() == model::SqlState::OutOfMemory => {
                 drop(stream);
-                let (state, plan) = self.physical(planned, values, false).await?;
+                let (state, plan) = self.build_physical(planned, values, false).await?;
                 let schema = plan.schema();
-                return Ok((schema, self.run(plan, state.task_ctx(), planned.context.deadline)?));
+                return Ok((schema, self.run_plan(plan, state.task_ctx(), planned.context.deadline)?));
             }
             first => first,
         };
@@ -288,75 +296,76 @@ impl Planner {
     }
 
     /// Runs a physical plan on the query thread pool.
-    fn run(
+    fn run_plan(
         &self,
         plan: Arc<dyn ExecutionPlan>,
         tasks: Arc<TaskContext>,
         deadline: Option<Instant>,
     ) -> Result<RowStream> {
-        self.run_as(plan, tasks, deadline, Slot::default())
+        self.run_with_slot(plan, tasks, deadline, QuerySlot::default())
     }
 
     /// Like `run`, but with the given admission control slot.
-    fn run_as(
+    fn run_with_slot(
         &self,
         plan: Arc<dyn ExecutionPlan>,
         tasks: Arc<TaskContext>,
         deadline: Option<Instant>,
-        slot: Slot,
+        slot: QuerySlot,
     ) -> Result<RowStream> {
         let threads = self.threads.clone().unwrap_or_else(Handle::current);
         let slot = Arc::new(slot);
         let entered = threads.enter();
-        let running = Running::start(&self.memory, plan, tasks, Arc::clone(&slot))?;
+        let running = QueryExecution::start(&self.memory, plan, tasks, Arc::clone(&slot))?;
         drop(entered);
-        let stream = apart(rules::gather::gathered(running.rows()), slot, &threads, self.memory.clone());
+        let stream =
+            spawn_stream(rules::coalesce::coalesce_rows(running.into_stream()), slot, &threads, self.memory.clone());
         // Fuse the stream, because a cursor may be fetched again after its end.
-        Ok(within(stream, deadline).fuse().boxed())
+        Ok(stream_with_deadline(stream, deadline).fuse().boxed())
     }
 
     /// Builds the physical plan with the parameter values filled in. Without `hash_joins`, it uses sort-merge joins
     /// where possible.
-    async fn physical(
+    async fn build_physical(
         &self,
-        planned: &Planned,
+        planned: &PlannedQuery,
         values: Vec<ScalarValue>,
         hash_joins: bool,
     ) -> Result<(QueryState, Arc<dyn ExecutionPlan>)> {
         let deadline = planned.context.deadline;
         if !planned.large {
-            return in_time(deadline, self.physical_here(planned, values, hash_joins)).await;
+            return with_deadline(deadline, self.build_physical_inline(planned, values, hash_joins)).await;
         }
         let (planner, planned, here) = (self.clone(), planned.clone(), Handle::current());
-        let making = move || here.block_on(planner.physical_here(&planned, values, hash_joins));
-        in_time(deadline, self.aside.run(making)).await
+        let making = move || here.block_on(planner.build_physical_inline(&planned, values, hash_joins));
+        with_deadline(deadline, self.pool.run(making)).await
     }
 
-    async fn physical_here(
+    async fn build_physical_inline(
         &self,
-        planned: &Planned,
+        planned: &PlannedQuery,
         values: Vec<ScalarValue>,
         hash_joins: bool,
     ) -> Result<(QueryState, Arc<dyn ExecutionPlan>)> {
         let hash_joins = hash_joins && planned.context.pushdown.hash_joins;
-        let plan = self.bound(planned, values)?;
-        let mut state = self.states.for_running(&plan, &planned.context, &planned.catalogs);
+        let plan = self.bind_parameters(planned, values)?;
+        let mut state = self.states.for_execution(&plan, &planned.context, &planned.catalogs);
         if !hash_joins {
-            state.without_hash_joins();
+            state.prefer_merge_joins();
         }
-        let plan = Session::optimize(&state, &plan).map_err(unplannable)?;
+        let plan = Session::optimize(&state, &plan).map_err(planning_error)?;
         if planned.large {
             depth::check(&plan).map_err(from_datafusion)?;
         }
         if hash_joins {
-            states::fit(&mut state, &plan);
+            shared_states::tune_for_plan(&mut state, &plan);
         }
-        let plan = state.query_planner().create_physical_plan(&plan, &state).await.map_err(unplannable)?;
+        let plan = state.query_planner().create_physical_plan(&plan, &state).await.map_err(planning_error)?;
         Ok((state, plan))
     }
 
     /// Returns the logical plan with `values` substituted for its parameters.
-    pub(crate) fn bound(&self, planned: &Planned, values: Vec<ScalarValue>) -> Result<LogicalPlan> {
+    pub(crate) fn bind_parameters(&self, planned: &PlannedQuery, values: Vec<ScalarValue>) -> Result<LogicalPlan> {
         let (given, wanted) = (values.len(), planned.parameters.len());
         if given != wanted {
             fail!(ProtocolViolation, "bind message supplies {given} parameters, but the statement requires {wanted}");
@@ -375,7 +384,7 @@ impl Planner {
 fn coerce_with_references(mut plan: LogicalPlan, context: &PlanContext) -> datafusion::common::Result<LogicalPlan> {
     const ROUNDS_MAX: usize = 128;
     for _ in 0..ROUNDS_MAX {
-        let retyped = dependent::retype_references(coerce::coerce(plan, context)?)?;
+        let retyped = decorrelate::retype_references(coerce::coerce(plan, context)?)?;
         if !retyped.transformed {
             return Ok(retyped.data);
         }
@@ -386,7 +395,7 @@ fn coerce_with_references(mut plan: LogicalPlan, context: &PlanContext) -> dataf
 
 /// Converts an error from optimization or physical planning. All names were resolved earlier, so a missing name here
 /// means that a subquery could not be decorrelated.
-fn unplannable(fault: datafusion::error::DataFusionError) -> model::Error {
+fn planning_error(fault: datafusion::error::DataFusionError) -> model::Error {
     let error = from_datafusion(fault);
     match error.state() {
         model::SqlState::UndefinedColumn | model::SqlState::UndefinedTable => crate::error::unsupported_subquery(),
@@ -395,21 +404,21 @@ fn unplannable(fault: datafusion::error::DataFusionError) -> model::Error {
 }
 
 /// Collects the parameter types that the client declared or that the SQL text states.
-fn parameter_types_of(query: &ast::Query, given: &[Option<PgType>]) -> Result<parameters::Types> {
+fn collect_parameter_types(query: &ast::Query, given: &[Option<PgType>]) -> Result<parameters::ParameterTypes> {
     let count = output::highest_parameter(query)?.max(given.len());
     if count > PARAMETERS_MAX {
         fail!(StatementTooComplex, "a statement can have at most {PARAMETERS_MAX} parameters");
     }
-    let mut types = parameters::Types::given(given, count);
+    let mut types = parameters::ParameterTypes::from_declared(given, count);
     if count > 0 {
-        parameters::stated(query, &mut types);
+        parameters::infer_from_syntax(query, &mut types);
     }
     Ok(types)
 }
 
 fn parameter_field(n: usize, pg: PgType) -> FieldRef {
     let field = Field::new(format!("${}", n + 1), pg.arrow(), true);
-    if PgType::of(&field) == pg {
+    if PgType::from_field(&field) == pg {
         return Arc::new(field);
     }
     // The type shares its Arrow type with another one, so record its OID in the metadata.
@@ -417,46 +426,49 @@ fn parameter_field(n: usize, pg: PgType) -> FieldRef {
     Arc::new(field.with_metadata([oid].into()))
 }
 
-fn register(state: &mut datafusion::execution::context::SessionState) -> datafusion::common::Result<()> {
+fn register_functions(state: &mut datafusion::execution::context::SessionState) -> datafusion::common::Result<()> {
     use datafusion::execution::FunctionRegistry;
-    for function in crate::functions::window::all().into_iter().chain(crate::functions::timeseries::scalars()) {
+    for function in crate::functions::window::all().into_iter().chain(crate::functions::timeseries::scalar_functions())
+    {
         state.register_udf(Arc::new(function))?;
     }
     for function in crate::functions::aggregate::all() {
         state.register_udaf(Arc::new(function))?;
     }
-    for function in crate::functions::timeseries::windows().into_iter().chain(crate::functions::walk::all()) {
+    for function in
+        crate::functions::timeseries::window_functions().into_iter().chain(crate::functions::streaming::all())
+    {
         state.register_udwf(Arc::new(function))?;
     }
-    state.register_udf(Arc::new(crate::functions::nearest::function()))?;
+    state.register_udf(Arc::new(crate::functions::asof_marker::function()))?;
     crate::functions::pg::register(state)?;
-    crate::functions::bounded::bound(state)
+    crate::functions::size_limit::limit_result_sizes(state)
 }
 
 /// Awaits `work`, and fails with a statement timeout if `deadline` passes first.
-async fn in_time<T>(deadline: Option<Instant>, work: impl Future<Output = Result<T>>) -> Result<T> {
+async fn with_deadline<T>(deadline: Option<Instant>, work: impl Future<Output = Result<T>>) -> Result<T> {
     match deadline {
         None => work.await,
-        Some(deadline) => tokio::time::timeout_at(deadline, work).await.map_err(|_| timed_out())?,
+        Some(deadline) => tokio::time::timeout_at(deadline, work).await.map_err(|_| timeout_error())?,
     }
 }
 
-fn timed_out() -> model::Error {
+fn timeout_error() -> model::Error {
     model::error!(QueryCanceled, "canceling statement due to statement timeout")
 }
 
 /// Wraps a stream of rows so that it fails with a statement timeout when `deadline` passes.
-fn within(stream: RowStream, deadline: Option<Instant>) -> RowStream {
+fn stream_with_deadline(stream: RowStream, deadline: Option<Instant>) -> RowStream {
     let Some(deadline) = deadline else { return stream };
     Box::pin(futures::stream::unfold(Some(stream), move |stream| async move {
         let mut stream = stream?;
         if Instant::now() >= deadline {
-            return Some((Err(timed_out()), None));
+            return Some((Err(timeout_error()), None));
         }
         match tokio::time::timeout_at(deadline, stream.next()).await {
             Ok(Some(batch)) => Some((batch, Some(stream))),
             Ok(None) => None,
-            Err(_) => Some((Err(timed_out()), None)),
+            Err(_) => Some((Err(timeout_error()), None)),
         }
     }))
 }

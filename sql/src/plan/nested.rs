@@ -3,7 +3,7 @@
 //! DataFusion checks a subquery, and all those inside it, once for each enclosing subquery, so planning time doubles
 //! with every level. Uncorrelated subqueries are therefore planned on their own, a few levels at a time.
 //!
-//! Start reading at [`cut`].
+//! Start reading at [`split_deep_subqueries`].
 
 use std::sync::Arc;
 
@@ -22,33 +22,35 @@ use crate::asynchronous::asynchronous;
 use crate::error::to_datafusion;
 
 /// The number of subquery levels that are planned together.
-const TOGETHER: usize = 4;
+const LEVELS_PER_PLAN: usize = 4;
 
 /// The maximum nesting depth of correlated subqueries.
-const DEPENDENT_MAX: usize = 12;
+const CORRELATED_DEPTH_MAX: usize = 12;
 
-/// Replaces the uncorrelated subqueries that are nested more than [`TOGETHER`] levels deep with tables that are planned
-/// when they are scanned.
+/// Replaces the uncorrelated subqueries that are nested more than [`LEVELS_PER_PLAN`] levels deep with tables that are
+/// planned when they are scanned.
 ///
 /// # Errors
 ///
 /// 54001 if too many levels remain.
-pub(super) fn cut(plan: LogicalPlan, names: &AliasGenerator) -> Result<LogicalPlan> {
-    if levels(&plan) <= TOGETHER {
+pub(super) fn split_deep_subqueries(plan: LogicalPlan, names: &AliasGenerator) -> Result<LogicalPlan> {
+    if subquery_depth(&plan) <= LEVELS_PER_PLAN {
         return Ok(plan);
     }
     let plan = plan.transform_up_with_subqueries(|node| match node {
-        LogicalPlan::Subquery(of) if levels(&of.subquery) >= TOGETHER && !is_dependent(&of.subquery) => {
-            let apart = provider_as_source(Arc::new(Apart(Arc::clone(&of.subquery))));
+        LogicalPlan::Subquery(of)
+            if subquery_depth(&of.subquery) >= LEVELS_PER_PLAN && !is_correlated(&of.subquery) =>
+        {
+            let apart = provider_as_source(Arc::new(DeferredSubquery(Arc::clone(&of.subquery))));
             let scan = LogicalPlanBuilder::scan(names.next("nested"), apart, None)?.build()?;
             Ok(Transformed::yes(LogicalPlan::Subquery(Subquery { subquery: Arc::new(scan), ..of })))
         }
         other => Ok(Transformed::no(other)),
     })?;
-    if levels(&plan.data) > DEPENDENT_MAX {
+    if subquery_depth(&plan.data) > CORRELATED_DEPTH_MAX {
         let error = error!(
             StatementTooComplex,
-            "correlated subqueries are nested too deeply: more than {DEPENDENT_MAX} levels"
+            "correlated subqueries are nested too deeply: more than {CORRELATED_DEPTH_MAX} levels"
         );
         return Err(to_datafusion(error.with_hint("Use joins or WITH queries instead.")));
     }
@@ -56,7 +58,7 @@ pub(super) fn cut(plan: LogicalPlan, names: &AliasGenerator) -> Result<LogicalPl
 }
 
 /// Returns the maximum nesting depth of the subqueries in a plan's expressions.
-fn levels(plan: &LogicalPlan) -> usize {
+fn subquery_depth(plan: &LogicalPlan) -> usize {
     let mut most = 0;
     let visited = plan.apply(|node| {
         node.apply_expressions(|expr| {
@@ -68,7 +70,7 @@ fn levels(plan: &LogicalPlan) -> usize {
                     Expr::SetComparison(of) => Some(&of.subquery),
                     _ => None,
                 };
-                most = most.max(inner.map_or(0, |of| levels(&of.subquery) + 1));
+                most = most.max(inner.map_or(0, |of| subquery_depth(&of.subquery) + 1));
                 Ok(TreeNodeRecursion::Continue)
             })
         })
@@ -77,7 +79,7 @@ fn levels(plan: &LogicalPlan) -> usize {
 }
 
 /// Returns whether a plan or any of its subqueries has an outer reference.
-fn is_dependent(plan: &LogicalPlan) -> bool {
+fn is_correlated(plan: &LogicalPlan) -> bool {
     let mut found = false;
     let visited = plan.apply_with_subqueries(|node| {
         found |= node.contains_outer_reference();
@@ -88,9 +90,9 @@ fn is_dependent(plan: &LogicalPlan) -> bool {
 
 /// A table provider that plans its query when it is scanned.
 #[derive(Debug)]
-struct Apart(Arc<LogicalPlan>);
+struct DeferredSubquery(Arc<LogicalPlan>);
 
-impl Apart {
+impl DeferredSubquery {
     async fn scan(
         &self,
         state: &dyn Session,
@@ -105,7 +107,7 @@ impl Apart {
     }
 }
 
-impl TableProvider for Apart {
+impl TableProvider for DeferredSubquery {
     fn schema(&self) -> SchemaRef {
         Arc::clone(self.0.schema().inner())
     }

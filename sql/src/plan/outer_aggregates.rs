@@ -11,7 +11,7 @@ use datafusion::common::{Column, DFSchema, DataFusionError, Result};
 use datafusion::logical_expr::{Aggregate, Expr, LogicalPlan, Projection};
 use model::error;
 
-use super::dependent::{has_subqueries, outer_columns, query_of, reads_subqueries};
+use super::decorrelate::{as_subquery, has_subqueries, node_has_subqueries, outer_columns};
 use crate::error::to_datafusion;
 
 /// Moves each aggregate of outer columns into the query that it belongs to.
@@ -20,13 +20,13 @@ pub(super) fn lift(plan: LogicalPlan) -> Result<LogicalPlan> {
         return Ok(plan);
     }
     let names = AliasGenerator::new();
-    let plan = plan.transform_up_with_subqueries(|node| match reads_subqueries(&node)? {
+    let plan = plan.transform_up_with_subqueries(|node| match node_has_subqueries(&node)? {
         true => node.map_expressions(|expr| expr.transform_up(anchor_array)),
         false => Ok(Transformed::no(node)),
     })?;
     let plan = plan.data.transform_up_with_subqueries(|node| lift_into(node, &names))?.data;
     plan.apply_with_subqueries(|node| match node {
-        LogicalPlan::Aggregate(of) if of.aggr_expr.iter().any(|call| is_outer(call, of)) => Err(refusal()),
+        LogicalPlan::Aggregate(of) if of.aggr_expr.iter().any(|call| is_outer(call, of)) => Err(unsupported_error()),
         _ => Ok(TreeNodeRecursion::Continue),
     })?;
     Ok(plan)
@@ -55,7 +55,7 @@ fn anchor_array(mut expr: Expr) -> Result<Transformed<Expr>> {
     Ok(Transformed::no(expr))
 }
 
-fn refusal() -> DataFusionError {
+fn unsupported_error() -> DataFusionError {
     to_datafusion(
         error!(FeatureNotSupported, "aggregate over the columns of an outer query is not supported in this subquery")
             .with_hint("Compute the aggregate in the outer query, or in a subquery in its FROM clause"),
@@ -68,7 +68,7 @@ fn outer_references(expr: &Expr) -> Result<Vec<Column>> {
     expr.apply(|part| {
         if let Expr::OuterReferenceColumn(_, column) = part {
             columns.push(column.clone());
-        } else if let Some(query) = query_of(part) {
+        } else if let Some(query) = as_subquery(part) {
             columns.extend(outer_columns(&query.subquery)?);
         }
         Ok(TreeNodeRecursion::Continue)
@@ -87,11 +87,11 @@ fn is_all_outer(groups: &Aggregate) -> bool {
 }
 
 /// Returns the aggregation below a node of a SELECT, looking through window functions and HAVING.
-pub(super) fn find_groups(input: &LogicalPlan) -> Option<&Aggregate> {
+pub(super) fn find_aggregation(input: &LogicalPlan) -> Option<&Aggregate> {
     match input {
         LogicalPlan::Aggregate(groups) => Some(groups),
-        LogicalPlan::Filter(of) => find_groups(&of.input),
-        LogicalPlan::Window(of) => find_groups(&of.input),
+        LogicalPlan::Filter(of) => find_aggregation(&of.input),
+        LogicalPlan::Window(of) => find_aggregation(&of.input),
         _ => None,
     }
 }
@@ -99,13 +99,13 @@ pub(super) fn find_groups(input: &LogicalPlan) -> Option<&Aggregate> {
 /// Moves the outer aggregates of a node's subqueries into the aggregation below that node.
 fn lift_into(node: LogicalPlan, names: &AliasGenerator) -> Result<Transformed<LogicalPlan>> {
     let input = match &node {
-        _ if !reads_subqueries(&node)? => return Ok(Transformed::no(node)),
+        _ if !node_has_subqueries(&node)? => return Ok(Transformed::no(node)),
         LogicalPlan::Projection(of) => Arc::clone(&of.input),
-        LogicalPlan::Filter(of) if find_groups(&of.input).is_some() => Arc::clone(&of.input),
+        LogicalPlan::Filter(of) if find_aggregation(&of.input).is_some() => Arc::clone(&of.input),
         _ => return Ok(Transformed::no(node)),
     };
-    let rows = find_groups(&input).map_or(&input, |groups| &groups.input).schema();
-    let mut lifter = Lifter { rows, names, calls: Vec::new() };
+    let rows = find_aggregation(&input).map_or(&input, |groups| &groups.input).schema();
+    let mut lifter = AggregateLifter { rows, names, calls: Vec::new() };
     let node = node.map_subqueries(|query| lifter.rewrite_subquery(query))?.data;
     if lifter.calls.is_empty() {
         return Ok(Transformed::no(node));
@@ -129,29 +129,31 @@ pub(super) fn add_calls(input: &LogicalPlan, calls: &[Expr]) -> Result<LogicalPl
         LogicalPlan::Aggregate(of) => {
             Aggregate::try_new(Arc::clone(&of.input), of.group_expr.clone(), [of.aggr_expr.as_slice(), calls].concat())
         }
-        _ if find_groups(input).is_some() => {
+        _ if find_aggregation(input).is_some() => {
             let node = input.clone().map_children(|below| add_calls(&below, calls).map(Transformed::yes))?;
             return node.data.recompute_schema();
         }
-        LogicalPlan::Window(_) | LogicalPlan::Unnest(_) => return Err(refusal()),
+        LogicalPlan::Window(_) | LogicalPlan::Unnest(_) => return Err(unsupported_error()),
         _ => Aggregate::try_new(Arc::new(input.clone()), Vec::new(), calls.to_vec()),
     };
     groups.map(LogicalPlan::Aggregate)
 }
 
 /// Collects the aggregates in subqueries that belong to one enclosing SELECT.
-struct Lifter<'a> {
+struct AggregateLifter<'a> {
     /// The columns of the enclosing SELECT's FROM clause.
     rows: &'a DFSchema,
     names: &'a AliasGenerator,
     calls: Vec<Expr>,
 }
 
-impl Lifter<'_> {
+impl AggregateLifter<'_> {
     fn rewrite_subquery(&mut self, query: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         let rewritten = query.transform_down(|node| match &node {
             // HAVING would still need a group, although no aggregate would remain.
-            LogicalPlan::Filter(of) if find_groups(&of.input).is_some_and(is_all_outer) => Err(refusal()),
+            LogicalPlan::Filter(of) if find_aggregation(&of.input).is_some_and(is_all_outer) => {
+                Err(unsupported_error())
+            }
             // The outer references of a lateral subquery refer to a different query.
             LogicalPlan::Join(_) => Ok(Transformed::new(node, false, TreeNodeRecursion::Jump)),
             LogicalPlan::Aggregate(of) if of.aggr_expr.iter().any(|call| is_outer(call, of)) => {
@@ -179,7 +181,7 @@ impl Lifter<'_> {
                 continue;
             }
             if !outer_references(call)?.iter().all(|column| self.rows.has_column(column)) {
-                return Err(refusal());
+                return Err(unsupported_error());
             }
             let call = call.clone().unalias().transform_up(|part| match part {
                 Expr::OuterReferenceColumn(_, column) => Ok(Transformed::yes(Expr::Column(column))),

@@ -8,28 +8,28 @@ use datafusion::arrow::datatypes::{DataType, Field, Fields};
 use model::{Error, Result, error};
 use sqlparser::ast::{Expr, Query, Value};
 
-use crate::error::shown;
+use crate::error::strip_name_suffix;
 use crate::tables::layout::{ATTNUM, TABLE_OID};
 use syntax::pgtype::{OutputColumn, PG_TYPMOD, PgType};
 use syntax::visit::{Visit, Visitor};
 
 /// Returns the descriptions of the result columns for the given Arrow fields.
 #[must_use]
-pub(super) fn columns(fields: &Fields) -> Arc<[OutputColumn]> {
-    fields.iter().map(|field| column(field)).collect()
+pub(super) fn describe_columns(fields: &Fields) -> Arc<[OutputColumn]> {
+    fields.iter().map(|field| describe_column(field)).collect()
 }
 
-fn column(field: &Field) -> OutputColumn {
-    let declared = PgType::declared_by(field).unwrap_or_else(|| PgType::of(field));
-    if !fits(declared, field.data_type()) {
+fn describe_column(field: &Field) -> OutputColumn {
+    let declared = PgType::from_metadata(field).unwrap_or_else(|| PgType::from_field(field));
+    if !matches_declared_type(declared, field.data_type()) {
         // A cast keeps the metadata of its operand, which no longer applies.
-        let pg_type = PgType::of_arrow(field.data_type());
-        let name = shown(field.name()).to_owned();
+        let pg_type = PgType::from_arrow(field.data_type());
+        let name = strip_name_suffix(field.name()).to_owned();
         return OutputColumn { name, pg_type, typmod: -1, table_oid: 0, attnum: 0 };
     }
     let number = |key: &str| field.metadata().get(key).and_then(|text| text.parse::<i64>().ok());
     OutputColumn {
-        name: shown(field.name()).to_owned(),
+        name: strip_name_suffix(field.name()).to_owned(),
         pg_type: declared,
         typmod: number(PG_TYPMOD).and_then(|n| i32::try_from(n).ok()).unwrap_or(-1),
         table_oid: number(TABLE_OID).and_then(|n| u32::try_from(n).ok()).unwrap_or(0),
@@ -38,10 +38,10 @@ fn column(field: &Field) -> OutputColumn {
 }
 
 /// Returns whether values of an Arrow type can have the PostgreSQL type that the field's metadata declares.
-fn fits(declared: PgType, data_type: &DataType) -> bool {
+fn matches_declared_type(declared: PgType, data_type: &DataType) -> bool {
     let text = matches!(data_type, DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View);
     let decimal = matches!(data_type, DataType::Decimal128(..) | DataType::Decimal256(..));
-    PgType::of_arrow(data_type) == declared
+    PgType::from_arrow(data_type) == declared
         || declared.arrow() == *data_type
         || (text && declared.arrow() == DataType::Utf8)
         || (decimal && declared == PgType::NUMERIC)

@@ -1,8 +1,9 @@
 //! Infers the types of parameters that the client did not declare. As in PostgreSQL, the first use that constrains a
 //! parameter determines its type.
 //!
-//! Some uses determine the type from the SQL text alone ([`stated`]): a cast, LIMIT, or a function argument that has
-//! only one type. Others depend on the types of neighbouring expressions, and so need a plan ([`implied`]).
+//! Some uses determine the type from the SQL text alone ([`infer_from_syntax`]): a cast, LIMIT, or a function argument
+//! that has only one type. Others depend on the types of neighbouring expressions, and so need a plan
+//! ([`infer_from_plan`]).
 
 use std::ops::ControlFlow;
 
@@ -14,20 +15,20 @@ use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{Between, BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator};
 use sqlparser::ast;
 
-use super::types::Typed;
-use syntax::build::folded;
+use super::types::ExprType;
+use syntax::build::fold_ident;
 use syntax::pgtype::PgType;
 use syntax::visit::{Visit, Visitor};
 
 /// The types of `$1`, `$2`, … as far as they are known.
-pub(super) struct Types(Vec<Option<PgType>>);
+pub(super) struct ParameterTypes(Vec<Option<PgType>>);
 
 /// A group of function names, with the zero-based position and the type of each argument.
-type Arguments = (&'static [&'static str], &'static [(usize, PgType)]);
+type ArgumentTypes = (&'static [&'static str], &'static [(usize, PgType)]);
 
 /// Function arguments whose type does not depend on the other arguments. Text arguments are omitted, because text is
 /// the default.
-const ARGUMENTS: &[Arguments] = &[
+const FIXED_ARGUMENT_TYPES: &[ArgumentTypes] = &[
     (&["left", "right", "repeat", "lpad", "rpad", "round", "trunc"], &[(1, PgType::INT4)]),
     (&["substr", "substring"], &[(1, PgType::INT4), (2, PgType::INT4)]),
     (&["make_time"], &[(0, PgType::INT4), (1, PgType::INT4), (2, PgType::FLOAT8)]),
@@ -57,21 +58,22 @@ const ARGUMENTS: &[Arguments] = &[
 ];
 
 /// Functions whose arguments and result all have the same type.
-const ALIKE: [&str; 8] = ["coalesce", "nullif", "greatest", "least", "nvl", "ifnull", "make_array", "pg_time_between"];
+const SAME_TYPE_FUNCTIONS: [&str; 8] =
+    ["coalesce", "nullif", "greatest", "least", "nvl", "ifnull", "make_array", "pg_time_between"];
 
 /// Returns the zero-based index of the parameter `$n`.
-fn number(id: &str) -> Option<usize> {
+fn parse_index(id: &str) -> Option<usize> {
     id.strip_prefix('$')?.parse::<usize>().ok()?.checked_sub(1)
 }
 
-impl Types {
+impl ParameterTypes {
     /// Starts with the types that the client declared, for a statement with `count` parameters.
-    pub(super) fn given(types: &[Option<PgType>], count: usize) -> Self {
+    pub(super) fn from_declared(types: &[Option<PgType>], count: usize) -> Self {
         let known = |n: usize| types.get(n).copied().flatten().filter(|of| *of != PgType::UNKNOWN);
         Self((0..count).map(known).collect())
     }
 
-    fn note(&mut self, n: Option<usize>, of: PgType) {
+    fn record(&mut self, n: Option<usize>, of: PgType) {
         if let Some(slot @ None) = n.and_then(|n| self.0.get_mut(n)) {
             *slot = Some(of);
         }
@@ -83,32 +85,32 @@ impl Types {
     }
 
     /// Returns the final types. Parameters whose type is still unknown become text.
-    pub(super) fn decided(self) -> Vec<PgType> {
+    pub(super) fn finish(self) -> Vec<PgType> {
         self.0.into_iter().map(|of| of.unwrap_or(PgType::TEXT)).collect()
     }
 }
 
 /// Records the parameter types that follow from the SQL text alone.
-pub(super) fn stated(query: &ast::Query, types: &mut Types) {
-    let _ = query.visit(&mut Stated(types));
+pub(super) fn infer_from_syntax(query: &ast::Query, types: &mut ParameterTypes) {
+    let _ = query.visit(&mut SyntaxInference(types));
 }
 
 /// A visitor that infers parameter types from the SQL text.
-struct Stated<'t>(&'t mut Types);
+struct SyntaxInference<'t>(&'t mut ParameterTypes);
 
 /// Returns the index of the parameter if `expr` is one, possibly in parentheses.
-fn parameter(expr: &ast::Expr) -> Option<usize> {
+fn parameter_index(expr: &ast::Expr) -> Option<usize> {
     match expr {
-        ast::Expr::Nested(inner) => parameter(inner),
+        ast::Expr::Nested(inner) => parameter_index(inner),
         ast::Expr::Value(value) => match &value.value {
-            ast::Value::Placeholder(name) => number(name),
+            ast::Value::Placeholder(name) => parse_index(name),
             _ => None,
         },
         _ => None,
     }
 }
 
-impl Visitor for Stated<'_> {
+impl Visitor for SyntaxInference<'_> {
     type Break = ();
 
     fn pre_visit_query(&mut self, query: &ast::Query) -> ControlFlow<()> {
@@ -121,7 +123,7 @@ impl Visitor for Stated<'_> {
         };
         let fetched = query.fetch.as_ref().and_then(|fetch| fetch.quantity.as_ref());
         for count in counts.into_iter().chain(fetched) {
-            self.0.note(parameter(count), PgType::INT8);
+            self.0.record(parameter_index(count), PgType::INT8);
         }
         ControlFlow::Continue(())
     }
@@ -132,59 +134,59 @@ impl Visitor for Stated<'_> {
             _ => None,
         };
         let args: Vec<ast::Expr> = table_arguments(table).unwrap_or_default().iter().filter_map(expr).collect();
-        self.series(&args);
+        self.infer_series(&args);
         ControlFlow::Continue(())
     }
 
     fn pre_visit_expr(&mut self, expr: &ast::Expr) -> ControlFlow<()> {
         match expr {
             ast::Expr::Cast { expr: inner, data_type, .. } => {
-                if let Some(of) = PgType::of_name(&data_type.to_string()) {
-                    self.0.note(parameter(inner), of);
+                if let Some(of) = PgType::from_name(&data_type.to_string()) {
+                    self.0.record(parameter_index(inner), of);
                 }
             }
             ast::Expr::Substring { substring_from, substring_for, .. } => {
                 for count in [substring_from, substring_for].into_iter().flatten() {
-                    self.0.note(parameter(count), PgType::INT4);
+                    self.0.record(parameter_index(count), PgType::INT4);
                 }
             }
-            ast::Expr::Function(function) => self.arguments(function),
+            ast::Expr::Function(function) => self.infer_arguments(function),
             _ => {}
         }
         ControlFlow::Continue(())
     }
 }
 
-impl Stated<'_> {
+impl SyntaxInference<'_> {
     /// Infers the parameters of `generate_series` from an argument of known type, as in `generate_series(1, $1)` or
     /// `generate_series($1::timestamptz, $2, $3)`.
-    fn series(&mut self, args: &[ast::Expr]) {
+    fn infer_series(&mut self, args: &[ast::Expr]) {
         let of = args.iter().find_map(|arg| match arg {
             ast::Expr::Value(value) if matches!(value.value, ast::Value::Number(..)) => Some(PgType::INT4),
-            ast::Expr::Cast { data_type, .. } => PgType::of_name(&data_type.to_string()),
+            ast::Expr::Cast { data_type, .. } => PgType::from_name(&data_type.to_string()),
             _ => None,
         });
         let Some(of) = of else { return };
         for (at, arg) in args.iter().enumerate() {
             let step = at == 2 && matches!(of, PgType::TIMESTAMPTZ | PgType::TIMESTAMP);
-            self.0.note(parameter(arg), if step { PgType::INTERVAL } else { of });
+            self.0.record(parameter_index(arg), if step { PgType::INTERVAL } else { of });
         }
     }
 
-    fn arguments(&mut self, function: &ast::Function) {
-        let Some(name) = function.name.0.last().and_then(|part| part.as_ident()).map(folded) else { return };
+    fn infer_arguments(&mut self, function: &ast::Function) {
+        let Some(name) = function.name.0.last().and_then(|part| part.as_ident()).map(fold_ident) else { return };
         let ast::FunctionArguments::List(list) = &function.args else { return };
         let expr = |arg: &ast::FunctionArg| match arg {
-            ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(expr)) => parameter(expr),
+            ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(expr)) => parameter_index(expr),
             _ => None,
         };
-        let known = ARGUMENTS.iter().filter(|(names, _)| names.contains(&name.as_str()));
+        let known = FIXED_ARGUMENT_TYPES.iter().filter(|(names, _)| names.contains(&name.as_str()));
         for (at, of) in known.flat_map(|(_, arguments)| *arguments) {
-            self.0.note(list.args.get(*at).and_then(expr), *of);
+            self.0.record(list.args.get(*at).and_then(expr), *of);
         }
         // With one argument, `to_timestamp` takes seconds since the epoch. With two, it takes a text and a format.
         if name == "to_timestamp" && list.args.len() == 1 {
-            self.0.note(list.args.first().and_then(expr), PgType::FLOAT8);
+            self.0.record(list.args.first().and_then(expr), PgType::FLOAT8);
         }
     }
 }
@@ -203,17 +205,17 @@ fn table_arguments(table: &ast::TableFactor) -> Option<&[ast::FunctionArg]> {
 /// # Errors
 ///
 /// Never fails.
-pub(super) fn implied(plan: &LogicalPlan, types: &mut Types) -> Result<()> {
+pub(super) fn infer_from_plan(plan: &LogicalPlan, types: &mut ParameterTypes) -> Result<()> {
     plan.apply_with_subqueries(|node| {
         let mut schema = merge_schema(&node.inputs());
         if let LogicalPlan::TableScan(scan) = node {
             schema = scan.projected_schema.as_ref().clone();
         }
-        let mut beside = Beside { schema: &schema, types };
-        beside.node(node);
+        let mut beside = PlanInference { schema: &schema, types };
+        beside.infer_node(node);
         node.apply_expressions(|expr| {
             expr.apply(|expr| {
-                beside.expr(expr);
+                beside.infer_expr(expr);
                 Ok(TreeNodeRecursion::Continue)
             })
         })
@@ -222,14 +224,14 @@ pub(super) fn implied(plan: &LogicalPlan, types: &mut Types) -> Result<()> {
 }
 
 /// Infers parameter types from neighbouring expressions within one plan node.
-struct Beside<'a> {
+struct PlanInference<'a> {
     schema: &'a DFSchema,
-    types: &'a mut Types,
+    types: &'a mut ParameterTypes,
 }
 
 /// Returns the placeholder if `expr` is a parameter, looking through aliases and casts. Casts can be ignored, because
 /// explicit ones have already determined their parameter's type and the others were inserted by the planner.
-fn placeholder(expr: &Expr) -> Option<&Placeholder> {
+fn as_placeholder(expr: &Expr) -> Option<&Placeholder> {
     match without_cast(expr) {
         Expr::Placeholder(placeholder) => Some(placeholder),
         _ => None,
@@ -244,22 +246,23 @@ fn without_cast(expr: &Expr) -> &Expr {
     }
 }
 
-impl Beside<'_> {
-    fn note(&mut self, expr: &Expr, of: Option<PgType>) {
-        let Some(found) = placeholder(expr) else { return };
+impl PlanInference<'_> {
+    fn record(&mut self, expr: &Expr, of: Option<PgType>) {
+        let Some(found) = as_placeholder(expr) else { return };
         // Fall back to the type that the planner inferred from a comparison. Use text for varchar, which has no
         // comparison operators.
-        let own = found.field.as_ref().filter(|field| !field.data_type().is_null()).map(|field| PgType::of(field));
+        let own =
+            found.field.as_ref().filter(|field| !field.data_type().is_null()).map(|field| PgType::from_field(field));
         let own = own.map(|of| if of == PgType::VARCHAR { PgType::TEXT } else { of });
         let of = if own == Some(PgType::INTERVAL) { own } else { of.or(own) };
         if let Some(of) = of {
-            self.types.note(number(&found.id), of);
+            self.types.record(parse_index(&found.id), of);
         }
     }
 
     /// Returns the type of an expression, or `None` if it is a parameter without a type.
     fn type_of(&self, expr: &Expr) -> Option<PgType> {
-        if placeholder(expr).is_some_and(|found| found.field.is_none()) {
+        if as_placeholder(expr).is_some_and(|found| found.field.is_none()) {
             return None;
         }
         // An integer literal is int4 if it fits, as in PostgreSQL.
@@ -267,93 +270,95 @@ impl Beside<'_> {
             return Some(if i32::try_from(*n).is_ok() { PgType::INT4 } else { PgType::INT8 });
         }
         let (_, field) = expr.to_field(self.schema).ok()?;
-        (!field.data_type().is_null()).then(|| Typed::of(&field).pg)
+        (!field.data_type().is_null()).then(|| ExprType::from_field(&field).pg)
     }
 
     /// Returns the type in which an expression is compared. This is text for varchar, which has no operators in
     /// PostgreSQL.
-    fn compared(&self, expr: &Expr) -> Option<PgType> {
+    fn comparison_type(&self, expr: &Expr) -> Option<PgType> {
         self.type_of(expr).map(|of| if of == PgType::VARCHAR { PgType::TEXT } else { of })
     }
 
     /// Gives the parameters among `exprs`, which are compared with each other, the comparison type of the first typed
     /// expression.
-    fn comparable<'e>(&mut self, exprs: impl Iterator<Item = &'e Expr> + Clone) {
-        let of = exprs.clone().find_map(|expr| self.compared(expr));
-        exprs.for_each(|expr| self.note(expr, of));
+    fn infer_compared<'e>(&mut self, exprs: impl Iterator<Item = &'e Expr> + Clone) {
+        let of = exprs.clone().find_map(|expr| self.comparison_type(expr));
+        exprs.for_each(|expr| self.record(expr, of));
     }
 
     /// Gives the parameters among `exprs`, which must share one type, the type of the first typed expression.
-    fn alike<'e>(&mut self, exprs: impl Iterator<Item = &'e Expr> + Clone) {
+    fn infer_same_type<'e>(&mut self, exprs: impl Iterator<Item = &'e Expr> + Clone) {
         let of = exprs.clone().find_map(|expr| self.type_of(expr));
-        exprs.for_each(|expr| self.note(expr, of));
+        exprs.for_each(|expr| self.record(expr, of));
     }
 
-    fn node(&mut self, node: &LogicalPlan) {
+    fn infer_node(&mut self, node: &LogicalPlan) {
         match node {
-            LogicalPlan::Filter(filter) => self.note(&filter.predicate, Some(PgType::BOOL)),
-            LogicalPlan::Join(join) => join.filter.iter().for_each(|filter| self.note(filter, Some(PgType::BOOL))),
+            LogicalPlan::Filter(filter) => self.record(&filter.predicate, Some(PgType::BOOL)),
+            LogicalPlan::Join(join) => join.filter.iter().for_each(|filter| self.record(filter, Some(PgType::BOOL))),
             LogicalPlan::Values(values) => {
                 let width = values.values.first().map_or(0, Vec::len);
-                (0..width).for_each(|at| self.alike(values.values.iter().filter_map(|row| row.get(at))));
+                (0..width).for_each(|at| self.infer_same_type(values.values.iter().filter_map(|row| row.get(at))));
             }
             LogicalPlan::Union(union) => {
                 for at in 0..union.schema.fields().len() {
                     let columns: Vec<(&Expr, Option<PgType>)> =
                         union.inputs.iter().filter_map(|input| output_column(input, at)).collect();
                     let of = columns.iter().find_map(|(_, of)| *of);
-                    columns.iter().for_each(|(expr, _)| self.note(expr, of));
+                    columns.iter().for_each(|(expr, _)| self.record(expr, of));
                 }
             }
             _ => {}
         }
     }
 
-    fn expr(&mut self, expr: &Expr) {
+    fn infer_expr(&mut self, expr: &Expr) {
         match expr {
-            Expr::Placeholder(_) => self.note(expr, None),
-            Expr::BinaryExpr(BinaryExpr { left, op, right }) => self.operator(left, *op, right),
-            Expr::Not(inner) => self.note(inner, Some(PgType::BOOL)),
+            Expr::Placeholder(_) => self.record(expr, None),
+            Expr::BinaryExpr(BinaryExpr { left, op, right }) => self.infer_operator(left, *op, right),
+            Expr::Not(inner) => self.record(inner, Some(PgType::BOOL)),
             Expr::Between(Between { expr, low, high, .. }) => {
-                self.comparable([expr.as_ref(), low, high].into_iter());
+                self.infer_compared([expr.as_ref(), low, high].into_iter());
             }
-            Expr::InList(InList { expr, list, .. }) => self.comparable([expr.as_ref()].into_iter().chain(list)),
-            Expr::Case(case) => self.case(case),
+            Expr::InList(InList { expr, list, .. }) => self.infer_compared([expr.as_ref()].into_iter().chain(list)),
+            Expr::Case(case) => self.infer_case(case),
             Expr::ScalarFunction(call) if call.name() == "pg_any" => {
                 if let [member, array] = call.args.as_slice() {
-                    let of = self.compared(member).and_then(PgType::array_of);
-                    self.note(array, of);
+                    let of = self.comparison_type(member).and_then(PgType::array_type);
+                    self.record(array, of);
                     let member_type = self.type_of(array).and_then(|array| PgType::from_oid(array.element));
-                    self.note(member, member_type);
+                    self.record(member, member_type);
                 }
             }
-            Expr::ScalarFunction(call) if ALIKE.contains(&call.name()) => self.alike(call.args.iter()),
+            Expr::ScalarFunction(call) if SAME_TYPE_FUNCTIONS.contains(&call.name()) => {
+                self.infer_same_type(call.args.iter())
+            }
             Expr::AggregateFunction(call) => {
-                call.params.filter.iter().for_each(|filter| self.note(filter, Some(PgType::BOOL)));
+                call.params.filter.iter().for_each(|filter| self.record(filter, Some(PgType::BOOL)));
             }
             _ => {}
         }
     }
 
-    fn operator(&mut self, left: &Expr, op: Operator, right: &Expr) {
+    fn infer_operator(&mut self, left: &Expr, op: Operator, right: &Expr) {
         if matches!(op, Operator::And | Operator::Or) {
-            self.note(left, Some(PgType::BOOL));
-            self.note(right, Some(PgType::BOOL));
+            self.record(left, Some(PgType::BOOL));
+            self.record(right, Some(PgType::BOOL));
             return;
         }
-        let (left_type, right_type) = (self.compared(left), self.compared(right));
-        self.note(left, right_type);
-        self.note(right, left_type);
+        let (left_type, right_type) = (self.comparison_type(left), self.comparison_type(right));
+        self.record(left, right_type);
+        self.record(right, left_type);
     }
 
-    fn case(&mut self, case: &Case) {
+    fn infer_case(&mut self, case: &Case) {
         let whens = case.when_then_expr.iter().map(|(when, _)| when.as_ref());
         match &case.expr {
-            Some(operand) => self.comparable([operand.as_ref()].into_iter().chain(whens)),
-            None => whens.for_each(|when| self.note(when, Some(PgType::BOOL))),
+            Some(operand) => self.infer_compared([operand.as_ref()].into_iter().chain(whens)),
+            None => whens.for_each(|when| self.record(when, Some(PgType::BOOL))),
         }
         let thens = case.when_then_expr.iter().map(|(_, then)| then.as_ref());
-        self.alike(thens.chain(case.else_expr.as_deref()));
+        self.infer_same_type(thens.chain(case.else_expr.as_deref()));
     }
 }
 
@@ -362,6 +367,6 @@ fn output_column(plan: &LogicalPlan, at: usize) -> Option<(&Expr, Option<PgType>
     let LogicalPlan::Projection(projection) = plan else { return None };
     let expr = projection.expr.get(at)?;
     let field = plan.schema().field(at);
-    let known = placeholder(expr).is_none() && *field.data_type() != DataType::Null;
-    Some((expr, known.then(|| Typed::of(field).pg)))
+    let known = as_placeholder(expr).is_none() && *field.data_type() != DataType::Null;
+    Some((expr, known.then(|| ExprType::from_field(field).pg)))
 }

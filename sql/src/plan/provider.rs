@@ -17,12 +17,12 @@ use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use sqlparser::ast;
 
 use super::coerce::EarlyCoercion;
-use crate::functions::strict::strict;
-use crate::plan::state::QueryState;
+use crate::functions::strict::make_strict;
+use crate::plan::query_state::QueryState;
 use crate::tables::PlanContext;
 
 /// Provides the tables and functions of one statement to DataFusion's SQL planner.
-pub(super) struct Provider<'a> {
+pub(super) struct StatementProvider<'a> {
     /// The query state, which has the functions and options.
     pub state: &'a QueryState,
     /// The tables, by the unique names that lowering gave them.
@@ -32,7 +32,7 @@ pub(super) struct Provider<'a> {
     tdengine_functions: bool,
 }
 
-impl<'a> Provider<'a> {
+impl<'a> StatementProvider<'a> {
     /// Creates the provider for one statement.
     #[must_use]
     pub(super) fn new(
@@ -46,7 +46,7 @@ impl<'a> Provider<'a> {
     }
 }
 
-impl ContextProvider for Provider<'_> {
+impl ContextProvider for StatementProvider<'_> {
     fn get_table_source(&self, name: TableReference) -> Result<Arc<dyn TableSource>> {
         let table = self.tables.get(name.table());
         table.cloned().map(provider_as_source).ok_or_else(|| plan_datafusion_err!("table '{}' not found", name.table()))
@@ -76,12 +76,16 @@ impl ContextProvider for Provider<'_> {
     }
 
     fn get_type_planner(&self) -> Option<Arc<dyn TypePlanner>> {
-        Some(Arc::new(Types))
+        Some(Arc::new(SqlTypePlanner))
     }
 
     fn get_function_meta(&self, name: &str) -> Option<Arc<ScalarUDF>> {
         let function = self.state.scalar_functions().get(name).cloned()?;
-        Some(if self.tdengine_functions && matches!(name, "greatest" | "least") { strict(function) } else { function })
+        Some(if self.tdengine_functions && matches!(name, "greatest" | "least") {
+            make_strict(function)
+        } else {
+            function
+        })
     }
 
     fn get_higher_order_meta(&self, name: &str) -> Option<Arc<HigherOrderUDF>> {
@@ -123,9 +127,9 @@ impl ContextProvider for Provider<'_> {
 
 /// Maps the SQL types for which we use a different Arrow type than DataFusion does.
 #[derive(Debug)]
-struct Types;
+struct SqlTypePlanner;
 
-impl TypePlanner for Types {
+impl TypePlanner for SqlTypePlanner {
     fn plan_type(&self, written: &ast::DataType) -> Result<Option<DataType>> {
         let utc = || Some(Arc::from("UTC"));
         Ok(match written {

@@ -7,7 +7,7 @@
 //! This is the first physical rule, so it sees plans as they were created, and later rules arrange partitioning and
 //! order around the new leaves. Operators that it does not recognize are left unchanged.
 //!
-//! Start reading at [`Pushdowns`].
+//! Start reading at [`PushdownRule`].
 
 use std::sync::Arc;
 
@@ -27,12 +27,12 @@ use model::aggregate::{Aggregate, AggregateRequest, Function, SeriesKey, Windows
 use model::scan::{ColumnFilter, Output, RowsRequest, ScanRequest};
 use model::{ColumnId, DataType, TimeRange, Value};
 
-use crate::exec::aggregate::{Part, VgroupAggregateExec};
+use crate::exec::aggregate::{StateColumn, VgroupAggregateExec};
+use crate::exec::local_aggregate::WholeGroupsExec;
 use crate::exec::scan::VgroupScanExec;
-use crate::exec::whole::WholeGroupsExec;
 use crate::functions::{grid, window};
 use crate::settings::Pushdown;
-use crate::tables::filter::closed;
+use crate::tables::filter::inclusive_bounds;
 
 impl ConfigExtension for Pushdown {
     const PREFIX: &'static str = "marigraph_pushdown";
@@ -62,13 +62,13 @@ impl ExtensionOptions for Pushdown {
 
 /// The physical rule that pushes aggregations, limits and time bounds down into the scans of vgroups.
 #[derive(Debug)]
-pub struct Pushdowns;
+pub struct PushdownRule;
 
-impl PhysicalOptimizerRule for Pushdowns {
+impl PhysicalOptimizerRule for PushdownRule {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, config: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
         let pushdown = config.extensions.get::<Pushdown>().copied().unwrap_or_default();
         let utc = config.execution.time_zone.as_deref() == Some("UTC");
-        push(plan, None, Session { pushdown, utc })
+        push_down(plan, None, PushdownOptions { pushdown, utc })
     }
 
     fn name(&self) -> &'static str {
@@ -82,7 +82,7 @@ impl PhysicalOptimizerRule for Pushdowns {
 
 /// The session settings that affect pushdown.
 #[derive(Clone, Copy)]
-pub(super) struct Session {
+pub(super) struct PushdownOptions {
     pub(super) pushdown: Pushdown,
     /// Whether the session's time zone is UTC.
     pub(super) utc: bool,
@@ -90,19 +90,23 @@ pub(super) struct Session {
 
 /// A top-k limit: only the `rows` rows with the largest values in output column `column` are needed.
 #[derive(Clone, Copy)]
-pub(super) struct Greatest {
+pub(super) struct TopK {
     pub(super) column: usize,
     pub(super) rows: usize,
 }
 
-fn push(plan: Arc<dyn ExecutionPlan>, greatest: Option<Greatest>, session: Session) -> Result<Arc<dyn ExecutionPlan>> {
+fn push_down(
+    plan: Arc<dyn ExecutionPlan>,
+    greatest: Option<TopK>,
+    session: PushdownOptions,
+) -> Result<Arc<dyn ExecutionPlan>> {
     let mut below = None;
     if let Some(sort) = plan.downcast_ref::<SortExec>() {
         let first = sort.expr().first();
         let column = first.expr.downcast_ref::<Column>().filter(|_| first.options.descending);
-        below = sort.fetch().zip(column).map(|(rows, column)| Greatest { column: column.index(), rows });
+        below = sort.fetch().zip(column).map(|(rows, column)| TopK { column: column.index(), rows });
         if session.pushdown.limits
-            && let Some(leaf) = ordered(sort)
+            && let Some(leaf) = push_down_sort(sort)
         {
             return replace_children_if_necessary(plan, vec![Arc::new(leaf)]);
         }
@@ -114,12 +118,12 @@ fn push(plan: Arc<dyn ExecutionPlan>, greatest: Option<Greatest>, session: Sessi
     } else if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
         below = greatest.and_then(|greatest| {
             let column = projection.expr().get(greatest.column)?.expr.downcast_ref::<Column>()?;
-            Some(Greatest { column: column.index(), ..greatest })
+            Some(TopK { column: column.index(), ..greatest })
         });
     } else if let Some(aggregate) = plan.downcast_ref::<AggregateExec>() {
         if *aggregate.mode() == AggregateMode::Partial {
             if session.pushdown.aggregates
-                && let Some(leaf) = pushed(aggregate, greatest, session)
+                && let Some(leaf) = push_down_aggregate(aggregate, greatest, session)
             {
                 return Ok(Arc::new(leaf));
             }
@@ -131,7 +135,7 @@ fn push(plan: Arc<dyn ExecutionPlan>, greatest: Option<Greatest>, session: Sessi
     let mut changed = false;
     let mut new = Vec::with_capacity(children.len());
     for child in &children {
-        let pushed = push(Arc::clone(child), below, session)?;
+        let pushed = push_down(Arc::clone(child), below, session)?;
         changed |= !Arc::ptr_eq(child, &pushed);
         new.push(pushed);
     }
@@ -139,48 +143,52 @@ fn push(plan: Arc<dyn ExecutionPlan>, greatest: Option<Greatest>, session: Sessi
         return Ok(plan);
     }
     let plan = replace_children_if_necessary(plan, new)?;
-    let whole = WholeGroupsExec::instead_of(plan.as_ref()).map(|whole| Arc::new(whole) as _);
+    let whole = WholeGroupsExec::try_from_plan(plan.as_ref()).map(|whole| Arc::new(whole) as _);
     Ok(whole.unwrap_or(plan))
 }
 
 /// Returns the scan below a sort by time with a limit, changed to request only the first rows in that order.
-fn ordered(sort: &SortExec) -> Option<VgroupScanExec> {
+fn push_down_sort(sort: &SortExec) -> Option<VgroupScanExec> {
     let limit = sort.fetch()?;
     let scan = sort.input().downcast_ref::<VgroupScanExec>()?;
     let [by] = &sort.expr()[..] else { return None };
     let column = by.expr.downcast_ref::<Column>()?;
     let is_key = scan.output(column.index()) == Some(Output::Column(ColumnId::KEY));
-    is_key.then(|| scan.by_time(by.options.descending, Some(limit)))?
+    is_key.then(|| scan.with_time_order(by.options.descending, Some(limit)))?
 }
 
 /// Returns the leaf that replaces a partial aggregation, if the vgroups can compute all of it.
-fn pushed(aggregate: &AggregateExec, greatest: Option<Greatest>, session: Session) -> Option<VgroupAggregateExec> {
+fn push_down_aggregate(
+    aggregate: &AggregateExec,
+    greatest: Option<TopK>,
+    session: PushdownOptions,
+) -> Option<VgroupAggregateExec> {
     let groups = aggregate.group_expr();
     let plain = (groups.is_empty() || groups.is_single())
         && !groups.has_grouping_set()
         && aggregate.filter_expr().iter().all(Option::is_none)
         && aggregate.limit_options().is_none();
-    let half = Half { groups: groups.expr(), functions: aggregate.aggr_expr(), schema: aggregate.schema() };
-    half.pushed(aggregate.input(), greatest, session).filter(|_| plain)
+    let half = PartialAggregate { groups: groups.expr(), functions: aggregate.aggr_expr(), schema: aggregate.schema() };
+    half.push_down(aggregate.input(), greatest, session).filter(|_| plain)
 }
 
 /// The partial phase of an aggregation: its grouping keys, its functions, and its output schema of keys and states.
-pub(super) struct Half<'a> {
+pub(super) struct PartialAggregate<'a> {
     pub(super) groups: &'a [(Arc<dyn PhysicalExpr>, String)],
     pub(super) functions: &'a [Arc<AggregateFunctionExpr>],
     pub(super) schema: SchemaRef,
 }
 
-impl Half<'_> {
+impl PartialAggregate<'_> {
     /// Returns the leaf that replaces this aggregation over `input`, if `input` is a scan and the vgroups can compute
     /// it.
-    pub(super) fn pushed(
+    pub(super) fn push_down(
         self,
         input: &Arc<dyn ExecutionPlan>,
-        greatest: Option<Greatest>,
-        session: Session,
+        greatest: Option<TopK>,
+        session: PushdownOptions,
     ) -> Option<VgroupAggregateExec> {
-        let (scan, conditions) = below(input)?;
+        let (scan, conditions) = find_filtered_scan(input)?;
         let requests: Option<Vec<_>> = scan
             .requests()
             .iter()
@@ -192,16 +200,16 @@ impl Half<'_> {
         let requests = requests?;
         let (_, rows) = requests.first()?;
         let mut pushing =
-            Pushing { scan, rows, utc: session.utc, series: Vec::new(), windows: None, aggregates: Vec::new() };
-        let keys: Option<Vec<Key>> = self.groups.iter().map(|(expr, _)| pushing.key(expr)).collect();
+            RequestBuilder { scan, rows, utc: session.utc, series: Vec::new(), windows: None, aggregates: Vec::new() };
+        let keys: Option<Vec<GroupKey>> = self.groups.iter().map(|(expr, _)| pushing.add_key(expr)).collect();
         let keys = keys?;
-        let wanted: Option<Vec<Vec<State>>> =
-            self.functions.iter().map(|function| pushing.function(function)).collect();
+        let wanted: Option<Vec<Vec<StateSource>>> =
+            self.functions.iter().map(|function| pushing.add_function(function)).collect();
         let wanted = wanted?;
         if pushing.aggregates.is_empty() && keys.is_empty() {
             return None;
         }
-        let newest = greatest.filter(|greatest| matches!(keys.get(greatest.column), Some(Key::Window)));
+        let newest = greatest.filter(|greatest| matches!(keys.get(greatest.column), Some(GroupKey::Window)));
         let requests_of = |rows: &RowsRequest| AggregateRequest {
             rows: RowsRequest {
                 filters: Vec::new(),
@@ -216,9 +224,9 @@ impl Half<'_> {
             last_cache: session.pushdown.last_cache,
         };
         let request = requests_of(rows);
-        let places = Places { series: request.series.len(), states: request.places() };
-        let mut parts: Vec<Part> = keys.iter().map(|key| places.key(*key)).collect();
-        parts.extend(wanted.into_iter().flatten().map(|state| places.state(state)));
+        let places = ResponseLayout { series: request.series.len(), states: request.places() };
+        let mut parts: Vec<StateColumn> = keys.iter().map(|key| places.key_column(*key)).collect();
+        parts.extend(wanted.into_iter().flatten().map(|state| places.state_column(state)));
         if parts.len() != self.schema.fields().len() {
             return None;
         }
@@ -229,7 +237,7 @@ impl Half<'_> {
 
 /// Returns the scan below an aggregation and the predicates between the two, if the vgroups can evaluate them exactly.
 /// The scan's own predicates are always exact.
-fn below(input: &Arc<dyn ExecutionPlan>) -> Option<(&VgroupScanExec, Vec<ColumnFilter>)> {
+fn find_filtered_scan(input: &Arc<dyn ExecutionPlan>) -> Option<(&VgroupScanExec, Vec<ColumnFilter>)> {
     if let Some(scan) = input.downcast_ref::<VgroupScanExec>() {
         // The `filters` of a request are inexact, so such a scan cannot be aggregated in the vgroups.
         let plain =
@@ -238,12 +246,12 @@ fn below(input: &Arc<dyn ExecutionPlan>) -> Option<(&VgroupScanExec, Vec<ColumnF
     }
     let filter = input.downcast_ref::<FilterExec>().filter(|filter| filter.projection().is_none())?;
     let scan = filter.input().downcast_ref::<VgroupScanExec>()?;
-    let conditions = split_conjunction(filter.predicate()).into_iter().map(|one| condition(scan, one));
+    let conditions = split_conjunction(filter.predicate()).into_iter().map(|one| to_column_filter(scan, one));
     Some((scan, conditions.collect::<Option<Vec<_>>>()?))
 }
 
 /// Converts a comparison such as `column < literal` on a numeric column into a filter for the vgroups.
-fn condition(scan: &VgroupScanExec, expr: &Arc<dyn PhysicalExpr>) -> Option<ColumnFilter> {
+fn to_column_filter(scan: &VgroupScanExec, expr: &Arc<dyn PhysicalExpr>) -> Option<ColumnFilter> {
     let comparison = expr.downcast_ref::<BinaryExpr>()?;
     let (column, op, literal) = match (comparison.left().downcast_ref(), comparison.right().downcast_ref()) {
         (Some(column), Some(literal)) => (column, *comparison.op(), literal),
@@ -256,13 +264,13 @@ fn condition(scan: &VgroupScanExec, expr: &Arc<dyn PhysicalExpr>) -> Option<Colu
     let Output::Column(id) = scan.output(column.index())? else { return None };
     let (_, ScanRequest::Rows(rows)) = scan.requests().first()? else { return None };
     let data_type = rows.relation.columns.iter().find(|column| column.id == id)?.data_type;
-    let value = bound(literal.value()).filter(|_| is_exact(data_type) && id != ColumnId::KEY)?;
-    let (min, max) = closed(op, value)?;
+    let value = to_storage_value(literal.value()).filter(|_| is_exact(data_type) && id != ColumnId::KEY)?;
+    let (min, max) = inclusive_bounds(op, value)?;
     Some(ColumnFilter { column: id, min, max })
 }
 
 /// Converts a literal to the value that storage compares. Returns `None` for NULL, NaN and non-numeric values.
-fn bound(literal: &ScalarValue) -> Option<Value> {
+fn to_storage_value(literal: &ScalarValue) -> Option<Value> {
     Some(match literal {
         ScalarValue::Int8(Some(value)) => Value::Int((*value).into()),
         ScalarValue::Int16(Some(value)) => Value::Int((*value).into()),
@@ -280,7 +288,7 @@ fn bound(literal: &ScalarValue) -> Option<Value> {
 
 /// One grouping key of an aggregation that is pushed down.
 #[derive(Clone, Copy)]
-enum Key {
+enum GroupKey {
     /// An index into [`AggregateRequest::series`].
     Series(usize),
     Window,
@@ -289,16 +297,16 @@ enum Key {
 /// Describes how one of DataFusion's partial aggregate state columns is computed from the vgroups' response. The first
 /// field is the index of the requested aggregate. The second, if present, selects one of its state columns.
 #[derive(Clone, Copy)]
-enum State {
-    Same(usize, usize),
-    Checked(usize),
-    Rounded(usize),
-    RoundedOff(usize),
+enum StateSource {
+    Unchanged(usize, usize),
+    CheckedSum(usize),
+    FloatSum(usize),
+    RoundingError(usize),
     OrZero(usize, usize),
 }
 
 /// Builds the aggregate request for the vgroups.
-struct Pushing<'a> {
+struct RequestBuilder<'a> {
     scan: &'a VgroupScanExec,
     rows: &'a RowsRequest,
     utc: bool,
@@ -307,28 +315,28 @@ struct Pushing<'a> {
     aggregates: Vec<Aggregate>,
 }
 
-impl Pushing<'_> {
+impl RequestBuilder<'_> {
     /// Returns the scan output that `expr` refers to, if it is a column.
-    fn output(&self, expr: &Arc<dyn PhysicalExpr>) -> Option<Output> {
+    fn scan_output(&self, expr: &Arc<dyn PhysicalExpr>) -> Option<Output> {
         self.scan.output(expr.downcast_ref::<Column>()?.index())
     }
 
-    fn key(&mut self, expr: &Arc<dyn PhysicalExpr>) -> Option<Key> {
+    fn add_key(&mut self, expr: &Arc<dyn PhysicalExpr>) -> Option<GroupKey> {
         if let Some(call) = expr.downcast_ref::<ScalarFunctionExpr>() {
             let windows = self.windows_of(call)?;
             if self.windows.as_ref().is_some_and(|known| *known != windows) {
                 return None;
             }
             self.windows = Some(windows);
-            return Some(Key::Window);
+            return Some(GroupKey::Window);
         }
-        let key = match self.output(expr)? {
+        let key = match self.scan_output(expr)? {
             Output::Tag(id) => SeriesKey::Tag(id),
             Output::TableName => SeriesKey::TableName,
             _ => return None,
         };
         let known = self.series.iter().position(|known| *known == key);
-        Some(Key::Series(known.unwrap_or_else(|| {
+        Some(GroupKey::Series(known.unwrap_or_else(|| {
             self.series.push(key);
             self.series.len() - 1
         })))
@@ -336,7 +344,7 @@ impl Pushing<'_> {
 
     /// Returns the time windows into which `call` groups the timestamp key.
     fn windows_of(&self, call: &ScalarFunctionExpr) -> Option<Windows> {
-        let of_key = |expr| self.output(expr) == Some(Output::Column(ColumnId::KEY));
+        let of_key = |expr| self.scan_output(expr) == Some(Output::Column(ColumnId::KEY));
         let args = call.args();
         let text = |at: usize| match args.get(at)?.downcast_ref::<Literal>()?.value() {
             ScalarValue::Utf8(Some(text)) => Some(text.as_str()),
@@ -348,12 +356,12 @@ impl Pushing<'_> {
         };
         match call.fun().name() {
             "__window_start" if of_key(args.first()?) => {
-                window::windows_of(&constants()?, unit).ok()?.grid(self.rows.range)
+                window::parse_windows(&constants()?, unit).ok()?.storage_windows(self.rows.range)
             }
             "__window_point" if of_key(args.first()?) => {
                 let constants = constants()?;
-                let points = window::windows_of(&constants, unit).ok()?.starts(window::points_of(&constants))?;
-                Some(Windows::Starts([window::BEFORE].into_iter().chain(points).collect()))
+                let points = window::parse_windows(&constants, unit).ok()?.starts(window::interp_range(&constants))?;
+                Some(Windows::Starts([window::BEFORE_FIRST_POINT].into_iter().chain(points).collect()))
             }
             "date_trunc" if args.len() == 2 && of_key(args.get(1)?) => {
                 let width = match text(0)?.to_ascii_lowercase().as_str() {
@@ -363,14 +371,14 @@ impl Pushing<'_> {
                     "day" if self.utc => "1d",
                     _ => return None,
                 };
-                grid::Windows::parse(width, "", "", "UTC", unit).ok()?.grid(TimeRange::ALL)
+                grid::IntervalWindows::parse(width, "", "", "UTC", unit).ok()?.storage_windows(TimeRange::ALL)
             }
             _ => None,
         }
     }
 
     /// Adds an aggregate to the request unless it is already there, and returns its index.
-    fn ask(&mut self, function: Function, column: ColumnId) -> usize {
+    fn add_aggregate(&mut self, function: Function, column: ColumnId) -> usize {
         let wanted = Aggregate { function, column };
         self.aggregates.iter().position(|known| *known == wanted).unwrap_or_else(|| {
             self.aggregates.push(wanted);
@@ -379,7 +387,7 @@ impl Pushing<'_> {
     }
 
     /// Requests the aggregates that `function` needs, and returns its state columns in DataFusion's order.
-    fn function(&mut self, function: &AggregateFunctionExpr) -> Option<Vec<State>> {
+    fn add_function(&mut self, function: &AggregateFunctionExpr) -> Option<Vec<StateSource>> {
         if function.is_distinct() || !function.order_bys().is_empty() || function.ignore_nulls() {
             return None;
         }
@@ -388,37 +396,41 @@ impl Pushing<'_> {
         let first = args.first()?;
         if let Some(literal) = first.downcast_ref::<Literal>() {
             let all = name == "count" && args.len() == 1 && !literal.value().is_null();
-            return all.then(|| vec![State::Same(self.ask(Function::Rows, ColumnId::KEY), 0)]);
+            return all.then(|| vec![StateSource::Unchanged(self.add_aggregate(Function::Rows, ColumnId::KEY), 0)]);
         }
         // `sum` and `avg` cast their argument to a wider type.
         let widens = matches!(name, "sum" | "avg");
         let cast = first.downcast_ref::<CastExpr>().filter(|_| widens);
         let inner = cast.map_or(first, CastExpr::expr);
         let is_numeric = cast.is_some_and(|cast| cast.cast_type().is_decimal());
-        let Output::Column(id) = self.output(inner)? else { return None };
+        let Output::Column(id) = self.scan_output(inner)? else { return None };
         let column = self.rows.relation.columns.iter().find(|column| column.id == id);
         let data_type = column.map_or(DataType::BigInt, |column| column.data_type);
         let floats = data_type.is_float();
         let takes = |function: Function| function.takes(data_type);
         Some(match name {
-            "count" if args.len() == 1 => vec![State::Same(self.ask(Function::Count, id), 0)],
-            "min" if takes(Function::Min) => vec![State::Same(self.ask(Function::Min, id), 0)],
-            "max" if takes(Function::Max) => vec![State::Same(self.ask(Function::Max, id), 0)],
-            "avg" if is_numeric && takes(Function::Sum) && !floats => {
-                [Function::Sum, Function::Count].map(|function| State::Same(self.ask(function, id), 0)).into()
+            "count" if args.len() == 1 => vec![StateSource::Unchanged(self.add_aggregate(Function::Count, id), 0)],
+            "min" if takes(Function::Min) => vec![StateSource::Unchanged(self.add_aggregate(Function::Min, id), 0)],
+            "max" if takes(Function::Max) => vec![StateSource::Unchanged(self.add_aggregate(Function::Max, id), 0)],
+            "avg" if is_numeric && takes(Function::Sum) && !floats => [Function::Sum, Function::Count]
+                .map(|function| StateSource::Unchanged(self.add_aggregate(function, id), 0))
+                .into(),
+            "sum" if is_numeric && takes(Function::Sum) && !floats => {
+                vec![StateSource::Unchanged(self.add_aggregate(Function::Sum, id), 0)]
             }
-            "sum" if is_numeric && takes(Function::Sum) && !floats => vec![State::Same(self.ask(Function::Sum, id), 0)],
-            "sum" if takes(Function::Sum) && !floats => vec![State::Checked(self.ask(Function::Sum, id))],
+            "sum" if takes(Function::Sum) && !floats => {
+                vec![StateSource::CheckedSum(self.add_aggregate(Function::Sum, id))]
+            }
             "sum" | "avg" if takes(Function::Sum) => {
-                let (sum, count) = (self.ask(Function::Sum, id), self.ask(Function::Count, id));
+                let (sum, count) = (self.add_aggregate(Function::Sum, id), self.add_aggregate(Function::Count, id));
                 if floats {
-                    vec![State::OrZero(sum, 0), State::OrZero(sum, 1), State::Same(count, 0)]
+                    vec![StateSource::OrZero(sum, 0), StateSource::OrZero(sum, 1), StateSource::Unchanged(count, 0)]
                 } else {
-                    vec![State::Rounded(sum), State::RoundedOff(sum), State::Same(count, 0)]
+                    vec![StateSource::FloatSum(sum), StateSource::RoundingError(sum), StateSource::Unchanged(count, 0)]
                 }
             }
             "first" | "last" | "last_row" if args.len() == 2 => {
-                if self.output(&args[1]) != Some(Output::Column(ColumnId::KEY)) {
+                if self.scan_output(&args[1]) != Some(Output::Column(ColumnId::KEY)) {
                     return None;
                 }
                 let picked = match name {
@@ -426,14 +438,16 @@ impl Pushing<'_> {
                     "last" => Function::Last,
                     _ => Function::LastRow,
                 };
-                let at = self.ask(picked, id);
-                vec![State::Same(at, 0), State::Same(at, 1)]
+                let at = self.add_aggregate(picked, id);
+                vec![StateSource::Unchanged(at, 0), StateSource::Unchanged(at, 1)]
             }
             // The time of the first or last value.
-            "__at_first" | "__at_last" if id == ColumnId::KEY && self.output(args.get(2)?) == self.output(first) => {
-                let Output::Column(of) = self.output(&args[1])? else { return None };
-                let at = self.ask(if name == "__at_first" { Function::First } else { Function::Last }, of);
-                vec![State::Same(at, 0); 2]
+            "__at_first" | "__at_last"
+                if id == ColumnId::KEY && self.scan_output(args.get(2)?) == self.scan_output(first) =>
+            {
+                let Output::Column(of) = self.scan_output(&args[1])? else { return None };
+                let at = self.add_aggregate(if name == "__at_first" { Function::First } else { Function::Last }, of);
+                vec![StateSource::Unchanged(at, 0); 2]
             }
             _ => return None,
         })
@@ -441,27 +455,27 @@ impl Pushing<'_> {
 }
 
 /// The positions of the keys and states in the vgroups' response.
-struct Places {
+struct ResponseLayout {
     series: usize,
     /// The position of the first state column of each aggregate.
     states: Vec<usize>,
 }
 
-impl Places {
-    fn key(&self, key: Key) -> Part {
-        Part::Column(match key {
-            Key::Series(at) => at,
-            Key::Window => self.series,
+impl ResponseLayout {
+    fn key_column(&self, key: GroupKey) -> StateColumn {
+        StateColumn::Column(match key {
+            GroupKey::Series(at) => at,
+            GroupKey::Window => self.series,
         })
     }
 
-    fn state(&self, state: State) -> Part {
+    fn state_column(&self, state: StateSource) -> StateColumn {
         match state {
-            State::Same(aggregate, at) => Part::Column(self.states[aggregate] + at),
-            State::Checked(aggregate) => Part::Checked(self.states[aggregate]),
-            State::Rounded(aggregate) => Part::Rounded(self.states[aggregate]),
-            State::RoundedOff(aggregate) => Part::RoundedOff(self.states[aggregate]),
-            State::OrZero(aggregate, at) => Part::OrZero(self.states[aggregate] + at),
+            StateSource::Unchanged(aggregate, at) => StateColumn::Column(self.states[aggregate] + at),
+            StateSource::CheckedSum(aggregate) => StateColumn::CheckedSum(self.states[aggregate]),
+            StateSource::FloatSum(aggregate) => StateColumn::FloatSum(self.states[aggregate]),
+            StateSource::RoundingError(aggregate) => StateColumn::RoundingError(self.states[aggregate]),
+            StateSource::OrZero(aggregate, at) => StateColumn::OrZero(self.states[aggregate] + at),
         }
     }
 }

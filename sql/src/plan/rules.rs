@@ -1,33 +1,33 @@
 //! Selects the optimizer rules: DataFusion's, with our corrections, and our own.
 
-pub(super) mod around;
+pub(super) mod coalesce;
 pub(super) mod duplicates;
 mod false_orders;
 mod fence;
 mod filters;
-pub(super) mod gather;
-mod having;
-mod lists;
+mod in_lists;
 mod lost_orders;
 mod merge_joins;
 mod merges;
 mod offsets;
 mod per_row;
+mod pinned_filters;
+pub(super) mod rule_wrapper;
 pub(super) mod spills;
-mod top_rows;
-mod walks;
+mod streaming_windows;
+mod top_k;
 
 use std::sync::Arc;
 
 use datafusion::optimizer::Optimizer;
 use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
 
-use super::runtime::aside::Heeding;
-use super::{nearest, pushdown};
-use around::{PhysicalRule, Rule};
+use super::runtime::planner_pool::CancellableRule;
+use super::{asof_join, pushdown};
+use rule_wrapper::{PhysicalRule, Rule};
 
 /// Logical rules that have no effect on a single-table query without subqueries.
-const FOR_SEVERAL_TABLES: [&str; 13] = [
+const MULTI_TABLE_RULES: [&str; 13] = [
     "rewrite_set_comparison",
     "optimize_unions",
     "unions_to_filter",
@@ -45,7 +45,7 @@ const FOR_SEVERAL_TABLES: [&str; 13] = [
 
 /// Physical rules that a single-table query does not need. They deal with joins, window functions and files, or check
 /// the work of other rules.
-const PHYSICAL_FOR_SEVERAL_TABLES: [&str; 6] = [
+const MULTI_TABLE_PHYSICAL_RULES: [&str; 6] = [
     "aggregate_statistics",
     "join_selection",
     "WindowTopN",
@@ -57,11 +57,11 @@ const PHYSICAL_FOR_SEVERAL_TABLES: [&str; 6] = [
 /// A rule that is always disabled. It identifies columns by name, so if both sides of a join have the same name, it
 /// mistakes a predicate on both sides for a predicate on one. The logical rules have already pushed predicates down as
 /// far as possible.
-const BY_NAME: &str = "FilterPushdown";
+const DISABLED_RULE: &str = "FilterPushdown";
 
 /// DataFusion's rules without which some plans cannot run. For example, `coalesce` is implemented only as a
 /// simplification, and a tags-only scan cannot return other columns.
-const REQUIRED: [&str; 15] = [
+const REQUIRED_RULES: [&str; 15] = [
     "rewrite_set_comparison",
     "simplify_expressions",
     "replace_distinct_aggregate",
@@ -92,19 +92,22 @@ pub(super) enum RuleSet {
 impl RuleSet {
     fn includes(self, name: &str) -> bool {
         match self {
-            _ if name == BY_NAME => false,
+            _ if name == DISABLED_RULE => false,
             Self::All => true,
-            Self::OneTable => !FOR_SEVERAL_TABLES.contains(&name) && !PHYSICAL_FOR_SEVERAL_TABLES.contains(&name),
-            Self::Required => REQUIRED.contains(&name),
+            Self::OneTable => !MULTI_TABLE_RULES.contains(&name) && !MULTI_TABLE_PHYSICAL_RULES.contains(&name),
+            Self::Required => REQUIRED_RULES.contains(&name),
         }
     }
 
     /// Returns the logical optimizer rules of this set, in the order in which they run.
     pub(super) fn logical(self) -> Vec<Rule> {
         let rules = Optimizer::new().rules.into_iter().filter(|rule| self.includes(rule.name()));
-        let rules = rules.map(nearest::sparing).map(lists::apart).map(having::pin_conditions);
-        let rules = rules.map(duplicates::remove_repeated_keys).chain([Arc::new(per_row::ComputedListMembers) as Rule]);
-        rules.map(|rule| Arc::new(Heeding(rule)) as _).collect()
+        let rules = rules
+            .map(asof_join::preserve_outer_joins)
+            .map(in_lists::prevent_unsafe_merges)
+            .map(pinned_filters::pin_conditions);
+        let rules = rules.map(duplicates::remove_repeated_keys).chain([Arc::new(per_row::PerRowListRule) as Rule]);
+        rules.map(|rule| Arc::new(CancellableRule(rule)) as _).collect()
     }
 
     /// Returns the physical optimizer rules of this set, in the order in which they run. `memory_bytes` is the memory
@@ -115,28 +118,28 @@ impl RuleSet {
         if self == Self::All
             && let Some(second) = rules.iter().rposition(|rule| rule.name() == "ProjectionPushdown")
         {
-            rules.insert(second, Arc::new(filters::BareFilters));
+            rules.insert(second, Arc::new(filters::SplitFilterProjectionRule));
         }
         let corrected = rules
             .into_iter()
-            .map(offsets::fenced)
+            .map(offsets::fence_offsets)
             .map(false_orders::hide_false_orders)
             .map(merge_joins::keep_filters)
             .map(lost_orders::restore_orders);
-        rules = corrected.map(|rule| Arc::new(Heeding(rule)) as _).collect();
-        rules.insert(0, Arc::new(pushdown::Pushdowns));
-        rules.insert(1, Arc::new(crate::exec::grouped::GroupingSets));
-        rules.push(Arc::new(top_rows::SeparateTopRows));
-        rules.push(Arc::new(merges::WholeMerges));
-        rules.push(Arc::new(spills::LargeLimits::new(memory_bytes)));
+        rules = corrected.map(|rule| Arc::new(CancellableRule(rule)) as _).collect();
+        rules.insert(0, Arc::new(pushdown::PushdownRule));
+        rules.insert(1, Arc::new(crate::exec::grouping_sets::GroupingSetsRule));
+        rules.push(Arc::new(top_k::PartitionedTopKRule));
+        rules.push(Arc::new(merges::FullMergeOrderRule));
+        rules.push(Arc::new(spills::LargeLimitRule::new(memory_bytes)));
         if self != Self::OneTable {
-            rules.insert(2, Arc::new(walks::Walks));
-            rules.push(Arc::new(walks::Feeds));
-            rules.push(Arc::new(crate::exec::held::Holders));
-            rules.push(Arc::new(gather::CrossJoins));
+            rules.insert(2, Arc::new(streaming_windows::StreamingWindowRule));
+            rules.push(Arc::new(streaming_windows::FinalizeInputsRule));
+            rules.push(Arc::new(crate::exec::memory_accounting::MemoryAccountingRule));
+            rules.push(Arc::new(coalesce::CoalesceCrossJoinRule));
         }
         if self == Self::All {
-            rules.push(Arc::new(crate::exec::rank::SortedRanks));
+            rules.push(Arc::new(crate::exec::rank::SortedRankRule));
         }
         rules
     }

@@ -13,7 +13,7 @@ use model::{DataPlane, DataType, Precision, Value};
 
 use super::Planner;
 use crate::memory::PlannerSettings;
-use crate::memory::admission::Slot;
+use crate::memory::admission::QuerySlot;
 use crate::tables::PlanContext;
 use crate::testing::FakePlane;
 use syntax::pgtype::{OutputColumn, PgType};
@@ -37,9 +37,9 @@ impl Fixture {
         let plane = FakePlane::with_database("power", Precision::Milli, 3);
         let columns = [("ts", DataType::Timestamp), ("v", DataType::Double), ("n", DataType::Int)];
         let tags = [("location", DataType::Varchar(20)), ("grp", DataType::Int)];
-        let meters = plane.relation("power", "meters", RelationKind::Super, &columns, &tags);
+        let meters = plane.create_relation("power", "meters", RelationKind::Super, &columns, &tags);
         for (name, location, grp) in [("d1", "north", 1), ("d2", "south", 2), ("d3", "north", 2)] {
-            plane.child(meters, name, &[Value::Text(location.into()), Value::Int(grp)]);
+            plane.create_child(meters, name, &[Value::Text(location.into()), Value::Int(grp)]);
         }
         let row = |key: &str, v: Option<f64>, n: Option<i64>| {
             vec![ScalarValue::Int64(Some(ms(key))), ScalarValue::Float64(v), ScalarValue::Int64(n)]
@@ -54,18 +54,18 @@ impl Fixture {
         ] {
             plane.insert(meters, table, &row(key, v, n));
         }
-        let alone = plane.relation("power", "alone", RelationKind::Normal, &columns, &[]);
+        let alone = plane.create_relation("power", "alone", RelationKind::Normal, &columns, &[]);
         plane.insert(alone, "alone", &row("2024-01-01 00:00:00", Some(1.5), Some(1)));
         let columns = [("id", DataType::Int), ("name", DataType::Text)];
-        let people = plane.relation("power", "people", RelationKind::Plain, &columns, &[]);
+        let people = plane.create_relation("power", "people", RelationKind::Plain, &columns, &[]);
         for (id, name) in [(1, "ann"), (2, "bob")] {
             plane.insert(people, "people", &[ScalarValue::Int64(Some(id)), ScalarValue::from(name)]);
         }
-        Self::over(plane, "power")
+        Self::with_plane(plane, "power")
     }
 
     /// Creates a fixture over `plane`, with `database` as the current database.
-    pub(crate) fn over(plane: Arc<FakePlane>, database: &str) -> Self {
+    pub(crate) fn with_plane(plane: Arc<FakePlane>, database: &str) -> Self {
         let settings = PlannerSettings { target_partitions: 2, ..PlannerSettings::default() };
         let planner = Planner::new(plane.clone(), &settings).expect("the settings are fine");
         let context = PlanContext::new(plane.catalog(), database, ms("2024-02-01 12:00:00") * 1000);
@@ -79,11 +79,11 @@ impl Fixture {
         let context = Arc::new(self.context.clone());
         let planned = self.planner.plan_query(&query, Arc::clone(&context), &[]).await?;
         let (_, stream) = self.planner.execute(&planned, values).await?;
-        let lines = printed(&planned.columns, stream).await?;
-        if let Some(direct) = self.planner.direct(&query, &context).await? {
+        let lines = format_result(&planned.columns, stream).await?;
+        if let Some(direct) = self.planner.plan_fast_path(&query, &context).await? {
             assert_eq!(direct.columns, planned.columns, "{sql}");
             let columns = Arc::clone(&direct.columns);
-            let mut direct = printed(&columns, self.planner.run_direct(direct)?.1).await?;
+            let mut direct = format_result(&columns, self.planner.run_fast_path(direct)?.1).await?;
             let mut whole = lines.clone();
             if !sql.to_lowercase().contains("order by") && !sql.to_lowercase().contains("interval") {
                 direct.sort();
@@ -95,7 +95,7 @@ impl Fixture {
     }
 
     /// Returns the output of EXPLAIN ANALYZE for a query.
-    async fn explained(&self, sql: &str) -> String {
+    async fn explain_analyze(&self, sql: &str) -> String {
         let query = parse(sql).expect("the SQL is right");
         let planned = self.planner.plan_query(&query, Arc::new(self.context.clone()), &[]).await.expect("it is right");
         let options = super::ExplainOptions { analyze: true, ..Default::default() };
@@ -117,7 +117,7 @@ impl Fixture {
 }
 
 /// Formats a result as a header line followed by one line per row.
-async fn printed(columns: &[OutputColumn], stream: RowStream) -> model::Result<Vec<String>> {
+async fn format_result(columns: &[OutputColumn], stream: RowStream) -> model::Result<Vec<String>> {
     let batches: Vec<_> = stream.try_collect().await?;
     let header: Vec<_> = columns.iter().map(|column| format!("{}:{}", column.name, column.pg_type.name)).collect();
     let mut lines = vec![header.join("|")];
@@ -143,12 +143,12 @@ pub(crate) fn parse(sql: &str) -> model::Result<sqlparser::ast::Query> {
 
 /// Runs a golden script. `> SELECT …` prints rows, while `zone Europe/Berlin` and `division double` change session
 /// settings.
-struct Script {
+struct ScriptRunner {
     fixture: Fixture,
     runtime: tokio::runtime::Runtime,
 }
 
-impl goldenscript::Runner for Script {
+impl goldenscript::Runner for ScriptRunner {
     type Command = goldenscript::Command;
 
     fn run(
@@ -166,30 +166,30 @@ impl goldenscript::Runner for Script {
     }
 }
 
-fn script(name: &str, fixture: Fixture) {
+fn run_script(name: &str, fixture: Fixture) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let path = format!("{}/src/plan/testdata/{name}", env!("CARGO_MANIFEST_DIR"));
-    goldenscript::run(&mut Script { fixture, runtime }, &path).expect("the script's results are as before");
+    goldenscript::run(&mut ScriptRunner { fixture, runtime }, &path).expect("the script's results are as before");
 }
 
 #[test]
 fn selects() {
-    script("select", Fixture::new());
+    run_script("select", Fixture::new());
 }
 
 #[test]
 fn windows() {
-    script("window", Fixture::new());
+    run_script("window", Fixture::new());
 }
 
 #[test]
 fn fills() {
-    script("fill", Fixture::new());
+    run_script("fill", Fixture::new());
 }
 
 #[test]
 fn functions() {
-    script("functions", Fixture::new());
+    run_script("functions", Fixture::new());
 }
 
 /// Tests calendar windows on one row per hour, across both daylight saving changes of 2024 in Berlin and New York.
@@ -197,13 +197,13 @@ fn functions() {
 fn calendars() {
     let plane = FakePlane::with_database("clock", Precision::Milli, 1);
     let columns = [("ts", DataType::Timestamp), ("v", DataType::Int)];
-    let hours = plane.relation("clock", "hours", RelationKind::Normal, &columns, &[]);
+    let hours = plane.create_relation("clock", "hours", RelationKind::Normal, &columns, &[]);
     for (from, to) in [("2024-03-09 00:00:00", "2024-04-02 00:00:00"), ("2024-10-26 00:00:00", "2024-11-05 00:00:00")] {
         for key in (ms(from)..ms(to)).step_by(3_600_000) {
             plane.insert(hours, "hours", &[ScalarValue::Int64(Some(key)), ScalarValue::Int64(Some(1))]);
         }
     }
-    script("calendar", Fixture::over(plane, "clock"));
+    run_script("calendar", Fixture::with_plane(plane, "clock"));
 }
 
 #[tokio::test]
@@ -230,7 +230,7 @@ async fn parameters_have_types_and_values() {
 
 /// Drivers add such a cast to every parameter.
 #[tokio::test]
-async fn a_cast_of_a_parameter_to_its_own_type_is_not_there() {
+async fn redundant_parameter_cast_is_removed() {
     let f = Fixture::new();
     let plan = async |query: &str| {
         let (query, types) = (parse(query).expect("the SQL is right"), [Some(PgType::TIMESTAMPTZ), Some(PgType::TEXT)]);
@@ -260,7 +260,7 @@ async fn explain_shows_rows_and_pushed_down_filters() {
     let mut f = Fixture::new();
     let leaf = async |list: &str, leaf: &str| {
         let sql = format!("SELECT {list} FROM meters WHERE tbname = 'd1' AND ts >= '2024-01-01 00:00:06' AND v > 1");
-        let lines = f.explained(&sql).await;
+        let lines = f.explain_analyze(&sql).await;
         lines.lines().find(|line| line.contains(leaf)).unwrap_or_else(|| panic!("{leaf}\n{lines}")).to_owned()
     };
     let scan = leaf("v", "VgroupScanExec").await;
@@ -272,12 +272,12 @@ async fn explain_shows_rows_and_pushed_down_filters() {
     assert!(groups.contains("states=[sum(v), count(v)]") && groups.contains("v in ["), "{groups}");
     assert!(groups.contains("rows=1"), "{groups}");
     f.context.pushdown.conditions = false;
-    let lines = f.explained("SELECT v FROM meters WHERE v > 1").await;
+    let lines = f.explain_analyze("SELECT v FROM meters WHERE v > 1").await;
     assert!(lines.contains("FilterExec") && !lines.contains("where v"), "{lines}");
 }
 
 #[tokio::test]
-async fn scans_know_the_bounds_of_columns_of_every_type() {
+async fn column_bounds_are_pushed_down_for_every_type() {
     let plane = FakePlane::with_database("shop", Precision::Milli, 1);
     let columns = [
         ("day", DataType::Date),
@@ -285,8 +285,8 @@ async fn scans_know_the_bounds_of_columns_of_every_type() {
         ("price", DataType::Decimal(10, 2)),
         ("name", DataType::Text),
     ];
-    plane.relation("shop", "sales", RelationKind::Plain, &columns, &[]);
-    let f = Fixture::over(plane, "shop");
+    plane.create_relation("shop", "sales", RelationKind::Plain, &columns, &[]);
+    let f = Fixture::with_plane(plane, "shop");
     for (condition, bounds) in [
         ("day = '2024-01-02'", "1 in [Some(Int(19724)), Some(Int(19724))]"),
         ("day >= DATE '2024-01-02'", "1 in [Some(Int(19724)), None]"),
@@ -298,7 +298,7 @@ async fn scans_know_the_bounds_of_columns_of_every_type() {
         ("price < 4.00", "3 in [None, Some(Decimal(400))]"),
         ("name = 'x'", "4 in [Some(Text(\"x\")), Some(Text(\"x\"))]"),
     ] {
-        let lines = f.explained(&format!("SELECT * FROM sales WHERE {condition}")).await;
+        let lines = f.explain_analyze(&format!("SELECT * FROM sales WHERE {condition}")).await;
         assert!(lines.contains(bounds), "{condition}\n{lines}");
     }
 }
@@ -306,26 +306,26 @@ async fn scans_know_the_bounds_of_columns_of_every_type() {
 #[tokio::test]
 async fn catalogs_do_not_wait_for_vgroups_without_a_leader() {
     let plane = FakePlane::with_database("d", Precision::Milli, 1);
-    let meters = plane.relation("d", "meters", RelationKind::Super, &[("ts", DataType::Timestamp)], &[]);
-    plane.child(meters, "d1", &[]);
+    let meters = plane.create_relation("d", "meters", RelationKind::Super, &[("ts", DataType::Timestamp)], &[]);
+    plane.create_child(meters, "d1", &[]);
     let database = plane.catalog().database("d").expect("there").id;
     for (name, table) in [("of_all", "meters"), ("of_one", "d1")] {
         let query = format!("SELECT ts FROM {table}");
         let create = CatalogChange::CreateView { database, name: name.to_owned(), query, or_replace: false };
         plane.define(create).await.expect("created");
     }
-    let f = Fixture::over(Arc::clone(&plane), "d");
+    let f = Fixture::with_plane(Arc::clone(&plane), "d");
     let listed = "SELECT table_name FROM information_schema.columns WHERE table_name LIKE 'of%' ORDER BY 1";
     let began = tokio::time::Instant::now();
-    plane.without_leaders(true);
+    plane.set_leaderless(true);
     assert_eq!(f.run(listed).await, "table_name:name\nof_all");
     assert!(began.elapsed() < std::time::Duration::from_secs(3));
-    plane.without_leaders(false);
+    plane.set_leaderless(false);
     assert_eq!(f.run(listed).await, "table_name:name\nof_all\nof_one");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_rows_that_may_have_a_partner_are_read() {
+async fn join_filter_restricts_probe_side_scan() {
     let mut f = Fixture::new();
     let joins = [
         ("meters m JOIN people p ON m.grp = p.id WHERE p.name = 'ann'", 4),
@@ -340,7 +340,7 @@ async fn only_rows_that_may_have_a_partner_are_read() {
     for pushed in [true, false] {
         f.context.pushdown.joins = pushed;
         for (join, read) in joins {
-            let lines = f.explained(&format!("SELECT m.ts, m.v FROM {join}")).await;
+            let lines = f.explain_analyze(&format!("SELECT m.ts, m.v FROM {join}")).await;
             let scan = lines.lines().find(|line| line.contains("VgroupScanExec: meters")).expect(&lines);
             let read = if pushed { read } else { 6 };
             assert!(scan.contains(&format!("(rows={read},")), "{join}\n{lines}");
@@ -349,23 +349,23 @@ async fn only_rows_that_may_have_a_partner_are_read() {
 }
 
 #[tokio::test]
-async fn no_more_is_hidden_than_lists_that_would_be_merged_wrongly() {
+async fn only_unsafe_in_lists_are_hidden_from_optimizer() {
     let f = Fixture::new();
     let arms = "m.grp = p.id AND p.id NOT IN (1, 2) OR m.grp = p.id AND p.id NOT IN (3, 4)";
-    let lines = f.explained(&format!("SELECT m.v FROM meters m JOIN people p ON {arms}")).await;
+    let lines = f.explain_analyze(&format!("SELECT m.v FROM meters m JOIN people p ON {arms}")).await;
     assert!(lines.contains("pg_maybe") && lines.contains("HashJoinExec"), "{lines}");
     for harmless in [
         "id IN (1, 2) OR id IN (3, 4)",
         "id IN (1, 2) AND id IN (2, 3)",
         "id <> 1 AND id <> 2 AND (id <> 3 AND id <> 4)",
     ] {
-        let lines = f.explained(&format!("SELECT name FROM people WHERE {harmless}")).await;
+        let lines = f.explain_analyze(&format!("SELECT name FROM people WHERE {harmless}")).await;
         assert!(!lines.contains("pg_maybe"), "{lines}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_query_that_had_to_wait_starts_over_and_gives_the_same_rows() {
+async fn query_restarted_after_admission_wait_returns_same_rows() {
     let wide = Fixture::new();
     let mut f = Fixture::new();
     let settings = PlannerSettings { target_partitions: 2, memory_bytes: 64 << 20, ..PlannerSettings::default() };
@@ -382,15 +382,15 @@ async fn a_query_that_had_to_wait_starts_over_and_gives_the_same_rows() {
         "SELECT n, sum(n) OVER (ORDER BY ts), (SELECT max(n) FROM meters) FROM meters ORDER BY ts",
         "SELECT n FROM meters UNION SELECT id FROM people ORDER BY 1",
     ] {
-        let slot = Slot::default();
-        admission.wait(&slot).await;
+        let slot = QuerySlot::default();
+        admission.acquire_slot(&slot).await;
         let free = async {
             let begun = std::time::Instant::now();
-            while admission.large().1 == 0 {
+            while admission.large_query_counts().1 == 0 {
                 assert!(begun.elapsed() < std::time::Duration::from_secs(60), "{sql} does not wait");
                 tokio::time::sleep(std::time::Duration::from_millis(1)).await;
             }
-            slot.leave();
+            slot.release();
         };
         let (rows, ()) = tokio::join!(f.run(sql), free);
         assert_eq!(rows, wide.run(sql).await, "{sql}");

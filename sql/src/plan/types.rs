@@ -1,6 +1,6 @@
 //! PostgreSQL's type rules: the common type of several expressions, and the casts that exist.
 //!
-//! Start reading at [`common`].
+//! Start reading at [`common_type`].
 
 use std::sync::Arc;
 
@@ -8,22 +8,22 @@ use datafusion::arrow::datatypes::{DataType, Field, TimeUnit};
 use datafusion::common::utils::{base_type, list_ndims};
 use model::{Error, Result, error};
 
-use crate::functions::pg::labelled::Label;
+use crate::functions::pg::type_label::TypeLabel;
 use crate::functions::pg::with_element_type;
 use syntax::pgtype::PgType;
-use syntax::pgvalue::numeric::Shape;
+use syntax::pgvalue::numeric::NumericShape;
 use syntax::pgvalue::type_name;
 
 /// The type of an expression, as a PostgreSQL type and as the Arrow type of its values.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Typed {
+pub struct ExprType {
     /// The PostgreSQL type. It is `unknown` for a quoted literal, NULL, or a parameter whose type is not known.
     pub pg: PgType,
     /// The Arrow type. It is `Null` while the type is unknown.
     pub arrow: DataType,
 }
 
-impl Typed {
+impl ExprType {
     /// Returns the type of a literal or parameter that adopts whichever type its context requires.
     #[must_use]
     pub fn unknown() -> Self {
@@ -32,21 +32,21 @@ impl Typed {
 
     /// Returns the type of an Arrow field, using its PostgreSQL metadata where that applies.
     #[must_use]
-    pub fn of(field: &Field) -> Self {
-        let declared = PgType::of(field);
+    pub fn from_field(field: &Field) -> Self {
+        let declared = PgType::from_field(field);
         let arrow = field.data_type().clone();
         // A cast keeps the metadata of its operand, so the declared type may be stale.
-        let fits = PgType::of_arrow(&arrow) == declared
+        let fits = PgType::from_arrow(&arrow) == declared
             || declared.arrow() == arrow
             || is_text(&arrow)
-            || Label::of(field).is_some();
-        Self { pg: if fits { declared } else { PgType::of_arrow(&arrow) }, arrow }
+            || TypeLabel::from_field(field).is_some();
+        Self { pg: if fits { declared } else { PgType::from_arrow(&arrow) }, arrow }
     }
 
     /// Returns the default PostgreSQL type for an Arrow type.
     #[must_use]
-    pub fn of_arrow(arrow: DataType) -> Self {
-        Self { pg: PgType::of_arrow(&arrow), arrow }
+    pub fn from_arrow(arrow: DataType) -> Self {
+        Self { pg: PgType::from_arrow(&arrow), arrow }
     }
 
     /// Returns whether the type has yet to be determined.
@@ -77,18 +77,18 @@ pub fn category(pg: PgType) -> char {
         PgType::DATE | PgType::TIME | PgType::TIMESTAMP | PgType::TIMESTAMPTZ => 'D',
         PgType::INTERVAL => 'T',
         PgType::UNKNOWN => 'X',
-        of if of.element != 0 || of.of_vector().is_some() => 'A',
+        of if of.element != 0 || of.vector_element().is_some() => 'A',
         _ => 'U',
     }
 }
 
 /// Returns whether `pg` is a preferred type, to which other types of its category are converted if there is a choice.
-fn preferred(pg: PgType) -> bool {
+fn is_preferred(pg: PgType) -> bool {
     matches!(pg, PgType::BOOL | PgType::FLOAT8 | PgType::OID | PgType::TEXT | PgType::TIMESTAMPTZ | PgType::INTERVAL)
 }
 
 /// Returns the position of a numeric type in the chain of implicit conversions, from `int2` to `float8`.
-fn rank(pg: PgType) -> Option<u8> {
+fn numeric_rank(pg: PgType) -> Option<u8> {
     match pg {
         PgType::INT2 => Some(0),
         PgType::INT4 => Some(1),
@@ -102,15 +102,15 @@ fn rank(pg: PgType) -> Option<u8> {
 
 /// Returns whether type `from` converts implicitly to type `to`.
 #[must_use]
-pub fn implicit(from: PgType, to: PgType) -> bool {
+pub fn has_implicit_cast(from: PgType, to: PgType) -> bool {
     if from == to {
         return true;
     }
-    if let (Some(from), Some(to)) = (rank(from), rank(to)) {
+    if let (Some(from), Some(to)) = (numeric_rank(from), numeric_rank(to)) {
         return from < to;
     }
     if let (Some(from), Some(to)) = (PgType::from_oid(from.element), PgType::from_oid(to.element)) {
-        return implicit(from, to);
+        return has_implicit_cast(from, to);
     }
     let oids = |of| matches!(of, PgType::REGCLASS | PgType::REGTYPE | PgType::REGPROC | PgType::REGNAMESPACE);
     let int = |of| matches!(of, PgType::INT2 | PgType::INT4 | PgType::INT8);
@@ -125,8 +125,8 @@ pub fn implicit(from: PgType, to: PgType) -> bool {
 
 /// Returns whether an explicit cast from type `from` to type `to` exists.
 #[must_use]
-pub fn castable(from: PgType, to: PgType) -> bool {
-    if from == to || implicit(from, to) {
+pub fn has_explicit_cast(from: PgType, to: PgType) -> bool {
+    if from == to || has_implicit_cast(from, to) {
         return true;
     }
     // Every type can be cast to and from text.
@@ -134,13 +134,13 @@ pub fn castable(from: PgType, to: PgType) -> bool {
         return true;
     }
     // A vector differs from an array only in its subscripts.
-    if let (Some(member), Some(to)) = (from.of_vector(), PgType::from_oid(to.element)) {
-        return castable(member, to);
+    if let (Some(member), Some(to)) = (from.vector_element(), PgType::from_oid(to.element)) {
+        return has_explicit_cast(member, to);
     }
     match (from, to) {
         (PgType::BOOL, to) => to == PgType::INT4,
         (from, PgType::BOOL) => from == PgType::INT4,
-        (from, to) if rank(from).is_some() && rank(to).is_some() => true,
+        (from, to) if numeric_rank(from).is_some() && numeric_rank(to).is_some() => true,
         // As in TDengine, integers convert to and from the ticks of a timestamp.
         (PgType::INT2 | PgType::INT4 | PgType::INT8, PgType::TIMESTAMP | PgType::TIMESTAMPTZ) => true,
         (PgType::TIMESTAMP | PgType::TIMESTAMPTZ, PgType::INT2 | PgType::INT4 | PgType::INT8) => true,
@@ -152,7 +152,7 @@ pub fn castable(from: PgType, to: PgType) -> bool {
         (PgType::REGCLASS | PgType::REGTYPE, PgType::INT4 | PgType::INT8) => true,
         (PgType::JSON | PgType::JSONB, PgType::JSON | PgType::JSONB) => true,
         (from, to) => match (PgType::from_oid(from.element), PgType::from_oid(to.element)) {
-            (Some(from), Some(to)) if category(from) != 'A' => castable(from, to),
+            (Some(from), Some(to)) if category(from) != 'A' => has_explicit_cast(from, to),
             // Casts between types that PostgreSQL does not have are left to DataFusion.
             _ => from.element == 0 && to.element == 0 && category(from) == 'U' && category(to) == 'U',
         },
@@ -164,8 +164,8 @@ pub fn castable(from: PgType, to: PgType) -> bool {
 /// # Errors
 ///
 /// 42804, with the index of the type that does not match. The message refers to the enclosing syntax as `construct`.
-pub fn common(construct: &str, all: &[Typed]) -> Result<Typed, (Error, usize)> {
-    let Some(first) = all.first() else { return Ok(Typed::of_arrow(DataType::Utf8)) };
+pub fn common_type(construct: &str, all: &[ExprType]) -> Result<ExprType, (Error, usize)> {
+    let Some(first) = all.first() else { return Ok(ExprType::from_arrow(DataType::Utf8)) };
     let mut chosen = if first.is_unknown() { PgType::UNKNOWN } else { first.pg };
     for (at, next) in all.iter().enumerate().skip(1) {
         if next.is_unknown() || next.pg == chosen {
@@ -176,18 +176,18 @@ pub fn common(construct: &str, all: &[Typed]) -> Result<Typed, (Error, usize)> {
         } else if category(chosen) != category(next.pg) {
             let (have, got) = (type_name(chosen), type_name(next.pg));
             return Err((error!(DatatypeMismatch, "{construct} types {have} and {got} cannot be matched"), at));
-        } else if !preferred(chosen) && implicit(chosen, next.pg) && !implicit(next.pg, chosen) {
+        } else if !is_preferred(chosen) && has_implicit_cast(chosen, next.pg) && !has_implicit_cast(next.pg, chosen) {
             chosen = next.pg;
         }
     }
     if chosen == PgType::UNKNOWN {
-        return Ok(Typed::of_arrow(DataType::Utf8));
+        return Ok(ExprType::from_arrow(DataType::Utf8));
     }
-    Ok(Typed { pg: chosen, arrow: arrow(chosen, all) })
+    Ok(ExprType { pg: chosen, arrow: common_arrow_type(chosen, all) })
 }
 
 /// Returns the Arrow type for `pg` that can hold the values of all types in `all`.
-fn arrow(pg: PgType, all: &[Typed]) -> DataType {
+fn common_arrow_type(pg: PgType, all: &[ExprType]) -> DataType {
     let known = || all.iter().filter(|of| !of.is_unknown());
     let mut same = known().filter(|of| of.pg == pg);
     let first = same.next().map_or_else(|| pg.arrow(), |of| of.arrow.clone());
@@ -196,8 +196,8 @@ fn arrow(pg: PgType, all: &[Typed]) -> DataType {
     }
     match pg {
         PgType::NUMERIC => {
-            let shapes = known().filter_map(|of| Shape::of(&of.arrow));
-            shapes.reduce(Shape::union).map_or_else(|| Shape::FREE.arrow(), Shape::arrow)
+            let shapes = known().filter_map(|of| NumericShape::from_arrow(&of.arrow));
+            shapes.reduce(NumericShape::union).map_or_else(|| NumericShape::VARIABLE.arrow(), NumericShape::arrow)
         }
         PgType::TIMESTAMP | PgType::TIMESTAMPTZ => {
             let unit = known().map(|of| unit_of(&of.arrow)).max().unwrap_or(TimeUnit::Microsecond);
@@ -206,9 +206,9 @@ fn arrow(pg: PgType, all: &[Typed]) -> DataType {
         PgType::TIME => DataType::Time64(TimeUnit::Nanosecond),
         of if of.element == PgType::RECORD.oid => first,
         of if let Some(element) = PgType::from_oid(of.element) => {
-            let elements: Vec<Typed> = known().map(|of| Typed::of_arrow(base_type(&of.arrow))).collect();
+            let elements: Vec<ExprType> = known().map(|of| ExprType::from_arrow(base_type(&of.arrow))).collect();
             let deepest = known().map(|of| &of.arrow).max_by_key(|of| list_ndims(of)).unwrap_or(&first);
-            with_element_type(deepest, &arrow(element, &elements))
+            with_element_type(deepest, &common_arrow_type(element, &elements))
         }
         _ => pg.arrow(),
     }
@@ -226,12 +226,12 @@ fn unit_of(arrow: &DataType) -> TimeUnit {
 mod tests {
     use super::*;
 
-    fn of(arrow: DataType) -> Typed {
-        Typed::of_arrow(arrow)
+    fn expr_type(arrow: DataType) -> ExprType {
+        ExprType::from_arrow(arrow)
     }
 
-    fn commons(all: &[Typed]) -> String {
-        match common("UNION", all) {
+    fn format_common_type(all: &[ExprType]) -> String {
+        match common_type("UNION", all) {
             Ok(typed) => typed.name(),
             Err((error, at)) => format!("{} at {at}", error.fields().message),
         }
@@ -239,26 +239,32 @@ mod tests {
 
     #[test]
     fn numbers_widen() {
-        let (int, big, float) = (of(DataType::Int32), of(DataType::Int64), of(DataType::Float64));
-        let numeric = of(DataType::Decimal128(2, 1));
-        assert_eq!(commons(&[int.clone(), big.clone()]), "bigint");
-        assert_eq!(commons(&[int.clone(), numeric.clone()]), "numeric");
-        assert_eq!(commons(&[numeric.clone(), of(DataType::Float32)]), "real");
-        assert_eq!(commons(&[float, numeric, int.clone()]), "double precision");
-        assert_eq!(commons(&[Typed::unknown(), int]), "integer");
-        assert_eq!(commons(&[Typed::unknown(), Typed::unknown()]), "text");
+        let (int, big, float) = (expr_type(DataType::Int32), expr_type(DataType::Int64), expr_type(DataType::Float64));
+        let numeric = expr_type(DataType::Decimal128(2, 1));
+        assert_eq!(format_common_type(&[int.clone(), big.clone()]), "bigint");
+        assert_eq!(format_common_type(&[int.clone(), numeric.clone()]), "numeric");
+        assert_eq!(format_common_type(&[numeric.clone(), expr_type(DataType::Float32)]), "real");
+        assert_eq!(format_common_type(&[float, numeric, int.clone()]), "double precision");
+        assert_eq!(format_common_type(&[ExprType::unknown(), int]), "integer");
+        assert_eq!(format_common_type(&[ExprType::unknown(), ExprType::unknown()]), "text");
     }
 
     #[test]
     fn other_categories_do_not_mix() {
-        let (int, text) = (of(DataType::Int32), of(DataType::Utf8));
-        assert_eq!(commons(&[int.clone(), text.clone()]), "UNION types integer and text cannot be matched at 1");
+        let (int, text) = (expr_type(DataType::Int32), expr_type(DataType::Utf8));
         assert_eq!(
-            commons(&[of(DataType::Boolean), Typed::unknown(), int]),
+            format_common_type(&[int.clone(), text.clone()]),
+            "UNION types integer and text cannot be matched at 1"
+        );
+        assert_eq!(
+            format_common_type(&[expr_type(DataType::Boolean), ExprType::unknown(), int]),
             "UNION types boolean and integer cannot be matched at 2"
         );
         assert_eq!(
-            commons(&[of(DataType::Date32), of(DataType::Timestamp(TimeUnit::Millisecond, None))]),
+            format_common_type(&[
+                expr_type(DataType::Date32),
+                expr_type(DataType::Timestamp(TimeUnit::Millisecond, None))
+            ]),
             "timestamp without time zone"
         );
     }

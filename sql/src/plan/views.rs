@@ -15,30 +15,30 @@ use crate::tables::{PlanContext, names};
 
 /// The maximum time that a catalog query waits for a vgroup that has no leader. After that, views over its tables are
 /// listed without columns.
-const PATIENCE: Duration = Duration::from_secs(1);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A cache of the most recently planned view columns, which later catalog queries of the same client usually need
 /// again.
 #[derive(Debug, Default)]
-pub(super) struct Views(Mutex<Option<Known>>);
+pub(super) struct ViewColumnCache(Mutex<Option<CachedViewColumns>>);
 
 /// The columns of one database's views, with the catalog version and the settings for which they are valid.
 #[derive(Debug)]
-struct Known {
+struct CachedViewColumns {
     catalog: Weak<Catalog>,
     database: String,
     /// The settings that affect result types: `division`, `functions` and `results`.
-    meaning: (bool, bool, bool),
+    dialect: (bool, bool, bool),
     columns: Arc<ViewColumns>,
 }
 
-impl Views {
-    fn known(&self, catalog: &Arc<Catalog>, context: &PlanContext) -> Option<Arc<ViewColumns>> {
+impl ViewColumnCache {
+    fn get(&self, catalog: &Arc<Catalog>, context: &PlanContext) -> Option<Arc<ViewColumns>> {
         let known = self.0.lock();
         let known = known.as_ref().filter(|known| {
             std::ptr::eq(known.catalog.as_ptr(), Arc::as_ptr(catalog))
                 && known.database == context.database
-                && known.meaning == (context.double_division, context.tdengine_functions, context.tdengine_results)
+                && known.dialect == (context.double_division, context.tdengine_functions, context.tdengine_results)
         })?;
         Some(Arc::clone(&known.columns))
     }
@@ -46,30 +46,39 @@ impl Views {
 
 impl Planner {
     /// Returns the columns of the current database's views, if the query reads a system catalog that lists columns.
-    pub(super) async fn view_columns(&self, names: &names::Names, context: &Arc<PlanContext>) -> Arc<ViewColumns> {
+    pub(super) async fn view_columns(
+        &self,
+        names: &names::ResolvedNames,
+        context: &Arc<PlanContext>,
+    ) -> Arc<ViewColumns> {
         let catalog = &names.catalog;
         let views = catalog.database(&context.database).map(|database| &database.views);
         let Some(views) = views.filter(|views| !views.is_empty() && names.lists_columns()) else {
             return Arc::default();
         };
-        if let Some(known) = self.views.known(catalog, context) {
+        if let Some(known) = self.views.get(catalog, context) {
             return known;
         }
         let (database, meaning) =
             (context.database.clone(), (context.double_division, context.tdengine_functions, context.tdengine_results));
         let own = PlanContext { catalog: Arc::clone(catalog), text: Arc::from(""), ..context.as_ref().clone() };
         let own = Arc::new(own);
-        let found = futures::future::join_all(views.values().map(|view| self.names_of(view, &own))).await;
+        let found = futures::future::join_all(views.values().map(|view| self.resolve_view(view, &own))).await;
         let all = found.iter().all(Option::is_some);
         let mut columns = ViewColumns::new();
         for (view, found) in views.values().zip(found) {
             let Some(Ok((query, names))) = found else { continue };
-            if let Ok(planned) = self.plan_named(&query, names, Arc::clone(&own), &[]).await {
+            if let Ok(planned) = self.plan_resolved(&query, names, Arc::clone(&own), &[]).await {
                 columns.insert(view.suid, planned.columns);
             }
         }
         let columns = Arc::new(columns);
-        let known = Known { catalog: Arc::downgrade(catalog), database, meaning, columns: Arc::clone(&columns) };
+        let known = CachedViewColumns {
+            catalog: Arc::downgrade(catalog),
+            database,
+            dialect: meaning,
+            columns: Arc::clone(&columns),
+        };
         if all {
             *self.views.0.lock() = Some(known);
         }
@@ -77,12 +86,12 @@ impl Planner {
     }
 
     /// Parses the query of a view and resolves its names. Returns `None` if a vgroup does not respond in time.
-    async fn names_of(&self, view: &View, context: &PlanContext) -> Option<Result<(Query, names::Names)>> {
+    async fn resolve_view(&self, view: &View, context: &PlanContext) -> Option<Result<(Query, names::ResolvedNames)>> {
         let named = async {
             let query = names::parse_view(view)?;
             let names = names::resolve(self.plane.as_ref(), &query, context).await?;
             Ok((query, names))
         };
-        tokio::time::timeout(PATIENCE, named).await.ok()
+        tokio::time::timeout(LOOKUP_TIMEOUT, named).await.ok()
     }
 }

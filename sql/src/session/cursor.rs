@@ -15,7 +15,7 @@ use model::{Result, error, fail};
 use parking_lot::Mutex;
 use sqlparser::ast;
 
-use super::dml::insert::Bound;
+use super::dml::insert::BoundParameters;
 use super::{Outcome, Rows, Session};
 use crate::catalogs::session_objects::{CursorInfo, StatementInfo};
 use crate::error::from_datafusion;
@@ -44,7 +44,7 @@ pub(super) struct Cursor {
 }
 
 /// The name and options of a DECLARE statement.
-pub(super) struct Declare {
+pub(super) struct CursorOptions {
     pub(super) name: String,
     pub(super) hold: bool,
     pub(super) scroll: bool,
@@ -53,7 +53,7 @@ pub(super) struct Declare {
 
 /// A named prepared statement, created by PREPARE or by a Parse message.
 #[derive(Clone, Debug)]
-pub struct Kept {
+pub struct NamedStatement {
     /// The text of the statement.
     pub text: String,
     /// The declared oids of the parameter types, with 0 for an unspecified type.
@@ -67,7 +67,11 @@ pub struct Kept {
 impl Cursor {
     /// Fetches up to `count` rows, or all rows if `count` is `None`, and returns the batches and the row count. Their
     /// memory is reserved in `keep`. If `keep` is `None`, the rows are counted and discarded, as for MOVE.
-    async fn take(&mut self, count: Option<u64>, keep: Option<&MemoryReservation>) -> Result<(Vec<RecordBatch>, u64)> {
+    async fn fetch_rows(
+        &mut self,
+        count: Option<u64>,
+        keep: Option<&MemoryReservation>,
+    ) -> Result<(Vec<RecordBatch>, u64)> {
         let mut left = count.unwrap_or(u64::MAX);
         let (mut taken, mut rows) = (Vec::new(), 0);
         while left > 0 {
@@ -96,14 +100,19 @@ impl Cursor {
 
 impl Session {
     /// Runs DECLARE, which starts `query` and opens a cursor on it.
-    pub(super) async fn declare(&mut self, declare: Declare, query: &ast::Query, bound: &Bound<'_>) -> Result<String> {
-        let Declare { name, hold, scroll, binary } = declare;
+    pub(super) async fn declare(
+        &mut self,
+        declare: CursorOptions,
+        query: &ast::Query,
+        bound: &BoundParameters<'_>,
+    ) -> Result<String> {
+        let CursorOptions { name, hold, scroll, binary } = declare;
         if scroll {
             return Err(
                 error!(FeatureNotSupported, "SCROLL cursors are not supported").with_hint("Cursors move forward only.")
             );
         }
-        if !hold && !self.transaction.holds() {
+        if !hold && !self.transaction.is_open() {
             fail!(NoActiveSqlTransaction, "DECLARE CURSOR can only be used in transaction blocks");
         }
         if self.cursors.contains_key(&name) {
@@ -112,20 +121,26 @@ impl Session {
         if self.cursors.len() >= NAMES_MAX {
             fail!(ConfigurationLimitExceeded, "more than {NAMES_MAX} cursors are open");
         }
-        let rows = self.read(query, self.parameter_values(bound)?, bound.types).await?;
-        let info = self.list_cursor(&name, Arc::clone(&self.text), hold, binary);
-        self.open(name, Rows { binary, ..rows }, hold, Some(info));
+        let rows = self.run_client_query(query, self.parameter_values(bound)?, bound.types).await?;
+        let info = self.register_cursor(&name, Arc::clone(&self.text), hold, binary);
+        self.add_cursor(name, Rows { binary, ..rows }, hold, Some(info));
         Ok("DECLARE CURSOR".to_owned())
     }
 
     /// Lists a cursor or a portal in `pg_cursors` until the result is dropped.
     #[must_use]
-    pub fn list_cursor(&self, name: &str, statement: Arc<str>, is_holdable: bool, is_binary: bool) -> Arc<CursorInfo> {
-        let (name, created_us) = (name.to_owned(), super::wall_us());
+    pub fn register_cursor(
+        &self,
+        name: &str,
+        statement: Arc<str>,
+        is_holdable: bool,
+        is_binary: bool,
+    ) -> Arc<CursorInfo> {
+        let (name, created_us) = (name.to_owned(), super::wall_clock_us());
         self.objects.cursors.add(CursorInfo { name, statement, is_holdable, is_binary, created_us })
     }
 
-    fn open(&mut self, name: String, rows: Rows, hold: bool, info: Option<Arc<CursorInfo>>) {
+    fn add_cursor(&mut self, name: String, rows: Rows, hold: bool, info: Option<Arc<CursorInfo>>) {
         let number = self.cursors_declared;
         self.cursors_declared += 1;
         let Rows { columns, schema, stream, binary, .. } = rows;
@@ -138,12 +153,12 @@ impl Session {
     /// Turns the rows of a portal into a cursor, so that SQL statements can refer to it by name. The cursor closes at
     /// the end of the transaction.
     pub fn open_cursor(&mut self, name: &str, rows: Rows, info: Option<Arc<CursorInfo>>) {
-        self.open(name.to_owned(), rows, false, info);
+        self.add_cursor(name.to_owned(), rows, false, info);
     }
 
     /// Runs FETCH, or MOVE if `only_move` is true. A `count` of `None` means all remaining rows.
     pub(super) async fn fetch(&mut self, name: &str, count: Option<i64>, only_move: bool) -> Result<Outcome> {
-        let cursor = self.cursors.get_mut(name).ok_or_else(|| undefined(name))?;
+        let cursor = self.cursors.get_mut(name).ok_or_else(|| undefined_cursor(name))?;
         let count = match count {
             Some(backward) if backward < 0 => {
                 return Err(error!(InvalidCursorState, "cursor can only scan forward"));
@@ -166,11 +181,11 @@ impl Session {
             }));
         }
         if only_move {
-            let (_, rows) = cursor.take(count, None).await?;
+            let (_, rows) = cursor.fetch_rows(count, None).await?;
             return Ok(Outcome::Command(format!("MOVE {rows}")));
         }
-        let reserved = self.engine.memory().query("FETCH");
-        let (taken, _) = cursor.take(count, Some(&reserved)).await?;
+        let reserved = self.engine.memory().query_reservation("FETCH");
+        let (taken, _) = cursor.fetch_rows(count, Some(&reserved)).await?;
         let taken = taken.into_iter().map(move |batch| {
             // The reservation is released when the stream is dropped.
             let _ = &reserved;
@@ -186,14 +201,14 @@ impl Session {
     }
 
     /// Runs CLOSE for the named cursor, or for all cursors if `name` is `None`.
-    pub(super) fn close(&mut self, name: Option<&str>) -> Result<String> {
+    pub(super) fn close_cursor(&mut self, name: Option<&str>) -> Result<String> {
         match name {
             None => {
                 self.cursors.clear();
                 Ok("CLOSE CURSOR ALL".to_owned())
             }
             Some(name) => {
-                self.cursors.remove(name).ok_or_else(|| undefined(name))?;
+                self.cursors.remove(name).ok_or_else(|| undefined_cursor(name))?;
                 Ok("CLOSE CURSOR".to_owned())
             }
         }
@@ -201,7 +216,7 @@ impl Session {
 
     /// Returns the columns of a cursor and whether it is BINARY. Used when Describe refers to the cursor as a portal.
     #[must_use]
-    pub fn cursor(&self, name: &str) -> Option<(Arc<[OutputColumn]>, bool)> {
+    pub fn describe_cursor(&self, name: &str) -> Option<(Arc<[OutputColumn]>, bool)> {
         self.cursors.get(name).map(|cursor| (cursor.columns.clone(), cursor.binary))
     }
 
@@ -229,7 +244,7 @@ impl Session {
     /// # Errors
     ///
     /// `DuplicatePreparedStatement`, or `ConfigurationLimitExceeded` beyond [`NAMES_MAX`].
-    pub fn keep(&mut self, name: &str, text: &str, types: &[u32], parameters: &[PgType]) -> Result<u64> {
+    pub fn add_named_statement(&mut self, name: &str, text: &str, types: &[u32], parameters: &[PgType]) -> Result<u64> {
         self.keep_statement(name, text, types, parameters, None)
     }
 
@@ -249,28 +264,29 @@ impl Session {
             return Err(error!(ConfigurationLimitExceeded, "more than {NAMES_MAX} statements are prepared")
                 .with_hint("DEALLOCATE the statements that are no longer needed."));
         }
-        self.statements_kept += 1;
-        let number = self.statements_kept;
+        self.statements_prepared += 1;
+        let number = self.statements_prepared;
         let info = self.objects.statements.add(StatementInfo {
             name: name.to_owned(),
             from_sql: command.is_some(),
             statement: command.unwrap_or_else(|| Arc::from(text)),
             parameter_types: parameters.iter().map(|pg_type| i64::from(pg_type.oid)).collect(),
-            created_us: super::wall_us(),
+            created_us: super::wall_clock_us(),
             executions: 0.into(),
         });
-        self.prepared.insert(name.to_owned(), Kept { text: text.to_owned(), types: types.to_vec(), number, info });
+        self.prepared
+            .insert(name.to_owned(), NamedStatement { text: text.to_owned(), types: types.to_vec(), number, info });
         Ok(number)
     }
 
     /// Returns the prepared statement of this name, whether PREPARE or Parse created it.
     #[must_use]
-    pub fn kept(&self, name: &str) -> Option<&Kept> {
+    pub fn named_statement(&self, name: &str) -> Option<&NamedStatement> {
         self.prepared.get(name)
     }
 
     /// Removes a prepared statement, if it exists.
-    pub fn forget(&mut self, name: &str) {
+    pub fn remove_named_statement(&mut self, name: &str) {
         self.prepared.remove(name);
     }
 
@@ -306,7 +322,7 @@ impl Session {
     }
 }
 
-fn undefined(name: &str) -> model::Error {
+fn undefined_cursor(name: &str) -> model::Error {
     error!(InvalidCursorName, "cursor \"{name}\" does not exist")
 }
 
@@ -317,7 +333,7 @@ pub(super) fn undefined_statement(name: &str) -> model::Error {
 
 /// Returns the oid of a type by one of its common names, or 0 for `unknown`.
 fn type_oid(name: &str) -> Result<u32> {
-    match PgType::of_name(name) {
+    match PgType::from_name(name) {
         Some(PgType::UNKNOWN) => Ok(0),
         Some(of) => Ok(of.oid),
         None => Err(error!(UndefinedObject, "type \"{name}\" does not exist")),

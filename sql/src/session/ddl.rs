@@ -13,7 +13,7 @@ use model::schema::{ChildTable, Column, Relation, RelationKind, Table};
 use model::write::{Change, NewTable, TableRef, WriteBatch};
 use model::{DataType, Precision, Result, SqlState, error, fail, level};
 
-use super::resolve::{self, Object, Resolved};
+use super::resolve::{self, ResolvedObject, TableOrView};
 use super::{Notice, Session};
 use syntax::statement::{AlterTable, CreateChild, CreateTable, DatabaseOption, TableName, Using};
 
@@ -28,8 +28,8 @@ impl Session {
         let mut options = DatabaseOptions::default();
         self.apply_options(&mut options, given);
         check_options(&options)?;
-        self.check_zone(given).await?;
-        self.check_remote(given, &options, None).await?;
+        self.check_leader_zone(given).await?;
+        self.check_remote_wal(given, &options, None).await?;
         self.check_archive(given, self.plane().catalog().archival.cluster.is_some()).await?;
         let change = CatalogChange::CreateDatabase { name: name.to_owned(), options, if_not_exists };
         let defined = self.engine.plane.define(change).await?;
@@ -40,10 +40,10 @@ impl Session {
         if defined == Defined::Existed {
             self.notice("42P04", format!("database \"{name}\" already exists, skipping"));
         } else {
-            self.place_leaders(name, given).await?;
+            self.set_leader_zone(name, given).await?;
             self.set_archive(name, given).await?;
-            self.set_remote(name, given).await?;
-            self.begin_cluster_archive(name, given).await?;
+            self.set_remote_wal(name, given).await?;
+            self.await_cluster_archive(name, given).await?;
         }
         Ok("CREATE DATABASE".to_owned())
     }
@@ -69,20 +69,20 @@ impl Session {
         let mut options = database.options.clone();
         self.apply_options(&mut options, given);
         check_options(&options)?;
-        self.check_zone(given).await?;
-        self.check_remote(given, &options, Some(database.id)).await?;
+        self.check_leader_zone(given).await?;
+        self.check_remote_wal(given, &options, Some(database.id)).await?;
         self.check_archive(given, self.plane().catalog().recovery.archives.contains_key(&database.id)).await?;
-        if !super::admin::remote::is_only_remote(given) {
+        if !super::admin::remote_wal::sets_only_remote_wal(given) {
             self.engine.plane.define(CatalogChange::AlterDatabase { database: database.id, options }).await?;
         }
-        self.place_leaders(name, given).await?;
+        self.set_leader_zone(name, given).await?;
         self.set_archive(name, given).await?;
-        self.set_remote(name, given).await?;
+        self.set_remote_wal(name, given).await?;
         Ok("ALTER DATABASE".to_owned())
     }
 
     /// Rejects a LEADER_ZONE that contains no dnode, before anything is changed.
-    async fn check_zone(&self, given: &[DatabaseOption]) -> Result<()> {
+    async fn check_leader_zone(&self, given: &[DatabaseOption]) -> Result<()> {
         match leader_zone(given) {
             Some(zone) => self.engine.plane.refresh().await?.check_zone(zone),
             None => Ok(()),
@@ -90,7 +90,7 @@ impl Session {
     }
 
     /// Applies the LEADER_ZONE option, if it was given.
-    async fn place_leaders(&self, name: &str, given: &[DatabaseOption]) -> Result<()> {
+    async fn set_leader_zone(&self, name: &str, given: &[DatabaseOption]) -> Result<()> {
         let Some(zone) = leader_zone(given).cloned() else { return Ok(()) };
         let database = resolve::database(self.plane(), name).await?.id;
         self.engine.plane.define(CatalogChange::LeaderZone { database, zone }).await.map(drop)
@@ -125,7 +125,7 @@ impl Session {
 
     /// Replaces column types that were added in a later release with the types that earlier releases used for them. The
     /// newer types are kept only in a plain table, and only if the cluster's feature level supports them.
-    fn known_types<'a>(&self, kind: RelationKind, columns: impl IntoIterator<Item = &'a mut Column>) {
+    fn downgrade_types<'a>(&self, kind: RelationKind, columns: impl IntoIterator<Item = &'a mut Column>) {
         let all = kind == RelationKind::Plain && self.plane().catalog().level >= level::TEXTS;
         for column in columns.into_iter().filter(|_| !all) {
             column.data_type = column.data_type.as_before();
@@ -140,7 +140,7 @@ impl Session {
         }
         let tag = if create.stable { "CREATE STABLE" } else { "CREATE TABLE" };
         let kind = relation_kind(&create)?;
-        self.refuse_composite_key(&create)?;
+        self.reject_composite_key(&create)?;
         let with_default = create.columns.iter().find(|column| column.default.is_some());
         if let (true, Some(column)) = (kind != RelationKind::Plain, with_default) {
             return Err(error!(
@@ -154,14 +154,14 @@ impl Session {
             .at(create.table.position));
         }
         let database = resolve::database_of(self.plane(), &self.database, &create.table).await?;
-        if self.exists_already(&create.table, create.if_not_exists).await? {
+        if self.skip_if_exists(&create.table, create.if_not_exists).await? {
             return Ok(tag.to_owned());
         }
-        self.advise(kind, &create, database.options.precision);
+        self.send_table_notices(kind, &create, database.options.precision);
         for option in &create.ignored {
             self.notice("00000", format!("option {option} is accepted but has no effect"));
         }
-        self.known_types(kind, create.columns.iter_mut().chain(create.tags.iter_mut().flatten()));
+        self.downgrade_types(kind, create.columns.iter_mut().chain(create.tags.iter_mut().flatten()));
         let name = create.table.name.clone();
         let change = CatalogChange::CreateRelation {
             database: database.id,
@@ -201,9 +201,9 @@ impl Session {
     /// Rejects TDengine's composite key (PRIMARY KEY on the second column of a time series), unless the session uses
     /// the PostgreSQL dialect. In PostgreSQL that column alone is unique, but in TDengine only its combination with the
     /// timestamp is.
-    fn refuse_composite_key(&self, create: &CreateTable) -> Result<()> {
-        let composite = create.timed && create.primary_key == [1] && create.kind.is_none();
-        if composite && self.settings.now().get("dialect") != Some("postgresql") {
+    fn reject_composite_key(&self, create: &CreateTable) -> Result<()> {
+        let composite = create.starts_with_timestamp && create.primary_key == [1] && create.kind.is_none();
+        if composite && self.settings.snapshot().get("dialect") != Some("postgresql") {
             return Err(error!(FeatureNotSupported, "a composite primary key of a time series is not supported")
                 .with_hint("Make the second key column a tag, so that each of its values gets its own child table")
                 .at(create.table.position));
@@ -213,12 +213,12 @@ impl Session {
 
     /// Returns whether CREATE should be skipped because the table exists and IF NOT EXISTS was given. Fails if the
     /// table exists and IF NOT EXISTS was not given.
-    pub(super) async fn exists_already(&mut self, table: &TableName, if_not_exists: bool) -> Result<bool> {
+    pub(super) async fn skip_if_exists(&mut self, table: &TableName, if_not_exists: bool) -> Result<bool> {
         let found = resolve::tables(self.plane(), &self.database, std::slice::from_ref(table)).await?.pop().flatten();
         match found {
             None => Ok(false),
             Some(_) if if_not_exists => {
-                self.nothing_to_do(table).await?;
+                self.await_remote_wal(table).await?;
                 self.notice("42P07", format!("relation \"{}\" already exists, skipping", table.name));
                 Ok(true)
             }
@@ -228,7 +228,7 @@ impl Session {
 
     /// Sends notices about behaviour that may surprise: a normal table replaces rows with equal timestamps, and a plain
     /// table may round its timestamps.
-    fn advise(&mut self, kind: RelationKind, create: &CreateTable, precision: Precision) {
+    fn send_table_notices(&mut self, kind: RelationKind, create: &CreateTable, precision: Precision) {
         let time = create.columns.iter().find(|column| column.data_type == DataType::Timestamp);
         if let (RelationKind::Plain, Precision::Milli, Some(column)) = (kind, precision, time) {
             // Use a warning, because restoring a dump hides notices and the microseconds would be lost silently.
@@ -258,7 +258,7 @@ impl Session {
         let mut batches: Vec<WriteBatch> = Vec::new();
         for child in children {
             let database = resolve::database_of(self.plane(), &self.database, &child.table).await?;
-            let stable = self.stable(&child.using.stable).await?;
+            let stable = self.resolve_stable(&child.using.stable).await?;
             if database.relations.contains_key(&child.table.name) {
                 if child.if_not_exists {
                     self.notice("42P07", format!("relation \"{}\" already exists, skipping", child.table.name));
@@ -287,7 +287,7 @@ impl Session {
     /// Creates the child tables that the rows in `batch` would create automatically at COMMIT. Like all DDL in a
     /// transaction this happens immediately, so that the transaction's own reads find the tables by name and tags. The
     /// rows stay buffered.
-    pub(super) async fn create_held_children(&mut self, batch: &mut WriteBatch) -> Result<()> {
+    pub(super) async fn create_buffered_children(&mut self, batch: &mut WriteBatch) -> Result<()> {
         let mut changes = Vec::new();
         for change in &mut batch.changes {
             let Change::Rows(rows) = change else { continue };
@@ -316,11 +316,11 @@ impl Session {
     /// # Errors
     ///
     /// `UndefinedTable`, or `WrongObjectType` if it is not a super table.
-    pub(super) async fn stable(&self, name: &TableName) -> Result<Resolved> {
+    pub(super) async fn resolve_stable(&self, name: &TableName) -> Result<ResolvedObject> {
         let found = resolve::table(self.plane(), &self.database, name).await?;
         match &found.object {
-            Object::Table(Table::Relation(relation)) if relation.kind == RelationKind::Super => Ok(found),
-            Object::Table(Table::Child(_)) => {
+            TableOrView::Table(Table::Relation(relation)) if relation.kind == RelationKind::Super => Ok(found),
+            TableOrView::Table(Table::Child(_)) => {
                 Err(error!(WrongObjectType, "\"{}\" is a child table, not a super table", name.name).at(name.position))
             }
             _ => Err(error!(WrongObjectType, "\"{}\" is not a super table", name.name).at(name.position)),
@@ -342,7 +342,7 @@ impl Session {
                 self.notice("00000", format!("relation \"{}\" does not exist, skipping", table.name));
                 return Ok(tag.to_owned());
             }
-            return Err(resolve::undefined(table));
+            return Err(resolve::undefined_table(table));
         };
         for change in changes {
             // Resolve the table again, so that each change sees the result of the previous one.
@@ -352,11 +352,19 @@ impl Session {
         Ok(tag.to_owned())
     }
 
-    async fn alter_one(&mut self, found: &Resolved, table: &TableName, change: AlterTable, stable: bool) -> Result<()> {
+    async fn alter_one(
+        &mut self,
+        found: &ResolvedObject,
+        table: &TableName,
+        change: AlterTable,
+        stable: bool,
+    ) -> Result<()> {
         let relation = match &found.object {
-            Object::Table(Table::Relation(relation)) => relation.clone(),
-            Object::Table(Table::Child(child)) => return self.alter_child(&found.database, child, table, change).await,
-            Object::View(_) => fail!(WrongObjectType, "\"{}\" is a view", table.name),
+            TableOrView::Table(Table::Relation(relation)) => relation.clone(),
+            TableOrView::Table(Table::Child(child)) => {
+                return self.alter_child(&found.database, child, table, change).await;
+            }
+            TableOrView::View(_) => fail!(WrongObjectType, "\"{}\" is a view", table.name),
         };
         if stable && relation.kind != RelationKind::Super {
             return Err(error!(WrongObjectType, "\"{}\" is not a super table", table.name).at(table.position));
@@ -380,7 +388,7 @@ impl Session {
         let values = match change {
             AlterTable::SetTags(values) => {
                 let using = set_tags_as_using(&child.parent, table, values);
-                self.given_tags(&child.parent, &using, database.options.precision).await?
+                self.tag_assignments(&child.parent, &using, database.options.precision).await?
             }
             AlterTable::Expiry(expiry) => self.lifetime_tag(expiry).into_iter().collect(),
             AlterTable::Comment(text) => vec![tags::comment_tag(&text)?],
@@ -410,7 +418,7 @@ impl Session {
             |name: &str| relation.tag(name).map(|tag| tag.id).ok_or_else(|| undefined_column(relation, "tag", name));
         Ok(Some(match change {
             AlterTable::AddColumn(mut column) => {
-                self.known_types(relation.kind, [&mut column]);
+                self.downgrade_types(relation.kind, [&mut column]);
                 RelationChange::AddColumn(column)
             }
             AlterTable::DropColumn(name) => RelationChange::DropColumn(column(&name)?),
@@ -434,12 +442,12 @@ impl Session {
             }
             AlterTable::RenameColumn(from, to) => RelationChange::RenameColumn(column(&from)?, to),
             AlterTable::AddTag(mut tag) => {
-                self.known_types(relation.kind, [&mut tag]);
+                self.downgrade_types(relation.kind, [&mut tag]);
                 RelationChange::AddTag(tag)
             }
             AlterTable::DropTag(name) => RelationChange::DropTag(tag(&name)?),
             AlterTable::ModifyTag(mut changed) => {
-                self.known_types(relation.kind, [&mut changed]);
+                self.downgrade_types(relation.kind, [&mut changed]);
                 changed.id = tag(&changed.name)?;
                 RelationChange::ModifyTag(changed)
             }
@@ -467,8 +475,8 @@ impl Session {
         // Check all names before dropping the first table.
         for (name, found) in names.iter().zip(&found) {
             match found {
-                None if !if_exists => return Err(resolve::undefined(name)),
-                Some(Resolved { object: Object::View(_), .. }) => {
+                None if !if_exists => return Err(resolve::undefined_table(name)),
+                Some(ResolvedObject { object: TableOrView::View(_), .. }) => {
                     return Err(error!(WrongObjectType, "\"{}\" is a view", name.name).with_hint("Use DROP VIEW."));
                 }
                 Some(found) if stable && found.relation()?.kind != RelationKind::Super => {
@@ -479,20 +487,20 @@ impl Session {
         }
         for (name, found) in names.iter().zip(found) {
             let Some(found) = found else {
-                self.nothing_to_do(name).await?;
+                self.await_remote_wal(name).await?;
                 self.notice("00000", format!("table \"{}\" does not exist, skipping", name.name));
                 continue;
             };
             match found.object {
-                Object::Table(Table::Child(child)) => {
+                TableOrView::Table(Table::Child(child)) => {
                     let change = Change::DropTables { suid: child.parent.suid, names: vec![child.name] };
                     let batch = WriteBatch { database: found.database.id, changes: vec![change] };
                     self.engine.plane.write(batch).await?.total()?;
                 }
-                Object::Table(Table::Relation(relation)) => {
+                TableOrView::Table(Table::Relation(relation)) => {
                     self.engine.plane.define(CatalogChange::DropRelation { suid: relation.suid }).await?;
                 }
-                Object::View(_) => {}
+                TableOrView::View(_) => {}
             }
         }
         Ok(tag.to_owned())
@@ -532,7 +540,7 @@ fn set_tags_as_using(
         tags: Some(tags),
         values,
         positions: Vec::new(),
-        opens: table.position,
+        values_position: table.position,
         ttl_days: 0,
         comment: String::new(),
         hidden_tags: Vec::new(),
@@ -561,7 +569,11 @@ pub(super) fn relation_kind(create: &CreateTable) -> Result<RelationKind> {
         Some("series") => Err(error!(InvalidTableDefinition, "the first column of a time series must be a TIMESTAMP")),
         Some(other) => Err(error!(InvalidParameterValue, "unknown kind of table '{other}'")
             .with_hint("The kind must be 'plain' or 'series'.")),
-        None if create.timed && create.columns.len() > 1 && create.primary_key.is_empty() && !create.serial => {
+        None if create.starts_with_timestamp
+            && create.columns.len() > 1
+            && create.primary_key.is_empty()
+            && !create.serial =>
+        {
             Ok(RelationKind::Normal)
         }
         None => Ok(RelationKind::Plain),

@@ -14,15 +14,17 @@ use model::{Result, error, fail};
 use sqlparser::ast;
 use tokio::time::Instant;
 
-use super::dml::insert::{Bound, column_type};
-use super::{Outcome, Parameter, Prepared, Rows, Session};
+use super::dml::insert::{BoundParameters, column_type};
+use super::{Outcome, Parameter, PreparedStatement, Rows, Session};
 use crate::copy::CopyIn;
-use crate::plan::{ExplainOptions, Planned};
+use crate::plan::{ExplainOptions, PlannedQuery};
 use crate::session::plan_cache::reuse::PlanCell;
-use syntax::insert::template::Template;
-use syntax::message::shift;
+use syntax::insert::template::InsertTemplate;
+use syntax::message::shift_position;
 use syntax::pgtype::{OutputColumn, PgType};
-use syntax::statement::{ChangedTable, Copy, Insert, InsertSource, Other, Parsed, Statement};
+use syntax::statement::{
+    CopyStatement, Insert, InsertSource, ParsedStatement, Statement, TargetTable, UnimplementedStatement,
+};
 use syntax::visit::visit_expressions;
 
 /// The number of vnodes that a new dnode may host until it has joined and reported its own limit.
@@ -35,21 +37,26 @@ impl Session {
     /// # Errors
     ///
     /// Errors in the statement's names and types.
-    pub async fn prepare(&mut self, parsed: Parsed, types: &[u32]) -> Result<Prepared> {
-        self.prepare_for(parsed, types, false).await
+    pub async fn prepare(&mut self, parsed: ParsedStatement, types: &[u32]) -> Result<PreparedStatement> {
+        self.prepare_statement(parsed, types, false).await
     }
 
     /// Prepares a statement. `once` is true if it will run only once, immediately.
-    async fn prepare_for(&mut self, parsed: Parsed, types: &[u32], once: bool) -> Result<Prepared> {
+    async fn prepare_statement(
+        &mut self,
+        parsed: ParsedStatement,
+        types: &[u32],
+        once: bool,
+    ) -> Result<PreparedStatement> {
         self.check_role()?;
-        self.refuse_in_failed(&parsed.statement)?;
+        self.reject_if_aborted(&parsed.statement)?;
         self.begin_statement(&parsed);
         let parsed = match &parsed.statement {
-            Statement::Repeated => match self.matching() {
+            Statement::CachedQuery => match self.match_cached_plan() {
                 Some(matched) => {
-                    let columns = Some(matched.known.template.columns());
-                    let plan = PlanCell::matched(matched);
-                    return Ok(Prepared { parsed, parameters: Vec::new(), columns, insert: None, plan });
+                    let columns = Some(matched.cached.template.columns());
+                    let plan = PlanCell::from_match(matched);
+                    return Ok(PreparedStatement { parsed, parameters: Vec::new(), columns, insert: None, plan });
                 }
                 None => {
                     let parsed = self.parse_one(&parsed.text)?;
@@ -60,23 +67,24 @@ impl Session {
             _ => parsed,
         };
         if let Statement::Query(query) = &parsed.statement {
-            if once && let Some(direct) = self.planned_directly(query).await? {
-                let (columns, plan) = (Some(Arc::clone(&direct.columns)), PlanCell::direct(direct));
-                return Ok(Prepared { parsed, parameters: Vec::new(), columns, insert: None, plan });
+            if once && let Some(direct) = self.try_plan_directly(query).await? {
+                let (columns, plan) = (Some(Arc::clone(&direct.columns)), PlanCell::from_direct(direct));
+                return Ok(PreparedStatement { parsed, parameters: Vec::new(), columns, insert: None, plan });
             }
             let given: Vec<Option<PgType>> = types.iter().map(|oid| PgType::from_oid(*oid)).collect();
-            let planned = self.plan_reading(query, &given).await.map_err(|error| shift(error, parsed.offset))?;
+            let planned =
+                self.plan_client_query(query, &given).await.map_err(|error| shift_position(error, parsed.offset))?;
             let (parameters, columns) = (planned.parameters.clone(), Some(Arc::clone(&planned.columns)));
-            let plan = PlanCell::of(planned);
-            return Ok(Prepared { parsed, parameters, columns, insert: None, plan });
+            let plan = PlanCell::from_plan(planned);
+            return Ok(PreparedStatement { parsed, parameters, columns, insert: None, plan });
         }
         let (parameters, columns) =
-            self.described(&parsed, types).await.map_err(|error| shift(error, parsed.offset))?;
+            self.describe_statement(&parsed, types).await.map_err(|error| shift_position(error, parsed.offset))?;
         let insert = match &parsed.statement {
-            Statement::Insert(insert) => Template::of(insert).map(Arc::new),
+            Statement::Insert(insert) => InsertTemplate::from_insert(insert).map(Arc::new),
             _ => None,
         };
-        Ok(Prepared { parsed, parameters, columns, insert, plan: PlanCell::default() })
+        Ok(PreparedStatement { parsed, parameters, columns, insert, plan: PlanCell::default() })
     }
 
     /// Prepares and runs a statement without parameters. A query is planned only once for both steps.
@@ -84,70 +92,70 @@ impl Session {
     /// # Errors
     ///
     /// As [`Session::prepare`] and [`Session::execute`].
-    pub async fn run_once(&mut self, parsed: Parsed) -> Result<Outcome> {
-        let Statement::Later(options) = parsed.statement else {
-            return self.run_new(parsed).await;
+    pub async fn run_once(&mut self, parsed: ParsedStatement) -> Result<Outcome> {
+        let Statement::Deferred(options) = parsed.statement else {
+            return self.prepare_and_run(parsed).await;
         };
         // Treat the statement as if it had arrived in its own message.
-        self.rest().await;
+        self.cache_last_plan().await;
         // An earlier statement may have changed the parser options, but such a change applies only from the next
         // message on.
-        let known = if options == self.parser_options() { self.recall(&parsed.text) } else { None };
+        let known = if options == self.parser_options() { self.find_cached_query(&parsed.text) } else { None };
         let again = match known {
             Some(known) => Some(known),
             None => syntax::message::parse(&parsed.text, &options)?.pop(),
         };
         let Some(again) = again else { return Ok(Outcome::Empty) };
-        self.run_new(again).await.map_err(|error| shift(error, parsed.offset))
+        self.prepare_and_run(again).await.map_err(|error| shift_position(error, parsed.offset))
     }
 
-    async fn run_new(&mut self, parsed: Parsed) -> Result<Outcome> {
+    async fn prepare_and_run(&mut self, parsed: ParsedStatement) -> Result<Outcome> {
         // Flush pending rows first, because planning determines which of the transaction's writes a query sees.
-        self.settle().await?;
-        let prepared = self.prepare_for(parsed, &[], true).await;
-        let repeating = self.repeating.take();
+        self.flush_pending_rows().await?;
+        let prepared = self.prepare_statement(parsed, &[], true).await;
+        let repeating = self.text_to_cache.take();
         let prepared = prepared?;
-        prepared.plan.repeats(repeating);
-        self.run_within(&prepared, Vec::new(), true).await
+        prepared.plan.set_text_to_cache(repeating);
+        self.run_with_timeout(&prepared, Vec::new(), true).await
     }
 
-    async fn described(
+    async fn describe_statement(
         &mut self,
-        parsed: &Parsed,
+        parsed: &ParsedStatement,
         types: &[u32],
     ) -> Result<(Vec<PgType>, Option<Arc<[OutputColumn]>>)> {
         let given: Vec<Option<PgType>> = types.iter().map(|oid| PgType::from_oid(*oid)).collect();
         match &parsed.statement {
             Statement::Explain { statement, json, .. } => {
                 let parameters = match statement.as_ref() {
-                    Statement::Query(query) => self.plan_reading(query, &given).await?.parameters,
-                    _ => stated(&given),
+                    Statement::Query(query) => self.plan_client_query(query, &given).await?.parameters,
+                    _ => declared_or_text(&given),
                 };
-                Ok((parameters, Some(explained_columns(*json))))
+                Ok((parameters, Some(explain_columns(*json))))
             }
-            Statement::Declare { query, .. } => Ok((self.plan_reading(query, &given).await?.parameters, None)),
-            Statement::Insert(insert) => Ok((self.insert_parameters(insert, &given).await?, None)),
+            Statement::Declare { query, .. } => Ok((self.plan_client_query(query, &given).await?.parameters, None)),
+            Statement::Insert(insert) => Ok((self.infer_insert_parameters(insert, &given).await?, None)),
             Statement::Fetch { cursor, only_move: false, .. } => {
-                Ok((Vec::new(), self.cursor(cursor).map(|(columns, _)| columns)))
+                Ok((Vec::new(), self.describe_cursor(cursor).map(|(columns, _)| columns)))
             }
-            Statement::Subscribe => Ok((vec![PgType::BYTEA], Some(super::admin::replica::answer_columns()))),
+            Statement::Subscribe => Ok((vec![PgType::BYTEA], Some(super::admin::replication::subscribe_columns()))),
             Statement::VerifyReplica(_) => Ok((Vec::new(), Some(super::admin::verify::columns()))),
             Statement::ShowSetting(name) => Ok((Vec::new(), Some(self.setting_columns(name)))),
             Statement::Show(_) | Statement::Describe(_) => {
                 Ok((Vec::new(), Some(self.show_columns(&parsed.statement).await?)))
             }
             Statement::Execute { name, .. } => {
-                let kept = self.kept_as(name)?;
-                let (inner, _) = Box::pin(self.prepare_kept(&kept)).await?;
+                let kept = self.require_named_statement(name)?;
+                let (inner, _) = Box::pin(self.prepare_named(&kept)).await?;
                 Ok((Vec::new(), inner.columns.clone()))
             }
             Statement::Delete { table, condition } => {
-                Ok((self.condition_parameters(table, condition.as_ref(), &[], &given).await?, None))
+                Ok((self.infer_condition_parameters(table, condition.as_ref(), &[], &given).await?, None))
             }
             Statement::Update { table, assignments, condition } => {
-                Ok((self.condition_parameters(table, condition.as_ref(), assignments, &given).await?, None))
+                Ok((self.infer_condition_parameters(table, condition.as_ref(), assignments, &given).await?, None))
             }
-            _ => Ok((stated(&given), None)),
+            _ => Ok((declared_or_text(&given), None)),
         }
     }
 
@@ -155,30 +163,35 @@ impl Session {
     ///
     /// # Errors
     ///
-    /// The statement's error. The session stays usable. The caller must call [`Session::fail`] once it has sent the
-    /// error to the client.
-    pub async fn execute(&mut self, prepared: &Prepared, parameters: Vec<Parameter>) -> Result<Outcome> {
-        self.began = Some(Instant::now());
+    /// The statement's error. The session stays usable. The caller must call [`Session::abort_transaction`] once it has
+    /// sent the error to the client.
+    pub async fn execute(&mut self, prepared: &PreparedStatement, parameters: Vec<Parameter>) -> Result<Outcome> {
+        self.parse_started = Some(Instant::now());
         self.check_role()?;
-        self.refuse_in_failed(&prepared.parsed.statement)?;
+        self.reject_if_aborted(&prepared.parsed.statement)?;
         self.begin_statement(&prepared.parsed);
-        self.run_within(prepared, parameters, false).await
+        self.run_with_timeout(prepared, parameters, false).await
     }
 
     /// A synchronous fast path of [`Session::execute`] for a prepared INSERT that follows other such INSERTs in a
     /// transaction. Returns `None` if it does not apply, and the caller must then execute the statement normally.
-    pub fn execute_at_once(&mut self, prepared: &Prepared, parameters: &[Parameter]) -> Option<Result<Outcome>> {
+    pub fn try_execute_sync(
+        &mut self,
+        prepared: &PreparedStatement,
+        parameters: &[Parameter],
+    ) -> Option<Result<Outcome>> {
         // Pending rows imply that such a statement has passed all checks, and that nothing has happened since.
         let template = prepared.insert.as_ref().filter(|_| parameters.len() == prepared.parameters.len())?;
-        let inserted = self.insert_at_once(template, &Bound { values: parameters, types: &prepared.parameters })?;
-        Some(inserted.map(Outcome::Command).map_err(|error| shift(error, prepared.parsed.offset)))
+        let inserted =
+            self.try_insert_sync(template, &BoundParameters { values: parameters, types: &prepared.parameters })?;
+        Some(inserted.map(Outcome::Command).map_err(|error| shift_position(error, prepared.parsed.offset)))
     }
 
     /// Runs a statement under the statement timeout. `described` is true if the statement was prepared immediately
     /// before this call, so that its plan is still current.
-    async fn run_within(
+    async fn run_with_timeout(
         &mut self,
-        prepared: &Prepared,
+        prepared: &PreparedStatement,
         parameters: Vec<Parameter>,
         described: bool,
     ) -> Result<Outcome> {
@@ -190,8 +203,8 @@ impl Session {
                 prepared.parameters.len()
             );
         }
-        self.enter(&prepared.parsed.statement)?;
-        let timeout = self.settings.now().statement_timeout();
+        self.begin_data_access(&prepared.parsed.statement)?;
+        let timeout = self.settings.snapshot().statement_timeout();
         let running = self.run(prepared, parameters, described);
         let outcome = match timeout {
             Some(timeout) => match tokio::time::timeout(timeout, running).await {
@@ -200,28 +213,33 @@ impl Session {
             },
             None => running.await,
         };
-        outcome.map_err(|error| shift(error, prepared.parsed.offset))
+        outcome.map_err(|error| shift_position(error, prepared.parsed.offset))
     }
 
-    async fn run(&mut self, prepared: &Prepared, mut parameters: Vec<Parameter>, described: bool) -> Result<Outcome> {
+    async fn run(
+        &mut self,
+        prepared: &PreparedStatement,
+        mut parameters: Vec<Parameter>,
+        described: bool,
+    ) -> Result<Outcome> {
         self.convert_tick_parameters(prepared, &mut parameters)?;
-        let bound = Bound { values: &parameters, types: &prepared.parameters };
+        let bound = BoundParameters { values: &parameters, types: &prepared.parameters };
         if let Some(template) = &prepared.insert
             && let Some(tag) = self.insert_template(template, &bound).await?
         {
             return Ok(Outcome::Command(tag));
         }
-        self.settle().await?;
+        self.flush_pending_rows().await?;
         match &prepared.parsed.statement {
             Statement::Query(query) => {
                 let values = self.parameter_values(&bound)?;
                 let rows = match described {
-                    true => self.run_described(prepared, query, values).await?,
-                    false => self.run_again(prepared, query, values).await?,
+                    true => self.run_fresh_plan(prepared, query, values).await?,
+                    false => self.run_prepared_query(prepared, query, values).await?,
                 };
                 return Ok(Outcome::Rows(rows));
             }
-            Statement::Repeated => return self.run_repeated(prepared).await.map(Outcome::Rows),
+            Statement::CachedQuery => return self.run_cached_plan(prepared).await.map(Outcome::Rows),
             _ => {}
         }
         let statement = prepared.parsed.statement.clone();
@@ -233,17 +251,17 @@ impl Session {
                 return self.explain(*statement, options, &bound).await.map(Outcome::Rows);
             }
             Statement::InsertValues => self.insert_text(text).await?,
-            Statement::InsertUnread => self.insert_unread(text).await?,
+            Statement::InsertUnparsed => self.insert_unparsed(text).await?,
             Statement::Insert(insert) => self.insert(*insert, &bound).await?,
             Statement::Delete { table, condition } => {
-                let condition = self.with_parameters(condition, &bound)?;
+                let condition = self.inline_parameters(condition, &bound)?;
                 self.delete(&table, condition).await?
             }
             Statement::Update { table, assignments, condition } => {
-                let condition = self.with_parameters(condition, &bound)?;
+                let condition = self.inline_parameters(condition, &bound)?;
                 let mut with_values = Vec::with_capacity(assignments.len());
                 for (name, expr) in assignments {
-                    if let Some(expr) = self.with_parameters(Some(expr), &bound)? {
+                    if let Some(expr) = self.inline_parameters(Some(expr), &bound)? {
                         with_values.push((name, expr));
                     }
                 }
@@ -257,10 +275,10 @@ impl Session {
             Statement::VerifyReplica(request) => return self.verify_replica(*request).await.map(Outcome::Rows),
             Statement::ShowSetting(name) => return self.show_setting(&name).map(Outcome::Rows),
             Statement::Declare { name, hold, scroll, query, binary } => {
-                self.declare(super::cursor::Declare { name, hold, scroll, binary }, &query, &bound).await?
+                self.declare(super::cursor::CursorOptions { name, hold, scroll, binary }, &query, &bound).await?
             }
             Statement::Fetch { cursor, count, only_move } => return self.fetch(&cursor, count, only_move).await,
-            Statement::Execute { name, arguments } => return self.execute_kept(&name, arguments).await,
+            Statement::Execute { name, arguments } => return self.execute_named(&name, arguments).await,
             other => self.run_command(other).await?,
         };
         Ok(Outcome::Command(command))
@@ -275,15 +293,17 @@ impl Session {
             | Statement::SetTransaction { .. }
             | Statement::Savepoint(_)
             | Statement::Release(_)
-            | Statement::RollbackTo(_) => self.transact(statement).await,
-            Statement::Close(name) => self.close(name.as_deref()),
+            | Statement::RollbackTo(_) => self.run_transaction_control(statement).await,
+            Statement::Close(name) => self.close_cursor(name.as_deref()),
             Statement::Prepare { name, types, text } => self.prepare_sql(name, &types, text).await,
             Statement::Deallocate(name) => self.deallocate(name.as_deref()),
             Statement::Set { name, values, local } => self.set(&name, values.as_deref(), local),
             Statement::Reset(name) => self.reset(&name),
             Statement::Discard(what) => self.discard(&what),
-            Statement::Accepted(tag) | Statement::Other(Other::Accept(tag)) => Ok(tag.to_owned()),
-            Statement::Other(Other::Refuse(reason)) => Err(super::refusal::refused(&reason)),
+            Statement::Accepted(tag) | Statement::Other(UnimplementedStatement::Accept(tag)) => Ok(tag.to_owned()),
+            Statement::Other(UnimplementedStatement::Refuse(reason)) => {
+                Err(super::unsupported::unsupported_statement(&reason))
+            }
             other => {
                 if self.transaction.is_block() {
                     self.notice(
@@ -291,12 +311,12 @@ impl Session {
                         "DDL inside a transaction takes effect at once and is not undone by ROLLBACK".to_owned(),
                     );
                 }
-                self.define(other).await
+                self.run_ddl(other).await
             }
         }
     }
 
-    async fn define(&mut self, statement: Statement) -> Result<String> {
+    async fn run_ddl(&mut self, statement: Statement) -> Result<String> {
         self.check_privilege(&statement)?;
         match statement {
             Statement::CreateDatabase { name, options, if_not_exists } => {
@@ -315,7 +335,7 @@ impl Session {
             Statement::DropTable { tables, if_exists, stable } => self.drop_tables(&tables, if_exists, stable).await,
             Statement::Truncate(tables) => {
                 for name in tables {
-                    self.delete(&ChangedTable { name, alias: None }, None).await?;
+                    self.delete(&TargetTable { name, alias: None }, None).await?;
                 }
                 Ok("TRUNCATE TABLE".to_owned())
             }
@@ -336,24 +356,28 @@ impl Session {
                 self.create_user(&name, &options, if_not_exists).await
             }
             Statement::AlterUser { name, options } => self.alter_user(&name, &options).await,
-            Statement::Preset { owner, name, values } => self.preset(owner, name, values).await,
+            Statement::Preset { owner, name, values } => self.set_default_setting(owner, name, values).await,
             Statement::DropUser { name, if_exists } => self.drop_user(&name, if_exists).await,
-            Statement::Flush(name) => self.operate(&name, model::plane::Command::Flush, "FLUSH DATABASE").await,
+            Statement::Flush(name) => {
+                self.run_database_command(&name, model::plane::Command::Flush, "FLUSH DATABASE").await
+            }
             Statement::Compact { name, start, end } => self.compact(&name, start.as_ref(), end.as_ref()).await,
             Statement::BackUp { databases, options, new_store } => self.back_up(&databases, options, new_store).await,
             Statement::BackupSchedule(statement) => self.define_schedule(*statement).await,
             Statement::Restore(order, time) => self.restore_databases(*order, time).await,
             Statement::ArchiveCluster(options) => self.archive_cluster(&options).await,
-            Statement::Promote { force } => self.order(Order::Promote { force }, "PROMOTE STANDBY").await,
-            Statement::Replica(order) => self.replicate(*order).await,
+            Statement::Promote { force } => self.send_backup_command(Order::Promote { force }, "PROMOTE STANDBY").await,
+            Statement::Replica(order) => self.manage_replication(*order).await,
             Statement::KillCompact(id) => self.kill_compact(id).await,
             Statement::Cluster(statement) => self.change_cluster(&statement).await,
-            Statement::Trim(name) => self.operate(&name, model::plane::Command::Trim, "TRIM DATABASE").await,
+            Statement::Trim(name) => {
+                self.run_database_command(&name, model::plane::Command::Trim, "TRIM DATABASE").await
+            }
             other => fail!(InternalError, "no handler for statement {other:?}"),
         }
     }
 
-    async fn operate(
+    async fn run_database_command(
         &self,
         database: &str,
         command: fn(model::DatabaseId) -> model::plane::Command,
@@ -373,7 +397,7 @@ impl Session {
     }
 
     /// Plans a query that sees the newest data and the transaction's own writes.
-    pub(super) async fn plan(&self, query: &ast::Query, types: &[Option<PgType>]) -> Result<Planned> {
+    pub(super) async fn plan(&self, query: &ast::Query, types: &[Option<PgType>]) -> Result<PlannedQuery> {
         self.engine.planner.plan_query(query, self.plan_context(), types).await
     }
 
@@ -384,66 +408,72 @@ impl Session {
         Ok(Rows { columns: planned.columns, schema, stream, tag: "SELECT", binary: false })
     }
 
-    async fn explain(&mut self, statement: Statement, options: ExplainOptions, bound: &Bound<'_>) -> Result<Rows> {
+    async fn explain(
+        &mut self,
+        statement: Statement,
+        options: ExplainOptions,
+        bound: &BoundParameters<'_>,
+    ) -> Result<Rows> {
         let Statement::Query(query) = statement else {
             return Err(error!(FeatureNotSupported, "only queries can be explained"));
         };
         let types: Vec<Option<PgType>> = bound.types.iter().copied().map(Some).collect();
         let values = self.parameter_values(bound)?;
-        let planned = self.plan_reading(&query, &types).await?;
+        let planned = self.plan_client_query(&query, &types).await?;
         let (schema, stream) = self.engine.planner.explain(&planned, values, options).await?;
-        Ok(Rows { columns: explained_columns(options.json), schema, stream, tag: "EXPLAIN", binary: false })
+        Ok(Rows { columns: explain_columns(options.json), schema, stream, tag: "EXPLAIN", binary: false })
     }
 
-    async fn copy(&mut self, copy: Copy) -> Result<Outcome> {
-        let Copy { table, columns, query, from, format, encoding } = copy;
+    async fn copy(&mut self, copy: CopyStatement) -> Result<Outcome> {
+        let CopyStatement { table, columns, query, is_from: from, format, encoding } = copy;
         if !from {
             let query = match (query, &table) {
                 (Some(query), _) => query,
                 (None, Some(table)) => self.table_query(table, columns.as_deref()).await?,
                 (None, None) => fail!(SyntaxError, "COPY needs a table or a query"),
             };
-            let rows = self.read(&query, Vec::new(), &[]).await?;
+            let rows = self.run_client_query(&query, Vec::new(), &[]).await?;
             return Ok(Outcome::CopyOut(rows, format, encoding));
         }
         let Some(table) = table else { fail!(SyntaxError, "COPY FROM needs a table") };
         let found = super::resolve::table(self.plane(), &self.database, &table).await?;
-        let super::resolve::Object::Table(what) = found.object else {
+        let super::resolve::TableOrView::Table(what) = found.object else {
             return Err(error!(WrongObjectType, "cannot copy to view \"{}\"", table.name).at(table.position));
         };
         // COPY data is not subject to the dialect's rules for literals.
-        let resolved = syntax::insert::Resolved { rules: Default::default(), ..self.resolved(&found.database, what) };
-        let staged = self.stage("COPY");
-        let copy = CopyIn::new(&table.name, &resolved, columns.as_deref(), format, self.reading(), staged)?;
-        let copy = copy.encoded(encoding);
+        let resolved =
+            syntax::insert::ResolvedTable { rules: Default::default(), ..self.table_with_rules(&found.database, what) };
+        let staged = self.staging_buffer("COPY");
+        let copy = CopyIn::new(&table.name, &resolved, columns.as_deref(), format, self.literal_context(), staged)?;
+        let copy = copy.with_encoding(encoding);
         Ok(Outcome::CopyIn(Box::new(copy)))
     }
 
-    /// Finishes a COPY FROM: writes its rows (see [`super::dml::staged`]) and returns the command tag.
+    /// Finishes a COPY FROM: writes its rows (see [`super::dml::bulk_write`]) and returns the command tag.
     ///
     /// # Errors
     ///
     /// An invalid last line, or an error from the write.
     pub async fn finish_copy(&mut self, copy: CopyIn) -> Result<String> {
-        let lacks = copy.lacks_defaults();
+        let lacks = copy.needs_defaults();
         let warning = copy.header_warning();
         let mut whole = copy.finish().await?;
         if let Some(warning) = warning {
             self.warn("01000", &warning);
         }
         if lacks {
-            whole = self.fill_whole(whole, "COPY").await?;
+            whole = self.fill_staged_defaults(whole, "COPY").await?;
         }
         let rows = whole.rows();
-        self.write_whole(whole, false).await?;
+        self.write_staged(whole, false).await?;
         Ok(format!("COPY {rows}"))
     }
 
-    async fn execute_kept(&mut self, name: &str, arguments: Vec<ast::Expr>) -> Result<Outcome> {
-        let kept = self.kept_as(name)?;
-        let (prepared, known) = Box::pin(self.prepare_kept(&kept)).await?;
+    async fn execute_named(&mut self, name: &str, arguments: Vec<ast::Expr>) -> Result<Outcome> {
+        let kept = self.require_named_statement(name)?;
+        let (prepared, known) = Box::pin(self.prepare_named(&kept)).await?;
         // Keep timing the EXECUTE statement itself.
-        prepared.plan.spent(Duration::ZERO);
+        prepared.plan.set_planning_time(Duration::ZERO);
         if arguments.len() != prepared.parameters.len() {
             return Err(error!(SyntaxError, "wrong number of parameters for prepared statement \"{name}\"")
                 .with_detail(format!(
@@ -452,20 +482,22 @@ impl Session {
                     arguments.len()
                 )));
         }
-        self.enter(&prepared.parsed.statement)?;
+        self.begin_data_access(&prepared.parsed.statement)?;
         let parameters = self.evaluate_arguments(arguments).await?;
         kept.info.count_execution();
         Box::pin(self.run(&prepared, parameters, !known)).await
     }
 
-    fn kept_as(&self, name: &str) -> Result<super::Kept> {
-        self.kept(name).cloned().ok_or_else(|| super::cursor::undefined_statement(name))
+    fn require_named_statement(&self, name: &str) -> Result<super::NamedStatement> {
+        self.named_statement(name).cloned().ok_or_else(|| super::cursor::undefined_statement(name))
     }
 
     /// Evaluates constant expressions and returns their values as text parameters.
     async fn evaluate_arguments(&self, arguments: Vec<ast::Expr>) -> Result<Vec<Parameter>> {
         // Most arguments are simple literals, which need no query to evaluate.
-        if let Some(plain) = arguments.iter().map(crate::session::plan_cache::recent::plain_argument).collect() {
+        if let Some(plain) =
+            arguments.iter().map(crate::session::plan_cache::statement_cache::literal_to_parameter).collect()
+        {
             return Ok(plain);
         }
         let mut select = self.internal_select("SELECT 1")?;
@@ -482,7 +514,7 @@ impl Session {
     }
 
     /// Parses a text that must contain exactly one statement.
-    pub(super) fn parse_one(&self, text: &str) -> Result<Parsed> {
+    pub(super) fn parse_one(&self, text: &str) -> Result<ParsedStatement> {
         let mut parsed = self.parse(text)?;
         match (parsed.pop(), parsed.is_empty()) {
             (Some(one), true) => Ok(one),
@@ -492,7 +524,7 @@ impl Session {
 
     /// Returns the types of an INSERT's parameters: the declared type if there is one, otherwise the type of the target
     /// column.
-    async fn insert_parameters(&self, insert: &Insert, given: &[Option<PgType>]) -> Result<Vec<PgType>> {
+    async fn infer_insert_parameters(&self, insert: &Insert, given: &[Option<PgType>]) -> Result<Vec<PgType>> {
         let mut types: Vec<Option<PgType>> = given.to_vec();
         for target in &insert.targets {
             let stable = target.using.as_ref().map(|using| &using.stable);
@@ -503,7 +535,11 @@ impl Session {
                     Some(names) => relation.column(&names.get(at)?.name).or_else(|| relation.tag(&names[at].name)),
                     None => relation.columns.get(at),
                 };
-                note_selected(&query.body, &|at| place(at).map(|column| column_type(column.data_type)), &mut types);
+                infer_selected_parameters(
+                    &query.body,
+                    &|at| place(at).map(|column| column_type(column.data_type)),
+                    &mut types,
+                );
                 return Ok(self.plan(query, &types).await?.parameters);
             }
             if let Some(using) = &target.using {
@@ -512,7 +548,7 @@ impl Session {
                         Some(names) => names.get(i).and_then(|name| relation.tag(&name.name)),
                         None => relation.tags.get(i),
                     };
-                    note_types(expr, tag.map(|tag| column_type(tag.data_type)), &mut types);
+                    infer_parameter_types(expr, tag.map(|tag| column_type(tag.data_type)), &mut types);
                 }
             }
             let InsertSource::Values(rows) = &target.source else { continue };
@@ -524,7 +560,7 @@ impl Session {
                             .and_then(|name| relation.column(&name.name).or_else(|| relation.tag(&name.name))),
                         None => relation.columns.get(i),
                     };
-                    note_types(expr, column.map(|column| column_type(column.data_type)), &mut types);
+                    infer_parameter_types(expr, column.map(|column| column_type(column.data_type)), &mut types);
                 }
             }
         }
@@ -534,7 +570,7 @@ impl Session {
 
 /// Infers types for the parameters in `expr` that have none yet. They get `place`, the type of the target column, or
 /// text if that is unknown.
-pub(super) fn note_types(expr: &ast::Expr, place: Option<PgType>, types: &mut Vec<Option<PgType>>) {
+pub(super) fn infer_parameter_types(expr: &ast::Expr, place: Option<PgType>, types: &mut Vec<Option<PgType>>) {
     let mut note = |name: &str, pg_type: PgType| {
         let Some(n) = name.strip_prefix('$').and_then(|n| n.parse::<usize>().ok()).filter(|n| *n > 0) else { return };
         if types.len() < n {
@@ -560,10 +596,14 @@ pub(super) fn note_types(expr: &ast::Expr, place: Option<PgType>, types: &mut Ve
 
 /// Infers types for the parameters that are items of the select list in INSERT … SELECT. Each gets the type of its
 /// target column.
-fn note_selected(body: &ast::SetExpr, place: &dyn Fn(usize) -> Option<PgType>, types: &mut Vec<Option<PgType>>) {
+fn infer_selected_parameters(
+    body: &ast::SetExpr,
+    place: &dyn Fn(usize) -> Option<PgType>,
+    types: &mut Vec<Option<PgType>>,
+) {
     let mut note = |at: usize, expr: &ast::Expr| {
         if matches!(expr, ast::Expr::Value(value) if matches!(value.value, ast::Value::Placeholder(_))) {
-            note_types(expr, place(at), types);
+            infer_parameter_types(expr, place(at), types);
         }
     };
     match body {
@@ -578,16 +618,16 @@ fn note_selected(body: &ast::SetExpr, place: &dyn Fn(usize) -> Option<PgType>, t
         ast::SetExpr::Values(values) => {
             values.rows.iter().for_each(|row| row.iter().enumerate().for_each(|(at, expr)| note(at, expr)));
         }
-        ast::SetExpr::Query(query) => note_selected(&query.body, place, types),
+        ast::SetExpr::Query(query) => infer_selected_parameters(&query.body, place, types),
         ast::SetExpr::SetOperation { left, right, .. } => {
-            note_selected(left, place, types);
-            note_selected(right, place, types);
+            infer_selected_parameters(left, place, types);
+            infer_selected_parameters(right, place, types);
         }
         _ => {}
     }
 }
 
-fn stated(given: &[Option<PgType>]) -> Vec<PgType> {
+fn declared_or_text(given: &[Option<PgType>]) -> Vec<PgType> {
     given.iter().map(|known| known.unwrap_or(PgType::TEXT)).collect()
 }
 
@@ -597,7 +637,7 @@ pub(super) fn text_columns(name: &str) -> Arc<[OutputColumn]> {
 }
 
 /// Returns the result columns of EXPLAIN.
-fn explained_columns(json: bool) -> Arc<[OutputColumn]> {
+fn explain_columns(json: bool) -> Arc<[OutputColumn]> {
     let pg_type = if json { PgType::JSON } else { PgType::TEXT };
     text_columns("QUERY PLAN").iter().map(|column| OutputColumn { pg_type, ..column.clone() }).collect()
 }

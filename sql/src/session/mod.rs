@@ -8,16 +8,16 @@ mod cursor;
 mod ddl;
 mod dml;
 mod execute;
-mod near;
+mod follower_read;
+mod internal_queries;
 mod plan_cache;
-mod queries;
-mod refusal;
 mod resolve;
 mod role;
 mod show;
 #[cfg(test)]
 mod tests;
 mod txn;
+mod unsupported;
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
@@ -30,29 +30,29 @@ use model::{DataPlane, Result, SqlState};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-pub use cursor::Kept;
+pub use cursor::NamedStatement;
 pub use plan_cache::PlanCounts;
-pub use txn::transaction::HELD_BYTES_MAX;
+pub use txn::transaction::BUFFERED_BYTES_MAX;
 
-use crate::catalogs::{Observer, Variables};
-use crate::memory::Memory;
+use crate::catalogs::{SessionObserver, Variables};
+use crate::memory::SqlMemory;
 use crate::plan::Planner;
-use crate::settings::{LiveSettings, Settings};
+use crate::settings::{Settings, SharedSettings};
 use crate::tables::PlanContext;
-use plan_cache::{normalized, recent, reuse};
-use syntax::literal::Reading;
+use plan_cache::{normalized, reuse, statement_cache};
+use syntax::literal::LiteralContext;
 use syntax::pgtype::{OutputColumn, PgType};
 use syntax::pgvalue::ValueSettings;
-use syntax::statement::{Parsed, ParserOptions};
+use syntax::statement::{ParsedStatement, ParserOptions};
 
 /// The size in bytes from which a message is parsed on a planner thread. Parsing such a message takes as long as
 /// running many queries, and would delay other clients.
-const LONG_BYTES: usize = 32 << 10;
-/// The size in bytes from which parsing a message needs a permit from [`HUGE`]. This limits memory use, because tokens
-/// take about a hundred times as much memory as the text.
-const HUGE_BYTES: usize = 256 << 10;
+const LONG_MESSAGE_BYTES: usize = 32 << 10;
+/// The size in bytes from which parsing a message needs a permit from [`HUGE_PARSE_PERMITS`]. This limits memory use,
+/// because tokens take about a hundred times as much memory as the text.
+const HUGE_MESSAGE_BYTES: usize = 256 << 10;
 /// Allows at most two huge messages to be parsed at a time.
-static HUGE: Semaphore = Semaphore::const_new(2);
+static HUGE_PARSE_PERMITS: Semaphore = Semaphore::const_new(2);
 
 /// The state that all sessions of one process share.
 pub struct Engine {
@@ -60,34 +60,37 @@ pub struct Engine {
     planner: Planner,
     /// Computes a password's SCRAM verifier. The wire protocol layer supplies it, because authentication is implemented
     /// there.
-    scram: Scram,
+    scram: ScramHasher,
     /// The engine's start time, in milliseconds since the epoch.
     started_ms: i64,
     /// The next values of SERIAL columns.
-    serials: dml::serial::Serials,
+    serials: dml::serial::SerialCache,
     /// Locks on the rows of plain tables that sessions are about to change.
-    rows: txn::claims::Claims<i64>,
-    keys: dml::unique::PrimaryKeys,
+    row_locks: txn::row_locks::LockTable<i64>,
+    key_locks: dml::unique::PrimaryKeyLocks,
     /// The source of information about the other sessions.
-    observer: OnceLock<Arc<dyn Observer>>,
+    observer: OnceLock<Arc<dyn SessionObserver>>,
     /// Cached plans for frequently repeated query texts.
     plans: plan_cache::PlanCache,
     /// The values of read-only settings that the server process supplies.
-    stated: OnceLock<Vec<(&'static str, String)>>,
+    server_settings: OnceLock<Vec<(&'static str, String)>>,
     /// The configuration of the server process, for SHOW VARIABLES.
     variables: OnceLock<Variables>,
 }
 
 /// A function that computes the SCRAM verifier that is stored for a password.
-pub type Scram = fn(&str) -> Result<ScramVerifier>;
+pub type ScramHasher = fn(&str) -> Result<ScramVerifier>;
 
 impl Engine {
     /// Creates an engine that runs statements over `plane`.
     #[must_use]
-    pub fn new(plane: Arc<dyn DataPlane>, planner: Planner, scram: Scram) -> Arc<Self> {
-        let (started_ms, serials) = (wall_us() / 1000, dml::serial::Serials::default());
-        let (rows, keys, plans) =
-            (txn::claims::Claims::default(), dml::unique::PrimaryKeys::default(), plan_cache::PlanCache::default());
+    pub fn new(plane: Arc<dyn DataPlane>, planner: Planner, scram: ScramHasher) -> Arc<Self> {
+        let (started_ms, serials) = (wall_clock_us() / 1000, dml::serial::SerialCache::default());
+        let (rows, keys, plans) = (
+            txn::row_locks::LockTable::default(),
+            dml::unique::PrimaryKeyLocks::default(),
+            plan_cache::PlanCache::default(),
+        );
         let (observer, stated) = (OnceLock::new(), OnceLock::new());
         Arc::new(Self {
             plane,
@@ -95,29 +98,29 @@ impl Engine {
             scram,
             started_ms,
             serials,
-            rows,
-            keys,
+            row_locks: rows,
+            key_locks: keys,
             observer,
             plans,
-            stated,
+            server_settings: stated,
             variables: OnceLock::new(),
         })
     }
 
     /// Sets the values of read-only settings that depend on the server process, for SHOW. Call it once, before the
     /// first session.
-    pub fn states(&self, settings: Vec<(&'static str, String)>) {
-        let _ = self.stated.set(settings);
+    pub fn set_server_settings(&self, settings: Vec<(&'static str, String)>) {
+        let _ = self.server_settings.set(settings);
     }
 
     /// Sets the process configuration that SHOW VARIABLES prints. Call it once, before the first session.
-    pub fn configured(&self, variables: Variables) {
+    pub fn set_variables(&self, variables: Variables) {
         let _ = self.variables.set(variables);
     }
 
     /// Sets the source of the session list for `pg_stat_activity` and similar views. Call it once, before the first
     /// session.
-    pub fn observed_by(&self, observer: Arc<dyn Observer>) {
+    pub fn set_observer(&self, observer: Arc<dyn SessionObserver>) {
         let _ = self.observer.set(observer);
     }
 
@@ -135,7 +138,7 @@ impl Engine {
 
     /// Returns the memory pools of queries and running statements.
     #[must_use]
-    pub fn memory(&self) -> &Memory {
+    pub fn memory(&self) -> &SqlMemory {
         self.planner.memory()
     }
 
@@ -146,16 +149,16 @@ impl Engine {
     /// `InvalidCatalogName` if the database does not exist, or the error for an invalid startup parameter.
     /// `CannotConnectNow` while the mnode group has no leader, so that clients try the next dnode; superusers get a
     /// read-only session instead.
-    pub async fn session(self: &Arc<Self>, login: Login) -> Result<Session> {
+    pub async fn open_session(self: &Arc<Self>, login: Login) -> Result<Session> {
         let known = self.plane.catalog().users.get(&login.user).map(|user| (user.created_ms, user.superuser));
-        let (role_created_ms, superuser) = known.ok_or_else(|| role::gone(&login.user))?;
+        let (role_created_ms, superuser) = known.ok_or_else(|| role::dropped_user_error(&login.user))?;
         let leaderless = self.plane.leaderless();
         let database = match &leaderless {
             None => self.database_at_login(&login).await?,
-            Some(error) if superuser => self.known_database(&login).ok_or_else(|| error.clone())?,
+            Some(error) if superuser => self.cached_login_database(&login).ok_or_else(|| error.clone())?,
             Some(error) => return Err(error.clone()),
         };
-        let restraint = txn::read_only::restraint(&*self.plane, leaderless.is_some());
+        let restraint = txn::read_only::read_only_reason(&*self.plane, leaderless.is_some());
         let notices = leaderless.into_iter().map(|why| Notice {
             severity: "WARNING",
             code: "57P03",
@@ -163,46 +166,52 @@ impl Engine {
                 "{why}; this session is read-only, and the databases and users that it shows may be out of date"
             ),
         });
-        let settings = LiveSettings::default();
-        settings.change(|settings| {
-            settings.state("session_authorization", &login.user);
-            settings.state("is_superuser", if superuser { "on" } else { "off" });
-            self.stated.get().into_iter().flatten().for_each(|(name, value)| settings.state(name, value));
-            admin::presets::begin(settings, &self.plane.catalog(), &login, &database)
+        let settings = SharedSettings::default();
+        settings.update(|settings| {
+            settings.set_internal("session_authorization", &login.user);
+            settings.set_internal("is_superuser", if superuser { "on" } else { "off" });
+            self.server_settings
+                .get()
+                .into_iter()
+                .flatten()
+                .for_each(|(name, value)| settings.set_internal(name, value));
+            admin::default_settings::apply_at_login(settings, &self.plane.catalog(), &login, &database)
         })?;
-        settings.restrain(restraint);
+        settings.set_read_only_reason(restraint);
         Ok(Session {
-            told: settings.now(),
-            before: settings.now(),
+            reported_settings: settings.snapshot(),
+            rollback_settings: settings.snapshot(),
             engine: self.clone(),
             login,
             role_created_ms,
-            home: database.clone(),
+            login_database: database.clone(),
             database,
             settings,
-            transaction: txn::transaction::Transaction::new(self.memory().stage("the writes of a transaction")),
-            open: None,
+            transaction: txn::transaction::Transaction::new(
+                self.memory().staging_reservation("the writes of a transaction"),
+            ),
+            pending_rows: None,
             cursors: HashMap::new(),
             prepared: HashMap::new(),
             objects: Arc::default(),
             notices: notices.collect(),
             first_cursor: 0,
             cursors_declared: 0,
-            statements_kept: 0,
+            statements_prepared: 0,
             now_us: None,
             text: Arc::from(""),
-            repeating: None,
-            recalled: None,
-            candidate: None,
-            recent: recent::Recent::default(),
-            began: None,
+            text_to_cache: None,
+            cache_hit: None,
+            cache_candidate: None,
+            statement_cache: statement_cache::StatementCache::default(),
+            parse_started: None,
         })
     }
 
     /// Resolves the database that a login requests. If that is the user's name and no such database exists, falls back
     /// to `postgres`.
     async fn database_at_login(&self, login: &Login) -> Result<String> {
-        let asked = login.asked();
+        let asked = login.requested_database();
         match resolve::database(&*self.plane, asked).await {
             Ok(database) => Ok(database.name.clone()),
             Err(error) if error.state() == SqlState::InvalidCatalogName && asked == login.user => {
@@ -213,8 +222,8 @@ impl Engine {
     }
 
     /// Resolves the database of a login from the local copy of the catalog, without contacting the mnode leader.
-    fn known_database(&self, login: &Login) -> Option<String> {
-        let asked = login.asked();
+    fn cached_login_database(&self, login: &Login) -> Option<String> {
+        let asked = login.requested_database();
         let known = self.plane.catalog().database(asked).map(|database| database.name.clone());
         known.or_else(|| (asked == login.user).then(|| "postgres".to_owned()))
     }
@@ -227,19 +236,19 @@ pub struct Session {
     /// The creation time of the session's user. It distinguishes the user from a later one with the same name.
     role_created_ms: i64,
     /// The database that the session started in.
-    home: String,
+    login_database: String,
     /// The current database.
     database: String,
-    settings: LiveSettings,
+    settings: SharedSettings,
     /// The settings as they were last reported to the client.
-    told: Arc<Settings>,
+    reported_settings: Arc<Settings>,
     /// The settings at the start of the transaction, which ROLLBACK restores.
-    before: Arc<Settings>,
+    rollback_settings: Arc<Settings>,
     transaction: txn::transaction::Transaction,
     /// Rows from prepared INSERTs that have not been added to the transaction's buffered writes yet.
-    open: Option<syntax::insert::template::Open>,
+    pending_rows: Option<syntax::insert::template::InsertBuffer>,
     cursors: HashMap<String, cursor::Cursor>,
-    prepared: HashMap<String, Kept>,
+    prepared: HashMap<String, NamedStatement>,
     /// The rows of `pg_cursors` and `pg_prepared_statements`.
     objects: Arc<crate::catalogs::session_objects::SessionObjects>,
     notices: Vec<Notice>,
@@ -248,34 +257,34 @@ pub struct Session {
     /// The number of the next cursor.
     cursors_declared: u64,
     /// The number of the last prepared statement.
-    statements_kept: u64,
+    statements_prepared: u64,
     /// The value of `now()` in the current transaction.
     now_us: Option<i64>,
     /// The text of the running statement, for error positions.
     text: Arc<str>,
     /// The normalized text of the running statement, if its plan is to be cached for similar statements.
-    repeating: Option<normalized::NormalizedText>,
+    text_to_cache: Option<normalized::NormalizedText>,
     /// The statement that matched the plan cache and runs next.
-    recalled: Option<normalized::Repeated>,
+    cache_hit: Option<normalized::CacheHit>,
     /// The last query, if a reusable plan for it should be added to the plan cache before the next message.
-    candidate: Option<Box<normalized::Candidate>>,
+    cache_candidate: Option<Box<normalized::CacheCandidate>>,
     /// The session's cache of parameterized statements whose text was prepared more than once.
-    recent: recent::Recent,
+    statement_cache: statement_cache::StatementCache,
     /// The time when parsing of the running statement started.
-    began: Option<Instant>,
+    parse_started: Option<Instant>,
 }
 
 /// A prepared statement, which can be executed any number of times.
 #[derive(Clone, Debug)]
-pub struct Prepared {
+pub struct PreparedStatement {
     /// The parsed statement.
-    pub parsed: Parsed,
+    pub parsed: ParsedStatement,
     /// The types of `$1`, `$2`, … in order.
     pub parameters: Vec<PgType>,
     /// The result columns, or `None` if the statement returns no rows.
     pub columns: Option<Arc<[OutputColumn]>>,
     /// The template of an INSERT, which lets it run without its AST.
-    pub(crate) insert: Option<Arc<syntax::insert::template::Template>>,
+    pub(crate) insert: Option<Arc<syntax::insert::template::InsertTemplate>>,
     /// The plan that the parameter types and columns came from, if the statement is a query.
     plan: reuse::PlanCell,
 }
@@ -286,7 +295,7 @@ impl Session {
     /// # Errors
     ///
     /// `SyntaxError` and similar errors, with the position in the message.
-    pub fn parse(&self, sql: &str) -> Result<Vec<Parsed>> {
+    pub fn parse(&self, sql: &str) -> Result<Vec<ParsedStatement>> {
         syntax::message::parse(sql, &self.parser_options())
     }
 
@@ -297,28 +306,32 @@ impl Session {
     /// # Errors
     ///
     /// As [`Session::parse`].
-    pub async fn parse_to_run(&self, sql: &mut String) -> Result<Vec<Parsed>> {
+    pub async fn parse_simple_query(&self, sql: &mut String) -> Result<Vec<ParsedStatement>> {
         // If the INSERT were rejected before being parsed, its syntax errors would never be reported.
-        let refused = self.status() == TransactionStatus::Failed || self.settings.now().is_read_only();
-        if !refused && let Some(insert) = syntax::message::unread_insert(sql, self.parser_options()) {
+        let refused = self.status() == TransactionStatus::Failed || self.settings.snapshot().is_read_only();
+        if !refused && let Some(insert) = syntax::message::take_unparsed_insert(sql, self.parser_options()) {
             return Ok(vec![insert]);
         }
-        self.parsed(sql, syntax::message::parse_to_run).await
+        self.parse_with(sql, syntax::message::parse_to_run).await
     }
 
     /// Runs `parse` on a message. A long message is parsed on a planner thread, so that it does not delay other
     /// clients.
-    async fn parsed(&self, sql: &str, parse: fn(&str, &ParserOptions) -> Result<Vec<Parsed>>) -> Result<Vec<Parsed>> {
+    async fn parse_with(
+        &self,
+        sql: &str,
+        parse: fn(&str, &ParserOptions) -> Result<Vec<ParsedStatement>>,
+    ) -> Result<Vec<ParsedStatement>> {
         let options = self.parser_options();
-        if sql.len() < LONG_BYTES {
+        if sql.len() < LONG_MESSAGE_BYTES {
             return parse(sql, &options);
         }
         let turn = match sql.len() {
-            ..HUGE_BYTES => None,
-            _ => Some(HUGE.acquire().await.map_err(model::Error::internal)?),
+            ..HUGE_MESSAGE_BYTES => None,
+            _ => Some(HUGE_PARSE_PERMITS.acquire().await.map_err(model::Error::internal)?),
         };
         let sql = sql.to_owned();
-        let parsed = self.engine.planner.aside(move || parse(&sql, &options)).await;
+        let parsed = self.engine.planner.run_on_pool(move || parse(&sql, &options)).await;
         drop(turn);
         parsed
     }
@@ -332,7 +345,7 @@ impl Session {
     /// Returns the current settings, for formats and timeouts.
     #[must_use]
     pub fn settings(&self) -> Arc<Settings> {
-        self.settings.now()
+        self.settings.snapshot()
     }
 
     /// Returns the name of the current database.
@@ -352,19 +365,22 @@ impl Session {
         if self.notices.is_empty() {
             return Vec::new();
         }
-        let settings = self.settings.now();
-        std::mem::take(&mut self.notices).into_iter().filter(|notice| settings.passes(notice.severity)).collect()
+        let settings = self.settings.snapshot();
+        std::mem::take(&mut self.notices)
+            .into_iter()
+            .filter(|notice| settings.allows_severity(notice.severity))
+            .collect()
     }
 
     /// Returns the changes since the last call to the settings that clients receive in ParameterStatus messages.
     pub fn take_parameter_changes(&mut self) -> Vec<(String, String)> {
         self.end_statement();
-        self.follow_restraint();
-        let now = self.settings.now();
-        if Arc::ptr_eq(&now, &self.told) {
+        self.refresh_read_only();
+        let now = self.settings.snapshot();
+        if Arc::ptr_eq(&now, &self.reported_settings) {
             return Vec::new();
         }
-        let before = std::mem::replace(&mut self.told, now.clone()).reported();
+        let before = std::mem::replace(&mut self.reported_settings, now.clone()).reported();
         now.reported().into_iter().filter(|setting| !before.contains(setting)).collect()
     }
 
@@ -373,38 +389,38 @@ impl Session {
     }
 
     fn parser_options(&self) -> ParserOptions {
-        self.settings.now().parser_options()
+        self.settings.snapshot().parser_options()
     }
 
     /// Returns the start time of the transaction, or else of the statement, in microseconds since the epoch.
     fn now_us(&self) -> i64 {
-        self.now_us.unwrap_or_else(wall_us)
+        self.now_us.unwrap_or_else(wall_clock_us)
     }
 
-    fn reading(&self) -> Reading {
-        let settings = self.settings.now();
+    fn literal_context(&self) -> LiteralContext {
+        let settings = self.settings.snapshot();
         let now_nanos = self.now_us().saturating_mul(1000);
-        Reading { timezone: settings.zone(), now_nanos, date_order: settings.date_order() }
+        LiteralContext { timezone: settings.zone(), now_nanos, date_order: settings.date_order() }
     }
 
     /// Returns the session's settings for formatting and parsing values.
     #[must_use]
     pub fn value_settings(&self) -> ValueSettings {
-        let mut of = self.settings.now().values();
+        let mut of = self.settings.snapshot().values();
         of.oid_names = Some(Arc::new(self.catalog_context()));
         of
     }
 
     fn plan_context(&self) -> Arc<PlanContext> {
-        let mut context = self.stored_context();
+        let mut context = self.committed_context();
         context.overlay = self.transaction.overlays();
         Arc::new(context)
     }
 
     /// Returns a planning context that sees only stored data, without the buffered writes of this transaction.
-    fn stored_context(&self) -> PlanContext {
+    fn committed_context(&self) -> PlanContext {
         let catalog = self.engine.plane.catalog();
-        let settings = self.settings.now();
+        let settings = self.settings.snapshot();
         let mut context = PlanContext::new(catalog, &self.database, self.now_us());
         context.timezone = settings.zone();
         context.date_order = settings.values().date_order;
@@ -424,9 +440,9 @@ impl Session {
 
     /// Writes a batch, or buffers it if a transaction is open. A buffered batch returns an empty effect.
     async fn write(&mut self, mut batch: model::write::WriteBatch) -> Result<model::write::Effect> {
-        if self.transaction.holds() {
-            self.create_held_children(&mut batch).await?;
-            self.transaction.hold(batch)?;
+        if self.transaction.is_open() {
+            self.create_buffered_children(&mut batch).await?;
+            self.transaction.buffer_write(batch)?;
             return Ok(model::write::Effect::default());
         }
         self.engine.plane.write(batch).await?.total()
@@ -434,7 +450,7 @@ impl Session {
 }
 
 /// Returns the wall clock time in microseconds since the epoch.
-fn wall_us() -> i64 {
+fn wall_clock_us() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_micros()).unwrap_or(i64::MAX)
 }
@@ -458,7 +474,7 @@ pub struct Login {
 
 impl Login {
     /// Returns the requested database. As in libpq, it defaults to the user's name.
-    fn asked(&self) -> &str {
+    fn requested_database(&self) -> &str {
         if self.database.is_empty() { &self.user } else { &self.database }
     }
 }

@@ -13,21 +13,21 @@ const SYSTEM_SCHEMAS: [&str; 3] = ["pg_catalog", "information_schema", "performa
 
 /// The table or view that a name refers to.
 #[derive(Clone, Debug)]
-pub(crate) struct Resolved {
+pub(crate) struct ResolvedObject {
     /// The database that contains the object.
     pub(crate) database: Arc<Database>,
     /// The table or view.
-    pub(crate) object: Object,
+    pub(crate) object: TableOrView,
 }
 
 /// A table or a view.
 #[derive(Clone, Debug)]
-pub(crate) enum Object {
+pub(crate) enum TableOrView {
     Table(Table),
     View(Arc<View>),
 }
 
-impl Resolved {
+impl ResolvedObject {
     /// Returns the relation that holds the rows of this table. For a child table, that is its super table.
     ///
     /// # Errors
@@ -35,9 +35,9 @@ impl Resolved {
     /// `WrongObjectType` for a view.
     pub(crate) fn relation(&self) -> Result<&Arc<Relation>> {
         match &self.object {
-            Object::Table(Table::Relation(relation)) => Ok(relation),
-            Object::Table(Table::Child(child)) => Ok(&child.parent),
-            Object::View(view) => fail!(WrongObjectType, "\"{}\" is a view", view.name),
+            TableOrView::Table(Table::Relation(relation)) => Ok(relation),
+            TableOrView::Table(Table::Child(child)) => Ok(&child.parent),
+            TableOrView::View(view) => fail!(WrongObjectType, "\"{}\" is a view", view.name),
         }
     }
 }
@@ -89,8 +89,12 @@ pub(crate) async fn database(plane: &dyn DataPlane, name: &str) -> Result<Arc<Da
 /// # Errors
 ///
 /// As [`database_of`].
-pub(crate) async fn tables(plane: &dyn DataPlane, current: &str, names: &[TableName]) -> Result<Vec<Option<Resolved>>> {
-    let mut resolved: Vec<Option<Resolved>> = vec![None; names.len()];
+pub(crate) async fn tables(
+    plane: &dyn DataPlane,
+    current: &str,
+    names: &[TableName],
+) -> Result<Vec<Option<ResolvedObject>>> {
+    let mut resolved: Vec<Option<ResolvedObject>> = vec![None; names.len()];
     for attempt in 0..2 {
         if attempt == 1 {
             if resolved.iter().all(Option::is_some) {
@@ -107,7 +111,7 @@ async fn look_up(
     plane: &dyn DataPlane,
     current: &str,
     names: &[TableName],
-    resolved: &mut [Option<Resolved>],
+    resolved: &mut [Option<ResolvedObject>],
 ) -> Result<()> {
     let mut databases: Vec<(Arc<Database>, Vec<usize>)> = Vec::new();
     for (i, name) in names.iter().enumerate().filter(|(i, _)| resolved[*i].is_none()) {
@@ -126,10 +130,10 @@ async fn look_up(
         let found = plane.lookup(database.id, &wanted).await?;
         for (i, table) in members.into_iter().zip(found) {
             let object = match table {
-                Some(table) => Some(Object::Table(table)),
-                None => database.views.get(&names[i].name).cloned().map(Object::View),
+                Some(table) => Some(TableOrView::Table(table)),
+                None => database.views.get(&names[i].name).cloned().map(TableOrView::View),
             };
-            resolved[i] = object.map(|object| Resolved { database: database.clone(), object });
+            resolved[i] = object.map(|object| ResolvedObject { database: database.clone(), object });
         }
     }
     Ok(())
@@ -140,18 +144,18 @@ async fn look_up(
 /// # Errors
 ///
 /// `UndefinedTable` if it does not exist.
-pub(crate) async fn table(plane: &dyn DataPlane, current: &str, name: &TableName) -> Result<Resolved> {
+pub(crate) async fn table(plane: &dyn DataPlane, current: &str, name: &TableName) -> Result<ResolvedObject> {
     let found = tables(plane, current, std::slice::from_ref(name)).await?.pop().flatten();
-    found.ok_or_else(|| undefined(name))
+    found.ok_or_else(|| undefined_table(name))
 }
 
 /// Returns the error for a table that does not exist.
-pub(crate) fn undefined(name: &TableName) -> model::Error {
-    let error = error!(UndefinedTable, "relation \"{}\" does not exist", written(name));
+pub(crate) fn undefined_table(name: &TableName) -> model::Error {
+    let error = error!(UndefinedTable, "relation \"{}\" does not exist", format_table_name(name));
     if name.position > 0 { error.at(name.position) } else { error }
 }
 
 /// Formats a table name with the qualifiers that the statement used.
-pub(crate) fn written(name: &TableName) -> String {
+pub(crate) fn format_table_name(name: &TableName) -> String {
     name.qualifier.iter().chain([&name.name]).map(String::as_str).collect::<Vec<_>>().join(".")
 }

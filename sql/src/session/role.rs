@@ -5,8 +5,8 @@ use model::presets::Owner;
 use model::{Catalog, Result, error, fail};
 
 use super::Session;
-use super::admin::{backup, remote};
-use syntax::statement::{Cluster, Show, Statement, UserOptions};
+use super::admin::{backup, remote_wal};
+use syntax::statement::{ClusterStatement, Show, Statement, UserOptions};
 
 impl Session {
     /// Returns the session's user from `catalog`. A dropped user stays invalid even if a new user has taken the name.
@@ -16,7 +16,7 @@ impl Session {
     /// 28000 if the user was dropped or disabled.
     pub(super) fn role<'a>(&self, catalog: &'a Catalog) -> Result<&'a User> {
         let user = catalog.users.get(&self.login.user).filter(|user| user.created_ms == self.role_created_ms);
-        let user = user.ok_or_else(|| gone(&self.login.user))?;
+        let user = user.ok_or_else(|| dropped_user_error(&self.login.user))?;
         user.check_enabled()?;
         Ok(user)
     }
@@ -36,7 +36,7 @@ impl Session {
         }
         let what = match statement {
             Statement::CreateDatabase { options, .. }
-                if backup::archive_of(options).0.or(remote::remote_of(options).0).is_some() =>
+                if backup::archive_options(options).0.or(remote_wal::remote_wal_options(options).0).is_some() =>
             {
                 "to manage backups"
             }
@@ -49,7 +49,7 @@ impl Session {
             | Statement::Preset { owner: Some(Owner::Database(_)), .. }
             | Statement::DropDatabase { .. } => "to change or drop a database",
             // The owner of the target connection is checked later, once it is known.
-            Statement::Cluster(Cluster::Kill(_)) => return Ok(()),
+            Statement::Cluster(ClusterStatement::Kill(_)) => return Ok(()),
             Statement::CreateDnode { .. } | Statement::CreateMnode { .. } | Statement::Cluster(_) => {
                 "to change the cluster"
             }
@@ -77,7 +77,7 @@ impl Session {
 }
 
 /// Returns the error for a user who was dropped after logging in.
-pub(super) fn gone(user: &str) -> model::Error {
+pub(super) fn dropped_user_error(user: &str) -> model::Error {
     error!(InvalidAuthorizationSpecification, "role \"{user}\" does not exist")
         .with_hint("The role was dropped after this session started. Connect as another user.")
 }

@@ -11,10 +11,10 @@ use model::{Result, fail};
 use sqlparser::ast;
 
 use super::execute::{text_columns, text_rows};
-use super::resolve::{self, Object};
+use super::resolve::{self, TableOrView};
 use super::{Rows, Session};
 use crate::catalogs::backups;
-use crate::catalogs::definitions::DefinitionWriter;
+use crate::catalogs::show_create::DefinitionWriter;
 use crate::catalogs::{self, CatalogContext, recovery};
 use syntax::pgtype::OutputColumn;
 use syntax::statement::{Show, Statement};
@@ -22,13 +22,13 @@ use syntax::statement::{Show, Statement};
 impl Session {
     /// Runs SET. Outside a transaction, SET LOCAL only validates the value and warns.
     pub(super) fn set(&mut self, name: &str, values: Option<&[String]>, local: bool) -> Result<String> {
-        if local && !self.transaction.holds() {
+        if local && !self.transaction.is_open() {
             self.warn("25P01", "SET LOCAL can only be used in transaction blocks");
             // Report an invalid name or value anyway.
-            self.settings.now().as_ref().clone().set_list(name, values, true)?;
+            self.settings.snapshot().as_ref().clone().set_list(name, values, true)?;
             return Ok("SET".to_owned());
         }
-        self.settings.change(|settings| settings.set_list(name, values, local))?;
+        self.settings.update(|settings| settings.set_list(name, values, local))?;
         Ok("SET".to_owned())
     }
 
@@ -36,13 +36,13 @@ impl Session {
     /// restore the whole session, as it does in PostgreSQL.
     pub(super) fn reset(&mut self, name: &str) -> Result<String> {
         if name.eq_ignore_ascii_case("all") {
-            self.settings.change(|settings| {
+            self.settings.update(|settings| {
                 settings.reset_all();
                 Ok(())
             })?;
-            self.database.clone_from(&self.home);
+            self.database.clone_from(&self.login_database);
         } else {
-            self.settings.change(|settings| settings.reset(name))?;
+            self.settings.update(|settings| settings.reset(name))?;
         }
         Ok("RESET".to_owned())
     }
@@ -51,7 +51,7 @@ impl Session {
     pub(super) fn discard(&mut self, what: &str) -> Result<String> {
         match what.to_ascii_uppercase().as_str() {
             "ALL" => {
-                if self.transaction.holds() {
+                if self.transaction.is_open() {
                     fail!(ActiveSqlTransaction, "DISCARD ALL cannot run inside a transaction block");
                 }
                 self.cursors.clear();
@@ -70,90 +70,90 @@ impl Session {
         if name.eq_ignore_ascii_case("all") {
             ["name", "setting", "description"].iter().flat_map(|name| text_columns(name).to_vec()).collect()
         } else {
-            text_columns(spelling(name))
+            text_columns(canonical_name(name))
         }
     }
 
     /// Runs SHOW for a setting, or SHOW ALL.
     pub(super) fn show_setting(&self, name: &str) -> Result<Rows> {
         if name.eq_ignore_ascii_case("all") {
-            let settings = self.settings.now();
+            let settings = self.settings.snapshot();
             let all = settings.all().into_iter().map(|(name, value, text)| vec![Some(name), Some(value), Some(text)]);
             return text_rows(&["name", "setting", "description"], all.collect(), "SHOW");
         }
-        let value = self.setting(name).ok_or_else(|| crate::settings::unknown(name))?;
-        text_rows(&[spelling(name)], vec![vec![Some(value)]], "SHOW")
+        let value = self.setting(name).ok_or_else(|| crate::settings::unknown_setting(name))?;
+        text_rows(&[canonical_name(name)], vec![vec![Some(value)]], "SHOW")
     }
 
     /// Returns the value of a setting as SHOW prints it: the session's value, or else the default from `pg_settings`.
     fn setting(&self, name: &str) -> Option<String> {
-        let known = || catalogs::statics::default_setting(name).map(str::to_owned);
-        self.settings.now().shown(name).or_else(known)
+        let known = || catalogs::static_rows::default_setting(name).map(str::to_owned);
+        self.settings.snapshot().display_value(name).or_else(known)
     }
 
     /// Returns the result columns of a SHOW or DESCRIBE statement, without running its query.
     pub(super) async fn show_columns(&self, statement: &Statement) -> Result<Arc<[OutputColumn]>> {
         if let Statement::Show(Show::ArchivedDdl(_)) = statement {
-            return Ok(columns_of(&recovery::ddl_batch(&[])?));
+            return Ok(output_columns(&recovery::ddl_batch(&[])?));
         }
-        match self.shown(statement).await? {
-            Shown::Rows(batch) => Ok(columns_of(&batch)),
-            Shown::Query(query) => Ok(self.plan(&query, &[]).await?.columns),
+        match self.resolve_show(statement).await? {
+            ShowSource::Rows(batch) => Ok(output_columns(&batch)),
+            ShowSource::Query(query) => Ok(self.plan(&query, &[]).await?.columns),
         }
     }
 
     /// Runs one of TDengine's SHOW or DESCRIBE statements.
     pub(super) async fn show(&self, statement: &Statement) -> Result<Rows> {
-        match self.shown(statement).await? {
-            Shown::Rows(batch) => Ok(Rows {
-                columns: columns_of(&batch),
+        match self.resolve_show(statement).await? {
+            ShowSource::Rows(batch) => Ok(Rows {
+                columns: output_columns(&batch),
                 schema: batch.schema(),
                 stream: Box::pin(futures::stream::iter([Ok(batch)])),
                 tag: "SHOW",
                 binary: false,
             }),
-            Shown::Query(query) => Ok(Rows { tag: "SHOW", ..self.run_query(&query, Vec::new()).await? }),
+            ShowSource::Query(query) => Ok(Rows { tag: "SHOW", ..self.run_query(&query, Vec::new()).await? }),
         }
     }
 
-    async fn shown(&self, statement: &Statement) -> Result<Shown> {
+    async fn resolve_show(&self, statement: &Statement) -> Result<ShowSource> {
         let show = match statement {
-            Statement::Describe(name) => return self.describe_columns(name).await.map(Shown::Rows),
+            Statement::Describe(name) => return self.describe_columns(name).await.map(ShowSource::Rows),
             Statement::Show(show) => show,
             other => fail!(InternalError, "{other:?} is not a SHOW statement"),
         };
         let writer = DefinitionWriter {
-            reader: self.parser_options(),
-            tdengine_results: self.settings.now().tdengine_results(),
+            parser_options: self.parser_options(),
+            tdengine_results: self.settings.snapshot().tdengine_results(),
         };
-        Ok(Shown::Rows(match show {
+        Ok(ShowSource::Rows(match show {
             Show::CreateTable(name) => {
                 let found = resolve::table(self.plane(), &self.database, name).await?;
                 match &found.object {
-                    Object::Table(table) => {
+                    TableOrView::Table(table) => {
                         let lifetime =
                             self.plane().catalog().presets.lifetime(found.database.id, found.relation()?.suid);
                         writer.show_table(table, lifetime)?
                     }
-                    Object::View(view) => writer.show_view(view)?,
+                    TableOrView::View(view) => writer.show_view(view)?,
                 }
             }
             Show::Backups(url) => {
                 self.check_privilege(statement)?;
-                backups::stored(self.plane(), url).await?
+                backups::show_backups(self.plane(), url).await?
             }
             Show::WalArchive => {
                 self.check_privilege(statement)?;
-                backups::archives(self.plane(), chrono::Utc::now().timestamp_millis()).await?
+                backups::show_wal_archive(self.plane(), chrono::Utc::now().timestamp_millis()).await?
             }
             Show::ArchivedDdl(show) => {
                 self.check_privilege(statement)?;
-                let since_ms = self.milliseconds(show.since.as_ref())?;
-                recovery::archived_ddl(self.plane(), DdlFilter { since_ms, ..show.filter.clone() }).await?
+                let since_ms = self.parse_time_ms(show.since.as_ref())?;
+                recovery::show_archived_ddl(self.plane(), DdlFilter { since_ms, ..show.filter.clone() }).await?
             }
             Show::BackupSchedules => {
                 self.check_privilege(statement)?;
-                recovery::schedules(&self.plane().catalog(), self.now_us() / 1000)?
+                recovery::show_schedules(&self.plane().catalog(), self.now_us() / 1000)?
             }
             Show::CreateDatabase(name) if catalogs::is_system_schema(name) => writer.show_system_database(name)?,
             Show::CreateDatabase(name) => {
@@ -162,26 +162,26 @@ impl Session {
             }
             Show::CreateView(name) => {
                 let found = resolve::table(self.plane(), &self.database, name).await?;
-                let Object::View(view) = &found.object else {
+                let TableOrView::View(view) = &found.object else {
                     fail!(WrongObjectType, "\"{}\" is not a view", name.name);
                 };
                 writer.show_view(view)?
             }
-            other => return self.shown_by_query(other).await,
+            other => return self.show_as_query(other).await,
         }))
     }
 
-    async fn shown_by_query(&self, show: &Show) -> Result<Shown> {
+    async fn show_as_query(&self, show: &Show) -> Result<ShowSource> {
         if let Show::Indexes(table) = show {
             resolve::table(self.plane(), &self.database, table).await?;
         }
-        if let Some(database) = shown_database(show).filter(|name| !catalogs::is_system_schema(name)) {
+        if let Some(database) = target_database(show).filter(|name| !catalogs::is_system_schema(name)) {
             resolve::database(self.plane(), database).await?;
         }
-        let Some(text) = catalogs::show::show(show, &self.catalog_context())? else {
+        let Some(text) = catalogs::show::translate_show(show, &self.catalog_context())? else {
             fail!(FeatureNotSupported, "SHOW {show:?} is not supported");
         };
-        super::queries::own_query(&text).map(Shown::Query)
+        super::internal_queries::parse_internal_query(&text).map(ShowSource::Query)
     }
 
     /// Returns the context in which this session reads the system catalogs.
@@ -201,17 +201,17 @@ impl Session {
 }
 
 /// The source of a SHOW statement's result.
-enum Shown {
+enum ShowSource {
     /// Rows that have already been computed.
     Rows(RecordBatch),
     /// A query on the system catalogs.
     Query(Box<ast::Query>),
 }
 
-fn columns_of(batch: &RecordBatch) -> Arc<[OutputColumn]> {
+fn output_columns(batch: &RecordBatch) -> Arc<[OutputColumn]> {
     let column = |field: &Arc<Field>| OutputColumn {
         name: field.name().clone(),
-        pg_type: syntax::pgtype::PgType::of(field),
+        pg_type: syntax::pgtype::PgType::from_field(field),
         typmod: -1,
         table_oid: 0,
         attnum: 0,
@@ -220,7 +220,7 @@ fn columns_of(batch: &RecordBatch) -> Arc<[OutputColumn]> {
 }
 
 /// Returns the database that a SHOW statement refers to, if any.
-fn shown_database(show: &Show) -> Option<&str> {
+fn target_database(show: &Show) -> Option<&str> {
     match show {
         Show::Tables(_, database, _)
         | Show::Stables(database, _)
@@ -232,7 +232,7 @@ fn shown_database(show: &Show) -> Option<&str> {
 }
 
 /// Returns a setting's name with PostgreSQL's capitalization.
-fn spelling(name: &str) -> &str {
+fn canonical_name(name: &str) -> &str {
     crate::settings::SETTINGS
         .iter()
         .find(|setting| setting.name.eq_ignore_ascii_case(name))

@@ -8,11 +8,11 @@ use crate::plan::Planner;
 use crate::testing::FakePlane;
 
 #[tokio::test]
-async fn before_a_cluster_knows_a_type_a_column_has_what_stood_for_it() {
+async fn old_feature_level_downgrades_column_types() {
     let before = [DataType::Varchar(5), DataType::Json];
     for (level, types) in [(level::TEXTS - 1, before), (level::TEXTS, [DataType::Char(5), DataType::Jsonb])] {
         let plane = FakePlane::with_database("house", Precision::Milli, 1);
-        plane.change(|catalog| {
+        plane.update_catalog(|catalog| {
             catalog.level = level;
             catalog.users = crate::catalogs::tests::catalog().users;
         });
@@ -26,7 +26,7 @@ async fn before_a_cluster_knows_a_type_a_column_has_what_stood_for_it() {
             address: String::new(),
             encrypted: false,
         };
-        let mut session = engine.session(login).await.expect("root may come in");
+        let mut session = engine.open_session(login).await.expect("root may come in");
         for parsed in session.parse("CREATE TABLE rooms (door char(5), things jsonb)").expect("it is right") {
             session.run_once(parsed).await.expect("the table is made");
         }

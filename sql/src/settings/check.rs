@@ -2,8 +2,8 @@
 
 use model::{Error, Result, error, fail};
 
-use super::known::{MESSAGES, Setting};
-use syntax::pgvalue::{DateOrder, DateStyle, TimeZone, encoding_named, parse_date_style};
+use super::definitions::{MESSAGE_LEVELS, Setting};
+use syntax::pgvalue::{DateOrder, DateStyle, TimeZone, canonical_encoding, parse_date_style};
 
 /// The largest value of an integer setting.
 pub(super) const INT_MAX: i64 = i32::MAX as i64;
@@ -52,17 +52,18 @@ pub(super) enum Check {
 type Unit = (&'static str, f64);
 
 /// The units of durations, from the largest to the smallest.
-const TIMES: &[Unit] =
+const TIME_UNITS: &[Unit] =
     &[("d", 86_400_000.0), ("h", 3_600_000.0), ("min", 60_000.0), ("s", 1000.0), ("ms", 1.0), ("us", 0.001)];
-const SIZES: &[Unit] =
+const SIZE_UNITS: &[Unit] =
     &[("TB", 1_073_741_824.0), ("GB", 1_048_576.0), ("MB", 1024.0), ("kB", 1.0), ("B", 1.0 / 1024.0)];
-const PAGES: &[Unit] = &[("TB", 134_217_728.0), ("GB", 131_072.0), ("MB", 128.0), ("kB", 0.125), ("B", 1.0 / 8192.0)];
+const PAGE_UNITS: &[Unit] =
+    &[("TB", 134_217_728.0), ("GB", 131_072.0), ("MB", 128.0), ("kB", 0.125), ("B", 1.0 / 8192.0)];
 /// The hint that lists the units of durations.
-const TIMES_HINT: &str = "Valid units for this parameter are \"us\", \"ms\", \"s\", \"min\", \"h\", and \"d\".";
-const SIZES_HINT: &str = "Valid units for this parameter are \"B\", \"kB\", \"MB\", \"GB\", and \"TB\".";
+const TIME_UNITS_HINT: &str = "Valid units for this parameter are \"us\", \"ms\", \"s\", \"min\", \"h\", and \"d\".";
+const SIZE_UNITS_HINT: &str = "Valid units for this parameter are \"B\", \"kB\", \"MB\", \"GB\", and \"TB\".";
 
 /// Returns the error for an invalid setting value.
-pub(super) fn bad_value(name: &str, value: &str) -> Error {
+pub(super) fn invalid_value(name: &str, value: &str) -> Error {
     error!(InvalidParameterValue, "invalid value for parameter \"{name}\": \"{value}\"")
 }
 
@@ -72,12 +73,12 @@ pub(super) fn bad_value(name: &str, value: &str) -> Error {
 /// # Errors
 ///
 /// `InvalidParameterValue`, or `CantChangeRuntimeParam` for a read-only setting.
-pub(super) fn checked(setting: &Setting, value: &str, old: &str) -> Result<String> {
-    let bad = || bad_value(setting.name, value);
+pub(super) fn validate_value(setting: &Setting, value: &str, old: &str) -> Result<String> {
+    let bad = || invalid_value(setting.name, value);
     Ok(match setting.check {
         Check::Text | Check::Names => value.to_owned(),
-        Check::Bool => boolean(setting.name, value)?.to_owned(),
-        Check::Conforming => match boolean(setting.name, value)? {
+        Check::Bool => parse_boolean(setting.name, value)?.to_owned(),
+        Check::Conforming => match parse_boolean(setting.name, value)? {
             "on" => "on".to_owned(),
             off if off == old => off.to_owned(),
             _ => {
@@ -85,11 +86,11 @@ pub(super) fn checked(setting: &Setting, value: &str, old: &str) -> Result<Strin
                     .with_hint("Write E'…', or SET backslashes = 'escape' for TDengine's escapes."));
             }
         },
-        Check::Int(min, max) => whole(setting.name, value, (min, max), &[], "")?,
-        Check::Millis => whole(setting.name, value, (0, INT_MAX), TIMES, TIMES_HINT)?,
-        Check::Kilobytes(min) => whole(setting.name, value, (min, INT_MAX), SIZES, SIZES_HINT)?,
-        Check::Pages(min) => whole(setting.name, value, (min, INT_MAX), PAGES, SIZES_HINT)?,
-        Check::Real(min, max) => match number(value.trim()) {
+        Check::Int(min, max) => parse_integer(setting.name, value, (min, max), &[], "")?,
+        Check::Millis => parse_integer(setting.name, value, (0, INT_MAX), TIME_UNITS, TIME_UNITS_HINT)?,
+        Check::Kilobytes(min) => parse_integer(setting.name, value, (min, INT_MAX), SIZE_UNITS, SIZE_UNITS_HINT)?,
+        Check::Pages(min) => parse_integer(setting.name, value, (min, INT_MAX), PAGE_UNITS, SIZE_UNITS_HINT)?,
+        Check::Real(min, max) => match parse_number(value.trim()) {
             Some((number, "")) if (min..=max).contains(&number) => number.to_string(),
             Some((_, "")) => fail!(
                 InvalidParameterValue,
@@ -98,19 +99,19 @@ pub(super) fn checked(setting: &Setting, value: &str, old: &str) -> Result<Strin
             ),
             _ => return Err(bad()),
         },
-        Check::BoolOr(words) => one_of(setting.name, words, boolean(setting.name, value).unwrap_or(value))?,
-        Check::OneOf(words) => one_of(setting.name, words, value)?,
+        Check::BoolOr(words) => parse_enum(setting.name, words, parse_boolean(setting.name, value).unwrap_or(value))?,
+        Check::OneOf(words) => parse_enum(setting.name, words, value)?,
         // PostgreSQL accepts these spellings but does not list them.
         Check::Messages if value.eq_ignore_ascii_case("debug") => "debug2".to_owned(),
         Check::Messages if value.eq_ignore_ascii_case("info") => "info".to_owned(),
-        Check::Messages => one_of(setting.name, MESSAGES, value)?,
-        Check::Zone => zone(value)?,
+        Check::Messages => parse_enum(setting.name, MESSAGE_LEVELS, value)?,
+        Check::Zone => canonical_zone(value)?,
         Check::DateStyle => {
             let old = parse_date_style(old, (DateStyle::Iso, DateOrder::Mdy))?;
             let (style, order) = parse_date_style(value, old)?;
             format!("{}, {}", style.name(), order.name())
         }
-        Check::Encoding => encoding_named(value)
+        Check::Encoding => canonical_encoding(value)
             .ok_or_else(|| bad().with_hint("Available values: UTF8, SQL_ASCII, LATIN1, WIN1252."))?
             .to_owned(),
         Check::Role if value.eq_ignore_ascii_case("none") => "none".to_owned(),
@@ -122,16 +123,16 @@ pub(super) fn checked(setting: &Setting, value: &str, old: &str) -> Result<Strin
 }
 
 /// Returns whether the setting is read-only.
-pub(super) fn is_fixed(setting: &Setting) -> bool {
+pub(super) fn is_read_only(setting: &Setting) -> bool {
     matches!(setting.check, Check::ReadOnly)
 }
 
 /// Formats a stored value as SHOW prints it, in the largest unit that gives a whole number.
-pub(super) fn shown(setting: &Setting, value: &str) -> String {
+pub(super) fn format_value(setting: &Setting, value: &str) -> String {
     let units = match setting.check {
-        Check::Millis => TIMES,
-        Check::Kilobytes(_) => SIZES,
-        Check::Pages(_) => PAGES,
+        Check::Millis => TIME_UNITS,
+        Check::Kilobytes(_) => SIZE_UNITS,
+        Check::Pages(_) => PAGE_UNITS,
         _ => return value.to_owned(),
     };
     let Ok(number) = value.parse::<f64>() else { return value.to_owned() };
@@ -147,9 +148,9 @@ pub(super) fn shown(setting: &Setting, value: &str) -> String {
 /// # Errors
 ///
 /// `InvalidParameterValue` for several values of a setting that is not a list.
-pub(super) fn joined(name: &str, setting: Option<&Setting>, values: &[String]) -> Result<String> {
+pub(super) fn join_values(name: &str, setting: Option<&Setting>, values: &[String]) -> Result<String> {
     match (setting.map(|setting| setting.check), values) {
-        (Some(Check::Names), names) => Ok(names.iter().map(|name| quoted_name(name)).collect::<Vec<_>>().join(", ")),
+        (Some(Check::Names), names) => Ok(names.iter().map(|name| quote_name(name)).collect::<Vec<_>>().join(", ")),
         (Some(Check::DateStyle), words) => Ok(words.join(", ")),
         (_, [value]) => Ok(value.clone()),
         _ => Err(error!(InvalidParameterValue, "SET {name} takes only one argument")),
@@ -157,14 +158,14 @@ pub(super) fn joined(name: &str, setting: Option<&Setting>, values: &[String]) -
 }
 
 /// Quotes a name if necessary.
-fn quoted_name(name: &str) -> String {
+fn quote_name(name: &str) -> String {
     let plain = name.starts_with(|first: char| first.is_ascii_lowercase() || first == '_')
         && name.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_');
     if plain { name.to_owned() } else { format!("\"{}\"", name.replace('"', "\"\"")) }
 }
 
 /// Parses a boolean, which may be any unambiguous prefix of true, false, yes, no, on or off.
-fn boolean(name: &str, value: &str) -> Result<&'static str> {
+fn parse_boolean(name: &str, value: &str) -> Result<&'static str> {
     let word = value.trim().to_ascii_lowercase();
     let begins = |full: &str, least: usize| word.len() >= least && full.starts_with(word.as_str());
     if word == "1" || begins("true", 1) || begins("yes", 1) || begins("on", 2) {
@@ -176,18 +177,18 @@ fn boolean(name: &str, value: &str) -> Result<&'static str> {
     Err(error!(InvalidParameterValue, "parameter \"{name}\" requires a Boolean value"))
 }
 
-fn one_of(name: &str, words: &'static [&'static str], value: &str) -> Result<String> {
+fn parse_enum(name: &str, words: &'static [&'static str], value: &str) -> Result<String> {
     let is = |word: &str| word.eq_ignore_ascii_case(value);
     match words.iter().find(|word| is(word)) {
         Some(word) => Ok((*word).to_owned()),
-        None => Err(bad_value(name, value).with_hint(format!("Available values: {}.", words.join(", ")))),
+        None => Err(invalid_value(name, value).with_hint(format!("Available values: {}.", words.join(", ")))),
     }
 }
 
 /// Parses a number with an optional unit, converts it to the base unit, rounds it and checks its range.
-fn whole(name: &str, value: &str, range: (i64, i64), units: &[Unit], hint: &str) -> Result<String> {
-    let bad = || bad_value(name, value);
-    let (number, rest) = number(value.trim()).ok_or_else(bad)?;
+fn parse_integer(name: &str, value: &str, range: (i64, i64), units: &[Unit], hint: &str) -> Result<String> {
+    let bad = || invalid_value(name, value);
+    let (number, rest) = parse_number(value.trim()).ok_or_else(bad)?;
     let factor = match rest.trim() {
         "" => 1.0,
         unit => {
@@ -215,7 +216,7 @@ fn whole(name: &str, value: &str, range: (i64, i64), units: &[Unit], hint: &str)
 }
 
 /// Parses the decimal or `0x…` number at the start of a value. Returns it with the remaining text.
-fn number(value: &str) -> Option<(f64, &str)> {
+fn parse_number(value: &str) -> Option<(f64, &str)> {
     let unsigned = value.trim_start_matches(['+', '-']);
     if value.len() - unsigned.len() > 1 {
         return None;
@@ -240,7 +241,7 @@ fn number(value: &str) -> Option<(f64, &str)> {
 }
 
 /// Returns the canonical name of a time zone. A POSIX-style specification is kept as written.
-fn zone(value: &str) -> Result<String> {
+fn canonical_zone(value: &str) -> Result<String> {
     let zone = TimeZone::parse(value)?;
     let as_posix = !matches!(zone, TimeZone::Named(_)) && TimeZone::parse(&zone.name()) == Ok(zone);
     let number = value.trim().parse::<f64>().is_ok() || value.trim().to_ascii_lowercase().starts_with("interval");

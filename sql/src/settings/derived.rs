@@ -8,29 +8,29 @@ use syntax::statement::ParserOptions;
 
 /// The parsed values of frequently used settings. Each is documented at its accessor on [`Settings`].
 #[derive(Clone, Default)]
-pub(super) struct Derived {
+pub(super) struct DerivedSettings {
     pub(super) values: ValueSettings,
     pub(super) parser_options: ParserOptions,
     pub(super) pushdown: Pushdown,
     pub(super) double_division: bool,
     pub(super) tdengine_functions: bool,
     pub(super) tdengine_results: bool,
-    pub(super) keeps_plans: bool,
+    pub(super) caches_plans: bool,
     pub(super) statement_timeout: Option<Duration>,
     pub(super) max_staleness: Option<Duration>,
     pub(super) idle_timeout: Option<Duration>,
     pub(super) idle_in_block_timeout: Option<Duration>,
 }
 
-impl Derived {
+impl DerivedSettings {
     /// Computes the derived values from the settings' texts.
-    pub(super) fn of(settings: &Settings) -> Self {
+    pub(super) fn from_settings(settings: &Settings) -> Self {
         let is = |name, value| settings.value(name) == value;
         let length = |name| settings.value(name).parse().ok().filter(|millis| *millis > 0).map(Duration::from_millis);
         let optimizer = is("optimizer", "on");
         let distributed = optimizer && is("distributed", "on");
         Self {
-            values: values(settings),
+            values: value_settings(settings),
             parser_options: ParserOptions {
                 double_quotes_are_strings: is("double_quotes", "string"),
                 backslash_escapes: is("backslashes", "escape"),
@@ -49,7 +49,7 @@ impl Derived {
             double_division: is("division", "double"),
             tdengine_functions: is("functions", "tdengine"),
             tdengine_results: is("results", "tdengine"),
-            keeps_plans: optimizer && is("plan_cache", "on"),
+            caches_plans: optimizer && is("plan_cache", "on"),
             statement_timeout: length("statement_timeout"),
             max_staleness: length("max_staleness"),
             idle_timeout: length("idle_session_timeout"),
@@ -58,7 +58,7 @@ impl Derived {
     }
 }
 
-fn values(settings: &Settings) -> ValueSettings {
+fn value_settings(settings: &Settings) -> ValueSettings {
     let time_zone = TimeZone::parse(settings.value("TimeZone")).unwrap_or(TimeZone::UTC);
     let mut of = ValueSettings { time_zone, ..ValueSettings::default() };
     if let Ok((style, order)) = parse_date_style(settings.value("DateStyle"), (of.date_style, of.date_order)) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 /// The settings that `dialect` controls, each with its PostgreSQL value and its TDengine value.
-const PARTS: [(&str, &str, &str); 6] = [
+const DIALECT_SETTINGS: [(&str, &str, &str); 6] = [
     ("backslashes", "plain", "escape"),
     ("column_names", "postgresql", "written"),
     ("division", "integer", "double"),
@@ -18,13 +18,13 @@ const RESULTS: &str = "results";
 
 /// The PostgreSQL setting that mirrors our `backslashes` setting. Drivers read it to decide how to quote values, so the
 /// two settings must always agree.
-pub(super) const CONFORMING: &str = "standard_conforming_strings";
+pub(super) const CONFORMING_STRINGS: &str = "standard_conforming_strings";
 
 /// Returns the value of `key` in one layer of settings (startup, session or transaction). If the layer does not set
 /// `key` explicitly, returns the value implied by the layer's `dialect`, if any.
-pub(super) fn said<'a>(layer: &'a BTreeMap<String, String>, key: &str) -> Option<&'a str> {
+pub(super) fn effective_value<'a>(layer: &'a BTreeMap<String, String>, key: &str) -> Option<&'a str> {
     layer.get(key).map(String::as_str).or_else(|| {
-        let (_, postgresql, tdengine) = PARTS.iter().find(|(part, ..)| *part == key)?;
+        let (_, postgresql, tdengine) = DIALECT_SETTINGS.iter().find(|(part, ..)| *part == key)?;
         Some(match layer.get("dialect")?.as_str() {
             "tdengine3" => *tdengine,
             "tdengine" if key != RESULTS => *tdengine,
@@ -34,14 +34,14 @@ pub(super) fn said<'a>(layer: &'a BTreeMap<String, String>, key: &str) -> Option
 }
 
 /// Removes `key` from a layer. Removing `dialect` also removes the settings that it controls.
-pub(super) fn forget(layer: &mut BTreeMap<String, String>, key: &str) {
+pub(super) fn remove_setting(layer: &mut BTreeMap<String, String>, key: &str) {
     layer.remove(key);
     if key == "dialect" {
-        layer.retain(|name, _| PARTS.iter().all(|(part, ..)| part != name));
+        layer.retain(|name, _| DIALECT_SETTINGS.iter().all(|(part, ..)| part != name));
     }
 }
 
 /// Returns the key under which a setting is stored.
-pub(super) fn key(name: &str) -> String {
-    if name.eq_ignore_ascii_case(CONFORMING) { "backslashes".to_owned() } else { name.to_ascii_lowercase() }
+pub(super) fn storage_key(name: &str) -> String {
+    if name.eq_ignore_ascii_case(CONFORMING_STRINGS) { "backslashes".to_owned() } else { name.to_ascii_lowercase() }
 }

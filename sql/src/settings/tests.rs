@@ -37,12 +37,12 @@ fn values_are_checked_and_normalised() {
     for (name, value, shown) in cases {
         let mut settings = Settings::default();
         settings.set(name, value, false).unwrap_or_else(|error| panic!("{name} = {value}: {error:?}"));
-        assert_eq!(settings.shown(name).as_deref(), Some(shown), "{name} = {value}");
+        assert_eq!(settings.display_value(name).as_deref(), Some(shown), "{name} = {value}");
     }
 }
 
 #[test]
-fn bad_values_are_refused_in_the_words_of_postgresql() {
+fn invalid_values_get_postgres_error_messages() {
     let cases = [
         ("nosuch", "1", "42704", "unrecognized configuration parameter \"nosuch\""),
         ("a.1b", "1", "42602", "invalid configuration parameter name \"a.1b\""),
@@ -86,7 +86,7 @@ fn lists_of_names_are_quoted() {
 }
 
 #[test]
-fn reset_comes_back_to_the_startup_value() {
+fn reset_restores_startup_value() {
     let mut settings = Settings::default();
     settings.set_at_startup("TimeZone", "Asia/Tokyo").unwrap();
     settings.set("TimeZone", "+8", false).unwrap();
@@ -96,28 +96,32 @@ fn reset_comes_back_to_the_startup_value() {
 }
 
 #[test]
-fn what_is_local_ends_with_the_transaction() {
-    let live = LiveSettings::default();
-    let set = |name: &str, value: &str, local| live.change(|settings| settings.set(name, value, local)).unwrap();
+fn set_local_ends_with_transaction() {
+    let live = SharedSettings::default();
+    let set = |name: &str, value: &str, local| live.update(|settings| settings.set(name, value, local)).unwrap();
     set("timezone", "Asia/Tokyo", false);
     set("timezone", "Europe/Paris", true);
     set("transaction_read_only", "on", false);
-    assert_eq!(live.now().zone().name(), "Europe/Paris");
-    assert!(live.now().is_read_only());
+    assert_eq!(live.snapshot().zone().name(), "Europe/Paris");
+    assert!(live.snapshot().is_read_only());
     live.end_transaction();
-    assert_eq!(live.now().zone().name(), "Asia/Tokyo");
-    assert!(!live.now().is_read_only());
+    assert_eq!(live.snapshot().zone().name(), "Asia/Tokyo");
+    assert!(!live.snapshot().is_read_only());
     set("default_transaction_read_only", "on", false);
-    assert!(!live.now().is_read_only(), "the transaction that runs keeps what it began with");
+    assert!(!live.snapshot().is_read_only(), "the transaction that runs keeps what it began with");
     live.end_transaction();
-    assert!(live.now().is_read_only());
+    assert!(live.snapshot().is_read_only());
 }
 
 #[test]
-fn messages_below_the_level_are_kept_back() {
+fn messages_below_min_level_are_suppressed() {
     let mut settings = Settings::default();
     for (level, notice, warning) in [("notice", true, true), ("warning", false, true), ("error", false, false)] {
         settings.set("client_min_messages", level, false).unwrap();
-        assert_eq!((settings.passes("NOTICE"), settings.passes("WARNING")), (notice, warning), "{level}");
+        assert_eq!(
+            (settings.allows_severity("NOTICE"), settings.allows_severity("WARNING")),
+            (notice, warning),
+            "{level}"
+        );
     }
 }

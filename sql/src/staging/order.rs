@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use model::write::{Keys, RowBatch};
 use model::{Name, Suid};
 
-use syntax::insert::Batch;
+use syntax::insert::InsertBatch;
 
 /// The maximum number of tables whose last timestamp is tracked across batches. With more tables, the order is unknown.
 const TABLES_MAX: usize = 1 << 16;
@@ -13,18 +13,18 @@ const TABLES_MAX: usize = 1 << 16;
 /// Tracks the last timestamp of each table, to detect rows that are out of order. The result is meaningless for the row
 /// ids of plain tables.
 #[derive(Default)]
-pub(crate) struct Order {
+pub(crate) struct TimeOrderTracker {
     last: HashMap<(Suid, Name), i64>,
-    broken: bool,
+    unordered: bool,
 }
 
-impl Order {
+impl TimeOrderTracker {
     /// Checks the order of all rows of a statement.
-    pub(crate) fn of(batches: &[Batch]) -> Self {
+    pub(crate) fn from_batches(batches: &[InsertBatch]) -> Self {
         let mut order = Self::default();
         match batches {
             // Most statements have one batch, for which no table names need to be stored.
-            [only] => order.broken = !ascends(&only.rows, &mut vec![None; only.rows.tables.len()]),
+            [only] => order.unordered = !is_ascending(&only.rows, &mut vec![None; only.rows.tables.len()]),
             _ => batches.iter().for_each(|batch| order.add(&batch.rows)),
         }
         order
@@ -32,7 +32,7 @@ impl Order {
 
     /// Checks the next batch of rows.
     pub(crate) fn add(&mut self, rows: &RowBatch) {
-        if self.broken || matches!(rows.keys, Keys::Assigned(_)) {
+        if self.unordered || matches!(rows.keys, Keys::Assigned(_)) {
             return;
         }
         let known = |table: &model::write::TableRef| self.last.get(&(rows.suid, table.name.clone())).copied();
@@ -40,22 +40,22 @@ impl Order {
             true => vec![None; rows.tables.len()],
             false => rows.tables.iter().map(known).collect(),
         };
-        self.broken = !ascends(rows, &mut last) || self.last.len() + last.len() > TABLES_MAX;
-        if !self.broken {
+        self.unordered = !is_ascending(rows, &mut last) || self.last.len() + last.len() > TABLES_MAX;
+        if !self.unordered {
             let names = rows.tables.iter().map(|table| (rows.suid, table.name.clone()));
             self.last.extend(names.zip(last).filter_map(|(table, last)| Some((table, last?))));
         }
     }
 
     /// Returns whether two rows of a table may have the same timestamp.
-    pub(crate) fn is_broken(&self) -> bool {
-        self.broken
+    pub(crate) fn may_have_duplicates(&self) -> bool {
+        self.unordered
     }
 }
 
 /// Returns whether each row is later than the previous row of its table. `last` holds the last timestamp of each table,
 /// and is updated.
-fn ascends(rows: &RowBatch, last: &mut [Option<i64>]) -> bool {
+fn is_ascending(rows: &RowBatch, last: &mut [Option<i64>]) -> bool {
     let Keys::Given(keys) = &rows.keys else { return true };
     match (rows.ordinals.as_slice(), last, keys.as_slice()) {
         (_, _, []) => true,

@@ -12,28 +12,28 @@ use model::write::Overlay;
 use model::{Catalog, DataPlane, Precision, Suid};
 use tokio::time::Instant;
 
-use super::layout::Layouts;
-use super::table::{RelationTable, TableOrigin};
+use super::layout::LayoutCache;
+use super::table::{RelationTable, RelationTableArgs};
 use crate::catalogs::CatalogContext;
 use crate::settings::Pushdown;
 use syntax::pgvalue::{DateOrder, IntervalStyle, TimeZone, ValueSettings};
 
 /// The settings of a follower read, which may miss the most recent writes.
 #[derive(Clone)]
-pub struct Near {
+pub struct FollowerRead {
     /// The value of `max_staleness`.
     pub staleness: Duration,
     /// The data plane that [`DataPlane::near`] returned for this staleness.
     pub plane: Arc<dyn DataPlane>,
 }
 
-impl PartialEq for Near {
+impl PartialEq for FollowerRead {
     fn eq(&self, other: &Self) -> bool {
         self.staleness == other.staleness
     }
 }
 
-impl std::fmt::Debug for Near {
+impl std::fmt::Debug for FollowerRead {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Near({:?})", self.staleness)
     }
@@ -63,7 +63,7 @@ pub struct PlanContext {
     /// plan must call [`PlanContext::now`] instead.
     pub now_us: i64,
     /// Whether the current time has been embedded in the plan.
-    pub(crate) dated: Arc<AtomicBool>,
+    pub(crate) embeds_now: Arc<AtomicBool>,
     /// The name of the user who runs the statement.
     pub user: String,
     /// The backend process id that is reported to the client.
@@ -78,7 +78,7 @@ pub struct PlanContext {
     /// The kinds of work that may be pushed down to the vgroups.
     pub pushdown: Pushdown,
     /// The follower read settings, or `None` to read from the leaders.
-    pub near: Option<Near>,
+    pub follower_read: Option<FollowerRead>,
     /// The transaction's uncommitted writes, which its own reads must see.
     pub overlay: HashMap<Suid, Overlay>,
     /// Further state for system tables and session functions: settings, client address and observer. Its catalog is
@@ -89,7 +89,7 @@ pub struct PlanContext {
     /// The SQL text of the statement, for error positions. Empty if unknown.
     pub text: Arc<str>,
     /// The cache of relation layouts, which is shared between statements.
-    pub layouts: Arc<Layouts>,
+    pub layouts: Arc<LayoutCache>,
 }
 
 impl PlanContext {
@@ -106,14 +106,14 @@ impl PlanContext {
             date_order: DateOrder::Mdy,
             interval_style: IntervalStyle::Postgres,
             now_us,
-            dated: Arc::default(),
+            embeds_now: Arc::default(),
             user: "root".into(),
             backend: 0,
             double_division: false,
             tdengine_functions: false,
             tdengine_results: false,
             pushdown: Pushdown::default(),
-            near: None,
+            follower_read: None,
             overlay: HashMap::new(),
             catalogs: None,
             deadline: None,
@@ -123,13 +123,13 @@ impl PlanContext {
     }
 
     /// Returns the data plane for name lookups: the follower read plane if there is one, and `plane` otherwise.
-    pub(crate) fn asked<'a>(&'a self, plane: &'a dyn DataPlane) -> &'a dyn DataPlane {
-        self.near.as_ref().map_or(plane, |near| near.plane.as_ref())
+    pub(crate) fn lookup_plane<'a>(&'a self, plane: &'a dyn DataPlane) -> &'a dyn DataPlane {
+        self.follower_read.as_ref().map_or(plane, |near| near.plane.as_ref())
     }
 
     /// Returns the table provider through which this statement reads `relation`, or only its child table `child`.
     /// `catalog` is the version in which the relation was found.
-    pub(crate) fn table(
+    pub(crate) fn table_provider(
         &self,
         plane: &Arc<dyn DataPlane>,
         catalog: &Arc<Catalog>,
@@ -137,8 +137,8 @@ impl PlanContext {
         relation: &Arc<Relation>,
         child: Option<&str>,
     ) -> RelationTable {
-        RelationTable::new(TableOrigin {
-            plane: self.near.as_ref().map_or(plane, |near| &near.plane),
+        RelationTable::new(RelationTableArgs {
+            plane: self.follower_read.as_ref().map_or(plane, |near| &near.plane),
             catalog,
             database,
             relation,
@@ -146,22 +146,22 @@ impl PlanContext {
             layouts: &self.layouts,
             now_us: self.now_us,
             overlay: self.overlay.get(&relation.suid).cloned().unwrap_or_default(),
-            decides: self.pushdown.conditions,
+            exact_filters: self.pushdown.conditions,
         })
     }
 
     /// Returns a copy that shares no mutable state with the session, and has no deadline or statement text.
     pub(crate) fn detached(&self) -> Self {
         let catalogs = self.catalogs.as_ref().map(|own| {
-            let settings = own.settings.detached();
+            let settings = own.settings.detached_copy();
             Arc::new(CatalogContext { settings, observer: None, ..own.as_ref().clone() })
         });
-        Self { catalogs, deadline: None, text: Arc::from(""), dated: Arc::default(), ..self.clone() }
+        Self { catalogs, deadline: None, text: Arc::from(""), embeds_now: Arc::default(), ..self.clone() }
     }
 
     /// Returns the value of `now()`, and marks the plan as valid only for this statement.
     pub(crate) fn now(&self) -> i64 {
-        self.dated.store(true, Ordering::Relaxed);
+        self.embeds_now.store(true, Ordering::Relaxed);
         self.now_us
     }
 
@@ -182,7 +182,10 @@ impl PlanContext {
     }
 
     /// Returns the context for a query whose output is stored in `columns`.
-    pub(crate) fn storing_in<'c>(mut self: Arc<Self>, columns: impl Iterator<Item = Option<&'c Column>>) -> Arc<Self> {
+    pub(crate) fn with_target_columns<'c>(
+        mut self: Arc<Self>,
+        columns: impl Iterator<Item = Option<&'c Column>>,
+    ) -> Arc<Self> {
         let is_integer = |column: &Column| column.data_type.arrow(Precision::default()).is_integer();
         let places = columns.enumerate().filter(|(_, column)| column.is_some_and(is_integer));
         Arc::make_mut(&mut self).integer_outputs = places.map(|(at, _)| at).collect();
@@ -190,7 +193,7 @@ impl PlanContext {
     }
 
     /// Returns the settings for parsing literals.
-    pub(crate) fn reading(&self) -> ValueSettings {
+    pub(crate) fn value_settings(&self) -> ValueSettings {
         ValueSettings {
             time_zone: self.timezone,
             date_order: self.date_order,
@@ -200,8 +203,8 @@ impl PlanContext {
     }
 
     /// Returns whether a plan built in this context has the current time embedded in it.
-    pub(crate) fn is_dated(&self) -> bool {
-        self.dated.load(Ordering::Relaxed)
+    pub(crate) fn embeds_now(&self) -> bool {
+        self.embeds_now.load(Ordering::Relaxed)
     }
 
     /// Returns whether both contexts produce the same plan for a query that reads neither the current time nor a system
@@ -209,7 +212,7 @@ impl PlanContext {
     ///
     /// Catalogs are compared by identity, because every change creates a new catalog version.
     #[must_use]
-    pub fn is_like(&self, other: &Self) -> bool {
+    pub fn is_plan_compatible(&self, other: &Self) -> bool {
         // List every field, so that a new one causes a compile error here.
         let Self {
             catalog,
@@ -221,14 +224,14 @@ impl PlanContext {
             now_us: _,
             table_precision: _,
             integer_outputs,
-            dated: _,
+            embeds_now: _,
             user,
             backend: _,
             double_division,
             tdengine_functions,
             tdengine_results,
             pushdown,
-            near,
+            follower_read: near,
             overlay,
             catalogs: _,
             deadline: _,
@@ -247,7 +250,7 @@ impl PlanContext {
             && *tdengine_functions == other.tdengine_functions
             && *tdengine_results == other.tdengine_results
             && *pushdown == other.pushdown
-            && *near == other.near
+            && *near == other.follower_read
             && overlay.is_empty()
             && other.overlay.is_empty()
     }

@@ -20,27 +20,27 @@ use model::scan::ColumnFilter;
 use model::schema::{Column, Relation, RelationKind};
 use model::{ColumnId, DataType, Precision, TimeRange, Value};
 
-use crate::exec::time_bounds::{NOTHING, range_of};
-use crate::functions::pg::any::{ends_of, list_of};
+use crate::exec::time_bounds::{EMPTY_RANGE, comparison_to_range};
+use crate::functions::pg::any::{in_set_bounds, in_set_values};
 use syntax::pgvalue::unit_nanos;
 
 /// The way in which a scan can use one conjunct of WHERE.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Pushed {
+pub enum ScanPredicate {
     /// The predicate selects exactly this range of keys.
-    Range(TimeRange),
+    ExactRange(TimeRange),
     /// Only rows in this range of keys can satisfy the predicate, but not all of them do.
-    Within(TimeRange),
+    InexactRange(TimeRange),
     /// The predicate selects exactly the tables with these names. The set is empty if no row can satisfy it.
     Names(BTreeSet<String>),
     /// The predicate selects exactly the rows within these bounds on a numeric or timestamp column.
-    Condition(ColumnFilter),
+    ExactBounds(ColumnFilter),
     /// The predicate depends only on tags and the table name, so it selects whole tables.
     Tags,
     /// Only rows within these bounds can satisfy the predicate, but not all of them do.
-    Bounds(ColumnFilter),
+    InexactBounds(ColumnFilter),
     /// The scan cannot use the predicate.
-    Nothing,
+    Unsupported,
 }
 
 /// Determines how a scan of `relation` can use `filter`.
@@ -48,46 +48,47 @@ pub enum Pushed {
 /// If the filter has typed parameters, the result holds for most of their values. The caller must classify the filter
 /// again after binding the actual values.
 #[must_use]
-pub fn classify(filter: &Expr, relation: &Relation, precision: Precision) -> Pushed {
+pub fn classify(filter: &Expr, relation: &Relation, precision: Precision) -> ScanPredicate {
     if has_parameter(filter) {
-        return sampled(filter).map_or(Pushed::Nothing, |filter| classify(&filter, relation, precision));
+        return bind_sample_values(filter)
+            .map_or(ScanPredicate::Unsupported, |filter| classify(&filter, relation, precision));
     }
     // DataFusion offers the conjuncts again after simplifying them. A predicate that the scan has already accepted,
     // such as `g <> NULL`, may have become a constant NULL by then.
-    if is_never(filter) {
-        return Pushed::Names(BTreeSet::new());
+    if is_never_true(filter) {
+        return ScanPredicate::Names(BTreeSet::new());
     }
-    if filter.is_volatile() || has_unknown(filter) {
-        return Pushed::Nothing;
+    if filter.is_volatile() || has_runtime_value(filter) {
+        return ScanPredicate::Unsupported;
     }
     if relation.is_time_series() {
         if let Some(range) = key_range(filter, &relation.columns[0].name, precision) {
-            return Pushed::Range(range);
+            return ScanPredicate::ExactRange(range);
         }
-        if let Some(names) = names(filter) {
-            return Pushed::Names(names);
+        if let Some(names) = extract_table_names(filter) {
+            return ScanPredicate::Names(names);
         }
         let key = &relation.columns[0].name;
-        if let Some(range) = listed_range(filter, key, precision).or_else(|| date_range(filter, key, precision)) {
-            return Pushed::Within(range);
+        if let Some(range) = in_list_range(filter, key, precision).or_else(|| date_range(filter, key, precision)) {
+            return ScanPredicate::InexactRange(range);
         }
     }
     let columns = filter.column_refs();
     let is_tag = |name: &str| name == "tbname" || relation.tag(name).is_some();
     if relation.kind == RelationKind::Super && !columns.is_empty() && columns.iter().all(|c| is_tag(&c.name)) {
-        return Pushed::Tags;
+        return ScanPredicate::Tags;
     }
-    if let Some(condition) = condition(filter, relation, precision) {
-        return Pushed::Condition(condition);
+    if let Some(condition) = exact_bounds(filter, relation, precision) {
+        return ScanPredicate::ExactBounds(condition);
     }
-    bounds(filter, relation, precision).map_or(Pushed::Nothing, Pushed::Bounds)
+    inexact_bounds(filter, relation, precision).map_or(ScanPredicate::Unsupported, ScanPredicate::InexactBounds)
 }
 
 /// Returns whether a predicate is constant FALSE or NULL.
-fn is_never(filter: &Expr) -> bool {
+fn is_never_true(filter: &Expr) -> bool {
     match filter {
         Expr::Literal(value, _) => value.is_null() || *value == ScalarValue::from(false),
-        Expr::Alias(alias) => is_never(&alias.expr),
+        Expr::Alias(alias) => is_never_true(&alias.expr),
         _ => false,
     }
 }
@@ -100,11 +101,11 @@ pub fn has_parameter(expr: &Expr) -> bool {
 
 /// Replaces each parameter with a sample value of its type, so that the filter can be classified before it is bound.
 /// Returns `None` if the classification would depend on the actual value.
-fn sampled(filter: &Expr) -> Option<Expr> {
+fn bind_sample_values(filter: &Expr) -> Option<Expr> {
     let sampled = filter.clone().transform(|expr| {
         let Expr::Placeholder(parameter) = &expr else { return Ok(Transformed::no(expr)) };
         let sample = match parameter.field.as_ref().map(|field| field.data_type()) {
-            Some(Arrow::Timestamp(unit, Some(zone))) => syntax::pgvalue::timestamp(*unit, 0, Arc::clone(zone)),
+            Some(Arrow::Timestamp(unit, Some(zone))) => syntax::pgvalue::timestamp_scalar(*unit, 0, Arc::clone(zone)),
             Some(Arrow::Utf8) => ScalarValue::from("x"),
             Some(Arrow::Date32) => ScalarValue::Date32(Some(0)),
             Some(Arrow::Boolean) => ScalarValue::from(true),
@@ -118,7 +119,7 @@ fn sampled(filter: &Expr) -> Option<Expr> {
 
 /// Returns whether a predicate has a subquery, a parameter or an outer reference, which cannot be evaluated before the
 /// scan.
-fn has_unknown(filter: &Expr) -> bool {
+fn has_runtime_value(filter: &Expr) -> bool {
     let mut unknown = false;
     let _ = filter.apply(|expr| {
         unknown |= matches!(
@@ -151,7 +152,7 @@ fn column_under_cast(expr: &Expr, tick: Option<i64>) -> Option<&str> {
 }
 
 /// Splits a comparison into its column, operator and literal, normalized so that the column is on the left.
-fn comparison(filter: &Expr, tick: Option<i64>) -> Option<(&str, Operator, &ScalarValue)> {
+fn split_comparison(filter: &Expr, tick: Option<i64>) -> Option<(&str, Operator, &ScalarValue)> {
     let Expr::BinaryExpr(BinaryExpr { left, op, right }) = filter else { return None };
     if let (Some(name), Expr::Literal(value, _)) = (column_under_cast(left, tick), right.as_ref()) {
         return Some((name, *op, value));
@@ -165,29 +166,29 @@ fn comparison(filter: &Expr, tick: Option<i64>) -> Option<(&str, Operator, &Scal
 /// Returns the range of keys that satisfy `filter`, if the filter is exactly equivalent to that range.
 #[must_use]
 pub fn key_range(filter: &Expr, key: &str, precision: Precision) -> Option<TimeRange> {
-    if is_never(filter) {
-        return Some(NOTHING);
+    if is_never_true(filter) {
+        return Some(EMPTY_RANGE);
     }
     if let Expr::Between(Between { expr, negated: false, low, high }) = filter {
         let (Expr::Literal(low, _), Expr::Literal(high, _)) = (low.as_ref(), high.as_ref()) else { return None };
         let of_key = column_under_cast(expr, Some(precision.nanos_per_tick())) == Some(key);
-        let low = of_key.then(|| range_of(Operator::GtEq, low, precision.nanos_per_tick())).flatten()?;
-        return Some(low.intersect(range_of(Operator::LtEq, high, precision.nanos_per_tick())?));
+        let low = of_key.then(|| comparison_to_range(Operator::GtEq, low, precision.nanos_per_tick())).flatten()?;
+        return Some(low.intersect(comparison_to_range(Operator::LtEq, high, precision.nanos_per_tick())?));
     }
     if let Expr::BinaryExpr(BinaryExpr { left, op: Operator::And, right }) = filter {
         return Some(key_range(left, key, precision)?.intersect(key_range(right, key, precision)?));
     }
-    let (name, op, value) = comparison(filter, Some(precision.nanos_per_tick()))?;
-    (name == key).then(|| range_of(op, value, precision.nanos_per_tick())).flatten()
+    let (name, op, value) = split_comparison(filter, Some(precision.nanos_per_tick()))?;
+    (name == key).then(|| comparison_to_range(op, value, precision.nanos_per_tick())).flatten()
 }
 
 /// Returns the range from the smallest to the largest value in `key IN (…)`.
-fn listed_range(filter: &Expr, key: &str, precision: Precision) -> Option<TimeRange> {
-    let (expr, least, greatest) = ends(filter)?;
+fn in_list_range(filter: &Expr, key: &str, precision: Precision) -> Option<TimeRange> {
+    let (expr, least, greatest) = in_list_extremes(filter)?;
     let tick = precision.nanos_per_tick();
     let of_key = column_under_cast(expr, Some(tick)) == Some(key);
-    let low = of_key.then(|| range_of(Operator::GtEq, least, tick)).flatten()?;
-    Some(low.intersect(range_of(Operator::LtEq, greatest, tick)?))
+    let low = of_key.then(|| comparison_to_range(Operator::GtEq, least, tick)).flatten()?;
+    Some(low.intersect(comparison_to_range(Operator::LtEq, greatest, tick)?))
 }
 
 /// Returns a range that contains all keys that can satisfy a comparison of `key::date` with a date. It has a margin of
@@ -227,9 +228,9 @@ fn time_under_date(expr: &Expr) -> Option<&Expr> {
 }
 
 /// Returns the operand of `x IN (…)`, with the smallest and the largest literal of the list.
-fn ends(filter: &Expr) -> Option<(&Expr, &ScalarValue, &ScalarValue)> {
+fn in_list_extremes(filter: &Expr) -> Option<(&Expr, &ScalarValue, &ScalarValue)> {
     match filter {
-        Expr::ScalarFunction(call) => ends_of(call),
+        Expr::ScalarFunction(call) => in_set_bounds(call),
         Expr::InList(InList { expr, list, negated: false }) => {
             let (mut least, mut greatest): (Option<&ScalarValue>, Option<&ScalarValue>) = (None, None);
             for item in list {
@@ -253,7 +254,7 @@ fn ends(filter: &Expr) -> Option<(&Expr, &ScalarValue, &ScalarValue)> {
 }
 
 /// Returns the table names in `tbname = 'x'`, `tbname IN ('x', 'y')`, or an OR of these.
-fn names(filter: &Expr) -> Option<BTreeSet<String>> {
+fn extract_table_names(filter: &Expr) -> Option<BTreeSet<String>> {
     match filter {
         Expr::InList(InList { expr, list, negated: false }) => {
             let text = |item: &Expr| match item {
@@ -264,7 +265,7 @@ fn names(filter: &Expr) -> Option<BTreeSet<String>> {
             named.then(|| list.iter().map(text).collect()).flatten()
         }
         Expr::ScalarFunction(call) => {
-            let (expr, list) = list_of(call)?;
+            let (expr, list) = in_set_values(call)?;
             let named = column_under_cast(expr, None) == Some("tbname") && list.null_count() == 0;
             named
                 .then(|| list.as_string_opt::<i32>())
@@ -272,12 +273,12 @@ fn names(filter: &Expr) -> Option<BTreeSet<String>> {
                 .map(|list| list.iter().flatten().map(str::to_owned).collect())
         }
         Expr::BinaryExpr(BinaryExpr { left, op: Operator::Or, right }) => {
-            let mut both = names(left)?;
-            both.extend(names(right)?);
+            let mut both = extract_table_names(left)?;
+            both.extend(extract_table_names(right)?);
             Some(both)
         }
         _ => {
-            let (name, op, value) = comparison(filter, None)?;
+            let (name, op, value) = split_comparison(filter, None)?;
             (name == "tbname" && op == Operator::Eq)
                 .then(|| text_of(value).map(|name| BTreeSet::from([name])))
                 .flatten()
@@ -291,7 +292,7 @@ fn text_of(value: &ScalarValue) -> Option<String> {
 
 /// Converts a predicate to exact bounds on a numeric or timestamp column. Supports comparisons, BETWEEN and IS NOT
 /// NULL.
-fn condition(filter: &Expr, relation: &Relation, precision: Precision) -> Option<ColumnFilter> {
+fn exact_bounds(filter: &Expr, relation: &Relation, precision: Precision) -> Option<ColumnFilter> {
     let exact = |name: &str| {
         let column = relation.column(name)?;
         let counts = is_exact(column.data_type) || column.data_type == DataType::Timestamp;
@@ -303,18 +304,20 @@ fn condition(filter: &Expr, relation: &Relation, precision: Precision) -> Option
     if let Expr::Between(Between { expr, negated: false, low, high }) = filter {
         let column = exact(column_under_cast(expr, None)?)?;
         let (Expr::Literal(low, _), Expr::Literal(high, _)) = (low.as_ref(), high.as_ref()) else { return None };
-        let (min, max) = (value_of(low, column, precision)?, value_of(high, column, precision)?);
+        let (min, max) = (to_column_value(low, column, precision)?, to_column_value(high, column, precision)?);
         return Some(ColumnFilter { column: column.id, min: Some(min), max: Some(max) });
     }
-    let Some((name, op, value)) = comparison(filter, None) else { return beside_decimal(filter, exact) };
+    let Some((name, op, value)) = split_comparison(filter, None) else {
+        return decimal_comparison_bounds(filter, exact);
+    };
     let column = exact(name)?;
-    let (min, max) = closed(op, value_of(value, column, precision)?)?;
+    let (min, max) = inclusive_bounds(op, to_column_value(value, column, precision)?)?;
     Some(ColumnFilter { column: column.id, min, max })
 }
 
 /// Converts the comparison of an integer column with a decimal, such as `i > 90.0` or `i <= 4.5`, to exact bounds.
 /// `exact` looks up the column.
-fn beside_decimal<'a>(filter: &Expr, exact: impl Fn(&str) -> Option<&'a Column>) -> Option<ColumnFilter> {
+fn decimal_comparison_bounds<'a>(filter: &Expr, exact: impl Fn(&str) -> Option<&'a Column>) -> Option<ColumnFilter> {
     let Expr::BinaryExpr(BinaryExpr { left, op, right }) = filter else { return None };
     let (cast, op, value) = match (left.as_ref(), right.as_ref()) {
         (Expr::Cast(cast), Expr::Literal(value, _)) => (cast, *op, value),
@@ -361,7 +364,7 @@ fn beside_decimal<'a>(filter: &Expr, exact: impl Fn(&str) -> Option<&'a Column>)
 /// Beyond the range of integers, the bounds are empty rather than `None`. The classification of a comparison therefore
 /// does not depend on its value.
 #[must_use]
-pub fn closed(op: Operator, value: Value) -> Option<(Option<Value>, Option<Value>)> {
+pub fn inclusive_bounds(op: Operator, value: Value) -> Option<(Option<Value>, Option<Value>)> {
     match (op, &value) {
         (Operator::Gt, Value::Int(i64::MAX)) | (Operator::Lt, Value::Int(i64::MIN)) => {
             return Some((Some(Value::Int(i64::MAX)), Some(Value::Int(i64::MIN))));
@@ -375,14 +378,14 @@ pub fn closed(op: Operator, value: Value) -> Option<(Option<Value>, Option<Value
         Operator::Eq => (Some(value.clone()), Some(value)),
         Operator::GtEq => (Some(value), None),
         Operator::LtEq => (None, Some(value)),
-        Operator::Gt => (Some(neighbour(value, true)?), None),
-        Operator::Lt => (None, Some(neighbour(value, false)?)),
+        Operator::Gt => (Some(adjacent_value(value, true)?), None),
+        Operator::Lt => (None, Some(adjacent_value(value, false)?)),
         _ => return None,
     })
 }
 
 /// Returns the next larger number if `up` is set, and the next smaller one otherwise. Returns `None` if there is none.
-fn neighbour(value: Value, up: bool) -> Option<Value> {
+fn adjacent_value(value: Value, up: bool) -> Option<Value> {
     Some(match value {
         Value::Int(value) => Value::Int(if up { value.checked_add(1)? } else { value.checked_sub(1)? }),
         Value::UInt(value) => Value::UInt(if up { value.checked_add(1)? } else { value.checked_sub(1)? }),
@@ -392,33 +395,33 @@ fn neighbour(value: Value, up: bool) -> Option<Value> {
 }
 
 /// Returns the boolean column of the predicate `flag` or `NOT flag`, and the value that it requires.
-fn truth(filter: &Expr) -> Option<(&str, bool)> {
+fn as_boolean_test(filter: &Expr) -> Option<(&str, bool)> {
     match filter {
         Expr::Column(column) => Some((&column.name, true)),
-        Expr::Not(inner) => truth(inner).map(|(name, yes)| (name, !yes)),
+        Expr::Not(inner) => as_boolean_test(inner).map(|(name, yes)| (name, !yes)),
         _ => None,
     }
 }
 
-fn bounds(filter: &Expr, relation: &Relation, precision: Precision) -> Option<ColumnFilter> {
+fn inexact_bounds(filter: &Expr, relation: &Relation, precision: Precision) -> Option<ColumnFilter> {
     if let Expr::Between(Between { expr, negated: false, low, high }) = filter {
         let column = relation.column(column_under_cast(expr, None)?)?;
         let (Expr::Literal(low, _), Expr::Literal(high, _)) = (low.as_ref(), high.as_ref()) else { return None };
-        let (min, max) = (value_of(low, column, precision), value_of(high, column, precision));
+        let (min, max) = (to_column_value(low, column, precision), to_column_value(high, column, precision));
         return (min.is_some() || max.is_some()).then_some(ColumnFilter { column: column.id, min, max });
     }
-    if let Some((name, yes)) = truth(filter) {
+    if let Some((name, yes)) = as_boolean_test(filter) {
         let (column, value) = (relation.column(name)?, Some(Value::Bool(yes)));
         return Some(ColumnFilter { column: column.id, min: value.clone(), max: value });
     }
-    if let Some((expr, least, greatest)) = ends(filter) {
+    if let Some((expr, least, greatest)) = in_list_extremes(filter) {
         let column = relation.column(column_under_cast(expr, None)?)?;
-        let (min, max) = (value_of(least, column, precision)?, value_of(greatest, column, precision)?);
+        let (min, max) = (to_column_value(least, column, precision)?, to_column_value(greatest, column, precision)?);
         return Some(ColumnFilter { column: column.id, min: Some(min), max: Some(max) });
     }
-    let (name, op, value) = comparison(filter, None)?;
+    let (name, op, value) = split_comparison(filter, None)?;
     let column = relation.column(name)?;
-    let value = value_of(value, column, precision)?;
+    let value = to_column_value(value, column, precision)?;
     let (min, max) = match op {
         Operator::Eq => (Some(value.clone()), Some(value)),
         Operator::Gt | Operator::GtEq => (Some(value), None),
@@ -429,7 +432,7 @@ fn bounds(filter: &Expr, relation: &Relation, precision: Precision) -> Option<Co
 }
 
 /// Converts a literal to the column's type. Returns `None` if that would change its value.
-fn value_of(value: &ScalarValue, column: &Column, precision: Precision) -> Option<Value> {
+fn to_column_value(value: &ScalarValue, column: &Column, precision: Precision) -> Option<Value> {
     let arrow = column.data_type.arrow(precision);
     if value.is_null() || (value.data_type() != arrow && !same_kind(&value.data_type(), &arrow)) {
         return None;

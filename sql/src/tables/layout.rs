@@ -1,7 +1,7 @@
 //! The Arrow schema under which DataFusion sees a relation.
 //!
 //! Building it takes a sixth of the planning time of a short query, so it is cached until the relation changes
-//! ([`Layouts`]).
+//! ([`LayoutCache`]).
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -25,23 +25,23 @@ const COLUMNS_MAX: usize = 16_384;
 
 /// The columns that a scan of a relation can return: its data columns, its tags, and the hidden `tbname` or `_rowid`.
 #[derive(Debug)]
-pub(crate) struct Layout {
+pub(crate) struct TableLayout {
     pub(crate) schema: SchemaRef,
     /// The output to request from a vgroup for each column of the schema.
     pub(crate) outputs: Vec<Output>,
 }
 
-impl Layout {
+impl TableLayout {
     fn new(relation: &Relation, precision: Precision) -> Self {
         let oid = table_oid(relation.suid);
         let (mut fields, mut outputs) = (Vec::new(), Vec::new());
         for column in &relation.columns {
             let nullable = column.id != ColumnId::KEY && column.nullable;
-            fields.push(field(column, precision, oid, fields.len() + 1, nullable));
+            fields.push(build_field(column, precision, oid, fields.len() + 1, nullable));
             outputs.push(Output::Column(column.id));
         }
         for tag in &relation.tags {
-            fields.push(field(tag, precision, oid, fields.len() + 1, true));
+            fields.push(build_field(tag, precision, oid, fields.len() + 1, true));
             outputs.push(Output::Tag(tag.id));
         }
         if relation.is_time_series() {
@@ -57,41 +57,41 @@ impl Layout {
 
 /// A cache of the layouts of recently read relations.
 #[derive(Debug, Default)]
-pub struct Layouts {
-    known: RwLock<HashMap<Suid, Known>>,
+pub struct LayoutCache {
+    entries: RwLock<HashMap<Suid, CachedLayout>>,
 }
 
 /// A cached layout, with the version of the relation for which it is valid.
 #[derive(Debug)]
-struct Known {
+struct CachedLayout {
     /// The relation from which the layout was built. Every change creates a new relation object, and this weak
     /// reference keeps its address from being reused.
     relation: Weak<Relation>,
-    layout: Arc<Layout>,
+    layout: Arc<TableLayout>,
 }
 
-impl Layouts {
+impl LayoutCache {
     /// Returns the layout of a relation, from the cache if possible. `precision` is that of its database, which never
     /// changes.
-    pub(crate) fn of(&self, relation: &Arc<Relation>, precision: Precision) -> Arc<Layout> {
-        if let Some(known) = self.known.read().get(&relation.suid)
+    pub(crate) fn get_or_build(&self, relation: &Arc<Relation>, precision: Precision) -> Arc<TableLayout> {
+        if let Some(known) = self.entries.read().get(&relation.suid)
             && std::ptr::eq(known.relation.as_ptr(), Arc::as_ptr(relation))
         {
             return Arc::clone(&known.layout);
         }
-        let layout = Arc::new(Layout::new(relation, precision));
-        let mut known = self.known.write();
+        let layout = Arc::new(TableLayout::new(relation, precision));
+        let mut known = self.entries.write();
         let columns: usize = known.values().map(|known| known.layout.outputs.len()).sum();
         if columns + layout.outputs.len() > COLUMNS_MAX {
             known.clear();
         }
-        known.insert(relation.suid, Known { relation: Arc::downgrade(relation), layout: Arc::clone(&layout) });
+        known.insert(relation.suid, CachedLayout { relation: Arc::downgrade(relation), layout: Arc::clone(&layout) });
         layout
     }
 }
 
 /// Builds the Arrow field for a column, with its PostgreSQL type and its source table in the metadata.
-fn field(column: &Column, precision: Precision, oid: u32, attnum: usize, nullable: bool) -> Field {
+fn build_field(column: &Column, precision: Precision, oid: u32, attnum: usize, nullable: bool) -> Field {
     let (pg_type, typmod) = wire_type(column.data_type);
     let said = [
         (PG_OID, pg_type.oid.to_string()),
@@ -113,7 +113,7 @@ fn wire_type(data_type: DataType) -> (PgType, i32) {
         DataType::Decimal(precision, scale) => {
             (PgType::NUMERIC, ((i32::from(precision) << 16) | (i32::from(scale) & 0x7ff)) + 4)
         }
-        other => (PgType::of_arrow(&other.arrow(Precision::Milli)), -1),
+        other => (PgType::from_arrow(&other.arrow(Precision::Milli)), -1),
     }
 }
 
@@ -126,26 +126,26 @@ mod tests {
     use crate::testing::FakePlane;
 
     #[test]
-    fn a_layout_lasts_as_long_as_its_relation() {
+    fn layout_is_cached_until_relation_changes() {
         let plane = FakePlane::with_database("d", Precision::Milli, 1);
-        plane.relation("d", "t", RelationKind::Normal, &[("ts", DataType::Timestamp)], &[]);
+        plane.create_relation("d", "t", RelationKind::Normal, &[("ts", DataType::Timestamp)], &[]);
         let catalog = plane.catalog();
         let found = catalog.databases.values().flat_map(|database| database.relations.values()).next();
         let mut relation = Arc::new(found.expect("it was made").as_ref().clone());
-        let layouts = Layouts::default();
-        let first = layouts.of(&relation, Precision::Milli);
-        assert!(Arc::ptr_eq(&first, &layouts.of(&relation, Precision::Milli)));
+        let layouts = LayoutCache::default();
+        let first = layouts.get_or_build(&relation, Precision::Milli);
+        assert!(Arc::ptr_eq(&first, &layouts.get_or_build(&relation, Precision::Milli)));
         // With no other strong reference, the relation is modified in place. The cached layout must not be reused for
         // it.
         Arc::make_mut(&mut relation).columns[0].name = "at".to_owned();
-        assert_eq!(layouts.of(&relation, Precision::Milli).schema.field(0).name(), "at");
+        assert_eq!(layouts.get_or_build(&relation, Precision::Milli).schema.field(0).name(), "at");
         let column = relation.columns[0].clone();
         for number in 0..20 {
             let relation =
                 Relation { suid: Suid(number), columns: vec![column.clone(); 999], ..relation.as_ref().clone() };
-            layouts.of(&Arc::new(relation), Precision::Milli);
+            layouts.get_or_build(&Arc::new(relation), Precision::Milli);
         }
-        let known = layouts.known.read();
+        let known = layouts.entries.read();
         assert!(known.values().map(|known| known.layout.outputs.len()).sum::<usize>() <= COLUMNS_MAX);
     }
 }

@@ -3,12 +3,12 @@
 //! Start reading at [`names::resolve`], and then at [`table::RelationTable`], which presents a table to DataFusion.
 
 pub(crate) mod context;
-pub(crate) mod extent;
 pub mod filter;
 pub(crate) mod layout;
 pub mod names;
+pub(crate) mod query_size;
 pub mod system;
 pub mod table;
 
-pub use context::{Near, PlanContext};
-pub use layout::Layouts;
+pub use context::{FollowerRead, PlanContext};
+pub use layout::LayoutCache;

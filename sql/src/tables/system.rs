@@ -19,15 +19,19 @@ pub fn exists(schema: &str, name: &str) -> bool {
 /// # Errors
 ///
 /// 42P01 if it does not exist.
-pub fn table(schema: &str, name: &str, catalogs: &Arc<CatalogContext>) -> Result<Arc<dyn TableProvider>> {
-    catalogs::table(schema, name, catalogs)
+pub fn table_provider(schema: &str, name: &str, catalogs: &Arc<CatalogContext>) -> Result<Arc<dyn TableProvider>> {
+    catalogs::table_provider(schema, name, catalogs)
         .ok_or_else(|| error!(UndefinedTable, "relation \"{schema}.{name}\" does not exist"))
 }
 
 /// Builds the state that system tables and session functions read. It is the session's own, but with `catalog`, the
 /// version in which the names were resolved.
 #[must_use]
-pub fn context(plane: &Arc<dyn DataPlane>, catalog: &Arc<Catalog>, context: &PlanContext) -> Arc<CatalogContext> {
+pub fn catalog_context(
+    plane: &Arc<dyn DataPlane>,
+    catalog: &Arc<Catalog>,
+    context: &PlanContext,
+) -> Arc<CatalogContext> {
     let mut made = match &context.catalogs {
         Some(given) => given.as_ref().clone(),
         None => {

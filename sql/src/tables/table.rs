@@ -23,18 +23,18 @@ use model::schema::{Relation, RelationKind};
 use model::write::Overlay;
 use model::{ColumnId, DataPlane, Precision, TimeRange, VgroupId};
 
-use super::filter::{Pushed, classify};
-use super::layout::{Layout, Layouts};
+use super::filter::{ScanPredicate, classify};
+use super::layout::{LayoutCache, TableLayout};
 use crate::asynchronous::asynchronous;
-use crate::catalogs::newest;
+use crate::catalogs::latest_catalog;
 use crate::exec::end_rows::EndRows;
-use crate::exec::partners;
-use crate::exec::scan::{Places, VgroupScanExec};
+use crate::exec::join_filter;
+use crate::exec::scan::{ScanTargets, VgroupScanExec};
 use crate::settings::Pushdown;
 
 /// A marker in a query's configuration that makes scans estimate their row counts. The estimates determine the side
 /// that a join holds in memory.
-pub(crate) struct Estimates;
+pub(crate) struct EstimateRows;
 
 /// The maximum number of tables in a narrow scan, which is faster on one thread than on several.
 const NARROW_TABLES_MAX: usize = 16;
@@ -46,7 +46,7 @@ pub struct RelationTable {
     relation: Arc<Relation>,
     precision: Precision,
     /// The name of the only table to read: a child table, or the single series of a normal or plain table.
-    only: Option<String>,
+    single_table: Option<String>,
     /// Whether the scan returns one row per table, built from its tags alone.
     tags_only: bool,
     /// Set if the scan returns only the newest or oldest row of each table.
@@ -61,12 +61,12 @@ pub struct RelationTable {
     now_us: i64,
     overlay: Overlay,
     /// Whether the vgroups evaluate predicates on numeric columns exactly.
-    decides: bool,
-    layout: Arc<Layout>,
+    exact_filters: bool,
+    layout: Arc<TableLayout>,
 }
 
 /// The arguments for creating a [`RelationTable`].
-pub struct TableOrigin<'a> {
+pub struct RelationTableArgs<'a> {
     /// The data plane to read from.
     pub plane: &'a Arc<dyn DataPlane>,
     /// The catalog version against which the statement is planned.
@@ -78,19 +78,19 @@ pub struct TableOrigin<'a> {
     /// The name of the child table, if only one is read.
     pub child: Option<&'a str>,
     /// The cache of relation layouts.
-    pub layouts: &'a Layouts,
+    pub layouts: &'a LayoutCache,
     /// The current time for retention (KEEP), in microseconds since the epoch.
     pub now_us: i64,
     /// The transaction's uncommitted writes to the relation.
     pub overlay: Overlay,
     /// Whether the vgroups evaluate predicates on numeric columns exactly.
-    pub decides: bool,
+    pub exact_filters: bool,
 }
 
 impl RelationTable {
     /// Creates the table provider for the relation or child table in `origin`.
     #[must_use]
-    pub fn new(origin: TableOrigin<'_>) -> Self {
+    pub fn new(origin: RelationTableArgs<'_>) -> Self {
         let relation = origin.relation;
         let precision = origin.database.options.precision;
         let single = (relation.kind != RelationKind::Super).then_some(relation.name.as_str());
@@ -98,7 +98,7 @@ impl RelationTable {
             plane: Arc::clone(origin.plane),
             relation: Arc::clone(relation),
             precision,
-            only: origin.child.or(single).map(str::to_owned),
+            single_table: origin.child.or(single).map(str::to_owned),
             tags_only: false,
             end_rows: None,
             scan_number: 0,
@@ -106,8 +106,8 @@ impl RelationTable {
             database: Arc::clone(origin.database),
             now_us: origin.now_us,
             overlay: origin.overlay,
-            decides: origin.decides,
-            layout: origin.layouts.of(relation, precision),
+            exact_filters: origin.exact_filters,
+            layout: origin.layouts.get_or_build(relation, precision),
         }
     }
 
@@ -131,7 +131,7 @@ impl RelationTable {
     }
 
     /// Returns whether this is a time series whose scan returns all rows, rather than one row per table.
-    pub(crate) fn reads_history(&self) -> bool {
+    pub(crate) fn reads_all_rows(&self) -> bool {
         self.relation.is_time_series() && !self.tags_only && self.end_rows.is_none()
     }
 
@@ -147,7 +147,9 @@ impl RelationTable {
 
     /// Returns whether both providers read the same version of the same relation or child table.
     pub(crate) fn is_same_table(&self, other: &Self) -> bool {
-        self.database.id == other.database.id && Arc::ptr_eq(&self.relation, &other.relation) && self.only == other.only
+        self.database.id == other.database.id
+            && Arc::ptr_eq(&self.relation, &other.relation)
+            && self.single_table == other.single_table
     }
 
     /// Returns the output to request from a vgroup for each column.
@@ -161,78 +163,78 @@ impl RelationTable {
     }
 
     /// Returns the number of leading columns that `*` expands to.
-    pub(crate) fn starred(&self) -> usize {
-        let child = self.relation.kind == RelationKind::Super && self.only.is_some();
+    pub(crate) fn star_column_count(&self) -> usize {
+        let child = self.relation.kind == RelationKind::Super && self.single_table.is_some();
         self.relation.columns.len() + if child { 0 } else { self.relation.tags.len() }
     }
 
     /// Returns whether `filters` select so few tables that one thread reads them faster than several.
     #[must_use]
     pub fn is_narrow(&self, filters: &[Expr]) -> bool {
-        self.chosen(filters, self.now_us).is_narrow()
+        self.collect_restrictions(filters, self.now_us).is_narrow()
     }
 
     /// Returns whether `filters` and `others` make a scan read the same data.
-    pub(crate) fn reads_alike(&self, filters: &[Expr], others: &[Expr]) -> bool {
-        self.chosen(filters, self.now_us) == self.chosen(others, self.now_us)
+    pub(crate) fn reads_same_data(&self, filters: &[Expr], others: &[Expr]) -> bool {
+        self.collect_restrictions(filters, self.now_us) == self.collect_restrictions(others, self.now_us)
     }
 
     /// Returns whether the scan evaluates `filter` exactly, so that no filter operator is needed above it.
-    pub(crate) fn is_decided(&self, filter: &Expr) -> bool {
+    pub(crate) fn is_exact_filter(&self, filter: &Expr) -> bool {
         match self.classify(filter) {
-            Pushed::Range(_) | Pushed::Names(_) | Pushed::Tags => true,
-            Pushed::Condition(_) => self.decides,
-            Pushed::Within(_) | Pushed::Bounds(_) | Pushed::Nothing => false,
+            ScanPredicate::ExactRange(_) | ScanPredicate::Names(_) | ScanPredicate::Tags => true,
+            ScanPredicate::ExactBounds(_) => self.exact_filters,
+            ScanPredicate::InexactRange(_) | ScanPredicate::InexactBounds(_) | ScanPredicate::Unsupported => false,
         }
     }
 
     /// Determines how a scan of this table can use `filter`.
-    pub(crate) fn classify(&self, filter: &Expr) -> Pushed {
+    pub(crate) fn classify(&self, filter: &Expr) -> ScanPredicate {
         classify(filter, &self.relation, self.precision)
     }
 
     /// Returns the variant of [`Self::classify`]'s result, without its values.
-    pub(crate) fn kind(&self, filter: &Expr) -> Discriminant<Pushed> {
+    pub(crate) fn predicate_kind(&self, filter: &Expr) -> Discriminant<ScanPredicate> {
         std::mem::discriminant(&self.classify(filter))
     }
 
     /// Returns the table name if the scan is restricted to a single table.
-    pub(crate) fn only(&self) -> Option<&str> {
-        self.only.as_deref()
+    pub(crate) fn single_table(&self) -> Option<&str> {
+        self.single_table.as_deref()
     }
 
     /// Returns whether the scan returns exactly the stored rows, rather than only tags or also uncommitted writes.
-    pub(crate) fn is_of_rows(&self) -> bool {
+    pub(crate) fn reads_stored_rows(&self) -> bool {
         !self.tags_only && self.overlay.is_empty()
     }
 
     /// Returns the tables, time range and column predicates of a scan with `filters` that starts at `now_us`, and
     /// whether that scan is narrow. Returns `None` if there is nothing to read.
-    pub(crate) async fn places(
+    pub(crate) async fn scan_targets(
         &self,
         state: &dyn Session,
         filters: &[Expr],
         now_us: i64,
-    ) -> Result<Option<(Places, bool)>> {
-        let chosen = self.chosen(filters, now_us);
+    ) -> Result<Option<(ScanTargets, bool)>> {
+        let chosen = self.collect_restrictions(filters, now_us);
         if chosen.range.is_empty() {
             return Ok(None);
         }
         let narrow = chosen.is_narrow();
-        let targets = self.targets(state, chosen.names, chosen.tags).await?;
+        let targets = self.resolve_vgroups(state, chosen.names, chosen.tags).await?;
         let (range, conditions) = (chosen.range, chosen.conditions);
-        Ok((!targets.is_empty()).then_some((Places { targets, range, conditions }, narrow)))
+        Ok((!targets.is_empty()).then_some((ScanTargets { targets, range, conditions }, narrow)))
     }
 
     /// Returns the vgroups to read, with the tables in each. The tables must be among `names`, if given, and their tags
     /// must satisfy `predicates`.
-    async fn targets(
+    async fn resolve_vgroups(
         &self,
         state: &dyn Session,
         names: Option<Vec<String>>,
         predicates: Vec<Expr>,
     ) -> Result<Vec<(VgroupId, Series)>> {
-        let (catalog, database) = newest(self.plane.as_ref(), &self.catalog, &self.database);
+        let (catalog, database) = latest_catalog(self.plane.as_ref(), &self.catalog, &self.database);
         let mut targets: Vec<(VgroupId, Series)> = match names {
             None => database.vgroups.iter().map(|vgroup| (*vgroup, Series::All)).collect(),
             Some(names) => {
@@ -244,7 +246,8 @@ impl RelationTable {
             }
         };
         if let Some(predicate) = conjunction(predicates) {
-            let chosen = targets.into_iter().map(|(vgroup, series)| self.choose(state, vgroup, series, &predicate));
+            let chosen =
+                targets.into_iter().map(|(vgroup, series)| self.select_tables(state, vgroup, series, &predicate));
             targets = futures::future::try_join_all(chosen).await?;
             targets.retain(|(_, series)| !matches!(series, Series::Sids(sids) if sids.is_empty()));
         }
@@ -252,7 +255,7 @@ impl RelationTable {
     }
 
     /// Returns the tables of one vgroup whose tags satisfy `predicate`.
-    async fn choose(
+    async fn select_tables(
         &self,
         state: &dyn Session,
         vgroup: VgroupId,
@@ -268,15 +271,15 @@ impl RelationTable {
             series,
             bare: !wanted.iter().any(|column| column.name == "tbname"),
         };
-        let schema = DFSchema::try_from(self.described(&request.schema()))?;
+        let schema = DFSchema::try_from(self.with_type_metadata(&request.schema()))?;
         let bare = crate::tables::filter::without_qualifiers(predicate.clone())?;
         let physical = state.create_physical_expr(bare, &schema)?;
-        let (sids, _) = partners::choose(self.plane.as_ref(), vgroup, request, &physical).await?;
+        let (sids, _) = join_filter::select_tables(self.plane.as_ref(), vgroup, request, &physical).await?;
         Ok((vgroup, Series::Sids(sids.into())))
     }
 
     /// Estimates the number of rows that a scan returns. Returns `None` if a vgroup does not provide statistics.
-    async fn estimate(&self, targets: &[(VgroupId, Series)], range: TimeRange) -> Option<usize> {
+    async fn estimate_rows(&self, targets: &[(VgroupId, Series)], range: TimeRange) -> Option<usize> {
         let of = |(vgroup, series): &(VgroupId, Series)| {
             let (vgroup, relation) = (*vgroup, Arc::clone(&self.relation));
             let some = match series {
@@ -302,7 +305,7 @@ impl RelationTable {
     }
 
     /// Adds this table's type metadata to a schema of tags, so that JSON operators can distinguish JSON from text.
-    fn described(&self, tags: &SchemaRef) -> Schema {
+    fn with_type_metadata(&self, tags: &SchemaRef) -> Schema {
         let of = |field: &FieldRef| {
             let own = self.layout.schema.field_with_name(field.name()).ok();
             let metadata = own.map(|own| own.metadata().clone()).unwrap_or_default();
@@ -313,15 +316,21 @@ impl RelationTable {
 
     /// Returns the positions and the schema of the projected columns. Both may be empty. The request to the vgroups
     /// then still reads the cheapest column, because a row needs at least one column in transit.
-    fn requested(&self, projection: Option<&Vec<usize>>) -> (Vec<usize>, SchemaRef) {
-        let Layout { schema, outputs } = self.layout.as_ref();
+    fn project_columns(&self, projection: Option<&Vec<usize>>) -> (Vec<usize>, SchemaRef) {
+        let TableLayout { schema, outputs } = self.layout.as_ref();
         let all = || (0..outputs.len()).collect();
         let wanted: Vec<usize> = projection.map_or_else(all, Clone::clone);
         let schema = Schema::new(wanted.iter().map(|at| Arc::clone(&schema.fields()[*at])).collect::<Vec<_>>());
         (wanted, Arc::new(schema))
     }
 
-    fn rows(&self, wanted: &[usize], chosen: &Chosen, limit: Option<usize>, series: Series) -> RowsRequest {
+    fn rows_request(
+        &self,
+        wanted: &[usize],
+        chosen: &ScanRestrictions,
+        limit: Option<usize>,
+        series: Series,
+    ) -> RowsRequest {
         let output = if wanted.is_empty() {
             vec![Output::Column(ColumnId::KEY)]
         } else {
@@ -335,14 +344,14 @@ impl RelationTable {
             range: chosen.range,
             filters: chosen.bounds.clone(),
             conditions: chosen.conditions.clone(),
-            order: if self.only.is_some() { Order::SeriesTime } else { Order::Any },
+            order: if self.single_table.is_some() { Order::SeriesTime } else { Order::Any },
             limit,
             overlay: self.overlay.clone(),
             cachemodel: self.database.options.cachemodel,
         }
     }
 
-    fn tags(&self, wanted: &[usize], series: Series) -> (TagsRequest, Vec<usize>) {
+    fn tags_request(&self, wanted: &[usize], series: Series) -> (TagsRequest, Vec<usize>) {
         let mut tags = Vec::new();
         let mut keep = Vec::new();
         for at in wanted {
@@ -367,35 +376,36 @@ impl RelationTable {
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
         let began = state.execution_props().query_execution_start_time;
-        let chosen = self.chosen(filters, began.map_or(self.now_us, |began| began.timestamp_micros()));
-        let (wanted, schema) = self.requested(projection);
+        let chosen = self.collect_restrictions(filters, began.map_or(self.now_us, |began| began.timestamp_micros()));
+        let (wanted, schema) = self.project_columns(projection);
         let targets = if chosen.range.is_empty() && !self.tags_only {
             Vec::new()
         } else {
-            self.targets(state, chosen.names.clone(), chosen.tags.clone()).await?
+            self.resolve_vgroups(state, chosen.names.clone(), chosen.tags.clone()).await?
         };
         if targets.is_empty() {
             return Ok(Arc::new(EmptyExec::new(schema)));
         }
-        let estimated = state.config().get_extension::<Estimates>().is_some();
-        let estimate = if estimated { self.estimate(&targets, chosen.range).await } else { None };
+        let estimated = state.config().get_extension::<EstimateRows>().is_some();
+        let estimate = if estimated { self.estimate_rows(&targets, chosen.range).await } else { None };
         let mut keep: Vec<usize> = (0..wanted.len()).collect();
         let mut requests = Vec::new();
         for (vgroup, series) in targets {
             if self.tags_only {
-                let (request, columns) = self.tags(&wanted, series);
+                let (request, columns) = self.tags_request(&wanted, series);
                 keep = columns;
                 requests.push((vgroup, ScanRequest::Tags(request)));
             } else if let Some(end_rows) = &self.end_rows {
                 let pushdown = state.config().options().extensions.get::<Pushdown>().copied().unwrap_or_default();
-                let (request, columns) = end_rows.build_request(self.rows(&wanted, &chosen, None, series), pushdown);
+                let (request, columns) =
+                    end_rows.build_request(self.rows_request(&wanted, &chosen, None, series), pushdown);
                 keep = columns[..wanted.len()].to_vec();
                 requests.push((vgroup, ScanRequest::Aggregate(request)));
             } else {
-                requests.push((vgroup, ScanRequest::Rows(self.rows(&wanted, &chosen, limit, series))));
+                requests.push((vgroup, ScanRequest::Rows(self.rows_request(&wanted, &chosen, limit, series))));
             }
         }
-        let name = self.only.clone().unwrap_or_else(|| self.relation.name.clone());
+        let name = self.single_table.clone().unwrap_or_else(|| self.relation.name.clone());
         let scan = VgroupScanExec::new(Arc::clone(&self.plane), name, requests, keep, schema);
         Ok(Arc::new(scan.with_estimate(estimate).with_number(self.scan_number).with_end_rows(self.end_rows.clone())))
     }
@@ -403,7 +413,7 @@ impl RelationTable {
 
 /// The restrictions that the filters of a scan impose, grouped by kind.
 #[derive(PartialEq)]
-struct Chosen {
+struct ScanRestrictions {
     range: TimeRange,
     names: Option<Vec<String>>,
     bounds: Vec<ColumnFilter>,
@@ -411,7 +421,7 @@ struct Chosen {
     tags: Vec<Expr>,
 }
 
-impl Chosen {
+impl ScanRestrictions {
     fn is_narrow(&self) -> bool {
         self.names.as_ref().is_some_and(|names| names.len() <= NARROW_TABLES_MAX)
     }
@@ -419,7 +429,7 @@ impl Chosen {
 
 impl RelationTable {
     /// Returns the time range that retention (KEEP) leaves visible at `now_us`, in microseconds since the epoch.
-    fn kept(&self, now_us: i64) -> TimeRange {
+    fn retention_range(&self, now_us: i64) -> TimeRange {
         if !self.relation.is_time_series() {
             return TimeRange::ALL;
         }
@@ -427,24 +437,26 @@ impl RelationTable {
         TimeRange { min: self.catalog.keep_floor(&self.database, self.relation.suid, now_ms), max: i64::MAX }
     }
 
-    fn chosen(&self, filters: &[Expr], now_us: i64) -> Chosen {
-        let names = self.only.clone().map(|name| vec![name]);
+    fn collect_restrictions(&self, filters: &[Expr], now_us: i64) -> ScanRestrictions {
+        let names = self.single_table.clone().map(|name| vec![name]);
         let (bounds, conditions, tags) = (Vec::new(), Vec::new(), Vec::new());
-        let mut chosen = Chosen { range: self.kept(now_us), names, bounds, conditions, tags };
+        let mut chosen = ScanRestrictions { range: self.retention_range(now_us), names, bounds, conditions, tags };
         for filter in filters {
             match self.classify(filter) {
-                Pushed::Range(range) | Pushed::Within(range) => chosen.range = chosen.range.intersect(range),
-                Pushed::Names(names) => {
+                ScanPredicate::ExactRange(range) | ScanPredicate::InexactRange(range) => {
+                    chosen.range = chosen.range.intersect(range)
+                }
+                ScanPredicate::Names(names) => {
                     let known = chosen.names.take();
                     chosen.names = Some(match known {
                         None => names.into_iter().collect(),
                         Some(known) => known.into_iter().filter(|name| names.contains(name)).collect(),
                     });
                 }
-                Pushed::Tags => chosen.tags.push(filter.clone()),
-                Pushed::Condition(condition) if self.decides => chosen.conditions.push(condition),
-                Pushed::Condition(bounds) | Pushed::Bounds(bounds) => chosen.bounds.push(bounds),
-                Pushed::Nothing => {}
+                ScanPredicate::Tags => chosen.tags.push(filter.clone()),
+                ScanPredicate::ExactBounds(condition) if self.exact_filters => chosen.conditions.push(condition),
+                ScanPredicate::ExactBounds(bounds) | ScanPredicate::InexactBounds(bounds) => chosen.bounds.push(bounds),
+                ScanPredicate::Unsupported => {}
             }
         }
         chosen
@@ -462,10 +474,14 @@ impl TableProvider for RelationTable {
 
     fn supports_filters_pushdown(&self, filters: &[&Expr]) -> Result<Vec<TableProviderFilterPushDown>> {
         let of = |filter: &&Expr| match self.classify(filter) {
-            Pushed::Names(_) | Pushed::Tags => TableProviderFilterPushDown::Exact,
-            Pushed::Range(_) if !self.tags_only => TableProviderFilterPushDown::Exact,
-            Pushed::Condition(_) if !self.tags_only && self.decides => TableProviderFilterPushDown::Exact,
-            Pushed::Condition(_) | Pushed::Within(_) | Pushed::Bounds(_) if !self.tags_only => {
+            ScanPredicate::Names(_) | ScanPredicate::Tags => TableProviderFilterPushDown::Exact,
+            ScanPredicate::ExactRange(_) if !self.tags_only => TableProviderFilterPushDown::Exact,
+            ScanPredicate::ExactBounds(_) if !self.tags_only && self.exact_filters => {
+                TableProviderFilterPushDown::Exact
+            }
+            ScanPredicate::ExactBounds(_) | ScanPredicate::InexactRange(_) | ScanPredicate::InexactBounds(_)
+                if !self.tags_only =>
+            {
                 TableProviderFilterPushDown::Inexact
             }
             _ => TableProviderFilterPushDown::Unsupported,
@@ -478,6 +494,6 @@ impl TableProvider for RelationTable {
 
 impl fmt::Debug for RelationTable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "RelationTable({}, {:?})", self.relation.name, self.only)
+        write!(f, "RelationTable({}, {:?})", self.relation.name, self.single_table)
     }
 }

@@ -131,12 +131,12 @@ pub fn case(condition: Expr, result: Expr, otherwise: Expr) -> Expr {
 }
 
 /// Adds `condition` to a WHERE or HAVING clause, combining it with any existing condition by AND.
-pub fn restrict(clause: &mut Option<Expr>, condition: Expr) {
+pub fn add_condition(clause: &mut Option<Expr>, condition: Expr) {
     *clause = all_of(clause.take().into_iter().chain([condition]).collect());
 }
 
 /// Builds the select list item `expr AS name`.
-pub fn named(expr: Expr, name: impl AsRef<str>) -> SelectItem {
+pub fn aliased_item(expr: Expr, name: impl AsRef<str>) -> SelectItem {
     SelectItem::ExprWithAlias { expr, alias: ident(name.as_ref()) }
 }
 
@@ -207,11 +207,11 @@ pub fn table(name: ObjectName, alias: Option<TableAlias>) -> TableFactor {
 
 /// Wraps a SELECT in a query.
 pub fn query(select: Select) -> Query {
-    query_of(SetExpr::Select(Box::new(select)))
+    query_from_body(SetExpr::Select(Box::new(select)))
 }
 
 /// Builds a query that has `body` and no other clauses.
-pub fn query_of(body: SetExpr) -> Query {
+pub fn query_from_body(body: SetExpr) -> Query {
     Query {
         with: None,
         body: Box::new(body),
@@ -237,7 +237,7 @@ pub fn null() -> Expr {
 }
 
 /// Builds a function call with clauses in its argument list, such as `name(args ORDER BY …)`.
-pub fn call_with(name: &str, args: Vec<Expr>, clauses: Vec<FunctionArgumentClause>) -> Expr {
+pub fn call_with_clauses(name: &str, args: Vec<Expr>, clauses: Vec<FunctionArgumentClause>) -> Expr {
     let mut function = function(name, args);
     if let FunctionArguments::List(list) = &mut function.args {
         list.clauses = clauses;
@@ -251,14 +251,14 @@ pub fn take(expr: &mut Expr) -> Expr {
 }
 
 /// Returns the text of a string literal, ignoring enclosing parentheses.
-pub fn literal(expr: &Expr) -> Option<&str> {
+pub fn as_string_literal(expr: &Expr) -> Option<&str> {
     match expr {
         Expr::Value(of) => match &of.value {
             Value::SingleQuotedString(text) | Value::EscapedStringLiteral(text) => Some(text),
             Value::DollarQuotedString(of) => Some(&of.value),
             _ => None,
         },
-        Expr::Nested(inner) => literal(inner),
+        Expr::Nested(inner) => as_string_literal(inner),
         _ => None,
     }
 }
@@ -293,15 +293,15 @@ pub fn arguments(function: &Function) -> Option<Vec<&Expr>> {
 /// The name of the hidden column that holds the whole row of a subquery in FROM. `*` does not expand to it.
 pub const WHOLE_ROW: &str = "#whole_row";
 
-/// The alias that [`over_rows`] gives its subquery. A subquery with this alias must have exactly as many columns as the
-/// alias lists.
-pub const ROWS: &str = "\u{1}rows";
+/// The alias that [`select_from_rows`] gives its subquery. A subquery with this alias must have exactly as many columns
+/// as the alias lists.
+pub const ROWS_ALIAS: &str = "\u{1}rows";
 
 /// Builds a query that selects `item` from the subquery `rows`, whose columns are renamed to `columns`: `SELECT item
 /// FROM (rows) AS _(columns)`.
-pub fn over_rows(item: SelectItem, rows: Query, columns: Vec<Ident>) -> Query {
+pub fn select_from_rows(item: SelectItem, rows: Query, columns: Vec<Ident>) -> Query {
     let columns = columns.into_iter().map(|name| TableAliasColumnDef { name, data_type: None }).collect();
-    let alias = TableAlias { columns, ..alias(ROWS) };
+    let alias = TableAlias { columns, ..alias(ROWS_ALIAS) };
     let mut select = empty_select();
     select.projection = vec![item];
     select.from =
@@ -310,19 +310,19 @@ pub fn over_rows(item: SelectItem, rows: Query, columns: Vec<Ident>) -> Query {
 }
 
 /// Builds an empty query, to stand in for one that was moved out of the tree.
-pub fn nothing() -> Query {
-    query_of(SetExpr::Values(Values { explicit_row: false, value_keyword: false, rows: Vec::new() }))
+pub fn empty_query() -> Query {
+    query_from_body(SetExpr::Values(Values { explicit_row: false, value_keyword: false, rows: Vec::new() }))
 }
 
 /// Returns the name that an identifier refers to. It is folded to lower case unless it was quoted.
 #[must_use]
-pub fn folded(ident: &Ident) -> String {
+pub fn fold_ident(ident: &Ident) -> String {
     if ident.quote_style.is_some() { ident.value.clone() } else { ident.value.to_lowercase() }
 }
 
 /// Returns the parts of a qualified name, each folded to lower case unless it was quoted.
 #[must_use]
-pub fn parts_of(name: &ObjectName) -> Vec<String> {
-    let part = |part: &ObjectNamePart| part.as_ident().map(folded);
+pub fn fold_name_parts(name: &ObjectName) -> Vec<String> {
+    let part = |part: &ObjectNamePart| part.as_ident().map(fold_ident);
     name.0.iter().filter_map(part).collect()
 }

@@ -3,32 +3,32 @@
 
 /// The category of a TDengine function, by how it turns input rows into results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum FunctionKind {
     /// Computes one value for each group.
     Aggregate,
     /// Selects some of the input rows.
-    Choice,
+    Selection,
     /// Computes a value for each row from the preceding rows.
-    Walk,
+    Streaming,
     /// Computes a value for each point in time of RANGE.
-    Point,
+    Interpolation,
     /// Computes a value from its arguments alone.
     Scalar,
     /// Also exists in PostgreSQL, with a different meaning. The setting `functions` selects which applies.
-    Twofold,
+    DialectDependent,
     /// Is not supported. Calling it is an error.
-    Refused,
+    Unsupported,
 }
 
 /// The description of one TDengine function.
 #[derive(Debug)]
 pub struct Function {
     /// The function's category.
-    pub kind: Kind,
+    pub kind: FunctionKind,
     /// The function's name in lower case.
     pub name: &'static str,
     /// The arguments as written in the manual. Those in brackets are optional, `…` stands for any number of further
-    /// ones, and `unit` is a duration.
+    /// ones, and `unit_argument` is a duration.
     pub arguments: &'static str,
     /// A description of the result. For an unsupported function, a hint about what to do instead.
     pub about: &'static str,
@@ -37,31 +37,32 @@ pub struct Function {
 impl Function {
     /// Looks up a function by its lower-case name.
     #[must_use]
-    pub fn named(name: &str) -> Option<&'static Self> {
+    pub fn lookup(name: &str) -> Option<&'static Self> {
         FUNCTIONS.iter().find(|function| function.name == name)
     }
 
     /// Returns whether the function accepts `count` arguments.
     #[must_use]
-    pub fn takes(&self, count: usize) -> bool {
+    pub fn accepts_arity(&self, count: usize) -> bool {
         let needed = self.arguments.split('[').next().unwrap_or_default();
-        count >= names(needed).count() && (self.arguments.contains('…') || count <= names(self.arguments).count())
+        count >= argument_names(needed).count()
+            && (self.arguments.contains('…') || count <= argument_names(self.arguments).count())
     }
 
     /// Returns the index of the argument that is a duration, if there is one.
     #[must_use]
-    pub fn unit(&self) -> Option<usize> {
-        names(self.arguments).position(|name| name == "unit")
+    pub fn unit_argument(&self) -> Option<usize> {
+        argument_names(self.arguments).position(|name| name == "unit")
     }
 
     /// Returns whether the function reads a whole series and can return many rows for it, as `top` and `diff` do.
     #[must_use]
-    pub fn gives_rows(&self) -> bool {
-        matches!(self.kind, Kind::Choice | Kind::Walk)
+    pub fn returns_rows(&self) -> bool {
+        matches!(self.kind, FunctionKind::Selection | FunctionKind::Streaming)
     }
 }
 
-fn names(arguments: &str) -> impl Iterator<Item = &str> {
+fn argument_names(arguments: &str) -> impl Iterator<Item = &str> {
     arguments.split([',', '[', ']']).map(str::trim).filter(|name| !name.is_empty())
 }
 
@@ -69,7 +70,7 @@ macro_rules! functions {
     ($($kind:ident { $($name:literal ($arguments:literal) $about:literal)* })*) => {
         /// All of TDengine's functions, in the order of the manual.
         pub const FUNCTIONS: &[Function] =
-            &[$($(Function { kind: Kind::$kind, name: $name, arguments: $arguments, about: $about },)*)*];
+            &[$($(Function { kind: FunctionKind::$kind, name: $name, arguments: $arguments, about: $about },)*)*];
     };
 }
 
@@ -98,14 +99,14 @@ functions! {
         "histogram" ("x, kind, bins, normalized") "one row of JSON text per bin with the bin's count, or its fraction \
             of the total if `normalized` is 1"
     }
-    Choice {
+    Selection {
         "top" ("x, k") "the `k` largest values (`k` is at most 100)"
         "bottom" ("x, k") "the `k` smallest values (`k` is at most 100)"
         "tail" ("x, k [, skip]") "the `k` latest rows, including NULL values (`k` is at most 100)"
         "sample" ("x, k") "`k` randomly chosen values (`k` is at most 1,000)"
         "unique" ("x") "the earliest row of each distinct value"
     }
-    Walk {
+    Streaming {
         "diff" ("x [, option]") "the difference from the previous value; `option` 1 makes negative differences NULL, \
             2 omits NULL results, 3 does both"
         "derivative" ("x, unit, no_falls") "the rate of change per `unit` of time; the first value and NULL values \
@@ -119,7 +120,7 @@ functions! {
             condition has held"
         "fill_forward" ("x") "`x`, or the most recent non-NULL value if `x` is NULL"
     }
-    Point {
+    Interpolation {
         "interp" ("x [, skip_null]") "the value of `x` at each point in time of RANGE"
     }
     Scalar {
@@ -143,7 +144,7 @@ functions! {
         "weekday" ("ts") "the day of the week, from 0 for Monday to 6 for Sunday"
         "dayofweek" ("ts") "the day of the week, from 1 for Sunday to 7 for Saturday"
     }
-    Twofold {
+    DialectDependent {
         "stddev" ("x") "the population standard deviation instead of the sample standard deviation"
         "variance" ("x") "the population variance instead of the sample variance"
         "log" ("x [, base]") "the natural logarithm if `base` is omitted; NULL if the logarithm is undefined"
@@ -165,7 +166,7 @@ functions! {
         "cast" ("x AS type") "fractions are truncated, integers wrap around on overflow, and text that is not a \
             number becomes 0"
     }
-    Refused {
+    Unsupported {
         "forecast" ("[…]") "Query the rows and compute the forecast in a client program."
         "st_geomfromtext" ("[…]") "GEOMETRY values are stored as raw bytes. Convert them in the client."
         "st_astext" ("[…]") "GEOMETRY values are stored as raw bytes. Convert them in the client."
@@ -177,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_manual_has_a_table_of_each_kind() {
+    fn manual_lists_all_functions() {
         let page = include_str!("../../../docs/functions.md");
         for kind in FUNCTIONS.chunk_by(|one, next| one.kind == next.kind) {
             let row = |of: &Function| format!("| `{}({})` | {} |\n", of.name, of.arguments, of.about);

@@ -21,7 +21,7 @@ impl Target {
     /// # Errors
     ///
     /// 22023 if `id` is not a valid connection ID.
-    pub fn connection(id: i64) -> Result<Self> {
+    pub fn from_connection_id(id: i64) -> Result<Self> {
         match (u32::try_from(id >> 32), id as i32) {
             (Ok(dnode), backend) if dnode > 0 && backend > 0 => {
                 Ok(Self { dnode: DnodeId(dnode), backend, what: Stop::Session })
@@ -36,7 +36,7 @@ impl Target {
     /// # Errors
     ///
     /// 22023 if `id` is not a valid query ID.
-    pub fn query(id: &str) -> Result<Self> {
+    pub fn from_query_id(id: &str) -> Result<Self> {
         let mut parts = id.split(':').map(|part| part.parse::<u64>().ok());
         let parts = (parts.next().flatten(), parts.next().flatten(), parts.next().flatten(), parts.next());
         if let (Some(dnode), Some(backend), Some(statement), None) = parts
@@ -60,12 +60,12 @@ pub fn query_id(of: &Connection) -> String {
 }
 
 /// Returns the text of a session's current or last query, or a placeholder if `user` is not allowed to see it.
-pub fn readable<'a>(catalog: &Catalog, user: &str, of: &'a Connection) -> &'a str {
-    if owns(catalog, user, &of.user) { &of.query } else { "<insufficient privilege>" }
+pub fn visible_query<'a>(catalog: &Catalog, user: &str, of: &'a Connection) -> &'a str {
+    if controls_sessions(catalog, user, &of.user) { &of.query } else { "<insufficient privilege>" }
 }
 
 /// Returns whether `user` controls the sessions of the user `other`. A superuser controls all sessions.
-fn owns(catalog: &Catalog, user: &str, other: &str) -> bool {
+fn controls_sessions(catalog: &Catalog, user: &str, other: &str) -> bool {
     other == user || catalog.users.get(user).is_some_and(|user| user.superuser)
 }
 
@@ -75,8 +75,8 @@ fn owns(catalog: &Catalog, user: &str, other: &str) -> bool {
 /// # Errors
 ///
 /// 42501 if the user lacks the privilege.
-pub fn check(catalog: &Catalog, user: &str, other: &str, what: Stop) -> Result<()> {
-    if owns(catalog, user, other) {
+pub fn check_privilege(catalog: &Catalog, user: &str, other: &str, what: Stop) -> Result<()> {
+    if controls_sessions(catalog, user, other) {
         return Ok(());
     }
     let (what, ended) = if what == Stop::Session { ("process", "terminated") } else { ("query", "canceled") };
@@ -88,16 +88,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_shown_can_be_killed() {
+    fn displayed_ids_round_trip() {
         let of = Connection { dnode: DnodeId(3), backend: i32::MAX, statement: 17, ..Connection::default() };
         let target = |what| Target { dnode: of.dnode, backend: of.backend, what };
-        assert_eq!(Target::connection(connection_id(&of)), Ok(target(Stop::Session)));
-        assert_eq!(Target::query(&query_id(&of)), Ok(target(Stop::Statement(17))));
+        assert_eq!(Target::from_connection_id(connection_id(&of)), Ok(target(Stop::Session)));
+        assert_eq!(Target::from_query_id(&query_id(&of)), Ok(target(Stop::Statement(17))));
         for wrong in [0, 7, -1, 1 << 32, i64::MIN] {
-            assert!(Target::connection(wrong).is_err(), "{wrong}");
+            assert!(Target::from_connection_id(wrong).is_err(), "{wrong}");
         }
         for wrong in ["", "1", "1:2", "1:2:3:4", "1:2:x", "1:-2:3", "1:4294967296:3"] {
-            assert!(Target::query(wrong).is_err(), "{wrong}");
+            assert!(Target::from_query_id(wrong).is_err(), "{wrong}");
         }
     }
 }

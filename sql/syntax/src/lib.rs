@@ -10,7 +10,6 @@
 extern crate self as syntax;
 
 pub mod build;
-pub mod calls;
 pub mod functions;
 pub mod insert;
 pub mod kill;
@@ -19,6 +18,7 @@ pub mod message;
 pub mod parser;
 pub mod pgtype;
 pub mod pgvalue;
+pub mod side_effects;
 pub mod stack;
 pub mod statement;
 pub mod visit;

@@ -90,10 +90,10 @@ impl PgType {
 
     /// Returns the type with this SQL or TDengine name. A length in parentheses is ignored.
     #[must_use]
-    pub fn of_name(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         let name = name.trim().to_ascii_lowercase();
         if let Some(element) = name.strip_suffix("[]").or_else(|| name.strip_suffix(" array")) {
-            return Self::of_name(element)?.array_of();
+            return Self::from_name(element)?.array_type();
         }
         let (head, tail) = match name.split_once('(') {
             Some((head, rest)) => (head.trim_end(), rest.split_once(')').map_or("", |(_, tail)| tail.trim())),
@@ -104,7 +104,7 @@ impl PgType {
         let bare = of_schema.unwrap_or(&bare);
         // A quoted name is looked up as a `typname`, so "char" differs from char.
         if let Some(own) = bare.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
-            return Self::of_own_name(own);
+            return Self::from_typname(own);
         }
         Some(match bare {
             "int" | "integer" => Self::INT4,
@@ -121,26 +121,26 @@ impl PgType {
             "timestamp without time zone" => Self::TIMESTAMP,
             "time without time zone" => Self::TIME,
             "varbinary" | "binary" | "blob" => Self::BYTEA,
-            other => return Self::of_own_name(other),
+            other => return Self::from_typname(other),
         })
     }
 
     /// Returns the type with this `typname`.
-    fn of_own_name(name: &str) -> Option<Self> {
+    fn from_typname(name: &str) -> Option<Self> {
         let scalar = |name: &str| Self::SCALARS.iter().find(|of| of.name == name).copied();
-        scalar(name).or_else(|| scalar(name.strip_prefix('_')?)?.array_of())
+        scalar(name).or_else(|| scalar(name.strip_prefix('_')?)?.array_type())
     }
 
     /// Returns the array type whose elements have this type.
     #[must_use]
-    pub fn array_of(self) -> Option<Self> {
+    pub fn array_type(self) -> Option<Self> {
         Self::from_oid(self.array)
     }
 
     /// Returns the element type of `int2vector` or `oidvector`, whose subscripts start at 0. Returns `None` for all
     /// other types.
     #[must_use]
-    pub fn of_vector(self) -> Option<Self> {
+    pub fn vector_element(self) -> Option<Self> {
         match self {
             Self::INT2VECTOR => Some(Self::INT2),
             Self::OIDVECTOR => Some(Self::OID),
@@ -150,26 +150,26 @@ impl PgType {
 
     /// Returns the PostgreSQL type of an Arrow field, taking its metadata into account.
     #[must_use]
-    pub fn of(field: &Field) -> Self {
-        let (values, plain) = (field.data_type(), Self::of_arrow(field.data_type()));
+    pub fn from_field(field: &Field) -> Self {
+        let (values, plain) = (field.data_type(), Self::from_arrow(field.data_type()));
         // A cast keeps the metadata of its operand, which then names the wrong type.
         let is_current = |declared: &Self| match values {
             DataType::Boolean | DataType::Binary => false,
             _ if values.is_integer() => declared.arrow().is_integer(),
             _ => !values.is_primitive(),
         };
-        Self::declared_by(field).filter(is_current).unwrap_or(plain)
+        Self::from_metadata(field).filter(is_current).unwrap_or(plain)
     }
 
     /// Returns the type declared in a field's metadata, if any.
     #[must_use]
-    pub fn declared_by(field: &Field) -> Option<Self> {
+    pub fn from_metadata(field: &Field) -> Option<Self> {
         Self::from_oid(field.metadata().get(PG_OID)?.parse().ok()?)
     }
 
     /// Returns the PostgreSQL type that corresponds to an Arrow type, ignoring metadata.
     #[must_use]
-    pub fn of_arrow(data_type: &DataType) -> Self {
+    pub fn from_arrow(data_type: &DataType) -> Self {
         match data_type {
             DataType::Boolean => Self::BOOL,
             DataType::Int8 | DataType::Int16 | DataType::UInt8 => Self::INT2,
@@ -188,12 +188,12 @@ impl PgType {
             DataType::Interval(_) | DataType::Duration(_) => Self::INTERVAL,
             DataType::List(item) | DataType::LargeList(item) | DataType::FixedSizeList(item, _) => {
                 // A multidimensional array has the same type as a one-dimensional one.
-                Some(Self::of(item))
+                Some(Self::from_field(item))
                     .filter(|of| of.element != 0)
-                    .or_else(|| Self::of(item).array_of())
+                    .or_else(|| Self::from_field(item).array_type())
                     .unwrap_or(Self::TEXT)
             }
-            DataType::Dictionary(_, value) => Self::of_arrow(value),
+            DataType::Dictionary(_, value) => Self::from_arrow(value),
             DataType::Struct(_) => Self::RECORD,
             _ => Self::TEXT,
         }
@@ -216,7 +216,7 @@ impl PgType {
             Self::TIMESTAMP => DataType::Timestamp(TimeUnit::Microsecond, None),
             Self::TIMESTAMPTZ => DataType::Timestamp(TimeUnit::Microsecond, Some(Arc::from("UTC"))),
             Self::INTERVAL => DataType::Interval(IntervalUnit::MonthDayNano),
-            other => match other.of_vector().or_else(|| Self::from_oid(other.element)) {
+            other => match other.vector_element().or_else(|| Self::from_oid(other.element)) {
                 Some(member) => DataType::List(Arc::new(Field::new("item", member.arrow(), true))),
                 None => DataType::Utf8,
             },

@@ -2,9 +2,9 @@
 //! handles a deep tree must reserve stack space first.
 
 /// The stack size in bytes for processing a deep tree. Only the part that is used occupies memory.
-const ROOM: usize = 256 << 20;
+const LARGE_STACK_BYTES: usize = 256 << 20;
 
 /// Runs `work` with enough stack space for a deep tree.
-pub fn with_room<T>(work: impl FnOnce() -> T) -> T {
-    stacker::maybe_grow(ROOM / 2, ROOM, work)
+pub fn with_large_stack<T>(work: impl FnOnce() -> T) -> T {
+    stacker::maybe_grow(LARGE_STACK_BYTES / 2, LARGE_STACK_BYTES, work)
 }

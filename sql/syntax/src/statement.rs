@@ -21,7 +21,7 @@ pub use recovery::{BackupSchedule, ShowArchivedDdl};
 
 /// A parsed statement with its text and its position in the client's message.
 #[derive(Clone, Debug)]
-pub struct Parsed {
+pub struct ParsedStatement {
     /// The parsed statement.
     pub statement: Statement,
     /// The statement's text, without the semicolon.
@@ -44,7 +44,7 @@ pub struct TableName {
 
 /// The target table of an UPDATE or DELETE.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ChangedTable {
+pub struct TargetTable {
     /// The table's name.
     pub name: TableName,
     /// The alias by which the rest of the statement refers to the table.
@@ -61,9 +61,9 @@ pub enum Statement {
     Query(Box<ast::Query>),
     /// A statement in a long message whose syntax was checked but whose tree was discarded. It is parsed again with
     /// these options when it runs.
-    Later(ParserOptions),
+    Deferred(ParserOptions),
     /// A query that differs from an earlier one only in its literals, and therefore has a cached plan.
-    Repeated,
+    CachedQuery,
     /// EXPLAIN.
     Explain {
         /// ANALYZE: run the statement and report what happened.
@@ -77,7 +77,7 @@ pub enum Statement {
     },
     /// A message that appears to be a single INSERT, judging by its beginning. It is parsed, and may be rejected, at
     /// execution.
-    InsertUnread,
+    InsertUnparsed,
     /// An INSERT … VALUES that the fast path accepts. Its text is read at execution, when the tables are known.
     InsertValues,
     /// An INSERT read by the general parser: VALUES with expressions or parameters, SELECT, or FILE.
@@ -85,21 +85,21 @@ pub enum Statement {
     /// DELETE.
     Delete {
         /// The table to delete from.
-        table: ChangedTable,
+        table: TargetTable,
         /// The WHERE condition.
         condition: Option<ast::Expr>,
     },
     /// UPDATE.
     Update {
         /// The table to update.
-        table: ChangedTable,
+        table: TargetTable,
         /// Each column to set, with its new value.
         assignments: Vec<(String, ast::Expr)>,
         /// The WHERE condition.
         condition: Option<ast::Expr>,
     },
     /// COPY.
-    Copy(Box<Copy>),
+    Copy(Box<CopyStatement>),
     /// CREATE DATABASE.
     CreateDatabase {
         /// The database's name.
@@ -185,7 +185,7 @@ pub enum Statement {
     },
     /// A statement that is recognized but not implemented, such as CREATE SCHEMA, CREATE INDEX, CREATE EXTENSION,
     /// COMMENT ON, ANALYZE, VACUUM or GRANT. It is either rejected or ignored.
-    Other(Other),
+    Other(UnimplementedStatement),
     /// DESCRIBE.
     Describe(TableName),
     /// One of TDengine's SHOW statements.
@@ -325,7 +325,7 @@ pub enum Statement {
     /// KILL COMPACT.
     KillCompact(u64),
     /// A statement that administers the cluster, for example by removing a dnode or moving replicas.
-    Cluster(Cluster),
+    Cluster(ClusterStatement),
     /// TRIM DATABASE.
     Trim(String),
     /// BACKUP DATABASE, BACKUP CLUSTER.
@@ -360,7 +360,7 @@ pub enum Statement {
 
 /// A statement that administers dnodes, mnodes, vgroup placement or running work.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Cluster {
+pub enum ClusterStatement {
     /// DROP DNODE … [FORCE].
     DropDnode {
         /// The dnode to drop.
@@ -403,10 +403,10 @@ pub enum Cluster {
     Kill(Target),
 }
 
-impl Cluster {
+impl ClusterStatement {
     /// Returns the command tag that is sent to the client.
     #[must_use]
-    pub fn tag(&self) -> &'static str {
+    pub fn command_tag(&self) -> &'static str {
         match self {
             Self::DropDnode { .. } => "DROP DNODE",
             Self::DropMnode { .. } => "DROP MNODE",
@@ -477,7 +477,7 @@ pub struct CreateTable {
     /// Whether any column was declared as `SERIAL`.
     pub serial: bool,
     /// Whether the first column's type was written as a bare `TIMESTAMP`, without modifiers.
-    pub timed: bool,
+    pub starts_with_timestamp: bool,
     /// `WITH (kind = 'plain' | 'series')`.
     pub kind: Option<String>,
     /// TEMP, TEMPORARY.
@@ -505,7 +505,7 @@ pub struct CreateTableAs {
     /// The query.
     pub query: Box<ast::Query>,
     /// WITH NO DATA.
-    pub empty: bool,
+    pub no_data: bool,
 }
 
 /// One change in an ALTER TABLE statement. Columns are identified by name, and the session looks them up.
@@ -619,7 +619,7 @@ pub enum Show {
 
 /// The handling of a statement that is recognized but not implemented.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Other {
+pub enum UnimplementedStatement {
     /// The statement is accepted without effect, and returns this command tag.
     Accept(&'static str),
     /// The statement is rejected with 0A000 and this message.
@@ -628,7 +628,7 @@ pub enum Other {
 
 /// A COPY statement.
 #[derive(Clone, Debug)]
-pub struct Copy {
+pub struct CopyStatement {
     /// The table, or `None` for `COPY (query)`.
     pub table: Option<TableName>,
     /// Column list, if given.
@@ -636,7 +636,7 @@ pub struct Copy {
     /// The query of `COPY (query) TO`.
     pub query: Option<Box<ast::Query>>,
     /// True for FROM STDIN, and false for TO STDOUT.
-    pub from: bool,
+    pub is_from: bool,
     /// The data format and its options.
     pub format: CopyFormat,
     /// The character encoding of the data, if it is not the client's encoding.

@@ -8,11 +8,12 @@ impl Grammar {
     fn aggregate_call(&mut self, scope: &[String], distinct: &str) -> String {
         let (function, of) = match self.below(8) {
             0 => return "count(*)".to_owned(),
-            1 => (self.one(&["bool_and", "bool_or"]), Type::Bool),
-            2 | 3 => (self.one(&["sum", "sum", "avg"]), self.one(&[Type::Int, Type::Numeric])),
+            1 => (self.pick(&["bool_and", "bool_or"]), Type::Bool),
+            2 | 3 => (self.pick(&["sum", "sum", "avg"]), self.pick(&[Type::Int, Type::Numeric])),
             _ => {
-                let of = self.one(&[Type::Int, Type::Numeric, Type::Double, Type::Date, Type::Timestamptz, Type::Text]);
-                (self.one(&["count", "min", "max"]), of)
+                let of =
+                    self.pick(&[Type::Int, Type::Numeric, Type::Double, Type::Date, Type::Timestamptz, Type::Text]);
+                (self.pick(&["count", "min", "max"]), of)
             }
         };
         let depth = self.below(2);
@@ -22,16 +23,16 @@ impl Grammar {
     }
 
     pub(super) fn aggregate(&mut self, scope: &[String]) -> String {
-        let distinct = self.one(&["", "", "", "DISTINCT "]);
+        let distinct = self.pick(&["", "", "", "DISTINCT "]);
         self.aggregate_call(scope, distinct)
     }
 
     /// Generates a HAVING clause, or nothing. Some of its conditions use no column of the groups.
     fn having(&mut self, scope: &[String], keys: &[String]) -> String {
         self.sometimes(3, |this| match (this.below(6), keys.first()) {
-            (0, _) => format!(" HAVING random() {} 2", this.one(&["<", ">"])),
+            (0, _) => format!(" HAVING random() {} 2", this.pick(&["<", ">"])),
             (1, _) => format!(" HAVING {}", this.condition(&[], 1)),
-            (2, Some(key)) => format!(" HAVING {key} IS {}NULL", this.one(&["", "NOT "])),
+            (2, Some(key)) => format!(" HAVING {key} IS {}NULL", this.pick(&["", "NOT "])),
             (3, _) => format!(" HAVING {} IS NOT NULL", this.aggregate(scope)),
             _ => format!(" HAVING count(*) {} {}", this.comparator(), this.below(4)),
         })
@@ -52,7 +53,7 @@ impl Grammar {
         group_by + &self.having(scope, keys)
     }
 
-    pub(super) fn grouped(&mut self) -> String {
+    pub(super) fn grouped_query(&mut self) -> String {
         let (from, names) = self.from();
         let mut columns = self.several(0, 2, |this| this.column(&names));
         let clauses = from + &self.filter(&names, 1) + &self.grouping(&names, &columns);
@@ -83,12 +84,12 @@ impl Grammar {
         let (table, name) = self.series();
         let scope = [name];
         let mut columns =
-            self.several(0, 2, |this| this.one(&["g", "site", "tbname", "date_trunc('hour', ts)"]).to_owned());
+            self.several(0, 2, |this| this.pick(&["g", "site", "tbname", "date_trunc('hour', ts)"]).to_owned());
         let mut clauses = table + &self.series_filter(&scope);
         let call =
-            self.one(&["count(*)", "count(g)", "sum(g)", "max(site)", "sum(i)", "avg(f)", "min(ts)", "sum(f::int)"]);
+            self.pick(&["count(*)", "count(g)", "sum(g)", "max(site)", "sum(i)", "avg(f)", "min(ts)", "sum(f::int)"]);
         if self.below(3) == 0 {
-            columns.push(format!("{call} OVER ({})", self.one(&["", "PARTITION BY g", "ORDER BY site"])));
+            columns.push(format!("{call} OVER ({})", self.pick(&["", "PARTITION BY g", "ORDER BY site"])));
         } else {
             clauses += &self.grouping(&scope, &columns);
             columns.push(call.to_owned());
@@ -96,7 +97,7 @@ impl Grammar {
         self.statement(&columns, &clauses)
     }
 
-    pub(super) fn windowed(&mut self) -> String {
+    pub(super) fn window_query(&mut self) -> String {
         let (table, name) = self.table();
         let scope = [name];
         let mut columns = self.several(0, 2, |this| this.column(&scope));
@@ -109,20 +110,21 @@ impl Grammar {
         let keys = self.several(1, 2, |this| this.column(scope)).join(", ");
         let partition = self.sometimes(2, |_| format!("PARTITION BY {keys} "));
         let (unique, tied) = (self.unique_order(&scope[0]), self.column(scope) + self.direction());
-        let start = self.one(&["UNBOUNDED PRECEDING", "2 PRECEDING", "CURRENT ROW"]);
-        let frame = format!("BETWEEN {start} AND {}", self.one(&["CURRENT ROW", "1 FOLLOWING", "UNBOUNDED FOLLOWING"]));
+        let start = self.pick(&["UNBOUNDED PRECEDING", "2 PRECEDING", "CURRENT ROW"]);
+        let frame =
+            format!("BETWEEN {start} AND {}", self.pick(&["CURRENT ROW", "1 FOLLOWING", "UNBOUNDED FOLLOWING"]));
         let (call, order) = match self.below(8) {
-            0 => (self.one(&["row_number()", "ntile(3)"]).to_owned(), unique),
-            1 => (self.one(&["rank()", "dense_rank()", "cume_dist()"]).to_owned(), tied),
-            2 => (format!("{}({}, {})", self.one(&["lag", "lead"]), self.value(scope, 1), self.below(3)), unique),
+            0 => (self.pick(&["row_number()", "ntile(3)"]).to_owned(), unique),
+            1 => (self.pick(&["rank()", "dense_rank()", "cume_dist()"]).to_owned(), tied),
+            2 => (format!("{}({}, {})", self.pick(&["lag", "lead"]), self.value(scope, 1), self.below(3)), unique),
             3 => (
-                format!("{}_value({})", self.one(&["first", "last"]), self.value(scope, 1)),
+                format!("{}_value({})", self.pick(&["first", "last"]), self.value(scope, 1)),
                 format!("{unique} ROWS {frame}"),
             ),
             4 => (self.aggregate_call(scope, ""), format!("{unique} ROWS {frame}")),
             5 => (
                 self.aggregate_call(scope, ""),
-                format!("{}.i{} {} {frame}", scope[0], self.direction(), self.one(&["RANGE", "GROUPS"])),
+                format!("{}.i{} {} {frame}", scope[0], self.direction(), self.pick(&["RANGE", "GROUPS"])),
             ),
             6 => (self.aggregate_call(scope, ""), tied),
             _ => return format!("{} OVER ({partition})", self.aggregate_call(scope, "")),
@@ -133,7 +135,7 @@ impl Grammar {
     /// Generates a sum or average of integers that passes through other queries before it is divided, rounded or cast.
     pub(super) fn totals(&mut self) -> String {
         let (table, name) = self.table();
-        let call = self.one(&["sum(i)", "sum(k::bigint)", "sum(i::bigint)", "avg(k)", "avg(i::bigint)"]);
+        let call = self.pick(&["sum(i)", "sum(k::bigint)", "sum(i::bigint)", "avg(k)", "avg(i::bigint)"]);
         let key = self.column(&[name]);
         let mut query = match self.below(3) {
             0 => format!("SELECT {call} OVER (PARTITION BY {key}) AS t FROM {table}"),
@@ -146,7 +148,7 @@ impl Grammar {
                 2 => format!("SELECT t FROM ({query}) v GROUP BY t"),
                 3 => format!("SELECT (SELECT max(t) FROM ({query}) v) AS t"),
                 _ => {
-                    let value = self.one(&[
+                    let value = self.pick(&[
                         "coalesce(t, 0)",
                         "t + 1",
                         "-t",
@@ -159,7 +161,7 @@ impl Grammar {
             };
         }
         let value =
-            self.one(&["t / 2", "7 / nullif(t, 0)", "round(t)", "t::integer", "t::numeric(10, 1)", "round(t / 4, 1)"]);
+            self.pick(&["t / 2", "7 / nullif(t, 0)", "round(t)", "t::integer", "t::numeric(10, 1)", "round(t / 4, 1)"]);
         format!("WITH w AS ({query}) SELECT {value} FROM w")
     }
 }

@@ -20,27 +20,27 @@ impl Grammar {
             1 => format!("({} OR {})", self.condition(scope, next), self.condition(scope, next)),
             2 => format!("(NOT {})", self.condition(scope, next)),
             3 => {
-                let test = self.one(&["IS NULL", "IS NOT NULL"]);
-                let of = self.one(&ALL);
+                let test = self.pick(&["IS NULL", "IS NOT NULL"]);
+                let of = self.pick(&ALL);
                 format!("({} {test})", self.expression(of, scope, next))
             }
             4 => {
-                let test = self.one(&["IS TRUE", "IS NOT TRUE", "IS FALSE", "IS UNKNOWN"]);
+                let test = self.pick(&["IS TRUE", "IS NOT TRUE", "IS FALSE", "IS UNKNOWN"]);
                 format!("({} {test})", self.condition(scope, next))
             }
-            5 => self.rows(scope),
-            6 | 7 if self.named < TABLES_MAX => self.membership(scope, next),
+            5 => self.row_comparison(scope),
+            6 | 7 if self.alias_count < TABLES_MAX => self.membership(scope, next),
             8 => format!(
                 "({} LIKE {})",
                 self.expression(Type::Text, scope, next),
-                self.one(&["'%b%'", "'_'", "'a%'", "NULL"])
+                self.pick(&["'%b%'", "'_'", "'a%'", "NULL"])
             ),
             _ => self.comparison(scope, next),
         }
     }
 
     fn comparison(&mut self, scope: &[String], depth: usize) -> String {
-        let of = self.one(&ALL);
+        let of = self.pick(&ALL);
         let (a, b) = (self.expression(of, scope, depth), self.expression(of, scope, depth));
         match self.below(9) {
             0 => format!("({a} IS DISTINCT FROM {b})"),
@@ -53,12 +53,12 @@ impl Grammar {
     }
 
     pub(super) fn comparator(&mut self) -> &'static str {
-        self.one(&["=", "<>", "<", "<=", ">", ">="])
+        self.pick(&["=", "<>", "<", "<=", ">", ">="])
     }
 
     /// Generates a comparison of row values.
-    fn rows(&mut self, scope: &[String]) -> String {
-        let of = self.several(2, 3, |grammar| grammar.one(&ALL));
+    fn row_comparison(&mut self, scope: &[String]) -> String {
+        let of = self.several(2, 3, |grammar| grammar.pick(&ALL));
         let mut row = || {
             let cells = of.iter().map(|of| self.expression(*of, scope, 0)).collect::<Vec<_>>();
             format!("({})", cells.join(", "))
@@ -73,14 +73,14 @@ impl Grammar {
 
     /// Generates an IN, ANY, ALL or EXISTS test on a subquery that may return any number of rows.
     fn membership(&mut self, scope: &[String], depth: usize) -> String {
-        let of = self.one(&ALL);
+        let of = self.pick(&ALL);
         let value = self.expression(of, scope, depth);
         let (table, name) = self.table();
         let inner = std::slice::from_ref(&name);
         let column = of.column(&name);
         let mut condition = self.condition(inner, depth);
         if let Some(outer) = scope.last().filter(|_| self.below(3) == 0).cloned() {
-            let key = self.one(&ALL);
+            let key = self.pick(&ALL);
             condition = format!("{} = {} AND {condition}", key.column(&name), key.column(&outer));
         }
         let rows = format!("(SELECT {column} FROM {table} WHERE {condition})");

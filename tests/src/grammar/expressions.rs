@@ -8,12 +8,12 @@ use super::{Grammar, TABLES_MAX};
 impl Grammar {
     /// Generates a reference to a column of any type.
     pub(super) fn column(&mut self, scope: &[String]) -> String {
-        self.one(&ALL).column(&scope[self.below(scope.len())])
+        self.pick(&ALL).column(&scope[self.below(scope.len())])
     }
 
     /// Generates an expression of any type.
     pub(super) fn value(&mut self, scope: &[String], depth: usize) -> String {
-        let of = self.one(&ALL);
+        let of = self.pick(&ALL);
         let value = self.expression(of, scope, depth);
         // Polymorphic functions reject an untyped literal.
         if value.starts_with('\'') { value + "::text" } else { value }
@@ -22,8 +22,8 @@ impl Grammar {
     pub(super) fn leaf(&mut self, of: Type, scope: &[String]) -> String {
         match self.below(8) {
             0 => format!("NULL::{}", of.name()),
-            1 | 2 => self.one(of.literals()).to_owned(),
-            _ if scope.is_empty() => self.one(of.literals()).to_owned(),
+            1 | 2 => self.pick(of.literals()).to_owned(),
+            _ if scope.is_empty() => self.pick(of.literals()).to_owned(),
             _ => of.column(&scope[self.below(scope.len())]),
         }
     }
@@ -43,11 +43,11 @@ impl Grammar {
                 format!("CASE WHEN {when} THEN {then} ELSE {otherwise} END")
             }
             3 if of != Type::Bool => {
-                let function = self.one(&["greatest", "least"]);
+                let function = self.pick(&["greatest", "least"]);
                 format!("{function}({}, {})", self.expression(of, scope, next), self.expression(of, scope, next))
             }
-            4 if self.named < TABLES_MAX => self.scalar_subquery(of, scope),
-            _ => self.own(of, scope, next),
+            4 if self.alias_count < TABLES_MAX => self.scalar_subquery(of, scope),
+            _ => self.type_specific(of, scope, next),
         }
     }
 
@@ -64,25 +64,25 @@ impl Grammar {
             let key = self.below(9);
             return format!("(SELECT {} FROM {table} WHERE {name}.k = {key})", self.expression(of, &inner, 1));
         }
-        let function = if of == Type::Bool { "bool_or" } else { self.one(&["max", "min"]) };
+        let function = if of == Type::Bool { "bool_or" } else { self.pick(&["max", "min"]) };
         let argument = of.column(&name);
         let mut text = format!("(SELECT {function}({argument}) FROM {table}");
         if let Some(outer) = scope.last().filter(|_| self.below(3) > 0).cloned() {
-            let key = self.one(&ALL);
+            let key = self.pick(&ALL);
             let _ = write!(text, " WHERE {} = {}", key.column(&name), key.column(&outer));
         }
         text + ")"
     }
 
     /// Generates an expression that is specific to this type.
-    fn own(&mut self, of: Type, scope: &[String], depth: usize) -> String {
+    fn type_specific(&mut self, of: Type, scope: &[String], depth: usize) -> String {
         match of {
             Type::Int => self.integer(scope, depth),
             Type::Numeric => self.numeric(scope, depth),
             Type::Double => self.double(scope, depth),
             Type::Text => self.text(scope, depth),
             Type::Bool => self.condition(scope, depth),
-            Type::Date | Type::Timestamp | Type::Timestamptz => self.moment(of, scope, depth),
+            Type::Date | Type::Timestamp | Type::Timestamptz => self.datetime(of, scope, depth),
         }
     }
 
@@ -93,12 +93,12 @@ impl Grammar {
             0 => format!("({a} + {b})"),
             1 => format!("({a} - {b})"),
             2 => format!("({a} * {b})"),
-            3 => format!("({a} / {})", self.one(&["2", "3", "-2"])),
-            4 => format!("({a} % {})", self.one(&["2", "3", "-2"])),
+            3 => format!("({a} / {})", self.pick(&["2", "3", "-2"])),
+            4 => format!("({a} % {})", self.pick(&["2", "3", "-2"])),
             5 => format!("abs({a})"),
             6 => format!("length({})", self.expression(Type::Text, scope, depth)),
-            7 => format!("extract({} FROM {})::integer", self.one(&["year", "month", "day", "dow", "hour"]), {
-                let of = self.one(&[Type::Timestamp, Type::Timestamptz]);
+            7 => format!("extract({} FROM {})::integer", self.pick(&["year", "month", "day", "dow", "hour"]), {
+                let of = self.pick(&[Type::Timestamp, Type::Timestamptz]);
                 self.expression(of, scope, depth)
             }),
             _ => format!("{}::integer", self.expression(Type::Numeric, scope, depth)),
@@ -111,7 +111,7 @@ impl Grammar {
             0 => format!("({a} + {})", self.expression(Type::Numeric, scope, depth)),
             1 => format!("({a} - {})", self.expression(Type::Int, scope, depth)),
             2 => format!("({a} * {})", self.expression(Type::Numeric, scope, depth)),
-            3 => format!("({a} / {})", self.one(&["4", "0.5", "-8", "10.0"])),
+            3 => format!("({a} / {})", self.pick(&["4", "0.5", "-8", "10.0"])),
             4 => format!("round({a}, {})", self.below(3)),
             5 => format!("{}::numeric", self.expression(Type::Int, scope, depth)),
             _ => format!("(- {a})"),
@@ -136,17 +136,17 @@ impl Grammar {
             1 => format!("upper({a})"),
             2 => format!("substr({a}, {}, {})", self.below(3), self.below(3)),
             3 => format!("replace({a}, 'b', 'xy')"),
-            4 => format!("left({a}, {})", self.one(&["1", "2", "-1"])),
+            4 => format!("left({a}, {})", self.pick(&["1", "2", "-1"])),
             5 => format!("{}::numeric(20, 2)::text", self.expression(Type::Numeric, scope, depth)),
             _ => {
-                let of = self.one(&[Type::Int, Type::Bool, Type::Date, Type::Timestamp, Type::Timestamptz]);
+                let of = self.pick(&[Type::Int, Type::Bool, Type::Date, Type::Timestamp, Type::Timestamptz]);
                 format!("{}::text", self.expression(of, scope, depth))
             }
         }
     }
 
-    fn moment(&mut self, of: Type, scope: &[String], depth: usize) -> String {
-        let other = self.one(match of {
+    fn datetime(&mut self, of: Type, scope: &[String], depth: usize) -> String {
+        let other = self.pick(match of {
             Type::Date => &[Type::Timestamp, Type::Timestamptz],
             Type::Timestamp => &[Type::Date, Type::Timestamptz],
             _ => &[Type::Date, Type::Timestamp],
@@ -157,19 +157,19 @@ impl Grammar {
                 format!("({} + {})", self.expression(of, scope, depth), self.expression(Type::Int, scope, 0))
             }
             (Type::Timestamp, 1) => {
-                let zone = self.one(&["Asia/Kolkata", "America/New_York", "UTC"]);
+                let zone = self.pick(&["Asia/Kolkata", "America/New_York", "UTC"]);
                 format!("({} AT TIME ZONE '{zone}')", self.expression(Type::Timestamptz, scope, depth))
             }
             (Type::Timestamptz, 1) => {
-                let zone = self.one(&["Asia/Kolkata", "America/New_York", "UTC"]);
+                let zone = self.pick(&["Asia/Kolkata", "America/New_York", "UTC"]);
                 format!("({} AT TIME ZONE '{zone}')", self.expression(Type::Timestamp, scope, depth))
             }
             (_, 2) => {
-                let unit = self.one(&["month", "week", "day", "hour", "minute"]);
+                let unit = self.pick(&["month", "week", "day", "hour", "minute"]);
                 format!("date_trunc('{unit}', {})", self.expression(of, scope, depth))
             }
             _ => {
-                let step = self.one(&["1 day", "1 month", "36 hours", "-1 day 30 minutes", "0.5 seconds"]);
+                let step = self.pick(&["1 day", "1 month", "36 hours", "-1 day 30 minutes", "0.5 seconds"]);
                 format!("({} + interval '{step}')", self.expression(of, scope, depth))
             }
         }

@@ -6,7 +6,7 @@ use super::types::Type;
 impl Grammar {
     pub(super) fn json_query(&mut self) -> String {
         let (table, name) = self.table();
-        let kind = self.one(&["json", "jsonb"]);
+        let kind = self.pick(&["json", "jsonb"]);
         let rows = format!("SELECT {name}.k, {} AS j FROM {table}", self.json(kind, std::slice::from_ref(&name), 3));
         let value = match self.below(6) {
             0 => format!("{kind}_agg(j ORDER BY k)"),
@@ -22,9 +22,9 @@ impl Grammar {
     /// Generates a value of type `kind`, which is json or jsonb.
     fn json(&mut self, kind: &str, scope: &[String], depth: usize) -> String {
         if depth == 0 || self.below(5) == 0 {
-            let column = self.one(&[Type::Int, Type::Text, Type::Bool, Type::Date, Type::Double]).column(&scope[0]);
+            let column = self.pick(&[Type::Int, Type::Text, Type::Bool, Type::Date, Type::Double]).column(&scope[0]);
             return match self.below(3) {
-                0 => format!("{}::{kind}", self.one(&[r#"'{"a": [1, {"b": 2}]}'"#, "'[]'", r#"'"text"'"#, "NULL"])),
+                0 => format!("{}::{kind}", self.pick(&[r#"'{"a": [1, {"b": 2}]}'"#, "'[]'", r#"'"text"'"#, "NULL"])),
                 1 => format!("{kind}_build_array({column})"),
                 _ => format!("to_{kind}({column})"),
             };

@@ -29,7 +29,7 @@ pub struct Query {
 /// Returns the query of a seed, over the tables of [`schema`].
 #[must_use]
 pub fn generate(seed: u64) -> Query {
-    let mut grammar = Grammar { state: seed, named: 0, is_ordered: false };
+    let mut grammar = Grammar { state: seed, alias_count: 0, is_ordered: false };
     let is_tdengine = grammar.below(4) == 0;
     let sql = if is_tdengine { grammar.series_query() } else { grammar.query() };
     Query { sql, is_ordered: grammar.is_ordered, is_tdengine }
@@ -39,7 +39,7 @@ pub fn generate(seed: u64) -> Query {
 struct Grammar {
     state: u64,
     /// The number of table aliases in the query.
-    named: usize,
+    alias_count: usize,
     is_ordered: bool,
 }
 
@@ -53,7 +53,7 @@ impl Grammar {
         usize::try_from((mixed ^ (mixed >> 31)) % bound as u64).expect("below a usize")
     }
 
-    fn one<T: Copy>(&mut self, of: &[T]) -> T {
+    fn pick<T: Copy>(&mut self, of: &[T]) -> T {
         of[self.below(of.len())]
     }
 

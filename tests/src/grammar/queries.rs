@@ -6,11 +6,11 @@ use super::types::ALL;
 impl Grammar {
     pub(super) fn query(&mut self) -> String {
         match self.below(20) {
-            0..=2 => self.grouped(),
+            0..=2 => self.grouped_query(),
             3 => self.set_operation(),
-            4 | 5 => self.windowed(),
+            4 | 5 => self.window_query(),
             6 => self.with(),
-            7 | 8 => self.paged(),
+            7 | 8 => self.limited_subquery(),
             9 => self.repeated_keys(),
             10 | 11 => self.time_join(),
             12 => self.json_query(),
@@ -22,12 +22,12 @@ impl Grammar {
     }
 
     pub(super) fn direction(&mut self) -> &'static str {
-        self.one(&["", "", "", " DESC", " DESC", " NULLS FIRST", " DESC NULLS LAST"])
+        self.pick(&["", "", "", " DESC", " DESC", " NULLS FIRST", " DESC NULLS LAST"])
     }
 
     /// Generates sort keys under which no two rows of a table tie.
     pub(super) fn unique_order(&mut self, name: &str) -> String {
-        let first = self.sometimes(2, |this| format!("{}{}, ", this.one(&ALL).column(name), this.direction()));
+        let first = self.sometimes(2, |this| format!("{}{}, ", this.pick(&ALL).column(name), this.direction()));
         format!("{first}{name}.k{}", self.direction())
     }
 
@@ -41,7 +41,7 @@ impl Grammar {
     }
 
     /// Generates the end of the outermost query: nothing, or an ORDER BY on all its columns with an optional limit.
-    pub(super) fn ending(&mut self, width: usize) -> String {
+    pub(super) fn order_and_limit(&mut self, width: usize) -> String {
         self.sometimes(2, |this| {
             this.is_ordered = true;
             let first = this.below(2) * this.below(width);
@@ -53,8 +53,8 @@ impl Grammar {
 
     /// Generates the outermost SELECT from its columns and the clauses from FROM to HAVING.
     pub(super) fn statement(&mut self, columns: &[String], clauses: &str) -> String {
-        let distinct = self.one(&["", "", "", "DISTINCT "]);
-        format!("SELECT {distinct}{} FROM {clauses}{}", columns.join(", "), self.ending(columns.len()))
+        let distinct = self.pick(&["", "", "", "DISTINCT "]);
+        format!("SELECT {distinct}{} FROM {clauses}{}", columns.join(", "), self.order_and_limit(columns.len()))
     }
 
     fn select(&mut self) -> String {
@@ -66,18 +66,18 @@ impl Grammar {
     }
 
     fn set_operation(&mut self) -> String {
-        let of = self.several(1, 2, |grammar| grammar.one(&ALL));
+        let of = self.several(1, 2, |grammar| grammar.pick(&ALL));
         let sides = [0, 1].map(|_| {
             let (from, names) = self.from();
             let columns = of.iter().map(|of| self.expression(*of, &names, 2)).collect::<Vec<_>>();
             format!("SELECT {} FROM {from}", columns.join(", "))
         });
-        let with = self.one(&["UNION", "UNION ALL", "INTERSECT", "EXCEPT", "EXCEPT ALL", "INTERSECT ALL"]);
-        sides.join(&format!(" {with} ")) + &self.ending(of.len())
+        let with = self.pick(&["UNION", "UNION ALL", "INTERSECT", "EXCEPT", "EXCEPT ALL", "INTERSECT ALL"]);
+        sides.join(&format!(" {with} ")) + &self.order_and_limit(of.len())
     }
 
     fn with(&mut self) -> String {
-        let of = self.one(&ALL);
+        let of = self.pick(&ALL);
         let (from, names) = self.from();
         let column = self.expression(of, &names, 2);
         let condition = self.condition(&names, 1);
@@ -91,13 +91,14 @@ impl Grammar {
 
     /// Generates a subquery with LIMIT below a sort, a window or an ordered aggregate, whose order often extends the
     /// subquery's.
-    fn paged(&mut self) -> String {
+    fn limited_subquery(&mut self) -> String {
         let (table, name) = self.table();
-        let (first, second) = (self.one(&ALL).column(&name), self.one(&ALL).column(&name));
-        let inner = self.one(&["k", "k DESC", "a, k", "a DESC, k"]);
+        let (first, second) = (self.pick(&ALL).column(&name), self.pick(&ALL).column(&name));
+        let inner = self.pick(&["k", "k DESC", "a, k", "a DESC, k"]);
         let rows = format!("SELECT {name}.k, {first} AS a, {second} AS b FROM {table}");
         let page = format!("({rows} ORDER BY {inner}{}) page", self.limit());
-        let order = format!("{}{}", self.one(&[inner, inner, "b, k", "k DESC"]), self.one(&["", ", b", ", a IS NULL"]));
+        let order =
+            format!("{}{}", self.pick(&[inner, inner, "b, k", "k DESC"]), self.pick(&["", ", b", ", a IS NULL"]));
         let limit = self.sometimes(2, Self::limit);
         self.is_ordered = true;
         match self.below(6) {
@@ -135,8 +136,8 @@ impl Grammar {
     /// comparison does not round it.
     fn doubles(&mut self) -> String {
         let (table, name) = self.table();
-        let (factor, divisor) = (1 + self.below(9999), self.one(&["1.0", "10.0", "100.0", "1000.0", "0.8"]));
-        let numeric = format!("({name}.{} * {factor} / {divisor})", self.one(&["k", "i", "n"]));
+        let (factor, divisor) = (1 + self.below(9999), self.pick(&["1.0", "10.0", "100.0", "1000.0", "0.8"]));
+        let numeric = format!("({name}.{} * {factor} / {divisor})", self.pick(&["k", "i", "n"]));
         let double = match self.below(5) {
             0 => format!("({numeric} + {name}.f)"),
             1 => format!("coalesce({numeric}, {name}.f)"),

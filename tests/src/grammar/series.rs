@@ -13,20 +13,22 @@ impl Grammar {
         match self.below(8) {
             0 | 1 => format!("{name}.ts {} {}", self.comparator(), time(10 * self.below(15))),
             2 => {
-                format!("{name}.tbname {}", self.one(&["= 'c1'", "IN ('c2', 'c3')", "<> 'c2'", "NOT IN ('c1', 'c9')"]))
+                format!("{name}.tbname {}", self.pick(&["= 'c1'", "IN ('c2', 'c3')", "<> 'c2'", "NOT IN ('c1', 'c9')"]))
             }
-            3 => format!("{name}.{}", self.one(&["site = 'north'", "site IS NULL", "g IS NOT NULL", "i IS NULL", "b"])),
+            3 => {
+                format!("{name}.{}", self.pick(&["site = 'north'", "site IS NULL", "g IS NOT NULL", "i IS NULL", "b"]))
+            }
             4 => format!(
                 "({} {} {})",
                 self.series_condition(scope),
-                self.one(&["AND", "OR", "AND NOT"]),
+                self.pick(&["AND", "OR", "AND NOT"]),
                 self.series_condition(scope)
             ),
             _ => format!(
                 "{name}.{} {} {}",
-                self.one(&["g", "i", "k", "f", "n"]),
+                self.pick(&["g", "i", "k", "f", "n"]),
                 self.comparator(),
-                self.one(&["1", "2", "0.5", "7"])
+                self.pick(&["1", "2", "0.5", "7"])
             ),
         }
     }
@@ -38,7 +40,7 @@ impl Grammar {
 
     pub(super) fn series_query(&mut self) -> String {
         let (columns, clauses, is_partitioned) =
-            if self.below(10) == 0 { self.nearest_join() } else { self.series_select() };
+            if self.below(10) == 0 { self.series_join() } else { self.series_select() };
         let named: Vec<_> = columns.iter().enumerate().map(|(at, column)| format!("{column} AS v{at}")).collect();
         let mut query = format!("SELECT {} FROM {clauses}", named.join(", "));
         let is_sorted = self.below(2) == 0;
@@ -55,7 +57,7 @@ impl Grammar {
         let column = format!("v{}", self.below(columns.len()));
         match self.below(10) {
             0 => format!("SELECT count(*), count({column}) FROM ({query}) w"),
-            1 => format!("SELECT * FROM ({query}) w WHERE {column} IS NOT NULL{}", self.ending(columns.len())),
+            1 => format!("SELECT * FROM ({query}) w WHERE {column} IS NOT NULL{}", self.order_and_limit(columns.len())),
             2 => self.statement(&[column], &format!("({query}) w")),
             _ => {
                 self.is_ordered = is_sorted;
@@ -67,7 +69,7 @@ impl Grammar {
     /// Returns the columns of a query, its clauses from FROM to HAVING, and whether it has PARTITION BY.
     fn series_select(&mut self) -> (Vec<String>, String, bool) {
         let (table, name) = self.series();
-        let keys = self.one::<&[&str]>(&[
+        let keys = self.pick::<&[&str]>(&[
             &[],
             &[],
             &["tbname"],
@@ -81,16 +83,17 @@ impl Grammar {
         let mut filter = self.series_filter(&[name]);
         let mut aggregates = self.several(1, 3, |this| this.series_aggregate(has_unique_times));
         let mut having =
-            self.sometimes(6, |this| format!(" HAVING {} IS {}NULL", aggregates[0], this.one(&["", "NOT ", "NOT "])));
+            self.sometimes(6, |this| format!(" HAVING {} IS {}NULL", aggregates[0], this.pick(&["", "NOT ", "NOT "])));
         let mut instead = |column: String| (aggregates, having) = (vec![column], String::new());
-        let (start, end, number) = (time(5 * self.below(6)), time(60 + 20 * self.below(9)), self.one(&["i", "k", "f"]));
+        let (start, end, number) =
+            (time(5 * self.below(6)), time(60 + 20 * self.below(9)), self.pick(&["i", "k", "f"]));
         let (times, window): (&[&str], _) = match self.below(if has_unique_times { 11 } else { 8 }) {
             0 | 1 => (&[], String::new()),
             2 | 3 => (&["_wstart"], self.interval()),
             4 | 5 => {
                 filter = format!(" WHERE ts >= {start} AND ts < {end}{}", filter.replacen("WHERE", "AND", 1));
                 let values = format!("VALUE{}", ", 1".repeat(aggregates.len()));
-                let mode = self.one(&["NULL", "NULL_F", "PREV", "NEXT", "LINEAR", "NONE", &values]);
+                let mode = self.pick(&["NULL", "NULL_F", "PREV", "NEXT", "LINEAR", "NONE", &values]);
                 (&["_wstart"], format!("{} FILL({mode})", self.interval()))
             }
             6 => {
@@ -100,20 +103,20 @@ impl Grammar {
                     " COUNT_WINDOW(3, 2)",
                     " EVENT_WINDOW START WITH i > 0 END WITH k > 5",
                 ];
-                (&["_wstart", "_wend"], self.one(&windows).to_owned())
+                (&["_wstart", "_wend"], self.pick(&windows).to_owned())
             }
             7 => {
-                instead(self.one(&[number, number, "top(k, 2)", "max(k)"]).to_owned());
+                instead(self.pick(&[number, number, "top(k, 2)", "max(k)"]).to_owned());
                 (&["ts"], String::new())
             }
             8 => {
                 instead(format!("interp({number})"));
-                let mode = self.one(&["NULL", "PREV", "NEXT", "NEAR", "LINEAR"]);
+                let mode = self.pick(&["NULL", "PREV", "NEXT", "NEAR", "LINEAR"]);
                 (&["_irowts"], format!(" RANGE({start}, {end}) EVERY(20m) FILL({mode})"))
             }
             _ => {
                 instead(
-                    self.one(&["diff(?)", "csum(?)", "mavg(?, 2)", "derivative(?, 1m, 0)", "tail(?, 2)", "last(?)"])
+                    self.pick(&["diff(?)", "csum(?)", "mavg(?, 2)", "derivative(?, 1m, 0)", "tail(?, 2)", "last(?)"])
                         .replace('?', number),
                 );
                 (&["ts"], String::new())
@@ -127,31 +130,31 @@ impl Grammar {
     }
 
     fn interval(&mut self) -> String {
-        format!(" INTERVAL{}", self.one(&["(20m)", "(1h)", "(1h)", "(1h, 10m)", "(1h) SLIDING(30m)", "(1d)"]))
+        format!(" INTERVAL{}", self.pick(&["(20m)", "(1h)", "(1h)", "(1h, 10m)", "(1h) SLIDING(30m)", "(1d)"]))
     }
 
     fn series_aggregate(&mut self, has_unique_times: bool) -> String {
         let function = match self.below(if has_unique_times { 7 } else { 4 }) {
             0 => {
                 return self
-                    .one(&["count(*)", "count(*)", "count(DISTINCT i)", "max(i) - min(k)", "sum(k) / 2"])
+                    .pick(&["count(*)", "count(*)", "count(DISTINCT i)", "max(i) - min(k)", "sum(k) / 2"])
                     .to_owned();
             }
-            1..=3 => self.one(&["count", "sum", "avg", "min", "max", "spread"]),
-            _ => self.one(&["first", "last", "last", "last_row", "twa"]),
+            1..=3 => self.pick(&["count", "sum", "avg", "min", "max", "spread"]),
+            _ => self.pick(&["first", "last", "last", "last_row", "twa"]),
         };
-        format!("{function}({})", self.one(&["i", "k", "f"]))
+        format!("{function}({})", self.pick(&["i", "k", "f"]))
     }
 
     /// Generates an ASOF or WINDOW join, or windows over an outer join. Returns the same parts as
     /// [`Self::series_select`].
-    fn nearest_join(&mut self) -> (Vec<String>, String, bool) {
-        let ((left, a), (right, b)) = (self.series(), self.aliased("c2"));
+    fn series_join(&mut self) -> (Vec<String>, String, bool) {
+        let ((left, a), (right, b)) = (self.series(), self.aliased_table("c2"));
         let filter = self.series_filter(&[a.clone(), b.clone()]);
         let join = match self.below(3) {
             0 => format!(
                 "ASOF JOIN {right} ON {a}.ts {} {b}.ts JLIMIT {}",
-                self.one(&["<", "<=", ">", ">="]),
+                self.pick(&["<", "<=", ">", ">="]),
                 1 + self.below(2)
             ),
             1 => format!("WINDOW JOIN {right} WINDOW_OFFSET(-15m, 15m)"),

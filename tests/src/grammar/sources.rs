@@ -7,28 +7,28 @@ use super::types::{ALL, Type};
 
 impl Grammar {
     /// Returns a table with a new alias, and that alias.
-    pub(super) fn aliased(&mut self, table: &str) -> (String, String) {
-        self.named += 1;
-        let name = format!("q{}", self.named);
+    pub(super) fn aliased_table(&mut self, table: &str) -> (String, String) {
+        self.alias_count += 1;
+        let name = format!("q{}", self.alias_count);
         (format!("{table} {name}"), name)
     }
 
     /// Returns a super table or child table, and its alias.
     pub(super) fn series(&mut self) -> (String, String) {
-        let table = self.one(&["st", "st", "st", "c1", "c2"]);
-        self.aliased(table)
+        let table = self.pick(&["st", "st", "st", "c1", "c2"]);
+        self.aliased_table(table)
     }
 
     /// Returns any table, or a subquery with the same columns, and its alias.
     pub(super) fn table(&mut self) -> (String, String) {
         match self.below(10) {
-            0 | 1 if self.named < 3 => {
+            0 | 1 if self.alias_count < 3 => {
                 let query = self.derived_table();
-                self.aliased(&format!("({query})"))
+                self.aliased_table(&format!("({query})"))
             }
             0..=4 => self.series(),
-            5..=7 => self.aliased("x"),
-            _ => self.aliased("y"),
+            5..=7 => self.aliased_table("x"),
+            _ => self.aliased_table("y"),
         }
     }
 
@@ -41,8 +41,8 @@ impl Grammar {
         match self.below(9) {
             0 => format!(
                 "SELECT {rows} UNION{} SELECT k + {}, i, {OTHERS} FROM y",
-                self.one(&["", " ALL"]),
-                self.named * 20
+                self.pick(&["", " ALL"]),
+                self.alias_count * 20
             ),
             1 => format!("SELECT k, (row_number() OVER (ORDER BY {order}))::integer AS i, {OTHERS} FROM {table}"),
             2 => format!("SELECT k, {} AS i, {OTHERS} FROM {table}", self.expression(Type::Int, &scope, 1)),
@@ -55,7 +55,7 @@ impl Grammar {
     }
 
     pub(super) fn join_kind(&mut self) -> &'static str {
-        self.one(&["JOIN", "LEFT JOIN", "RIGHT JOIN", "FULL JOIN"])
+        self.pick(&["JOIN", "LEFT JOIN", "RIGHT JOIN", "FULL JOIN"])
     }
 
     /// Generates one to three joined tables, and returns them with their aliases.
@@ -64,17 +64,17 @@ impl Grammar {
         let mut names = vec![name];
         while names.len() < 3 && self.below(3) == 0 {
             let (table, name) = self.table();
-            let of = self.one(&ALL);
+            let of = self.pick(&ALL);
             let equal = format!("{} = {}", of.column(&names[self.below(names.len())]), of.column(&name));
             names.push(name.clone());
             let _ = match self.below(10) {
                 0 => write!(from, " CROSS JOIN {table}"),
                 1 => write!(from, " JOIN {table} ON {equal} AND {}", self.condition(&names, 1)),
                 2 => write!(from, " {} {table} ON {equal} AND {}", self.join_kind(), self.condition(&names, 0)),
-                3 => write!(from, " {} JOIN {table} ON {}", self.one(&["LEFT", "RIGHT"]), self.condition(&names, 0)),
+                3 => write!(from, " {} JOIN {table} ON {}", self.pick(&["LEFT", "RIGHT"]), self.condition(&names, 0)),
                 4 => {
                     let page = format!("SELECT * FROM {table} WHERE {equal} ORDER BY k{}", self.limit());
-                    write!(from, " {}JOIN LATERAL ({page}) {name} ON true", self.one(&["", "LEFT "]))
+                    write!(from, " {}JOIN LATERAL ({page}) {name} ON true", self.pick(&["", "LEFT "]))
                 }
                 _ => write!(from, " {} {table} ON {equal}", self.join_kind()),
             };

@@ -8,7 +8,7 @@ use tests::postgres::Postgres;
 use tests::{Options, Server, column};
 use tokio_postgres::Client;
 
-use super::answer::ask;
+use super::comparison::fetch_result;
 use super::{DATABASES, read_number, with_setup};
 
 const COLUMNS: &str = "v INT, s VARCHAR(8), f DOUBLE PRECISION, b BOOL, m DECIMAL(9, 2)";
@@ -54,7 +54,7 @@ fn list_queries(round: usize) -> Vec<(String, bool)> {
 }
 
 async fn fetch_rows(client: &Client, sql: &str) -> Result<Vec<String>, String> {
-    ask(client, &Query { sql: sql.to_owned(), is_ordered: false, is_tdengine: false }).await
+    fetch_result(client, &Query { sql: sql.to_owned(), is_ordered: false, is_tdengine: false }).await
 }
 
 async fn is_narrowed(client: &Client, sql: &str) -> bool {
@@ -68,7 +68,7 @@ async fn execute_on(clients: &[&Client], sql: &str) {
 }
 
 #[tokio::test]
-async fn every_spelling_gives_the_rows_of_postgres() {
+async fn all_query_variants_match_postgres() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let server = Server::start(folder.path(), &Options::default().set("query_partitions=2")).await;
     let postgres = Postgres::start().await;
@@ -173,7 +173,7 @@ async fn a_device_that_reports_during_a_self_join_is_not_lost() {
 }
 
 #[tokio::test]
-async fn conditions_on_the_time_keep_scans_from_reading_the_history() {
+async fn time_predicates_avoid_full_scans() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let server = Server::start(folder.path(), &Options::default()).await;
     let client = create_database(&server, "d", "VGROUPS 2").await;

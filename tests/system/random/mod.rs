@@ -2,7 +2,7 @@
 //!
 //! CONTRIBUTING.md describes the variables `SEED`, `STATEMENTS`, `ORACLE` and `JOBS`.
 
-mod answer;
+mod comparison;
 mod latest;
 mod report;
 
@@ -13,7 +13,7 @@ use tests::postgres::Postgres;
 use tests::{Options, Server};
 use tokio_postgres::Client;
 
-use answer::{Verdict, ask, judge};
+use comparison::{Verdict, compare_results, fetch_result};
 use report::Report;
 
 const ZONES: [&str; 3] = ["UTC", "Asia/Kolkata", "America/New_York"];
@@ -35,7 +35,7 @@ struct Checker {
     unoptimized: Client,
     postgres: Option<Client>,
     /// Whether a query that was checked against PostgreSQL is also checked against `optimizer = off`.
-    asks_both: bool,
+    uses_both_oracles: bool,
     /// The statements that gave our sessions their present database and settings.
     setup: String,
 }
@@ -61,18 +61,18 @@ impl Checker {
     /// Returns the verdict of each oracle that applies to the query.
     async fn check(&mut self, seed: u64, query: &Query) -> Vec<(&'static str, Verdict)> {
         self.configure(seed, query).await;
-        let answer = ask(&self.optimized, query).await;
+        let answer = fetch_result(&self.optimized, query).await;
         let mut verdicts = Vec::new();
-        if let Some(postgres) = self.postgres.as_ref().filter(|_| !query.is_tdengine && !misleads_postgres(query)) {
-            verdicts.push(("postgres", judge(&answer, &ask(postgres, query).await)));
+        if let Some(postgres) = self.postgres.as_ref().filter(|_| !query.is_tdengine && !may_hit_postgres_bug(query)) {
+            verdicts.push(("postgres", compare_results(&answer, &fetch_result(postgres, query).await)));
         }
-        if self.asks_both || verdicts.is_empty() {
-            verdicts.push(("optimizer", judge(&answer, &ask(&self.unoptimized, query).await)));
+        if self.uses_both_oracles || verdicts.is_empty() {
+            verdicts.push(("optimizer", compare_results(&answer, &fetch_result(&self.unoptimized, query).await)));
         }
         // Single-table plans are cached, and reused from the third run on.
         if seed.is_multiple_of(8) && !query.sql.contains(" q2") {
             for _ in 0..2 {
-                verdicts.push(("repetition", judge(&ask(&self.optimized, query).await, &answer)));
+                verdicts.push(("repetition", compare_results(&fetch_result(&self.optimized, query).await, &answer)));
             }
         }
         verdicts
@@ -82,7 +82,7 @@ impl Checker {
 /// Returns whether the query may trigger a bug in PostgreSQL 15. It treats a column that WHERE equates with a constant
 /// as constant, even above grouping sets that make it NULL. DISTINCT then merges different rows, and ORDER BY skips the
 /// column.
-fn misleads_postgres(query: &Query) -> bool {
+fn may_hit_postgres_bug(query: &Query) -> bool {
     let has_any = |words: &[&str]| words.iter().any(|word| query.sql.contains(word));
     has_any(&["GROUPING SETS", "ROLLUP", "CUBE"])
         && has_any(&[" = ", " <> ", " IN "])
@@ -128,7 +128,7 @@ fn read_number(name: &str, default: u64) -> u64 {
 }
 
 #[tokio::test]
-async fn queries_give_the_rows_of_both_oracles() {
+async fn queries_match_both_oracles() {
     let oracle = std::env::var("ORACLE").unwrap_or_default();
     assert!(["", "postgres", "optimizer"].contains(&oracle.as_str()), "ORACLE must be postgres or optimizer");
     let (first, count) = (read_number("SEED", 0), read_number("STATEMENTS", 1000));
@@ -147,7 +147,7 @@ async fn queries_give_the_rows_of_both_oracles() {
         let mut checker = Checker {
             optimized: connect(true).await,
             unoptimized: connect(false).await,
-            asks_both: oracle.is_empty(),
+            uses_both_oracles: oracle.is_empty(),
             postgres: futures::future::OptionFuture::from(postgres.as_ref().map(Postgres::connect)).await,
             setup: String::new(),
         };
@@ -158,6 +158,6 @@ async fn queries_give_the_rows_of_both_oracles() {
         }
     });
     futures::future::join_all(jobs).await;
-    report.borrow().conclude();
+    report.borrow().finish();
     assert!(!server.log().contains("panicked"), "the server has panicked");
 }

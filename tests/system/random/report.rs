@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::answer::Verdict;
+use super::comparison::Verdict;
 
 /// The number of queries between two progress reports.
 const PROGRESS_STEP: usize = 1000;
@@ -14,7 +14,7 @@ const MESSAGE_PREFIX: usize = 70;
 pub(super) struct Report {
     queries: usize,
     failed: usize,
-    refused: usize,
+    rejected: usize,
     skipped: usize,
     /// The number of equal answers, by oracle.
     equal: BTreeMap<&'static str, usize>,
@@ -30,12 +30,12 @@ impl Report {
             match verdict {
                 Verdict::Equal => *self.equal.entry(oracle).or_default() += 1,
                 Verdict::Skipped(error) => skip = Some(format!("SKIPPED by {oracle}: {error}")),
-                Verdict::Refused(error) => refusal = Some(format!("REFUSED {error}")),
+                Verdict::Rejected(error) => refusal = Some(format!("REFUSED {error}")),
                 Verdict::Failed(why) => failures.push(format!("  {oracle}: {why}")),
             }
         }
         self.queries += 1;
-        self.refused += usize::from(refusal.is_some());
+        self.rejected += usize::from(refusal.is_some());
         self.skipped += usize::from(skip.is_some());
         if let Some(error) = refusal.or(skip) {
             let (count, shortest) = self.errors.entry(error.chars().take(MESSAGE_PREFIX).collect()).or_default();
@@ -54,19 +54,19 @@ impl Report {
     }
 
     fn summarize(&self) -> String {
-        let Self { queries, failed, refused, skipped, equal, .. } = self;
+        let Self { queries, failed, rejected: refused, skipped, equal, .. } = self;
         format!(
             "{queries} queries: {failed} failed, {refused} refused, {skipped} skipped by an oracle; equal answers: {equal:?}"
         )
     }
 
     /// Prints the errors and the counts. Fails the test if a query failed or too many were not compared.
-    pub(super) fn conclude(&self) {
+    pub(super) fn finish(&self) {
         for (error, (count, case)) in &self.errors {
             println!("{error} ({count} times)\n{case}\n");
         }
         println!("{}", self.summarize());
         assert_eq!(self.failed, 0, "queries gave wrong answers or internal errors");
-        assert!((self.refused + self.skipped) * 50 <= self.queries, "more than 2% of the queries were not compared");
+        assert!((self.rejected + self.skipped) * 50 <= self.queries, "more than 2% of the queries were not compared");
     }
 }

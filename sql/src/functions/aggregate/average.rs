@@ -11,11 +11,11 @@ use model::error;
 
 use crate::error::to_datafusion;
 use crate::functions::pg::numeric;
-use syntax::pgvalue::numeric::Shape;
+use syntax::pgvalue::numeric::NumericShape;
 
 /// An accumulator that holds the exact sum and the count of decimal values of one type.
 #[derive(Debug)]
-pub(super) struct Average {
+pub(super) struct NumericAverage {
     input: DataType,
     sum: i256,
     count: u64,
@@ -23,9 +23,9 @@ pub(super) struct Average {
 
 /// Returns the result type of `avg` for the decimal type `input`.
 pub(super) fn average_type(input: &DataType) -> DataType {
-    let own = Shape::of(input).unwrap_or(Shape::FREE);
+    let own = NumericShape::from_arrow(input).unwrap_or(NumericShape::VARIABLE);
     // The count has no digits after the decimal point.
-    own.quotient(Shape::fixed(19, 0)).arrow()
+    own.quotient(NumericShape::fixed(19, 0)).arrow()
 }
 
 /// Returns the state fields passed from the partial to the final aggregation step: the sum and the count.
@@ -44,7 +44,7 @@ fn sum_type(input: &DataType) -> DataType {
     }
 }
 
-impl Average {
+impl NumericAverage {
     pub(super) fn new(input: DataType) -> Self {
         Self { input, sum: i256::ZERO, count: 0 }
     }
@@ -56,9 +56,9 @@ impl Average {
     }
 }
 
-impl Accumulator for Average {
+impl Accumulator for NumericAverage {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        let values = numeric::unscaled(&values[0])?;
+        let values = numeric::to_unscaled(&values[0])?;
         for value in values.iter().flatten() {
             self.add(value)?;
             self.count += 1;
@@ -67,7 +67,7 @@ impl Accumulator for Average {
     }
 
     fn retract_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        let values = numeric::unscaled(&values[0])?;
+        let values = numeric::to_unscaled(&values[0])?;
         for value in values.iter().flatten() {
             self.add(value.wrapping_neg())?;
             self.count -= 1;
@@ -84,10 +84,11 @@ impl Accumulator for Average {
         if self.count == 0 {
             return ScalarValue::try_from(&to);
         }
-        let own = Shape::of(&self.input).unwrap_or(Shape::FREE);
-        let count = (i256::from_i128(self.count.into()), Shape::fixed(19, 0));
-        let quotient = numeric::quotient((self.sum, own), count, Shape::of(&to).unwrap_or(Shape::FREE))?;
-        ScalarValue::try_from_array(&numeric::scaled(vec![Some(quotient)], &to)?, 0)
+        let own = NumericShape::from_arrow(&self.input).unwrap_or(NumericShape::VARIABLE);
+        let count = (i256::from_i128(self.count.into()), NumericShape::fixed(19, 0));
+        let quotient =
+            numeric::quotient((self.sum, own), count, NumericShape::from_arrow(&to).unwrap_or(NumericShape::VARIABLE))?;
+        ScalarValue::try_from_array(&numeric::from_unscaled(vec![Some(quotient)], &to)?, 0)
     }
 
     fn size(&self) -> usize {
@@ -95,12 +96,12 @@ impl Accumulator for Average {
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {
-        let sum = numeric::scaled(vec![Some(self.sum)], &sum_type(&self.input))?;
+        let sum = numeric::from_unscaled(vec![Some(self.sum)], &sum_type(&self.input))?;
         Ok(vec![ScalarValue::try_from_array(&sum, 0)?, ScalarValue::UInt64(Some(self.count))])
     }
 
     fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
-        let sums = numeric::unscaled(&states[0])?;
+        let sums = numeric::to_unscaled(&states[0])?;
         let counts = states[1].as_primitive::<UInt64Type>();
         for row in 0..sums.len() {
             if sums.is_valid(row) && counts.is_valid(row) {

@@ -10,7 +10,7 @@ use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::Accumulator;
 
 /// An accumulator that collects distinct values and then passes each of them once to another accumulator.
-pub(super) struct Distinct {
+pub(super) struct DistinctAccumulator {
     values: HashSet<ScalarValue>,
     /// The heap memory owned by the values in bytes, excluding their slots in the set.
     bytes: usize,
@@ -19,13 +19,13 @@ pub(super) struct Distinct {
     average: bool,
 }
 
-impl std::fmt::Debug for Distinct {
+impl std::fmt::Debug for DistinctAccumulator {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Distinct({} values)", self.values.len())
     }
 }
 
-impl Distinct {
+impl DistinctAccumulator {
     /// Creates an empty accumulator. `inner` creates the accumulator that sums or averages the values of `data_type`.
     pub(super) fn new(
         average: bool,
@@ -41,7 +41,7 @@ impl Distinct {
         Arc::new(Field::new(name, DataType::List(Arc::new(item)), true))
     }
 
-    fn keep(&mut self, array: &ArrayRef) -> Result<()> {
+    fn insert_values(&mut self, array: &ArrayRef) -> Result<()> {
         for row in (0..array.len()).filter(|row| array.is_valid(*row)) {
             let value = ScalarValue::try_from_array(array, row)?.compacted();
             let bytes = value.size() - size_of::<ScalarValue>();
@@ -53,9 +53,9 @@ impl Distinct {
     }
 }
 
-impl Accumulator for Distinct {
+impl Accumulator for DistinctAccumulator {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        self.keep(&values[0])
+        self.insert_values(&values[0])
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
@@ -82,7 +82,7 @@ impl Accumulator for Distinct {
     fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
         let lists = states[0].as_list::<i32>();
         for row in (0..lists.len()).filter(|row| lists.is_valid(*row)) {
-            self.keep(&lists.value(row))?;
+            self.insert_values(&lists.value(row))?;
         }
         Ok(())
     }

@@ -14,7 +14,7 @@ use model::{error, fail};
 use serde_json::Value;
 
 use crate::error::to_datafusion;
-use crate::functions::numbers;
+use crate::functions::to_numbers;
 
 pub(crate) const HISTOGRAM: &str = "__histogram";
 
@@ -101,22 +101,22 @@ impl AggregateUDFImpl for Histogram {
         let literal = |at: usize| args.exprs[at].downcast_ref::<Literal>().map(|literal| literal.value().to_string());
         let [kind, bins, normalized] = [1, 2, 3].map(|at| literal(at).unwrap_or_default());
         let edges = parse_edges(&kind, &bins).map_err(to_datafusion)?;
-        Ok(Box::new(Bins { counts: vec![0; edges.len() - 1], edges, normalized: normalized == "1" }))
+        Ok(Box::new(HistogramAccumulator { counts: vec![0; edges.len() - 1], edges, normalized: normalized == "1" }))
     }
 }
 
 /// The accumulator of `__histogram`, with one count for each bin.
 #[derive(Debug)]
-struct Bins {
+struct HistogramAccumulator {
     edges: Vec<f64>,
     counts: Vec<i64>,
     /// Whether each count is reported as a fraction of the total.
     normalized: bool,
 }
 
-impl Accumulator for Bins {
+impl Accumulator for HistogramAccumulator {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        for value in numbers::<Float64Type>(&values[0])?.iter().flatten() {
+        for value in to_numbers::<Float64Type>(&values[0])?.iter().flatten() {
             let bin = self.edges.partition_point(|edge| *edge < value).checked_sub(1);
             if let Some(count) = bin.and_then(|bin| self.counts.get_mut(bin)) {
                 *count += 1;

@@ -1,4 +1,4 @@
-//! Aggregate functions, including TDengine's selection functions ([`pick`]) and sums that detect overflow and
+//! Aggregate functions, including TDengine's selection functions ([`selection`]) and sums that detect overflow and
 //! compensate for rounding ([`sum`]).
 
 mod average;
@@ -6,7 +6,7 @@ mod distinct;
 pub(crate) mod histogram;
 mod mode;
 pub(crate) mod moving;
-pub mod pick;
+pub mod selection;
 pub mod sum;
 pub mod twa;
 
@@ -18,7 +18,7 @@ use datafusion::logical_expr::{Accumulator, AggregateUDF, EmitTo, GroupsAccumula
 /// DataFusion's.
 #[must_use]
 pub fn all() -> Vec<AggregateUDF> {
-    let mut all = pick::all();
+    let mut all = selection::all();
     all.extend(sum::all());
     all.extend(twa::all());
     all.extend(moving::all());
@@ -27,15 +27,15 @@ pub fn all() -> Vec<AggregateUDF> {
 }
 
 /// Adapts a [`GroupsAccumulator`] to DataFusion's [`Accumulator`] interface by using a single group.
-struct Single<G>(G);
+struct SingleGroup<G>(G);
 
-impl<G: std::fmt::Debug> std::fmt::Debug for Single<G> {
+impl<G: std::fmt::Debug> std::fmt::Debug for SingleGroup<G> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.0.fmt(f)
     }
 }
 
-impl<G: GroupsAccumulator + std::fmt::Debug + Sync> Accumulator for Single<G> {
+impl<G: GroupsAccumulator + std::fmt::Debug + Sync> Accumulator for SingleGroup<G> {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
         let groups = vec![0; values[0].len()];
         self.0.update_batch(values, &groups, None, 1)
@@ -43,7 +43,7 @@ impl<G: GroupsAccumulator + std::fmt::Debug + Sync> Accumulator for Single<G> {
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
         // If the input was empty, the group does not exist yet.
-        self.touch()?;
+        self.ensure_group()?;
         let state = self.0.state(EmitTo::All)?;
         let groups = vec![0; state[0].len()];
         self.0.merge_batch(&state, &groups, 1)?;
@@ -57,7 +57,7 @@ impl<G: GroupsAccumulator + std::fmt::Debug + Sync> Accumulator for Single<G> {
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {
-        self.touch()?;
+        self.ensure_group()?;
         let state = self.0.state(EmitTo::All)?;
         state.iter().map(|array| ScalarValue::try_from_array(array, 0)).collect()
     }
@@ -68,8 +68,8 @@ impl<G: GroupsAccumulator + std::fmt::Debug + Sync> Accumulator for Single<G> {
     }
 }
 
-impl<G: GroupsAccumulator> Single<G> {
-    fn touch(&mut self) -> Result<()> {
+impl<G: GroupsAccumulator> SingleGroup<G> {
+    fn ensure_group(&mut self) -> Result<()> {
         let none: &[ArrayRef] = &[];
         let empty = self.0.state(EmitTo::First(0))?;
         let _ = none;
@@ -78,12 +78,12 @@ impl<G: GroupsAccumulator> Single<G> {
 }
 
 /// Returns whether `row` passes the aggregate's FILTER clause.
-fn passes(filter: Option<&BooleanArray>, row: usize) -> bool {
+fn passes_filter(filter: Option<&BooleanArray>, row: usize) -> bool {
     use datafusion::arrow::array::Array;
     filter.is_none_or(|filter| filter.is_valid(row) && filter.value(row))
 }
 
 /// Removes and returns the entries of `values` that belong to the groups being emitted.
-fn taken<T>(values: &mut Vec<T>, emit: EmitTo) -> Vec<T> {
+fn take_emitted<T>(values: &mut Vec<T>, emit: EmitTo) -> Vec<T> {
     emit.take_needed(values)
 }

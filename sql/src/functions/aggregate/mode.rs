@@ -41,20 +41,20 @@ impl AggregateUDFImpl for Mode {
     }
 
     fn accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        Ok(Box::new(Counts { of: args.return_type().clone(), counts: HashMap::new(), bytes: 0 }))
+        Ok(Box::new(ModeAccumulator { data_type: args.return_type().clone(), counts: HashMap::new(), bytes: 0 }))
     }
 }
 
 /// The accumulator of `mode`, which counts the occurrences of each value.
 #[derive(Debug)]
-struct Counts {
-    of: DataType,
+struct ModeAccumulator {
+    data_type: DataType,
     counts: HashMap<ScalarValue, i64>,
     /// The heap memory owned by the values in bytes, excluding their slots in the map.
     bytes: usize,
 }
 
-impl Counts {
+impl ModeAccumulator {
     fn add(&mut self, values: &ArrayRef, counts: impl Iterator<Item = i64>) -> Result<()> {
         for (row, count) in (0..values.len()).zip(counts).filter(|(row, _)| values.is_valid(*row)) {
             let entry = self.counts.entry(ScalarValue::try_from_array(values, row)?.compacted());
@@ -67,7 +67,7 @@ impl Counts {
     }
 }
 
-impl Accumulator for Counts {
+impl Accumulator for ModeAccumulator {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
         self.add(&values[0], std::iter::repeat(1))
     }
@@ -84,14 +84,14 @@ impl Accumulator for Counts {
         let (values, counts): (Vec<_>, Vec<_>) =
             self.counts.drain().map(|(value, count)| (value, count.into())).unzip();
         let list = |cells: &[ScalarValue], of| ScalarValue::List(ScalarValue::new_list_nullable(cells, of));
-        Ok(vec![list(&values, &self.of), list(&counts, &DataType::Int64)])
+        Ok(vec![list(&values, &self.data_type), list(&counts, &DataType::Int64)])
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
         let best = self.counts.iter().max_by(|(one, times), (other, others)| {
             times.cmp(others).then_with(|| other.partial_cmp(one).unwrap_or(Ordering::Equal))
         });
-        best.map_or_else(|| ScalarValue::try_from(&self.of), |(value, _)| Ok(value.clone()))
+        best.map_or_else(|| ScalarValue::try_from(&self.data_type), |(value, _)| Ok(value.clone()))
     }
 
     fn size(&self) -> usize {

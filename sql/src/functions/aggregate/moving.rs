@@ -1,12 +1,12 @@
 //! Aggregates over sliding window frames. As in PostgreSQL, each result depends only on the rows in its frame.
 //!
 //! Subtracting a value that leaves the frame would not undo its effect: a large number has already absorbed the digits
-//! of small ones, and infinity or NaN has absorbed everything. [`Queue`] therefore never subtracts. It keeps the frame
-//! in two stacks. With each value, the front stack stores the aggregate of that value and of all newer values in the
-//! stack. A value moves from the back stack to the front stack only once, so the amortized cost of a step does not
+//! of small ones, and infinity or NaN has absorbed everything. [`FrameQueue`] therefore never subtracts. It keeps the
+//! frame in two stacks. With each value, the front stack stores the aggregate of that value and of all newer values in
+//! the stack. A value moves from the back stack to the front stack only once, so the amortized cost of a step does not
 //! depend on the frame's length.
 //!
-//! Start reading at [`Queue`].
+//! Start reading at [`FrameQueue`].
 
 mod bits;
 mod regression;
@@ -27,7 +27,7 @@ use crate::functions::floats;
 /// Returns DataFusion's statistical and bitwise aggregates, wrapped to use this module's sliding frames.
 pub(super) fn all() -> Vec<AggregateUDF> {
     let of = |stock: Arc<AggregateUDF>, sample, root| {
-        AggregateUDF::from(Deviation { stock, conclusion: Conclusion { sample, root } })
+        AggregateUDF::from(VarianceFunction { builtin: stock, formula: VarianceFormula { sample, root } })
     };
     let deviations = [
         of(stddev_udaf(), true, true),
@@ -39,17 +39,17 @@ pub(super) fn all() -> Vec<AggregateUDF> {
 }
 
 /// Returns an accumulator for the sum of doubles over a sliding frame, or for their average if `average` is set.
-pub(super) fn sum(average: bool) -> Box<dyn Accumulator> {
-    let result = move |of: Sum| {
+pub(super) fn sum_accumulator(average: bool) -> Box<dyn Accumulator> {
+    let result = move |of: CompensatedSum| {
         // Do not add a zero correction, which would turn -0 into 0.
-        let sum = if of.sum.is_finite() && of.lost != 0.0 { of.sum + of.lost } else { of.sum };
+        let sum = if of.sum.is_finite() && of.compensation != 0.0 { of.sum + of.compensation } else { of.sum };
         (of.count > 0).then(|| if average { sum / of.count as f64 } else { sum })
     };
-    Moving::boxed(move |queue: &Queue<Sum>| Ok(result(queue.whole()).into()))
+    SlidingAccumulator::boxed(move |queue: &FrameQueue<CompensatedSum>| Ok(result(queue.aggregate()).into()))
 }
 
 /// A partial aggregate of some values, which can be merged with another one.
-trait Part: Copy + Default + Debug + Send + Sync + 'static {
+trait PartialAggregate: Copy + Default + Debug + Send + Sync + 'static {
     type Value: Copy + Default + Debug + Send + Sync;
 
     /// Calls `each` with the value of every row in which no argument is NULL.
@@ -60,32 +60,32 @@ trait Part: Copy + Default + Debug + Send + Sync + 'static {
 
 /// A sum with Neumaier compensation: the rounding error of each addition is accumulated separately.
 #[derive(Clone, Copy, Debug, Default)]
-struct Sum {
+struct CompensatedSum {
     sum: f64,
-    lost: f64,
+    compensation: f64,
     count: u64,
 }
 
-impl Sum {
-    fn plus(&mut self, value: f64) {
+impl CompensatedSum {
+    fn add_compensated(&mut self, value: f64) {
         let new = self.sum + value;
         if new.is_finite() {
-            self.lost +=
+            self.compensation +=
                 if self.sum.abs() >= value.abs() { (self.sum - new) + value } else { (value - new) + self.sum };
         }
         self.sum = new;
     }
 }
 
-impl Part for Sum {
+impl PartialAggregate for CompensatedSum {
     type Value = f64;
 
     fn read(args: &[ArrayRef], each: impl FnMut(f64)) -> Result<()> {
-        doubles(args, each)
+        for_each_double(args, each)
     }
 
     fn add(&mut self, value: f64) {
-        self.merge(Self { sum: value, lost: 0.0, count: 1 });
+        self.merge(Self { sum: value, compensation: 0.0, count: 1 });
     }
 
     fn merge(&mut self, other: Self) {
@@ -93,26 +93,26 @@ impl Part for Sum {
             *self = other;
             return;
         }
-        self.plus(other.sum);
-        self.lost += other.lost;
+        self.add_compensated(other.sum);
+        self.compensation += other.compensation;
         self.count += other.count;
     }
 }
 
 /// The running state of Welford's variance algorithm.
 #[derive(Clone, Copy, Debug, Default)]
-struct Spread {
+struct VarianceState {
     count: u64,
     mean: f64,
     /// Sum of the squares of the distances from the mean.
     squares: f64,
 }
 
-impl Part for Spread {
+impl PartialAggregate for VarianceState {
     type Value = f64;
 
     fn read(args: &[ArrayRef], each: impl FnMut(f64)) -> Result<()> {
-        doubles(args, each)
+        for_each_double(args, each)
     }
 
     fn add(&mut self, value: f64) {
@@ -138,17 +138,17 @@ impl Part for Spread {
 
 /// The values of a sliding frame and their partial aggregates, stored as a queue made of two stacks.
 #[derive(Debug, Default)]
-struct Queue<P: Part> {
+struct FrameQueue<P: PartialAggregate> {
     /// The older values, with the oldest on top. The aggregate stored with the top entry covers the whole stack.
     front: Vec<(P::Value, P)>,
     back: Vec<P::Value>,
-    back_part: P,
+    back_aggregate: P,
 }
 
-impl<P: Part> Queue<P> {
+impl<P: PartialAggregate> FrameQueue<P> {
     fn push(&mut self, value: P::Value) {
         self.back.push(value);
-        self.back_part.add(value);
+        self.back_aggregate.add(value);
     }
 
     fn pop(&mut self) {
@@ -158,23 +158,23 @@ impl<P: Part> Queue<P> {
                 part.add(value);
                 self.front.push((value, part));
             }
-            self.back_part = P::default();
+            self.back_aggregate = P::default();
         }
         self.front.pop();
     }
 
-    fn whole(&self) -> P {
+    fn aggregate(&self) -> P {
         let mut whole = self.front.last().map(|(_, part)| *part).unwrap_or_default();
-        whole.merge(self.back_part);
+        whole.merge(self.back_aggregate);
         whole
     }
 
     /// Returns the aggregate of the frame. A short frame is summed in row order, so it rounds exactly as the same rows
     /// do under GROUP BY.
-    fn whole_in_order(&self) -> P {
+    fn aggregate_in_order(&self) -> P {
         const ROWS_MAX: usize = 64;
         if self.front.len() + self.back.len() > ROWS_MAX {
-            return self.whole();
+            return self.aggregate();
         }
         let mut whole = P::default();
         self.front.iter().rev().map(|(value, _)| value).chain(&self.back).for_each(|value| whole.add(*value));
@@ -184,54 +184,58 @@ impl<P: Part> Queue<P> {
 
 /// The moving average of the last `size` values.
 pub(crate) struct MovingAverage {
-    queue: Queue<Sum>,
+    queue: FrameQueue<CompensatedSum>,
     size: usize,
 }
 
 impl MovingAverage {
     /// Creates a moving average over `size` values.
-    pub(crate) fn of(size: usize) -> Self {
-        Self { queue: Queue::default(), size }
+    pub(crate) fn new(size: usize) -> Self {
+        Self { queue: FrameQueue::default(), size }
     }
 
     /// Adds a value and returns the current average, or `None` until `size` values have been added.
-    pub(crate) fn with(&mut self, value: f64) -> Option<f64> {
+    pub(crate) fn push(&mut self, value: f64) -> Option<f64> {
         self.queue.push(value);
         if self.queue.front.len() + self.queue.back.len() < self.size {
             return None;
         }
-        let Sum { sum, lost, .. } = self.queue.whole();
+        let CompensatedSum { sum, compensation: lost, .. } = self.queue.aggregate();
         self.queue.pop();
         Some((sum + lost) / self.size as f64)
     }
 }
 
 /// An accumulator over a sliding frame. `result` computes the final value from the queue.
-struct Moving<P: Part, F> {
-    queue: Queue<P>,
+struct SlidingAccumulator<P: PartialAggregate, F> {
+    queue: FrameQueue<P>,
     result: F,
 }
 
-impl<P: Part, F: Fn(&Queue<P>) -> Result<ScalarValue> + Send + Sync + 'static> Moving<P, F> {
+impl<P: PartialAggregate, F: Fn(&FrameQueue<P>) -> Result<ScalarValue> + Send + Sync + 'static>
+    SlidingAccumulator<P, F>
+{
     fn boxed(result: F) -> Box<dyn Accumulator> {
-        Box::new(Self { queue: Queue::default(), result })
+        Box::new(Self { queue: FrameQueue::default(), result })
     }
 }
 
-impl<P: Part, F> Debug for Moving<P, F> {
+impl<P: PartialAggregate, F> Debug for SlidingAccumulator<P, F> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.queue.fmt(f)
     }
 }
 
 /// Calls `each` with every value that is not NULL.
-fn doubles(values: &[ArrayRef], mut each: impl FnMut(f64)) -> Result<()> {
-    let values = floats::nearest(&values[0], &DataType::Float64)?;
+fn for_each_double(values: &[ArrayRef], mut each: impl FnMut(f64)) -> Result<()> {
+    let values = floats::cast_nearest(&values[0], &DataType::Float64)?;
     values.as_primitive::<Float64Type>().iter().flatten().for_each(&mut each);
     Ok(())
 }
 
-impl<P: Part, F: Fn(&Queue<P>) -> Result<ScalarValue> + Send + Sync + 'static> Accumulator for Moving<P, F> {
+impl<P: PartialAggregate, F: Fn(&FrameQueue<P>) -> Result<ScalarValue> + Send + Sync + 'static> Accumulator
+    for SlidingAccumulator<P, F>
+{
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
         P::read(values, |value| self.queue.push(value))
     }
@@ -266,67 +270,69 @@ impl<P: Part, F: Fn(&Queue<P>) -> Result<ScalarValue> + Send + Sync + 'static> A
 
 /// A wrapper around one of DataFusion's standard deviation or variance functions.
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct Deviation {
-    stock: Arc<AggregateUDF>,
-    conclusion: Conclusion,
+struct VarianceFunction {
+    builtin: Arc<AggregateUDF>,
+    formula: VarianceFormula,
 }
 
-impl AggregateUDFImpl for Deviation {
+impl AggregateUDFImpl for VarianceFunction {
     fn name(&self) -> &str {
-        self.stock.name()
+        self.builtin.name()
     }
 
     fn aliases(&self) -> &[String] {
-        self.stock.aliases()
+        self.builtin.aliases()
     }
 
     fn signature(&self) -> &Signature {
-        self.stock.signature()
+        self.builtin.signature()
     }
 
     fn return_type(&self, args: &[DataType]) -> Result<DataType> {
-        self.stock.inner().return_type(args)
+        self.builtin.inner().return_type(args)
     }
 
     fn state_fields(&self, args: StateFieldsArgs) -> Result<Vec<FieldRef>> {
-        self.stock.inner().state_fields(args)
+        self.builtin.inner().state_fields(args)
     }
 
     fn accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
         let is_distinct = args.is_distinct;
-        let stock = self.stock.inner().accumulator(args)?;
-        Ok(if is_distinct { stock } else { Box::new(Concluded { stock, conclusion: self.conclusion }) })
+        let stock = self.builtin.inner().accumulator(args)?;
+        Ok(if is_distinct { stock } else { Box::new(VarianceAccumulator { builtin: stock, formula: self.formula }) })
     }
 
     fn create_sliding_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
         if args.is_distinct {
-            return self.stock.inner().create_sliding_accumulator(args);
+            return self.builtin.inner().create_sliding_accumulator(args);
         }
-        let conclusion = self.conclusion;
-        Ok(Moving::boxed(move |queue: &Queue<Spread>| Ok(conclusion.of(queue.whole()).into())))
+        let conclusion = self.formula;
+        Ok(SlidingAccumulator::boxed(move |queue: &FrameQueue<VarianceState>| {
+            Ok(conclusion.evaluate(queue.aggregate()).into())
+        }))
     }
 
     fn groups_accumulator_supported(&self, args: AccumulatorArgs) -> bool {
-        self.stock.inner().groups_accumulator_supported(args)
+        self.builtin.inner().groups_accumulator_supported(args)
     }
 
     fn create_groups_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
-        let stock = self.stock.inner().create_groups_accumulator(args)?;
-        Ok(Box::new(Concluded { stock, conclusion: self.conclusion }))
+        let stock = self.builtin.inner().create_groups_accumulator(args)?;
+        Ok(Box::new(VarianceAccumulator { builtin: stock, formula: self.formula }))
     }
 }
 
 /// The formula that computes a standard deviation or variance from the accumulated state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Conclusion {
+struct VarianceFormula {
     /// Whether to compute the sample statistic instead of the population statistic.
     sample: bool,
     /// Whether to compute the standard deviation instead of the variance.
     root: bool,
 }
 
-impl Conclusion {
-    fn of(self, of: Spread) -> Option<f64> {
+impl VarianceFormula {
+    fn evaluate(self, of: VarianceState) -> Option<f64> {
         let divisor = of.count.checked_sub(u64::from(self.sample)).filter(|divisor| *divisor > 0)?;
         // The result is NaN even for a single infinite value, whose distance from the mean DataFusion treats as 0.
         let variance = if of.mean.is_finite() { of.squares / divisor as f64 } else { f64::NAN };
@@ -334,48 +340,48 @@ impl Conclusion {
     }
 
     /// Computes the statistic of each group from DataFusion's state arrays: counts, means and sums of squares.
-    fn of_states(self, states: &[ArrayRef]) -> Result<Float64Array> {
+    fn evaluate_states(self, states: &[ArrayRef]) -> Result<Float64Array> {
         let [counts, means, squares] = states else {
             return internal_err!("variance accumulator must have three state fields");
         };
         let counts = counts.as_primitive::<UInt64Type>();
         let (means, squares) = (means.as_primitive::<Float64Type>(), squares.as_primitive::<Float64Type>());
-        let spread = |at| Spread { count: counts.value(at), mean: means.value(at), squares: squares.value(at) };
-        Ok((0..counts.len()).map(|at| self.of(spread(at))).collect())
+        let spread = |at| VarianceState { count: counts.value(at), mean: means.value(at), squares: squares.value(at) };
+        Ok((0..counts.len()).map(|at| self.evaluate(spread(at))).collect())
     }
 }
 
 /// Wraps DataFusion's variance accumulator, and computes the final result from its state with this module's formula.
 #[derive(Debug)]
-struct Concluded<A> {
-    stock: A,
-    conclusion: Conclusion,
+struct VarianceAccumulator<A> {
+    builtin: A,
+    formula: VarianceFormula,
 }
 
-impl Accumulator for Concluded<Box<dyn Accumulator>> {
+impl Accumulator for VarianceAccumulator<Box<dyn Accumulator>> {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        self.stock.update_batch(values)
+        self.builtin.update_batch(values)
     }
 
     fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
-        self.stock.merge_batch(states)
+        self.builtin.merge_batch(states)
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
-        let states: Result<Vec<ArrayRef>> = self.stock.state()?.iter().map(ScalarValue::to_array).collect();
-        ScalarValue::try_from_array(&self.conclusion.of_states(&states?)?, 0)
+        let states: Result<Vec<ArrayRef>> = self.builtin.state()?.iter().map(ScalarValue::to_array).collect();
+        ScalarValue::try_from_array(&self.formula.evaluate_states(&states?)?, 0)
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {
-        self.stock.state()
+        self.builtin.state()
     }
 
     fn size(&self) -> usize {
-        self.stock.size()
+        self.builtin.size()
     }
 }
 
-impl GroupsAccumulator for Concluded<Box<dyn GroupsAccumulator>> {
+impl GroupsAccumulator for VarianceAccumulator<Box<dyn GroupsAccumulator>> {
     fn update_batch(
         &mut self,
         values: &[ArrayRef],
@@ -383,27 +389,27 @@ impl GroupsAccumulator for Concluded<Box<dyn GroupsAccumulator>> {
         filter: Option<&BooleanArray>,
         count: usize,
     ) -> Result<()> {
-        self.stock.update_batch(values, groups, filter, count)
+        self.builtin.update_batch(values, groups, filter, count)
     }
 
     fn merge_batch(&mut self, states: &[ArrayRef], groups: &[usize], count: usize) -> Result<()> {
-        self.stock.merge_batch(states, groups, count)
+        self.builtin.merge_batch(states, groups, count)
     }
 
     fn evaluate(&mut self, emit: EmitTo) -> Result<ArrayRef> {
-        Ok(Arc::new(self.conclusion.of_states(&self.stock.state(emit)?)?))
+        Ok(Arc::new(self.formula.evaluate_states(&self.builtin.state(emit)?)?))
     }
 
     fn state(&mut self, emit: EmitTo) -> Result<Vec<ArrayRef>> {
-        self.stock.state(emit)
+        self.builtin.state(emit)
     }
 
     fn convert_to_state(&self, values: &[ArrayRef], filter: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {
-        self.stock.convert_to_state(values, filter)
+        self.builtin.convert_to_state(values, filter)
     }
 
     fn size(&self) -> usize {
-        self.stock.size()
+        self.builtin.size()
     }
 }
 
@@ -412,38 +418,38 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_queue_comes_to_what_is_in_it() {
+    fn queue_aggregate_matches_its_contents() {
         let values: Vec<f64> = (0..200).map(|n| f64::from(n * 7919 % 1009) - 500.0).collect();
-        let mut queue = Queue::<Spread>::default();
-        let mut sums = Queue::<Sum>::default();
+        let mut queue = FrameQueue::<VarianceState>::default();
+        let mut sums = FrameQueue::<CompensatedSum>::default();
         for end in 1..=values.len() {
             queue.push(values[end - 1]);
             sums.push(values[end - 1]);
             let start = end.saturating_sub(1 + end % 13);
-            while queue.whole().count > (end - start) as u64 {
+            while queue.aggregate().count > (end - start) as u64 {
                 queue.pop();
                 sums.pop();
             }
-            let frame = &values[end - queue.whole().count as usize..end];
+            let frame = &values[end - queue.aggregate().count as usize..end];
             let mean = frame.iter().sum::<f64>() / frame.len() as f64;
             let squares: f64 = frame.iter().map(|value| (value - mean).powi(2)).sum();
-            let whole = queue.whole();
+            let whole = queue.aggregate();
             assert!((whole.mean - mean).abs() < 1e-9, "{whole:?}");
             assert!((whole.squares - squares).abs() <= 1e-9 * squares.max(1.0), "{whole:?}");
-            assert_eq!(sums.whole().sum + sums.whole().lost, frame.iter().sum::<f64>());
-            assert_eq!(sums.whole().count, frame.len() as u64);
+            assert_eq!(sums.aggregate().sum + sums.aggregate().compensation, frame.iter().sum::<f64>());
+            assert_eq!(sums.aggregate().count, frame.len() as u64);
         }
     }
 
     #[test]
-    fn nothing_stays_of_what_has_left() {
-        let mut queue = Queue::<Sum>::default();
+    fn removed_values_do_not_affect_result() {
+        let mut queue = FrameQueue::<CompensatedSum>::default();
         for value in [f64::NAN, 1e300, f64::INFINITY, 1.0, 2.0] {
             queue.push(value);
         }
         (0..3).for_each(|_| queue.pop());
-        assert_eq!(queue.whole().sum, 3.0);
+        assert_eq!(queue.aggregate().sum, 3.0);
         (0..2).for_each(|_| queue.pop());
-        assert_eq!(queue.whole().count, 0);
+        assert_eq!(queue.aggregate().count, 0);
     }
 }

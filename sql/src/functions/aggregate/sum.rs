@@ -19,9 +19,9 @@ use datafusion::logical_expr::{
 };
 use model::error;
 
-use super::average::{self, Average, average_type};
-use super::distinct::Distinct;
-use super::{Single, moving, passes, taken};
+use super::average::{self, NumericAverage, average_type};
+use super::distinct::DistinctAccumulator;
+use super::{SingleGroup, moving, passes_filter, take_emitted};
 use crate::error::to_datafusion;
 
 /// Returns the aggregate functions `sum` and `avg`.
@@ -39,11 +39,11 @@ struct Sum {
 }
 
 impl Sum {
-    fn stock(&self) -> Arc<AggregateUDF> {
+    fn builtin(&self) -> Arc<AggregateUDF> {
         if self.average { avg_udaf() } else { sum_udaf() }
     }
 
-    fn is_ours(&self, input: &DataType) -> bool {
+    fn has_custom_accumulator(&self, input: &DataType) -> bool {
         matches!(input, DataType::Float64 | DataType::Int64 | DataType::UInt64)
     }
 }
@@ -77,7 +77,7 @@ impl AggregateUDFImpl for Sum {
                 arg.clone()
             }
             other => {
-                let pg = syntax::pgtype::PgType::of_arrow(other).name;
+                let pg = syntax::pgtype::PgType::from_arrow(other).name;
                 return Err(to_datafusion(error!(UndefinedFunction, "function {}({pg}) does not exist", self.name())));
             }
         }])
@@ -87,19 +87,23 @@ impl AggregateUDFImpl for Sum {
         if self.average && args[0].is_decimal() {
             return Ok(average_type(&args[0]));
         }
-        if self.is_ours(&args[0]) { Ok(args[0].clone()) } else { self.stock().inner().return_type(args) }
+        if self.has_custom_accumulator(&args[0]) {
+            Ok(args[0].clone())
+        } else {
+            self.builtin().inner().return_type(args)
+        }
     }
 
     fn state_fields(&self, args: StateFieldsArgs) -> Result<Vec<FieldRef>> {
         let input = args.input_fields[0].data_type().clone();
-        if args.is_distinct && (self.is_ours(&input) || self.average && input.is_decimal()) {
-            return Ok(vec![Distinct::state_field(format_state_name(args.name, "distinct"), input)]);
+        if args.is_distinct && (self.has_custom_accumulator(&input) || self.average && input.is_decimal()) {
+            return Ok(vec![DistinctAccumulator::state_field(format_state_name(args.name, "distinct"), input)]);
         }
         if self.average && input.is_decimal() {
             return Ok(average::state_fields(|part| format_state_name(args.name, part), &input));
         }
-        if !self.is_ours(&input) {
-            return self.stock().inner().state_fields(args);
+        if !self.has_custom_accumulator(&input) {
+            return self.builtin().inner().state_fields(args);
         }
         let field = |name: &str, data_type| Arc::new(Field::new(format_state_name(args.name, name), data_type, true));
         let mut fields = vec![field("sum", input.clone())];
@@ -112,66 +116,66 @@ impl AggregateUDFImpl for Sum {
 
     fn accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
         let input = args.expr_fields[0].data_type();
-        let ours = self.is_ours(input) || self.average && input.is_decimal();
+        let ours = self.has_custom_accumulator(input) || self.average && input.is_decimal();
         match (ours, args.is_distinct) {
-            (true, true) => Ok(Box::new(Distinct::new(self.average, input.clone(), plain))),
-            (true, false) => plain(self.average, input),
-            (false, _) => self.stock().inner().accumulator(args),
+            (true, true) => Ok(Box::new(DistinctAccumulator::new(self.average, input.clone(), new_accumulator))),
+            (true, false) => new_accumulator(self.average, input),
+            (false, _) => self.builtin().inner().accumulator(args),
         }
     }
 
     fn create_sliding_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
         let input = args.expr_fields[0].data_type();
         if self.average && input.is_decimal() && !args.is_distinct {
-            return plain(true, input);
+            return new_accumulator(true, input);
         }
         if *input == DataType::Float64 && !args.is_distinct {
-            return Ok(moving::sum(self.average));
+            return Ok(moving::sum_accumulator(self.average));
         }
-        self.stock().inner().create_sliding_accumulator(args)
+        self.builtin().inner().create_sliding_accumulator(args)
     }
 
     fn groups_accumulator_supported(&self, args: AccumulatorArgs) -> bool {
         let input = args.expr_fields[0].data_type();
-        if self.is_ours(input) {
+        if self.has_custom_accumulator(input) {
             return !args.is_distinct;
         }
-        !(self.average && input.is_decimal()) && self.stock().inner().groups_accumulator_supported(args)
+        !(self.average && input.is_decimal()) && self.builtin().inner().groups_accumulator_supported(args)
     }
 
     fn create_groups_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
         Ok(match args.expr_fields[0].data_type() {
-            DataType::Float64 => Box::new(Compensated { average: self.average, ..Compensated::default() }),
+            DataType::Float64 => Box::new(CompensatedSums { average: self.average, ..CompensatedSums::default() }),
             DataType::Int64 => Box::new(Signed::default()),
             DataType::UInt64 => Box::new(Unsigned::default()),
-            _ => return self.stock().inner().create_groups_accumulator(args),
+            _ => return self.builtin().inner().create_groups_accumulator(args),
         })
     }
 }
 
 /// Creates the accumulator for a sum or average without DISTINCT.
-fn plain(average: bool, input: &DataType) -> Result<Box<dyn Accumulator>> {
+fn new_accumulator(average: bool, input: &DataType) -> Result<Box<dyn Accumulator>> {
     Ok(match input {
-        DataType::Float64 => Box::new(Single(Compensated { average, ..Compensated::default() })),
-        DataType::Int64 => Box::new(Single(Signed::default())),
-        DataType::UInt64 => Box::new(Single(Unsigned::default())),
-        decimal => Box::new(Average::new(decimal.clone())),
+        DataType::Float64 => Box::new(SingleGroup(CompensatedSums { average, ..CompensatedSums::default() })),
+        DataType::Int64 => Box::new(SingleGroup(Signed::default())),
+        DataType::UInt64 => Box::new(SingleGroup(Unsigned::default())),
+        decimal => Box::new(NumericAverage::new(decimal.clone())),
     })
 }
 
 /// Per-group sums with Neumaier compensation: the rounding error of each addition is accumulated separately.
 #[derive(Debug, Default)]
-struct Compensated {
+struct CompensatedSums {
     average: bool,
     sums: Vec<f64>,
-    lost: Vec<f64>,
+    compensations: Vec<f64>,
     counts: Vec<u64>,
 }
 
-impl Compensated {
+impl CompensatedSums {
     fn resize(&mut self, total: usize) {
         self.sums.resize(total, 0.0);
-        self.lost.resize(total, 0.0);
+        self.compensations.resize(total, 0.0);
         self.counts.resize(total, 0);
     }
 
@@ -179,13 +183,14 @@ impl Compensated {
         let sum = self.sums[group];
         let new = sum + value;
         if new.is_finite() {
-            self.lost[group] += if sum.abs() >= value.abs() { (sum - new) + value } else { (value - new) + sum };
+            self.compensations[group] +=
+                if sum.abs() >= value.abs() { (sum - new) + value } else { (value - new) + sum };
         }
         self.sums[group] = new;
     }
 }
 
-impl GroupsAccumulator for Compensated {
+impl GroupsAccumulator for CompensatedSums {
     fn update_batch(
         &mut self,
         values: &[ArrayRef],
@@ -196,7 +201,7 @@ impl GroupsAccumulator for Compensated {
         self.resize(total);
         let values = values[0].as_primitive::<Float64Type>();
         for (row, group) in groups.iter().enumerate() {
-            if values.is_valid(row) && passes(filter, row) {
+            if values.is_valid(row) && passes_filter(filter, row) {
                 self.add(*group, values.value(row));
                 self.counts[*group] += 1;
             }
@@ -211,7 +216,7 @@ impl GroupsAccumulator for Compensated {
         for (row, group) in groups.iter().enumerate() {
             if counts.is_valid(row) && counts.value(row) > 0 {
                 self.add(*group, sums.value(row));
-                self.lost[*group] += lost.value(row);
+                self.compensations[*group] += lost.value(row);
                 self.counts[*group] += counts.value(row);
             }
         }
@@ -219,9 +224,9 @@ impl GroupsAccumulator for Compensated {
     }
 
     fn evaluate(&mut self, emit: EmitTo) -> Result<ArrayRef> {
-        let sums = taken(&mut self.sums, emit);
-        let lost = taken(&mut self.lost, emit);
-        let counts = taken(&mut self.counts, emit);
+        let sums = take_emitted(&mut self.sums, emit);
+        let lost = take_emitted(&mut self.compensations, emit);
+        let counts = take_emitted(&mut self.counts, emit);
         let average = self.average;
         let one = |((sum, lost), count): ((f64, f64), u64)| {
             let sum = if sum.is_finite() { sum + lost } else { sum };
@@ -233,15 +238,15 @@ impl GroupsAccumulator for Compensated {
 
     fn state(&mut self, emit: EmitTo) -> Result<Vec<ArrayRef>> {
         Ok(vec![
-            Arc::new(Float64Array::from(taken(&mut self.sums, emit))),
-            Arc::new(Float64Array::from(taken(&mut self.lost, emit))),
-            Arc::new(UInt64Array::from(taken(&mut self.counts, emit))),
+            Arc::new(Float64Array::from(take_emitted(&mut self.sums, emit))),
+            Arc::new(Float64Array::from(take_emitted(&mut self.compensations, emit))),
+            Arc::new(UInt64Array::from(take_emitted(&mut self.counts, emit))),
         ])
     }
 
     fn convert_to_state(&self, values: &[ArrayRef], filter: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {
         let values = values[0].as_primitive::<Float64Type>();
-        let kept = |row: usize| values.is_valid(row) && passes(filter, row);
+        let kept = |row: usize| values.is_valid(row) && passes_filter(filter, row);
         let rows = values.len();
         let sums: Float64Array = (0..rows).map(|row| Some(if kept(row) { values.value(row) } else { 0.0 })).collect();
         let counts: UInt64Array = (0..rows).map(|row| Some(u64::from(kept(row)))).collect();
@@ -249,7 +254,7 @@ impl GroupsAccumulator for Compensated {
     }
 
     fn size(&self) -> usize {
-        (self.sums.capacity() + self.lost.capacity() + self.counts.capacity()) * 8
+        (self.sums.capacity() + self.compensations.capacity() + self.counts.capacity()) * 8
     }
 }
 
@@ -270,7 +275,7 @@ macro_rules! checked {
                 self.0.resize(total, None);
                 let values = values[0].as_primitive::<$arrow>();
                 for (row, group) in groups.iter().enumerate() {
-                    if values.is_valid(row) && passes(filter, row) {
+                    if values.is_valid(row) && passes_filter(filter, row) {
                         let sum = self.0[*group].unwrap_or(0).checked_add(values.value(row));
                         let sum = sum.ok_or_else(|| {
                             to_datafusion(error!(NumericValueOutOfRange, concat!($sql, " out of range")))
@@ -286,7 +291,7 @@ macro_rules! checked {
             }
 
             fn evaluate(&mut self, emit: EmitTo) -> Result<ArrayRef> {
-                Ok(Arc::new(<$array>::from(taken(&mut self.0, emit))))
+                Ok(Arc::new(<$array>::from(take_emitted(&mut self.0, emit))))
             }
 
             fn state(&mut self, emit: EmitTo) -> Result<Vec<ArrayRef>> {
@@ -296,7 +301,7 @@ macro_rules! checked {
             fn convert_to_state(&self, values: &[ArrayRef], filter: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {
                 let of = cast(&values[0], &<$arrow as datafusion::arrow::datatypes::ArrowPrimitiveType>::DATA_TYPE)?;
                 let of = of.as_primitive::<$arrow>();
-                let kept = |row: usize| (of.is_valid(row) && passes(filter, row)).then(|| of.value(row));
+                let kept = |row: usize| (of.is_valid(row) && passes_filter(filter, row)).then(|| of.value(row));
                 let state: $array = (0..of.len()).map(kept).collect();
                 Ok(vec![Arc::new(state)])
             }

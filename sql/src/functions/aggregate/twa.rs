@@ -22,7 +22,7 @@ use datafusion::logical_expr::{
 };
 use model::error;
 
-use super::{Single, passes, taken};
+use super::{SingleGroup, passes_filter, take_emitted};
 use crate::error::to_datafusion;
 use crate::functions::floats;
 
@@ -46,13 +46,13 @@ struct Twa {
 }
 
 impl Twa {
-    fn points(&self) -> Points {
+    fn new_accumulator(&self) -> PointsAccumulator {
         let function = self.name.trim_start_matches('_').trim_end_matches("_points");
-        Points { function, give: self.name != "twa", ..Points::default() }
+        PointsAccumulator { function, returns_points: self.name != "twa", ..PointsAccumulator::default() }
     }
 }
 
-fn list_of(data_type: DataType) -> DataType {
+fn list_type(data_type: DataType) -> DataType {
     DataType::List(Arc::new(Field::new("item", data_type, true)))
 }
 
@@ -66,20 +66,20 @@ impl AggregateUDFImpl for Twa {
     }
 
     fn return_type(&self, args: &[DataType]) -> Result<DataType> {
-        let Points { function, give, .. } = self.points();
+        let PointsAccumulator { function, returns_points: give, .. } = self.new_accumulator();
         if args[0].is_numeric() && matches!(args[1], DataType::Timestamp(..)) {
-            return Ok(if give { list_of(DataType::Int64) } else { DataType::Float64 });
+            return Ok(if give { list_type(DataType::Int64) } else { DataType::Float64 });
         }
         Err(to_datafusion(error!(UndefinedFunction, "{function} requires a numeric argument and a timestamp column")))
     }
 
     fn state_fields(&self, args: StateFieldsArgs) -> Result<Vec<FieldRef>> {
-        let field = |name: &str, of| Arc::new(Field::new(format_state_name(args.name, name), list_of(of), true));
+        let field = |name: &str, of| Arc::new(Field::new(format_state_name(args.name, name), list_type(of), true));
         Ok(vec![field("keys", DataType::Int64), field("values", DataType::Float64)])
     }
 
     fn accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        Ok(Box::new(Single(self.points())))
+        Ok(Box::new(SingleGroup(self.new_accumulator())))
     }
 
     fn groups_accumulator_supported(&self, _: AccumulatorArgs) -> bool {
@@ -87,7 +87,7 @@ impl AggregateUDFImpl for Twa {
     }
 
     fn create_groups_accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
-        Ok(Box::new(self.points()))
+        Ok(Box::new(self.new_accumulator()))
     }
 }
 
@@ -96,17 +96,17 @@ type Point = (i64, f64);
 
 /// An accumulator that collects the points of each group.
 #[derive(Debug, Default)]
-struct Points {
+struct PointsAccumulator {
     /// The name of the function that the user called.
     function: &'static str,
     /// Whether the result is the list of points instead of their average.
-    give: bool,
+    returns_points: bool,
     groups: Vec<Vec<Point>>,
-    held: usize,
+    point_count: usize,
 }
 
 /// Sorts points by key, and fails if two of them have the same key. For IRATE, only the last three points are kept.
-fn sorted(function: &str, mut points: Vec<Point>) -> Result<Vec<Point>> {
+fn sort_points(function: &str, mut points: Vec<Point>) -> Result<Vec<Point>> {
     points.sort_unstable_by_key(|point| point.0);
     if function == "irate" {
         // IRATE uses two points. The third is kept to detect a duplicate of the second one's timestamp.
@@ -114,14 +114,14 @@ fn sorted(function: &str, mut points: Vec<Point>) -> Result<Vec<Point>> {
     }
     // LEASTSQUARES uses only the order of the values, so duplicate timestamps with equal values are harmless.
     if points.windows(2).any(|pair| pair[0].0 == pair[1].0 && (function != "leastsquares" || pair[0].1 != pair[1].1)) {
-        return Err(to_datafusion(twice(function)));
+        return Err(to_datafusion(duplicate_timestamp(function)));
     }
     Ok(points)
 }
 
 /// Returns the error for two rows with the same timestamp. Such rows have no order, so a function of consecutive rows
 /// is undefined.
-pub(crate) fn twice(function: &str) -> model::Error {
+pub(crate) fn duplicate_timestamp(function: &str) -> model::Error {
     error!(CardinalityViolation, "{function} cannot be computed over rows with duplicate timestamps")
         .with_hint("use PARTITION BY tbname to process each table as a separate time series")
 }
@@ -137,7 +137,7 @@ fn average(points: &[Point]) -> Option<f64> {
 }
 
 /// Returns the point at `key` on the straight line from `from` to `to`.
-fn between(from: Point, to: Point, key: i64) -> Point {
+fn interpolate(from: Point, to: Point, key: i64) -> Point {
     let part = (key - from.0) as f64 / (to.0 - from.0) as f64;
     (key, from.1 + (to.1 - from.1) * part)
 }
@@ -147,7 +147,7 @@ fn between(from: Point, to: Point, key: i64) -> Point {
 ///
 /// Windows may overlap. The point that precedes a window is searched for in all earlier windows, and the point that
 /// follows it in all later ones.
-pub(crate) fn averages(windows: &[Vec<Point>], spans: &[(i64, i64)]) -> Vec<Option<f64>> {
+pub(crate) fn window_averages(windows: &[Vec<Point>], spans: &[(i64, i64)]) -> Vec<Option<f64>> {
     let one = |at: usize| {
         let ((start, last), own) = (spans[at], &windows[at]);
         let (first, end) = (*own.first()?, *own.last()?);
@@ -156,25 +156,27 @@ pub(crate) fn averages(windows: &[Vec<Point>], spans: &[(i64, i64)]) -> Vec<Opti
         let after = windows[at + 1..].iter().find(|points| points.last().is_some_and(|point| point.0 > last));
         let after = after.and_then(|points| points.iter().find(|point| point.0 > last));
         let mut points = Vec::with_capacity(own.len() + 2);
-        points.extend(before.filter(|_| first.0 > start).map(|before| between(*before, first, start)));
+        points.extend(before.filter(|_| first.0 > start).map(|before| interpolate(*before, first, start)));
         points.extend(own);
-        points.extend(after.filter(|_| end.0 < last).map(|after| between(end, *after, last)));
+        points.extend(after.filter(|_| end.0 < last).map(|after| interpolate(end, *after, last)));
         average(&points)
     };
     (0..windows.len()).map(one).collect()
 }
 
 /// Decodes the points in a result of `__twa_points`.
-pub(crate) fn points_of(list: &ArrayRef) -> Vec<Point> {
+pub(crate) fn decode_points(list: &ArrayRef) -> Vec<Point> {
     let pairs = list.as_primitive::<Int64Type>().values();
     pairs.chunks_exact(2).map(|pair| (pair[0], f64::from_bits(pair[1].cast_unsigned()))).collect()
 }
 
-fn given(function: &str, groups: Vec<Vec<Point>>) -> Result<ArrayRef> {
+fn encode_points(function: &str, groups: Vec<Vec<Point>>) -> Result<ArrayRef> {
     let mut ends = vec![0_i32];
     let mut flat: Vec<i64> = Vec::new();
     for group in groups {
-        flat.extend(sorted(function, group)?.into_iter().flat_map(|(key, value)| [key, value.to_bits().cast_signed()]));
+        flat.extend(
+            sort_points(function, group)?.into_iter().flat_map(|(key, value)| [key, value.to_bits().cast_signed()]),
+        );
         let end = i32::try_from(flat.len());
         ends.push(end.map_err(|_| to_datafusion(error!(OutOfMemory, "too many rows to compute twa")))?);
     }
@@ -183,7 +185,7 @@ fn given(function: &str, groups: Vec<Vec<Point>>) -> Result<ArrayRef> {
     Ok(Arc::new(ListArray::try_new(field, offsets, Arc::new(Int64Array::from(flat)), None)?))
 }
 
-fn lists(groups: &[Vec<Point>]) -> Result<Vec<ArrayRef>> {
+fn encode_state(groups: &[Vec<Point>]) -> Result<Vec<ArrayRef>> {
     let mut ends = vec![0_i32];
     let mut length = 0_usize;
     for group in groups {
@@ -202,7 +204,7 @@ fn lists(groups: &[Vec<Point>]) -> Result<Vec<ArrayRef>> {
     Ok(vec![Arc::new(list(Arc::new(keys))?), Arc::new(list(Arc::new(values))?)])
 }
 
-impl GroupsAccumulator for Points {
+impl GroupsAccumulator for PointsAccumulator {
     fn update_batch(
         &mut self,
         values: &[ArrayRef],
@@ -211,18 +213,18 @@ impl GroupsAccumulator for Points {
         total: usize,
     ) -> Result<()> {
         self.groups.resize(total, Vec::new());
-        let numbers = floats::nearest(&values[0], &DataType::Float64)?;
+        let numbers = floats::cast_nearest(&values[0], &DataType::Float64)?;
         let numbers = numbers.as_primitive::<Float64Type>();
         let keys = cast(&values[1], &DataType::Int64)?;
         let keys = keys.as_primitive::<Int64Type>();
         for (row, group) in groups.iter().enumerate() {
-            if numbers.is_valid(row) && keys.is_valid(row) && passes(filter, row) {
+            if numbers.is_valid(row) && keys.is_valid(row) && passes_filter(filter, row) {
                 let points = &mut self.groups[*group];
                 points.push((keys.value(row), numbers.value(row)));
-                self.held += 1;
+                self.point_count += 1;
                 if points.len() == RECENT_MAX && self.function == "irate" {
                     points.sort_unstable_by_key(|point| point.0);
-                    self.held -= points.drain(..RECENT_MAX - 3).len();
+                    self.point_count -= points.drain(..RECENT_MAX - 3).len();
                 }
             }
         }
@@ -241,25 +243,25 @@ impl GroupsAccumulator for Points {
             let values = values.as_primitive::<Float64Type>().values().iter().copied();
             let before = self.groups[*group].len();
             self.groups[*group].extend(keys.zip(values));
-            self.held += self.groups[*group].len() - before;
+            self.point_count += self.groups[*group].len() - before;
         }
         Ok(())
     }
 
     fn evaluate(&mut self, emit: EmitTo) -> Result<ArrayRef> {
-        let groups = taken(&mut self.groups, emit);
-        self.held -= groups.iter().map(Vec::len).sum::<usize>();
-        if self.give {
-            return given(self.function, groups);
+        let groups = take_emitted(&mut self.groups, emit);
+        self.point_count -= groups.iter().map(Vec::len).sum::<usize>();
+        if self.returns_points {
+            return encode_points(self.function, groups);
         }
-        let values = groups.into_iter().map(|group| Ok(average(&sorted(self.function, group)?)));
+        let values = groups.into_iter().map(|group| Ok(average(&sort_points(self.function, group)?)));
         Ok(Arc::new(values.collect::<Result<Float64Array>>()?))
     }
 
     fn state(&mut self, emit: EmitTo) -> Result<Vec<ArrayRef>> {
-        let groups = taken(&mut self.groups, emit);
-        self.held -= groups.iter().map(Vec::len).sum::<usize>();
-        lists(&groups)
+        let groups = take_emitted(&mut self.groups, emit);
+        self.point_count -= groups.iter().map(Vec::len).sum::<usize>();
+        encode_state(&groups)
     }
 
     fn convert_to_state(&self, values: &[ArrayRef], filter: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {
@@ -267,11 +269,11 @@ impl GroupsAccumulator for Points {
         let mut points = Self::default();
         let groups: Vec<usize> = (0..rows).collect();
         points.update_batch(values, &groups, filter, rows)?;
-        lists(&points.groups)
+        encode_state(&points.groups)
     }
 
     fn size(&self) -> usize {
-        self.held * 16 + self.groups.capacity() * 24
+        self.point_count * 16 + self.groups.capacity() * 24
     }
 }
 
@@ -279,7 +281,7 @@ impl GroupsAccumulator for Points {
 mod tests {
     use super::*;
 
-    fn close(got: &[Option<f64>], wanted: &[f64]) {
+    fn assert_close(got: &[Option<f64>], wanted: &[f64]) {
         let near = |(got, wanted): (&Option<f64>, &f64)| got.is_some_and(|got| (got - wanted).abs() < 1e-9);
         assert!(got.len() == wanted.len() && got.iter().zip(wanted).all(near), "{got:?} {wanted:?}");
     }
@@ -289,15 +291,15 @@ mod tests {
     fn windows_of_a_straight_line() {
         let points = |keys: &[i64]| keys.iter().map(|key| (*key, *key as f64)).collect::<Vec<_>>();
         let windows = [points(&[2, 7]), points(&[13]), points(&[40, 41])];
-        close(&averages(&windows, &[(0, 9), (10, 19), (40, 49)]), &[5.5, 14.5, 40.5]);
+        assert_close(&window_averages(&windows, &[(0, 9), (10, 19), (40, 49)]), &[5.5, 14.5, 40.5]);
         // With overlapping windows, the neighboring points may lie beyond the adjacent windows.
         let windows = [points(&[2, 7]), points(&[7, 13]), points(&[13])];
-        close(&averages(&windows, &[(0, 9), (5, 14), (10, 19)]), &[5.5, 9.0, 11.5]);
+        assert_close(&window_averages(&windows, &[(0, 9), (5, 14), (10, 19)]), &[5.5, 9.0, 11.5]);
     }
 
     #[test]
-    fn a_lone_point_is_its_own_average() {
-        close(&averages(&[vec![(3, 8.0)]], &[(0, 9)]), &[8.0]);
-        assert_eq!(averages(&[Vec::new()], &[(0, 9)]), vec![None]);
+    fn single_point_average_is_its_value() {
+        assert_close(&window_averages(&[vec![(3, 8.0)]], &[(0, 9)]), &[8.0]);
+        assert_eq!(window_averages(&[Vec::new()], &[(0, 9)]), vec![None]);
     }
 }

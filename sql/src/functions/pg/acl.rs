@@ -10,9 +10,9 @@ use datafusion::common::{Result, exec_err};
 use datafusion::logical_expr::ScalarUDF;
 use model::error;
 
-use super::arrays::list;
-use super::scalar::{Call, Cell, Scalar, oid, text};
-use super::whole::Whole;
+use super::arrays::as_list_array;
+use super::batch_function::BatchFunction;
+use super::scalar::{Call, Cell, RowFunction, oid, text};
 use crate::catalogs::names;
 use crate::error::to_datafusion;
 use syntax::pgtype::PgType;
@@ -37,35 +37,35 @@ const PRIVILEGES: [(char, &str); 14] = [
 
 /// Returns the functions on `aclitem` values.
 pub(super) fn functions() -> Vec<ScalarUDF> {
-    let items = PgType::ACLITEM.array_of().unwrap_or(PgType::TEXT);
+    let items = PgType::ACLITEM.array_type().unwrap_or(PgType::TEXT);
     vec![
-        Scalar::new("acldefault", "ti", items, default).udf(),
-        Whole::udf("pg_aclexplode", rights_type, rights),
+        RowFunction::new("acldefault", "ti", items, acldefault).udf(),
+        BatchFunction::udf("pg_aclexplode", aclexplode_type, aclexplode),
         // These implement `aclexplode` in a FROM clause, with one function for each column.
-        Whole::udf("pg_acl_grantor", |_| part_type(0), part::<0>),
-        Whole::udf("pg_acl_grantee", |_| part_type(1), part::<1>),
-        Whole::udf("pg_acl_privilege", |_| part_type(2), part::<2>),
-        Whole::udf("pg_acl_grantable", |_| part_type(3), part::<3>),
+        BatchFunction::udf("pg_acl_grantor", |_| acl_column_type(0), acl_column::<0>),
+        BatchFunction::udf("pg_acl_grantee", |_| acl_column_type(1), acl_column::<1>),
+        BatchFunction::udf("pg_acl_privilege", |_| acl_column_type(2), acl_column::<2>),
+        BatchFunction::udf("pg_acl_grantable", |_| acl_column_type(3), acl_column::<3>),
     ]
 }
 
-fn part_type(at: usize) -> Result<FieldRef> {
-    let parts = parts();
+fn acl_column_type(at: usize) -> Result<FieldRef> {
+    let parts = acl_fields();
     let item = Field::new("item", parts[at].data_type().clone(), true);
     Ok(Arc::new(Field::new(parts[at].name(), DataType::List(Arc::new(item)), true)))
 }
 
-/// Returns column `AT` of the result of [`rights`] as a list.
-fn part<const AT: usize>(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
+/// Returns column `AT` of the result of [`aclexplode`] as a list.
+fn acl_column<const AT: usize>(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
     let DataType::List(item) = of.data_type() else { return exec_err!("a column of aclexplode must have a list type") };
-    let all = rights(call, args, count, &rights_type(&[])?)?;
+    let all = aclexplode(call, args, count, &aclexplode_type(&[])?)?;
     let all = all.as_list::<i32>();
     let values = Arc::clone(all.values().as_struct().column(AT));
     Ok(Arc::new(ListArray::new(Arc::clone(item), all.offsets().clone(), values, None)))
 }
 
 /// Implements `acldefault(kind, owner)`.
-fn default(call: &Call<'_>, args: &[Cell]) -> Result<Cell> {
+fn acldefault(call: &Call<'_>, args: &[Cell]) -> Result<Cell> {
     let kind = text(&args[0])?;
     let (all, own) = match kind {
         "c" => ("", ""),
@@ -82,13 +82,13 @@ fn default(call: &Call<'_>, args: &[Cell]) -> Result<Cell> {
         _ => return Err(to_datafusion(error!(InvalidParameterValue, "unrecognized object type abbreviation: {kind}"))),
     };
     let owner = oid(&args[1])?;
-    let owner =
-        names::user_of(call.context()?, owner).map_or_else(|| owner.to_string(), |name| names::quote_ident(&name));
+    let owner = names::user_name_by_oid(call.context()?, owner)
+        .map_or_else(|| owner.to_string(), |name| names::quote_ident(&name));
     let items = [("", all), (owner.as_str(), own)].into_iter().filter(|(_, rights)| !rights.is_empty());
     Ok(Cell::Texts(items.map(|(to, rights)| format!("{to}={rights}/{owner}")).collect()))
 }
 
-fn parts() -> Fields {
+fn acl_fields() -> Fields {
     let field = |name: &str, of: DataType| Field::new(name, of, true);
     Fields::from(vec![
         field("grantor", DataType::Int64),
@@ -98,17 +98,17 @@ fn parts() -> Fields {
     ])
 }
 
-fn rights_type(_: &[FieldRef]) -> Result<FieldRef> {
-    let item = Field::new("item", DataType::Struct(parts()), true);
+fn aclexplode_type(_: &[FieldRef]) -> Result<FieldRef> {
+    let item = Field::new("item", DataType::Struct(acl_fields()), true);
     Ok(Arc::new(Field::new("aclexplode", DataType::List(Arc::new(item)), true)))
 }
 
 /// Implements `aclexplode(items)`. Returns a list of (grantor, grantee, privilege type, is grantable).
-fn rights(_: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
+fn aclexplode(_: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
     let DataType::List(item) = of.data_type() else {
         return exec_err!("the result of aclexplode must have a list type");
     };
-    let lists = list(&args[0])?;
+    let lists = as_list_array(&args[0])?;
     let (mut grantors, mut grantees, mut privileges, mut grantable) = (vec![], vec![], vec![], vec![]);
     let mut lengths = Vec::with_capacity(count);
     let role = |name: &str| if name.is_empty() { 0 } else { i64::from(names::user_oid(name.trim_matches('"'))) };
@@ -135,6 +135,6 @@ fn rights(_: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Resul
         Arc::new(StringArray::from(privileges)),
         Arc::new(BooleanArray::from(grantable)),
     ];
-    let rights = StructArray::try_new(parts(), columns, None)?;
+    let rights = StructArray::try_new(acl_fields(), columns, None)?;
     Ok(Arc::new(ListArray::new(Arc::clone(item), OffsetBuffer::from_lengths(lengths), Arc::new(rights), None)))
 }

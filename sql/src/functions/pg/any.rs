@@ -1,6 +1,6 @@
 //! Evaluates `x = ANY(array)` and long `x IN (…)` lists with a hash set that is built once.
 //!
-//! [`listed`] handles lists that are known at planning time. The planner substitutes it for the expression
+//! [`in_set_expr`] handles lists that are known at planning time. The planner substitutes it for the expression
 //! ([`crate::plan::coerce`]), so it cannot be called by name from SQL. `pg_any` handles all other arrays.
 
 use std::collections::HashSet;
@@ -22,11 +22,11 @@ use model::quick::QuickMap;
 
 use super::arrays::parse_array;
 use super::scalar::{Call, session};
-use super::text::show;
-use crate::memory::work::check_wanted;
+use super::text::value_to_text;
+use crate::memory::query_context::check_cancelled;
 
 /// A hash set of the values of a list.
-struct Set {
+struct ValueSet {
     values: ArrayRef,
     state: RandomState,
     /// Collision chains. `first` maps each hash to the index of its first value. `next` holds the index of the next
@@ -34,12 +34,12 @@ struct Set {
     first: QuickMap<u64, u32>,
     next: Vec<u32>,
     /// A fingerprint of all hashes. Equal lists have equal fingerprints.
-    mark: u64,
+    fingerprint: u64,
     /// The minimum and maximum value.
-    ends: Option<(ScalarValue, ScalarValue)>,
+    bounds: Option<(ScalarValue, ScalarValue)>,
 }
 
-impl Set {
+impl ValueSet {
     fn new(values: ArrayRef) -> Result<Self> {
         let state = RandomState::default();
         let (mut first, mut next) = (QuickMap::default(), (0..values.len() as u32).collect::<Vec<_>>());
@@ -60,12 +60,12 @@ impl Set {
             }
             None => None,
         };
-        Ok(Self { values, state, first, next, mark, ends })
+        Ok(Self { values, state, first, next, fingerprint: mark, bounds: ends })
     }
 
     /// Tests each value of `wanted` for membership. The result is NULL if the value is NULL, or if it is not found and
     /// the list contains a NULL.
-    fn has(&self, wanted: &ArrayRef) -> Result<BooleanArray> {
+    fn contains(&self, wanted: &ArrayRef) -> Result<BooleanArray> {
         let wanted = if wanted.data_type() == self.values.data_type() {
             Arc::clone(wanted)
         } else {
@@ -94,14 +94,14 @@ impl Set {
 }
 
 /// A scalar function that tests whether its argument is in a constant list.
-struct Listed {
-    set: Arc<Set>,
+struct InSet {
+    set: Arc<ValueSet>,
     signature: Signature,
 }
 
 /// Builds an expression that tests whether `expr`, of type `of`, is in the list `values`. Returns `None` if the types
 /// cannot be compared directly.
-pub(crate) fn listed(expr: &Expr, of: &DataType, values: &ArrayRef) -> Result<Option<Expr>> {
+pub(crate) fn in_set_expr(expr: &Expr, of: &DataType, values: &ArrayRef) -> Result<Option<Expr>> {
     let values = match values.data_type() {
         same if same == of && !of.is_floating() && !of.is_nested() => Arc::clone(values),
         other if of.is_integer() && other.is_integer() => {
@@ -112,44 +112,44 @@ pub(crate) fn listed(expr: &Expr, of: &DataType, values: &ArrayRef) -> Result<Op
         }
         _ => return Ok(None),
     };
-    let set = Arc::new(Set::new(values)?);
-    let function = ScalarUDF::from(Listed { set, signature: Signature::any(1, Volatility::Immutable) });
+    let set = Arc::new(ValueSet::new(values)?);
+    let function = ScalarUDF::from(InSet { set, signature: Signature::any(1, Volatility::Immutable) });
     Ok(Some(Expr::ScalarFunction(ScalarFunction::new_udf(Arc::new(function), vec![expr.clone()]))))
 }
 
-/// Returns the tested expression and the list of a call built by [`listed`].
-pub(crate) fn list_of(call: &ScalarFunction) -> Option<(&Expr, &ArrayRef)> {
-    Some((call.args.first()?, &call.func.inner().downcast_ref::<Listed>()?.set.values))
+/// Returns the tested expression and the list of a call built by [`in_set_expr`].
+pub(crate) fn in_set_values(call: &ScalarFunction) -> Option<(&Expr, &ArrayRef)> {
+    Some((call.args.first()?, &call.func.inner().downcast_ref::<InSet>()?.set.values))
 }
 
-/// Returns the tested expression of a call built by [`listed`], with the minimum and maximum value of its list.
-pub(crate) fn ends_of(call: &ScalarFunction) -> Option<(&Expr, &ScalarValue, &ScalarValue)> {
-    let (least, greatest) = call.func.inner().downcast_ref::<Listed>()?.set.ends.as_ref()?;
+/// Returns the tested expression of a call built by [`in_set_expr`], with the minimum and maximum value of its list.
+pub(crate) fn in_set_bounds(call: &ScalarFunction) -> Option<(&Expr, &ScalarValue, &ScalarValue)> {
+    let (least, greatest) = call.func.inner().downcast_ref::<InSet>()?.set.bounds.as_ref()?;
     Some((call.args.first()?, least, greatest))
 }
 
-impl std::fmt::Debug for Listed {
+impl std::fmt::Debug for InSet {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Listed({} values)", self.set.values.len())
     }
 }
 
-impl PartialEq for Listed {
+impl PartialEq for InSet {
     fn eq(&self, other: &Self) -> bool {
-        let same = || self.set.mark == other.set.mark && *self.set.values == *other.set.values;
+        let same = || self.set.fingerprint == other.set.fingerprint && *self.set.values == *other.set.values;
         Arc::ptr_eq(&self.set, &other.set) || same()
     }
 }
 
-impl Eq for Listed {}
+impl Eq for InSet {}
 
-impl Hash for Listed {
+impl Hash for InSet {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.set.mark.hash(state);
+        self.set.fingerprint.hash(state);
     }
 }
 
-impl ScalarUDFImpl for Listed {
+impl ScalarUDFImpl for InSet {
     fn name(&self) -> &'static str {
         "pg_listed"
     }
@@ -157,7 +157,7 @@ impl ScalarUDFImpl for Listed {
     /// Returns a name that is different for each list.
     fn schema_name(&self, args: &[Expr]) -> Result<String> {
         let of = args.iter().map(|arg| arg.schema_name().to_string()).collect::<String>();
-        Ok(format!("{of} in {} values {:x}", self.set.values.len(), self.set.mark))
+        Ok(format!("{of} in {} values {:x}", self.set.values.len(), self.set.fingerprint))
     }
 
     fn signature(&self) -> &Signature {
@@ -170,9 +170,9 @@ impl ScalarUDFImpl for Listed {
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         match args.args.first() {
-            Some(ColumnarValue::Array(wanted)) => Ok(ColumnarValue::Array(Arc::new(self.set.has(wanted)?))),
+            Some(ColumnarValue::Array(wanted)) => Ok(ColumnarValue::Array(Arc::new(self.set.contains(wanted)?))),
             Some(ColumnarValue::Scalar(wanted)) => {
-                let found = self.set.has(&wanted.to_array()?)?;
+                let found = self.set.contains(&wanted.to_array()?)?;
                 Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&found, 0)?))
             }
             None => exec_err!("list membership test is missing its argument"),
@@ -183,16 +183,16 @@ impl ScalarUDFImpl for Listed {
 /// The function behind `x = ANY(array)`. The array is a list or an array literal such as `{a,b}`. Values are compared
 /// as text.
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct Any {
+struct AnyFunction {
     signature: Signature,
 }
 
 /// Returns the function `pg_any(x, array)`.
 pub(super) fn function() -> ScalarUDF {
-    ScalarUDF::from(Any { signature: Signature::any(2, Volatility::Stable) })
+    ScalarUDF::from(AnyFunction { signature: Signature::any(2, Volatility::Stable) })
 }
 
-impl ScalarUDFImpl for Any {
+impl ScalarUDFImpl for AnyFunction {
     fn name(&self) -> &'static str {
         "pg_any"
     }
@@ -211,7 +211,7 @@ impl ScalarUDFImpl for Any {
         if let [wanted, Expr::Literal(ScalarValue::List(list), _)] = args.as_slice()
             && list.is_valid(0)
             && !list.value(0).is_empty()
-            && let Some(known) = listed(wanted, &info.get_data_type(wanted)?, &list.value(0))?
+            && let Some(known) = in_set_expr(wanted, &info.get_data_type(wanted)?, &list.value(0))?
         {
             return Ok(ExprSimplifyResult::Simplified(known));
         }
@@ -227,16 +227,16 @@ impl ScalarUDFImpl for Any {
         let mut found = BooleanBuilder::with_capacity(count);
         let mut members = None;
         for row in 0..count {
-            check_wanted()?;
+            check_cancelled()?;
             let here = match arrays {
-                ColumnarValue::Array(arrays) => Members::of(&call, arrays, row)?,
+                ColumnarValue::Array(arrays) => ElementSet::from_array(&call, arrays, row)?,
                 // A constant array is converted only once for all rows.
                 ColumnarValue::Scalar(array) => match members.take() {
                     Some(known) => known,
-                    None => Members::of(&call, &array.to_array()?, 0)?,
+                    None => ElementSet::from_array(&call, &array.to_array()?, 0)?,
                 },
             };
-            found.append_option(here.has(show(&call, &wanted, &args.arg_fields[0], row)?));
+            found.append_option(here.contains(value_to_text(&call, &wanted, &args.arg_fields[0], row)?));
             members = Some(here);
         }
         Ok(ColumnarValue::Array(Arc::new(found.finish())))
@@ -244,32 +244,32 @@ impl ScalarUDFImpl for Any {
 }
 
 /// The elements of one array, as a set of their text forms.
-struct Members {
+struct ElementSet {
     /// `None` if the array is NULL.
     texts: Option<HashSet<String>>,
     has_null: bool,
 }
 
-impl Members {
-    fn of(call: &Call<'_>, arrays: &ArrayRef, row: usize) -> Result<Self> {
+impl ElementSet {
+    fn from_array(call: &Call<'_>, arrays: &ArrayRef, row: usize) -> Result<Self> {
         let members: Vec<Option<String>> = match arrays.data_type() {
             _ if arrays.is_null(row) || arrays.data_type().is_null() => {
                 return Ok(Self { texts: None, has_null: false });
             }
             DataType::Utf8 => parse_array(arrays.as_string::<i32>().value(row))?,
             _ => {
-                let Some(lists) = super::arrays::list(arrays)? else {
+                let Some(lists) = super::arrays::as_list_array(arrays)? else {
                     return Ok(Self { texts: None, has_null: false });
                 };
-                let (values, item) = (normalize_float_zero(&lists.value(row)), item_of(arrays));
-                (0..values.len()).map(|at| show(call, &values, &item, at)).collect::<Result<_>>()?
+                let (values, item) = (normalize_float_zero(&lists.value(row)), element_field(arrays));
+                (0..values.len()).map(|at| value_to_text(call, &values, &item, at)).collect::<Result<_>>()?
             }
         };
         let has_null = members.contains(&None);
         Ok(Self { texts: Some(members.into_iter().flatten().collect()), has_null })
     }
 
-    fn has(&self, wanted: Option<String>) -> Option<bool> {
+    fn contains(&self, wanted: Option<String>) -> Option<bool> {
         let texts = self.texts.as_ref()?;
         match wanted {
             Some(wanted) if texts.contains(&wanted) => Some(true),
@@ -280,7 +280,7 @@ impl Members {
 }
 
 /// Returns the field that describes an array's elements.
-fn item_of(arrays: &ArrayRef) -> FieldRef {
+fn element_field(arrays: &ArrayRef) -> FieldRef {
     match arrays.data_type() {
         DataType::List(item) => Arc::clone(item),
         _ => Arc::new(Field::new("item", DataType::Utf8, true)),
@@ -294,35 +294,35 @@ mod tests {
 
     use super::*;
 
-    fn answers(values: ArrayRef, wanted: ArrayRef) -> Vec<Option<bool>> {
-        let found = Set::new(values).expect("a set").has(&wanted).expect("answers");
+    fn test_membership(values: ArrayRef, wanted: ArrayRef) -> Vec<Option<bool>> {
+        let found = ValueSet::new(values).expect("a set").contains(&wanted).expect("answers");
         found.iter().collect()
     }
 
     #[test]
-    fn a_set_knows_what_it_has_and_what_it_cannot_know() {
+    fn set_membership_follows_null_semantics() {
         let wanted: ArrayRef = Arc::new(Int32Array::from(vec![Some(7), Some(8), None]));
         let values = |values: Vec<Option<i32>>| Arc::new(Int32Array::from(values)) as ArrayRef;
         assert_eq!(
-            answers(values(vec![Some(7), Some(7), Some(9)]), Arc::clone(&wanted)),
+            test_membership(values(vec![Some(7), Some(7), Some(9)]), Arc::clone(&wanted)),
             [Some(true), Some(false), None]
         );
-        assert_eq!(answers(values(vec![Some(7), None]), Arc::clone(&wanted)), [Some(true), None, None]);
-        assert_eq!(answers(values(vec![None]), wanted), [None, None, None]);
+        assert_eq!(test_membership(values(vec![Some(7), None]), Arc::clone(&wanted)), [Some(true), None, None]);
+        assert_eq!(test_membership(values(vec![None]), wanted), [None, None, None]);
         let texts: ArrayRef = Arc::new(StringArray::from_iter_values((0..5000).map(|n| n.to_string())));
         let wanted: ArrayRef = Arc::new(StringArray::from(vec!["0", "4999", "5000", "", "00"]));
         let found = [true, true, false, false, false].map(Some);
-        assert_eq!(answers(texts, wanted), found);
+        assert_eq!(test_membership(texts, wanted), found);
     }
 
     #[test]
-    fn numbers_that_a_type_cannot_hold_are_in_no_column_of_it() {
+    fn unrepresentable_numbers_never_match() {
         let big = Int64Array::from(vec![Some(5), Some(1 << 32 | 5), None]);
         let call =
-            listed(&col("a"), &DataType::Int32, &(Arc::new(big) as _)).expect("a set").expect("both are integers");
+            in_set_expr(&col("a"), &DataType::Int32, &(Arc::new(big) as _)).expect("a set").expect("both are integers");
         let Expr::ScalarFunction(call) = call else { panic!("{call:?}") };
-        let (_, values) = list_of(&call).expect("its list");
+        let (_, values) = in_set_values(&call).expect("its list");
         assert_eq!(values.as_ref(), &Int32Array::from(vec![Some(5), None]));
-        assert!(listed(&col("a"), &DataType::Utf8, values).expect("no fault").is_none());
+        assert!(in_set_expr(&col("a"), &DataType::Utf8, values).expect("no fault").is_none());
     }
 }

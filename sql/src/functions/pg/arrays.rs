@@ -1,7 +1,7 @@
 //! PostgreSQL's array functions, and the helper functions into which [`crate::compat`] rewrites PostgreSQL's syntax.
 
 mod literal;
-mod mixed;
+mod mixed_numbers;
 mod subscripts;
 
 use std::ops::Range;
@@ -18,17 +18,17 @@ use datafusion::common::utils::base_type;
 use datafusion::common::{Result, exec_err, plan_err};
 use datafusion::logical_expr::ScalarUDF;
 
+use super::batch_function::BatchFunction;
 use super::scalar::Call;
-use super::whole::Whole;
 use crate::catalogs::relations::field;
 use crate::error::to_datafusion;
 pub(crate) use literal::{ArrayLiteral, parse_array};
-pub(super) use mixed::{OF_ELEMENTS, accept_mixed_numbers};
+pub(super) use mixed_numbers::{ELEMENT_FUNCTIONS, accept_mixed_numbers};
 use syntax::pgtype::PgType;
 use syntax::pgvalue::OidNames as _;
 
 /// The marker function that `compat` wraps around the expressions of a VALUES list.
-pub(crate) mod given {
+pub(crate) mod values_marker {
     /// The name of the function that marks the expressions of a VALUES list. If it is called with a second argument,
     /// its result stays untyped until the planner's type coercion.
     pub(crate) const NAME: &str = "pg_given";
@@ -36,41 +36,45 @@ pub(crate) mod given {
 
 /// Returns the function that implements `CAST(x AS text)`.
 pub(crate) fn text_function() -> &'static Arc<ScalarUDF> {
-    static TEXT: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| Arc::new(Whole::udf("pg_text", text_type, to_text)));
+    static TEXT: LazyLock<Arc<ScalarUDF>> =
+        LazyLock::new(|| Arc::new(BatchFunction::udf("pg_text", text_type, to_text)));
     &TEXT
 }
 
-/// The SQL name of [`maybe`], the identity function that declares its result nullable.
-pub(crate) const MAYBE: &str = "pg_maybe";
+/// The SQL name of [`as_nullable`], the identity function that declares its result nullable.
+pub(crate) const AS_NULLABLE: &str = "pg_maybe";
 
 /// Returns an identity function whose result is declared nullable even if its argument is not.
-pub(crate) fn maybe() -> &'static Arc<ScalarUDF> {
-    static MAYBE_NULL: LazyLock<Arc<ScalarUDF>> =
-        LazyLock::new(|| Arc::new(Whole::udf(MAYBE, maybe_type, |_, args, _, _| Ok(Arc::clone(&args[0])))));
+pub(crate) fn as_nullable() -> &'static Arc<ScalarUDF> {
+    static MAYBE_NULL: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
+        Arc::new(BatchFunction::udf(AS_NULLABLE, nullable_type, |_, args, _, _| Ok(Arc::clone(&args[0]))))
+    });
     &MAYBE_NULL
 }
 
 /// Returns the function that converts an `int2vector` or `oidvector` to an ordinary array, with subscripts starting
 /// at 1.
-pub(crate) fn members() -> &'static Arc<ScalarUDF> {
-    static MEMBERS: LazyLock<Arc<ScalarUDF>> =
-        LazyLock::new(|| Arc::new(Whole::udf("pg_members", members_type, |_, args, _, _| Ok(Arc::clone(&args[0])))));
+pub(crate) fn vector_to_array() -> &'static Arc<ScalarUDF> {
+    static MEMBERS: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
+        Arc::new(BatchFunction::udf("pg_members", vector_array_type, |_, args, _, _| Ok(Arc::clone(&args[0]))))
+    });
     &MEMBERS
 }
 
 /// Returns the function that extracts the only element of an array. It yields NULL for an empty array, and fails if
 /// there are several elements.
-pub(crate) fn only_one() -> &'static Arc<ScalarUDF> {
-    static ONLY: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| Arc::new(Whole::udf("pg_only", only_type, only)));
+pub(crate) fn single_element_function() -> &'static Arc<ScalarUDF> {
+    static ONLY: LazyLock<Arc<ScalarUDF>> =
+        LazyLock::new(|| Arc::new(BatchFunction::udf("pg_only", single_element_type, single_element)));
     &ONLY
 }
 
-fn maybe_type(fields: &[FieldRef]) -> Result<FieldRef> {
-    let [of] = fields else { return plan_err!("{MAYBE} takes one argument") };
+fn nullable_type(fields: &[FieldRef]) -> Result<FieldRef> {
+    let [of] = fields else { return plan_err!("{AS_NULLABLE} takes one argument") };
     Ok(Arc::new(of.as_ref().clone().with_nullable(true)))
 }
 
-fn given_type(fields: &[FieldRef]) -> Result<FieldRef> {
+fn values_marker_type(fields: &[FieldRef]) -> Result<FieldRef> {
     let data_type = match fields {
         [only] => only.data_type().clone(),
         _ => DataType::Null,
@@ -85,34 +89,36 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
         subscript,
         slice,
         flatten_function(),
-        Whole::udf("array_dims", |of| same_type(of).and(text_type(of)), dimensions),
-        Whole::udf("pg_ordinals", |_| Ok(list_field(DataType::Int64)), ordinals),
-        Whole::udf("pg_join_pairs", text_type, join_pairs),
-        Whole::udf("array_length", int4, |_, args, count, _| lengths(args, count, |n| (n > 0).then_some(n))),
-        Whole::udf("array_upper", int4, |call, args, count, _| match first_subscript(call) {
-            0 => lengths(args, count, |n| (n > 0).then_some(n - 1)),
-            _ => lengths(args, count, |n| (n > 0).then_some(n)),
+        BatchFunction::udf("array_dims", |of| same_type(of).and(text_type(of)), array_dims),
+        BatchFunction::udf("pg_ordinals", |_| Ok(list_field(DataType::Int64)), ordinals),
+        BatchFunction::udf("pg_join_pairs", text_type, join_pairs),
+        BatchFunction::udf("array_length", int4_type, |_, args, count, _| {
+            map_lengths(args, count, |n| (n > 0).then_some(n))
         }),
-        Whole::udf("array_lower", int4, |call, args, count, _| match first_subscript(call) {
-            0 => lengths(args, count, |n| (n > 0).then_some(0)),
-            _ => lengths(args, count, |n| (n > 0).then_some(1)),
+        BatchFunction::udf("array_upper", int4_type, |call, args, count, _| match first_subscript(call) {
+            0 => map_lengths(args, count, |n| (n > 0).then_some(n - 1)),
+            _ => map_lengths(args, count, |n| (n > 0).then_some(n)),
         }),
-        Whole::udf("cardinality", int4, cardinality),
-        Whole::udf("pg_array_remove", same_type, removed),
-        Whole::udf("pg_subscripts", subscripts_type, subscripts),
-        only_one().as_ref().clone(),
-        Whole::udf("pg_array", same_type, filled),
-        Whole::udf("pg_expandarray", expand_type, expand),
-        Whole::udf("pg_names", texts_type, names_of),
-        Whole::udf("pg_typeof", regtype, type_of),
+        BatchFunction::udf("array_lower", int4_type, |call, args, count, _| match first_subscript(call) {
+            0 => map_lengths(args, count, |n| (n > 0).then_some(0)),
+            _ => map_lengths(args, count, |n| (n > 0).then_some(1)),
+        }),
+        BatchFunction::udf("cardinality", int4_type, cardinality),
+        BatchFunction::udf("pg_array_remove", same_type, array_remove),
+        BatchFunction::udf("pg_subscripts", subscripts_type, subscripts),
+        single_element_function().as_ref().clone(),
+        BatchFunction::udf("pg_array", same_type, null_to_empty),
+        BatchFunction::udf("pg_expandarray", expand_type, expand_array),
+        BatchFunction::udf("pg_names", texts_type, oids_to_names),
+        BatchFunction::udf("pg_typeof", regtype, pg_typeof),
         text_function().as_ref().clone(),
-        maybe().as_ref().clone(),
-        members().as_ref().clone(),
-        Whole::udf(given::NAME, given_type, |_, args, _, _| Ok(Arc::clone(&args[0]))),
+        as_nullable().as_ref().clone(),
+        vector_to_array().as_ref().clone(),
+        BatchFunction::udf(values_marker::NAME, values_marker_type, |_, args, _, _| Ok(Arc::clone(&args[0]))),
     ]
 }
 
-fn int4(_: &[FieldRef]) -> Result<FieldRef> {
+fn int4_type(_: &[FieldRef]) -> Result<FieldRef> {
     Ok(Arc::new(field("length", PgType::INT4, true)))
 }
 
@@ -125,7 +131,7 @@ fn regtype(_: &[FieldRef]) -> Result<FieldRef> {
 }
 
 /// Returns an argument as a list array, or `None` if it is an untyped NULL.
-pub(super) fn list(array: &ArrayRef) -> Result<Option<ListArray>> {
+pub(super) fn as_list_array(array: &ArrayRef) -> Result<Option<ListArray>> {
     match array.data_type() {
         DataType::Null => Ok(None),
         DataType::List(_) => Ok(Some(array.as_list::<i32>().clone())),
@@ -139,20 +145,21 @@ pub(super) fn list(array: &ArrayRef) -> Result<Option<ListArray>> {
 
 /// Returns the length of the given dimension (counted from 1) of an array, or `None` if it has fewer dimensions. All
 /// sub-arrays of an array have the same length.
-fn length_of(lists: &ListArray, row: usize, dimension: i64) -> Option<i32> {
+fn dimension_length(lists: &ListArray, row: usize, dimension: i64) -> Option<i32> {
     if dimension <= 1 {
         return (dimension == 1).then(|| lists.value_length(row));
     }
     let inner = lists.values().as_list_opt::<i32>()?;
-    (lists.value_length(row) > 0).then(|| length_of(inner, lists.value_offsets()[row] as usize, dimension - 1))?
+    (lists.value_length(row) > 0)
+        .then(|| dimension_length(inner, lists.value_offsets()[row] as usize, dimension - 1))?
 }
 
 /// Implements `array_dims`, which returns the bounds of all dimensions, such as `[1:2][1:3]`.
-fn dimensions(call: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Result<ArrayRef> {
-    let (lists, first) = (list(&args[0])?, first_subscript(call));
+fn array_dims(call: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Result<ArrayRef> {
+    let (lists, first) = (as_list_array(&args[0])?, first_subscript(call));
     let bounds = |row: usize| {
         let lists = lists.as_ref().filter(|lists| !element_range(lists, row).is_empty())?;
-        let lengths = (1..).map_while(|dimension| length_of(lists, row, dimension));
+        let lengths = (1..).map_while(|dimension| dimension_length(lists, row, dimension));
         Some(lengths.map(|length| format!("[{first}:{}]", first + length - 1)).collect::<Vec<_>>().concat())
     };
     Ok(Arc::new((0..count).map(bounds).collect::<arrow::array::StringArray>()))
@@ -160,14 +167,14 @@ fn dimensions(call: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) ->
 
 /// Implements `cardinality`, which counts the elements in all dimensions.
 fn cardinality(_: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Result<ArrayRef> {
-    let Some(lists) = list(&args[0])? else { return Ok(Arc::new(Int32Array::new_null(count))) };
-    let all = |row: usize| (1..).map_while(|dimension| length_of(&lists, row, dimension)).product::<i32>();
+    let Some(lists) = as_list_array(&args[0])? else { return Ok(Arc::new(Int32Array::new_null(count))) };
+    let all = |row: usize| (1..).map_while(|dimension| dimension_length(&lists, row, dimension)).product::<i32>();
     Ok(Arc::new((0..count).map(|row| lists.is_valid(row).then(|| all(row))).collect::<Int32Array>()))
 }
 
 /// Implements `array_remove`: removes the elements that equal the second argument, which may be NULL.
-fn removed(_: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
-    let (Some(lists), DataType::List(item)) = (list(&args[0])?, of.data_type()) else {
+fn array_remove(_: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
+    let (Some(lists), DataType::List(item)) = (as_list_array(&args[0])?, of.data_type()) else {
         return Ok(Arc::clone(&args[0]));
     };
     let unwanted = cast(&args[1], item.data_type())?;
@@ -185,8 +192,8 @@ fn removed(_: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Resu
 }
 
 /// Applies `of` to the length of each array. The optional second argument selects the dimension.
-fn lengths(args: &[ArrayRef], count: usize, of: fn(i32) -> Option<i32>) -> Result<ArrayRef> {
-    let Some(lists) = list(&args[0])? else { return Ok(Arc::new(Int32Array::new_null(count))) };
+fn map_lengths(args: &[ArrayRef], count: usize, of: fn(i32) -> Option<i32>) -> Result<ArrayRef> {
+    let Some(lists) = as_list_array(&args[0])? else { return Ok(Arc::new(Int32Array::new_null(count))) };
     let dimension = match args.get(1) {
         Some(array) => Some(cast(array, &DataType::Int64)?),
         None => None,
@@ -197,7 +204,7 @@ fn lengths(args: &[ArrayRef], count: usize, of: fn(i32) -> Option<i32>) -> Resul
     };
     let value = |row: usize| {
         let dimension = wanted(row).filter(|_| lists.is_valid(row))?;
-        length_of(&lists, row, dimension).and_then(of)
+        dimension_length(&lists, row, dimension).and_then(of)
     };
     Ok(Arc::new((0..count).map(value).collect::<Int32Array>()))
 }
@@ -212,7 +219,7 @@ fn subscripts(call: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) ->
     if args.is_empty() {
         return exec_err!("generate_subscripts requires an array argument");
     }
-    let (first, lengths) = (first_subscript(call), lengths(args, count, Some)?);
+    let (first, lengths) = (first_subscript(call), map_lengths(args, count, Some)?);
     let reverse = args.get(2).and_then(|flags| flags.as_boolean_opt());
     let rows = lengths.as_primitive::<Int32Type>().iter().enumerate().map(|(row, length)| {
         let (length, reverse) = (length.unwrap_or(0), reverse.is_some_and(|flags| flags.value(row)));
@@ -223,10 +230,10 @@ fn subscripts(call: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) ->
 
 /// Returns the lowest subscript of the first argument: 0 for an `int2vector` or `oidvector`, otherwise 1.
 fn first_subscript(call: &Call<'_>) -> i32 {
-    i32::from(call.fields.first().is_none_or(|field| PgType::of(field).of_vector().is_none()))
+    i32::from(call.fields.first().is_none_or(|field| PgType::from_field(field).vector_element().is_none()))
 }
 
-fn members_type(fields: &[FieldRef]) -> Result<FieldRef> {
+fn vector_array_type(fields: &[FieldRef]) -> Result<FieldRef> {
     let [of] = fields else { return plan_err!("pg_members takes one argument") };
     Ok(Arc::new(Field::new("members", of.data_type().clone(), true)))
 }
@@ -251,7 +258,7 @@ fn list_field(element: DataType) -> FieldRef {
 
 /// Returns the function that flattens a multidimensional array to one dimension.
 pub(crate) fn flatten_function() -> ScalarUDF {
-    Whole::udf("pg_flatten", flat_type, flatten)
+    BatchFunction::udf("pg_flatten", flat_type, flatten)
 }
 
 fn flat_type(fields: &[FieldRef]) -> Result<FieldRef> {
@@ -306,7 +313,7 @@ fn join_pairs(_: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Re
     Ok(Arc::new(out.finish()))
 }
 
-fn only_type(fields: &[FieldRef]) -> Result<FieldRef> {
+fn single_element_type(fields: &[FieldRef]) -> Result<FieldRef> {
     match fields.first().map(|field| field.data_type()) {
         Some(DataType::List(item)) => Ok(Arc::new(item.as_ref().clone().with_nullable(true))),
         Some(DataType::Null) => text_type(fields),
@@ -316,8 +323,8 @@ fn only_type(fields: &[FieldRef]) -> Result<FieldRef> {
 
 /// Returns the only element of each array, or NULL if it is empty. The array holds the collected rows of a correlated
 /// scalar subquery.
-fn only(_: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
-    let Some(lists) = list(&args[0])? else { return Ok(arrow::array::new_null_array(of.data_type(), count)) };
+fn single_element(_: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
+    let Some(lists) = as_list_array(&args[0])? else { return Ok(arrow::array::new_null_array(of.data_type(), count)) };
     let mut indices = UInt32Builder::with_capacity(count);
     for row in 0..count {
         match if lists.is_valid(row) { lists.value_length(row) } else { 0 } {
@@ -343,8 +350,8 @@ pub(super) fn same_type(fields: &[FieldRef]) -> Result<FieldRef> {
 }
 
 /// Replaces NULL with an empty array, which is the value of `ARRAY(subquery)` if the subquery returns no rows.
-fn filled(_: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
-    let Some(lists) = list(&args[0])? else { return Ok(Arc::clone(&args[0])) };
+fn null_to_empty(_: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
+    let Some(lists) = as_list_array(&args[0])? else { return Ok(Arc::clone(&args[0])) };
     let DataType::List(item) = of.data_type() else { return exec_err!("the result of ARRAY() must have a list type") };
     if lists.null_count() == 0 {
         return Ok(Arc::new(lists));
@@ -372,11 +379,11 @@ fn expand_type(fields: &[FieldRef]) -> Result<FieldRef> {
 }
 
 /// Implements `information_schema._pg_expandarray`. Returns a list of (x, n): each element with its 1-based position.
-fn expand(_: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
+fn expand_array(_: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
     let DataType::List(item) = of.data_type() else {
         return exec_err!("the result of _pg_expandarray must have a list type");
     };
-    let Some(lists) = list(&args[0])? else { return Ok(arrow::array::new_null_array(of.data_type(), count)) };
+    let Some(lists) = as_list_array(&args[0])? else { return Ok(arrow::array::new_null_array(of.data_type(), count)) };
     let mut numbers = Vec::new();
     let mut indices = UInt32Builder::new();
     let mut lengths = Vec::with_capacity(count);
@@ -402,13 +409,13 @@ fn texts_type(_: &[FieldRef]) -> Result<FieldRef> {
 }
 
 /// Converts arrays of OIDs to arrays of names, as `regtype[]` and similar types print them.
-fn names_of(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
-    let Some(lists) = list(&args[0])? else { return Ok(arrow::array::new_null_array(of.data_type(), count)) };
+fn oids_to_names(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
+    let Some(lists) = as_list_array(&args[0])? else { return Ok(arrow::array::new_null_array(of.data_type(), count)) };
     let DataType::List(item) = of.data_type() else { return exec_err!("the result of pg_names must have a list type") };
     let values = cast(lists.values(), &DataType::Int64)?;
     let oids = values.as_primitive::<arrow::datatypes::Int64Type>();
     let kind = match args.get(1).map(|kind| kind.as_string::<i32>()).filter(|kinds| !kinds.is_empty()) {
-        Some(kinds) => crate::catalogs::relations::type_named(kinds.value(0)).unwrap_or(PgType::REGTYPE),
+        Some(kinds) => crate::catalogs::relations::type_by_typname(kinds.value(0)).unwrap_or(PgType::REGTYPE),
         None => PgType::REGTYPE,
     };
     let mut out = StringBuilder::new();
@@ -421,10 +428,10 @@ fn names_of(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> 
     Ok(Arc::new(ListArray::new(item.clone(), lists.offsets().clone(), Arc::new(out.finish()), nulls)))
 }
 
-fn type_of(call: &Call<'_>, _: &[ArrayRef], count: usize, _: &FieldRef) -> Result<ArrayRef> {
+fn pg_typeof(call: &Call<'_>, _: &[ArrayRef], count: usize, _: &FieldRef) -> Result<ArrayRef> {
     let oid = call.fields.first().map_or(0, |field| match field.data_type() {
         DataType::Null => PgType::UNKNOWN.oid,
-        _ => PgType::of(field).oid,
+        _ => PgType::from_field(field).oid,
     });
     let oid = i32::try_from(oid).unwrap_or_default();
     Ok(Arc::new(Int32Array::from(vec![oid; count])))
@@ -434,28 +441,28 @@ fn type_of(call: &Call<'_>, _: &[ArrayRef], count: usize, _: &FieldRef) -> Resul
 pub(super) fn to_text(call: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Result<ArrayRef> {
     let array = &args[0];
     match array.data_type() {
-        DataType::Utf8 if PgType::of(&call.fields[0]) == PgType::BPCHAR => {
+        DataType::Utf8 if PgType::from_field(&call.fields[0]) == PgType::BPCHAR => {
             let bare = |text: Option<&str>| text.map(|text| text.trim_end_matches(' ').to_owned());
             return Ok(Arc::new(array.as_string::<i32>().iter().map(bare).collect::<arrow::array::StringArray>()));
         }
         DataType::Utf8 => return Ok(Arc::clone(array)),
         DataType::LargeUtf8 | DataType::Utf8View | DataType::Null => return Ok(cast(array, &DataType::Utf8)?),
         DataType::Int8 | DataType::Int16 | DataType::Int32 | DataType::Int64 | DataType::Boolean
-            if !is_reg(&call.fields[0]) =>
+            if !is_oid_alias(&call.fields[0]) =>
         {
             return Ok(cast(array, &DataType::Utf8)?);
         }
         _ => {}
     }
     let mut out = StringBuilder::with_capacity(count, count * 8);
-    let settings = super::text::settings(call)?;
-    let of = PgType::of(&call.fields[0]);
+    let settings = super::text::value_settings(call)?;
+    let of = PgType::from_field(&call.fields[0]);
     for row in 0..count {
-        out.append_option(syntax::pgvalue::text_of(array, row, of, &settings).map_err(to_datafusion)?);
+        out.append_option(syntax::pgvalue::value_text(array, row, of, &settings).map_err(to_datafusion)?);
     }
     Ok(Arc::new(out.finish()))
 }
 
-fn is_reg(field: &FieldRef) -> bool {
-    matches!(PgType::of(field), PgType::REGCLASS | PgType::REGTYPE | PgType::REGPROC | PgType::REGNAMESPACE)
+fn is_oid_alias(field: &FieldRef) -> bool {
+    matches!(PgType::from_field(field), PgType::REGCLASS | PgType::REGTYPE | PgType::REGPROC | PgType::REGNAMESPACE)
 }

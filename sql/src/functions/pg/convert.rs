@@ -17,15 +17,15 @@ use datafusion::logical_expr::{
 };
 use model::error;
 
-use super::moments::intervals;
-use super::numeric::unscaled;
+use super::datetime_ops::to_intervals;
+use super::numeric::to_unscaled;
 use super::scalar::{Call, session};
 use crate::catalogs::relations;
 use crate::error::to_datafusion;
-use crate::functions::{floats, on_arrays};
+use crate::functions::{floats, invoke_on_arrays};
 use syntax::pgtype::PgType;
-use syntax::pgvalue::numeric::{self, Shape};
-use syntax::pgvalue::{decode, full_name};
+use syntax::pgvalue::numeric::{self, NumericShape};
+use syntax::pgvalue::{decode, scalar_type_name};
 
 /// A scalar function that casts its argument to one PostgreSQL type.
 #[derive(Debug, PartialEq, Eq, Hash)]
@@ -68,7 +68,7 @@ impl ScalarUDFImpl for Conversion {
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let call =
             Call { session: session(&args.config_options), options: &args.config_options, fields: &args.arg_fields };
-        on_arrays(&args, |arrays, _| self.convert(&call, &arrays[0]))
+        invoke_on_arrays(&args, |arrays, _| self.convert(&call, &arrays[0]))
     }
 }
 
@@ -96,34 +96,34 @@ impl Conversion {
                 .convert(&call, &super::arrays::to_text(&call, std::slice::from_ref(array), array.len(), &fields[0])?);
         }
         if from.is_string() {
-            return self.read_text(call, array);
+            return self.parse_text(call, array);
         }
         if self.arrow.is_integer() && from.is_numeric() {
-            return self.whole(array);
+            return self.round_to_integer(array);
         }
         if self.arrow.is_floating() {
-            return floats::nearest(array, &self.arrow);
+            return floats::cast_nearest(array, &self.arrow);
         }
         match (from, &self.arrow) {
             (DataType::Time32(_) | DataType::Time64(_), DataType::Interval(_)) => {
                 let nanos = cast(&cast(array, &DataType::Time64(TimeUnit::Nanosecond))?, &DataType::Int64)?;
                 let lengths = cast(&nanos, &DataType::Duration(TimeUnit::Nanosecond))?;
-                Ok(Arc::new(intervals(&lengths)?))
+                Ok(Arc::new(to_intervals(&lengths)?))
             }
             (DataType::Interval(_) | DataType::Duration(_), DataType::Time32(_) | DataType::Time64(_)) => {
                 const DAY: i64 = 86_400_000_000_000;
-                let nanos = intervals(array)?.unary::<_, Int64Type>(|of| of.nanoseconds.rem_euclid(DAY));
+                let nanos = to_intervals(array)?.unary::<_, Int64Type>(|of| of.nanoseconds.rem_euclid(DAY));
                 Ok(cast(&cast(&nanos, &DataType::Time64(TimeUnit::Nanosecond))?, &self.arrow)?)
             }
-            (DataType::Duration(_), DataType::Interval(_)) => Ok(Arc::new(intervals(array)?)),
+            (DataType::Duration(_), DataType::Interval(_)) => Ok(Arc::new(to_intervals(array)?)),
             (DataType::Date32 | DataType::Timestamp(..), _) => super::infinity::cast(array, &self.arrow),
             _ => internal_err!("no conversion from {from} to {}", self.to.name),
         }
     }
 
-    fn read_text(&self, call: &Call<'_>, array: &ArrayRef) -> Result<ArrayRef> {
+    fn parse_text(&self, call: &Call<'_>, array: &ArrayRef) -> Result<ArrayRef> {
         let texts = cast(array, &DataType::Utf8)?;
-        let settings = super::text::settings(call)?;
+        let settings = super::text::value_settings(call)?;
         let none = ScalarValue::try_from(&self.arrow)?;
         let one = |text: Option<&str>| match text {
             None => Ok(none.clone()),
@@ -147,11 +147,11 @@ impl Conversion {
     }
 
     fn out_of_range(&self) -> DataFusionError {
-        to_datafusion(error!(NumericValueOutOfRange, "{} out of range", full_name(self.to)))
+        to_datafusion(error!(NumericValueOutOfRange, "{} out of range", scalar_type_name(self.to)))
     }
 
     /// Casts numbers to the target integer type. Floats round half to even, and numerics round half away from zero.
-    fn whole(&self, array: &ArrayRef) -> Result<ArrayRef> {
+    fn round_to_integer(&self, array: &ArrayRef) -> Result<ArrayRef> {
         let whole: ArrayRef = if array.data_type().is_floating() {
             let wide = cast(array, &DataType::Float64)?;
             let one = |value: f64| {
@@ -162,12 +162,14 @@ impl Conversion {
             };
             let wide = wide.as_primitive::<Float64Type>();
             Arc::new(wide.iter().map(|value| value.map(one).transpose()).collect::<Result<Int64Array>>()?)
-        } else if let Some(shape) = Shape::of(array.data_type()).filter(|_| !array.data_type().is_integer()) {
+        } else if let Some(shape) =
+            NumericShape::from_arrow(array.data_type()).filter(|_| !array.data_type().is_integer())
+        {
             let one = |value: i256| {
-                let whole = numeric::rescaled(value, shape.scale, 0).and_then(|of| of.to_i128());
+                let whole = numeric::rescale_value(value, shape.scale, 0).and_then(|of| of.to_i128());
                 whole.and_then(|of| i64::try_from(of).ok()).ok_or_else(|| self.out_of_range())
             };
-            let values = unscaled(array)?;
+            let values = to_unscaled(array)?;
             Arc::new(values.iter().map(|value| value.map(one).transpose()).collect::<Result<Int64Array>>()?)
         } else {
             Arc::clone(array)
@@ -194,16 +196,19 @@ mod tests {
     #[test]
     fn doubles_round_half_to_even() {
         let doubles: ArrayRef = Arc::new(Float64Array::from(vec![0.5, 1.5, 2.5, -2.5, 3.4]));
-        assert_eq!(ints(&to_int4().whole(&doubles).expect("they fit")), [0, 2, 2, -2, 3]);
+        assert_eq!(ints(&to_int4().round_to_integer(&doubles).expect("they fit")), [0, 2, 2, -2, 3]);
         for wrong in [1e10, f64::NAN, f64::INFINITY, 2_147_483_647.5] {
             let wrong: ArrayRef = Arc::new(Float64Array::from(vec![wrong]));
-            assert!(to_int4().whole(&wrong).is_err());
+            assert!(to_int4().round_to_integer(&wrong).is_err());
         }
     }
 
     #[test]
     fn numerics_round_half_away_from_zero() {
         let numerics = Decimal128Array::from(vec![5, 15, 25, -25, 24]).with_data_type(DataType::Decimal128(5, 1));
-        assert_eq!(ints(&to_int4().whole(&(Arc::new(numerics) as ArrayRef)).expect("they fit")), [1, 2, 3, -3, 2]);
+        assert_eq!(
+            ints(&to_int4().round_to_integer(&(Arc::new(numerics) as ArrayRef)).expect("they fit")),
+            [1, 2, 3, -3, 2]
+        );
     }
 }

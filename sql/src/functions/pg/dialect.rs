@@ -9,38 +9,40 @@ use arrow::datatypes::{DataType, Field, FieldRef, Float64Type, Int64Type, UInt64
 use datafusion::common::{Result, plan_err};
 use datafusion::logical_expr::ScalarUDF;
 
-use super::scalar::{Cell, Scalar, bool, float, int, text};
-use super::whole::Whole;
+use super::batch_function::BatchFunction;
+use super::scalar::{Cell, RowFunction, bool, float, int, text};
 use crate::functions::cast_markers;
-use crate::functions::numbers;
+use crate::functions::to_numbers;
 use syntax::pgtype::PgType;
 
 /// Returns TDengine's versions of the functions that PostgreSQL also has, and the helpers for TDengine's casts.
 pub(super) fn functions() -> Vec<ScalarUDF> {
     let scalars = [
-        Scalar::new("__log", "f?f", PgType::FLOAT8, |_, args| {
+        RowFunction::new("__log", "f?f", PgType::FLOAT8, |_, args| {
             let of = float(&args[0])?;
-            Ok(finite(match args.get(1).map(float).transpose()? {
+            Ok(finite_or_null(match args.get(1).map(float).transpose()? {
                 Some(10.0) => of.log10(),
                 Some(base) if base > 0.0 => of.log2() / base.log2(),
                 Some(_) => f64::NAN,
                 None => of.ln(),
             }))
         }),
-        Scalar::new("__sqrt", "f", PgType::FLOAT8, |_, args| Ok(finite(float(&args[0])?.sqrt()))),
-        Scalar::new("__asin", "f", PgType::FLOAT8, |_, args| Ok(finite(float(&args[0])?.asin()))),
-        Scalar::new("__acos", "f", PgType::FLOAT8, |_, args| Ok(finite(float(&args[0])?.acos()))),
-        Scalar::new("__exp", "f", PgType::FLOAT8, |_, args| Ok(finite(float(&args[0])?.exp()))),
-        Scalar::new("__pow", "ff", PgType::FLOAT8, |_, args| Ok(finite(float(&args[0])?.powf(float(&args[1])?)))),
-        Scalar::new("__substr", "ti?i", PgType::TEXT, |_, args| take_substring(args, i64::MIN)),
-        Scalar::new("__substr_clamped", "ti?i", PgType::TEXT, |_, args| take_substring(args, 0)),
-        Scalar::new("__first_byte", "t", PgType::INT4, |_, args| {
+        RowFunction::new("__sqrt", "f", PgType::FLOAT8, |_, args| Ok(finite_or_null(float(&args[0])?.sqrt()))),
+        RowFunction::new("__asin", "f", PgType::FLOAT8, |_, args| Ok(finite_or_null(float(&args[0])?.asin()))),
+        RowFunction::new("__acos", "f", PgType::FLOAT8, |_, args| Ok(finite_or_null(float(&args[0])?.acos()))),
+        RowFunction::new("__exp", "f", PgType::FLOAT8, |_, args| Ok(finite_or_null(float(&args[0])?.exp()))),
+        RowFunction::new("__pow", "ff", PgType::FLOAT8, |_, args| {
+            Ok(finite_or_null(float(&args[0])?.powf(float(&args[1])?)))
+        }),
+        RowFunction::new("__substr", "ti?i", PgType::TEXT, |_, args| take_substring(args, i64::MIN)),
+        RowFunction::new("__substr_clamped", "ti?i", PgType::TEXT, |_, args| take_substring(args, 0)),
+        RowFunction::new("__first_byte", "t", PgType::INT4, |_, args| {
             Ok(Cell::Int(text(&args[0])?.bytes().next().map_or(0, i64::from)))
         }),
-        Scalar::new("__nchar_bytes", "t", PgType::INT4, |_, args| {
+        RowFunction::new("__nchar_bytes", "t", PgType::INT4, |_, args| {
             Ok(Cell::Int(4 * text(&args[0])?.chars().count() as i64))
         }),
-        Scalar::new("__trim", "ttbb", PgType::TEXT, |_, args| {
+        RowFunction::new("__trim", "ttbb", PgType::TEXT, |_, args| {
             let (rest, part) = (text(&args[0])?, text(&args[1])?);
             let rest = if bool(&args[2]) { rest.trim_start_matches(part) } else { rest };
             Ok(if bool(&args[3]) { rest.trim_end_matches(part) } else { rest }.to_owned().into())
@@ -48,24 +50,28 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
     ];
     let wholes = [
         as_double(),
-        Whole::udf("__wrapped", |args| of_value(args, 3, DataType::Int64), |_, args, _, _| wrapped(args)),
+        BatchFunction::udf(
+            "__wrapped",
+            |args| cast_result_field(args, 3, DataType::Int64),
+            |_, args, _, _| wrap_to_range(args),
+        ),
         // Returns the list, or NULL if any of its elements is NULL.
-        Whole::udf("__complete", list_type, |_, args, _, _| {
+        BatchFunction::udf("__complete", list_type, |_, args, _, _| {
             let lacks = args[0].as_list::<i32>().iter().map(|list| list.map(|list| list.logical_null_count() > 0));
             Ok(nullif(&args[0], &lacks.collect::<BooleanArray>())?)
         }),
     ];
     let markers =
-        cast_markers::ALL.map(|name| Whole::udf(name, operand_type, |_, args, _, _| Ok(Arc::clone(&args[0]))));
-    scalars.into_iter().map(Scalar::udf).chain(wholes).chain(markers).collect()
+        cast_markers::ALL.map(|name| BatchFunction::udf(name, operand_type, |_, args, _, _| Ok(Arc::clone(&args[0]))));
+    scalars.into_iter().map(RowFunction::udf).chain(wholes).chain(markers).collect()
 }
 
 /// Returns a function that casts to a double and never fails. From a string it reads the leading number.
 pub(crate) fn as_double() -> ScalarUDF {
-    Whole::udf(
+    BatchFunction::udf(
         "__double",
-        |args| of_value(args, 1, DataType::Float64),
-        |_, args, _, _| Ok(Arc::new(doubles(&args[0])?)),
+        |args| cast_result_field(args, 1, DataType::Float64),
+        |_, args, _, _| Ok(Arc::new(to_doubles(&args[0])?)),
     )
 }
 
@@ -73,11 +79,11 @@ pub(crate) fn as_double() -> ScalarUDF {
 pub(crate) fn as_decimal() -> ScalarUDF {
     const TYPE: DataType = DataType::Decimal128(38, 17);
     const ONE: i128 = 10_i128.pow(17);
-    Whole::udf(
+    BatchFunction::udf(
         "__decimal",
-        |args| of_value(args, 1, TYPE),
+        |args| cast_result_field(args, 1, TYPE),
         |_, args, _, _| {
-            let integers: Vec<Option<i128>> = leading(&args[0])?;
+            let integers: Vec<Option<i128>> = parse_leading_numbers(&args[0])?;
             let scale = |(integer, double): (Option<i128>, Option<f64>)| {
                 let (integer, double) = (integer?, double?.clamp(-1e20, 1e20));
                 Some(if integer as f64 == double {
@@ -86,13 +92,13 @@ pub(crate) fn as_decimal() -> ScalarUDF {
                     double as i128 * ONE + (double.fract() * ONE as f64) as i128
                 })
             };
-            let decimals: Decimal128Array = integers.into_iter().zip(&doubles(&args[0])?).map(scale).collect();
+            let decimals: Decimal128Array = integers.into_iter().zip(&to_doubles(&args[0])?).map(scale).collect();
             Ok(Arc::new(decimals.with_data_type(TYPE)))
         },
     )
 }
 
-fn finite(value: f64) -> Cell {
+fn finite_or_null(value: f64) -> Cell {
     if value.is_finite() { Cell::Float(value) } else { Cell::Null }
 }
 
@@ -110,7 +116,7 @@ fn operand_type(args: &[FieldRef]) -> Result<FieldRef> {
     Ok(Arc::clone(operand))
 }
 
-fn of_value(args: &[FieldRef], count: usize, returns: DataType) -> Result<FieldRef> {
+fn cast_result_field(args: &[FieldRef], count: usize, returns: DataType) -> Result<FieldRef> {
     if args.len() != count || args[0].data_type().is_nested() {
         return plan_err!("only a number, string, boolean or timestamp can be cast to a number");
     }
@@ -127,7 +133,7 @@ fn list_type(args: &[FieldRef]) -> Result<FieldRef> {
 }
 
 /// Parses the number at the start of each string. A string without one yields 0.
-fn leading<T: std::str::FromStr + Default, A: FromIterator<Option<T>>>(texts: &ArrayRef) -> Result<A> {
+fn parse_leading_numbers<T: std::str::FromStr + Default, A: FromIterator<Option<T>>>(texts: &ArrayRef) -> Result<A> {
     /// The longest prefix that is parsed, in bytes. No double needs more.
     const LENGTH_MAX: usize = 400;
     let read = |text: &str| {
@@ -138,23 +144,24 @@ fn leading<T: std::str::FromStr + Default, A: FromIterator<Option<T>>>(texts: &A
     Ok(cast(texts, &DataType::Utf8)?.as_string::<i32>().iter().map(|text| text.map(read)).collect())
 }
 
-fn doubles(values: &ArrayRef) -> Result<Float64Array> {
-    if values.data_type().is_string() { leading::<f64, _>(values) } else { numbers(values) }
+fn to_doubles(values: &ArrayRef) -> Result<Float64Array> {
+    if values.data_type().is_string() { parse_leading_numbers::<f64, _>(values) } else { to_numbers(values) }
 }
 
 /// Implements `__wrapped(value, least, greatest)`: wraps the integer part of the value into the given range, whose size
 /// is a power of two.
-fn wrapped(args: &[ArrayRef]) -> Result<ArrayRef> {
+fn wrap_to_range(args: &[ArrayRef]) -> Result<ArrayRef> {
     let wholes: Int64Array = match args[0].data_type() {
         of if of.is_string() => {
-            let wide: Vec<Option<i128>> = leading(&args[0])?;
+            let wide: Vec<Option<i128>> = parse_leading_numbers(&args[0])?;
             wide.into_iter().map(|value| value.map(|value| value as i64)).collect()
         }
-        of if of.is_floating() => numbers::<Float64Type>(&args[0])?.unary(|value| value as i64),
-        DataType::UInt64 => numbers::<UInt64Type>(&args[0])?.unary(u64::cast_signed),
-        _ => numbers(&args[0])?,
+        of if of.is_floating() => to_numbers::<Float64Type>(&args[0])?.unary(|value| value as i64),
+        DataType::UInt64 => to_numbers::<UInt64Type>(&args[0])?.unary(u64::cast_signed),
+        _ => to_numbers(&args[0])?,
     };
-    let [least, greatest] = [1, 2].map(|at| numbers::<Int64Type>(&args[at]).map(|ends| ends.iter().next().flatten()));
+    let [least, greatest] =
+        [1, 2].map(|at| to_numbers::<Int64Type>(&args[at]).map(|ends| ends.iter().next().flatten()));
     let (least, greatest) = (least?.unwrap_or(i64::MIN), greatest?.unwrap_or(i64::MAX));
     let mask = greatest.wrapping_sub(least);
     Ok(Arc::new(wholes.unary::<_, Int64Type>(|value| (value.wrapping_sub(least) & mask).wrapping_add(least))))

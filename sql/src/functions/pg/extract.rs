@@ -10,21 +10,21 @@ use datafusion::logical_expr::{
 };
 use model::error;
 
-use super::moments::{DAY_NS, intervals, is_interval_or_time};
-use super::numeric::{quotient, scaled};
+use super::batch_function::{BatchFunction, map_parsed, result_field};
+use super::datetime_ops::{DAY_NS, is_interval_or_time, to_intervals};
+use super::numeric::{from_unscaled, quotient};
 use super::scalar::{Call, session};
-use super::time::{Moments, SECOND_NS, is_infinite, moments, parse_unit, split_local};
-use super::whole::{Whole, map_parsed, result_field};
+use super::time::{SECOND_NS, Timestamps, is_infinite, parse_unit, split_local, to_timestamps};
 use crate::error::to_datafusion;
-use crate::functions::on_arrays;
+use crate::functions::invoke_on_arrays;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::calendar::{Date, EPOCH_JULIAN_DAY, Unit, period_number};
-use syntax::pgvalue::numeric::{Shape, rescaled};
-use syntax::pgvalue::{TimeZone, full_name};
+use syntax::pgvalue::numeric::{NumericShape, rescale_value};
+use syntax::pgvalue::{TimeZone, scalar_type_name};
 
 /// Returns the functions `date_part` and `pg_extract`.
 pub(super) fn functions() -> [ScalarUDF; 2] {
-    let date_part = Whole::udf(
+    let date_part = BatchFunction::udf(
         "date_part",
         |fields| result_field("date_part", fields, fields.len() == 2, PgType::FLOAT8),
         |call, args, _, _| Ok(Arc::new(Float64Array::from(extract(call, args, |value| Ok(value.to_double()))?))),
@@ -83,19 +83,19 @@ impl TimeField {
             unit => Self::Unit(parse_unit(unit, source)?),
         };
         let supported = match source {
-            PgType::INTERVAL | PgType::TIME => field.of_interval(IntervalMonthDayNano::ZERO).is_some(),
+            PgType::INTERVAL | PgType::TIME => field.extract_from_interval(IntervalMonthDayNano::ZERO).is_some(),
             PgType::DATE => {
                 !matches!(field, Self::Unit(Unit::Nanos(_)) | Self::Offset | Self::OffsetHour | Self::OffsetMinute)
             }
             _ => true,
         };
         let unsupported =
-            || error!(FeatureNotSupported, "unit \"{name}\" not supported for type {}", full_name(source));
+            || error!(FeatureNotSupported, "unit \"{name}\" not supported for type {}", scalar_type_name(source));
         supported.then_some(field).ok_or_else(unsupported)
     }
 
     /// Extracts this field from an interval. Returns `None` if intervals do not have the field.
-    fn of_interval(self, interval: IntervalMonthDayNano) -> Option<FieldValue> {
+    fn extract_from_interval(self, interval: IntervalMonthDayNano) -> Option<FieldValue> {
         let (months, days, nanos) = (i64::from(interval.months), i64::from(interval.days), interval.nanoseconds);
         Some(FieldValue::Integer(match self {
             Self::Epoch => {
@@ -120,7 +120,7 @@ impl TimeField {
 
     /// Extracts this field from a timestamp. For an infinite timestamp, a monotonically increasing field is infinite
     /// and a cyclic field is NULL.
-    fn of_timestamp(self, zone: TimeZone, ticks: i64, per_second: i64) -> Option<FieldValue> {
+    fn extract_from_timestamp(self, zone: TimeZone, ticks: i64, per_second: i64) -> Option<FieldValue> {
         if is_infinite(ticks) {
             let grows = matches!(self, Self::Epoch | Self::Julian | Self::IsoYear | Self::Unit(Unit::Months(12..)));
             return grows.then_some(FieldValue::Infinite { sign: ticks.signum() });
@@ -133,7 +133,9 @@ impl TimeField {
                 return Some(FieldValue::Epoch { nanos: i128::from(ticks) * i128::from(SECOND_NS / per_second) });
             }
             Self::Julian => return Some(FieldValue::Julian { day: local().0 + EPOCH_JULIAN_DAY, nanos: local().1 }),
-            Self::Unit(Unit::Nanos(_)) => return self.of_interval(IntervalMonthDayNano::new(0, 0, local().1)),
+            Self::Unit(Unit::Nanos(_)) => {
+                return self.extract_from_interval(IntervalMonthDayNano::new(0, 0, local().1));
+            }
             Self::Unit(Unit::WEEK) => date().iso_week().1,
             Self::Unit(Unit::Days(_)) => date().day,
             Self::Unit(Unit::MONTH) => date().month,
@@ -166,8 +168,8 @@ impl TimeField {
 
 /// Returns the precision and scale of the result of `EXTRACT(julian …)`. The fraction of the day is the result of a
 /// numeric division, so it has at least 20 digits.
-fn julian_shape() -> Shape {
-    Shape::fixed(0, 20).quotient(Shape::fixed(0, 0))
+fn julian_shape() -> NumericShape {
+    NumericShape::fixed(0, 20).quotient(NumericShape::fixed(0, 0))
 }
 
 impl FieldValue {
@@ -206,9 +208,9 @@ impl FieldValue {
     /// Returns the Julian day, including its fraction, as the unscaled integer of a decimal with the scale of
     /// [`julian_shape`].
     fn to_julian_decimal(self) -> Result<i256> {
-        let day = rescaled(i256::from_i128(self.to_decimal(0)?), 0, julian_shape().scale).unwrap_or_default();
+        let day = rescale_value(i256::from_i128(self.to_decimal(0)?), 0, julian_shape().scale).unwrap_or_default();
         let Self::Julian { nanos, .. } = self else { return Ok(day) };
-        let micros = |nanos: i64| (i256::from(nanos), Shape::fixed(11, 3));
+        let micros = |nanos: i64| (i256::from(nanos), NumericShape::fixed(11, 3));
         Ok(day + quotient(micros(nanos), micros(DAY_NS), julian_shape())?)
     }
 }
@@ -217,15 +219,17 @@ impl FieldValue {
 fn extract<T>(call: &Call<'_>, args: &[ArrayRef], convert: impl Fn(FieldValue) -> Result<T>) -> Result<Vec<Option<T>>> {
     let source = args[1].data_type();
     if is_interval_or_time(source) {
-        let parse = |name: &str| TimeField::parse(name, PgType::of_arrow(source));
-        return map_parsed(&args[0], parse, &intervals(&args[1])?, |field, interval| {
-            field.of_interval(interval).map(&convert).transpose()
+        let parse = |name: &str| TimeField::parse(name, PgType::from_arrow(source));
+        return map_parsed(&args[0], parse, &to_intervals(&args[1])?, |field, interval| {
+            field.extract_from_interval(interval).map(&convert).transpose()
         });
     }
     let times = match source {
         // A date does not depend on the time zone.
-        DataType::Date32 => Moments { ticks: super::infinity::midnights(&args[1], 1)?, per_second: 1, zoned: false },
-        _ => moments(call, &args[1])?,
+        DataType::Date32 => {
+            Timestamps { ticks: super::infinity::dates_to_ticks(&args[1], 1)?, per_second: 1, zoned: false }
+        }
+        _ => to_timestamps(call, &args[1])?,
     };
     let (zone, source) =
         if times.zoned { (call.zone()?, PgType::TIMESTAMPTZ) } else { (TimeZone::UTC, PgType::TIMESTAMP) };
@@ -233,7 +237,7 @@ fn extract<T>(call: &Call<'_>, args: &[ArrayRef], convert: impl Fn(FieldValue) -
         &args[0],
         |name| TimeField::parse(name, source),
         &times.ticks,
-        |field, ticks| field.of_timestamp(zone, ticks, times.per_second).map(&convert).transpose(),
+        |field, ticks| field.extract_from_timestamp(zone, ticks, times.per_second).map(&convert).transpose(),
     )
 }
 
@@ -263,23 +267,23 @@ impl ScalarUDFImpl for Extract {
         let known =
             given.is_temporal() || given.is_null() || matches!(given, DataType::Interval(_)) || given.is_string();
         if !known {
-            let name = syntax::pgvalue::type_name(PgType::of(&args.arg_fields[1]));
+            let name = syntax::pgvalue::type_name(PgType::from_field(&args.arg_fields[1]));
             let error = error!(UndefinedFunction, "function pg_catalog.extract(unknown, {name}) does not exist");
             return Err(to_datafusion(error));
         }
-        let field = TimeField::parse(unit, PgType::of_arrow(given)).map_err(to_datafusion)?;
+        let field = TimeField::parse(unit, PgType::from_arrow(given)).map_err(to_datafusion)?;
         Ok(Arc::new(Field::new("extract", field.numeric_type(given), true)))
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let call =
             Call { session: session(&args.config_options), options: &args.config_options, fields: &args.arg_fields };
-        on_arrays(&args, |arrays, _| match args.return_type() {
+        invoke_on_arrays(&args, |arrays, _| match args.return_type() {
             result @ DataType::Decimal128(_, scale) => {
                 let values = extract(&call, arrays, |value| value.to_decimal(scale.unsigned_abs().into()))?;
                 Ok(Arc::new(Decimal128Array::from(values).with_data_type(result.clone())))
             }
-            result => scaled(extract(&call, arrays, FieldValue::to_julian_decimal)?, result),
+            result => from_unscaled(extract(&call, arrays, FieldValue::to_julian_decimal)?, result),
         })
     }
 }

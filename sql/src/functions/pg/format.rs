@@ -16,15 +16,15 @@ use datafusion::common::Result;
 use datafusion::logical_expr::ScalarUDF;
 use model::error;
 
+use super::batch_function::{BatchFunction, is_text, map_parsed, parse_texts, result_field};
+use super::datetime_ops::{is_interval_or_time, out_of_range, to_intervals};
 use super::math::trim_scale;
-use super::moments::{intervals, is_interval_or_time, out_of_range};
-use super::number::{Number, NumberPattern};
-use super::numeric::unscaled;
+use super::number_pattern::{Number, NumberPattern};
+use super::numeric::to_unscaled;
 use super::precision::round_timestamp;
-use super::scalar::{Call, Cell, Scalar};
-use super::text::{convert, settings};
-use super::time::{SECOND_NS, is_infinite, moments, to_ticks};
-use super::whole::{Whole, is_text, map_parsed, parse_texts, result_field};
+use super::scalar::{Call, Cell, RowFunction};
+use super::text::{convert_argument, value_settings};
+use super::time::{SECOND_NS, is_infinite, to_ticks, to_timestamps};
 use crate::error::to_datafusion;
 use crate::functions::floats;
 pub(super) use bytes::encode_base64;
@@ -32,24 +32,28 @@ pub(crate) use bytes::octet_length;
 pub(super) use pattern::{ordinal_suffix, roman_numeral, take_literal};
 use print::TimeFields;
 use syntax::pgtype::PgType;
-use syntax::pgvalue::{Fields, IntervalQualifier};
+use syntax::pgvalue::{DateTimeFields, IntervalQualifier};
 
 /// Returns the formatting functions.
 pub(super) fn functions() -> Vec<ScalarUDF> {
-    let format = Scalar::new("format", "t?a*", PgType::TEXT, |_, args| match args {
+    let format = RowFunction::new("format", "t?a*", PgType::TEXT, |_, args| match args {
         [Cell::Text(template), values @ ..] => Ok(strings::format(template, values).map_err(to_datafusion)?.into()),
         _ => Ok(Cell::Null),
     });
     let mut all = vec![
-        Whole::udf("to_char", |fields| result_field("to_char", fields, fields.len() == 2, PgType::TEXT), to_char),
-        Whole::udf("to_timestamp", timestamp_type, to_timestamp),
-        Whole::udf(
+        BatchFunction::udf(
+            "to_char",
+            |fields| result_field("to_char", fields, fields.len() == 2, PgType::TEXT),
+            to_char,
+        ),
+        BatchFunction::udf("to_timestamp", timestamp_type, to_timestamp),
+        BatchFunction::udf(
             "to_date",
             |fields| result_field("to_date", fields, matches!(fields.len(), 1 | 2), PgType::DATE),
             to_date,
         ),
-        Whole::udf("to_number", number_type, to_number),
-        format.lenient().udf(),
+        BatchFunction::udf("to_number", number_type, to_number),
+        format.non_strict().udf(),
     ];
     all.extend(bytes::functions());
     all
@@ -57,7 +61,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
 
 /// Returns TDengine's `to_timestamp(text, pattern)` for a database with nanosecond precision.
 pub(crate) fn to_nanosecond_timestamp() -> ScalarUDF {
-    Whole::udf(
+    BatchFunction::udf(
         "to_timestamp_ns",
         |_| {
             Ok(Arc::new(Field::new(
@@ -80,13 +84,13 @@ fn number_type(fields: &[FieldRef]) -> Result<FieldRef> {
 
 /// Parses strings as intervals, as a cast does.
 pub(super) fn parse_intervals(call: &Call<'_>, array: &ArrayRef) -> Result<IntervalMonthDayNanoArray> {
-    let style = settings(call)?.interval_style;
-    Ok(parse_texts(array, |text| IntervalQualifier::NONE.read(text, style))?.into())
+    let style = value_settings(call)?.interval_style;
+    Ok(parse_texts(array, |text| IntervalQualifier::NONE.parse(text, style))?.into())
 }
 
 /// Returns the parser of date and time patterns for the session's dialect.
 fn pattern_parser(call: &Call<'_>) -> impl Fn(&str) -> model::Result<Vec<pattern::Element>> {
-    let tdengine = call.session.is_some_and(|session| session.settings.now().tdengine_functions());
+    let tdengine = call.session.is_some_and(|session| session.settings.snapshot().tdengine_functions());
     move |text| Ok(pattern::parse(text, tdengine))
 }
 
@@ -106,20 +110,20 @@ fn to_char(call: &Call<'_>, args: &[ArrayRef], _: usize, _: &FieldRef) -> Result
 fn numbers_to_print(array: &ArrayRef) -> Result<Vec<Option<Number>>> {
     if array.data_type().is_floating() {
         let digits = if *array.data_type() == DataType::Float64 { f64::DIGITS } else { f32::DIGITS };
-        let floats = crate::functions::numbers::<Float64Type>(array)?;
+        let floats = crate::functions::to_numbers::<Float64Type>(array)?;
         return Ok(floats.iter().map(|value| Some(Number::Float(value?, digits as usize))).collect());
     }
-    let exact = unscaled(array)?;
+    let exact = to_unscaled(array)?;
     Ok(exact.iter().map(|value| Some(Number::Exact(value?, exact.scale().into()))).collect())
 }
 
 fn times_to_print(call: &Call<'_>, array: &ArrayRef) -> Result<Vec<Option<TimeFields>>> {
     if is_interval_or_time(array.data_type()) {
-        return Ok(intervals(array)?.iter().map(|interval| interval.map(TimeFields::of_interval)).collect());
+        return Ok(to_intervals(array)?.iter().map(|interval| interval.map(TimeFields::from_interval)).collect());
     }
-    let times = moments(call, array)?;
+    let times = to_timestamps(call, array)?;
     let zone = times.zoned.then_some(call.zone()?);
-    let fields = |ticks| (!is_infinite(ticks)).then(|| TimeFields::of_timestamp(ticks, times.per_second, zone));
+    let fields = |ticks| (!is_infinite(ticks)).then(|| TimeFields::from_timestamp(ticks, times.per_second, zone));
     Ok(times.ticks.iter().map(|ticks| ticks.and_then(fields)).collect())
 }
 
@@ -136,7 +140,7 @@ fn to_number(_: &Call<'_>, args: &[ArrayRef], _: usize, _: &FieldRef) -> Result<
 fn read_times<T>(
     call: &Call<'_>,
     args: &[ArrayRef],
-    finish: impl Fn(Fields, Option<u32>) -> Result<T>,
+    finish: impl Fn(DateTimeFields, Option<u32>) -> Result<T>,
 ) -> Result<Vec<Option<T>>> {
     let texts = cast(&args[0], &DataType::Utf8)?;
     map_parsed(&args[1], pattern_parser(call), texts.as_string::<i32>(), |pattern, text| {
@@ -148,7 +152,7 @@ fn read_times<T>(
 fn read_timestamps(call: &Call<'_>, args: &[ArrayRef], per_second: i64) -> Result<Int64Array> {
     let zone = call.zone()?;
     let ticks = read_times(call, args, |fields, digits| {
-        let ticks = to_ticks(fields.epoch(zone), fields.nanos, per_second)?;
+        let ticks = to_ticks(fields.epoch_seconds(zone), fields.nanos, per_second)?;
         digits.map_or(Ok(ticks), |digits| round_timestamp(ticks, per_second, digits))
     });
     Ok(ticks?.into())
@@ -156,7 +160,7 @@ fn read_timestamps(call: &Call<'_>, args: &[ArrayRef], per_second: i64) -> Resul
 
 fn to_date(call: &Call<'_>, args: &[ArrayRef], _: usize, _: &FieldRef) -> Result<ArrayRef> {
     if let [texts] = args {
-        return convert(call, &cast(texts, &DataType::Utf8)?, PgType::DATE);
+        return convert_argument(call, &cast(texts, &DataType::Utf8)?, PgType::DATE);
     }
     Ok(Arc::new(Date32Array::from(read_times(call, args, |fields, _| super::time::to_date32(fields.days))?)))
 }
@@ -164,10 +168,10 @@ fn to_date(call: &Call<'_>, args: &[ArrayRef], _: usize, _: &FieldRef) -> Result
 fn to_timestamp(call: &Call<'_>, args: &[ArrayRef], _: usize, result: &FieldRef) -> Result<ArrayRef> {
     let micros = match args {
         [seconds] if seconds.data_type().is_numeric() => {
-            let seconds = floats::nearest(seconds, &DataType::Float64)?;
+            let seconds = floats::cast_nearest(seconds, &DataType::Float64)?;
             seconds.as_primitive::<Float64Type>().try_unary::<_, Int64Type, _>(epoch_micros)?
         }
-        [times] => super::series::ticks(call, times, true, 1_000_000)?,
+        [times] => super::series::argument_ticks(call, times, true, 1_000_000)?,
         _ => read_timestamps(call, args, 1_000_000)?,
     };
     Ok(cast(&micros, result.data_type())?)

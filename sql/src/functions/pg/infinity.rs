@@ -11,15 +11,15 @@ use datafusion::error::DataFusionError;
 use datafusion::logical_expr::ScalarUDF;
 use model::error;
 
+use super::batch_function::BatchFunction;
 use super::scalar::Call;
 use super::time::{is_infinite, per_second};
-use super::whole::Whole;
 use crate::error::to_datafusion;
 
 const DAY_S: i64 = 86_400;
 
 /// Returns the infinite timestamp that corresponds to an infinite date, or `None` if the date is finite.
-pub(super) const fn of_date(days: i32) -> Option<i64> {
+pub(super) const fn from_date(days: i32) -> Option<i64> {
     match days {
         i32::MAX => Some(i64::MAX),
         i32::MIN => Some(i64::MIN),
@@ -28,15 +28,15 @@ pub(super) const fn of_date(days: i32) -> Option<i64> {
 }
 
 /// Returns the error (22008) for subtracting infinite dates or timestamps, whose difference no interval can represent.
-pub(super) fn no_difference(what: &str) -> DataFusionError {
+pub(super) fn subtraction_error(what: &str) -> DataFusionError {
     to_datafusion(error!(DatetimeFieldOverflow, "cannot subtract infinite {what}"))
 }
 
 /// Converts each date to the timestamp of its midnight, in ticks.
-pub(super) fn midnights(dates: &ArrayRef, per_second: i64) -> Result<Int64Array> {
+pub(super) fn dates_to_ticks(dates: &ArrayRef, per_second: i64) -> Result<Int64Array> {
     let midnight = |day: i32| {
         let outside = || to_datafusion(error!(DatetimeFieldOverflow, "date out of range for timestamp"));
-        of_date(day).or_else(|| i64::from(day).checked_mul(DAY_S * per_second)).ok_or_else(outside)
+        from_date(day).or_else(|| i64::from(day).checked_mul(DAY_S * per_second)).ok_or_else(outside)
     };
     dates.as_primitive::<Date32Type>().iter().map(|day| day.map(midnight).transpose()).collect()
 }
@@ -46,7 +46,7 @@ pub(super) fn cast(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
     let plain = |array: &dyn Array| Ok(arrow::compute::cast(array, to)?);
     let unit = match (array.data_type(), to) {
         (DataType::Date32, DataType::Timestamp(unit, _)) => {
-            return plain(&midnights(array, per_second(*unit))?);
+            return plain(&dates_to_ticks(array, per_second(*unit))?);
         }
         (DataType::Timestamp(unit, _), _) => *unit,
         _ => return plain(array),
@@ -87,7 +87,7 @@ pub(super) fn cast(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
 /// Returns the function that subtracts two timestamps of the same type and rejects infinite operands.
 pub(crate) fn difference() -> &'static Arc<ScalarUDF> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> =
-        LazyLock::new(|| Arc::new(Whole::udf("pg_time_between", difference_type, subtracted)));
+        LazyLock::new(|| Arc::new(BatchFunction::udf("pg_time_between", difference_type, subtract_timestamps)));
     &FUNCTION
 }
 
@@ -100,12 +100,12 @@ fn difference_type(fields: &[FieldRef]) -> Result<FieldRef> {
     }
 }
 
-fn subtracted(_: &Call<'_>, args: &[ArrayRef], _: usize, _: &FieldRef) -> Result<ArrayRef> {
+fn subtract_timestamps(_: &Call<'_>, args: &[ArrayRef], _: usize, _: &FieldRef) -> Result<ArrayRef> {
     let (left, right) =
         (arrow::compute::cast(&args[0], &DataType::Int64)?, arrow::compute::cast(&args[1], &DataType::Int64)?);
     let mut pairs = left.as_primitive::<Int64Type>().iter().zip(right.as_primitive::<Int64Type>());
     if pairs.any(|pair| matches!(pair, (Some(left), Some(right)) if is_infinite(left) || is_infinite(right))) {
-        return Err(no_difference("timestamps"));
+        return Err(subtraction_error("timestamps"));
     }
     Ok(sub(&args[0], &args[1])?)
 }
@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn infinity_is_infinity_in_every_type() {
+    fn casts_preserve_infinity() {
         let times: ArrayRef = Arc::new(TimestampMillisecondArray::from(vec![i64::MAX, i64::MIN, -1]));
         let finer = cast(&times, &DataType::Timestamp(TimeUnit::Microsecond, None)).expect("they fit");
         assert_eq!(*finer, TimestampMicrosecondArray::from(vec![i64::MAX, i64::MIN, -1000]));

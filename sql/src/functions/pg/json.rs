@@ -11,8 +11,8 @@
 //!
 //! A JSON result is a substring of the input, so it keeps its original formatting.
 
-mod layout;
 mod ordering;
+mod reformat;
 mod rows;
 
 use std::sync::{Arc, LazyLock};
@@ -25,8 +25,8 @@ use datafusion::logical_expr::ScalarUDF;
 use model::error;
 
 use super::arrays::parse_array;
-use super::scalar::{Call, Cell, Scalar, text};
-use super::whole::Whole;
+use super::batch_function::BatchFunction;
+use super::scalar::{Call, Cell, RowFunction, text};
 use crate::catalogs::relations::field;
 use crate::error::to_datafusion;
 pub(crate) use ordering::{jsonb_extreme, ordering_key};
@@ -35,69 +35,75 @@ use syntax::pgtype::PgType;
 /// Returns the JSON access functions, including those of the submodules.
 pub(super) fn functions() -> Vec<ScalarUDF> {
     let scalars = vec![
-        Scalar::new("__json_get", "ta", PgType::JSON, |call, args| {
+        RowFunction::new("__json_get", "ta", PgType::JSON, |call, args| {
             extract(call, args, |value| (value != "null").then(|| value.into()))
         }),
-        Scalar::new("__json_text", "ta", PgType::TEXT, extract_text),
-        Scalar::new("__json_operand", "ta", PgType::TEXT, extract_text),
-        Scalar::new("__json_string", "ta", PgType::TEXT, |call, args| {
+        RowFunction::new("__json_text", "ta", PgType::TEXT, extract_text),
+        RowFunction::new("__json_operand", "ta", PgType::TEXT, extract_text),
+        RowFunction::new("__json_string", "ta", PgType::TEXT, |call, args| {
             extract(call, args, |value| serde_json::from_str(value).ok().map(Cell::Text))
         }),
-        Scalar::new("__json_number", "ta", PgType::FLOAT8, |call, args| {
+        RowFunction::new("__json_number", "ta", PgType::FLOAT8, |call, args| {
             extract(call, args, |value| value.parse().ok().map(Cell::Float))
         }),
-        Scalar::new("__json_bool", "ta", PgType::BOOL, |call, args| {
+        RowFunction::new("__json_bool", "ta", PgType::BOOL, |call, args| {
             extract(call, args, |value| value.parse().ok().map(Cell::Bool))
         }),
     ];
     let paths = vec![
-        Whole::udf("pg_json_path", |of| returned(of, "#>", None), |_, args, count, _| followed(args, count, false)),
-        Whole::udf(
+        BatchFunction::udf(
+            "pg_json_path",
+            |of| operator_result_field(of, "#>", None),
+            |_, args, count, _| extract_path(args, count, false),
+        ),
+        BatchFunction::udf(
             "pg_json_path_text",
-            |of| returned(of, "#>>", Some(PgType::TEXT)),
-            |_, args, count, _| followed(args, count, true),
+            |of| operator_result_field(of, "#>>", Some(PgType::TEXT)),
+            |_, args, count, _| extract_path(args, count, true),
         ),
     ];
-    let others = rows::functions().into_iter().chain(layout::functions()).chain([ordering::distinct_elements()]);
-    scalars.into_iter().map(Scalar::udf).chain(paths).chain(others).collect()
+    let others = rows::functions().into_iter().chain(reformat::functions()).chain([ordering::distinct_elements()]);
+    scalars.into_iter().map(RowFunction::udf).chain(paths).chain(others).collect()
 }
 
 /// Returns the function `__json_field`, which the planner inserts into expressions.
 pub(crate) fn json_field() -> &'static Arc<ScalarUDF> {
     static FIELD: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
-        let field =
-            Scalar::new("__json_field", "ta", PgType::JSONB, |call, args| extract(call, args, |of| Some(of.into())));
+        let field = RowFunction::new("__json_field", "ta", PgType::JSONB, |call, args| {
+            extract(call, args, |of| Some(of.into()))
+        });
         Arc::new(field.udf())
     });
     &FIELD
 }
 
-fn returned(fields: &[FieldRef], operator: &str, returns: Option<PgType>) -> Result<FieldRef> {
+fn operator_result_field(fields: &[FieldRef], operator: &str, returns: Option<PgType>) -> Result<FieldRef> {
     let [left, _] = fields else { return plan_err!("operator {operator} requires two operands") };
-    let pg = if PgType::of(left) == PgType::JSONB { PgType::JSONB } else { PgType::JSON };
+    let pg = if PgType::from_field(left) == PgType::JSONB { PgType::JSONB } else { PgType::JSON };
     Ok(Arc::new(field("?column?", returns.unwrap_or(pg), true)))
 }
 
 /// Follows one step of a path: returns the object field named `key`, or the array element whose index is `key`.
-pub(super) fn step<'a>(json: &'a str, key: &str) -> Option<&'a str> {
+pub(super) fn follow_step<'a>(json: &'a str, key: &str) -> Option<&'a str> {
     let json = json.trim_start();
-    if json.starts_with('[') { member(json, key.trim().parse().ok()?) } else { value_of(json, key) }
+    if json.starts_with('[') { array_element(json, key.trim().parse().ok()?) } else { object_field(json, key) }
 }
 
 /// Looks up an array element (for a numeric key) or an object field (for a text key), and passes it to `convert`.
 fn extract(call: &Call<'_>, args: &[Cell], convert: impl Fn(&str) -> Option<Cell>) -> Result<Cell> {
     let (json, key) = (text(&args[0])?, text(&args[1])?);
     let is_index = call.fields[1].data_type().is_numeric();
-    let found = if is_index { key.parse().ok().and_then(|index| member(json, index)) } else { value_of(json, key) };
+    let found =
+        if is_index { key.parse().ok().and_then(|index| array_element(json, index)) } else { object_field(json, key) };
     Ok(found.and_then(convert).unwrap_or(Cell::Null))
 }
 
 fn extract_text(call: &Call<'_>, args: &[Cell]) -> Result<Cell> {
-    extract(call, args, |value| shown(value, true).map(Cell::Text))
+    extract(call, args, |value| format_value(value, true).map(Cell::Text))
 }
 
 /// Returns the error (22023) for an action that does not apply to this type of JSON value.
-fn refuse(action: &str, json: &str) -> DataFusionError {
+fn wrong_json_type(action: &str, json: &str) -> DataFusionError {
     let kind = match json.trim_start().bytes().next() {
         Some(b'{') => "an object",
         Some(b'[') => "an array",
@@ -106,7 +112,7 @@ fn refuse(action: &str, json: &str) -> DataFusionError {
     to_datafusion(error!(InvalidParameterValue, "cannot {action} {kind}"))
 }
 
-fn followed(args: &[ArrayRef], count: usize, as_text: bool) -> Result<ArrayRef> {
+fn extract_path(args: &[ArrayRef], count: usize, as_text: bool) -> Result<ArrayRef> {
     let texts = cast(&args[0], &DataType::Utf8)?;
     let texts = texts.as_string::<i32>();
     let mut out = StringBuilder::with_capacity(count, count * 16);
@@ -116,16 +122,16 @@ fn followed(args: &[ArrayRef], count: usize, as_text: bool) -> Result<ArrayRef> 
             continue;
         }
         let mut found = Some(texts.value(row).trim());
-        for next in path(&args[1], row)? {
-            found = found.zip(next).and_then(|(json, key)| step(json, &key));
+        for next in path_steps(&args[1], row)? {
+            found = found.zip(next).and_then(|(json, key)| follow_step(json, &key));
         }
-        out.append_option(found.and_then(|found| shown(found, as_text)));
+        out.append_option(found.and_then(|found| format_value(found, as_text)));
     }
     Ok(Arc::new(out.finish()))
 }
 
 /// Returns the steps of a path, given as an array of strings or as an array literal.
-fn path(array: &ArrayRef, row: usize) -> Result<Vec<Option<String>>> {
+fn path_steps(array: &ArrayRef, row: usize) -> Result<Vec<Option<String>>> {
     if let DataType::List(_) = array.data_type() {
         let steps = cast(&array.as_list::<i32>().value(row), &DataType::Utf8)?;
         return Ok(steps.as_string::<i32>().iter().map(|step| step.map(str::to_owned)).collect());
@@ -134,7 +140,7 @@ fn path(array: &ArrayRef, row: usize) -> Result<Vec<Option<String>>> {
 }
 
 /// Returns a JSON value unchanged, or with `as_text` as SQL text: a string loses its quotes, and null becomes `None`.
-fn shown(json: &str, as_text: bool) -> Option<String> {
+fn format_value(json: &str, as_text: bool) -> Option<String> {
     let json = json.trim();
     match json.as_bytes().first() {
         Some(b'"') if as_text => serde_json::from_str(json).ok(),
@@ -144,7 +150,7 @@ fn shown(json: &str, as_text: bool) -> Option<String> {
 }
 
 /// Returns the offset just past the value that starts at `at`. The text was validated when it was converted to JSON.
-fn skip(text: &[u8], mut at: usize) -> usize {
+fn skip_value(text: &[u8], mut at: usize) -> usize {
     let mut depth = 0_usize;
     while let Some(byte) = text.get(at) {
         match byte {
@@ -178,7 +184,7 @@ fn string_end(text: &[u8], at: usize) -> usize {
     text.len()
 }
 
-fn space(text: &[u8], mut at: usize) -> usize {
+fn skip_whitespace(text: &[u8], mut at: usize) -> usize {
     while text.get(at).is_some_and(u8::is_ascii_whitespace) {
         at += 1;
     }
@@ -186,49 +192,49 @@ fn space(text: &[u8], mut at: usize) -> usize {
 }
 
 /// Returns the value of `key` in an object. If the key occurs more than once, the last value wins, as in PostgreSQL.
-fn value_of<'a>(json: &'a str, key: &str) -> Option<&'a str> {
+fn object_field<'a>(json: &'a str, key: &str) -> Option<&'a str> {
     let is_key = |quoted: &str| match quoted.contains('\\') {
-        true => shown(quoted, true).as_deref() == Some(key),
+        true => format_value(quoted, true).as_deref() == Some(key),
         false => quoted.get(1..quoted.len() - 1) == Some(key),
     };
-    fields(json)?.filter(|(name, _)| is_key(name)).last().map(|(_, value)| value)
+    object_fields(json)?.filter(|(name, _)| is_key(name)).last().map(|(_, value)| value)
 }
 
 /// Returns the quoted keys and the values of an object in their original form, or `None` if `json` is not an object.
-fn fields(json: &str) -> Option<impl Iterator<Item = (&str, &str)>> {
+fn object_fields(json: &str) -> Option<impl Iterator<Item = (&str, &str)>> {
     let mut rest = json.trim_start().strip_prefix('{')?;
     Some(std::iter::from_fn(move || {
         rest = Some(rest.trim_start()).filter(|rest| rest.starts_with('"'))?;
         let (key, after) = rest.split_at_checked(string_end(rest.as_bytes(), 0))?;
         let after = after.trim_start().strip_prefix(':')?;
-        let (value, after) = after.split_at_checked(skip(after.as_bytes(), 0))?;
+        let (value, after) = after.split_at_checked(skip_value(after.as_bytes(), 0))?;
         rest = after.strip_prefix(',').unwrap_or(after);
         Some((key, value.trim()))
     }))
 }
 
 /// Returns the array element at a 0-based index. A negative index counts from the end.
-fn member(json: &str, index: i64) -> Option<&str> {
-    let members = members(json)?;
+fn array_element(json: &str, index: i64) -> Option<&str> {
+    let members = array_elements(json)?;
     let count = i64::try_from(members.len()).ok()?;
     let at = if index < 0 { count.checked_add(index)? } else { index };
     members.get(usize::try_from(at).ok()?).copied()
 }
 
 /// Returns the elements of an array in their original form, or `None` if `json` is not an array.
-fn members(json: &str) -> Option<Vec<&str>> {
+fn array_elements(json: &str) -> Option<Vec<&str>> {
     let text = json.as_bytes();
-    let mut at = space(text, 0);
+    let mut at = skip_whitespace(text, 0);
     if text.get(at) != Some(&b'[') {
         return None;
     }
     at += 1;
     let mut members = Vec::new();
-    if text.get(space(text, at)) == Some(&b']') {
+    if text.get(skip_whitespace(text, at)) == Some(&b']') {
         return Some(members);
     }
     while at < text.len() {
-        let end = skip(text, at);
+        let end = skip_value(text, at);
         members.push(json.get(at..end)?.trim());
         if text.get(end) != Some(&b',') {
             break;
@@ -243,24 +249,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_cut_out_as_they_were_written() {
+    fn extracted_values_keep_their_formatting() {
         let json = r#"{"a": {"b" : [1, "x,]}", null]}, "c":"q\"uo", "a2":1, "a2": 2}"#;
-        assert_eq!(value_of(json, "a").map(str::trim), Some(r#"{"b" : [1, "x,]}", null]}"#));
-        assert_eq!(value_of(json, "a2").map(str::trim), Some("2"));
-        assert_eq!(value_of(json, "none"), None);
-        let list = value_of(value_of(json, "a").unwrap(), "b").unwrap();
-        assert_eq!(member(list, 1).and_then(|of| shown(of, true)).as_deref(), Some("x,]}"));
-        assert_eq!(member(list, -1).and_then(|of| shown(of, true)), None);
-        assert_eq!(member(list, -1).and_then(|of| shown(of, false)).as_deref(), Some("null"));
-        assert_eq!(member(list, 3), None);
-        assert_eq!(member("[]", 0), None);
-        assert_eq!(value_of(json, "c").and_then(|of| shown(of, true)).as_deref(), Some("q\"uo"));
+        assert_eq!(object_field(json, "a").map(str::trim), Some(r#"{"b" : [1, "x,]}", null]}"#));
+        assert_eq!(object_field(json, "a2").map(str::trim), Some("2"));
+        assert_eq!(object_field(json, "none"), None);
+        let list = object_field(object_field(json, "a").unwrap(), "b").unwrap();
+        assert_eq!(array_element(list, 1).and_then(|of| format_value(of, true)).as_deref(), Some("x,]}"));
+        assert_eq!(array_element(list, -1).and_then(|of| format_value(of, true)), None);
+        assert_eq!(array_element(list, -1).and_then(|of| format_value(of, false)).as_deref(), Some("null"));
+        assert_eq!(array_element(list, 3), None);
+        assert_eq!(array_element("[]", 0), None);
+        assert_eq!(object_field(json, "c").and_then(|of| format_value(of, true)).as_deref(), Some("q\"uo"));
     }
 
     #[test]
-    fn broken_text_is_survived() {
+    fn malformed_json_does_not_panic() {
         for text in ["", "{", "{\"a", "{\"a\":", "[", "[1", "[1,", "{\"a\":\"\\"] {
-            let _ = (value_of(text, "a"), member(text, 0), member(text, -1));
+            let _ = (object_field(text, "a"), array_element(text, 0), array_element(text, -1));
         }
     }
 }

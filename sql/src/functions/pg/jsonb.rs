@@ -8,7 +8,7 @@ use datafusion::logical_expr::ScalarUDF;
 use model::{error, fail};
 
 use super::arrays::parse_array;
-use super::scalar::{Cell, Scalar, bool, text};
+use super::scalar::{Cell, RowFunction, bool, text};
 use crate::error::to_datafusion;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::json::Json;
@@ -18,28 +18,28 @@ use syntax::pgvalue::json::Json;
 pub(crate) fn operators() -> &'static [Arc<ScalarUDF>; 3] {
     static OPERATORS: LazyLock<[Arc<ScalarUDF>; 3]> = LazyLock::new(|| {
         let all = [
-            Scalar::new("pg_jsonb_concat", "tt", PgType::JSONB, |_, args| {
-                Ok(joined(read(&args[0])?, read(&args[1])?).to_string().into())
+            RowFunction::new("pg_jsonb_concat", "tt", PgType::JSONB, |_, args| {
+                Ok(concatenate(parse_jsonb(&args[0])?, parse_jsonb(&args[1])?).to_string().into())
             })
-            .named(&["jsonb_concat"]),
-            Scalar::new("pg_jsonb_without", "ta", PgType::JSONB, |call, args| {
+            .aliased_as(&["jsonb_concat"]),
+            RowFunction::new("pg_jsonb_without", "ta", PgType::JSONB, |call, args| {
                 let given = text(&args[1])?;
                 let keys = match call.fields.get(1).map(|of| of.data_type()) {
                     Some(DataType::List(_)) => parse_array(given)?.into_iter().flatten().collect(),
                     _ => vec![given.to_owned()],
                 };
                 let numbered = call.fields.get(1).is_some_and(|of| of.data_type().is_integer());
-                let mut json = read(&args[0])?;
+                let mut json = parse_jsonb(&args[0])?;
                 for key in keys {
-                    json = without(json, &key, numbered)?;
+                    json = remove_key(json, &key, numbered)?;
                 }
                 Ok(json.to_string().into())
             })
-            .named(&["jsonb_delete"]),
-            Scalar::new("pg_jsonb_contains", "tt", PgType::BOOL, |_, args| {
-                Ok(contains(&read(&args[0])?, &read(&args[1])?, true).into())
+            .aliased_as(&["jsonb_delete"]),
+            RowFunction::new("pg_jsonb_contains", "tt", PgType::BOOL, |_, args| {
+                Ok(contains(&parse_jsonb(&args[0])?, &parse_jsonb(&args[1])?, true).into())
             })
-            .named(&["jsonb_contains"]),
+            .aliased_as(&["jsonb_contains"]),
         ];
         all.map(|function| Arc::new(function.udf()))
     });
@@ -50,9 +50,9 @@ pub(crate) fn operators() -> &'static [Arc<ScalarUDF>; 3] {
 /// as text, and fails unless the value's JSON type is `kind`.
 pub(crate) fn jsonb_scalar() -> &'static Arc<ScalarUDF> {
     static SCALAR: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
-        let function = Scalar::new("pg_jsonb_scalar", "ttt", PgType::TEXT, |_, args| {
-            let (json, to) = (read(&args[0])?, text(&args[2])?);
-            let kind = if let Json::Number(_) = json { "numeric" } else { json.kind() };
+        let function = RowFunction::new("pg_jsonb_scalar", "ttt", PgType::TEXT, |_, args| {
+            let (json, to) = (parse_jsonb(&args[0])?, text(&args[2])?);
+            let kind = if let Json::Number(_) = json { "numeric" } else { json.type_name() };
             if kind != text(&args[1])? {
                 return Err(to_datafusion(error!(InvalidParameterValue, "cannot cast jsonb {kind} to type {to}")));
             }
@@ -66,53 +66,55 @@ pub(crate) fn jsonb_scalar() -> &'static Arc<ScalarUDF> {
 /// Returns the jsonb functions, including those that implement operators.
 pub(super) fn functions() -> Vec<ScalarUDF> {
     let scalars = vec![
-        Scalar::new("pg_json_has_any", "ta", PgType::BOOL, |_, args| {
-            let (json, keys) = (read(&args[0])?, parse_array(text(&args[1])?)?);
-            Ok(keys.iter().flatten().any(|key| has(&json, key)).into())
+        RowFunction::new("pg_json_has_any", "ta", PgType::BOOL, |_, args| {
+            let (json, keys) = (parse_jsonb(&args[0])?, parse_array(text(&args[1])?)?);
+            Ok(keys.iter().flatten().any(|key| has_key(&json, key)).into())
         })
-        .named(&["jsonb_exists_any"]),
-        Scalar::new("pg_json_has_all", "ta", PgType::BOOL, |_, args| {
-            let (json, keys) = (read(&args[0])?, parse_array(text(&args[1])?)?);
-            Ok(keys.iter().flatten().all(|key| has(&json, key)).into())
+        .aliased_as(&["jsonb_exists_any"]),
+        RowFunction::new("pg_json_has_all", "ta", PgType::BOOL, |_, args| {
+            let (json, keys) = (parse_jsonb(&args[0])?, parse_array(text(&args[1])?)?);
+            Ok(keys.iter().flatten().all(|key| has_key(&json, key)).into())
         })
-        .named(&["jsonb_exists_all"]),
-        Scalar::new("__json_has", "tt", PgType::BOOL, |_, args| Ok(has(&read(&args[0])?, text(&args[1])?).into()))
-            .named(&["jsonb_exists"]),
-        Scalar::new("jsonb_contained", "tt", PgType::BOOL, |_, args| {
-            Ok(contains(&read(&args[1])?, &read(&args[0])?, true).into())
+        .aliased_as(&["jsonb_exists_all"]),
+        RowFunction::new("__json_has", "tt", PgType::BOOL, |_, args| {
+            Ok(has_key(&parse_jsonb(&args[0])?, text(&args[1])?).into())
+        })
+        .aliased_as(&["jsonb_exists"]),
+        RowFunction::new("jsonb_contained", "tt", PgType::BOOL, |_, args| {
+            Ok(contains(&parse_jsonb(&args[1])?, &parse_jsonb(&args[0])?, true).into())
         }),
-        Scalar::new("pg_jsonb_without_path", "ta", PgType::JSONB, |_, args| edit_document(args, Edit::Delete))
-            .named(&["jsonb_delete_path"]),
-        Scalar::new("jsonb_set", "tat?b", PgType::JSONB, |_, args| set(args, read(&args[2])?)),
-        Scalar::new("jsonb_set_lax", "tat?bt", PgType::JSONB, |_, args| set_lax(args)).lenient(),
-        Scalar::new("jsonb_insert", "tat?b", PgType::JSONB, |_, args| {
-            edit_document(args, Edit::Insert { value: read(&args[2])?, after: args.get(3).is_some_and(bool) })
+        RowFunction::new("pg_jsonb_without_path", "ta", PgType::JSONB, |_, args| edit_document(args, Edit::Delete))
+            .aliased_as(&["jsonb_delete_path"]),
+        RowFunction::new("jsonb_set", "tat?b", PgType::JSONB, |_, args| set(args, parse_jsonb(&args[2])?)),
+        RowFunction::new("jsonb_set_lax", "tat?bt", PgType::JSONB, |_, args| set_lax(args)).non_strict(),
+        RowFunction::new("jsonb_insert", "tat?b", PgType::JSONB, |_, args| {
+            edit_document(args, Edit::Insert { value: parse_jsonb(&args[2])?, after: args.get(3).is_some_and(bool) })
         }),
-        Scalar::new("jsonb_typeof", "t", PgType::TEXT, |_, args| Ok(read(&args[0])?.kind().into()))
-            .named(&["json_typeof"]),
-        Scalar::new("jsonb_array_length", "t", PgType::INT4, |_, args| match read(&args[0])? {
+        RowFunction::new("jsonb_typeof", "t", PgType::TEXT, |_, args| Ok(parse_jsonb(&args[0])?.type_name().into()))
+            .aliased_as(&["json_typeof"]),
+        RowFunction::new("jsonb_array_length", "t", PgType::INT4, |_, args| match parse_jsonb(&args[0])? {
             Json::List(items) => Ok(Cell::Int(items.len() as i64)),
             other => Err(to_datafusion(error!(
                 InvalidParameterValue,
                 "cannot get array length of a json value of type {}",
-                other.kind()
+                other.type_name()
             ))),
         })
-        .named(&["json_array_length"]),
+        .aliased_as(&["json_array_length"]),
     ];
     let operators = operators().iter().map(|of| of.as_ref().clone());
-    scalars.into_iter().map(Scalar::udf).chain(operators).collect()
+    scalars.into_iter().map(RowFunction::udf).chain(operators).collect()
 }
 
-fn read(cell: &Cell) -> Result<Json> {
-    Json::read(text(cell)?).map_err(to_datafusion)
+fn parse_jsonb(cell: &Cell) -> Result<Json> {
+    Json::parse(text(cell)?).map_err(to_datafusion)
 }
 
-fn refuse<T>(what: &str, json: &Json) -> Result<T> {
-    Err(to_datafusion(error!(InvalidParameterValue, "cannot {what} a json value of type {}", json.kind())))
+fn wrong_json_type<T>(what: &str, json: &Json) -> Result<T> {
+    Err(to_datafusion(error!(InvalidParameterValue, "cannot {what} a json value of type {}", json.type_name())))
 }
 
-fn joined(left: Json, right: Json) -> Json {
+fn concatenate(left: Json, right: Json) -> Json {
     let items = |json: Json| match json {
         Json::List(items) => items,
         other => vec![other],
@@ -125,19 +127,19 @@ fn joined(left: Json, right: Json) -> Json {
 
 /// Converts an array index to a position, or returns `None` if it is out of range. A negative index counts from the
 /// end.
-fn place(at: i64, length: usize) -> Option<usize> {
+fn resolve_index(at: i64, length: usize) -> Option<usize> {
     let at = if at < 0 { at.checked_add(i64::try_from(length).ok()?)? } else { at };
     usize::try_from(at).ok().filter(|at| *at < length)
 }
 
-fn without(json: Json, key: &str, numbered: bool) -> Result<Json> {
+fn remove_key(json: Json, key: &str, numbered: bool) -> Result<Json> {
     match json {
         Json::Object(_) if numbered => {
             Err(to_datafusion(error!(InvalidParameterValue, "cannot delete from object using integer index")))
         }
         Json::Object(fields) => Ok(Json::Object(fields.into_iter().filter(|(name, _)| name != key).collect())),
         Json::List(mut items) if numbered => {
-            if let Some(at) = key.parse().ok().and_then(|at| place(at, items.len())) {
+            if let Some(at) = key.parse().ok().and_then(|at| resolve_index(at, items.len())) {
                 items.remove(at);
             }
             Ok(Json::List(items))
@@ -145,7 +147,7 @@ fn without(json: Json, key: &str, numbered: bool) -> Result<Json> {
         Json::List(items) => {
             Ok(Json::List(items.into_iter().filter(|item| !matches!(item, Json::Text(own) if own == key)).collect()))
         }
-        other => refuse("delete from", &other),
+        other => wrong_json_type("delete from", &other),
     }
 }
 
@@ -161,17 +163,17 @@ fn contains(whole: &Json, part: &Json, top: bool) -> bool {
         (Json::List(whole), value) if top && !matches!(value, Json::Object(_)) => {
             whole.iter().any(|own| contains(own, value, false))
         }
-        (Json::Number(whole), Json::Number(part)) => bare(whole) == bare(part),
+        (Json::Number(whole), Json::Number(part)) => trim_zeros(whole) == trim_zeros(part),
         (whole, part) => whole == part,
     }
 }
 
 /// Returns a number without trailing zeros in its fraction.
-fn bare(number: &str) -> &str {
+fn trim_zeros(number: &str) -> &str {
     if number.contains('.') { number.trim_end_matches('0').trim_end_matches('.') } else { number }
 }
 
-fn has(json: &Json, key: &str) -> bool {
+fn has_key(json: &Json, key: &str) -> bool {
     match json {
         Json::Object(fields) => fields.iter().any(|(name, _)| name == key),
         Json::List(items) => items.iter().any(|item| matches!(item, Json::Text(own) if own == key)),
@@ -198,10 +200,10 @@ fn set_lax(args: &[Cell]) -> Result<Cell> {
         return Ok(Cell::Null);
     }
     match args.get(4).map_or(Some("use_json_null"), |treatment| text(treatment).ok()) {
-        Some(_) if args[2] != Cell::Null => set(args, read(&args[2])?),
+        Some(_) if args[2] != Cell::Null => set(args, parse_jsonb(&args[2])?),
         Some("use_json_null") => set(args, Json::Null),
         Some("delete_key") => edit_document(args, Edit::Delete),
-        Some("return_target") => Ok(read(&args[0])?.to_string().into()),
+        Some("return_target") => Ok(parse_jsonb(&args[0])?.to_string().into()),
         Some("raise_exception") => Err(to_datafusion(error!(NullValueNotAllowed, "JSON value must not be null"))),
         _ => Err(to_datafusion(error!(
             InvalidParameterValue,
@@ -212,9 +214,9 @@ fn set_lax(args: &[Cell]) -> Result<Cell> {
 
 /// Applies `edit` to the document in the first argument, at the path in the second argument.
 fn edit_document(args: &[Cell], edit: Edit) -> Result<Cell> {
-    let mut json = read(&args[0])?;
+    let mut json = parse_jsonb(&args[0])?;
     if !matches!(json, Json::List(_) | Json::Object(_)) {
-        return refuse("change a path in", &json);
+        return wrong_json_type("change a path in", &json);
     }
     edit_path(&mut json, &parse_array(text(&args[1])?)?, edit).map_err(to_datafusion)?;
     Ok(json.to_string().into())
@@ -240,7 +242,7 @@ fn edit_path(json: &mut Json, path: &[Option<String>], edit: Edit) -> model::Res
             let Ok(index) = key.parse::<i32>() else {
                 fail!(InvalidTextRepresentation, "path element is not an integer: \"{key}\"")
             };
-            match (place(index.into(), items.len()), edit) {
+            match (resolve_index(index.into(), items.len()), edit) {
                 (Some(at), edit) if !rest.is_empty() => edit_path(&mut items[at], rest, edit)?,
                 (Some(at), Edit::Delete) => drop(items.remove(at)),
                 (Some(at), Edit::Set { value, .. }) => items[at] = value,

@@ -19,19 +19,19 @@ use datafusion::logical_expr::{
 };
 use model::error;
 
-use super::numeric::{scaled, unscaled};
-use super::scalar::{Call, Cell, Scalar, float};
-use super::whole::{Whole, undefined_function};
+use super::batch_function::{BatchFunction, undefined_function};
+use super::numeric::{from_unscaled, to_unscaled};
+use super::scalar::{Call, Cell, RowFunction, float};
 use crate::error::to_datafusion;
 use crate::functions::floats;
-use crate::functions::on_arrays;
+use crate::functions::invoke_on_arrays;
 pub(super) use scale::trim_scale;
 use syntax::pgtype::PgType;
-use syntax::pgvalue::numeric::{self, Shape};
+use syntax::pgvalue::numeric::{self, NumericShape};
 
 /// The operation of a rounding function. `Round` and `Trunc` also accept the number of digits to keep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Kind {
+enum RoundingKind {
     Round,
     Trunc,
     Ceil,
@@ -42,8 +42,8 @@ enum Kind {
 
 /// One of the functions `round`, `trunc`, `ceil`, `floor`, `sign` and `div`.
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct Math {
-    kind: Kind,
+struct RoundingFunction {
+    kind: RoundingKind,
     name: &'static str,
     aliases: Vec<String>,
     signature: Signature,
@@ -53,41 +53,48 @@ struct Math {
 pub(super) fn functions() -> Vec<ScalarUDF> {
     let math = |kind, name: &'static str, aliases: &[&str]| {
         let aliases = aliases.iter().map(|&alias| alias.to_owned()).collect();
-        ScalarUDF::from(Math { kind, name, aliases, signature: Signature::variadic_any(Volatility::Immutable) })
+        ScalarUDF::from(RoundingFunction {
+            kind,
+            name,
+            aliases,
+            signature: Signature::variadic_any(Volatility::Immutable),
+        })
     };
     let mut all = vec![
-        math(Kind::Round, "round", &[]),
-        math(Kind::Trunc, "trunc", &["truncate"]),
-        math(Kind::Ceil, "ceil", &["ceiling"]),
-        math(Kind::Floor, "floor", &[]),
-        math(Kind::Sign, "sign", &[]),
-        math(Kind::Div, "div", &[]),
+        math(RoundingKind::Round, "round", &[]),
+        math(RoundingKind::Trunc, "trunc", &["truncate"]),
+        math(RoundingKind::Ceil, "ceil", &["ceiling"]),
+        math(RoundingKind::Floor, "floor", &[]),
+        math(RoundingKind::Sign, "sign", &[]),
+        math(RoundingKind::Div, "div", &[]),
     ];
-    all.extend(doubles().into_iter().map(Scalar::udf));
+    all.extend(double_functions().into_iter().map(RowFunction::udf));
     all.extend(scale::functions());
     all.push(width_bucket::function());
-    all.push(one_zero().as_ref().clone());
-    all.push(negated().as_ref().clone());
-    all.push(Whole::udf("to_hex", hex_type, hex));
-    all.push(Whole::udf("pg_signed", signed_type, |_, args, _, of| Ok(cast(&args[0], of.data_type())?)));
+    all.push(float_normalizer().as_ref().clone());
+    all.push(float_negation().as_ref().clone());
+    all.push(BatchFunction::udf("to_hex", hex_type, to_hex));
+    all.push(BatchFunction::udf("pg_signed", signed_type, |_, args, _, of| Ok(cast(&args[0], of.data_type())?)));
     all
 }
 
-/// The SQL name of [`one_zero`], the function that normalizes -0 and NaN for comparisons.
-pub(crate) const ONE_ZERO: &str = "pg_one_zero";
+/// The SQL name of [`float_normalizer`], the function that normalizes -0 and NaN for comparisons.
+pub(crate) const NORMALIZE_FLOAT: &str = "pg_one_zero";
 
 /// Returns the function that normalizes floats for comparison: -0 becomes 0, and every NaN becomes the same NaN.
-pub(crate) fn one_zero() -> &'static Arc<ScalarUDF> {
-    static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| Arc::new(Whole::udf(ONE_ZERO, same_type, positive)));
+pub(crate) fn float_normalizer() -> &'static Arc<ScalarUDF> {
+    static FUNCTION: LazyLock<Arc<ScalarUDF>> =
+        LazyLock::new(|| Arc::new(BatchFunction::udf(NORMALIZE_FLOAT, same_type, normalize_floats)));
     &FUNCTION
 }
 
 /// Returns NULLIF for two floats. DataFusion's version would treat 0 and -0 as different.
 pub(crate) fn float_nullif() -> &'static Arc<ScalarUDF> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
-        Arc::new(Whole::udf("pg_nullif", nullif_type, |_, args, _, _| {
-            let compared =
-                |arg: &ArrayRef| floats::nearest(arg, &DataType::Float64).map(|doubles| normalize_float_zero(&doubles));
+        Arc::new(BatchFunction::udf("pg_nullif", nullif_type, |_, args, _, _| {
+            let compared = |arg: &ArrayRef| {
+                floats::cast_nearest(arg, &DataType::Float64).map(|doubles| normalize_float_zero(&doubles))
+            };
             Ok(nullif(&args[0], &eq(&compared(&args[0])?, &compared(&args[1])?)?)?)
         }))
     });
@@ -102,9 +109,9 @@ fn nullif_type(fields: &[FieldRef]) -> Result<FieldRef> {
 }
 
 /// Returns the function that negates a float. NaN is left without a sign, so that all NaNs stay equal.
-pub(crate) fn negated() -> &'static Arc<ScalarUDF> {
+pub(crate) fn float_negation() -> &'static Arc<ScalarUDF> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
-        Arc::new(Whole::udf("pg_negated", same_type, |_, args, _, _| {
+        Arc::new(BatchFunction::udf("pg_negated", same_type, |_, args, _, _| {
             Ok(normalize_nan(arrow::compute::kernels::numeric::neg(&args[0])?))
         }))
     });
@@ -123,11 +130,11 @@ fn normalize_nan(array: ArrayRef) -> ArrayRef {
 fn same_type(fields: &[FieldRef]) -> Result<FieldRef> {
     match fields {
         [of] => Ok(Arc::clone(of)),
-        _ => Err(undefined_function(ONE_ZERO, fields)),
+        _ => Err(undefined_function(NORMALIZE_FLOAT, fields)),
     }
 }
 
-fn positive(_: &Call<'_>, args: &[ArrayRef], _: usize, _: &FieldRef) -> Result<ArrayRef> {
+fn normalize_floats(_: &Call<'_>, args: &[ArrayRef], _: usize, _: &FieldRef) -> Result<ArrayRef> {
     Ok(normalize_nan(normalize_float_zero(&args[0])))
 }
 
@@ -155,7 +162,7 @@ fn hex_type(fields: &[FieldRef]) -> Result<FieldRef> {
 }
 
 /// Implements `to_hex`. An integer has at most 8 hexadecimal digits, and a bigint at most 16.
-fn hex(_: &Call<'_>, args: &[ArrayRef], _: usize, _: &FieldRef) -> Result<ArrayRef> {
+fn to_hex(_: &Call<'_>, args: &[ArrayRef], _: usize, _: &FieldRef) -> Result<ArrayRef> {
     let mask =
         if args[0].data_type().primitive_width().is_some_and(|width| width > 4) { u64::MAX } else { 0xffff_ffff };
     let numbers = cast(&args[0], &DataType::Int64)?;
@@ -169,7 +176,7 @@ fn overflow() -> DataFusionError {
 }
 
 /// Returns `result`, or an overflow error if it is infinite although all arguments are finite.
-fn finite(result: f64, given: &[f64]) -> Result<Cell> {
+fn check_finite(result: f64, given: &[f64]) -> Result<Cell> {
     if result.is_infinite() && given.iter().all(|of| of.is_finite()) {
         Err(overflow())
     } else {
@@ -185,9 +192,9 @@ fn logarithm(of: f64) -> Result<f64> {
     Err(to_datafusion(error!(InvalidArgumentForLogarithm, "cannot take logarithm of {what}")))
 }
 
-fn doubles() -> Vec<Scalar> {
+fn double_functions() -> Vec<RowFunction> {
     vec![
-        Scalar::new("sqrt", "f", PgType::FLOAT8, |_, args| {
+        RowFunction::new("sqrt", "f", PgType::FLOAT8, |_, args| {
             let of = float(&args[0])?;
             if of < 0.0 {
                 return Err(to_datafusion(error!(
@@ -197,22 +204,22 @@ fn doubles() -> Vec<Scalar> {
             }
             Ok(Cell::Float(of.sqrt()))
         }),
-        Scalar::new("exp", "f", PgType::FLOAT8, |_, args| {
+        RowFunction::new("exp", "f", PgType::FLOAT8, |_, args| {
             let of = float(&args[0])?;
-            finite(of.exp(), &[of])
+            check_finite(of.exp(), &[of])
         }),
-        Scalar::new("ln", "f", PgType::FLOAT8, |_, args| Ok(Cell::Float(logarithm(float(&args[0])?)?))),
-        Scalar::new("log10", "f", PgType::FLOAT8, |_, args| {
+        RowFunction::new("ln", "f", PgType::FLOAT8, |_, args| Ok(Cell::Float(logarithm(float(&args[0])?)?))),
+        RowFunction::new("log10", "f", PgType::FLOAT8, |_, args| {
             let of = float(&args[0])?;
             logarithm(of)?;
             Ok(Cell::Float(of.log10()))
         }),
-        Scalar::new("log2", "f", PgType::FLOAT8, |_, args| {
+        RowFunction::new("log2", "f", PgType::FLOAT8, |_, args| {
             let of = float(&args[0])?;
             logarithm(of)?;
             Ok(Cell::Float(of.log2()))
         }),
-        Scalar::new("log", "f?f", PgType::FLOAT8, |_, args| match args {
+        RowFunction::new("log", "f?f", PgType::FLOAT8, |_, args| match args {
             [of] => {
                 let of = float(of)?;
                 logarithm(of)?;
@@ -227,7 +234,8 @@ fn doubles() -> Vec<Scalar> {
             }
             [] => internal_err!("log was called without arguments"),
         }),
-        Scalar::new("power", "ff", PgType::FLOAT8, |_, args| power(float(&args[0])?, float(&args[1])?)).named(&["pow"]),
+        RowFunction::new("power", "ff", PgType::FLOAT8, |_, args| power(float(&args[0])?, float(&args[1])?))
+            .aliased_as(&["pow"]),
     ]
 }
 
@@ -241,12 +249,12 @@ fn power(base: f64, exponent: f64) -> Result<Cell> {
             "a negative number raised to a non-integer power yields a complex result"
         )));
     }
-    finite(base.powf(exponent), &[base, exponent])
+    check_finite(base.powf(exponent), &[base, exponent])
 }
 
-impl Math {
+impl RoundingFunction {
     /// Returns the number of fractional digits to keep, if the call gives it as a constant.
-    fn digits(args: &[Option<&ScalarValue>]) -> Option<i64> {
+    fn constant_digits(args: &[Option<&ScalarValue>]) -> Option<i64> {
         match args.get(1).copied().flatten()? {
             ScalarValue::Int64(digits) => *digits,
             ScalarValue::Int32(digits) => digits.map(i64::from),
@@ -254,9 +262,9 @@ impl Math {
         }
     }
 
-    fn returned(&self, fields: &[FieldRef], scalars: &[Option<&ScalarValue>]) -> Result<DataType> {
-        let takes_digits = matches!(self.kind, Kind::Round | Kind::Trunc);
-        let least = if self.kind == Kind::Div { 2 } else { 1 };
+    fn result_type(&self, fields: &[FieldRef], scalars: &[Option<&ScalarValue>]) -> Result<DataType> {
+        let takes_digits = matches!(self.kind, RoundingKind::Round | RoundingKind::Trunc);
+        let least = if self.kind == RoundingKind::Div { 2 } else { 1 };
         let most = if takes_digits { 2 } else { least };
         let number = |of: &FieldRef| {
             let of = of.data_type();
@@ -266,37 +274,37 @@ impl Math {
             return Err(undefined_function(self.name, fields));
         }
         let given = fields[0].data_type();
-        if self.kind == Kind::Div {
+        if self.kind == RoundingKind::Div {
             let float = fields.iter().any(|of| of.data_type().is_floating());
-            return Ok(if float { DataType::Float64 } else { Shape::fixed(38, 0).arrow() });
+            return Ok(if float { DataType::Float64 } else { NumericShape::fixed(38, 0).arrow() });
         }
         // Rounding to a number of digits works on numerics, so integers are converted to numerics.
         let limited = fields.len() > 1;
         let exact = given.is_decimal() || limited && given.is_integer();
-        let Some(shape) = Shape::of(given).filter(|_| exact) else { return Ok(DataType::Float64) };
-        let whole = shape.whole.saturating_add(1).min(76);
+        let Some(shape) = NumericShape::from_arrow(given).filter(|_| exact) else { return Ok(DataType::Float64) };
+        let whole = shape.int_digits.saturating_add(1).min(76);
         Ok(match (self.kind, limited) {
-            (Kind::Sign, _) => DataType::Decimal128(1, 0),
-            (_, false) => Shape::fixed(whole, 0).arrow(),
-            (_, true) => match Self::digits(scalars) {
-                Some(digits @ ..76) => Shape::showing_all(whole, digits.max(0) as u8).arrow(),
+            (RoundingKind::Sign, _) => DataType::Decimal128(1, 0),
+            (_, false) => NumericShape::fixed(whole, 0).arrow(),
+            (_, true) => match Self::constant_digits(scalars) {
+                Some(digits @ ..76) => NumericShape::fixed_clamped(whole, digits.max(0) as u8).arrow(),
                 Some(digits) => {
                     let error = error!(FeatureNotSupported, "{}() to {digits} digits is not supported", self.name);
                     return Err(to_datafusion(error.with_hint("A numeric has at most 76 digits.")));
                 }
-                None => Shape::FREE.arrow(),
+                None => NumericShape::VARIABLE.arrow(),
             },
         })
     }
 
-    fn doubles(&self, values: &ArrayRef, digits: Option<&Int64Array>) -> Result<ArrayRef> {
+    fn round_doubles(&self, values: &ArrayRef, digits: Option<&Int64Array>) -> Result<ArrayRef> {
         let values = cast(values, &DataType::Float64)?;
         let values = values.as_primitive::<Float64Type>();
         let whole = |value: f64| match self.kind {
-            Kind::Round => value.round_ties_even(),
-            Kind::Trunc => value.trunc(),
-            Kind::Ceil => value.ceil(),
-            Kind::Floor => value.floor(),
+            RoundingKind::Round => value.round_ties_even(),
+            RoundingKind::Trunc => value.trunc(),
+            RoundingKind::Ceil => value.ceil(),
+            RoundingKind::Floor => value.floor(),
             _ if value == 0.0 || value.is_nan() => 0.0,
             _ => value.signum(),
         };
@@ -307,17 +315,18 @@ impl Math {
             // As in TDengine, a double is rounded to a number of digits half away from zero.
             let factor = 10_f64.powi(places);
             let scaled = value * factor;
-            let cut = if self.kind == Kind::Round { scaled.round() } else { scaled.trunc() };
+            let cut = if self.kind == RoundingKind::Round { scaled.round() } else { scaled.trunc() };
             Some(if scaled.is_finite() { cut / factor } else { value })
         };
         Ok(Arc::new((0..values.len()).map(one).collect::<Float64Array>()))
     }
 
-    fn numerics(&self, values: &ArrayRef, digits: Option<&Int64Array>, to: &DataType) -> Result<ArrayRef> {
-        let (Some(from), Some(wanted)) = (Shape::of(values.data_type()), Shape::of(to)) else {
+    fn round_numerics(&self, values: &ArrayRef, digits: Option<&Int64Array>, to: &DataType) -> Result<ArrayRef> {
+        let (Some(from), Some(wanted)) = (NumericShape::from_arrow(values.data_type()), NumericShape::from_arrow(to))
+        else {
             return internal_err!("{} was evaluated as a numeric function for a non-numeric type", self.name);
         };
-        let unscaled = unscaled(values)?;
+        let unscaled = to_unscaled(values)?;
         let too_long = || to_datafusion(error!(NumericValueOutOfRange, "value overflows numeric format"));
         let one = |row: usize| -> Result<Option<i256>> {
             if unscaled.is_null(row) || digits.is_some_and(|digits| digits.is_null(row)) {
@@ -325,7 +334,7 @@ impl Math {
             }
             let places = digits.map_or(0, |digits| digits.value(row)).clamp(-76, 76);
             let value = unscaled.value(row);
-            if self.kind == Kind::Sign {
+            if self.kind == RoundingKind::Sign {
                 return Ok(Some(i256::from_i128(value.cmp(&i256::ZERO) as i128)));
             }
             // Count the digits to drop, then round to the corresponding power of ten.
@@ -336,37 +345,37 @@ impl Math {
                 match numeric::power_of_ten(dropped as u32) {
                     None => i256::ZERO,
                     Some(power) => {
-                        let cut = self.cut(value, power).ok_or_else(too_long)?;
+                        let cut = self.divide_rounded(value, power).ok_or_else(too_long)?;
                         cut.checked_mul(power).ok_or_else(too_long)?
                     }
                 }
             };
-            numeric::rescaled(kept, from.scale, wanted.scale).map(Some).ok_or_else(too_long)
+            numeric::rescale_value(kept, from.scale, wanted.scale).map(Some).ok_or_else(too_long)
         };
         let values: Result<Vec<_>> = (0..unscaled.len()).map(one).collect();
         let values = values?;
         if wanted.scale > 0
-            && values.iter().flatten().any(|value| numeric::digits_of(*value) > wanted.whole + wanted.scale)
+            && values.iter().flatten().any(|value| numeric::count_digits(*value) > wanted.int_digits + wanted.scale)
         {
             return Err(too_long());
         }
-        scaled(values, to)
+        from_unscaled(values, to)
     }
 
     /// Returns `value / power`, rounded to an integer in the way this function requires.
-    fn cut(&self, value: i256, power: i256) -> Option<i256> {
+    fn divide_rounded(&self, value: i256, power: i256) -> Option<i256> {
         let whole = value.checked_div(power)?;
         let rest = value.checked_rem(power)?;
         Some(match self.kind {
-            Kind::Round => return numeric::divided(value, power),
-            Kind::Ceil if rest > i256::ZERO => whole.checked_add(i256::ONE)?,
-            Kind::Floor if rest < i256::ZERO => whole.checked_sub(i256::ONE)?,
+            RoundingKind::Round => return numeric::divide_rounded(value, power),
+            RoundingKind::Ceil if rest > i256::ZERO => whole.checked_add(i256::ONE)?,
+            RoundingKind::Floor if rest < i256::ZERO => whole.checked_sub(i256::ONE)?,
             _ => whole,
         })
     }
 }
 
-impl ScalarUDFImpl for Math {
+impl ScalarUDFImpl for RoundingFunction {
     fn name(&self) -> &'static str {
         self.name
     }
@@ -384,34 +393,34 @@ impl ScalarUDFImpl for Math {
     }
 
     fn return_field_from_args(&self, args: ReturnFieldArgs<'_>) -> Result<FieldRef> {
-        let to = self.returned(args.arg_fields, args.scalar_arguments)?;
+        let to = self.result_type(args.arg_fields, args.scalar_arguments)?;
         Ok(Arc::new(Field::new(self.name, to, true)))
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let to = args.return_type();
-        on_arrays(&args, |arrays, count| {
-            if self.kind == Kind::Div {
-                return divided(arrays, to, count);
+        invoke_on_arrays(&args, |arrays, count| {
+            if self.kind == RoundingKind::Div {
+                return divide_truncated(arrays, to, count);
             }
             let digits = match arrays.get(1) {
                 Some(digits) => Some(cast(digits, &DataType::Int64)?.as_primitive::<Int64Type>().clone()),
                 None => None,
             };
             if *to == DataType::Float64 {
-                self.doubles(&arrays[0], digits.as_ref())
+                self.round_doubles(&arrays[0], digits.as_ref())
             } else {
-                self.numerics(&arrays[0], digits.as_ref(), to)
+                self.round_numerics(&arrays[0], digits.as_ref(), to)
             }
         })
     }
 }
 
 /// Implements `div(a, b)`, the quotient truncated toward zero.
-fn divided(arrays: &[ArrayRef], to: &DataType, count: usize) -> Result<ArrayRef> {
+fn divide_truncated(arrays: &[ArrayRef], to: &DataType, count: usize) -> Result<ArrayRef> {
     let by_zero = || to_datafusion(error!(DivisionByZero, "division by zero"));
     if *to == DataType::Float64 {
-        let [left, right] = [&arrays[0], &arrays[1]].map(|of| floats::nearest(of, &DataType::Float64));
+        let [left, right] = [&arrays[0], &arrays[1]].map(|of| floats::cast_nearest(of, &DataType::Float64));
         let (left, right) = (left?, right?);
         let (left, right) = (left.as_primitive::<Float64Type>(), right.as_primitive::<Float64Type>());
         let one = |row: usize| match left.is_valid(row) && right.is_valid(row) {
@@ -421,10 +430,10 @@ fn divided(arrays: &[ArrayRef], to: &DataType, count: usize) -> Result<ArrayRef>
         };
         return Ok(Arc::new((0..count).map(one).collect::<Result<Float64Array>>()?));
     }
-    let shape = |of: &ArrayRef| Shape::of(of.data_type()).unwrap_or(Shape::fixed(0, 0));
+    let shape = |of: &ArrayRef| NumericShape::from_arrow(of.data_type()).unwrap_or(NumericShape::fixed(0, 0));
     let scale = shape(&arrays[0]).scale.max(shape(&arrays[1]).scale);
-    let (left, right) = (unscaled(&arrays[0])?, unscaled(&arrays[1])?);
-    let at = |value, of: Shape| numeric::rescaled(value, of.scale, scale).ok_or_else(overflow);
+    let (left, right) = (to_unscaled(&arrays[0])?, to_unscaled(&arrays[1])?);
+    let at = |value, of: NumericShape| numeric::rescale_value(value, of.scale, scale).ok_or_else(overflow);
     let one = |row: usize| {
         if left.is_null(row) || right.is_null(row) {
             return Ok(None);
@@ -432,5 +441,5 @@ fn divided(arrays: &[ArrayRef], to: &DataType, count: usize) -> Result<ArrayRef>
         let (a, b) = (at(left.value(row), shape(&arrays[0]))?, at(right.value(row), shape(&arrays[1]))?);
         a.checked_div(b).map(Some).ok_or_else(by_zero)
     };
-    scaled((0..count).map(one).collect::<Result<Vec<_>>>()?, to)
+    from_unscaled((0..count).map(one).collect::<Result<Vec<_>>>()?, to)
 }

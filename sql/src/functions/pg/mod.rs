@@ -3,67 +3,67 @@
 //! The functions are registered once per process. Session state (`current_user`, the names of OIDs, TimeZone) is read
 //! at run time from DataFusion's configuration: [`crate::catalogs::SessionExtension`] and `execution.time_zone`.
 //!
-//! Start reading at [`scalar::Scalar`], which turns a row-wise function into a DataFusion function.
+//! Start reading at [`scalar::RowFunction`], which turns a row-wise function into a DataFusion function.
 
 mod acl;
 pub(crate) mod any;
 mod arrays;
+mod batch_function;
 mod coalesce;
 mod convert;
+pub(crate) mod datetime_ops;
 mod dialect;
-mod endless;
 mod extract;
+mod finalizers;
 mod format;
 mod infinity;
 mod info;
+pub(crate) mod interval_compare;
 mod json;
 mod jsonb;
-pub(crate) mod labelled;
-pub(crate) mod lengths;
+mod lag_lead;
 mod math;
-pub(crate) mod moments;
-mod number;
+mod number_pattern;
 pub(crate) mod numeric;
-mod patterns;
 mod percentile;
 mod precision;
+mod regex_translate;
 mod regexp;
 pub mod scalar;
 pub(crate) mod series;
-mod series_shift;
+mod series_table;
 mod similar;
 mod sleep;
-mod summaries;
 mod tdengine;
 #[cfg(test)]
 mod tests;
 mod text;
-mod texts;
+mod text_casts;
 mod time;
 mod to_json;
-mod whole;
+pub(crate) mod type_label;
 
 use std::sync::Arc;
 
 pub(crate) use arrays::{
-    ArrayLiteral, MAYBE, flatten_function, given, maybe, members, only_one, parse_array, text_function,
-    with_element_type,
+    AS_NULLABLE, ArrayLiteral, as_nullable, flatten_function, parse_array, single_element_function, text_function,
+    values_marker, vector_to_array, with_element_type,
 };
 pub(crate) use convert::{conversion, is_conversion};
 use datafusion::common::Result;
 use datafusion::execution::FunctionRegistry;
 use datafusion::logical_expr::ScalarUDF;
 pub(crate) use dialect::{as_decimal, as_double};
-pub(crate) use endless::{SeriesOfTimes, TIMES};
 pub(crate) use format::{octet_length, to_nanosecond_timestamp};
 pub(crate) use infinity::difference;
 pub(crate) use json::{json_field, jsonb_extreme, ordering_key};
 pub(crate) use jsonb::{jsonb_scalar, operators as json_operators};
-pub(crate) use math::{ONE_ZERO, float_nullif, negated, one_zero};
-pub(crate) use number::parse_number;
-pub(crate) use patterns::compiled;
-pub(crate) use regexp::matching;
-pub(crate) use series_shift::varying_shift;
+pub(crate) use lag_lead::varying_lag_lead;
+pub(crate) use math::{NORMALIZE_FLOAT, float_negation, float_normalizer, float_nullif};
+pub(crate) use number_pattern::parse_number;
+pub(crate) use regex_translate::compile_regex;
+pub(crate) use regexp::regexp_like_function;
+pub(crate) use series_table::{TIMESTAMP_SERIES, TimestampSeriesFunction};
 pub(crate) use time::zone_function;
 
 /// Registers all functions of this module, replacing DataFusion's functions of the same names.
@@ -75,7 +75,7 @@ pub fn register(registry: &mut dyn FunctionRegistry) -> Result<()> {
     for function in all() {
         registry.register_udf(Arc::new(function))?;
     }
-    for name in arrays::OF_ELEMENTS {
+    for name in arrays::ELEMENT_FUNCTIONS {
         registry.register_udf(Arc::new(arrays::accept_mixed_numbers(registry.udf(name)?)))?;
     }
     Ok(())
@@ -93,11 +93,11 @@ fn all() -> Vec<ScalarUDF> {
         numeric::functions(),
         tdengine::functions(),
         dialect::functions(),
-        summaries::functions(),
+        finalizers::functions(),
         series::functions(),
         sleep::functions(),
         precision::functions(),
-        texts::functions(),
+        text_casts::functions(),
         regexp::functions(),
         percentile::functions(),
         jsonb::functions(),

@@ -15,13 +15,13 @@ use datafusion::logical_expr::{
 use model::error;
 
 use crate::error::to_datafusion;
-use crate::functions::on_arrays;
+use crate::functions::invoke_on_arrays;
 use syntax::pgtype::PgType;
-use syntax::pgvalue::numeric::{self, Shape};
+use syntax::pgvalue::numeric::{self, NumericShape};
 
 /// An arithmetic operator on exact numbers, at least one of which is a decimal.
 #[derive(Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Numeric {
+pub(crate) struct NumericOperator {
     /// The operator that this function implements.
     pub(crate) operator: Operator,
     signature: Signature,
@@ -31,7 +31,7 @@ macro_rules! operators {
     ($($name:ident = $operator:ident)+) => {
         $(static $name: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
             let signature = Signature::any(2, Volatility::Immutable);
-            Arc::new(ScalarUDF::from(Numeric { operator: Operator::$operator, signature }))
+            Arc::new(ScalarUDF::from(NumericOperator { operator: Operator::$operator, signature }))
         });)+
 
         /// Returns the function that implements the operator `of`, or `None` if it is not an arithmetic operator.
@@ -61,15 +61,15 @@ fn division_by_zero() -> datafusion::error::DataFusionError {
 }
 
 /// Returns the shape (digits and scale) of an integer or decimal type.
-fn shape(data_type: &DataType) -> Result<Shape> {
-    match Shape::of(data_type) {
+fn shape(data_type: &DataType) -> Result<NumericShape> {
+    match NumericShape::from_arrow(data_type) {
         Some(shape) => Ok(shape),
         None => plan_err!("expected an integer or numeric type, but found {data_type}"),
     }
 }
 
 /// Widens an integer or decimal array to 256-bit decimals of the same scale, whose raw values are the unscaled numbers.
-pub(crate) fn unscaled(array: &ArrayRef) -> Result<Decimal256Array> {
+pub(crate) fn to_unscaled(array: &ArrayRef) -> Result<Decimal256Array> {
     let wide = match array.data_type() {
         DataType::Decimal256(..) => Arc::clone(array),
         DataType::Decimal128(_, scale) => cast(array, &DataType::Decimal256(76, *scale))?,
@@ -79,7 +79,7 @@ pub(crate) fn unscaled(array: &ArrayRef) -> Result<Decimal256Array> {
 }
 
 /// Builds an array of the decimal type `to` from unscaled numbers. Fails if a number does not fit.
-pub(crate) fn scaled(values: Vec<Option<i256>>, to: &DataType) -> Result<ArrayRef> {
+pub(crate) fn from_unscaled(values: Vec<Option<i256>>, to: &DataType) -> Result<ArrayRef> {
     match to {
         DataType::Decimal128(..) => {
             let narrow = |value: i256| value.to_i128().ok_or_else(overflow);
@@ -97,8 +97,8 @@ pub(crate) fn scaled(values: Vec<Option<i256>>, to: &DataType) -> Result<ArrayRe
     }
 }
 
-impl Numeric {
-    fn shape(&self, types: &[DataType]) -> Result<Shape> {
+impl NumericOperator {
+    fn result_shape(&self, types: &[DataType]) -> Result<NumericShape> {
         let (left, right) = (shape(&types[0])?, shape(&types[1])?);
         Ok(match self.operator {
             Operator::Multiply => left.product(right),
@@ -109,15 +109,15 @@ impl Numeric {
     }
 
     /// Applies the operator to one pair of unscaled values.
-    fn apply(&self, left: (i256, Shape), right: (i256, Shape), to: Shape) -> Result<i256> {
-        let at = |(value, shape): (i256, Shape), scale| numeric::rescaled(value, shape.scale, scale);
+    fn apply(&self, left: (i256, NumericShape), right: (i256, NumericShape), to: NumericShape) -> Result<i256> {
+        let at = |(value, shape): (i256, NumericShape), scale| numeric::rescale_value(value, shape.scale, scale);
         let aligned = || at(left, to.scale).zip(at(right, to.scale)).ok_or_else(overflow);
         match self.operator {
             Operator::Plus => aligned().and_then(|(a, b)| a.checked_add(b).ok_or_else(overflow)),
             Operator::Minus => aligned().and_then(|(a, b)| a.checked_sub(b).ok_or_else(overflow)),
             Operator::Multiply => {
                 let product = left.0.checked_mul(right.0).ok_or_else(overflow)?;
-                numeric::rescaled(product, left.1.scale + right.1.scale, to.scale).ok_or_else(overflow)
+                numeric::rescale_value(product, left.1.scale + right.1.scale, to.scale).ok_or_else(overflow)
             }
             _ if right.0 == i256::ZERO => Err(division_by_zero()),
             Operator::Modulo => aligned().and_then(|(a, b)| a.checked_rem(b).ok_or_else(overflow)),
@@ -128,26 +128,26 @@ impl Numeric {
 
 /// Divides two numerics, rounds the quotient to as many digits as PostgreSQL would, and returns it at the scale of
 /// `to`.
-pub(crate) fn quotient(left: (i256, Shape), right: (i256, Shape), to: Shape) -> Result<i256> {
+pub(crate) fn quotient(left: (i256, NumericShape), right: (i256, NumericShape), to: NumericShape) -> Result<i256> {
     let shown = quotient_scale(left, right).min(to.scale.into()) as u8;
     // a / 10^s / (b / 10^t) at scale r is a * 10^(r + t - s) / b.
     let shift = i32::from(shown) + i32::from(right.1.scale) - i32::from(left.1.scale);
     let power = |n: i32| numeric::power_of_ten(n.unsigned_abs());
     let result = if shift >= 0 {
         let dividend = power(shift).and_then(|power| left.0.checked_mul(power));
-        dividend.and_then(|dividend| numeric::divided(dividend, right.0))
+        dividend.and_then(|dividend| numeric::divide_rounded(dividend, right.0))
     } else {
-        power(shift).and_then(|power| right.0.checked_mul(power)).and_then(|by| numeric::divided(left.0, by))
+        power(shift).and_then(|power| right.0.checked_mul(power)).and_then(|by| numeric::divide_rounded(left.0, by))
     };
-    result.and_then(|result| numeric::rescaled(result, shown, to.scale)).ok_or_else(overflow)
+    result.and_then(|result| numeric::rescale_value(result, shown, to.scale)).ok_or_else(overflow)
 }
 
 /// Returns the scale that PostgreSQL chooses for the quotient of these values.
-fn quotient_scale(left: (i256, Shape), right: (i256, Shape)) -> usize {
+fn quotient_scale(left: (i256, NumericShape), right: (i256, NumericShape)) -> usize {
     let text = |value: i256| value.to_string().trim_start_matches('-').to_owned();
-    let side = |(value, shape): (i256, Shape)| {
+    let side = |(value, shape): (i256, NumericShape)| {
         let (text, scale) = (text(value), usize::from(shape.scale));
-        let shown = numeric::shown_scale(shape.shown, &text, scale);
+        let shown = numeric::displayed_digits(shape.display, &text, scale);
         let cut = if text == "0" { 0 } else { scale - shown };
         (text[..text.len() - cut].to_owned(), shown)
     };
@@ -162,9 +162,9 @@ fn quotient_scale(left: (i256, Shape), right: (i256, Shape)) -> usize {
 ///
 /// 22012 on division by zero. 22003 if the result is too large.
 pub(crate) fn literal_quotient(left: &ScalarValue, right: &ScalarValue) -> Result<Option<ScalarValue>> {
-    let side = |value: &ScalarValue| -> Result<Option<(i256, Shape)>> {
+    let side = |value: &ScalarValue| -> Result<Option<(i256, NumericShape)>> {
         let shape = shape(&value.data_type())?;
-        let array = unscaled(&value.to_array()?)?;
+        let array = to_unscaled(&value.to_array()?)?;
         Ok((!array.is_null(0)).then(|| (array.value(0), shape)))
     };
     let (Some(left), Some(right)) = (side(left)?, side(right)?) else { return Ok(None) };
@@ -172,13 +172,13 @@ pub(crate) fn literal_quotient(left: &ScalarValue, right: &ScalarValue) -> Resul
         return Err(division_by_zero());
     }
     let scale = u8::try_from(quotient_scale(left, right)).unwrap_or(u8::MAX).min(60);
-    let value = quotient(left, right, Shape::fixed(0, scale))?;
-    let whole = numeric::digits_of(value).saturating_sub(scale).max(1);
-    let array = scaled(vec![Some(value)], &Shape::fixed(whole, scale).arrow())?;
+    let value = quotient(left, right, NumericShape::fixed(0, scale))?;
+    let whole = numeric::count_digits(value).saturating_sub(scale).max(1);
+    let array = from_unscaled(vec![Some(value)], &NumericShape::fixed(whole, scale).arrow())?;
     Ok(Some(ScalarValue::try_from_array(&array, 0)?))
 }
 
-impl ScalarUDFImpl for Numeric {
+impl ScalarUDFImpl for NumericOperator {
     fn name(&self) -> &str {
         match self.operator {
             Operator::Plus => "numeric_add",
@@ -194,17 +194,17 @@ impl ScalarUDFImpl for Numeric {
     }
 
     fn return_type(&self, types: &[DataType]) -> Result<DataType> {
-        Ok(self.shape(types)?.arrow())
+        Ok(self.result_shape(types)?.arrow())
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let to = args.return_type();
-        on_arrays(&args, |arrays, rows| {
-            if let Some(array) = narrow(self.operator, arrays, to)? {
+        invoke_on_arrays(&args, |arrays, rows| {
+            if let Some(array) = apply_128_bit(self.operator, arrays, to)? {
                 return Ok(array);
             }
             let shapes = [shape(arrays[0].data_type())?, shape(arrays[1].data_type())?];
-            let (left, right) = (unscaled(&arrays[0])?, unscaled(&arrays[1])?);
+            let (left, right) = (to_unscaled(&arrays[0])?, to_unscaled(&arrays[1])?);
             let shape = shape(to)?;
             let one = |row: usize| {
                 if left.is_null(row) || right.is_null(row) {
@@ -213,14 +213,14 @@ impl ScalarUDFImpl for Numeric {
                 self.apply((left.value(row), shapes[0]), (right.value(row), shapes[1]), shape).map(Some)
             };
             let values: Result<Vec<_>> = (0..rows).map(one).collect();
-            scaled(values?, to)
+            from_unscaled(values?, to)
         })
     }
 }
 
 /// Computes a sum, difference or product with 128-bit arithmetic, as a fast path for result types of at most 38 digits.
 /// Returns `None` in all other cases.
-fn narrow(operator: Operator, arrays: &[ArrayRef], to: &DataType) -> Result<Option<ArrayRef>> {
+fn apply_128_bit(operator: Operator, arrays: &[ArrayRef], to: &DataType) -> Result<Option<ArrayRef>> {
     let DataType::Decimal128(_, scale) = to else { return Ok(None) };
     let of = |array: &ArrayRef, scale: i8| -> Result<Decimal128Array> {
         Ok(cast(array, &DataType::Decimal128(38, scale))?.as_primitive::<Decimal128Type>().clone())
@@ -246,10 +246,10 @@ fn narrow(operator: Operator, arrays: &[ArrayRef], to: &DataType) -> Result<Opti
 
 /// Parses decimal text as a numeric with exactly the digits given. Returns `None` if the text is not a number or is too
 /// long.
-pub(crate) fn literal(text: &str) -> Option<ScalarValue> {
+pub(crate) fn parse_literal(text: &str) -> Option<ScalarValue> {
     let (value, scale) = numeric::parse(text.trim())?;
-    let whole = numeric::digits_of(value).saturating_sub(scale).max(1);
-    let array = scaled(vec![Some(value)], &Shape::fixed(whole, scale).arrow()).ok()?;
+    let whole = numeric::count_digits(value).saturating_sub(scale).max(1);
+    let array = from_unscaled(vec![Some(value)], &NumericShape::fixed(whole, scale).arrow()).ok()?;
     ScalarValue::try_from_array(&array, 0).ok()
 }
 
@@ -289,7 +289,7 @@ fn modifier(scalars: &[Option<&ScalarValue>]) -> Result<Option<(u8, i8)>> {
     Ok(Some((precision as u8, scale as i8)))
 }
 
-fn decimal(precision: u8, scale: i8) -> DataType {
+fn decimal_type(precision: u8, scale: i8) -> DataType {
     if precision <= 38 { DataType::Decimal128(precision, scale) } else { DataType::Decimal256(precision, scale) }
 }
 
@@ -309,30 +309,30 @@ impl ScalarUDFImpl for ToNumeric {
     fn return_field_from_args(&self, args: ReturnFieldArgs<'_>) -> Result<FieldRef> {
         let given = args.arg_fields[0].data_type();
         let to = match modifier(args.scalar_arguments)? {
-            Some((precision, scale)) => decimal(precision, scale),
-            None => match (Shape::of(given), args.scalar_arguments.first().copied().flatten()) {
+            Some((precision, scale)) => decimal_type(precision, scale),
+            None => match (NumericShape::from_arrow(given), args.scalar_arguments.first().copied().flatten()) {
                 (Some(shape), _) if given.is_integer() => shape.arrow(),
                 (Some(_), _) => given.clone(),
                 (None, Some(literal)) => match literal.try_as_str().flatten().and_then(numeric::parse) {
                     Some((value, scale)) => {
-                        let whole = numeric::digits_of(value).saturating_sub(scale).max(1);
-                        Shape::fixed(whole, scale).arrow()
+                        let whole = numeric::count_digits(value).saturating_sub(scale).max(1);
+                        NumericShape::fixed(whole, scale).arrow()
                     }
-                    None => Shape::FREE.arrow(),
+                    None => NumericShape::VARIABLE.arrow(),
                 },
-                (None, None) => Shape::FREE.arrow(),
+                (None, None) => NumericShape::VARIABLE.arrow(),
             },
         };
         let known = given.is_numeric() || given.is_null() || given.is_string();
         if !known {
-            let name = syntax::pgvalue::full_name(PgType::of(&args.arg_fields[0]));
+            let name = syntax::pgvalue::scalar_type_name(PgType::from_field(&args.arg_fields[0]));
             return Err(to_datafusion(error!(CannotCoerce, "cannot cast type {name} to numeric")));
         }
         Ok(Arc::new(Field::new("numeric", to, true)))
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        on_arrays(&args, |arrays, _| to_numeric(&arrays[0], args.return_type(), arrays.len() > 1))
+        invoke_on_arrays(&args, |arrays, _| to_numeric(&arrays[0], args.return_type(), arrays.len() > 1))
     }
 }
 
@@ -346,8 +346,8 @@ pub(crate) fn to_numeric(array: &ArrayRef, to: &DataType, limited: bool) -> Resu
             let single = matches!(of, DataType::Float16 | DataType::Float32);
             let wide = cast(array, &DataType::Float64)?;
             let one = |value: f64| {
-                let unscaled = numeric::of_float(value, single).ok_or_else(|| no_numeric(value))?;
-                numeric::rescaled(unscaled, Shape::FREE.scale, wanted.scale).ok_or_else(overflow)
+                let unscaled = numeric::from_float(value, single).ok_or_else(|| conversion_error(value))?;
+                numeric::rescale_value(unscaled, NumericShape::VARIABLE.scale, wanted.scale).ok_or_else(overflow)
             };
             let wide = wide.as_primitive::<arrow::datatypes::Float64Type>();
             wide.iter().map(|value| value.map(one).transpose()).collect::<Result<_>>()?
@@ -359,28 +359,28 @@ pub(crate) fn to_numeric(array: &ArrayRef, to: &DataType, limited: bool) -> Resu
                 let Some((value, scale)) = numeric::parse(text) else {
                     return Err(refused().err().map_or_else(overflow, to_datafusion));
                 };
-                numeric::rescaled(value, scale, wanted.scale).ok_or_else(overflow)
+                numeric::rescale_value(value, scale, wanted.scale).ok_or_else(overflow)
             };
             texts.as_string::<i32>().iter().map(|text| text.map(one).transpose()).collect::<Result<_>>()?
         }
         of => {
             let from = shape(of)?;
-            let one = |value| numeric::rescaled(value, from.scale, wanted.scale).ok_or_else(overflow);
-            unscaled(array)?.iter().map(|value| value.map(one).transpose()).collect::<Result<_>>()?
+            let one = |value| numeric::rescale_value(value, from.scale, wanted.scale).ok_or_else(overflow);
+            to_unscaled(array)?.iter().map(|value| value.map(one).transpose()).collect::<Result<_>>()?
         }
     };
     if limited && let DataType::Decimal128(precision, scale) | DataType::Decimal256(precision, scale) = to {
-        check(&values, *precision, *scale)?;
+        check_precision(&values, *precision, *scale)?;
     }
-    scaled(values, to)
+    from_unscaled(values, to)
 }
 
-fn no_numeric(value: f64) -> datafusion::error::DataFusionError {
+fn conversion_error(value: f64) -> datafusion::error::DataFusionError {
     let error = error!(NumericValueOutOfRange, "cannot convert {value} to numeric");
     to_datafusion(error.with_hint("A numeric has at most 76 digits and cannot be NaN or infinite."))
 }
 
-fn check(values: &[Option<i256>], precision: u8, scale: i8) -> Result<()> {
+fn check_precision(values: &[Option<i256>], precision: u8, scale: i8) -> Result<()> {
     let bound = numeric::power_of_ten(precision.into()).unwrap_or(i256::MAX);
     if values.iter().flatten().all(|value| *value < bound && *value > bound.wrapping_neg()) {
         return Ok(());
@@ -397,11 +397,11 @@ mod tests {
     use super::*;
 
     fn number(text: &str) -> ScalarValue {
-        literal(text).expect("it is a number")
+        parse_literal(text).expect("it is a number")
     }
 
     #[test]
-    fn quotients_are_postgres() {
+    fn quotients_match_postgres() {
         // The expected values come from PostgreSQL 15.
         for (left, right, expected) in [
             ("1", "3.0", "0.33333333333333333333"),
@@ -418,11 +418,11 @@ mod tests {
     }
 
     #[test]
-    fn doubles_become_free_numerics() {
-        assert_eq!(numeric::shown(&Shape::FREE.arrow()), numeric::Shown::Free(0));
+    fn doubles_cast_to_unconstrained_numeric() {
+        assert_eq!(numeric::display_scale(&NumericShape::VARIABLE.arrow()), numeric::DisplayScale::Variable(0));
         let doubles: ArrayRef = Arc::new(arrow::array::Float64Array::from(vec![0.1, 1.0 / 3.0, 2.5]));
-        let array = to_numeric(&doubles, &Shape::FREE.arrow(), false).expect("they convert");
-        let text = |row| syntax::pgvalue::text_of(&array, row, PgType::NUMERIC, &Arc::default()).expect("it prints");
+        let array = to_numeric(&doubles, &NumericShape::VARIABLE.arrow(), false).expect("they convert");
+        let text = |row| syntax::pgvalue::value_text(&array, row, PgType::NUMERIC, &Arc::default()).expect("it prints");
         assert_eq!([text(0), text(1), text(2)].map(Option::unwrap), ["0.1", "0.333333333333333", "2.5"]);
     }
 }

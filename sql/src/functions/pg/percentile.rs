@@ -10,8 +10,8 @@ use datafusion::common::{Result, plan_err};
 use datafusion::logical_expr::ScalarUDF;
 use model::error;
 
-use super::arrays::list;
-use super::whole::Whole;
+use super::arrays::as_list_array;
+use super::batch_function::BatchFunction;
 use crate::catalogs::relations::field;
 use crate::error::to_datafusion;
 use crate::functions::floats;
@@ -21,12 +21,14 @@ use syntax::pgtype::PgType;
 /// order.
 pub(super) fn functions() -> Vec<ScalarUDF> {
     vec![
-        Whole::udf("pg_percentile_cont", double_type, |_, args, count, _| between(args, count)),
-        Whole::udf("pg_percentile_disc", item_type, |_, args, count, of| {
-            let Some(lists) = list(&args[0])? else { return Ok(arrow::array::new_null_array(of.data_type(), count)) };
+        BatchFunction::udf("pg_percentile_cont", double_type, |_, args, count, _| percentile_cont(args, count)),
+        BatchFunction::udf("pg_percentile_disc", item_type, |_, args, count, of| {
+            let Some(lists) = as_list_array(&args[0])? else {
+                return Ok(arrow::array::new_null_array(of.data_type(), count));
+            };
             let found = (0..count).map(|row| {
-                let sorted = sorted(args, row)?;
-                let Some((fraction, last)) = fraction(args, row)?.zip(sorted.len().checked_sub(1)) else {
+                let sorted = sorted_indices(args, row)?;
+                let Some((fraction, last)) = fraction_at(args, row)?.zip(sorted.len().checked_sub(1)) else {
                     return Ok(None);
                 };
                 let at = (fraction * sorted.len() as f64).ceil() as usize;
@@ -51,8 +53,8 @@ fn item_type(fields: &[FieldRef]) -> Result<FieldRef> {
     }
 }
 
-fn fraction(args: &[ArrayRef], row: usize) -> Result<Option<f64>> {
-    let fractions = floats::nearest(&args[1], &DataType::Float64)?;
+fn fraction_at(args: &[ArrayRef], row: usize) -> Result<Option<f64>> {
+    let fractions = floats::cast_nearest(&args[1], &DataType::Float64)?;
     if fractions.is_null(row) {
         return Ok(None);
     }
@@ -67,8 +69,10 @@ fn fraction(args: &[ArrayRef], row: usize) -> Result<Option<f64>> {
 }
 
 /// Returns the indices of the non-NULL values in one row's list, in sorted order.
-fn sorted(args: &[ArrayRef], row: usize) -> Result<UInt32Array> {
-    let Some(lists) = list(&args[0])?.filter(|lists| lists.is_valid(row)) else { return Ok(UInt32Array::new_null(0)) };
+fn sorted_indices(args: &[ArrayRef], row: usize) -> Result<UInt32Array> {
+    let Some(lists) = as_list_array(&args[0])?.filter(|lists| lists.is_valid(row)) else {
+        return Ok(UInt32Array::new_null(0));
+    };
     let descending = args[2].as_boolean_opt().is_some_and(|of: &BooleanArray| of.value(row));
     let values = lists.value(row);
     let known = values.len() - values.null_count();
@@ -77,12 +81,12 @@ fn sorted(args: &[ArrayRef], row: usize) -> Result<UInt32Array> {
 }
 
 /// Implements `percentile_cont`, which interpolates between the two nearest values.
-fn between(args: &[ArrayRef], count: usize) -> Result<ArrayRef> {
+fn percentile_cont(args: &[ArrayRef], count: usize) -> Result<ArrayRef> {
     let one = |row: usize| {
-        let sorted = sorted(args, row)?;
-        let Some((fraction, last)) = fraction(args, row)?.zip(sorted.len().checked_sub(1)) else { return Ok(None) };
-        let Some(lists) = list(&args[0])? else { return Ok(None) };
-        let values = floats::nearest(&lists.value(row), &DataType::Float64)?;
+        let sorted = sorted_indices(args, row)?;
+        let Some((fraction, last)) = fraction_at(args, row)?.zip(sorted.len().checked_sub(1)) else { return Ok(None) };
+        let Some(lists) = as_list_array(&args[0])? else { return Ok(None) };
+        let values = floats::cast_nearest(&lists.value(row), &DataType::Float64)?;
         let values = values.as_primitive::<Float64Type>();
         let place = fraction * last as f64;
         let value = |at: f64| values.value(sorted.value(at as usize) as usize);

@@ -23,16 +23,16 @@ use datafusion::logical_expr::{
 };
 
 pub(crate) use crate::catalogs::rows::Cell;
-use crate::catalogs::rows::array;
+use crate::catalogs::rows::build_array;
 use crate::catalogs::{CatalogContext, SessionExtension, relations};
 use crate::error::to_datafusion;
 use crate::functions::floats;
-use crate::memory::work::check_wanted;
+use crate::memory::query_context::check_cancelled;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::TimeZone;
 
 /// The number of rows processed between checks for query cancellation.
-const ROWS_UNASKED: usize = 64;
+const CANCEL_CHECK_ROWS: usize = 64;
 
 /// The context of a function call: everything it needs besides the argument values.
 pub(crate) struct Call<'a> {
@@ -59,7 +59,7 @@ impl Call<'_> {
 /// Returns the session's time zone from the query's options.
 pub(crate) fn zone(options: &ConfigOptions) -> Result<TimeZone> {
     match &options.execution.time_zone {
-        Some(name) => TimeZone::of_arrow_name(name).map_err(to_datafusion),
+        Some(name) => TimeZone::from_arrow_name(name).map_err(to_datafusion),
         None => Ok(TimeZone::UTC),
     }
 }
@@ -74,7 +74,7 @@ pub(crate) type Body = fn(&Call<'_>, &[Cell]) -> Result<Cell>;
 
 /// A PostgreSQL scalar function that evaluates a [`Body`] for each row.
 #[derive(Clone)]
-pub(crate) struct Scalar {
+pub(crate) struct RowFunction {
     name: &'static str,
     aliases: Vec<String>,
     parameters: &'static str,
@@ -84,7 +84,7 @@ pub(crate) struct Scalar {
     signature: Signature,
 }
 
-impl Scalar {
+impl RowFunction {
     /// Creates a function that is strict (it returns NULL if any argument is NULL) and stable (equal arguments give
     /// equal results within one statement).
     pub(crate) fn new(name: &'static str, parameters: &'static str, returns: PgType, body: Body) -> Self {
@@ -93,7 +93,7 @@ impl Scalar {
     }
 
     /// Makes the function non-strict, so that its body is also called for NULL arguments.
-    pub(crate) fn lenient(mut self) -> Self {
+    pub(crate) fn non_strict(mut self) -> Self {
         self.strict = false;
         self
     }
@@ -105,7 +105,7 @@ impl Scalar {
     }
 
     /// Sets the other names by which the function can be called.
-    pub(crate) fn named(mut self, aliases: &[&str]) -> Self {
+    pub(crate) fn aliased_as(mut self, aliases: &[&str]) -> Self {
         self.aliases = aliases.iter().map(|&alias| alias.to_owned()).collect();
         self
     }
@@ -117,7 +117,7 @@ impl Scalar {
 
     /// Returns the one-letter type code (see the module documentation) for each of `count` arguments, or `None` if the
     /// function does not accept that many.
-    fn letters(&self, count: usize) -> Option<Vec<char>> {
+    fn parameter_codes(&self, count: usize) -> Option<Vec<char>> {
         let least = self.parameters.find('?').unwrap_or(self.parameters.trim_end_matches('*').len());
         let repeats = self.parameters.ends_with('*');
         let mut letters: Vec<char> = self.parameters.chars().filter(|c| !matches!(c, '?' | '*')).collect();
@@ -132,27 +132,27 @@ impl Scalar {
     }
 }
 
-impl std::fmt::Debug for Scalar {
+impl std::fmt::Debug for RowFunction {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(self.name)
     }
 }
 
-impl PartialEq for Scalar {
+impl PartialEq for RowFunction {
     fn eq(&self, other: &Self) -> bool {
         self.name == other.name
     }
 }
 
-impl Eq for Scalar {}
+impl Eq for RowFunction {}
 
-impl std::hash::Hash for Scalar {
+impl std::hash::Hash for RowFunction {
     fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
         self.name.hash(state);
     }
 }
 
-impl ScalarUDFImpl for Scalar {
+impl ScalarUDFImpl for RowFunction {
     fn name(&self) -> &str {
         self.name
     }
@@ -174,10 +174,10 @@ impl ScalarUDFImpl for Scalar {
     }
 
     fn coerce_types(&self, given: &[DataType]) -> Result<Vec<DataType>> {
-        let Some(letters) = self.letters(given.len()) else {
+        let Some(letters) = self.parameter_codes(given.len()) else {
             return plan_err!("function {}() does not take {} arguments", self.name, given.len());
         };
-        let one = |(letter, given): (char, &DataType)| match wanted(letter, given) {
+        let one = |(letter, given): (char, &DataType)| match coerce_parameter(letter, given) {
             Some(wanted) => Ok(wanted),
             None => plan_err!("function {}() does not take an argument of type {given}", self.name),
         };
@@ -187,29 +187,29 @@ impl ScalarUDFImpl for Scalar {
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let call =
             Call { session: session(&args.config_options), options: &args.config_options, fields: &args.arg_fields };
-        let letters = self.letters(args.args.len()).unwrap_or_default();
+        let letters = self.parameter_codes(args.args.len()).unwrap_or_default();
         let scalar = args.args.iter().all(|arg| matches!(arg, ColumnarValue::Scalar(_)));
         let count = if scalar && self.signature.volatility != Volatility::Volatile { 1 } else { args.number_rows };
         let to_array = |(arg, letter): (&ColumnarValue, &char)| match letter {
-            'f' => floats::nearest(&arg.to_array(count)?, &DataType::Float64),
+            'f' => floats::cast_nearest(&arg.to_array(count)?, &DataType::Float64),
             _ => arg.to_array(count),
         };
         let arrays = args.args.iter().zip(&letters).map(to_array).collect::<Result<Vec<_>>>()?;
         let mut results = Vec::with_capacity(count);
         let mut cells = vec![Cell::Null; arrays.len()];
         for row in 0..count {
-            if row % ROWS_UNASKED == 0 {
-                check_wanted()?;
+            if row % CANCEL_CHECK_ROWS == 0 {
+                check_cancelled()?;
             }
             for ((cell, array), (letter, field)) in
                 cells.iter_mut().zip(&arrays).zip(letters.iter().zip(&args.arg_fields))
             {
-                *cell = read(&call, *letter, array, field, row)?;
+                *cell = read_argument(&call, *letter, array, field, row)?;
             }
             let null = self.strict && cells.contains(&Cell::Null);
             results.push(if null { Cell::Null } else { (self.body)(&call, &cells)? });
         }
-        let array = array(&args.return_field, &results).map_err(to_datafusion)?;
+        let array = build_array(&args.return_field, &results).map_err(to_datafusion)?;
         if scalar && count == 1 {
             return Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&array, 0)?));
         }
@@ -219,7 +219,7 @@ impl ScalarUDFImpl for Scalar {
 
 /// Returns the Arrow type for a parameter declared with `letter`, or `None` if `given` cannot be converted to it
 /// without loss.
-fn wanted(letter: char, given: &DataType) -> Option<DataType> {
+fn coerce_parameter(letter: char, given: &DataType) -> Option<DataType> {
     let text = matches!(given, DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View | DataType::Null);
     let fits = match letter {
         'i' => given.is_integer(),
@@ -247,7 +247,7 @@ fn parameter_type(letter: char, given: &DataType) -> DataType {
     }
 }
 
-fn read(call: &Call<'_>, letter: char, array: &ArrayRef, field: &Field, row: usize) -> Result<Cell> {
+fn read_argument(call: &Call<'_>, letter: char, array: &ArrayRef, field: &Field, row: usize) -> Result<Cell> {
     if array.is_null(row) {
         return Ok(Cell::Null);
     }
@@ -262,7 +262,7 @@ fn read(call: &Call<'_>, letter: char, array: &ArrayRef, field: &Field, row: usi
             Cell::Text(number.as_primitive::<Int64Type>().value(0).to_string())
         }
         'd' => Cell::Int(i64::from(array.as_primitive::<Date32Type>().value(row))),
-        _ => super::text::show(call, array, field, row)?.map_or(Cell::Null, Cell::Text),
+        _ => super::text::value_to_text(call, array, field, row)?.map_or(Cell::Null, Cell::Text),
     })
 }
 

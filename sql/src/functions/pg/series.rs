@@ -21,29 +21,29 @@ use datafusion::common::{Result, exec_err};
 use datafusion::logical_expr::ScalarUDF;
 use model::error;
 
+use super::batch_function::BatchFunction;
 use super::scalar::Call;
-use super::text::settings;
-use super::time::{civil, is_infinite, to_local, to_utc};
-use super::whole::Whole;
+use super::text::value_settings;
+use super::time::{is_infinite, to_datetime, to_local, to_utc};
 use crate::error::to_datafusion;
-use crate::memory::work::check_wanted;
+use crate::memory::query_context::check_cancelled;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::{TimeZone, decode};
 
 /// The range to which [`VALUES_MAX`], the limit on the length of one generated series, is clamped.
-const VALUES: (usize, usize) = (100_000, 50_000_000);
+const VALUES_MAX_RANGE: (usize, usize) = (100_000, 50_000_000);
 /// The number of values generated between checks for query cancellation.
-const ROWS_UNASKED: usize = 1024;
+const CANCEL_CHECK_ROWS: usize = 1024;
 /// The memory needed per value in bytes, including the copies that are made of the list.
 const VALUE_BYTES: usize = 64;
 
-/// The limit on the number of values per call, set by [`bound`]. It is process-wide, because a call that is folded to a
-/// constant during planning has no access to a query's memory pool.
-static VALUES_MAX: AtomicUsize = AtomicUsize::new(VALUES.1);
+/// The limit on the number of values per call, set by [`set_memory_limit`]. It is process-wide, because a call that is
+/// folded to a constant during planning has no access to a query's memory pool.
+static VALUES_MAX: AtomicUsize = AtomicUsize::new(VALUES_MAX_RANGE.1);
 
 /// Limits the size of a generated list to about half of `memory_bytes`, the memory available to queries.
-pub(crate) fn bound(memory_bytes: usize) {
-    VALUES_MAX.store((memory_bytes / 2 / VALUE_BYTES).clamp(VALUES.0, VALUES.1), Ordering::Relaxed);
+pub(crate) fn set_memory_limit(memory_bytes: usize) {
+    VALUES_MAX.store((memory_bytes / 2 / VALUE_BYTES).clamp(VALUES_MAX_RANGE.0, VALUES_MAX_RANGE.1), Ordering::Relaxed);
 }
 
 fn values_max() -> usize {
@@ -52,11 +52,11 @@ fn values_max() -> usize {
 
 /// Returns the function `pg_series`.
 pub(super) fn functions() -> Vec<ScalarUDF> {
-    vec![Whole::udf("pg_series", series_type, series)]
+    vec![BatchFunction::udf("pg_series", series_type, generate_series)]
 }
 
-fn undefined(fields: &[FieldRef]) -> datafusion::common::DataFusionError {
-    let types: Vec<&str> = fields.iter().map(|field| PgType::of(field).name).collect();
+fn unsupported_arguments(fields: &[FieldRef]) -> datafusion::common::DataFusionError {
+    let types: Vec<&str> = fields.iter().map(|field| PgType::from_field(field).name).collect();
     to_datafusion(error!(UndefinedFunction, "function generate_series({}) does not exist", types.join(", ")).with_hint(
         "Pass two integers, numerics or timestamps, followed by a step. For timestamps, the step is \
                  required and must be an interval.",
@@ -68,14 +68,14 @@ fn is_text(of: &DataType) -> bool {
 }
 
 /// Returns the element type of the series, or `None` if the argument types are not supported.
-fn element(fields: &[FieldRef]) -> Option<DataType> {
+fn element_type(fields: &[FieldRef]) -> Option<DataType> {
     if !matches!(fields.len(), 2 | 3) {
         return None;
     }
     let types: Vec<&DataType> = fields.iter().map(|field| field.data_type()).collect();
     let bounds = &types[..2];
     if bounds.iter().any(|of| of.is_temporal()) || matches!(types.get(2), Some(DataType::Interval(_))) {
-        return times(bounds, types.get(2).copied());
+        return timestamp_element_type(bounds, types.get(2).copied());
     }
     let known: Vec<&DataType> = types.into_iter().filter(|of| !is_text(of)).collect();
     let all = |test: fn(&DataType) -> bool| !known.is_empty() && known.iter().all(|of| test(of));
@@ -95,7 +95,7 @@ fn element(fields: &[FieldRef]) -> Option<DataType> {
 
 /// Returns the element type of a series of timestamps. It has no time zone only if neither bound has one. A date counts
 /// as midnight in the session's time zone.
-fn times(bounds: &[&DataType], step: Option<&DataType>) -> Option<DataType> {
+fn timestamp_element_type(bounds: &[&DataType], step: Option<&DataType>) -> Option<DataType> {
     if !step.is_some_and(|of| is_text(of) || matches!(of, DataType::Interval(_))) {
         return None;
     }
@@ -118,25 +118,27 @@ fn times(bounds: &[&DataType], step: Option<&DataType>) -> Option<DataType> {
 }
 
 fn series_type(fields: &[FieldRef]) -> Result<FieldRef> {
-    let item = element(fields).ok_or_else(|| undefined(fields))?;
+    let item = element_type(fields).ok_or_else(|| unsupported_arguments(fields))?;
     let list = DataType::List(Arc::new(Field::new("item", item, true)));
     Ok(Arc::new(Field::new("generate_series", list, true)))
 }
 
-fn series(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
+fn generate_series(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
     let DataType::List(item) = of.data_type() else {
         return exec_err!("the result of generate_series must have a list type");
     };
     match item.data_type().clone() {
         DataType::Int32 | DataType::Int64 => {
-            let numbers = numbers(args, &DataType::Int64)?;
+            let numbers = cast_arguments(args, &DataType::Int64)?;
             let values = |at: usize, row: usize| numbers[at].as_primitive::<Int64Type>().value(row);
-            let lists = lists(&numbers, count, |row, out| {
+            let lists = generate_lists(&numbers, count, |row, out| {
                 let step = if numbers.len() == 3 { values(2, row) } else { 1 };
-                steps(out, values(0, row), values(1, row), &step, step.cmp(&0), |now, step| now.checked_add(*step))
+                append_steps(out, values(0, row), values(1, row), &step, step.cmp(&0), |now, step| {
+                    now.checked_add(*step)
+                })
             })?;
             let narrow = *item.data_type() == DataType::Int32;
-            list_of(item, &lists, |values| {
+            build_list_array(item, &lists, |values| {
                 if narrow {
                     // Both bounds fit this type, so all values between them do too.
                     Arc::new(values.into_iter().map(|n| n as i32).collect::<Int32Array>())
@@ -146,33 +148,35 @@ fn series(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Re
             })
         }
         DataType::Decimal128(precision, scale) => {
-            let numbers = numbers(args, item.data_type())?;
+            let numbers = cast_arguments(args, item.data_type())?;
             let values = |at: usize, row: usize| numbers[at].as_primitive::<Decimal128Type>().value(row);
             let one = 10_i128.pow(u32::try_from(scale).unwrap_or(0));
-            let lists = lists(&numbers, count, |row, out| {
+            let lists = generate_lists(&numbers, count, |row, out| {
                 let step = if numbers.len() == 3 { values(2, row) } else { one };
-                steps(out, values(0, row), values(1, row), &step, step.cmp(&0), |now, step| now.checked_add(*step))
+                append_steps(out, values(0, row), values(1, row), &step, step.cmp(&0), |now, step| {
+                    now.checked_add(*step)
+                })
             })?;
             let array = |values| Decimal128Array::from(values).with_precision_and_scale(precision, scale);
             array(Vec::new())?;
-            list_of(item, &lists, |values| {
+            build_list_array(item, &lists, |values| {
                 Arc::new(array(values).expect("the precision and scale were validated above"))
             })
         }
         DataType::Float64 => {
-            let numbers = numbers(args, &DataType::Float64)?;
+            let numbers = cast_arguments(args, &DataType::Float64)?;
             let values = |at: usize, row: usize| numbers[at].as_primitive::<Float64Type>().value(row);
-            let lists = lists(&numbers, count, |row, out| {
-                doubles(out, [0, 1, 2].map(|at| if at < numbers.len() { values(at, row) } else { 1.0 }))
+            let lists = generate_lists(&numbers, count, |row, out| {
+                append_doubles(out, [0, 1, 2].map(|at| if at < numbers.len() { values(at, row) } else { 1.0 }))
             })?;
-            list_of(item, &lists, |values| Arc::new(Float64Array::from(values)))
+            build_list_array(item, &lists, |values| Arc::new(Float64Array::from(values)))
         }
-        DataType::Timestamp(unit, zone) => moments(call, args, count, item, unit, zone.is_some()),
+        DataType::Timestamp(unit, zone) => generate_timestamps(call, args, count, item, unit, zone.is_some()),
         other => exec_err!("generate_series cannot produce values of type {other}"),
     }
 }
 
-fn numbers(args: &[ArrayRef], to: &DataType) -> Result<Vec<ArrayRef>> {
+fn cast_arguments(args: &[ArrayRef], to: &DataType) -> Result<Vec<ArrayRef>> {
     let one = |array: &ArrayRef| {
         cast(array, to).map_err(|_| {
             to_datafusion(error!(InvalidTextRepresentation, "an argument of generate_series is not a valid number"))
@@ -183,7 +187,7 @@ fn numbers(args: &[ArrayRef], to: &DataType) -> Result<Vec<ArrayRef>> {
 
 /// Generates the series of every row. Returns all values concatenated, with the offset at which each row's values end.
 /// A row with a NULL argument has no values.
-fn lists<T>(
+fn generate_lists<T>(
     args: &[ArrayRef],
     count: usize,
     mut row: impl FnMut(usize, &mut Vec<T>) -> Result<()>,
@@ -193,12 +197,12 @@ fn lists<T>(
         if args.iter().all(|array| array.is_valid(at)) {
             row(at, &mut values)?;
         }
-        ends.push(i32::try_from(values.len()).map_err(|_| too_many())?);
+        ends.push(i32::try_from(values.len()).map_err(|_| too_many_values())?);
     }
     Ok((values, ends))
 }
 
-fn list_of<T: Clone>(
+fn build_list_array<T: Clone>(
     item: &FieldRef,
     (values, ends): &(Vec<T>, Vec<i32>),
     array: impl FnOnce(Vec<T>) -> ArrayRef,
@@ -208,7 +212,7 @@ fn list_of<T: Clone>(
     Ok(Arc::new(ListArray::try_new(Arc::clone(item), OffsetBuffer::new(ends.clone().into()), values, None)?))
 }
 
-fn too_many() -> datafusion::common::DataFusionError {
+fn too_many_values() -> datafusion::common::DataFusionError {
     let error = error!(ConfigurationLimitExceeded, "generate_series would return more than {} values", values_max());
     to_datafusion(error.with_hint(
         "Use integer literals as arguments, for which there is no limit, or increase the server's \"memory\" \
@@ -217,12 +221,12 @@ fn too_many() -> datafusion::common::DataFusionError {
 }
 
 /// Returns the error (22023) for a series with a step of zero.
-pub(super) fn zero() -> datafusion::common::DataFusionError {
+pub(super) fn zero_step_error() -> datafusion::common::DataFusionError {
     to_datafusion(error!(InvalidParameterValue, "step size cannot equal zero"))
 }
 
 /// Appends the values from `from` to `to` in increments of `step`, whose sign is `sign`.
-fn steps<T: Copy + PartialOrd, S>(
+fn append_steps<T: Copy + PartialOrd, S>(
     out: &mut Vec<T>,
     from: T,
     to: T,
@@ -231,15 +235,15 @@ fn steps<T: Copy + PartialOrd, S>(
     next: impl Fn(T, &S) -> Option<T>,
 ) -> Result<()> {
     if sign.is_eq() {
-        return Err(zero());
+        return Err(zero_step_error());
     }
     let (mut now, most) = (from, values_max());
     while if sign.is_gt() { now <= to } else { now >= to } {
         if out.len() >= most {
-            return Err(too_many());
+            return Err(too_many_values());
         }
-        if out.len().is_multiple_of(ROWS_UNASKED) {
-            check_wanted()?;
+        if out.len().is_multiple_of(CANCEL_CHECK_ROWS) {
+            check_cancelled()?;
         }
         out.push(now);
         // A value that overflows the type is past the end of the series.
@@ -251,18 +255,18 @@ fn steps<T: Copy + PartialOrd, S>(
 
 /// Appends a series of doubles. Each value is computed by multiplication, not by repeated addition, so that ten steps
 /// of 0.1 reach exactly 1.
-fn doubles(out: &mut Vec<f64>, [from, to, step]: [f64; 3]) -> Result<()> {
+fn append_doubles(out: &mut Vec<f64>, [from, to, step]: [f64; 3]) -> Result<()> {
     if [from, to, step].iter().any(|n| !n.is_finite()) {
         return Err(to_datafusion(error!(InvalidParameterValue, "the arguments of generate_series must be finite")));
     }
     if step == 0.0 {
-        return Err(zero());
+        return Err(zero_step_error());
     }
     let at = |n: u64| from + step * n as f64;
     let count = (to - from) / step;
     // A step too small to change the first value would never reach the end.
     if count >= values_max() as f64 || (count > 0.0 && at(1) == from) {
-        return Err(too_many());
+        return Err(too_many_values());
     }
     let inside = |n: &f64| if step > 0.0 { *n <= to } else { *n >= to };
     out.extend((0..=count.max(0.0) as u64 + 1).map(at).filter(inside));
@@ -270,7 +274,7 @@ fn doubles(out: &mut Vec<f64>, [from, to, step]: [f64; 3]) -> Result<()> {
 }
 
 /// Generates a series of timestamps for each row.
-fn moments(
+fn generate_timestamps(
     call: &Call<'_>,
     args: &[ArrayRef],
     count: usize,
@@ -280,24 +284,26 @@ fn moments(
 ) -> Result<ArrayRef> {
     let zone = if zoned { call.zone()? } else { TimeZone::UTC };
     let per = if unit == TimeUnit::Nanosecond { 1_000_000_000 } else { 1_000_000 };
-    let [from, to] = [ticks(call, &args[0], zoned, per)?, ticks(call, &args[1], zoned, per)?];
-    let by = intervals(call, &args[2])?;
+    let [from, to] = [argument_ticks(call, &args[0], zoned, per)?, argument_ticks(call, &args[1], zoned, per)?];
+    let by = argument_intervals(call, &args[2])?;
     let args: Vec<ArrayRef> = vec![Arc::new(from.clone()), Arc::new(to.clone()), Arc::clone(&by)];
     let by = by.as_primitive::<IntervalMonthDayNanoType>();
-    let lists = lists(&args, count, |row, out| {
+    let lists = generate_lists(&args, count, |row, out| {
         let step = by.value(row);
-        steps(out, from.value(row), to.value(row), &step, sign(&step), |now, step| after(zone, now, step, per))
+        append_steps(out, from.value(row), to.value(row), &step, interval_sign(&step), |now, step| {
+            next_timestamp(zone, now, step, per)
+        })
     })?;
-    list_of(item, &lists, |values| Arc::new(Int64Array::from(values)))
+    build_list_array(item, &lists, |values| Arc::new(Int64Array::from(values)))
 }
 
 /// Converts an argument to timestamps with `per` ticks per second. They count from the Unix epoch if `zoned` is set,
 /// and represent local time otherwise.
-pub(super) fn ticks(call: &Call<'_>, array: &ArrayRef, zoned: bool, per: i64) -> Result<Int64Array> {
+pub(super) fn argument_ticks(call: &Call<'_>, array: &ArrayRef, zoned: bool, per: i64) -> Result<Int64Array> {
     if is_text(array.data_type()) && !zoned {
-        return texts(call, array, PgType::TIMESTAMP);
+        return parse_timestamps(call, array, PgType::TIMESTAMP);
     }
-    let moments = super::time::moments(call, array)?;
+    let moments = super::time::to_timestamps(call, array)?;
     let zone = call.zone()?;
     let scale = |ticks: i64| {
         if is_infinite(ticks) {
@@ -315,8 +321,8 @@ pub(super) fn ticks(call: &Call<'_>, array: &ArrayRef, zoned: bool, per: i64) ->
     moments.ticks.iter().map(one).collect()
 }
 
-fn texts(call: &Call<'_>, array: &ArrayRef, of: PgType) -> Result<Int64Array> {
-    let settings = settings(call)?;
+fn parse_timestamps(call: &Call<'_>, array: &ArrayRef, of: PgType) -> Result<Int64Array> {
+    let settings = value_settings(call)?;
     let texts = cast(array, &DataType::Utf8)?;
     let one = |text: Option<&str>| {
         let Some(text) = text else { return Ok(None) };
@@ -329,12 +335,12 @@ fn texts(call: &Call<'_>, array: &ArrayRef, of: PgType) -> Result<Int64Array> {
 }
 
 /// Converts an argument to intervals, parsing it if it is text.
-fn intervals(call: &Call<'_>, array: &ArrayRef) -> Result<ArrayRef> {
+fn argument_intervals(call: &Call<'_>, array: &ArrayRef) -> Result<ArrayRef> {
     let of = DataType::Interval(IntervalUnit::MonthDayNano);
     if !is_text(array.data_type()) {
         return Ok(cast(array, &of)?);
     }
-    let settings = settings(call)?;
+    let settings = value_settings(call)?;
     let texts = cast(array, &DataType::Utf8)?;
     let one = |text: Option<&str>| {
         let Some(text) = text else { return Ok(None) };
@@ -348,14 +354,14 @@ fn intervals(call: &Call<'_>, array: &ArrayRef) -> Result<ArrayRef> {
 }
 
 /// Compares an interval with zero as PostgreSQL does, counting 30 days per month and 24 hours per day.
-pub(super) fn sign(step: &IntervalMonthDayNano) -> std::cmp::Ordering {
+pub(super) fn interval_sign(step: &IntervalMonthDayNano) -> std::cmp::Ordering {
     let days = i128::from(step.months) * 30 + i128::from(step.days);
     (days * 86_400_000_000_000 + i128::from(step.nanoseconds)).cmp(&0)
 }
 
 /// Returns the timestamp one step after `now`, or `None` if there is none. Months and then days are added in local
 /// time, followed by the time part.
-pub(super) fn after(zone: TimeZone, now: i64, step: &IntervalMonthDayNano, per: i64) -> Option<i64> {
+pub(super) fn next_timestamp(zone: TimeZone, now: i64, step: &IntervalMonthDayNano, per: i64) -> Option<i64> {
     // Nothing comes after infinity.
     if is_infinite(now) {
         return None;
@@ -363,7 +369,7 @@ pub(super) fn after(zone: TimeZone, now: i64, step: &IntervalMonthDayNano, per: 
     let mut now = now;
     if step.months != 0 || step.days != 0 {
         let local = to_local(zone, now, per);
-        let wall = civil(local.div_euclid(per)).ok()?;
+        let wall = to_datetime(local.div_euclid(per)).ok()?;
         let months = Months::new(step.months.unsigned_abs());
         let wall = if step.months < 0 { wall.checked_sub_months(months) } else { wall.checked_add_months(months) };
         let wall = wall?.checked_add_signed(TimeDelta::days(step.days.into()))?;

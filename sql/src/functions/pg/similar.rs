@@ -8,21 +8,21 @@ use datafusion::logical_expr::ScalarUDF;
 use model::error;
 use regex::Regex;
 
+use super::batch_function::BatchFunction;
 use super::scalar::Call;
-use super::whole::Whole;
 use crate::catalogs::relations::field;
 use crate::error::to_datafusion;
 use syntax::pgtype::PgType;
 
 /// Returns the function `pg_similar(text, pattern[, escape])`.
 pub(super) fn function() -> ScalarUDF {
-    Whole::udf("pg_similar", similar_type, similar)
+    BatchFunction::udf("pg_similar", similar_type, similar)
 }
 
 fn similar_type(fields: &[FieldRef]) -> Result<FieldRef> {
     for of in fields {
         if !(of.data_type().is_string() || of.data_type().is_null()) {
-            let name = syntax::pgvalue::type_name(PgType::of(of));
+            let name = syntax::pgvalue::type_name(PgType::from_field(of));
             let error = error!(UndefinedFunction, "operator does not exist: {name} ~ text");
             return Err(to_datafusion(error));
         }
@@ -48,7 +48,7 @@ fn similar(_: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Resul
         let regex = match &known {
             Some(((pattern, escape), regex)) if pattern == key.0 && escape.as_deref() == key.1 => regex.clone(),
             _ => {
-                let regex = compiled(key.0, key.1)?;
+                let regex = compile_pattern(key.0, key.1)?;
                 known = Some(((key.0.to_owned(), key.1.map(str::to_owned)), regex.clone()));
                 regex
             }
@@ -58,8 +58,8 @@ fn similar(_: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Resul
     Ok(std::sync::Arc::new(out.finish()))
 }
 
-fn compiled(pattern: &str, escape: Option<&str>) -> Result<Regex> {
-    let translated = translated(pattern, escape).map_err(to_datafusion)?;
+fn compile_pattern(pattern: &str, escape: Option<&str>) -> Result<Regex> {
+    let translated = translate_pattern(pattern, escape).map_err(to_datafusion)?;
     Regex::new(&translated).map_err(|_| {
         to_datafusion(error!(
             InvalidRegularExpression,
@@ -69,7 +69,7 @@ fn compiled(pattern: &str, escape: Option<&str>) -> Result<Regex> {
 }
 
 /// Translates a SIMILAR TO pattern like PostgreSQL's `similar_to_escape`, but into the syntax of the `regex` crate.
-fn translated(pattern: &str, escape: Option<&str>) -> model::Result<String> {
+fn translate_pattern(pattern: &str, escape: Option<&str>) -> model::Result<String> {
     let mut escape = escape.unwrap_or("\\").chars();
     let (escape, more) = (escape.next(), escape.next());
     if more.is_some() {
@@ -88,7 +88,7 @@ fn translated(pattern: &str, escape: Option<&str>) -> model::Result<String> {
                     "escape-double-quote separators are not supported in SIMILAR TO"
                 ));
             }
-            literal(c, &mut out);
+            push_escaped(c, &mut out);
         } else if Some(c) == escape {
             escaped = true;
         } else if in_class {
@@ -97,7 +97,7 @@ fn translated(pattern: &str, escape: Option<&str>) -> model::Result<String> {
                     out.push(']');
                     in_class = false;
                 }
-                '[' if matches!(chars.peek(), Some(':')) => posix_class(&mut chars, &mut out),
+                '[' if matches!(chars.peek(), Some(':')) => copy_posix_class(&mut chars, &mut out),
                 '^' if class_start => out.push('^'),
                 '\\' | '[' | ']' | '&' | '~' => out.extend(['\\', c]),
                 other => out.push(other),
@@ -126,7 +126,7 @@ fn translated(pattern: &str, escape: Option<&str>) -> model::Result<String> {
 }
 
 /// Appends an escaped character. A class such as `\d` keeps its meaning, as in PostgreSQL.
-fn literal(c: char, out: &mut String) {
+fn push_escaped(c: char, out: &mut String) {
     let meta = c.is_ascii_punctuation() || matches!(c, 'd' | 'D' | 's' | 'S' | 'w' | 'W' | 'n' | 'r' | 't');
     if meta {
         out.push('\\');
@@ -135,7 +135,7 @@ fn literal(c: char, out: &mut String) {
 }
 
 /// Copies a class such as `[:alpha:]` inside a bracket expression unchanged.
-fn posix_class(chars: &mut std::iter::Peekable<std::str::Chars<'_>>, out: &mut String) {
+fn copy_posix_class(chars: &mut std::iter::Peekable<std::str::Chars<'_>>, out: &mut String) {
     out.push('[');
     for c in chars.by_ref() {
         out.push(c);
@@ -169,10 +169,10 @@ mod tests {
             ("aaa", "a{2,3}", None, true),
             ("q7", "[[:alpha:]][0-9]", None, true),
         ] {
-            let regex = compiled(pattern, escape).expect("it is a pattern");
+            let regex = compile_pattern(pattern, escape).expect("it is a pattern");
             assert_eq!(regex.is_match(text), expected, "{text} SIMILAR TO {pattern}");
         }
-        assert!(compiled("a", Some("##")).is_err());
-        assert!(compiled("a(", None).is_err());
+        assert!(compile_pattern("a", Some("##")).is_err());
+        assert!(compile_pattern("a(", None).is_err());
     }
 }

@@ -11,64 +11,66 @@ use chrono::{Datelike as _, NaiveDate};
 use datafusion::common::{Result, exec_err, plan_err};
 use datafusion::logical_expr::ScalarUDF;
 
-use super::scalar::{Call, Cell, Scalar, int, text};
-use super::time::{civil, moments, to_local};
-use super::whole::Whole;
+use super::batch_function::BatchFunction;
+use super::scalar::{Call, Cell, RowFunction, int, text};
+use super::time::{to_datetime, to_local, to_timestamps};
 use crate::catalogs::relations::field;
 use crate::error::to_datafusion;
-use crate::functions::grid::Windows;
+use crate::functions::grid::IntervalWindows;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::TimeZone;
 
 /// Returns TDengine's scalar functions.
 pub(super) fn functions() -> Vec<ScalarUDF> {
     let scalars = vec![
-        Scalar::new("to_iso8601", "k?t", PgType::TEXT, |call, args| {
+        RowFunction::new("to_iso8601", "k?t", PgType::TEXT, |call, args| {
             let zone = match args.get(1) {
-                Some(name) => TimeZone::parse(&offset_name(text(name)?)).map_err(to_datafusion)?,
+                Some(name) => TimeZone::parse(&posix_zone_name(text(name)?)).map_err(to_datafusion)?,
                 None => call.zone()?,
             };
             Ok(iso8601(zone, int(&args[0])?)?.into())
         }),
-        Scalar::new("to_unixtimestamp", "z?i", PgType::INT8, |_, args| Ok((int(&args[0])?.div_euclid(1000)).into())),
-        Scalar::new("weekday", "k", PgType::INT8, |call, args| {
-            Ok(day(call, &args[0])?.weekday().num_days_from_monday().into())
+        RowFunction::new("to_unixtimestamp", "z?i", PgType::INT8, |_, args| {
+            Ok((int(&args[0])?.div_euclid(1000)).into())
         }),
-        Scalar::new("dayofweek", "k", PgType::INT8, |call, args| {
-            Ok((day(call, &args[0])?.weekday().num_days_from_sunday() + 1).into())
+        RowFunction::new("weekday", "k", PgType::INT8, |call, args| {
+            Ok(local_date(call, &args[0])?.weekday().num_days_from_monday().into())
         }),
-        Scalar::new("weekofyear", "k", PgType::INT8, |call, args| Ok(week(day(call, &args[0])?, 3).into())),
-        Scalar::new("week", "k?i", PgType::INT8, |call, args| {
+        RowFunction::new("dayofweek", "k", PgType::INT8, |call, args| {
+            Ok((local_date(call, &args[0])?.weekday().num_days_from_sunday() + 1).into())
+        }),
+        RowFunction::new("weekofyear", "k", PgType::INT8, |call, args| Ok(week(local_date(call, &args[0])?, 3).into())),
+        RowFunction::new("week", "k?i", PgType::INT8, |call, args| {
             let mode = args.get(1).map(int).transpose()?.unwrap_or(0);
             match mode {
-                0..=7 => Ok(week(day(call, &args[0])?, mode).into()),
+                0..=7 => Ok(week(local_date(call, &args[0])?, mode).into()),
                 _ => Err(to_datafusion(model::error!(
                     InvalidParameterValue,
                     "the mode of week() must be between 0 and 7"
                 ))),
             }
         }),
-        Scalar::new("to_base64", "t", PgType::TEXT, |_, args| {
+        RowFunction::new("to_base64", "t", PgType::TEXT, |_, args| {
             Ok(super::format::encode_base64(text(&args[0])?.as_bytes()).into())
         }),
-        Scalar::new("crc32", "a", PgType::INT8, |_, args| Ok(Cell::Int(crc32(text(&args[0])?.as_bytes()).into()))),
-        Scalar::new("__char", "i*", PgType::TEXT, |_, args| characters(args)).lenient(),
-        Scalar::new("__rand", "i?z", PgType::FLOAT8, |_, args| {
+        RowFunction::new("crc32", "a", PgType::INT8, |_, args| Ok(Cell::Int(crc32(text(&args[0])?.as_bytes()).into()))),
+        RowFunction::new("__char", "i*", PgType::TEXT, |_, args| char_from_codes(args)).non_strict(),
+        RowFunction::new("__rand", "i?z", PgType::FLOAT8, |_, args| {
             let mut hasher = DefaultHasher::new();
             args.iter().try_for_each(|arg| int(arg).map(|number| hasher.write_i64(number)))?;
             Ok(Cell::Float((hasher.finish() >> 11) as f64 / (1_u64 << 53) as f64))
         }),
     ];
     let wholes = vec![
-        Whole::udf("timediff", difference_type, timediff),
-        Whole::udf("timetruncate", truncated_type, timetruncate),
+        BatchFunction::udf("timediff", difference_type, timediff),
+        BatchFunction::udf("timetruncate", truncated_type, timetruncate),
     ];
-    scalars.into_iter().map(Scalar::udf).chain(wholes).collect()
+    scalars.into_iter().map(RowFunction::udf).chain(wholes).collect()
 }
 
 /// Converts a time zone in TDengine's notation (`+08:00`, `+0800`, `z`) to a POSIX zone name, which counts hours west
 /// of UTC.
-fn offset_name(name: &str) -> String {
+fn posix_zone_name(name: &str) -> String {
     let flip = |rest: &str, sign: char| {
         let rest = rest.replace(':', "");
         let (hours, minutes) = rest.split_at(rest.len().min(2));
@@ -86,7 +88,7 @@ fn offset_name(name: &str) -> String {
 /// needed.
 fn iso8601(zone: TimeZone, micros: i64) -> Result<String> {
     let local = to_local(zone, micros, 1_000_000);
-    let at = civil(local.div_euclid(1_000_000))?;
+    let at = to_datetime(local.div_euclid(1_000_000))?;
     let rest = local.rem_euclid(1_000_000);
     let mut out = at.format("%Y-%m-%dT%H:%M:%S").to_string();
     let _ = if rest % 1000 == 0 { write!(out, ".{:03}", rest / 1000) } else { write!(out, ".{rest:06}") };
@@ -100,8 +102,8 @@ fn iso8601(zone: TimeZone, micros: i64) -> Result<String> {
     Ok(out)
 }
 
-fn day(call: &Call<'_>, at: &Cell) -> Result<NaiveDate> {
-    Ok(civil(to_local(call.zone()?, int(at)?, 1_000_000).div_euclid(1_000_000))?.date())
+fn local_date(call: &Call<'_>, at: &Cell) -> Result<NaiveDate> {
+    Ok(to_datetime(to_local(call.zone()?, int(at)?, 1_000_000).div_euclid(1_000_000))?.date())
 }
 
 /// Returns the week number as MySQL's WEEK() does. If bit 0 of `mode` is set, weeks start on Monday. If bit 1 is set,
@@ -132,7 +134,7 @@ fn week(date: NaiveDate, mode: i64) -> i64 {
 }
 
 /// Implements `char(n, …)`. Each number contributes its bytes, most significant first. NULL contributes none.
-fn characters(numbers: &[Cell]) -> Result<Cell> {
+fn char_from_codes(numbers: &[Cell]) -> Result<Cell> {
     let bytes = |number: i64| number.to_be_bytes().into_iter().skip_while(|byte| *byte == 0);
     match String::from_utf8(numbers.iter().flat_map(int).flat_map(bytes).collect()) {
         Ok(text) if !text.contains('\0') => Ok(text.into()),
@@ -192,7 +194,7 @@ fn unit_nanos(array: &ArrayRef) -> Result<Option<i64>> {
 
 /// Implements `timediff(a, b[, unit])`. Returns `a` minus `b` in whole units, by default in ticks of `a`.
 fn timediff(call: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Result<ArrayRef> {
-    let (a, b) = (moments(call, &args[0])?, moments(call, &args[1])?);
+    let (a, b) = (to_timestamps(call, &args[0])?, to_timestamps(call, &args[1])?);
     let tick = 1_000_000_000 / a.per_second;
     let unit = match args.get(2) {
         Some(unit) => unit_nanos(unit)?.unwrap_or(tick),
@@ -210,7 +212,7 @@ fn timediff(call: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> R
 /// Implements `timetruncate(ts, unit[, use_current_timezone = 1])`. Weeks start on Thursday, the weekday of the Unix
 /// epoch.
 fn timetruncate(call: &Call<'_>, args: &[ArrayRef], _: usize, of: &FieldRef) -> Result<ArrayRef> {
-    let moments = moments(call, &args[0])?;
+    let moments = to_timestamps(call, &args[0])?;
     let Some(unit) = args.get(1).map(unit_nanos).transpose()?.flatten() else {
         return exec_err!("timetruncate() requires a timestamp and a unit");
     };
@@ -228,7 +230,8 @@ fn timetruncate(call: &Call<'_>, args: &[ArrayRef], _: usize, of: &FieldRef) -> 
     let ticks: Int64Array = match (zone, of.data_type()) {
         // A local day has 23 or 25 hours when daylight saving time starts or ends.
         (_, DataType::Timestamp(unit, Some(_))) if days > 0 && !matches!(zone, TimeZone::Fixed(_)) => {
-            let windows = Windows::parse(&format!("{days}d"), "", "", &zone.name(), *unit).map_err(to_datafusion)?;
+            let windows =
+                IntervalWindows::parse(&format!("{days}d"), "", "", &zone.name(), *unit).map_err(to_datafusion)?;
             let outside = || to_datafusion(model::error!(DatetimeFieldOverflow, "timestamp out of range"));
             let cut = |ticks: Option<i64>| ticks.map(|ticks| windows.floor(ticks).ok_or_else(outside)).transpose();
             moments.ticks.iter().map(cut).collect::<Result<_>>()?

@@ -23,11 +23,11 @@ async fn compare(list: &str) {
 }
 
 #[tokio::test]
-async fn functions_answer_as_postgres() {
+async fn results_match_postgres() {
     compare(POSTGRES).await;
 }
 
 #[tokio::test]
-async fn functions_answer_as_tdengine() {
+async fn results_match_tdengine() {
     compare(TDENGINE).await;
 }

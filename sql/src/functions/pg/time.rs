@@ -19,52 +19,58 @@ use chrono::{DateTime, Datelike as _, Months, NaiveDate, NaiveDateTime};
 use datafusion::common::{Result, exec_err, plan_err};
 use datafusion::logical_expr::ScalarUDF;
 
-use super::moments::{DAY_NS, intervals, out_of_range};
-use super::scalar::{Call, Cell, Scalar, text};
-use super::whole::{Whole, parse_texts, result_field};
+use super::batch_function::{BatchFunction, parse_texts, result_field};
+use super::datetime_ops::{DAY_NS, out_of_range, to_intervals};
+use super::scalar::{Call, Cell, RowFunction, text};
 use crate::catalogs::relations::field;
 use crate::error::to_datafusion;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::calendar::Unit;
-use syntax::pgvalue::{TimeZone, full_name};
+use syntax::pgvalue::{TimeZone, scalar_type_name};
 
 pub(super) const SECOND_NS: i64 = 1_000_000_000;
 
 /// Returns the date and time functions, including those of the submodules.
 pub(super) fn functions() -> Vec<ScalarUDF> {
     let scalars = vec![
-        Scalar::new("pg_timestamptz", "t", PgType::TIMESTAMPTZ, |call, args| literal(call, args, PgType::TIMESTAMPTZ)),
-        Scalar::new("pg_timestamp", "t", PgType::TIMESTAMP, |call, args| literal(call, args, PgType::TIMESTAMP)),
-        Scalar::new("clock_timestamp", "", PgType::TIMESTAMPTZ, |_, _| {
+        RowFunction::new("pg_timestamptz", "t", PgType::TIMESTAMPTZ, |call, args| {
+            parse_literal(call, args, PgType::TIMESTAMPTZ)
+        }),
+        RowFunction::new("pg_timestamp", "t", PgType::TIMESTAMP, |call, args| {
+            parse_literal(call, args, PgType::TIMESTAMP)
+        }),
+        RowFunction::new("clock_timestamp", "", PgType::TIMESTAMPTZ, |_, _| {
             Ok(Cell::Int(chrono::Utc::now().timestamp_micros()))
         })
         .volatile(),
-        Scalar::new("statement_timestamp", "", PgType::TIMESTAMPTZ, |call, _| Ok(Cell::Int(call.context()?.now_us)))
-            .named(&["transaction_timestamp"]),
-        Scalar::new("localtimestamp", "", PgType::TIMESTAMP, |call, _| {
+        RowFunction::new("statement_timestamp", "", PgType::TIMESTAMPTZ, |call, _| {
+            Ok(Cell::Int(call.context()?.now_us))
+        })
+        .aliased_as(&["transaction_timestamp"]),
+        RowFunction::new("localtimestamp", "", PgType::TIMESTAMP, |call, _| {
             Ok(Cell::Int(to_local(call.zone()?, call.context()?.now_us, 1_000_000)))
         }),
         // DataFusion's `current_date` and `current_time` fall back to UTC if Arrow cannot parse the time zone.
-        Scalar::new("current_date", "", PgType::DATE, |call, _| Ok(local_now(call)?.0.into())),
-        Scalar::new("today", "", PgType::TIMESTAMPTZ, |call, _| {
+        RowFunction::new("current_date", "", PgType::DATE, |call, _| Ok(local_now(call)?.0.into())),
+        RowFunction::new("today", "", PgType::TIMESTAMPTZ, |call, _| {
             let zone = call.zone()?;
             let local_s = to_local(zone, call.context()?.now_us, 1_000_000).div_euclid(1_000_000);
-            Ok(Cell::Int(zone.epoch_of_local(local_s - local_s.rem_euclid(86_400)) * 1_000_000))
+            Ok(Cell::Int(zone.local_to_epoch(local_s - local_s.rem_euclid(86_400)) * 1_000_000))
         }),
     ];
     let wholes = vec![
         truncate::function(),
-        Whole::udf("age", age_type, age),
-        Whole::udf(
+        BatchFunction::udf("age", age_type, age),
+        BatchFunction::udf(
             "current_time",
             |fields| result_field("current_time", fields, fields.is_empty(), PgType::TIME),
             |call, _, rows, _| Ok(Arc::new(Time64MicrosecondArray::from_value(local_now(call)?.1 / 1000, rows))),
         ),
-        Whole::udf("isfinite", finite_type, is_finite),
+        BatchFunction::udf("isfinite", finite_type, is_finite),
         zone_function().as_ref().clone(),
     ];
     let others = super::extract::functions().into_iter().chain(buckets::functions()).chain(constructors::functions());
-    scalars.into_iter().map(Scalar::udf).chain(wholes).chain(others).collect()
+    scalars.into_iter().map(RowFunction::udf).chain(wholes).chain(others).collect()
 }
 
 fn local_now(call: &Call<'_>) -> Result<(i64, i64)> {
@@ -73,8 +79,8 @@ fn local_now(call: &Call<'_>) -> Result<(i64, i64)> {
 
 /// Parses a timestamp literal that Arrow cannot parse. [`crate::compat`] rewrites such literals into calls of this
 /// function.
-fn literal(call: &Call<'_>, args: &[Cell], of: PgType) -> Result<Cell> {
-    let settings = super::text::settings(call)?;
+fn parse_literal(call: &Call<'_>, args: &[Cell], of: PgType) -> Result<Cell> {
+    let settings = super::text::value_settings(call)?;
     match syntax::pgvalue::decode(of, false, text(&args[0])?.as_bytes(), &settings).map_err(to_datafusion)? {
         datafusion::scalar::ScalarValue::TimestampMicrosecond(micros, _) => Ok(micros.into()),
         // More than six fractional digits are rounded, as in PostgreSQL.
@@ -88,7 +94,7 @@ fn literal(call: &Call<'_>, args: &[Cell], of: PgType) -> Result<Cell> {
 /// Returns the function `timezone(zone, x)`.
 pub(crate) fn zone_function() -> &'static Arc<ScalarUDF> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> =
-        LazyLock::new(|| Arc::new(Whole::udf("timezone", timezone_type, timezone)));
+        LazyLock::new(|| Arc::new(BatchFunction::udf("timezone", timezone_type, timezone)));
     &FUNCTION
 }
 
@@ -110,7 +116,7 @@ pub(super) fn to_utc(zone: TimeZone, local: i64, per_second: i64) -> i64 {
     if is_infinite(local) {
         return local;
     }
-    let seconds = zone.epoch_of_local(local.div_euclid(per_second));
+    let seconds = zone.local_to_epoch(local.div_euclid(per_second));
     seconds.saturating_mul(per_second).saturating_add(local.rem_euclid(per_second))
 }
 
@@ -132,12 +138,12 @@ pub(super) fn to_ticks(epoch_s: i64, nanos: i64, per_second: i64) -> Result<i64>
 pub(super) fn to_date32(days: i64) -> Result<i32> {
     i32::try_from(days)
         .ok()
-        .filter(|days| super::infinity::of_date(*days).is_none())
+        .filter(|days| super::infinity::from_date(*days).is_none())
         .ok_or_else(|| out_of_range("date"))
 }
 
 /// The values of a timestamp argument, with their precision.
-pub(super) struct Moments {
+pub(super) struct Timestamps {
     /// Ticks since the Unix epoch, or ticks of local time if `zoned` is false.
     pub(super) ticks: Int64Array,
     /// The number of ticks per second.
@@ -157,21 +163,21 @@ pub(super) const fn per_second(unit: TimeUnit) -> i64 {
 }
 
 /// Converts an argument to timestamps. A date becomes its midnight in the session's time zone.
-pub(super) fn moments(call: &Call<'_>, array: &ArrayRef) -> Result<Moments> {
+pub(super) fn to_timestamps(call: &Call<'_>, array: &ArrayRef) -> Result<Timestamps> {
     match array.data_type() {
         DataType::Timestamp(unit, zone) => {
             let ticks = cast(array, &DataType::Int64)?.as_primitive::<Int64Type>().clone();
-            Ok(Moments { ticks, per_second: per_second(*unit), zoned: zone.is_some() })
+            Ok(Timestamps { ticks, per_second: per_second(*unit), zoned: zone.is_some() })
         }
         DataType::Date32 | DataType::Date64 => {
             let zone = call.zone()?;
-            let midnights = super::infinity::midnights(&cast(array, &DataType::Date32)?, 1_000_000)?;
+            let midnights = super::infinity::dates_to_ticks(&cast(array, &DataType::Date32)?, 1_000_000)?;
             let ticks = midnights.unary::<_, Int64Type>(|local| to_utc(zone, local, 1_000_000));
-            Ok(Moments { ticks, per_second: 1_000_000, zoned: true })
+            Ok(Timestamps { ticks, per_second: 1_000_000, zoned: true })
         }
         DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View => {
             let texts = cast(array, &DataType::Utf8)?;
-            let settings = super::text::settings(call)?;
+            let settings = super::text::value_settings(call)?;
             let read = |text: Option<&str>| {
                 let Some(text) = text else { return Ok(None) };
                 let value = syntax::pgvalue::decode(PgType::TIMESTAMPTZ, false, text.as_bytes(), &settings);
@@ -181,15 +187,17 @@ pub(super) fn moments(call: &Call<'_>, array: &ArrayRef) -> Result<Moments> {
                 }
             };
             let ticks: Result<Int64Array> = texts.as_string::<i32>().iter().map(read).collect();
-            Ok(Moments { ticks: ticks?, per_second: 1_000_000, zoned: true })
+            Ok(Timestamps { ticks: ticks?, per_second: 1_000_000, zoned: true })
         }
-        DataType::Null => Ok(Moments { ticks: Int64Array::new_null(array.len()), per_second: 1_000_000, zoned: true }),
+        DataType::Null => {
+            Ok(Timestamps { ticks: Int64Array::new_null(array.len()), per_second: 1_000_000, zoned: true })
+        }
         other => exec_err!("expected a timestamp argument, but found type {other}"),
     }
 }
 
 /// Returns the field of the timestamps that [`moments`] produces for an argument.
-fn moment_field(of: &FieldRef) -> FieldRef {
+fn timestamp_field(of: &FieldRef) -> FieldRef {
     let data_type = match of.data_type() {
         timestamp @ DataType::Timestamp(..) => timestamp.clone(),
         _ => PgType::TIMESTAMPTZ.arrow(),
@@ -202,13 +210,13 @@ fn interval_type(_: &[FieldRef]) -> Result<FieldRef> {
 }
 
 /// Calls `of` with the row number and the ticks of each non-NULL timestamp, and collects the results.
-fn map(moments: &Moments, mut of: impl FnMut(usize, i64) -> Result<i64>) -> Result<Int64Array> {
+fn map_timestamps(moments: &Timestamps, mut of: impl FnMut(usize, i64) -> Result<i64>) -> Result<Int64Array> {
     let one = |(row, ticks): (usize, Option<i64>)| ticks.map(|ticks| of(row, ticks)).transpose();
     moments.ticks.iter().enumerate().map(one).collect()
 }
 
 /// Converts seconds of local time since 1970-01-01 to a calendar date and time. Fails with 22008 if it is out of range.
-pub(super) fn civil(local_s: i64) -> Result<NaiveDateTime> {
+pub(super) fn to_datetime(local_s: i64) -> Result<NaiveDateTime> {
     match DateTime::from_timestamp(local_s, 0) {
         Some(at) => Ok(at.naive_utc()),
         None => Err(to_datafusion(model::error!(DatetimeFieldOverflow, "timestamp out of range"))),
@@ -218,7 +226,7 @@ pub(super) fn civil(local_s: i64) -> Result<NaiveDateTime> {
 /// Parses the name of a time unit. `source` is the type that the unit applies to, and is used in the error message.
 pub(super) fn parse_unit(name: &str, source: PgType) -> model::Result<Unit> {
     Unit::parse(name).ok_or_else(|| {
-        model::error!(InvalidParameterValue, "unit \"{name}\" not recognized for type {}", full_name(source))
+        model::error!(InvalidParameterValue, "unit \"{name}\" not recognized for type {}", scalar_type_name(source))
             .with_hint("Units are microseconds, milliseconds, second, minute, hour, day, week, month, quarter, year, decade, century, millennium.")
     })
 }
@@ -226,13 +234,13 @@ pub(super) fn parse_unit(name: &str, source: PgType) -> model::Result<Unit> {
 /// Converts an argument to time zones. It may hold zone names, or intervals that give the offset east of UTC.
 fn parse_zones(array: &ArrayRef) -> Result<Vec<Option<TimeZone>>> {
     if !matches!(array.data_type(), DataType::Interval(_)) {
-        return parse_texts(array, TimeZone::of_clock);
+        return parse_texts(array, TimeZone::parse_at_time_zone);
     }
     let zone = |east: IntervalMonthDayNano| match (east.months, east.days, east.nanoseconds / DAY_NS) {
         (0, 0, 0) => Ok(TimeZone::Fixed((east.nanoseconds / SECOND_NS) as i32)),
         _ => Err(to_datafusion(model::error!(InvalidParameterValue, "interval time zone must be shorter than a day"))),
     };
-    intervals(array)?.iter().map(|east| east.map(zone).transpose()).collect()
+    to_intervals(array)?.iter().map(|east| east.map(zone).transpose()).collect()
 }
 
 fn finite_type(fields: &[FieldRef]) -> Result<FieldRef> {
@@ -246,17 +254,17 @@ fn finite_type(fields: &[FieldRef]) -> Result<FieldRef> {
 
 fn is_finite(call: &Call<'_>, args: &[ArrayRef], _: usize, _: &FieldRef) -> Result<ArrayRef> {
     if let DataType::Interval(_) | DataType::Duration(_) = args[0].data_type() {
-        let finite = intervals(&args[0])?.iter().map(|of| of.map(|_| true)).collect::<BooleanArray>();
+        let finite = to_intervals(&args[0])?.iter().map(|of| of.map(|_| true)).collect::<BooleanArray>();
         return Ok(Arc::new(finite));
     }
-    let moments = moments(call, &args[0])?;
+    let moments = to_timestamps(call, &args[0])?;
     Ok(Arc::new(moments.ticks.iter().map(|ticks| ticks.map(|ticks| !is_infinite(ticks))).collect::<BooleanArray>()))
 }
 
 /// Returns the result field of `age`: an interval, or an integer for a transaction ID as in `age(xmin)`.
 fn age_type(fields: &[FieldRef]) -> Result<FieldRef> {
     match fields {
-        [of] if PgType::of(of) == PgType::XID => Ok(Arc::new(field("age", PgType::INT4, true))),
+        [of] if PgType::from_field(of) == PgType::XID => Ok(Arc::new(field("age", PgType::INT4, true))),
         _ => interval_type(fields),
     }
 }
@@ -271,9 +279,11 @@ fn age(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Resul
     }
     let zone = call.zone()?;
     let local = |array: &ArrayRef| -> Result<Int64Array> {
-        let moments = moments(call, array)?;
+        let moments = to_timestamps(call, array)?;
         let (zone, per) = (if moments.zoned { zone } else { TimeZone::UTC }, moments.per_second);
-        map(&moments, |_, ticks| Ok((i128::from(to_local(zone, ticks, per)) * 1_000_000 / i128::from(per)) as i64))
+        map_timestamps(&moments, |_, ticks| {
+            Ok((i128::from(to_local(zone, ticks, per)) * 1_000_000 / i128::from(per)) as i64)
+        })
     };
     let first = local(&args[0])?;
     let second = match args.get(1) {
@@ -289,7 +299,7 @@ fn age(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Resul
         if later.is_null(row) || earlier.is_null(row) {
             return Ok(None);
         }
-        between(later.value(row), earlier.value(row)).map(Some)
+        calendar_difference(later.value(row), earlier.value(row)).map(Some)
     };
     let ages: Result<IntervalMonthDayNanoArray> = (0..count).map(one).collect();
     Ok(Arc::new(ages?))
@@ -297,16 +307,16 @@ fn age(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Resul
 
 /// Returns the interval from `earlier` to `later` as whole months, whole days and a remainder. Both are microseconds of
 /// local time.
-fn between(later: i64, earlier: i64) -> Result<IntervalMonthDayNano> {
+fn calendar_difference(later: i64, earlier: i64) -> Result<IntervalMonthDayNano> {
     if is_infinite(later) || is_infinite(earlier) {
-        return Err(super::infinity::no_difference("timestamps"));
+        return Err(super::infinity::subtraction_error("timestamps"));
     }
     if later < earlier {
-        let of = between(earlier, later)?;
+        let of = calendar_difference(earlier, later)?;
         return Ok(IntervalMonthDayNano::new(-of.months, -of.days, -of.nanoseconds));
     }
     const DAY: i64 = 86_400_000_000;
-    let (a, b) = (civil(later.div_euclid(1_000_000))?, civil(earlier.div_euclid(1_000_000))?);
+    let (a, b) = (to_datetime(later.div_euclid(1_000_000))?, to_datetime(earlier.div_euclid(1_000_000))?);
     let mut micros = later.rem_euclid(DAY) - earlier.rem_euclid(DAY);
     let mut days = i64::from(a.day()) - i64::from(b.day());
     let mut months = (a.year() - b.year()) * 12 + a.month() as i32 - b.month() as i32;
@@ -346,7 +356,7 @@ fn timezone(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> 
     let [zones, values] = args else {
         return Ok(Arc::new(arrow::array::StringArray::from(vec![call.zone()?.name(); count])));
     };
-    let moments = moments(call, values)?;
+    let moments = to_timestamps(call, values)?;
     let convert = |(ticks, zone): (i64, TimeZone)| {
         let converted = if moments.zoned {
             to_local(zone, ticks, moments.per_second)

@@ -11,51 +11,55 @@ use model::error;
 use serde_json::Value;
 
 use super::arrays::{ArrayLiteral, element_range};
-use super::labelled::Label;
-use super::scalar::{Call, Cell, Scalar, text};
-use super::whole::Whole;
+use super::batch_function::BatchFunction;
+use super::scalar::{Call, Cell, RowFunction, text};
+use super::type_label::TypeLabel;
 use crate::catalogs::relations::field;
-use crate::error::{shown, to_datafusion};
+use crate::error::{strip_name_suffix, to_datafusion};
 use syntax::pgtype::PgType;
-use syntax::pgvalue::json::normal;
-use syntax::pgvalue::{ValueSettings, text_of};
+use syntax::pgvalue::json::normalize;
+use syntax::pgvalue::{ValueSettings, value_text};
 
 /// Returns the functions that build JSON.
 pub(super) fn functions() -> Vec<ScalarUDF> {
     vec![
-        Whole::udf("json_build_object", |_| typed(PgType::JSON), build_object),
-        Whole::udf("jsonb_build_object", |_| typed(PgType::JSONB), build_object),
-        Whole::udf("json_build_array", |_| typed(PgType::JSON), build_array),
-        Whole::udf("jsonb_build_array", |_| typed(PgType::JSONB), build_array),
-        Whole::udf("to_json", |of| of_one(of, PgType::JSON), convert),
-        Whole::udf("to_jsonb", |of| of_one(of, PgType::JSONB), convert),
-        Whole::udf("row_to_json", of_container, convert),
-        Whole::udf("array_to_json", of_container, convert),
-        Whole::udf("pg_json_list", |of| of_one(of, PgType::JSON), aggregate_values),
-        Whole::udf("pg_jsonb_list", |of| of_one(of, PgType::JSONB), aggregate_values),
-        Whole::udf("pg_json_pairs", |of| of_one(of, PgType::JSON), aggregate_pairs),
-        Whole::udf("pg_jsonb_pairs", |of| of_one(of, PgType::JSONB), aggregate_pairs),
-        Scalar::new("json_object", "a?a", PgType::JSON, |_, args| Ok(object_of_texts(args)?.into())).udf(),
-        Scalar::new("jsonb_object", "a?a", PgType::JSONB, |_, args| {
-            Ok(normal(&object_of_texts(args)?).map_err(to_datafusion)?.into())
+        BatchFunction::udf("json_build_object", |_| json_result_field(PgType::JSON), build_object),
+        BatchFunction::udf("jsonb_build_object", |_| json_result_field(PgType::JSONB), build_object),
+        BatchFunction::udf("json_build_array", |_| json_result_field(PgType::JSON), build_array),
+        BatchFunction::udf("jsonb_build_array", |_| json_result_field(PgType::JSONB), build_array),
+        BatchFunction::udf("to_json", |of| unary_result_field(of, PgType::JSON), convert),
+        BatchFunction::udf("to_jsonb", |of| unary_result_field(of, PgType::JSONB), convert),
+        BatchFunction::udf("row_to_json", container_result_field, convert),
+        BatchFunction::udf("array_to_json", container_result_field, convert),
+        BatchFunction::udf("pg_json_list", |of| unary_result_field(of, PgType::JSON), aggregate_values),
+        BatchFunction::udf("pg_jsonb_list", |of| unary_result_field(of, PgType::JSONB), aggregate_values),
+        BatchFunction::udf("pg_json_pairs", |of| unary_result_field(of, PgType::JSON), aggregate_pairs),
+        BatchFunction::udf("pg_jsonb_pairs", |of| unary_result_field(of, PgType::JSONB), aggregate_pairs),
+        RowFunction::new("json_object", "a?a", PgType::JSON, |_, args| Ok(json_object(args)?.into())).udf(),
+        RowFunction::new("jsonb_object", "a?a", PgType::JSONB, |_, args| {
+            Ok(normalize(&json_object(args)?).map_err(to_datafusion)?.into())
         })
         .udf(),
     ]
 }
 
-fn typed(pg: PgType) -> Result<FieldRef> {
+fn json_result_field(pg: PgType) -> Result<FieldRef> {
     Ok(Arc::new(field(pg.name, pg, true)))
 }
 
-fn of_one(fields: &[FieldRef], pg: PgType) -> Result<FieldRef> {
-    if fields.len() == 1 { typed(pg) } else { plan_err!("conversion to json requires exactly one argument") }
+fn unary_result_field(fields: &[FieldRef], pg: PgType) -> Result<FieldRef> {
+    if fields.len() == 1 {
+        json_result_field(pg)
+    } else {
+        plan_err!("conversion to json requires exactly one argument")
+    }
 }
 
 /// Returns the result field of `row_to_json` and `array_to_json`. Their optional second argument requests line breaks.
-fn of_container(fields: &[FieldRef]) -> Result<FieldRef> {
+fn container_result_field(fields: &[FieldRef]) -> Result<FieldRef> {
     match fields {
-        [_, pretty] if *pretty.data_type() == DataType::Boolean => typed(PgType::JSON),
-        _ => of_one(fields, PgType::JSON),
+        [_, pretty] if *pretty.data_type() == DataType::Boolean => json_result_field(PgType::JSON),
+        _ => unary_result_field(fields, PgType::JSON),
     }
 }
 
@@ -70,14 +74,14 @@ fn null_key<T>() -> Result<T> {
 /// Collects the output of `write` for each row as json or jsonb. A row with no output becomes NULL.
 fn write_rows(count: usize, of: &FieldRef, write: impl Fn(usize, &mut String) -> Result<()>) -> Result<ArrayRef> {
     let mut out = StringBuilder::with_capacity(count, count * 32);
-    let (mut text, is_jsonb) = (String::new(), PgType::of(of) == PgType::JSONB);
+    let (mut text, is_jsonb) = (String::new(), PgType::from_field(of) == PgType::JSONB);
     for row in 0..count {
         text.clear();
         write(row, &mut text)?;
         if text.is_empty() {
             out.append_null();
         } else if is_jsonb {
-            out.append_value(normal(&text).map_err(to_datafusion)?);
+            out.append_value(normalize(&text).map_err(to_datafusion)?);
         } else {
             out.append_value(&text);
         }
@@ -105,19 +109,19 @@ fn build_object(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef)
     if !args.len().is_multiple_of(2) {
         return invalid("argument list must have even number of elements");
     }
-    let args = Encoder::of_arguments(call, args)?;
+    let args = JsonEncoder::for_arguments(call, args)?;
     write_rows(count, of, |row, out| {
         write_all(out, ["{", ", ", "}"], args.chunks(2), |pair, out| write_pair(pair, row, out))
     })
 }
 
 fn build_array(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
-    let args = Encoder::of_arguments(call, args)?;
+    let args = JsonEncoder::for_arguments(call, args)?;
     write_rows(count, of, |row, out| write_all(out, ["[", ", ", "]"], &args, |arg, out| arg.write(row, ",", out)))
 }
 
 fn convert(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
-    let encoders = Encoder::of_arguments(call, args)?;
+    let encoders = JsonEncoder::for_arguments(call, args)?;
     write_rows(count, of, |row, out| {
         if encoders.iter().any(|arg| arg.is_null(row)) {
             return Ok(());
@@ -132,7 +136,7 @@ fn aggregate_values(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &Field
     aggregate(call, args, count, of, |values, places, out| {
         let first = places.start;
         write_all(out, ["[", ", ", "]"], places, |at, out| {
-            out.push_str(if at > first && !values.parts.is_empty() && !values.is_null(at) { "\n " } else { "" });
+            out.push_str(if at > first && !values.children.is_empty() && !values.is_null(at) { "\n " } else { "" });
             values.write(at, ",", out)
         })
     })
@@ -141,7 +145,7 @@ fn aggregate_values(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &Field
 /// Finishes `json_object_agg`, given the list of its keys with their values.
 fn aggregate_pairs(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
     aggregate(call, args, count, of, |pairs, places, out| {
-        write_all(out, ["{ ", ", ", " }"], places, |at, out| write_pair(&pairs.parts, at, out))
+        write_all(out, ["{ ", ", ", " }"], places, |at, out| write_pair(&pairs.children, at, out))
     })
 }
 
@@ -152,31 +156,31 @@ fn aggregate(
     args: &[ArrayRef],
     count: usize,
     of: &FieldRef,
-    write: impl Fn(&Encoder, Range<usize>, &mut String) -> Result<()>,
+    write: impl Fn(&JsonEncoder, Range<usize>, &mut String) -> Result<()>,
 ) -> Result<ArrayRef> {
-    let encoders = Encoder::of_arguments(call, args)?;
+    let encoders = JsonEncoder::for_arguments(call, args)?;
     write_rows(count, of, |row, out| match args[0].as_list_opt().map(|lists| element_range(lists, row)) {
-        Some(places) if !places.is_empty() => write(&encoders[0].parts[0], places, out),
+        Some(places) if !places.is_empty() => write(&encoders[0].children[0], places, out),
         _ => Ok(()),
     })
 }
 
-fn write_pair(pair: &[Encoder], row: usize, out: &mut String) -> Result<()> {
+fn write_pair(pair: &[JsonEncoder], row: usize, out: &mut String) -> Result<()> {
     let [key, value] = pair else { return plan_err!("a JSON object field requires a key and a value") };
     if key.is_null(row) {
         return invalid("JSON object key must not be null");
     }
-    if !key.parts.is_empty() || key.is_json {
+    if !key.children.is_empty() || key.is_json {
         return invalid("key value must be scalar, not array, composite, or json");
     }
-    let key = key.scalar(row)?;
+    let key = key.format_scalar(row)?;
     let quote = if key.starts_with('"') { "" } else { "\"" };
     out.extend([quote, &key, quote, " : "]);
     value.write(row, ",", out)
 }
 
 /// Implements `json_object`, whose keys and values are given in one array or in two.
-fn object_of_texts(args: &[Cell]) -> Result<String> {
+fn json_object(args: &[Cell]) -> Result<String> {
     let parse = |arg| ArrayLiteral::parse(text(arg)?).map_err(to_datafusion);
     let arrays = args.iter().map(parse).collect::<Result<Vec<_>>>()?;
     let pairs: Vec<_> = match arrays.as_slice() {
@@ -198,30 +202,32 @@ fn object_of_texts(args: &[Cell]) -> Result<String> {
 }
 
 /// Writes the values of one column as JSON.
-struct Encoder {
+struct JsonEncoder {
     values: ArrayRef,
     pg: PgType,
     is_json: bool,
     /// The quoted field name, if this column is a field of a row.
     name: String,
     /// The encoders for the elements of an array, or for the fields of a row.
-    parts: Vec<Encoder>,
+    children: Vec<JsonEncoder>,
     settings: Arc<ValueSettings>,
 }
 
-impl Encoder {
-    fn of_arguments(call: &Call<'_>, args: &[ArrayRef]) -> Result<Vec<Self>> {
+impl JsonEncoder {
+    fn for_arguments(call: &Call<'_>, args: &[ArrayRef]) -> Result<Vec<Self>> {
         // Timestamps are written in ISO 8601 regardless of the session's DateStyle.
         let settings = Arc::new(ValueSettings { time_zone: call.zone()?, ..ValueSettings::default() });
-        let encoder = |(values, field): (_, &FieldRef)| Self::new(values, field, Label::of(field).as_ref(), &settings);
+        let encoder = |(values, field): (_, &FieldRef)| {
+            Self::new(values, field, TypeLabel::from_field(field).as_ref(), &settings)
+        };
         Ok(args.iter().zip(call.fields).map(encoder).collect())
     }
 
-    fn new(values: &ArrayRef, field: &Field, label: Option<&Label>, settings: &Arc<ValueSettings>) -> Self {
+    fn new(values: &ArrayRef, field: &Field, label: Option<&TypeLabel>, settings: &Arc<ValueSettings>) -> Self {
         let part = |(at, field): (usize, &FieldRef)| {
             let name = match label {
-                Some(Label::Row { is_anonymous: true, .. }) => format!("\"f{}\"", at + 1),
-                _ => Value::from(shown(field.name())).to_string(),
+                Some(TypeLabel::Row { is_anonymous: true, .. }) => format!("\"f{}\"", at + 1),
+                _ => Value::from(strip_name_suffix(field.name())).to_string(),
             };
             Self {
                 name,
@@ -233,8 +239,15 @@ impl Encoder {
             DataType::Struct(fields) => fields.iter().enumerate().map(part).collect(),
             _ => Vec::new(),
         };
-        let (pg, is_json) = (PgType::of(field), label.is_some_and(Label::is_json));
-        Self { values: Arc::clone(values), pg, is_json, name: String::new(), parts, settings: Arc::clone(settings) }
+        let (pg, is_json) = (PgType::from_field(field), label.is_some_and(TypeLabel::is_json));
+        Self {
+            values: Arc::clone(values),
+            pg,
+            is_json,
+            name: String::new(),
+            children: parts,
+            settings: Arc::clone(settings),
+        }
     }
 
     fn is_null(&self, row: usize) -> bool {
@@ -247,19 +260,19 @@ impl Encoder {
             _ if self.is_null(row) => out.push_str("null"),
             DataType::List(_) => {
                 let places = element_range(self.values.as_list(), row);
-                write_all(out, ["[", separator, "]"], places, |at, out| self.parts[0].write(at, ",", out))?;
+                write_all(out, ["[", separator, "]"], places, |at, out| self.children[0].write(at, ",", out))?;
             }
-            DataType::Struct(_) => write_all(out, ["{", separator, "}"], &self.parts, |part, out| {
+            DataType::Struct(_) => write_all(out, ["{", separator, "}"], &self.children, |part, out| {
                 out.extend([&part.name, ":"]);
                 part.write(row, ",", out)
             })?,
-            _ => out.push_str(&self.scalar(row)?),
+            _ => out.push_str(&self.format_scalar(row)?),
         }
         Ok(())
     }
 
-    fn scalar(&self, row: usize) -> Result<String> {
-        let text = text_of(&self.values, row, self.pg, &self.settings).map_err(to_datafusion)?.unwrap_or_default();
+    fn format_scalar(&self, row: usize) -> Result<String> {
+        let text = value_text(&self.values, row, self.pg, &self.settings).map_err(to_datafusion)?.unwrap_or_default();
         Ok(match self.values.data_type() {
             _ if self.is_json => text,
             DataType::Boolean => (text == "t").to_string(),

@@ -7,22 +7,22 @@ use sqlparser::ast::{Expr, SetExpr, TableAliasColumnDef, TableFactor};
 use crate::catalogs::names::{column_type, format_type};
 use crate::compat;
 use crate::lower::{Env, Lowering};
-use crate::tables::names::Resolved;
-use syntax::build::{self, parts_of};
+use crate::tables::names::ResolvedTable;
+use syntax::build::{self, fold_name_parts};
 
 impl Lowering<'_> {
     /// Gives a `json_populate_record(NULL::table, …)` call the columns of that table as its column definition list, and
     /// then applies the compatibility rewrites. Other FROM items are left unchanged.
     pub(in crate::lower) fn populate_record(&self, factor: &mut TableFactor, env: &Env) -> Result<()> {
-        let Some(table) = compat::populated_table(factor).map(parts_of) else { return Ok(()) };
+        let Some(table) = compat::populated_table(factor).map(fold_name_parts) else { return Ok(()) };
         let columns: Vec<&Column> = match self.names.get(&env.database, &table) {
-            Some(Resolved::Relation(_, relation)) => relation.columns.iter().chain(&relation.tags).collect(),
-            Some(Resolved::Child(_, child)) => child.parent.columns.iter().collect(),
+            Some(ResolvedTable::Relation(_, relation)) => relation.columns.iter().chain(&relation.tags).collect(),
+            Some(ResolvedTable::Child(_, child)) => child.parent.columns.iter().collect(),
             Some(_) => fail!(FeatureNotSupported, "the row type of a view or a system table is not supported"),
             None => fail!(UndefinedObject, "type \"{}\" does not exist", table.join(".")),
         };
         if let TableFactor::Table { name, alias, .. } | TableFactor::Function { name, alias, .. } = factor {
-            let alias = alias.get_or_insert_with(|| build::alias(&parts_of(name).pop().unwrap_or_default()));
+            let alias = alias.get_or_insert_with(|| build::alias(&fold_name_parts(name).pop().unwrap_or_default()));
             if !alias.columns.is_empty() {
                 fail!(FeatureNotSupported, "column aliases for {name} are not supported");
             }
@@ -41,7 +41,7 @@ impl Lowering<'_> {
 
 fn define_column(column: &Column) -> Result<TableAliasColumnDef> {
     let (pg, typmod) = column_type(column.data_type);
-    let cast = syntax::parser::expression(&format!("NULL::{}", format_type(pg.oid, Some(typmod))))?;
+    let cast = syntax::parser::parse_expression(&format!("NULL::{}", format_type(pg.oid, Some(typmod))))?;
     let Expr::Cast { data_type, .. } = cast else { fail!(InternalError, "{cast} is not a cast") };
     Ok(TableAliasColumnDef { name: build::ident(&column.name), data_type: Some(data_type) })
 }

@@ -9,18 +9,18 @@ use datafusion::logical_expr::{Expr, Operator, lit};
 use model::error;
 
 use super::operators::call;
-use super::{Rewriter, narrow};
+use super::{Coercer, narrow_literal};
 use crate::error::to_datafusion;
-use crate::functions::pg::labelled::{Label, labelled};
-use crate::functions::pg::{ArrayLiteral, conversion, members, numeric, with_element_type};
-use crate::plan::types::{Typed, common};
+use crate::functions::pg::type_label::{TypeLabel, attach_label};
+use crate::functions::pg::{ArrayLiteral, conversion, numeric, vector_to_array, with_element_type};
+use crate::plan::types::{ExprType, common_type};
 use syntax::pgtype::PgType;
-use syntax::pgvalue::numeric::Shape;
+use syntax::pgvalue::numeric::NumericShape;
 
-impl Rewriter<'_> {
+impl Coercer<'_> {
     /// Type-checks `value[i]` or `value[i:j]`, and converts array subscripts to one-based integers.
-    pub(super) fn subscript(&self, mut of: ScalarFunction) -> Result<Expr> {
-        let Some(container) = of.args.first().and_then(|value| self.typed(value)) else {
+    pub(super) fn coerce_subscript(&self, mut of: ScalarFunction) -> Result<Expr> {
+        let Some(container) = of.args.first().and_then(|value| self.expr_type(value)) else {
             return Ok(Expr::ScalarFunction(of));
         };
         let is_text = matches!(container.pg, PgType::JSONB | PgType::NAME) && of.name() == "pg_subscript";
@@ -29,9 +29,9 @@ impl Rewriter<'_> {
             let error = error!(DatatypeMismatch, "cannot subscript type {name} because it does not support {what}");
             return Err(to_datafusion(error));
         }
-        let is_vector = container.pg.of_vector().is_some();
+        let is_vector = container.pg.vector_element().is_some();
         for index in &mut of.args[1..] {
-            let Some(given) = self.typed(index) else { continue };
+            let Some(given) = self.expr_type(index) else { continue };
             let is_untyped = given.is_unknown() || given.arrow.is_string();
             if container.pg == PgType::JSONB && (is_untyped || given.arrow.is_integer()) {
                 continue;
@@ -44,18 +44,18 @@ impl Rewriter<'_> {
                 )));
             }
             if given.is_unknown() {
-                *index = self.converted(std::mem::take(index), &given, &Typed::of_arrow(DataType::Int32))?;
+                *index = self.convert(std::mem::take(index), &given, &ExprType::from_arrow(DataType::Int32))?;
             } else if !given.arrow.is_integer() {
                 *index = conversion(std::mem::take(index), PgType::INT4, DataType::Int32);
             }
             if is_vector {
-                *index = self.operate(std::mem::take(index), Operator::Plus, lit(1_i64))?;
+                *index = self.coerce_binary(std::mem::take(index), Operator::Plus, lit(1_i64))?;
             }
         }
         if is_vector {
             of.args[0] = vector_as_array(std::mem::take(&mut of.args[0]));
         } else if is_text {
-            of.args[0] = labelled(std::mem::take(&mut of.args[0]), Label::Scalar(container.pg));
+            of.args[0] = attach_label(std::mem::take(&mut of.args[0]), TypeLabel::Scalar(container.pg));
         }
         Ok(Expr::ScalarFunction(of))
     }
@@ -63,13 +63,15 @@ impl Rewriter<'_> {
     /// Converts numbers and arrays of numbers to a common element type. DataFusion's choice would add trailing zeros to
     /// numerics.
     pub(super) fn unify_elements(&self, args: Vec<Expr>) -> Result<Vec<Expr>> {
-        let args: Vec<Expr> = args.into_iter().map(narrow).collect();
-        let Some(types) = args.iter().map(|arg| self.typed(arg)).collect::<Option<Vec<_>>>() else { return Ok(args) };
-        let elements: Vec<Typed> = types.iter().map(|of| Typed::of_arrow(base_type(&of.arrow))).collect();
-        let Some(element) = common("", &elements).ok().filter(|of| of.arrow.is_numeric()) else { return Ok(args) };
-        let convert = |(arg, from): (Expr, Typed)| match from.is_unknown() {
+        let args: Vec<Expr> = args.into_iter().map(narrow_literal).collect();
+        let Some(types) = args.iter().map(|arg| self.expr_type(arg)).collect::<Option<Vec<_>>>() else {
+            return Ok(args);
+        };
+        let elements: Vec<ExprType> = types.iter().map(|of| ExprType::from_arrow(base_type(&of.arrow))).collect();
+        let Some(element) = common_type("", &elements).ok().filter(|of| of.arrow.is_numeric()) else { return Ok(args) };
+        let convert = |(arg, from): (Expr, ExprType)| match from.is_unknown() {
             true => Ok(arg),
-            false => self.converted(arg, &from, &Typed::of_arrow(with_element_type(&from.arrow, &element.arrow))),
+            false => self.convert(arg, &from, &ExprType::from_arrow(with_element_type(&from.arrow, &element.arrow))),
         };
         args.into_iter().zip(types).map(convert).collect()
     }
@@ -77,16 +79,16 @@ impl Rewriter<'_> {
     /// Wraps a number in an array when `||` appends it to an array and either side is a numeric. DataFusion can combine
     /// numerics only in two arrays.
     pub(super) fn number_as_array(&self, operand: Expr, array: &Expr) -> Expr {
-        let types = self.type_of(&operand).filter(DataType::is_numeric).zip(self.type_of(array));
+        let types = self.arrow_type(&operand).filter(DataType::is_numeric).zip(self.arrow_type(array));
         let has_numerics = types.is_some_and(|(number, array)| number.is_decimal() || base_type(&array).is_decimal());
         if has_numerics { make_array(vec![operand]) } else { operand }
     }
 
     /// Parses a literal in braces as an array of the same type as the other operand, `beside`.
-    pub(super) fn read_array_literal(&self, operand: Expr, beside: &Expr) -> Result<Expr> {
+    pub(super) fn parse_array_literal(&self, operand: Expr, beside: &Expr) -> Result<Expr> {
         let has_braces = operand.as_literal().and_then(|of| of.try_as_str()?).is_some_and(|of| of.starts_with('{'));
-        match self.typed(beside) {
-            Some(array) if has_braces => self.converted(operand, &Typed::unknown(), &array),
+        match self.expr_type(beside) {
+            Some(array) if has_braces => self.convert(operand, &ExprType::unknown(), &array),
             _ => Ok(operand),
         }
     }
@@ -94,16 +96,21 @@ impl Rewriter<'_> {
 
 /// Converts an `int2vector` or `oidvector` to an ordinary array.
 pub(super) fn vector_as_array(vector: Expr) -> Expr {
-    call(members(), vec![vector])
+    call(vector_to_array(), vec![vector])
 }
 
 /// Parses an array of numerics, with an element type that holds all their digits. Returns `None` if the text is not
 /// such an array or contains no number.
-pub(super) fn read_numerics(text: &str) -> Option<ScalarValue> {
+pub(super) fn parse_numeric_array(text: &str) -> Option<ScalarValue> {
     let ArrayLiteral { dimensions, elements } = ArrayLiteral::parse(text).ok()?;
-    let numbers = elements.iter().map(|element| element.as_deref().map_or(Some(ScalarValue::Null), numeric::literal));
+    let numbers =
+        elements.iter().map(|element| element.as_deref().map_or(Some(ScalarValue::Null), numeric::parse_literal));
     let numbers: Vec<ScalarValue> = numbers.collect::<Option<_>>()?;
-    let element = numbers.iter().filter_map(|number| Shape::of(&number.data_type())).reduce(Shape::union)?.arrow();
+    let element = numbers
+        .iter()
+        .filter_map(|number| NumericShape::from_arrow(&number.data_type()))
+        .reduce(NumericShape::union)?
+        .arrow();
     let mut parts: Vec<_> = numbers.iter().map(|number| number.cast_to(&element).ok()).collect::<Option<_>>()?;
     for length in dimensions.into_iter().rev() {
         let list = |row: &[ScalarValue]| ScalarValue::List(ScalarValue::new_list_nullable(row, &row[0].data_type()));

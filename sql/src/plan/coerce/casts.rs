@@ -9,32 +9,32 @@ use datafusion::logical_expr::expr::{Placeholder, ScalarFunction};
 use datafusion::logical_expr::{Cast, Expr};
 use model::error;
 
-use super::{Rewriter, cast_to};
+use super::{Coercer, cast_to};
 use crate::catalogs::relations;
 use crate::error::to_datafusion;
 use crate::functions::floats::{nearest_literal, rounds_twice};
-use crate::functions::pg::labelled::{Label, labelled};
-use crate::functions::pg::numeric::literal;
+use crate::functions::pg::numeric::parse_literal;
+use crate::functions::pg::type_label::{TypeLabel, attach_label};
 use crate::functions::pg::{conversion, to_nanosecond_timestamp, with_element_type};
-use crate::plan::types::{Typed, castable, category};
+use crate::plan::types::{ExprType, category, has_explicit_cast};
 use syntax::pgtype::PgType;
 use syntax::pgvalue::decode;
-use syntax::pgvalue::numeric::Shape;
+use syntax::pgvalue::numeric::NumericShape;
 
-impl Rewriter<'_> {
+impl Coercer<'_> {
     /// Rewrites an explicit cast so that it behaves as in PostgreSQL.
-    pub(super) fn cast(&self, cast: Cast) -> Result<Expr> {
-        let to = Typed::of(&cast.field);
-        let Some(from) = self.typed(&cast.expr) else { return Ok(Expr::Cast(cast)) };
-        if from.is_unknown() && !matches!(*cast.expr, Expr::Placeholder(_)) && !is_named(to.pg) {
+    pub(super) fn coerce_cast(&self, cast: Cast) -> Result<Expr> {
+        let to = ExprType::from_field(&cast.field);
+        let Some(from) = self.expr_type(&cast.expr) else { return Ok(Expr::Cast(cast)) };
+        if from.is_unknown() && !matches!(*cast.expr, Expr::Placeholder(_)) && !is_oid_alias(to.pg) {
             if let (Expr::Literal(value, _), true) = (cast.expr.as_ref(), to.arrow.is_string()) {
                 // Keep a cast to text, so that the literal's type is no longer unknown.
                 let _ = value;
                 return Ok(Expr::Cast(cast));
             }
-            let value = self.converted(*cast.expr, &from, &to)?;
+            let value = self.convert(*cast.expr, &from, &to)?;
             // The elements of a numeric array keep the scale with which they were written.
-            return Ok(match self.typed(&value).filter(|_| to.pg.element == PgType::NUMERIC.oid) {
+            return Ok(match self.expr_type(&value).filter(|_| to.pg.element == PgType::NUMERIC.oid) {
                 Some(read) => cast_array(Cast { expr: Box::new(value), field: cast.field }, &read, &to),
                 None => value,
             });
@@ -45,7 +45,7 @@ impl Rewriter<'_> {
         if from.pg == PgType::JSONB && (to.arrow.is_numeric() || to.pg == PgType::BOOL) {
             return Ok(super::json::cast_jsonb(*cast.expr, &to));
         }
-        if !castable(from.pg, to.pg) {
+        if !has_explicit_cast(from.pg, to.pg) {
             let error = error!(CannotCoerce, "cannot cast type {} to {}", from.name(), to.name());
             return Err(to_datafusion(error));
         }
@@ -57,7 +57,10 @@ impl Rewriter<'_> {
             // A parameter of unconstrained numeric keeps its own scale.
             return Ok(*cast.expr);
         }
-        if from.pg.of_vector().is_some() && to.pg.of_vector().is_none() && matches!(to.arrow, DataType::List(_)) {
+        if from.pg.vector_element().is_some()
+            && to.pg.vector_element().is_none()
+            && matches!(to.arrow, DataType::List(_))
+        {
             return Ok(Expr::Cast(Cast {
                 expr: Box::new(super::arrays::vector_as_array(*cast.expr)),
                 field: cast.field,
@@ -67,7 +70,7 @@ impl Rewriter<'_> {
             return Ok(cast_array(cast, &from, &to));
         }
         let float_or_decimal = from.arrow.is_floating() || from.arrow.is_decimal();
-        let text = from.arrow.is_string() && !to.arrow.is_string() && !is_named(to.pg);
+        let text = from.arrow.is_string() && !to.arrow.is_string() && !is_oid_alias(to.pg);
         let narrower = from.arrow.is_integer() && to.arrow.is_integer() && from.arrow != to.arrow;
         let length = |of: &DataType| matches!(of, DataType::Interval(_) | DataType::Duration(_));
         let clock = |of: &DataType| matches!(of, DataType::Time32(_) | DataType::Time64(_));
@@ -81,25 +84,25 @@ impl Rewriter<'_> {
         {
             return Ok(conversion(*cast.expr, to.pg, to.arrow));
         }
-        Ok(self.of_time(Cast { expr: cast.expr, field: cast.field }))
+        Ok(self.cast_temporal(Cast { expr: cast.expr, field: cast.field }))
     }
 
     /// Rewrites a cast of a constant text expression to numeric, so that it has a fixed type. `pg_numeric` would change
     /// its type when the optimizer folds the text into a literal.
-    pub(super) fn constant_numeric(&self, call: &ScalarFunction) -> Option<Expr> {
+    pub(super) fn cast_constant_numeric(&self, call: &ScalarFunction) -> Option<Expr> {
         let ("pg_numeric", [text]) = (call.name(), call.args.as_slice()) else { return None };
-        let is_computed = text.as_literal().is_none() && !text.any_column_refs() && self.type_of(text)?.is_string();
-        is_computed.then(|| conversion(text.clone(), PgType::NUMERIC, Shape::FREE.arrow()))
+        let is_computed = text.as_literal().is_none() && !text.any_column_refs() && self.arrow_type(text)?.is_string();
+        is_computed.then(|| conversion(text.clone(), PgType::NUMERIC, NumericShape::VARIABLE.arrow()))
     }
 
     /// Converts a number of ticks in the database's precision to a timestamp.
-    pub(super) fn of_ticks(&self, ticks: Expr) -> Expr {
+    pub(super) fn ticks_to_timestamp(&self, ticks: Expr) -> Expr {
         cast_to(cast_to(ticks, DataType::Int64), model::DataType::Timestamp.arrow(self.context.precision()))
     }
 
     /// Converts an interval literal to ticks if the other operand, `beside`, is an integer. In TDengine a duration is a
     /// number of ticks, so `now - ts > 1h` compares numbers.
-    pub(super) fn length_in_ticks(&self, beside: &Typed, length: &Expr) -> Option<Expr> {
+    pub(super) fn interval_to_ticks(&self, beside: &ExprType, length: &Expr) -> Option<Expr> {
         let ScalarValue::IntervalMonthDayNano(Some(length)) = length.as_literal()? else { return None };
         let nanos = i64::from(length.days).checked_mul(86_400_000_000_000)?.checked_add(length.nanoseconds)?;
         let tick = self.context.precision().nanos_per_tick();
@@ -110,7 +113,7 @@ impl Rewriter<'_> {
 
     /// Converts between timestamps and ticks (integer counts in the database's precision) in the arguments of a call.
     /// TDengine's time functions accept ticks, and its casts of timestamps return ticks.
-    pub(super) fn ticks_as_times(&self, mut call: ScalarFunction) -> ScalarFunction {
+    pub(super) fn coerce_tick_arguments(&self, mut call: ScalarFunction) -> ScalarFunction {
         if call.name() == "to_timestamp"
             && call.args.len() == 2
             && self.context.tdengine_functions
@@ -121,7 +124,7 @@ impl Rewriter<'_> {
         // Only a column has its own precision. Other timestamps use that of the database.
         if matches!(call.name(), "__wrapped" | "__double")
             && let Some(time) = call.args.first_mut().filter(|time| !matches!(time, Expr::Column(_)))
-            && let Some(DataType::Timestamp(TimeUnit::Microsecond, zone)) = self.type_of(time)
+            && let Some(DataType::Timestamp(TimeUnit::Microsecond, zone)) = self.arrow_type(time)
             && self.context.precision().unit() != TimeUnit::Microsecond
         {
             *time = cast_to(std::mem::take(time), DataType::Timestamp(self.context.precision().unit(), zone));
@@ -132,8 +135,8 @@ impl Rewriter<'_> {
             _ => 0,
         };
         for arg in call.args.iter_mut().take(times) {
-            if self.type_of(arg).is_some_and(|of| of.is_integer()) {
-                *arg = self.of_ticks(std::mem::take(arg));
+            if self.arrow_type(arg).is_some_and(|of| of.is_integer()) {
+                *arg = self.ticks_to_timestamp(std::mem::take(arg));
             }
         }
         call
@@ -141,21 +144,21 @@ impl Rewriter<'_> {
 
     /// Rewrites a cast between date and time types. Conversions between types with and without a time zone use the
     /// session's zone.
-    fn of_time(&self, cast: Cast) -> Expr {
+    fn cast_temporal(&self, cast: Cast) -> Expr {
         let to = cast.field.data_type().clone();
-        let from = self.type_of(&cast.expr);
+        let from = self.arrow_type(&cast.expr);
         if matches!(to, DataType::Timestamp(..)) && from.as_ref().is_some_and(DataType::is_integer) {
             // A number counts ticks in the database's precision, as it does in INSERT.
-            let instant = self.of_ticks(*cast.expr);
-            return self.of_time(Cast { expr: Box::new(instant), field: cast.field });
+            let instant = self.ticks_to_timestamp(*cast.expr);
+            return self.cast_temporal(Cast { expr: Box::new(instant), field: cast.field });
         }
         if let DataType::Timestamp(_, Some(_)) = &to {
             if let Some(DataType::Timestamp(unit, None)) = from {
-                return self.in_zone(*cast.expr, unit);
+                return self.to_timestamptz(*cast.expr, unit);
             }
             if from == Some(DataType::Date32) {
-                let naive = time_as(*cast.expr, DataType::Timestamp(TimeUnit::Microsecond, None));
-                return self.in_zone(naive, TimeUnit::Microsecond);
+                let naive = cast_keeping_infinity(*cast.expr, DataType::Timestamp(TimeUnit::Microsecond, None));
+                return self.to_timestamptz(naive, TimeUnit::Microsecond);
             }
         }
         let local = matches!(to, DataType::Timestamp(_, None) | DataType::Date32 | DataType::Time64(_));
@@ -163,24 +166,24 @@ impl Rewriter<'_> {
             let own = self.context.timezone.arrow_name();
             if matches!(to, DataType::Timestamp(..)) || may_be_infinite(&cast.expr) || zone.as_ref() != own {
                 // A plain cast would only drop the zone, and leave the time in UTC.
-                return time_as(self.through_zone(*cast.expr), to);
+                return cast_keeping_infinity(self.at_session_zone(*cast.expr), to);
             }
         }
         let of_time = |of: &DataType| matches!(of, DataType::Timestamp(..) | DataType::Date32);
         if from.as_ref().is_some_and(of_time) && (of_time(&to) || matches!(to, DataType::Time64(_))) {
-            return time_as(*cast.expr, to);
+            return cast_keeping_infinity(*cast.expr, to);
         }
         Expr::Cast(cast)
     }
 
     /// Converts `expr` from type `from` to type `to`. The conversion must be an implicit one.
-    pub(super) fn converted(&self, expr: Expr, from: &Typed, to: &Typed) -> Result<Expr> {
+    pub(super) fn convert(&self, expr: Expr, from: &ExprType, to: &ExprType) -> Result<Expr> {
         if let Expr::Alias(alias) = expr {
-            return self.converted(*alias.expr, from, to);
+            return self.convert(*alias.expr, from, to);
         }
         if from.is_unknown() {
-            let (value, label) = (self.read(expr, to)?, Label::Scalar(to.pg));
-            return Ok(if label.is_json() { labelled(value, label) } else { value });
+            let (value, label) = (self.resolve_unknown(expr, to)?, TypeLabel::Scalar(to.pg));
+            return Ok(if label.is_json() { attach_label(value, label) } else { value });
         }
         if (from.pg, to.pg) == (PgType::JSON, PgType::JSONB) {
             return Ok(conversion(expr, to.pg, DataType::Utf8));
@@ -192,7 +195,7 @@ impl Rewriter<'_> {
             );
             return Err(to_datafusion(error));
         }
-        if from.arrow == to.arrow && self.type_of(&expr).as_ref() == Some(&to.arrow) {
+        if from.arrow == to.arrow && self.arrow_type(&expr).as_ref() == Some(&to.arrow) {
             return Ok(expr);
         }
         if let Expr::Literal(value, metadata) = &expr {
@@ -212,16 +215,16 @@ impl Rewriter<'_> {
             return Ok(conversion(expr, to.pg, to.arrow.clone()));
         }
         let cast = Cast::new(Box::new(expr), to.arrow.clone());
-        Ok(self.of_time(cast))
+        Ok(self.cast_temporal(cast))
     }
 
     /// Gives a literal or parameter of unknown type the type `to`. A literal is parsed immediately.
-    fn read(&self, expr: Expr, to: &Typed) -> Result<Expr> {
+    fn resolve_unknown(&self, expr: Expr, to: &ExprType) -> Result<Expr> {
         match expr {
             Expr::Placeholder(Placeholder { id, field: None }) => {
                 let arrow = if to.arrow.is_null() { DataType::Utf8 } else { to.arrow.clone() };
                 let arrow = if to.pg == PgType::NUMERIC { PgType::NUMERIC.arrow() } else { arrow };
-                let is_json = Label::Scalar(to.pg).is_json();
+                let is_json = TypeLabel::Scalar(to.pg).is_json();
                 let field =
                     Arc::new(if is_json { relations::field(&id, to.pg, true) } else { Field::new(&id, arrow, true) });
                 Ok(Expr::Placeholder(Placeholder { id, field: Some(field) }))
@@ -236,21 +239,22 @@ impl Rewriter<'_> {
                 }
                 if let DataType::Timestamp(unit, Some(zone)) = &to.arrow {
                     let finest = if *unit == TimeUnit::Nanosecond { TimeUnit::Microsecond } else { *unit };
-                    return self.instant(text, finest, zone);
+                    return self.timestamp_literal(text, finest, zone);
                 }
                 if to.pg == PgType::NUMERIC
-                    && let Some(number) = literal(text)
+                    && let Some(number) = parse_literal(text)
                 {
                     // The literal keeps the scale with which it was written. A caller that needs one exact type
                     // converts it again.
                     return Ok(Expr::Literal(number, metadata));
                 }
                 if to.pg.element == PgType::NUMERIC.oid
-                    && let Some(array) = super::arrays::read_numerics(text)
+                    && let Some(array) = super::arrays::parse_numeric_array(text)
                 {
                     return Ok(Expr::Literal(array, metadata));
                 }
-                let read = decode(to.pg, false, text.as_bytes(), &self.context.reading()).map_err(to_datafusion)?;
+                let read =
+                    decode(to.pg, false, text.as_bytes(), &self.context.value_settings()).map_err(to_datafusion)?;
                 // Clients see UNSIGNED and TINYINT columns as wider types, so a number that fits only the wider type is
                 // still valid.
                 let is_deeper = list_ndims(&read.data_type()) > list_ndims(&to.arrow);
@@ -272,7 +276,7 @@ impl Rewriter<'_> {
 }
 
 /// Casts the elements of an array and preserves its dimensions.
-fn cast_array(cast: Cast, from: &Typed, to: &Typed) -> Expr {
+fn cast_array(cast: Cast, from: &ExprType, to: &ExprType) -> Expr {
     let (given, wanted) = (base_type(&from.arrow), base_type(&to.arrow));
     if list_ndims(&from.arrow) < list_ndims(&to.arrow) || from.arrow == to.arrow {
         return Expr::Cast(cast);
@@ -284,7 +288,7 @@ fn cast_array(cast: Cast, from: &Typed, to: &Typed) -> Expr {
         *cast.expr
     } else if wanted == PgType::NUMERIC.arrow() && !given.is_null() {
         let texts = conversion(*cast.expr, PgType::TEXT, with_element_type(&from.arrow, &DataType::Utf8));
-        conversion(texts, to.pg, with_element_type(&from.arrow, &Shape::FREE.arrow()))
+        conversion(texts, to.pg, with_element_type(&from.arrow, &NumericShape::VARIABLE.arrow()))
     } else if is_rounded || given.is_string() != wanted.is_string() {
         conversion(*cast.expr, to.pg, arrow)
     } else {
@@ -321,11 +325,11 @@ fn may_be_infinite(expr: &Expr) -> bool {
 }
 
 /// Casts a date or timestamp to another date or time type, preserving `infinity`.
-fn time_as(expr: Expr, to: DataType) -> Expr {
-    if may_be_infinite(&expr) { conversion(expr, PgType::of_arrow(&to), to) } else { cast_to(expr, to) }
+fn cast_keeping_infinity(expr: Expr, to: DataType) -> Expr {
+    if may_be_infinite(&expr) { conversion(expr, PgType::from_arrow(&to), to) } else { cast_to(expr, to) }
 }
 
 /// Returns whether `pg` is an OID alias type, whose text form is an object name that must be looked up.
-fn is_named(pg: PgType) -> bool {
+fn is_oid_alias(pg: PgType) -> bool {
     matches!(pg, PgType::REGCLASS | PgType::REGTYPE | PgType::REGPROC | PgType::REGNAMESPACE)
 }

@@ -3,7 +3,7 @@
 //! The operands are converted to types that PostgreSQL's rules accept, and those rules are then applied. [`branches`]
 //! does the same for CASE, GREATEST and IN.
 //!
-//! Start reading at [`Rewriter::convert_operands`].
+//! Start reading at [`Coercer::convert_operands`].
 
 mod branches;
 
@@ -12,16 +12,16 @@ use datafusion::common::Result;
 use datafusion::logical_expr::{Expr, Operator, lit};
 
 use super::operators::is_comparison;
-use super::{Rewriter, cast_to, whole_number};
+use super::{Coercer, as_integer_literal, cast_to};
 use crate::functions::floats;
 use crate::functions::pg::{as_decimal, as_double};
 use crate::functions::window::{from_ticks, to_ticks};
-use crate::plan::types::{Typed, category};
+use crate::plan::types::{ExprType, category};
 use syntax::pgtype::PgType;
 
 /// The groups of types between which TDengine converts implicitly.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Family {
+enum TypeFamily {
     Boolean,
     Number,
     Time,
@@ -31,16 +31,18 @@ enum Family {
     Other,
 }
 
-impl Rewriter<'_> {
-    fn family(&self, expr: &Expr) -> Family {
-        match self.typed(expr) {
-            Some(of) if of.is_unknown() && expr.as_literal().is_some_and(|value| !value.is_null()) => Family::Literal,
-            Some(of) if of.is_unknown() || super::operators::is_oid_name(&of) => Family::Other,
-            Some(of) if of.arrow == DataType::Boolean => Family::Boolean,
-            Some(of) if of.arrow.is_numeric() => Family::Number,
-            Some(of) if matches!(of.arrow, DataType::Timestamp(..)) => Family::Time,
-            Some(of) if category(of.pg) == 'S' => Family::Text,
-            _ => Family::Other,
+impl Coercer<'_> {
+    fn family(&self, expr: &Expr) -> TypeFamily {
+        match self.expr_type(expr) {
+            Some(of) if of.is_unknown() && expr.as_literal().is_some_and(|value| !value.is_null()) => {
+                TypeFamily::Literal
+            }
+            Some(of) if of.is_unknown() || super::operators::is_oid_name(&of) => TypeFamily::Other,
+            Some(of) if of.arrow == DataType::Boolean => TypeFamily::Boolean,
+            Some(of) if of.arrow.is_numeric() => TypeFamily::Number,
+            Some(of) if matches!(of.arrow, DataType::Timestamp(..)) => TypeFamily::Time,
+            Some(of) if category(of.pg) == 'S' => TypeFamily::Text,
+            _ => TypeFamily::Other,
         }
     }
 
@@ -48,21 +50,25 @@ impl Rewriter<'_> {
     /// starts with.
     pub(super) fn to_number(&self, expr: Expr) -> Expr {
         match self.family(&expr) {
-            Family::Boolean => cast_to(expr, DataType::Int32),
-            Family::Text | Family::Literal => as_double().call(vec![expr]),
-            Family::Time => {
+            TypeFamily::Boolean => cast_to(expr, DataType::Int32),
+            TypeFamily::Text | TypeFamily::Literal => as_double().call(vec![expr]),
+            TypeFamily::Time => {
                 let time = self.time_type(&expr);
                 to_ticks(expr, &time)
             }
-            Family::Number | Family::Other => expr,
+            TypeFamily::Number | TypeFamily::Other => expr,
         }
     }
 
     /// Converts a value to a number for a comparison with type `other`. Text is parsed with the precision of that type.
     fn to_comparable(&self, expr: Expr, other: &DataType) -> Expr {
         match (self.family(&expr), other) {
-            (Family::Text | Family::Literal, DataType::Int64 | DataType::UInt64) => as_decimal().call(vec![expr]),
-            (Family::Text | Family::Literal, DataType::Float32) => cast_to(self.to_number(expr), DataType::Float32),
+            (TypeFamily::Text | TypeFamily::Literal, DataType::Int64 | DataType::UInt64) => {
+                as_decimal().call(vec![expr])
+            }
+            (TypeFamily::Text | TypeFamily::Literal, DataType::Float32) => {
+                cast_to(self.to_number(expr), DataType::Float32)
+            }
             _ => self.to_number(expr),
         }
     }
@@ -70,7 +76,7 @@ impl Rewriter<'_> {
     /// Returns the timestamp type in whose ticks `time` is counted. Only a column has its own precision; constants use
     /// that of the database.
     fn time_type(&self, time: &Expr) -> DataType {
-        match self.type_of(time).unwrap_or(DataType::Null) {
+        match self.arrow_type(time).unwrap_or(DataType::Null) {
             DataType::Timestamp(_, zone) if !time.any_column_refs() => {
                 DataType::Timestamp(self.context.precision().unit(), zone)
             }
@@ -80,27 +86,29 @@ impl Rewriter<'_> {
 
     /// Adds a number of ticks to a timestamp, or subtracts it. Returns `None` for other operations.
     pub(super) fn shift_time(&self, left: &Expr, op: Operator, right: &Expr) -> Result<Option<Expr>> {
-        use Family::{Boolean, Number, Time};
+        use TypeFamily::{Boolean, Number, Time};
         let (time, ticks) = match (self.family(left), op, self.family(right)) {
             // The general rules add a literal to a column in a form that scans can evaluate.
-            _ if left.any_column_refs() && whole_number(right).is_some() => return Ok(None),
+            _ if left.any_column_refs() && as_integer_literal(right).is_some() => return Ok(None),
             (Time, Operator::Plus | Operator::Minus, Number | Boolean) => (left, right),
             (Number | Boolean, Operator::Plus, Time) => (right, left),
             _ => return Ok(None),
         };
         let ticks = cast_to(self.to_number(ticks.clone()), DataType::Int64);
-        Ok(Some(from_ticks(self.operate(self.to_number(time.clone()), op, ticks)?, &self.time_type(time))))
+        Ok(Some(from_ticks(self.coerce_binary(self.to_number(time.clone()), op, ticks)?, &self.time_type(time))))
     }
 
     /// Converts the operands of a comparison or an arithmetic operator as TDengine does.
     pub(super) fn convert_operands(&self, left: Expr, op: Operator, right: Expr) -> Result<(Expr, Expr)> {
-        use Family::{Boolean, Literal, Number, Other, Text, Time};
-        let (Some(one), Some(other)) = (self.typed(&left), self.typed(&right)) else { return Ok((left, right)) };
+        use TypeFamily::{Boolean, Literal, Number, Other, Text, Time};
+        let (Some(one), Some(other)) = (self.expr_type(&left), self.expr_type(&right)) else {
+            return Ok((left, right));
+        };
         let (compares, adds) = (is_comparison(op), matches!(op, Operator::Plus | Operator::Minus));
         if adds && other.pg == PgType::INTERVAL {
             return self.convert_before_duration((left, one), (right, other));
         }
-        let is_unreadable = |literal: &Expr, to| self.converted(literal.clone(), &Typed::unknown(), to).is_err();
+        let is_unreadable = |literal: &Expr, to| self.convert(literal.clone(), &ExprType::unknown(), to).is_err();
         let needs_numbers = match (self.family(&left), self.family(&right)) {
             _ if matches!(op, Operator::And | Operator::Or | Operator::StringConcat) => false,
             (Boolean, Number) | (Number, Boolean) => true,
@@ -130,24 +138,24 @@ impl Rewriter<'_> {
     /// duration, it becomes a timestamp. If it is any other integer, the duration becomes ticks.
     fn convert_before_duration(
         &self,
-        (left, of): (Expr, Typed),
-        (right, duration): (Expr, Typed),
+        (left, of): (Expr, ExprType),
+        (right, duration): (Expr, ExprType),
     ) -> Result<(Expr, Expr)> {
         let is_text = of.is_unknown() && left.as_literal().is_some();
-        if whole_number(&left).is_some() || is_text && self.converted(left.clone(), &of, &duration).is_err() {
-            return Ok((self.beside(&self.of_ticks(lit(0)), left)?, right));
+        if as_integer_literal(&left).is_some() || is_text && self.convert(left.clone(), &of, &duration).is_err() {
+            return Ok((self.coerce_time_operand(&self.ticks_to_timestamp(lit(0)), left)?, right));
         }
-        Ok((left, self.length_in_ticks(&of, &right).unwrap_or(right)))
+        Ok((left, self.interval_to_ticks(&of, &right).unwrap_or(right)))
     }
 
     /// Rounds a literal or parameter that is compared with a FLOAT, just as it would be rounded when stored in the
     /// column.
-    fn round_to_float(&self, expr: Expr, beside: &Typed) -> Expr {
+    fn round_to_float(&self, expr: Expr, beside: &ExprType) -> Expr {
         match &expr {
             _ if beside.arrow != DataType::Float32 => expr,
             Expr::Literal(value, _) => floats::nearest_literal(value, &beside.arrow).map_or(expr, lit),
             Expr::Placeholder(_)
-                if self.type_of(&expr).is_some_and(|of| of == DataType::Float64 || of.is_decimal()) =>
+                if self.arrow_type(&expr).is_some_and(|of| of == DataType::Float64 || of.is_decimal()) =>
             {
                 cast_to(expr, DataType::Float32)
             }
@@ -160,11 +168,12 @@ impl Rewriter<'_> {
     /// Widening changes the result type, which programs rely on. Unless `results = 'tdengine'` is set, it is therefore
     /// done only if a literal operand takes up half of the type's range.
     fn widen_integers(&self, left: Expr, right: Expr) -> (Expr, Expr) {
-        let bytes = |expr| self.typed(expr).filter(|of| of.arrow.is_signed_integer())?.arrow.primitive_width();
+        let bytes = |expr| self.expr_type(expr).filter(|of| of.arrow.is_signed_integer())?.arrow.primitive_width();
         let Some(bytes) = bytes(&left).zip(bytes(&right)).map(|(left, right)| left.max(right)) else {
             return (left, right);
         };
-        let is_large = |expr| whole_number(expr).is_some_and(|value| value.unsigned_abs() >= 1 << (8 * bytes - 2));
+        let is_large =
+            |expr| as_integer_literal(expr).is_some_and(|value| value.unsigned_abs() >= 1 << (8 * bytes - 2));
         let has_large_literal = is_large(&left) || is_large(&right);
         let wider = match bytes {
             8 if has_large_literal && self.context.tdengine_results => DataType::Decimal128(19, 0),
@@ -178,11 +187,11 @@ impl Rewriter<'_> {
     /// apply.
     pub(super) fn to_condition(&self, expr: &Expr) -> Option<Result<Expr>> {
         let is_boolean =
-            || self.converted(expr.clone(), &Typed::unknown(), &Typed::of_arrow(DataType::Boolean)).is_ok();
+            || self.convert(expr.clone(), &ExprType::unknown(), &ExprType::from_arrow(DataType::Boolean)).is_ok();
         match self.family(expr) {
-            Family::Boolean | Family::Other => None,
-            Family::Literal if is_boolean() => None,
-            _ => Some(self.operate(self.to_number(expr.clone()), Operator::NotEq, lit(0))),
+            TypeFamily::Boolean | TypeFamily::Other => None,
+            TypeFamily::Literal if is_boolean() => None,
+            _ => Some(self.coerce_binary(self.to_number(expr.clone()), Operator::NotEq, lit(0))),
         }
     }
 }

@@ -17,13 +17,16 @@ use crate::functions::chain;
 pub(super) fn field_of(expr: &Expr, schema: &DFSchema) -> Result<FieldRef> {
     match expr {
         Expr::BinaryExpr(binary) => Ok(Arc::new(Field::new("", type_of_binary(binary, schema)?, true))),
-        Expr::ScalarFunction(call) if let Some(of) = chain::type_of(call) => {
+        Expr::ScalarFunction(call) if let Some(of) = chain::result_type(call) => {
             Ok(Arc::new(Field::new("", of.clone(), true)))
         }
         Expr::ScalarFunction(call) if operator_of(&call.func).is_some() => {
             let given = call.args.iter().map(|arg| field_of(arg, schema)).collect::<Result<Vec<_>>>()?;
             let fields = fields_with_udf(&given, call.func.as_ref())?;
-            call.func.return_field_from_args(ReturnFieldArgs { arg_fields: &fields, scalar_arguments: &literals(call) })
+            call.func.return_field_from_args(ReturnFieldArgs {
+                arg_fields: &fields,
+                scalar_arguments: &literal_arguments(call),
+            })
         }
         _ => Ok(expr.to_field(schema)?.1),
     }
@@ -33,7 +36,7 @@ pub(super) fn field_of(expr: &Expr, schema: &DFSchema) -> Result<FieldRef> {
 pub(super) fn type_of(expr: &Expr, schema: &DFSchema) -> Result<DataType> {
     match expr {
         Expr::BinaryExpr(binary) => type_of_binary(binary, schema),
-        Expr::ScalarFunction(call) if chain::type_of(call).is_some() || operator_of(&call.func).is_some() => {
+        Expr::ScalarFunction(call) if chain::result_type(call).is_some() || operator_of(&call.func).is_some() => {
             Ok(field_of(expr, schema)?.data_type().clone())
         }
         _ => expr.get_type(schema),
@@ -48,7 +51,7 @@ fn type_of_binary(binary: &BinaryExpr, schema: &DFSchema) -> Result<DataType> {
     BinaryTypeCoercer::new(&left, &binary.op, &right).get_result_type()
 }
 
-fn literals(call: &ScalarFunction) -> Vec<Option<&ScalarValue>> {
+fn literal_arguments(call: &ScalarFunction) -> Vec<Option<&ScalarValue>> {
     let mut literals = Vec::with_capacity(call.args.len());
     for arg in &call.args {
         literals.push(if let Expr::Literal(value, _) = arg { Some(value) } else { None });

@@ -9,31 +9,31 @@ use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::{Expr, LogicalPlan, Operator, Projection, lit, when};
 use model::error;
 
-use super::Rewriter;
+use super::Coercer;
 use super::fields::field_of;
 use super::operators::{call, is_comparison};
 use crate::error::to_datafusion;
-use crate::functions::pg::labelled::{Label, labelled};
-use crate::functions::pg::{conversion, json_field, json_operators, jsonb_scalar, maybe, ordering_key};
-use crate::plan::types::Typed;
+use crate::functions::pg::type_label::{TypeLabel, attach_label};
+use crate::functions::pg::{as_nullable, conversion, json_field, json_operators, jsonb_scalar, ordering_key};
+use crate::plan::types::ExprType;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::json::Json;
-use syntax::pgvalue::numeric::Shape;
+use syntax::pgvalue::numeric::NumericShape;
 
 /// Returns an ordering key for `value` that compares as values of the type `label` do.
-pub(super) fn key_of(value: Expr, label: &Label) -> Expr {
-    call(ordering_key(), vec![labelled(value, label.clone())])
+pub(super) fn build_ordering_key(value: Expr, label: &TypeLabel) -> Expr {
+    call(ordering_key(), vec![attach_label(value, label.clone())])
 }
 
-impl Rewriter<'_> {
+impl Coercer<'_> {
     /// Returns the type label of a value that is `jsonb` or contains `jsonb`.
-    pub(super) fn jsonb_label(&self, expr: &Expr) -> Option<Label> {
+    pub(super) fn jsonb_label(&self, expr: &Expr) -> Option<TypeLabel> {
         let label = match expr {
             Expr::Alias(alias) => return self.jsonb_label(&alias.expr),
-            Expr::Column(_) => Label::of(field_of(expr, self.schema).ok()?.as_ref()),
-            _ => Label::given_by(expr).cloned(),
+            Expr::Column(_) => TypeLabel::from_field(field_of(expr, self.schema).ok()?.as_ref()),
+            _ => TypeLabel::from_expr(expr).cloned(),
         };
-        label.filter(Label::contains_jsonb)
+        label.filter(TypeLabel::contains_jsonb)
     }
 
     /// Rewrites a comparison of `jsonb` values into a comparison of their ordering keys. Other expressions are left
@@ -53,17 +53,22 @@ impl Rewriter<'_> {
             Expr::Case(case) => {
                 if let Some(label) = case.expr.as_ref().and_then(|operand| self.jsonb_label(operand)) {
                     for operand in case.expr.iter_mut().chain(case.when_then_expr.iter_mut().map(|(when, _)| when)) {
-                        **operand = key_of(std::mem::take(operand), &label);
+                        **operand = build_ordering_key(std::mem::take(operand), &label);
                     }
                 }
             }
             Expr::InSubquery(test) => {
                 let rows = Arc::clone(&test.subquery.subquery);
-                let label = rows.schema().fields().first().and_then(|field| Label::of(field));
-                if let Some(label) = label.filter(Label::contains_jsonb) {
-                    let keys = rows.schema().columns().into_iter().map(|of| key_of(Expr::Column(of), &label)).collect();
+                let label = rows.schema().fields().first().and_then(|field| TypeLabel::from_field(field));
+                if let Some(label) = label.filter(TypeLabel::contains_jsonb) {
+                    let keys = rows
+                        .schema()
+                        .columns()
+                        .into_iter()
+                        .map(|of| build_ordering_key(Expr::Column(of), &label))
+                        .collect();
                     test.subquery.subquery = Arc::new(LogicalPlan::Projection(Projection::try_new(keys, rows)?));
-                    *test.expr = key_of(std::mem::take(&mut test.expr), &label);
+                    *test.expr = build_ordering_key(std::mem::take(&mut test.expr), &label);
                 }
             }
             _ => {}
@@ -83,10 +88,10 @@ impl Rewriter<'_> {
         let Some(label) = operands.iter().find_map(|operand| label_of(operand)) else { return Ok(comparison) };
         let takes_array = matches!(comparison, Expr::ScalarFunction(_));
         let is_json_literal = |value: &ScalarValue| {
-            let is_json = |text: &str| !takes_array && Json::read(text).is_ok();
+            let is_json = |text: &str| !takes_array && Json::parse(text).is_ok();
             value.is_null() || value.try_as_str().flatten().is_some_and(is_json)
         };
-        let is_nested = |operand: &&Expr| self.type_of(operand).is_some_and(|of| of.is_nested());
+        let is_nested = |operand: &&Expr| self.arrow_type(operand).is_some_and(|of| of.is_nested());
         let has_literals = operands.iter().any(|operand| operand.as_literal().is_some());
         let fits = |operand: &&Expr| label_of(operand).is_some() || operand.as_literal().is_some_and(is_json_literal);
         if !operands.iter().all(fits) || has_literals && operands.iter().any(is_nested) {
@@ -101,14 +106,14 @@ impl Rewriter<'_> {
         let as_strings = operands.iter().any(is_string_field) && !operands.iter().any(is_quoted);
         let key = |operand: Expr| {
             let field = compared_field(&operand).map(|args| call(json_field(), args.to_vec()));
-            Ok(Transformed::yes(key_of(field.unwrap_or(operand), &label)))
+            Ok(Transformed::yes(build_ordering_key(field.unwrap_or(operand), &label)))
         };
         if !as_strings {
             return comparison.map_children(key).data();
         }
         // The wrapper keeps a second pass from rewriting this comparison again.
         let wrap = |operand: Expr| {
-            Ok(Transformed::yes(if is_string_field(&&operand) { call(maybe(), vec![operand]) } else { operand }))
+            Ok(Transformed::yes(if is_string_field(&&operand) { call(as_nullable(), vec![operand]) } else { operand }))
         };
         let of_strings = comparison.clone().map_children(wrap).data()?;
         when(of_strings.clone().is_not_null(), of_strings).otherwise(comparison.map_children(key).data()?)
@@ -116,7 +121,7 @@ impl Rewriter<'_> {
 
     /// Returns `left - right` as the `jsonb` operator if `left` is text, because it may later turn out to be `jsonb`.
     pub(super) fn defer_subtraction(&self, left: &Expr, right: &Expr) -> Option<Expr> {
-        let is_text = self.typed(left)?.arrow.is_string();
+        let is_text = self.expr_type(left)?.arrow.is_string();
         // TDengine converts text to a number if the other operand is a number.
         let is_key = |key: &str| key.starts_with(char::is_alphabetic);
         let is_number = || {
@@ -127,17 +132,18 @@ impl Rewriter<'_> {
     }
 
     /// Resolves the calls whose meaning depends on whether their first argument is JSON.
-    pub(super) fn json_call(&self, of: &ScalarFunction) -> Result<Option<Expr>> {
+    pub(super) fn coerce_json_call(&self, of: &ScalarFunction) -> Result<Option<Expr>> {
         Ok(match (of.name(), of.args.as_slice()) {
             ("pg_jsonb_without", [left, right]) if left.as_literal().is_none() => {
-                Some(self.operate(left.clone(), Operator::Minus, right.clone())?)
+                Some(self.coerce_binary(left.clone(), Operator::Minus, right.clone())?)
             }
             ("pg_distinct_elements", [array, ..]) if self.jsonb_label(array).is_none() => Some(array.clone()),
             ("pg_percentile_disc", [values, ..]) if self.jsonb_label(values).is_some() => {
                 return Err(to_datafusion(error!(FeatureNotSupported, "percentile_disc of jsonb is not supported")));
             }
             ("pg_numeric", [value, modifiers @ ..]) if self.jsonb_label(value).is_some() => {
-                let number = cast_jsonb(value.clone(), &Typed { pg: PgType::NUMERIC, arrow: Shape::FREE.arrow() });
+                let number =
+                    cast_jsonb(value.clone(), &ExprType { pg: PgType::NUMERIC, arrow: NumericShape::VARIABLE.arrow() });
                 Some(if modifiers.is_empty() { number } else { call(&of.func, [&[number], modifiers].concat()) })
             }
             _ => None,
@@ -154,9 +160,10 @@ fn compared_field(operand: &Expr) -> Option<&[Expr]> {
 }
 
 /// Casts `jsonb` to a number or a boolean. The cast fails at run time if the JSON value is of another kind.
-pub(super) fn cast_jsonb(value: Expr, to: &Typed) -> Expr {
+pub(super) fn cast_jsonb(value: Expr, to: &ExprType) -> Expr {
     let kind = if to.arrow == DataType::Boolean { "boolean" } else { "numeric" };
     let text = call(jsonb_scalar(), vec![value, lit(kind), lit(to.name())]);
-    let value = if to.arrow.is_integer() { conversion(text, PgType::NUMERIC, Shape::FREE.arrow()) } else { text };
+    let value =
+        if to.arrow.is_integer() { conversion(text, PgType::NUMERIC, NumericShape::VARIABLE.arrow()) } else { text };
     conversion(value, to.pg, to.arrow.clone())
 }

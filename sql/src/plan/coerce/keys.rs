@@ -12,29 +12,29 @@ use datafusion::logical_expr::expr::{AggregateFunction, ScalarFunction, Sort};
 use datafusion::logical_expr::utils::grouping_set_to_exprlist;
 use datafusion::logical_expr::{Aggregate, Case, Distinct, Expr, LogicalPlan, Operator, Projection};
 
-use super::Rewriter;
-use super::json::key_of;
+use super::Coercer;
+use super::json::build_ordering_key;
 use super::operators::call;
 use super::padding::{is_padded, unpad};
+use crate::functions::pg::interval_compare::{extreme_function, length_function};
 use crate::functions::pg::jsonb_extreme;
-use crate::functions::pg::labelled::Label;
-use crate::functions::pg::lengths::{extreme, length};
+use crate::functions::pg::type_label::TypeLabel;
 use syntax::pgtype::PgType;
 
 fn is_interval(of: &DataType) -> bool {
     matches!(of, DataType::Interval(_))
 }
 
-impl Rewriter<'_> {
-    fn gives_interval(&self, expr: &Expr) -> bool {
-        self.type_of(expr).as_ref().is_some_and(is_interval)
+impl Coercer<'_> {
+    fn returns_interval(&self, expr: &Expr) -> bool {
+        self.arrow_type(expr).as_ref().is_some_and(is_interval)
     }
 
     /// Returns the key by which `expr` is sorted or grouped, which is identical for equal values.
     pub(super) fn sort_key(&self, expr: Expr) -> Expr {
         match self.jsonb_label(&expr) {
-            Some(label) => key_of(expr.unalias(), &label),
-            None if self.gives_interval(&expr) => call(length(), vec![expr]),
+            Some(label) => build_ordering_key(expr.unalias(), &label),
+            None if self.returns_interval(&expr) => call(length_function(), vec![expr]),
             None => self.without_padding(expr),
         }
     }
@@ -47,7 +47,7 @@ impl Rewriter<'_> {
                 distinct.sort_expr.iter_mut().flatten().map(|key| &mut key.expr).chain(&mut distinct.on_expr).collect()
             }
             LogicalPlan::Join(join) => {
-                let pairs = join.on.iter_mut().filter(|(left, right)| self.typed(left) == self.typed(right));
+                let pairs = join.on.iter_mut().filter(|(left, right)| self.expr_type(left) == self.expr_type(right));
                 pairs.flat_map(|(left, right)| [left, right]).collect()
             }
             _ => Vec::new(),
@@ -70,7 +70,7 @@ impl Rewriter<'_> {
     pub(super) fn separate_null_order(&self, order: Vec<Sort>) -> Vec<Sort> {
         let mut keys = Vec::with_capacity(order.len());
         for mut key in order {
-            if key.nulls_first == key.asc && self.type_of(&key.expr).is_some_and(|of| of.is_nested()) {
+            if key.nulls_first == key.asc && self.arrow_type(&key.expr).is_some_and(|of| of.is_nested()) {
                 keys.push(key.expr.clone().unalias().is_null().sort(!key.nulls_first, false));
                 key.nulls_first = !key.asc;
             }
@@ -81,7 +81,7 @@ impl Rewriter<'_> {
 
     /// Makes `min`, `max`, `count(DISTINCT …)` and the ORDER BY of an aggregate compare by normalized keys, so that
     /// values such as 24 hours and one day are equal.
-    pub(super) fn aggregated(&self, mut of: AggregateFunction) -> AggregateFunction {
+    pub(super) fn coerce_aggregate_keys(&self, mut of: AggregateFunction) -> AggregateFunction {
         let params = &mut of.params;
         if !params.distinct {
             params.order_by = self.sort_keys(std::mem::take(&mut params.order_by));
@@ -89,9 +89,10 @@ impl Rewriter<'_> {
         let [arg] = params.args.as_slice() else { return of };
         match of.func.name() {
             // Among intervals of equal length, the last one is returned.
-            "min" | "max" if self.gives_interval(arg) => {
+            "min" | "max" if self.returns_interval(arg) => {
                 let asc = of.func.name() == "max";
-                params.order_by = vec![Sort { expr: call(length(), vec![arg.clone()]), asc, nulls_first: true }];
+                params.order_by =
+                    vec![Sort { expr: call(length_function(), vec![arg.clone()]), asc, nulls_first: true }];
                 params.distinct = false;
                 of.func = last_value_udaf();
             }
@@ -102,26 +103,26 @@ impl Rewriter<'_> {
     }
 
     /// Rewrites `greatest`, `least` and `nullif` over intervals or `jsonb`. Returns `None` for all other calls.
-    pub(super) fn chosen(&self, of: &ScalarFunction) -> Result<Option<Expr>> {
+    pub(super) fn coerce_selection_call(&self, of: &ScalarFunction) -> Result<Option<Expr>> {
         if !matches!(of.name(), "greatest" | "least" | "nullif") {
             return Ok(None);
         }
-        let is_jsonb = of.args.iter().any(|arg| self.typed(arg).is_some_and(|of| of.pg == PgType::JSONB));
-        if !is_jsonb && !of.args.iter().any(|arg| self.gives_interval(arg)) {
+        let is_jsonb = of.args.iter().any(|arg| self.expr_type(arg).is_some_and(|of| of.pg == PgType::JSONB));
+        if !is_jsonb && !of.args.iter().any(|arg| self.returns_interval(arg)) {
             return Ok(None);
         }
-        let args = self.as_common("", of.args.clone())?;
+        let args = self.unify_exprs("", of.args.clone())?;
         if of.name() != "nullif" {
             let greatest = of.name() == "greatest";
             return Ok(Some(if is_jsonb {
                 jsonb_extreme(greatest).call(args)
             } else {
-                call(&extreme(greatest), args)
+                call(&extreme_function(greatest), args)
             }));
         }
         let [one, other] = args.as_slice() else { return Ok(None) };
-        let same = self.operate(one.clone(), Operator::Eq, other.clone())?;
-        let null = Expr::Literal(ScalarValue::try_from(self.type_of(one).unwrap_or(DataType::Null))?, None);
+        let same = self.coerce_binary(one.clone(), Operator::Eq, other.clone())?;
+        let null = Expr::Literal(ScalarValue::try_from(self.arrow_type(one).unwrap_or(DataType::Null))?, None);
         let when = vec![(Box::new(same), Box::new(null))];
         Ok(Some(Expr::Case(Case { expr: None, when_then_expr: when, else_expr: Some(Box::new(one.clone())) })))
     }
@@ -131,16 +132,16 @@ impl Rewriter<'_> {
 /// the expression needs no such normalization.
 fn group_key(group: &Expr, field: &Field) -> Option<Expr> {
     let value = || group.clone().unalias();
-    match Label::of(field).filter(Label::contains_jsonb) {
-        Some(label) => Some(key_of(value(), &label)),
+    match TypeLabel::from_field(field).filter(TypeLabel::contains_jsonb) {
+        Some(label) => Some(build_ordering_key(value(), &label)),
         None if is_padded(field) => Some(unpad(value())),
-        None => is_interval(field.data_type()).then(|| call(length(), vec![value()])),
+        None => is_interval(field.data_type()).then(|| call(length_function(), vec![value()])),
     }
 }
 
 /// Rewrites GROUP BY and DISTINCT to group by normalized keys, so that values such as 24 hours and one day form one
 /// group. Each group returns one of its original values.
-pub(super) fn grouped(node: LogicalPlan) -> Result<LogicalPlan> {
+pub(super) fn group_by_derived_keys(node: LogicalPlan) -> Result<LogicalPlan> {
     let schema = Arc::clone(node.schema());
     let (input, groups, aggregates): (_, Vec<Expr>, _) = match &node {
         LogicalPlan::Distinct(Distinct::All(input)) => {
@@ -181,7 +182,8 @@ pub(super) fn grouped(node: LogicalPlan) -> Result<LogicalPlan> {
             None => at,
         };
         let column = Expr::Column(Column::from(aggregate.schema.qualified_field(from)));
-        let label = Label::of(field).or_else(|| is_padded(field).then_some(Label::Scalar(PgType::BPCHAR)));
+        let label =
+            TypeLabel::from_field(field).or_else(|| is_padded(field).then_some(TypeLabel::Scalar(PgType::BPCHAR)));
         super::labels::with_label(column, label).alias_qualified(qualifier.cloned(), field.name())
     });
     let columns = columns.collect();

@@ -1,7 +1,7 @@
 //! Tracks which text values are `json` or `jsonb`, so that they do not decay to `text`.
 //!
-//! Only a [`Label`] distinguishes these types, and DataFusion drops it in CASE, rows, arrays, aggregates, unnest and
-//! elsewhere. Before coercion, one pass therefore infers the labels from the tables upwards, and attaches them
+//! Only a [`TypeLabel`] distinguishes these types, and DataFusion drops it in CASE, rows, arrays, aggregates, unnest
+//! and elsewhere. Before coercion, one pass therefore infers the labels from the tables upwards, and attaches them
 //! explicitly to every expression that has one.
 //!
 //! Start reading at [`infer`].
@@ -17,17 +17,17 @@ use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::{grouping_set_to_exprlist, merge_schema};
 use datafusion::logical_expr::{Distinct, Expr, LogicalPlan, Operator};
 
-use super::aggregate;
+use super::as_aggregate_call;
 use super::fields::{field_of, type_of};
 use crate::functions::concatenation::TEXTCAT;
-use crate::functions::pg::labelled::{Label, labelled};
-use crate::functions::pg::{MAYBE, given};
-use crate::plan::dependent::is_lateral;
-use crate::plan::runtime::aside::go_on;
+use crate::functions::pg::type_label::{TypeLabel, attach_label};
+use crate::functions::pg::{AS_NULLABLE, values_marker};
+use crate::plan::decorrelate::is_lateral;
+use crate::plan::runtime::planner_pool::check_planning_cancelled;
 use syntax::pgtype::PgType;
 
 /// The type label of each column of a plan node, if it has one.
-type Labels = Vec<Option<Label>>;
+type Labels = Vec<Option<TypeLabel>>;
 
 /// Infers the JSON type labels in a plan and attaches them to its expressions. A plan without JSON is returned
 /// unchanged.
@@ -35,18 +35,20 @@ pub(super) fn infer(plan: LogicalPlan) -> Result<LogicalPlan> {
     if !has_json(&plan)? {
         return Ok(plan);
     }
-    Ok(Inference::default().label_plan(plan)?.0)
+    Ok(LabelInference::default().label_plan(plan)?.0)
 }
 
 fn has_json(plan: &LogicalPlan) -> Result<bool> {
     let stop_if = |found| if found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue };
     let is_json = |expr: &Expr| match expr {
         Expr::ScalarFunction(call) => is_json_function(call),
-        Expr::Placeholder(parameter) => parameter.field.as_deref().and_then(Label::of).is_some(),
+        Expr::Placeholder(parameter) => parameter.field.as_deref().and_then(TypeLabel::from_field).is_some(),
         _ => false,
     };
     let search = plan.apply_with_subqueries(|node| match node {
-        LogicalPlan::TableScan(_) => Ok(stop_if(node.schema().fields().iter().any(|of| Label::of(of).is_some()))),
+        LogicalPlan::TableScan(_) => {
+            Ok(stop_if(node.schema().fields().iter().any(|of| TypeLabel::from_field(of).is_some())))
+        }
         _ => node.apply_expressions(|expr| expr.apply(|part| Ok(stop_if(is_json(part))))),
     })?;
     Ok(search == TreeNodeRecursion::Stop)
@@ -57,22 +59,22 @@ fn is_json_function(call: &ScalarFunction) -> bool {
 }
 
 /// The schema of one input of a plan node, with the JSON type label of each column.
-struct Input {
+struct LabelledInput {
     schema: DFSchemaRef,
     labels: Labels,
 }
 
 /// The state of label inference while it traverses a plan.
 #[derive(Default)]
-struct Inference {
+struct LabelInference {
     /// The visible inputs. Those of the current node come last, after those that an outer reference can refer to.
-    inputs: Vec<Input>,
+    inputs: Vec<LabelledInput>,
     /// The recursive queries that enclose the current node, with the labels of their non-recursive terms.
     recursions: Vec<(String, Labels)>,
 }
 
 /// Describes the plan node whose expressions are being labelled.
-struct Site {
+struct NodeContext {
     schema: DFSchema,
     /// The index of the node's first own input in the list of visible inputs.
     first_input: usize,
@@ -81,9 +83,9 @@ struct Site {
     reads_tables: bool,
 }
 
-impl Inference {
+impl LabelInference {
     fn label_plan(&mut self, plan: LogicalPlan) -> Result<(LogicalPlan, Labels)> {
-        go_on()?;
+        check_planning_cancelled()?;
         let (first_input, recursions) = (self.inputs.len(), self.recursions.len());
         let mut recursion =
             if let LogicalPlan::RecursiveQuery(query) = &plan { Some(query.name.clone()) } else { None };
@@ -95,13 +97,13 @@ impl Inference {
             }
             let (input, labels) = self.label_plan(input)?;
             self.recursions.extend(recursion.take().map(|name| (name, labels.clone())));
-            inputs.push(Input { schema: Arc::clone(input.schema()), labels });
+            inputs.push(LabelledInput { schema: Arc::clone(input.schema()), labels });
             Ok(Transformed::yes(input))
         };
         let mut plan = plan.map_children(label_input)?.data;
         self.inputs.append(&mut inputs);
         let reads_tables = is_join || matches!(plan, LogicalPlan::Aggregate(_));
-        let site = Site { schema: merge_schema(&plan.inputs()), first_input, reads_tables };
+        let site = NodeContext { schema: merge_schema(&plan.inputs()), first_input, reads_tables };
         if !matches!(plan, LogicalPlan::Unnest(_)) {
             let (names, is_values) = (NamePreserver::new(&plan), matches!(plan, LogicalPlan::Values(_)));
             let mut label = |expr: Expr| {
@@ -118,9 +120,9 @@ impl Inference {
         Ok((plan, labels))
     }
 
-    fn output_labels(&self, plan: &LogicalPlan, site: &Site) -> Result<Labels> {
+    fn output_labels(&self, plan: &LogicalPlan, site: &NodeContext) -> Result<Labels> {
         let (inputs, fields) = (&self.inputs[site.first_input..], plan.schema().fields());
-        let of = |expr: &Expr| self.stated(expr, site);
+        let of = |expr: &Expr| self.existing_label(expr, site);
         let of_inputs = |at: usize| inputs.iter().find_map(|input| input.labels.get(at)?.clone());
         Ok(match plan {
             LogicalPlan::Projection(node) => node.expr.iter().map(of).collect(),
@@ -139,7 +141,7 @@ impl Inference {
             }
             LogicalPlan::TableScan(scan) => match self.recursions.iter().rfind(|of| of.0 == scan.table_name.table()) {
                 Some((_, labels)) => labels.clone(),
-                None => fields.iter().map(|field| Label::of(field)).collect(),
+                None => fields.iter().map(|field| TypeLabel::from_field(field)).collect(),
             },
             LogicalPlan::Join(_) | LogicalPlan::Extension(_) => {
                 plan.schema().columns().iter().map(|column| find_label(inputs, column)).collect()
@@ -149,11 +151,11 @@ impl Inference {
     }
 
     /// Labels an expression whose subexpressions are already labelled.
-    fn label_expr(&mut self, mut expr: Expr, site: &Site) -> Result<Expr> {
-        if let Some(label) = Label::given_by(&expr).cloned()
+    fn label_expr(&mut self, mut expr: Expr, site: &NodeContext) -> Result<Expr> {
+        if let Some(label) = TypeLabel::from_expr(&expr).cloned()
             && let Expr::ScalarFunction(call) = &mut expr
         {
-            return Ok(labelled(call.args.swap_remove(0), label));
+            return Ok(attach_label(call.args.swap_remove(0), label));
         }
         let is_scalar_subquery = matches!(expr, Expr::ScalarSubquery(_));
         let label = match &mut expr {
@@ -170,7 +172,7 @@ impl Inference {
         // JSON functions read the labels at run time, and by then the optimizer may have dropped the label of a column.
         if matches!(&expr, Expr::ScalarFunction(call) if is_json_function(call) && !call.name().starts_with("__")) {
             let restate = |arg: Expr| {
-                let label = self.stated(&arg, site);
+                let label = self.existing_label(&arg, site);
                 Ok(Transformed::yes(with_label(arg, label)))
             };
             expr = expr.map_children(restate).data()?;
@@ -179,33 +181,35 @@ impl Inference {
     }
 
     /// Returns the JSON type label that inference has already assigned to `expr`, if any.
-    fn stated(&self, expr: &Expr, site: &Site) -> Option<Label> {
+    fn existing_label(&self, expr: &Expr, site: &NodeContext) -> Option<TypeLabel> {
         let can_hold_json = || type_of(expr, &site.schema).is_ok_and(|of| can_hold_json(&of));
         match expr {
             Expr::Column(column) => find_label(&self.inputs[site.first_input..], column),
-            Expr::Alias(alias) => self.stated(&alias.expr, site),
+            Expr::Alias(alias) => self.existing_label(&alias.expr, site),
             // Explicit casts to text have already been rewritten to function calls.
-            Expr::Cast(cast) => self.stated(&cast.expr, site).filter(|_| can_hold_json()),
-            Expr::ScalarFunction(call) if call.name() == given::NAME => self.stated(call.args.first()?, site),
-            _ => match aggregate(expr) {
+            Expr::Cast(cast) => self.existing_label(&cast.expr, site).filter(|_| can_hold_json()),
+            Expr::ScalarFunction(call) if call.name() == values_marker::NAME => {
+                self.existing_label(call.args.first()?, site)
+            }
+            _ => match as_aggregate_call(expr) {
                 Some(("string_agg", _)) => None,
-                Some((_, args)) => self.stated(args.first()?, site).filter(|_| can_hold_json()),
-                None => Label::given_by(expr).filter(|label| **label != Label::TEXT).cloned(),
+                Some((_, args)) => self.existing_label(args.first()?, site).filter(|_| can_hold_json()),
+                None => TypeLabel::from_expr(expr).filter(|label| **label != TypeLabel::TEXT).cloned(),
             },
         }
     }
 
     /// Derives the JSON type label that must be attached to `expr`. Returns `None` if it needs none.
-    fn derive_label(&self, expr: &Expr, site: &Site) -> Option<Label> {
-        let declared = || Label::of(field_of(expr, &site.schema).ok()?.as_ref());
+    fn derive_label(&self, expr: &Expr, site: &NodeContext) -> Option<TypeLabel> {
+        let declared = || TypeLabel::from_field(field_of(expr, &site.schema).ok()?.as_ref());
         match expr {
             Expr::Column(_) if site.reads_tables => None,
-            Expr::Column(_) => self.stated(expr, site).filter(|label| declared().as_ref() != Some(label)),
+            Expr::Column(_) => self.existing_label(expr, site).filter(|label| declared().as_ref() != Some(label)),
             Expr::OuterReferenceColumn(_, column) => find_label(&self.inputs[..site.first_input], column),
             Expr::Literal(_, Some(_)) | Expr::Placeholder(_) => declared(),
             Expr::Case(case) => {
                 let mut results = case.when_then_expr.iter().map(|(_, then)| then).chain(&case.else_expr);
-                results.find_map(|result| self.stated(result, site))
+                results.find_map(|result| self.existing_label(result, site))
             }
             Expr::BinaryExpr(binary) if binary.op == Operator::StringConcat => {
                 self.concatenation_label([&*binary.left, &*binary.right].into_iter(), site)
@@ -218,8 +222,8 @@ impl Inference {
     }
 
     /// Returns the label that a function's result inherits from its arguments.
-    fn call_label(&self, call: &ScalarFunction, site: &Site) -> Option<Label> {
-        let mut args = call.args.iter().map(|arg| self.stated(arg, site));
+    fn call_label(&self, call: &ScalarFunction, site: &NodeContext) -> Option<TypeLabel> {
+        let mut args = call.args.iter().map(|arg| self.existing_label(arg, site));
         match call.name() {
             "coalesce" | "nvl" | "nullif" | "greatest" | "least" | "make_array" | "array_append" | "array_prepend"
             | "array_concat" => args.flatten().next(),
@@ -234,12 +238,12 @@ impl Inference {
             | "pg_array_remove"
             | "array_replace_all"
             | "array_element"
-            | MAYBE => args.next()?,
+            | AS_NULLABLE => args.next()?,
             // The optimizer removes these casts if the argument is already stored as text.
-            "pg_text" => args.next()?.map(|_| Label::TEXT),
-            "pg_varchar" => args.next()?.map(|_| Label::Scalar(PgType::VARCHAR)),
-            "struct" => Some(Label::Row { fields: args.collect(), is_anonymous: true }),
-            "named_struct" => Some(Label::Row { fields: args.skip(1).step_by(2).collect(), is_anonymous: false }),
+            "pg_text" => args.next()?.map(|_| TypeLabel::TEXT),
+            "pg_varchar" => args.next()?.map(|_| TypeLabel::Scalar(PgType::VARCHAR)),
+            "struct" => Some(TypeLabel::Row { fields: args.collect(), is_anonymous: true }),
+            "named_struct" => Some(TypeLabel::Row { fields: args.skip(1).step_by(2).collect(), is_anonymous: false }),
             "get_field" => {
                 let (label, [row, name]) = (args.next()??, call.args.as_slice()) else { return None };
                 let DataType::Struct(fields) = type_of(row, &site.schema).ok()? else { return None };
@@ -251,7 +255,11 @@ impl Inference {
     }
 
     /// Returns the label of a concatenation. `||` returns `jsonb` if all its operands are JSON values or literals.
-    fn concatenation_label<'a>(&self, operands: impl Iterator<Item = &'a Expr>, site: &Site) -> Option<Label> {
+    fn concatenation_label<'a>(
+        &self,
+        operands: impl Iterator<Item = &'a Expr>,
+        site: &NodeContext,
+    ) -> Option<TypeLabel> {
         let is_untyped = |operand: &Expr| match operand {
             // A parameter becomes a literal before the query runs.
             Expr::Placeholder(parameter) => parameter.field.as_ref().is_none_or(|of| of.data_type().is_string()),
@@ -259,19 +267,21 @@ impl Inference {
         };
         let mut typed = operands.filter(|operand| !is_untyped(operand)).peekable();
         typed.peek()?;
-        typed.all(|operand| self.stated(operand, site).is_some_and(|label| label.is_json())).then_some(Label::JSONB)
+        typed
+            .all(|operand| self.existing_label(operand, site).is_some_and(|label| label.is_json()))
+            .then_some(TypeLabel::JSONB)
     }
 }
 
 /// Attaches `label` to an expression, or returns the expression unchanged if there is no label.
-pub(super) fn with_label(expr: Expr, label: Option<Label>) -> Expr {
+pub(super) fn with_label(expr: Expr, label: Option<TypeLabel>) -> Expr {
     match label {
-        Some(label) => labelled(expr, label),
+        Some(label) => attach_label(expr, label),
         None => expr,
     }
 }
 
-fn find_label(inputs: &[Input], column: &Column) -> Option<Label> {
+fn find_label(inputs: &[LabelledInput], column: &Column) -> Option<TypeLabel> {
     inputs.iter().rev().find_map(|input| input.labels.get(input.schema.maybe_index_of_column(column)?))?.clone()
 }
 

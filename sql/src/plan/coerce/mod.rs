@@ -51,13 +51,13 @@ use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{Cast, Expr, ExprSchemable, LogicalPlan, Operator, Subquery};
 use sqlparser::ast::BinaryOperator;
 
-use super::runtime::aside::go_on;
-use super::types::Typed;
+use super::runtime::planner_pool::check_planning_cancelled;
+use super::types::ExprType;
 use crate::functions::chain;
-use crate::functions::pg::{MAYBE, is_conversion, maybe};
+use crate::functions::pg::{AS_NULLABLE, as_nullable, is_conversion};
 use crate::tables::PlanContext;
 use syntax::pgtype::{PG_OID, PgType};
-use syntax::pgvalue::timestamp;
+use syntax::pgvalue::timestamp_scalar;
 pub use times::parse_instant;
 
 /// Applies type coercion to every expression of `plan`, including those in subqueries.
@@ -70,22 +70,22 @@ pub fn coerce(plan: LogicalPlan, context: &PlanContext) -> Result<LogicalPlan> {
     // term.
     let plan = labels::infer(plan)?.transform_down_with_subqueries(|node| match node {
         LogicalPlan::RecursiveQuery(query) => {
-            Ok(Transformed::new(recursion::coerced(query, context)?, true, TreeNodeRecursion::Jump))
+            Ok(Transformed::new(recursion::coerce_recursive_query(query, context)?, true, TreeNodeRecursion::Jump))
         }
-        LogicalPlan::Union(union) => Ok(Transformed::yes(LogicalPlan::Union(sets::flat(union)))),
+        LogicalPlan::Union(union) => Ok(Transformed::yes(LogicalPlan::Union(sets::flatten_union(union)))),
         other => Ok(Transformed::no(other)),
     })?;
     let rewritten = plan.data.transform_up_with_subqueries(|node| match node {
-        LogicalPlan::Values(values) => sets::values(values, context).map(Transformed::yes),
-        LogicalPlan::Union(union) => sets::union(union, context).map(Transformed::yes),
-        other => expressions(other, context),
+        LogicalPlan::Values(values) => sets::coerce_values(values, context).map(Transformed::yes),
+        LogicalPlan::Union(union) => sets::coerce_union(union, context).map(Transformed::yes),
+        other => coerce_node(other, context),
     })?;
     Ok(rewritten.data)
 }
 
 /// Coerces the expressions of one plan node.
-fn expressions(node: LogicalPlan, context: &PlanContext) -> Result<Transformed<LogicalPlan>> {
-    go_on()?;
+fn coerce_node(node: LogicalPlan, context: &PlanContext) -> Result<Transformed<LogicalPlan>> {
+    check_planning_cancelled()?;
     let mut schema = merge_schema(&node.inputs());
     if let LogicalPlan::TableScan(scan) = &node {
         schema = scan.projected_schema.as_ref().clone();
@@ -97,15 +97,17 @@ fn expressions(node: LogicalPlan, context: &PlanContext) -> Result<Transformed<L
         LogicalPlan::Join(_) => Some("JOIN/ON"),
         _ => None,
     };
-    let rewriter = Rewriter { schema: &schema, context };
+    let rewriter = Coercer { schema: &schema, context };
     let names = NamePreserver::new(&node);
     let mut node = node.map_expressions(|expr| {
         let name = names.save(&expr);
-        let expr = if limit { count_parameters(expr)? } else { Transformed::no(expr) };
+        let expr = if limit { type_limit_parameters(expr)? } else { Transformed::no(expr) };
         let expr = if numbers { expr.transform_data(narrow_integers)? } else { expr };
         let expr = expr.transform_data(|expr| rewriter.rewrite(expr))?;
         let expr = match condition {
-            Some("WHERE") => Transformed::new_transformed(rewriter.truth(expr.data, "WHERE")?, expr.transformed),
+            Some("WHERE") => {
+                Transformed::new_transformed(rewriter.coerce_to_boolean(expr.data, "WHERE")?, expr.transformed)
+            }
             _ => expr,
         };
         Ok(expr.update_data(|expr| name.restore(expr)))
@@ -113,13 +115,13 @@ fn expressions(node: LogicalPlan, context: &PlanContext) -> Result<Transformed<L
     rewriter.replace_keys(&mut node.data);
     match &mut node.data {
         LogicalPlan::Sort(sort) => {
-            rewriter.zeros_of_order(&mut sort.expr);
+            rewriter.normalize_sort_zeros(&mut sort.expr);
             sort.expr = rewriter.separate_null_order(std::mem::take(&mut sort.expr));
         }
         LogicalPlan::Join(join) => rewriter.unify_join_keys(&mut join.on)?,
         _ => {}
     }
-    node.map_data(LogicalPlan::recompute_schema)?.map_data(keys::grouped)
+    node.map_data(LogicalPlan::recompute_schema)?.map_data(keys::group_by_derived_keys)
 }
 
 /// Coerces the operands of binary operators while the SQL is being planned. DataFusion's planner would otherwise reject
@@ -129,7 +131,7 @@ pub struct EarlyCoercion(pub Arc<PlanContext>);
 
 impl ExprPlanner for EarlyCoercion {
     fn plan_binary_op(&self, raw: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
-        go_on()?;
+        check_planning_cancelled()?;
         let op = match raw.op {
             BinaryOperator::Plus => Operator::Plus,
             BinaryOperator::Minus => Operator::Minus,
@@ -147,17 +149,17 @@ impl ExprPlanner for EarlyCoercion {
             BinaryOperator::Or => Operator::Or,
             _ => return Ok(PlannerResult::Original(raw)),
         };
-        let rewriter = Rewriter { schema, context: &self.0 };
+        let rewriter = Coercer { schema, context: &self.0 };
         // Array concatenation is left to DataFusion.
-        let list = |expr: &Expr| matches!(rewriter.type_of(expr), Some(DataType::List(_)));
+        let list = |expr: &Expr| matches!(rewriter.arrow_type(expr), Some(DataType::List(_)));
         if op == Operator::StringConcat && (list(&raw.left) || list(&raw.right)) {
             // An untyped NULL counts as an array here, and concatenating a NULL array changes nothing.
             let null = |expr: &Expr| matches!(expr, Expr::Literal(ScalarValue::Null, _));
             if null(&raw.left) || null(&raw.right) {
                 return Ok(PlannerResult::Planned(if null(&raw.left) { raw.right } else { raw.left }));
             }
-            let left = rewriter.read_array_literal(raw.left, &raw.right)?;
-            let right = rewriter.read_array_literal(raw.right, &left)?;
+            let left = rewriter.parse_array_literal(raw.left, &raw.right)?;
+            let right = rewriter.parse_array_literal(raw.right, &left)?;
             let left = rewriter.number_as_array(left, &right);
             let right = rewriter.number_as_array(right, &left);
             return Ok(PlannerResult::Original(RawBinaryExpr { op: raw.op, left, right }));
@@ -172,12 +174,12 @@ impl ExprPlanner for EarlyCoercion {
         if rewriter.casts_numbers(&raw.left, op, &raw.right) {
             return Ok(PlannerResult::Planned(operators::binary(raw.left, op, raw.right)));
         }
-        Ok(PlannerResult::Planned(rewriter.operate(raw.left, op, raw.right)?))
+        Ok(PlannerResult::Planned(rewriter.coerce_binary(raw.left, op, raw.right)?))
     }
 }
 
 /// Narrows an integer literal to `int4` if it fits, as in PostgreSQL.
-fn narrow(expr: Expr) -> Expr {
+fn narrow_literal(expr: Expr) -> Expr {
     match expr {
         Expr::Literal(ScalarValue::Int64(Some(n)), metadata) => match i32::try_from(n) {
             // PostgreSQL parses the minimum int4 as the negation of 2147483648, which is an int8.
@@ -192,7 +194,7 @@ fn narrow(expr: Expr) -> Expr {
 /// that coerces the call.
 fn narrow_integers(expr: Expr) -> Result<Transformed<Expr>> {
     expr.transform_down(|expr| match expr {
-        number @ Expr::Literal(ScalarValue::Int64(Some(_)), _) => Ok(Transformed::yes(narrow(number))),
+        number @ Expr::Literal(ScalarValue::Int64(Some(_)), _) => Ok(Transformed::yes(narrow_literal(number))),
         call @ (Expr::ScalarFunction(_)
         | Expr::AggregateFunction(_)
         | Expr::WindowFunction(_)
@@ -202,7 +204,7 @@ fn narrow_integers(expr: Expr) -> Result<Transformed<Expr>> {
 }
 
 /// Gives the untyped parameters of LIMIT or OFFSET the type bigint.
-fn count_parameters(expr: Expr) -> Result<Transformed<Expr>> {
+fn type_limit_parameters(expr: Expr) -> Result<Transformed<Expr>> {
     expr.transform_up(|expr| {
         Ok(match expr {
             Expr::Placeholder(Placeholder { id, field: None }) => {
@@ -215,50 +217,51 @@ fn count_parameters(expr: Expr) -> Result<Transformed<Expr>> {
 }
 
 /// Coerces the expressions of one plan node, whose input has the given schema.
-struct Rewriter<'a> {
+struct Coercer<'a> {
     schema: &'a DFSchema,
     context: &'a PlanContext,
 }
 
-impl Rewriter<'_> {
+impl Coercer<'_> {
     fn rewrite(&self, expr: Expr) -> Result<Transformed<Expr>> {
         expr.transform_up(|expr| {
             Ok(match self.apply_dialect(self.ignore_padding(self.compare_jsonb(expr)?)?)? {
                 Expr::BinaryExpr(binary) => {
-                    let operated = self.operate(*binary.left, binary.op, *binary.right)?;
-                    Transformed::yes(operators::column_first(operated))
+                    let operated = self.coerce_binary(*binary.left, binary.op, *binary.right)?;
+                    Transformed::yes(operators::put_column_first(operated))
                 }
-                Expr::Between(between) => Transformed::yes(self.between(between)?),
-                Expr::InList(list) => Transformed::yes(self.in_list(list)?),
-                Expr::InSubquery(subquery) => Transformed::yes(self.in_subquery(subquery)?),
-                Expr::Like(like) => Transformed::yes(Expr::Like(self.like(like)?)),
-                Expr::Case(case) => Transformed::yes(self.case(case)?),
-                Expr::Not(inner) => Transformed::yes(Expr::Not(Box::new(self.truth(*inner, "NOT")?))),
-                Expr::Negative(inner) => Transformed::yes(self.negative(*inner)?),
-                Expr::Literal(value, metadata) => number(value, metadata),
-                Expr::Cast(cast) => Transformed::yes(self.cast(cast)?),
-                Expr::ScalarFunction(call) => Transformed::yes(self.call(self.ticks_as_times(call))?),
+                Expr::Between(between) => Transformed::yes(self.coerce_between(between)?),
+                Expr::InList(list) => Transformed::yes(self.coerce_in_list(list)?),
+                Expr::InSubquery(subquery) => Transformed::yes(self.coerce_in_subquery(subquery)?),
+                Expr::Like(like) => Transformed::yes(Expr::Like(self.coerce_like(like)?)),
+                Expr::Case(case) => Transformed::yes(self.coerce_case(case)?),
+                Expr::Not(inner) => Transformed::yes(Expr::Not(Box::new(self.coerce_to_boolean(*inner, "NOT")?))),
+                Expr::Negative(inner) => Transformed::yes(self.coerce_negation(*inner)?),
+                Expr::Literal(value, metadata) => coerce_number_literal(value, metadata),
+                Expr::Cast(cast) => Transformed::yes(self.coerce_cast(cast)?),
+                Expr::ScalarFunction(call) => Transformed::yes(self.coerce_call(self.coerce_tick_arguments(call))?),
                 // DataFusion assumes that a scalar subquery always returns a row, and so is never NULL.
-                Expr::ScalarSubquery(query) if never_null(&query) => {
+                Expr::ScalarSubquery(query) if may_appear_non_null(&query) => {
                     let query = vec![Expr::ScalarSubquery(query)];
-                    Transformed::yes(Expr::ScalarFunction(ScalarFunction::new_udf(Arc::clone(maybe()), query)))
+                    Transformed::yes(Expr::ScalarFunction(ScalarFunction::new_udf(Arc::clone(as_nullable()), query)))
                 }
                 Expr::AggregateFunction(mut call) => {
                     let name = call.func.name().to_owned();
-                    call.params.args = self.as_doubles(&name, std::mem::take(&mut call.params.args));
-                    self.zeros_of_aggregate(&mut call.params);
-                    Transformed::yes(Expr::AggregateFunction(self.aggregated(call)))
+                    call.params.args = self.decimals_to_doubles(&name, std::mem::take(&mut call.params.args));
+                    self.normalize_aggregate_zeros(&mut call.params);
+                    Transformed::yes(Expr::AggregateFunction(self.coerce_aggregate_keys(call)))
                 }
                 Expr::WindowFunction(mut call) => {
                     if matches!(call.fun.name(), "lag" | "lead") {
-                        self.unify_shift(&mut call)?;
+                        self.unify_lag_lead(&mut call)?;
                     }
                     if ["stddev", "var", "covar_", "regr_", "corr"].iter().any(|kind| call.fun.name().starts_with(kind))
                     {
-                        call.params.args = self.as_doubles(call.fun.name(), std::mem::take(&mut call.params.args));
+                        call.params.args =
+                            self.decimals_to_doubles(call.fun.name(), std::mem::take(&mut call.params.args));
                     }
                     let params = &mut call.params;
-                    self.zeros_of_window(params);
+                    self.normalize_window_zeros(params);
                     params.order_by = self.sort_keys(std::mem::take(&mut params.order_by));
                     let parts = std::mem::take(&mut params.partition_by);
                     params.partition_by = parts.into_iter().map(|part| self.sort_key(part)).collect();
@@ -269,82 +272,82 @@ impl Rewriter<'_> {
         })
     }
 
-    fn type_of(&self, expr: &Expr) -> Option<DataType> {
+    fn arrow_type(&self, expr: &Expr) -> Option<DataType> {
         fields::type_of(expr, self.schema).ok()
     }
 
     /// Returns the PostgreSQL type of an expression, or `None` if it cannot be determined.
-    fn typed(&self, expr: &Expr) -> Option<Typed> {
+    fn expr_type(&self, expr: &Expr) -> Option<ExprType> {
         Some(match expr {
             Expr::Literal(value, metadata) if value.is_null() && (value.data_type().is_null() || is_text(value)) => {
                 let _ = metadata;
-                Typed::unknown()
+                ExprType::unknown()
             }
-            Expr::Literal(value, None) if is_text(value) => Typed::unknown(),
-            Expr::Placeholder(Placeholder { field: None, .. }) => Typed::unknown(),
+            Expr::Literal(value, None) if is_text(value) => ExprType::unknown(),
+            Expr::Placeholder(Placeholder { field: None, .. }) => ExprType::unknown(),
             Expr::Literal(ScalarValue::Int64(Some(_)), _) => {
-                Typed::of_arrow(narrow(expr.clone()).get_type(self.schema).ok()?)
+                ExprType::from_arrow(narrow_literal(expr.clone()).get_type(self.schema).ok()?)
             }
-            Expr::Alias(alias) => self.typed(&alias.expr)?,
-            _ => Typed::of(fields::field_of(expr, self.schema).ok()?.as_ref()),
+            Expr::Alias(alias) => self.expr_type(&alias.expr)?,
+            _ => ExprType::from_field(fields::field_of(expr, self.schema).ok()?.as_ref()),
         })
     }
 
-    fn call(&self, call: ScalarFunction) -> Result<Expr> {
+    fn coerce_call(&self, call: ScalarFunction) -> Result<Expr> {
         if is_conversion(&call.func) {
             return Ok(Expr::ScalarFunction(call));
         }
         if matches!(call.name(), "now" | "current_timestamp") && call.args.is_empty() {
-            let now = timestamp(TimeUnit::Microsecond, self.context.now(), Arc::from("UTC"));
+            let now = timestamp_scalar(TimeUnit::Microsecond, self.context.now(), Arc::from("UTC"));
             return Ok(Expr::Literal(now, None));
         }
         if call.name() == "pg_typeof"
             && let [of] = call.args.as_slice()
-            && let Some(of) = self.typed(of)
+            && let Some(of) = self.expr_type(of)
         {
             let metadata = [(PG_OID.to_owned(), PgType::REGTYPE.oid.to_string())].into();
             let metadata = FieldMetadata::new(metadata);
             let oid = if of.is_unknown() { PgType::UNKNOWN.oid } else { of.pg.oid };
             return Ok(Expr::Literal(ScalarValue::Int32(Some(oid.cast_signed())), Some(metadata)));
         }
-        if let Some(read) = self.json_call(&call)?.or_else(|| self.constant_numeric(&call)) {
+        if let Some(read) = self.coerce_json_call(&call)?.or_else(|| self.cast_constant_numeric(&call)) {
             return Ok(read);
         }
         if call.name() == "pg_signed"
             && let [of] = call.args.as_slice()
-            && let Some(typed) = self.typed(of)
+            && let Some(typed) = self.expr_type(of)
         {
-            return Ok(self.signed(of.clone(), &typed));
+            return Ok(self.to_signed(of.clone(), &typed));
         }
         if call.name() == "abs"
             && let [of] = call.args.as_slice()
-            && self.type_of(of) == Some(DataType::Int8)
+            && self.arrow_type(of) == Some(DataType::Int8)
         {
             let args = vec![cast_to(of.clone(), DataType::Int16)];
-            return self.unified(ScalarFunction { func: call.func, args });
+            return self.coerce_arguments(ScalarFunction { func: call.func, args });
         }
-        if call.name() == MAYBE
+        if call.name() == AS_NULLABLE
             && let [Expr::ScalarFunction(inner)] = call.args.as_slice()
-            && inner.name() == MAYBE
+            && inner.name() == AS_NULLABLE
         {
             return Ok(Expr::ScalarFunction(inner.clone()));
         }
         if matches!(call.name(), "pg_subscript" | "pg_slice" | "array_element") {
-            return self.subscript(call);
+            return self.coerce_subscript(call);
         }
         if matches!(call.name(), "__query_start" | "__query_end") {
-            return self.bounds_beside(call);
+            return self.coerce_range_bounds(call);
         }
         if call.name() == "pg_any" {
-            return self.any(call);
+            return self.coerce_any(call);
         }
-        if let Some(chosen) = self.chosen(&call)? {
+        if let Some(chosen) = self.coerce_selection_call(&call)? {
             return Ok(chosen);
         }
         let steps = match chain::steps_of(&call) {
             Some(steps) => steps,
             None if operators::operator_of(&call.func).is_some() => vec![Arc::clone(&call.func)],
-            None => return self.unified(call),
+            None => return self.coerce_arguments(call),
         };
         let mut args = call.args.into_iter();
         let Some(first) = args.next() else { return internal_err!("operator call has no arguments") };
@@ -352,12 +355,12 @@ impl Rewriter<'_> {
             .iter()
             .filter_map(|step| operators::operator_of(step))
             .zip(args)
-            .try_fold(first, |left, (op, right)| self.operate(left, op, right))
+            .try_fold(first, |left, (op, right)| self.coerce_binary(left, op, right))
     }
 }
 
 /// Returns whether DataFusion might conclude that an uncorrelated scalar subquery is never NULL.
-fn never_null(query: &Subquery) -> bool {
+fn may_appear_non_null(query: &Subquery) -> bool {
     let first = query.subquery.schema().fields().first();
     let certain = first.is_some_and(|column| !column.is_nullable()) || is_computed(&query.subquery, 0);
     query.outer_ref_columns.is_empty() && certain
@@ -387,7 +390,7 @@ fn is_text(value: &ScalarValue) -> bool {
 
 /// Converts a number literal to numeric if DataFusion gave it a type that PostgreSQL lacks: an integer above the bigint
 /// range, or a decimal with a negative scale, such as `1e3`.
-fn number(value: ScalarValue, metadata: Option<FieldMetadata>) -> Transformed<Expr> {
+fn coerce_number_literal(value: ScalarValue, metadata: Option<FieldMetadata>) -> Transformed<Expr> {
     let wide = |value: &ScalarValue, digits: u8| value.cast_to(&DataType::Decimal128(digits, 0)).ok();
     let better = match &value {
         ScalarValue::UInt64(Some(n)) if i64::try_from(*n).is_err() => wide(&value, 20),
@@ -411,17 +414,17 @@ fn cast_to(expr: Expr, data_type: DataType) -> Expr {
     Expr::Cast(Cast::new(Box::new(expr), data_type))
 }
 
-fn whole_number(expr: &Expr) -> Option<i64> {
+fn as_integer_literal(expr: &Expr) -> Option<i64> {
     match expr {
         Expr::Literal(ScalarValue::Int32(Some(n)), _) => Some((*n).into()),
         Expr::Literal(ScalarValue::Int64(Some(n)), _) => Some(*n),
-        Expr::Negative(inner) => whole_number(inner).map(i64::wrapping_neg),
+        Expr::Negative(inner) => as_integer_literal(inner).map(i64::wrapping_neg),
         _ => None,
     }
 }
 
 /// Returns the name and the arguments of an aggregate or window function call.
-fn aggregate(expr: &Expr) -> Option<(&str, &[Expr])> {
+fn as_aggregate_call(expr: &Expr) -> Option<(&str, &[Expr])> {
     match expr {
         Expr::AggregateFunction(call) => Some((call.func.name(), &call.params.args)),
         Expr::WindowFunction(call) => Some((call.fun.name(), &call.params.args)),

@@ -9,31 +9,33 @@ use datafusion::common::{Result, ScalarValue};
 use datafusion::functions::string::expr_fn::rtrim;
 use datafusion::logical_expr::{Expr, LogicalPlan, Projection, lit};
 
-use super::Rewriter;
+use super::Coercer;
 use super::fields::field_of;
 use super::operators::is_comparison;
-use crate::functions::pg::labelled::{Label, labelled};
+use crate::functions::pg::type_label::{TypeLabel, attach_label};
 use crate::tables::layout::ATTNUM;
 use syntax::pgtype::PgType;
 
 /// Returns whether a field is a CHAR(n) that may have padding.
 pub(super) fn is_padded(field: &Field) -> bool {
-    field.data_type().is_string() && PgType::of(field) == PgType::BPCHAR && !field.metadata().contains_key(ATTNUM)
+    field.data_type().is_string()
+        && PgType::from_field(field) == PgType::BPCHAR
+        && !field.metadata().contains_key(ATTNUM)
 }
 
 /// Converts a CHAR(n) to text by removing its padding.
 pub(super) fn unpad(value: Expr) -> Expr {
-    labelled(rtrim(vec![value]), Label::TEXT)
+    attach_label(rtrim(vec![value]), TypeLabel::TEXT)
 }
 
-impl Rewriter<'_> {
+impl Coercer<'_> {
     fn char_field(&self, expr: &Expr) -> Option<FieldRef> {
         let may_be_char = match expr {
             Expr::ScalarFunction(call) => call.name() == "pg_bpchar",
             other => matches!(other, Expr::Column(_) | Expr::OuterReferenceColumn(..)),
         };
         let field = may_be_char.then(|| field_of(expr, self.schema))?.ok()?;
-        (field.data_type().is_string() && PgType::of(&field) == PgType::BPCHAR).then_some(field)
+        (field.data_type().is_string() && PgType::from_field(&field) == PgType::BPCHAR).then_some(field)
     }
 
     /// Returns a value without its padding, if it may have some.

@@ -12,18 +12,18 @@ use datafusion::logical_expr::logical_plan::{Projection, RecursiveQuery, TableSc
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
 use model::error;
 
-use super::sets::{projected, types};
+use super::sets::{column_types, convert_columns};
 use crate::error::to_datafusion;
 use crate::functions::pg::conversion;
-use crate::plan::types::{Typed, common};
+use crate::plan::types::{ExprType, common_type};
 use crate::tables::PlanContext;
 
 /// Coerces both terms of a recursive query to the column types of the non-recursive term.
-pub(super) fn coerced(query: RecursiveQuery, context: &PlanContext) -> Result<LogicalPlan> {
+pub(super) fn coerce_recursive_query(query: RecursiveQuery, context: &PlanContext) -> Result<LogicalPlan> {
     let RecursiveQuery { name, static_term, recursive_term, is_distinct, .. } = query;
     let first = super::coerce(Arc::unwrap_or_clone(static_term), context)?;
-    let resolved: Vec<Typed> = types(&first).iter().map(known).collect();
-    let first = plain(projected(first, &resolved, context)?, &resolved)?;
+    let resolved: Vec<ExprType> = column_types(&first).iter().map(unknown_to_text).collect();
+    let first = strip_metadata(convert_columns(first, &resolved, context)?, &resolved)?;
     let work = work_schema(&first);
     let second = Arc::unwrap_or_clone(recursive_term).transform_down_with_subqueries(|node| match node {
         LogicalPlan::TableScan(scan) if is_work_table(&scan, &name) => {
@@ -34,8 +34,8 @@ pub(super) fn coerced(query: RecursiveQuery, context: &PlanContext) -> Result<Lo
         other => Ok(Transformed::no(other)),
     })?;
     let second = super::coerce(second.data, context)?;
-    for (at, (have, got)) in resolved.iter().zip(types(&second)).enumerate() {
-        let overall = common("UNION", &[have.clone(), got.clone()]).map_err(|(error, _)| to_datafusion(error))?;
+    for (at, (have, got)) in resolved.iter().zip(column_types(&second)).enumerate() {
+        let overall = common_type("UNION", &[have.clone(), got.clone()]).map_err(|(error, _)| to_datafusion(error))?;
         if overall.pg != have.pg {
             let (have, got, at) = (have.name(), overall.name(), at + 1);
             let error = error!(
@@ -47,14 +47,14 @@ pub(super) fn coerced(query: RecursiveQuery, context: &PlanContext) -> Result<Lo
             ));
         }
     }
-    let second = plain(projected(second, &resolved, context)?, &resolved)?;
+    let second = strip_metadata(convert_columns(second, &resolved, context)?, &resolved)?;
     let query = RecursiveQuery::try_new(name, Arc::new(first), Arc::new(second), is_distinct)?;
     Ok(LogicalPlan::RecursiveQuery(query))
 }
 
 /// Resolves an unknown type to text. Returns other types unchanged.
-fn known(of: &Typed) -> Typed {
-    if of.is_unknown() { Typed::of_arrow(datafusion::arrow::datatypes::DataType::Utf8) } else { of.clone() }
+fn unknown_to_text(of: &ExprType) -> ExprType {
+    if of.is_unknown() { ExprType::from_arrow(datafusion::arrow::datatypes::DataType::Utf8) } else { of.clone() }
 }
 
 fn is_work_table(scan: &TableScan, name: &str) -> bool {
@@ -72,7 +72,7 @@ fn work_schema(first: &LogicalPlan) -> SchemaRef {
 
 /// Projects a plan so that its columns have only a type and no other metadata. DataFusion requires both terms to have
 /// the same schema.
-fn plain(plan: LogicalPlan, of: &[Typed]) -> Result<LogicalPlan> {
+fn strip_metadata(plan: LogicalPlan, of: &[ExprType]) -> Result<LogicalPlan> {
     let exprs = plan.schema().iter().zip(of).map(|((relation, field), of)| {
         let column = Expr::Column(Column::new(relation.cloned(), field.name()));
         conversion(column, of.pg, of.arrow.clone()).alias_qualified(relation.cloned(), field.name())

@@ -9,18 +9,18 @@ use datafusion::logical_expr::expr::Cast;
 use datafusion::logical_expr::logical_plan::{EmptyRelation, Projection, Union};
 use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, Values};
 
-use super::{Rewriter, narrow};
-use crate::error::{moved, spotted};
-use crate::functions::pg::given;
-use crate::functions::pg::labelled::{Label, labelled};
-use crate::lower::sets::SIDES;
-use crate::plan::types::{Typed, common};
+use super::{Coercer, narrow_literal};
+use crate::error::{located_error, with_error_column};
+use crate::functions::pg::type_label::{TypeLabel, attach_label};
+use crate::functions::pg::values_marker;
+use crate::lower::sets::SIDE_MARKERS;
+use crate::plan::types::{ExprType, common_type};
 use crate::tables::PlanContext;
 use syntax::pgtype::{PG_OID, PgType};
-use syntax::pgvalue::numeric::Shape;
+use syntax::pgvalue::numeric::NumericShape;
 
 /// Flattens left-nested unions, such as `a UNION ALL b UNION ALL c`, into one union whose inputs are in source order.
-pub(super) fn flat(union: Union) -> Union {
+pub(super) fn flatten_union(union: Union) -> Union {
     let Union { mut inputs, schema } = union;
     let mut reversed = Vec::new();
     while let Some(LogicalPlan::Union(_)) = inputs.first().map(AsRef::as_ref) {
@@ -34,67 +34,68 @@ pub(super) fn flat(union: Union) -> Union {
 }
 
 /// Converts the inputs of a UNION ALL to common column types, which are resolved pairwise from left to right.
-pub(super) fn union(union: Union, context: &PlanContext) -> Result<LogicalPlan> {
+pub(super) fn coerce_union(union: Union, context: &PlanContext) -> Result<LogicalPlan> {
     let mut inputs = union.inputs.into_iter().map(Arc::unwrap_or_clone);
     let Some(first) = inputs.next() else { return datafusion::common::internal_err!("UNION has no inputs") };
     // INTERSECT and EXCEPT have been lowered to unions of their inputs.
     let last = first.schema().fields().last().map_or("", |field| field.name().as_str());
-    let construct = SIDES.iter().find(|(_, side)| *side == last).map_or("UNION", |(name, _)| *name);
-    let mut common = Common { construct, types: types(&first), literals: Vec::new(), selects: leaves(&first) };
-    common.literals = (0..common.types.len()).map(|at| literal(&first, at)).collect();
+    let construct = SIDE_MARKERS.iter().find(|(_, side)| *side == last).map_or("UNION", |(name, _)| *name);
+    let mut common =
+        UnionTypes { construct, types: column_types(&first), literals: Vec::new(), selects: count_selects(&first) };
+    common.literals = (0..common.types.len()).map(|at| literal_shape(&first, at)).collect();
     let mut merged = vec![first];
     for next in inputs {
-        let open = types(&next).iter().any(Typed::is_unknown);
-        let opened = merged.len() == 1 && common.types.iter().any(Typed::is_unknown);
-        common.with(&next)?;
+        let open = column_types(&next).iter().any(ExprType::is_unknown);
+        let opened = merged.len() == 1 && common.types.iter().any(ExprType::is_unknown);
+        common.add_input(&next)?;
         // A literal takes the common type of its own pair, regardless of later inputs.
         if opened && let Some(first) = merged.pop() {
-            merged.push(projected(first, &common.types, context)?);
+            merged.push(convert_columns(first, &common.types, context)?);
         }
-        merged.push(if open { projected(next, &common.types, context)? } else { next });
+        merged.push(if open { convert_columns(next, &common.types, context)? } else { next });
     }
-    let merged = merged.into_iter().map(|plan| projected(plan, &common.types, context).map(Arc::new));
+    let merged = merged.into_iter().map(|plan| convert_columns(plan, &common.types, context).map(Arc::new));
     Ok(LogicalPlan::Union(Union::try_new(merged.collect::<Result<_>>()?)?))
 }
 
 /// The common column types of the union inputs seen so far.
-struct Common<'a> {
+struct UnionTypes<'a> {
     construct: &'a str,
-    types: Vec<Typed>,
+    types: Vec<ExprType>,
     /// For each column, the precision and scale needed by its quoted literals, if they are parsed as numerics.
-    literals: Vec<Option<Shape>>,
+    literals: Vec<Option<NumericShape>>,
     /// The number of SELECTs seen so far.
     selects: usize,
 }
 
-impl Common<'_> {
-    fn with(&mut self, next: &LogicalPlan) -> Result<()> {
-        for (at, right) in types(next).into_iter().enumerate().take(self.types.len()) {
+impl UnionTypes<'_> {
+    fn add_input(&mut self, next: &LogicalPlan) -> Result<()> {
+        for (at, right) in column_types(next).into_iter().enumerate().take(self.types.len()) {
             let both = [self.types[at].clone(), right];
-            let to = common(self.construct, &both);
-            let to = to.map_err(|(error, _)| spotted(error, self.construct, self.selects, at))?;
+            let to = common_type(self.construct, &both);
+            let to = to.map_err(|(error, _)| located_error(error, self.construct, self.selects, at))?;
             let literals = &mut self.literals[at];
-            *literals = literals.take().into_iter().chain(literal(next, at)).reduce(Shape::union);
-            self.types[at] = holding(to, *literals);
+            *literals = literals.take().into_iter().chain(literal_shape(next, at)).reduce(NumericShape::union);
+            self.types[at] = widen_for_literals(to, *literals);
         }
-        self.selects += leaves(next);
+        self.selects += count_selects(next);
         Ok(())
     }
 }
 
 /// Widens a numeric type so that it can also hold literals of the given precision and scale.
-fn holding(to: Typed, literals: Option<Shape>) -> Typed {
+fn widen_for_literals(to: ExprType, literals: Option<NumericShape>) -> ExprType {
     if to.pg != PgType::NUMERIC {
         return to;
     }
-    match Shape::of(&to.arrow).into_iter().chain(literals).reduce(Shape::union) {
-        Some(shape) => Typed { pg: to.pg, arrow: shape.arrow() },
+    match NumericShape::from_arrow(&to.arrow).into_iter().chain(literals).reduce(NumericShape::union) {
+        Some(shape) => ExprType { pg: to.pg, arrow: shape.arrow() },
         None => to,
     }
 }
 
 /// Returns the precision and scale of column `at` of `plan`, if it is a quoted literal that holds a number.
-fn literal(plan: &LogicalPlan, at: usize) -> Option<Shape> {
+fn literal_shape(plan: &LogicalPlan, at: usize) -> Option<NumericShape> {
     let LogicalPlan::Projection(of) = plan else { return None };
     let mut expr = of.expr.get(at)?;
     while let Expr::Alias(alias) = expr {
@@ -102,16 +103,16 @@ fn literal(plan: &LogicalPlan, at: usize) -> Option<Shape> {
     }
     let Expr::Literal(value, _) = expr else { return None };
     let (value, scale) = value.try_as_str().flatten().and_then(syntax::pgvalue::numeric::parse)?;
-    let whole = syntax::pgvalue::numeric::digits_of(value).saturating_sub(scale).max(1);
-    Some(Shape::fixed(whole, scale))
+    let whole = syntax::pgvalue::numeric::count_digits(value).saturating_sub(scale).max(1);
+    Some(NumericShape::fixed(whole, scale))
 }
 
 /// Returns the number of SELECTs that a plan combines.
-fn leaves(plan: &LogicalPlan) -> usize {
+fn count_selects(plan: &LogicalPlan) -> usize {
     match plan {
-        LogicalPlan::Union(union) => union.inputs.iter().map(|input| leaves(input)).sum(),
+        LogicalPlan::Union(union) => union.inputs.iter().map(|input| count_selects(input)).sum(),
         LogicalPlan::Distinct(_) | LogicalPlan::Projection(_) => match plan.inputs().as_slice() {
-            [input] if matches!(input, LogicalPlan::Union(_) | LogicalPlan::Distinct(_)) => leaves(input),
+            [input] if matches!(input, LogicalPlan::Union(_) | LogicalPlan::Distinct(_)) => count_selects(input),
             _ => 1,
         },
         _ => 1,
@@ -119,13 +120,13 @@ fn leaves(plan: &LogicalPlan) -> usize {
 }
 
 /// Returns the types of a plan's columns. A quoted literal or NULL in its select list still has unknown type.
-pub(super) fn types(plan: &LogicalPlan) -> Vec<Typed> {
+pub(super) fn column_types(plan: &LogicalPlan) -> Vec<ExprType> {
     let literal = |at: usize| match plan {
         LogicalPlan::Projection(projection) => is_unknown(projection.expr.get(at)),
         _ => false,
     };
     let fields = plan.schema().fields().iter().enumerate();
-    fields.map(|(at, field)| if literal(at) { Typed::unknown() } else { Typed::of(field) }).collect()
+    fields.map(|(at, field)| if literal(at) { ExprType::unknown() } else { ExprType::from_field(field) }).collect()
 }
 
 fn is_unknown(expr: Option<&Expr>) -> bool {
@@ -140,9 +141,9 @@ fn is_unknown(expr: Option<&Expr>) -> bool {
 }
 
 /// Converts the columns of `plan` to the types in `to`.
-pub(super) fn projected(plan: LogicalPlan, to: &[Typed], context: &PlanContext) -> Result<LogicalPlan> {
-    let from = types(&plan);
-    let same = |(from, to): (&Typed, &Typed)| {
+pub(super) fn convert_columns(plan: LogicalPlan, to: &[ExprType], context: &PlanContext) -> Result<LogicalPlan> {
+    let from = column_types(&plan);
+    let same = |(from, to): (&ExprType, &ExprType)| {
         !from.is_unknown()
             && from.arrow == to.arrow
             && (from.pg == to.pg
@@ -153,18 +154,18 @@ pub(super) fn projected(plan: LogicalPlan, to: &[Typed], context: &PlanContext) 
     }
     if let LogicalPlan::Projection(projection) = plan {
         // Literals must be converted in place, because a projection above would see them as text.
-        let rewriter = Rewriter { schema: projection.input.schema(), context };
+        let rewriter = Coercer { schema: projection.input.schema(), context };
         let exprs = projection.expr.into_iter().zip(to).enumerate().map(|(at, (expr, to))| {
             let (relation, field) = projection.schema.qualified_field(at);
-            converted(&rewriter, expr, to)?.alias_qualified(relation.cloned(), field.name()).pipe(Ok)
+            convert_expr(&rewriter, expr, to)?.alias_qualified(relation.cloned(), field.name()).pipe(Ok)
         });
         let exprs = exprs.collect::<Result<Vec<_>>>()?;
         return Ok(LogicalPlan::Projection(Projection::try_new(exprs, projection.input)?));
     }
-    let rewriter = Rewriter { schema: plan.schema(), context };
+    let rewriter = Coercer { schema: plan.schema(), context };
     let exprs = plan.schema().iter().zip(to).map(|((relation, field), to)| {
         let column = Expr::Column(Column::new(relation.cloned(), field.name()));
-        converted(&rewriter, column, to)?.alias_qualified(relation.cloned(), field.name()).pipe(Ok)
+        convert_expr(&rewriter, column, to)?.alias_qualified(relation.cloned(), field.name()).pipe(Ok)
     });
     let exprs = exprs.collect::<Result<Vec<_>>>()?;
     Ok(LogicalPlan::Projection(Projection::try_new(exprs, Arc::new(plan))?))
@@ -179,45 +180,45 @@ trait Pipe: Sized {
 
 impl Pipe for Expr {}
 
-fn converted(rewriter: &Rewriter<'_>, expr: Expr, to: &Typed) -> Result<Expr> {
-    let expr = narrow(expr.unalias());
-    let Some(from) = rewriter.typed(&expr) else { return Ok(expr) };
-    let expr = rewriter.converted(expr, &from, to)?;
+fn convert_expr(rewriter: &Coercer<'_>, expr: Expr, to: &ExprType) -> Result<Expr> {
+    let expr = narrow_literal(expr.unalias());
+    let Some(from) = rewriter.expr_type(&expr) else { return Ok(expr) };
+    let expr = rewriter.convert(expr, &from, to)?;
     let expr = match (from.pg == PgType::BPCHAR, to.pg == PgType::BPCHAR) {
-        (true, false) => labelled(super::padding::unpad(expr), Label::Scalar(to.pg)),
-        (false, true) => labelled(expr, Label::Scalar(to.pg)),
+        (true, false) => attach_label(super::padding::unpad(expr), TypeLabel::Scalar(to.pg)),
+        (false, true) => attach_label(expr, TypeLabel::Scalar(to.pg)),
         _ => expr,
     };
-    match rewriter.type_of(&expr) {
+    match rewriter.arrow_type(&expr) {
         // A column of only NULLs, such as DISTINCT can produce.
         Some(arrow) if arrow.is_null() => Ok(super::cast_to(expr, to.arrow.clone())),
         // Arrow has several layouts of text. They are one type to SQL, but a union needs the same one in every input.
         Some(arrow) if arrow != to.arrow && arrow.is_string() && to.arrow.is_string() => {
             Ok(super::cast_to(expr, to.arrow.clone()))
         }
-        Some(arrow) if arrow != to.arrow => rewriter.converted(expr, &Typed::of_arrow(arrow), to),
+        Some(arrow) if arrow != to.arrow => rewriter.convert(expr, &ExprType::from_arrow(arrow), to),
         _ => Ok(expr),
     }
 }
 
 /// Converts each column of a VALUES list to the common type of its rows.
-pub(super) fn values(values: Values, context: &PlanContext) -> Result<LogicalPlan> {
+pub(super) fn coerce_values(values: Values, context: &PlanContext) -> Result<LogicalPlan> {
     let empty = DFSchema::empty();
-    let rewriter = Rewriter { schema: &empty, context };
+    let rewriter = Coercer { schema: &empty, context };
     let Values { schema, values } = values;
     let mut rows = Vec::with_capacity(values.len());
     for row in values {
         let row = row.into_iter().map(|expr| {
-            let expr = written(expr);
+            let expr = strip_implicit_cast(expr);
             let expr = rewriter.rewrite(expr)?.data;
-            Ok(narrow(expr))
+            Ok(narrow_literal(expr))
         });
         rows.push(row.collect::<Result<Vec<_>>>()?);
     }
     let mut fields = Vec::with_capacity(schema.fields().len());
     for (at, old) in schema.fields().iter().enumerate() {
         let column: Vec<Expr> = rows.iter().map(|row| row[at].clone()).collect();
-        let column = rewriter.column_of_values(column, at)?;
+        let column = rewriter.coerce_values_column(column, at)?;
         let first = column.iter().find_map(|expr| {
             let field = expr.to_field(&empty).ok()?.1;
             (!field.data_type().is_null()).then_some(field)
@@ -239,7 +240,7 @@ pub(super) fn values(values: Values, context: &PlanContext) -> Result<LogicalPla
         }
     }
     if rows.iter().flatten().any(has_subquery) {
-        return selected(rows, &fields);
+        return values_to_union(rows, &fields);
     }
     let schema = DFSchema::new_with_metadata(fields, schema.metadata().clone())?;
     Ok(LogicalPlan::Values(Values { schema: Arc::new(schema), values: rows }))
@@ -251,7 +252,7 @@ fn has_subquery(expr: &Expr) -> bool {
 }
 
 /// Rewrites VALUES as a union of SELECTs without FROM. DataFusion evaluates VALUES before any subquery has run.
-fn selected(rows: Vec<Vec<Expr>>, fields: &[(Option<TableReference>, FieldRef)]) -> Result<LogicalPlan> {
+fn values_to_union(rows: Vec<Vec<Expr>>, fields: &[(Option<TableReference>, FieldRef)]) -> Result<LogicalPlan> {
     let one = LogicalPlan::EmptyRelation(EmptyRelation { produce_one_row: true, schema: Arc::new(DFSchema::empty()) });
     let one = Arc::new(one);
     let row = |row: Vec<Expr>| {
@@ -267,23 +268,25 @@ fn selected(rows: Vec<Vec<Expr>>, fields: &[(Option<TableReference>, FieldRef)])
 
 /// Recovers the original form of a VALUES expression by removing DataFusion's cast to its own common type. Explicit
 /// casts are protected by a marker call.
-fn written(expr: Expr) -> Expr {
+fn strip_implicit_cast(expr: Expr) -> Expr {
     let expr = match expr {
         Expr::Cast(Cast { expr, .. }) => *expr,
         other => other,
     };
     match expr {
         Expr::Literal(value, _) if value.is_null() => Expr::Literal(ScalarValue::Null, None),
-        Expr::ScalarFunction(mut call) if call.name() == given::NAME && !call.args.is_empty() => call.args.remove(0),
+        Expr::ScalarFunction(mut call) if call.name() == values_marker::NAME && !call.args.is_empty() => {
+            call.args.remove(0)
+        }
         other => other,
     }
 }
 
-impl Rewriter<'_> {
-    fn column_of_values(&self, column: Vec<Expr>, at: usize) -> Result<Vec<Expr>> {
-        let all = self.as_common("VALUES", column).map_err(|fault| moved(fault, at))?;
+impl Coercer<'_> {
+    fn coerce_values_column(&self, column: Vec<Expr>, at: usize) -> Result<Vec<Expr>> {
+        let all = self.unify_exprs("VALUES", column).map_err(|fault| with_error_column(fault, at))?;
         // The rows become one Arrow array, so all text must have the same layout.
-        let in_one_layout = |expr: Expr| match self.type_of(&expr) {
+        let in_one_layout = |expr: Expr| match self.arrow_type(&expr) {
             Some(DataType::Utf8View | DataType::LargeUtf8) => super::cast_to(expr, DataType::Utf8),
             _ => expr,
         };

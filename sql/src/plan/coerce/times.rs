@@ -8,7 +8,7 @@ use datafusion::logical_expr::{Expr, Operator};
 use model::{Precision, error};
 
 use crate::tables::PlanContext;
-use syntax::literal::{Reading, midnight};
+use syntax::literal::{LiteralContext, midnight};
 use syntax::pgtype::PgType;
 use syntax::pgvalue::{decode, instant_nanos, unit_nanos};
 
@@ -29,21 +29,21 @@ pub(super) fn is_finer(expr: &Expr, arrow: &DataType) -> bool {
 
 /// Converts a literal to the precision of `arrow`, a timestamp type with time zone. Returns `None` if the literal falls
 /// between two ticks, and so equals no value of that type.
-pub(super) fn in_ticks(literal: Expr, arrow: &DataType) -> Option<Expr> {
+pub(super) fn to_exact_ticks(literal: Expr, arrow: &DataType) -> Option<Expr> {
     let (Expr::Literal(value, metadata), DataType::Timestamp(unit, Some(zone))) = (&literal, arrow) else {
         return Some(literal);
     };
     let Some(nanos) = instant_nanos(value) else { return Some(literal) };
     let tick = i128::from(unit_nanos(*unit));
     let ticks = i64::try_from(nanos.div_euclid(tick)).ok().filter(|_| nanos.rem_euclid(tick) == 0)?;
-    Some(Expr::Literal(syntax::pgvalue::timestamp(*unit, ticks, Arc::clone(zone)), metadata.clone()))
+    Some(Expr::Literal(syntax::pgvalue::timestamp_scalar(*unit, ticks, Arc::clone(zone)), metadata.clone()))
 }
 
 /// Rewrites `expr op value` into an equivalent comparison in whole ticks of `unit`, the precision of `expr`. Returns
 /// `None` unless `value` has a finer precision.
 ///
 /// Casting `value` would truncate it, and casting `expr` would hide the predicate from the scan.
-pub(super) fn on_ticks(expr: &Expr, op: Operator, value: &ScalarValue, unit: TimeUnit) -> Option<Expr> {
+pub(super) fn compare_in_ticks(expr: &Expr, op: Operator, value: &ScalarValue, unit: TimeUnit) -> Option<Expr> {
     let DataType::Timestamp(own, Some(zone)) = value.data_type() else { return None };
     let tick = i128::from(unit_nanos(unit));
     if i128::from(unit_nanos(own)) >= tick {
@@ -51,7 +51,7 @@ pub(super) fn on_ticks(expr: &Expr, op: Operator, value: &ScalarValue, unit: Tim
     }
     let nanos = instant_nanos(value)?;
     let floor = i64::try_from(nanos.div_euclid(tick)).ok()?;
-    let floor = Expr::Literal(syntax::pgvalue::timestamp(unit, floor, zone), None);
+    let floor = Expr::Literal(syntax::pgvalue::timestamp_scalar(unit, floor, zone), None);
     let compared = |op| super::operators::binary(expr.clone(), op, floor.clone());
     if nanos % tick == 0 {
         return Some(compared(op));
@@ -85,7 +85,7 @@ pub(super) const INFINITY_NANOS: i128 = i64::MAX as i128 * 1000;
 pub fn parse_instant(text: &str, context: &PlanContext) -> model::Result<i128> {
     let day = |days: i64| {
         let now_nanos = context.now().saturating_mul(1000);
-        let reading = Reading { timezone: context.timezone, now_nanos, date_order: Some(context.date_order) };
+        let reading = LiteralContext { timezone: context.timezone, now_nanos, date_order: Some(context.date_order) };
         i128::from(midnight(days, Precision::Micro, &reading)) * 1000
     };
     let word = text.trim();
@@ -98,6 +98,6 @@ pub fn parse_instant(text: &str, context: &PlanContext) -> model::Result<i128> {
             _ => {}
         }
     }
-    let value = decode(PgType::TIMESTAMPTZ, false, text.as_bytes(), &context.reading())?;
+    let value = decode(PgType::TIMESTAMPTZ, false, text.as_bytes(), &context.value_settings())?;
     instant_nanos(&value).ok_or_else(|| out_of_range(text))
 }

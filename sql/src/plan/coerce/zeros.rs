@@ -6,54 +6,54 @@ use datafusion::common::utils::normalize_float_zero_scalar;
 use datafusion::logical_expr::Expr;
 use datafusion::logical_expr::expr::{AggregateFunctionParams, InList, Sort, WindowFunctionParams};
 
-use super::Rewriter;
+use super::Coercer;
 use super::operators::call;
-use crate::functions::pg::{ONE_ZERO, one_zero};
+use crate::functions::pg::{NORMALIZE_FLOAT, float_normalizer};
 
-impl Rewriter<'_> {
+impl Coercer<'_> {
     /// Rewrites a float expression so that -0 becomes 0. Other expressions are left unchanged.
-    pub(super) fn one_zero(&self, expr: &mut Expr) {
+    pub(super) fn normalize_zero(&self, expr: &mut Expr) {
         match expr {
             Expr::Literal(value, _) if value.data_type().is_floating() => {
                 *value = normalize_float_zero_scalar(value.clone())
             }
-            Expr::ScalarFunction(done) if done.name() == ONE_ZERO => {}
-            _ if self.is_float(expr) => *expr = call(one_zero(), vec![std::mem::take(expr)]),
+            Expr::ScalarFunction(done) if done.name() == NORMALIZE_FLOAT => {}
+            _ if self.is_float(expr) => *expr = call(float_normalizer(), vec![std::mem::take(expr)]),
             _ => {}
         }
     }
 
     /// Returns whether `expr` has a floating-point type.
     pub(super) fn is_float(&self, expr: &Expr) -> bool {
-        self.type_of(expr).is_some_and(|of| of.is_floating())
+        self.arrow_type(expr).is_some_and(|of| of.is_floating())
     }
 
     /// Normalizes zeros in all sort keys but the last. Ties in the last key may come in any order, and leaving it a
     /// plain column lets a scan provide the order.
-    pub(super) fn zeros_of_order(&self, order: &mut [Sort]) {
-        order.iter_mut().rev().skip(1).for_each(|sort| self.one_zero(&mut sort.expr));
+    pub(super) fn normalize_sort_zeros(&self, order: &mut [Sort]) {
+        order.iter_mut().rev().skip(1).for_each(|sort| self.normalize_zero(&mut sort.expr));
     }
 
     /// Normalizes zeros in the sort keys of an aggregate, and also in its arguments if it has DISTINCT.
-    pub(super) fn zeros_of_aggregate(&self, params: &mut AggregateFunctionParams) {
+    pub(super) fn normalize_aggregate_zeros(&self, params: &mut AggregateFunctionParams) {
         if !params.distinct {
-            return self.zeros_of_order(&mut params.order_by);
+            return self.normalize_sort_zeros(&mut params.order_by);
         }
         let keys = params.order_by.iter_mut().map(|sort| &mut sort.expr);
-        params.args.iter_mut().chain(keys).for_each(|expr| self.one_zero(expr));
+        params.args.iter_mut().chain(keys).for_each(|expr| self.normalize_zero(expr));
     }
 
     /// Normalizes zeros in every key of a window, including the last, because rows that tie are peers.
-    pub(super) fn zeros_of_window(&self, params: &mut WindowFunctionParams) {
+    pub(super) fn normalize_window_zeros(&self, params: &mut WindowFunctionParams) {
         let keys = params.order_by.iter_mut().map(|sort| &mut sort.expr);
-        params.partition_by.iter_mut().chain(keys).for_each(|expr| self.one_zero(expr));
+        params.partition_by.iter_mut().chain(keys).for_each(|expr| self.normalize_zero(expr));
     }
 
     /// Normalizes zeros in an IN list of floats. A list that certainly has no zero or NaN is left unchanged, so that
     /// scans can still evaluate it.
-    pub(super) fn zeros_of_list(&self, list: &mut InList) {
+    pub(super) fn normalize_list_zeros(&self, list: &mut InList) {
         if self.is_float(&list.expr) && !list.list.iter().all(|item| is_zero_or_nan(item) == Some(false)) {
-            list.list.iter_mut().chain([list.expr.as_mut()]).for_each(|expr| self.one_zero(expr));
+            list.list.iter_mut().chain([list.expr.as_mut()]).for_each(|expr| self.normalize_zero(expr));
         }
     }
 }

@@ -10,7 +10,7 @@ use model::{TimeRange, error};
 
 use crate::error::to_datafusion;
 use crate::exec::gapfill::{Buckets, GapFill};
-use crate::exec::time_bounds::range_of;
+use crate::exec::time_bounds::comparison_to_range;
 use syntax::pgvalue::unit_nanos;
 
 /// Builds the buckets for the evaluated `arguments`. A start or finish argument replaces the corresponding end of
@@ -34,7 +34,7 @@ pub(super) fn plan_buckets(
         [(Operator::GtEq, start), (Operator::Lt, finish)].into_iter().filter(|(_, bound)| !bound.is_null())
     {
         let fits = matches!(bound.data_type(), DataType::Timestamp(_, zone) if zone.is_some() == time_zone.is_some());
-        let Some(bound) = range_of(op, bound, tick_nanos).filter(|_| fits) else {
+        let Some(bound) = comparison_to_range(op, bound, tick_nanos).filter(|_| fits) else {
             let error = error!(
                 DatatypeMismatch,
                 "start and finish of time_bucket_gapfill must have the same type as its time argument"

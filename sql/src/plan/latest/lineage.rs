@@ -9,71 +9,71 @@ use crate::plan::scans::table_of;
 
 /// An output column of the operator from which a traced value originates.
 #[derive(Clone)]
-pub(super) struct Origin<'p> {
+pub(super) struct ColumnOrigin<'p> {
     pub(super) node: &'p LogicalPlan,
     pub(super) column: usize,
     /// The index of the input taken at each step down to the operator. It distinguishes two uses of the same subplan.
     pub(super) path: Vec<usize>,
     /// Whether an outer join on the path may add rows in which the column is NULL.
-    pub(super) is_optional: bool,
+    pub(super) is_nullable: bool,
 }
 
-impl<'p> Origin<'p> {
+impl<'p> ColumnOrigin<'p> {
     /// Traces an expression of `node`, the operator at `path`, to the column that it reads.
-    pub(super) fn of_expr(node: &'p LogicalPlan, expr: &'p Expr, path: &[usize]) -> Option<Self> {
+    pub(super) fn trace_expr(node: &'p LogicalPlan, expr: &'p Expr, path: &[usize]) -> Option<Self> {
         let mut sides =
             node.inputs().into_iter().enumerate().filter(|(_, input)| match expr.column_refs().iter().next() {
                 Some(column) => input.schema().maybe_index_of_column(column).is_some(),
                 None => true,
             });
         let (side, input) = sides.next()?;
-        sides.next().is_none().then(|| Self::of_input(input, expr, &[path, &[side]].concat()))?
+        sides.next().is_none().then(|| Self::trace_input(input, expr, &[path, &[side]].concat()))?
     }
 
     /// Traces an expression over the output of `input`, the operator at `path`, to the column that it reads.
-    pub(super) fn of_input(input: &'p LogicalPlan, expr: &'p Expr, path: &[usize]) -> Option<Self> {
+    pub(super) fn trace_input(input: &'p LogicalPlan, expr: &'p Expr, path: &[usize]) -> Option<Self> {
         let operand = match expr {
             Expr::Column(column) => {
-                return Some(Self::of_column(input, input.schema().maybe_index_of_column(column)?, path));
+                return Some(Self::trace_column(input, input.schema().maybe_index_of_column(column)?, path));
             }
-            Expr::Alias(alias) => return Self::of_input(input, &alias.expr, path),
+            Expr::Alias(alias) => return Self::trace_input(input, &alias.expr, path),
             Expr::ScalarSubquery(query) if query.outer_ref_columns.is_empty() => {
                 let step = std::sync::Arc::as_ptr(&query.subquery).addr();
-                return Some(Self::of_column(&query.subquery, 0, &[path, &[step]].concat()));
+                return Some(Self::trace_column(&query.subquery, 0, &[path, &[step]].concat()));
             }
             Expr::Cast(cast) if cast.field.data_type().is_integer() => &cast.expr,
             Expr::ScalarFunction(call) if is_conversion(&call.func) && call.name() == "int8" => call.args.first()?,
             _ => return None,
         };
         // A cast between integers keeps the value or fails.
-        Self::of_input(input, operand, path)
+        Self::trace_input(input, operand, path)
             .filter(|origin| origin.node.schema().field(origin.column).data_type().is_integer())
     }
 
-    fn of_column(node: &'p LogicalPlan, column: usize, path: &[usize]) -> Self {
-        let descend = |side: usize, column| Self::of_column(node.inputs()[side], column, &[path, &[side]].concat());
+    fn trace_column(node: &'p LogicalPlan, column: usize, path: &[usize]) -> Self {
+        let descend = |side: usize, column| Self::trace_column(node.inputs()[side], column, &[path, &[side]].concat());
         let below = match node {
-            LogicalPlan::Projection(projection) => Self::of_expr(node, &projection.expr[column], path),
+            LogicalPlan::Projection(projection) => Self::trace_expr(node, &projection.expr[column], path),
             LogicalPlan::SubqueryAlias(_) | LogicalPlan::Filter(_) => Some(descend(0, column)),
             LogicalPlan::Join(join) => locate_column(join, column).map(|(side, column)| {
                 let mut origin = descend(side, column);
-                origin.is_optional |=
+                origin.is_nullable |=
                     matches!((join.join_type, side), (JoinType::Full, _) | (JoinType::Left, 1) | (JoinType::Right, 0));
                 origin
             }),
             _ => None,
         };
-        below.unwrap_or_else(|| Self { node, column, path: path.to_vec(), is_optional: false })
+        below.unwrap_or_else(|| Self { node, column, path: path.to_vec(), is_nullable: false })
     }
 
     /// Returns the scan that reads the column, and the column, tag or table name that it reads.
-    pub(super) fn as_scanned(&self) -> Option<(&'p TableScan, Output)> {
+    pub(super) fn as_scan_output(&self) -> Option<(&'p TableScan, Output)> {
         let LogicalPlan::TableScan(scan) = self.node else { return None };
         Some((scan, *list_outputs(scan)?.get(self.column)?))
     }
 }
 
-impl PartialEq for Origin<'_> {
+impl PartialEq for ColumnOrigin<'_> {
     fn eq(&self, other: &Self) -> bool {
         self.column == other.column && self.path == other.path
     }
@@ -96,14 +96,14 @@ pub(super) fn list_positions(scan: &TableScan) -> Vec<usize> {
 /// Returns the column, tag or table name behind each output of a scan, if the scan reads the rows of a time series
 /// without a limit.
 pub(super) fn list_outputs(scan: &TableScan) -> Option<Vec<Output>> {
-    let table = table_of(scan).filter(|table| table.reads_history() && scan.fetch.is_none())?;
+    let table = table_of(scan).filter(|table| table.reads_all_rows() && scan.fetch.is_none())?;
     Some(list_positions(scan).into_iter().map(|at| table.outputs()[at]).collect())
 }
 
 /// Returns whether the vgroups evaluate all predicates of a scan exactly, so that they can find the newest row that
 /// satisfies them.
-pub(super) fn decides_filters(scan: &TableScan) -> bool {
-    table_of(scan).is_some_and(|table| scan.filters.iter().all(|filter| table.is_decided(filter)))
+pub(super) fn has_only_exact_filters(scan: &TableScan) -> bool {
+    table_of(scan).is_some_and(|table| scan.filters.iter().all(|filter| table.is_exact_filter(filter)))
 }
 
 /// Returns `expr` without its outer aliases.

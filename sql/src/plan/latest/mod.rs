@@ -23,7 +23,7 @@ use datafusion::functions_window::row_number::row_number;
 use datafusion::logical_expr::{Aggregate, Expr, ExprFunctionExt, Filter, LogicalPlan, Projection, Window, ident, lit};
 
 use super::scans::{all_tables, list_scans, number_scans, table_of, with_table};
-use super::states::has_subquery;
+use super::shared_states::has_subquery;
 use crate::exec::end_rows::EndRows;
 
 /// The maximum number of nodes in a plan that is analyzed. The analysis takes more than linear time.
@@ -57,7 +57,7 @@ pub(super) fn narrow_scans(plan: LogicalPlan, names: &AliasGenerator) -> Result<
     plan.transform_up_with_subqueries(|node| {
         let replacement = match &node {
             LogicalPlan::TableScan(scan) => table_of(scan).and_then(|table| replacements.remove(&table.scan_number())),
-            LogicalPlan::Aggregate(aggregate) if reads_no_history(&node) => select_first_rows(aggregate, names)?,
+            LogicalPlan::Aggregate(aggregate) if all_scans_narrowed(&node) => select_first_rows(aggregate, names)?,
             _ => None,
         };
         Ok(replacement.map_or(Transformed::no(node), Transformed::yes))
@@ -71,8 +71,8 @@ pub(super) fn has_narrowed_scan(plan: &LogicalPlan) -> bool {
 }
 
 /// Returns whether [`narrow_scans`] has restricted every time series scan of the plan, and there is at least one.
-pub(super) fn reads_no_history(plan: &LogicalPlan) -> bool {
-    all_tables(plan, |table| !table.reads_history()) && has_narrowed_scan(plan)
+pub(super) fn all_scans_narrowed(plan: &LogicalPlan) -> bool {
+    all_tables(plan, |table| !table.reads_all_rows()) && has_narrowed_scan(plan)
 }
 
 fn is_candidate(plan: &LogicalPlan) -> Result<bool> {
@@ -88,7 +88,7 @@ fn is_candidate(plan: &LogicalPlan) -> Result<bool> {
         Ok(TreeNodeRecursion::Continue)
     })?;
     // An ASOF or WINDOW join looks like an ordinary join here, but it chooses among the matching rows.
-    Ok(chooses_rows && nodes <= NODES_MAX && !super::nearest::is_in(plan)?)
+    Ok(chooses_rows && nodes <= NODES_MAX && !super::asof_join::has_asof_join(plan)?)
 }
 
 /// Replaces the aggregation that implements DISTINCT ON with `row_number() = 1`. The aggregation stores the sort keys

@@ -10,8 +10,8 @@ use datafusion::logical_expr::{Aggregate, Expr, Join, LogicalPlan, Operator, Sor
 use model::ColumnId;
 use model::scan::Output;
 
-use super::lineage::{Origin, as_aggregate, decides_filters, list_outputs, locate_column, strip_aliases};
-use crate::exec::end_rows::End;
+use super::lineage::{ColumnOrigin, as_aggregate, has_only_exact_filters, list_outputs, locate_column, strip_aliases};
+use crate::exec::end_rows::SeriesEnd;
 
 /// Classifies an expression by how it varies over one child table's rows, with the other side of each join held fixed.
 #[derive(Clone, Copy, PartialEq)]
@@ -32,7 +32,7 @@ struct TracedScan<'p> {
 }
 
 /// Returns the scans of which `node` needs only the newest or only the oldest row of each table.
-pub(super) fn find_scans(node: &LogicalPlan) -> Vec<(&TableScan, End)> {
+pub(super) fn find_scans(node: &LogicalPlan) -> Vec<(&TableScan, SeriesEnd)> {
     match node {
         LogicalPlan::Filter(filter) => {
             let conditions = split_conjunction(&filter.predicate).into_iter();
@@ -55,11 +55,11 @@ pub(super) fn has_first_value(aggregate: &Aggregate) -> bool {
 }
 
 /// Recognizes `rank() OVER (…) <= 1` and `max(ts) OVER (…) = ts`.
-fn find_below_window<'p>(filter: &'p LogicalPlan, condition: &'p Expr) -> Option<Vec<(&'p TableScan, End)>> {
+fn find_below_window<'p>(filter: &'p LogicalPlan, condition: &'p Expr) -> Option<Vec<(&'p TableScan, SeriesEnd)>> {
     let Expr::BinaryExpr(binary) = strip_aliases(condition) else { return None };
     let sides = [(&binary.left, binary.op, &binary.right), (&binary.right, binary.op.swap()?, &binary.left)];
     sides.into_iter().find_map(|(result, op, other)| {
-        let origin = Origin::of_expr(filter, result, &[])?;
+        let origin = ColumnOrigin::trace_expr(filter, result, &[])?;
         let LogicalPlan::Window(window) = origin.node else { return None };
         // A second window function would be affected by the omitted rows.
         let [function] = window.window_expr.as_slice() else { return None };
@@ -73,12 +73,12 @@ fn find_below_window<'p>(filter: &'p LogicalPlan, condition: &'p Expr) -> Option
                 traced.end_of_order(&call.order_by).filter(|_| keeps_only_first(op, other))
             }
             name => {
-                let time = Origin::of_expr(filter, other, &[]).filter(|time| time.path == origin.path)?;
+                let time = ColumnOrigin::trace_expr(filter, other, &[]).filter(|time| time.path == origin.path)?;
                 let is_whole =
                     call.window_frame.start_bound.is_unbounded() && call.window_frame.end_bound.is_unbounded();
                 let compares_times = traced.columns.get(time.column) == Some(&Variation::Time)
                     && traced.classify(call.args.first()?) == Variation::Time;
-                End::of_function(name).filter(|_| op == Operator::Eq && is_whole && compares_times)
+                SeriesEnd::from_function(name).filter(|_| op == Operator::Eq && is_whole && compares_times)
             }
         };
         let scans = trace_scans(&window.input).into_iter().filter(|traced| traced.are_constant(&call.partition_by));
@@ -98,7 +98,7 @@ fn keeps_only_first(op: Operator, bound: &Expr) -> bool {
 fn trace_scans(node: &LogicalPlan) -> Vec<TracedScan<'_>> {
     let mut scans = match node {
         LogicalPlan::TableScan(scan) => {
-            let Some(outputs) = list_outputs(scan).filter(|_| decides_filters(scan)) else { return Vec::new() };
+            let Some(outputs) = list_outputs(scan).filter(|_| has_only_exact_filters(scan)) else { return Vec::new() };
             let classify = |output| match output {
                 Output::Column(ColumnId::KEY) => Variation::Time,
                 Output::Column(_) => Variation::Arbitrary,
@@ -163,18 +163,22 @@ impl TracedScan<'_> {
         self.are_constant(keys.chain(&join.filter)).then_some(Self { columns, is_joined: true, ..self })
     }
 
-    fn end_of_order(&self, order: &[SortExpr]) -> Option<End> {
+    fn end_of_order(&self, order: &[SortExpr]) -> Option<SeriesEnd> {
         let first = order.iter().find(|sort| !self.are_constant([&sort.expr]))?;
-        (self.classify(&first.expr) == Variation::Time).then_some(if first.asc { End::Oldest } else { End::Newest })
+        (self.classify(&first.expr) == Variation::Time).then_some(if first.asc {
+            SeriesEnd::Oldest
+        } else {
+            SeriesEnd::Newest
+        })
     }
 
-    fn end_of_aggregation(&self, aggregate: &Aggregate) -> Option<End> {
+    fn end_of_aggregation(&self, aggregate: &Aggregate) -> Option<SeriesEnd> {
         let mut ends = aggregate.aggr_expr.iter().map(|expr| {
             let (name, call) = as_aggregate(expr).filter(|(_, call)| self.are_constant(call.filter.as_deref()))?;
             match (name, self.classify(call.args.last()?)) {
                 ("first_value", _) => self.end_of_order(&call.order_by),
-                ("last_row", Variation::Time) => Some(End::Newest),
-                (_, Variation::Time) => End::of_function(name),
+                ("last_row", Variation::Time) => Some(SeriesEnd::Newest),
+                (_, Variation::Time) => SeriesEnd::from_function(name),
                 _ => None,
             }
         });

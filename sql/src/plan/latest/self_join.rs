@@ -16,8 +16,8 @@ use model::ColumnId;
 use model::scan::Output;
 
 use super::Replacements;
-use super::lineage::{Origin, as_aggregate, decides_filters, list_positions, strip_aliases};
-use crate::exec::end_rows::{End, EndRows};
+use super::lineage::{ColumnOrigin, as_aggregate, has_only_exact_filters, list_positions, strip_aliases};
+use crate::exec::end_rows::{EndRows, SeriesEnd};
 use crate::plan::scans::{table_of, with_table};
 use crate::tables::filter::without_qualifiers;
 
@@ -28,15 +28,15 @@ const TIME: Output = Output::Column(ColumnId::KEY);
 pub(super) struct ScanPair<'p> {
     outer: &'p TableScan,
     inner: &'p TableScan,
-    end: End,
+    end: SeriesEnd,
     /// The nullable tags among the join keys. A table in which one of them is NULL must be read in full.
     nullable_keys: Vec<Expr>,
 }
 
 /// Two columns that a condition requires to be equal.
 struct Equality<'p> {
-    left: Origin<'p>,
-    right: Origin<'p>,
+    left: ColumnOrigin<'p>,
+    right: ColumnOrigin<'p>,
     /// For an outer join, the path to its nullable side, because the columns are equal only where that side has a row.
     /// Empty for other conditions.
     scope: Vec<usize>,
@@ -55,18 +55,18 @@ pub(super) fn find_pairs(node: &LogicalPlan) -> Vec<ScanPair<'_>> {
 /// Recognizes `outer.ts = max(inner.ts)`, where the maximum is that of the outer row's own group.
 fn match_extreme<'p>(node: &'p LogicalPlan, times: &Equality<'p>) -> Option<ScanPair<'p>> {
     let Equality { left: time, right: extreme, scope } = times;
-    let (outer, TIME) = time.as_scanned()? else { return None };
+    let (outer, TIME) = time.as_scan_output()? else { return None };
     let LogicalPlan::Aggregate(aggregate) = extreme.node else { return None };
     let [call] = aggregate.aggr_expr.as_slice() else { return None };
     let (name, call) = as_aggregate(call).filter(|(_, call)| call.filter.is_none())?;
     // `last` of the time column equals its maximum, and `first` its minimum.
     let end = match name {
-        "last" | "last_row" => End::Newest,
-        "first" => End::Oldest,
-        _ => End::of_function(name)?,
+        "last" | "last_row" => SeriesEnd::Newest,
+        "first" => SeriesEnd::Oldest,
+        _ => SeriesEnd::from_function(name)?,
     };
     let scan_of_time =
-        |arg| Origin::of_expr(extreme.node, arg, &[])?.as_scanned().filter(|(_, output)| *output == TIME);
+        |arg| ColumnOrigin::trace_expr(extreme.node, arg, &[])?.as_scan_output().filter(|(_, output)| *output == TIME);
     let (inner, _) = call.args.iter().map(scan_of_time).reduce(Option::and)??;
     if extreme.column != aggregate.group_expr.len() || !time.path.starts_with(scope) || !is_bare_scan(&aggregate.input)
     {
@@ -77,8 +77,8 @@ fn match_extreme<'p>(node: &'p LogicalPlan, times: &Equality<'p>) -> Option<Scan
     equalities.retain(|equality| time.path.starts_with(&equality.scope) || extreme.path.starts_with(&equality.scope));
     let mut common = vec![TIME];
     for (column, key) in aggregate.group_expr.iter().enumerate() {
-        let key = as_table_key(&Origin::of_expr(extreme.node, key, &[])?)?;
-        let equal = find_equal_columns(Origin { column, ..extreme.clone() }, &equalities);
+        let key = as_table_key(&ColumnOrigin::trace_expr(extreme.node, key, &[])?)?;
+        let equal = find_equal_columns(ColumnOrigin { column, ..extreme.clone() }, &equalities);
         equal.iter().find(|origin| origin.path == time.path && as_table_key(origin) == Some(key))?;
         common.push(key);
     }
@@ -88,26 +88,27 @@ fn match_extreme<'p>(node: &'p LogicalPlan, times: &Equality<'p>) -> Option<Scan
 /// Recognizes `NOT EXISTS (… WHERE inner.tag = outer.tag AND inner.ts > outer.ts)`.
 fn match_not_exists<'p>(node: &'p LogicalPlan, join: &'p Join) -> Option<ScanPair<'p>> {
     let Expr::BinaryExpr(binary) = join.filter.as_ref()? else { return None };
-    let (left, right) = (Origin::of_expr(node, &binary.left, &[])?, Origin::of_expr(node, &binary.right, &[])?);
+    let (left, right) =
+        (ColumnOrigin::trace_expr(node, &binary.left, &[])?, ColumnOrigin::trace_expr(node, &binary.right, &[])?);
     let (time, op, other) = match (left.path.first()?, right.path.first()?) {
         (0, 1) => (left, binary.op, right),
         (1, 0) => (right, binary.op.swap()?, left),
         _ => return None,
     };
     let end = match op {
-        Operator::Lt => End::Newest,
-        Operator::Gt => End::Oldest,
+        Operator::Lt => SeriesEnd::Newest,
+        Operator::Gt => SeriesEnd::Oldest,
         _ => return None,
     };
-    let ((outer, TIME), (inner, TIME)) = (time.as_scanned()?, other.as_scanned()?) else { return None };
-    if time.is_optional || join.null_aware || !is_bare_scan(&join.right) {
+    let ((outer, TIME), (inner, TIME)) = (time.as_scan_output()?, other.as_scan_output()?) else { return None };
+    if time.is_nullable || join.null_aware || !is_bare_scan(&join.right) {
         return None;
     }
     let mut nullable_keys = Vec::new();
     for (left, right) in &join.on {
-        let left = Origin::of_input(&join.left, left, &[0]).filter(|left| left.path == time.path)?;
+        let left = ColumnOrigin::trace_input(&join.left, left, &[0]).filter(|left| left.path == time.path)?;
         let key = as_table_key(&left)?;
-        as_table_key(&Origin::of_input(&join.right, right, &[1])?).filter(|other| *other == key)?;
+        as_table_key(&ColumnOrigin::trace_input(&join.right, right, &[1])?).filter(|other| *other == key)?;
         if key != Output::TableName {
             nullable_keys.push(ident(outer.projected_schema.field(left.column).name()));
         }
@@ -116,16 +117,16 @@ fn match_not_exists<'p>(node: &'p LogicalPlan, join: &'p Join) -> Option<ScanPai
 }
 
 /// Returns the tag or table name that a column reads, or `None` if it is a data column.
-fn as_table_key(origin: &Origin<'_>) -> Option<Output> {
-    origin.as_scanned().map(|(_, output)| output).filter(|output| !matches!(output, Output::Column(_)))
+fn as_table_key(origin: &ColumnOrigin<'_>) -> Option<Output> {
+    origin.as_scan_output().map(|(_, output)| output).filter(|output| !matches!(output, Output::Column(_)))
 }
 
 /// Returns whether a plan returns all rows of one scan, and no column from any other.
 fn is_bare_scan(plan: &LogicalPlan) -> bool {
     match plan {
-        LogicalPlan::TableScan(scan) => decides_filters(scan),
+        LogicalPlan::TableScan(scan) => has_only_exact_filters(scan),
         LogicalPlan::Projection(projection) => {
-            !projection.expr.iter().any(crate::plan::states::has_subquery) && is_bare_scan(&projection.input)
+            !projection.expr.iter().any(crate::plan::shared_states::has_subquery) && is_bare_scan(&projection.input)
         }
         LogicalPlan::SubqueryAlias(alias) => is_bare_scan(&alias.input),
         _ => false,
@@ -136,7 +137,7 @@ fn is_bare_scan(plan: &LogicalPlan) -> bool {
 /// with it on the `common` columns.
 fn covers_rows(inner: &TableScan, outer: &TableScan, common: &[Output]) -> Option<bool> {
     let (table, schema) = (table_of(inner)?, inner.source.schema());
-    let is_same_row = common.contains(&TIME) && (common.contains(&Output::TableName) || table.only().is_some());
+    let is_same_row = common.contains(&TIME) && (common.contains(&Output::TableName) || table.single_table().is_some());
     let is_common = |name: &str| schema.index_of(name).is_ok_and(|at| common.contains(&table.outputs()[at]));
     let known = list_filters(outer).ok()?;
     let holds = |filter: &Expr| {
@@ -158,7 +159,7 @@ fn list_equalities<'p>(node: &'p LogicalPlan, path: &[usize]) -> Vec<Equality<'p
         LogicalPlan::Filter(filter) => (Some(&filter.predicate), Vec::new()),
         LogicalPlan::Join(join) if join.null_equality == NullEquality::NullEqualsNothing => {
             for (left, right) in &join.on {
-                pairs.extend(Origin::of_input(&join.left, left, &side(0)).zip(Origin::of_input(
+                pairs.extend(ColumnOrigin::trace_input(&join.left, left, &side(0)).zip(ColumnOrigin::trace_input(
                     &join.right,
                     right,
                     &side(1),
@@ -178,7 +179,11 @@ fn list_equalities<'p>(node: &'p LogicalPlan, path: &[usize]) -> Vec<Equality<'p
         if let Expr::BinaryExpr(binary) = strip_aliases(part)
             && binary.op == Operator::Eq
         {
-            pairs.extend(Origin::of_expr(node, &binary.left, path).zip(Origin::of_expr(node, &binary.right, path)));
+            pairs.extend(ColumnOrigin::trace_expr(node, &binary.left, path).zip(ColumnOrigin::trace_expr(
+                node,
+                &binary.right,
+                path,
+            )));
         }
     }
     let pairs = pairs.into_iter().flat_map(|(left, right)| [(left.clone(), right.clone()), (right, left)]);
@@ -192,7 +197,7 @@ fn collect_equalities<'p>(node: &'p LogicalPlan, path: &[usize], found: &mut Vec
     }
 }
 
-fn find_equal_columns<'p>(column: Origin<'p>, equalities: &[Equality<'p>]) -> Vec<Origin<'p>> {
+fn find_equal_columns<'p>(column: ColumnOrigin<'p>, equalities: &[Equality<'p>]) -> Vec<ColumnOrigin<'p>> {
     let mut equal = vec![column];
     while let Some(next) = equalities.iter().find(|next| equal.contains(&next.left) && !equal.contains(&next.right)) {
         equal.push(next.right.clone());

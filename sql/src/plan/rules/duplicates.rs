@@ -14,8 +14,8 @@ use datafusion::logical_expr::{Expr, LogicalPlan};
 use parking_lot::Mutex;
 use sqlparser::ast;
 
-use super::around::{Rule, around};
-use crate::plan::states::has_subquery;
+use super::rule_wrapper::{Rule, wrap_rule};
+use crate::plan::shared_states::has_subquery;
 use syntax::build;
 use syntax::visit::visit_expressions_mut;
 
@@ -27,7 +27,7 @@ pub(in crate::plan) fn plan_with_distinct_keys(
 ) -> Result<LogicalPlan> {
     let first = plan(query.clone());
     let may_collide = match &first {
-        Ok(plan) => has_namesake_keys(plan)?,
+        Ok(plan) => has_key_name_collision(plan)?,
         Err(error) => matches!(error.find_root(), DataFusionError::SchemaError(..)),
     };
     if !may_collide {
@@ -47,7 +47,7 @@ pub(in crate::plan) fn plan_with_distinct_keys(
     plan(query).or(first)
 }
 
-fn has_namesake_keys(plan: &LogicalPlan) -> Result<bool> {
+fn has_key_name_collision(plan: &LogicalPlan) -> Result<bool> {
     let search = plan.apply_with_subqueries(|node| {
         let collides = matches!(node, LogicalPlan::Aggregate(_)) && {
             let mut names = node.schema().field_names();
@@ -107,20 +107,20 @@ impl ExprPlanner for DistinctNames {
 /// Wraps DataFusion's rule that removes repeated keys, to correct its handling of casts and ordered aggregates. Returns
 /// other rules unchanged.
 pub(super) fn remove_repeated_keys(rule: Rule) -> Rule {
-    around(rule, "eliminate_duplicated_expr", |rule, plan, config| match &plan {
+    wrap_rule(rule, "eliminate_duplicated_expr", |rule, plan, config| match &plan {
         // The rule would treat the cast of a unique column as unique, and drop the keys after it.
         LogicalPlan::Sort(sort) if sort.expr.iter().any(|key| matches!(key.expr, Expr::Cast(_) | Expr::TryCast(_))) => {
             Ok(Transformed::no(plan))
         }
         LogicalPlan::Aggregate(_) => {
-            plan.map_expressions(shorten_order)?.transform_data(|plan| rule.rewrite(plan, config))
+            plan.map_expressions(dedup_aggregate_order)?.transform_data(|plan| rule.rewrite(plan, config))
         }
         _ => rule.rewrite(plan, config),
     })
 }
 
 /// Removes repeated keys from the ORDER BY of an aggregate, because its accumulator would panic on them.
-fn shorten_order(expr: Expr) -> Result<Transformed<Expr>> {
+fn dedup_aggregate_order(expr: Expr) -> Result<Transformed<Expr>> {
     if !expr.exists(|part| Ok(matches!(part, Expr::AggregateFunction(call) if call.params.order_by.len() > 1)))? {
         return Ok(Transformed::no(expr));
     }

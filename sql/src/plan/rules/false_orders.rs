@@ -13,12 +13,12 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::joins::{HashJoinExec, SortMergeJoinExec};
 use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec};
 
-use super::around::{PhysicalRule, around_physical};
 use super::fence::{FenceExec, VisibleOrder};
+use super::rule_wrapper::{PhysicalRule, wrap_physical_rule};
 
 /// Wraps DataFusion's rule that inserts sorts, so that it does not see incorrect orders. Returns other rules unchanged.
 pub(super) fn hide_false_orders(rule: PhysicalRule) -> PhysicalRule {
-    around_physical(rule, "EnsureRequirements", |rule, plan, config| {
+    wrap_physical_rule(rule, "EnsureRequirements", |rule, plan, config| {
         // The fences stay in the plan, because a sort checks the order of its input again when it runs.
         let fenced = plan.transform_up(|node| match find_true_order(&node)? {
             VisibleOrder::All => Ok(Transformed::no(node)),

@@ -3,7 +3,7 @@
 //! DataFusion pushes projections down twice. The first pass may embed a projection in a filter. The second pass then
 //! mistakes the filter's output columns for its input columns, if the sides of a join have columns with the same name.
 //!
-//! Start reading at [`BareFilters`].
+//! Start reading at [`SplitFilterProjectionRule`].
 
 use std::sync::Arc;
 
@@ -19,9 +19,9 @@ use datafusion::physical_plan::projection::{ProjectionExec, ProjectionExpr};
 /// The rule that moves embedded projections out of filters. It runs directly before the second pushdown, which embeds
 /// them again.
 #[derive(Debug)]
-pub(super) struct BareFilters;
+pub(super) struct SplitFilterProjectionRule;
 
-impl PhysicalOptimizerRule for BareFilters {
+impl PhysicalOptimizerRule for SplitFilterProjectionRule {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
         plan.transform_up(|node| {
             let Some(filter) = node.downcast_ref::<FilterExec>() else { return Ok(Transformed::no(node)) };

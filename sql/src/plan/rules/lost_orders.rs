@@ -11,12 +11,12 @@ use datafusion::physical_expr::OrderingRequirements;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, replace_children_if_necessary};
 
-use super::around::{PhysicalRule, around_physical};
+use super::rule_wrapper::{PhysicalRule, wrap_physical_rule};
 
 /// Wraps DataFusion's plan sanity check so that a rejected plan is repaired with sorts and checked again. Returns other
 /// rules unchanged.
 pub(super) fn restore_orders(rule: PhysicalRule) -> PhysicalRule {
-    around_physical(rule, "SanityCheckPlan", |rule, plan, config| {
+    wrap_physical_rule(rule, "SanityCheckPlan", |rule, plan, config| {
         rule.optimize(Arc::clone(&plan), config)
             .or_else(|_| rule.optimize(plan.transform_up(sort_inputs)?.data, config))
     })

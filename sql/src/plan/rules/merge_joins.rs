@@ -12,16 +12,16 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::joins::SortMergeJoinExec;
 use datafusion::physical_plan::joins::utils::{ColumnIndex, JoinFilter};
 
-use super::around::{PhysicalRule, around_physical};
 use super::fence::{FenceExec, VisibleOrder, remove_fences};
+use super::rule_wrapper::{PhysicalRule, wrap_physical_rule};
 
 /// Wraps DataFusion's join selection and projection pushdown rules so that they preserve the filters of sort-merge
 /// joins. Returns other rules unchanged.
 pub(super) fn keep_filters(rule: PhysicalRule) -> PhysicalRule {
-    let rule = around_physical(rule, "join_selection", |rule, plan, config| {
+    let rule = wrap_physical_rule(rule, "join_selection", |rule, plan, config| {
         Ok(rule.optimize(plan, config)?.transform_up(complete_filter)?.data)
     });
-    around_physical(rule, "ProjectionPushdown", |rule, plan, config| {
+    wrap_physical_rule(rule, "ProjectionPushdown", |rule, plan, config| {
         if config.optimizer.prefer_hash_join {
             return rule.optimize(plan, config);
         }

@@ -4,7 +4,7 @@
 //! still treats the result as sorted by (a, b), so a later sort by (a, b) is removed and rows come out of order.
 //! Merging on the full order makes that assumption true.
 //!
-//! Start reading at [`WholeMerges`].
+//! Start reading at [`FullMergeOrderRule`].
 
 use std::sync::Arc;
 
@@ -19,13 +19,13 @@ use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMerge
 /// The rule that extends each sort-preserving merge to the full order of its input. It must run last, so that no other
 /// rule adds a merge after it.
 #[derive(Debug)]
-pub(super) struct WholeMerges;
+pub(super) struct FullMergeOrderRule;
 
-impl PhysicalOptimizerRule for WholeMerges {
+impl PhysicalOptimizerRule for FullMergeOrderRule {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
         plan.transform_up(|node| {
             let Some(merge) = node.downcast_ref::<SortPreservingMergeExec>() else { return Ok(Transformed::no(node)) };
-            let Some(whole) = whole(merge) else { return Ok(Transformed::no(node)) };
+            let Some(whole) = find_full_order(merge) else { return Ok(Transformed::no(node)) };
             let merge = SortPreservingMergeExec::new(whole, Arc::clone(merge.input())).with_fetch(merge.fetch());
             Ok(Transformed::yes(Arc::new(merge) as Arc<dyn ExecutionPlan>))
         })
@@ -43,7 +43,7 @@ impl PhysicalOptimizerRule for WholeMerges {
 
 /// Returns the longest order of the input partitions that extends the merge's own order, if there is one. Constants,
 /// and columns that are equal in every row, are ignored.
-fn whole(merge: &SortPreservingMergeExec) -> Option<LexOrdering> {
+fn find_full_order(merge: &SortPreservingMergeExec) -> Option<LexOrdering> {
     let mut input = merge.input().properties().eq_properties.clone();
     input.clear_per_partition_constants();
     let own = input.normalize_sort_exprs(merge.expr().iter().cloned());

@@ -17,14 +17,14 @@ use datafusion::physical_plan::limit::GlobalLimitExec;
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 
-use super::around::{PhysicalRule, around_physical};
 use super::fence::{FenceExec, VisibleOrder, remove_fences};
+use super::rule_wrapper::{PhysicalRule, wrap_physical_rule};
 
 /// Wraps DataFusion's rule that inserts sorts, so that offsets are fenced off while it runs. Returns other rules
 /// unchanged.
-pub(super) fn fenced(rule: PhysicalRule) -> PhysicalRule {
-    around_physical(rule, "EnsureRequirements", |rule, plan, config| {
-        let plan = plan.transform_down(lower_limit)?.data;
+pub(super) fn fence_offsets(rule: PhysicalRule) -> PhysicalRule {
+    wrap_physical_rule(rule, "EnsureRequirements", |rule, plan, config| {
+        let plan = plan.transform_down(push_limit_to_sort)?.data;
         if !plan.exists(|node| Ok(skips_rows(node)))? {
             return rule.optimize(plan, config);
         }
@@ -33,7 +33,7 @@ pub(super) fn fenced(rule: PhysicalRule) -> PhysicalRule {
 }
 
 /// Moves a limit below a projection that separates it from its sort.
-fn lower_limit(node: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
+fn push_limit_to_sort(node: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
     let input = node.downcast_ref::<GlobalLimitExec>().map(|limit| Arc::clone(limit.input()));
     let Some(projection) = input.filter(|input| input.is::<ProjectionExec>() && projects_sort(input)) else {
         return Ok(Transformed::no(node));

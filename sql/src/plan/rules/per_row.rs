@@ -12,16 +12,16 @@ use datafusion::logical_expr::{
 };
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 
-use super::lists::rewrite_expressions;
+use super::in_lists::rewrite_expressions;
 
 const NAME: &str = "pg_per_row";
 
 /// The rule that wraps the computed members of IN lists so that they are evaluated per row. It must run last, because
 /// other rules create lists and replace their columns with expressions.
 #[derive(Debug)]
-pub(super) struct ComputedListMembers;
+pub(super) struct PerRowListRule;
 
-impl OptimizerRule for ComputedListMembers {
+impl OptimizerRule for PerRowListRule {
     fn name(&self) -> &str {
         "computed_list_members"
     }
@@ -46,7 +46,7 @@ fn is_computed(member: &Expr) -> bool {
 
 fn wrap_members(mut expr: Expr) -> Transformed<Expr> {
     let Expr::InList(list) = &mut expr else { return Transformed::no(expr) };
-    let per_row = ScalarUDF::from(PerRow(Signature::any(1, Volatility::Immutable)));
+    let per_row = ScalarUDF::from(PerRowUdf(Signature::any(1, Volatility::Immutable)));
     for member in list.list.iter_mut().filter(|member| is_computed(member)) {
         *member = per_row.call(vec![std::mem::take(member)]);
     }
@@ -55,9 +55,9 @@ fn wrap_members(mut expr: Expr) -> Transformed<Expr> {
 
 /// A function that returns its argument as an array, never as a scalar.
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct PerRow(Signature);
+struct PerRowUdf(Signature);
 
-impl ScalarUDFImpl for PerRow {
+impl ScalarUDFImpl for PerRowUdf {
     fn name(&self) -> &str {
         NAME
     }

@@ -1,7 +1,7 @@
 //! Lets queries finish that need more memory than they have, by replacing operators that cannot spill.
 //!
 //! A sort with a LIMIT keeps that many rows in memory and cannot spill. Above a size limit it is replaced with a full
-//! sort, which can spill ([`LargeLimits`]).
+//! sort, which can spill ([`LargeLimitRule`]).
 //!
 //! A hash join cannot spill either. If a query with a hash join runs out of memory before its first row, it is run
 //! again with sort-merge joins ([`crate::plan::Planner::execute`]).
@@ -19,31 +19,31 @@ use datafusion::physical_plan::limit::LocalLimitExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 
 /// The rows of one LIMIT may use at most the memory of all queries divided by this number.
-const PARTS: usize = 16;
+const LIMIT_MEMORY_DIVISOR: usize = 16;
 /// The assumed size in bytes of a variable-length value.
 const VALUE_BYTES: usize = 256;
 
 /// The rule that replaces a top-k sort with a full sort and a limit if its rows may not fit in memory. It must run
 /// after all rules that look for a limit in a sort.
 #[derive(Debug)]
-pub(super) struct LargeLimits {
+pub(super) struct LargeLimitRule {
     /// The maximum number of bytes that the rows of one LIMIT may use.
-    most: usize,
+    bytes_max: usize,
 }
 
-impl LargeLimits {
+impl LargeLimitRule {
     /// Creates the rule. `memory_bytes` is the memory available to all queries.
     pub(super) fn new(memory_bytes: usize) -> Self {
-        Self { most: memory_bytes / PARTS }
+        Self { bytes_max: memory_bytes / LIMIT_MEMORY_DIVISOR }
     }
 }
 
-impl PhysicalOptimizerRule for LargeLimits {
+impl PhysicalOptimizerRule for LargeLimitRule {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
         plan.transform_up(|node| {
             let Some(sort) = node.downcast_ref::<SortExec>() else { return Ok(Transformed::no(node)) };
             match sort.fetch() {
-                Some(rows) if rows.saturating_mul(row_bytes(&sort.schema())) > self.most => {
+                Some(rows) if rows.saturating_mul(row_bytes(&sort.schema())) > self.bytes_max => {
                     let all = Arc::new(sort.with_fetch(None)) as Arc<dyn ExecutionPlan>;
                     Ok(Transformed::yes(Arc::new(LocalLimitExec::new(all, rows)) as _))
                 }
@@ -88,8 +88,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_rows_that_fit_are_held_for_a_limit() {
-        let rule = LargeLimits::new(PARTS * VALUE_BYTES * 10);
+    fn top_k_is_used_only_if_rows_fit_in_memory() {
+        let rule = LargeLimitRule::new(LIMIT_MEMORY_DIVISOR * VALUE_BYTES * 10);
         let planned = |rows: usize| {
             let schema = Arc::new(Schema::new(vec![Field::new("t", DataType::Utf8, true)]));
             let order = LexOrdering::new([PhysicalSortExpr::new_default(Arc::new(Column::new("t", 0)))]);

@@ -11,7 +11,7 @@ use crate::session::{Session, resolve};
 use syntax::statement::{BackupSchedule, DatabaseOption, TimeBound};
 
 /// Returns the last WAL_ARCHIVE and the last ARCHIVE_INTERVAL among the options.
-pub(in crate::session) fn archive_of(given: &[DatabaseOption]) -> (Option<String>, Option<u32>) {
+pub(in crate::session) fn archive_options(given: &[DatabaseOption]) -> (Option<String>, Option<u32>) {
     given.iter().fold((None, None), |(url, interval), option| match option {
         DatabaseOption::WalArchive(url) => (Some(url.clone()), interval),
         DatabaseOption::ArchiveInterval(seconds) => (url, Some(*seconds)),
@@ -21,12 +21,12 @@ pub(in crate::session) fn archive_of(given: &[DatabaseOption]) -> (Option<String
 
 impl Session {
     /// Sends a backup or recovery command to the cluster and returns `tag` as the command tag.
-    pub(in crate::session) async fn order(&mut self, order: Order, tag: &str) -> Result<String> {
-        self.command(Command::Recovery(order), tag).await
+    pub(in crate::session) async fn send_backup_command(&mut self, order: Order, tag: &str) -> Result<String> {
+        self.send_admin_command(Command::Recovery(order), tag).await
     }
 
     /// Sends an admin command to the cluster, forwards its notes to the client as notices, and returns `tag`.
-    pub(in crate::session) async fn command(&mut self, command: Command, tag: &str) -> Result<String> {
+    pub(in crate::session) async fn send_admin_command(&mut self, command: Command, tag: &str) -> Result<String> {
         if let Reply::Notes(notes) = self.engine.plane.admin(command).await? {
             notes.into_iter().for_each(|note| self.notice("00000", note));
         }
@@ -45,9 +45,9 @@ impl Session {
             databases.insert(resolve::database(self.plane(), name).await?.id);
         }
         if new_store {
-            self.order(Order::NewStore(options.url.clone()), "").await?;
+            self.send_backup_command(Order::NewStore(options.url.clone()), "").await?;
         }
-        self.order(Order::BackUp { databases: databases.into_iter().collect(), options }, "BACKUP").await
+        self.send_backup_command(Order::BackUp { databases: databases.into_iter().collect(), options }, "BACKUP").await
     }
 
     /// Runs RESTORE, to the point in time `time` if one is given.
@@ -56,39 +56,39 @@ impl Session {
         mut order: RestoreOrder,
         time: Option<TimeBound>,
     ) -> Result<String> {
-        order.time_ms = self.milliseconds(time.as_ref())?;
+        order.time_ms = self.parse_time_ms(time.as_ref())?;
         order.view_rewriter = Some(ViewRewriter(syntax::parser::requalify));
         // In RESTORE TABLE, an empty database name stands for the session's current database.
         if let Some((from, into)) = &mut order.database {
             [from, into].into_iter().filter(|name| name.is_empty()).for_each(|name| name.clone_from(&self.database));
         }
-        self.order(Order::Restore(order), "RESTORE").await
+        self.send_backup_command(Order::Restore(order), "RESTORE").await
     }
 
     /// Runs CREATE BACKUP SCHEDULE or DROP BACKUP SCHEDULE.
     pub(in crate::session) async fn define_schedule(&mut self, mut statement: BackupSchedule) -> Result<String> {
         if let ScheduleChange::Create { schedule, .. } = &mut statement.change {
-            schedule.at_ms = self.milliseconds(statement.at.as_ref())?.unwrap_or(self.now_us() / 1_000);
+            schedule.at_ms = self.parse_time_ms(statement.at.as_ref())?.unwrap_or(self.now_us() / 1_000);
             schedule.databases.sort();
             schedule.databases.dedup();
             for name in &schedule.databases {
                 resolve::database(self.plane(), name).await?;
             }
         }
-        let tag = statement.tag();
-        self.order(Order::Schedule(statement.change), tag).await
+        let tag = statement.command_tag();
+        self.send_backup_command(Order::Schedule(statement.change), tag).await
     }
 
     /// Parses a time in the session's time zone into milliseconds since the epoch, rounding down.
-    pub(in crate::session) fn milliseconds(&self, time: Option<&TimeBound>) -> Result<Option<i64>> {
-        time.map(|time| Ok(self.tick(time, Precision::Micro)?.div_euclid(1_000))).transpose()
+    pub(in crate::session) fn parse_time_ms(&self, time: Option<&TimeBound>) -> Result<Option<i64>> {
+        time.map(|time| Ok(self.parse_time_bound(time, Precision::Micro)?.div_euclid(1_000))).transpose()
     }
 
     /// Validates the WAL archive options before anything is changed. `archived` is whether the database already has an
     /// archive.
     pub(in crate::session) async fn check_archive(&mut self, given: &[DatabaseOption], archived: bool) -> Result<()> {
-        match archive_of(given) {
-            (Some(url), _) if !url.is_empty() => self.order(Order::Probe(url), "").await.map(drop),
+        match archive_options(given) {
+            (Some(url), _) if !url.is_empty() => self.send_backup_command(Order::Probe(url), "").await.map(drop),
             (None, Some(_)) if !archived => {
                 Err(error!(InvalidParameterValue, "ARCHIVE_INTERVAL requires a WAL archive")
                     .with_hint("Specify WAL_ARCHIVE 'url' as well"))
@@ -100,13 +100,13 @@ impl Session {
     /// Runs ALTER CLUSTER WAL_ARCHIVE.
     pub(in crate::session) async fn archive_cluster(&mut self, given: &[DatabaseOption]) -> Result<String> {
         self.check_archive(given, self.plane().catalog().archival.cluster.is_some()).await?;
-        let (url, interval_s) = archive_of(given);
-        self.order(Order::ArchiveCluster { url, interval_s }, "ALTER CLUSTER").await
+        let (url, interval_s) = archive_options(given);
+        self.send_backup_command(Order::ArchiveCluster { url, interval_s }, "ALTER CLUSTER").await
     }
 
     /// Waits for the first base backup of a new database if it inherits the cluster-wide WAL archive. A database
     /// inherits that archive unless its options specify WAL_ARCHIVE.
-    pub(in crate::session) async fn begin_cluster_archive(
+    pub(in crate::session) async fn await_cluster_archive(
         &mut self,
         name: &str,
         given: &[DatabaseOption],
@@ -114,19 +114,19 @@ impl Session {
         let catalog = self.plane().catalog();
         let archived = catalog.database(name).map(|own| own.id).filter(|id| catalog.recovery.archives.contains_key(id));
         if let Some(database) = archived.filter(|id| !catalog.remote_logs.contains_key(id))
-            && archive_of(given) == (None, None)
+            && archive_options(given) == (None, None)
         {
-            self.order(Order::Archive { database, url: None, interval_s: None }, "").await?;
+            self.send_backup_command(Order::Archive { database, url: None, interval_s: None }, "").await?;
         }
         Ok(())
     }
 
     /// Applies the WAL_ARCHIVE and ARCHIVE_INTERVAL options, if they were given.
     pub(in crate::session) async fn set_archive(&mut self, name: &str, given: &[DatabaseOption]) -> Result<()> {
-        let (url, interval_s) = archive_of(given);
+        let (url, interval_s) = archive_options(given);
         if url.is_some() || interval_s.is_some() {
             let database = resolve::database(self.plane(), name).await?.id;
-            self.order(Order::Archive { database, url, interval_s }, "").await?;
+            self.send_backup_command(Order::Archive { database, url, interval_s }, "").await?;
         }
         Ok(())
     }

@@ -13,47 +13,47 @@ use model::{DnodeId, Error, Result, VgroupId, error};
 
 use crate::session::{Session, resolve};
 use syntax::kill::{self, Target};
-use syntax::statement::{Cluster, DnodeName};
+use syntax::statement::{ClusterStatement, DnodeName};
 
 impl Session {
     /// Runs a cluster management statement and returns its command tag.
-    pub(in crate::session) async fn change_cluster(&mut self, statement: &Cluster) -> Result<String> {
+    pub(in crate::session) async fn change_cluster(&mut self, statement: &ClusterStatement) -> Result<String> {
         let change = match statement {
-            Cluster::DropDnode { dnode, force } => {
-                CatalogChange::DropDnode { dnode: self.dnode(dnode).await?, force: *force, automatic: false }
+            ClusterStatement::DropDnode { dnode, force } => {
+                CatalogChange::DropDnode { dnode: self.resolve_dnode(dnode).await?, force: *force, automatic: false }
             }
-            Cluster::DropMnode { dnode } => CatalogChange::DropMnode(DnodeId(*dnode)),
-            Cluster::Redistribute { vgroup, dnodes } => CatalogChange::Redistribute {
+            ClusterStatement::DropMnode { dnode } => CatalogChange::DropMnode(DnodeId(*dnode)),
+            ClusterStatement::Redistribute { vgroup, dnodes } => CatalogChange::Redistribute {
                 vgroup: VgroupId(*vgroup),
                 dnodes: dnodes.iter().copied().map(DnodeId).collect(),
             },
-            Cluster::Split { vgroup } => CatalogChange::Split(VgroupId(*vgroup)),
-            Cluster::Balance => CatalogChange::Balance,
-            Cluster::Restore { vgroups } => {
-                self.restore(vgroups).await?;
-                return Ok(statement.tag().to_owned());
+            ClusterStatement::Split { vgroup } => CatalogChange::Split(VgroupId(*vgroup)),
+            ClusterStatement::Balance => CatalogChange::Balance,
+            ClusterStatement::Restore { vgroups } => {
+                self.force_quorum_recovery(vgroups).await?;
+                return Ok(statement.command_tag().to_owned());
             }
-            Cluster::KillTransaction(id) => CatalogChange::KillTransaction(*id),
-            Cluster::Kill(target) => {
+            ClusterStatement::KillTransaction(id) => CatalogChange::KillTransaction(*id),
+            ClusterStatement::Kill(target) => {
                 self.kill(*target).await?;
-                return Ok(statement.tag().to_owned());
+                return Ok(statement.command_tag().to_owned());
             }
-            Cluster::BalanceLeaders { database } => {
+            ClusterStatement::BalanceLeaders { database } => {
                 let database = match database {
                     Some(name) => Some(resolve::database(self.plane(), name).await?.id),
                     None => None,
                 };
                 self.engine.plane.admin(Command::BalanceLeaders(database)).await?;
-                return Ok(statement.tag().to_owned());
+                return Ok(statement.command_tag().to_owned());
             }
         };
         self.engine.plane.define(change).await?;
-        Ok(statement.tag().to_owned())
+        Ok(statement.command_tag().to_owned())
     }
 
     /// Forces quorum recovery for each of `vgroups`, giving up its permanently lost replicas, and reports what may have
     /// been lost. An error for one vgroup does not stop the others.
-    async fn restore(&mut self, vgroups: &[u32]) -> Result<()> {
+    async fn force_quorum_recovery(&mut self, vgroups: &[u32]) -> Result<()> {
         let plane = Arc::clone(&self.engine.plane);
         let changes = vgroups.iter().map(|vgroup| plane.define(CatalogChange::AcceptLoss(VgroupId(*vgroup))));
         let restored = join_all(changes).await;
@@ -81,12 +81,12 @@ impl Session {
             return Err(error!(UndefinedObject, "the connection does not exist on any reachable dnode")
                 .with_hint("See SHOW CONNECTIONS and SHOW DNODES"));
         };
-        kill::check(&plane.catalog(), &self.login.user, &other.user, what)?;
+        kill::check_privilege(&plane.catalog(), &self.login.user, &other.user, what)?;
         plane.admin(Command::Stop { dnode, backend, what }).await.map(drop)
     }
 
     /// Resolves a dnode given by id or by endpoint.
-    async fn dnode(&self, name: &DnodeName) -> Result<DnodeId> {
+    async fn resolve_dnode(&self, name: &DnodeName) -> Result<DnodeId> {
         let endpoint = match name {
             DnodeName::Id(id) => return Ok(DnodeId(*id)),
             DnodeName::Endpoint(endpoint) => endpoint,

@@ -19,8 +19,8 @@ impl Session {
         let precision = database.options.precision;
         let all = TimeRange::ALL;
         let range = TimeRange {
-            min: start.map_or(Ok(all.min), |bound| self.tick(bound, precision))?,
-            max: end.map_or(Ok(all.max), |bound| self.tick(bound, precision))?,
+            min: start.map_or(Ok(all.min), |bound| self.parse_time_bound(bound, precision))?,
+            max: end.map_or(Ok(all.max), |bound| self.parse_time_bound(bound, precision))?,
         };
         if let (true, Some(end)) = (range.is_empty(), end) {
             return Err(error!(InvalidParameterValue, "END WITH is earlier than START WITH").at(end.position));
@@ -36,7 +36,8 @@ impl Session {
     }
 
     /// Parses a time bound into ticks of `precision`, using the session's time zone.
-    pub(super) fn tick(&self, bound: &TimeBound, precision: Precision) -> Result<i64> {
-        syntax::literal::timestamp(&bound.text, precision, &self.reading()).map_err(|error| error.at(bound.position))
+    pub(super) fn parse_time_bound(&self, bound: &TimeBound, precision: Precision) -> Result<i64> {
+        syntax::literal::parse_timestamp(&bound.text, precision, &self.literal_context())
+            .map_err(|error| error.at(bound.position))
     }
 }

@@ -3,8 +3,8 @@
 pub(super) mod backup;
 mod cluster;
 mod compact;
-pub(super) mod presets;
-pub(super) mod remote;
-pub(super) mod replica;
+pub(super) mod default_settings;
+pub(super) mod remote_wal;
+pub(super) mod replication;
 mod users;
 pub(super) mod verify;

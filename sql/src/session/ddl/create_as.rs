@@ -8,18 +8,18 @@ use model::catalog::CatalogChange;
 use model::schema::{Column, Relation, RelationKind, Table};
 use model::{ColumnId, DataType, Result, Suid, error};
 
-use crate::session::dml::insert::Tables;
+use crate::session::dml::insert::InsertTables;
 use crate::session::{Session, resolve};
 use syntax::pgtype::PgType;
-use syntax::pgvalue::numeric::Shown;
+use syntax::pgvalue::numeric::DisplayScale;
 use syntax::statement::{CreateTable, CreateTableAs, InsertSource, InsertTarget};
 
 impl Session {
     /// Runs CREATE TABLE … AS and returns its command tag.
     pub(in crate::session) async fn create_table_as(&mut self, of: CreateTableAs) -> Result<String> {
-        let CreateTableAs { mut create, names, query, empty } = of;
+        let CreateTableAs { mut create, names, query, no_data: empty } = of;
         let done = "CREATE TABLE AS".to_owned();
-        if self.exists_already(&create.table, create.if_not_exists).await? {
+        if self.skip_if_exists(&create.table, create.if_not_exists).await? {
             return Ok(done);
         }
         if std::mem::take(&mut create.temporary) {
@@ -31,7 +31,7 @@ impl Session {
         let fields = planned.plan.schema().fields().iter().zip(planned.columns.iter());
         create.columns = fields
             .map(|(field, column)| {
-                Ok(Column::new(ColumnId::KEY, &column.name, column_of(column.pg_type, field.data_type())?))
+                Ok(Column::new(ColumnId::KEY, &column.name, output_column_type(column.pg_type, field.data_type())?))
             })
             .collect::<Result<_>>()?;
         if let Some(name) = names.get(create.columns.len()) {
@@ -43,7 +43,7 @@ impl Session {
             return Ok(done);
         }
         let table = create.table.clone();
-        let coming = self.coming(&create).await?;
+        let coming = self.provisional_table(&create).await?;
         let source = InsertSource::Query(query.clone());
         let target = InsertTarget { table: table.clone(), using: None, columns: None, source };
         let mut whole = self.stage_query(&target, &coming, &query, Vec::new(), &[]).await?;
@@ -51,8 +51,8 @@ impl Session {
         self.create_table(create).await?;
         let found = resolve::table(self.plane(), &self.database, &table).await?;
         let relation = found.relation()?;
-        whole.settle(relation.suid, relation.version)?;
-        if let Err(error) = self.write_whole(whole, false).await {
+        whole.assign_relation(relation.suid, relation.version)?;
+        if let Err(error) = self.write_staged(whole, false).await {
             self.engine.plane.define(CatalogChange::DropRelation { suid: relation.suid }).await?;
             return Err(error);
         }
@@ -60,7 +60,7 @@ impl Session {
     }
 
     /// Builds a description of the table before it exists, so that its rows can be staged.
-    async fn coming(&self, create: &CreateTable) -> Result<Tables> {
+    async fn provisional_table(&self, create: &CreateTable) -> Result<InsertTables> {
         let kind = super::relation_kind(create)?;
         let database = resolve::database_of(self.plane(), &self.database, &create.table).await?;
         // Number the columns as the catalog will.
@@ -83,12 +83,12 @@ impl Session {
             created_ms: 0,
             altered_ms: 0,
         };
-        Ok(Tables::of(&create.table, self.resolved(&database, Table::Relation(Arc::new(relation)))))
+        Ok(InsertTables::single(&create.table, self.table_with_rules(&database, Table::Relation(Arc::new(relation)))))
     }
 }
 
 /// Returns the column type that stores the values of a query's output column.
-pub(in crate::session) fn column_of(pg_type: PgType, arrow: &Arrow) -> Result<DataType> {
+pub(in crate::session) fn output_column_type(pg_type: PgType, arrow: &Arrow) -> Result<DataType> {
     Ok(match pg_type {
         PgType::BOOL => DataType::Bool,
         PgType::INT2 => DataType::SmallInt,
@@ -101,7 +101,7 @@ pub(in crate::session) fn column_of(pg_type: PgType, arrow: &Arrow) -> Result<Da
         PgType::BYTEA => DataType::Varbinary(16_382),
         PgType::JSON => DataType::Json,
         PgType::JSONB => DataType::Jsonb,
-        PgType::NUMERIC => numeric_of(arrow),
+        PgType::NUMERIC => numeric_column_type(arrow),
         PgType::TEXT | PgType::VARCHAR | PgType::NAME | PgType::BPCHAR | PgType::UNKNOWN => DataType::Text,
         other => {
             return Err(error!(FeatureNotSupported, "a column cannot have the type {}", other.name)
@@ -112,11 +112,11 @@ pub(in crate::session) fn column_of(pg_type: PgType, arrow: &Arrow) -> Result<Da
 
 /// Returns the column type for a numeric output. Values with a fixed scale keep it, so that they print the same. Others
 /// get an unconstrained NUMERIC.
-fn numeric_of(arrow: &Arrow) -> DataType {
+fn numeric_column_type(arrow: &Arrow) -> DataType {
     match arrow {
         Arrow::UInt64 => DataType::UBigInt,
         Arrow::Decimal128(_, scale) | Arrow::Decimal256(_, scale)
-            if syntax::pgvalue::numeric::shown(arrow) == Shown::All && (0..=28).contains(scale) =>
+            if syntax::pgvalue::numeric::display_scale(arrow) == DisplayScale::Fixed && (0..=28).contains(scale) =>
         {
             DataType::Decimal(38, *scale)
         }

@@ -17,7 +17,7 @@ impl Session {
         kind: RelationKind,
         expiry: Expiry,
     ) -> Result<()> {
-        if !self.takes(expiry, kind == RelationKind::Super) {
+        if !self.expiry_applies(expiry, kind == RelationKind::Super) {
             return Ok(());
         }
         let lifetime = match expiry {
@@ -37,19 +37,19 @@ impl Session {
 
     /// Returns the hidden tag that stores the TTL of a child table, or `None` if the option has no effect.
     pub(super) fn lifetime_tag(&mut self, expiry: Expiry) -> Option<(ColumnId, Value)> {
-        match (self.takes(expiry, false), expiry) {
+        match (self.expiry_applies(expiry, false), expiry) {
             (true, Expiry::TtlDays(days)) => Some((Ttl::TAG, self.ttl(days).map_or(Value::Null, Ttl::value))),
             _ => None,
         }
     }
 
     fn ttl(&self, days: u32) -> Option<Ttl> {
-        Ttl::new(days, crate::session::wall_us() / 1000 - self.plane().ahead_ms())
+        Ttl::new(days, crate::session::wall_clock_us() / 1000 - self.plane().ahead_ms())
     }
 
     /// Returns whether the option has an effect on this kind of table. If not, sends a NOTICE instead of failing,
     /// because the first release accepted TTL and KEEP on every table.
-    fn takes(&mut self, expiry: Expiry, stable: bool) -> bool {
+    fn expiry_applies(&mut self, expiry: Expiry, stable: bool) -> bool {
         let why = match expiry {
             Expiry::TtlDays(_) if stable => "TTL is accepted but has no effect on a super table: use KEEP",
             Expiry::KeepMinutes(_) if !stable => {

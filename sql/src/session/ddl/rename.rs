@@ -15,17 +15,17 @@ impl Session {
     pub(in crate::session) async fn rename_database(&mut self, old: &str, new: String) -> Result<String> {
         let catalog = self.plane().refresh().await?;
         let database = resolve::database(self.plane(), old).await?;
-        self.refuse_open_transactions(old).await?;
+        self.reject_open_transactions(old).await?;
         let mut views = BTreeMap::new();
         for view in database.views.values() {
             views.insert(view.suid, requalify(&view.query, old, &new)?);
         }
         let rename = DatabaseRename { database: database.id, name: new.clone(), views };
-        let tag = self.order(Order::Rename(rename), "ALTER DATABASE").await?;
+        let tag = self.send_backup_command(Order::Rename(rename), "ALTER DATABASE").await?;
         for view in foreign_views(&catalog, old, &new) {
             self.notice("00000", format!("view {view} still refers to the old database name \"{old}\""));
         }
-        for name in [&mut self.database, &mut self.home].into_iter().filter(|name| *name == old) {
+        for name in [&mut self.database, &mut self.login_database].into_iter().filter(|name| *name == old) {
             name.clone_from(&new);
         }
         Ok(tag)
@@ -33,7 +33,7 @@ impl Session {
 
     /// Fails if another session has a transaction open in the database. Once the old name is reused, such a transaction
     /// would read from one database and write to another.
-    async fn refuse_open_transactions(&self, name: &str) -> Result<()> {
+    async fn reject_open_transactions(&self, name: &str) -> Result<()> {
         let Reply::Connections(all) = self.plane().admin(Command::Connections).await? else { return Ok(()) };
         match all.iter().find(|other| other.database == name && other.state == State::InTransaction) {
             None => Ok(()),

@@ -23,7 +23,7 @@ impl Session {
         using: &Using,
         precision: Precision,
     ) -> Result<Vec<(ColumnId, Value)>> {
-        let mut given = self.given_tags(stable, using, precision).await?;
+        let mut given = self.tag_assignments(stable, using, precision).await?;
         given.retain(|(_, value)| *value != Value::Null);
         Ok(given)
     }
@@ -41,7 +41,7 @@ impl Session {
     }
 
     /// Returns every tag that the clause sets, with its value, including NULLs.
-    pub(super) async fn given_tags(
+    pub(super) async fn tag_assignments(
         &self,
         stable: &Relation,
         using: &Using,
@@ -56,7 +56,7 @@ impl Session {
                 using.values.len(),
                 tags.len()
             )
-            .at(using.opens));
+            .at(using.values_position));
         }
         let mut values = Vec::with_capacity(tags.len());
         for (i, (tag, expr)) in tags.into_iter().zip(&using.values).enumerate() {
@@ -73,7 +73,7 @@ impl Session {
 
     async fn tag_value(&self, tag: &Column, expr: &Expr, precision: Precision) -> Result<Value> {
         let rules = self.literal_rules();
-        let reader = ConstantReader { precision, reading: self.reading(), rules };
+        let reader = ConstantReader { precision, context: self.literal_context(), rules };
         // Otherwise the tag is parsed from the value's text, so a number keeps its spelling and a fraction is not a
         // valid integer.
         let reads_like_insert = match tag.data_type {

@@ -5,8 +5,8 @@ use std::collections::HashSet;
 use model::catalog::CatalogChange;
 use model::{Result, error, fail};
 
-use crate::plan::Planned;
-use crate::session::queries::own_query;
+use crate::plan::PlannedQuery;
+use crate::session::internal_queries::parse_internal_query;
 use crate::session::{Session, resolve};
 use syntax::statement::{ColumnName, TableName};
 
@@ -19,10 +19,10 @@ impl Session {
         mut query: String,
         or_replace: bool,
     ) -> Result<String> {
-        let planned = self.plan(&*own_query(&query)?, &[]).await?;
+        let planned = self.plan(&*parse_internal_query(&query)?, &[]).await?;
         if !columns.is_empty() {
             query = syntax::parser::name_view_columns(&view.name, &query, &column_names(columns, &planned)?);
-            self.plan(&*own_query(&query)?, &[]).await?;
+            self.plan(&*parse_internal_query(&query)?, &[]).await?;
         }
         let database = resolve::database_of(self.plane(), &self.database, view).await?;
         let change = CatalogChange::CreateView { database: database.id, name: view.name.clone(), query, or_replace };
@@ -34,7 +34,7 @@ impl Session {
     pub(in crate::session) async fn drop_view(&mut self, view: &TableName, if_exists: bool) -> Result<String> {
         let database = resolve::database_of(self.plane(), &self.database, view).await?;
         if if_exists && !database.views.contains_key(&view.name) {
-            self.nothing_to_do(view).await?;
+            self.await_remote_wal(view).await?;
             self.notice("00000", format!("view \"{}\" does not exist, skipping", view.name));
         } else {
             self.engine
@@ -47,7 +47,7 @@ impl Session {
 }
 
 /// Returns the names of all columns of a view: the listed ones, then those of its query.
-fn column_names<'a>(listed: &'a [ColumnName], query: &'a Planned) -> Result<Vec<&'a str>> {
+fn column_names<'a>(listed: &'a [ColumnName], query: &'a PlannedQuery) -> Result<Vec<&'a str>> {
     if let Some(extra) = listed.get(query.columns.len()) {
         return Err(error!(SyntaxError, "CREATE VIEW specifies more column names than columns").at(extra.position));
     }

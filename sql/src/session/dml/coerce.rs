@@ -10,9 +10,9 @@ use datafusion::common::ScalarValue;
 use model::schema::Column;
 use model::{DataType, Precision, Result, Value, error, fail};
 
-use syntax::insert::Cell;
-use syntax::literal::{self, Literal, Reading};
-use syntax::pgvalue::numeric::{self, Shape, Shown};
+use syntax::insert::CellValue;
+use syntax::literal::{self, Literal, LiteralContext};
+use syntax::pgvalue::numeric::{self, DisplayScale, NumericShape};
 
 /// Converts `values` to the type of `column`. Ranges and lengths are checked, and nothing is truncated. Text is parsed
 /// like a literal.
@@ -20,33 +20,38 @@ use syntax::pgvalue::numeric::{self, Shape, Shown};
 /// # Errors
 ///
 /// `NumericValueOutOfRange`, `StringDataRightTruncation`, `DatatypeMismatch`, or an error from parsing text.
-pub(super) fn coerce(values: &ArrayRef, column: &Column, precision: Precision, reading: &Reading) -> Result<ArrayRef> {
+pub(super) fn coerce(
+    values: &ArrayRef,
+    column: &Column,
+    precision: Precision,
+    reading: &LiteralContext,
+) -> Result<ArrayRef> {
     let to = column.data_type.arrow(precision);
     if values.data_type() == &Arrow::Null {
         return Ok(datafusion::arrow::array::new_null_array(&to, values.len()));
     }
     let text = matches!(values.data_type(), Arrow::Utf8 | Arrow::LargeUtf8 | Arrow::Utf8View);
     if text && !is_plain_text(column.data_type) {
-        return read_text(values, column, precision, reading);
+        return parse_text(values, column, precision, reading);
     }
     if values.data_type() == &to && !column.data_type.is_text() {
         return Ok(values.clone());
     }
     if let (Arrow::Timestamp(unit, _), Arrow::Timestamp(..)) = (values.data_type(), &to) {
-        return rescaled(values, *unit, precision);
+        return rescale_timestamps(values, *unit, precision);
     }
-    if !assignable(values.data_type(), &to) {
+    if !is_assignable(values.data_type(), &to) {
         return Err(error!(
             DatatypeMismatch,
             "column \"{}\" is of type {} but expression is of type {}",
             column.name,
             column.data_type,
-            syntax::pgtype::PgType::of_arrow(values.data_type()).name
+            syntax::pgtype::PgType::from_arrow(values.data_type()).name
         )
         .with_hint("You will need to rewrite or cast the expression."));
     }
     let strict = CastOptions { safe: false, ..CastOptions::default() };
-    let rounded = rounded(values, &to)?;
+    let rounded = round_for_column(values, &to)?;
     if column.data_type == DataType::NUMERIC {
         check_digits(&rounded)?;
     }
@@ -58,13 +63,13 @@ pub(super) fn coerce(values: &ArrayRef, column: &Column, precision: Precision, r
 }
 
 /// Rounds floats and numerics for an integer or numeric column, as PostgreSQL's assignment casts do.
-fn rounded(values: &ArrayRef, to: &Arrow) -> Result<ArrayRef> {
+fn round_for_column(values: &ArrayRef, to: &Arrow) -> Result<ArrayRef> {
     if values.data_type().is_decimal() && to.is_integer() {
         // Numerics round half away from zero.
         return datafusion::arrow::compute::cast(values, &Arrow::Decimal256(76, 0)).map_err(model::Error::internal);
     }
     if values.data_type().is_decimal() && to.is_floating() {
-        return crate::functions::floats::nearest(values, to).map_err(model::Error::internal);
+        return crate::functions::floats::cast_nearest(values, to).map_err(model::Error::internal);
     }
     if !values.data_type().is_floating() || !(to.is_integer() || to.is_decimal()) {
         return Ok(values.clone());
@@ -74,10 +79,10 @@ fn rounded(values: &ArrayRef, to: &Arrow) -> Result<ArrayRef> {
         // Keep only as many digits as the float type represents reliably.
         let single = *values.data_type() != Arrow::Float64;
         let out_of_range = || error!(NumericValueOutOfRange, "numeric field overflow");
-        let exact = |x: f64| numeric::of_float(x, single).ok_or_else(out_of_range);
+        let exact = |x: f64| numeric::from_float(x, single).ok_or_else(out_of_range);
         let decimals: Decimal256Array = wide.as_primitive::<Float64Type>().try_unary(exact)?;
         let strict = CastOptions { safe: false, ..CastOptions::default() };
-        let decimals = decimals.with_data_type(Shape::FREE.arrow());
+        let decimals = decimals.with_data_type(NumericShape::VARIABLE.arrow());
         return cast_with_options(&decimals, to, &strict).map_err(|_| out_of_range());
     }
     Ok(std::sync::Arc::new(wide.as_primitive::<Float64Type>().unary::<_, Float64Type>(f64::round_ties_even)))
@@ -88,7 +93,7 @@ fn rounded(values: &ArrayRef, to: &Arrow) -> Result<ArrayRef> {
 fn check_digits(values: &ArrayRef) -> Result<()> {
     let (Arrow::Decimal128(_, scale) | Arrow::Decimal256(_, scale)) = values.data_type() else { return Ok(()) };
     let DataType::Decimal(_, kept) = DataType::NUMERIC else { return Ok(()) };
-    if *scale <= kept || matches!(numeric::shown(values.data_type()), Shown::Quotient(_)) {
+    if *scale <= kept || matches!(numeric::display_scale(values.data_type()), DisplayScale::Quotient(_)) {
         return Ok(());
     }
     let wide =
@@ -96,7 +101,7 @@ fn check_digits(values: &ArrayRef) -> Result<()> {
     let beyond = numeric::power_of_ten((scale - kept).unsigned_abs().into()).unwrap_or(i256::ONE);
     let is_cut = |value: i256| value.checked_rem(beyond).is_none_or(|rest| rest != i256::ZERO);
     if wide.as_primitive::<Decimal256Type>().iter().flatten().any(is_cut) {
-        return Err(literal::too_fine());
+        return Err(literal::scale_overflow());
     }
     Ok(())
 }
@@ -112,17 +117,17 @@ pub(super) fn is_plain_text(data_type: DataType) -> bool {
 /// # Errors
 ///
 /// `NumericValueOutOfRange`.
-pub(super) fn assigned(value: &ScalarValue, column: &Column) -> Result<Option<Cell>> {
+pub(super) fn assignment_cast(value: &ScalarValue, column: &Column) -> Result<Option<CellValue>> {
     let out_of_range = || {
         let (name, of) = (&column.name, column.data_type);
         error!(NumericValueOutOfRange, "value out of range for column \"{name}\" of type {of}")
     };
     let to = column.data_type.arrow(Precision::Milli);
-    let text = |text: String| Ok(Some(Cell::Text(text.into_bytes())));
+    let text = |text: String| Ok(Some(CellValue::Text(text.into_bytes())));
     // For values that are already inexact: quotients, and floats, of which only the reliable digits are kept.
     let rounded = |value: i256, from: i8, to: i8| {
-        let value = numeric::rescaled(value, from.unsigned_abs(), to.unsigned_abs()).and_then(i256::to_i128);
-        Ok(Some(Cell::Value(Value::Decimal(value.ok_or_else(out_of_range)?))))
+        let value = numeric::rescale_value(value, from.unsigned_abs(), to.unsigned_abs()).and_then(i256::to_i128);
+        Ok(Some(CellValue::Value(Value::Decimal(value.ok_or_else(out_of_range)?))))
     };
     let float = match value {
         ScalarValue::Float32(Some(x)) => Some(f64::from(*x)),
@@ -132,13 +137,13 @@ pub(super) fn assigned(value: &ScalarValue, column: &Column) -> Result<Option<Ce
     if let Some(x) = float {
         return match (column.data_type, &to) {
             (DataType::Float, _) if x.is_finite() && !(x as f32).is_finite() => Err(out_of_range()),
-            (DataType::Float | DataType::Double, _) => Ok(Some(Cell::Value(Value::Float(x)))),
+            (DataType::Float | DataType::Double, _) => Ok(Some(CellValue::Value(Value::Float(x)))),
             (DataType::Decimal(_, scale), _) => {
-                let value = numeric::of_float(x, value.data_type() == Arrow::Float32).ok_or_else(out_of_range)?;
-                rounded(value, Shape::FREE.scale as i8, scale)
+                let value = numeric::from_float(x, value.data_type() == Arrow::Float32).ok_or_else(out_of_range)?;
+                rounded(value, NumericShape::VARIABLE.scale as i8, scale)
             }
             (_, to) if to.is_integer() => match x.round_ties_even() {
-                whole if whole.abs() < 1e30 => Ok(Some(Cell::Value(Value::Decimal(whole as i128)))),
+                whole if whole.abs() < 1e30 => Ok(Some(CellValue::Value(Value::Decimal(whole as i128)))),
                 _ => Err(out_of_range()),
             },
             _ => Ok(None),
@@ -151,8 +156,8 @@ pub(super) fn assigned(value: &ScalarValue, column: &Column) -> Result<Option<Ce
     };
     if let (Some((digits, from)), DataType::Decimal(_, scale)) = (digits, column.data_type) {
         // A computed value has at least sixteen significant digits, like PostgreSQL's quotients.
-        let enough = i16::from(numeric::digits_of(digits)) - i16::from(from - scale) >= 16;
-        if from > scale && (enough || matches!(numeric::shown(&value.data_type()), Shown::Quotient(_))) {
+        let enough = i16::from(numeric::count_digits(digits)) - i16::from(from - scale) >= 16;
+        if from > scale && (enough || matches!(numeric::display_scale(&value.data_type()), DisplayScale::Quotient(_))) {
             return rounded(digits, from, scale);
         }
     }
@@ -164,7 +169,7 @@ pub(super) fn assigned(value: &ScalarValue, column: &Column) -> Result<Option<Ce
             match whole {
                 ScalarValue::Decimal256(Some(whole), ..) => {
                     let whole = whole.to_i128().ok_or_else(out_of_range)?;
-                    Ok(Some(Cell::Value(Value::Decimal(whole))))
+                    Ok(Some(CellValue::Value(Value::Decimal(whole))))
                 }
                 _ => Ok(None),
             }
@@ -178,7 +183,7 @@ pub(super) fn assigned(value: &ScalarValue, column: &Column) -> Result<Option<Ce
     }
 }
 
-fn assignable(from: &Arrow, to: &Arrow) -> bool {
+fn is_assignable(from: &Arrow, to: &Arrow) -> bool {
     let numeric = |of: &Arrow| of.is_numeric();
     let binary = |of: &Arrow| matches!(of, Arrow::Binary | Arrow::LargeBinary | Arrow::BinaryView);
     let text = |of: &Arrow| matches!(of, Arrow::Utf8 | Arrow::LargeUtf8 | Arrow::Utf8View);
@@ -190,7 +195,7 @@ fn assignable(from: &Arrow, to: &Arrow) -> bool {
 }
 
 /// Converts timestamps from `unit` to `precision`, rounding half a tick up.
-fn rescaled(values: &ArrayRef, unit: TimeUnit, precision: Precision) -> Result<ArrayRef> {
+fn rescale_timestamps(values: &ArrayRef, unit: TimeUnit, precision: Precision) -> Result<ArrayRef> {
     let from = match unit {
         TimeUnit::Second => 1_000_000_000_i128,
         TimeUnit::Millisecond => 1_000_000,
@@ -208,9 +213,9 @@ fn rescaled(values: &ArrayRef, unit: TimeUnit, precision: Precision) -> Result<A
     datafusion::arrow::compute::cast(&ticks, &DataType::Timestamp.arrow(precision)).map_err(model::Error::internal)
 }
 
-fn read_text(values: &ArrayRef, column: &Column, precision: Precision, reading: &Reading) -> Result<ArrayRef> {
+fn parse_text(values: &ArrayRef, column: &Column, precision: Precision, reading: &LiteralContext) -> Result<ArrayRef> {
     let texts = datafusion::arrow::compute::cast(values, &Arrow::Utf8).map_err(model::Error::internal)?;
-    let mut builder = literal::ColumnBuilder::of(column, precision);
+    let mut builder = literal::ColumnBuilder::for_column(column, precision);
     for text in texts.as_string::<i32>() {
         let literal = text.map_or(Literal::Null, Literal::Text);
         builder.append(literal, reading)?;

@@ -17,10 +17,10 @@ use model::{Result, error};
 use sqlparser::ast::{self, Expr};
 
 use crate::error::from_datafusion;
-use crate::plan::Planned;
+use crate::plan::PlannedQuery;
 use crate::session::{Session, resolve};
 use crate::tables::PlanContext;
-use syntax::statement::ChangedTable;
+use syntax::statement::TargetTable;
 
 /// The maximum number of rows that one DELETE by key may delete.
 const KEYS_MAX: usize = 10_000_000;
@@ -29,39 +29,39 @@ const DELETE_BYTES: usize = 32;
 
 impl Session {
     /// Runs DELETE and returns its command tag.
-    pub(in crate::session) async fn delete(&mut self, table: &ChangedTable, condition: Option<Expr>) -> Result<String> {
+    pub(in crate::session) async fn delete(&mut self, table: &TargetTable, condition: Option<Expr>) -> Result<String> {
         let found = resolve::table(self.plane(), &self.database, &table.name).await?;
         let relation = found.relation()?.clone();
         let engine = Arc::clone(&self.engine);
         // Reserves memory for the keys until they are written.
-        let reserved = engine.memory().query("the rows to delete");
-        let mut turn = engine.rows.turn(relation.suid);
+        let reserved = engine.memory().query_reservation("the rows to delete");
+        let mut turn = engine.row_locks.optimistic_lock(relation.suid);
         let by_time = condition.is_none() || relation.is_time_series();
-        let mut planned = self.rows_where(table, &relation, condition.clone()).await?;
-        let covered = if by_time { engine.planner.covered(&planned).await? } else { None };
+        let mut planned = self.plan_matching_rows(table, &relation, condition.clone()).await?;
+        let covered = if by_time { engine.planner.plan_range_delete(&planned).await? } else { None };
         let change = match covered {
             Some((tables, range)) => Change::DeleteRange { suid: relation.suid, tables, range },
             None => loop {
-                turn.read();
+                turn.begin_read();
                 reserved.free();
                 let (change, rows) = self.keys_to_delete(&relation, &planned, &reserved).await?;
-                if self.transaction.holds() || relation.is_time_series() || turn.take(rows).await {
+                if self.transaction.is_open() || relation.is_time_series() || turn.lock_and_validate(rows).await {
                     break change;
                 }
                 // Plan again, because the parts that a plan computes only once would be based on the old rows.
-                planned = self.rows_where(table, &relation, condition.clone()).await?;
+                planned = self.plan_matching_rows(table, &relation, condition.clone()).await?;
             },
         };
         if let Change::DeleteKeys { keys, .. } = &change
             && keys.is_empty()
         {
-            self.nothing_to_do(&table.name).await?;
+            self.await_remote_wal(&table.name).await?;
             return Ok("DELETE 0".to_owned());
         }
         // A buffered DELETE cannot know how many rows it will delete at COMMIT, so it reports how many match now.
         let counted = match &change {
             Change::DeleteKeys { keys, .. } => Some(keys.len() as u64),
-            _ if self.transaction.holds() => Some(self.count_rows(table, &relation, &change).await?),
+            _ if self.transaction.is_open() => Some(self.count_rows(table, &relation, &change).await?),
             _ => None,
         };
         let batch = WriteBatch { database: found.database.id, changes: vec![change] };
@@ -70,19 +70,24 @@ impl Session {
     }
 
     /// Plans a query that identifies the rows that satisfy `condition`: by table and timestamp, or by row id.
-    async fn rows_where(&self, table: &ChangedTable, relation: &Relation, condition: Option<Expr>) -> Result<Planned> {
+    async fn plan_matching_rows(
+        &self,
+        table: &TargetTable,
+        relation: &Relation,
+        condition: Option<Expr>,
+    ) -> Result<PlannedQuery> {
         let what = if relation.is_time_series() { "tbname, _c0" } else { "_rowid" };
-        let mut select = self.internal_select(&format!("SELECT {what} FROM {}", self.changed_table(table)))?;
+        let mut select = self.internal_select(&format!("SELECT {what} FROM {}", self.format_target_table(table)))?;
         select.selection = condition;
         self.engine.planner.plan_query(&syntax::build::query(select), self.plan_context(), &[]).await
     }
 
-    /// Runs the plan from [`Session::rows_where`] and returns the change that deletes those rows. For a plain table it
-    /// also returns their row ids in ascending order. Their memory is reserved in `reserved`.
+    /// Runs the plan from [`Session::plan_matching_rows`] and returns the change that deletes those rows. For a plain
+    /// table it also returns their row ids in ascending order. Their memory is reserved in `reserved`.
     async fn keys_to_delete(
         &self,
         relation: &Relation,
-        planned: &Planned,
+        planned: &PlannedQuery,
         reserved: &MemoryReservation,
     ) -> Result<(Change, Arc<Vec<i64>>)> {
         let mut names: Vec<String> = Vec::new();
@@ -94,9 +99,9 @@ impl Session {
         let mut found = self.engine.planner.execute(planned, Vec::new()).await?.1;
         while let Some(batch) = found.try_next().await? {
             reserved.try_grow(batch.num_rows() * DELETE_BYTES).map_err(from_datafusion)?;
-            keys.extend_from_slice(ticks(batch.column(batch.num_columns() - 1))?.values());
+            keys.extend_from_slice(to_ticks(batch.column(batch.num_columns() - 1))?.values());
             if relation.is_time_series() {
-                for name in texts(batch.column(0))? {
+                for name in to_strings(batch.column(0))? {
                     let next = names.len() as u32;
                     let ordinal = *index.entry(name).or_insert_with_key(|name| {
                         names.push(name.clone());
@@ -115,13 +120,13 @@ impl Session {
     }
 
     /// Counts the rows that a buffered range delete will remove.
-    async fn count_rows(&self, table: &ChangedTable, relation: &Relation, change: &Change) -> Result<u64> {
+    async fn count_rows(&self, table: &TargetTable, relation: &Relation, change: &Change) -> Result<u64> {
         let Change::DeleteRange { tables, range, .. } = change else { return Ok(0) };
         if *tables == Tables::Named(Vec::new()) {
             return Ok(0);
         }
         let key = if relation.is_time_series() { "_c0" } else { "_rowid" };
-        let mut select = self.internal_select(&format!("SELECT {key} FROM {}", self.changed_table(table)))?;
+        let mut select = self.internal_select(&format!("SELECT {key} FROM {}", self.format_target_table(table)))?;
         if let (true, Tables::Named(names)) = (relation.is_time_series(), tables) {
             let list = names.iter().map(|name| text_literal(name)).collect();
             let tbname = Box::new(Expr::Identifier(ast::Ident::new("tbname")));
@@ -130,7 +135,7 @@ impl Session {
         let mut rows = 0;
         let mut found = self.stream_internal(select, Vec::new()).await?;
         while let Some(batch) = found.try_next().await? {
-            rows += ticks(batch.column(0))?.values().iter().filter(|key| range.contains(**key)).count();
+            rows += to_ticks(batch.column(0))?.values().iter().filter(|key| range.contains(**key)).count();
         }
         Ok(rows as u64)
     }
@@ -150,11 +155,11 @@ impl Session {
         select: ast::Select,
         parameters: Vec<datafusion::common::ScalarValue>,
     ) -> Result<RowStream> {
-        self.stream_within(select, parameters, self.plan_context()).await
+        self.stream_in_context(select, parameters, self.plan_context()).await
     }
 
     /// Runs an internal query in the given planning context and streams its rows.
-    pub(super) async fn stream_within(
+    pub(super) async fn stream_in_context(
         &self,
         select: ast::Select,
         parameters: Vec<datafusion::common::ScalarValue>,
@@ -181,18 +186,18 @@ fn text_literal(text: &str) -> Expr {
 }
 
 /// Formats a quoted, qualified table name: `"db"."table"`.
-pub(super) fn quoted(database: &str, table: &str) -> String {
+pub(super) fn quote_table_name(database: &str, table: &str) -> String {
     format!("\"{}\".\"{}\"", database.replace('"', "\"\""), table.replace('"', "\"\""))
 }
 
 /// Casts an array of timestamps or row ids to 64-bit integers.
-pub(super) fn ticks(array: &ArrayRef) -> Result<Int64Array> {
+pub(super) fn to_ticks(array: &ArrayRef) -> Result<Int64Array> {
     let ticks = cast(array, &DataType::Int64).map_err(model::Error::internal)?;
     Ok(ticks.as_primitive::<Int64Type>().clone())
 }
 
 /// Casts an array to strings. NULL becomes an empty string.
-pub(super) fn texts(array: &ArrayRef) -> Result<Vec<String>> {
+pub(super) fn to_strings(array: &ArrayRef) -> Result<Vec<String>> {
     let texts = cast(array, &DataType::Utf8).map_err(model::Error::internal)?;
     Ok(texts.as_string::<i32>().iter().map(|text| text.unwrap_or_default().to_owned()).collect())
 }

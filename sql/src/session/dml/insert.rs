@@ -1,6 +1,6 @@
 //! INSERT: the fast path from text, the general path from the AST, and INSERT … SELECT.
 //!
-//! VALUES are written by [`Session::write_rows`], and query results by [`Session::write_whole`]. Nothing is written
+//! VALUES are written by [`Session::write_rows`], and query results by [`Session::write_staged`]. Nothing is written
 //! until every row has been read and checked.
 
 use std::collections::HashMap;
@@ -12,11 +12,11 @@ use model::{DataType, Precision, Result, Value, error, fail};
 use sqlparser::ast::{self, Expr};
 
 use crate::compat;
-use crate::session::resolve::{self, Object};
+use crate::session::resolve::{self, TableOrView};
 use crate::session::{Parameter, Session};
-use crate::staging::Order;
-use syntax::insert::template::{self, Given, Open, Template};
-use syntax::insert::{self, Batch, Cell, Resolved, Resolver, Straight};
+use crate::staging::TimeOrderTracker;
+use syntax::insert::template::{self, BoundValue, InsertBuffer, InsertTemplate};
+use syntax::insert::{self, CellValue, FastInsertParser, InsertBatch, ResolvedTable, TableResolver};
 use syntax::literal::{Literal, LiteralRules, radix_to_decimal};
 use syntax::pgtype::PgType;
 use syntax::pgvalue;
@@ -24,17 +24,17 @@ use syntax::statement::{Insert, InsertSource, InsertTarget, Statement, TableName
 
 /// The resolved tables of an INSERT, indexed by name and then by qualifier.
 #[derive(Default)]
-pub(in crate::session) struct Tables(QuickMap<String, Vec<(Vec<String>, Resolved)>>);
+pub(in crate::session) struct InsertTables(QuickMap<String, Vec<(Vec<String>, ResolvedTable)>>);
 
-impl Tables {
+impl InsertTables {
     /// Creates a set with one table.
-    pub(in crate::session) fn of(name: &TableName, resolved: Resolved) -> Self {
+    pub(in crate::session) fn single(name: &TableName, resolved: ResolvedTable) -> Self {
         let mut tables = Self::default();
-        tables.put(name, resolved);
+        tables.insert(name, resolved);
         tables
     }
 
-    fn put(&mut self, name: &TableName, resolved: Resolved) {
+    fn insert(&mut self, name: &TableName, resolved: ResolvedTable) {
         let same = match self.0.get_mut(&name.name) {
             Some(same) => same,
             None => self.0.entry(name.name.clone()).or_default(),
@@ -46,25 +46,25 @@ impl Tables {
     }
 }
 
-impl Resolver for Tables {
-    fn resolve(&self, name: &TableName) -> Option<&Resolved> {
+impl TableResolver for InsertTables {
+    fn resolve(&self, name: &TableName) -> Option<&ResolvedTable> {
         let same = self.0.get(&name.name)?;
         same.iter().find(|(qualifier, _)| *qualifier == name.qualifier).map(|(_, resolved)| resolved)
     }
 }
 
 /// The bound parameters of a statement: the values from Bind and the types from Parse.
-pub(in crate::session) struct Bound<'a> {
+pub(in crate::session) struct BoundParameters<'a> {
     pub(in crate::session) values: &'a [Parameter],
     pub(in crate::session) types: &'a [PgType],
 }
 
 impl Session {
-    /// Runs an INSERT whose text has not been parsed yet (see [`syntax::message::unread_insert`]). If the single-pass
-    /// parser cannot handle it, it is parsed like any other message, either to report its error or to run it on a
-    /// slower path.
-    pub(in crate::session) async fn insert_unread(&mut self, text: &str) -> Result<String> {
-        if let Some(batches) = self.insert_straight(syntax::parser::without_end(text)).await {
+    /// Runs an INSERT whose text has not been parsed yet (see [`syntax::message::take_unparsed_insert`]). If the
+    /// single-pass parser cannot handle it, it is parsed like any other message, either to report its error or to run
+    /// it on a slower path.
+    pub(in crate::session) async fn insert_unparsed(&mut self, text: &str) -> Result<String> {
+        if let Some(batches) = self.parse_fast_insert(syntax::parser::trim_terminator(text)).await {
             return self.write_rows(batches).await;
         }
         let parsed = self.parse_one(text)?;
@@ -74,112 +74,113 @@ impl Session {
             return Err(model::Error::internal("an INSERT without a dollar sign unexpectedly has parameters"));
         }
         let inserted = match &prepared.parsed.statement {
-            Statement::InsertValues => self.insert_read(&prepared.parsed.text).await,
+            Statement::InsertValues => self.parse_and_insert(&prepared.parsed.text).await,
             Statement::Insert(insert) => {
-                self.insert(Insert::clone(insert), &Bound { values: &[], types: &prepared.parameters }).await
+                self.insert(Insert::clone(insert), &BoundParameters { values: &[], types: &prepared.parameters }).await
             }
             other => Err(model::Error::internal(format!("an INSERT was parsed as {other:?}"))),
         };
-        inserted.map_err(|error| syntax::message::shift(error, offset))
+        inserted.map_err(|error| syntax::message::shift_position(error, offset))
     }
 
     /// Runs an INSERT … VALUES that may qualify for the fast path.
     pub(in crate::session) async fn insert_text(&mut self, text: &str) -> Result<String> {
-        match self.insert_straight(text).await {
+        match self.parse_fast_insert(text).await {
             Some(batches) => self.write_rows(batches).await,
-            None => self.insert_read(text).await,
+            None => self.parse_and_insert(text).await,
         }
     }
 
     /// Parses the rows of an INSERT … VALUES in a single pass. Returns `None` if the statement is invalid or unusual.
-    async fn insert_straight(&self, text: &str) -> Option<Vec<Batch>> {
-        let mut straight = Straight::begin(text, &self.reading())?;
-        let mut tables = self.insert_tables(&straight.tables()).await.ok()?;
-        if straight.rows(&tables)? {
-            tables = self.insert_tables(&straight.all_tables()?).await.ok()?;
-            while straight.rows(&tables)? {}
+    async fn parse_fast_insert(&self, text: &str) -> Option<Vec<InsertBatch>> {
+        let mut straight = FastInsertParser::begin(text, &self.literal_context())?;
+        let mut tables = self.resolve_insert_tables(&straight.tables()).await.ok()?;
+        if straight.read_rows(&tables)? {
+            tables = self.resolve_insert_tables(&straight.all_tables()?).await.ok()?;
+            while straight.read_rows(&tables)? {}
         }
         Some(straight.finish())
     }
 
     /// Runs an INSERT … VALUES from its text with full error reporting. Falls back to the general parser if necessary.
-    async fn insert_read(&mut self, text: &str) -> Result<String> {
+    async fn parse_and_insert(&mut self, text: &str) -> Result<String> {
         if let Some(names) = insert::scan_tables(text) {
-            let tables = self.insert_tables(&names).await?;
-            let reading = self.reading();
+            let tables = self.resolve_insert_tables(&names).await?;
+            let reading = self.literal_context();
             if let Some(batches) = insert::read(text, &tables, &reading)? {
                 return self.write_rows(batches).await;
             }
         }
         let general = syntax::parser::parse_insert(text, &self.parser_options())?;
         self.text = Arc::from(text);
-        self.insert(general, &Bound { values: &[], types: &[] }).await
+        self.insert(general, &BoundParameters { values: &[], types: &[] }).await
     }
 
     /// Runs a prepared INSERT whose values are only parameters and literals. In a transaction, the rows of successive
-    /// executions accumulate in the session until [`Session::settle`] is called. Returns `None` if the statement must
-    /// be run from its AST instead.
+    /// executions accumulate in the session until [`Session::flush_pending_rows`] is called. Returns `None` if the
+    /// statement must be run from its AST instead.
     pub(in crate::session) async fn insert_template(
         &mut self,
-        template: &Arc<Template>,
-        bound: &Bound<'_>,
+        template: &Arc<InsertTemplate>,
+        bound: &BoundParameters<'_>,
     ) -> Result<Option<String>> {
         let catalog = self.engine.plane.catalog();
-        if !self.open.as_ref().is_some_and(|open| open.is_of(&catalog)) {
-            self.settle().await?;
+        if !self.pending_rows.as_ref().is_some_and(|open| open.matches_catalog(&catalog)) {
+            self.flush_pending_rows().await?;
         }
-        let known = self.open.as_ref().and_then(|open| open.find(template));
+        let known = self.pending_rows.as_ref().and_then(|open| open.find_template(template));
         let table = match known {
             Some(_) => None,
-            None => self.insert_tables(std::slice::from_ref(&template.table)).await.ok(),
+            None => self.resolve_insert_tables(std::slice::from_ref(&template.table)).await.ok(),
         };
-        let reading = self.reading();
+        let reading = self.literal_context();
         // The pending rows are put back only after the new rows have been added, so that a failure leaves nothing
         // behind.
-        let mut open = self.open.take().unwrap_or_else(|| Open::new(catalog, reading));
+        let mut open = self.pending_rows.take().unwrap_or_else(|| InsertBuffer::new(catalog, reading));
         let resolved = table.as_ref().and_then(|tables| tables.resolve(&template.table));
-        let Some(at) = known.or_else(|| open.add(template, resolved?)) else {
-            self.open = Some(open);
+        let Some(at) = known.or_else(|| open.add_template(template, resolved?)) else {
+            self.pending_rows = Some(open);
             return Ok(None);
         };
-        self.put_parameters(&mut open, at, bound)?;
-        if self.transaction.holds() {
+        self.add_pending_rows(&mut open, at, bound)?;
+        if self.transaction.is_open() {
             let large = open.is_large();
-            self.open = Some(open);
+            self.pending_rows = Some(open);
             if large {
-                self.settle().await?;
+                self.flush_pending_rows().await?;
             }
         } else {
             self.write_rows(open.finish()).await?;
         }
-        Ok(Some(template.tag()))
+        Ok(Some(template.command_tag()))
     }
 
     /// A synchronous fast path of [`Session::insert_template`] for repeated executions of a prepared INSERT. It only
     /// converts the parameter values and appends them to the rows still pending from the previous execution. Returns
     /// `None`, without side effects, if the fast path does not apply.
-    pub(in crate::session) fn insert_at_once(
+    pub(in crate::session) fn try_insert_sync(
         &mut self,
-        template: &Arc<Template>,
-        bound: &Bound<'_>,
+        template: &Arc<InsertTemplate>,
+        bound: &BoundParameters<'_>,
     ) -> Option<Result<String>> {
-        let mut open = self.open.take()?;
-        let known = if self.transaction.holds() && !open.is_large() { open.find(template) } else { None };
-        let Some(at) = known.filter(|_| open.is_of(&self.engine.plane.catalog())) else {
-            self.open = Some(open);
+        let mut open = self.pending_rows.take()?;
+        let known = if self.transaction.is_open() && !open.is_large() { open.find_template(template) } else { None };
+        let Some(at) = known.filter(|_| open.matches_catalog(&self.engine.plane.catalog())) else {
+            self.pending_rows = Some(open);
             return None;
         };
-        Some(self.put_parameters(&mut open, at, bound).map(|()| {
-            self.open = Some(open);
-            template.tag()
+        Some(self.add_pending_rows(&mut open, at, bound).map(|()| {
+            self.pending_rows = Some(open);
+            template.command_tag()
         }))
     }
 
     /// Converts the parameters of one execution of a prepared INSERT into rows, and appends them to `open`.
-    fn put_parameters(&self, open: &mut Open, at: usize, bound: &Bound<'_>) -> Result<()> {
+    fn add_pending_rows(&self, open: &mut InsertBuffer, at: usize, bound: &BoundParameters<'_>) -> Result<()> {
         let mut settings = None;
-        open.put(at, &mut |n, column| {
-            bound.given(n, column, || settings.get_or_insert_with(|| Arc::new(self.value_settings())).clone())
+        open.append_rows(at, &mut |n, column| {
+            bound
+                .value_for_column(n, column, || settings.get_or_insert_with(|| Arc::new(self.value_settings())).clone())
         })
     }
 
@@ -189,53 +190,61 @@ impl Session {
     /// # Errors
     ///
     /// As [`Session::write`].
-    pub(in crate::session) async fn settle(&mut self) -> Result<()> {
-        match self.open.take() {
+    pub(in crate::session) async fn flush_pending_rows(&mut self) -> Result<()> {
+        match self.pending_rows.take() {
             Some(open) => self.write_batches(open.finish()).await,
             None => Ok(()),
         }
     }
 
     /// Runs an INSERT from its AST.
-    pub(in crate::session) async fn insert(&mut self, mut insert: Insert, bound: &Bound<'_>) -> Result<String> {
-        refuse_clauses(&insert)?;
-        insert.targets.iter_mut().try_for_each(|target| self.as_select(target))?;
+    pub(in crate::session) async fn insert(
+        &mut self,
+        mut insert: Insert,
+        bound: &BoundParameters<'_>,
+    ) -> Result<String> {
+        reject_unsupported_clauses(&insert)?;
+        insert.targets.iter_mut().try_for_each(|target| self.values_to_select(target))?;
         for using in insert.targets.iter_mut().filter_map(|target| target.using.as_mut()) {
             using.hidden_tags = self.hidden_tags(using)?;
         }
-        let names: Vec<TableName> = names_of(&insert);
-        let tables = self.insert_tables(&names).await?;
-        self.number_serials(&mut insert, &tables).await?;
+        let names: Vec<TableName> = table_names(&insert);
+        let tables = self.resolve_insert_tables(&names).await?;
+        self.resolve_nextval(&mut insert, &tables).await?;
         if let [target] = insert.targets.as_slice()
             && let InsertSource::Query(query) = &target.source
         {
             let values = self.parameter_values(bound)?;
             let whole = self.stage_query(target, &tables, query, values, bound.types).await?;
             let rows = whole.rows();
-            self.write_whole(whole, false).await?;
+            self.write_staged(whole, false).await?;
             return Ok(format!("INSERT 0 {rows}"));
         }
         let evaluated = self.evaluate_cells(&insert, bound).await?;
         let settings = Arc::new(self.value_settings());
-        let mut evaluate = |expr: &Expr, column: &model::schema::Column| match placeholder(expr) {
+        let mut evaluate = |expr: &Expr, column: &model::schema::Column| match parameter_number(expr) {
             Some(n) => bound.cell(n, column, &settings),
             None => match evaluated.get(&(std::ptr::from_ref(expr) as usize)) {
-                Some(value) => cell_of(value, column, &settings),
+                Some(value) => scalar_to_cell(value, column, &settings),
                 None => Err(error!(
                     FeatureNotSupported,
                     "expression \"{expr}\" is not supported at this position of an INSERT"
                 )),
             },
         };
-        let reading = self.reading();
+        let reading = self.literal_context();
         let batches = insert::from_ast(&insert, &tables, &reading, &mut evaluate)?;
         self.write_rows(batches).await
     }
 
     /// Rewrites a single VALUES row as a SELECT list if it contains a set-returning function, as PostgreSQL does.
-    fn as_select(&self, target: &mut InsertTarget) -> Result<()> {
+    fn values_to_select(&self, target: &mut InsertTarget) -> Result<()> {
         let InsertSource::Values(rows) = &mut target.source else { return Ok(()) };
-        if !rows.iter().flat_map(|row| &row.values).any(|expr| !is_literal(expr) && compat::gives_rows(expr)) {
+        if !rows
+            .iter()
+            .flat_map(|row| &row.values)
+            .any(|expr| !is_literal(expr) && compat::contains_set_returning(expr))
+        {
             return Ok(());
         }
         let [row] = rows.as_mut_slice() else {
@@ -255,26 +264,26 @@ impl Session {
     }
 
     /// Resolves the tables of an INSERT. A table that does not exist is left out, because USING may create it.
-    pub(super) async fn insert_tables(&self, names: &[TableName]) -> Result<Tables> {
+    pub(super) async fn resolve_insert_tables(&self, names: &[TableName]) -> Result<InsertTables> {
         let found = resolve::tables(self.plane(), &self.database, names).await?;
-        let mut tables = Tables::default();
+        let mut tables = InsertTables::default();
         for (name, found) in names.iter().zip(found) {
             let Some(found) = found else { continue };
-            let Object::Table(table) = found.object else {
+            let TableOrView::Table(table) = found.object else {
                 return Err(error!(WrongObjectType, "cannot insert into view \"{}\"", name.name).at(name.position));
             };
-            let resolved = self.resolved(&found.database, table);
-            tables.put(name, resolved);
+            let resolved = self.table_with_rules(&found.database, table);
+            tables.insert(name, resolved);
         }
         Ok(tables)
     }
 
     /// Combines a table with the rules that its database imposes on rows, such as precision and retention cutoff.
-    pub(in crate::session) fn resolved(
+    pub(in crate::session) fn table_with_rules(
         &self,
         database: &model::catalog::Database,
         table: model::schema::Table,
-    ) -> Resolved {
+    ) -> ResolvedTable {
         let options = &database.options;
         let suid = match &table {
             model::schema::Table::Relation(relation) => relation.suid,
@@ -282,30 +291,31 @@ impl Session {
         };
         let floor = self.plane().catalog().keep_floor(database, suid, self.now_us() / 1000 - self.plane().ahead_ms());
         let keep = model::TimeRange { min: floor, max: options.precision.max_ticks() };
-        Resolved { database: database.id, precision: options.precision, keep, rules: self.literal_rules(), table }
+        ResolvedTable { database: database.id, precision: options.precision, keep, rules: self.literal_rules(), table }
     }
 
     /// Returns how the session reads literals in VALUES and TAGS.
     pub(in crate::session) fn literal_rules(&self) -> LiteralRules {
-        let settings = self.settings.now();
+        let settings = self.settings.snapshot();
         LiteralRules { is_lenient: settings.tdengine_functions(), tdengine_results: settings.tdengine_results() }
     }
 
     /// Writes or buffers the rows of one statement, and returns the command tag.
-    pub(super) async fn write_rows(&mut self, batches: Vec<Batch>) -> Result<String> {
+    pub(super) async fn write_rows(&mut self, batches: Vec<InsertBatch>) -> Result<String> {
         let rows: usize = batches.iter().map(|batch| batch.rows.rows()).sum();
-        let replaced = Order::of(&batches).is_broken().then(|| self.replaced(&batches));
+        let replaced =
+            TimeOrderTracker::from_batches(&batches).may_have_duplicates().then(|| self.duplicate_counter(&batches));
         self.write_batches(batches).await?;
-        self.tell_replaced(replaced);
+        self.report_duplicates(replaced);
         Ok(format!("INSERT 0 {rows}"))
     }
 
     /// Fills in defaults, checks constraints, and then writes or buffers the batches.
-    pub(super) async fn write_batches(&mut self, mut batches: Vec<Batch>) -> Result<()> {
+    pub(super) async fn write_batches(&mut self, mut batches: Vec<InsertBatch>) -> Result<()> {
         if batches.iter().any(|batch| self.has_defaults(batch.rows.suid)) {
             let mut filled = Vec::with_capacity(batches.len());
             for batch in batches {
-                filled.push(self.filled(batch).await?);
+                filled.push(self.fill_defaults(batch).await?);
             }
             batches = filled;
         }
@@ -315,7 +325,11 @@ impl Session {
 
     /// Evaluates the values that are neither literals nor parameters. The result is keyed by the address of each
     /// expression.
-    async fn evaluate_cells(&self, insert: &Insert, bound: &Bound<'_>) -> Result<HashMap<usize, ScalarValue>> {
+    async fn evaluate_cells(
+        &self,
+        insert: &Insert,
+        bound: &BoundParameters<'_>,
+    ) -> Result<HashMap<usize, ScalarValue>> {
         let mut cells: Vec<&Expr> = Vec::new();
         for target in &insert.targets {
             if let InsertSource::Values(rows) = &target.source {
@@ -331,7 +345,7 @@ impl Session {
             let mut select = self.internal_select("SELECT 1")?;
             let mut items = Vec::with_capacity(some.len());
             for expr in some {
-                let expr = self.with_parameters(Some((*expr).clone()), bound)?;
+                let expr = self.inline_parameters(Some((*expr).clone()), bound)?;
                 items.extend(expr.map(ast::SelectItem::UnnamedExpr));
             }
             select.projection = items;
@@ -348,34 +362,34 @@ impl Session {
     }
 
     /// Decodes the bound parameters into values for a query.
-    pub(in crate::session) fn parameter_values(&self, bound: &Bound<'_>) -> Result<Vec<ScalarValue>> {
+    pub(in crate::session) fn parameter_values(&self, bound: &BoundParameters<'_>) -> Result<Vec<ScalarValue>> {
         let settings = self.value_settings();
         (0..bound.values.len()).map_while(|at| bound.value(at, &settings)).map(|(_, value)| value).collect()
     }
 }
 
-impl<'a> Bound<'a> {
+impl<'a> BoundParameters<'a> {
     /// Returns the parameter at index `at` as a value for `column`. It is not copied if it already has the right
     /// format.
-    fn given(
+    fn value_for_column(
         &self,
         at: usize,
         column: &model::schema::Column,
         settings: impl FnOnce() -> Arc<pgvalue::ValueSettings>,
-    ) -> Result<Given<'a>> {
+    ) -> Result<BoundValue<'a>> {
         let parameter = self.values.get(at);
         match parameter.and_then(|parameter| Some((parameter.binary, parameter.value.as_ref()?))) {
-            Some((false, bytes)) if !self.is_converted(at, column) => template::text(bytes),
+            Some((false, bytes)) if !self.needs_conversion(at, column) => template::text_parameter(bytes),
             Some((true, bytes)) if self.types.get(at) == Some(&column_type(column.data_type)) => {
-                Ok(Given::Literal(Literal::Binary(bytes)))
+                Ok(BoundValue::Literal(Literal::Binary(bytes)))
             }
-            None if parameter.is_some() => Ok(Given::Literal(Literal::Null)),
-            _ => self.cell(at + 1, column, &settings()).map(Given::Cell),
+            None if parameter.is_some() => Ok(BoundValue::Literal(Literal::Null)),
+            _ => self.cell(at + 1, column, &settings()).map(BoundValue::Cell),
         }
     }
 }
 
-impl Bound<'_> {
+impl BoundParameters<'_> {
     /// Returns the type and the decoded value of the parameter at index `at`.
     pub(in crate::session) fn value(
         &self,
@@ -391,26 +405,31 @@ impl Bound<'_> {
     }
 
     /// Converts parameter `$n` into a value for `column`.
-    fn cell(&self, n: usize, column: &model::schema::Column, settings: &Arc<pgvalue::ValueSettings>) -> Result<Cell> {
+    fn cell(
+        &self,
+        n: usize,
+        column: &model::schema::Column,
+        settings: &Arc<pgvalue::ValueSettings>,
+    ) -> Result<CellValue> {
         let Some(parameter) = n.checked_sub(1).and_then(|n| self.values.get(n)) else {
             fail!(UndefinedParameter, "there is no parameter ${n}");
         };
-        let Some(bytes) = &parameter.value else { return Ok(Cell::Null) };
-        if !parameter.binary && !self.is_converted(n - 1, column) {
-            return Ok(Cell::Text(bytes.to_vec()));
+        let Some(bytes) = &parameter.value else { return Ok(CellValue::Null) };
+        if !parameter.binary && !self.needs_conversion(n - 1, column) {
+            return Ok(CellValue::Text(bytes.to_vec()));
         }
         let given = self.types.get(n - 1).copied().unwrap_or(PgType::TEXT);
         if given == column_type(column.data_type) {
-            return Ok(Cell::Binary(bytes.to_vec()));
+            return Ok(CellValue::Binary(bytes.to_vec()));
         }
         // The declared type differs from the column's type, so decode the declared type and convert it.
         let value = pgvalue::decode(given, parameter.binary, bytes, settings)?;
-        cell_of(&value, column, settings)
+        scalar_to_cell(&value, column, settings)
     }
 
     /// Returns whether the text of parameter `at` must be converted from its declared type instead of being parsed as
     /// the column's type. For example, `2.5` is rounded for an INT, and `t` becomes `true` in a VARCHAR.
-    fn is_converted(&self, at: usize, column: &model::schema::Column) -> bool {
+    fn needs_conversion(&self, at: usize, column: &model::schema::Column) -> bool {
         let Some(given) = self.types.get(at).copied() else { return false };
         let to = column_type(column.data_type);
         let whole = matches!(to, PgType::INT2 | PgType::INT4 | PgType::INT8);
@@ -433,40 +452,40 @@ pub(in crate::session) fn column_type(data_type: DataType) -> PgType {
         DataType::Char(_) => PgType::BPCHAR,
         DataType::Json => PgType::JSON,
         DataType::Jsonb => PgType::JSONB,
-        other => PgType::of_arrow(&other.arrow(Precision::Micro)),
+        other => PgType::from_arrow(&other.arrow(Precision::Micro)),
     }
 }
 
 /// Converts a value computed by a query into a cell of `column`.
-pub(super) fn cell_of(
+pub(super) fn scalar_to_cell(
     value: &ScalarValue,
     column: &model::schema::Column,
     settings: &Arc<pgvalue::ValueSettings>,
-) -> Result<Cell> {
+) -> Result<CellValue> {
     if value.is_null() {
-        return Ok(Cell::Null);
+        return Ok(CellValue::Null);
     }
-    if let Some(cell) = super::coerce::assigned(value, column)? {
+    if let Some(cell) = super::coerce::assignment_cast(value, column)? {
         return Ok(cell);
     }
     Ok(match value {
-        ScalarValue::Boolean(Some(yes)) => Cell::Value(Value::Bool(*yes)),
-        ScalarValue::Int8(Some(n)) => Cell::Value(Value::Int(i64::from(*n))),
-        ScalarValue::Int16(Some(n)) => Cell::Value(Value::Int(i64::from(*n))),
-        ScalarValue::Int32(Some(n)) => Cell::Value(Value::Int(i64::from(*n))),
-        ScalarValue::Int64(Some(n)) => Cell::Value(Value::Int(*n)),
-        ScalarValue::UInt64(Some(n)) => Cell::Value(Value::UInt(*n)),
+        ScalarValue::Boolean(Some(yes)) => CellValue::Value(Value::Bool(*yes)),
+        ScalarValue::Int8(Some(n)) => CellValue::Value(Value::Int(i64::from(*n))),
+        ScalarValue::Int16(Some(n)) => CellValue::Value(Value::Int(i64::from(*n))),
+        ScalarValue::Int32(Some(n)) => CellValue::Value(Value::Int(i64::from(*n))),
+        ScalarValue::Int64(Some(n)) => CellValue::Value(Value::Int(*n)),
+        ScalarValue::UInt64(Some(n)) => CellValue::Value(Value::UInt(*n)),
         ScalarValue::Float64(Some(x)) if !super::coerce::is_plain_text(column.data_type) => {
-            Cell::Value(Value::Float(*x))
+            CellValue::Value(Value::Float(*x))
         }
         ScalarValue::Utf8(Some(text)) | ScalarValue::Utf8View(Some(text)) | ScalarValue::LargeUtf8(Some(text)) => {
-            Cell::Text(text.clone().into_bytes())
+            CellValue::Text(text.clone().into_bytes())
         }
         ScalarValue::Binary(Some(bytes)) | ScalarValue::BinaryView(Some(bytes)) => {
-            Cell::Value(Value::Bytes(bytes.clone()))
+            CellValue::Value(Value::Bytes(bytes.clone()))
         }
         other => match pgvalue::scalar_text(other, settings)? {
-            Some(text) => Cell::Text(text.into_bytes()),
+            Some(text) => CellValue::Text(text.into_bytes()),
             None => fail!(
                 DatatypeMismatch,
                 "column \"{}\" is of type {} but expression is of type {}",
@@ -489,13 +508,13 @@ fn is_literal(expr: &Expr) -> bool {
 }
 
 /// Returns `n` if `expr` is the parameter `$n`.
-fn placeholder(expr: &Expr) -> Option<usize> {
+fn parameter_number(expr: &Expr) -> Option<usize> {
     let Expr::Value(value) = expr else { return None };
     let ast::Value::Placeholder(name) = &value.value else { return None };
     name.strip_prefix('$')?.parse().ok()
 }
 
-fn names_of(insert: &Insert) -> Vec<TableName> {
+fn table_names(insert: &Insert) -> Vec<TableName> {
     let targets = insert.targets.iter();
     targets
         .flat_map(|target| [Some(&target.table), target.using.as_ref().map(|using| &using.stable)])
@@ -504,7 +523,7 @@ fn names_of(insert: &Insert) -> Vec<TableName> {
         .collect()
 }
 
-fn refuse_clauses(insert: &Insert) -> Result<()> {
+fn reject_unsupported_clauses(insert: &Insert) -> Result<()> {
     if insert.returning {
         fail!(FeatureNotSupported, "INSERT … RETURNING is not supported");
     }

@@ -1,13 +1,14 @@
-//! Statements that write rows (INSERT, UPDATE, DELETE), with the defaults, conversions and constraints that apply to them.
+//! Statements that write rows (INSERT, UPDATE, DELETE), with the defaults, conversions and constraints that apply to
+//! them.
 
+mod bulk_write;
 mod coerce;
+mod constraints;
+mod defaults;
 mod delete;
-mod fill;
+mod duplicates;
 pub(super) mod insert;
-mod plain;
 mod query_rows;
-mod replaced;
 pub(super) mod serial;
-mod staged;
 pub(super) mod unique;
 mod update;

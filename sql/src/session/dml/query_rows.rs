@@ -8,14 +8,14 @@ use model::schema::{Column, Relation, RelationKind, Table};
 use model::write::{Keys, RowBatch, TableRef, WriteColumn};
 use model::{ColumnId, Result, Value, error, fail};
 
-use super::insert::Tables;
+use super::insert::InsertTables;
 use crate::session::{Session, resolve};
-use syntax::insert::stage::null_value;
-use syntax::insert::{Batch, Resolved, Resolver};
+use syntax::insert::stage::not_null_violation;
+use syntax::insert::{InsertBatch, ResolvedTable, TableResolver};
 use syntax::statement::InsertTarget;
 
 /// The destination of one output column of the query.
-enum Place<'a> {
+enum Destination<'a> {
     Column(&'a Column),
     Tag(&'a Column),
     TableName,
@@ -23,14 +23,14 @@ enum Place<'a> {
 
 impl Session {
     /// Converts `batches` into rows for the table of `target`.
-    pub(super) fn rows_of_query(
+    pub(super) fn convert_query_rows(
         &self,
         target: &InsertTarget,
-        tables: &Tables,
+        tables: &InsertTables,
         batches: Vec<RecordBatch>,
-    ) -> Result<Vec<Batch>> {
+    ) -> Result<Vec<InsertBatch>> {
         let (resolved, relation) = resolve_target(target, tables)?;
-        let places = places(target, resolved, relation)?;
+        let places = resolve_destinations(target, resolved, relation)?;
         let mut all = Vec::new();
         for batch in batches.into_iter().filter(|batch| batch.num_rows() > 0) {
             // Without a column list, a plain table accepts fewer values than it has columns, as it does with VALUES.
@@ -39,16 +39,19 @@ impl Session {
                 let what = if batch.num_columns() > places.len() { "more" } else { "fewer" };
                 fail!(SyntaxError, "INSERT has {what} expressions than target columns");
             }
-            all.push(Batch { database: resolved.database, rows: self.place(&batch, &places, resolved, relation)? });
+            all.push(InsertBatch {
+                database: resolved.database,
+                rows: self.convert_batch(&batch, &places, resolved, relation)?,
+            });
         }
         Ok(all)
     }
 
-    fn place(
+    fn convert_batch(
         &self,
         batch: &RecordBatch,
-        places: &[Place<'_>],
-        resolved: &Resolved,
+        places: &[Destination<'_>],
+        resolved: &ResolvedTable,
         relation: &Relation,
     ) -> Result<RowBatch> {
         let mut keys = Keys::Assigned(batch.num_rows());
@@ -57,36 +60,36 @@ impl Session {
         let mut names = None;
         for (place, values) in places.iter().zip(batch.columns()) {
             match place {
-                Place::Column(column) if column.id == ColumnId::KEY && relation.is_time_series() => {
-                    let values = self.coerced(values, column, resolved.precision)?;
+                Destination::Column(column) if column.id == ColumnId::KEY && relation.is_time_series() => {
+                    let values = self.coerce_to_column(values, column, resolved.precision)?;
                     keys = Keys::Given(checked_keys(&values, column, resolved)?);
                 }
-                Place::Column(column) => {
-                    let values = self.coerced(values, column, resolved.precision)?;
+                Destination::Column(column) => {
+                    let values = self.coerce_to_column(values, column, resolved.precision)?;
                     columns.push(WriteColumn { id: column.id, data_type: column.data_type, values, absent: None });
                 }
-                Place::Tag(tag) => tags.push((tag.id, self.coerced(values, tag, resolved.precision)?)),
-                Place::TableName => names = Some(values.clone()),
+                Destination::Tag(tag) => tags.push((tag.id, self.coerce_to_column(values, tag, resolved.precision)?)),
+                Destination::TableName => names = Some(values.clone()),
             }
         }
         if relation.is_time_series() && matches!(keys, Keys::Assigned(_)) {
-            return Err(null_value(&relation.columns[0].name, &relation.name));
+            return Err(not_null_violation(&relation.columns[0].name, &relation.name));
         }
         let (tables, ordinals) = match (&resolved.table, names) {
             (Table::Child(child), _) => (vec![TableRef { name: child.name.as_str().into(), create: None }], Vec::new()),
             (Table::Relation(of), _) if of.kind != RelationKind::Super => {
                 (vec![TableRef { name: of.name.as_str().into(), create: None }], Vec::new())
             }
-            (Table::Relation(_), Some(names)) => dictionary(&names, &tags)?,
+            (Table::Relation(_), Some(names)) => distinct_tables(&names, &tags)?,
             (Table::Relation(_), None) => unreachable!("the target columns of a super table always include tbname"),
         };
         Ok(RowBatch { suid: relation.suid, version: relation.version, tables, ordinals, keys, columns })
     }
 }
 
-fn resolve_target<'t>(target: &InsertTarget, tables: &'t Tables) -> Result<(&'t Resolved, &'t Relation)> {
+fn resolve_target<'t>(target: &InsertTarget, tables: &'t InsertTables) -> Result<(&'t ResolvedTable, &'t Relation)> {
     let Some(resolved) = tables.resolve(&target.table) else {
-        return Err(resolve::undefined(&target.table));
+        return Err(resolve::undefined_table(&target.table));
     };
     if target.using.is_some() {
         return Err(error!(FeatureNotSupported, "INSERT … USING … SELECT is not supported")
@@ -103,34 +106,38 @@ fn resolve_target<'t>(target: &InsertTarget, tables: &'t Tables) -> Result<(&'t 
 /// Checks the target, and returns the column or tag of each output of the query; None for `tbname`.
 pub(super) fn list_target_columns<'t>(
     target: &InsertTarget,
-    tables: &'t Tables,
+    tables: &'t InsertTables,
 ) -> Result<impl Iterator<Item = Option<&'t Column>>> {
     let (resolved, relation) = resolve_target(target, tables)?;
-    Ok(places(target, resolved, relation)?.into_iter().map(|place| match place {
-        Place::Column(column) | Place::Tag(column) => Some(column),
-        Place::TableName => None,
+    Ok(resolve_destinations(target, resolved, relation)?.into_iter().map(|place| match place {
+        Destination::Column(column) | Destination::Tag(column) => Some(column),
+        Destination::TableName => None,
     }))
 }
 
-fn places<'a>(target: &InsertTarget, resolved: &Resolved, relation: &'a Relation) -> Result<Vec<Place<'a>>> {
+fn resolve_destinations<'a>(
+    target: &InsertTarget,
+    resolved: &ResolvedTable,
+    relation: &'a Relation,
+) -> Result<Vec<Destination<'a>>> {
     let is_super = matches!(&resolved.table, Table::Relation(of) if of.kind == RelationKind::Super);
     let Some(named) = &target.columns else {
         if is_super {
-            return Err(no_tbname(relation).at(target.table.position));
+            return Err(missing_tbname(relation).at(target.table.position));
         }
-        return Ok(relation.columns.iter().map(Place::Column).collect());
+        return Ok(relation.columns.iter().map(Destination::Column).collect());
     };
-    let mut places: Vec<Place<'a>> = Vec::with_capacity(named.len());
+    let mut places: Vec<Destination<'a>> = Vec::with_capacity(named.len());
     for (i, name) in named.iter().enumerate() {
         if named[..i].iter().any(|before| before.name == name.name) {
             return Err(error!(DuplicateColumn, "column \"{}\" specified more than once", name.name).at(name.position));
         }
         places.push(if let Some(column) = relation.column(&name.name) {
-            Place::Column(column)
+            Destination::Column(column)
         } else if is_super && name.name == "tbname" {
-            Place::TableName
+            Destination::TableName
         } else if let (true, Some(tag)) = (is_super, relation.tag(&name.name)) {
-            Place::Tag(tag)
+            Destination::Tag(tag)
         } else {
             return Err(error!(
                 UndefinedColumn,
@@ -139,24 +146,24 @@ fn places<'a>(target: &InsertTarget, resolved: &Resolved, relation: &'a Relation
             .at(name.position));
         });
     }
-    if is_super && !places.iter().any(|place| matches!(place, Place::TableName)) {
-        return Err(no_tbname(relation).at(target.table.position));
+    if is_super && !places.iter().any(|place| matches!(place, Destination::TableName)) {
+        return Err(missing_tbname(relation).at(target.table.position));
     }
     Ok(places)
 }
 
-fn no_tbname(relation: &Relation) -> model::Error {
+fn missing_tbname(relation: &Relation) -> model::Error {
     error!(SyntaxError, "INSERT into super table \"{}\" needs the column tbname", relation.name)
         .with_hint(format!("Use INSERT INTO {} (tbname, …) to specify the child table of each row.", relation.name))
 }
 
-fn checked_keys(values: &ArrayRef, column: &Column, resolved: &Resolved) -> Result<Vec<i64>> {
+fn checked_keys(values: &ArrayRef, column: &Column, resolved: &ResolvedTable) -> Result<Vec<i64>> {
     if values.null_count() > 0 {
         let relation = match &resolved.table {
             Table::Relation(relation) => relation,
             Table::Child(child) => &child.parent,
         };
-        return Err(null_value(&column.name, &relation.name));
+        return Err(not_null_violation(&column.name, &relation.name));
     }
     let ticks = datafusion::arrow::compute::cast(values, &datafusion::arrow::datatypes::DataType::Int64)
         .map_err(model::Error::internal)?;
@@ -175,7 +182,7 @@ fn checked_keys(values: &ArrayRef, column: &Column, resolved: &Resolved) -> Resu
 }
 
 /// Returns the distinct tables of the rows, each with the tags of its first row, and the index of each row's table.
-fn dictionary(names: &ArrayRef, tags: &[(ColumnId, ArrayRef)]) -> Result<(Vec<TableRef>, Vec<u32>)> {
+fn distinct_tables(names: &ArrayRef, tags: &[(ColumnId, ArrayRef)]) -> Result<(Vec<TableRef>, Vec<u32>)> {
     let names = datafusion::arrow::compute::cast(names, &datafusion::arrow::datatypes::DataType::Utf8)
         .map_err(model::Error::internal)?;
     if names.null_count() > 0 {

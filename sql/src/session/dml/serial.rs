@@ -18,26 +18,26 @@ use model::{ColumnId, Result, SqlState, Suid, error};
 use sqlparser::ast::{self, Expr};
 use tokio::sync::Mutex;
 
-use super::insert::Tables;
+use super::insert::InsertTables;
 use crate::session::Session;
-use syntax::insert::Resolver;
+use syntax::insert::TableResolver;
 use syntax::statement::{Insert, InsertSource};
 
 /// The minimum number of SERIAL values that are allocated at once. PostgreSQL also preallocates 32 sequence values in
 /// its WAL.
-const TAKEN_AHEAD: u32 = 32;
+const RANGE_SIZE_MIN: u32 = 32;
 
 /// The maximum number of attempts to allocate a range of SERIAL values. A request is retried if its outcome is unknown,
 /// which at worst leaves a gap in the sequence.
-const ASKED_MAX: usize = 3;
+const ATTEMPTS_MAX: usize = 3;
 
 /// The numbers of each SERIAL column that this process has allocated but not used yet.
 #[derive(Default)]
-pub(in crate::session) struct Serials(Mutex<HashMap<(Suid, ColumnId), Unused>>);
+pub(in crate::session) struct SerialCache(Mutex<HashMap<(Suid, ColumnId), UnusedRange>>);
 
 /// A range of SERIAL values that are allocated but unused, with the table's ownership term at allocation. In an
 /// active-active pair, the range is invalid once that term changes, because the other cluster may have used its values.
-type Unused = (Option<u64>, Range<i64>);
+type UnusedRange = (Option<u64>, Range<i64>);
 
 /// Returns whether a column's default is `nextval(…)`.
 pub(super) fn is_serial(column: &Column) -> bool {
@@ -46,7 +46,7 @@ pub(super) fn is_serial(column: &Column) -> bool {
 
 impl Session {
     /// Replaces each `nextval(…)` that an INSERT gives for a SERIAL column by the next number.
-    pub(super) async fn number_serials(&self, insert: &mut Insert, tables: &Tables) -> Result<()> {
+    pub(super) async fn resolve_nextval(&self, insert: &mut Insert, tables: &InsertTables) -> Result<()> {
         let catalog = self.engine.plane.catalog();
         for target in &mut insert.targets {
             let Some(resolved) = tables.resolve(&target.table) else { continue };
@@ -67,7 +67,7 @@ impl Session {
                 if wanted.is_empty() {
                     continue;
                 }
-                let first = self.take_serials(&database.name, relation, column, wanted.len()).await?;
+                let first = self.allocate_serials(&database.name, relation, column, wanted.len()).await?;
                 for (number, expr) in (first..).zip(&mut wanted) {
                     **expr = Expr::Value(ast::Value::Number(number.to_string(), false).with_empty_span());
                 }
@@ -77,7 +77,7 @@ impl Session {
     }
 
     /// Allocates `count` consecutive numbers for this statement and returns the first.
-    pub(super) async fn take_serials(
+    pub(super) async fn allocate_serials(
         &self,
         database: &str,
         relation: &Relation,
@@ -95,15 +95,15 @@ impl Session {
         let mut left = match serials.get(&key).filter(|(taken_in, _)| term.is_some() && *taken_in == term) {
             Some((_, left)) => left.clone(),
             None => {
-                let floor = self.largest(database, relation, column).await?.checked_add(1);
-                let floor = floor.ok_or_else(|| exhausted(column))?;
+                let floor = self.max_column_value(database, relation, column).await?.checked_add(1);
+                let floor = floor.ok_or_else(|| sequence_exhausted(column))?;
                 floor..floor
             }
         };
         if left.end - left.start < wanted {
-            let least = if term.is_some() { TAKEN_AHEAD } else { 1 };
-            let ahead = u32::try_from(count).map_err(|_| exhausted(column))?.max(least);
-            let first = self.ask_serials(key, left.end, ahead).await?;
+            let least = if term.is_some() { RANGE_SIZE_MIN } else { 1 };
+            let ahead = u32::try_from(count).map_err(|_| sequence_exhausted(column))?.max(least);
+            let first = self.request_serials(key, left.end, ahead).await?;
             left = first..first + i64::from(ahead);
         }
         serials.insert(key, (term, left.start + wanted..left.end));
@@ -111,7 +111,7 @@ impl Session {
     }
 
     /// Requests a range of `count` numbers from the mnode group, starting at `floor` or above. Returns the first.
-    async fn ask_serials(&self, (suid, column): (Suid, ColumnId), floor: i64, count: u32) -> Result<i64> {
+    async fn request_serials(&self, (suid, column): (Suid, ColumnId), floor: i64, count: u32) -> Result<i64> {
         let mut asked = 0;
         loop {
             asked += 1;
@@ -120,7 +120,7 @@ impl Session {
                 Ok(other) => {
                     return Err(error!(InternalError, "unexpected reply to a request for SERIAL values: {other:?}"));
                 }
-                Err(error) if error.state() == SqlState::StatementCompletionUnknown && asked < ASKED_MAX => {}
+                Err(error) if error.state() == SqlState::StatementCompletionUnknown && asked < ATTEMPTS_MAX => {}
                 // Numbers may have been lost, but no row was written, so the statement's outcome is known.
                 Err(error) if error.state() == SqlState::StatementCompletionUnknown => {
                     return Err(error!(CannotConnectNow, "could not allocate a value for a SERIAL column: {error}"));
@@ -131,8 +131,8 @@ impl Session {
     }
 
     /// Returns the largest value of `column` in the table, or 0 if there is none.
-    async fn largest(&self, database: &str, relation: &Relation, column: &Column) -> Result<i64> {
-        let table = super::delete::quoted(database, &relation.name);
+    async fn max_column_value(&self, database: &str, relation: &Relation, column: &Column) -> Result<i64> {
+        let table = super::delete::quote_table_name(database, &relation.name);
         let name = column.name.replace('"', "\"\"");
         let select = self.internal_select(&format!("SELECT coalesce(max(\"{name}\"), 0) FROM {table}"))?;
         let batches = self.run_internal(select, Vec::new()).await?;
@@ -142,7 +142,7 @@ impl Session {
     }
 }
 
-fn exhausted(column: &Column) -> model::Error {
+fn sequence_exhausted(column: &Column) -> model::Error {
     error!(NumericValueOutOfRange, "nextval: reached maximum value of sequence of column \"{}\"", column.name)
 }
 

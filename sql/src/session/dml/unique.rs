@@ -21,45 +21,45 @@ use model::{ColumnId, Result, Suid, error};
 
 use crate::catalogs::names::quote_ident;
 use crate::error::from_datafusion;
-use crate::memory::Memory;
+use crate::memory::SqlMemory;
 use crate::session::Session;
-use crate::session::txn::claims::Claims;
+use crate::session::txn::row_locks::LockTable;
 use syntax::pgtype::PgType;
-use syntax::pgvalue::text_of;
+use syntax::pgvalue::value_text;
 
 /// Two 64-bit hashers that together give the 128-bit hash of a primary key. All sessions of a process share them.
-pub(in crate::session) type Hashing = Arc<[RandomState; 2]>;
+pub(in crate::session) type KeyHashers = Arc<[RandomState; 2]>;
 
 /// Locks on the primary keys that sessions of this process are about to write.
 #[derive(Default)]
-pub(in crate::session) struct PrimaryKeys {
-    pub(in crate::session) hashing: Hashing,
-    claims: Claims<u128>,
+pub(in crate::session) struct PrimaryKeyLocks {
+    pub(in crate::session) hashers: KeyHashers,
+    locks: LockTable<u128>,
 }
 
 /// A guard for the key locks and memory reservations of a primary key check. Hold it until the checked rows are
 /// written.
 #[derive(Default)]
-pub(in crate::session) struct Claimed(#[expect(dead_code, reason = "it is held, not read")] Vec<Box<dyn Send>>);
+pub(in crate::session) struct ConstraintGuard(#[expect(dead_code, reason = "it is held, not read")] Vec<Box<dyn Send>>);
 
 impl Session {
     /// Checks that the new primary keys are distinct and not yet stored. In a transaction, the check is repeated at
     /// COMMIT.
-    pub(super) async fn check_stored(&self, mut keys: BTreeMap<Suid, NewKeys>) -> Result<Claimed> {
-        keys.values_mut().try_for_each(NewKeys::check_own)?;
+    pub(super) async fn check_unique_keys(&self, mut keys: BTreeMap<Suid, NewKeys>) -> Result<ConstraintGuard> {
+        keys.values_mut().try_for_each(NewKeys::check_distinct)?;
         let mut claimed = Vec::new();
-        self.claim_keys(keys, &mut claimed).await?;
-        Ok(Claimed(claimed))
+        self.lock_and_check_keys(keys, &mut claimed).await?;
+        Ok(ConstraintGuard(claimed))
     }
 
     /// Checks all primary keys that a transaction writes, at COMMIT, because another session may have inserted one in
     /// the meantime. Rows that the transaction updates or deletes do not conflict with its keys.
-    pub(in crate::session) async fn check_held(&self, batches: &[WriteBatch]) -> Result<Claimed> {
+    pub(in crate::session) async fn check_buffered_keys(&self, batches: &[WriteBatch]) -> Result<ConstraintGuard> {
         let (catalog, memory) = (self.engine.plane.catalog(), self.engine.memory());
         let mut rows: BTreeMap<Suid, Vec<i64>> = BTreeMap::new();
         let mut new: BTreeMap<Suid, NewKeys> = BTreeMap::new();
         let mut emptied = Vec::new();
-        let reserved = memory.query("the rows that a transaction changes");
+        let reserved = memory.query_reservation("the rows that a transaction changes");
         for change in batches.iter().flat_map(|batch| &batch.changes) {
             let (suid, changed) = match change {
                 Change::Rows(RowBatch { suid, keys: Keys::Given(keys), .. }) => (*suid, keys.as_slice()),
@@ -75,15 +75,18 @@ impl Session {
             if relation.kind != RelationKind::Plain {
                 continue;
             }
-            extend(rows.entry(suid).or_default(), changed, &reserved)?;
+            reserve_and_extend(rows.entry(suid).or_default(), changed, &reserved)?;
             if let Change::Rows(rows) = change
                 && !key_arrays(relation, rows).is_empty()
             {
                 let keys = match new.entry(suid) {
                     Entry::Occupied(known) => known.into_mut(),
-                    Entry::Vacant(none) => {
-                        none.insert(NewKeys::new(&database.name, relation, rows, (memory, &self.engine.keys.hashing))?)
-                    }
+                    Entry::Vacant(none) => none.insert(NewKeys::new(
+                        &database.name,
+                        relation,
+                        rows,
+                        (memory, &self.engine.key_locks.hashers),
+                    )?),
                 };
                 keys.add(rows)?;
             }
@@ -94,28 +97,29 @@ impl Session {
         for (suid, mut rows) in rows {
             rows.sort_unstable();
             if let Some(keys) = new.get_mut(&suid) {
-                keys.replace(&rows)?;
+                keys.mark_replaced(&rows)?;
                 keys.sort();
             }
-            claimed.push(Box::new(self.engine.rows.claim(suid, Some(Arc::new(rows))).await));
+            claimed.push(Box::new(self.engine.row_locks.lock(suid, Some(Arc::new(rows))).await));
         }
         claimed.push(Box::new(reserved));
-        self.claim_keys(new, &mut claimed).await?;
-        Ok(Claimed(claimed))
+        self.lock_and_check_keys(new, &mut claimed).await?;
+        Ok(ConstraintGuard(claimed))
     }
 
-    async fn claim_keys(&self, keys: BTreeMap<Suid, NewKeys>, claimed: &mut Vec<Box<dyn Send>>) -> Result<()> {
+    async fn lock_and_check_keys(&self, keys: BTreeMap<Suid, NewKeys>, claimed: &mut Vec<Box<dyn Send>>) -> Result<()> {
         for (suid, keys) in keys {
             let mut apart = false;
-            if self.transaction.holds() {
-                apart = self.check_inserted(suid, &keys)?;
+            if self.transaction.is_open() {
+                apart = self.check_uncommitted_keys(suid, &keys)?;
             } else {
-                claimed.push(Box::new(self.engine.keys.claims.claim(suid, Some(Arc::clone(&keys.hashes))).await));
+                claimed.push(Box::new(self.engine.key_locks.locks.lock(suid, Some(Arc::clone(&keys.hashes))).await));
             }
-            let context = if apart { Arc::new(self.stored_context()) } else { self.plan_context() };
-            let mut stored = self.stream_within(self.internal_select(&keys.query())?, Vec::new(), context).await?;
+            let context = if apart { Arc::new(self.committed_context()) } else { self.plan_context() };
+            let mut stored =
+                self.stream_in_context(self.internal_select(&keys.conflict_query())?, Vec::new(), context).await?;
             while let Some(batch) = stored.try_next().await? {
-                keys.check_others(&batch)?;
+                keys.check_against_stored(&batch)?;
             }
             claimed.push(Box::new(keys.reserved));
         }
@@ -127,27 +131,29 @@ impl Session {
     ///
     /// Returns false if the check is inconclusive, because the transaction has also updated or deleted rows of the
     /// table. The caller must then read the transaction's rows together with the stored ones.
-    fn check_inserted(&self, suid: Suid, new: &NewKeys) -> Result<bool> {
+    fn check_uncommitted_keys(&self, suid: Suid, new: &NewKeys) -> Result<bool> {
         let mut inserted = self.transaction.inserted.lock();
         let own = inserted.entry(suid).or_insert_with(|| InsertedKeys {
             covered: 0,
-            mixed: false,
+            has_updates_or_deletes: false,
             hashes: HashSet::new(),
-            reserved: self.engine.memory().query("the primary keys of a transaction"),
+            reserved: self.engine.memory().query_reservation("the primary keys of a transaction"),
         });
-        let changes = self.transaction.since(own.covered);
+        let changes = self.transaction.changes_since(own.covered);
         own.covered += changes.len();
         for change in changes {
             match change {
                 Change::Rows(rows) if rows.suid == suid => own.add(rows, new)?,
-                Change::DeleteRange { suid: of, .. } | Change::DeleteKeys { suid: of, .. } => own.mixed |= *of == suid,
+                Change::DeleteRange { suid: of, .. } | Change::DeleteKeys { suid: of, .. } => {
+                    own.has_updates_or_deletes |= *of == suid
+                }
                 _ => {}
             }
         }
-        if own.mixed || !new.replaced.is_empty() {
+        if own.has_updates_or_deletes || !new.replaced.is_empty() {
             return Ok(false);
         }
-        if new.hashes.iter().any(|hash| own.hashes.contains(hash)) { Err(new.duplicate()) } else { Ok(true) }
+        if new.hashes.iter().any(|hash| own.hashes.contains(hash)) { Err(new.unique_violation()) } else { Ok(true) }
     }
 }
 
@@ -156,7 +162,7 @@ pub(in crate::session) struct InsertedKeys {
     /// The number of the transaction's changes that `hashes` covers.
     pub(in crate::session) covered: usize,
     /// Whether the transaction has also updated or deleted rows.
-    mixed: bool,
+    has_updates_or_deletes: bool,
     hashes: HashSet<u128>,
     reserved: MemoryReservation,
 }
@@ -164,12 +170,13 @@ pub(in crate::session) struct InsertedKeys {
 impl InsertedKeys {
     fn add(&mut self, rows: &RowBatch, like: &NewKeys) -> Result<()> {
         let keys = key_arrays(&like.relation, rows);
-        self.mixed |= matches!(rows.keys, Keys::Given(_)) || !keys.iter().map(|of| of.data_type()).eq(&like.types);
-        if self.mixed {
+        self.has_updates_or_deletes |=
+            matches!(rows.keys, Keys::Given(_)) || !keys.iter().map(|of| of.data_type()).eq(&like.types);
+        if self.has_updates_or_deletes {
             return Ok(());
         }
         self.reserved.try_grow(rows.rows() * 2 * size_of::<u128>()).map_err(from_datafusion)?;
-        self.hashes.extend(like.hashes_of(&keys)?);
+        self.hashes.extend(like.hash_keys(&keys)?);
         Ok(())
     }
 }
@@ -181,7 +188,7 @@ pub(in crate::session) struct NewKeys {
     relation: Arc<Relation>,
     converter: RowConverter,
     types: Vec<DataType>,
-    hashing: Hashing,
+    hashers: KeyHashers,
     /// The minimum and maximum of the first key column, if it is an integer.
     range: Option<(i64, i64)>,
     /// The hashes of the keys. Sorted once all have been added.
@@ -197,7 +204,7 @@ impl NewKeys {
         database: &str,
         relation: &Arc<Relation>,
         rows: &RowBatch,
-        (memory, hashing): (&Memory, &Hashing),
+        (memory, hashing): (&SqlMemory, &KeyHashers),
     ) -> Result<Self> {
         let types: Vec<DataType> = key_arrays(relation, rows).iter().map(|array| array.data_type().clone()).collect();
         let fields = types.iter().cloned().map(SortField::new).collect();
@@ -206,11 +213,11 @@ impl NewKeys {
             relation: Arc::clone(relation),
             converter: RowConverter::new(fields).map_err(model::Error::internal)?,
             types,
-            hashing: hashing.clone(),
+            hashers: hashing.clone(),
             range: None,
             hashes: Arc::default(),
             replaced: Vec::new(),
-            reserved: memory.query("the primary key check"),
+            reserved: memory.query_reservation("the primary key check"),
         })
     }
 
@@ -220,10 +227,10 @@ impl NewKeys {
     }
 
     /// Returns the query for the stored keys that could conflict with the new ones.
-    fn query(&self) -> String {
+    fn conflict_query(&self) -> String {
         let names: Vec<String> =
             self.columns().map(|column| format!("\"{}\"", column.name.replace('"', "\"\""))).collect();
-        let (list, table) = (names.join(", "), super::delete::quoted(&self.database, &self.relation.name));
+        let (list, table) = (names.join(", "), super::delete::quote_table_name(&self.database, &self.relation.name));
         match self.range {
             Some((min, max)) => {
                 format!("SELECT _rowid, {list} FROM {table} WHERE {} BETWEEN {min} AND {max}", names[0])
@@ -232,28 +239,28 @@ impl NewKeys {
         }
     }
 
-    fn duplicate(&self) -> model::Error {
+    fn unique_violation(&self) -> model::Error {
         let table = &self.relation.name;
         let constraint = format!("{table}_pkey");
         let error = error!(UniqueViolation, "duplicate key value violates unique constraint \"{constraint}\"");
         error.about(Subject { table: Some(table.clone()), constraint: Some(constraint), ..Subject::default() })
     }
 
-    /// Formats the detail `Key (id)=(1) already exists.` for a row returned by [`Self::query`].
-    fn told(&self, stored: &RecordBatch, row: usize) -> Result<String> {
+    /// Formats the detail `Key (id)=(1) already exists.` for a row returned by [`Self::conflict_query`].
+    fn conflict_detail(&self, stored: &RecordBatch, row: usize) -> Result<String> {
         let names: Vec<_> = self.columns().map(|column| quote_ident(&column.name)).collect();
         let value = |array: &ArrayRef| {
-            let of = PgType::of_arrow(array.data_type());
-            Ok(text_of(array, row, of, &Arc::default())?.unwrap_or_default())
+            let of = PgType::from_arrow(array.data_type());
+            Ok(value_text(array, row, of, &Arc::default())?.unwrap_or_default())
         };
         let values = stored.columns().iter().skip(1).map(value).collect::<Result<Vec<_>>>()?;
         Ok(format!("Key ({})=({}) already exists.", names.join(", "), values.join(", ")))
     }
 
-    fn hashes_of(&self, keys: &[ArrayRef]) -> Result<Vec<u128>> {
+    fn hash_keys(&self, keys: &[ArrayRef]) -> Result<Vec<u128>> {
         let keys = self.converter.convert_columns(keys).map_err(model::Error::internal)?;
         let half = |state: &RandomState, key: &[u8]| u128::from(state.hash_one(key));
-        let [high, low] = &*self.hashing;
+        let [high, low] = &*self.hashers;
         Ok(keys.iter().map(|key| half(high, key.as_ref()) << 64 | half(low, key.as_ref())).collect())
     }
 
@@ -261,17 +268,17 @@ impl NewKeys {
     pub(in crate::session) fn add(&mut self, rows: &RowBatch) -> Result<()> {
         let arrays = key_arrays(&self.relation, rows);
         if arrays[0].data_type().is_integer() && *arrays[0].data_type() != DataType::UInt64 {
-            let numbers = super::delete::ticks(&arrays[0])?;
+            let numbers = super::delete::to_ticks(&arrays[0])?;
             let joined = |range: Option<(i64, i64)>, n: i64| Some(range.map_or((n, n), |(a, b)| (a.min(n), b.max(n))));
             self.range = numbers.iter().flatten().fold(self.range, joined);
         }
-        let hashes = self.hashes_of(&arrays)?;
-        extend(Arc::make_mut(&mut self.hashes), &hashes, &self.reserved)
+        let hashes = self.hash_keys(&arrays)?;
+        reserve_and_extend(Arc::make_mut(&mut self.hashes), &hashes, &self.reserved)
     }
 
     /// Marks these row ids as replaced, so that they do not count as conflicts.
-    pub(in crate::session) fn replace(&mut self, rows: &[i64]) -> Result<()> {
-        extend(&mut self.replaced, rows, &self.reserved)
+    pub(in crate::session) fn mark_replaced(&mut self, rows: &[i64]) -> Result<()> {
+        reserve_and_extend(&mut self.replaced, rows, &self.reserved)
     }
 
     /// Sorts the hashes and row ids. Call it after all have been added.
@@ -281,23 +288,23 @@ impl NewKeys {
     }
 
     /// Fails if two of the new rows have the same key. Call it after all have been added.
-    fn check_own(&mut self) -> Result<()> {
+    fn check_distinct(&mut self) -> Result<()> {
         self.sort();
-        if self.hashes.windows(2).any(|pair| pair[0] == pair[1]) { Err(self.duplicate()) } else { Ok(()) }
+        if self.hashes.windows(2).any(|pair| pair[0] == pair[1]) { Err(self.unique_violation()) } else { Ok(()) }
     }
 
     /// Fails if a stored row that is not being replaced has one of the new keys. The first column of `stored` is the
     /// row id.
-    fn check_others(&self, stored: &RecordBatch) -> Result<()> {
-        let row_ids = super::delete::ticks(stored.column(0))?;
+    fn check_against_stored(&self, stored: &RecordBatch) -> Result<()> {
+        let row_ids = super::delete::to_ticks(stored.column(0))?;
         let keys = stored.columns().iter().skip(1).zip(&self.types).map(|(stored, to)| cast(stored, to));
         let keys: Vec<ArrayRef> = keys.collect::<std::result::Result<_, _>>().map_err(model::Error::internal)?;
-        let hashes = self.hashes_of(&keys)?;
+        let hashes = self.hash_keys(&keys)?;
         let taken = |(hash, row): (&u128, &i64)| {
             self.hashes.binary_search(hash).is_ok() && self.replaced.binary_search(row).is_err()
         };
         match hashes.iter().zip(row_ids.values()).position(taken) {
-            Some(row) => Err(self.duplicate().with_detail(self.told(stored, row)?)),
+            Some(row) => Err(self.unique_violation().with_detail(self.conflict_detail(stored, row)?)),
             None => Ok(()),
         }
     }
@@ -307,7 +314,7 @@ impl NewKeys {
 ///
 /// The capacity normally grows by 50 %, but by less when memory is short. Otherwise the sizes of the first batches
 /// would decide whether a statement fits in memory.
-fn extend<T: Copy>(all: &mut Vec<T>, more: &[T], reserved: &MemoryReservation) -> Result<()> {
+fn reserve_and_extend<T: Copy>(all: &mut Vec<T>, more: &[T], reserved: &MemoryReservation) -> Result<()> {
     let missing = (all.len() + more.len()).saturating_sub(all.capacity());
     if missing > 0 {
         let (mut grown, held) = (missing.max(all.capacity() / 2), all.capacity());
@@ -337,16 +344,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_fits_twice_is_taken_however_it_is_cut() {
+    fn half_of_pool_fits_for_any_batch_sizes() {
         for first in 1..=100 {
             let pool: Arc<dyn MemoryPool> = Arc::new(GreedyMemoryPool::new(200));
             let (mut all, reserved) = (Vec::<u8>::new(), MemoryConsumer::new("keys").register(&pool));
-            extend(&mut all, &vec![0; first], &reserved).expect("there is room");
+            reserve_and_extend(&mut all, &vec![0; first], &reserved).expect("there is room");
             for _ in first..100 {
-                extend(&mut all, &[0], &reserved).unwrap_or_else(|error| panic!("after {first} at once: {error}"));
+                reserve_and_extend(&mut all, &[0], &reserved)
+                    .unwrap_or_else(|error| panic!("after {first} at once: {error}"));
             }
             assert_eq!((all.len(), reserved.size()), (100, all.capacity()));
-            extend(&mut all, &[0; 101], &reserved).expect_err("more than there is");
+            reserve_and_extend(&mut all, &[0; 101], &reserved).expect_err("more than there is");
         }
     }
 }

@@ -13,20 +13,20 @@ use model::write::{Keys, RowBatch, TableRef, WriteColumn};
 use model::{ColumnId, Precision, Result, error, fail};
 use sqlparser::ast::{self, Expr};
 
-use super::delete::{texts, ticks};
+use super::delete::{to_strings, to_ticks};
 use crate::error::from_datafusion;
 use crate::session::Session;
-use crate::session::resolve::{self, Resolved};
-use crate::staging::Whole;
-use syntax::insert::Batch;
-use syntax::statement::ChangedTable;
+use crate::session::resolve::{self, ResolvedObject};
+use crate::staging::StagedRows;
+use syntax::insert::InsertBatch;
+use syntax::statement::TargetTable;
 use syntax::visit::visit_expressions;
 
 impl Session {
     /// Runs UPDATE and returns its command tag.
     pub(in crate::session) async fn update(
         &mut self,
-        table: &ChangedTable,
+        table: &TargetTable,
         assignments: Vec<(String, Expr)>,
         condition: Option<Expr>,
     ) -> Result<String> {
@@ -34,18 +34,18 @@ impl Session {
         let relation = found.relation()?.clone();
         let mut columns = Vec::new();
         for (name, _) in &assignments {
-            let column = assigned(&relation, name)?;
+            let column = resolve_set_column(&relation, name)?;
             if columns.iter().any(|known: &&Column| known.id == column.id) {
                 fail!(SyntaxError, "multiple assignments to same column \"{name}\"");
             }
             columns.push(column);
         }
         let key = if relation.is_time_series() { "_c0, tbname" } else { "_rowid" };
-        let mut select = self.internal_select(&format!("SELECT {key} FROM {}", self.changed_table(table)))?;
+        let mut select = self.internal_select(&format!("SELECT {key} FROM {}", self.format_target_table(table)))?;
         for (i, (_, expr)) in assignments.into_iter().enumerate() {
-            let expr = super::plain::without_default_word(expr, columns[i])?;
+            let expr = super::constraints::expand_default_keyword(expr, columns[i])?;
             if relation.is_time_series() {
-                self.check_of_one_row(&select, &expr).await?;
+                self.reject_multi_row_value(&select, &expr).await?;
             }
             select
                 .projection
@@ -53,19 +53,19 @@ impl Session {
         }
         select.selection = condition;
         let engine = Arc::clone(&self.engine);
-        let reserved = engine.memory().query("the rows to update");
-        let mut turn = engine.rows.turn(relation.suid);
+        let reserved = engine.memory().query_reservation("the rows to update");
+        let mut turn = engine.row_locks.optimistic_lock(relation.suid);
         let whole = loop {
-            turn.read();
+            turn.begin_read();
             reserved.free();
             let (whole, rows) = self.stage_update(&found, &columns, select.clone(), &reserved).await?;
-            if self.transaction.holds() || turn.take(rows).await {
+            if self.transaction.is_open() || turn.lock_and_validate(rows).await {
                 break whole;
             }
         };
-        let rows = self.write_whole(whole, true).await?;
+        let rows = self.write_staged(whole, true).await?;
         if rows == 0 {
-            self.nothing_to_do(&table.name).await?;
+            self.await_remote_wal(&table.name).await?;
         }
         Ok(format!("UPDATE {rows}"))
     }
@@ -74,23 +74,23 @@ impl Session {
     /// for the keys is reserved in `reserved`.
     async fn stage_update(
         &self,
-        found: &Resolved,
+        found: &ResolvedObject,
         columns: &[&Column],
         select: ast::Select,
         reserved: &MemoryReservation,
-    ) -> Result<(Whole, Arc<Vec<i64>>)> {
+    ) -> Result<(StagedRows, Arc<Vec<i64>>)> {
         let (database, precision, relation) = (found.database.id, found.database.options.precision, found.relation()?);
-        let mut staged = self.stage("UPDATE");
+        let mut staged = self.staging_buffer("UPDATE");
         let mut rows = Vec::new();
         let keys = std::iter::repeat_n(None, select.projection.len() - columns.len());
-        let context = self.plan_context().storing_in(keys.chain(columns.iter().copied().map(Some)));
-        let mut found = self.stream_within(select, Vec::new(), context).await?;
+        let context = self.plan_context().with_target_columns(keys.chain(columns.iter().copied().map(Some)));
+        let mut found = self.stream_in_context(select, Vec::new(), context).await?;
         while let Some(batch) = found.try_next().await? {
             if batch.num_rows() > 0 {
                 reserved.try_grow(batch.num_rows() * size_of::<i64>()).map_err(from_datafusion)?;
-                rows.extend_from_slice(ticks(batch.column(0))?.values());
-                let rows = self.updated(relation, columns, &batch, precision)?;
-                staged.push(Batch { database, rows }).await?;
+                rows.extend_from_slice(to_ticks(batch.column(0))?.values());
+                let rows = self.build_updated_rows(relation, columns, &batch, precision)?;
+                staged.push(InsertBatch { database, rows }).await?;
             }
         }
         rows.sort_unstable();
@@ -99,19 +99,19 @@ impl Session {
         Ok((staged.finish().await?, Arc::new(rows)))
     }
 
-    fn updated(
+    fn build_updated_rows(
         &self,
         relation: &Relation,
         columns: &[&Column],
         batch: &RecordBatch,
         precision: Precision,
     ) -> Result<RowBatch> {
-        let keys = Keys::Given(ticks(batch.column(0))?.values().to_vec());
-        let names = if relation.is_time_series() { texts(batch.column(1))? } else { vec![relation.name.clone()] };
-        let (tables, ordinals) = tables(&names);
+        let keys = Keys::Given(to_ticks(batch.column(0))?.values().to_vec());
+        let names = if relation.is_time_series() { to_strings(batch.column(1))? } else { vec![relation.name.clone()] };
+        let (tables, ordinals) = distinct_tables(&names);
         let written = columns.iter().zip(batch.columns().iter().skip(batch.num_columns() - columns.len())).map(
             |(column, values)| {
-                let values = self.coerced(values, column, precision)?;
+                let values = self.coerce_to_column(values, column, precision)?;
                 Ok(WriteColumn { id: column.id, data_type: column.data_type, values, absent: None })
             },
         );
@@ -128,7 +128,7 @@ impl Session {
     /// Rejects a SET expression that is computed from several rows, such as `max(v)`. The internal SELECT of the UPDATE
     /// would accept it, because a time series allows such functions next to its timestamp. The check therefore plans
     /// the expression in a WHERE clause, where these functions are invalid.
-    async fn check_of_one_row(&self, select: &ast::Select, value: &Expr) -> Result<()> {
+    async fn reject_multi_row_value(&self, select: &ast::Select, value: &Expr) -> Result<()> {
         let call = |expr: &Expr| {
             if matches!(expr, Expr::Function(_)) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         };
@@ -147,7 +147,7 @@ impl Session {
 }
 
 /// Returns the column that SET refers to. Fails for the timestamp and for tags.
-fn assigned<'a>(relation: &'a Relation, name: &str) -> Result<&'a Column> {
+fn resolve_set_column<'a>(relation: &'a Relation, name: &str) -> Result<&'a Column> {
     let (what, way) = match relation.column(name) {
         Some(column) if column.id != ColumnId::KEY => return Ok(column),
         Some(_) => ("the timestamp", "INSERT … SELECT the rows with their new timestamps, then DELETE the old ones"),
@@ -160,7 +160,7 @@ fn assigned<'a>(relation: &'a Relation, name: &str) -> Result<&'a Column> {
 
 /// Returns the distinct tables among `names`, and the index of each row's table. The indexes are empty if there is only
 /// one table.
-fn tables(names: &[String]) -> (Vec<TableRef>, Vec<u32>) {
+fn distinct_tables(names: &[String]) -> (Vec<TableRef>, Vec<u32>) {
     let (mut tables, mut known) = (Vec::new(), HashMap::new());
     let mut add = |name: &str| {
         tables.push(TableRef { name: name.into(), create: None });

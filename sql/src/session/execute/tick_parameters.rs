@@ -8,15 +8,19 @@ use chrono::{DateTime, SecondsFormat};
 use model::{Precision, Result, error};
 use sqlparser::ast::Query;
 
-use crate::session::queries::own_query;
-use crate::session::{Parameter, Prepared, Session};
+use crate::session::internal_queries::parse_internal_query;
+use crate::session::{Parameter, PreparedStatement, Session};
 use syntax::pgtype::PgType;
 use syntax::statement::{InsertSource, Statement};
 
 impl Session {
     /// Rewrites timestamp parameters that are given in ticks as date and time text. Digits that PostgreSQL reads as a
     /// date stay as they are.
-    pub(super) fn convert_tick_parameters(&self, prepared: &Prepared, parameters: &mut [Parameter]) -> Result<()> {
+    pub(super) fn convert_tick_parameters(
+        &self,
+        prepared: &PreparedStatement,
+        parameters: &mut [Parameter],
+    ) -> Result<()> {
         for (parameter, pg_type) in parameters.iter_mut().zip(&prepared.parameters) {
             let (PgType::TIMESTAMPTZ, false, Some(text)) = (*pg_type, parameter.binary, &parameter.value) else {
                 continue;
@@ -35,7 +39,8 @@ impl Session {
                 )
                 .with_hint("Send the timestamp as a date and time."));
             }
-            let ticks = syntax::literal::timestamp(&String::from_utf8_lossy(text), precision, &self.reading())?;
+            let ticks =
+                syntax::literal::parse_timestamp(&String::from_utf8_lossy(text), precision, &self.literal_context())?;
             let per_second = precision.ticks_per_second();
             let nanos = ticks.rem_euclid(per_second) * precision.nanos_per_tick();
             let time = DateTime::from_timestamp(ticks.div_euclid(per_second), nanos as u32).ok_or(no_date)?;
@@ -68,7 +73,7 @@ impl Session {
             let Some(database) = named.or_else(|| catalog.database(current)) else { continue };
             match database.views.get(name) {
                 Some(view) if seen.insert(view.suid) => {
-                    let names = table_names(&*own_query(&view.query)?);
+                    let names = table_names(&*parse_internal_query(&view.query)?);
                     pending.extend(names.into_iter().map(|name| (database.name.as_str(), name)));
                 }
                 Some(_) => {}
@@ -82,7 +87,7 @@ impl Session {
 fn table_names(query: &Query) -> Vec<Vec<String>> {
     let mut names = Vec::new();
     let _ = syntax::visit::visit_relations(query, |name| {
-        names.push(syntax::build::parts_of(name));
+        names.push(syntax::build::fold_name_parts(name));
         ControlFlow::<()>::Continue(())
     });
     names

@@ -4,8 +4,8 @@
 //! [`PlanCache::find`].
 
 pub(super) mod normalized;
-pub(super) mod recent;
 pub(super) mod reuse;
+pub(super) mod statement_cache;
 
 use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher, RandomState};
@@ -16,8 +16,8 @@ use std::time::Duration;
 use datafusion::common::ScalarValue;
 use parking_lot::Mutex;
 
-use crate::plan::constant::Constant;
-use crate::plan::template::Template;
+use crate::plan::literal_type::LiteralType;
+use crate::plan::template::PlanTemplate;
 use crate::tables::PlanContext;
 
 /// The maximum number of cached texts.
@@ -31,37 +31,41 @@ const PLANS_MAX: usize = 8;
 const SEEN_MAX: usize = 4096;
 /// The maximum number of reusable plans built for one query text without any cache hit. Limits the work wasted on
 /// queries whose plans are never reused.
-const CREDIT: u32 = 8;
+const CREDIT_MAX: u32 = 8;
 
 /// The role of one literal in a cached plan.
 #[derive(Clone, Debug, PartialEq)]
-pub(in crate::session) enum Slot {
+pub(in crate::session) enum LiteralSlot {
     /// The literal is part of the plan, so it must match exactly.
     Fixed(String),
     /// The literal is a parameter of the plan, so it may vary.
-    Value(Constant),
+    Parameter(LiteralType),
 }
 
 /// A cached plan, with the literals that it was built for.
 #[derive(Debug)]
-pub(in crate::session) struct Known {
-    pub(in crate::session) template: Template,
+pub(in crate::session) struct CachedPlan {
+    pub(in crate::session) template: PlanTemplate,
     /// One slot for each literal, in the order of the text.
-    pub(in crate::session) slots: Vec<Slot>,
+    pub(in crate::session) slots: Vec<LiteralSlot>,
 }
 
-impl Known {
+impl CachedPlan {
     /// Returns the parameter values for these literals, in order, or `None` if the plan does not match them.
-    pub(in crate::session) fn values(&self, literals: &[String], context: &PlanContext) -> Option<Vec<ScalarValue>> {
+    pub(in crate::session) fn bind_literals(
+        &self,
+        literals: &[String],
+        context: &PlanContext,
+    ) -> Option<Vec<ScalarValue>> {
         if self.slots.len() != literals.len() {
             return None;
         }
         let mut values = Vec::with_capacity(literals.len());
         for (slot, literal) in self.slots.iter().zip(literals) {
             match slot {
-                Slot::Fixed(own) if own == literal => {}
-                Slot::Fixed(_) => return None,
-                Slot::Value(constant) => values.push(constant.value(literal, context)?),
+                LiteralSlot::Fixed(own) if own == literal => {}
+                LiteralSlot::Fixed(_) => return None,
+                LiteralSlot::Parameter(constant) => values.push(constant.parse(literal, context)?),
             }
         }
         Some(values)
@@ -69,30 +73,30 @@ impl Known {
 }
 
 /// The result of looking up a text in the plan cache.
-pub(in crate::session) enum Found {
+pub(in crate::session) enum CacheLookup {
     /// The text has not been seen before.
-    New,
+    Unseen,
     /// The text has been seen before, but has no plan yet.
-    Again,
+    SeenBefore,
     /// The cached plans of the text.
-    Plans(Vec<Arc<Known>>),
+    Plans(Vec<Arc<CachedPlan>>),
     /// The text cannot be cached.
-    Hopeless,
+    Uncacheable,
 }
 
 /// The cached plans of one normalized text.
-struct Entry {
-    plans: Vec<Arc<Known>>,
+struct CacheEntry {
+    plans: Vec<Arc<CachedPlan>>,
     /// The number of plans that may still be built for this text. Each cache hit adds one back.
     credit: u32,
     /// The logical time of the last lookup.
-    used: u64,
+    last_used: u64,
 }
 
 /// The mutable state of the plan cache.
 #[derive(Default)]
-struct Inner {
-    entries: HashMap<String, Entry>,
+struct CacheState {
+    entries: HashMap<String, CacheEntry>,
     bytes: usize,
     seen: HashSet<u64>,
     clock: u64,
@@ -101,26 +105,26 @@ struct Inner {
 /// The plan cache of a process, with its hit and miss counters.
 #[derive(Default)]
 pub(in crate::session) struct PlanCache {
-    inner: Mutex<Inner>,
+    inner: Mutex<CacheState>,
     hasher: RandomState,
-    hits: Counted,
-    misses: Counted,
+    hits: PlanningCounter,
+    misses: PlanningCounter,
 }
 
 /// A count of statements and of the time spent parsing and planning them.
 #[derive(Default)]
-struct Counted {
+struct PlanningCounter {
     statements: AtomicU64,
     micros: AtomicU64,
 }
 
-impl Counted {
+impl PlanningCounter {
     fn add(&self, planning: Duration) {
         self.statements.fetch_add(1, Ordering::Relaxed);
         self.micros.fetch_add(u64::try_from(planning.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
-    fn now(&self) -> (u64, u64) {
+    fn load(&self) -> (u64, u64) {
         (self.statements.load(Ordering::Relaxed), self.micros.load(Ordering::Relaxed))
     }
 }
@@ -140,50 +144,50 @@ pub struct PlanCounts {
 
 impl PlanCache {
     /// Looks up a normalized text, and records that it has been seen.
-    pub(in crate::session) fn find(&self, text: &str) -> Found {
+    pub(in crate::session) fn find(&self, text: &str) -> CacheLookup {
         let mut inner = self.inner.lock();
         inner.clock += 1;
         let now = inner.clock;
         if let Some(entry) = inner.entries.get_mut(text) {
-            entry.used = now;
+            entry.last_used = now;
             return if entry.plans.is_empty() && entry.credit == 0 {
-                Found::Hopeless
+                CacheLookup::Uncacheable
             } else {
-                Found::Plans(entry.plans.clone())
+                CacheLookup::Plans(entry.plans.clone())
             };
         }
         let hash = self.hasher.hash_one(text);
         if inner.seen.len() >= SEEN_MAX {
             inner.seen.clear();
         }
-        if inner.seen.insert(hash) { Found::New } else { Found::Again }
+        if inner.seen.insert(hash) { CacheLookup::Unseen } else { CacheLookup::SeenBefore }
     }
 
     /// Returns whether another plan may be cached for this text.
-    pub(in crate::session) fn may_learn(&self, text: &str) -> bool {
+    pub(in crate::session) fn can_insert(&self, text: &str) -> bool {
         self.inner.lock().entries.get(text).is_none_or(|entry| entry.credit > 0)
     }
 
     /// Caches a plan for this text. If `known` is `None`, records that none could be built.
-    pub(in crate::session) fn learn(&self, text: &str, known: Option<Known>, context: &PlanContext) {
+    pub(in crate::session) fn insert(&self, text: &str, known: Option<CachedPlan>, context: &PlanContext) {
         let mut inner = self.inner.lock();
         inner.clock += 1;
         let now = inner.clock;
         if !inner.entries.contains_key(text) {
-            inner.make_room(text.len());
+            inner.evict_for(text.len());
             inner.bytes += text.len();
-            inner.entries.insert(text.to_owned(), Entry { plans: Vec::new(), credit: CREDIT, used: now });
+            inner.entries.insert(text.to_owned(), CacheEntry { plans: Vec::new(), credit: CREDIT_MAX, last_used: now });
         }
         let Some(entry) = inner.entries.get_mut(text) else { return };
-        entry.used = now;
+        entry.last_used = now;
         let Some(known) = known else {
             entry.credit = if entry.plans.is_empty() { 0 } else { entry.credit.saturating_sub(1) };
             return;
         };
         let before = entry.plans.len();
-        entry.plans.retain(|plan| plan.template.is_of(context));
+        entry.plans.retain(|plan| plan.template.matches_catalog(context));
         // After a catalog change the same texts need new plans, so reset the credit.
-        entry.credit = if entry.plans.len() < before { CREDIT } else { entry.credit.saturating_sub(1) };
+        entry.credit = if entry.plans.len() < before { CREDIT_MAX } else { entry.credit.saturating_sub(1) };
         if entry.plans.len() >= PLANS_MAX {
             entry.plans.remove(0);
         }
@@ -191,32 +195,32 @@ impl PlanCache {
     }
 
     /// Records a cache hit, and the time until the plan ran.
-    pub(in crate::session) fn hit(&self, text: Option<&str>, planning: Duration) {
+    pub(in crate::session) fn record_hit(&self, text: Option<&str>, planning: Duration) {
         self.hits.add(planning);
         if let Some(text) = text
             && let Some(entry) = self.inner.lock().entries.get_mut(text)
         {
-            entry.credit = (entry.credit + 1).min(CREDIT);
+            entry.credit = (entry.credit + 1).min(CREDIT_MAX);
         }
     }
 
     /// Records a cache miss, and the time spent planning.
-    pub(in crate::session) fn miss(&self, planning: Duration) {
+    pub(in crate::session) fn record_miss(&self, planning: Duration) {
         self.misses.add(planning);
     }
 
     /// Returns the hits and misses since the start.
     pub(in crate::session) fn counts(&self) -> PlanCounts {
-        let ((hits, hit_micros), (misses, miss_micros)) = (self.hits.now(), self.misses.now());
+        let ((hits, hit_micros), (misses, miss_micros)) = (self.hits.load(), self.misses.load());
         PlanCounts { hits, hit_micros, misses, miss_micros }
     }
 }
 
-impl Inner {
+impl CacheState {
     /// Evicts the least recently used texts until a text of `bytes` bytes fits.
-    fn make_room(&mut self, bytes: usize) {
+    fn evict_for(&mut self, bytes: usize) {
         while !self.entries.is_empty() && (self.entries.len() >= TEXTS_MAX || self.bytes + bytes > BYTES_MAX) {
-            let oldest = self.entries.iter().min_by_key(|(_, entry)| entry.used).map(|(text, _)| text.clone());
+            let oldest = self.entries.iter().min_by_key(|(_, entry)| entry.last_used).map(|(text, _)| text.clone());
             let Some(oldest) = oldest else { return };
             self.entries.remove(&oldest);
             self.bytes -= oldest.len();

@@ -1,8 +1,8 @@
 //! Runs queries that have already been planned, either immediately after planning or later as prepared statements.
 //!
-//! A plan is reused only if the statement would be planned in the same way ([`PlanContext::is_like`]). From the second
-//! run on, it becomes a [`Template`] if possible. In all other cases the query is planned again. Start reading at
-//! [`Session::run_described`] and [`Session::run_again`].
+//! A plan is reused only if the statement would be planned in the same way ([`PlanContext::is_plan_compatible`]). From
+//! the second run on, it becomes a [`PlanTemplate`] if possible. In all other cases the query is planned again. Start
+//! reading at [`Session::run_fresh_plan`] and [`Session::run_prepared_query`].
 
 use std::sync::Arc;
 
@@ -13,72 +13,72 @@ use model::{DataPlane, Result, SqlState, fail};
 use parking_lot::Mutex;
 use sqlparser::ast;
 
-use crate::plan::Planned;
-use crate::plan::direct::Direct;
-use crate::plan::template::Template;
-use crate::session::plan_cache::normalized::{Candidate, Match, NormalizedText};
-use crate::session::{Prepared, Rows, Session};
+use crate::plan::PlannedQuery;
+use crate::plan::fast_path::FastPathPlan;
+use crate::plan::template::PlanTemplate;
+use crate::session::plan_cache::normalized::{CacheCandidate, NormalizedText, PlanMatch};
+use crate::session::{PreparedStatement, Rows, Session};
 use crate::tables::PlanContext;
-use syntax::message::shift;
+use syntax::message::shift_position;
 use syntax::statement::Statement;
 
 /// The planning results that are kept for a prepared statement.
 #[derive(Debug, Default)]
-pub(in crate::session) struct Plan {
+pub(in crate::session) struct PlanState {
     /// The most recent plan.
-    planned: Option<Planned>,
-    template: Option<Arc<Template>>,
+    planned: Option<PlannedQuery>,
+    template: Option<Arc<PlanTemplate>>,
     /// Whether building a template from the plan has failed.
-    single: bool,
+    template_failed: bool,
     /// Whether the plan has run.
-    ran: bool,
+    has_run: bool,
     /// The cached plan and its values, if the statement matched the plan cache.
-    matched: Option<Match>,
+    matched: Option<PlanMatch>,
     /// The plan of a one-off query that bypassed DataFusion's planner.
-    direct: Option<Direct>,
+    direct: Option<FastPathPlan>,
     /// The normalized text, if the statement has been seen before but has no cached plan yet.
-    repeats: Option<NormalizedText>,
+    text_to_cache: Option<NormalizedText>,
     /// The time spent parsing and planning before the statement ran.
-    spent: Duration,
+    planning_time: Duration,
 }
 
 /// A shared, mutable handle to the plan of a prepared statement. The plan changes as the statement runs.
 #[derive(Clone, Debug, Default)]
-pub(in crate::session) struct PlanCell(Arc<Mutex<Plan>>);
+pub(in crate::session) struct PlanCell(Arc<Mutex<PlanState>>);
 
 impl PlanCell {
     /// Creates a cell for a query that was just planned.
-    pub(in crate::session) fn of(planned: Planned) -> Self {
-        let plan = Plan { planned: Some(planned), ..Plan::default() };
+    pub(in crate::session) fn from_plan(planned: PlannedQuery) -> Self {
+        let plan = PlanState { planned: Some(planned), ..PlanState::default() };
         Self(Arc::new(Mutex::new(plan)))
     }
 
     /// Creates a cell for a statement that matched the plan cache.
-    pub(in crate::session) fn matched(matched: Match) -> Self {
-        let plan = Plan { matched: Some(matched), ..Plan::default() };
+    pub(in crate::session) fn from_match(matched: PlanMatch) -> Self {
+        let plan = PlanState { matched: Some(matched), ..PlanState::default() };
         Self(Arc::new(Mutex::new(plan)))
     }
 
     /// Creates a handle for a one-off query that was planned without DataFusion's planner.
-    pub(in crate::session) fn direct(direct: Direct) -> Self {
-        let plan = Plan { direct: Some(direct), ..Plan::default() };
+    pub(in crate::session) fn from_direct(direct: FastPathPlan) -> Self {
+        let plan = PlanState { direct: Some(direct), ..PlanState::default() };
         Self(Arc::new(Mutex::new(plan)))
     }
 
     /// Requests that the plan is cached under this normalized text when the statement runs.
-    pub(in crate::session) fn repeats(&self, normalized: Option<NormalizedText>) {
+    pub(in crate::session) fn set_text_to_cache(&self, normalized: Option<NormalizedText>) {
         if normalized.is_some() {
-            self.0.lock().repeats = normalized;
+            self.0.lock().text_to_cache = normalized;
         }
     }
 
     /// Records the time spent parsing and planning before the statement runs.
-    pub(in crate::session) fn spent(&self, planning: Duration) {
-        self.0.lock().spent = planning;
+    pub(in crate::session) fn set_planning_time(&self, planning: Duration) {
+        self.0.lock().planning_time = planning;
     }
 
-    fn take_spent(&self) -> Duration {
-        std::mem::take(&mut self.0.lock().spent)
+    fn take_planning_time(&self) -> Duration {
+        std::mem::take(&mut self.0.lock().planning_time)
     }
 
     /// Returns whether the plan is still valid in `context`, and has the same parameter types and columns as when it
@@ -87,39 +87,39 @@ impl PlanCell {
     /// # Errors
     ///
     /// As [`DataPlane::lookup`].
-    pub(in crate::session) async fn serves(
+    pub(in crate::session) async fn is_valid_for(
         &self,
         plane: &Arc<dyn DataPlane>,
         context: Arc<PlanContext>,
-        prepared: &Prepared,
+        prepared: &PreparedStatement,
     ) -> Result<bool> {
         let Some(planned) = self.planned() else { return Ok(false) };
         let same = planned.parameters == prepared.parameters && Some(&planned.columns) == prepared.columns.as_ref();
-        Ok(same && planned.again(plane, context).await?.is_some())
+        Ok(same && planned.try_reuse(plane, context).await?.is_some())
     }
 
-    fn planned(&self) -> Option<Planned> {
+    fn planned(&self) -> Option<PlannedQuery> {
         self.0.lock().planned.clone()
     }
 
-    fn template(&self) -> Option<Arc<Template>> {
+    fn template(&self) -> Option<Arc<PlanTemplate>> {
         self.0.lock().template.clone()
     }
 
-    /// Records an execution, and returns whether a reusable plan ([`Template`]) should be built now. None is built on
-    /// the first execution, because the statement may never run again.
-    fn may_be_template(&self) -> bool {
+    /// Records an execution, and returns whether a reusable plan ([`PlanTemplate`]) should be built now. None is built
+    /// on the first execution, because the statement may never run again.
+    fn should_build_template(&self) -> bool {
         let mut plan = self.0.lock();
-        std::mem::replace(&mut plan.ran, true) && plan.template.is_none() && !plan.single
+        std::mem::replace(&mut plan.has_run, true) && plan.template.is_none() && !plan.template_failed
     }
 
-    fn keep(&self, planned: &Planned) {
-        *self.0.lock() = Plan { planned: Some(planned.clone()), ..Plan::default() };
+    fn store_plan(&self, planned: &PlannedQuery) {
+        *self.0.lock() = PlanState { planned: Some(planned.clone()), ..PlanState::default() };
     }
 
-    fn keep_template(&self, template: Option<Template>) {
+    fn store_template(&self, template: Option<PlanTemplate>) {
         let mut plan = self.0.lock();
-        plan.single = template.is_none();
+        plan.template_failed = template.is_none();
         plan.template = template.map(Arc::new);
     }
 }
@@ -132,11 +132,11 @@ impl Session {
     ///
     /// Errors from the vgroups that were contacted. They are returned so that the full planner does not wait for the
     /// same vgroups again.
-    pub(in crate::session) async fn planned_directly(&self, query: &ast::Query) -> Result<Option<Direct>> {
-        if !self.settings.now().plans_directly() || self.repeating.is_some() || self.transaction.is_dirty() {
+    pub(in crate::session) async fn try_plan_directly(&self, query: &ast::Query) -> Result<Option<FastPathPlan>> {
+        if !self.settings.snapshot().plans_directly() || self.text_to_cache.is_some() || self.transaction.is_dirty() {
             return Ok(None);
         }
-        match self.engine.planner.direct(query, &self.reading_context()).await {
+        match self.engine.planner.plan_fast_path(query, &self.client_query_context()).await {
             // A vgroup has been split in the meantime. The full planner starts from scratch.
             Err(error) if error.state() == SqlState::SerializationFailure => Ok(None),
             direct => direct,
@@ -144,83 +144,83 @@ impl Session {
     }
 
     /// Runs a query immediately after it was prepared, using the plan that preparation produced.
-    pub(in crate::session) async fn run_described(
+    pub(in crate::session) async fn run_fresh_plan(
         &mut self,
-        prepared: &Prepared,
+        prepared: &PreparedStatement,
         query: &ast::Query,
         values: Vec<ScalarValue>,
     ) -> Result<Rows> {
         let direct = prepared.plan.0.lock().direct.take();
         if let Some(direct) = direct {
             let columns = Arc::clone(&direct.columns);
-            let (schema, stream) = self.engine.planner.run_direct(direct)?;
-            let planning = self.planning();
-            self.engine.plans.miss(planning);
+            let (schema, stream) = self.engine.planner.run_fast_path(direct)?;
+            let planning = self.take_planning_time();
+            self.engine.plans.record_miss(planning);
             return Ok(Rows { columns, schema, stream, tag: "SELECT", binary: false });
         }
         let Some(planned) = prepared.plan.planned() else {
-            return self.read(query, values, &prepared.parameters).await;
+            return self.run_client_query(query, values, &prepared.parameters).await;
         };
         let rows = self.run_planned(&planned, values).await;
-        let planning = self.planning() + prepared.plan.take_spent();
-        self.engine.plans.miss(planning);
-        let repeats = prepared.plan.0.lock().repeats.take();
-        self.candidate = repeats.map(|normalized| {
+        let planning = self.take_planning_time() + prepared.plan.take_planning_time();
+        self.engine.plans.record_miss(planning);
+        let repeats = prepared.plan.0.lock().text_to_cache.take();
+        self.cache_candidate = repeats.map(|normalized| {
             let (query, offset) = (query.clone(), prepared.parsed.offset);
-            Box::new(Candidate { normalized, query, offset, planned })
+            Box::new(CacheCandidate { normalized, query, offset, planned })
         });
         rows
     }
 
     /// Runs a query that was prepared earlier, reusing its plan if that is still valid.
-    pub(in crate::session) async fn run_again(
+    pub(in crate::session) async fn run_prepared_query(
         &mut self,
-        prepared: &Prepared,
+        prepared: &PreparedStatement,
         query: &ast::Query,
         values: Vec<ScalarValue>,
     ) -> Result<Rows> {
         let cell = &prepared.plan;
-        if self.settings.now().keeps_plans() {
-            let context = self.reading_context();
+        if self.settings.snapshot().caches_plans() {
+            let context = self.client_query_context();
             if let Some(template) = cell.template()
                 && let Some(rows) = self.run_template(&template, &values).await
             {
-                let planning = self.planning() + cell.take_spent();
-                self.engine.plans.hit(None, planning);
+                let planning = self.take_planning_time() + cell.take_planning_time();
+                self.engine.plans.record_hit(None, planning);
                 return Ok(rows);
             }
             if let Some(planned) = cell.planned()
-                && let Some(planned) = planned.again(&self.engine.plane, context).await?
+                && let Some(planned) = planned.try_reuse(&self.engine.plane, context).await?
             {
-                if cell.may_be_template() {
+                if cell.should_build_template() {
                     let planner = &self.engine.planner;
-                    let original = planner.bound(&planned, values.clone())?;
-                    cell.keep_template(planner.template(&planned, &values, &original));
+                    let original = planner.bind_parameters(&planned, values.clone())?;
+                    cell.store_template(planner.build_template(&planned, &values, &original));
                 }
                 let rows = self.run_planned(&planned, values).await;
-                let planning = self.planning() + cell.take_spent();
-                self.engine.plans.hit(None, planning);
+                let planning = self.take_planning_time() + cell.take_planning_time();
+                self.engine.plans.record_hit(None, planning);
                 return rows;
             }
         }
         let types: Vec<_> = prepared.parameters.iter().copied().map(Some).collect();
-        let planned = self.plan_reading(query, &types).await?;
+        let planned = self.plan_client_query(query, &types).await?;
         let rows = self.run_planned(&planned, values).await;
-        let planning = self.planning() + cell.take_spent();
-        self.engine.plans.miss(planning);
-        cell.keep(&planned);
+        let planning = self.take_planning_time() + cell.take_planning_time();
+        self.engine.plans.record_miss(planning);
+        cell.store_plan(&planned);
         rows
     }
 
     /// Runs a statement that matched the plan cache. If the cached plan is no longer valid, plans the statement
     /// normally.
-    pub(in crate::session) async fn run_repeated(&mut self, prepared: &Prepared) -> Result<Rows> {
+    pub(in crate::session) async fn run_cached_plan(&mut self, prepared: &PreparedStatement) -> Result<Rows> {
         let matched = prepared.plan.0.lock().matched.clone();
-        if let Some(Match { known, values, key }) = matched
+        if let Some(PlanMatch { cached: known, values, key }) = matched
             && let Some(rows) = self.run_template(&known.template, &values).await
         {
-            let planning = self.planning();
-            self.engine.plans.hit(Some(&key), planning);
+            let planning = self.take_planning_time();
+            self.engine.plans.record_hit(Some(&key), planning);
             return Ok(rows);
         }
         let parsed = self.parse_one(&prepared.parsed.text)?;
@@ -228,28 +228,32 @@ impl Session {
             fail!(InternalError, "a cached query no longer parses as a query");
         };
         self.text = Arc::from(parsed.text.as_str());
-        let rows = self.read(query, Vec::new(), &[]).await;
-        let planning = self.planning();
-        self.engine.plans.miss(planning);
-        rows.map_err(|error| shift(error, parsed.offset))
+        let rows = self.run_client_query(query, Vec::new(), &[]).await;
+        let planning = self.take_planning_time();
+        self.engine.plans.record_miss(planning);
+        rows.map_err(|error| shift_position(error, parsed.offset))
     }
 
     /// Returns the time since parsing of the statement started. Later calls return zero, so that it is counted once.
-    fn planning(&mut self) -> Duration {
-        self.began.take().map_or(Duration::ZERO, |began| began.elapsed())
+    fn take_planning_time(&mut self) -> Duration {
+        self.parse_started.take().map_or(Duration::ZERO, |began| began.elapsed())
     }
 
     /// Runs a reusable plan with these parameter values. Returns `None` if the statement must be planned from scratch.
     /// It also returns `None` on an error, so that the full planner reports it.
-    async fn run_template(&self, template: &Template, values: &[ScalarValue]) -> Option<Rows> {
-        let context = self.reading_context();
+    async fn run_template(&self, template: &PlanTemplate, values: &[ScalarValue]) -> Option<Rows> {
+        let context = self.client_query_context();
         let run = self.engine.planner.run_template(template, values, &context).await;
         let (schema, stream) = run.ok().flatten()?;
         Some(Rows { columns: template.columns(), schema, stream, tag: "SELECT", binary: false })
     }
 
     /// Executes a planned query with these parameter values.
-    pub(in crate::session) async fn run_planned(&self, planned: &Planned, values: Vec<ScalarValue>) -> Result<Rows> {
+    pub(in crate::session) async fn run_planned(
+        &self,
+        planned: &PlannedQuery,
+        values: Vec<ScalarValue>,
+    ) -> Result<Rows> {
         let (schema, stream) = self.engine.planner.execute(planned, values).await?;
         Ok(Rows { columns: Arc::clone(&planned.columns), schema, stream, tag: "SELECT", binary: false })
     }

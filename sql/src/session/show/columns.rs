@@ -11,8 +11,8 @@ use crate::catalogs::names::relation_oid;
 use crate::catalogs::{describe, relations};
 use crate::session::Session;
 use crate::session::ddl::create_as;
-use crate::session::queries::own_query;
-use crate::session::resolve::{self, Object};
+use crate::session::internal_queries::parse_internal_query;
+use crate::session::resolve::{self, TableOrView};
 use syntax::pgtype::{OutputColumn, PgType};
 use syntax::statement::TableName;
 
@@ -24,16 +24,16 @@ impl Session {
         }
         let found = resolve::table(self.plane(), &self.database, name).await?;
         match &found.object {
-            Object::Table(table) => describe::describe(table),
-            Object::View(view) => self.describe_query(&found.database.name, &view.query, "VIEW COL").await,
+            TableOrView::Table(table) => describe::describe(table),
+            TableOrView::View(view) => self.describe_query(&found.database.name, &view.query, "VIEW COL").await,
         }
     }
 
     async fn describe_query(&self, database: &str, query: &str, note: &str) -> Result<RecordBatch> {
-        let mut context = self.stored_context();
+        let mut context = self.committed_context();
         database.clone_into(&mut context.database);
         let catalog = Arc::clone(&context.catalog);
-        let planned = self.engine.planner.plan_query(&*own_query(query)?, Arc::new(context), &[]).await?;
+        let planned = self.engine.planner.plan_query(&*parse_internal_query(query)?, Arc::new(context), &[]).await?;
         let columns = planned.columns.iter().zip(planned.plan.schema().fields()).map(|(column, field)| {
             let declared = catalog.databases.values().find_map(|database| declared_type(database, column));
             (column, declared.or_else(|| computed_type(column, field.data_type())))
@@ -58,6 +58,6 @@ fn computed_type(output: &OutputColumn, arrow: &Arrow) -> Option<DataType> {
         (Arrow::UInt8, _) => Some(DataType::UTinyInt),
         (Arrow::UInt16, _) => Some(DataType::USmallInt),
         (Arrow::UInt32, _) => Some(DataType::UInt),
-        _ => create_as::column_of(output.pg_type, arrow).ok(),
+        _ => create_as::output_column_type(output.pg_type, arrow).ok(),
     }
 }

@@ -1,7 +1,7 @@
 //! Transactions: their start and end, the writes that they buffer until COMMIT, row locks and read-only mode.
 
-pub(super) mod claims;
-mod own_rows;
+mod control;
 pub(super) mod read_only;
-mod transact;
+pub(super) mod row_locks;
 pub(super) mod transaction;
+mod uncommitted_rows;

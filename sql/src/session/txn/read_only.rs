@@ -7,52 +7,57 @@ use model::{DataPlane, Result, error};
 use sqlparser::ast::{LockType, Query};
 
 use crate::session::Session;
-use crate::session::admin::{presets, replica};
-use crate::settings::Restraint;
-use syntax::statement::{Other, Statement};
+use crate::session::admin::{default_settings, replication};
+use crate::settings::ReadOnlyReason;
+use syntax::statement::{Statement, UnimplementedStatement};
 use syntax::visit::{Visit, Visitor};
 
 /// Returns the reason why a session must be read-only now, if there is one. A session that started before the mnode
 /// group lost its leader may keep writing, because vgroups do not need that leader.
-pub(in crate::session) fn restraint(plane: &dyn DataPlane, began_leaderless: bool) -> Option<Restraint> {
+pub(in crate::session) fn read_only_reason(plane: &dyn DataPlane, began_leaderless: bool) -> Option<ReadOnlyReason> {
     if plane.catalog().is_standby() {
-        return Some(Restraint::Standby);
+        return Some(ReadOnlyReason::Standby);
     }
-    (began_leaderless && plane.leaderless().is_some()).then_some(Restraint::Leaderless)
+    (began_leaderless && plane.leaderless().is_some()).then_some(ReadOnlyReason::Leaderless)
 }
 
 impl Session {
     /// Updates the session's read-only state after the cluster has become a standby, has been promoted, or has an mnode
     /// leader again.
-    pub(in crate::session) fn follow_restraint(&self) {
-        self.settings.restrain(restraint(self.plane(), self.settings.restraint() == Some(Restraint::Leaderless)));
+    pub(in crate::session) fn refresh_read_only(&self) {
+        self.settings.set_read_only_reason(read_only_reason(
+            self.plane(),
+            self.settings.read_only_reason() == Some(ReadOnlyReason::Leaderless),
+        ));
     }
 
     /// Rejects a statement that writes if the transaction is read-only.
     pub(super) fn check_read_only(&self, statement: &Statement) -> Result<()> {
-        let Some(command) = writes(statement).filter(|_| self.settings.now().is_read_only()) else { return Ok(()) };
+        let Some(command) = write_command_name(statement).filter(|_| self.settings.snapshot().is_read_only()) else {
+            return Ok(());
+        };
         let error = error!(ReadOnlySqlTransaction, "cannot execute {command} in a read-only transaction");
-        match self.settings.restraint() {
+        match self.settings.read_only_reason() {
             None => Err(error),
-            Some(_) if administers(statement) => Ok(()),
-            Some(Restraint::Standby) => {
+            Some(_) if is_administrative(statement) => Ok(()),
+            Some(ReadOnlyReason::Standby) => {
                 Err(error.with_hint("This cluster is a standby; PROMOTE STANDBY makes it writable"))
             }
-            Some(Restraint::Leaderless) => Err(self.plane().leaderless().unwrap_or(error)),
+            Some(ReadOnlyReason::Leaderless) => Err(self.plane().leaderless().unwrap_or(error)),
         }
     }
 }
 
 /// Returns the command name if a read-only transaction must reject the statement, or `None` if the statement changes
 /// nothing.
-pub(super) fn writes(statement: &Statement) -> Option<&'static str> {
+pub(super) fn write_command_name(statement: &Statement) -> Option<&'static str> {
     Some(match statement {
-        Statement::Query(query) => return locks(query),
-        Statement::Explain { analyze: true, statement, .. } => return writes(statement),
-        Statement::InsertUnread | Statement::InsertValues | Statement::Insert(_) => "INSERT",
+        Statement::Query(query) => return locking_command_name(query),
+        Statement::Explain { analyze: true, statement, .. } => return write_command_name(statement),
+        Statement::InsertUnparsed | Statement::InsertValues | Statement::Insert(_) => "INSERT",
         Statement::Delete { .. } => "DELETE",
         Statement::Update { .. } => "UPDATE",
-        Statement::Copy(copy) if copy.from => "COPY FROM",
+        Statement::Copy(copy) if copy.is_from => "COPY FROM",
         Statement::Truncate(_) => "TRUNCATE TABLE",
         Statement::CreateDatabase { .. } => "CREATE DATABASE",
         Statement::AlterDatabase { .. } | Statement::RenameDatabase(..) => "ALTER DATABASE",
@@ -68,33 +73,37 @@ pub(super) fn writes(statement: &Statement) -> Option<&'static str> {
         Statement::DropView { .. } => "DROP VIEW",
         Statement::CreateDnode { .. } => "CREATE DNODE",
         Statement::CreateMnode { .. } => "CREATE MNODE",
-        Statement::Cluster(statement) => statement.tag(),
+        Statement::Cluster(statement) => statement.command_tag(),
         Statement::CreateUser { .. } => "CREATE ROLE",
         Statement::AlterUser { .. } => "ALTER ROLE",
-        Statement::Preset { owner, .. } => presets::tag(owner.as_ref()),
+        Statement::Preset { owner, .. } => default_settings::command_tag(owner.as_ref()),
         Statement::DropUser { .. } => "DROP ROLE",
         Statement::Trim(_) => "TRIM DATABASE",
-        Statement::BackupSchedule(statement) => statement.tag(),
+        Statement::BackupSchedule(statement) => statement.command_tag(),
         Statement::Restore(..) => "RESTORE",
         Statement::ArchiveCluster(_) => "ALTER CLUSTER",
         Statement::Promote { .. } => "PROMOTE STANDBY",
         Statement::VerifyReplica(request) if request.repair => "VERIFY REPLICA with REPAIR",
-        Statement::Replica(order) => replica::tag(order),
+        Statement::Replica(order) => replication::command_tag(order),
         // Commands that only reorganize storage are allowed, as VACUUM is in PostgreSQL.
-        Statement::Other(Other::Accept(tag)) if !matches!(*tag, "VACUUM" | "ANALYZE" | "REINDEX" | "CLUSTER") => tag,
+        Statement::Other(UnimplementedStatement::Accept(tag))
+            if !matches!(*tag, "VACUUM" | "ANALYZE" | "REINDEX" | "CLUSTER") =>
+        {
+            tag
+        }
         _ => return None,
     })
 }
 
 /// Returns whether a statement administers the cluster's dnodes or users. A read-only cluster must still allow these.
-fn administers(statement: &Statement) -> bool {
+fn is_administrative(statement: &Statement) -> bool {
     use Statement::{AlterUser, ArchiveCluster, Cluster, CreateDnode, CreateMnode, CreateUser, DropUser, Promote};
     matches!(statement, CreateDnode { .. } | CreateMnode { .. } | Cluster(_) | ArchiveCluster(_) | Promote { .. })
         || matches!(statement, CreateUser { .. } | AlterUser { .. } | DropUser { .. })
 }
 
 /// Returns the command name if the query has FOR UPDATE or FOR SHARE at any depth.
-fn locks(query: &Query) -> Option<&'static str> {
+fn locking_command_name(query: &Query) -> Option<&'static str> {
     /// A visitor that stops at the first locking clause.
     struct Locks;
     impl Visitor for Locks {

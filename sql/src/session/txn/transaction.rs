@@ -14,18 +14,18 @@ use model::write::{Change, Overlay, WriteBatch};
 use model::{DatabaseId, Result, Suid, error, fail};
 use parking_lot::Mutex;
 
-use super::own_rows;
+use super::uncommitted_rows;
 use crate::session::TransactionStatus;
 use crate::session::dml::unique::InsertedKeys;
 use crate::settings::Settings;
 
 /// The most bytes of writes that one transaction may buffer. Beyond that it fails with 53200.
-pub const HELD_BYTES_MAX: usize = 256 << 20;
+pub const BUFFERED_BYTES_MAX: usize = 256 << 20;
 
 /// The transaction of a session: its state, buffered writes and savepoints.
 pub(crate) struct Transaction {
-    state: State,
-    held: Vec<Held>,
+    state: TransactionState,
+    buffered: Vec<BufferedChange>,
     bytes: usize,
     /// The memory reserved for the buffered writes. Its size matches [`Self::bytes`].
     reserved: MemoryReservation,
@@ -36,7 +36,7 @@ pub(crate) struct Transaction {
 
 /// The kind of transaction that is open.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum State {
+enum TransactionState {
     /// No transaction is open, and each statement commits on its own.
     #[default]
     None,
@@ -49,7 +49,7 @@ enum State {
 }
 
 /// One buffered change, with its database.
-struct Held {
+struct BufferedChange {
     database: DatabaseId,
     change: Arc<Change>,
 }
@@ -57,7 +57,7 @@ struct Held {
 /// A savepoint: the state that ROLLBACK TO restores.
 struct Savepoint {
     name: String,
-    held: usize,
+    change_count: usize,
     bytes: usize,
     /// The settings at the time of the savepoint.
     settings: Arc<Settings>,
@@ -69,8 +69,8 @@ impl Transaction {
     /// Creates the state of a session with no open transaction. `reserved` accounts for the writes that it will buffer.
     pub(crate) fn new(reserved: MemoryReservation) -> Self {
         Self {
-            state: State::None,
-            held: Vec::new(),
+            state: TransactionState::None,
+            buffered: Vec::new(),
             bytes: 0,
             reserved,
             savepoints: Vec::new(),
@@ -81,49 +81,49 @@ impl Transaction {
     /// Returns the status that is reported to the client.
     pub(crate) fn status(&self) -> TransactionStatus {
         match self.state {
-            State::None | State::Implicit => TransactionStatus::Idle,
-            State::Block => TransactionStatus::InBlock,
-            State::Failed => TransactionStatus::Failed,
+            TransactionState::None | TransactionState::Implicit => TransactionStatus::Idle,
+            TransactionState::Block => TransactionStatus::InBlock,
+            TransactionState::Failed => TransactionStatus::Failed,
         }
     }
 
     /// Returns whether a transaction is open, so that writes are buffered rather than proposed immediately.
-    pub(crate) fn holds(&self) -> bool {
-        self.state != State::None
+    pub(crate) fn is_open(&self) -> bool {
+        self.state != TransactionState::None
     }
 
     /// Returns whether a transaction block was opened with BEGIN.
     pub(crate) fn is_block(&self) -> bool {
-        matches!(self.state, State::Block | State::Failed)
+        matches!(self.state, TransactionState::Block | TransactionState::Failed)
     }
 
     /// Opens a transaction block. Returns false if one was already open.
     pub(crate) fn begin(&mut self) -> bool {
         let fresh = !self.is_block();
         if fresh {
-            self.state = State::Block;
+            self.state = TransactionState::Block;
         }
         fresh
     }
 
     /// Opens an implicit transaction, unless a transaction is already open.
     pub(crate) fn begin_implicit(&mut self) {
-        if self.state == State::None {
-            self.state = State::Implicit;
+        if self.state == TransactionState::None {
+            self.state = TransactionState::Implicit;
         }
     }
 
     /// Handles an error. A block enters the failed state until ROLLBACK, and an implicit transaction ends.
     pub(crate) fn fail(&mut self) {
         match self.state {
-            State::Block => {
-                self.state = State::Failed;
+            TransactionState::Block => {
+                self.state = TransactionState::Failed;
                 if self.savepoints.is_empty() {
                     self.discard();
                 }
             }
-            State::Implicit => self.clear(),
-            State::None | State::Failed => {}
+            TransactionState::Implicit => self.clear(),
+            TransactionState::None | TransactionState::Failed => {}
         }
     }
 
@@ -131,11 +131,11 @@ impl Transaction {
     pub(crate) fn clear(&mut self) {
         self.discard();
         self.savepoints.clear();
-        self.state = State::None;
+        self.state = TransactionState::None;
     }
 
     fn discard(&mut self) {
-        self.held.clear();
+        self.buffered.clear();
         self.inserted.get_mut().clear();
         self.bytes = 0;
         self.reserved.free();
@@ -145,14 +145,14 @@ impl Transaction {
     ///
     /// # Errors
     ///
-    /// `OutOfMemory` beyond [`HELD_BYTES_MAX`], or if all transactions together exceed their share of memory.
-    pub(crate) fn hold(&mut self, batch: WriteBatch) -> Result<()> {
+    /// `OutOfMemory` beyond [`BUFFERED_BYTES_MAX`], or if all transactions together exceed their share of memory.
+    pub(crate) fn buffer_write(&mut self, batch: WriteBatch) -> Result<()> {
         let bytes = batch.bytes();
-        if self.bytes + bytes > HELD_BYTES_MAX {
+        if self.bytes + bytes > BUFFERED_BYTES_MAX {
             fail!(
                 OutOfMemory,
                 "the transaction exceeds the limit of {} MiB of uncommitted writes",
-                HELD_BYTES_MAX >> 20
+                BUFFERED_BYTES_MAX >> 20
             );
         }
         self.reserved.try_grow(bytes).map_err(|fault| {
@@ -162,14 +162,15 @@ impl Transaction {
         })?;
         self.bytes += bytes;
         let database = batch.database;
-        self.held.extend(batch.changes.into_iter().map(|change| Held { database, change: Arc::new(change) }));
+        self.buffered
+            .extend(batch.changes.into_iter().map(|change| BufferedChange { database, change: Arc::new(change) }));
         Ok(())
     }
 
     /// Returns the changes that this transaction's reads of each relation must see in addition to the stored rows.
     pub(crate) fn overlays(&self) -> HashMap<Suid, Overlay> {
         let mut overlays = HashMap::<Suid, Overlay>::new();
-        for held in &self.held {
+        for held in &self.buffered {
             let suid = match held.change.as_ref() {
                 Change::Rows(rows) => rows.suid,
                 Change::DeleteRange { suid, .. } | Change::DeleteKeys { suid, .. } => *suid,
@@ -181,25 +182,25 @@ impl Transaction {
     }
 
     /// Returns the buffered changes from index `change` on.
-    pub(in crate::session) fn since(&self, change: usize) -> impl ExactSizeIterator<Item = &Change> {
-        self.held[change.min(self.held.len())..].iter().map(|held| held.change.as_ref())
+    pub(in crate::session) fn changes_since(&self, change: usize) -> impl ExactSizeIterator<Item = &Change> {
+        self.buffered[change.min(self.buffered.len())..].iter().map(|held| held.change.as_ref())
     }
 
     /// Returns whether any write is buffered.
     pub(crate) fn is_dirty(&self) -> bool {
-        !self.held.is_empty()
+        !self.buffered.is_empty()
     }
 
     /// Ends the transaction and returns its buffered writes, ready to be proposed, with their memory reservation.
     ///
     /// # Errors
     ///
-    /// As [`own_rows::fold`].
+    /// As [`uncommitted_rows::merge_changes`].
     pub(crate) fn finish(&mut self) -> Result<(Vec<WriteBatch>, MemoryReservation)> {
-        let (held, reserved) = (std::mem::take(&mut self.held), self.reserved.take());
+        let (held, reserved) = (std::mem::take(&mut self.buffered), self.reserved.take());
         self.clear();
         let mut batches: Vec<WriteBatch> = Vec::new();
-        for Held { database, change } in held {
+        for BufferedChange { database, change } in held {
             let change = Arc::unwrap_or_clone(change);
             match batches.iter_mut().find(|batch| batch.database == database) {
                 Some(batch) => batch.changes.push(change),
@@ -207,7 +208,7 @@ impl Transaction {
             }
         }
         for batch in &mut batches {
-            batch.changes = own_rows::fold(std::mem::take(&mut batch.changes))?;
+            batch.changes = uncommitted_rows::merge_changes(std::mem::take(&mut batch.changes))?;
         }
         batches.retain(|batch| !batch.changes.is_empty());
         Ok((batches, reserved))
@@ -215,8 +216,8 @@ impl Transaction {
 
     /// Creates a savepoint at the current position in the buffered writes.
     pub(crate) fn savepoint(&mut self, name: String, settings: Arc<Settings>, first_cursor: u64) {
-        let (held, bytes) = (self.held.len(), self.bytes);
-        self.savepoints.push(Savepoint { name, held, bytes, settings, first_cursor });
+        let (held, bytes) = (self.buffered.len(), self.bytes);
+        self.savepoints.push(Savepoint { name, change_count: held, bytes, settings, first_cursor });
     }
 
     /// Returns the settings at the last savepoint, if there is one.
@@ -225,7 +226,7 @@ impl Transaction {
     }
 
     /// Returns whether the transaction has a savepoint.
-    pub(crate) fn is_nested(&self) -> bool {
+    pub(crate) fn has_savepoint(&self) -> bool {
         !self.savepoints.is_empty()
     }
 
@@ -239,11 +240,11 @@ impl Transaction {
         let at = self.find_savepoint(name)?;
         self.savepoints.truncate(at + 1);
         let savepoint = &self.savepoints[at];
-        self.held.truncate(savepoint.held);
-        self.inserted.get_mut().retain(|_, keys| keys.covered <= savepoint.held);
+        self.buffered.truncate(savepoint.change_count);
+        self.inserted.get_mut().retain(|_, keys| keys.covered <= savepoint.change_count);
         self.bytes = savepoint.bytes;
         self.reserved.resize(self.bytes);
-        self.state = State::Block;
+        self.state = TransactionState::Block;
         Ok((savepoint.settings.clone(), savepoint.first_cursor))
     }
 

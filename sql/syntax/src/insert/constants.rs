@@ -4,9 +4,9 @@
 use model::{DataType, Precision, Result, Value};
 use sqlparser::ast::{BinaryOperator, Expr, Function, FunctionArguments, UnaryOperator, Value as Sql, ValueWithSpan};
 
-use super::fast::shifted;
-use crate::literal::{Literal, LiteralRules, Reading, is_string, now, today};
-use crate::parser::markers::{Duration, duration_of};
+use super::fast::add_durations;
+use crate::literal::{Literal, LiteralContext, LiteralRules, is_string, now, today};
+use crate::parser::markers::{Duration, as_duration};
 use crate::pgtype::PgType;
 use crate::pgvalue::{ValueSettings, decode};
 
@@ -16,7 +16,7 @@ pub struct ConstantReader {
     /// The timestamp precision of the table's database.
     pub precision: Precision,
     /// The statement's current time and time zone.
-    pub reading: Reading,
+    pub context: LiteralContext,
     /// The TDengine rules for literals that apply to the table.
     pub rules: LiteralRules,
 }
@@ -36,7 +36,7 @@ impl ConstantReader {
     ///
     /// The same as for [`LiteralRules::read_value`].
     pub fn read_literal(&self, literal: Literal<'_>, data_type: DataType) -> Result<Value> {
-        self.rules.read_value(literal, data_type, self.precision, &self.reading)
+        self.rules.read_value(literal, data_type, self.precision, &self.context)
     }
 
     /// Returns `expr` as a literal, or `None` if it must be evaluated by the planner. `scratch` provides storage for
@@ -61,7 +61,7 @@ impl ConstantReader {
         let (start, steps) = split_durations(expr)?;
         if let Some(word) = clock_word(start) {
             let clock = if word == "now" { now } else { today };
-            return shifted(clock(self.precision, &self.reading), &steps, self.precision).map(Literal::Ticks);
+            return add_durations(clock(self.precision, &self.context), &steps, self.precision).map(Literal::Ticks);
         }
         let literal = plain_literal(start, scratch)?;
         if steps.is_empty() {
@@ -126,10 +126,10 @@ fn plain_literal<'e>(expr: &'e Expr, scratch: &'e mut String) -> Option<Literal<
 fn split_durations(expr: &Expr) -> Option<(&Expr, Vec<Duration>)> {
     let (mut rest, mut steps) = (expr, Vec::new());
     while let Expr::BinaryOp { left, op, right } = rest {
-        let (other, step) = match (op, duration_of(right)) {
+        let (other, step) = match (op, as_duration(right)) {
             (BinaryOperator::Plus, Some(step)) => (left, step),
             (BinaryOperator::Minus, Some(step)) => (left, Duration { count: -step.count, ..step }),
-            (BinaryOperator::Plus, None) => (right, duration_of(left)?),
+            (BinaryOperator::Plus, None) => (right, as_duration(left)?),
             _ => return None,
         };
         steps.insert(0, step);
@@ -142,13 +142,13 @@ fn split_durations(expr: &Expr) -> Option<(&Expr, Vec<Duration>)> {
 fn clock_word(expr: &Expr) -> Option<&'static str> {
     let name = match expr {
         Expr::Identifier(name) => name.to_string(),
-        Expr::Function(Function { name, args, .. }) if no_arguments(args) => name.to_string(),
+        Expr::Function(Function { name, args, .. }) if has_no_arguments(args) => name.to_string(),
         _ => return None,
     };
     ["now", "today"].into_iter().find(|word| name.eq_ignore_ascii_case(word))
 }
 
-fn no_arguments(args: &FunctionArguments) -> bool {
+fn has_no_arguments(args: &FunctionArguments) -> bool {
     match args {
         FunctionArguments::None => true,
         FunctionArguments::List(list) => list.args.is_empty(),

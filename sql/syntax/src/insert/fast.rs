@@ -1,66 +1,66 @@
 //! The fast path of INSERT … VALUES, which reads the text directly without building tokens or an AST.
 //!
 //! It accepts only unambiguous input: names, literals, and `NOW` or `TODAY` with durations. Anything else, valid or
-//! not, results in [`Stop::NotRecognised`], and the general parser then reads the statement again. Syntax errors
-//! therefore come only from the general parser, while errors in values come from the staging code that both paths
-//! share.
+//! not, results in [`FastPathError::Unrecognized`], and the general parser then reads the statement again. Syntax
+//! errors therefore come only from the general parser, while errors in values come from the staging code that both
+//! paths share.
 //!
-//! [`Straight`] reads text that has not been scanned before, and gives up at the first problem. The caller then takes
-//! the normal path to find out what the problem is. A statement that succeeds is thus read only once.
+//! [`FastInsertParser`] reads text that has not been scanned before, and gives up at the first problem. The caller then
+//! takes the normal path to find out what the problem is. A statement that succeeds is thus read only once.
 
 use std::borrow::Cow;
 
 use model::schema::Table;
 use model::{DataType, Error, Precision, Result, Value};
 
-use super::stage::{Slot, Stage, Target};
-use super::{Batch, Resolved, Resolver, tags};
-use crate::literal::{Literal, Reading, now, today};
+use super::stage::{RowStage, RowTarget, Slot};
+use super::{InsertBatch, ResolvedTable, TableResolver, tags};
+use crate::literal::{Literal, LiteralContext, now, today};
 use crate::parser::markers::{Duration, Unit};
 use crate::parser::scan;
 use crate::statement::{ColumnName, TableName};
 
 /// The reason why the fast path stopped before the end of the statement.
-enum Stop {
-    NotRecognised,
+enum FastPathError {
+    Unrecognized,
     Failed(Error),
 }
 
-type Step<T> = std::result::Result<T, Stop>;
+type FastResult<T> = std::result::Result<T, FastPathError>;
 
 /// Returns whether `text` starts like an INSERT … VALUES that the fast path can handle.
 pub(super) fn is_insert(text: &str) -> bool {
-    let mut reader = Reader::new(text);
-    reader.start().is_ok() && reader.head().is_ok()
+    let mut reader = InsertReader::new(text);
+    reader.expect_insert_into().is_ok() && reader.head().is_ok()
 }
 
 /// Returns the tables that an INSERT refers to, or `None` if the fast path does not recognize the statement.
 pub(super) fn scan_tables(text: &str) -> Option<Vec<TableName>> {
-    let mut reader = Reader::new(text);
-    reader.start().ok()?;
+    let mut reader = InsertReader::new(text);
+    reader.expect_insert_into().ok()?;
     let mut tables = Vec::new();
     while !reader.at_end() {
-        reader.head().ok()?.into_tables(&mut tables);
+        reader.head().ok()?.append_tables(&mut tables);
         reader.skip_rows().ok()?;
     }
     (!tables.is_empty()).then_some(tables)
 }
 
-/// The state of the single-pass parser behind [`super::Straight`].
-pub(super) struct Straight<'a> {
-    reader: Reader<'a>,
-    stage: Stage,
+/// The state of the single-pass parser behind [`super::FastInsertParser`].
+pub(super) struct FastInsertParser<'a> {
+    reader: InsertReader<'a>,
+    stage: RowStage,
     /// The table and columns for the rows at the current position.
-    head: Head,
+    head: TargetHead,
 }
 
-impl<'a> Straight<'a> {
+impl<'a> FastInsertParser<'a> {
     /// Starts reading `text`, or returns `None` if the fast path does not recognize it.
-    pub(super) fn begin(text: &'a str, reading: &Reading) -> Option<Self> {
-        let mut reader = Reader::new(text);
-        reader.start().ok()?;
+    pub(super) fn begin(text: &'a str, reading: &LiteralContext) -> Option<Self> {
+        let mut reader = InsertReader::new(text);
+        reader.expect_insert_into().ok()?;
         let head = reader.head().ok()?;
-        Some(Self { reader, stage: Stage::new(*reading), head })
+        Some(Self { reader, stage: RowStage::new(*reading), head })
     }
 
     /// Returns the tables that the caller must resolve before the next rows can be read.
@@ -75,14 +75,14 @@ impl<'a> Straight<'a> {
         let mut ahead = self.reader.clone();
         ahead.skip_rows().ok()?;
         while !ahead.at_end() {
-            ahead.head().ok()?.into_tables(&mut tables);
+            ahead.head().ok()?.append_tables(&mut tables);
             ahead.skip_rows().ok()?;
         }
         Some(tables)
     }
 
     /// Reads the rows for one table, and returns whether another table follows.
-    pub(super) fn rows(&mut self, resolver: &dyn Resolver) -> Option<bool> {
+    pub(super) fn read_rows(&mut self, resolver: &dyn TableResolver) -> Option<bool> {
         let target = self.reader.target(&self.head, resolver, &mut self.stage).ok()?;
         self.reader.rows(&target, &mut self.stage).ok()?;
         if self.reader.at_end() {
@@ -93,32 +93,36 @@ impl<'a> Straight<'a> {
     }
 
     /// Returns all rows that were read.
-    pub(super) fn finish(self) -> Vec<Batch> {
+    pub(super) fn finish(self) -> Vec<InsertBatch> {
         self.stage.finish()
     }
 }
 
 /// Reads the rows of an INSERT from its text, or returns `None` if the fast path does not recognize the statement.
-pub(super) fn read(text: &str, resolver: &dyn Resolver, reading: &Reading) -> Result<Option<Vec<Batch>>> {
-    let mut stage = Stage::new(*reading);
-    match Reader::new(text).statement(resolver, &mut stage) {
+pub(super) fn read(
+    text: &str,
+    resolver: &dyn TableResolver,
+    reading: &LiteralContext,
+) -> Result<Option<Vec<InsertBatch>>> {
+    let mut stage = RowStage::new(*reading);
+    match InsertReader::new(text).statement(resolver, &mut stage) {
         Ok(()) => Ok(Some(stage.finish())),
-        Err(Stop::NotRecognised) => Ok(None),
-        Err(Stop::Failed(error)) => Err(error),
+        Err(FastPathError::Unrecognized) => Ok(None),
+        Err(FastPathError::Failed(error)) => Err(error),
     }
 }
 
 /// The part of an INSERT that precedes one table's rows: `t [USING st [(tags)] TAGS (…)] [(columns)] VALUES`. The
 /// column list may also come before USING.
-struct Head {
+struct TargetHead {
     table: TableName,
     using: Option<UsingText>,
     columns: Option<Vec<ColumnName>>,
 }
 
-impl Head {
+impl TargetHead {
     /// Appends the table, and the super table of USING if there is one, to `tables`.
-    fn into_tables(self, tables: &mut Vec<TableName>) {
+    fn append_tables(self, tables: &mut Vec<TableName>) {
         tables.push(self.table);
         tables.extend(self.using.map(|using| using.stable));
     }
@@ -129,11 +133,11 @@ struct UsingText {
     stable: TableName,
     tags: Option<Vec<ColumnName>>,
     /// The byte offset of the parenthesis that opens the tag values.
-    values: usize,
+    values_offset: usize,
 }
 
 /// A literal as read from the text. A string is copied only if it contains escaped quotes.
-enum Read<'a> {
+enum RawLiteral<'a> {
     Null,
     Text(Cow<'a, str>),
     Number(&'a str),
@@ -147,17 +151,17 @@ enum Read<'a> {
 
 /// A cursor over the text of an INSERT statement.
 #[derive(Clone)]
-struct Reader<'a> {
+struct InsertReader<'a> {
     text: &'a str,
     bytes: &'a [u8],
     at: usize,
     /// A cache for `position`: a byte offset, and the number of characters before it.
-    counted: (usize, usize),
+    position_cache: (usize, usize),
 }
 
-impl<'a> Reader<'a> {
+impl<'a> InsertReader<'a> {
     fn new(text: &'a str) -> Self {
-        Self { text, bytes: text.as_bytes(), at: 0, counted: (0, 0) }
+        Self { text, bytes: text.as_bytes(), at: 0, position_cache: (0, 0) }
     }
 
     // ---- Lexical elements ----
@@ -170,25 +174,25 @@ impl<'a> Reader<'a> {
         self.at == self.bytes.len()
     }
 
-    fn blank(&mut self) -> Step<()> {
+    fn skip_blank(&mut self) -> FastResult<()> {
         // Usually there is no white space, or a single space.
         if self.peek().is_some_and(|byte| byte > b' ' && byte != b'-' && byte != b'/') {
             return Ok(());
         }
-        self.at = scan::blank(self.bytes, self.at).ok_or(Stop::NotRecognised)?;
+        self.at = scan::skip_blank(self.bytes, self.at).ok_or(FastPathError::Unrecognized)?;
         Ok(())
     }
 
-    fn byte(&mut self, byte: u8) -> Step<()> {
+    fn expect_byte(&mut self, byte: u8) -> FastResult<()> {
         if self.peek() != Some(byte) {
-            return Err(Stop::NotRecognised);
+            return Err(FastPathError::Unrecognized);
         }
         self.at += 1;
         Ok(())
     }
 
     /// Returns the unquoted word at the current position without consuming it.
-    fn word(&self) -> &'a str {
+    fn peek_word(&self) -> &'a str {
         let rest = &self.bytes[self.at..];
         if !rest.first().is_some_and(|byte| scan::is_word_start(*byte)) {
             return "";
@@ -198,49 +202,49 @@ impl<'a> Reader<'a> {
     }
 
     fn eat(&mut self, word: &str) -> bool {
-        let found = self.word().eq_ignore_ascii_case(word);
+        let found = self.peek_word().eq_ignore_ascii_case(word);
         if found {
             self.at += word.len();
         }
         found
     }
 
-    fn keyword(&mut self, word: &str) -> Step<()> {
+    fn expect_keyword(&mut self, word: &str) -> FastResult<()> {
         if !self.eat(word) {
-            return Err(Stop::NotRecognised);
+            return Err(FastPathError::Unrecognized);
         }
-        self.blank()
+        self.skip_blank()
     }
 
     /// Returns the 1-based character position of the byte offset `at`. Counting resumes from the previous call if
     /// possible, because a statement may refer to thousands of tables.
     fn position(&mut self, at: usize) -> u32 {
-        let (from, before) = if self.counted.0 <= at { self.counted } else { (0, 0) };
-        self.counted = (at, before + scan::characters(&self.bytes[from..at]));
-        self.counted.1 as u32 + 1
+        let (from, before) = if self.position_cache.0 <= at { self.position_cache } else { (0, 0) };
+        self.position_cache = (at, before + scan::count_chars(&self.bytes[from..at]));
+        self.position_cache.1 as u32 + 1
     }
 
-    fn fail<T>(&mut self, error: Error, at: usize) -> Step<T> {
-        Err(Stop::Failed(error.or_at(self.position(at))))
+    fn fail<T>(&mut self, error: Error, at: usize) -> FastResult<T> {
+        Err(FastPathError::Failed(error.or_at(self.position(at))))
     }
 
-    fn identifier(&mut self) -> Step<String> {
+    fn identifier(&mut self) -> FastResult<String> {
         match self.peek() {
             Some(quote @ (b'"' | b'`')) => {
-                let end = scan::quoted(self.bytes, self.at).ok_or(Stop::NotRecognised)?;
+                let end = scan::skip_quoted(self.bytes, self.at).ok_or(FastPathError::Unrecognized)?;
                 let body = &self.text[self.at + 1..end - 1];
                 if body.is_empty() {
-                    return Err(Stop::NotRecognised);
+                    return Err(FastPathError::Unrecognized);
                 }
                 self.at = end;
                 let quote = quote as char;
                 Ok(body.replace(&format!("{quote}{quote}"), &quote.to_string()))
             }
             _ => {
-                let word = self.word();
+                let word = self.peek_word();
                 let prefix = matches!(self.bytes.get(self.at + word.len()), Some(b'\'' | b'&'));
                 if word.is_empty() || prefix {
-                    return Err(Stop::NotRecognised);
+                    return Err(FastPathError::Unrecognized);
                 }
                 self.at += word.len();
                 Ok(word.to_ascii_lowercase())
@@ -248,37 +252,37 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn column(&mut self) -> Step<ColumnName> {
+    fn column(&mut self) -> FastResult<ColumnName> {
         let at = self.at;
         let name = self.identifier()?;
         Ok(ColumnName { name, position: self.position(at) })
     }
 
-    fn table(&mut self) -> Step<TableName> {
+    fn table(&mut self) -> FastResult<TableName> {
         let position = self.position(self.at);
         let mut parts = vec![self.identifier()?];
-        self.blank()?;
+        self.skip_blank()?;
         while self.peek() == Some(b'.') && parts.len() < 3 {
             self.at += 1;
-            self.blank()?;
+            self.skip_blank()?;
             parts.push(self.identifier()?);
-            self.blank()?;
+            self.skip_blank()?;
         }
         let name = parts.pop().unwrap_or_default();
         Ok(TableName { qualifier: parts, name, position })
     }
 
     /// Reads a parenthesized list of names: `(a, b, …)`.
-    fn names(&mut self) -> Step<Vec<ColumnName>> {
-        self.byte(b'(')?;
+    fn names(&mut self) -> FastResult<Vec<ColumnName>> {
+        self.expect_byte(b'(')?;
         let mut names = Vec::new();
         loop {
-            self.blank()?;
+            self.skip_blank()?;
             names.push(self.column()?);
-            self.blank()?;
+            self.skip_blank()?;
             if self.peek() != Some(b',') {
-                self.byte(b')')?;
-                self.blank()?;
+                self.expect_byte(b')')?;
+                self.skip_blank()?;
                 return Ok(names);
             }
             self.at += 1;
@@ -286,12 +290,13 @@ impl<'a> Reader<'a> {
     }
 
     /// Skips a parenthesized group and its contents. A group with parameters is left to the general parser.
-    fn skip_group(&mut self) -> Step<()> {
-        self.byte(b'(')?;
+    fn skip_group(&mut self) -> FastResult<()> {
+        self.expect_byte(b'(')?;
         let mut depth = 1_usize;
         while depth > 0 {
             let rest = &self.bytes[self.at..];
-            let skip = rest.iter().position(|byte| STOPS[usize::from(*byte)]).ok_or(Stop::NotRecognised)?;
+            let skip =
+                rest.iter().position(|byte| GROUP_DELIMITERS[usize::from(*byte)]).ok_or(FastPathError::Unrecognized)?;
             self.at += skip;
             match self.bytes[self.at] {
                 b'(' => depth += 1,
@@ -299,20 +304,20 @@ impl<'a> Reader<'a> {
                 quote @ (b'\'' | b'"' | b'`') => {
                     let escapes = quote == b'\'' && self.at > 0 && matches!(self.bytes[self.at - 1], b'e' | b'E');
                     if escapes {
-                        return Err(Stop::NotRecognised);
+                        return Err(FastPathError::Unrecognized);
                     }
-                    self.at = scan::quoted(self.bytes, self.at).ok_or(Stop::NotRecognised)?;
+                    self.at = scan::skip_quoted(self.bytes, self.at).ok_or(FastPathError::Unrecognized)?;
                     continue;
                 }
                 b'-' if self.bytes.get(self.at + 1) == Some(&b'-') => {
-                    self.at = scan::line_comment(self.bytes, self.at);
+                    self.at = scan::skip_line_comment(self.bytes, self.at);
                     continue;
                 }
                 b'/' if self.bytes.get(self.at + 1) == Some(&b'*') => {
-                    self.at = scan::block_comment(self.bytes, self.at).ok_or(Stop::NotRecognised)?;
+                    self.at = scan::skip_block_comment(self.bytes, self.at).ok_or(FastPathError::Unrecognized)?;
                     continue;
                 }
-                b'$' => return Err(Stop::NotRecognised),
+                b'$' => return Err(FastPathError::Unrecognized),
                 _ => {}
             }
             self.at += 1;
@@ -321,7 +326,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Skips the rows `(…)(…),(…)` up to the next table or the end of the statement.
-    fn skip_rows(&mut self) -> Step<()> {
+    fn skip_rows(&mut self) -> FastResult<()> {
         loop {
             self.skip_group()?;
             if !self.row_follows()? {
@@ -331,11 +336,11 @@ impl<'a> Reader<'a> {
     }
 
     /// Skips the separator after a row, and returns whether another row follows.
-    fn row_follows(&mut self) -> Step<bool> {
-        self.blank()?;
+    fn row_follows(&mut self) -> FastResult<bool> {
+        self.skip_blank()?;
         if self.peek() == Some(b',') {
             self.at += 1;
-            self.blank()?;
+            self.skip_blank()?;
         }
         Ok(self.peek() == Some(b'('))
     }
@@ -343,38 +348,42 @@ impl<'a> Reader<'a> {
     // ---- The statement ----
 
     /// Consumes `INSERT INTO`.
-    fn start(&mut self) -> Step<()> {
-        self.blank()?;
-        self.keyword("INSERT")?;
-        self.keyword("INTO")
+    fn expect_insert_into(&mut self) -> FastResult<()> {
+        self.skip_blank()?;
+        self.expect_keyword("INSERT")?;
+        self.expect_keyword("INTO")
     }
 
-    fn head(&mut self) -> Step<Head> {
-        if ["ON", "RETURNING"].iter().any(|word| self.word().eq_ignore_ascii_case(word)) {
-            return Err(Stop::NotRecognised);
+    fn head(&mut self) -> FastResult<TargetHead> {
+        if ["ON", "RETURNING"].iter().any(|word| self.peek_word().eq_ignore_ascii_case(word)) {
+            return Err(FastPathError::Unrecognized);
         }
         let table = self.table()?;
         let mut columns = if self.peek() == Some(b'(') { Some(self.names()?) } else { None };
         let mut using = None;
         if self.eat("USING") {
-            self.blank()?;
+            self.skip_blank()?;
             let stable = self.table()?;
             let tags = if self.peek() == Some(b'(') { Some(self.names()?) } else { None };
-            self.keyword("TAGS")?;
+            self.expect_keyword("TAGS")?;
             let values = self.at;
             self.skip_group()?;
-            self.blank()?;
-            using = Some(UsingText { stable, tags, values });
+            self.skip_blank()?;
+            using = Some(UsingText { stable, tags, values_offset: values });
         }
         if columns.is_none() && self.peek() == Some(b'(') {
             columns = Some(self.names()?);
         }
-        self.keyword("VALUES")?;
-        if self.peek() == Some(b'(') { Ok(Head { table, using, columns }) } else { Err(Stop::NotRecognised) }
+        self.expect_keyword("VALUES")?;
+        if self.peek() == Some(b'(') {
+            Ok(TargetHead { table, using, columns })
+        } else {
+            Err(FastPathError::Unrecognized)
+        }
     }
 
-    fn statement(&mut self, resolver: &dyn Resolver, stage: &mut Stage) -> Step<()> {
-        self.start()?;
+    fn statement(&mut self, resolver: &dyn TableResolver, stage: &mut RowStage) -> FastResult<()> {
+        self.expect_insert_into()?;
         while !self.at_end() {
             let head = self.head()?;
             let target = self.target(&head, resolver, stage)?;
@@ -383,10 +392,10 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    fn rows(&mut self, target: &Target, stage: &mut Stage) -> Step<()> {
+    fn rows(&mut self, target: &RowTarget, stage: &mut RowStage) -> FastResult<()> {
         let rest = &self.bytes[self.at..];
         // Estimate the row count, assuming that the rest of the text consists of rows as long as this one.
-        stage.expect(target, rest.len() / memchr::memchr(b')', rest).map_or(rest.len(), |end| end + 1).max(1));
+        stage.reserve_rows(target, rest.len() / memchr::memchr(b')', rest).map_or(rest.len(), |end| end + 1).max(1));
         loop {
             self.row(target, stage)?;
             if !self.row_follows()? {
@@ -395,90 +404,96 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn target(&mut self, head: &Head, resolver: &dyn Resolver, stage: &mut Stage) -> Step<Target> {
+    fn target(
+        &mut self,
+        head: &TargetHead,
+        resolver: &dyn TableResolver,
+        stage: &mut RowStage,
+    ) -> FastResult<RowTarget> {
         let columns = head.columns.as_deref();
         let target = match &head.using {
             None => {
-                let resolved = tags::known(resolver, &head.table).map_err(Stop::Failed)?;
-                stage.target(&head.table, resolved, None, columns)
+                let resolved = tags::resolve_table(resolver, &head.table).map_err(FastPathError::Failed)?;
+                stage.add_target(&head.table, resolved, None, columns)
             }
             Some(using) => {
-                let stable = tags::stable(resolver, &head.table, &using.stable).map_err(Stop::Failed)?;
-                let Table::Relation(relation) = &stable.table else { return Err(Stop::NotRecognised) };
-                let tag_slots = tags::slots(relation, using.tags.as_deref()).map_err(Stop::Failed)?;
-                let back = std::mem::replace(&mut self.at, using.values);
-                let values = self.tag_values(relation, &tag_slots, stable, &stage.reading)?;
+                let stable =
+                    tags::resolve_stable(resolver, &head.table, &using.stable).map_err(FastPathError::Failed)?;
+                let Table::Relation(relation) = &stable.table else { return Err(FastPathError::Unrecognized) };
+                let tag_slots = tags::tag_indices(relation, using.tags.as_deref()).map_err(FastPathError::Failed)?;
+                let back = std::mem::replace(&mut self.at, using.values_offset);
+                let values = self.tag_values(relation, &tag_slots, stable, &stage.context)?;
                 self.at = back;
-                stage.target(&head.table, stable, Some((&head.table.name, values)), columns)
+                stage.add_target(&head.table, stable, Some((&head.table.name, values)), columns)
             }
         };
-        target.map_err(Stop::Failed)
+        target.map_err(FastPathError::Failed)
     }
 
     fn tag_values(
         &mut self,
         relation: &model::schema::Relation,
         slots: &[usize],
-        stable: &Resolved,
-        reading: &Reading,
-    ) -> Step<Vec<(model::ColumnId, Value)>> {
+        stable: &ResolvedTable,
+        reading: &LiteralContext,
+    ) -> FastResult<Vec<(model::ColumnId, Value)>> {
         let opens = self.at;
-        self.byte(b'(')?;
+        self.expect_byte(b'(')?;
         let mut values = Vec::new();
         for count in 0.. {
-            self.blank()?;
+            self.skip_blank()?;
             let at = self.at;
             let read = self.literal()?;
             let Some(tag) = slots.get(count).map(|slot| &relation.tags[*slot]) else {
-                return self.fail(tags::too_many(), at);
+                return self.fail(tags::too_many_tags(), at);
             };
-            let literal = self.value(&read, Some(tag.data_type), stable.precision, reading)?;
+            let literal = self.resolve_literal(&read, Some(tag.data_type), stable.precision, reading)?;
             match stable.rules.read_value(literal, tag.data_type, stable.precision, reading) {
                 Ok(Value::Null) => {}
                 Ok(value) => values.push((tag.id, value)),
                 Err(error) => return self.fail(error, at),
             }
-            self.blank()?;
+            self.skip_blank()?;
             if self.peek() == Some(b',') {
                 self.at += 1;
                 continue;
             }
-            self.byte(b')')?;
+            self.expect_byte(b')')?;
             if count + 1 < slots.len() {
-                return self.fail(tags::too_few(), opens);
+                return self.fail(tags::too_few_tags(), opens);
             }
             break;
         }
         Ok(values)
     }
 
-    fn row(&mut self, target: &Target, stage: &mut Stage) -> Step<()> {
+    fn row(&mut self, target: &RowTarget, stage: &mut RowStage) -> FastResult<()> {
         let opens = self.at;
-        self.byte(b'(')?;
+        self.expect_byte(b'(')?;
         stage.begin_row(target);
         let mut count = 0;
         loop {
-            self.blank()?;
+            self.skip_blank()?;
             let (taken, length) = stage.put_plain(target, count, &self.text[self.at..]);
             if taken > 0 {
                 count += taken;
                 self.at += length;
             } else {
-                self.any(target, target.slots.get(count).copied(), stage)?;
+                self.stage_value(target, target.slots.get(count).copied(), stage)?;
                 count += 1;
             }
             if self.peek() == Some(b',') {
                 self.at += 1;
                 continue;
             }
-            self.byte(b')')?;
+            self.expect_byte(b')')?;
             break;
         }
         if count < target.slots.len() {
-            if !target.listed && !stage.relation(target).is_time_series() {
+            if !target.has_column_list && !stage.relation(target).is_time_series() {
                 // PostgreSQL fills the remaining columns of a plain table with defaults, which the general path
                 // handles.
-                return Err(Stop::NotRecognised);
+                return Err(FastPathError::Unrecognized);
             }
             return self.fail(super::too_few_values(), opens);
         }
@@ -489,14 +504,14 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads one literal of any kind and stores it in `slot`.
-    fn any(&mut self, target: &Target, slot: Option<Slot>, stage: &mut Stage) -> Step<()> {
+    fn stage_value(&mut self, target: &RowTarget, slot: Option<Slot>, stage: &mut RowStage) -> FastResult<()> {
         let at = self.at;
         let read = self.literal()?;
         let Some(slot) = slot else { return self.fail(super::too_many_values(), at) };
         let (data_type, precision) = (stage.data_type(target, slot), stage.precision(target));
-        let literal = self.value(&read, data_type, precision, &stage.reading)?;
+        let literal = self.resolve_literal(&read, data_type, precision, &stage.context)?;
         if slot == Slot::TableName && !matches!(literal, Literal::Text(_) | Literal::Null) {
-            return Err(Stop::NotRecognised);
+            return Err(FastPathError::Unrecognized);
         }
         match stage.put(target, slot, literal) {
             Ok(()) => Ok(()),
@@ -506,33 +521,33 @@ impl<'a> Reader<'a> {
 
     // ---- Values ----
 
-    fn literal(&mut self) -> Step<Read<'a>> {
+    fn literal(&mut self) -> FastResult<RawLiteral<'a>> {
         let read = match self.peek() {
             Some(b'0'..=b'9' | b'.' | b'+' | b'-') => self.number()?,
             Some(quote @ (b'\'' | b'"')) => self.string(quote)?,
             _ => {
-                let word = self.word();
+                let word = self.peek_word();
                 let of = |name: &str| word.eq_ignore_ascii_case(name);
                 if of("NULL") {
                     self.at += word.len();
-                    Read::Null
+                    RawLiteral::Null
                 } else if of("TRUE") || of("FALSE") {
                     self.at += word.len();
-                    Read::Bool(of("TRUE"))
+                    RawLiteral::Bool(of("TRUE"))
                 } else if of("NOW") || of("TODAY") {
                     self.at += word.len();
                     self.time(of("TODAY"))?
                 } else {
-                    return Err(Stop::NotRecognised);
+                    return Err(FastPathError::Unrecognized);
                 }
             }
         };
-        self.blank()?;
+        self.skip_blank()?;
         // If anything else follows the literal, it is part of an expression.
-        if matches!(self.peek(), Some(b',' | b')')) { Ok(read) } else { Err(Stop::NotRecognised) }
+        if matches!(self.peek(), Some(b',' | b')')) { Ok(read) } else { Err(FastPathError::Unrecognized) }
     }
 
-    fn number(&mut self) -> Step<Read<'a>> {
+    fn number(&mut self) -> FastResult<RawLiteral<'a>> {
         let start = self.at;
         self.at += usize::from(matches!(self.bytes[start], b'+' | b'-'));
         let mut seen = self.digits();
@@ -541,16 +556,16 @@ impl<'a> Reader<'a> {
             seen += self.digits();
         }
         if seen == 0 {
-            return Err(Stop::NotRecognised);
+            return Err(FastPathError::Unrecognized);
         }
         if matches!(self.peek(), Some(b'e' | b'E')) {
             self.at += 1;
             self.at += usize::from(matches!(self.peek(), Some(b'+' | b'-')));
             if self.digits() == 0 {
-                return Err(Stop::NotRecognised);
+                return Err(FastPathError::Unrecognized);
             }
         }
-        Ok(Read::Number(&self.text[start..self.at]))
+        Ok(RawLiteral::Number(&self.text[start..self.at]))
     }
 
     fn digits(&mut self) -> usize {
@@ -559,57 +574,59 @@ impl<'a> Reader<'a> {
         count
     }
 
-    fn string(&mut self, quote: u8) -> Step<Read<'a>> {
-        let end = scan::quoted(self.bytes, self.at).ok_or(Stop::NotRecognised)?;
+    fn string(&mut self, quote: u8) -> FastResult<RawLiteral<'a>> {
+        let end = scan::skip_quoted(self.bytes, self.at).ok_or(FastPathError::Unrecognized)?;
         let body = &self.text[self.at + 1..end - 1];
         self.at = end;
         if memchr::memchr(quote, body.as_bytes()).is_none() {
-            return Ok(Read::Text(Cow::Borrowed(body)));
+            return Ok(RawLiteral::Text(Cow::Borrowed(body)));
         }
         let body = if quote == b'\'' { body.replace("''", "'") } else { body.replace("\"\"", "\"") };
-        Ok(Read::Text(Cow::Owned(body)))
+        Ok(RawLiteral::Text(Cow::Owned(body)))
     }
 
     /// Reads what follows the keyword in `NOW`, `NOW()`, `NOW + 1s` or `TODAY() - 1d`.
-    fn time(&mut self, today: bool) -> Step<Read<'a>> {
-        self.blank()?;
+    fn time(&mut self, today: bool) -> FastResult<RawLiteral<'a>> {
+        self.skip_blank()?;
         if self.peek() == Some(b'(') {
             self.at += 1;
-            self.blank()?;
-            self.byte(b')')?;
+            self.skip_blank()?;
+            self.expect_byte(b')')?;
         }
         let mut steps = Vec::new();
         loop {
-            self.blank()?;
+            self.skip_blank()?;
             let Some(sign @ (b'+' | b'-')) = self.peek() else { break };
             self.at += 1;
-            self.blank()?;
+            self.skip_blank()?;
             let start = self.at;
             self.digits();
-            self.at += self.word().len();
-            let duration = Duration::parse(&self.text[start..self.at]).ok_or(Stop::NotRecognised)?;
+            self.at += self.peek_word().len();
+            let duration = Duration::parse(&self.text[start..self.at]).ok_or(FastPathError::Unrecognized)?;
             let count = if sign == b'-' { -duration.count } else { duration.count };
             steps.push(Duration { count, ..duration });
         }
-        Ok(Read::Time { today, steps })
+        Ok(RawLiteral::Time { today, steps })
     }
 
-    fn value<'r>(
+    fn resolve_literal<'r>(
         &self,
-        read: &'r Read<'a>,
+        read: &'r RawLiteral<'a>,
         data_type: Option<DataType>,
         precision: Precision,
-        reading: &Reading,
-    ) -> Step<Literal<'r>> {
+        reading: &LiteralContext,
+    ) -> FastResult<Literal<'r>> {
         Ok(match read {
-            Read::Null => Literal::Null,
-            Read::Text(text) => Literal::Text(text),
-            Read::Number(digits) => Literal::Number(digits),
-            Read::Bool(value) => Literal::Bool(*value),
-            Read::Time { .. } if data_type != Some(DataType::Timestamp) => return Err(Stop::NotRecognised),
-            Read::Time { today: is_today, steps } => {
+            RawLiteral::Null => Literal::Null,
+            RawLiteral::Text(text) => Literal::Text(text),
+            RawLiteral::Number(digits) => Literal::Number(digits),
+            RawLiteral::Bool(value) => Literal::Bool(*value),
+            RawLiteral::Time { .. } if data_type != Some(DataType::Timestamp) => {
+                return Err(FastPathError::Unrecognized);
+            }
+            RawLiteral::Time { today: is_today, steps } => {
                 let start = if *is_today { today(precision, reading) } else { now(precision, reading) };
-                Literal::Ticks(shifted(start, steps, precision).ok_or(Stop::NotRecognised)?)
+                Literal::Ticks(add_durations(start, steps, precision).ok_or(FastPathError::Unrecognized)?)
             }
         })
     }
@@ -617,7 +634,7 @@ impl<'a> Reader<'a> {
 
 /// Adds durations to a timestamp in ticks. Returns `None` if a duration has no unit, depends on the calendar or is not
 /// a whole number of ticks, or if the result overflows.
-pub(super) fn shifted(start: i64, steps: &[Duration], precision: Precision) -> Option<i64> {
+pub(super) fn add_durations(start: i64, steps: &[Duration], precision: Precision) -> Option<i64> {
     steps.iter().try_fold(start, |ticks, step| {
         if step.unit == Unit::Tick {
             return None;
@@ -627,7 +644,7 @@ pub(super) fn shifted(start: i64, steps: &[Duration], precision: Precision) -> O
 }
 
 /// A lookup table of the bytes that can affect where a parenthesized group ends.
-const STOPS: [bool; 256] = {
+const GROUP_DELIMITERS: [bool; 256] = {
     let mut stops = [false; 256];
     let bytes = b"()'\"`-/$";
     let mut at = 0;

@@ -7,16 +7,16 @@ use std::sync::Arc;
 use arrow::util::display::array_value_to_string;
 use model::schema::{ChildTable, Column, Relation, RelationKind, Table};
 use model::{ColumnId, DataType, DatabaseId, Precision, Suid, TimeRange, VgroupId};
-use syntax::insert::{Batch, Resolved, Resolver};
-use syntax::literal::Reading;
+use syntax::insert::{InsertBatch, ResolvedTable, TableResolver};
+use syntax::literal::LiteralContext;
 use syntax::pgvalue::TimeZone;
 use syntax::statement::TableName;
 
 /// Tables for tests of INSERT and COPY.
-pub(crate) struct Tables(HashMap<String, Resolved>);
+pub(crate) struct Tables(HashMap<String, ResolvedTable>);
 
-impl Resolver for Tables {
-    fn resolve(&self, name: &TableName) -> Option<&Resolved> {
+impl TableResolver for Tables {
+    fn resolve(&self, name: &TableName) -> Option<&ResolvedTable> {
         self.0.get(&name.name)
     }
 }
@@ -75,7 +75,7 @@ impl Tables {
         let mut put = |name: &str, table| {
             tables.insert(
                 name.to_owned(),
-                Resolved { database: DatabaseId(1), precision, keep, rules: Default::default(), table },
+                ResolvedTable { database: DatabaseId(1), precision, keep, rules: Default::default(), table },
             );
         };
         for name in ["d1", "d2"] {
@@ -142,12 +142,12 @@ fn relation(
 }
 
 /// Returns the time zone and current time used in tests: 2023-11-14 22:13:20.123456789 UTC.
-pub(crate) fn reading() -> Reading {
-    Reading { timezone: TimeZone::UTC, now_nanos: 1_700_000_000_123_456_789, date_order: None }
+pub(crate) fn reading() -> LiteralContext {
+    LiteralContext { timezone: TimeZone::UTC, now_nanos: 1_700_000_000_123_456_789, date_order: None }
 }
 
 /// Formats batches as text, with one line per row.
-pub(crate) fn print(batches: &[Batch]) -> String {
+pub(crate) fn print(batches: &[InsertBatch]) -> String {
     let mut out = String::new();
     for batch in batches {
         let rows = &batch.rows;

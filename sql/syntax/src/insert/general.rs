@@ -6,25 +6,25 @@ use model::schema::{Column, Table};
 use model::{ColumnId, Precision, Result, Value, error};
 use sqlparser::ast::Expr;
 
-use super::stage::{Slot, Stage, Target};
-use super::{Batch, Cell, ConstantReader, Evaluate, Resolver, tags};
-use crate::literal::{ColumnBuilder, Literal, LiteralRules, Reading};
+use super::stage::{RowStage, RowTarget, Slot};
+use super::{CellValue, ConstantReader, Evaluate, InsertBatch, TableResolver, tags};
+use crate::literal::{ColumnBuilder, Literal, LiteralContext, LiteralRules};
 use crate::statement::{Insert, InsertRow, InsertSource, InsertTarget, Using};
 
 /// Builds the rows of a parsed INSERT, calling `evaluate` for each value that is not a constant.
 pub(super) fn from_ast(
     insert: &Insert,
-    resolver: &dyn Resolver,
-    reading: &Reading,
+    resolver: &dyn TableResolver,
+    reading: &LiteralContext,
     evaluate: &mut Evaluate<'_>,
-) -> Result<Vec<Batch>> {
-    let mut stage = Stage::new(*reading);
+) -> Result<Vec<InsertBatch>> {
+    let mut stage = RowStage::new(*reading);
     for part in &insert.targets {
-        let target = target(part, resolver, &mut stage, evaluate)?;
-        let mut rows = Rows { stage: &mut stage, target: &target, evaluate };
+        let target = resolve_target(part, resolver, &mut stage, evaluate)?;
+        let mut rows = RowStager { stage: &mut stage, target: &target, evaluate };
         match &part.source {
-            InsertSource::Values(all) => all.iter().try_for_each(|row| rows.row(row))?,
-            InsertSource::Default => rows.defaults(part.table.position)?,
+            InsertSource::Values(all) => all.iter().try_for_each(|row| rows.add_row(row))?,
+            InsertSource::Default => rows.add_default_row(part.table.position)?,
             InsertSource::Query(_) | InsertSource::File(_) => {
                 return Err(error!(FeatureNotSupported, "only VALUES is supported as the source of this INSERT")
                     .at(part.table.position));
@@ -34,24 +34,24 @@ pub(super) fn from_ast(
     Ok(stage.finish())
 }
 
-fn target(
+fn resolve_target(
     part: &InsertTarget,
-    resolver: &dyn Resolver,
-    stage: &mut Stage,
+    resolver: &dyn TableResolver,
+    stage: &mut RowStage,
     evaluate: &mut Evaluate<'_>,
-) -> Result<Target> {
+) -> Result<RowTarget> {
     let columns = part.columns.as_deref();
     let Some(using) = &part.using else {
-        let resolved = tags::known(resolver, &part.table)?;
-        return stage.target(&part.table, resolved, None, columns);
+        let resolved = tags::resolve_table(resolver, &part.table)?;
+        return stage.add_target(&part.table, resolved, None, columns);
     };
-    let stable = tags::stable(resolver, &part.table, &using.stable)?;
+    let stable = tags::resolve_stable(resolver, &part.table, &using.stable)?;
     let Table::Relation(relation) = &stable.table else {
         return Err(error!(WrongObjectType, "\"{}\" is not a super table", using.stable.name));
     };
-    let reader = ConstantReader { precision: stable.precision, reading: stage.reading, rules: stable.rules };
+    let reader = ConstantReader { precision: stable.precision, context: stage.context, rules: stable.rules };
     let values = tag_values(using, &relation.tags, relation, &reader, evaluate)?;
-    stage.target(&part.table, stable, Some((&part.table.name, values)), columns)
+    stage.add_target(&part.table, stable, Some((&part.table.name, values)), columns)
 }
 
 fn tag_values(
@@ -61,13 +61,15 @@ fn tag_values(
     reader: &ConstantReader,
     evaluate: &mut Evaluate<'_>,
 ) -> Result<Vec<(ColumnId, Value)>> {
-    let slots = tags::slots(relation, using.tags.as_deref())?;
+    let slots = tags::tag_indices(relation, using.tags.as_deref())?;
     let mut values = using.hidden_tags.clone();
     for (count, (expr, position)) in using.values.iter().zip(&using.positions).enumerate() {
-        let Some(tag) = slots.get(count).map(|slot| &all[*slot]) else { return Err(tags::too_many().at(*position)) };
-        let value = reader
-            .read_expr(expr, tag.data_type)
-            .unwrap_or_else(|| cell(&evaluate(expr, tag)?, |literal| reader.read_literal(literal, tag.data_type)));
+        let Some(tag) = slots.get(count).map(|slot| &all[*slot]) else {
+            return Err(tags::too_many_tags().at(*position));
+        };
+        let value = reader.read_expr(expr, tag.data_type).unwrap_or_else(|| {
+            with_cell_literal(&evaluate(expr, tag)?, |literal| reader.read_literal(literal, tag.data_type))
+        });
         let value = value.map_err(|error| error.or_at(*position))?;
         if value != Value::Null {
             values.push((tag.id, value));
@@ -75,23 +77,23 @@ fn tag_values(
     }
     if using.values.len() < slots.len() {
         // Point at the parenthesis that opens the tag values.
-        return Err(tags::too_few().at(using.opens));
+        return Err(tags::too_few_tags().at(using.values_position));
     }
     Ok(values)
 }
 
 /// Adds the rows for one target table to the stage.
-struct Rows<'r, 'e> {
-    stage: &'r mut Stage,
-    target: &'r Target,
+struct RowStager<'r, 'e> {
+    stage: &'r mut RowStage,
+    target: &'r RowTarget,
     evaluate: &'r mut Evaluate<'e>,
 }
 
-impl Rows<'_, '_> {
-    fn row(&mut self, row: &InsertRow) -> Result<()> {
+impl RowStager<'_, '_> {
+    fn add_row(&mut self, row: &InsertRow) -> Result<()> {
         self.stage.begin_row(self.target);
         let precision = self.stage.precision(self.target);
-        let reader = ConstantReader { precision, reading: self.stage.reading, rules: self.stage.rules(self.target) };
+        let reader = ConstantReader { precision, context: self.stage.context, rules: self.stage.rules(self.target) };
         for (count, (expr, position)) in row.values.iter().zip(&row.positions).enumerate() {
             let Some(slot) = self.target.slots.get(count).copied() else {
                 return Err(super::too_many_values().at(*position));
@@ -103,13 +105,13 @@ impl Rows<'_, '_> {
             } else if let Some(literal) = reader.find_literal(expr, data_type, &mut scratch) {
                 self.stage.put(self.target, slot, literal)
             } else {
-                self.evaluated(expr, slot)
+                self.put_evaluated(expr, slot)
             };
             put.map_err(|error| error.or_at(*position))?;
         }
         let given = row.values.len();
         if given < self.target.slots.len() {
-            if self.target.listed || self.stage.relation(self.target).is_time_series() {
+            if self.target.has_column_list || self.stage.relation(self.target).is_time_series() {
                 return Err(super::too_few_values().at(row.position));
             }
             for slot in self.target.slots[given..].iter().copied() {
@@ -121,48 +123,48 @@ impl Rows<'_, '_> {
     }
 
     /// Adds one row that consists entirely of defaults.
-    fn defaults(&mut self, position: u32) -> Result<()> {
-        self.row(&InsertRow { position, values: Vec::new(), positions: Vec::new() })
+    fn add_default_row(&mut self, position: u32) -> Result<()> {
+        self.add_row(&InsertRow { position, values: Vec::new(), positions: Vec::new() })
     }
 
-    fn evaluated(&mut self, expr: &Expr, slot: Slot) -> Result<()> {
+    fn put_evaluated(&mut self, expr: &Expr, slot: Slot) -> Result<()> {
         let column = match self.stage.column(self.target, slot) {
             Some(column) => column.clone(),
-            None => super::tbname(),
+            None => super::tbname_column(),
         };
         let value = (self.evaluate)(expr, &column)?;
-        cell(&value, |literal| self.stage.put(self.target, slot, literal))
+        with_cell_literal(&value, |literal| self.stage.put(self.target, slot, literal))
     }
 }
 
 /// Converts a constant to a one-row array of the column's type. Returns `None` if `expr` must be evaluated instead.
-pub(super) fn constant(
+pub(super) fn constant_array(
     expr: &Expr,
     column: &Column,
     precision: Precision,
-    reading: &Reading,
+    reading: &LiteralContext,
 ) -> Result<Option<ArrayRef>> {
     let mut scratch = String::new();
-    let reader = ConstantReader { precision, reading: *reading, rules: LiteralRules::default() };
+    let reader = ConstantReader { precision, context: *reading, rules: LiteralRules::default() };
     let Some(literal) = reader.find_literal(expr, Some(column.data_type), &mut scratch) else {
         return Ok(None);
     };
-    let mut builder = ColumnBuilder::of(column, precision);
+    let mut builder = ColumnBuilder::for_column(column, precision);
     builder.append(literal, reading)?;
     Ok(Some(builder.finish().0))
 }
 
 /// Converts an evaluated value to a literal and passes it to `take`.
-pub(super) fn cell<T>(cell: &Cell, take: impl FnOnce(Literal<'_>) -> Result<T>) -> Result<T> {
+pub(super) fn with_cell_literal<T>(cell: &CellValue, take: impl FnOnce(Literal<'_>) -> Result<T>) -> Result<T> {
     match cell {
-        Cell::Null => take(Literal::Null),
-        Cell::Absent => take(Literal::Absent),
-        Cell::Text(bytes) => match std::str::from_utf8(bytes) {
+        CellValue::Null => take(Literal::Null),
+        CellValue::Absent => take(Literal::Absent),
+        CellValue::Text(bytes) => match std::str::from_utf8(bytes) {
             Ok(text) => take(Literal::Text(text)),
             Err(_) => Err(error!(CharacterNotInRepertoire, "invalid byte sequence for encoding \"UTF8\"")),
         },
-        Cell::Binary(bytes) => take(Literal::Binary(bytes)),
-        Cell::Value(value) => take(Literal::Value(value)),
+        CellValue::Binary(bytes) => take(Literal::Binary(bytes)),
+        CellValue::Value(value) => take(Literal::Value(value)),
     }
 }
 

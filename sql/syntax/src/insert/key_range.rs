@@ -8,7 +8,7 @@ pub(super) fn check_key(tick: i64, precision: Precision, keep: TimeRange) -> Res
         return Err(error!(
             DatetimeFieldOverflow,
             "timestamp {} is later than the maximum supported timestamp",
-            shown(tick, precision)
+            format_ticks(tick, precision)
         )
         .with_hint(format!(
             "the precision of this database is {}; check that the number uses the same unit",
@@ -19,7 +19,7 @@ pub(super) fn check_key(tick: i64, precision: Precision, keep: TimeRange) -> Res
         let error = error!(
             DatetimeFieldOverflow,
             "timestamp {} is outside the retention period (KEEP) of the database",
-            shown(tick, precision)
+            format_ticks(tick, precision)
         );
         let first_year = 0..365 * 86_400 * precision.ticks_per_second();
         return Err(if tick >= 1_000_000_000 && first_year.contains(&tick) {
@@ -38,7 +38,7 @@ pub(super) fn check_key(tick: i64, precision: Precision, keep: TimeRange) -> Res
 }
 
 /// Formats ticks as a UTC timestamp, or as a number if they are outside the calendar's range.
-fn shown(tick: i64, precision: Precision) -> String {
+fn format_ticks(tick: i64, precision: Precision) -> String {
     let per_second = precision.ticks_per_second();
     let nanos = tick.rem_euclid(per_second) * precision.nanos_per_tick();
     match chrono::DateTime::from_timestamp(tick.div_euclid(per_second), nanos as u32) {

@@ -4,7 +4,7 @@
 //! rows. A statement that [`read`] does not recognize takes the general path, through [`crate::parser::parse_insert`]
 //! and [`from_ast`]. Both paths feed the same staging code, so they agree on rows, errors and error positions.
 //!
-//! [`Straight`] runs the fast path in a single pass. It handles only statements without errors.
+//! [`FastInsertParser`] runs the fast path in a single pass. It handles only statements without errors.
 
 mod constants;
 mod fast;
@@ -25,13 +25,13 @@ use model::write::RowBatch;
 use model::{ColumnId, DataType, DatabaseId, Error, Precision, Result, TimeRange};
 use sqlparser::ast;
 
-use crate::literal::{ColumnBuilder, LiteralRules, Reading};
+use crate::literal::{ColumnBuilder, LiteralContext, LiteralRules};
 use crate::statement::{Insert, TableName};
 pub use constants::{ConstantReader, is_literal_with_durations};
 
 /// A resolved table, with the properties of its database that apply to inserted rows.
 #[derive(Clone, Debug)]
-pub struct Resolved {
+pub struct ResolvedTable {
     /// The table's database.
     pub database: DatabaseId,
     /// The timestamp precision of the database.
@@ -45,14 +45,14 @@ pub struct Resolved {
 }
 
 /// Looks up the tables that [`scan_tables`] listed.
-pub trait Resolver {
+pub trait TableResolver {
     /// Returns the table with this name, or `None` if it does not exist.
-    fn resolve(&self, name: &TableName) -> Option<&Resolved>;
+    fn resolve(&self, name: &TableName) -> Option<&ResolvedTable>;
 }
 
 /// Rows for one relation of one database.
 #[derive(Clone, Debug)]
-pub struct Batch {
+pub struct InsertBatch {
     /// The database.
     pub database: DatabaseId,
     /// The rows.
@@ -61,7 +61,7 @@ pub struct Batch {
 
 /// A value that the session has evaluated for [`from_ast`].
 #[derive(Clone, Debug, PartialEq)]
-pub enum Cell {
+pub enum CellValue {
     /// NULL.
     Null,
     /// DEFAULT for a column that has no default. The column is omitted from the row.
@@ -75,18 +75,18 @@ pub enum Cell {
 }
 
 /// A callback that evaluates a non-literal expression for the given column or tag.
-pub type Evaluate<'a> = dyn FnMut(&ast::Expr, &Column) -> Result<Cell> + 'a;
+pub type Evaluate<'a> = dyn FnMut(&ast::Expr, &Column) -> Result<CellValue> + 'a;
 
 /// A parser that reads an INSERT … VALUES in a single pass. It pauses before each table's rows, because only the
 /// session can look up tables.
-pub struct Straight<'a>(fast::Straight<'a>);
+pub struct FastInsertParser<'a>(fast::FastInsertParser<'a>);
 
-impl<'a> Straight<'a> {
+impl<'a> FastInsertParser<'a> {
     /// Starts reading `text`. Here and in the other methods, `None` means that the caller must fall back to the normal
     /// parser. The statement may still be valid.
     #[must_use]
-    pub fn begin(text: &'a str, reading: &Reading) -> Option<Self> {
-        fast::Straight::begin(text, reading).map(Self)
+    pub fn begin(text: &'a str, reading: &LiteralContext) -> Option<Self> {
+        fast::FastInsertParser::begin(text, reading).map(Self)
     }
 
     /// Returns the tables that must be resolved before the next rows can be read.
@@ -103,13 +103,13 @@ impl<'a> Straight<'a> {
 
     /// Reads the rows for one table. Returns whether rows for another table follow.
     #[must_use]
-    pub fn rows(&mut self, resolver: &dyn Resolver) -> Option<bool> {
-        self.0.rows(resolver)
+    pub fn read_rows(&mut self, resolver: &dyn TableResolver) -> Option<bool> {
+        self.0.read_rows(resolver)
     }
 
     /// Returns all rows. Call it after the last table's rows have been read.
     #[must_use]
-    pub fn finish(self) -> Vec<Batch> {
+    pub fn finish(self) -> Vec<InsertBatch> {
         self.0.finish()
     }
 }
@@ -133,7 +133,7 @@ pub fn scan_tables(text: &str) -> Option<Vec<TableName>> {
 /// # Errors
 ///
 /// Fails for a row that PostgreSQL or TDengine would reject. The error has its position in `text`.
-pub fn read(text: &str, resolver: &dyn Resolver, reading: &Reading) -> Result<Option<Vec<Batch>>> {
+pub fn read(text: &str, resolver: &dyn TableResolver, reading: &LiteralContext) -> Result<Option<Vec<InsertBatch>>> {
     fast::read(text, resolver, reading)
 }
 
@@ -144,10 +144,10 @@ pub fn read(text: &str, resolver: &dyn Resolver, reading: &Reading) -> Result<Op
 /// The same as for [`read`], and any error from `evaluate`.
 pub fn from_ast(
     insert: &Insert,
-    resolver: &dyn Resolver,
-    reading: &Reading,
+    resolver: &dyn TableResolver,
+    reading: &LiteralContext,
     evaluate: &mut Evaluate<'_>,
-) -> Result<Vec<Batch>> {
+) -> Result<Vec<InsertBatch>> {
     general::from_ast(insert, resolver, reading, evaluate)
 }
 
@@ -157,13 +157,13 @@ pub fn from_ast(
 /// # Errors
 ///
 /// The same as for [`read`].
-pub fn constant(
+pub fn constant_array(
     expr: &ast::Expr,
     column: &Column,
     precision: Precision,
-    reading: &Reading,
+    reading: &LiteralContext,
 ) -> Result<Option<ArrayRef>> {
-    general::constant(expr, column, precision, reading)
+    general::constant_array(expr, column, precision, reading)
 }
 
 /// Builds an array of the column's type from values that the session has evaluated.
@@ -171,15 +171,20 @@ pub fn constant(
 /// # Errors
 ///
 /// The same as for [`read`].
-pub fn column_of(cells: &[Cell], column: &Column, precision: Precision, reading: &Reading) -> Result<ArrayRef> {
-    let mut builder = ColumnBuilder::of(column, precision);
-    cells.iter().try_for_each(|cell| general::cell(cell, |literal| builder.append(literal, reading)))?;
+pub fn cells_to_array(
+    cells: &[CellValue],
+    column: &Column,
+    precision: Precision,
+    reading: &LiteralContext,
+) -> Result<ArrayRef> {
+    let mut builder = ColumnBuilder::for_column(column, precision);
+    cells.iter().try_for_each(|cell| general::with_cell_literal(cell, |literal| builder.append(literal, reading)))?;
     Ok(builder.finish().0)
 }
 
-/// Returns a definition of the pseudocolumn `tbname`, so that a child table's name can be evaluated like a column
-/// value.
-fn tbname() -> Column {
+/// Returns a definition of the pseudocolumn `tbname_column`, so that a child table's name can be evaluated like a
+/// column value.
+fn tbname_column() -> Column {
     Column::new(ColumnId(0), "tbname", DataType::Text)
 }
 

@@ -1,9 +1,9 @@
 //! Collects the rows of a statement in columns until the statement ends. Both paths of INSERT and COPY use this code,
 //! so they accept and reject the same rows.
 //!
-//! A [`Target`] describes what each value of a row is for. To add a row, call [`Stage::begin_row`], then [`Stage::put`]
-//! for each value, then [`Stage::end_row`]. After a row is rejected, the stage must not be used again, and the
-//! statement fails.
+//! A [`RowTarget`] describes what each value of a row is for. To add a row, call [`RowStage::begin_row`], then
+//! [`RowStage::put`] for each value, then [`RowStage::end_row`]. After a row is rejected, the stage must not be used
+//! again, and the statement fails.
 
 use std::hash::BuildHasher;
 use std::sync::Arc;
@@ -15,12 +15,12 @@ use model::write::{Keys, RowBatch, TableRef, WriteColumn};
 use model::{ColumnId, DataType, DatabaseId, Precision, Result, Suid, TimeRange, Value, error};
 
 use super::key_range::check_key;
-use super::{Batch, Resolved};
-use crate::literal::{ColumnBuilder, Literal, LiteralRules, Reading};
+use super::{InsertBatch, ResolvedTable};
+use crate::literal::{ColumnBuilder, Literal, LiteralContext, LiteralRules};
 use crate::statement::{ColumnName, TableName};
 
 /// The maximum number of rows for which memory is allocated in advance.
-const EXPECTED_MAX: usize = 16_384;
+const RESERVED_ROWS_MAX: usize = 16_384;
 
 /// The maximum length of a table name in bytes, as in TDengine.
 const TABLE_NAME_BYTES_MAX: usize = 192;
@@ -40,7 +40,7 @@ pub enum Slot {
 
 /// The destination of the rows in one part of a statement: their table and the layout of their values.
 #[derive(Clone, Debug)]
-pub struct Target {
+pub struct RowTarget {
     /// The index of the relation in the stage.
     relation: usize,
     /// The index of the table among the relation's staged tables, or `None` if each row specifies its own table.
@@ -48,65 +48,65 @@ pub struct Target {
     /// The destination of each value in a row.
     pub slots: Vec<Slot>,
     /// The name of a NOT NULL column that is missing from the slots, if there is one.
-    missing: Option<String>,
+    missing_not_null: Option<String>,
     /// Whether a column list was given.
-    pub listed: bool,
+    pub has_column_list: bool,
 }
 
 /// A buffer that collects all rows of one statement, grouped by relation.
-pub struct Stage {
-    relations: Vec<Rows>,
+pub struct RowStage {
+    relations: Vec<StagedRows>,
     /// The position of each relation in `relations`.
     positions: QuickMap<Suid, usize>,
     /// The context in which literals are read.
-    pub reading: Reading,
+    pub context: LiteralContext,
 }
 
 /// The staged rows of one relation.
-struct Rows {
+struct StagedRows {
     database: DatabaseId,
     relation: Arc<Relation>,
     precision: Precision,
     keep: TimeRange,
     rules: LiteralRules,
     tables: Vec<TableRef>,
-    by_name: Names,
+    by_name: TableNameIndex,
     ordinals: Vec<u32>,
     keys: Vec<i64>,
     rows: usize,
     /// The estimated number of rows. Columns are preallocated to this size, because growing them copies their data.
-    expected: usize,
+    expected_rows: usize,
     columns: Vec<Option<ColumnBuilder>>,
     /// A scratch builder that converts the timestamp key of the current row.
     key: ColumnBuilder,
     tags: Vec<ColumnBuilder>,
     /// Whether the current row has a value for any tag.
-    tagged: bool,
-    name: RowName,
+    has_tags: bool,
+    name: RowTable,
     /// The text and ticks of the last timestamp read. Rows with the same timestamp are usually adjacent.
     last_time: (String, i64),
     /// The table of the previous row. Tables usually repeat in the same order.
     last_table: u32,
-    /// Whether `tables` must be kept when a batch is taken, because a [`Target`] holds an index into it.
-    fixed: bool,
+    /// Whether `tables` must be kept when a batch is taken, because a [`RowTarget`] holds an index into it.
+    keeps_tables: bool,
     /// The approximate memory used by the table names, in bytes.
     table_bytes: usize,
 }
 
 /// The table that the current row has specified through `tbname`.
 #[derive(Clone, Copy)]
-enum RowName {
+enum RowTable {
     Missing,
     /// A table that already has staged rows.
-    Known(u32),
+    Existing(u32),
     /// A table for which this is the first staged row.
     New(u32),
 }
 
-/// A hash index from table names to indices in [`Rows::tables`]. It does not store the names, whereas a map would need
-/// a second copy of each.
+/// A hash index from table names to indices in [`StagedRows::tables`]. It does not store the names, whereas a map would
+/// need a second copy of each.
 #[derive(Default)]
-struct Names {
+struct TableNameIndex {
     /// The hash slots, each holding a table's index plus 1, or 0 if empty. Their number is a power of two, and at least
     /// half are empty.
     slots: Vec<u32>,
@@ -115,7 +115,7 @@ struct Names {
     state: QuickState,
 }
 
-impl Names {
+impl TableNameIndex {
     fn hash(&self, name: &str) -> u32 {
         (self.state.hash_one(name) >> 32) as u32
     }
@@ -138,13 +138,13 @@ impl Names {
         self.hashes.push(hash);
         if self.hashes.len() * 2 > self.slots.len() {
             self.slots = vec![0; (self.hashes.len() * 4).next_power_of_two()];
-            (0..self.hashes.len()).for_each(|ordinal| self.place(ordinal));
+            (0..self.hashes.len()).for_each(|ordinal| self.insert_slot(ordinal));
         } else {
-            self.place(self.hashes.len() - 1);
+            self.insert_slot(self.hashes.len() - 1);
         }
     }
 
-    fn place(&mut self, ordinal: usize) {
+    fn insert_slot(&mut self, ordinal: usize) {
         let mask = self.slots.len() - 1;
         let mut at = self.hashes[ordinal] as usize & mask;
         while self.slots[at] != 0 {
@@ -154,8 +154,8 @@ impl Names {
     }
 }
 
-impl Rows {
-    fn new(resolved: &Resolved, relation: &Arc<Relation>) -> Self {
+impl StagedRows {
+    fn new(resolved: &ResolvedTable, relation: &Arc<Relation>) -> Self {
         let precision = resolved.precision;
         Self {
             database: resolved.database,
@@ -164,26 +164,26 @@ impl Rows {
             keep: resolved.keep,
             rules: resolved.rules,
             tables: Vec::new(),
-            by_name: Names::default(),
+            by_name: TableNameIndex::default(),
             ordinals: Vec::new(),
             keys: Vec::new(),
             rows: 0,
-            expected: 0,
+            expected_rows: 0,
             columns: relation.columns.iter().map(|_| None).collect(),
-            key: ColumnBuilder::of_key(precision),
+            key: ColumnBuilder::for_key(precision),
             tags: relation.tags.iter().map(|tag| ColumnBuilder::new(tag.data_type, precision)).collect(),
-            tagged: false,
-            name: RowName::Missing,
+            has_tags: false,
+            name: RowTable::Missing,
             last_time: (String::new(), 0),
             last_table: 0,
-            fixed: false,
+            keeps_tables: false,
             table_bytes: 0,
         }
     }
 
     /// Returns the table with this name if it is the previous row's table or the one after it. This avoids hashing when
     /// tables repeat in order.
-    fn in_turn(&self, name: &[u8]) -> Option<u32> {
+    fn predict_table(&self, name: &[u8]) -> Option<u32> {
         let next = if self.last_table as usize + 1 < self.tables.len() { self.last_table + 1 } else { 0 };
         // Similar names tend to differ at the end, so compare the last byte first.
         let same = |known: &[u8]| known.last() == name.last() && known == name;
@@ -192,8 +192,8 @@ impl Rows {
     }
 
     /// Finds or adds the table with this name. Returns its index and whether it was added.
-    fn named(&mut self, name: &str) -> (u32, bool) {
-        if let Some(ordinal) = self.in_turn(name.as_bytes()) {
+    fn intern_table(&mut self, name: &str) -> (u32, bool) {
+        if let Some(ordinal) = self.predict_table(name.as_bytes()) {
             return (ordinal, false);
         }
         let is = |ordinal: u32| self.tables.get(ordinal as usize).is_some_and(|table| table.name == name);
@@ -214,9 +214,9 @@ impl Rows {
 
     /// Sets the table of the current row.
     fn put_name(&mut self, name: &str) {
-        self.name = match self.named(name) {
-            (ordinal, true) => RowName::New(ordinal),
-            (ordinal, false) => RowName::Known(ordinal),
+        self.name = match self.intern_table(name) {
+            (ordinal, true) => RowTable::New(ordinal),
+            (ordinal, false) => RowTable::Existing(ordinal),
         };
     }
 
@@ -227,7 +227,7 @@ impl Rows {
         match (slot, text.as_bytes().first()?) {
             (Slot::Column(index), b'0'..=b'9' | b'-') => {
                 let (row, text) = (self.rows, text.as_bytes());
-                let known = self.columns[index].as_mut().and_then(|builder| builder.push_short(row, text, ENDS));
+                let known = self.columns[index].as_mut().and_then(|builder| builder.push_short_bigint(row, text, ENDS));
                 known.or_else(|| self.builder(index).push_number(text, ENDS))
             }
             (Slot::Key, b'0'..=b'9' | b'-') => self.push_tick(text.as_bytes(), ENDS),
@@ -269,7 +269,7 @@ impl Rows {
     }
 
     /// Converts the literal of a key to ticks.
-    fn tick(&mut self, literal: Literal<'_>, reading: &Reading) -> Result<Option<i64>> {
+    fn key_ticks(&mut self, literal: Literal<'_>, reading: &LiteralContext) -> Result<Option<i64>> {
         match literal {
             Literal::Text(text) if !text.is_empty() && text == self.last_time.0 => return Ok(Some(self.last_time.1)),
             Literal::Binary(bytes) => return crate::literal::binary_timestamp(bytes, self.precision).map(Some),
@@ -293,16 +293,16 @@ impl Rows {
     /// Returns the builder of a column, ready to receive the value of `row`. Skipped rows are marked as absent.
     fn builder_at(&mut self, index: usize, row: usize) -> &mut ColumnBuilder {
         let (data_type, precision) = (self.relation.columns[index].data_type, self.precision);
-        let expected = self.expected;
-        let new = || ColumnBuilder::new(data_type, precision).expecting(expected);
+        let expected = self.expected_rows;
+        let new = || ColumnBuilder::new(data_type, precision).with_capacity(expected);
         let builder = self.columns[index].get_or_insert_with(new);
-        builder.absent_to(row);
+        builder.pad_absent(row);
         builder
     }
 
     /// Returns the non-NULL tags of the current row, or `None` if the row specifies no tags at all.
     fn row_tags(&self) -> Option<Vec<(ColumnId, Value)>> {
-        if !self.tagged {
+        if !self.has_tags {
             return None;
         }
         let given = self.relation.tags.iter().zip(&self.tags).filter(|(_, builder)| !builder.is_empty());
@@ -311,11 +311,11 @@ impl Rows {
     }
 }
 
-impl Stage {
+impl RowStage {
     /// Creates an empty stage.
     #[must_use]
-    pub fn new(reading: Reading) -> Self {
-        Self { relations: Vec::new(), positions: QuickMap::default(), reading }
+    pub fn new(reading: LiteralContext) -> Self {
+        Self { relations: Vec::new(), positions: QuickMap::default(), context: reading }
     }
 
     /// Creates the target for rows of `resolved`. If `child` is given, `resolved` is a super table, and the rows go to
@@ -325,28 +325,28 @@ impl Stage {
     ///
     /// 42703 or 42701 for an invalid column list, and 42809 for a super table without `tbname`. The errors have
     /// positions.
-    pub fn target(
+    pub fn add_target(
         &mut self,
         table: &TableName,
-        resolved: &Resolved,
+        resolved: &ResolvedTable,
         child: Option<(&str, Vec<(ColumnId, Value)>)>,
         columns: Option<&[ColumnName]>,
-    ) -> Result<Target> {
+    ) -> Result<RowTarget> {
         let (relation, name) = match (&resolved.table, &child) {
             (Table::Relation(relation), Some((name, _))) => (relation, Some((*name).to_owned())),
             (Table::Relation(relation), None) if relation.kind == RelationKind::Super => (relation, None),
             (Table::Relation(relation), None) => (relation, Some(relation.name.clone())),
             (Table::Child(child), _) => (&child.parent, Some(child.name.clone())),
         };
-        let slots = slots(relation, columns, name.is_none(), table)?;
+        let slots = map_slots(relation, columns, name.is_none(), table)?;
         let at = *self.positions.entry(relation.suid).or_insert_with(|| {
-            self.relations.push(Rows::new(resolved, relation));
+            self.relations.push(StagedRows::new(resolved, relation));
             self.relations.len() - 1
         });
         let rows = &mut self.relations[at];
-        rows.fixed |= name.is_some();
+        rows.keeps_tables |= name.is_some();
         let ordinal = name.map(|name| {
-            let ordinal = rows.named(&name).0;
+            let ordinal = rows.intern_table(&name).0;
             let table = &mut rows.tables[ordinal as usize];
             if table.create.is_none() {
                 table.create = child.map(|(_, tags)| tags);
@@ -362,26 +362,32 @@ impl Stage {
         };
         let missing = relation.columns.iter().enumerate().find(|pair| required(*pair));
         let missing = missing.map(|(_, column)| column.name.clone());
-        Ok(Target { relation: at, table: ordinal, slots, missing, listed: columns.is_some() })
+        Ok(RowTarget {
+            relation: at,
+            table: ordinal,
+            slots,
+            missing_not_null: missing,
+            has_column_list: columns.is_some(),
+        })
     }
 
     /// Returns the definition of the table, or super table, that receives the rows of `target`.
-    pub fn relation(&self, target: &Target) -> &Arc<Relation> {
+    pub fn relation(&self, target: &RowTarget) -> &Arc<Relation> {
         &self.relations[target.relation].relation
     }
 
     /// Returns the timestamp precision of a target.
-    pub fn precision(&self, target: &Target) -> Precision {
+    pub fn precision(&self, target: &RowTarget) -> Precision {
         self.relations[target.relation].precision
     }
 
     /// Returns the rules for reading a target's literals.
-    pub(super) fn rules(&self, target: &Target) -> LiteralRules {
+    pub(super) fn rules(&self, target: &RowTarget) -> LiteralRules {
         self.relations[target.relation].rules
     }
 
     /// Returns the column or tag that `slot` fills, or `None` if the slot holds the child table's name.
-    pub fn column(&self, target: &Target, slot: Slot) -> Option<&Column> {
+    pub fn column(&self, target: &RowTarget, slot: Slot) -> Option<&Column> {
         let relation = self.relation(target);
         match slot {
             Slot::Key => relation.columns.first(),
@@ -392,32 +398,32 @@ impl Stage {
     }
 
     /// Returns the data type of the values for `slot`, or `None` if the slot holds the child table's name.
-    pub fn data_type(&self, target: &Target, slot: Slot) -> Option<DataType> {
+    pub fn data_type(&self, target: &RowTarget, slot: Slot) -> Option<DataType> {
         self.column(target, slot).map(|column| column.data_type)
     }
 
     /// Preallocates memory for about `rows` rows. Does nothing if the stage has several relations, because it is
     /// unknown how the rows are divided among them.
-    pub fn expect(&mut self, target: &Target, rows: usize) {
+    pub fn reserve_rows(&mut self, target: &RowTarget, rows: usize) {
         if let ([of], 0) = (&mut self.relations[..], target.relation) {
-            of.expected = rows.min(EXPECTED_MAX);
-            of.keys.reserve(of.expected);
-            of.ordinals.reserve(of.expected);
+            of.expected_rows = rows.min(RESERVED_ROWS_MAX);
+            of.keys.reserve(of.expected_rows);
+            of.ordinals.reserve(of.expected_rows);
         }
     }
 
     /// Starts a row.
-    pub fn begin_row(&mut self, target: &Target) {
+    pub fn begin_row(&mut self, target: &RowTarget) {
         let rows = &mut self.relations[target.relation];
-        rows.name = RowName::Missing;
-        if std::mem::take(&mut rows.tagged) {
+        rows.name = RowTable::Missing;
+        if std::mem::take(&mut rows.has_tags) {
             rows.tags.iter_mut().for_each(ColumnBuilder::clear);
         }
     }
 
     /// Adds the number at the start of `text` to the current row, if it is short, `slot` is a numeric column or the
     /// key, and one of the delimiters `ends` follows. Returns its length in bytes, or `None` if nothing was added.
-    pub fn put_number(&mut self, target: &Target, slot: Slot, text: &[u8], ends: [u8; 2]) -> Option<usize> {
+    pub fn put_number(&mut self, target: &RowTarget, slot: Slot, text: &[u8], ends: [u8; 2]) -> Option<usize> {
         let rows = &mut self.relations[target.relation];
         match slot {
             Slot::Column(index) => rows.builder(index).push_number(text, ends),
@@ -429,7 +435,7 @@ impl Stage {
     /// Adds values from the start of `text` to the current row, beginning with slot `from`, as long as they are short
     /// numbers, repeated timestamps or table names. Most values are. Returns the number of values added, and the byte
     /// offset of the comma or parenthesis after the last one.
-    pub fn put_plain(&mut self, target: &Target, from: usize, text: &str) -> (usize, usize) {
+    pub fn put_plain(&mut self, target: &RowTarget, from: usize, text: &str) -> (usize, usize) {
         let rows = &mut self.relations[target.relation];
         let (mut taken, mut end, mut at) = (0, 0, 0);
         for slot in target.slots.get(from..).unwrap_or_default() {
@@ -449,12 +455,12 @@ impl Stage {
     /// # Errors
     ///
     /// The same as for [`Self::put`].
-    pub fn put_binary(&mut self, target: &Target, slot: Slot, bytes: &[u8]) -> Result<()> {
+    pub fn put_binary(&mut self, target: &RowTarget, slot: Slot, bytes: &[u8]) -> Result<()> {
         let rows = &mut self.relations[target.relation];
         if slot == Slot::TableName
-            && let Some(known) = rows.in_turn(bytes)
+            && let Some(known) = rows.predict_table(bytes)
         {
-            rows.name = RowName::Known(known);
+            rows.name = RowTable::Existing(known);
             return Ok(());
         }
         self.put(target, slot, Literal::Binary(bytes))
@@ -462,18 +468,18 @@ impl Stage {
 
     /// Returns the size of a slot's values in PostgreSQL's binary format, if the slot is a numeric column whose values
     /// are stored without conversion.
-    pub fn binary_width(&self, target: &Target, slot: Slot) -> Option<usize> {
+    pub fn binary_width(&self, target: &RowTarget, slot: Slot) -> Option<usize> {
         let column = self.column(target, slot).filter(|_| matches!(slot, Slot::Column(_)))?;
         ColumnBuilder::binary_width(column.data_type)
     }
 
     /// Fills one column of the last `starts.len()` rows from binary data. Each row's value is at byte `start + offset`
-    /// of `data`. The slot must have a [`Stage::binary_width`].
-    pub fn put_binaries(&mut self, target: &Target, slot: Slot, data: &[u8], starts: &[usize], offset: usize) {
+    /// of `data`. The slot must have a [`RowStage::binary_width`].
+    pub fn put_binary_column(&mut self, target: &RowTarget, slot: Slot, data: &[u8], starts: &[usize], offset: usize) {
         let Slot::Column(index) = slot else { return };
         let rows = &mut self.relations[target.relation];
         if let Some(first) = rows.rows.checked_sub(starts.len()).filter(|_| !starts.is_empty()) {
-            rows.builder_at(index, first).push_binaries(data, starts, offset);
+            rows.builder_at(index, first).extend_binary(data, starts, offset);
         }
     }
 
@@ -483,17 +489,17 @@ impl Stage {
     ///
     /// The same as for [`ColumnBuilder::append`]. Also 23502 for NULL in a NOT NULL column, and 22008 for a timestamp
     /// outside the retention period (KEEP).
-    pub fn put(&mut self, target: &Target, slot: Slot, literal: Literal<'_>) -> Result<()> {
+    pub fn put(&mut self, target: &RowTarget, slot: Slot, literal: Literal<'_>) -> Result<()> {
         let rows = &mut self.relations[target.relation];
         let null = matches!(literal, Literal::Null | Literal::Value(Value::Null));
         let (absent, rules) = (matches!(literal, Literal::Absent), rows.rules);
         match slot {
             Slot::Key => {
                 if null || absent {
-                    return Err(null_value(&rows.relation.columns[0].name, &rows.relation.name));
+                    return Err(not_null_violation(&rows.relation.columns[0].name, &rows.relation.name));
                 }
-                let Some(tick) = rows.tick(literal, &self.reading)? else {
-                    return Err(null_value(&rows.relation.columns[0].name, &rows.relation.name));
+                let Some(tick) = rows.key_ticks(literal, &self.context)? else {
+                    return Err(not_null_violation(&rows.relation.columns[0].name, &rows.relation.name));
                 };
                 check_key(tick, rows.precision, rows.keep)?;
                 rows.keys.push(tick);
@@ -503,13 +509,13 @@ impl Stage {
                 // An absent value is replaced with the column's default later.
                 let is_missing = null || absent && column.default.is_none();
                 if !column.nullable && (is_missing || rules.is_null_text(literal, column.data_type)) {
-                    return Err(null_value(&column.name, &rows.relation.name));
+                    return Err(not_null_violation(&column.name, &rows.relation.name));
                 }
-                rules.append(rows.builder(index), literal, &self.reading)?;
+                rules.append(rows.builder(index), literal, &self.context)?;
             }
             Slot::Tag(index) => {
-                rows.tagged = true;
-                rules.append(&mut rows.tags[index], literal, &self.reading)?;
+                rows.has_tags = true;
+                rules.append(&mut rows.tags[index], literal, &self.context)?;
             }
             Slot::TableName => rows.put_name(table_name(literal, &rows.relation.name)?),
         }
@@ -521,18 +527,18 @@ impl Stage {
     /// # Errors
     ///
     /// 23502 if the row has no value for a NOT NULL column.
-    pub fn end_row(&mut self, target: &Target) -> Result<()> {
+    pub fn end_row(&mut self, target: &RowTarget) -> Result<()> {
         let rows = &mut self.relations[target.relation];
-        if let Some(column) = &target.missing {
-            return Err(null_value(column, &rows.relation.name));
+        if let Some(column) = &target.missing_not_null {
+            return Err(not_null_violation(column, &rows.relation.name));
         }
         let ordinal = match (target.table, rows.name) {
-            (Some(ordinal), _) | (None, RowName::Known(ordinal)) => ordinal,
-            (None, RowName::New(ordinal)) => {
+            (Some(ordinal), _) | (None, RowTable::Existing(ordinal)) => ordinal,
+            (None, RowTable::New(ordinal)) => {
                 rows.tables[ordinal as usize].create = rows.row_tags();
                 ordinal
             }
-            (None, RowName::Missing) => return Err(null_value("tbname", &rows.relation.name)),
+            (None, RowTable::Missing) => return Err(not_null_violation("tbname", &rows.relation.name)),
         };
         rows.last_table = ordinal;
         rows.ordinals.push(ordinal);
@@ -542,7 +548,7 @@ impl Stage {
 
     /// Returns the approximate memory used by the staged rows, in bytes.
     pub fn bytes(&self) -> usize {
-        let of = |rows: &Rows| {
+        let of = |rows: &StagedRows| {
             let columns: usize = rows.columns.iter().flatten().map(ColumnBuilder::bytes).sum();
             columns + rows.rows * 12 + rows.table_bytes
         };
@@ -550,26 +556,26 @@ impl Stage {
     }
 
     /// Returns the staged rows, with one batch for each relation that has any.
-    pub fn finish(mut self) -> Vec<Batch> {
+    pub fn finish(mut self) -> Vec<InsertBatch> {
         self.take()
     }
 
     /// Removes and returns the rows staged so far, like [`Self::finish`], but leaves the stage usable. Must not be
     /// called in the middle of a row.
-    pub fn take(&mut self) -> Vec<Batch> {
-        self.relations.iter_mut().filter(|rows| rows.rows > 0).map(Rows::take).collect()
+    pub fn take(&mut self) -> Vec<InsertBatch> {
+        self.relations.iter_mut().filter(|rows| rows.rows > 0).map(StagedRows::take).collect()
     }
 }
 
-impl Rows {
-    fn take(&mut self) -> Batch {
+impl StagedRows {
+    fn take(&mut self) -> InsertBatch {
         let count = std::mem::take(&mut self.rows);
         // The next batch will probably have a similar size.
-        self.expected = count.min(EXPECTED_MAX);
+        self.expected_rows = count.min(RESERVED_ROWS_MAX);
         let builders = self.columns.iter_mut().map(Option::take);
         let columns = self.relation.columns.iter().zip(builders).filter_map(|(column, builder)| {
             let mut builder = builder?;
-            builder.absent_to(count);
+            builder.pad_absent(count);
             let data_type = builder.data_type();
             let (values, absent) = builder.finish();
             Some(WriteColumn { id: column.id, data_type, values, absent })
@@ -577,26 +583,31 @@ impl Rows {
         let columns = columns.collect();
         let keys = std::mem::take(&mut self.keys);
         let keys = if self.relation.is_time_series() { Keys::Given(keys) } else { Keys::Assigned(count) };
-        let tables = if self.fixed {
+        let tables = if self.keeps_tables {
             self.tables.clone()
         } else {
-            self.by_name = Names::default();
+            self.by_name = TableNameIndex::default();
             (self.last_table, self.table_bytes) = (0, 0);
             std::mem::take(&mut self.tables)
         };
         let ordinals = std::mem::take(&mut self.ordinals);
         let ordinals = if tables.len() > 1 { ordinals } else { Vec::new() };
         let (suid, version) = (self.relation.suid, self.relation.version);
-        Batch { database: self.database, rows: RowBatch { suid, version, tables, ordinals, keys, columns } }
+        InsertBatch { database: self.database, rows: RowBatch { suid, version, tables, ordinals, keys, columns } }
     }
 }
 
 /// Maps a column list, or all columns if there is no list, to the slots of a row.
-fn slots(relation: &Relation, columns: Option<&[ColumnName]>, by_name: bool, table: &TableName) -> Result<Vec<Slot>> {
+fn map_slots(
+    relation: &Relation,
+    columns: Option<&[ColumnName]>,
+    by_name: bool,
+    table: &TableName,
+) -> Result<Vec<Slot>> {
     let column = |index: usize| if relation.is_time_series() && index == 0 { Slot::Key } else { Slot::Column(index) };
     let Some(columns) = columns else {
         if by_name {
-            return Err(needs_name(relation, table));
+            return Err(missing_tbname(relation, table));
         }
         return Ok((0..relation.columns.len()).map(column).collect());
     };
@@ -635,12 +646,12 @@ fn slots(relation: &Relation, columns: Option<&[ColumnName]>, by_name: bool, tab
         slots.push(slot);
     }
     if by_name && !slots.contains(&Slot::TableName) {
-        return Err(needs_name(relation, table));
+        return Err(missing_tbname(relation, table));
     }
     Ok(slots)
 }
 
-fn needs_name(relation: &Relation, table: &TableName) -> model::Error {
+fn missing_tbname(relation: &Relation, table: &TableName) -> model::Error {
     let name = &relation.name;
     error!(WrongObjectType, "\"{name}\" is a super table: each row needs the name of its child table")
         .with_hint(format!(
@@ -651,7 +662,7 @@ fn needs_name(relation: &Relation, table: &TableName) -> model::Error {
 
 /// Returns PostgreSQL's error (23502) for a NULL in a NOT NULL column.
 #[must_use]
-pub fn null_value(column: &str, relation: &str) -> model::Error {
+pub fn not_null_violation(column: &str, relation: &str) -> model::Error {
     error!(
         NotNullViolation,
         "null value in column \"{column}\" of relation \"{relation}\" violates not-null constraint"
@@ -665,7 +676,7 @@ fn table_name<'a>(literal: Literal<'a>, relation: &str) -> Result<&'a str> {
         Literal::Value(Value::Text(name)) => name,
         Literal::Binary(bytes) => std::str::from_utf8(bytes)
             .map_err(|_| error!(CharacterNotInRepertoire, "invalid byte sequence for encoding \"UTF8\""))?,
-        Literal::Null | Literal::Absent => return Err(null_value("tbname", relation)),
+        Literal::Null | Literal::Absent => return Err(not_null_violation("tbname", relation)),
         _ => return Err(error!(DatatypeMismatch, "tbname must be a string")),
     };
     if !is_table_name(name) {

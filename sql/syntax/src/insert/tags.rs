@@ -3,7 +3,7 @@
 use model::schema::{Relation, RelationKind, Table};
 use model::{Error, Result, error};
 
-use super::{Resolved, Resolver};
+use super::{ResolvedTable, TableResolver};
 use crate::statement::{ColumnName, TableName};
 
 /// Resolves a table that must exist.
@@ -11,9 +11,9 @@ use crate::statement::{ColumnName, TableName};
 /// # Errors
 ///
 /// 42P01, with the position of the name, if the table does not exist.
-pub(super) fn known<'r>(resolver: &'r dyn Resolver, table: &TableName) -> Result<&'r Resolved> {
+pub(super) fn resolve_table<'r>(resolver: &'r dyn TableResolver, table: &TableName) -> Result<&'r ResolvedTable> {
     resolver.resolve(table).ok_or_else(|| {
-        error!(UndefinedTable, "relation \"{}\" does not exist", dotted(table))
+        error!(UndefinedTable, "relation \"{}\" does not exist", qualified_name(table))
             .with_hint("create the table first, or specify its super table: INSERT INTO … USING … TAGS (…)")
             .at(table.position)
     })
@@ -25,14 +25,18 @@ pub(super) fn known<'r>(resolver: &'r dyn Resolver, table: &TableName) -> Result
 ///
 /// 42P01 if the super table does not exist. 42809 if it is not a super table, or if `child` exists but is not one of
 /// its child tables.
-pub(super) fn stable<'r>(resolver: &'r dyn Resolver, child: &TableName, stable: &TableName) -> Result<&'r Resolved> {
-    let resolved = resolver
-        .resolve(stable)
-        .ok_or_else(|| error!(UndefinedTable, "relation \"{}\" does not exist", dotted(stable)).at(stable.position))?;
+pub(super) fn resolve_stable<'r>(
+    resolver: &'r dyn TableResolver,
+    child: &TableName,
+    stable: &TableName,
+) -> Result<&'r ResolvedTable> {
+    let resolved = resolver.resolve(stable).ok_or_else(|| {
+        error!(UndefinedTable, "relation \"{}\" does not exist", qualified_name(stable)).at(stable.position)
+    })?;
     let relation = match &resolved.table {
         Table::Relation(relation) if relation.kind == RelationKind::Super => relation,
         _ => {
-            let name = dotted(stable);
+            let name = qualified_name(stable);
             return Err(error!(WrongObjectType, "\"{name}\" is not a super table").at(stable.position));
         }
     };
@@ -42,7 +46,7 @@ pub(super) fn stable<'r>(resolver: &'r dyn Resolver, child: &TableName, stable: 
         Some(Table::Relation(_)) => true,
     };
     if other {
-        let (child_name, stable_name) = (dotted(child), dotted(stable));
+        let (child_name, stable_name) = (qualified_name(child), qualified_name(stable));
         return Err(
             error!(WrongObjectType, "\"{child_name}\" is not a child table of \"{stable_name}\"").at(child.position)
         );
@@ -55,7 +59,7 @@ pub(super) fn stable<'r>(resolver: &'r dyn Resolver, child: &TableName, stable: 
 /// # Errors
 ///
 /// 42703 for an unknown tag and 42701 for a repeated one, with their positions.
-pub(super) fn slots(relation: &Relation, names: Option<&[ColumnName]>) -> Result<Vec<usize>> {
+pub(super) fn tag_indices(relation: &Relation, names: Option<&[ColumnName]>) -> Result<Vec<usize>> {
     let Some(names) = names else { return Ok((0..relation.tags.len()).collect()) };
     let mut slots = Vec::with_capacity(names.len());
     for name in names {
@@ -72,17 +76,17 @@ pub(super) fn slots(relation: &Relation, names: Option<&[ColumnName]>) -> Result
 }
 
 /// Returns the error for a TAGS clause with too many values.
-pub(super) fn too_many() -> Error {
+pub(super) fn too_many_tags() -> Error {
     error!(SyntaxError, "TAGS has more values than the super table has tags")
 }
 
 /// Returns the error for a TAGS clause with too few values.
-pub(super) fn too_few() -> Error {
+pub(super) fn too_few_tags() -> Error {
     error!(SyntaxError, "TAGS has fewer values than tags")
         .with_hint("list the tags explicitly: USING st (tag, …) TAGS (…)")
 }
 
-fn dotted(table: &TableName) -> String {
+fn qualified_name(table: &TableName) -> String {
     let parts = table.qualifier.iter().chain([&table.name]);
     parts.map(String::as_str).collect::<Vec<_>>().join(".")
 }

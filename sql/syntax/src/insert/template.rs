@@ -1,8 +1,8 @@
 //! Fast execution of a prepared INSERT … VALUES that contains only parameters and literals.
 //!
-//! A [`Template`] is the analyzed statement. Each execution writes its values directly into the columns of an [`Open`]
-//! buffer, without using the AST. All executions in a transaction share that buffer, so a pipeline of a thousand
-//! single-row INSERTs becomes one write. Errors and their positions are the same as for [`super::from_ast`].
+//! A [`InsertTemplate`] is the analyzed statement. Each execution writes its values directly into the columns of an
+//! [`InsertBuffer`] buffer, without using the AST. All executions in a transaction share that buffer, so a pipeline of
+//! a thousand single-row INSERTs becomes one write. Errors and their positions are the same as for [`super::from_ast`].
 
 use std::sync::Arc;
 
@@ -10,44 +10,44 @@ use model::schema::{Column, Table};
 use model::{Catalog, Result, error};
 use sqlparser::ast::{Expr, UnaryOperator, Value as Sql};
 
-use super::stage::{Slot, Stage, Target};
-use super::{Batch, Cell, Resolved};
-use crate::literal::{Literal, Reading};
+use super::stage::{RowStage, RowTarget, Slot};
+use super::{CellValue, InsertBatch, ResolvedTable};
+use crate::literal::{Literal, LiteralContext};
 use crate::statement::{ColumnName, Insert, InsertSource, TableName};
 
 /// The size in bytes above which the buffered rows should be passed on for writing.
-const OPEN_BYTES_MAX: usize = 16 << 20;
+const BUFFER_BYTES_MAX: usize = 16 << 20;
 /// The number of rows between two checks of the buffer's size.
-const LOOK_ROWS: usize = 1024;
+const SIZE_CHECK_ROWS: usize = 1024;
 
 /// A prepared INSERT into one table, whose values are all parameters or literals.
 #[derive(Debug, PartialEq)]
-pub struct Template {
+pub struct InsertTemplate {
     /// The table.
     pub table: TableName,
     columns: Option<Vec<ColumnName>>,
-    rows: Vec<Row>,
+    rows: Vec<TemplateRow>,
     /// The number of values in each row.
     width: usize,
 }
 
 /// One row of a template, with its position in the statement.
 #[derive(Debug, PartialEq)]
-struct Row {
+struct TemplateRow {
     position: u32,
-    items: Vec<Item>,
+    items: Vec<TemplateItem>,
 }
 
 /// One value of a template row, with its position in the statement.
 #[derive(Debug, PartialEq)]
-struct Item {
+struct TemplateItem {
     position: u32,
-    what: What,
+    value: TemplateValue,
 }
 
 /// A value in a template: a parameter or a literal.
 #[derive(Debug, PartialEq)]
-enum What {
+enum TemplateValue {
     /// A parameter by its 0-based index, so `$1` is 0.
     Parameter(usize),
     Null,
@@ -57,17 +57,17 @@ enum What {
 }
 
 /// The value of a parameter, in a form that can be stored in its column.
-pub enum Given<'a> {
+pub enum BoundValue<'a> {
     /// The parameter is used as the client sent it.
     Literal(Literal<'a>),
     /// The client sent the parameter as a different type, and it was converted.
-    Cell(Cell),
+    Cell(CellValue),
 }
 
-impl Template {
+impl InsertTemplate {
     /// Builds the template of an INSERT. Returns `None` if a value must be evaluated, or if the statement has clauses
     /// that only the general path supports.
-    pub fn of(insert: &Insert) -> Option<Self> {
+    pub fn from_insert(insert: &Insert) -> Option<Self> {
         let [target] = insert.targets.as_slice() else { return None };
         let InsertSource::Values(values) = &target.source else { return None };
         if insert.returning || insert.on_conflict.is_some() || target.using.is_some() {
@@ -77,21 +77,23 @@ impl Template {
         let mut rows = Vec::with_capacity(values.len());
         for row in values {
             let items = row.values.iter().zip(&row.positions);
-            let items = items.map(|(expr, position)| Some(Item { position: *position, what: What::of(expr)? }));
-            let items = items.collect::<Option<Vec<Item>>>().filter(|items| items.len() == width)?;
-            rows.push(Row { position: row.position, items });
+            let items = items.map(|(expr, position)| {
+                Some(TemplateItem { position: *position, value: TemplateValue::from_expr(expr)? })
+            });
+            let items = items.collect::<Option<Vec<TemplateItem>>>().filter(|items| items.len() == width)?;
+            rows.push(TemplateRow { position: row.position, items });
         }
         Some(Self { table: target.table.clone(), columns: target.columns.clone(), rows, width })
     }
 
     /// Returns the command tag for one execution.
-    pub fn tag(&self) -> String {
+    pub fn command_tag(&self) -> String {
         format!("INSERT 0 {}", self.rows.len())
     }
 }
 
-impl What {
-    fn of(expr: &Expr) -> Option<Self> {
+impl TemplateValue {
+    fn from_expr(expr: &Expr) -> Option<Self> {
         match expr {
             Expr::Value(value) => Some(match &value.value {
                 Sql::Null => Self::Null,
@@ -103,49 +105,51 @@ impl What {
                 }
                 _ => return None,
             }),
-            Expr::UnaryOp { op: op @ (UnaryOperator::Minus | UnaryOperator::Plus), expr } => match Self::of(expr)? {
-                Self::Number(digits) if !digits.starts_with(['-', '+']) => {
-                    Some(Self::Number(format!("{}{digits}", if *op == UnaryOperator::Minus { '-' } else { '+' })))
+            Expr::UnaryOp { op: op @ (UnaryOperator::Minus | UnaryOperator::Plus), expr } => {
+                match Self::from_expr(expr)? {
+                    Self::Number(digits) if !digits.starts_with(['-', '+']) => {
+                        Some(Self::Number(format!("{}{digits}", if *op == UnaryOperator::Minus { '-' } else { '+' })))
+                    }
+                    _ => None,
                 }
-                _ => None,
-            },
+            }
             _ => None,
         }
     }
 }
 
 /// A buffer of rows from executed templates that have not been written yet.
-pub struct Open {
-    stage: Stage,
+pub struct InsertBuffer {
+    stage: RowStage,
     /// The catalog in which the tables were resolved. In a different catalog they may have changed.
     catalog: Arc<Catalog>,
-    targets: Vec<(Arc<Template>, Target)>,
+    targets: Vec<(Arc<InsertTemplate>, RowTarget)>,
     rows: usize,
-    looked: usize,
+    checked_rows: usize,
     /// Whether the buffer should be passed on for writing before more rows are added.
     large: bool,
 }
 
-impl Open {
+impl InsertBuffer {
     /// Creates an empty buffer for tables resolved in `catalog`.
     #[must_use]
-    pub fn new(catalog: Arc<Catalog>, reading: Reading) -> Self {
-        Self { stage: Stage::new(reading), catalog, targets: Vec::new(), rows: 0, looked: 0, large: false }
+    pub fn new(catalog: Arc<Catalog>, reading: LiteralContext) -> Self {
+        Self { stage: RowStage::new(reading), catalog, targets: Vec::new(), rows: 0, checked_rows: 0, large: false }
     }
 
     /// Returns whether the buffer was created for this version of the catalog, so that rows may still be added.
-    pub fn is_of(&self, catalog: &Arc<Catalog>) -> bool {
+    pub fn matches_catalog(&self, catalog: &Arc<Catalog>) -> bool {
         Arc::ptr_eq(&self.catalog, catalog)
     }
 
     /// Returns the index of a template that has already been added.
-    pub fn find(&self, template: &Arc<Template>) -> Option<usize> {
+    pub fn find_template(&self, template: &Arc<InsertTemplate>) -> Option<usize> {
         self.targets.iter().position(|(known, _)| Arc::ptr_eq(known, template) || known == template)
     }
 
     /// Registers a template with its resolved table, and returns the template's index. Returns `None` if the statement
     /// must take the general path.
-    pub fn add(&mut self, template: &Arc<Template>, table: &Resolved) -> Option<usize> {
+    pub fn add_template(&mut self, template: &Arc<InsertTemplate>, table: &ResolvedTable) -> Option<usize> {
         let relation = match &table.table {
             Table::Relation(relation) => relation,
             Table::Child(child) => &child.parent,
@@ -153,7 +157,7 @@ impl Open {
         if !relation.is_time_series() {
             return None;
         }
-        let target = self.stage.target(&template.table, table, None, template.columns.as_deref()).ok()?;
+        let target = self.stage.add_target(&template.table, table, None, template.columns.as_deref()).ok()?;
         let tags = target.slots.iter().any(|slot| matches!(slot, Slot::Tag(_)));
         if tags || target.slots.len() != template.width {
             return None;
@@ -168,13 +172,17 @@ impl Open {
     /// # Errors
     ///
     /// The same as for [`super::from_ast`], and any error from `given`.
-    pub fn put<'a>(&mut self, at: usize, given: &mut dyn FnMut(usize, &Column) -> Result<Given<'a>>) -> Result<()> {
+    pub fn append_rows<'a>(
+        &mut self,
+        at: usize,
+        given: &mut dyn FnMut(usize, &Column) -> Result<BoundValue<'a>>,
+    ) -> Result<()> {
         let Self { stage, targets, rows, .. } = self;
         let (template, target) = &targets[at];
         for row in &template.rows {
             stage.begin_row(target);
             for (slot, item) in target.slots.iter().zip(&row.items) {
-                put_item(stage, target, *slot, &item.what, given).map_err(|error| error.or_at(item.position))?;
+                put_item(stage, target, *slot, &item.value, given).map_err(|error| error.or_at(item.position))?;
             }
             stage.end_row(target).map_err(|error| error.or_at(row.position))?;
             *rows += 1;
@@ -184,41 +192,43 @@ impl Open {
 
     /// Returns whether the buffer has grown large enough to be passed on for writing.
     pub fn is_large(&mut self) -> bool {
-        if self.rows - self.looked >= LOOK_ROWS {
-            self.looked = self.rows;
-            self.large |= self.stage.bytes() > OPEN_BYTES_MAX;
+        if self.rows - self.checked_rows >= SIZE_CHECK_ROWS {
+            self.checked_rows = self.rows;
+            self.large |= self.stage.bytes() > BUFFER_BYTES_MAX;
         }
         self.large
     }
 
     /// Returns the buffered rows.
-    pub fn finish(self) -> Vec<Batch> {
+    pub fn finish(self) -> Vec<InsertBatch> {
         self.stage.finish()
     }
 }
 
 fn put_item<'a>(
-    stage: &mut Stage,
-    target: &Target,
+    stage: &mut RowStage,
+    target: &RowTarget,
     slot: Slot,
-    what: &What,
-    given: &mut dyn FnMut(usize, &Column) -> Result<Given<'a>>,
+    what: &TemplateValue,
+    given: &mut dyn FnMut(usize, &Column) -> Result<BoundValue<'a>>,
 ) -> Result<()> {
     let literal = match what {
-        What::Parameter(at) => {
+        TemplateValue::Parameter(at) => {
             let given = match stage.column(target, slot) {
                 Some(column) => given(*at, column)?,
-                None => given(*at, &super::tbname())?,
+                None => given(*at, &super::tbname_column())?,
             };
             match given {
-                Given::Literal(literal) => literal,
-                Given::Cell(cell) => return super::general::cell(&cell, |literal| stage.put(target, slot, literal)),
+                BoundValue::Literal(literal) => literal,
+                BoundValue::Cell(cell) => {
+                    return super::general::with_cell_literal(&cell, |literal| stage.put(target, slot, literal));
+                }
             }
         }
-        What::Null => Literal::Null,
-        What::Bool(value) => Literal::Bool(*value),
-        What::Number(digits) => Literal::Number(digits),
-        What::Text(text) => Literal::Text(text),
+        TemplateValue::Null => Literal::Null,
+        TemplateValue::Bool(value) => Literal::Bool(*value),
+        TemplateValue::Number(digits) => Literal::Number(digits),
+        TemplateValue::Text(text) => Literal::Text(text),
     };
     stage.put(target, slot, literal)
 }
@@ -228,9 +238,9 @@ fn put_item<'a>(
 /// # Errors
 ///
 /// 22021 if it is not valid UTF-8.
-pub fn text(bytes: &[u8]) -> Result<Given<'_>> {
+pub fn text_parameter(bytes: &[u8]) -> Result<BoundValue<'_>> {
     match std::str::from_utf8(bytes) {
-        Ok(text) => Ok(Given::Literal(Literal::Text(text))),
+        Ok(text) => Ok(BoundValue::Literal(Literal::Text(text))),
         Err(_) => Err(error!(CharacterNotInRepertoire, "invalid byte sequence for encoding \"UTF8\"")),
     }
 }

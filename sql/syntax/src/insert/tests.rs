@@ -8,8 +8,8 @@ use model::schema::Column;
 use proptest::prelude::*;
 
 use super::fixtures::{Tables, describe, print, reading};
-use super::template::{Given, Open, Template};
-use super::{Cell, Resolver, Straight, from_ast, read, scan_tables};
+use super::template::{BoundValue, InsertBuffer, InsertTemplate};
+use super::{CellValue, FastInsertParser, TableResolver, from_ast, read, scan_tables};
 use crate::parser::parse_insert;
 use crate::statement::ParserOptions;
 
@@ -24,8 +24,8 @@ impl goldenscript::Runner for Script {
         _context: &goldenscript::Context,
     ) -> Result<String, Box<dyn Error>> {
         let text = &command.name;
-        agree(text, &self.0);
-        let general = generally(text, &self.0);
+        assert_paths_agree(text, &self.0);
+        let general = run_general(text, &self.0);
         let Some(tables) = scan_tables(text) else { return Ok(format!("general only\n{general}")) };
         let names: Vec<_> = tables.iter().map(|table| format!("{}@{}", table.name, table.position)).collect();
         let fast = match read(text, &self.0, &reading()) {
@@ -41,13 +41,13 @@ impl goldenscript::Runner for Script {
 }
 
 #[test]
-fn both_ways_agree_on_the_corpus() {
+fn paths_agree_on_corpus() {
     let mut script = Script(Tables::new(Precision::Milli));
     goldenscript::run(&mut script, "testscripts/insert/corpus").expect("the script runs and its output is as before");
 }
 
 /// Returns the output of the general path.
-fn generally(text: &str, tables: &Tables) -> String {
+fn run_general(text: &str, tables: &Tables) -> String {
     let general = parse_insert(text, &ParserOptions::default()).and_then(|insert| {
         let mut refuse = |expr: &sqlparser::ast::Expr, column: &Column| {
             Err(model::error!(FeatureNotSupported, "evaluate {expr} for {}", column.name))
@@ -58,20 +58,20 @@ fn generally(text: &str, tables: &Tables) -> String {
 }
 
 /// Returns the output of the single-pass parser, or `None` if it gives up.
-fn straight(text: &str, tables: &Tables) -> Option<String> {
-    let mut straight = Straight::begin(text, &reading())?;
-    if straight.rows(tables)? {
+fn run_single_pass(text: &str, tables: &Tables) -> Option<String> {
+    let mut straight = FastInsertParser::begin(text, &reading())?;
+    if straight.read_rows(tables)? {
         let all = straight.all_tables()?;
         assert!(all.len() > straight.tables().len() || all == straight.tables());
-        while straight.rows(tables)? {}
+        while straight.read_rows(tables)? {}
     }
     Some(print(&straight.finish()))
 }
 
 /// Checks the fast path and the single-pass parser against the general path. Returns the output of the single-pass
 /// parser.
-fn agree(text: &str, tables: &Tables) -> Option<String> {
-    let general = generally(text, tables);
+fn assert_paths_agree(text: &str, tables: &Tables) -> Option<String> {
+    let general = run_general(text, tables);
     let fast = scan_tables(text).map(|_| read(text, tables, &reading()));
     match &fast {
         Some(Ok(Some(batches))) => assert_eq!(print(batches), general, "{text}"),
@@ -82,7 +82,7 @@ fn agree(text: &str, tables: &Tables) -> Option<String> {
         }
         Some(Ok(None)) | None => {}
     }
-    let once = straight(text, tables);
+    let once = run_single_pass(text, tables);
     match (&once, &fast) {
         (Some(once), Some(Ok(Some(_)))) => assert_eq!(*once, general, "{text}"),
         (Some(once), _) => panic!("{text}\none pass took what the fast way refuses: {once}"),
@@ -237,12 +237,12 @@ fn statements() -> impl Strategy<Value = String> {
 
 /// Uses table names at and around the maximum length.
 #[test]
-fn both_ways_agree_on_long_names() {
+fn paths_agree_on_long_names() {
     for name in ["x".repeat(191), "x".repeat(192), "x".repeat(193), "é".repeat(96), "é".repeat(97), "x".repeat(5000)]
     {
         for behind in ["", ".", "\u{0}", "''"] {
             let text = format!("INSERT INTO st (tbname, ts, a) VALUES ('d1',1,2),('{name}{behind}',3,4),('d2',5,6)");
-            let taken = agree(&text, &Tables::new(Precision::Milli));
+            let taken = assert_paths_agree(&text, &Tables::new(Precision::Milli));
             assert_eq!(taken.is_some(), name.len() + behind.len().div_ceil(2) <= 192 && matches!(behind, "" | "''"));
         }
     }
@@ -250,7 +250,7 @@ fn both_ways_agree_on_long_names() {
 
 /// Mixes rows with and without tags in an INSERT that uses `tbname`.
 #[test]
-fn tags_of_one_row_are_not_those_of_the_next() {
+fn tags_do_not_leak_into_next_row() {
     for rows in
         ["('n1',1,'x',7),('n2',2,NULL,NULL),('d1',3,'y',8),('n3',4,'z',9)", "('n1',1,NULL,NULL),('n2',2,'x',NULL)"]
     {
@@ -258,13 +258,13 @@ fn tags_of_one_row_are_not_those_of_the_next() {
             "INSERT INTO st (tbname, ts, loc, g) VALUES {rows} st (tbname, ts) VALUES ('n4',5) \
              st (tbname, g, ts) VALUES ('n5',5,6)"
         );
-        let taken = agree(&text, &Tables::new(Precision::Milli)).expect("nothing is wrong");
+        let taken = assert_paths_agree(&text, &Tables::new(Precision::Milli)).expect("nothing is wrong");
         assert!(taken.contains("create n5 [(c6, UInt(5))]") && !taken.contains("create n4"), "{taken}");
     }
 }
 
 /// Generates valid statements.
-fn sound_statements() -> impl Strategy<Value = String> {
+fn valid_statements() -> impl Strategy<Value = String> {
     let number =
         || prop_oneof![any::<i32>().prop_map(|n| n.to_string()), Just("NULL".to_owned()), Just("7".to_owned())];
     let time = prop_oneof![
@@ -294,31 +294,32 @@ proptest! {
 
     /// All paths agree on any input, valid or not.
     #[test]
-    fn both_ways_agree_on_anything(text in statements()) {
-        agree(&text, &Tables::new(Precision::Milli));
+    fn paths_agree_on_any_input(text in statements()) {
+        assert_paths_agree(&text, &Tables::new(Precision::Milli));
     }
 
     /// The single-pass parser accepts every valid statement.
     #[test]
-    fn one_pass_takes_what_is_right(text in sound_statements()) {
-        prop_assert!(agree(&text, &Tables::new(Precision::Micro)).is_some(), "{}", text);
+    fn single_pass_accepts_valid_statements(text in valid_statements()) {
+        prop_assert!(assert_paths_agree(&text, &Tables::new(Precision::Micro)).is_some(), "{}", text);
     }
 }
 
 /// Executes a prepared INSERT several times. Returns the rows from the shared buffer and the rows from the general
 /// path.
-fn executed(text: &str, executions: &[&[Cell]]) -> (String, String) {
+fn execute_template(text: &str, executions: &[&[CellValue]]) -> (String, String) {
     let tables = Tables::new(Precision::Milli);
     let insert = parse_insert(text, &ParserOptions::default()).expect("it parses");
-    let template = std::sync::Arc::new(Template::of(&insert).expect("parameters and literals"));
-    let mut open = Open::new(std::sync::Arc::default(), reading());
+    let template = std::sync::Arc::new(InsertTemplate::from_insert(&insert).expect("parameters and literals"));
+    let mut open = InsertBuffer::new(std::sync::Arc::default(), reading());
     let once = || -> model::Result<String> {
-        let Some(at) = open.add(&template, tables.resolve(&template.table).expect("the table is there")) else {
+        let Some(at) = open.add_template(&template, tables.resolve(&template.table).expect("the table is there"))
+        else {
             return Ok("general".to_owned());
         };
         for cells in executions {
-            assert_eq!(open.find(&template), Some(at));
-            open.put(at, &mut |n, _| Ok(Given::Cell(cells[n].clone())))?;
+            assert_eq!(open.find_template(&template), Some(at));
+            open.append_rows(at, &mut |n, _| Ok(BoundValue::Cell(cells[n].clone())))?;
         }
         Ok(print(&open.finish()))
     };
@@ -345,32 +346,32 @@ fn executed(text: &str, executions: &[&[Cell]]) -> (String, String) {
 
 #[test]
 fn executions_of_a_template_share_a_stage() {
-    let text = |text: &str| Cell::Text(text.as_bytes().to_vec());
-    let binary = |number: i64| Cell::Binary(number.to_be_bytes().to_vec());
+    let text = |text: &str| CellValue::Text(text.as_bytes().to_vec());
+    let binary = |number: i64| CellValue::Binary(number.to_be_bytes().to_vec());
     let sound = "INSERT INTO st (tbname, ts, a, b) VALUES ($1, $2, -3, 'x'), ('d2', 5, $3, NULL)";
     let (once, general) =
-        executed(sound, &[&[text("d1"), text("1000"), text("4")], &[text("d3"), binary(0), Cell::Null]]);
+        execute_template(sound, &[&[text("d1"), text("1000"), text("4")], &[text("d3"), binary(0), CellValue::Null]]);
     assert_eq!(once, general);
     assert_eq!(once.lines().count(), 5, "{once}");
     for (wrong, cells) in [
         ("INSERT INTO d1 (ts, a) VALUES ($1, $2)", [text("1"), text("x")]),
-        ("INSERT INTO d1 (ts, a) VALUES (1, 2), ($1, $2)", [Cell::Null, text("1")]),
+        ("INSERT INTO d1 (ts, a) VALUES (1, 2), ($1, $2)", [CellValue::Null, text("1")]),
         ("INSERT INTO d1 (ts, b) VALUES ($1, $2)", [text("1"), text("toolong")]),
-        ("INSERT INTO d1 (ts, b) VALUES ($1, $2)", [text("1"), Cell::Text(vec![0xff])]),
+        ("INSERT INTO d1 (ts, b) VALUES ($1, $2)", [text("1"), CellValue::Text(vec![0xff])]),
         ("INSERT INTO st (tbname, ts) VALUES ($1, $2)", [text("a.b"), text("1")]),
         ("INSERT INTO d1 (ts, a) VALUES ($1, $2)", [text("9999999999999999"), text("1")]),
     ] {
-        let (once, general) = executed(wrong, &[&cells]);
+        let (once, general) = execute_template(wrong, &[&cells]);
         assert_eq!(once, general, "{wrong}");
         assert!(once.starts_with("Error: "), "{wrong}: {once}");
     }
     for other in ["INSERT INTO p (id, name) VALUES ($1, $2)", "INSERT INTO st (tbname, ts, g) VALUES ('d1', $1, $2)"] {
-        assert_eq!(executed(other, &[]).0, "general", "{other}");
+        assert_eq!(execute_template(other, &[]).0, "general", "{other}");
     }
 }
 
 #[test]
-fn a_template_is_only_parameters_and_literals() {
+fn template_accepts_only_parameters_and_literals() {
     for text in [
         "INSERT INTO d1 VALUES ($1, $2 + 1)",
         "INSERT INTO d1 VALUES (now, $1)",
@@ -381,6 +382,6 @@ fn a_template_is_only_parameters_and_literals() {
         "INSERT INTO d1 SELECT $1",
     ] {
         let insert = parse_insert(text, &ParserOptions::default()).expect("it parses");
-        assert!(Template::of(&insert).is_none(), "{text}");
+        assert!(InsertTemplate::from_insert(&insert).is_none(), "{text}");
     }
 }

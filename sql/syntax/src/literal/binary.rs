@@ -5,7 +5,7 @@
 
 use model::{DataType, Precision, Result, Value, error};
 
-use super::pg_name;
+use super::pg_type_name;
 
 /// Seconds from 1970-01-01 to 2000-01-01, PostgreSQL's epoch.
 const EPOCH_SECONDS: i64 = 946_684_800;
@@ -19,8 +19,9 @@ const EPOCH_DAYS: i64 = 10_957;
 ///
 /// 22P03 for a wrong length or format, 22021 for text that is not UTF-8, and 22003 or 22008 for a value that is out of
 /// range.
-pub(super) fn read(bytes: &[u8], data_type: DataType, precision: Precision) -> Result<Value> {
-    let bad = || error!(InvalidBinaryRepresentation, "incorrect binary data format for type {}", pg_name(data_type));
+pub(super) fn decode_value(bytes: &[u8], data_type: DataType, precision: Precision) -> Result<Value> {
+    let bad =
+        || error!(InvalidBinaryRepresentation, "incorrect binary data format for type {}", pg_type_name(data_type));
     Ok(match data_type {
         DataType::Bool => match bytes {
             [0] => Value::Bool(false),
@@ -28,10 +29,10 @@ pub(super) fn read(bytes: &[u8], data_type: DataType, precision: Precision) -> R
             _ => return Err(bad()),
         },
         DataType::Float | DataType::Double => Value::Float(match bytes.len() {
-            4 => f32::from_be_bytes(array(bytes).ok_or_else(bad)?).into(),
-            8 if data_type == DataType::Double => f64::from_be_bytes(array(bytes).ok_or_else(bad)?),
+            4 => f32::from_be_bytes(to_array(bytes).ok_or_else(bad)?).into(),
+            8 if data_type == DataType::Double => f64::from_be_bytes(to_array(bytes).ok_or_else(bad)?),
             8 => {
-                let value = f64::from_be_bytes(array(bytes).ok_or_else(bad)?);
+                let value = f64::from_be_bytes(to_array(bytes).ok_or_else(bad)?);
                 if value.is_finite() && !(value as f32).is_finite() {
                     return Err(error!(NumericValueOutOfRange, "\"{value}\" is out of range for type real"));
                 }
@@ -41,24 +42,24 @@ pub(super) fn read(bytes: &[u8], data_type: DataType, precision: Precision) -> R
         }),
         DataType::Timestamp => Value::Int(timestamp(bytes, precision)?),
         DataType::Date => {
-            let days = i32::from_be_bytes(array(bytes).ok_or_else(bad)?);
+            let days = i32::from_be_bytes(to_array(bytes).ok_or_else(bad)?);
             if matches!(days, i32::MIN | i32::MAX) {
                 return Err(error!(DatetimeFieldOverflow, "dates cannot be infinite"));
             }
             Value::Int(i64::from(days) + EPOCH_DAYS)
         }
         DataType::Varbinary(_) | DataType::Geometry(_) => Value::Bytes(bytes.to_vec()),
-        DataType::Json | DataType::Jsonb if bytes.first() == Some(&1) => text(&bytes[1..])?,
-        _ if data_type.is_text() => text(bytes)?,
+        DataType::Json | DataType::Jsonb if bytes.first() == Some(&1) => decode_text(&bytes[1..])?,
+        _ if data_type.is_text() => decode_text(bytes)?,
         DataType::Decimal(_, scale) => {
             let exact = data_type == DataType::NUMERIC;
-            Value::Decimal(numeric(bytes, scale, exact).ok_or_else(bad)??)
+            Value::Decimal(decode_numeric(bytes, scale, exact).ok_or_else(bad)??)
         }
-        DataType::UBigInt => Value::Decimal(numeric(bytes, 0, false).ok_or_else(bad)??),
+        DataType::UBigInt => Value::Decimal(decode_numeric(bytes, 0, false).ok_or_else(bad)??),
         _ => Value::Int(match bytes.len() {
-            2 => i16::from_be_bytes(array(bytes).ok_or_else(bad)?).into(),
-            4 => i32::from_be_bytes(array(bytes).ok_or_else(bad)?).into(),
-            8 => i64::from_be_bytes(array(bytes).ok_or_else(bad)?),
+            2 => i16::from_be_bytes(to_array(bytes).ok_or_else(bad)?).into(),
+            4 => i32::from_be_bytes(to_array(bytes).ok_or_else(bad)?).into(),
+            8 => i64::from_be_bytes(to_array(bytes).ok_or_else(bad)?),
             _ => return Err(bad()),
         }),
     })
@@ -68,22 +69,22 @@ pub(super) fn read(bytes: &[u8], data_type: DataType, precision: Precision) -> R
 ///
 /// # Errors
 ///
-/// The same as for [`read`].
+/// The same as for [`decode_value`].
 pub fn timestamp(bytes: &[u8], precision: Precision) -> Result<i64> {
-    match array(bytes) {
-        Some(micros) => ticks(i64::from_be_bytes(micros), precision),
+    match to_array(bytes) {
+        Some(micros) => micros_to_ticks(i64::from_be_bytes(micros), precision),
         None => {
-            let name = pg_name(DataType::Timestamp);
+            let name = pg_type_name(DataType::Timestamp);
             Err(error!(InvalidBinaryRepresentation, "incorrect binary data format for type {name}"))
         }
     }
 }
 
-fn array<const N: usize>(bytes: &[u8]) -> Option<[u8; N]> {
+fn to_array<const N: usize>(bytes: &[u8]) -> Option<[u8; N]> {
     bytes.try_into().ok()
 }
 
-fn text(bytes: &[u8]) -> Result<Value> {
+fn decode_text(bytes: &[u8]) -> Result<Value> {
     match std::str::from_utf8(bytes) {
         Ok(text) if !text.contains('\0') => Ok(Value::Text(text.to_owned())),
         _ => Err(error!(CharacterNotInRepertoire, "invalid byte sequence for encoding \"UTF8\"")),
@@ -91,7 +92,7 @@ fn text(bytes: &[u8]) -> Result<Value> {
 }
 
 /// Converts microseconds since 2000 to ticks since 1970, rounding to the nearest tick.
-fn ticks(micros: i64, precision: Precision) -> Result<i64> {
+fn micros_to_ticks(micros: i64, precision: Precision) -> Result<i64> {
     let out_of_range = || error!(DatetimeFieldOverflow, "timestamp out of range");
     if matches!(micros, i64::MIN | i64::MAX) {
         return Err(error!(DatetimeFieldOverflow, "timestamps cannot be infinite"));
@@ -106,8 +107,8 @@ fn ticks(micros: i64, precision: Precision) -> Result<i64> {
 
 /// Decodes a PostgreSQL numeric to an unscaled integer with `scale` fractional digits. Returns `None` if the bytes are
 /// malformed. With `exact`, additional digits are rejected instead of rounded.
-fn numeric(bytes: &[u8], scale: i8, exact: bool) -> Option<Result<i128>> {
-    let word = |at: usize| Some(i16::from_be_bytes(array(bytes.get(at..at + 2)?)?));
+fn decode_numeric(bytes: &[u8], scale: i8, exact: bool) -> Option<Result<i128>> {
+    let word = |at: usize| Some(i16::from_be_bytes(to_array(bytes.get(at..at + 2)?)?));
     let digits = usize::try_from(word(0)?).ok()?;
     let weight = i32::from(word(2)?);
     let sign = word(4)? as u16;
@@ -132,7 +133,7 @@ fn numeric(bytes: &[u8], scale: i8, exact: bool) -> Option<Result<i128>> {
                 };
                 value = next;
             } else if exact && one != 0 {
-                return Some(Err(super::number::too_fine()));
+                return Some(Err(super::number::scale_overflow()));
             } else if exponent == 0 && one >= 5 {
                 value += 1;
             }

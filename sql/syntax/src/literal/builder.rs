@@ -14,9 +14,9 @@ use arrow::datatypes::{
 use model::schema::Column;
 use model::{ColumnId, DataType, Precision, Result, Value, error};
 
-use super::{Literal, Reading, binary, number, pg_name, time};
-use crate::pgvalue::bytea;
-use crate::pgvalue::json::normal;
+use super::{Literal, LiteralContext, binary, number, pg_type_name, time};
+use crate::pgvalue::json::normalize;
+use crate::pgvalue::parse_bytea;
 
 /// The maximum number of bytes of text in one column of a batch, because Arrow's offsets have 32 bits.
 const TEXT_BYTES_MAX: usize = i32::MAX as usize;
@@ -53,7 +53,7 @@ pub struct ColumnBuilder {
     rows: usize,
     /// Whether the column is the timestamp key of a time series, for which even a short string of digits is a tick
     /// count.
-    key: bool,
+    is_key: bool,
 }
 
 /// Evaluates `$do` for the vector of any fixed-width variant, or `$bytes` for the variable-width variant.
@@ -96,24 +96,24 @@ impl ColumnBuilder {
             DataType::Decimal(..) => Store::I128(Vec::new()),
             _ => Store::Bytes { offsets: vec![0], data: Vec::new() },
         };
-        Self { data_type, precision, store, valid: None, absent: None, rows: 0, key: false }
+        Self { data_type, precision, store, valid: None, absent: None, rows: 0, is_key: false }
     }
 
     /// Creates an empty builder for the timestamp key of a time series.
     #[must_use]
-    pub fn of_key(precision: Precision) -> Self {
-        Self { key: true, ..Self::new(DataType::Timestamp, precision) }
+    pub fn for_key(precision: Precision) -> Self {
+        Self { is_key: true, ..Self::new(DataType::Timestamp, precision) }
     }
 
     /// Creates an empty builder for the values of `column`.
     #[must_use]
-    pub fn of(column: &Column, precision: Precision) -> Self {
-        Self { key: column.id == ColumnId::KEY, ..Self::new(column.data_type, precision) }
+    pub fn for_column(column: &Column, precision: Precision) -> Self {
+        Self { is_key: column.id == ColumnId::KEY, ..Self::new(column.data_type, precision) }
     }
 
     /// Preallocates memory for `rows` rows.
     #[must_use]
-    pub fn expecting(mut self, rows: usize) -> Self {
+    pub fn with_capacity(mut self, rows: usize) -> Self {
         each!(&mut self.store, v => v.reserve_exact(rows), offsets, _data => offsets.reserve_exact(rows));
         self
     }
@@ -153,38 +153,38 @@ impl ColumnBuilder {
     /// 22P02 or 22007 for text that is not a valid value, 22003 or 22008 for a value that is out of range, 22001 for a
     /// string that is too long, 22P03 for invalid binary data, and 42804 for a kind of literal that the type does not
     /// accept.
-    pub fn append(&mut self, literal: Literal<'_>, reading: &Reading) -> Result<()> {
+    pub fn append(&mut self, literal: Literal<'_>, reading: &LiteralContext) -> Result<()> {
         if self.push_plain(literal) {
-            self.pushed();
+            self.finish_row();
             return Ok(());
         }
         match literal {
             Literal::Null => self.push_empty(true, false),
             Literal::Absent => self.push_empty(true, true),
             Literal::Text(text) => {
-                self.text(text, reading)?;
-                self.pushed();
+                self.append_text(text, reading)?;
+                self.finish_row();
             }
             Literal::Number(digits) => {
-                self.number(digits)?;
-                self.pushed();
+                self.append_number(digits)?;
+                self.finish_row();
             }
             Literal::Bool(value) => {
-                self.boolean(value)?;
-                self.pushed();
+                self.append_bool(value)?;
+                self.finish_row();
             }
             Literal::Ticks(ticks) => {
                 if self.data_type != DataType::Timestamp {
-                    return Err(self.mismatch("timestamp with time zone"));
+                    return Err(self.type_mismatch("timestamp with time zone"));
                 }
                 self.push_integer(i128::from(ticks));
-                self.pushed();
+                self.finish_row();
             }
             Literal::Binary(bytes) => {
-                let value = binary::read(bytes, self.data_type, self.precision)?;
-                self.typed(&value)?;
+                let value = binary::decode_value(bytes, self.data_type, self.precision)?;
+                self.append_value(&value)?;
             }
-            Literal::Value(value) => self.typed(value)?,
+            Literal::Value(value) => self.append_value(value)?,
         }
         Ok(())
     }
@@ -192,14 +192,14 @@ impl ColumnBuilder {
     /// Appends the short integer at the start of `text` to a BIGINT column that has exactly `row` rows, and returns its
     /// length. This is a faster form of [`Self::push_number`] for the most common values.
     #[inline]
-    pub fn push_short(&mut self, row: usize, text: &[u8], ends: [u8; 2]) -> Option<usize> {
+    pub fn push_short_bigint(&mut self, row: usize, text: &[u8], ends: [u8; 2]) -> Option<usize> {
         let (Store::I64(v), DataType::BigInt) = (&mut self.store, self.data_type) else { return None };
-        let (value, length) = number::short_count(*text.first_chunk()?)?;
+        let (value, length) = number::parse_short_digits(*text.first_chunk()?)?;
         if self.rows != row || !text.get(length).is_some_and(|byte| ends.contains(byte)) {
             return None;
         }
         v.push(value);
-        self.pushed();
+        self.finish_row();
         Some(length)
     }
 
@@ -224,7 +224,7 @@ impl ColumnBuilder {
                 length
             }
         };
-        self.pushed();
+        self.finish_row();
         Some(length)
     }
 
@@ -240,7 +240,7 @@ impl ColumnBuilder {
 
     /// Appends binary values in bulk, reading each at byte `offset` from one of `starts`. The column's type must have a
     /// [`ColumnBuilder::binary_width`].
-    pub fn push_binaries(&mut self, data: &[u8], starts: &[usize], offset: usize) {
+    pub fn extend_binary(&mut self, data: &[u8], starts: &[usize], offset: usize) {
         fn extend<T, const N: usize>(values: &mut Vec<T>, all: impl Iterator<Item = [u8; N]>, value: fn([u8; N]) -> T) {
             values.extend(all.map(value));
         }
@@ -261,7 +261,7 @@ impl ColumnBuilder {
 
     /// Appends a binary number if it has exactly the column's width. Returns whether it was appended.
     #[inline]
-    fn push_same(&mut self, bytes: &[u8]) -> bool {
+    fn push_same_width(&mut self, bytes: &[u8]) -> bool {
         fn push<T, const N: usize>(values: &mut Vec<T>, bytes: &[u8], value: impl Fn([u8; N]) -> T) -> bool {
             bytes.try_into().is_ok_and(|bytes| {
                 values.push(value(bytes));
@@ -295,7 +295,7 @@ impl ColumnBuilder {
     }
 
     /// Pads the column to `row` rows. The added rows are marked as omitting this column, which differs from NULL.
-    pub fn absent_to(&mut self, row: usize) {
+    pub fn pad_absent(&mut self, row: usize) {
         while self.rows < row {
             self.push_empty(true, true);
         }
@@ -401,15 +401,15 @@ impl ColumnBuilder {
     /// integers. Returns whether the literal was appended.
     fn push_plain(&mut self, literal: Literal<'_>) -> bool {
         match (literal, &mut self.store, self.data_type) {
-            (Literal::Binary(bytes), ..) => self.push_same(bytes),
+            (Literal::Binary(bytes), ..) => self.push_same_width(bytes),
             (Literal::Number(text) | Literal::Text(text), Store::I64(v), DataType::BigInt) => {
-                number::short_integer(text).is_some_and(|value| {
+                number::parse_short_integer(text).is_some_and(|value| {
                     v.push(value);
                     true
                 })
             }
             (Literal::Number(text) | Literal::Text(text), Store::I32(v), DataType::Int) => {
-                number::short_integer(text).and_then(|value| i32::try_from(value).ok()).is_some_and(|value| {
+                number::parse_short_integer(text).and_then(|value| i32::try_from(value).ok()).is_some_and(|value| {
                     v.push(value);
                     true
                 })
@@ -418,35 +418,35 @@ impl ColumnBuilder {
         }
     }
 
-    fn text(&mut self, text: &str, reading: &Reading) -> Result<()> {
+    fn append_text(&mut self, text: &str, reading: &LiteralContext) -> Result<()> {
         match self.data_type {
             DataType::Timestamp => {
-                let read = if self.key { time::timestamp } else { time::moment };
+                let read = if self.is_key { time::parse_timestamp } else { time::parse_non_key_timestamp };
                 let ticks = read(text, self.precision, reading)?;
                 self.push_integer(i128::from(ticks));
             }
             DataType::Date => {
-                let days = time::date(text, reading)?;
+                let days = time::parse_date(text, reading)?;
                 self.push_integer(i128::from(days));
             }
             DataType::Bool => {
-                let value = number::boolean(text)?;
+                let value = number::parse_bool(text)?;
                 self.push_integer(i128::from(value));
             }
-            DataType::Float => self.push_float4(number::float4(text)?),
-            DataType::Double => self.push_float(number::float(text, "double precision")?),
-            DataType::Decimal(..) => self.decimal(text)?,
+            DataType::Float => self.push_float4(number::parse_float4(text)?),
+            DataType::Double => self.push_float(number::parse_float(text, "double precision")?),
+            DataType::Decimal(..) => self.append_decimal(text)?,
             DataType::Varbinary(_) | DataType::Geometry(_) => {
-                let bytes = bytea(text)?;
+                let bytes = parse_bytea(text)?;
                 self.push_bytes(&bytes)?;
             }
             DataType::Json => {
                 if serde_json::from_str::<serde::de::IgnoredAny>(text).is_err() {
-                    return Err(number::malformed(text, "json"));
+                    return Err(number::invalid_syntax(text, "json"));
                 }
                 self.push_bytes(text.as_bytes())?;
             }
-            DataType::Jsonb => self.push_bytes(normal(text)?.as_bytes())?,
+            DataType::Jsonb => self.push_bytes(normalize(text)?.as_bytes())?,
             DataType::Varchar(_) | DataType::NChar(_) | DataType::Text | DataType::Char(_) => {
                 if text.contains('\0') {
                     return Err(error!(CharacterNotInRepertoire, "invalid byte sequence for encoding \"UTF8\": 0x00"));
@@ -455,41 +455,41 @@ impl ColumnBuilder {
             }
             _ => {
                 let (min, max) = self.bounds();
-                let value = number::integer(text, min, max, pg_name(self.data_type))?;
+                let value = number::parse_integer(text, min, max, pg_type_name(self.data_type))?;
                 self.push_integer(value);
             }
         }
         Ok(())
     }
 
-    fn number(&mut self, digits: &str) -> Result<()> {
+    fn append_number(&mut self, digits: &str) -> Result<()> {
         let whole = digits.bytes().skip(usize::from(digits.starts_with(['-', '+']))).all(|byte| byte.is_ascii_digit());
         match self.data_type {
-            DataType::Float => self.push_float4(number::float4(digits)?),
-            DataType::Double => self.push_float(number::float(digits, "double precision")?),
-            DataType::Decimal(..) => self.decimal(digits)?,
+            DataType::Float => self.push_float4(number::parse_float4(digits)?),
+            DataType::Double => self.push_float(number::parse_float(digits, "double precision")?),
+            DataType::Decimal(..) => self.append_decimal(digits)?,
             DataType::Bool if whole => self.push_integer(i128::from(digits.bytes().any(|b| matches!(b, b'1'..=b'9')))),
             DataType::Timestamp if whole => {
-                let ticks = number::integer(digits, i64::MIN.into(), i64::MAX.into(), "timestamp with time zone");
+                let ticks = number::parse_integer(digits, i64::MIN.into(), i64::MAX.into(), "timestamp with time zone");
                 self.push_integer(ticks.map_err(|_| {
-                    error!(DatetimeFieldOverflow, "timestamp out of range: \"{}\"", super::shown(digits))
+                    error!(DatetimeFieldOverflow, "timestamp out of range: \"{}\"", super::value_excerpt(digits))
                 })?);
             }
             DataType::Varchar(_) | DataType::NChar(_) | DataType::Text | DataType::Char(_) => {
-                let text = number::plain(digits).ok_or_else(|| self.mismatch("numeric"))?;
+                let text = number::normalize_number(digits).ok_or_else(|| self.type_mismatch("numeric"))?;
                 self.push_bytes(text.as_bytes())?;
             }
             DataType::Bool | DataType::Timestamp | DataType::Date | DataType::Json | DataType::Jsonb => {
-                return Err(self.mismatch(if whole { "integer" } else { "numeric" }));
+                return Err(self.type_mismatch(if whole { "integer" } else { "numeric" }));
             }
-            DataType::Varbinary(_) | DataType::Geometry(_) => return Err(self.mismatch("integer")),
+            DataType::Varbinary(_) | DataType::Geometry(_) => return Err(self.type_mismatch("integer")),
             _ => {
                 let (min, max) = self.bounds();
-                let name = pg_name(self.data_type);
+                let name = pg_type_name(self.data_type);
                 let value = if whole {
-                    number::integer(digits, min, max, name)?
+                    number::parse_integer(digits, min, max, name)?
                 } else {
-                    let value = number::decimal(digits, 0, name)?;
+                    let value = number::parse_decimal(digits, 0, name)?;
                     if value < min || value > max {
                         return Err(number::out_of_range(digits, name));
                     }
@@ -501,28 +501,28 @@ impl ColumnBuilder {
         Ok(())
     }
 
-    fn boolean(&mut self, value: bool) -> Result<()> {
+    fn append_bool(&mut self, value: bool) -> Result<()> {
         match self.data_type {
             DataType::Bool => self.push_integer(i128::from(value)),
             DataType::Varchar(_) | DataType::NChar(_) | DataType::Text | DataType::Char(_) => {
                 self.push_bytes(if value { b"true" } else { b"false" })?;
             }
-            _ => return Err(self.mismatch("boolean")),
+            _ => return Err(self.type_mismatch("boolean")),
         }
         Ok(())
     }
 
-    fn decimal(&mut self, text: &str) -> Result<()> {
-        let DataType::Decimal(_, scale) = self.data_type else { return Err(self.mismatch("numeric")) };
-        let value = number::decimal(text, scale, "numeric")?;
-        if self.data_type == DataType::NUMERIC && number::has_digits_behind(text, scale) {
-            return Err(number::too_fine());
+    fn append_decimal(&mut self, text: &str) -> Result<()> {
+        let DataType::Decimal(_, scale) = self.data_type else { return Err(self.type_mismatch("numeric")) };
+        let value = number::parse_decimal(text, scale, "numeric")?;
+        if self.data_type == DataType::NUMERIC && number::exceeds_scale(text, scale) {
+            return Err(number::scale_overflow());
         }
         self.push_decimal(value)
     }
 
     /// Appends a value that already has the column's type. Its range is still checked.
-    fn typed(&mut self, value: &Value) -> Result<()> {
+    fn append_value(&mut self, value: &Value) -> Result<()> {
         match (value, self.data_type) {
             (Value::Null, _) => {
                 self.push_empty(true, false);
@@ -532,30 +532,30 @@ impl ColumnBuilder {
             (Value::Float(value), DataType::Float) => self.push_float4(*value as f32),
             (Value::Float(value), DataType::Double) => self.push_float(*value),
             (Value::Decimal(value), DataType::Decimal(..)) => self.push_decimal(*value)?,
-            (Value::Decimal(value), _) if self.is_integer() => self.checked(*value)?,
-            (Value::Int(value), _) if self.is_integer() => self.checked(i128::from(*value))?,
-            (Value::UInt(value), _) if self.is_integer() => self.checked(i128::from(*value))?,
+            (Value::Decimal(value), _) if self.is_integer() => self.push_checked(*value)?,
+            (Value::Int(value), _) if self.is_integer() => self.push_checked(i128::from(*value))?,
+            (Value::UInt(value), _) if self.is_integer() => self.push_checked(i128::from(*value))?,
             (Value::Text(text), of) if of.is_text() => self.push_bytes(text.as_bytes())?,
             (Value::Bytes(bytes), DataType::Varbinary(_) | DataType::Geometry(_)) => self.push_bytes(bytes)?,
             (other, of) => {
                 return Err(error!(DatatypeMismatch, "cannot store value {other:?} in a column of type {of}"));
             }
         }
-        self.pushed();
+        self.finish_row();
         Ok(())
     }
 
-    fn checked(&mut self, value: i128) -> Result<()> {
+    fn push_checked(&mut self, value: i128) -> Result<()> {
         let (min, max) = self.bounds();
         if value < min || value > max {
-            return Err(number::out_of_range(&value.to_string(), pg_name(self.data_type)));
+            return Err(number::out_of_range(&value.to_string(), pg_type_name(self.data_type)));
         }
         self.push_integer(value);
         Ok(())
     }
 
-    fn mismatch(&self, what: &str) -> model::Error {
-        let name = pg_name(self.data_type);
+    fn type_mismatch(&self, what: &str) -> model::Error {
+        let name = pg_type_name(self.data_type);
         error!(DatatypeMismatch, "column is of type {name} but expression is of type {what}")
             .with_hint("write the value as a string literal of the column's type, or cast it")
     }
@@ -582,7 +582,7 @@ impl ColumnBuilder {
 
     /// Updates the row count and the bitmaps after a value was stored.
     #[inline]
-    fn pushed(&mut self) {
+    fn finish_row(&mut self) {
         self.rows += 1;
         if let Some(valid) = &mut self.valid {
             valid.append(true);
@@ -638,7 +638,7 @@ impl ColumnBuilder {
     }
 
     fn push_decimal(&mut self, value: i128) -> Result<()> {
-        let DataType::Decimal(precision, scale) = self.data_type else { return Err(self.mismatch("numeric")) };
+        let DataType::Decimal(precision, scale) = self.data_type else { return Err(self.type_mismatch("numeric")) };
         if value.unsigned_abs() >= 10_u128.pow(u32::from(precision)) {
             return Err(error!(NumericValueOutOfRange, "numeric field overflow").with_detail(format!(
                 "A field with precision {precision}, scale {scale} must round to an absolute value less than 10^{}.",
@@ -662,10 +662,10 @@ impl ColumnBuilder {
             DataType::Varchar(max) if bytes.len() > max as usize => {
                 return too_long(format!("character varying({max})"));
             }
-            DataType::NChar(max) if crate::parser::scan::characters(bytes) > max as usize => {
+            DataType::NChar(max) if crate::parser::scan::count_chars(bytes) > max as usize => {
                 return too_long(format!("nchar({max})"));
             }
-            DataType::Char(max) if crate::parser::scan::characters(bytes) > max as usize => {
+            DataType::Char(max) if crate::parser::scan::count_chars(bytes) > max as usize => {
                 return too_long(format!("character({max})"));
             }
             DataType::Varbinary(max) if bytes.len() > max as usize => return too_long(format!("varbinary({max})")),

@@ -17,14 +17,14 @@ use crate::pgvalue::{DateOrder, TimeZone};
 
 pub use binary::timestamp as binary_timestamp;
 pub use builder::ColumnBuilder;
-pub use number::{leading_integer, too_fine};
+pub use number::{leading_integer, scale_overflow};
 pub(crate) use rules::is_string;
 pub use rules::{LiteralRules, radix_to_decimal};
-pub use time::{midnight, now, timestamp, today};
+pub use time::{midnight, now, parse_timestamp, today};
 
 /// The session and statement state that affects how a literal is interpreted.
 #[derive(Clone, Copy, Debug)]
-pub struct Reading {
+pub struct LiteralContext {
     /// The session's TimeZone, used for timestamps written without a zone.
     pub timezone: TimeZone,
     /// The statement's start time in nanoseconds since the Unix epoch.
@@ -57,7 +57,7 @@ pub enum Literal<'a> {
 
 /// Returns PostgreSQL's name of a type, for use in messages.
 #[must_use]
-pub const fn pg_name(data_type: DataType) -> &'static str {
+pub const fn pg_type_name(data_type: DataType) -> &'static str {
     match data_type {
         DataType::Timestamp => "timestamp with time zone",
         DataType::Bool => "boolean",
@@ -84,6 +84,6 @@ pub const fn pg_name(data_type: DataType) -> &'static str {
 }
 
 /// Returns the excerpt of a value that is quoted in a message.
-fn shown(text: &str) -> String {
+fn value_excerpt(text: &str) -> String {
     crate::parser::excerpt(text)
 }

@@ -2,19 +2,19 @@
 
 use model::{Result, error};
 
-use super::shown;
+use super::value_excerpt;
 
 /// Parses the integer at the start of `text` and returns it with its length. Returns `None` if it has so many digits
 /// that it could overflow.
 #[inline]
 pub fn leading_integer(text: &[u8]) -> Option<(i64, usize)> {
-    text.first_chunk().and_then(|chunk| short_count(*chunk)).or_else(|| leading_digits(text))
+    text.first_chunk().and_then(|chunk| parse_short_digits(*chunk)).or_else(|| leading_digits(text))
 }
 
 /// Parses a number of one to seven digits at the start of eight bytes, and returns it with its length. The code does
 /// not branch on the length, because the lengths of consecutive numbers are unpredictable.
 #[inline]
-pub(crate) fn short_count(chunk: [u8; 8]) -> Option<(i64, usize)> {
+pub(crate) fn parse_short_digits(chunk: [u8; 8]) -> Option<(i64, usize)> {
     const EACH: u64 = u64::MAX / 255;
     let digits = u64::from_le_bytes(chunk) ^ (EACH * 0x30);
     // Sets the top bit of the first byte that is not a digit, and possibly of later bytes.
@@ -43,13 +43,13 @@ fn leading_digits(text: &[u8]) -> Option<(i64, usize)> {
 }
 
 /// Parses `text` if it is entirely an integer that is too short to overflow. Returns `None` otherwise.
-pub(crate) fn short_integer(text: &str) -> Option<i64> {
+pub(crate) fn parse_short_integer(text: &str) -> Option<i64> {
     let (value, length) = leading_integer(text.as_bytes())?;
     (length == text.len()).then_some(value)
 }
 
 /// Formats a number literal as PostgreSQL would store it in a string column. Returns `None` if it has an exponent.
-pub(crate) fn plain(digits: &str) -> Option<String> {
+pub(crate) fn normalize_number(digits: &str) -> Option<String> {
     if digits.contains(['e', 'E']) {
         return None;
     }
@@ -70,7 +70,7 @@ pub(crate) fn plain(digits: &str) -> Option<String> {
 /// # Errors
 ///
 /// 22P02 if the text is not an integer, and 22003 if the value is out of range.
-pub(crate) fn integer(text: &str, min: i128, max: i128, type_name: &str) -> Result<i128> {
+pub(crate) fn parse_integer(text: &str, min: i128, max: i128, type_name: &str) -> Result<i128> {
     let bytes = text.trim_ascii().as_bytes();
     let (negative, digits) = match bytes.first() {
         Some(b'-') => (true, &bytes[1..]),
@@ -82,19 +82,19 @@ pub(crate) fn integer(text: &str, min: i128, max: i128, type_name: &str) -> Resu
     let mut value = 0_i64;
     for byte in digits.iter().take(SAFE_DIGITS) {
         if !byte.is_ascii_digit() {
-            return Err(malformed(text, type_name));
+            return Err(invalid_syntax(text, type_name));
         }
         value = value * 10 + i64::from(byte - b'0');
     }
     let mut value = i128::from(value);
     for byte in digits.iter().skip(SAFE_DIGITS) {
         if !byte.is_ascii_digit() {
-            return Err(malformed(text, type_name));
+            return Err(invalid_syntax(text, type_name));
         }
         value = value.saturating_mul(10).saturating_add(i128::from(byte - b'0'));
     }
     if digits.is_empty() {
-        return Err(malformed(text, type_name));
+        return Err(invalid_syntax(text, type_name));
     }
     if negative {
         value = -value;
@@ -110,14 +110,14 @@ pub(crate) fn integer(text: &str, min: i128, max: i128, type_name: &str) -> Resu
 /// # Errors
 ///
 /// 22P02 if the text is not a number, and 22003 if it has more than 38 digits.
-pub(crate) fn decimal(text: &str, scale: i8, type_name: &str) -> Result<i128> {
+pub(crate) fn parse_decimal(text: &str, scale: i8, type_name: &str) -> Result<i128> {
     let bytes = text.trim_ascii().as_bytes();
     let negative = bytes.first() == Some(&b'-');
     let unsigned = if matches!(bytes.first(), Some(b'-' | b'+')) { &bytes[1..] } else { bytes };
     let (mantissa, exponent) = match unsigned.iter().position(|byte| matches!(byte, b'e' | b'E')) {
         Some(at) => {
             let digits = std::str::from_utf8(&unsigned[at + 1..]).unwrap_or_default();
-            let exponent: i64 = digits.parse().map_err(|_| malformed(text, type_name))?;
+            let exponent: i64 = digits.parse().map_err(|_| invalid_syntax(text, type_name))?;
             (&unsigned[..at], exponent)
         }
         None => (unsigned, 0),
@@ -126,7 +126,7 @@ pub(crate) fn decimal(text: &str, scale: i8, type_name: &str) -> Result<i128> {
     let fraction = mantissa.get(point + 1..).unwrap_or_default();
     let digits = || mantissa[..point].iter().chain(fraction);
     if digits().next().is_none() || !digits().all(u8::is_ascii_digit) {
-        return Err(malformed(text, type_name));
+        return Err(invalid_syntax(text, type_name));
     }
     // Digits to keep: those before the point, shifted by the exponent, and `scale` more.
     let keep = (point as i64).saturating_add(exponent).saturating_add(i64::from(scale));
@@ -153,8 +153,8 @@ pub(crate) fn decimal(text: &str, scale: i8, type_name: &str) -> Result<i128> {
     Ok(if negative { -value } else { value })
 }
 
-/// Returns whether a number that [`decimal`] accepted has nonzero digits beyond `scale` fractional places.
-pub(crate) fn has_digits_behind(text: &str, scale: i8) -> bool {
+/// Returns whether a number that [`parse_decimal`] accepted has nonzero digits beyond `scale` fractional places.
+pub(crate) fn exceeds_scale(text: &str, scale: i8) -> bool {
     let text = text.trim_ascii();
     let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
     let fraction = mantissa.split_once('.').map_or("", |(_, fraction)| fraction).len() as i64;
@@ -166,7 +166,7 @@ pub(crate) fn has_digits_behind(text: &str, scale: i8) -> bool {
 }
 
 /// Returns the error for a value with more fractional digits than a NUMERIC without precision and scale can store.
-pub fn too_fine() -> model::Error {
+pub fn scale_overflow() -> model::Error {
     error!(NumericValueOutOfRange, "numeric value has more than 19 digits after the decimal point")
         .with_hint("Round the value, or declare the column with a larger scale, such as NUMERIC(38, 28).")
 }
@@ -176,13 +176,13 @@ pub fn too_fine() -> model::Error {
 /// # Errors
 ///
 /// 22P02 if the text is not a number, and 22003 if the value is out of range.
-pub(crate) fn float(text: &str, type_name: &str) -> Result<f64> {
+pub(crate) fn parse_float(text: &str, type_name: &str) -> Result<f64> {
     let trimmed = text.trim_ascii();
     match fast_float2::parse::<f64, _>(trimmed) {
         Ok(value) if value.is_finite() => Ok(value),
-        Ok(value) if named(trimmed) => Ok(value),
-        Ok(_) => Err(range(text, type_name)),
-        Err(_) => Err(malformed(text, type_name)),
+        Ok(value) if is_non_finite_word(trimmed) => Ok(value),
+        Ok(_) => Err(float_out_of_range(text, type_name)),
+        Err(_) => Err(invalid_syntax(text, type_name)),
     }
 }
 
@@ -190,24 +190,24 @@ pub(crate) fn float(text: &str, type_name: &str) -> Result<f64> {
 ///
 /// # Errors
 ///
-/// The same as for [`float`].
-pub(crate) fn float4(text: &str) -> Result<f32> {
+/// The same as for [`parse_float`].
+pub(crate) fn parse_float4(text: &str) -> Result<f32> {
     let trimmed = text.trim_ascii();
     match fast_float2::parse::<f32, _>(trimmed) {
         Ok(value) if value.is_finite() => Ok(value),
-        Ok(value) if named(trimmed) => Ok(value),
-        Ok(_) => Err(range(text, "real")),
-        Err(_) => Err(malformed(text, "real")),
+        Ok(value) if is_non_finite_word(trimmed) => Ok(value),
+        Ok(_) => Err(float_out_of_range(text, "real")),
+        Err(_) => Err(invalid_syntax(text, "real")),
     }
 }
 
 /// Returns whether the text spells out infinity or NaN, as opposed to being a number that is too large.
-fn named(text: &str) -> bool {
+fn is_non_finite_word(text: &str) -> bool {
     text.bytes().any(|byte| matches!(byte, b'i' | b'I' | b'n' | b'N'))
 }
 
 /// Parses a boolean as PostgreSQL does. It accepts any prefix of true, false, yes and no, as well as on, off, 1 and 0.
-pub(crate) fn boolean(text: &str) -> Result<bool> {
+pub(crate) fn parse_bool(text: &str) -> Result<bool> {
     let word = text.trim_ascii();
     let begins = |whole: &str, least: usize| {
         word.len() >= least && word.len() <= whole.len() && whole[..word.len()].eq_ignore_ascii_case(word)
@@ -218,19 +218,19 @@ pub(crate) fn boolean(text: &str) -> Result<bool> {
     if begins("false", 1) || begins("no", 1) || begins("off", 2) || word == "0" {
         return Ok(false);
     }
-    Err(malformed(text, "boolean"))
+    Err(invalid_syntax(text, "boolean"))
 }
 
 /// Returns the error (22P02) for text that is not a valid value of the type.
-pub(crate) fn malformed(text: &str, type_name: &str) -> model::Error {
-    error!(InvalidTextRepresentation, "invalid input syntax for type {type_name}: \"{}\"", shown(text))
+pub(crate) fn invalid_syntax(text: &str, type_name: &str) -> model::Error {
+    error!(InvalidTextRepresentation, "invalid input syntax for type {type_name}: \"{}\"", value_excerpt(text))
 }
 
 /// Returns the error (22003) for an integer or decimal that is out of range for the type.
 pub(crate) fn out_of_range(text: &str, type_name: &str) -> model::Error {
-    error!(NumericValueOutOfRange, "value \"{}\" is out of range for type {type_name}", shown(text))
+    error!(NumericValueOutOfRange, "value \"{}\" is out of range for type {type_name}", value_excerpt(text))
 }
 
-fn range(text: &str, type_name: &str) -> model::Error {
-    error!(NumericValueOutOfRange, "\"{}\" is out of range for type {type_name}", shown(text))
+fn float_out_of_range(text: &str, type_name: &str) -> model::Error {
+    error!(NumericValueOutOfRange, "\"{}\" is out of range for type {type_name}", value_excerpt(text))
 }

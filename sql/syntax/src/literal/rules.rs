@@ -2,7 +2,7 @@
 
 use model::{DataType, Precision, Result, SqlState, Value};
 
-use super::{ColumnBuilder, Literal, Reading, number};
+use super::{ColumnBuilder, Literal, LiteralContext, number};
 
 /// The set of TDengine's rules for literals that are in effect. By default none is.
 #[derive(Clone, Copy, Debug, Default)]
@@ -25,7 +25,7 @@ impl LiteralRules {
         literal: Literal<'_>,
         data_type: DataType,
         precision: Precision,
-        reading: &Reading,
+        reading: &LiteralContext,
     ) -> Result<Value> {
         let mut builder = ColumnBuilder::new(data_type, precision);
         self.append(&mut builder, literal, reading)?;
@@ -46,7 +46,12 @@ impl LiteralRules {
 
     /// Appends a literal to a column, applying these rules.
     #[inline]
-    pub(crate) fn append(self, builder: &mut ColumnBuilder, literal: Literal<'_>, reading: &Reading) -> Result<()> {
+    pub(crate) fn append(
+        self,
+        builder: &mut ColumnBuilder,
+        literal: Literal<'_>,
+        reading: &LiteralContext,
+    ) -> Result<()> {
         let data_type = builder.data_type();
         let appended = match literal {
             Literal::Number(written) if self.tdengine_results && is_string(data_type) => {
@@ -73,14 +78,14 @@ impl LiteralRules {
 
 /// Appends a number or string that PostgreSQL's rules rejected. Returns `None` if TDengine cannot read it either.
 #[cold]
-fn append_leniently(builder: &mut ColumnBuilder, text: &str, reading: &Reading) -> Option<Result<()>> {
+fn append_leniently(builder: &mut ColumnBuilder, text: &str, reading: &LiteralContext) -> Option<Result<()>> {
     let trimmed = text.trim_ascii();
     let converted = radix_to_decimal(trimmed);
     let digits = converted.as_deref().unwrap_or(trimmed);
     let literal = match builder.data_type() {
         data_type if is_string(data_type) => Literal::Text(text),
         DataType::Bool => {
-            Literal::Bool(number::float(digits, "boolean").ok().filter(|value| value.is_finite())? != 0.0)
+            Literal::Bool(number::parse_float(digits, "boolean").ok().filter(|value| value.is_finite())? != 0.0)
         }
         // Other quoted digits were rejected because they look like a date or a timestamp in another unit.
         DataType::Timestamp if converted.is_some() || digits.starts_with('+') => Literal::Number(digits),
@@ -97,7 +102,8 @@ pub(crate) fn is_string(data_type: DataType) -> bool {
     data_type.is_text() && !matches!(data_type, DataType::Json | DataType::Jsonb)
 }
 
-/// Converts a hexadecimal or binary integer, such as `-0x1f` or `0b101`, to decimal digits. Returns None for any other text.
+/// Converts a hexadecimal or binary integer, such as `-0x1f` or `0b101`, to decimal digits. Returns None for any other
+/// text.
 #[must_use]
 pub fn radix_to_decimal(text: &str) -> Option<String> {
     let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);

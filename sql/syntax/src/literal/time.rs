@@ -10,58 +10,58 @@
 
 use model::{Precision, Result, error};
 
-use super::Reading;
+use super::LiteralContext;
 use crate::pgtype::PgType;
-use crate::pgvalue::{DateOrder, Fields, full_name, names_month};
+use crate::pgvalue::{DateOrder, DateTimeFields, has_month_name, scalar_type_name};
 
 /// The number of seconds in a day.
-const DAY: i64 = 86_400;
+const DAY_SECONDS: i64 = 86_400;
 
 /// Parses a timestamp and returns it in ticks of `precision`.
 ///
 /// # Errors
 ///
 /// 22007 if the text is not a timestamp. 22008 if a field is invalid or the result is out of range.
-pub fn timestamp(text: &str, precision: Precision, reading: &Reading) -> Result<i64> {
+pub fn parse_timestamp(text: &str, precision: Precision, reading: &LiteralContext) -> Result<i64> {
     let trimmed = text.trim_ascii();
     let digits = trimmed.strip_prefix('-').unwrap_or(trimmed);
     if !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit()) {
         if matches!(digits.len(), 8 | 14) {
-            return Err(malformed(PgType::TIMESTAMPTZ, text).with_hint(
+            return Err(invalid_syntax(PgType::TIMESTAMPTZ, text).with_hint(
                 "a string of 8 or 14 digits could be a date or a tick count; write a date as 2024-01-31 or \
                      2024-01-31 12:00:00",
             ));
         }
         let ticks = trimmed.parse().map_err(|_| out_of_range(text))?;
-        return match other_meaning(digits, ticks, precision) {
-            Some(meaning) => Err(no_ticks(text, meaning, precision)),
+        return match guess_digits_meaning(digits, ticks, precision) {
+            Some(meaning) => Err(implausible_ticks(text, meaning, precision)),
             None => Ok(ticks),
         };
     }
-    let fields = match Fields::iso(trimmed.as_bytes()) {
+    let fields = match DateTimeFields::parse_iso(trimmed.as_bytes()) {
         Some(fields) => fields,
-        None => match word(trimmed, precision, reading) {
+        None => match parse_special_word(trimmed, precision, reading) {
             Some(read) => return read,
-            None => fields(trimmed, PgType::TIMESTAMPTZ, reading)?,
+            None => parse_fields(trimmed, PgType::TIMESTAMPTZ, reading)?,
         },
     };
     let tick = precision.nanos_per_tick();
-    let seconds = i128::from(fields.epoch(reading.timezone)) * i128::from(precision.ticks_per_second());
+    let seconds = i128::from(fields.epoch_seconds(reading.timezone)) * i128::from(precision.ticks_per_second());
     i64::try_from(seconds + i128::from((fields.nanos + tick / 2) / tick)).map_err(|_| out_of_range(text))
 }
 
 /// Parses a timestamp for a column that is not the key of a time series. A short string of digits is rejected, because
 /// it is more likely a year, a month or a spreadsheet date than a time in the first seconds of 1970.
-pub(super) fn moment(text: &str, precision: Precision, reading: &Reading) -> Result<i64> {
+pub(super) fn parse_non_key_timestamp(text: &str, precision: Precision, reading: &LiteralContext) -> Result<i64> {
     let trimmed = text.trim_ascii();
     match (4..=9).contains(&trimmed.len()) && trimmed.bytes().all(|byte| byte.is_ascii_digit()) {
-        true => Err(no_ticks(text, "a date", precision)),
-        false => timestamp(text, precision, reading),
+        true => Err(implausible_ticks(text, "a date", precision)),
+        false => parse_timestamp(text, precision, reading),
     }
 }
 
-fn no_ticks(text: &str, meaning: &str, precision: Precision) -> model::Error {
-    malformed(PgType::TIMESTAMPTZ, text).with_hint(format!(
+fn implausible_ticks(text: &str, meaning: &str, precision: Precision) -> model::Error {
+    invalid_syntax(PgType::TIMESTAMPTZ, text).with_hint(format!(
         "a string of digits is read as {} since 1970, but this value looks like {meaning}; convert it first, \
              for example with to_timestamp",
         precision.name()
@@ -70,13 +70,13 @@ fn no_ticks(text: &str, meaning: &str, precision: Precision) -> model::Error {
 
 /// Describes, for an error hint, what a string of digits probably means if it is implausible as a tick count. It is
 /// implausible if the ticks would fall in 1970, or if the digits spell a recent date. Returns `None` otherwise.
-fn other_meaning(digits: &str, ticks: i64, precision: Precision) -> Option<&'static str> {
+fn guess_digits_meaning(digits: &str, ticks: i64, precision: Precision) -> Option<&'static str> {
     let field =
         |at: usize, most: u8| digits.get(at..at + 2).and_then(|two| two.parse().ok()).is_some_and(|n: u8| n <= most);
     if digits.len() == 12 && digits.starts_with("20") && field(4, 12) && field(6, 31) && field(8, 23) && field(10, 59) {
         return Some("a date");
     }
-    let first_year = ticks.abs() < 365 * DAY * precision.ticks_per_second();
+    let first_year = ticks.abs() < 365 * DAY_SECONDS * precision.ticks_per_second();
     (digits.len() >= 10 && first_year).then_some(if digits.len() == 10 {
         "seconds or a date"
     } else {
@@ -89,47 +89,47 @@ fn other_meaning(digits: &str, ticks: i64, precision: Precision) -> Option<&'sta
 ///
 /// # Errors
 ///
-/// The same as for [`timestamp`].
-pub(crate) fn date(text: &str, reading: &Reading) -> Result<i32> {
+/// The same as for [`parse_timestamp`].
+pub(crate) fn parse_date(text: &str, reading: &LiteralContext) -> Result<i32> {
     let trimmed = text.trim_ascii();
-    let days = match word(trimmed, Precision::Milli, reading) {
+    let days = match parse_special_word(trimmed, Precision::Milli, reading) {
         Some(ticks) => {
             let seconds = ticks?.div_euclid(1000);
-            (seconds + i64::from(reading.timezone.offset_at(seconds))).div_euclid(DAY)
+            (seconds + i64::from(reading.timezone.offset_at(seconds))).div_euclid(DAY_SECONDS)
         }
-        None => fields(trimmed, PgType::DATE, reading)?.days,
+        None => parse_fields(trimmed, PgType::DATE, reading)?.days,
     };
     i32::try_from(days).map_err(|_| out_of_range(text))
 }
 
 /// Returns the statement's start time in ticks.
-pub fn now(precision: Precision, reading: &Reading) -> i64 {
+pub fn now(precision: Precision, reading: &LiteralContext) -> i64 {
     reading.now_nanos.div_euclid(precision.nanos_per_tick())
 }
 
 /// Returns the start of the current day in the session's TimeZone, in ticks.
-pub fn today(precision: Precision, reading: &Reading) -> i64 {
+pub fn today(precision: Precision, reading: &LiteralContext) -> i64 {
     midnight(0, precision, reading)
 }
 
 /// Returns the start of the day that is `days_from_today` days away in the session's TimeZone, in ticks.
-pub fn midnight(days_from_today: i64, precision: Precision, reading: &Reading) -> i64 {
+pub fn midnight(days_from_today: i64, precision: Precision, reading: &LiteralContext) -> i64 {
     let seconds = reading.now_nanos.div_euclid(1_000_000_000);
     let local = seconds + i64::from(reading.timezone.offset_at(seconds));
-    let midnight = (local.div_euclid(DAY) + days_from_today) * DAY;
-    reading.timezone.epoch_of_local(midnight) * precision.ticks_per_second()
+    let midnight = (local.div_euclid(DAY_SECONDS) + days_from_today) * DAY_SECONDS;
+    reading.timezone.local_to_epoch(midnight) * precision.ticks_per_second()
 }
 
 /// Parses a timestamp into its fields. An all-numeric date that does not start with the year is rejected unless the
 /// field order was set explicitly.
-fn fields(text: &str, pg_type: PgType, reading: &Reading) -> Result<Fields> {
+fn parse_fields(text: &str, pg_type: PgType, reading: &LiteralContext) -> Result<DateTimeFields> {
     let year = text.find(|next: char| !next.is_ascii_digit()).unwrap_or(0);
     let is_plain = (4..=6).contains(&year) && text[year..].starts_with(['-', '/', '.']);
-    if is_plain || names_month(text) || reading.date_order.is_some() {
-        return Fields::read(text, pg_type, reading.date_order.unwrap_or(DateOrder::Mdy));
+    if is_plain || has_month_name(text) || reading.date_order.is_some() {
+        return DateTimeFields::parse(text, pg_type, reading.date_order.unwrap_or(DateOrder::Mdy));
     }
-    let in_order = |order| Fields::read(text, pg_type, order).is_ok();
-    let error = malformed(pg_type, text);
+    let in_order = |order| DateTimeFields::parse(text, pg_type, order).is_ok();
+    let error = invalid_syntax(pg_type, text);
     Err(
         if text.starts_with(|first: char| first.is_ascii_digit())
             && [DateOrder::Dmy, DateOrder::Mdy].map(in_order).contains(&true)
@@ -144,8 +144,8 @@ fn fields(text: &str, pg_type: PgType, reading: &Reading) -> Result<Fields> {
     )
 }
 
-/// Parses a special word such as `now` or `epoch`. Returns `None` for any other text.
-fn word(text: &str, precision: Precision, reading: &Reading) -> Option<Result<i64>> {
+/// Parses a special word such as `now` or `epoch_seconds`. Returns `None` for any other text.
+fn parse_special_word(text: &str, precision: Precision, reading: &LiteralContext) -> Option<Result<i64>> {
     Some(match text.to_ascii_lowercase().as_str() {
         "now" => Ok(now(precision, reading)),
         "today" => Ok(midnight(0, precision, reading)),
@@ -159,12 +159,17 @@ fn word(text: &str, precision: Precision, reading: &Reading) -> Option<Result<i6
     })
 }
 
-fn malformed(pg_type: PgType, text: &str) -> model::Error {
-    error!(InvalidDatetimeFormat, "invalid input syntax for type {}: \"{}\"", full_name(pg_type), super::shown(text))
+fn invalid_syntax(pg_type: PgType, text: &str) -> model::Error {
+    error!(
+        InvalidDatetimeFormat,
+        "invalid input syntax for type {}: \"{}\"",
+        scalar_type_name(pg_type),
+        super::value_excerpt(text)
+    )
 }
 
 fn out_of_range(text: &str) -> model::Error {
-    error!(DatetimeFieldOverflow, "date/time field value out of range: \"{}\"", super::shown(text))
+    error!(DatetimeFieldOverflow, "date/time field value out of range: \"{}\"", super::value_excerpt(text))
 }
 
 #[cfg(test)]
@@ -173,8 +178,8 @@ mod tests {
     use crate::pgvalue::TimeZone;
 
     fn read(text: &str, precision: Precision, zone: TimeZone) -> std::result::Result<i64, String> {
-        let reading = Reading { timezone: zone, now_nanos: 1_700_000_000_123_456_789, date_order: None };
-        timestamp(text, precision, &reading).map_err(|error| format!("{} {error}", error.state().code()))
+        let reading = LiteralContext { timezone: zone, now_nanos: 1_700_000_000_123_456_789, date_order: None };
+        parse_timestamp(text, precision, &reading).map_err(|error| format!("{} {error}", error.state().code()))
     }
 
     fn millis(text: &str) -> std::result::Result<i64, String> {
@@ -182,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_every_spelling() {
+    fn parses_all_formats() {
         for (text, expected) in [
             ("1970-01-01", 0),
             ("2024-02-29 00:00:00.123", 1_709_164_800_123),
@@ -216,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn rounds_what_the_precision_lacks() {
+    fn rounds_to_precision() {
         assert_eq!(millis("1970-01-01 00:00:00.0004"), Ok(0));
         assert_eq!(millis("1970-01-01 00:00:00.0005"), Ok(1));
         assert_eq!(millis("1970-01-01 23:59:59.9999"), Ok(86_400_000));
@@ -226,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn follows_the_zone_through_gaps_and_doubled_hours() {
+    fn handles_daylight_saving_gaps_and_overlaps() {
         let berlin =
             |text| read(text, Precision::Milli, TimeZone::Named(chrono_tz::Tz::Europe__Berlin)).expect("a time") / 1000;
         assert_eq!(berlin("2024-01-01 00:00:00"), 1_704_063_600);
@@ -237,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_is_no_time() {
+    fn rejects_invalid_timestamps() {
         for (text, code) in [
             ("", "22007"),
             ("x", "22007"),

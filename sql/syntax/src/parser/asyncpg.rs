@@ -6,10 +6,10 @@
 use sqlparser::ast::Query;
 
 /// The name of the recursive CTE by which asyncpg's query is recognized.
-const NAME: &str = "typeinfo_tree";
+const CTE_NAME: &str = "typeinfo_tree";
 
 /// The replacement query. It has the same columns and types as the original.
-const INSTEAD: &str = "
+const REPLACEMENT: &str = "
     SELECT t.oid, n.nspname AS ns, t.typname AS name, t.typtype AS kind, CAST(NULL AS oid) AS basetype,
         t.typelem AS elemtype, e.typdelim AS elemdelim, CAST(NULL AS oid) AS range_subtype,
         none.proallargtypes AS attrtypoids, none.proargnames AS attrnames, CAST(t.step AS int) AS depth,
@@ -30,11 +30,11 @@ const INSTEAD: &str = "
 
 /// Returns the replacement text if `query` is asyncpg's type introspection query.
 #[must_use]
-pub(super) fn instead(query: &Query) -> Option<&'static str> {
+pub(super) fn replacement_for(query: &Query) -> Option<&'static str> {
     let with = query.with.as_ref().filter(|with| with.recursive)?;
     let [table] = with.cte_tables.as_slice() else { return None };
     let columns = &table.alias.columns;
     let of_types = columns.iter().any(|column| column.name.value == "range_subtype")
         && columns.iter().any(|column| column.name.value == "attrtypoids");
-    (table.alias.name.value == NAME && of_types).then_some(INSTEAD)
+    (table.alias.name.value == CTE_NAME && of_types).then_some(REPLACEMENT)
 }

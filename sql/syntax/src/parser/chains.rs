@@ -8,21 +8,21 @@ use sqlparser::ast::{BinaryOperator, Expr, Query, SetExpr, SetOperator, SetQuant
 use crate::visit::{VisitMut, VisitorMut};
 
 /// The number of operands at which a chain is rebalanced. Shorter chains stay as written, and so do their plans.
-pub(super) const LONG: usize = 32;
+pub(super) const LONG_CHAIN_MIN: usize = 32;
 
 /// Rebalances every long chain inside `of` to its minimal depth. The order of the operands is preserved.
-pub(super) fn flatten(of: &mut impl VisitMut) {
-    let _ = of.visit(&mut Flattener);
+pub(super) fn rebalance(of: &mut impl VisitMut) {
+    let _ = of.visit(&mut Rebalancer);
 }
 
 /// A visitor that rebalances long chains of operators and set operations.
-struct Flattener;
+struct Rebalancer;
 
-impl VisitorMut for Flattener {
+impl VisitorMut for Rebalancer {
     type Break = ();
 
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
-        flatten_sets(&mut query.body);
+        rebalance_sets(&mut query.body);
         ControlFlow::Continue(())
     }
 
@@ -31,11 +31,11 @@ impl VisitorMut for Flattener {
             Expr::BinaryOp { op: op @ (BinaryOperator::And | BinaryOperator::Or), .. } => op.clone(),
             _ => return ControlFlow::Continue(()),
         };
-        if length(expr, &op) >= LONG {
+        if chain_length(expr, &op) >= LONG_CHAIN_MIN {
             let nothing = Expr::Value(Value::Null.with_empty_span());
-            let operands = operands(std::mem::replace(expr, nothing), &op);
+            let operands = into_operands(std::mem::replace(expr, nothing), &op);
             let join = |left, right| Expr::BinaryOp { left: Box::new(left), op: op.clone(), right: Box::new(right) };
-            if let Some(flat) = balanced(operands, join) {
+            if let Some(flat) = build_balanced(operands, join) {
                 *expr = flat;
             }
         }
@@ -44,7 +44,7 @@ impl VisitorMut for Flattener {
 }
 
 /// Returns the number of operands in a left-deep chain of the operator `of`.
-fn length(mut expr: &Expr, of: &BinaryOperator) -> usize {
+fn chain_length(mut expr: &Expr, of: &BinaryOperator) -> usize {
     let mut count = 1;
     while let Expr::BinaryOp { left, op, .. } = expr
         && op == of
@@ -54,7 +54,7 @@ fn length(mut expr: &Expr, of: &BinaryOperator) -> usize {
     count
 }
 
-fn operands(mut expr: Expr, of: &BinaryOperator) -> Vec<Expr> {
+fn into_operands(mut expr: Expr, of: &BinaryOperator) -> Vec<Expr> {
     let mut operands = Vec::new();
     loop {
         match expr {
@@ -72,7 +72,7 @@ fn operands(mut expr: Expr, of: &BinaryOperator) -> Vec<Expr> {
 }
 
 /// Combines the items, in order, into a balanced tree. Returns `None` if there are no items.
-pub fn balanced<T>(mut items: Vec<T>, join: impl Fn(T, T) -> T) -> Option<T> {
+pub fn build_balanced<T>(mut items: Vec<T>, join: impl Fn(T, T) -> T) -> Option<T> {
     while items.len() > 1 {
         let mut before = items.into_iter();
         items = Vec::new();
@@ -88,20 +88,20 @@ pub fn balanced<T>(mut items: Vec<T>, join: impl Fn(T, T) -> T) -> Option<T> {
 
 /// Rebalances long chains of set operations. The last operation stays at the root, because in WITH RECURSIVE its two
 /// sides have different roles.
-fn flatten_sets(body: &mut SetExpr) {
+fn rebalance_sets(body: &mut SetExpr) {
     let mut open = vec![body];
     while let Some(body) = open.pop() {
-        let long = length_of_sets(body) >= LONG;
+        let long = set_chain_length(body) >= LONG_CHAIN_MIN;
         let SetExpr::SetOperation { op, set_quantifier, left, right } = body else { continue };
         if long {
             let nothing = SetExpr::Table(Box::new(Table { table_name: None, schema_name: None }));
-            let mut sides = sides(std::mem::replace(left.as_mut(), nothing), *op, *set_quantifier);
-            sides.iter_mut().for_each(flatten_sets);
+            let mut sides = into_set_operands(std::mem::replace(left.as_mut(), nothing), *op, *set_quantifier);
+            sides.iter_mut().for_each(rebalance_sets);
             let join = |left, right| {
                 let (left, right) = (Box::new(left), Box::new(right));
                 SetExpr::SetOperation { op: *op, set_quantifier: *set_quantifier, left, right }
             };
-            if let Some(flat) = balanced(sides, join) {
+            if let Some(flat) = build_balanced(sides, join) {
                 **left = flat;
             }
         } else {
@@ -113,7 +113,7 @@ fn flatten_sets(body: &mut SetExpr) {
 
 /// Returns the number of operands in a left-deep chain of one kind of set operation. EXCEPT does not form a chain,
 /// because it is not associative.
-fn length_of_sets(mut body: &SetExpr) -> usize {
+fn set_chain_length(mut body: &SetExpr) -> usize {
     let SetExpr::SetOperation { op: of, set_quantifier: quantifier, .. } = body else { return 1 };
     let mut count = 1;
     while let SetExpr::SetOperation { op, set_quantifier, left, .. } = body
@@ -125,7 +125,7 @@ fn length_of_sets(mut body: &SetExpr) -> usize {
     count
 }
 
-fn sides(mut body: SetExpr, of: SetOperator, quantifier: SetQuantifier) -> Vec<SetExpr> {
+fn into_set_operands(mut body: SetExpr, of: SetOperator, quantifier: SetQuantifier) -> Vec<SetExpr> {
     let mut sides = Vec::new();
     loop {
         match body {

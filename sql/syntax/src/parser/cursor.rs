@@ -8,14 +8,14 @@ use sqlparser::ast::{Expr, Query};
 use sqlparser::parser::{Parser, ParserError};
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
-use super::chains::flatten;
-use super::dialect::Marigraph;
+use super::chains::rebalance;
+use super::dialect::MarigraphDialect;
 use super::labels::Labels;
 use super::lexer::excerpt;
 use crate::statement::{ColumnName, ParserOptions, TableName};
 use crate::visit::VisitMut;
 
-/// The recursion limit for sqlparser. [`super::context`] has already limited the nesting of the tokens.
+/// The recursion limit for sqlparser. [`super::preprocess`] has already limited the nesting of the tokens.
 const RECURSION_MAX: usize = 5_000;
 
 /// The parser's current position in the tokens of a statement.
@@ -23,13 +23,13 @@ pub(crate) struct Cursor<'a> {
     parser: Parser<'a>,
     pub text: &'a str,
     /// Whether the statement has long chains of AND and OR that must be rebalanced.
-    chains: bool,
+    has_long_chains: bool,
     options: ParserOptions,
     labels: Labels,
     /// The positions of double-quoted tokens, if the session treats them as strings. Such a token is still accepted as
     /// a name where the grammar allows only a name.
     double_quotes: Vec<u64>,
-    /// The position that [`Self::written`] last reached, and the text from there on.
+    /// The position that [`Self::token_text`] last reached, and the text from there on.
     unread: (u64, &'a str),
 }
 
@@ -37,7 +37,7 @@ impl<'a> Cursor<'a> {
     /// Creates a cursor at the first of `tokens`, which were lexed from `text`.
     pub(super) fn new(
         text: &'a str,
-        dialect: &'a Marigraph,
+        dialect: &'a MarigraphDialect,
         tokens: Vec<TokenWithSpan>,
         chains: bool,
         options: ParserOptions,
@@ -47,7 +47,7 @@ impl<'a> Cursor<'a> {
         let searched = if options.double_quotes_are_strings { text } else { "" };
         let double_quotes =
             (1..).zip(searched.chars()).filter_map(|(at, letter)| (letter == '"').then_some(at)).collect();
-        Self { parser, text, chains, options, labels, double_quotes, unread: (1, text) }
+        Self { parser, text, has_long_chains: chains, options, labels, double_quotes, unread: (1, text) }
     }
 
     // ---- Looking ahead ----
@@ -64,7 +64,7 @@ impl<'a> Cursor<'a> {
 
     /// Returns whether the token `n` places ahead is the unquoted `word`, ignoring case.
     pub(crate) fn is(&self, n: usize, word: &str) -> bool {
-        super::context::is_word(self.peek(n), word)
+        super::preprocess::is_word(self.peek(n), word)
     }
 
     /// Returns whether the next token is one of the unquoted `words`, ignoring case.
@@ -175,7 +175,7 @@ impl<'a> Cursor<'a> {
     pub(crate) fn identifier(&mut self) -> Result<String> {
         let name = match &self.peek(0).token {
             Token::Word(word) if word.quote_style.is_some() => word.value.clone(),
-            Token::Word(word) => fold(&word.value),
+            Token::Word(word) => fold_case(&word.value),
             Token::SingleQuotedString(name) if self.is_name(0) && !name.is_empty() => name.clone(),
             _ => return Err(self.unexpected()),
         };
@@ -184,14 +184,14 @@ impl<'a> Cursor<'a> {
     }
 
     /// Fails if the next token is a reserved word, which can be a name only if it is quoted.
-    fn not_reserved(&self) -> Result<()> {
+    fn reject_reserved(&self) -> Result<()> {
         const WORDS: [&str; 8] = ["FROM", "WHERE", "SELECT", "GROUP", "ORDER", "HAVING", "LIMIT", "UNION"];
         if WORDS.iter().any(|word| self.is(0, word)) { Err(self.unexpected()) } else { Ok(()) }
     }
 
     /// Parses a column name and records its position.
     pub(crate) fn column(&mut self) -> Result<ColumnName> {
-        self.not_reserved()?;
+        self.reject_reserved()?;
         let position = self.position();
         Ok(ColumnName { name: self.identifier()?, position })
     }
@@ -199,7 +199,7 @@ impl<'a> Cursor<'a> {
     /// Parses a table name of the form `t`, `a.t` or `a.b.t`.
     pub(crate) fn table(&mut self) -> Result<TableName> {
         const PARTS_MAX: usize = 3;
-        self.not_reserved()?;
+        self.reject_reserved()?;
         let position = self.position();
         let mut parts = vec![self.identifier()?];
         while self.eat_token(&Token::Period) {
@@ -275,7 +275,7 @@ impl<'a> Cursor<'a> {
     /// Parses an expression with sqlparser.
     pub(crate) fn expr(&mut self) -> Result<Expr> {
         let result = self.parser.parse_expr();
-        self.translate(result).map(|expr| self.flat(expr))
+        self.convert_error(result).map(|expr| self.rebalance(expr))
     }
 
     /// Parses a query with sqlparser.
@@ -284,26 +284,26 @@ impl<'a> Cursor<'a> {
             return Err(self.unexpected());
         }
         let result = self.parser.parse_query();
-        let mut query = self.flat(self.translate(result)?);
-        self.labels.give(&mut query);
+        let mut query = self.rebalance(self.convert_error(result)?);
+        self.labels.apply(&mut query);
         Ok(query)
     }
 
-    fn flat<T: VisitMut>(&self, mut of: T) -> T {
-        if self.chains {
-            flatten(&mut of);
+    fn rebalance<T: VisitMut>(&self, mut of: T) -> T {
+        if self.has_long_chains {
+            rebalance(&mut of);
         }
         of
     }
 
     /// Returns the text from the next token to the end of the statement.
     pub(crate) fn rest(&self) -> &'a str {
-        &self.text[byte_of(self.text, u64::from(self.position()))..]
+        &self.text[byte_offset(self.text, u64::from(self.position()))..]
     }
 
     /// Returns the original text of the token `n` places ahead. Unlike [`Self::slice`], it does not count characters
     /// from the start of the statement each time.
-    pub(crate) fn written(&mut self, n: usize) -> &'a str {
+    pub(crate) fn token_text(&mut self, n: usize) -> &'a str {
         let span = self.peek(n).span;
         let (position, rest) = if self.unread.0 <= span.start.column { self.unread } else { (1, self.text) };
         let length = |text: &str, letters: u64| text.chars().take(letters as usize).map(char::len_utf8).sum::<usize>();
@@ -314,12 +314,12 @@ impl<'a> Cursor<'a> {
 
     /// Returns the text between two character positions.
     pub(crate) fn slice(&self, from: u32, to: u32) -> &'a str {
-        self.text[byte_of(self.text, u64::from(from))..byte_of(self.text, u64::from(to))].trim_end()
+        self.text[byte_offset(self.text, u64::from(from))..byte_offset(self.text, u64::from(to))].trim_end()
     }
 
     /// Returns the text from the position `from` to the next token, in the form in which the catalog stores it.
-    pub(crate) fn stored(&self, from: u32) -> Result<String> {
-        super::stored::respell(self.slice(from, self.position()), self.options, &self.labels.given, from)
+    pub(crate) fn stored_text(&self, from: u32) -> Result<String> {
+        super::stored_text::to_stored_text(self.slice(from, self.position()), self.options, &self.labels.applied, from)
     }
 
     // ---- Errors ----
@@ -331,15 +331,15 @@ impl<'a> Cursor<'a> {
 
     /// Returns a syntax error at the token `n` places ahead.
     pub(crate) fn unexpected_at(&self, n: usize) -> Error {
-        near(self.text, Some(self.peek(n)))
+        syntax_error_near(self.text, Some(self.peek(n)))
     }
 
     /// Returns the error (0A000) for recognized syntax that is not supported.
-    pub(crate) fn refuse(&self, what: &str) -> Error {
+    pub(crate) fn unsupported(&self, what: &str) -> Error {
         error!(FeatureNotSupported, "{what} is not supported").at(self.position())
     }
 
-    fn translate<T>(&self, result: Result<T, ParserError>) -> Result<T> {
+    fn convert_error<T>(&self, result: Result<T, ParserError>) -> Result<T> {
         let message = match result {
             Ok(value) => return Ok(value),
             Err(ParserError::RecursionLimitExceeded) => {
@@ -353,9 +353,9 @@ impl<'a> Cursor<'a> {
             None => (message.as_str(), None),
         };
         let error = match column {
-            Some(column) => near_column(self.text, column, self.token_end(column)),
-            None if what.ends_with("found: EOF") => near(self.text, None),
-            None => near(self.text, Some(self.peek(0))),
+            Some(column) => syntax_error_between(self.text, column, self.token_end(column)),
+            None if what.ends_with("found: EOF") => syntax_error_near(self.text, None),
+            None => syntax_error_near(self.text, Some(self.peek(0))),
         };
         match what.strip_prefix("Expected: ").and_then(|rest| rest.split_once(", found: ")) {
             Some((expected, _)) => Err(error.with_detail(format!("Expected {expected}."))),
@@ -380,7 +380,7 @@ impl<'a> Cursor<'a> {
 }
 
 /// Folds an unquoted identifier to lower case. As in PostgreSQL, only ASCII letters are changed.
-pub(crate) fn fold(name: &str) -> String {
+pub(crate) fn fold_case(name: &str) -> String {
     name.to_ascii_lowercase()
 }
 
@@ -392,25 +392,25 @@ fn position(text: &str, token: &TokenWithSpan) -> u32 {
 }
 
 /// Returns the error `syntax error at or near "x"` for a token, or `syntax error at end of input` if there is none.
-pub(crate) fn near(text: &str, token: Option<&TokenWithSpan>) -> Error {
+pub(crate) fn syntax_error_near(text: &str, token: Option<&TokenWithSpan>) -> Error {
     match token {
         Some(TokenWithSpan { token, span }) if *token != Token::EOF && span.start.column > 0 => {
-            near_column(text, span.start.column, span.end.column)
+            syntax_error_between(text, span.start.column, span.end.column)
         }
         _ => error!(SyntaxError, "syntax error at end of input").at(text.chars().count() as u32 + 1),
     }
 }
 
-fn near_column(text: &str, from: u64, to: u64) -> Error {
-    let found = &text[byte_of(text, from)..byte_of(text, to)];
+fn syntax_error_between(text: &str, from: u64, to: u64) -> Error {
+    let found = &text[byte_offset(text, from)..byte_offset(text, to)];
     if found.is_empty() {
-        return near(text, None);
+        return syntax_error_near(text, None);
     }
     error!(SyntaxError, "syntax error at or near \"{}\"", excerpt(found)).at(from as u32)
 }
 
 /// Returns the byte offset of the character at a 1-based position.
-fn byte_of(text: &str, position: u64) -> usize {
+fn byte_offset(text: &str, position: u64) -> usize {
     if text.is_ascii() {
         return text.len().min((position as usize).saturating_sub(1));
     }

@@ -10,8 +10,8 @@ use sqlparser::keywords::Keyword;
 use sqlparser::parser::{Parser, ParserError};
 use sqlparser::tokenizer::Token;
 
-use super::context::is_word;
 use super::markers::{Duration, Unit, duration_expr};
+use super::preprocess::is_word;
 
 /// The words that start one of TDengine's clauses. They cannot be table aliases without AS.
 const CLAUSE_WORDS: &[&str] = &[
@@ -31,25 +31,25 @@ const CLAUSE_WORDS: &[&str] = &[
 
 /// The budget of attempts to parse an expression, per token. sqlparser backtracks, and the number of nested attempts
 /// doubles with every level.
-const STARTS_PER_TOKEN_MAX: usize = 32;
+const ATTEMPTS_PER_TOKEN_MAX: usize = 32;
 
 /// PostgreSQL's dialect with TDengine's additions. A new one is created for each statement, because it holds that
 /// statement's backtracking budget.
 #[derive(Debug)]
-pub(crate) struct Marigraph {
-    starts_left: Cell<usize>,
+pub(crate) struct MarigraphDialect {
+    attempts_left: Cell<usize>,
 }
 
-impl Marigraph {
+impl MarigraphDialect {
     /// Creates the dialect for a statement with this many tokens.
     pub(crate) fn new(tokens: usize) -> Self {
-        Self { starts_left: Cell::new((tokens + 64) * STARTS_PER_TOKEN_MAX) }
+        Self { attempts_left: Cell::new((tokens + 64) * ATTEMPTS_PER_TOKEN_MAX) }
     }
 }
 
 const POSTGRES: PostgreSqlDialect = PostgreSqlDialect {};
 
-impl Dialect for Marigraph {
+impl Dialect for MarigraphDialect {
     /// Identifies the dialect as PostgreSQL, so that sqlparser's PostgreSQL-specific rules stay enabled.
     fn dialect(&self) -> TypeId {
         POSTGRES.dialect()
@@ -80,11 +80,11 @@ impl Dialect for Marigraph {
     }
 
     fn parse_prefix(&self, parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
-        match self.starts_left.get().checked_sub(1) {
-            Some(left) => self.starts_left.set(left),
+        match self.attempts_left.get().checked_sub(1) {
+            Some(left) => self.attempts_left.set(left),
             None => return Some(Err(ParserError::RecursionLimitExceeded)),
         }
-        if let Some(refused) = reserved_ahead(parser) {
+        if let Some(refused) = reject_reserved_word(parser) {
             return Some(refused);
         }
         if let Some(op) = sign_ahead(parser) {
@@ -120,7 +120,7 @@ impl Dialect for Marigraph {
             parser.advance_token();
             return Some(Ok(Expr::IsNull(Box::new(expr.clone()))));
         }
-        if let Some(negated) = list_ahead(parser) {
+        if let Some(negated) = subquery_list_ahead(parser) {
             (0..if negated { 3 } else { 2 }).for_each(|_| parser.advance_token());
             let list = parser.parse_comma_separated(Parser::parse_expr);
             let list = list.and_then(|list| parser.expect_token(&Token::RParen).map(|_| list));
@@ -226,7 +226,7 @@ impl Dialect for Marigraph {
 
 /// Returns an error if a word reserved by PostgreSQL appears where an operand should start. sqlparser would treat it as
 /// a column, and would read `SELECT interval FROM t` as an interval named `FROM`.
-fn reserved_ahead(parser: &Parser) -> Option<Result<Expr, ParserError>> {
+fn reject_reserved_word(parser: &Parser) -> Option<Result<Expr, ParserError>> {
     let token = parser.peek_token_ref();
     let Token::Word(word) = &token.token else { return None };
     let reserved = matches!(
@@ -336,7 +336,7 @@ fn distinct_ahead(parser: &Parser) -> Option<bool> {
 
 /// Detects `[NOT] IN ((SELECT …), x)` at the current position, and returns whether it has NOT. sqlparser would take the
 /// subquery to be the whole list.
-fn list_ahead(parser: &Parser) -> Option<bool> {
+fn subquery_list_ahead(parser: &Parser) -> Option<bool> {
     let is = |token: &Token, words: &[Keyword]| matches!(token, Token::Word(word) if word.quote_style.is_none() && words.contains(&word.keyword));
     let ahead = parser.peek_tokens_ref::<5>().map(|of| &of.token);
     let negated = is(ahead[0], &[Keyword::NOT]);
@@ -386,7 +386,7 @@ fn duration_ahead(parser: &Parser) -> Option<Duration> {
     if word.quote_style.is_some() || number.span.end != unit.span.start {
         return None;
     }
-    Some(Duration { count: digits.parse().ok()?, unit: Unit::of(&word.value)? })
+    Some(Duration { count: digits.parse().ok()?, unit: Unit::from_letter(&word.value)? })
 }
 
 /// Returns the TDengine operator at the current position. MATCH, NMATCH and CONTAINS are not reserved, so they are

@@ -9,11 +9,11 @@ use std::ops::ControlFlow;
 use sqlparser::ast::{Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Query, Select, SelectItem};
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
-use super::context::{is_word, reads_catalogs};
+use super::preprocess::{is_word, reads_catalogs};
 use crate::visit::{VisitMut, VisitorMut};
 
 /// The keywords that end a select list.
-const ENDS: [&str; 13] = [
+const SELECT_LIST_ENDS: [&str; 13] = [
     "FROM",
     "WHERE",
     "GROUP",
@@ -46,26 +46,27 @@ pub(super) struct Labels {
     /// The labels of each select list, keyed by the position of its SELECT keyword.
     lists: HashMap<u64, Vec<Option<Label>>>,
     /// The labels that have been applied as aliases.
-    pub(super) given: Vec<Label>,
+    pub(super) applied: Vec<Label>,
 }
 
 impl Labels {
     /// Derives the labels of all select lists in a statement. Queries of the system catalogs get none.
-    pub(super) fn of(text: &str, tokens: &[TokenWithSpan]) -> Self {
+    pub(super) fn from_tokens(text: &str, tokens: &[TokenWithSpan]) -> Self {
         let selects: Vec<usize> = (0..tokens.len()).filter(|at| is_word(&tokens[*at], "SELECT")).collect();
         if selects.is_empty() || reads_catalogs(tokens) {
             return Self::default();
         }
         let letters: Vec<char> = text.chars().collect();
-        let list = |at: usize| items(&tokens[at + 1..]).into_iter().map(|item| label(&letters, item)).collect();
+        let list =
+            |at: usize| split_items(&tokens[at + 1..]).into_iter().map(|item| derive_label(&letters, item)).collect();
         Self {
             lists: selects.into_iter().map(|at| (tokens[at].span.start.column, list(at))).collect(),
-            given: Vec::new(),
+            applied: Vec::new(),
         }
     }
 
     /// Adds the labels as aliases to the select lists of `query`, at every depth.
-    pub(super) fn give(&mut self, query: &mut Query) {
+    pub(super) fn apply(&mut self, query: &mut Query) {
         if !self.lists.is_empty() {
             let _ = query.visit(self);
         }
@@ -79,11 +80,11 @@ impl VisitorMut for Labels {
         let labels = self.lists.remove(&select.select_token.0.span.start.column).unwrap_or_default();
         for (item, label) in select.projection.iter_mut().zip(labels) {
             if let (SelectItem::UnnamedExpr(expr), Some(label)) = (&mut *item, label)
-                && !names_itself(expr)
+                && !has_own_name(expr)
             {
                 let expr = std::mem::replace(expr, Expr::Tuple(Vec::new()));
                 *item = SelectItem::ExprWithAlias { expr, alias: Ident::with_quote('"', &label.text) };
-                self.given.push(label);
+                self.applied.push(label);
             }
         }
         ControlFlow::Continue(())
@@ -91,10 +92,10 @@ impl VisitorMut for Labels {
 }
 
 /// Returns whether an expression already has a name: it is a column, or a call that expands to several columns.
-fn names_itself(expr: &Expr) -> bool {
+fn has_own_name(expr: &Expr) -> bool {
     match expr {
         Expr::Identifier(_) | Expr::CompoundIdentifier(_) => true,
-        Expr::Nested(inner) => names_itself(inner),
+        Expr::Nested(inner) => has_own_name(inner),
         Expr::Function(call) => {
             let one = matches!(&call.args, FunctionArguments::List(list) if matches!(list.args[..], [FunctionArg::Unnamed(FunctionArgExpr::Expr(_))]));
             !one && matches!(&*call.name.to_string().to_ascii_lowercase(), "first" | "last" | "last_row" | "cols")
@@ -104,7 +105,7 @@ fn names_itself(expr: &Expr) -> bool {
 }
 
 /// Splits the select list at the start of `tokens` into its items.
-fn items(tokens: &[TokenWithSpan]) -> Vec<&[TokenWithSpan]> {
+fn split_items(tokens: &[TokenWithSpan]) -> Vec<&[TokenWithSpan]> {
     let is =
         |at: usize, words: &[&str]| tokens.get(at).is_some_and(|token| words.iter().any(|word| is_word(token, word)));
     let tags = is(0, &["TAGS"]) && matches!(tokens.get(1).map(|next| &next.token), Some(Token::Word(_)));
@@ -118,7 +119,7 @@ fn items(tokens: &[TokenWithSpan]) -> Vec<&[TokenWithSpan]> {
             Token::RParen if depth == 1 && is(start, &["ON"]) => (depth, start) = (0, at + 1),
             Token::RParen | Token::RBracket => depth -= 1,
             Token::Comma if depth == 0 => items.push(&tokens[std::mem::replace(&mut start, at + 1)..at]),
-            _ if depth == 0 && (is(at, &["SELECT"]) || (is(at, &ENDS) && !goes_on())) => break,
+            _ if depth == 0 && (is(at, &["SELECT"]) || (is(at, &SELECT_LIST_ENDS) && !goes_on())) => break,
             _ => {}
         }
         at += 1;
@@ -128,7 +129,7 @@ fn items(tokens: &[TokenWithSpan]) -> Vec<&[TokenWithSpan]> {
 }
 
 /// Returns the label of an item: its text, in lower case except inside quotes.
-fn label(letters: &[char], item: &[TokenWithSpan]) -> Option<Label> {
+fn derive_label(letters: &[char], item: &[TokenWithSpan]) -> Option<Label> {
     let (start, end) = (item.first()?.span.start.column, item.last()?.span.end.column);
     let mut text =
         letters.get(start as usize - 1..end as usize - 1).filter(|text| text.len() <= CHARACTERS_MAX)?.to_vec();

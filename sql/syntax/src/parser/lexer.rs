@@ -23,8 +23,8 @@ pub(crate) const TOKENS_MAX: usize = 1_000_000;
 /// [`TOKENS_MAX`] tokens.
 pub(crate) fn lex(text: &str, options: ParserOptions) -> Result<Vec<TokenWithSpan>> {
     let mut lexer =
-        Lexer { text, options, bytes: text.as_bytes(), at: 0, counted: 0, characters: 0, tokens: Vec::new() };
-    while lexer.step()? {
+        Lexer { text, options, bytes: text.as_bytes(), at: 0, counted_bytes: 0, characters: 0, tokens: Vec::new() };
+    while lexer.next_token()? {
         if lexer.tokens.len() > TOKENS_MAX {
             return Err(error!(StatementTooComplex, "statement has more than {TOKENS_MAX} tokens").with_hint(
                 "send rows with INSERT … VALUES using only literals, or with COPY; this limit does not \
@@ -41,7 +41,7 @@ struct Lexer<'a> {
     options: ParserOptions,
     bytes: &'a [u8],
     at: usize,
-    counted: usize,
+    counted_bytes: usize,
     characters: usize,
     tokens: Vec<TokenWithSpan>,
 }
@@ -49,8 +49,8 @@ struct Lexer<'a> {
 impl Lexer<'_> {
     /// Returns the character position of the byte offset `at`. Offsets must be requested in non-decreasing order.
     fn position(&mut self, at: usize) -> u64 {
-        self.characters += scan::characters(&self.bytes[self.counted..at]);
-        self.counted = at;
+        self.characters += scan::count_chars(&self.bytes[self.counted_bytes..at]);
+        self.counted_bytes = at;
         self.characters as u64 + 1
     }
 
@@ -69,8 +69,8 @@ impl Lexer<'_> {
     }
 
     /// Reads one token. Returns false at the end of the text.
-    fn step(&mut self) -> Result<bool> {
-        match scan::blank(self.bytes, self.at) {
+    fn next_token(&mut self) -> Result<bool> {
+        match scan::skip_blank(self.bytes, self.at) {
             Some(at) => self.at = at,
             None => {
                 while scan::is_space(self.bytes[self.at]) {
@@ -99,14 +99,14 @@ impl Lexer<'_> {
         let mut value = String::new();
         let mut quote = quote;
         loop {
-            let end = if escapes { scan::escaped(self.bytes, quote) } else { self.quoted_end(quote) };
+            let end = if escapes { scan::skip_escaped(self.bytes, quote) } else { self.quoted_end(quote) };
             let Some(end) = end else { return self.unterminated("quoted string", start) };
             let body = &self.text[quote + 1..end - 1];
             if escapes {
                 let position = self.position(start) as u32;
                 unescape(body, &mut value).map_err(|e| e.at(position))?;
             } else {
-                value.push_str(&self.unquoted(quote, end));
+                value.push_str(&self.unquote(quote, end));
             }
             match self.continuation(end) {
                 Some(next) => quote = next,
@@ -121,17 +121,17 @@ impl Lexer<'_> {
     /// Returns the offset just past the quoted text that starts at `at`.
     fn quoted_end(&self, at: usize) -> Option<usize> {
         if self.options.escapes_within(self.bytes[at]) {
-            scan::escaped(self.bytes, at)
+            scan::skip_escaped(self.bytes, at)
         } else {
-            scan::quoted(self.bytes, at)
+            scan::skip_quoted(self.bytes, at)
         }
     }
 
     /// Returns the unescaped contents of the quoted text from `at` to `end`.
-    fn unquoted(&self, at: usize, end: usize) -> String {
+    fn unquote(&self, at: usize, end: usize) -> String {
         let (quote, body) = (&self.text[at..=at], &self.text[at + 1..end - 1]);
         match self.options.escapes_within(self.bytes[at]) {
-            true => tdengine_escapes(body, char::from(self.bytes[at])),
+            true => unescape_tdengine(body, char::from(self.bytes[at])),
             false if body.contains(quote) => body.replace(&quote.repeat(2), quote),
             false => body.to_owned(),
         }
@@ -148,7 +148,7 @@ impl Lexer<'_> {
     fn quoted_identifier(&mut self, at: usize) -> Result<()> {
         let quote = self.bytes[at] as char;
         let Some(end) = self.quoted_end(at) else { return self.unterminated("quoted identifier", at) };
-        let name = self.unquoted(at, end);
+        let name = self.unquote(at, end);
         // An empty name is rejected later, because `""` may turn out to be a string.
         let style = if quote == '`' { Token::make_word(&name, Some('`')) } else { Token::make_word(&name, Some('"')) };
         self.push(at, end, style);
@@ -157,7 +157,7 @@ impl Lexer<'_> {
 
     fn dollar(&mut self, at: usize) -> Result<()> {
         if let Some(tag) = scan::dollar_tag(self.bytes, at) {
-            let Some(end) = scan::dollar_quoted(self.bytes, at, tag) else {
+            let Some(end) = scan::skip_dollar_quoted(self.bytes, at, tag) else {
                 return self.unterminated("dollar-quoted string", at);
             };
             let body = self.text[at + tag.len()..end - tag.len()].to_owned();
@@ -166,17 +166,17 @@ impl Lexer<'_> {
         }
         let digits = self.bytes[at + 1..].iter().take_while(|byte| byte.is_ascii_digit()).count();
         if digits == 0 {
-            return self.junk("syntax error", at, at + 1);
+            return self.trailing_junk("syntax error", at, at + 1);
         }
         let end = at + 1 + digits;
         if self.bytes.get(end).is_some_and(|byte| scan::is_word_start(*byte)) {
-            return self.junk("trailing junk after parameter", at, end + 1);
+            return self.trailing_junk("trailing junk after parameter", at, end + 1);
         }
         self.push(at, end, Token::Placeholder(self.text[at..end].to_owned()));
         Ok(())
     }
 
-    fn junk(&mut self, what: &str, start: usize, end: usize) -> Result<()> {
+    fn trailing_junk(&mut self, what: &str, start: usize, end: usize) -> Result<()> {
         let end = (end..=self.text.len()).find(|at| self.text.is_char_boundary(*at)).unwrap_or(start);
         let near = excerpt(&self.text[start..end]);
         let position = self.position(start) as u32;
@@ -191,7 +191,7 @@ impl Lexer<'_> {
             let digits = self.bytes[end + 1..].iter().take_while(|byte| char::from(**byte).is_digit(radix)).count();
             let Ok(value) = u64::from_str_radix(&self.text[end + 1..end + 1 + digits], radix) else {
                 let what = if hex { "invalid hexadecimal integer" } else { "invalid binary integer" };
-                return self.junk(what, at, end + 1 + digits);
+                return self.trailing_junk(what, at, end + 1 + digits);
             };
             end += 1 + digits;
             if !self.bytes.get(end).is_some_and(|byte| scan::is_word_part(*byte)) {
@@ -202,8 +202,8 @@ impl Lexer<'_> {
         let tail = self.bytes[end..].iter().take_while(|byte| scan::is_word_part(**byte)).count();
         let unit = &self.text[end..end + tail];
         let whole = self.bytes[at..end].iter().all(u8::is_ascii_digit);
-        if tail > 0 && (!whole || super::markers::Unit::of(unit).is_none()) {
-            return self.junk("trailing junk after numeric literal", at, end + 1);
+        if tail > 0 && (!whole || super::markers::Unit::from_letter(unit).is_none()) {
+            return self.trailing_junk("trailing junk after numeric literal", at, end + 1);
         }
         self.push(at, end, Token::Number(self.text[at..end].to_owned(), false));
         if tail > 0 {
@@ -234,7 +234,9 @@ impl Lexer<'_> {
     }
 
     fn bits(&mut self, at: usize, quote: usize) -> Result<()> {
-        let Some(end) = scan::quoted(self.bytes, quote) else { return self.unterminated("bit string literal", at) };
+        let Some(end) = scan::skip_quoted(self.bytes, quote) else {
+            return self.unterminated("bit string literal", at);
+        };
         let body = self.text[quote + 1..end - 1].to_owned();
         let hex = matches!(self.bytes[at], b'x' | b'X');
         let token = if hex { Token::HexStringLiteral(body) } else { Token::SingleQuotedByteStringLiteral(body) };
@@ -245,26 +247,26 @@ impl Lexer<'_> {
     /// Reads `U&'…'` or `U&"…"`, and the optional UESCAPE clause after it.
     fn unicode(&mut self, at: usize, quote: usize) -> Result<()> {
         let identifier = self.bytes[quote] == b'"';
-        let Some(mut end) = scan::quoted(self.bytes, quote) else {
+        let Some(mut end) = scan::skip_quoted(self.bytes, quote) else {
             return self.unterminated(if identifier { "quoted identifier" } else { "quoted string" }, at);
         };
         let doubled = if identifier { "\"\"" } else { "''" };
         let body = self.text[quote + 1..end - 1].replace(doubled, &doubled[..1]);
         let mut escape = '\\';
-        let next = scan::blank(self.bytes, end).unwrap_or(end);
+        let next = scan::skip_blank(self.bytes, end).unwrap_or(end);
         if self.bytes[next..].get(..7).is_some_and(|word| word.eq_ignore_ascii_case(b"UESCAPE")) {
-            let open = scan::blank(self.bytes, next + 7).unwrap_or(next);
-            let close = if self.bytes.get(open) == Some(&b'\'') { scan::quoted(self.bytes, open) } else { None };
+            let open = scan::skip_blank(self.bytes, next + 7).unwrap_or(next);
+            let close = if self.bytes.get(open) == Some(&b'\'') { scan::skip_quoted(self.bytes, open) } else { None };
             let given = close.map(|close| &self.text[open + 1..close - 1]);
             let mut letters = given.unwrap_or_default().chars();
             match (letters.next(), letters.next()) {
                 (Some(letter), None) if !letter.is_ascii_hexdigit() && !"+'\" ".contains(letter) => escape = letter,
-                _ => return self.junk("invalid Unicode escape character", next, next + 7),
+                _ => return self.trailing_junk("invalid Unicode escape character", next, next + 7),
             }
             end = close.unwrap_or(end);
         }
-        let Some(value) = unicode_escapes(&body, escape) else {
-            return self.junk("invalid Unicode escape", at, quote + 1);
+        let Some(value) = unescape_unicode(&body, escape) else {
+            return self.trailing_junk("invalid Unicode escape", at, quote + 1);
         };
         let token = if identifier { Token::make_word(&value, Some('"')) } else { Token::SingleQuotedString(value) };
         self.push(at, end, token);
@@ -288,7 +290,7 @@ impl Lexer<'_> {
                 let length = operator_length(&self.bytes[at..]);
                 (operator(&self.text[at..at + length]), length)
             }
-            _ => return self.junk("syntax error", at, at + 1),
+            _ => return self.trailing_junk("syntax error", at, at + 1),
         };
         self.push(at, at + length, token);
         Ok(())
@@ -394,7 +396,7 @@ fn operator(text: &str) -> Token {
 
 /// Resolves the escapes of `backslashes = 'escape'`. A backslash before `%`, `_` or `x` is kept, because LIKE patterns
 /// and binary values need it.
-fn tdengine_escapes(body: &str, quote: char) -> String {
+fn unescape_tdengine(body: &str, quote: char) -> String {
     let mut value = String::with_capacity(body.len());
     let mut letters = body.chars();
     while let Some(letter) = letters.next() {
@@ -463,7 +465,7 @@ fn unescape(body: &str, value: &mut String) -> Result<()> {
 }
 
 /// Resolves the escapes of `U&'…'`. Returns `None` if one is malformed.
-fn unicode_escapes(body: &str, escape: char) -> Option<String> {
+fn unescape_unicode(body: &str, escape: char) -> Option<String> {
     let mut value = String::with_capacity(body.len());
     let mut rest = body;
     let mut high: Option<u32> = None;

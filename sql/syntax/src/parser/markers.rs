@@ -1,6 +1,6 @@
 //! Marker calls, which carry TDengine's SELECT clauses through sqlparser. This module both builds and decodes them.
 //!
-//! The token pass in [`super::tail`] moves the clauses of each SELECT into calls in that SELECT's GROUP BY:
+//! The token pass in [`super::select_clauses`] moves the clauses of each SELECT into calls in that SELECT's GROUP BY:
 //!
 //! | clause | marker |
 //! |---|---|
@@ -18,10 +18,10 @@
 //! | `SURROUND(1m, 0)` | `__surround('1m', 0)` |
 //! | `SELECT TAGS …` | `__tags()` |
 //!
-//! ASOF and WINDOW joins become outer joins with a marker in ON; see [`Nearest`].
+//! ASOF and WINDOW joins become outer joins with a marker in ON; see [`TimeJoinClause`].
 //!
 //! The planner's entry point is [`Markers::take`]. A duration literal in an expression, such as `now() - 1d`, is not a
-//! marker. It becomes an ordinary `INTERVAL '1 day'`; see [`duration_of`].
+//! marker. It becomes an ordinary `INTERVAL '1 day'`; see [`as_duration`].
 
 use sqlparser::ast::{
     Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr, Ident, Interval, ObjectName,
@@ -89,7 +89,7 @@ pub enum Unit {
 impl Unit {
     /// Returns the unit that a letter denotes, ignoring case.
     #[must_use]
-    pub fn of(letter: &str) -> Option<Self> {
+    pub fn from_letter(letter: &str) -> Option<Self> {
         Some(match letter {
             "b" | "B" => Self::Nanosecond,
             "u" | "U" => Self::Microsecond,
@@ -140,7 +140,7 @@ impl Unit {
     }
 
     /// Returns the unit's name in an INTERVAL literal.
-    const fn word(self) -> &'static str {
+    const fn interval_name(self) -> &'static str {
         match self {
             Self::Tick => "",
             Self::Nanosecond => "nanoseconds",
@@ -163,7 +163,7 @@ impl Duration {
     pub fn parse(text: &str) -> Option<Self> {
         let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
         let letter = &text[digits.len()..];
-        let unit = if letter.is_empty() { Unit::Tick } else { Unit::of(letter)? };
+        let unit = if letter.is_empty() { Unit::Tick } else { Unit::from_letter(letter)? };
         Some(Self { count: digits.parse().ok()?, unit })
     }
 
@@ -222,7 +222,7 @@ pub enum FillMode {
 impl FillMode {
     /// Returns the mode that a word denotes, ignoring case.
     #[must_use]
-    pub fn of(word: &str) -> Option<Self> {
+    pub fn from_word(word: &str) -> Option<Self> {
         Some(match word.to_ascii_lowercase().as_str() {
             "none" => Self::None,
             "null" => Self::Null,
@@ -249,7 +249,7 @@ pub struct Fill {
 
 /// A window clause other than INTERVAL.
 #[derive(Clone, Debug, PartialEq)]
-pub enum OtherWindow {
+pub enum RowWindowClause {
     /// `SESSION(ts, tolerance)`.
     Session(Box<Expr>, Duration),
     /// `STATE_WINDOW(expr, …)`.
@@ -273,7 +273,7 @@ pub struct TrueFor {
 
 /// The syntax in which a time-based join was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Spelling {
+pub enum JoinSyntax {
     /// ASOF with LEFT, RIGHT or MATCH_CONDITION.
     Outer,
     /// ASOF without LEFT, RIGHT or MATCH_CONDITION. It is an inner join if it compares timestamps.
@@ -285,9 +285,9 @@ pub enum Spelling {
 /// An ASOF or WINDOW join, decoded from the marker `__join(spelling, limit, from, to, condition, time, shared …)` in
 /// ON. Omitted parts are NULL in the marker.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Nearest {
+pub struct TimeJoinClause {
     /// The syntax in which the join was written.
-    pub spelling: Spelling,
+    pub syntax: JoinSyntax,
     /// JLIMIT.
     pub limit: Option<u64>,
     /// The two bounds of WINDOW_OFFSET, or TOLERANCE applied in both directions.
@@ -297,35 +297,35 @@ pub struct Nearest {
     /// The time column, if it was given as the last name in USING.
     pub time: Option<Ident>,
     /// The columns that have the same name on both sides and must be equal.
-    pub shared: Vec<Ident>,
+    pub using_columns: Vec<Ident>,
 }
 
-impl Nearest {
+impl TimeJoinClause {
     /// Decodes the ON condition of a join. Returns `None` if it is not the join marker.
     #[must_use]
-    pub fn of(on: &Expr) -> Option<Self> {
-        let (name::JOIN, arguments) = call_of(on)? else { return None };
+    pub fn from_marker(on: &Expr) -> Option<Self> {
+        let (name::JOIN, arguments) = as_marker_call(on)? else { return None };
         let [spelling, limit, from, to, condition, time, shared @ ..] = arguments.as_slice() else { return None };
-        let duration = |expr| Duration::parse(text_of(expr)?);
+        let duration = |expr| Duration::parse(as_text(expr)?);
         let ident = |expr: &&Expr| if let Expr::Identifier(ident) = expr { Some(ident.clone()) } else { None };
         Some(Self {
-            spelling: match text_of(spelling)? {
-                "window" => Spelling::Window,
-                "bare" => Spelling::Bare,
-                _ => Spelling::Outer,
+            syntax: match as_text(spelling)? {
+                "window" => JoinSyntax::Window,
+                "bare" => JoinSyntax::Bare,
+                _ => JoinSyntax::Outer,
             },
-            limit: number_of(limit),
+            limit: as_number(limit),
             within: duration(from).zip(duration(to)),
             condition: (!matches!(condition, Expr::Value(_))).then(|| (*condition).clone()),
             time: ident(time),
-            shared: shared.iter().map(ident).collect::<Option<_>>()?,
+            using_columns: shared.iter().map(ident).collect::<Option<_>>()?,
         })
     }
 }
 
 /// The TDengine-specific clauses of one SELECT.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Windowing {
+pub struct WindowClauses {
     /// The expressions of `PARTITION BY`. Empty if there is no such clause.
     pub partition: Vec<Expr>,
     /// The window width in `INTERVAL`.
@@ -343,7 +343,7 @@ pub struct Windowing {
     /// The count in `SOFFSET`.
     pub soffset: Option<u64>,
     /// The SESSION, STATE_WINDOW, EVENT_WINDOW or COUNT_WINDOW clause.
-    pub other: Option<OtherWindow>,
+    pub row_window: Option<RowWindowClause>,
     /// The option in `EXTEND`.
     pub extend: Option<u64>,
     /// The values in `ZEROTH_STATE`.
@@ -357,7 +357,7 @@ pub struct Windowing {
     /// The step in `EVERY`.
     pub every: Option<Duration>,
     /// The number of window and RANGE clauses that were written.
-    pub windows: u8,
+    pub window_count: u8,
     /// Whether the query is `SELECT TAGS`.
     pub tags: bool,
     /// The 1-based character position of the first of these clauses in the statement, or 0 if it is unknown.
@@ -372,12 +372,12 @@ impl Markers {
     /// there are no markers.
     ///
     /// Nested SELECTs are not examined. Other GROUP BY expressions are left in place.
-    pub fn take(select: &mut Select) -> Option<Windowing> {
+    pub fn take(select: &mut Select) -> Option<WindowClauses> {
         let GroupByExpr::Expressions(keys, _) = &mut select.group_by else { return None };
-        let mut windowing = Windowing::default();
+        let mut windowing = WindowClauses::default();
         let mut found = false;
         keys.retain(|key| {
-            let marker = windowing.absorb(key).is_some();
+            let marker = windowing.decode_marker(key).is_some();
             found |= marker;
             !marker
         });
@@ -388,31 +388,31 @@ impl Markers {
     #[must_use]
     pub fn any(select: &Select) -> bool {
         let GroupByExpr::Expressions(keys, _) = &select.group_by else { return false };
-        keys.iter().any(|key| Windowing::default().absorb(key).is_some())
+        keys.iter().any(|key| WindowClauses::default().decode_marker(key).is_some())
     }
 }
 
-impl Windowing {
+impl WindowClauses {
     /// Decodes a GROUP BY list that consists only of markers. Returns `None` if it contains anything else.
     #[must_use]
-    pub fn of(keys: &[Expr]) -> Option<Self> {
+    pub fn from_markers(keys: &[Expr]) -> Option<Self> {
         let mut windowing = Self::default();
-        keys.iter().all(|key| windowing.absorb(key).is_some()).then_some(windowing)
+        keys.iter().all(|key| windowing.decode_marker(key).is_some()).then_some(windowing)
     }
 
     /// Returns whether the query groups rows into windows of any kind.
     #[must_use]
     pub fn has_window(&self) -> bool {
-        self.interval.is_some() || self.other.is_some()
+        self.interval.is_some() || self.row_window.is_some()
     }
 
     /// Returns mutable references to all expressions in these clauses.
-    pub fn expressions(&mut self) -> Vec<&mut Expr> {
+    pub fn expressions_mut(&mut self) -> Vec<&mut Expr> {
         let mut all: Vec<&mut Expr> = self.partition.iter_mut().chain(&mut self.zeroth).collect();
-        match &mut self.other {
-            Some(OtherWindow::Session(time, _)) => all.push(time),
-            Some(OtherWindow::State(exprs) | OtherWindow::Count(exprs)) => all.extend(exprs),
-            Some(OtherWindow::Event(start, end)) => all.extend([start.as_mut(), end.as_mut()]),
+        match &mut self.row_window {
+            Some(RowWindowClause::Session(time, _)) => all.push(time),
+            Some(RowWindowClause::State(exprs) | RowWindowClause::Count(exprs)) => all.extend(exprs),
+            Some(RowWindowClause::Event(start, end)) => all.extend([start.as_mut(), end.as_mut()]),
             None => {}
         }
         all.extend(self.fill.iter_mut().flat_map(|fill| &mut fill.values));
@@ -426,67 +426,67 @@ impl Windowing {
 
     /// Decodes the arguments of STATE_WINDOW. A number after the first state indicates the older form,
     /// `STATE_WINDOW(state, extend, zeroth)`.
-    fn states(&mut self, arguments: &[&Expr]) {
+    fn decode_states(&mut self, arguments: &[&Expr]) {
         let mut states: Vec<Expr> = arguments.iter().copied().cloned().collect();
-        if let Some(extend) = states.get(1).and_then(number_of) {
+        if let Some(extend) = states.get(1).and_then(as_number) {
             self.extend = Some(extend);
             self.zeroth = states.split_off(2);
             states.pop();
         }
-        self.other = Some(OtherWindow::State(states));
+        self.row_window = Some(RowWindowClause::State(states));
     }
 
     /// Decodes one marker into these clauses. Returns `None` and changes nothing if `key` is not a marker.
-    fn absorb(&mut self, key: &Expr) -> Option<()> {
-        let (name, arguments) = call_of(key)?;
+    fn decode_marker(&mut self, key: &Expr) -> Option<()> {
+        let (name, arguments) = as_marker_call(key)?;
         let argument = |at: usize| arguments.get(at).copied();
         match name {
             name::PARTITION => self.partition = arguments.into_iter().cloned().collect(),
             name::INTERVAL => {
-                self.interval = Some(Duration::parse(text_of(argument(0)?)?)?);
-                let offset = text_of(argument(1)?)?;
+                self.interval = Some(Duration::parse(as_text(argument(0)?)?)?);
+                let offset = as_text(argument(1)?)?;
                 self.auto_offset = offset == "auto";
                 self.offset = Duration::parse(offset);
-                self.sliding = Duration::parse(text_of(argument(2)?)?);
+                self.sliding = Duration::parse(as_text(argument(2)?)?);
             }
             name::FILL => {
-                let mode = FillMode::of(text_of(argument(0)?)?)?;
+                let mode = FillMode::from_word(as_text(argument(0)?)?)?;
                 self.fill = Some(Fill { mode, values: arguments.into_iter().skip(1).cloned().collect() });
             }
             name::SLIMIT => {
-                self.slimit = number_of(argument(0)?);
-                self.soffset = number_of(argument(1)?);
+                self.slimit = as_number(argument(0)?);
+                self.soffset = as_number(argument(1)?);
             }
             name::SESSION => {
-                let tolerance = Duration::parse(text_of(argument(1)?)?)?;
-                self.other = Some(OtherWindow::Session(Box::new(argument(0)?.clone()), tolerance));
+                let tolerance = Duration::parse(as_text(argument(1)?)?)?;
+                self.row_window = Some(RowWindowClause::Session(Box::new(argument(0)?.clone()), tolerance));
             }
-            name::STATE_WINDOW => self.states(&arguments),
-            name::EXTEND => self.extend = number_of(argument(0)?),
+            name::STATE_WINDOW => self.decode_states(&arguments),
+            name::EXTEND => self.extend = as_number(argument(0)?),
             name::ZEROTH_STATE => self.zeroth = arguments.into_iter().cloned().collect(),
             name::TRUE_FOR => {
-                let (length, rows) = (text_of(argument(0)?).and_then(Duration::parse), number_of(argument(1)?));
-                self.true_for = Some(TrueFor { length, rows, either: text_of(argument(2)?) == Some("or") });
+                let (length, rows) = (as_text(argument(0)?).and_then(Duration::parse), as_number(argument(1)?));
+                self.true_for = Some(TrueFor { length, rows, either: as_text(argument(2)?) == Some("or") });
             }
             name::SURROUND => {
-                let reach = Duration::parse(text_of(argument(0)?)?)?;
+                let reach = Duration::parse(as_text(argument(0)?)?)?;
                 self.surround = Some((reach, arguments.into_iter().skip(1).cloned().collect()));
             }
             name::COUNT_WINDOW if !arguments.is_empty() => {
-                self.other = Some(OtherWindow::Count(arguments.into_iter().cloned().collect()))
+                self.row_window = Some(RowWindowClause::Count(arguments.into_iter().cloned().collect()))
             }
             name::EVENT_WINDOW => {
                 let (start, end) = (argument(0)?.clone(), argument(1)?.clone());
-                self.other = Some(OtherWindow::Event(Box::new(start), Box::new(end)));
+                self.row_window = Some(RowWindowClause::Event(Box::new(start), Box::new(end)));
             }
             name::RANGE => self.range = Some((argument(0)?.clone(), argument(1).cloned())),
-            name::EVERY => self.every = Some(Duration::parse(text_of(argument(0)?)?)?),
+            name::EVERY => self.every = Some(Duration::parse(as_text(argument(0)?)?)?),
             name::TAGS => self.tags = true,
             _ => return None,
         }
         let windows =
             [name::INTERVAL, name::SESSION, name::STATE_WINDOW, name::EVENT_WINDOW, name::COUNT_WINDOW, name::RANGE];
-        self.windows = self.windows.saturating_add(windows.contains(&name).into());
+        self.window_count = self.window_count.saturating_add(windows.contains(&name).into());
         let position = position_of(key);
         if self.position == 0 || position < self.position {
             self.position = position;
@@ -498,7 +498,7 @@ impl Windowing {
 /// Returns the expression and the alias of an argument of the SQL function `cols` that was written as `expr AS alias`.
 #[must_use]
 pub fn split_alias(argument: &Expr) -> Option<(&Expr, &Ident)> {
-    let (name::ALIAS, arguments) = call_of(argument)? else { return None };
+    let (name::ALIAS, arguments) = as_marker_call(argument)? else { return None };
     let [value, Expr::Identifier(alias)] = arguments[..] else { return None };
     Some((value, alias))
 }
@@ -506,9 +506,9 @@ pub fn split_alias(argument: &Expr) -> Option<(&Expr, &Ident)> {
 /// Returns the duration if `expr` is what the parser produces for a literal such as `1d`. Returns `None` for any other
 /// expression, including an INTERVAL that the user wrote in other words.
 #[must_use]
-pub fn duration_of(expr: &Expr) -> Option<Duration> {
+pub fn as_duration(expr: &Expr) -> Option<Duration> {
     let Expr::Interval(Interval { value, leading_field: None, .. }) = expr else { return None };
-    let (count, word) = text_of(value)?.split_once(' ')?;
+    let (count, word) = as_text(value)?.split_once(' ')?;
     let units = [
         Unit::Nanosecond,
         Unit::Microsecond,
@@ -521,13 +521,13 @@ pub fn duration_of(expr: &Expr) -> Option<Duration> {
         Unit::Month,
         Unit::Year,
     ];
-    let unit = units.into_iter().find(|unit| unit.word() == word)?;
+    let unit = units.into_iter().find(|unit| unit.interval_name() == word)?;
     Some(Duration { count: count.parse().ok()?, unit })
 }
 
 /// Builds the expression that represents a duration literal, such as `INTERVAL '1 days'`.
 pub fn duration_expr(duration: Duration, span: Span) -> Expr {
-    let text = format!("{} {}", duration.count, duration.unit.word());
+    let text = format!("{} {}", duration.count, duration.unit.interval_name());
     Expr::Interval(Interval {
         value: Box::new(Expr::Value(ValueWithSpan { value: Value::SingleQuotedString(text), span })),
         leading_field: None,
@@ -560,7 +560,7 @@ pub fn call(name: &str, arguments: Vec<Vec<TokenWithSpan>>, span: Span) -> Vec<T
 }
 
 /// Returns the name and arguments of a call that has the form of a marker.
-fn call_of(expr: &Expr) -> Option<(&str, Vec<&Expr>)> {
+fn as_marker_call(expr: &Expr) -> Option<(&str, Vec<&Expr>)> {
     let Expr::Function(Function { name: ObjectName(parts), args: FunctionArguments::List(list), .. }) = expr else {
         return None;
     };
@@ -575,14 +575,14 @@ fn call_of(expr: &Expr) -> Option<(&str, Vec<&Expr>)> {
     Some((value, list.args.iter().map(plain).collect::<Option<Vec<_>>>()?))
 }
 
-fn text_of(expr: &Expr) -> Option<&str> {
+fn as_text(expr: &Expr) -> Option<&str> {
     match expr {
         Expr::Value(ValueWithSpan { value: Value::SingleQuotedString(text), .. }) => Some(text),
         _ => None,
     }
 }
 
-fn number_of(expr: &Expr) -> Option<u64> {
+fn as_number(expr: &Expr) -> Option<u64> {
     match expr {
         Expr::Value(ValueWithSpan { value: Value::Number(digits, _), .. }) => digits.parse().ok(),
         _ => None,

@@ -1,28 +1,28 @@
 //! Parses SQL text into [`Statement`]s, using PostgreSQL's lexical rules and grammar with TDengine's additions.
 //!
 //! A statement passes through four steps. [`split`] separates it from the rest of its message. [`lexer`] turns it into
-//! tokens with positions. [`tail`] rewrites TDengine's SELECT clauses into [`markers`]. [`grammar`] parses the result,
-//! and delegates queries and expressions to sqlparser.
+//! tokens with positions. [`select_clauses`] rewrites TDengine's SELECT clauses into [`markers`]. [`grammar`] parses
+//! the result, and delegates queries and expressions to sqlparser.
 //!
 //! The lexer puts every token on line 1, and uses its 1-based character position in the statement as the column. Every
-//! span in an AST is therefore a position ([`markers::position_of`]). Add [`Parsed::offset`] to get the position in the
-//! message.
+//! span in an AST is therefore a position ([`markers::position_of`]). Add [`ParsedStatement::offset`] to get the
+//! position in the message.
 
 mod asyncpg;
 pub mod chains;
-mod context;
 mod cursor;
 mod dialect;
 mod grammar;
+mod in_lists;
 mod labels;
 mod lexer;
-mod lists;
 pub mod markers;
+mod preprocess;
 mod requalify;
 pub mod scan;
+mod select_clauses;
 pub mod split;
-mod stored;
-mod tail;
+mod stored_text;
 #[cfg(test)]
 mod tests;
 
@@ -31,13 +31,13 @@ use model::Result;
 use crate::stack;
 use crate::statement::{Insert, ParserOptions, Statement};
 use cursor::Cursor;
-use dialect::Marigraph;
+use dialect::MarigraphDialect;
 pub use lexer::excerpt;
 pub use requalify::requalify;
-pub use stored::{name_view_columns, quoted, spell_for_reader};
+pub use stored_text::{from_stored_text, name_view_columns, quote_with};
 
 /// Returns a message without its trailing semicolon and the white space around it.
-pub fn without_end(sql: &str) -> &str {
+pub fn trim_terminator(sql: &str) -> &str {
     let text = sql.trim_end();
     text.strip_suffix(';').map_or(text, str::trim_end)
 }
@@ -60,7 +60,7 @@ pub fn parse_insert(text: &str, options: &ParserOptions) -> Result<Insert> {
 /// # Errors
 ///
 /// The same as for [`crate::message::parse`]. Positions are counted in characters of `text`.
-pub fn statement(text: &str, options: &ParserOptions) -> Result<Statement> {
+pub fn parse_statement(text: &str, options: &ParserOptions) -> Result<Statement> {
     with_cursor(text, options, grammar::statement)
 }
 
@@ -69,7 +69,7 @@ pub fn statement(text: &str, options: &ParserOptions) -> Result<Statement> {
 /// # Errors
 ///
 /// The same as for [`parse`].
-pub fn expression(text: &str) -> Result<sqlparser::ast::Expr> {
+pub fn parse_expression(text: &str) -> Result<sqlparser::ast::Expr> {
     with_cursor(text, &ParserOptions::default(), |cursor| {
         let expr = cursor.expr()?;
         cursor.expect_end()?;
@@ -79,13 +79,14 @@ pub fn expression(text: &str) -> Result<sqlparser::ast::Expr> {
 
 fn with_cursor<T>(text: &str, options: &ParserOptions, read: impl FnOnce(&mut Cursor<'_>) -> Result<T>) -> Result<T> {
     let mut tokens = lexer::lex(text, *options)?;
-    let rows_are_long = context::check_depth(&tokens)? >= chains::LONG;
-    context::resolve_quotes(&mut tokens, options.double_quotes_are_strings)?;
-    let labels = if options.written_names { labels::Labels::of(text, &tokens) } else { labels::Labels::default() };
-    context::bare_users(&mut tokens);
-    context::unwrap_quantified_operators(&mut tokens);
-    let tokens = tail::rewrite(text, lists::fold(tokens))?;
-    let dialect = Marigraph::new(tokens.len());
+    let rows_are_long = preprocess::check_depth(&tokens)? >= chains::LONG_CHAIN_MIN;
+    preprocess::resolve_quotes(&mut tokens, options.double_quotes_are_strings)?;
+    let labels =
+        if options.written_names { labels::Labels::from_tokens(text, &tokens) } else { labels::Labels::default() };
+    preprocess::strip_user_parentheses(&mut tokens);
+    preprocess::unwrap_quantified_operators(&mut tokens);
+    let tokens = select_clauses::rewrite(text, in_lists::rewrite_in_lists(tokens))?;
+    let dialect = MarigraphDialect::new(tokens.len());
     let read = || read(&mut Cursor::new(text, &dialect, tokens, rows_are_long, *options, labels));
-    if rows_are_long { stack::with_room(read) } else { read() }
+    if rows_are_long { stack::with_large_stack(read) } else { read() }
 }

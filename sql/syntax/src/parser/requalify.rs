@@ -10,7 +10,7 @@ use sqlparser::ast::ObjectNamePart;
 use sqlparser::keywords::ALL_KEYWORDS;
 use sqlparser::tokenizer::Token;
 
-use super::{cursor, lexer, stored};
+use super::{cursor, lexer, stored_text};
 use crate::statement::{ParserOptions, Statement};
 use crate::visit::visit_relations;
 
@@ -21,7 +21,7 @@ use crate::visit::visit_relations;
 /// Fails if the text is not a query.
 pub fn requalify(query: &str, old: &str, new: &str) -> Result<String> {
     let options = ParserOptions::default();
-    let Statement::Query(parsed) = super::statement(query, &options)? else {
+    let Statement::Query(parsed) = super::parse_statement(query, &options)? else {
         fail!(InternalError, "the stored text of a view is not a query");
     };
     // In `d.x`, `d` is a database only in a table reference. Elsewhere it is a table or alias with the column `x`.
@@ -35,7 +35,7 @@ pub fn requalify(query: &str, old: &str, new: &str) -> Result<String> {
     let mut edits = Vec::new();
     for (at, token) in tokens.iter().enumerate() {
         let Token::Word(word) = &token.token else { continue };
-        let name = if word.quote_style.is_some() { word.value.clone() } else { cursor::fold(&word.value) };
+        let name = if word.quote_style.is_some() { word.value.clone() } else { cursor::fold_case(&word.value) };
         let before = tokens[..at].last().map(|before| &before.token);
         if name != old || !is_period(at + 1) || before == Some(&Token::Period) {
             continue;
@@ -44,15 +44,15 @@ pub fn requalify(query: &str, old: &str, new: &str) -> Result<String> {
         // `public.t` is a table in the view's own database, whatever that database is named.
         let is_table = old != "public" && (follows_table || tables.contains(&token.span.start.column));
         if is_table || is_period(at + 3) {
-            edits.push((token.span.start.column - 1, token.span.end.column - 1, spell(new)));
+            edits.push((token.span.start.column - 1, token.span.end.column - 1, quote_if_needed(new)));
         }
     }
-    Ok(stored::splice(query, edits))
+    Ok(stored_text::apply_edits(query, edits))
 }
 
 /// Quotes a name if necessary, so that it is an identifier in every context. Backticks are used, because double quotes
 /// make a string inside VALUES.
-pub(super) fn spell(name: &str) -> String {
+pub(super) fn quote_if_needed(name: &str) -> String {
     let is_plain = quote_name(name) == name && !ALL_KEYWORDS.contains(&name.to_ascii_uppercase().as_str());
-    if is_plain { name.to_owned() } else { stored::quoted(name, "`") }
+    if is_plain { name.to_owned() } else { stored_text::quote_with(name, "`") }
 }

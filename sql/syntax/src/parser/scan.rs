@@ -5,7 +5,7 @@
 //! past its last byte, or `None` if it is unterminated.
 
 /// Returns the index just past the `'…'`, `"…"` or `` `…` `` that starts at `at`. A doubled quote does not end it.
-pub fn quoted(bytes: &[u8], at: usize) -> Option<usize> {
+pub fn skip_quoted(bytes: &[u8], at: usize) -> Option<usize> {
     let quote = bytes[at];
     let mut from = at + 1;
     loop {
@@ -18,7 +18,7 @@ pub fn quoted(bytes: &[u8], at: usize) -> Option<usize> {
 }
 
 /// Returns the index just past the string that starts at `at`, in which a backslash escapes the next character.
-pub fn escaped(bytes: &[u8], at: usize) -> Option<usize> {
+pub fn skip_escaped(bytes: &[u8], at: usize) -> Option<usize> {
     let (quote, mut from) = (bytes[at], at + 1);
     loop {
         let end = from + memchr::memchr2(quote, b'\\', &bytes[from..])?;
@@ -34,7 +34,7 @@ pub fn escaped(bytes: &[u8], at: usize) -> Option<usize> {
 }
 
 /// Returns the index just past the `/* … */` comment that starts at `at`. Comments can be nested.
-pub fn block_comment(bytes: &[u8], at: usize) -> Option<usize> {
+pub fn skip_block_comment(bytes: &[u8], at: usize) -> Option<usize> {
     let mut depth = 1_usize;
     let mut from = at + 2;
     while depth > 0 {
@@ -53,7 +53,7 @@ pub fn block_comment(bytes: &[u8], at: usize) -> Option<usize> {
 }
 
 /// Returns the end of the `--` comment that starts at `at`: the index of the line break, or the end of the input.
-pub fn line_comment(bytes: &[u8], at: usize) -> usize {
+pub fn skip_line_comment(bytes: &[u8], at: usize) -> usize {
     memchr::memchr2(b'\n', b'\r', &bytes[at..]).map_or(bytes.len(), |end| at + end)
 }
 
@@ -67,7 +67,7 @@ pub fn dollar_tag(bytes: &[u8], at: usize) -> Option<&[u8]> {
 }
 
 /// Returns the index just past the dollar-quoted string that starts at `at` with the delimiter `tag`.
-pub fn dollar_quoted(bytes: &[u8], at: usize, tag: &[u8]) -> Option<usize> {
+pub fn skip_dollar_quoted(bytes: &[u8], at: usize, tag: &[u8]) -> Option<usize> {
     let body = at + tag.len();
     memchr::memmem::find(&bytes[body..], tag).map(|end| body + end + tag.len())
 }
@@ -89,19 +89,19 @@ pub const fn is_space(byte: u8) -> bool {
 
 /// Returns the index of the first byte from `at` that is not white space or part of a comment. Returns `None` if a
 /// comment is unterminated.
-pub fn blank(bytes: &[u8], mut at: usize) -> Option<usize> {
+pub fn skip_blank(bytes: &[u8], mut at: usize) -> Option<usize> {
     loop {
         match bytes.get(at) {
             Some(byte) if is_space(*byte) => at += 1,
-            Some(b'-') if bytes.get(at + 1) == Some(&b'-') => at = line_comment(bytes, at),
-            Some(b'/') if bytes.get(at + 1) == Some(&b'*') => at = block_comment(bytes, at)?,
+            Some(b'-') if bytes.get(at + 1) == Some(&b'-') => at = skip_line_comment(bytes, at),
+            Some(b'/') if bytes.get(at + 1) == Some(&b'*') => at = skip_block_comment(bytes, at)?,
             _ => return Some(at),
         }
     }
 }
 
 /// Returns the number of characters that start in `bytes`, which must be a slice of valid UTF-8.
-pub fn characters(bytes: &[u8]) -> usize {
+pub fn count_chars(bytes: &[u8]) -> usize {
     bytes.iter().filter(|byte| (**byte & 0xc0) != 0x80).count()
 }
 

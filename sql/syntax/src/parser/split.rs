@@ -6,7 +6,7 @@ use crate::statement::ParserOptions;
 
 /// The text of one statement in a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Piece<'a> {
+pub struct StatementText<'a> {
     /// The statement's text, without the semicolon and surrounding white space.
     pub text: &'a str,
     /// The number of characters that precede the statement in the message.
@@ -14,19 +14,19 @@ pub struct Piece<'a> {
 }
 
 /// Splits a message into its statements. Parts that contain only white space and comments are omitted.
-pub fn split(sql: &str, options: ParserOptions) -> Vec<Piece<'_>> {
+pub fn split(sql: &str, options: ParserOptions) -> Vec<StatementText<'_>> {
     let bytes = sql.as_bytes();
     let mut pieces = Vec::new();
     let (mut counted, mut characters) = (0, 0);
     let mut start = 0;
     while start < bytes.len() {
         let end = statement_end(bytes, start, options);
-        let begin = scan::blank(bytes, start).map_or(start, |at| at.min(end));
+        let begin = scan::skip_blank(bytes, start).map_or(start, |at| at.min(end));
         let text = sql[begin..end].trim_end();
         if !text.is_empty() {
-            characters += scan::characters(&bytes[counted..begin]);
+            characters += scan::count_chars(&bytes[counted..begin]);
             counted = begin;
-            pieces.push(Piece { text, offset: characters });
+            pieces.push(StatementText { text, offset: characters });
         }
         start = end + 1;
     }
@@ -43,12 +43,12 @@ fn statement_end(bytes: &[u8], mut at: usize, options: ParserOptions) -> usize {
     while at < whole {
         at = match bytes[at] {
             b';' => return at,
-            quote if options.escapes_within(quote) => scan::escaped(bytes, at).unwrap_or(whole),
-            b'\'' | b'"' | b'`' => scan::quoted(bytes, at).unwrap_or(whole),
-            b'-' if bytes.get(at + 1) == Some(&b'-') => scan::line_comment(bytes, at),
-            b'/' if bytes.get(at + 1) == Some(&b'*') => scan::block_comment(bytes, at).unwrap_or(whole),
+            quote if options.escapes_within(quote) => scan::skip_escaped(bytes, at).unwrap_or(whole),
+            b'\'' | b'"' | b'`' => scan::skip_quoted(bytes, at).unwrap_or(whole),
+            b'-' if bytes.get(at + 1) == Some(&b'-') => scan::skip_line_comment(bytes, at),
+            b'/' if bytes.get(at + 1) == Some(&b'*') => scan::skip_block_comment(bytes, at).unwrap_or(whole),
             b'$' => match scan::dollar_tag(bytes, at) {
-                Some(tag) => scan::dollar_quoted(bytes, at, tag).unwrap_or(whole),
+                Some(tag) => scan::skip_dollar_quoted(bytes, at, tag).unwrap_or(whole),
                 None => at + 1,
             },
             byte if scan::is_word_start(byte) => word_end(bytes, at),
@@ -64,7 +64,7 @@ fn word_end(bytes: &[u8], at: usize) -> usize {
     let length = bytes[at..].iter().position(|byte| !scan::is_word_part(*byte)).unwrap_or(bytes.len() - at);
     let end = at + length;
     if length == 1 && matches!(bytes[at], b'e' | b'E') && bytes.get(end) == Some(&b'\'') {
-        return scan::escaped(bytes, end).unwrap_or(bytes.len());
+        return scan::skip_escaped(bytes, end).unwrap_or(bytes.len());
     }
     end
 }

@@ -85,13 +85,13 @@ fn print(statement: &Statement) -> String {
             let query = or_none(copy.query.as_ref());
             format!(
                 "copy {:?} columns={:?} query={query} from={} {:?}",
-                copy.table, copy.columns, copy.from, copy.format
+                copy.table, copy.columns, copy.is_from, copy.format
             )
         }
         Statement::CreateTableAs(of) => {
             let kind = of.create.kind.as_ref().map_or_else(String::new, |kind| format!(" kind={kind}"));
             let names = if of.names.is_empty() { String::new() } else { format!(" {:?}", of.names) };
-            let empty = if of.empty { " with no data" } else { "" };
+            let empty = if of.no_data { " with no data" } else { "" };
             let (table, if_not_exists) = (&of.create.table, of.create.if_not_exists);
             format!("create {table:?}{names}{kind} if_not_exists={if_not_exists} as {}{empty}", of.query)
         }
@@ -163,7 +163,7 @@ fn print_table(create: &crate::statement::CreateTable) -> String {
     out
 }
 
-fn alias(table: &crate::statement::ChangedTable) -> String {
+fn alias(table: &crate::statement::TargetTable) -> String {
     table.alias.as_ref().map_or_else(String::new, |alias| format!(" as {alias}"))
 }
 
@@ -216,7 +216,7 @@ macro_rules! scripts {
 scripts! { lexical nesting select window insert database table alter show session copy user other misread tdengine }
 
 #[test]
-fn deep_statements_are_refused_quickly() {
+fn deep_statements_are_rejected_quickly() {
     let options = ParserOptions::default();
     let shapes: [fn(usize) -> String; 15] = [
         |n| format!("SELECT {}1{}", "(".repeat(n), ")".repeat(n)),
@@ -270,7 +270,7 @@ fn deep_statements_are_refused_quickly() {
 }
 
 #[test]
-fn long_rows_are_flat_trees() {
+fn long_chains_are_rebalanced() {
     fn depth(expr: &ast::Expr) -> usize {
         match expr {
             ast::Expr::BinaryOp { left, right, .. } => 1 + depth(left).max(depth(right)),
@@ -285,7 +285,7 @@ fn long_rows_are_flat_trees() {
     }
     let row = |n: usize, word: &str| (0..n).map(|i| format!("a = {i}")).collect::<Vec<_>>().join(word);
     let both = format!("{} OR {}", row(500, " AND "), row(19_000, " OR "));
-    let expr = crate::parser::expression(&both).expect("it is read");
+    let expr = crate::parser::parse_expression(&both).expect("it is read");
     assert!(depth(&expr) < 30, "{}", depth(&expr));
     // The order of the operands is unchanged.
     assert_eq!(expr.to_string(), both);
@@ -305,7 +305,7 @@ fn long_rows_are_flat_trees() {
 }
 
 #[test]
-fn broken_nested_statements_do_not_double_with_each_level() {
+fn nested_syntax_errors_avoid_exponential_backtracking() {
     let shapes: [fn(usize) -> String; 5] = [
         |n| format!("SELECT {}1", "CAST(".repeat(n)),
         |n| format!("SELECT {}1 FROM FROM", "SUBSTRING(".repeat(n)),

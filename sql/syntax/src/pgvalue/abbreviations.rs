@@ -6,7 +6,7 @@ use chrono_tz::Tz;
 use super::zone::TimeZone;
 
 /// Offsets in minutes east of UTC, each with the abbreviations that denote it.
-const MINUTES_EAST: &[(i32, &str)] = &[
+const FIXED_ABBREVIATIONS: &[(i32, &str)] = &[
     (-600, "HST TAHT"),
     (-570, "MART"),
     (-540, "AKST GAMT"),
@@ -46,7 +46,7 @@ const MINUTES_EAST: &[(i32, &str)] = &[
 ];
 
 /// Abbreviations whose offset has changed over the years, each with the zone whose rules it follows.
-const OF_ZONES: &[(Tz, &str)] = &[
+const ZONE_ABBREVIATIONS: &[(Tz, &str)] = &[
     (Tz::America__Argentina__Buenos_Aires, "ARST ART"),
     (Tz::America__Asuncion, "PYT"),
     (Tz::America__Caracas, "VET"),
@@ -87,13 +87,13 @@ const OF_ZONES: &[(Tz, &str)] = &[
 impl TimeZone {
     /// Returns the time zone that an abbreviation denotes, ignoring case.
     #[must_use]
-    pub fn abbreviated(name: &str) -> Option<Self> {
+    pub fn from_abbreviation(name: &str) -> Option<Self> {
         let is_among = |names: &str| names.split(' ').any(|known| known.eq_ignore_ascii_case(name));
-        match MINUTES_EAST.iter().find(|(_, names)| is_among(names)) {
+        match FIXED_ABBREVIATIONS.iter().find(|(_, names)| is_among(names)) {
             Some((0, _)) => Some(Self::UTC),
             Some((minutes, _)) => Some(Self::Fixed(minutes * 60)),
             None if is_among("MSK") => Some(Self::MoscowStandard),
-            None => OF_ZONES.iter().find(|(_, names)| is_among(names)).map(|(tz, _)| Self::Named(*tz)),
+            None => ZONE_ABBREVIATIONS.iter().find(|(_, names)| is_among(names)).map(|(tz, _)| Self::Named(*tz)),
         }
     }
 }

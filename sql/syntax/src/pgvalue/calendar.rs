@@ -1,6 +1,6 @@
 //! The proleptic Gregorian calendar, and the names of time units.
 
-use super::time::{civil, days_of};
+use super::time::{civil_from_days, days_from_civil};
 
 /// The Julian day number of 1970-01-01.
 pub const EPOCH_JULIAN_DAY: i64 = 2_440_588;
@@ -28,7 +28,7 @@ impl Date {
     /// Returns the date that is `days` after 1970-01-01.
     #[must_use]
     pub fn from_days(days: i64) -> Self {
-        let (year, month, day) = civil(days);
+        let (year, month, day) = civil_from_days(days);
         Self { days, year, month: month.into(), day: day.into() }
     }
 
@@ -38,7 +38,7 @@ impl Date {
         if i32::try_from(year).is_err() || !(1..=12).contains(&month) || !(1..=31).contains(&day) {
             return None;
         }
-        let date = Self { days: days_of(year, month as u32, day as u32), year, month, day };
+        let date = Self { days: days_from_civil(year, month as u32, day as u32), year, month, day };
         (day <= 28 || Self::from_days(date.days) == date).then_some(date)
     }
 
@@ -46,7 +46,7 @@ impl Date {
     #[must_use]
     pub fn first_of_month(year: i64, month: i64) -> Self {
         let (year, month) = (year + (month - 1).div_euclid(12), (month - 1).rem_euclid(12) + 1);
-        Self { days: days_of(year, month as u32, 1), year, month, day: 1 }
+        Self { days: days_from_civil(year, month as u32, 1), year, month, day: 1 }
     }
 
     /// Returns the Monday on which an ISO 8601 year begins.
@@ -76,7 +76,7 @@ impl Date {
     /// Returns the day of the year, starting at 1.
     #[must_use]
     pub fn day_of_year(self) -> i64 {
-        self.days - days_of(self.year, 1, 1) + 1
+        self.days - days_from_civil(self.year, 1, 1) + 1
     }
 
     /// Returns the ISO 8601 year (in astronomical numbering) and week.

@@ -50,7 +50,7 @@ impl CopyEncoder {
 
     /// Appends the data that precedes the first row, if any: the binary signature, or the column names if HEADER was
     /// given.
-    pub fn header(&self, out: &mut BytesMut) {
+    pub fn put_header(&self, out: &mut BytesMut) {
         match &self.format {
             CopyFormat::Binary => out.put_slice(SIGNATURE),
             CopyFormat::Text { header: true, delimiter, .. } => {
@@ -77,29 +77,29 @@ impl CopyEncoder {
     }
 
     /// Appends the data that follows the last row, if any.
-    pub fn trailer(&self, out: &mut BytesMut) {
+    pub fn put_trailer(&self, out: &mut BytesMut) {
         if self.is_binary() {
             out.put_i16(-1);
         }
     }
 
-    /// Prepares one batch for [`CopyEncoder::row`].
+    /// Prepares one batch for [`CopyEncoder::put_row`].
     ///
     /// # Errors
     ///
-    /// The same as for [`RowEncoder::batch`].
-    pub fn batch(&self, batch: &RecordBatch) -> Result<BatchEncoder> {
-        self.rows.batch(batch)
+    /// The same as for [`RowEncoder::prepare_batch`].
+    pub fn prepare_batch(&self, batch: &RecordBatch) -> Result<BatchEncoder> {
+        self.rows.prepare_batch(batch)
     }
 
     /// Appends the data of one row.
     ///
     /// # Errors
     ///
-    /// The same as for [`BatchEncoder::data_row`].
-    pub fn row(&mut self, batch: &BatchEncoder, row: usize, out: &mut BytesMut) -> Result<()> {
+    /// The same as for [`BatchEncoder::put_data_row`].
+    pub fn put_row(&mut self, batch: &BatchEncoder, row: usize, out: &mut BytesMut) -> Result<()> {
         let (delimiter, null) = match &self.format {
-            CopyFormat::Binary => return batch.data_row(row, out),
+            CopyFormat::Binary => return batch.put_data_row(row, out),
             CopyFormat::Text { delimiter, null, .. } | CopyFormat::Csv { delimiter, null, .. } => (*delimiter, null),
         };
         for (nth, column) in batch.columns().iter().enumerate() {

@@ -9,7 +9,7 @@ use datafusion_common::ScalarValue;
 use model::{Error, Result, error, fail};
 
 use super::decode_time as when;
-use super::encode::full_name;
+use super::encode::scalar_type_name;
 use super::interval::IntervalQualifier;
 use super::settings::ValueSettings;
 use super::time::{PG_EPOCH_DAYS, PG_EPOCH_US};
@@ -41,22 +41,22 @@ fn utf8(bytes: &[u8]) -> Result<&str> {
 }
 
 /// Returns the error (22P02) for text that is not a valid value of `pg_type`.
-pub(super) fn bad_text(pg_type: PgType, text: &str) -> Error {
-    error!(InvalidTextRepresentation, "invalid input syntax for type {}: \"{text}\"", full_name(pg_type))
+pub(super) fn invalid_text(pg_type: PgType, text: &str) -> Error {
+    error!(InvalidTextRepresentation, "invalid input syntax for type {}: \"{text}\"", scalar_type_name(pg_type))
 }
 
 fn out_of_range(pg_type: PgType, text: &str) -> Error {
-    error!(NumericValueOutOfRange, "value \"{text}\" is out of range for type {}", full_name(pg_type))
+    error!(NumericValueOutOfRange, "value \"{text}\" is out of range for type {}", scalar_type_name(pg_type))
 }
 
 fn from_text(pg_type: PgType, text: &str, settings: &ValueSettings) -> Result<ScalarValue> {
     let word = text.trim();
     Ok(match pg_type {
-        PgType::BOOL => ScalarValue::Boolean(Some(boolean(text)?)),
-        PgType::INT2 => ScalarValue::Int16(Some(integer(pg_type, text)?)),
-        PgType::INT4 => ScalarValue::Int32(Some(integer(pg_type, text)?)),
-        PgType::INT8 => ScalarValue::Int64(Some(integer(pg_type, text)?)),
-        PgType::OID | PgType::XID => ScalarValue::Int64(Some(i64::from(oid(pg_type, text)?))),
+        PgType::BOOL => ScalarValue::Boolean(Some(parse_bool(text)?)),
+        PgType::INT2 => ScalarValue::Int16(Some(parse_integer(pg_type, text)?)),
+        PgType::INT4 => ScalarValue::Int32(Some(parse_integer(pg_type, text)?)),
+        PgType::INT8 => ScalarValue::Int64(Some(parse_integer(pg_type, text)?)),
+        PgType::OID | PgType::XID => ScalarValue::Int64(Some(i64::from(parse_oid(pg_type, text)?))),
         PgType::REGCLASS | PgType::REGTYPE | PgType::REGPROC | PgType::REGNAMESPACE => {
             let number = match &settings.oid_names {
                 _ if word == "-" => 0,
@@ -64,52 +64,52 @@ fn from_text(pg_type: PgType, text: &str, settings: &ValueSettings) -> Result<Sc
                 Some(names) if !word.starts_with(|c: char| c.is_ascii_digit() || c == '-') => {
                     names.oid(pg_type, text)?
                 }
-                _ => oid(pg_type, text)?,
+                _ => parse_oid(pg_type, text)?,
             };
             ScalarValue::Int32(Some(number.cast_signed()))
         }
         PgType::FLOAT4 => {
-            let value: f32 = float(pg_type, text)?;
+            let value: f32 = parse_float(pg_type, text)?;
             if value.is_infinite() && !is_infinity(word) || value == 0.0 && !is_zero(word) {
                 fail!(NumericValueOutOfRange, "\"{word}\" is out of range for type real");
             }
             ScalarValue::Float32(Some(value))
         }
         PgType::FLOAT8 => {
-            let value: f64 = float(pg_type, text)?;
+            let value: f64 = parse_float(pg_type, text)?;
             if value.is_infinite() && !is_infinity(word) || value == 0.0 && !is_zero(word) {
                 fail!(NumericValueOutOfRange, "\"{word}\" is out of range for type double precision");
             }
             ScalarValue::Float64(Some(value))
         }
-        PgType::NUMERIC => numeric(word).ok_or_else(|| numeric_fault(word, text))?,
-        PgType::BYTEA => ScalarValue::Binary(Some(bytea(text)?)),
-        PgType::DATE => ScalarValue::Date32(Some(when::date(text, settings)?)),
-        PgType::TIME => ScalarValue::Time64Microsecond(Some(when::time(text)?)),
-        PgType::TIMESTAMP => when::timestamp(text, settings, false)?,
-        PgType::TIMESTAMPTZ => when::timestamp(text, settings, true)?,
+        PgType::NUMERIC => parse_numeric(word).ok_or_else(|| numeric_error(word, text))?,
+        PgType::BYTEA => ScalarValue::Binary(Some(parse_bytea(text)?)),
+        PgType::DATE => ScalarValue::Date32(Some(when::parse_date(text, settings)?)),
+        PgType::TIME => ScalarValue::Time64Microsecond(Some(when::parse_time(text)?)),
+        PgType::TIMESTAMP => when::parse_timestamp(text, settings, false)?,
+        PgType::TIMESTAMPTZ => when::parse_timestamp(text, settings, true)?,
         PgType::INTERVAL => {
-            ScalarValue::IntervalMonthDayNano(Some(IntervalQualifier::NONE.read(text, settings.interval_style)?))
+            ScalarValue::IntervalMonthDayNano(Some(IntervalQualifier::NONE.parse(text, settings.interval_style)?))
         }
         PgType::UUID => {
-            uuid(word)?;
+            parse_uuid(word)?;
             ScalarValue::Utf8(Some(word.to_ascii_lowercase()))
         }
         PgType::JSON => from_json(text)?,
-        PgType::JSONB => ScalarValue::Utf8(Some(super::json::normal(text)?)),
-        vector if vector.of_vector().is_some() => {
+        PgType::JSONB => ScalarValue::Utf8(Some(super::json::normalize(text)?)),
+        vector if vector.vector_element().is_some() => {
             // Elements contain no spaces, whether or not the vector is written in braces.
             let members = text.split_whitespace().collect::<Vec<_>>().join(",");
             let members = if text.trim().starts_with('{') { members } else { format!("{{{members}}}") };
-            let array = vector.of_vector().and_then(PgType::array_of).unwrap_or(vector);
-            array_text(array, &members, settings).map_err(|_| bad_text(pg_type, text))?
+            let array = vector.vector_element().and_then(PgType::array_type).unwrap_or(vector);
+            parse_array(array, &members, settings).map_err(|_| invalid_text(pg_type, text))?
         }
-        array if array.element != 0 => array_text(array, text, settings)?,
+        array if array.element != 0 => parse_array(array, text, settings)?,
         _ => ScalarValue::Utf8(Some(text.to_owned())),
     })
 }
 
-fn boolean(text: &str) -> Result<bool> {
+fn parse_bool(text: &str) -> Result<bool> {
     let word = text.trim().to_ascii_lowercase();
     let starts = |of: &str| !word.is_empty() && of.starts_with(&word);
     match word.as_str() {
@@ -117,23 +117,23 @@ fn boolean(text: &str) -> Result<bool> {
         "0" | "off" | "of" => Ok(false),
         _ if starts("true") || starts("yes") => Ok(true),
         _ if starts("false") || starts("no") => Ok(false),
-        _ => Err(bad_text(PgType::BOOL, text)),
+        _ => Err(invalid_text(PgType::BOOL, text)),
     }
 }
 
-fn integer<N: TryFrom<i128>>(pg_type: PgType, text: &str) -> Result<N> {
+fn parse_integer<N: TryFrom<i128>>(pg_type: PgType, text: &str) -> Result<N> {
     let word = text.trim();
     let digits = word.strip_prefix(['+', '-']).unwrap_or(word);
     if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
-        return Err(bad_text(pg_type, text));
+        return Err(invalid_text(pg_type, text));
     }
     let value = word.parse::<i128>().ok().and_then(|value| N::try_from(value).ok());
     value.ok_or_else(|| out_of_range(pg_type, text))
 }
 
 /// Parses an OID. OIDs are unsigned, and negative numbers wrap around as in PostgreSQL.
-fn oid(pg_type: PgType, text: &str) -> Result<u32> {
-    let value: i64 = integer(pg_type, text)?;
+fn parse_oid(pg_type: PgType, text: &str) -> Result<u32> {
+    let value: i64 = parse_integer(pg_type, text)?;
     match u32::try_from(value) {
         Ok(oid) => Ok(oid),
         Err(_) => Ok(i32::try_from(value).map_err(|_| out_of_range(pg_type, text))?.cast_unsigned()),
@@ -150,14 +150,14 @@ fn is_zero(word: &str) -> bool {
     mantissa.bytes().all(|byte| matches!(byte, b'0' | b'.' | b'-' | b'+'))
 }
 
-fn float<F: std::str::FromStr>(pg_type: PgType, text: &str) -> Result<F> {
+fn parse_float<F: std::str::FromStr>(pg_type: PgType, text: &str) -> Result<F> {
     // Rust parses the same floats as C, except hexadecimal ones. NaN must have no sign, because Arrow would compare the
     // sign.
     let word = if text.trim().eq_ignore_ascii_case("-nan") { "NaN" } else { text.trim() };
-    word.parse().map_err(|_| bad_text(pg_type, text))
+    word.parse().map_err(|_| invalid_text(pg_type, text))
 }
 
-fn numeric_fault(word: &str, text: &str) -> Error {
+fn numeric_error(word: &str, text: &str) -> Error {
     let digits = word.bytes().filter(u8::is_ascii_digit).count();
     if digits > 0 && word.parse::<f64>().is_ok() {
         error!(NumericValueOutOfRange, "value \"{word}\" has too many digits for type numeric")
@@ -166,13 +166,13 @@ fn numeric_fault(word: &str, text: &str) -> Error {
         error!(NumericValueOutOfRange, "numeric \"{word}\" is not supported")
             .with_hint("Use double precision for NaN and infinity.")
     } else {
-        bad_text(PgType::NUMERIC, text)
+        invalid_text(PgType::NUMERIC, text)
     }
 }
 
 /// Parses a numeric, keeping the scale it was written with. Returns `None` if the text is invalid or has more than 76
 /// digits.
-fn numeric(word: &str) -> Option<ScalarValue> {
+fn parse_numeric(word: &str) -> Option<ScalarValue> {
     let (mantissa, exponent) = match word.split_once(['e', 'E']) {
         Some((mantissa, exponent)) => (mantissa, exponent.parse::<i32>().ok()?),
         None => (word, 0),
@@ -193,11 +193,11 @@ fn numeric(word: &str) -> Option<ScalarValue> {
         scale = 0;
     }
     let digits = digits.trim_start_matches('0');
-    numeric_of(negative, if digits.is_empty() { "0" } else { digits }, scale)
+    numeric_from_digits(negative, if digits.is_empty() { "0" } else { digits }, scale)
 }
 
 /// Builds a decimal scalar from a sign, unscaled digits and a scale.
-fn numeric_of(negative: bool, digits: &str, scale: i32) -> Option<ScalarValue> {
+fn numeric_from_digits(negative: bool, digits: &str, scale: i32) -> Option<ScalarValue> {
     let scale_i8 = i8::try_from(scale).ok().filter(|scale| (0..=76).contains(scale))?;
     let sign = if negative { "-" } else { "" };
     if digits.len() <= 38 && scale <= 38 {
@@ -211,7 +211,7 @@ fn numeric_of(negative: bool, digits: &str, scale: i32) -> Option<ScalarValue> {
 }
 
 /// Parses a bytea value in hex format (`\x…`) or escape format.
-pub fn bytea(text: &str) -> Result<Vec<u8>> {
+pub fn parse_bytea(text: &str) -> Result<Vec<u8>> {
     let bad = || error!(InvalidTextRepresentation, "invalid input syntax for type bytea");
     if let Some(hex) = text.strip_prefix("\\x") {
         let mut bytes = Vec::with_capacity(hex.len() / 2);
@@ -255,8 +255,8 @@ pub fn bytea(text: &str) -> Result<Vec<u8>> {
 }
 
 /// Parses a UUID into its 16 bytes. Enclosing braces are allowed, and so is a hyphen after any group of four digits.
-pub(super) fn uuid(text: &str) -> Result<[u8; 16]> {
-    let bad = || bad_text(PgType::UUID, text);
+pub(super) fn parse_uuid(text: &str) -> Result<[u8; 16]> {
+    let bad = || invalid_text(PgType::UUID, text);
     let inner = text.trim();
     let inner = match inner.strip_prefix('{') {
         Some(rest) => rest.strip_suffix('}').ok_or_else(bad)?,
@@ -276,7 +276,7 @@ pub(super) fn uuid(text: &str) -> Result<[u8; 16]> {
 }
 
 /// Checks that `text` is valid JSON.
-pub(super) fn json(text: &str) -> Result<()> {
+pub(super) fn validate_json(text: &str) -> Result<()> {
     match serde_json::from_str::<serde::de::IgnoredAny>(text) {
         Ok(_) => Ok(()),
         Err(fault) => {
@@ -286,7 +286,7 @@ pub(super) fn json(text: &str) -> Result<()> {
 }
 
 /// Parses an array literal such as `{1,NULL,"a b",{…}}`, optionally preceded by bounds such as `[1:3]=`.
-fn array_text(pg_type: PgType, text: &str, settings: &ValueSettings) -> Result<ScalarValue> {
+fn parse_array(pg_type: PgType, text: &str, settings: &ValueSettings) -> Result<ScalarValue> {
     let malformed =
         |detail: &str| error!(InvalidTextRepresentation, "malformed array literal: \"{text}\"").with_detail(detail);
     let mut body = text.trim();
@@ -301,8 +301,8 @@ fn array_text(pg_type: PgType, text: &str, settings: &ValueSettings) -> Result<S
     let element = PgType::from_oid(pg_type.element).unwrap_or(PgType::TEXT);
     let mut reader = ArrayReader { rest: body, element, settings, depth: 0 };
     let value = reader.list().map_err(|fault| match fault {
-        ArrayFault::Malformed(detail) => malformed(detail),
-        ArrayFault::Element(error) => error,
+        ArrayError::Malformed(detail) => malformed(detail),
+        ArrayError::Element(error) => error,
     })?;
     if !reader.rest.trim().is_empty() {
         return Err(malformed("Junk after closing right brace."));
@@ -311,7 +311,7 @@ fn array_text(pg_type: PgType, text: &str, settings: &ValueSettings) -> Result<S
 }
 
 /// An error in an array literal: either malformed syntax or an invalid element.
-enum ArrayFault {
+enum ArrayError {
     Malformed(&'static str),
     Element(Error),
 }
@@ -329,7 +329,7 @@ impl ArrayReader<'_> {
         self.rest = self.rest.trim_start();
     }
 
-    fn take(&mut self, character: char) -> bool {
+    fn eat(&mut self, character: char) -> bool {
         match self.rest.strip_prefix(character) {
             Some(rest) => {
                 self.rest = rest;
@@ -339,42 +339,42 @@ impl ArrayReader<'_> {
         }
     }
 
-    fn list(&mut self) -> Result<ScalarValue, ArrayFault> {
+    fn list(&mut self) -> Result<ScalarValue, ArrayError> {
         // PostgreSQL allows at most six dimensions.
         if self.depth == 6 {
-            return Err(ArrayFault::Malformed("The number of array dimensions exceeds the maximum allowed (6)."));
+            return Err(ArrayError::Malformed("The number of array dimensions exceeds the maximum allowed (6)."));
         }
-        if !self.take('{') {
-            return Err(ArrayFault::Malformed("Array value must start with \"{\" or dimension information."));
+        if !self.eat('{') {
+            return Err(ArrayError::Malformed("Array value must start with \"{\" or dimension information."));
         }
         self.depth += 1;
         let mut values = Vec::new();
         self.skip_space();
-        if !self.take('}') {
+        if !self.eat('}') {
             loop {
                 self.skip_space();
                 values.push(if self.rest.starts_with('{') { self.list()? } else { self.value()? });
                 self.skip_space();
-                if self.take('}') {
+                if self.eat('}') {
                     break;
                 }
-                if !self.take(',') {
-                    return Err(ArrayFault::Malformed("Unexpected end of input."));
+                if !self.eat(',') {
+                    return Err(ArrayError::Malformed("Unexpected end of input."));
                 }
             }
         }
         self.depth -= 1;
-        list_of(values, self.element).map_err(ArrayFault::Element)
+        build_list(values, self.element).map_err(ArrayError::Element)
     }
 
-    fn value(&mut self) -> Result<ScalarValue, ArrayFault> {
-        let quoted = self.take('"');
+    fn value(&mut self) -> Result<ScalarValue, ArrayError> {
+        let quoted = self.eat('"');
         let mut text = String::new();
         // Trailing white space in an unquoted element is dropped, unless it is escaped with a backslash.
         let mut kept = 0;
         loop {
             let mut characters = self.rest.chars();
-            let next = characters.next().ok_or(ArrayFault::Malformed("Unexpected end of input."))?;
+            let next = characters.next().ok_or(ArrayError::Malformed("Unexpected end of input."))?;
             match next {
                 '"' if quoted => {
                     self.rest = characters.as_str();
@@ -382,9 +382,9 @@ impl ArrayReader<'_> {
                     break;
                 }
                 ',' | '}' if !quoted => break,
-                '"' | '{' if !quoted => return Err(ArrayFault::Malformed("Unexpected array element.")),
+                '"' | '{' if !quoted => return Err(ArrayError::Malformed("Unexpected array element.")),
                 '\\' => {
-                    text.push(characters.next().ok_or(ArrayFault::Malformed("Unexpected end of input."))?);
+                    text.push(characters.next().ok_or(ArrayError::Malformed("Unexpected end of input."))?);
                     kept = text.len();
                 }
                 other => {
@@ -398,17 +398,17 @@ impl ArrayReader<'_> {
         }
         text.truncate(kept);
         if !quoted && text.is_empty() {
-            return Err(ArrayFault::Malformed("Unexpected \",\" or \"}\" character."));
+            return Err(ArrayError::Malformed("Unexpected \",\" or \"}\" character."));
         }
         if !quoted && text.eq_ignore_ascii_case("null") {
             return Ok(ScalarValue::Null);
         }
-        from_text(self.element, &text, self.settings).map_err(ArrayFault::Element)
+        from_text(self.element, &text, self.settings).map_err(ArrayError::Element)
     }
 }
 
 /// Builds a list from values that may themselves be lists. NULLs take the type of the other values.
-fn list_of(values: Vec<ScalarValue>, element: PgType) -> Result<ScalarValue> {
+fn build_list(values: Vec<ScalarValue>, element: PgType) -> Result<ScalarValue> {
     let nested = values.iter().find(|value| matches!(value, ScalarValue::List(_))).map(ScalarValue::data_type);
     let data_type = nested.unwrap_or_else(|| element.arrow());
     let typed = values.into_iter().map(|value| match value {
@@ -424,30 +424,32 @@ fn list_of(values: Vec<ScalarValue>, element: PgType) -> Result<ScalarValue> {
     Ok(ScalarValue::List(ScalarValue::new_list_nullable(&typed, &data_type)))
 }
 
-fn bad_binary(pg_type: PgType) -> Error {
-    error!(InvalidBinaryRepresentation, "incorrect binary data format for type {}", full_name(pg_type))
+fn invalid_binary(pg_type: PgType) -> Error {
+    error!(InvalidBinaryRepresentation, "incorrect binary data format for type {}", scalar_type_name(pg_type))
 }
 
-fn fixed<const N: usize>(pg_type: PgType, bytes: &[u8]) -> Result<[u8; N]> {
-    bytes.try_into().map_err(|_| bad_binary(pg_type))
+fn fixed_bytes<const N: usize>(pg_type: PgType, bytes: &[u8]) -> Result<[u8; N]> {
+    bytes.try_into().map_err(|_| invalid_binary(pg_type))
 }
 
 fn from_binary(pg_type: PgType, bytes: &[u8]) -> Result<ScalarValue> {
     Ok(match pg_type {
-        PgType::BOOL => ScalarValue::Boolean(Some(fixed::<1>(pg_type, bytes)?[0] != 0)),
-        PgType::INT2 => ScalarValue::Int16(Some(i16::from_be_bytes(fixed(pg_type, bytes)?))),
-        PgType::INT4 => ScalarValue::Int32(Some(i32::from_be_bytes(fixed(pg_type, bytes)?))),
-        PgType::INT8 => ScalarValue::Int64(Some(i64::from_be_bytes(fixed(pg_type, bytes)?))),
-        PgType::OID | PgType::XID => ScalarValue::Int64(Some(i64::from(u32::from_be_bytes(fixed(pg_type, bytes)?)))),
-        PgType::REGCLASS | PgType::REGTYPE | PgType::REGPROC | PgType::REGNAMESPACE => {
-            ScalarValue::Int32(Some(i32::from_be_bytes(fixed(pg_type, bytes)?)))
+        PgType::BOOL => ScalarValue::Boolean(Some(fixed_bytes::<1>(pg_type, bytes)?[0] != 0)),
+        PgType::INT2 => ScalarValue::Int16(Some(i16::from_be_bytes(fixed_bytes(pg_type, bytes)?))),
+        PgType::INT4 => ScalarValue::Int32(Some(i32::from_be_bytes(fixed_bytes(pg_type, bytes)?))),
+        PgType::INT8 => ScalarValue::Int64(Some(i64::from_be_bytes(fixed_bytes(pg_type, bytes)?))),
+        PgType::OID | PgType::XID => {
+            ScalarValue::Int64(Some(i64::from(u32::from_be_bytes(fixed_bytes(pg_type, bytes)?))))
         }
-        PgType::FLOAT4 => ScalarValue::Float32(Some(f32::from_be_bytes(fixed(pg_type, bytes)?))),
-        PgType::FLOAT8 => ScalarValue::Float64(Some(f64::from_be_bytes(fixed(pg_type, bytes)?))),
-        PgType::NUMERIC => numeric_binary(bytes)?,
+        PgType::REGCLASS | PgType::REGTYPE | PgType::REGPROC | PgType::REGNAMESPACE => {
+            ScalarValue::Int32(Some(i32::from_be_bytes(fixed_bytes(pg_type, bytes)?)))
+        }
+        PgType::FLOAT4 => ScalarValue::Float32(Some(f32::from_be_bytes(fixed_bytes(pg_type, bytes)?))),
+        PgType::FLOAT8 => ScalarValue::Float64(Some(f64::from_be_bytes(fixed_bytes(pg_type, bytes)?))),
+        PgType::NUMERIC => decode_numeric(bytes)?,
         PgType::BYTEA => ScalarValue::Binary(Some(bytes.to_vec())),
         PgType::DATE => {
-            let days = i32::from_be_bytes(fixed(pg_type, bytes)?);
+            let days = i32::from_be_bytes(fixed_bytes(pg_type, bytes)?);
             ScalarValue::Date32(Some(match days {
                 i32::MIN | i32::MAX => days,
                 _ => {
@@ -455,54 +457,57 @@ fn from_binary(pg_type: PgType, bytes: &[u8]) -> Result<ScalarValue> {
                 }
             }))
         }
-        PgType::TIME => ScalarValue::Time64Microsecond(Some(i64::from_be_bytes(fixed(pg_type, bytes)?))),
-        PgType::TIMESTAMP => ScalarValue::TimestampMicrosecond(Some(micros(pg_type, bytes)?), None),
-        PgType::TIMESTAMPTZ => ScalarValue::TimestampMicrosecond(Some(micros(pg_type, bytes)?), Some(Arc::from("UTC"))),
-        PgType::INTERVAL => interval_binary(&fixed(pg_type, bytes)?)?,
+        PgType::TIME => ScalarValue::Time64Microsecond(Some(i64::from_be_bytes(fixed_bytes(pg_type, bytes)?))),
+        PgType::TIMESTAMP => ScalarValue::TimestampMicrosecond(Some(decode_micros(pg_type, bytes)?), None),
+        PgType::TIMESTAMPTZ => {
+            ScalarValue::TimestampMicrosecond(Some(decode_micros(pg_type, bytes)?), Some(Arc::from("UTC")))
+        }
+        PgType::INTERVAL => decode_interval(&fixed_bytes(pg_type, bytes)?)?,
         PgType::UUID => {
-            let mut text = fixed::<16>(pg_type, bytes)?.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+            let mut text =
+                fixed_bytes::<16>(pg_type, bytes)?.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
             for at in [20, 16, 12, 8] {
                 text.insert(at, '-');
             }
             ScalarValue::Utf8(Some(text))
         }
         PgType::JSONB => match bytes.split_first() {
-            Some((1, text)) => ScalarValue::Utf8(Some(super::json::normal(utf8(text)?)?)),
-            _ => return Err(bad_binary(pg_type)),
+            Some((1, text)) => ScalarValue::Utf8(Some(super::json::normalize(utf8(text)?)?)),
+            _ => return Err(invalid_binary(pg_type)),
         },
         PgType::JSON => from_json(utf8(bytes)?)?,
-        array if array.element != 0 => array_binary(array, bytes)?,
-        vector if vector.of_vector().is_some() => array_binary(vector, bytes)?,
+        array if array.element != 0 => decode_array(array, bytes)?,
+        vector if vector.vector_element().is_some() => decode_array(vector, bytes)?,
         _ => ScalarValue::Utf8(Some(utf8(bytes)?.to_owned())),
     })
 }
 
 fn from_json(text: &str) -> Result<ScalarValue> {
-    json(text)?;
+    validate_json(text)?;
     Ok(ScalarValue::Utf8(Some(text.to_owned())))
 }
 
 /// Decodes a binary timestamp to microseconds since 1970. The extreme values represent infinity and are left unchanged.
-fn micros(pg_type: PgType, bytes: &[u8]) -> Result<i64> {
-    let value = i64::from_be_bytes(fixed(pg_type, bytes)?);
+fn decode_micros(pg_type: PgType, bytes: &[u8]) -> Result<i64> {
+    let value = i64::from_be_bytes(fixed_bytes(pg_type, bytes)?);
     match value {
         i64::MIN | i64::MAX => Ok(value),
         _ => value.checked_add(PG_EPOCH_US).ok_or_else(|| error!(DatetimeFieldOverflow, "timestamp out of range")),
     }
 }
 
-fn interval_binary(bytes: &[u8; 16]) -> Result<ScalarValue> {
+fn decode_interval(bytes: &[u8; 16]) -> Result<ScalarValue> {
     let (micros, rest) = bytes.split_at(8);
     let (days, months) = rest.split_at(4);
-    let micros = i64::from_be_bytes(fixed(PgType::INTERVAL, micros)?);
+    let micros = i64::from_be_bytes(fixed_bytes(PgType::INTERVAL, micros)?);
     let nanos = micros.checked_mul(1000).ok_or_else(|| error!(DatetimeFieldOverflow, "interval out of range"))?;
-    let days = i32::from_be_bytes(fixed(PgType::INTERVAL, days)?);
-    let months = i32::from_be_bytes(fixed(PgType::INTERVAL, months)?);
+    let days = i32::from_be_bytes(fixed_bytes(PgType::INTERVAL, days)?);
+    let months = i32::from_be_bytes(fixed_bytes(PgType::INTERVAL, months)?);
     Ok(ScalarValue::IntervalMonthDayNano(Some(IntervalMonthDayNano::new(months, days, nanos))))
 }
 
-fn numeric_binary(bytes: &[u8]) -> Result<ScalarValue> {
-    let bad = || bad_binary(PgType::NUMERIC);
+fn decode_numeric(bytes: &[u8]) -> Result<ScalarValue> {
+    let bad = || invalid_binary(PgType::NUMERIC);
     if bytes.len() < 8 || !bytes.len().is_multiple_of(2) {
         return Err(bad());
     }
@@ -514,7 +519,7 @@ fn numeric_binary(bytes: &[u8]) -> Result<ScalarValue> {
     let negative = match sign {
         0 => false,
         0x4000 => true,
-        0xC000 | 0xD000 | 0xF000 => return Err(numeric_fault("NaN", "NaN")),
+        0xC000 | 0xD000 | 0xF000 => return Err(numeric_error("NaN", "NaN")),
         _ => return Err(bad()),
     };
     let too_long = || error!(NumericValueOutOfRange, "a numeric may have at most 76 digits");
@@ -532,13 +537,13 @@ fn numeric_binary(bytes: &[u8]) -> Result<ScalarValue> {
     }
     digits.truncate(digits.len() - (scale.div_ceil(4) * 4 - scale));
     let digits = digits.trim_start_matches('0');
-    numeric_of(negative, if digits.is_empty() { "0" } else { digits }, scale as i32).ok_or_else(too_long)
+    numeric_from_digits(negative, if digits.is_empty() { "0" } else { digits }, scale as i32).ok_or_else(too_long)
 }
 
 /// Decodes a binary array. Its header has the number of dimensions, flags and the element type, followed by the length
 /// and lower bound of each dimension.
-fn array_binary(pg_type: PgType, bytes: &[u8]) -> Result<ScalarValue> {
-    let bad = || bad_binary(pg_type);
+fn decode_array(pg_type: PgType, bytes: &[u8]) -> Result<ScalarValue> {
+    let bad = || invalid_binary(pg_type);
     let mut rest = bytes;
     let word = |rest: &mut &[u8]| -> Result<i32> {
         let (head, tail) = rest.split_first_chunk::<4>().ok_or_else(bad)?;
@@ -578,9 +583,9 @@ fn array_binary(pg_type: PgType, bytes: &[u8]) -> Result<ScalarValue> {
     for length in lengths.iter().skip(1).rev() {
         let mut lists = Vec::new();
         for chunk in values.chunks(*length.max(&1)) {
-            lists.push(list_of(chunk.to_vec(), element)?);
+            lists.push(build_list(chunk.to_vec(), element)?);
         }
         values = lists;
     }
-    if rest.is_empty() { list_of(values, element) } else { Err(bad()) }
+    if rest.is_empty() { build_list(values, element) } else { Err(bad()) }
 }

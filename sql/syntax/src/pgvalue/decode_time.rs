@@ -5,11 +5,11 @@ use std::sync::Arc;
 use datafusion_common::ScalarValue;
 use model::{Result, error};
 
-use super::fields::{Cursor, Fields};
+use super::datetime_fields::{DateTimeFields, DateTimeParser};
 use super::settings::ValueSettings;
 use crate::pgtype::PgType;
 
-fn infinity(text: &str) -> Option<bool> {
+fn parse_infinity(text: &str) -> Option<bool> {
     let word = text.trim();
     let (negative, word) = match word.strip_prefix(['-', '+']) {
         Some(rest) => (word.starts_with('-'), rest),
@@ -19,8 +19,8 @@ fn infinity(text: &str) -> Option<bool> {
 }
 
 /// Parses a date and returns it as days since 1970-01-01.
-pub(super) fn date(text: &str, settings: &ValueSettings) -> Result<i32> {
-    match infinity(text) {
+pub(super) fn parse_date(text: &str, settings: &ValueSettings) -> Result<i32> {
+    match parse_infinity(text) {
         Some(true) => return Ok(i32::MIN),
         Some(false) => return Ok(i32::MAX),
         None => {}
@@ -28,22 +28,22 @@ pub(super) fn date(text: &str, settings: &ValueSettings) -> Result<i32> {
     if text.trim().eq_ignore_ascii_case("epoch") {
         return Ok(0);
     }
-    let fields = Fields::read(text, PgType::DATE, settings.date_order)?;
+    let fields = DateTimeFields::parse(text, PgType::DATE, settings.date_order)?;
     let days = i32::try_from(fields.days).ok().filter(|days| !matches!(*days, i32::MIN | i32::MAX));
     days.ok_or_else(|| error!(DatetimeFieldOverflow, "date out of range: \"{text}\""))
 }
 
 /// Parses a time of day and returns it as microseconds since midnight.
-pub(super) fn time(text: &str) -> Result<i64> {
-    let mut cursor = Cursor::new(text, PgType::TIME);
-    let (seconds, nanos) = cursor.clock()?;
-    cursor.space();
+pub(super) fn parse_time(text: &str) -> Result<i64> {
+    let mut cursor = DateTimeParser::new(text, PgType::TIME);
+    let (seconds, nanos) = cursor.time_of_day()?;
+    cursor.skip_space();
     if !cursor.rest.is_empty() {
         // A time zone may follow, but a time without time zone discards it.
         cursor.zone()?;
-        cursor.space();
+        cursor.skip_space();
         if !cursor.rest.is_empty() {
-            return Err(cursor.malformed());
+            return Err(cursor.invalid_syntax());
         }
     }
     Ok(seconds * 1_000_000 + (nanos + 500) / 1000)
@@ -51,9 +51,9 @@ pub(super) fn time(text: &str) -> Result<i64> {
 
 /// Parses a timestamp. The result is in microseconds, or in nanoseconds if the text has more than six fractional
 /// digits.
-pub(super) fn timestamp(text: &str, settings: &ValueSettings, zoned: bool) -> Result<ScalarValue> {
+pub(super) fn parse_timestamp(text: &str, settings: &ValueSettings, zoned: bool) -> Result<ScalarValue> {
     let zone_name: Option<Arc<str>> = zoned.then(|| Arc::from("UTC"));
-    match infinity(text) {
+    match parse_infinity(text) {
         Some(true) => return Ok(ScalarValue::TimestampMicrosecond(Some(i64::MIN), zone_name)),
         Some(false) => return Ok(ScalarValue::TimestampMicrosecond(Some(i64::MAX), zone_name)),
         None => {}
@@ -62,9 +62,9 @@ pub(super) fn timestamp(text: &str, settings: &ValueSettings, zoned: bool) -> Re
         return Ok(ScalarValue::TimestampMicrosecond(Some(0), zone_name));
     }
     let pg_type = if zoned { PgType::TIMESTAMPTZ } else { PgType::TIMESTAMP };
-    let fields = Fields::read(text, pg_type, settings.date_order)?;
+    let fields = DateTimeFields::parse(text, pg_type, settings.date_order)?;
     let out_of_range = || error!(DatetimeFieldOverflow, "timestamp out of range: \"{text}\"");
-    let seconds = if zoned { fields.epoch(settings.time_zone) } else { fields.local() };
+    let seconds = if zoned { fields.epoch_seconds(settings.time_zone) } else { fields.local_seconds() };
     // The extreme values are reserved for infinity.
     let is_finite = |ticks: &i64| !matches!(*ticks, i64::MIN | i64::MAX);
     if fields.nanos % 1000 != 0 {

@@ -1,7 +1,7 @@
 //! Encoders that write one column of a batch row by row. The array's type is examined only once, so each value costs a
 //! single indirect call.
 //!
-//! Start reading at [`column`].
+//! Start reading at [`column_encoder`].
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use arrow::util::display::{ArrayFormatter, FormatOptions};
 use bytes::{BufMut, BytesMut};
 use model::{Error, Result, error, fail};
 
-use super::fast::Fast;
+use super::fast::FastEncoder;
 use super::list;
 use super::number::{put_f32, put_f64, put_numeric_binary, put_numeric_text};
 use super::settings::ValueSettings;
@@ -21,14 +21,14 @@ use super::ticks::unit_nanos;
 use super::time::{self, Interval, PG_EPOCH_DAYS, PG_EPOCH_US};
 use super::zone::TimeZone;
 use crate::pgtype::PgType;
-use crate::pgvalue::numeric::{self, Shown};
+use crate::pgvalue::numeric::{self, DisplayScale};
 
 /// A closure that appends the value in a given row. It is never called for NULL.
-pub(super) type Cell = Box<dyn Fn(usize, &mut BytesMut) -> Result<()> + Send + Sync>;
+pub(super) type CellWriter = Box<dyn Fn(usize, &mut BytesMut) -> Result<()> + Send + Sync>;
 
 /// The format in which a column's values are sent: their PostgreSQL type, text or binary, and the session's settings.
 #[derive(Clone)]
-pub(super) struct Target {
+pub(super) struct ColumnFormat {
     pub(super) pg_type: PgType,
     pub(super) binary: bool,
     pub(super) settings: Arc<ValueSettings>,
@@ -37,9 +37,9 @@ pub(super) struct Target {
 /// An encoder for one column of one batch.
 pub(super) struct ColumnEncoder {
     nulls: Option<NullBuffer>,
-    cell: Cell,
+    cell: CellWriter,
     /// An optional fast path that produces the same bytes as `cell`.
-    fast: Option<Fast>,
+    fast: Option<FastEncoder>,
 }
 
 impl ColumnEncoder {
@@ -50,8 +50,8 @@ impl ColumnEncoder {
 
     /// Returns the maximum size of an encoded value including its length prefix, if [`ColumnEncoder::write`] supports
     /// this column.
-    pub(super) fn most(&self) -> Option<usize> {
-        self.fast.as_ref().map(Fast::most)
+    pub(super) fn max_bytes(&self) -> Option<usize> {
+        self.fast.as_ref().map(FastEncoder::max_bytes)
     }
 
     /// Returns the column's integers if they are sent as text, all lie between 0 and 255, and none is NULL.
@@ -110,73 +110,73 @@ pub(super) fn is_text(pg_type: PgType) -> bool {
     )
 }
 
-fn is_reg(pg_type: PgType) -> bool {
+fn is_oid_alias(pg_type: PgType) -> bool {
     matches!(pg_type, PgType::REGCLASS | PgType::REGTYPE | PgType::REGPROC | PgType::REGNAMESPACE)
 }
 
 /// Creates the encoder that writes `array` in the format `target`.
-pub(super) fn column(array: &ArrayRef, target: &Target) -> Result<ColumnEncoder> {
+pub(super) fn column_encoder(array: &ArrayRef, target: &ColumnFormat) -> Result<ColumnEncoder> {
     let array = match array.data_type() {
-        DataType::Dictionary(_, value) => as_type(array, value)?,
-        DataType::RunEndEncoded(_, value) => as_type(array, value.data_type())?,
+        DataType::Dictionary(_, value) => cast_array(array, value)?,
+        DataType::RunEndEncoded(_, value) => cast_array(array, value.data_type())?,
         _ => Arc::clone(array),
     };
     let nulls = array.logical_nulls().filter(|nulls| nulls.null_count() > 0);
-    Ok(ColumnEncoder { nulls, cell: cell(&array, target)?, fast: Fast::of(&array, target) })
+    Ok(ColumnEncoder { nulls, cell: cell_writer(&array, target)?, fast: FastEncoder::for_column(&array, target) })
 }
 
-fn as_type(array: &ArrayRef, data_type: &DataType) -> Result<ArrayRef> {
+fn cast_array(array: &ArrayRef, data_type: &DataType) -> Result<ArrayRef> {
     cast(array, data_type)
         .map_err(|fault| Error::internal(format!("cannot send {} as {data_type}: {fault}", array.data_type())))
 }
 
-fn cell(array: &ArrayRef, target: &Target) -> Result<Cell> {
-    if let Some(better) = needs_cast(array.data_type(), target.pg_type) {
-        return cell(&as_type(array, &better)?, target);
+fn cell_writer(array: &ArrayRef, target: &ColumnFormat) -> Result<CellWriter> {
+    if let Some(better) = required_cast(array.data_type(), target.pg_type) {
+        return cell_writer(&cast_array(array, &better)?, target);
     }
     match array.data_type() {
         DataType::Null => Ok(Box::new(|_, _| Ok(()))),
-        DataType::Boolean => Ok(booleans(array, target)),
-        DataType::Int8 => integers::<datatypes::Int8Type>(array, target),
-        DataType::Int16 => integers::<datatypes::Int16Type>(array, target),
-        DataType::Int32 => integers::<datatypes::Int32Type>(array, target),
-        DataType::Int64 => integers::<datatypes::Int64Type>(array, target),
-        DataType::UInt8 => integers::<datatypes::UInt8Type>(array, target),
-        DataType::UInt16 => integers::<datatypes::UInt16Type>(array, target),
-        DataType::UInt32 => integers::<datatypes::UInt32Type>(array, target),
-        DataType::UInt64 => integers::<datatypes::UInt64Type>(array, target),
-        DataType::Float16 => cell(&as_type(array, &DataType::Float32)?, target),
-        DataType::Float32 => Ok(floats4(array, target)),
-        DataType::Float64 => Ok(floats8(array, target)),
-        DataType::Decimal32(_, scale) => Ok(decimals::<datatypes::Decimal32Type>(array, *scale, target)),
-        DataType::Decimal64(_, scale) => Ok(decimals::<datatypes::Decimal64Type>(array, *scale, target)),
-        DataType::Decimal128(_, scale) => Ok(decimals::<datatypes::Decimal128Type>(array, *scale, target)),
-        DataType::Decimal256(_, scale) => Ok(decimals::<datatypes::Decimal256Type>(array, *scale, target)),
-        DataType::Utf8 => texts(array.as_string::<i32>().clone(), target, |of, row| of.value(row)),
-        DataType::LargeUtf8 => texts(array.as_string::<i64>().clone(), target, |of, row| of.value(row)),
-        DataType::Utf8View => texts(array.as_string_view().clone(), target, |of, row| of.value(row)),
-        DataType::Binary => Ok(bytes(array.as_binary::<i32>().clone(), target, |of, row| of.value(row))),
-        DataType::LargeBinary => Ok(bytes(array.as_binary::<i64>().clone(), target, |of, row| of.value(row))),
-        DataType::BinaryView => Ok(bytes(array.as_binary_view().clone(), target, |of, row| of.value(row))),
+        DataType::Boolean => Ok(bool_writer(array, target)),
+        DataType::Int8 => integer_writer::<datatypes::Int8Type>(array, target),
+        DataType::Int16 => integer_writer::<datatypes::Int16Type>(array, target),
+        DataType::Int32 => integer_writer::<datatypes::Int32Type>(array, target),
+        DataType::Int64 => integer_writer::<datatypes::Int64Type>(array, target),
+        DataType::UInt8 => integer_writer::<datatypes::UInt8Type>(array, target),
+        DataType::UInt16 => integer_writer::<datatypes::UInt16Type>(array, target),
+        DataType::UInt32 => integer_writer::<datatypes::UInt32Type>(array, target),
+        DataType::UInt64 => integer_writer::<datatypes::UInt64Type>(array, target),
+        DataType::Float16 => cell_writer(&cast_array(array, &DataType::Float32)?, target),
+        DataType::Float32 => Ok(float4_writer(array, target)),
+        DataType::Float64 => Ok(float8_writer(array, target)),
+        DataType::Decimal32(_, scale) => Ok(decimal_writer::<datatypes::Decimal32Type>(array, *scale, target)),
+        DataType::Decimal64(_, scale) => Ok(decimal_writer::<datatypes::Decimal64Type>(array, *scale, target)),
+        DataType::Decimal128(_, scale) => Ok(decimal_writer::<datatypes::Decimal128Type>(array, *scale, target)),
+        DataType::Decimal256(_, scale) => Ok(decimal_writer::<datatypes::Decimal256Type>(array, *scale, target)),
+        DataType::Utf8 => text_writer(array.as_string::<i32>().clone(), target, |of, row| of.value(row)),
+        DataType::LargeUtf8 => text_writer(array.as_string::<i64>().clone(), target, |of, row| of.value(row)),
+        DataType::Utf8View => text_writer(array.as_string_view().clone(), target, |of, row| of.value(row)),
+        DataType::Binary => Ok(bytes_writer(array.as_binary::<i32>().clone(), target, |of, row| of.value(row))),
+        DataType::LargeBinary => Ok(bytes_writer(array.as_binary::<i64>().clone(), target, |of, row| of.value(row))),
+        DataType::BinaryView => Ok(bytes_writer(array.as_binary_view().clone(), target, |of, row| of.value(row))),
         DataType::FixedSizeBinary(_) => {
-            Ok(bytes(array.as_fixed_size_binary().clone(), target, |of, row| of.value(row)))
+            Ok(bytes_writer(array.as_fixed_size_binary().clone(), target, |of, row| of.value(row)))
         }
-        DataType::Date32 => Ok(dates(array, target)),
-        DataType::Date64 => cell(&as_type(array, &DataType::Date32)?, target),
-        DataType::Time32(unit) => times::<i32>(array, *unit, target),
-        DataType::Time64(unit) => times::<i64>(array, *unit, target),
-        DataType::Timestamp(unit, zone) => Ok(timestamps(array, *unit, zone.is_some(), target)),
-        DataType::Interval(unit) => Ok(intervals(array, *unit, target)),
-        DataType::Duration(unit) => Ok(durations(array, *unit, target)),
-        DataType::List(_) | DataType::LargeList(_) | DataType::FixedSizeList(..) => list::lists(array, target),
-        DataType::Struct(_) => super::record::records(array, target),
-        _ => Ok(anything(array)),
+        DataType::Date32 => Ok(date_writer(array, target)),
+        DataType::Date64 => cell_writer(&cast_array(array, &DataType::Date32)?, target),
+        DataType::Time32(unit) => time_writer::<i32>(array, *unit, target),
+        DataType::Time64(unit) => time_writer::<i64>(array, *unit, target),
+        DataType::Timestamp(unit, zone) => Ok(timestamp_writer(array, *unit, zone.is_some(), target)),
+        DataType::Interval(unit) => Ok(interval_writer(array, *unit, target)),
+        DataType::Duration(unit) => Ok(duration_writer(array, *unit, target)),
+        DataType::List(_) | DataType::LargeList(_) | DataType::FixedSizeList(..) => list::list_writer(array, target),
+        DataType::Struct(_) => super::record::record_writer(array, target),
+        _ => Ok(fallback_writer(array)),
     }
 }
 
 /// Returns the Arrow type that values of `data_type` must be cast to before they can be sent as `pg_type`, or `None` if
 /// no cast is needed.
-fn needs_cast(data_type: &DataType, pg_type: PgType) -> Option<DataType> {
+fn required_cast(data_type: &DataType, pg_type: PgType) -> Option<DataType> {
     let fits = match data_type {
         _ if is_text(pg_type) => true,
         DataType::Null => true,
@@ -184,7 +184,7 @@ fn needs_cast(data_type: &DataType, pg_type: PgType) -> Option<DataType> {
         of if of.is_integer() => {
             matches!(pg_type, PgType::INT2 | PgType::INT4 | PgType::INT8 | PgType::OID | PgType::XID)
                 || matches!(pg_type, PgType::NUMERIC | PgType::FLOAT4 | PgType::FLOAT8 | PgType::CHAR)
-                || is_reg(pg_type)
+                || is_oid_alias(pg_type)
         }
         DataType::Float16 | DataType::Float32 | DataType::Float64 => {
             matches!(pg_type, PgType::FLOAT4 | PgType::FLOAT8)
@@ -207,7 +207,7 @@ fn needs_cast(data_type: &DataType, pg_type: PgType) -> Option<DataType> {
     (!fits).then(|| pg_type.arrow()).filter(|better| better != data_type)
 }
 
-fn booleans(array: &ArrayRef, target: &Target) -> Cell {
+fn bool_writer(array: &ArrayRef, target: &ColumnFormat) -> CellWriter {
     let array = array.as_boolean().clone();
     if target.binary && target.pg_type == PgType::BOOL {
         return Box::new(move |row, out| {
@@ -221,14 +221,14 @@ fn booleans(array: &ArrayRef, target: &Target) -> Cell {
     })
 }
 
-fn integers<T>(array: &ArrayRef, target: &Target) -> Result<Cell>
+fn integer_writer<T>(array: &ArrayRef, target: &ColumnFormat) -> Result<CellWriter>
 where
     T: ArrowPrimitiveType,
     T::Native: Into<i128> + itoa::Integer,
 {
     let array = array.as_primitive::<T>().clone();
     let (pg_type, settings) = (target.pg_type, Arc::clone(&target.settings));
-    let out_of_range = move || error!(NumericValueOutOfRange, "{} out of range", full_name(pg_type));
+    let out_of_range = move || error!(NumericValueOutOfRange, "{} out of range", scalar_type_name(pg_type));
     macro_rules! binary {
         ($wire:ty) => {
             Box::new(move |row, out: &mut BytesMut| {
@@ -238,10 +238,10 @@ where
             })
         };
     }
-    if is_reg(pg_type) && !target.binary {
+    if is_oid_alias(pg_type) && !target.binary {
         return Ok(Box::new(move |row, out| {
             let oid = u32::try_from(array.value(row).into()).map_err(|_| out_of_range())?;
-            put_reg(out, pg_type, oid, &settings);
+            put_oid_alias(out, pg_type, oid, &settings);
             Ok(())
         }));
     }
@@ -274,14 +274,14 @@ where
             Ok(())
         }),
         PgType::OID | PgType::XID => binary!(u32),
-        reg if is_reg(reg) => binary!(u32),
+        reg if is_oid_alias(reg) => binary!(u32),
         other => fail!(InternalError, "cannot send {} as {}", array.data_type(), other.name),
     })
 }
 
 /// Returns the SQL name of a scalar type, for use in messages.
 #[must_use]
-pub fn full_name(pg_type: PgType) -> &'static str {
+pub fn scalar_type_name(pg_type: PgType) -> &'static str {
     match pg_type {
         PgType::INT2 => "smallint",
         PgType::INT4 => "integer",
@@ -299,7 +299,7 @@ pub fn full_name(pg_type: PgType) -> &'static str {
 }
 
 /// Appends a value of `regclass` or another OID alias type: the name of the object, or `-` for OID 0.
-fn put_reg(out: &mut BytesMut, pg_type: PgType, oid: u32, settings: &ValueSettings) {
+fn put_oid_alias(out: &mut BytesMut, pg_type: PgType, oid: u32, settings: &ValueSettings) {
     if oid == 0 {
         return out.put_u8(b'-');
     }
@@ -309,7 +309,7 @@ fn put_reg(out: &mut BytesMut, pg_type: PgType, oid: u32, settings: &ValueSettin
     }
 }
 
-fn floats4(array: &ArrayRef, target: &Target) -> Cell {
+fn float4_writer(array: &ArrayRef, target: &ColumnFormat) -> CellWriter {
     let array = array.as_primitive::<datatypes::Float32Type>().clone();
     let digits = target.settings.extra_float_digits;
     match (target.binary, target.pg_type) {
@@ -332,7 +332,7 @@ fn floats4(array: &ArrayRef, target: &Target) -> Cell {
     }
 }
 
-fn floats8(array: &ArrayRef, target: &Target) -> Cell {
+fn float8_writer(array: &ArrayRef, target: &ColumnFormat) -> CellWriter {
     let array = array.as_primitive::<datatypes::Float64Type>().clone();
     let digits = target.settings.extra_float_digits;
     match (target.binary, target.pg_type) {
@@ -355,20 +355,20 @@ fn floats8(array: &ArrayRef, target: &Target) -> Cell {
     }
 }
 
-fn decimals<T>(array: &ArrayRef, scale: i8, target: &Target) -> Cell
+fn decimal_writer<T>(array: &ArrayRef, scale: i8, target: &ColumnFormat) -> CellWriter
 where
     T: ArrowPrimitiveType,
     T::Native: std::fmt::Display,
 {
-    let shown = numeric::shown(array.data_type());
+    let shown = numeric::display_scale(array.data_type());
     let array = array.as_primitive::<T>().clone();
     let binary = target.binary && target.pg_type == PgType::NUMERIC;
     Box::new(move |row, out| {
         let mut unscaled = array.value(row).to_string();
         let mut scale = scale;
-        if shown != Shown::All {
+        if shown != DisplayScale::Fixed {
             let digits = unscaled.trim_start_matches('-');
-            let kept = numeric::shown_scale(shown, digits, scale.unsigned_abs().into());
+            let kept = numeric::displayed_digits(shown, digits, scale.unsigned_abs().into());
             let cut = usize::from(scale.unsigned_abs()) - kept;
             // Only trailing zeros are removed. The value 0 has none to remove.
             unscaled.truncate(if digits == "0" { unscaled.len() } else { unscaled.len() - cut });
@@ -383,7 +383,11 @@ where
     })
 }
 
-fn texts<A: Send + Sync + 'static>(array: A, target: &Target, value: fn(&A, usize) -> &str) -> Result<Cell> {
+fn text_writer<A: Send + Sync + 'static>(
+    array: A,
+    target: &ColumnFormat,
+    value: fn(&A, usize) -> &str,
+) -> Result<CellWriter> {
     if target.binary {
         match target.pg_type {
             PgType::JSONB => {
@@ -395,14 +399,14 @@ fn texts<A: Send + Sync + 'static>(array: A, target: &Target, value: fn(&A, usiz
             }
             PgType::UUID => {
                 return Ok(Box::new(move |row, out| {
-                    out.put_slice(&super::decode::uuid(value(&array, row))?);
+                    out.put_slice(&super::decode::parse_uuid(value(&array, row))?);
                     Ok(())
                 }));
             }
             PgType::BYTEA | PgType::INT2VECTOR | PgType::OIDVECTOR => {
-                return list::binary_of_text(array, target, value);
+                return list::text_to_binary_writer(array, target, value);
             }
-            reg if is_reg(reg) => {
+            reg if is_oid_alias(reg) => {
                 return Ok(Box::new(move |row, out| {
                     let text = value(&array, row);
                     let oid = if text == "-" { Ok(0) } else { text.parse::<u32>() };
@@ -416,7 +420,7 @@ fn texts<A: Send + Sync + 'static>(array: A, target: &Target, value: fn(&A, usiz
                     Ok(())
                 }));
             }
-            array_type if array_type.element != 0 => return list::binary_of_text(array, target, value),
+            array_type if array_type.element != 0 => return list::text_to_binary_writer(array, target, value),
             _ => {}
         }
     }
@@ -439,7 +443,11 @@ fn texts<A: Send + Sync + 'static>(array: A, target: &Target, value: fn(&A, usiz
     }))
 }
 
-fn bytes<A: Send + Sync + 'static>(array: A, target: &Target, value: fn(&A, usize) -> &[u8]) -> Cell {
+fn bytes_writer<A: Send + Sync + 'static>(
+    array: A,
+    target: &ColumnFormat,
+    value: fn(&A, usize) -> &[u8],
+) -> CellWriter {
     let escape = target.settings.bytea_escape;
     match (target.binary && !is_text(target.pg_type), target.pg_type) {
         (false, PgType::UUID) => Box::new(move |row, out| {
@@ -486,7 +494,7 @@ fn put_uuid(out: &mut BytesMut, bytes: &[u8]) {
     }
 }
 
-fn dates(array: &ArrayRef, target: &Target) -> Cell {
+fn date_writer(array: &ArrayRef, target: &ColumnFormat) -> CellWriter {
     let array = array.as_primitive::<datatypes::Date32Type>().clone();
     let settings = Arc::clone(&target.settings);
     if target.binary && target.pg_type == PgType::DATE {
@@ -506,9 +514,9 @@ fn dates(array: &ArrayRef, target: &Target) -> Cell {
     })
 }
 
-fn times<N>(array: &ArrayRef, unit: TimeUnit, target: &Target) -> Result<Cell> {
-    let wide = if size_of::<N>() == 4 { as_type(array, &DataType::Int32)? } else { Arc::clone(array) };
-    let array = as_type(&wide, &DataType::Int64)?.as_primitive::<datatypes::Int64Type>().clone();
+fn time_writer<N>(array: &ArrayRef, unit: TimeUnit, target: &ColumnFormat) -> Result<CellWriter> {
+    let wide = if size_of::<N>() == 4 { cast_array(array, &DataType::Int32)? } else { Arc::clone(array) };
+    let array = cast_array(&wide, &DataType::Int64)?.as_primitive::<datatypes::Int64Type>().clone();
     let tick = unit_nanos(unit);
     if target.binary && target.pg_type == PgType::TIME {
         return Ok(Box::new(move |row, out| {
@@ -529,7 +537,7 @@ fn round_div(value: i64, by: i64) -> i64 {
     if rest.abs() * 2 >= by { quotient + value.signum() } else { quotient }
 }
 
-fn timestamps(array: &ArrayRef, unit: TimeUnit, zoned: bool, target: &Target) -> Cell {
+fn timestamp_writer(array: &ArrayRef, unit: TimeUnit, zoned: bool, target: &ColumnFormat) -> CellWriter {
     let values = match unit {
         TimeUnit::Second => array.as_primitive::<datatypes::TimestampSecondType>().values().clone(),
         TimeUnit::Millisecond => array.as_primitive::<datatypes::TimestampMillisecondType>().values().clone(),
@@ -572,7 +580,10 @@ fn timestamps(array: &ArrayRef, unit: TimeUnit, zoned: bool, target: &Target) ->
     })
 }
 
-fn interval_cell(target: &Target, value: impl Fn(usize) -> Interval + Send + Sync + 'static) -> Cell {
+fn interval_writer_with(
+    target: &ColumnFormat,
+    value: impl Fn(usize) -> Interval + Send + Sync + 'static,
+) -> CellWriter {
     let style = target.settings.interval_style;
     if target.binary && target.pg_type == PgType::INTERVAL {
         return Box::new(move |row, out| {
@@ -589,22 +600,22 @@ fn interval_cell(target: &Target, value: impl Fn(usize) -> Interval + Send + Syn
     })
 }
 
-fn intervals(array: &ArrayRef, unit: IntervalUnit, target: &Target) -> Cell {
+fn interval_writer(array: &ArrayRef, unit: IntervalUnit, target: &ColumnFormat) -> CellWriter {
     match unit {
         IntervalUnit::YearMonth => {
             let array = array.as_primitive::<datatypes::IntervalYearMonthType>().clone();
-            interval_cell(target, move |row| Interval { months: array.value(row), ..Interval::default() })
+            interval_writer_with(target, move |row| Interval { months: array.value(row), ..Interval::default() })
         }
         IntervalUnit::DayTime => {
             let array = array.as_primitive::<datatypes::IntervalDayTimeType>().clone();
-            interval_cell(target, move |row| {
+            interval_writer_with(target, move |row| {
                 let value = array.value(row);
                 Interval { months: 0, days: value.days, nanos: i64::from(value.milliseconds) * 1_000_000 }
             })
         }
         IntervalUnit::MonthDayNano => {
             let array = array.as_primitive::<datatypes::IntervalMonthDayNanoType>().clone();
-            interval_cell(target, move |row| {
+            interval_writer_with(target, move |row| {
                 let value = array.value(row);
                 Interval { months: value.months, days: value.days, nanos: value.nanoseconds }
             })
@@ -614,7 +625,7 @@ fn intervals(array: &ArrayRef, unit: IntervalUnit, target: &Target) -> Cell {
 
 /// Returns a writer that sends durations as intervals. As in the difference of two timestamps, every 24 hours become a
 /// day.
-fn durations(array: &ArrayRef, unit: TimeUnit, target: &Target) -> Cell {
+fn duration_writer(array: &ArrayRef, unit: TimeUnit, target: &ColumnFormat) -> CellWriter {
     let values = match unit {
         TimeUnit::Second => array.as_primitive::<datatypes::DurationSecondType>().values().clone(),
         TimeUnit::Millisecond => array.as_primitive::<datatypes::DurationMillisecondType>().values().clone(),
@@ -623,14 +634,14 @@ fn durations(array: &ArrayRef, unit: TimeUnit, target: &Target) -> Cell {
     };
     let tick = unit_nanos(unit);
     let per_day = time::DAY_S * (1_000_000_000 / tick);
-    interval_cell(target, move |row| {
+    interval_writer_with(target, move |row| {
         let (days, rest) = (values[row] / per_day, values[row] % per_day);
         Interval { months: 0, days: days.clamp(i64::from(i32::MIN), i64::from(i32::MAX)) as i32, nanos: rest * tick }
     })
 }
 
 /// Returns a writer that uses Arrow's text form, for maps and other types that PostgreSQL does not have.
-fn anything(array: &ArrayRef) -> Cell {
+fn fallback_writer(array: &ArrayRef) -> CellWriter {
     let array = Arc::clone(array);
     Box::new(move |row, out| {
         let options = FormatOptions::default();
@@ -644,9 +655,9 @@ fn anything(array: &ArrayRef) -> Cell {
 #[must_use]
 pub fn type_name(pg: PgType) -> String {
     match PgType::from_oid(pg.element).filter(|_| pg.element != 0) {
-        Some(element) => format!("{}[]", full_name(element)),
+        Some(element) => format!("{}[]", scalar_type_name(element)),
         None if pg == PgType::TIMESTAMP => "timestamp without time zone".to_owned(),
         None if pg == PgType::TIME => "time without time zone".to_owned(),
-        None => full_name(pg).to_owned(),
+        None => scalar_type_name(pg).to_owned(),
     }
 }

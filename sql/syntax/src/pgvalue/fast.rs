@@ -1,8 +1,8 @@
 //! Fast encoders for the column types that make up most large results: integers, doubles, text, and ISO-style
 //! timestamps that lie close together. They write the length and the value in one step, without an indirect call.
 //!
-//! Start reading at [`Fast::of`]. All other values are written by the closures in `encode.rs`, which produce the same
-//! bytes.
+//! Start reading at [`FastEncoder::for_column`]. All other values are written by the closures in `encode.rs`, which
+//! produce the same bytes.
 
 use arrow::array::{Array, ArrayRef, AsArray, StringArray};
 use arrow::buffer::ScalarBuffer;
@@ -10,39 +10,39 @@ use arrow::compute::cast;
 use arrow::datatypes::{DataType, Float64Type, Int64Type, TimeUnit};
 use bytes::BytesMut;
 
-use super::encode::{Target, is_text};
+use super::encode::{ColumnFormat, is_text};
 use super::settings::DateStyle;
 use super::ticks::unit_nanos;
-use super::time::{DAY_S, civil};
+use super::time::{DAY_S, civil_from_days};
 use super::zone::TimeZone;
 use crate::pgtype::PgType;
 
 /// The maximum span of a batch's timestamps, in days, for which their dates are formatted in advance.
 const DAYS_MAX: i64 = 400;
 /// The size of the length prefix of a value, in bytes.
-pub(super) const LENGTH: usize = 4;
+pub(super) const PREFIX_BYTES: usize = 4;
 /// The maximum size of an encoded non-text value in bytes, including its length prefix.
-const CELL_MAX: usize = LENGTH + 36;
+const CELL_MAX: usize = PREFIX_BYTES + 36;
 
 /// A fast encoder for one column of one batch.
-pub(super) enum Fast {
+pub(super) enum FastEncoder {
     /// Integers in text format.
-    Whole(ScalarBuffer<i64>),
+    IntegerText(ScalarBuffer<i64>),
     /// BIGINT in binary format.
-    Long(ScalarBuffer<i64>),
+    BigintBinary(ScalarBuffer<i64>),
     /// Doubles in text format, with the shortest exact representation.
     Double(ScalarBuffer<f64>),
     /// Text in either format.
     Text(StringArray),
     /// Timestamps in text format.
-    Time(Times),
+    Timestamp(TimestampEncoder),
 }
 
 /// The timestamps of a batch, prepared for printing at a fixed UTC offset.
-pub(super) struct Times {
+pub(super) struct TimestampEncoder {
     values: ScalarBuffer<i64>,
     /// Nanoseconds in a tick.
-    tick: i64,
+    tick_nanos: i64,
     /// The offset in seconds east of UTC.
     east_s: i64,
     /// Whether the offset, a whole number of hours, is printed.
@@ -53,63 +53,68 @@ pub(super) struct Times {
     dates: Vec<[u8; 10]>,
 }
 
-impl Fast {
+impl FastEncoder {
     /// Returns a fast encoder for the column, or `None` if there is none for its type and format.
-    pub(super) fn of(array: &ArrayRef, target: &Target) -> Option<Self> {
+    pub(super) fn for_column(array: &ArrayRef, target: &ColumnFormat) -> Option<Self> {
         let longs =
             |array: &ArrayRef| cast(array, &DataType::Int64).ok().map(|l| l.as_primitive::<Int64Type>().clone());
         let numeric = matches!(target.pg_type, PgType::INT2 | PgType::INT4 | PgType::INT8);
         match array.data_type() {
             DataType::Int16 | DataType::Int32 | DataType::Int64 if numeric && !target.binary => {
-                Some(Self::Whole(longs(array)?.values().clone()))
+                Some(Self::IntegerText(longs(array)?.values().clone()))
             }
-            DataType::Int64 if target.pg_type == PgType::INT8 => Some(Self::Long(longs(array)?.values().clone())),
+            DataType::Int64 if target.pg_type == PgType::INT8 => {
+                Some(Self::BigintBinary(longs(array)?.values().clone()))
+            }
             DataType::Float64 if target.pg_type == PgType::FLOAT8 => {
                 let shortest = !target.binary && target.settings.extra_float_digits > 0;
                 shortest.then(|| Self::Double(array.as_primitive::<Float64Type>().values().clone()))
             }
             DataType::Utf8 if is_text(target.pg_type) => Some(Self::Text(array.as_string::<i32>().clone())),
-            DataType::Timestamp(unit, _) if !target.binary => Times::of(array, *unit, target).map(Self::Time),
+            DataType::Timestamp(unit, _) if !target.binary => {
+                TimestampEncoder::for_column(array, *unit, target).map(Self::Timestamp)
+            }
             _ => None,
         }
     }
 
-    /// Returns the maximum number of bytes that [`Fast::write`] needs for any row.
-    pub(super) fn most(&self) -> usize {
+    /// Returns the maximum number of bytes that [`FastEncoder::write`] needs for any row.
+    pub(super) fn max_bytes(&self) -> usize {
         match self {
             Self::Text(texts) => {
                 let lengths = texts.value_offsets().windows(2).map(|pair| pair[1] - pair[0]);
-                LENGTH + lengths.max().unwrap_or(0) as usize
+                PREFIX_BYTES + lengths.max().unwrap_or(0) as usize
             }
             _ => CELL_MAX,
         }
     }
 
-    /// Writes the length and the non-NULL value in `row` to the start of `cell`, which must have [`Fast::most`] bytes.
-    /// Returns the number of bytes written, or `None` if the general encoder must write this value.
+    /// Writes the length and the non-NULL value in `row` to the start of `cell`, which must have
+    /// [`FastEncoder::max_bytes`] bytes. Returns the number of bytes written, or `None` if the general encoder must
+    /// write this value.
     #[inline]
     pub(super) fn write(&self, row: usize, cell: &mut [u8]) -> Option<usize> {
         Some(match self {
-            Self::Whole(values) => write_whole(values[row], cell),
-            Self::Long(values) => {
-                cell[..LENGTH].copy_from_slice(&8_u32.to_be_bytes());
-                cell[LENGTH..LENGTH + 8].copy_from_slice(&values[row].to_be_bytes());
-                LENGTH + 8
+            Self::IntegerText(values) => write_integer(values[row], cell),
+            Self::BigintBinary(values) => {
+                cell[..PREFIX_BYTES].copy_from_slice(&8_u32.to_be_bytes());
+                cell[PREFIX_BYTES..PREFIX_BYTES + 8].copy_from_slice(&values[row].to_be_bytes());
+                PREFIX_BYTES + 8
             }
             Self::Double(values) => return write_double(values[row], cell),
             Self::Text(texts) => {
                 let (at, length) = (texts.value_offsets()[row] as usize, texts.value_length(row) as usize);
                 write_text(texts.value_data(), at, length, cell)
             }
-            Self::Time(times) => times.write(row, cell),
+            Self::Timestamp(times) => times.write(row, cell),
         })
     }
 
     /// Returns the column's integers if they all lie between 0 and 255.
     pub(super) fn small_numbers(&self) -> Option<&[i64]> {
-        let Self::Whole(values) = self else { return None };
+        let Self::IntegerText(values) = self else { return None };
         let bits = values.iter().fold(0, |bits, value| bits | *value as u64);
-        (bits < CELLS.len() as u64).then_some(values)
+        (bits < SMALL_INT_CELLS.len() as u64).then_some(values)
     }
 
     /// Appends the length and the non-NULL value in `row`. Returns false, and appends nothing, if the general encoder
@@ -129,7 +134,7 @@ impl Fast {
 }
 
 /// The length prefix and digits of each number from 0 to 255, padded to eight bytes.
-pub(super) const CELLS: [[u8; 8]; 256] = {
+pub(super) const SMALL_INT_CELLS: [[u8; 8]; 256] = {
     let mut cells = [[0; 8]; 256];
     let mut value = 0;
     while value < 256 {
@@ -145,11 +150,11 @@ pub(super) const CELLS: [[u8; 8]; 256] = {
 };
 
 #[inline]
-fn write_whole(value: i64, cell: &mut [u8]) -> usize {
-    if let Some(small) = usize::try_from(value).ok().and_then(|value| CELLS.get(value)) {
+fn write_integer(value: i64, cell: &mut [u8]) -> usize {
+    if let Some(small) = usize::try_from(value).ok().and_then(|value| SMALL_INT_CELLS.get(value)) {
         // Always copy eight bytes, which is a single store. The next value overwrites the excess.
         cell[..8].copy_from_slice(small);
-        return LENGTH + usize::from(small[3]);
+        return PREFIX_BYTES + usize::from(small[3]);
     }
     write_bytes(itoa::Buffer::new().format(value).as_bytes(), cell)
 }
@@ -162,32 +167,32 @@ fn write_double(value: f64, cell: &mut [u8]) -> Option<usize> {
 }
 
 fn write_bytes(bytes: &[u8], cell: &mut [u8]) -> usize {
-    let end = LENGTH + bytes.len();
-    cell[..LENGTH].copy_from_slice(&(bytes.len() as u32).to_be_bytes());
-    cell[LENGTH..end].copy_from_slice(bytes);
+    let end = PREFIX_BYTES + bytes.len();
+    cell[..PREFIX_BYTES].copy_from_slice(&(bytes.len() as u32).to_be_bytes());
+    cell[PREFIX_BYTES..end].copy_from_slice(bytes);
     end
 }
 
 /// The maximum length of a string that is copied with a single load and store.
-const SHORT: usize = 16;
+const SHORT_TEXT_BYTES: usize = 16;
 
 /// Writes a length prefix and the `length` bytes at `all[at..]` to `cell`, and returns their total size. Short strings
 /// are copied at a fixed width for speed, which may overwrite `cell` beyond that size.
 #[inline]
 fn write_text(all: &[u8], at: usize, length: usize, cell: &mut [u8]) -> usize {
-    if length <= SHORT
-        && let Some(text) = all[at..].first_chunk::<SHORT>()
-        && let Some(target) = cell[LENGTH..].first_chunk_mut::<SHORT>()
+    if length <= SHORT_TEXT_BYTES
+        && let Some(text) = all[at..].first_chunk::<SHORT_TEXT_BYTES>()
+        && let Some(target) = cell[PREFIX_BYTES..].first_chunk_mut::<SHORT_TEXT_BYTES>()
     {
         *target = *text;
-        cell[..LENGTH].copy_from_slice(&(length as u32).to_be_bytes());
-        return LENGTH + length;
+        cell[..PREFIX_BYTES].copy_from_slice(&(length as u32).to_be_bytes());
+        return PREFIX_BYTES + length;
     }
     write_bytes(&all[at..at + length], cell)
 }
 
 /// The two digits of each number from 0 to 99.
-const PAIRS: [[u8; 2]; 100] = {
+const DIGIT_PAIRS: [[u8; 2]; 100] = {
     let mut pairs = [[0; 2]; 100];
     let mut value = 0;
     while value < 100 {
@@ -199,12 +204,12 @@ const PAIRS: [[u8; 2]; 100] = {
 
 /// Writes a number below 100 as two digits.
 #[inline]
-fn two(target: &mut [u8], value: u32) {
-    target[..2].copy_from_slice(&PAIRS[value as usize]);
+fn write_two_digits(target: &mut [u8], value: u32) {
+    target[..2].copy_from_slice(&DIGIT_PAIRS[value as usize]);
 }
 
-impl Times {
-    fn of(array: &ArrayRef, unit: TimeUnit, target: &Target) -> Option<Self> {
+impl TimestampEncoder {
+    fn for_column(array: &ArrayRef, unit: TimeUnit, target: &ColumnFormat) -> Option<Self> {
         let zone = match target.pg_type {
             PgType::TIMESTAMP => None,
             PgType::TIMESTAMPTZ => Some(target.settings.time_zone),
@@ -229,30 +234,30 @@ impl Times {
         if last_day - first_day > DAYS_MAX {
             return None;
         }
-        let dates = (first_day..=last_day).map(date).collect::<Option<Vec<_>>>()?;
-        Some(Self { values, tick, east_s, zoned: zone.is_some(), first_day, dates })
+        let dates = (first_day..=last_day).map(format_date).collect::<Option<Vec<_>>>()?;
+        Some(Self { values, tick_nanos: tick, east_s, zoned: zone.is_some(), first_day, dates })
     }
 
     #[inline]
     fn write(&self, row: usize, cell: &mut [u8]) -> usize {
         let value = self.values[row];
         // Each branch divides by a constant, which compiles without a division instruction.
-        let (seconds, fraction) = match self.tick {
-            1 => split::<1_000_000_000>(value),
-            1_000 => split::<1_000_000>(value),
-            1_000_000 => split::<1_000>(value),
+        let (seconds, fraction) = match self.tick_nanos {
+            1 => split_seconds::<1_000_000_000>(value),
+            1_000 => split_seconds::<1_000_000>(value),
+            1_000_000 => split_seconds::<1_000>(value),
             _ => (value, 0),
         };
-        let (local, fraction) = (seconds + self.east_s, fraction * self.tick);
+        let (local, fraction) = (seconds + self.east_s, fraction * self.tick_nanos);
         let (day, seconds) = (local.div_euclid(DAY_S) - self.first_day, local.rem_euclid(DAY_S) as u32);
         // `2016-01-01 00:00:00.123456789+00`
         cell[4..14].copy_from_slice(&self.dates[day as usize]);
         cell[14] = b' ';
-        two(&mut cell[15..17], seconds / 3600);
+        write_two_digits(&mut cell[15..17], seconds / 3600);
         cell[17] = b':';
-        two(&mut cell[18..20], seconds / 60 % 60);
+        write_two_digits(&mut cell[18..20], seconds / 60 % 60);
         cell[20] = b':';
-        two(&mut cell[21..23], seconds % 60);
+        write_two_digits(&mut cell[21..23], seconds % 60);
         let mut end = 23;
         if fraction > 0 {
             cell[end] = b'.';
@@ -267,28 +272,28 @@ impl Times {
         }
         if self.zoned {
             cell[end] = if self.east_s < 0 { b'-' } else { b'+' };
-            two(&mut cell[end + 1..end + 3], (self.east_s.unsigned_abs() / 3600) as u32);
+            write_two_digits(&mut cell[end + 1..end + 3], (self.east_s.unsigned_abs() / 3600) as u32);
             end += 3;
         }
-        cell[..LENGTH].copy_from_slice(&((end - LENGTH) as u32).to_be_bytes());
+        cell[..PREFIX_BYTES].copy_from_slice(&((end - PREFIX_BYTES) as u32).to_be_bytes());
         end
     }
 }
 
 /// Splits ticks into whole seconds and the remaining ticks, at `PER_SECOND` ticks per second.
-const fn split<const PER_SECOND: i64>(value: i64) -> (i64, i64) {
+const fn split_seconds<const PER_SECOND: i64>(value: i64) -> (i64, i64) {
     (value.div_euclid(PER_SECOND), value.rem_euclid(PER_SECOND))
 }
 
 /// Formats a day like `2016-01-01`. Returns `None` outside the years 1 to 9999.
-fn date(day: i64) -> Option<[u8; 10]> {
-    let (year, month, of_month) = civil(day);
+fn format_date(day: i64) -> Option<[u8; 10]> {
+    let (year, month, of_month) = civil_from_days(day);
     let year = u32::try_from(year).ok().filter(|year| (1..=9999).contains(year))?;
     let mut text = *b"0000-00-00";
-    two(&mut text[0..2], year / 100);
-    two(&mut text[2..4], year % 100);
-    two(&mut text[5..7], month);
-    two(&mut text[8..10], of_month);
+    write_two_digits(&mut text[0..2], year / 100);
+    write_two_digits(&mut text[2..4], year % 100);
+    write_two_digits(&mut text[5..7], month);
+    write_two_digits(&mut text[8..10], of_month);
     Some(text)
 }
 
@@ -299,16 +304,22 @@ mod tests {
     use arrow::array::{Float64Array, Int16Array, Int64Array, TimestampMillisecondArray};
     use arrow::array::{TimestampMicrosecondArray, TimestampNanosecondArray};
 
-    use super::super::encode::column;
+    use super::super::encode::column_encoder;
     use super::super::settings::ValueSettings;
     use super::*;
 
     /// Checks that the fast encoder, if there is one, and the general encoder write every row identically.
-    fn compare(array: ArrayRef, pg_type: PgType, binary: bool, settings: ValueSettings, expects_fast: bool) {
-        let target = Target { pg_type, binary, settings: Arc::new(settings) };
-        let fast = Fast::of(&array, &target);
+    fn assert_encoders_agree(
+        array: ArrayRef,
+        pg_type: PgType,
+        binary: bool,
+        settings: ValueSettings,
+        expects_fast: bool,
+    ) {
+        let target = ColumnFormat { pg_type, binary, settings: Arc::new(settings) };
+        let fast = FastEncoder::for_column(&array, &target);
         assert_eq!(fast.is_some(), expects_fast, "{array:?}");
-        let encoder = column(&array, &target).expect("an encoder");
+        let encoder = column_encoder(&array, &target).expect("an encoder");
         for row in (0..array.len()).filter(|row| array.is_valid(*row)) {
             let (mut quick, mut slow) = (BytesMut::new(), BytesMut::new());
             encoder.put_sized(row, &mut quick).expect("a value");
@@ -319,13 +330,13 @@ mod tests {
     }
 
     #[test]
-    fn both_ways_say_the_same() {
+    fn fast_and_general_encoders_agree() {
         let of = ValueSettings::default;
         let longs = [0, 7, 10, 42, 99, 100, 12_345, -1, -99, i64::MAX, i64::MIN];
-        compare(Arc::new(Int64Array::from(longs.to_vec())), PgType::INT8, false, of(), true);
-        compare(Arc::new(Int64Array::from(longs.to_vec())), PgType::INT8, true, of(), true);
-        compare(Arc::new(Int64Array::from(vec![Some(5), None])), PgType::INT8, false, of(), true);
-        compare(Arc::new(Int16Array::from(vec![-32768, 3])), PgType::INT2, false, of(), true);
+        assert_encoders_agree(Arc::new(Int64Array::from(longs.to_vec())), PgType::INT8, false, of(), true);
+        assert_encoders_agree(Arc::new(Int64Array::from(longs.to_vec())), PgType::INT8, true, of(), true);
+        assert_encoders_agree(Arc::new(Int64Array::from(vec![Some(5), None])), PgType::INT8, false, of(), true);
+        assert_encoders_agree(Arc::new(Int16Array::from(vec![-32768, 3])), PgType::INT2, false, of(), true);
         let doubles = [
             0.0,
             -0.0,
@@ -343,30 +354,36 @@ mod tests {
         ];
         let odd = [f64::NAN, f64::INFINITY, f64::NEG_INFINITY];
         let all: Vec<f64> = doubles.into_iter().chain(odd).collect();
-        compare(Arc::new(Float64Array::from(all)), PgType::FLOAT8, false, of(), true);
-        compare(Arc::new(StringArray::from(vec!["", "ä", "long enough"])), PgType::TEXT, false, of(), true);
-        compare(Arc::new(StringArray::from(vec!["", "ä"])), PgType::VARCHAR, true, of(), true);
+        assert_encoders_agree(Arc::new(Float64Array::from(all)), PgType::FLOAT8, false, of(), true);
+        assert_encoders_agree(
+            Arc::new(StringArray::from(vec!["", "ä", "long enough"])),
+            PgType::TEXT,
+            false,
+            of(),
+            true,
+        );
+        assert_encoders_agree(Arc::new(StringArray::from(vec!["", "ä"])), PgType::VARCHAR, true, of(), true);
     }
 
     #[test]
-    fn times_are_printed_alike() {
+    fn timestamp_encoders_agree() {
         let of = |zone| ValueSettings { time_zone: zone, ..ValueSettings::default() };
         let millis =
             |values: Vec<i64>| -> ArrayRef { Arc::new(TimestampMillisecondArray::from(values).with_timezone("UTC")) };
         let near = vec![1_451_606_400_000, 1_451_606_399_999, 1_451_692_800_120, 1_456_704_000_000];
         for zone in [TimeZone::UTC, TimeZone::Fixed(7200), TimeZone::Fixed(-10_800)] {
-            compare(millis(near.clone()), PgType::TIMESTAMPTZ, false, of(zone), true);
-            compare(millis(vec![-1, 0, -86_400_001]), PgType::TIMESTAMPTZ, false, of(zone), true);
+            assert_encoders_agree(millis(near.clone()), PgType::TIMESTAMPTZ, false, of(zone), true);
+            assert_encoders_agree(millis(vec![-1, 0, -86_400_001]), PgType::TIMESTAMPTZ, false, of(zone), true);
         }
-        compare(millis(near.clone()), PgType::TIMESTAMP, false, of(TimeZone::UTC), true);
-        compare(millis(near.clone()), PgType::TIMESTAMPTZ, false, of(TimeZone::Fixed(5400)), false);
-        let berlin = TimeZone::named("Europe/Berlin").expect("a zone");
-        compare(millis(near), PgType::TIMESTAMPTZ, false, of(berlin), false);
-        compare(millis(vec![0, 1_451_606_400_000]), PgType::TIMESTAMPTZ, false, of(TimeZone::UTC), false);
-        compare(millis(vec![-62_135_596_800_001]), PgType::TIMESTAMPTZ, false, of(TimeZone::UTC), false);
+        assert_encoders_agree(millis(near.clone()), PgType::TIMESTAMP, false, of(TimeZone::UTC), true);
+        assert_encoders_agree(millis(near.clone()), PgType::TIMESTAMPTZ, false, of(TimeZone::Fixed(5400)), false);
+        let berlin = TimeZone::from_name("Europe/Berlin").expect("a zone");
+        assert_encoders_agree(millis(near), PgType::TIMESTAMPTZ, false, of(berlin), false);
+        assert_encoders_agree(millis(vec![0, 1_451_606_400_000]), PgType::TIMESTAMPTZ, false, of(TimeZone::UTC), false);
+        assert_encoders_agree(millis(vec![-62_135_596_800_001]), PgType::TIMESTAMPTZ, false, of(TimeZone::UTC), false);
         let nanos = TimestampNanosecondArray::from(vec![1_451_606_400_123_456_789, 1_451_606_400_100_000_000]);
-        compare(Arc::new(nanos), PgType::TIMESTAMP, false, of(TimeZone::UTC), true);
+        assert_encoders_agree(Arc::new(nanos), PgType::TIMESTAMP, false, of(TimeZone::UTC), true);
         let infinite = TimestampMicrosecondArray::from(vec![i64::MAX, i64::MAX]);
-        compare(Arc::new(infinite), PgType::TIMESTAMP, false, of(TimeZone::UTC), false);
+        assert_encoders_agree(Arc::new(infinite), PgType::TIMESTAMP, false, of(TimeZone::UTC), false);
     }
 }

@@ -7,7 +7,7 @@ use arrow::datatypes::IntervalMonthDayNano;
 use model::{Result, error};
 
 use super::calendar::Unit;
-use super::fields::malformed;
+use super::datetime_fields::invalid_syntax;
 use super::settings::IntervalStyle;
 use crate::pgtype::PgType;
 
@@ -45,13 +45,13 @@ impl IntervalQualifier {
     /// # Errors
     ///
     /// 22007 if the text is not an interval, and 22008 if it is out of range.
-    pub fn read(self, text: &str, style: IntervalStyle) -> Result<IntervalMonthDayNano> {
+    pub fn parse(self, text: &str, style: IntervalStyle) -> Result<IntervalMonthDayNano> {
         let mut sum = IntervalSum::default();
         let added = match text.trim().strip_prefix(['P', 'p']) {
             Some(iso) => sum.add_iso(iso),
             None => sum.add_words(text, self, style),
         };
-        added.ok_or_else(|| malformed(PgType::INTERVAL, text))?;
+        added.ok_or_else(|| invalid_syntax(PgType::INTERVAL, text))?;
         let overflow = || error!(DatetimeFieldOverflow, "interval field value out of range: \"{text}\"");
         self.apply(sum.finish().ok_or_else(overflow)?)
     }

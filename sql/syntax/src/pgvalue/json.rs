@@ -30,9 +30,9 @@ pub enum Json {
 ///
 /// # Errors
 ///
-/// The same as for [`Json::read`].
-pub fn normal(text: &str) -> Result<String> {
-    Json::read(text).map(|json| json.to_string())
+/// The same as for [`Json::parse`].
+pub fn normalize(text: &str) -> Result<String> {
+    Json::parse(text).map(|json| json.to_string())
 }
 
 impl Json {
@@ -41,10 +41,10 @@ impl Json {
     /// # Errors
     ///
     /// 22P02 if the text is not JSON, 22P05 if it contains the character U+0000, and 54001 if it is nested too deeply.
-    pub fn read(text: &str) -> Result<Self> {
-        super::decode::json(text)?;
+    pub fn parse(text: &str) -> Result<Self> {
+        super::decode::validate_json(text)?;
         let mut rest = text;
-        value(&mut rest, 0)
+        parse_value(&mut rest, 0)
     }
 
     /// Builds an object from fields in any order. If a key occurs more than once, the last value wins.
@@ -56,7 +56,7 @@ impl Json {
     }
 
     /// Returns the name of the value's type, as `jsonb_typeof` does.
-    pub fn kind(&self) -> &'static str {
+    pub fn type_name(&self) -> &'static str {
         match self {
             Self::Null => "null",
             Self::Bool(_) => "boolean",
@@ -69,20 +69,20 @@ impl Json {
 }
 
 /// Parses the value at the start of `rest`, which has already been validated as JSON.
-fn value(rest: &mut &str, depth: usize) -> Result<Json> {
+fn parse_value(rest: &mut &str, depth: usize) -> Result<Json> {
     if depth > DEPTH_MAX {
         fail!(StatementTooComplex, "json value is nested more than {DEPTH_MAX} levels deep");
     }
     *rest = rest.trim_start();
     let broken = || error!(InvalidTextRepresentation, "invalid input syntax for type json");
     match rest.bytes().next().ok_or_else(broken)? {
-        b'"' => string(rest).map(Json::Text),
+        b'"' => parse_string(rest).map(Json::Text),
         b'[' => {
             let mut items = Vec::new();
             *rest = rest[1..].trim_start();
             while !rest.starts_with(']') {
-                items.push(value(rest, depth + 1)?);
-                separator(rest);
+                items.push(parse_value(rest, depth + 1)?);
+                skip_separator(rest);
             }
             *rest = &rest[1..];
             Ok(Json::List(items))
@@ -91,10 +91,10 @@ fn value(rest: &mut &str, depth: usize) -> Result<Json> {
             let mut fields = Vec::new();
             *rest = rest[1..].trim_start();
             while !rest.starts_with('}') {
-                let name = string(rest)?;
+                let name = parse_string(rest)?;
                 *rest = rest.trim_start().strip_prefix(':').ok_or_else(broken)?;
-                fields.push((name, value(rest, depth + 1)?));
-                separator(rest);
+                fields.push((name, parse_value(rest, depth + 1)?));
+                skip_separator(rest);
             }
             *rest = &rest[1..];
             Ok(Json::object(fields))
@@ -107,18 +107,18 @@ fn value(rest: &mut &str, depth: usize) -> Result<Json> {
                 "null" => Json::Null,
                 "true" => Json::Bool(true),
                 "false" => Json::Bool(false),
-                number => Json::Number(digits(number)?),
+                number => Json::Number(normalize_number(number)?),
             })
         }
     }
 }
 
-fn separator(rest: &mut &str) {
+fn skip_separator(rest: &mut &str) {
     let after = rest.trim_start();
     *rest = after.strip_prefix(',').unwrap_or(after).trim_start();
 }
 
-fn string(rest: &mut &str) -> Result<String> {
+fn parse_string(rest: &mut &str) -> Result<String> {
     let broken = || error!(InvalidTextRepresentation, "invalid input syntax for type json");
     let (mut end, bytes) = (1, rest.as_bytes());
     while *bytes.get(end).ok_or_else(broken)? != b'"' {
@@ -135,7 +135,7 @@ fn string(rest: &mut &str) -> Result<String> {
 }
 
 /// Formats a JSON number as a numeric would print it: `1.5e2` becomes `150`, and `-0` becomes `0`.
-fn digits(number: &str) -> Result<String> {
+fn normalize_number(number: &str) -> Result<String> {
     /// The maximum number of digits that an exponent may add.
     const ADDED_MAX: i64 = 100_000;
     let (mantissa, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
@@ -202,11 +202,11 @@ mod tests {
             ("[ ]", "[]"),
             ("{ }", "{}"),
         ] {
-            assert_eq!(normal(given).expect("it is json"), printed);
+            assert_eq!(normalize(given).expect("it is json"), printed);
         }
-        assert!(normal("\"\\u0000\"").is_err());
-        assert!(normal("1e999999999").is_err());
-        assert!(normal(&"[".repeat(100_000)).is_err());
-        assert!(normal(&format!("{}{}", "[".repeat(2000), "]".repeat(2000))).is_err());
+        assert!(normalize("\"\\u0000\"").is_err());
+        assert!(normalize("1e999999999").is_err());
+        assert!(normalize(&"[".repeat(100_000)).is_err());
+        assert!(normalize(&format!("{}{}", "[".repeat(2000), "]".repeat(2000))).is_err());
     }
 }

@@ -8,25 +8,25 @@ use arrow::datatypes::DataType;
 use bytes::{BufMut, BytesMut};
 use model::{Result, error, fail};
 
-use super::encode::{Cell, ColumnEncoder, Target, column};
+use super::encode::{CellWriter, ColumnEncoder, ColumnFormat, column_encoder};
 use crate::pgtype::PgType;
 
 /// An encoder for one dimension of a list array: the element range of each row, and the encoder of the elements.
-struct Lists {
+struct ListEncoder {
     ranges: Box<dyn Fn(usize) -> std::ops::Range<usize> + Send + Sync>,
-    inner: Inner,
+    inner: ElementEncoder,
 }
 
 /// The encoder for the elements of a list.
-enum Inner {
+enum ElementEncoder {
     /// Nested lists, with their NULL bitmap.
-    Lists(Box<Lists>, Option<arrow::buffer::NullBuffer>),
+    Lists(Box<ListEncoder>, Option<arrow::buffer::NullBuffer>),
     /// Scalar values.
     Values(ColumnEncoder),
 }
 
-impl Lists {
-    fn new(array: &ArrayRef, element: &Target) -> Result<Self> {
+impl ListEncoder {
+    fn new(array: &ArrayRef, element: &ColumnFormat) -> Result<Self> {
         let (ranges, values): (Box<dyn Fn(usize) -> std::ops::Range<usize> + Send + Sync>, ArrayRef) =
             match array.data_type() {
                 DataType::List(_) => {
@@ -49,9 +49,9 @@ impl Lists {
         let nested =
             matches!(values.data_type(), DataType::List(_) | DataType::LargeList(_) | DataType::FixedSizeList(..));
         let inner = if nested {
-            Inner::Lists(Box::new(Self::new(&values, element)?), values.logical_nulls())
+            ElementEncoder::Lists(Box::new(Self::new(&values, element)?), values.logical_nulls())
         } else {
-            Inner::Values(column(&values, element)?)
+            ElementEncoder::Values(column_encoder(&values, element)?)
         };
         Ok(Self { ranges, inner })
     }
@@ -64,10 +64,10 @@ impl Lists {
                 out.put_u8(b',');
             }
             match &self.inner {
-                Inner::Lists(_, Some(nulls)) if nulls.is_null(at) => out.put_slice(b"NULL"),
-                Inner::Lists(lists, _) => lists.put_text(at, out, scratch)?,
-                Inner::Values(values) if values.is_null(at) => out.put_slice(b"NULL"),
-                Inner::Values(values) => {
+                ElementEncoder::Lists(_, Some(nulls)) if nulls.is_null(at) => out.put_slice(b"NULL"),
+                ElementEncoder::Lists(lists, _) => lists.put_text(at, out, scratch)?,
+                ElementEncoder::Values(values) if values.is_null(at) => out.put_slice(b"NULL"),
+                ElementEncoder::Values(values) => {
                     scratch.clear();
                     values.put(at, scratch)?;
                     put_element(out, scratch);
@@ -80,7 +80,7 @@ impl Lists {
 
     /// Appends a vector in text format, such as `1 2 3`.
     fn put_vector(&self, row: usize, out: &mut BytesMut) -> Result<()> {
-        let Inner::Values(values) = &self.inner else {
+        let ElementEncoder::Values(values) = &self.inner else {
             fail!(InternalError, "a vector type cannot have more than one dimension")
         };
         for (nth, at) in (self.ranges)(row).enumerate() {
@@ -109,7 +109,7 @@ impl Lists {
             i32::try_from(length.unwrap_or(0))
                 .map_err(|_| error!(NumericValueOutOfRange, "array is too long to send in binary format"))?,
         );
-        if let (Inner::Lists(lists, _), Some(first)) = (&self.inner, rows.clone().next()) {
+        if let (ElementEncoder::Lists(lists, _), Some(first)) = (&self.inner, rows.clone().next()) {
             let inner = (self.ranges)(first).start..(self.ranges)(rows.end - 1).end;
             lists.dimensions(inner, into)?;
         }
@@ -119,8 +119,8 @@ impl Lists {
     fn put_elements(&self, row: usize, out: &mut BytesMut, any_null: &mut bool) -> Result<()> {
         for at in (self.ranges)(row) {
             match &self.inner {
-                Inner::Lists(lists, _) => lists.put_elements(at, out, any_null)?,
-                Inner::Values(values) => {
+                ElementEncoder::Lists(lists, _) => lists.put_elements(at, out, any_null)?,
+                ElementEncoder::Values(values) => {
                     *any_null |= values.is_null(at);
                     values.put_sized(at, out)?;
                 }
@@ -151,24 +151,24 @@ impl Lists {
 }
 
 /// Returns the element type of an array or vector type.
-fn element_of(pg_type: PgType, array: &ArrayRef) -> PgType {
+fn element_type(pg_type: PgType, array: &ArrayRef) -> PgType {
     match pg_type {
-        vector if vector.of_vector().is_some() => vector.of_vector().unwrap_or(PgType::TEXT),
+        vector if vector.vector_element().is_some() => vector.vector_element().unwrap_or(PgType::TEXT),
         array_type if array_type.element != 0 => PgType::from_oid(array_type.element).unwrap_or(PgType::TEXT),
         _ => {
-            let natural = PgType::of_arrow(array.data_type());
+            let natural = PgType::from_arrow(array.data_type());
             PgType::from_oid(natural.element).unwrap_or(PgType::TEXT)
         }
     }
 }
 
 /// Returns the writer for the values of a list array.
-pub(super) fn lists(array: &ArrayRef, target: &Target) -> Result<Cell> {
-    let element = element_of(target.pg_type, array);
-    let vector = target.pg_type.of_vector().is_some();
+pub(super) fn list_writer(array: &ArrayRef, target: &ColumnFormat) -> Result<CellWriter> {
+    let element = element_type(target.pg_type, array);
+    let vector = target.pg_type.vector_element().is_some();
     let binary = target.binary && (vector || target.pg_type.element != 0);
-    let inner = Target { pg_type: element, binary, settings: Arc::clone(&target.settings) };
-    let lists = Lists::new(array, &inner)?;
+    let inner = ColumnFormat { pg_type: element, binary, settings: Arc::clone(&target.settings) };
+    let lists = ListEncoder::new(array, &inner)?;
     Ok(match (binary, vector) {
         (true, _) => Box::new(move |row, out| lists.put_binary(row, out, element, i32::from(!vector))),
         (false, true) => Box::new(move |row, out| lists.put_vector(row, out)),
@@ -177,17 +177,17 @@ pub(super) fn lists(array: &ArrayRef, target: &Target) -> Result<Cell> {
 }
 
 /// Returns a binary-format writer for arrays, vectors or bytea values that are stored as text.
-pub(super) fn binary_of_text<A: Send + Sync + 'static>(
+pub(super) fn text_to_binary_writer<A: Send + Sync + 'static>(
     array: A,
-    target: &Target,
+    target: &ColumnFormat,
     value: fn(&A, usize) -> &str,
-) -> Result<Cell> {
+) -> Result<CellWriter> {
     let target = target.clone();
     Ok(Box::new(move |row, out| {
         let text = value(&array, row);
         let scalar = super::decode::decode(target.pg_type, false, text.as_bytes(), &target.settings)?;
         let one = scalar.to_array().map_err(model::Error::internal)?;
-        column(&one, &target)?.put(0, out)
+        column_encoder(&one, &target)?.put(0, out)
     }))
 }
 

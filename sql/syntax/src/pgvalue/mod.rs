@@ -7,11 +7,11 @@
 mod abbreviations;
 pub mod calendar;
 mod copy_out;
+mod datetime_fields;
 mod decode;
 mod decode_time;
 mod encode;
 mod fast;
-mod fields;
 mod interval;
 pub mod json;
 mod list;
@@ -19,7 +19,7 @@ mod number;
 pub mod numeric;
 mod record;
 mod settings;
-mod small;
+mod small_ints;
 #[cfg(test)]
 mod tests;
 mod ticks;
@@ -36,54 +36,54 @@ use datafusion_common::ScalarValue;
 use model::{Error, Result};
 
 pub use copy_out::{CopyEncoder, CopyFormat, ForceQuote};
-pub use decode::bytea;
+pub use datetime_fields::{DateTimeFields, has_month_name};
 pub use decode::decode;
-pub use encode::{full_name, type_name};
-pub use fields::{Fields, names_month};
+pub use decode::parse_bytea;
+pub use encode::{scalar_type_name, type_name};
 pub use interval::{IntervalQualifier, IntervalSum, truncate_interval};
-pub use settings::encoding_named;
+pub use settings::canonical_encoding;
 pub use settings::{DateOrder, DateStyle, IntervalStyle, OidNames, ValueSettings, parse_date_style};
-pub use ticks::{instant_nanos, nanos_of, timestamp, unit_nanos};
+pub use ticks::{instant_nanos, nullable_instant_nanos, timestamp_scalar, unit_nanos};
 pub use zone::{TimeZone, ZoneOffset};
 pub use zone_rule::ZoneRule;
 
 use crate::pgtype::PgType;
-use encode::{ColumnEncoder, Target};
-use small::SmallColumns;
+use encode::{ColumnEncoder, ColumnFormat};
+use small_ints::SmallIntColumns;
 
 /// Encodes the rows of one query result. The encoding of each column is chosen once per batch, not for every value.
 pub struct RowEncoder {
-    columns: Vec<Target>,
+    columns: Vec<ColumnFormat>,
 }
 
-/// An encoder for the rows of one batch, created by [`RowEncoder::batch`].
+/// An encoder for the rows of one batch, created by [`RowEncoder::prepare_batch`].
 pub struct BatchEncoder {
     columns: Vec<ColumnEncoder>,
     /// The column groups from which a DataRow message is assembled.
-    pieces: Vec<Piece>,
+    groups: Vec<ColumnGroup>,
     /// An upper bound on the size of a DataRow message in this batch, in bytes. `None` if some column has no bound, or
     /// if rows may be too long for the fast path.
-    most: Option<usize>,
+    max_row_bytes: Option<usize>,
 }
 
 /// One or more adjacent columns whose values are written together.
-enum Piece {
+enum ColumnGroup {
     /// A single column, by its index.
-    One(usize),
-    Small(SmallColumns),
+    Single(usize),
+    Small(SmallIntColumns),
 }
 
 /// The maximum row size in bytes for the fast path. Longer rows are written one value at a time.
-const ROW_MAX: usize = 16 << 10;
+const FAST_ROW_BYTES_MAX: usize = 16 << 10;
 /// The size of a DataRow header in bytes: the message type, the length and the number of columns.
-const ROW_HEAD: usize = 7;
+const ROW_HEADER_BYTES: usize = 7;
 
 impl RowEncoder {
     /// Creates an encoder for the given columns. Each has its PostgreSQL type and a flag that selects the binary
     /// format.
     #[must_use]
     pub fn new(columns: Vec<(PgType, bool)>, settings: Arc<ValueSettings>) -> Self {
-        let target = |(pg_type, binary)| Target { pg_type, binary, settings: Arc::clone(&settings) };
+        let target = |(pg_type, binary)| ColumnFormat { pg_type, binary, settings: Arc::clone(&settings) };
         Self { columns: columns.into_iter().map(target).collect() }
     }
 
@@ -92,7 +92,7 @@ impl RowEncoder {
     /// # Errors
     ///
     /// `InternalError` if the number of columns differs, or if a column cannot be encoded as its PostgreSQL type.
-    pub fn batch(&self, batch: &RecordBatch) -> Result<BatchEncoder> {
+    pub fn prepare_batch(&self, batch: &RecordBatch) -> Result<BatchEncoder> {
         if batch.num_columns() != self.columns.len() {
             return Err(Error::internal(format!(
                 "result batch has {} columns, but its row description has {}",
@@ -101,21 +101,25 @@ impl RowEncoder {
             )));
         }
         let pairs = batch.columns().iter().zip(&self.columns);
-        let columns = pairs.map(|(array, target)| encode::column(array, target)).collect::<Result<Vec<_>>>()?;
-        let most = columns.iter().map(ColumnEncoder::most).sum::<Option<usize>>();
-        let pieces = if most.is_some() { pieces(&columns) } else { Vec::new() };
-        Ok(BatchEncoder { columns, pieces, most: most.map(|most| most + ROW_HEAD).filter(|most| *most <= ROW_MAX) })
+        let columns = pairs.map(|(array, target)| encode::column_encoder(array, target)).collect::<Result<Vec<_>>>()?;
+        let most = columns.iter().map(ColumnEncoder::max_bytes).sum::<Option<usize>>();
+        let pieces = if most.is_some() { group_columns(&columns) } else { Vec::new() };
+        Ok(BatchEncoder {
+            columns,
+            groups: pieces,
+            max_row_bytes: most.map(|most| most + ROW_HEADER_BYTES).filter(|most| *most <= FAST_ROW_BYTES_MAX),
+        })
     }
 }
 
 /// Groups the columns in order, combining adjacent columns of small integers.
-fn pieces(columns: &[ColumnEncoder]) -> Vec<Piece> {
+fn group_columns(columns: &[ColumnEncoder]) -> Vec<ColumnGroup> {
     let mut pieces = Vec::with_capacity(columns.len());
     let mut at = 0;
     while at < columns.len() {
-        let small = SmallColumns::first_of(&columns[at..]);
-        at += small.as_ref().map_or(1, SmallColumns::width);
-        pieces.push(small.map_or(Piece::One(at - 1), Piece::Small));
+        let small = SmallIntColumns::from_leading(&columns[at..]);
+        at += small.as_ref().map_or(1, SmallIntColumns::width);
+        pieces.push(small.map_or(ColumnGroup::Single(at - 1), ColumnGroup::Small));
     }
     pieces
 }
@@ -126,7 +130,7 @@ impl BatchEncoder {
     /// # Errors
     ///
     /// `NumericValueOutOfRange` or `DatetimeFieldOverflow` if a value does not fit its PostgreSQL type.
-    pub fn data_row(&self, row: usize, out: &mut BytesMut) -> Result<()> {
+    pub fn put_data_row(&self, row: usize, out: &mut BytesMut) -> Result<()> {
         out.put_u16(self.columns.len() as u16);
         for column in &self.columns {
             column.put_sized(row, out)?;
@@ -139,15 +143,15 @@ impl BatchEncoder {
     ///
     /// # Errors
     ///
-    /// The same as for [`BatchEncoder::data_row`]. `out` then ends with the previous row.
-    pub fn data_rows(&self, rows: Range<usize>, enough: usize, out: &mut BytesMut) -> Result<usize> {
-        let mut room = vec![0; self.most.map_or(0, |most| (most * rows.len()).min(2 * ROW_MAX))];
+    /// The same as for [`BatchEncoder::put_data_row`]. `out` then ends with the previous row.
+    pub fn put_data_rows(&self, rows: Range<usize>, enough: usize, out: &mut BytesMut) -> Result<usize> {
+        let mut room = vec![0; self.max_row_bytes.map_or(0, |most| (most * rows.len()).min(2 * FAST_ROW_BYTES_MAX))];
         let mut next = rows.start;
         while next < rows.end && (next == rows.start || out.len() < enough) {
-            let many = self.short_rows(next..rows.end, &mut room, out);
+            let many = self.put_short_rows(next..rows.end, &mut room, out);
             next += many;
             if many == 0 {
-                self.long_row(next, out)?;
+                self.put_long_row(next, out)?;
                 next += 1;
             }
         }
@@ -155,10 +159,10 @@ impl BatchEncoder {
     }
 
     /// Appends a DataRow message one value at a time. On an error, `out` is left unchanged.
-    fn long_row(&self, row: usize, out: &mut BytesMut) -> Result<()> {
+    fn put_long_row(&self, row: usize, out: &mut BytesMut) -> Result<()> {
         let at = out.len();
         out.put_slice(&[b'D', 0, 0, 0, 0]);
-        if let Err(error) = self.data_row(row, out) {
+        if let Err(error) = self.put_data_row(row, out) {
             out.truncate(at);
             return Err(error);
         }
@@ -169,20 +173,20 @@ impl BatchEncoder {
 
     /// Assembles as many DataRow messages as fit in the scratch buffer `room`, and appends them. Stops at a row with a
     /// value that the fast path cannot write. Returns the number of rows written.
-    fn short_rows(&self, rows: Range<usize>, room: &mut [u8], out: &mut BytesMut) -> usize {
-        let Some(most) = self.most else { return 0 };
+    fn put_short_rows(&self, rows: Range<usize>, room: &mut [u8], out: &mut BytesMut) -> usize {
+        let Some(most) = self.max_row_bytes else { return 0 };
         let (mut at, mut next) = (0, rows.start);
         'rows: while next < rows.end && room.len() - at >= most {
-            let mut end = at + ROW_HEAD;
-            for piece in &self.pieces {
+            let mut end = at + ROW_HEADER_BYTES;
+            for piece in &self.groups {
                 let written = match piece {
-                    Piece::One(at) => self.columns[*at].write(next, &mut room[end..]),
-                    Piece::Small(columns) => columns.write(next, &mut room[end..]),
+                    ColumnGroup::Single(at) => self.columns[*at].write(next, &mut room[end..]),
+                    ColumnGroup::Small(columns) => columns.write(next, &mut room[end..]),
                 };
                 let Some(length) = written else { break 'rows };
                 end += length;
             }
-            let head = &mut room[at..at + ROW_HEAD];
+            let head = &mut room[at..at + ROW_HEADER_BYTES];
             head[0] = b'D';
             head[1..5].copy_from_slice(&((end - at - 1) as u32).to_be_bytes());
             head[5..].copy_from_slice(&(self.columns.len() as u16).to_be_bytes());
@@ -203,9 +207,14 @@ impl BatchEncoder {
 /// # Errors
 ///
 /// `InternalError` if the array cannot be encoded as `pg_type`.
-pub fn text_of(array: &ArrayRef, row: usize, pg_type: PgType, settings: &Arc<ValueSettings>) -> Result<Option<String>> {
-    let target = Target { pg_type, binary: false, settings: Arc::clone(settings) };
-    let column = encode::column(&array.slice(row, 1), &target)?;
+pub fn value_text(
+    array: &ArrayRef,
+    row: usize,
+    pg_type: PgType,
+    settings: &Arc<ValueSettings>,
+) -> Result<Option<String>> {
+    let target = ColumnFormat { pg_type, binary: false, settings: Arc::clone(settings) };
+    let column = encode::column_encoder(&array.slice(row, 1), &target)?;
     if column.is_null(0) {
         return Ok(None);
     }
@@ -218,8 +227,8 @@ pub fn text_of(array: &ArrayRef, row: usize, pg_type: PgType, settings: &Arc<Val
 ///
 /// # Errors
 ///
-/// The same as for [`text_of`].
+/// The same as for [`value_text`].
 pub fn scalar_text(value: &ScalarValue, settings: &Arc<ValueSettings>) -> Result<Option<String>> {
     let array = value.to_array().map_err(Error::internal)?;
-    text_of(&array, 0, PgType::of_arrow(array.data_type()), settings)
+    value_text(&array, 0, PgType::from_arrow(array.data_type()), settings)
 }

@@ -16,10 +16,10 @@ pub(super) fn put_f64(out: &mut BytesMut, value: f64, extra_float_digits: i32) {
         let mut number = Scientific::parse(buffer.format_finite(value.abs()));
         let bits = value.abs().to_bits();
         let (mantissa, shift) = (bits & ((1 << 52) - 1) | 1 << 52, (bits >> 52) as i32 - 1075);
-        if number.on_boundary(mantissa, shift) {
+        if number.is_halfway(mantissa, shift) {
             number = (0..17)
                 .map(|digits| Scientific::parse(&format!("{:.digits$e}", value.abs())))
-                .find(|of| of.value() == value.abs() && !of.on_boundary(mantissa, shift))
+                .find(|of| of.value() == value.abs() && !of.is_halfway(mantissa, shift))
                 .unwrap_or(number);
         }
         number.put(out, value.is_sign_negative(), 15);
@@ -50,10 +50,10 @@ pub(super) fn put_f32(out: &mut BytesMut, value: f32, extra_float_digits: i32) {
         let mut number = Scientific::parse(buffer.format_finite(value.abs()));
         let bits = value.abs().to_bits();
         let (mantissa, shift) = (u64::from(bits & ((1 << 23) - 1) | 1 << 23), (bits >> 23) as i32 - 150);
-        if number.on_boundary(mantissa, shift) {
+        if number.is_halfway(mantissa, shift) {
             number = (0..9)
                 .map(|digits| Scientific::parse(&format!("{:.digits$e}", value.abs())))
-                .find(|of| of.value() as f32 == value.abs() && !of.on_boundary(mantissa, shift))
+                .find(|of| of.value() as f32 == value.abs() && !of.is_halfway(mantissa, shift))
                 .unwrap_or(number);
         }
         number.put(out, value.is_sign_negative(), 6);
@@ -125,7 +125,7 @@ impl Scientific {
 
     /// Returns whether these digits lie exactly halfway between two floats. PostgreSQL never prints such digits, but
     /// ryu does if the mantissa is even. This can only happen for floats without a fractional part.
-    fn on_boundary(&self, mantissa: u64, shift: i32) -> bool {
+    fn is_halfway(&self, mantissa: u64, shift: i32) -> bool {
         if !(1..=70).contains(&shift) || mantissa % 2 == 1 {
             return false;
         }
@@ -181,7 +181,7 @@ impl Scientific {
 
 /// Appends a numeric in text format, given its unscaled ASCII digits and its scale.
 pub(super) fn put_numeric_text(out: &mut BytesMut, unscaled: &str, scale: i8) {
-    let (negative, digits) = sign(unscaled);
+    let (negative, digits) = split_sign(unscaled);
     if negative {
         out.put_u8(b'-');
     }
@@ -206,7 +206,7 @@ pub(super) fn put_numeric_text(out: &mut BytesMut, unscaled: &str, scale: i8) {
 /// Appends a numeric in binary format: the number of base-10000 digits, the weight of the first digit, the sign, the
 /// scale, and the digits.
 pub(super) fn put_numeric_binary(out: &mut BytesMut, unscaled: &str, scale: i8) {
-    let (negative, digits) = sign(unscaled);
+    let (negative, digits) = split_sign(unscaled);
     // The number of decimal places in the digits. A negative scale appends zeros instead.
     let places = i32::from(scale);
     let zeros = if scale < 0 && digits != "0" { usize::from(scale.unsigned_abs()) } else { 0 };
@@ -232,7 +232,7 @@ pub(super) fn put_numeric_binary(out: &mut BytesMut, unscaled: &str, scale: i8) 
     }
 }
 
-fn sign(unscaled: &str) -> (bool, &str) {
+fn split_sign(unscaled: &str) -> (bool, &str) {
     match unscaled.strip_prefix('-') {
         Some(digits) => (true, digits),
         None => (false, unscaled),

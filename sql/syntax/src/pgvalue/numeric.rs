@@ -1,37 +1,38 @@
 //! Represents PostgreSQL numerics as Arrow decimals, and determines how many digits each value displays.
 //!
 //! Every PostgreSQL numeric value has its own scale, whereas an Arrow decimal has the scale of its type. If one scale
-//! fits all values, the type has exactly that scale ([`Shown::All`]). If the scale varies by value, as in a column of
-//! `1` and `2.5` or in a division, the type is a Decimal256 with one of two reserved scales, and values print fewer
-//! digits than the type has.
+//! fits all values, the type has exactly that scale ([`DisplayScale::Fixed`]). If the scale varies by value, as in a
+//! column of `1` and `2.5` or in a division, the type is a Decimal256 with one of two reserved scales, and values print
+//! fewer digits than the type has.
 //!
 //! This information is encoded in the type itself, because metadata does not survive every plan. The type's precision
 //! encodes the minimum number of digits to display.
 //!
-//! Start reading at [`Shape`].
+//! Start reading at [`NumericShape`].
 
 use arrow::datatypes::{DataType, i256};
 
 /// The maximum precision of a Decimal128.
-const NARROW: u8 = 38;
+const DECIMAL128_DIGITS: u8 = 38;
 /// The maximum precision of a Decimal256.
-const WIDE: u8 = 76;
+const DECIMAL256_DIGITS: u8 = 76;
 /// The Arrow scale that marks a numeric type whose values are displayed without trailing zeros.
-const FREE_SCALE: u8 = 28;
+const VARIABLE_SCALE: u8 = 28;
 /// The Arrow scale that marks the result type of a division, whose values display at least 16 significant digits.
 const QUOTIENT_SCALE: u8 = 29;
-/// The upper limit for the minimum number of fractional digits in [`Shown::Free`] and [`Shown::Quotient`].
-const MIN_SHOWN_MAX: u8 = 20;
+/// The upper limit for the minimum number of fractional digits in [`DisplayScale::Variable`] and
+/// [`DisplayScale::Quotient`].
+const MIN_DISPLAY_SCALE_MAX: u8 = 20;
 /// The minimum number of significant digits in a quotient, as in PostgreSQL's NUMERIC_MIN_SIG_DIGITS.
-const SIGNIFICANT: i32 = 16;
+const MIN_SIG_DIGITS: i32 = 16;
 
 /// The rule for how many fractional digits the values of a type display.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shown {
+pub enum DisplayScale {
     /// All digits of the scale.
-    All,
+    Fixed,
     /// At least this many digits, and no trailing zeros beyond them.
-    Free(u8),
+    Variable(u8),
     /// As in PostgreSQL's division: 16 fractional digits, and four fewer for every four further integer digits. The
     /// field is the minimum.
     Quotient(u8),
@@ -39,36 +40,44 @@ pub enum Shown {
 
 /// The shape of a numeric type: its integer digits, its scale, and how many fractional digits it displays.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Shape {
+pub struct NumericShape {
     /// The number of digits before the decimal point.
-    pub whole: u8,
+    pub int_digits: u8,
     /// The number of digits after the decimal point.
     pub scale: u8,
     /// The rule for how many of the fractional digits are displayed.
-    pub shown: Shown,
+    pub display: DisplayScale,
 }
 
-impl Shape {
+impl NumericShape {
     /// The shape of a numeric whose scale is not known when the query is planned.
-    pub const FREE: Self = Self { whole: WIDE - FREE_SCALE, scale: FREE_SCALE, shown: Shown::Free(0) };
+    pub const VARIABLE: Self = Self {
+        int_digits: DECIMAL256_DIGITS - VARIABLE_SCALE,
+        scale: VARIABLE_SCALE,
+        display: DisplayScale::Variable(0),
+    };
 
     /// Returns the shape with `whole` integer digits and `scale` fractional digits, all of which are displayed.
     #[must_use]
     pub const fn fixed(whole: u8, scale: u8) -> Self {
-        Self { whole, scale, shown: Shown::All }
+        Self { int_digits: whole, scale, display: DisplayScale::Fixed }
     }
 
-    /// Returns a shape like [`Shape::fixed`], but limits the integer digits so that its Arrow type still displays all
-    /// of `scale`.
+    /// Returns a shape like [`NumericShape::fixed`], but limits the integer digits so that its Arrow type still
+    /// displays all of `scale`.
     #[must_use]
-    pub fn showing_all(whole: u8, scale: u8) -> Self {
-        let precision = if matches!(scale, FREE_SCALE | QUOTIENT_SCALE) { WIDE - MIN_SHOWN_MAX - 1 } else { WIDE };
+    pub fn fixed_clamped(whole: u8, scale: u8) -> Self {
+        let precision = if matches!(scale, VARIABLE_SCALE | QUOTIENT_SCALE) {
+            DECIMAL256_DIGITS - MIN_DISPLAY_SCALE_MAX - 1
+        } else {
+            DECIMAL256_DIGITS
+        };
         Self::fixed(whole.min(precision.saturating_sub(scale)), scale)
     }
 
     /// Returns the shape of an integer or decimal type, or `None` for any other type.
     #[must_use]
-    pub fn of(data_type: &DataType) -> Option<Self> {
+    pub fn from_arrow(data_type: &DataType) -> Option<Self> {
         Some(match data_type {
             DataType::Int8 | DataType::UInt8 => Self::fixed(3, 0),
             DataType::Int16 | DataType::UInt16 => Self::fixed(5, 0),
@@ -76,15 +85,26 @@ impl Shape {
             DataType::Int64 => Self::fixed(19, 0),
             DataType::UInt64 => Self::fixed(20, 0),
             DataType::Decimal256(precision, scale) => {
-                let shown = shown(data_type);
-                let whole = if shown == Shown::All { precision.saturating_sub(digits(*scale)) } else { WIDE };
-                Self { whole: whole.min(WIDE - digits(*scale)), scale: digits(*scale), shown }
+                let shown = display_scale(data_type);
+                let whole = if shown == DisplayScale::Fixed {
+                    precision.saturating_sub(scale_digits(*scale))
+                } else {
+                    DECIMAL256_DIGITS
+                };
+                Self {
+                    int_digits: whole.min(DECIMAL256_DIGITS - scale_digits(*scale)),
+                    scale: scale_digits(*scale),
+                    display: shown,
+                }
             }
             DataType::Decimal32(precision, scale)
             | DataType::Decimal64(precision, scale)
             | DataType::Decimal128(precision, scale) => {
                 let whole = i16::from(*precision) - i16::from(*scale);
-                Self { shown: shown(data_type), ..Self::fixed(u8::try_from(whole).unwrap_or(0), digits(*scale)) }
+                Self {
+                    display: display_scale(data_type),
+                    ..Self::fixed(u8::try_from(whole).unwrap_or(0), scale_digits(*scale))
+                }
             }
             _ => return None,
         })
@@ -93,15 +113,17 @@ impl Shape {
     /// Returns the Arrow type that most closely represents this shape.
     #[must_use]
     pub fn arrow(self) -> DataType {
-        match self.shown {
-            Shown::Free(least) if self.scale == FREE_SCALE => DataType::Decimal256(WIDE - least, FREE_SCALE as i8),
-            Shown::Quotient(least) if self.scale == QUOTIENT_SCALE => {
-                DataType::Decimal256(WIDE - least, QUOTIENT_SCALE as i8)
+        match self.display {
+            DisplayScale::Variable(least) if self.scale == VARIABLE_SCALE => {
+                DataType::Decimal256(DECIMAL256_DIGITS - least, VARIABLE_SCALE as i8)
+            }
+            DisplayScale::Quotient(least) if self.scale == QUOTIENT_SCALE => {
+                DataType::Decimal256(DECIMAL256_DIGITS - least, QUOTIENT_SCALE as i8)
             }
             _ => {
-                let scale = self.scale.min(WIDE);
-                let precision = self.whole.saturating_add(scale).clamp(1, WIDE);
-                if precision <= NARROW {
+                let scale = self.scale.min(DECIMAL256_DIGITS);
+                let precision = self.int_digits.saturating_add(scale).clamp(1, DECIMAL256_DIGITS);
+                if precision <= DECIMAL128_DIGITS {
                     DataType::Decimal128(precision, scale as i8)
                 } else {
                     DataType::Decimal256(precision, scale as i8)
@@ -113,116 +135,142 @@ impl Shape {
     /// Returns a shape that can hold the values of both shapes and displays each value as before.
     #[must_use]
     pub fn union(self, other: Self) -> Self {
-        let whole = self.whole.max(other.whole);
-        if self.shown == Shown::All && other.shown == Shown::All && self.scale == other.scale {
+        let whole = self.int_digits.max(other.int_digits);
+        if self.display == DisplayScale::Fixed && other.display == DisplayScale::Fixed && self.scale == other.scale {
             return Self::fixed(whole, self.scale);
         }
-        match (self.shown, other.shown) {
-            (Shown::Quotient(a), Shown::Quotient(b)) => Self::quotient_of(a.min(b)),
+        match (self.display, other.display) {
+            (DisplayScale::Quotient(a), DisplayScale::Quotient(b)) => Self::new_quotient(a.min(b)),
             // Integers combined with quotients are displayed like quotients, although PostgreSQL would omit their
             // zeros.
-            (Shown::Quotient(a), _) | (_, Shown::Quotient(a)) => Self::quotient_of(a),
-            _ => Self::free_of(whole, self.least().min(other.least()), self.scale.max(other.scale)),
+            (DisplayScale::Quotient(a), _) | (_, DisplayScale::Quotient(a)) => Self::new_quotient(a),
+            _ => Self::new_variable(
+                whole,
+                self.min_display_scale().min(other.min_display_scale()),
+                self.scale.max(other.scale),
+            ),
         }
     }
 
     /// Returns the minimum number of fractional digits that every value displays.
-    fn least(self) -> u8 {
-        match self.shown {
-            Shown::All => self.scale,
-            Shown::Free(least) | Shown::Quotient(least) => least,
+    fn min_display_scale(self) -> u8 {
+        match self.display {
+            DisplayScale::Fixed => self.scale,
+            DisplayScale::Variable(least) | DisplayScale::Quotient(least) => least,
         }
     }
 
-    fn free_of(whole: u8, least: u8, scale: u8) -> Self {
-        if scale > FREE_SCALE || whole > WIDE - FREE_SCALE {
+    fn new_variable(whole: u8, least: u8, scale: u8) -> Self {
+        if scale > VARIABLE_SCALE || whole > DECIMAL256_DIGITS - VARIABLE_SCALE {
             return Self::fixed(whole, scale);
         }
-        Self { whole, scale: FREE_SCALE, shown: Shown::Free(least.min(MIN_SHOWN_MAX)) }
+        Self {
+            int_digits: whole,
+            scale: VARIABLE_SCALE,
+            display: DisplayScale::Variable(least.min(MIN_DISPLAY_SCALE_MAX)),
+        }
     }
 
-    fn quotient_of(least: u8) -> Self {
-        Self { whole: WIDE - QUOTIENT_SCALE, scale: QUOTIENT_SCALE, shown: Shown::Quotient(least.min(MIN_SHOWN_MAX)) }
+    fn new_quotient(least: u8) -> Self {
+        Self {
+            int_digits: DECIMAL256_DIGITS - QUOTIENT_SCALE,
+            scale: QUOTIENT_SCALE,
+            display: DisplayScale::Quotient(least.min(MIN_DISPLAY_SCALE_MAX)),
+        }
     }
 
     /// Returns the shape of `a + b` and `a - b`.
     #[must_use]
     pub fn sum(self, other: Self) -> Self {
-        let (whole, scale) = (self.whole.max(other.whole).saturating_add(1).min(WIDE), self.scale.max(other.scale));
-        self.combined(other, whole, scale, self.least().max(other.least()))
+        let (whole, scale) = (
+            self.int_digits.max(other.int_digits).saturating_add(1).min(DECIMAL256_DIGITS),
+            self.scale.max(other.scale),
+        );
+        self.combine(other, whole, scale, self.min_display_scale().max(other.min_display_scale()))
     }
 
     /// Returns the shape of `a * b`.
     #[must_use]
     pub fn product(self, other: Self) -> Self {
-        let (whole, scale) = (self.whole.saturating_add(other.whole).min(WIDE), self.scale.saturating_add(other.scale));
-        self.combined(other, whole, scale, self.least().saturating_add(other.least()))
+        let (whole, scale) = (
+            self.int_digits.saturating_add(other.int_digits).min(DECIMAL256_DIGITS),
+            self.scale.saturating_add(other.scale),
+        );
+        self.combine(other, whole, scale, self.min_display_scale().saturating_add(other.min_display_scale()))
     }
 
     /// Returns the shape of `a % b`.
     #[must_use]
     pub fn remainder(self, other: Self) -> Self {
-        let (whole, scale) = (self.whole.max(other.whole), self.scale.max(other.scale));
-        self.combined(other, whole, scale, self.least().max(other.least()))
+        let (whole, scale) = (self.int_digits.max(other.int_digits), self.scale.max(other.scale));
+        self.combine(other, whole, scale, self.min_display_scale().max(other.min_display_scale()))
     }
 
     /// Returns the shape of `a / b`.
     #[must_use]
     pub fn quotient(self, other: Self) -> Self {
-        let least = self.least().max(other.least());
-        if least > MIN_SHOWN_MAX {
-            return Self::fixed(WIDE - least.min(WIDE - 1), least);
+        let least = self.min_display_scale().max(other.min_display_scale());
+        if least > MIN_DISPLAY_SCALE_MAX {
+            return Self::fixed(DECIMAL256_DIGITS - least.min(DECIMAL256_DIGITS - 1), least);
         }
-        Self::quotient_of(least)
+        Self::new_quotient(least)
     }
 
-    fn combined(self, other: Self, whole: u8, scale: u8, least: u8) -> Self {
-        match (self.shown, other.shown) {
-            (Shown::All, Shown::All) => {
-                let scale = scale.min(WIDE - 1);
-                Self::fixed(whole.min(WIDE - scale), scale)
+    fn combine(self, other: Self, whole: u8, scale: u8, least: u8) -> Self {
+        match (self.display, other.display) {
+            (DisplayScale::Fixed, DisplayScale::Fixed) => {
+                let scale = scale.min(DECIMAL256_DIGITS - 1);
+                Self::fixed(whole.min(DECIMAL256_DIGITS - scale), scale)
             }
-            (Shown::Quotient(_), _) | (_, Shown::Quotient(_)) => Self::quotient_of(least),
-            _ if least > MIN_SHOWN_MAX => Self::fixed(WIDE - least.min(WIDE - 1), least),
-            _ => Self { whole: WIDE - FREE_SCALE, scale: FREE_SCALE, shown: Shown::Free(least) },
+            (DisplayScale::Quotient(_), _) | (_, DisplayScale::Quotient(_)) => Self::new_quotient(least),
+            _ if least > MIN_DISPLAY_SCALE_MAX => {
+                Self::fixed(DECIMAL256_DIGITS - least.min(DECIMAL256_DIGITS - 1), least)
+            }
+            _ => Self {
+                int_digits: DECIMAL256_DIGITS - VARIABLE_SCALE,
+                scale: VARIABLE_SCALE,
+                display: DisplayScale::Variable(least),
+            },
         }
     }
 }
 
-fn digits(scale: i8) -> u8 {
+fn scale_digits(scale: i8) -> u8 {
     u8::try_from(scale).unwrap_or(0)
 }
 
 /// Returns the rule for how many fractional digits the values of a decimal type display.
 #[must_use]
-pub fn shown(data_type: &DataType) -> Shown {
+pub fn display_scale(data_type: &DataType) -> DisplayScale {
     match data_type {
-        DataType::Decimal256(precision, scale) if *precision >= WIDE - MIN_SHOWN_MAX => match digits(*scale) {
-            FREE_SCALE => Shown::Free(WIDE - precision),
-            QUOTIENT_SCALE => Shown::Quotient(WIDE - precision),
-            _ => Shown::All,
-        },
-        _ if is_any(data_type) => Shown::Free(0),
-        _ => Shown::All,
+        DataType::Decimal256(precision, scale) if *precision >= DECIMAL256_DIGITS - MIN_DISPLAY_SCALE_MAX => {
+            match scale_digits(*scale) {
+                VARIABLE_SCALE => DisplayScale::Variable(DECIMAL256_DIGITS - precision),
+                QUOTIENT_SCALE => DisplayScale::Quotient(DECIMAL256_DIGITS - precision),
+                _ => DisplayScale::Fixed,
+            }
+        }
+        _ if is_unconstrained(data_type) => DisplayScale::Variable(0),
+        _ => DisplayScale::Fixed,
     }
 }
 
 /// Returns whether this is the column type for PostgreSQL's `numeric` without precision and scale, in which each value
 /// has its own scale.
 #[must_use]
-pub fn is_any(data_type: &DataType) -> bool {
+pub fn is_unconstrained(data_type: &DataType) -> bool {
     const ANY: model::DataType = model::DataType::NUMERIC;
     matches!((data_type, ANY), (DataType::Decimal128(p, s), model::DataType::Decimal(q, t)) if (*p, *s) == (q, t))
 }
 
 /// Returns the number of fractional digits that one value displays, given its unscaled digits without a sign.
 #[must_use]
-pub fn shown_scale(shown: Shown, unscaled: &str, scale: usize) -> usize {
+pub fn displayed_digits(shown: DisplayScale, unscaled: &str, scale: usize) -> usize {
     let least = match shown {
-        Shown::All => return scale,
-        Shown::Free(least) => usize::from(least),
-        Shown::Quotient(least) => {
-            let by_weight = SIGNIFICANT - 4 * weight(unscaled.trim_start_matches('0').len(), scale);
+        DisplayScale::Fixed => return scale,
+        DisplayScale::Variable(least) => usize::from(least),
+        DisplayScale::Quotient(least) => {
+            let by_weight = MIN_SIG_DIGITS - 4 * weight(unscaled.trim_start_matches('0').len(), scale);
             usize::from(least).max(usize::try_from(by_weight).unwrap_or(0))
         }
     };
@@ -246,16 +294,16 @@ pub fn power_of_ten(exponent: u32) -> Option<i256> {
 /// Converts an unscaled value to another scale, rounding halves away from zero as PostgreSQL does. Returns `None` on
 /// overflow.
 #[must_use]
-pub fn rescaled(value: i256, from: u8, to: u8) -> Option<i256> {
+pub fn rescale_value(value: i256, from: u8, to: u8) -> Option<i256> {
     if to >= from {
         return value.checked_mul(power_of_ten(u32::from(to - from))?);
     }
-    divided(value, power_of_ten(u32::from(from - to))?)
+    divide_rounded(value, power_of_ten(u32::from(from - to))?)
 }
 
 /// Returns `value / by`, rounded half away from zero, or `None` if `by` is zero.
 #[must_use]
-pub fn divided(value: i256, by: i256) -> Option<i256> {
+pub fn divide_rounded(value: i256, by: i256) -> Option<i256> {
     let whole = value.checked_div(by)?;
     let rest = value.checked_rem(by)?;
     let distance = rest.checked_abs()?;
@@ -286,14 +334,14 @@ pub fn division_scale(left: (&str, usize), right: (&str, usize)) -> usize {
     };
     let ((left_weight, left_first), (right_weight, right_first)) = (first(left), first(right));
     let weight = left_weight - right_weight - i32::from(left_first <= right_first);
-    let scale = usize::try_from(SIGNIFICANT - 4 * weight).unwrap_or(0);
+    let scale = usize::try_from(MIN_SIG_DIGITS - 4 * weight).unwrap_or(0);
     scale.max(left.1).max(right.1)
 }
 
-/// Converts a float to an unscaled value at the scale of [`Shape::FREE`]. Like PostgreSQL, it keeps 15 significant
-/// digits of a double and 6 of a real. Returns `None` if the value is too large or not finite.
+/// Converts a float to an unscaled value at the scale of [`NumericShape::VARIABLE`]. Like PostgreSQL, it keeps 15
+/// significant digits of a double and 6 of a real. Returns `None` if the value is too large or not finite.
 #[must_use]
-pub fn of_float(value: f64, single: bool) -> Option<i256> {
+pub fn from_float(value: f64, single: bool) -> Option<i256> {
     if !value.is_finite() {
         return None;
     }
@@ -302,14 +350,14 @@ pub fn of_float(value: f64, single: bool) -> Option<i256> {
     let exponent: i32 = exponent.parse().ok()?;
     let fraction = mantissa.split_once('.').map_or(0, |(_, fraction)| fraction.len()) as i32;
     let unscaled = i256::from_i128(mantissa.replace('.', "").parse().ok()?);
-    let shift = i32::from(FREE_SCALE) + exponent - fraction;
+    let shift = i32::from(VARIABLE_SCALE) + exponent - fraction;
     if shift >= 0 {
         let value = unscaled.checked_mul(power_of_ten(shift as u32)?)?;
-        let bound = power_of_ten(u32::from(WIDE))?;
+        let bound = power_of_ten(u32::from(DECIMAL256_DIGITS))?;
         return (value < bound && value > bound.wrapping_neg()).then_some(value);
     }
     match power_of_ten(shift.unsigned_abs()) {
-        Some(by) => divided(unscaled, by),
+        Some(by) => divide_rounded(unscaled, by),
         None => Some(i256::ZERO),
     }
 }
@@ -320,15 +368,15 @@ pub fn of_float(value: f64, single: bool) -> Option<i256> {
 pub fn parse(text: &str) -> Option<(i256, u8)> {
     use datafusion_common::ScalarValue;
     match crate::pgvalue::decode(crate::pgtype::PgType::NUMERIC, false, text.as_bytes(), &Default::default()).ok()? {
-        ScalarValue::Decimal128(Some(value), _, scale) => Some((i256::from_i128(value), digits(scale))),
-        ScalarValue::Decimal256(Some(value), _, scale) => Some((value, digits(scale))),
+        ScalarValue::Decimal128(Some(value), _, scale) => Some((i256::from_i128(value), scale_digits(scale))),
+        ScalarValue::Decimal256(Some(value), _, scale) => Some((value, scale_digits(scale))),
         _ => None,
     }
 }
 
 /// Returns the number of decimal digits of a value. Zero has one digit.
 #[must_use]
-pub fn digits_of(value: i256) -> u8 {
+pub fn count_digits(value: i256) -> u8 {
     match value.to_i128() {
         Some(narrow) => narrow.unsigned_abs().checked_ilog10().map_or(1, |log| log as u8 + 1),
         None => value.to_string().trim_start_matches('-').len() as u8,
@@ -353,30 +401,33 @@ mod tests {
     }
 
     #[test]
-    fn free_numerics_show_what_they_need() {
-        assert_eq!(shown_scale(Shown::Free(0), "250", 2), 1);
-        assert_eq!(shown_scale(Shown::Free(2), "250", 2), 2);
-        assert_eq!(shown_scale(Shown::Free(0), "0", 2), 0);
-        assert_eq!(shown_scale(Shown::Quotient(0), "25", 1), 1);
-        assert_eq!(shown_scale(Shown::Quotient(0), &format!("25{}", "0".repeat(28)), 29), 16);
-        assert_eq!(shown_scale(Shown::Quotient(0), &format!("5{}", "0".repeat(28)), 29), 20);
+    fn variable_scale_omits_trailing_zeros() {
+        assert_eq!(displayed_digits(DisplayScale::Variable(0), "250", 2), 1);
+        assert_eq!(displayed_digits(DisplayScale::Variable(2), "250", 2), 2);
+        assert_eq!(displayed_digits(DisplayScale::Variable(0), "0", 2), 0);
+        assert_eq!(displayed_digits(DisplayScale::Quotient(0), "25", 1), 1);
+        assert_eq!(displayed_digits(DisplayScale::Quotient(0), &format!("25{}", "0".repeat(28)), 29), 16);
+        assert_eq!(displayed_digits(DisplayScale::Quotient(0), &format!("5{}", "0".repeat(28)), 29), 20);
     }
 
     #[test]
-    fn types_keep_what_is_shown() {
-        let one = Shape::fixed(1, 0).union(Shape::fixed(1, 1));
-        assert_eq!(shown(&one.arrow()), Shown::Free(0));
-        assert_eq!(Shape::fixed(1, 1).union(Shape::fixed(3, 1)).arrow(), DataType::Decimal128(4, 1));
-        assert_eq!(shown(&Shape::fixed(5, 2).quotient(Shape::fixed(10, 0)).arrow()), Shown::Quotient(2));
-        assert_eq!(Shape::fixed(10, 0).product(Shape::fixed(1, 1)).arrow(), DataType::Decimal128(12, 1));
+    fn types_preserve_display_scale() {
+        let one = NumericShape::fixed(1, 0).union(NumericShape::fixed(1, 1));
+        assert_eq!(display_scale(&one.arrow()), DisplayScale::Variable(0));
+        assert_eq!(NumericShape::fixed(1, 1).union(NumericShape::fixed(3, 1)).arrow(), DataType::Decimal128(4, 1));
+        assert_eq!(
+            display_scale(&NumericShape::fixed(5, 2).quotient(NumericShape::fixed(10, 0)).arrow()),
+            DisplayScale::Quotient(2)
+        );
+        assert_eq!(NumericShape::fixed(10, 0).product(NumericShape::fixed(1, 1)).arrow(), DataType::Decimal128(12, 1));
     }
 
     #[test]
     fn halves_round_away_from_zero() {
         let of = |n| i256::from_i128(n);
-        assert_eq!(rescaled(of(25), 1, 0), Some(of(3)));
-        assert_eq!(rescaled(of(-25), 1, 0), Some(of(-3)));
-        assert_eq!(rescaled(of(24), 1, 0), Some(of(2)));
-        assert_eq!(of_float(0.1, false), Some(of(10).checked_pow(27).unwrap()));
+        assert_eq!(rescale_value(of(25), 1, 0), Some(of(3)));
+        assert_eq!(rescale_value(of(-25), 1, 0), Some(of(-3)));
+        assert_eq!(rescale_value(of(24), 1, 0), Some(of(2)));
+        assert_eq!(from_float(0.1, false), Some(of(10).checked_pow(27).unwrap()));
     }
 }

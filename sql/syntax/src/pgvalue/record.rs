@@ -6,16 +6,16 @@ use arrow::array::{ArrayRef, AsArray};
 use bytes::{BufMut, BytesMut};
 use model::Result;
 
-use super::encode::{Cell, ColumnEncoder, Target, column};
+use super::encode::{CellWriter, ColumnEncoder, ColumnFormat, column_encoder};
 use crate::pgtype::PgType;
 
 /// Returns the writer for the values of a struct array.
-pub(super) fn records(array: &ArrayRef, target: &Target) -> Result<Cell> {
+pub(super) fn record_writer(array: &ArrayRef, target: &ColumnFormat) -> Result<CellWriter> {
     let binary = target.binary && target.pg_type == PgType::RECORD;
     let one = |(values, field): (&ArrayRef, &Arc<_>)| {
-        let pg_type = PgType::of(field);
-        let inner = Target { pg_type, binary, settings: Arc::clone(&target.settings) };
-        Ok((pg_type.oid, column(values, &inner)?))
+        let pg_type = PgType::from_field(field);
+        let inner = ColumnFormat { pg_type, binary, settings: Arc::clone(&target.settings) };
+        Ok((pg_type.oid, column_encoder(values, &inner)?))
     };
     let array = array.as_struct();
     let fields: Vec<(u32, ColumnEncoder)> =

@@ -142,7 +142,7 @@ pub fn parse_date_style(text: &str, old: (DateStyle, DateOrder)) -> Result<(Date
 }
 
 /// Returns the canonical name of a supported client encoding, given any of its names.
-pub fn encoding_named(value: &str) -> Option<&'static str> {
+pub fn canonical_encoding(value: &str) -> Option<&'static str> {
     let bare: String = value.chars().filter(char::is_ascii_alphanumeric).collect();
     Some(match bare.to_ascii_lowercase().as_str() {
         "utf8" | "unicode" => "UTF8",

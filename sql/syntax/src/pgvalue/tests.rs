@@ -13,20 +13,20 @@ use datafusion_common::ScalarValue;
 use model::{Result, SqlState};
 use proptest::prelude::*;
 
-use super::encode::{Target, column};
+use super::encode::{ColumnFormat, column_encoder};
 use super::*;
 use crate::pgvalue::{CopyFormat, ForceQuote};
 
-fn one(array: &ArrayRef, pg_type: PgType, binary: bool, settings: &Arc<ValueSettings>) -> Result<Vec<u8>> {
-    let column = column(array, &Target { pg_type, binary, settings: Arc::clone(settings) })?;
+fn encode_one(array: &ArrayRef, pg_type: PgType, binary: bool, settings: &Arc<ValueSettings>) -> Result<Vec<u8>> {
+    let column = column_encoder(array, &ColumnFormat { pg_type, binary, settings: Arc::clone(settings) })?;
     let mut out = BytesMut::new();
     column.put(0, &mut out)?;
     Ok(out.to_vec())
 }
 
 fn text(array: ArrayRef, settings: &Arc<ValueSettings>) -> String {
-    let pg_type = PgType::of_arrow(array.data_type());
-    String::from_utf8(one(&array, pg_type, false, settings).unwrap()).unwrap()
+    let pg_type = PgType::from_arrow(array.data_type());
+    String::from_utf8(encode_one(&array, pg_type, false, settings).unwrap()).unwrap()
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -37,15 +37,15 @@ fn unhex(text: &str) -> Vec<u8> {
     (0..text.len() / 2).map(|at| u8::from_str_radix(&text[at * 2..at * 2 + 2], 16).unwrap()).collect()
 }
 
-fn named(name: &str) -> PgType {
+fn type_by_name(name: &str) -> PgType {
     let of = |name: &str| PgType::SCALARS.iter().find(|of| of.name == name).copied().unwrap();
     match name.strip_prefix('_') {
-        Some(element) => of(element).array_of().unwrap(),
+        Some(element) => of(element).array_type().unwrap(),
         None => of(name),
     }
 }
 
-fn settings_of(line: &str) -> Arc<ValueSettings> {
+fn parse_settings(line: &str) -> Arc<ValueSettings> {
     let parts: Vec<_> = line.split('|').collect();
     let (date_style, date_order) = parse_date_style(parts[1], (DateStyle::Iso, DateOrder::Mdy)).unwrap();
     Arc::new(ValueSettings {
@@ -60,16 +60,16 @@ fn settings_of(line: &str) -> Arc<ValueSettings> {
 }
 
 #[test]
-fn values_look_as_in_postgresql() {
+fn values_match_postgresql() {
     let mut settings = Arc::new(ValueSettings::default());
     let mut wrong = Vec::new();
     for line in include_str!("golden.txt").lines().filter(|line| !line.starts_with('#')) {
         if let Some(values) = line.strip_prefix("set|") {
-            settings = settings_of(values);
+            settings = parse_settings(values);
             continue;
         }
         let mut parts = line.splitn(2, '|');
-        let pg_type = named(parts.next().unwrap());
+        let pg_type = type_by_name(parts.next().unwrap());
         let mut parts = parts.next().unwrap().rsplitn(3, '|').collect::<Vec<_>>();
         parts.reverse();
         let (input, expected, binary) = (parts[0], parts[1], parts[2]);
@@ -82,7 +82,7 @@ fn values_look_as_in_postgresql() {
         let array = scalar.map(|scalar| scalar.to_array().unwrap());
         let shown = |binary| {
             array.clone().and_then(|array| {
-                let bytes = one(&array, pg_type, binary, &settings)?;
+                let bytes = encode_one(&array, pg_type, binary, &settings)?;
                 Ok(if binary { hex(&bytes) } else { String::from_utf8(bytes).unwrap() })
             })
         };
@@ -90,7 +90,7 @@ fn values_look_as_in_postgresql() {
         check("binary", shown(true), binary);
         let back = decode(pg_type, true, &unhex(binary), &settings).and_then(|scalar| {
             let array = scalar.to_array().unwrap();
-            Ok(String::from_utf8(one(&array, pg_type, false, &settings)?).unwrap())
+            Ok(String::from_utf8(encode_one(&array, pg_type, false, &settings)?).unwrap())
         });
         check("binary to text", back, expected);
     }
@@ -98,7 +98,7 @@ fn values_look_as_in_postgresql() {
 }
 
 #[test]
-fn bad_parameters_are_refused_by_kind() {
+fn invalid_parameters_have_specific_sqlstates() {
     let settings = ValueSettings::default();
     let state = |pg_type, binary, bytes: &[u8]| decode(pg_type, binary, bytes, &settings).unwrap_err().state();
     for (pg_type, text, expected) in [
@@ -129,25 +129,26 @@ fn bad_parameters_are_refused_by_kind() {
     }
     assert_eq!(state(PgType::INT4, true, &[0, 0, 1]), SqlState::InvalidBinaryRepresentation);
     assert_eq!(state(PgType::TEXT, true, &[0xff]), SqlState::CharacterNotInRepertoire);
-    assert_eq!(state(named("_int4"), true, &[0, 0, 0, 1]), SqlState::InvalidBinaryRepresentation);
+    assert_eq!(state(type_by_name("_int4"), true, &[0, 0, 0, 1]), SqlState::InvalidBinaryRepresentation);
     // A length that no message could hold must not cause an allocation.
     let huge = unhex("00000001000000000000001700ffffff00000001");
-    assert_eq!(state(named("_int4"), true, &huge), SqlState::InvalidBinaryRepresentation);
+    assert_eq!(state(type_by_name("_int4"), true, &huge), SqlState::InvalidBinaryRepresentation);
 }
 
 #[test]
-fn arrow_types_without_a_twin_in_postgresql() {
+fn encodes_arrow_types_without_postgresql_equivalent() {
     let settings =
         Arc::new(ValueSettings { time_zone: TimeZone::parse("Asia/Kolkata").unwrap(), ..Default::default() });
     assert_eq!(text(Arc::new(UInt64Array::from(vec![u64::MAX])), &settings), "18446744073709551615");
-    let binary = one(&(Arc::new(UInt64Array::from(vec![u64::MAX])) as ArrayRef), PgType::NUMERIC, true, &settings);
+    let binary =
+        encode_one(&(Arc::new(UInt64Array::from(vec![u64::MAX])) as ArrayRef), PgType::NUMERIC, true, &settings);
     assert_eq!(hex(&binary.unwrap()), "000500040000000007341a5802e103bb064f");
     let nanos = Arc::new(TimestampNanosecondArray::from(vec![1_500_000_000_123_456_789]).with_timezone("UTC"));
     assert_eq!(text(nanos.clone(), &settings), "2017-07-14 08:10:00.123456789+05:30");
-    let micros = one(&(nanos as ArrayRef), PgType::TIMESTAMPTZ, true, &settings).unwrap();
+    let micros = encode_one(&(nanos as ArrayRef), PgType::TIMESTAMPTZ, true, &settings).unwrap();
     assert_eq!(i64::from_be_bytes(micros.try_into().unwrap()), 1_500_000_000_123_457 - 946_684_800_000_000);
     let far = Arc::new(TimestampMillisecondArray::from(vec![i64::MAX / 2]).with_timezone("UTC")) as ArrayRef;
-    let error = one(&far, PgType::TIMESTAMPTZ, true, &settings).unwrap_err();
+    let error = encode_one(&far, PgType::TIMESTAMPTZ, true, &settings).unwrap_err();
     assert_eq!(error.state(), SqlState::DatetimeFieldOverflow);
     let dictionary: DictionaryArray<Int32Type> = vec![Some("tag"), None].into_iter().collect();
     assert_eq!(text(Arc::new(dictionary), &settings), "tag");
@@ -157,13 +158,13 @@ fn arrow_types_without_a_twin_in_postgresql() {
     assert_eq!(text(Arc::new(negative_scale), &settings), "-500");
     let vector = ListArray::from_iter_primitive::<Int32Type, _, _>([Some(vec![Some(1), Some(2)])]);
     let vector = Arc::new(vector) as ArrayRef;
-    assert_eq!(one(&vector, PgType::INT2VECTOR, false, &settings).unwrap(), b"1 2");
+    assert_eq!(encode_one(&vector, PgType::INT2VECTOR, false, &settings).unwrap(), b"1 2");
     let expected = "0000000100000000000000150000000200000000000000020001000000020002";
-    assert_eq!(hex(&one(&vector, PgType::INT2VECTOR, true, &settings).unwrap()), expected);
+    assert_eq!(hex(&encode_one(&vector, PgType::INT2VECTOR, true, &settings).unwrap()), expected);
     let words = Arc::new(StringArray::from(vec!["1 2"])) as ArrayRef;
-    assert_eq!(hex(&one(&words, PgType::INT2VECTOR, true, &settings).unwrap()), expected);
+    assert_eq!(hex(&encode_one(&words, PgType::INT2VECTOR, true, &settings).unwrap()), expected);
     let class = Arc::new(Int32Array::from(vec![0])) as ArrayRef;
-    assert_eq!(one(&class, PgType::REGCLASS, false, &settings).unwrap(), b"-");
+    assert_eq!(encode_one(&class, PgType::REGCLASS, false, &settings).unwrap(), b"-");
 }
 
 fn batch() -> RecordBatch {
@@ -179,16 +180,16 @@ fn batch() -> RecordBatch {
 #[test]
 fn data_rows() {
     let rows = RowEncoder::new(vec![(PgType::INT4, true), (PgType::TEXT, false)], Arc::default());
-    let encoder = rows.batch(&batch()).unwrap();
+    let encoder = rows.prepare_batch(&batch()).unwrap();
     let mut out = BytesMut::new();
-    encoder.data_row(0, &mut out).unwrap();
-    encoder.data_row(1, &mut out).unwrap();
+    encoder.put_data_row(0, &mut out).unwrap();
+    encoder.put_data_row(1, &mut out).unwrap();
     assert_eq!(hex(&out), "0002000000040000000100000009610962 5c2263222c0a 0002ffffffff00000000".replace(' ', ""));
 }
 
 /// The fast path produces the same DataRow messages as writing one value at a time.
 #[test]
-fn rows_at_once_are_rows_one_by_one() {
+fn bulk_and_single_row_encoding_agree() {
     let settings: Arc<ValueSettings> = Arc::default();
     let longs: Vec<Option<i64>> = (0..700)
         .map(|row| (row % 11 > 0).then_some([row, -row, row * row * row, i64::MIN][row as usize % 4]))
@@ -221,13 +222,13 @@ fn rows_at_once_are_rows_one_by_one() {
         let schema = Schema::new(arrays.iter().enumerate().map(field).collect::<Vec<_>>());
         let batch = RecordBatch::try_new(Arc::new(schema), arrays).unwrap();
         for binary in [false, true] {
-            let types = batch.schema().fields().iter().map(|field| (PgType::of(field), binary)).collect();
+            let types = batch.schema().fields().iter().map(|field| (PgType::from_field(field), binary)).collect();
             let encoder = RowEncoder::new(types, Arc::clone(&settings));
-            let encoder = encoder.batch(&batch).unwrap();
+            let encoder = encoder.prepare_batch(&batch).unwrap();
             let mut expected = BytesMut::new();
             for row in 0..700 {
                 let mut body = BytesMut::new();
-                encoder.data_row(row, &mut body).unwrap();
+                encoder.put_data_row(row, &mut body).unwrap();
                 expected.extend_from_slice(b"D");
                 expected.extend_from_slice(&(body.len() as u32 + 4).to_be_bytes());
                 expected.extend_from_slice(&body);
@@ -236,7 +237,7 @@ fn rows_at_once_are_rows_one_by_one() {
                 let (mut out, mut next) = (BytesMut::new(), 0);
                 while next < 700 {
                     let mut part = BytesMut::new();
-                    let many = encoder.data_rows(next..700, enough, &mut part).unwrap();
+                    let many = encoder.put_data_rows(next..700, enough, &mut part).unwrap();
                     assert!(many > 0 && (next + many == 700 || part.len() >= enough), "{many} rows, {enough} bytes");
                     out.extend_from_slice(&part);
                     next += many;
@@ -247,22 +248,22 @@ fn rows_at_once_are_rows_one_by_one() {
     }
 }
 
-fn copied(format: CopyFormat) -> Vec<u8> {
+fn encode_copy(format: CopyFormat) -> Vec<u8> {
     let columns = [("n".to_owned(), PgType::INT4), ("w,x".to_owned(), PgType::TEXT)];
     let mut encoder = CopyEncoder::new(&columns, format, Arc::default());
     let mut out = BytesMut::new();
-    encoder.header(&mut out);
-    let batch = encoder.batch(&batch()).unwrap();
+    encoder.put_header(&mut out);
+    let batch = encoder.prepare_batch(&batch()).unwrap();
     for row in 0..2 {
-        encoder.row(&batch, row, &mut out).unwrap();
+        encoder.put_row(&batch, row, &mut out).unwrap();
     }
-    encoder.trailer(&mut out);
+    encoder.put_trailer(&mut out);
     out.to_vec()
 }
 
 #[test]
 fn copy_data() {
-    let data = copied(CopyFormat::Text { delimiter: b'\t', null: "\\N".into(), header: true });
+    let data = encode_copy(CopyFormat::Text { delimiter: b'\t', null: "\\N".into(), header: true });
     assert_eq!(String::from_utf8(data).unwrap(), "n\tw,x\n1\ta\\tb\\\\\"c\",\\n\n\\N\t\n");
     let csv = |force_quote| CopyFormat::Csv {
         delimiter: b',',
@@ -273,10 +274,10 @@ fn copy_data() {
         force_quote,
     };
     let expected = "n,\"w,x\"\n1,\"a\tb\\\"\"c\"\",\n\"\n,\"\"\n";
-    assert_eq!(String::from_utf8(copied(csv(None))).unwrap(), expected);
+    assert_eq!(String::from_utf8(encode_copy(csv(None))).unwrap(), expected);
     let expected = "n,\"w,x\"\n\"1\",\"a\tb\\\"\"c\"\",\n\"\n,\"\"\n";
-    assert_eq!(String::from_utf8(copied(csv(Some(ForceQuote::All)))).unwrap(), expected);
-    let data = hex(&copied(CopyFormat::Binary));
+    assert_eq!(String::from_utf8(encode_copy(csv(Some(ForceQuote::All)))).unwrap(), expected);
+    let data = hex(&encode_copy(CopyFormat::Binary));
     assert_eq!(
         data,
         "5047434f50590aff0d0a0000000000000000000002000000040000000100000009610962 5c2263222c0a0002ffffffff00000000ffff"
@@ -287,7 +288,7 @@ fn copy_data() {
 proptest! {
     /// Every encoded value decodes back to itself, in both formats.
     #[test]
-    fn printed_values_read_back(float in any::<f64>(), single in any::<f32>(), ticks in -9_000_000_000_000_000_i64..9_000_000_000_000_000,
+    fn encoded_values_round_trip(float in any::<f64>(), single in any::<f32>(), ticks in -9_000_000_000_000_000_i64..9_000_000_000_000_000,
         digits in any::<i128>(), scale in 0i8..=38, words in proptest::collection::vec(proptest::option::of("[ -~é]{0,6}"), 0..5)) {
         let settings = Arc::new(ValueSettings { time_zone: TimeZone::parse("Europe/Berlin").unwrap(), ..Default::default() });
         let list = words.iter().map(|word| ScalarValue::Utf8(word.clone())).collect::<Vec<_>>();
@@ -297,23 +298,23 @@ proptest! {
             (PgType::FLOAT4, ScalarValue::Float32(Some(single))),
             (PgType::TIMESTAMPTZ, ScalarValue::TimestampMicrosecond(Some(ticks), Some("UTC".into()))),
             (PgType::NUMERIC, ScalarValue::Decimal128(Some(digits % 10i128.pow(38)), 38, scale)),
-            (named("_text"), ScalarValue::List(ScalarValue::new_list_nullable(&list, &utf8))),
+            (type_by_name("_text"), ScalarValue::List(ScalarValue::new_list_nullable(&list, &utf8))),
         ];
         for (pg_type, value) in values {
             let array = value.to_array().unwrap();
             for binary in [false, true] {
-                let bytes = one(&array, pg_type, binary, &settings).unwrap();
+                let bytes = encode_one(&array, pg_type, binary, &settings).unwrap();
                 let back = decode(pg_type, binary, &bytes, &settings).unwrap().to_array().unwrap();
-                prop_assert_eq!(one(&back, pg_type, true, &settings).unwrap(), one(&array, pg_type, true, &settings).unwrap());
+                prop_assert_eq!(encode_one(&back, pg_type, true, &settings).unwrap(), encode_one(&array, pg_type, true, &settings).unwrap());
             }
         }
     }
 
     /// No input makes a decoder panic.
     #[test]
-    fn any_bytes_are_decoded_or_refused(bytes in proptest::collection::vec(any::<u8>(), 0..40), text in "[-+:./ 0-9a-zA-Z{}\",]{0,24}") {
+    fn decoders_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..40), text in "[-+:./ 0-9a-zA-Z{}\",]{0,24}") {
         let settings = ValueSettings::default();
-        for pg_type in PgType::SCALARS.iter().copied().chain(PgType::SCALARS.iter().filter_map(|of| of.array_of())) {
+        for pg_type in PgType::SCALARS.iter().copied().chain(PgType::SCALARS.iter().filter_map(|of| of.array_type())) {
             let _ = decode(pg_type, true, &bytes, &settings);
             let _ = decode(pg_type, false, &bytes, &settings);
             let _ = decode(pg_type, false, text.as_bytes(), &settings);

@@ -20,12 +20,12 @@ pub fn unit_nanos(unit: TimeUnit) -> i64 {
 /// Returns a timestamp with time zone as nanoseconds since the Unix epoch, or `None` for NULL and for other types.
 #[must_use]
 pub fn instant_nanos(value: &ScalarValue) -> Option<i128> {
-    nanos_of(value).flatten()
+    nullable_instant_nanos(value).flatten()
 }
 
 /// Returns a timestamp with time zone as nanoseconds since the Unix epoch. The outer `None` means another type, and the
 /// inner `None` means NULL.
-pub fn nanos_of(value: &ScalarValue) -> Option<Option<i128>> {
+pub fn nullable_instant_nanos(value: &ScalarValue) -> Option<Option<i128>> {
     let (ticks, scale) = match value {
         ScalarValue::TimestampSecond(ticks, Some(_)) => (ticks, 1_000_000_000),
         ScalarValue::TimestampMillisecond(ticks, Some(_)) => (ticks, 1_000_000),
@@ -37,7 +37,7 @@ pub fn nanos_of(value: &ScalarValue) -> Option<Option<i128>> {
 }
 
 /// Builds a timestamp scalar from a number of ticks.
-pub fn timestamp(unit: TimeUnit, ticks: i64, zone: Arc<str>) -> ScalarValue {
+pub fn timestamp_scalar(unit: TimeUnit, ticks: i64, zone: Arc<str>) -> ScalarValue {
     let (ticks, zone) = (Some(ticks), Some(zone));
     match unit {
         TimeUnit::Second => ScalarValue::TimestampSecond(ticks, zone),

@@ -17,7 +17,7 @@ const WEEKDAYS: [&str; 7] = ["Sun", "Mon", "Tue", "Wed", "Thu", "Fri", "Sat"];
 const MONTHS: [&str; 12] = ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
 
 /// Converts days since 1970-01-01 to a year, month and day. The year is astronomical, so 0 is 1 BC.
-pub(super) fn civil(days: i64) -> (i64, u32, u32) {
+pub(super) fn civil_from_days(days: i64) -> (i64, u32, u32) {
     let days = days + 719_468;
     let era = days.div_euclid(146_097);
     let day_of_era = days.rem_euclid(146_097);
@@ -30,7 +30,7 @@ pub(super) fn civil(days: i64) -> (i64, u32, u32) {
 }
 
 /// Converts a date in the proleptic Gregorian calendar to days since 1970-01-01.
-pub(super) fn days_of(year: i64, month: u32, day: u32) -> i64 {
+pub(super) fn days_from_civil(year: i64, month: u32, day: u32) -> i64 {
     let year = year - i64::from(month <= 2);
     let era = year.div_euclid(400);
     let year_of_era = year.rem_euclid(400);
@@ -40,12 +40,12 @@ pub(super) fn days_of(year: i64, month: u32, day: u32) -> i64 {
 }
 
 /// A small text buffer on the stack.
-struct Small {
+struct StackBuffer {
     bytes: [u8; 96],
     len: usize,
 }
 
-impl Small {
+impl StackBuffer {
     fn new() -> Self {
         Self { bytes: [0; 96], len: 0 }
     }
@@ -55,37 +55,37 @@ impl Small {
         self.len += 1;
     }
 
-    fn text(&mut self, text: &str) {
+    fn push_str(&mut self, text: &str) {
         self.bytes[self.len..self.len + text.len()].copy_from_slice(text.as_bytes());
         self.len += text.len();
     }
 
-    fn two(&mut self, value: u32) {
+    fn push_two_digits(&mut self, value: u32) {
         self.push(b'0' + (value / 10 % 10) as u8);
         self.push(b'0' + (value % 10) as u8);
     }
 
     /// Appends a year with at least four digits.
-    fn year(&mut self, year: i64) {
+    fn push_year(&mut self, year: i64) {
         if (0..=9999).contains(&year) {
-            self.two(year as u32 / 100);
-            self.two(year as u32 % 100);
+            self.push_two_digits(year as u32 / 100);
+            self.push_two_digits(year as u32 % 100);
         } else {
-            self.text(itoa::Buffer::new().format(year));
+            self.push_str(itoa::Buffer::new().format(year));
         }
     }
 
     /// Appends `HH:MM:SS`, followed by the fractional second without trailing zeros.
-    fn clock(&mut self, seconds: u32, nanos: u32) {
-        self.two(seconds / 3600);
+    fn push_time(&mut self, seconds: u32, nanos: u32) {
+        self.push_two_digits(seconds / 3600);
         self.push(b':');
-        self.two(seconds / 60 % 60);
+        self.push_two_digits(seconds / 60 % 60);
         self.push(b':');
-        self.two(seconds % 60);
-        self.fraction(nanos);
+        self.push_two_digits(seconds % 60);
+        self.push_fraction(nanos);
     }
 
-    fn fraction(&mut self, nanos: u32) {
+    fn push_fraction(&mut self, nanos: u32) {
         if nanos == 0 {
             return;
         }
@@ -99,17 +99,17 @@ impl Small {
     }
 
     /// Appends a UTC offset such as `+02`, `-03:30` or `+00:19:32`.
-    fn offset(&mut self, east_s: i32) {
+    fn push_offset(&mut self, east_s: i32) {
         self.push(if east_s < 0 { b'-' } else { b'+' });
         let seconds = east_s.unsigned_abs();
-        self.two(seconds / 3600);
+        self.push_two_digits(seconds / 3600);
         if !seconds.is_multiple_of(3600) {
             self.push(b':');
-            self.two(seconds / 60 % 60);
+            self.push_two_digits(seconds / 60 % 60);
         }
         if !seconds.is_multiple_of(60) {
             self.push(b':');
-            self.two(seconds % 60);
+            self.push_two_digits(seconds % 60);
         }
     }
 
@@ -119,7 +119,7 @@ impl Small {
 }
 
 /// Appends a numeric date in the session's DateStyle. `alone` is set for a date that is not part of a timestamp.
-fn date_part(text: &mut Small, year: i64, month: u32, day: u32, settings: &ValueSettings, alone: bool) {
+fn push_date(text: &mut StackBuffer, year: i64, month: u32, day: u32, settings: &ValueSettings, alone: bool) {
     let separator = match settings.date_style {
         DateStyle::Iso => b'-',
         DateStyle::Sql => b'/',
@@ -130,22 +130,22 @@ fn date_part(text: &mut Small, year: i64, month: u32, day: u32, settings: &Value
     if settings.date_style == DateStyle::Iso
         || (alone && settings.date_style == DateStyle::Postgres && settings.date_order == DateOrder::Ymd)
     {
-        text.year(year);
+        text.push_year(year);
         text.push(separator);
-        text.two(month);
+        text.push_two_digits(month);
         text.push(separator);
-        text.two(day);
+        text.push_two_digits(day);
     } else {
-        text.two(if day_first { day } else { month });
+        text.push_two_digits(if day_first { day } else { month });
         text.push(separator);
-        text.two(if day_first { month } else { day });
+        text.push_two_digits(if day_first { month } else { day });
         text.push(separator);
-        text.year(year);
+        text.push_year(year);
     }
 }
 
 /// Converts an astronomical year to the year to print and whether it is BC.
-fn era(year: i64) -> (i64, bool) {
+fn split_era(year: i64) -> (i64, bool) {
     if year <= 0 { (1 - year, true) } else { (year, false) }
 }
 
@@ -156,20 +156,20 @@ pub(super) fn put_date(out: &mut BytesMut, days: i32, settings: &ValueSettings) 
         i32::MIN => return out.put_slice(b"-infinity"),
         _ => {}
     }
-    let (year, month, day) = civil(i64::from(days));
-    let (year, before_christ) = era(year);
-    let mut text = Small::new();
-    date_part(&mut text, year, month, day, settings, true);
+    let (year, month, day) = civil_from_days(i64::from(days));
+    let (year, before_christ) = split_era(year);
+    let mut text = StackBuffer::new();
+    push_date(&mut text, year, month, day, settings, true);
     if before_christ {
-        text.text(" BC");
+        text.push_str(" BC");
     }
     text.flush(out);
 }
 
 /// Appends a time of day, given as nanoseconds since midnight. 24:00:00 is allowed.
 pub(super) fn put_time(out: &mut BytesMut, nanos: i64) {
-    let mut text = Small::new();
-    text.clock((nanos / 1_000_000_000) as u32, (nanos % 1_000_000_000) as u32);
+    let mut text = StackBuffer::new();
+    text.push_time((nanos / 1_000_000_000) as u32, (nanos % 1_000_000_000) as u32);
     text.flush(out);
 }
 
@@ -185,40 +185,40 @@ pub(super) fn put_timestamp(
     let offset = zone.map_or(0, |zone| zone.offset_at(epoch_s));
     let local = epoch_s.saturating_add(i64::from(offset));
     let (days, seconds) = (local.div_euclid(DAY_S), local.rem_euclid(DAY_S) as u32);
-    let (year, month, day) = civil(days);
-    let (year, before_christ) = era(year);
-    let mut text = Small::new();
+    let (year, month, day) = civil_from_days(days);
+    let (year, before_christ) = split_era(year);
+    let mut text = StackBuffer::new();
     if settings.date_style == DateStyle::Postgres {
-        text.text(WEEKDAYS[(days + 4).rem_euclid(7) as usize]);
+        text.push_str(WEEKDAYS[(days + 4).rem_euclid(7) as usize]);
         text.push(b' ');
         if settings.date_order == DateOrder::Dmy {
-            text.two(day);
+            text.push_two_digits(day);
             text.push(b' ');
-            text.text(MONTHS[month as usize - 1]);
+            text.push_str(MONTHS[month as usize - 1]);
         } else {
-            text.text(MONTHS[month as usize - 1]);
+            text.push_str(MONTHS[month as usize - 1]);
             text.push(b' ');
-            text.two(day);
+            text.push_two_digits(day);
         }
         text.push(b' ');
-        text.clock(seconds, nanos);
+        text.push_time(seconds, nanos);
         text.push(b' ');
-        text.year(year);
+        text.push_year(year);
     } else {
-        date_part(&mut text, year, month, day, settings, false);
+        push_date(&mut text, year, month, day, settings, false);
         text.push(b' ');
-        text.clock(seconds, nanos);
+        text.push_time(seconds, nanos);
     }
     match zone {
-        Some(_) if settings.date_style == DateStyle::Iso => text.offset(offset),
+        Some(_) if settings.date_style == DateStyle::Iso => text.push_offset(offset),
         Some(zone) => {
             text.push(b' ');
-            text.text(&zone.abbreviation_at(epoch_s));
+            text.push_str(&zone.abbreviation_at(epoch_s));
         }
         None => {}
     }
     if before_christ {
-        text.text(" BC");
+        text.push_str(" BC");
     }
     text.flush(out);
 }
@@ -232,7 +232,7 @@ pub(super) struct Interval {
 }
 
 /// An interval split into the fields that are printed.
-struct Parts {
+struct IntervalParts {
     years: i32,
     months: i32,
     days: i32,
@@ -243,9 +243,9 @@ struct Parts {
 }
 
 impl Interval {
-    fn parts(self) -> Parts {
+    fn parts(self) -> IntervalParts {
         let seconds = self.nanos / 1_000_000_000;
-        Parts {
+        IntervalParts {
             years: self.months / 12,
             months: self.months % 12,
             days: self.days,
@@ -259,15 +259,15 @@ impl Interval {
     /// Appends the interval in the session's style.
     pub(super) fn put(self, out: &mut BytesMut, style: IntervalStyle) {
         let text = match style {
-            IntervalStyle::Postgres => self.postgres(),
-            IntervalStyle::PostgresVerbose => self.verbose(),
-            IntervalStyle::SqlStandard => self.sql_standard(),
-            IntervalStyle::Iso8601 => self.iso_8601(),
+            IntervalStyle::Postgres => self.format_postgres(),
+            IntervalStyle::PostgresVerbose => self.format_verbose(),
+            IntervalStyle::SqlStandard => self.format_sql_standard(),
+            IntervalStyle::Iso8601 => self.format_iso_8601(),
         };
         out.put_slice(text.as_bytes());
     }
 
-    fn postgres(self) -> String {
+    fn format_postgres(self) -> String {
         let parts = self.parts();
         let mut text = String::new();
         // A positive field after a negative one is printed with a plus sign.
@@ -292,12 +292,12 @@ impl Interval {
             };
             text +=
                 &format!("{space}{sign}{:02}:{:02}:{:02}", parts.hours.abs(), parts.minutes.abs(), parts.seconds.abs());
-            text += &fraction(parts.nanos);
+            text += &format_fraction(parts.nanos);
         }
         text
     }
 
-    fn verbose(self) -> String {
+    fn format_verbose(self) -> String {
         let parts = self.parts();
         let mut text = String::from("@");
         let seconds_nonzero = parts.seconds != 0 || parts.nanos != 0;
@@ -321,7 +321,7 @@ impl Interval {
             let negative = (self.nanos < 0) != ago;
             let plural = if parts.seconds.abs() == 1 && parts.nanos == 0 { "" } else { "s" };
             let sign = if negative { "-" } else { "" };
-            text += &format!(" {sign}{}{} sec{plural}", parts.seconds.abs(), fraction(parts.nanos));
+            text += &format!(" {sign}{}{} sec{plural}", parts.seconds.abs(), format_fraction(parts.nanos));
         }
         if first.is_none() && !seconds_nonzero {
             text += " 0";
@@ -332,7 +332,7 @@ impl Interval {
         text
     }
 
-    fn sql_standard(self) -> String {
+    fn format_sql_standard(self) -> String {
         let parts = self.parts();
         let (year_month, day_time) = (self.months != 0, self.days != 0 || self.nanos != 0);
         let negative = self.months < 0 || self.days < 0 || self.nanos < 0;
@@ -342,7 +342,7 @@ impl Interval {
             parts.hours.abs(),
             parts.minutes.abs(),
             parts.seconds.abs(),
-            fraction(parts.nanos)
+            format_fraction(parts.nanos)
         );
         let months = format!("{}-{}", parts.years.abs(), parts.months.abs());
         let sign = |negative: bool| if negative { '-' } else { '+' };
@@ -368,7 +368,7 @@ impl Interval {
         }
     }
 
-    fn iso_8601(self) -> String {
+    fn format_iso_8601(self) -> String {
         let parts = self.parts();
         if self == Self::default() {
             return "PT0S".to_owned();
@@ -389,14 +389,14 @@ impl Interval {
         }
         if parts.seconds != 0 || parts.nanos != 0 {
             let sign = if self.nanos < 0 { "-" } else { "" };
-            text += &format!("{sign}{}{}S", parts.seconds.abs(), fraction(parts.nanos));
+            text += &format!("{sign}{}{}S", parts.seconds.abs(), format_fraction(parts.nanos));
         }
         text
     }
 }
 
 /// Formats a fractional second such as `.789`, or returns an empty string if it is zero.
-fn fraction(nanos: i64) -> String {
+fn format_fraction(nanos: i64) -> String {
     if nanos == 0 {
         return String::new();
     }

@@ -9,7 +9,7 @@ use chrono_tz::{Tz, TzOffset};
 use model::{Error, Result, error};
 
 use super::calendar::Date;
-use super::fields::Cursor;
+use super::datetime_fields::DateTimeParser;
 use super::time::DAY_S;
 use super::zone_rule::{self, ZoneRule};
 use super::{IntervalQualifier, IntervalStyle};
@@ -54,21 +54,21 @@ impl TimeZone {
         let bad = || error!(InvalidParameterValue, "invalid value for parameter \"TimeZone\": \"{text}\"");
         let far = || bad().with_detail("UTC timezone offset is out of range.");
         let word = text.trim();
-        if let Some(interval) = interval_of(word) {
-            return Self::of_interval(interval, bad);
+        if let Some(interval) = interval_text(word) {
+            return Self::from_interval(interval, bad);
         }
         if let Ok(hours) = word.parse::<f64>() {
             let seconds = (hours * 3600.0).round();
             let within = seconds.abs() <= f64::from(OFFSET_SECONDS_MAX);
             return if within { Ok(Self::Fixed(seconds as i32)) } else { Err(far()) };
         }
-        Self::named(word)
+        Self::from_name(word)
             .or_else(|| zone_rule::parse(word))
             .ok_or_else(|| bad().with_hint("Use a time zone name such as Europe/Berlin, or an offset in hours."))
     }
 
-    fn of_interval(text: &str, bad: impl Fn() -> Error) -> Result<Self> {
-        let interval = IntervalQualifier::NONE.read(text, IntervalStyle::Postgres).map_err(|_| bad())?;
+    fn from_interval(text: &str, bad: impl Fn() -> Error) -> Result<Self> {
+        let interval = IntervalQualifier::NONE.parse(text, IntervalStyle::Postgres).map_err(|_| bad())?;
         if interval.months != 0 {
             return Err(bad().with_detail("Cannot specify months in time zone interval."));
         }
@@ -84,9 +84,11 @@ impl TimeZone {
     /// Looks up a zone name that appears in a timestamp. Abbreviations take precedence over the names that `SET
     /// TimeZone` accepts.
     #[must_use]
-    pub fn beside(name: &str) -> Option<Self> {
+    pub fn from_abbreviation_or_name(name: &str) -> Option<Self> {
         let is_word = name.starts_with(|first: char| first.is_ascii_alphabetic());
-        Self::abbreviated(name).or_else(|| Self::named(name)).or_else(|| zone_rule::parse(name).filter(|_| is_word))
+        Self::from_abbreviation(name)
+            .or_else(|| Self::from_name(name))
+            .or_else(|| zone_rule::parse(name).filter(|_| is_word))
     }
 
     /// Parses a zone as it is written in a timestamp, where `+03` is east of UTC.
@@ -94,8 +96,8 @@ impl TimeZone {
     /// # Errors
     ///
     /// The same as for [`TimeZone::parse`].
-    pub fn of_timestamp(text: &str) -> Result<Self> {
-        let mut cursor = Cursor::new(text, PgType::TIMESTAMPTZ);
+    pub fn parse_timestamp_zone(text: &str) -> Result<Self> {
+        let mut cursor = DateTimeParser::new(text, PgType::TIMESTAMPTZ);
         cursor.zone().ok().filter(|_| cursor.rest.is_empty()).ok_or_else(|| unknown_zone(text))
     }
 
@@ -105,18 +107,18 @@ impl TimeZone {
     /// # Errors
     ///
     /// The same as for [`TimeZone::parse`].
-    pub fn of_clock(text: &str) -> Result<Self> {
+    pub fn parse_at_time_zone(text: &str) -> Result<Self> {
         if let Some(name) = text.strip_prefix(':') {
             return Self::parse(name);
         }
         let word = text.trim();
-        let zone = Self::abbreviated(word).or_else(|| Self::named(word)).or_else(|| zone_rule::parse(word));
+        let zone = Self::from_abbreviation(word).or_else(|| Self::from_name(word)).or_else(|| zone_rule::parse(word));
         zone.or_else(|| Self::parse(text).ok()).ok_or_else(|| unknown_zone(text))
     }
 
     /// Looks up a zone in the tz database by name, ignoring case.
     #[must_use]
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         let any_case = || chrono_tz::TZ_VARIANTS.iter().find(|tz| tz.name().eq_ignore_ascii_case(name)).copied();
         name.parse().ok().or_else(any_case).map(Self::Named)
     }
@@ -132,12 +134,13 @@ impl TimeZone {
         }
     }
 
-    /// Returns a name that [`TimeZone::of_clock`] parses back to this zone. A name that is also an abbreviation gets a
-    /// leading colon, because the two differ: the zone `CET` has daylight saving time, but the abbreviation does not.
+    /// Returns a name that [`TimeZone::parse_at_time_zone`] parses back to this zone. A name that is also an
+    /// abbreviation gets a leading colon, because the two differ: the zone `CET` has daylight saving time, but the
+    /// abbreviation does not.
     #[must_use]
-    pub fn clock_name(self) -> String {
+    pub fn at_time_zone_name(self) -> String {
         let name = self.name();
-        if Self::abbreviated(&name).is_some_and(|other| other != self) { format!(":{name}") } else { name }
+        if Self::from_abbreviation(&name).is_some_and(|other| other != self) { format!(":{name}") } else { name }
     }
 
     /// Returns the zone's name for Arrow and DataFusion, such as `Europe/Berlin` or `+05:30`. They do not support
@@ -158,7 +161,7 @@ impl TimeZone {
     /// # Errors
     ///
     /// The same as for [`TimeZone::parse`].
-    pub fn of_arrow_name(name: &str) -> Result<Self> {
+    pub fn from_arrow_name(name: &str) -> Result<Self> {
         let fixed = || {
             let (hours, minutes) = name.strip_prefix(['+', '-'])?.split_once(':')?;
             let seconds = hours.parse::<i32>().ok()? * 3600 + minutes.parse::<i32>().ok()? * 60;
@@ -173,8 +176,8 @@ impl TimeZone {
         match self {
             Self::Named(Tz::UTC) => 0,
             Self::Fixed(east) => east,
-            Self::Named(tz) => look_up(tz, epoch_s).fix().local_minus_utc(),
-            Self::Rule(rule) => rule.season_at(epoch_s).east_s,
+            Self::Named(tz) => look_up_offset(tz, epoch_s).fix().local_minus_utc(),
+            Self::Rule(rule) => rule.period_at(epoch_s).east_s,
             Self::MoscowStandard => 3600 * (3 + i32::from(MOSCOW_PLUS_FOUR_S.contains(&epoch_s))),
         }
     }
@@ -184,8 +187,8 @@ impl TimeZone {
     pub fn abbreviation_at(self, epoch_s: i64) -> String {
         match self {
             Self::Fixed(east) => offset_text(east),
-            Self::Named(tz) => look_up(tz, epoch_s).to_string(),
-            Self::Rule(rule) => rule.season_at(epoch_s).abbreviation().to_owned(),
+            Self::Named(tz) => look_up_offset(tz, epoch_s).to_string(),
+            Self::Rule(rule) => rule.period_at(epoch_s).abbreviation().to_owned(),
             Self::MoscowStandard => self.name(),
         }
     }
@@ -193,15 +196,15 @@ impl TimeZone {
     /// Converts a local time in seconds to seconds since the Unix epoch. As in PostgreSQL, a time that occurs twice
     /// means the later instant, and a skipped time uses the offset from before the gap.
     #[must_use]
-    pub fn epoch_of_local(self, local_s: i64) -> i64 {
-        let offset = self.offsets_of_local(local_s).latest();
+    pub fn local_to_epoch(self, local_s: i64) -> i64 {
+        let offset = self.local_offsets(local_s).latest();
         local_s.saturating_sub(offset.unwrap_or_else(|| self.offset_at(local_s.saturating_sub(DAY_S))).into())
     }
 
     /// Returns the offsets at which the local time is `local_s`. There are none for a skipped time and two for a
     /// repeated one.
     #[must_use]
-    pub fn offsets_of_local(self, local_s: i64) -> MappedLocalTime<i32> {
+    pub fn local_offsets(self, local_s: i64) -> MappedLocalTime<i32> {
         // The offsets one day before and one day after are the only candidates.
         let (before, after) =
             (self.offset_at(local_s.saturating_sub(DAY_S)), self.offset_at(local_s.saturating_add(DAY_S)));
@@ -264,7 +267,7 @@ impl chrono::TimeZone for TimeZone {
     }
 
     fn offset_from_local_datetime(&self, local: &NaiveDateTime) -> MappedLocalTime<ZoneOffset> {
-        self.offsets_of_local(local.and_utc().timestamp()).map(|east| self.offset(east))
+        self.local_offsets(local.and_utc().timestamp()).map(|east| self.offset(east))
     }
 
     fn offset_from_utc_date(&self, utc: &NaiveDate) -> ZoneOffset {
@@ -281,7 +284,7 @@ fn unknown_zone(name: &str) -> Error {
 }
 
 /// Looks up an offset in the tz database. After the end of its tables, the last rules continue to apply.
-fn look_up(tz: Tz, mut epoch_s: i64) -> TzOffset {
+fn look_up_offset(tz: Tz, mut epoch_s: i64) -> TzOffset {
     if epoch_s >= TABLES_END_S {
         // All permanent rules refer to days from March on, so any year whose March starts on the same weekday gives the
         // same result.
@@ -306,7 +309,7 @@ pub(super) fn offset_text(seconds: i32) -> String {
 }
 
 /// Returns the quoted text in `INTERVAL '…'`, or `None` for any other input.
-fn interval_of(text: &str) -> Option<&str> {
+fn interval_text(text: &str) -> Option<&str> {
     let (word, rest) = text.split_at_checked(8)?;
     let rest = rest.trim();
     word.eq_ignore_ascii_case("interval").then(|| rest.strip_prefix('\'')?.strip_suffix('\'')).flatten()
@@ -318,7 +321,7 @@ mod tests {
 
     /// Each case has the offset in seconds east that PostgreSQL 15 uses, or `None` if it rejects the zone.
     #[test]
-    fn zones_are_read_as_postgresql_reads_them() {
+    fn zone_parsing_matches_postgresql() {
         let cases = [
             ("3", Some(10_800)),
             ("+03", Some(10_800)),
@@ -351,20 +354,20 @@ mod tests {
     }
 
     #[test]
-    fn names_are_read_back() {
+    fn names_round_trip() {
         for text in
             ["Europe/Berlin", "5.5", "-3", "0", "UTC", "AAA3BBB1:30,J60/-1,300/26:30", "CET-1CEST,M3.5.0,M10.5.0/3"]
         {
             let zone = TimeZone::parse(text).unwrap();
             assert_eq!(TimeZone::parse(&zone.name()), Ok(zone));
-            assert_eq!(TimeZone::of_arrow_name(&zone.arrow_name()), Ok(zone));
+            assert_eq!(TimeZone::from_arrow_name(&zone.arrow_name()), Ok(zone));
         }
         assert_eq!(TimeZone::Fixed(19_800).name(), "<+05:30>-05:30");
         assert_eq!(TimeZone::Fixed(-19_800).arrow_name(), "-05:30");
     }
 
     #[test]
-    fn a_moment_counts_on_in_its_zone() {
+    fn datetime_arithmetic_keeps_zone() {
         let berlin = TimeZone::parse("Europe/Berlin").unwrap();
         let winter = berlin.with_ymd_and_hms(2024, 3, 30, 12, 0, 0).unwrap();
         let summer = winter + chrono::Duration::days(1);

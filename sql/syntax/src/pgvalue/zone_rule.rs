@@ -17,13 +17,13 @@ const ABBREVIATION_BYTES_MAX: usize = 10;
 /// A zone that switches between standard and daylight saving time by the same rule every year.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ZoneRule {
-    standard: Season,
-    summer: Season,
+    standard: ZonePeriod,
+    daylight: ZonePeriod,
 }
 
 /// One of the two periods of a zone's year: standard time or daylight saving time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Season {
+pub(super) struct ZonePeriod {
     /// The abbreviation, padded with zero bytes.
     abbreviation: [u8; ABBREVIATION_BYTES_MAX],
     pub(super) east_s: i32,
@@ -56,9 +56,9 @@ pub(super) fn parse(text: &str) -> Option<TimeZone> {
     let (summer_name, west) = split_abbreviation(rest)?;
     let summer_east = if west.is_empty() { standard_east + 3600 } else { -parse_seconds(west, 23)? };
     let (start, end) = dates.split_once(',')?;
-    let standard = Season::parse(standard_name, standard_east, start)?;
-    let summer = Season::parse(summer_name, summer_east, end)?;
-    (summer_east <= OFFSET_SECONDS_MAX).then_some(TimeZone::Rule(ZoneRule { standard, summer }))
+    let standard = ZonePeriod::parse(standard_name, standard_east, start)?;
+    let summer = ZonePeriod::parse(summer_name, summer_east, end)?;
+    (summer_east <= OFFSET_SECONDS_MAX).then_some(TimeZone::Rule(ZoneRule { standard, daylight: summer }))
 }
 
 fn split_abbreviation(text: &str) -> Option<(&str, &str)> {
@@ -110,7 +110,7 @@ impl RuleDay {
     }
 }
 
-impl Season {
+impl ZonePeriod {
     fn parse(name: &str, east_s: i32, end: &str) -> Option<Self> {
         let mut abbreviation = [0; ABBREVIATION_BYTES_MAX];
         abbreviation.get_mut(..name.len())?.copy_from_slice(name.as_bytes());
@@ -132,24 +132,24 @@ impl Season {
 }
 
 impl ZoneRule {
-    fn is_summer_at(&self, epoch_s: i64) -> bool {
+    fn is_daylight_at(&self, epoch_s: i64) -> bool {
         // Only infinite timestamps lie outside this range.
         let epoch_s = epoch_s.clamp(i64::MIN / 2, i64::MAX / 2);
-        self.standard.last_end(epoch_s) >= self.summer.last_end(epoch_s)
+        self.standard.last_end(epoch_s) >= self.daylight.last_end(epoch_s)
     }
 
     /// Returns the period, standard or daylight saving time, that is in effect at `epoch_s`.
-    pub(super) fn season_at(&self, epoch_s: i64) -> &Season {
-        if self.is_summer_at(epoch_s) { &self.summer } else { &self.standard }
+    pub(super) fn period_at(&self, epoch_s: i64) -> &ZonePeriod {
+        if self.is_daylight_at(epoch_s) { &self.daylight } else { &self.standard }
     }
 }
 
 impl fmt::Display for ZoneRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for season in [self.standard, self.summer] {
+        for season in [self.standard, self.daylight] {
             write!(f, "<{}>{}", season.abbreviation(), offset_text(-season.east_s))?;
         }
-        for season in [self.standard, self.summer] {
+        for season in [self.standard, self.daylight] {
             match season.last_day {
                 RuleDay::Julian(day) => write!(f, ",J{day}")?,
                 RuleDay::Ordinal(day) => write!(f, ",{day}")?,

@@ -65,7 +65,7 @@ pub struct Using {
     /// The 1-based character position of each value in the statement.
     pub positions: Vec<u32>,
     /// The position of the parenthesis that opens the values.
-    pub opens: u32,
+    pub values_position: u32,
     /// The child table's TTL in days, or 0 for none.
     pub ttl_days: u32,
     /// The child table's COMMENT, or an empty string for none.

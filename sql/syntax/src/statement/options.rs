@@ -15,7 +15,7 @@ impl ParserOptions {
     /// Returns whether `text` may contain backslash escapes. Only the lexer resolves them, so code that reads strings
     /// from raw bytes must leave such text to the lexer.
     #[must_use]
-    pub fn finds_escapes(self, text: &str) -> bool {
+    pub fn may_have_escapes(self, text: &str) -> bool {
         self.backslash_escapes && memchr::memchr(b'\\', text.as_bytes()).is_some()
     }
 

@@ -18,7 +18,7 @@ pub struct BackupSchedule {
 impl BackupSchedule {
     /// Returns the command tag that is sent to the client.
     #[must_use]
-    pub const fn tag(&self) -> &'static str {
+    pub const fn command_tag(&self) -> &'static str {
         if matches!(self.change, ScheduleChange::Drop { .. }) {
             "DROP BACKUP SCHEDULE"
         } else {

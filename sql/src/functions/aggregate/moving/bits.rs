@@ -13,8 +13,8 @@ use datafusion::logical_expr::{
     Accumulator, AggregateUDF, AggregateUDFImpl, GroupsAccumulator, ReversedUDAF, Signature,
 };
 
-use super::{Moving, Part, Queue};
-use crate::functions::numbers;
+use super::{FrameQueue, PartialAggregate, SlidingAccumulator};
+use crate::functions::to_numbers;
 
 /// Returns the bitwise and boolean aggregates, with support for sliding frames.
 pub(super) fn all() -> [AggregateUDF; 5] {
@@ -26,13 +26,13 @@ pub(super) fn all() -> [AggregateUDF; 5] {
 #[derive(Clone, Copy, Debug, Default)]
 struct Bits(Option<[i64; 3]>);
 
-impl Part for Bits {
+impl PartialAggregate for Bits {
     type Value = i64;
 
     fn read(args: &[ArrayRef], each: impl FnMut(i64)) -> Result<()> {
         let integers = match args[0].data_type() {
-            DataType::UInt64 => numbers::<UInt64Type>(&args[0])?.unary(u64::cast_signed),
-            _ => numbers::<Int64Type>(&args[0])?,
+            DataType::UInt64 => to_numbers::<UInt64Type>(&args[0])?.unary(u64::cast_signed),
+            _ => to_numbers::<Int64Type>(&args[0])?,
         };
         integers.iter().flatten().for_each(each);
         Ok(())
@@ -79,12 +79,12 @@ impl AggregateUDFImpl for BitAggregate {
         }
         let at = ["_and", "_or"].iter().position(|operator| self.name().ends_with(operator)).unwrap_or(2);
         let result_type = args.return_type().clone();
-        let result = move |queue: &Queue<Bits>| match queue.whole().0 {
+        let result = move |queue: &FrameQueue<Bits>| match queue.aggregate().0 {
             None => ScalarValue::try_from(&result_type),
             Some(bits) if result_type == DataType::UInt64 => Ok(bits[at].cast_unsigned().into()),
             Some(bits) => ScalarValue::from(bits[at]).cast_to(&result_type),
         };
-        Ok(Moving::boxed(result))
+        Ok(SlidingAccumulator::boxed(result))
     }
 
     /// Returns false for DISTINCT, which DataFusion's groups accumulator ignores.

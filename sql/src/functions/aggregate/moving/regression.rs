@@ -12,9 +12,9 @@ use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Signature};
 use model::error;
 
-use super::{Moving, Part, Queue};
+use super::{FrameQueue, PartialAggregate, SlidingAccumulator};
 use crate::error::to_datafusion;
-use crate::functions::numbers;
+use crate::functions::to_numbers;
 
 /// A function that computes one statistic from the running sums. The sums must cover at least one `(y, x)` pair.
 type Formula = fn(PairSums) -> Option<f64>;
@@ -42,7 +42,7 @@ const STATE_FIELDS: usize = 8;
 pub(super) fn all() -> impl Iterator<Item = AggregateUDF> {
     all_default_aggregate_functions().into_iter().filter_map(|stock| {
         let formula = FORMULAS.iter().position(|(name, _)| *name == stock.name())?;
-        Some(AggregateUDF::from(PairStatistic { stock, formula }))
+        Some(AggregateUDF::from(PairStatistic { builtin: stock, formula }))
     })
 }
 
@@ -93,11 +93,11 @@ impl PairSums {
     }
 }
 
-impl Part for PairSums {
+impl PartialAggregate for PairSums {
     type Value = (f64, f64);
 
     fn read(args: &[ArrayRef], each: impl FnMut((f64, f64))) -> Result<()> {
-        let (ys, xs) = (numbers::<Float64Type>(&args[0])?, numbers::<Float64Type>(&args[1])?);
+        let (ys, xs) = (to_numbers::<Float64Type>(&args[0])?, to_numbers::<Float64Type>(&args[1])?);
         ys.iter().zip(&xs).filter_map(|(y, x)| y.zip(x)).for_each(each);
         Ok(())
     }
@@ -168,7 +168,7 @@ impl Accumulator for PairAccumulator {
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct PairStatistic {
     /// DataFusion's function, which provides the name, aliases and signature.
-    stock: Arc<AggregateUDF>,
+    builtin: Arc<AggregateUDF>,
     /// An index into [`FORMULAS`].
     formula: usize,
 }
@@ -184,15 +184,15 @@ impl PairStatistic {
 
 impl AggregateUDFImpl for PairStatistic {
     fn name(&self) -> &str {
-        self.stock.name()
+        self.builtin.name()
     }
 
     fn aliases(&self) -> &[String] {
-        self.stock.aliases()
+        self.builtin.aliases()
     }
 
     fn signature(&self) -> &Signature {
-        self.stock.signature()
+        self.builtin.signature()
     }
 
     fn return_type(&self, _: &[DataType]) -> Result<DataType> {
@@ -211,6 +211,8 @@ impl AggregateUDFImpl for PairStatistic {
 
     fn create_sliding_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
         let formula = self.formula(&args)?;
-        Ok(Moving::boxed(move |queue: &Queue<PairSums>| Ok(queue.whole_in_order().evaluate(formula))))
+        Ok(SlidingAccumulator::boxed(move |queue: &FrameQueue<PairSums>| {
+            Ok(queue.aggregate_in_order().evaluate(formula))
+        }))
     }
 }

@@ -25,7 +25,7 @@ impl ArrayLiteral {
     ///
     /// 22P02 if the text is not a rectangular array. 0A000 for a lower bound other than 1.
     pub(crate) fn parse(text: &str) -> model::Result<Self> {
-        let texts = PgType::TEXT.array_of().unwrap_or(PgType::TEXT);
+        let texts = PgType::TEXT.array_type().unwrap_or(PgType::TEXT);
         let value = decode(texts, false, text.as_bytes(), &ValueSettings::default())?;
         let (mut values, mut dimensions) = (value.to_array().map_err(Error::internal)?, Vec::new());
         while let Some(lists) = values.as_list_opt::<i32>() {

@@ -11,26 +11,26 @@ use datafusion::common::utils::{base_type, list_ndims};
 use datafusion::common::{Result, plan_err};
 use datafusion::logical_expr::ScalarUDF;
 
-use super::{element_range, members_type};
+use super::{element_range, vector_array_type};
 use crate::catalogs::relations::field;
-use crate::functions::numbers;
-use crate::functions::pg::json::step;
+use crate::functions::pg::batch_function::BatchFunction;
+use crate::functions::pg::json::follow_step;
 use crate::functions::pg::scalar::Call;
-use crate::functions::pg::texts::show_byte;
-use crate::functions::pg::whole::Whole;
+use crate::functions::pg::text_casts::format_byte;
+use crate::functions::to_numbers;
 use syntax::pgtype::PgType;
 
 /// Returns the functions `pg_subscript(value, i, j, …)` and `pg_slice(array, lower, upper, lower, upper, …)`.
 pub(super) fn functions() -> [ScalarUDF; 2] {
     [
-        Whole::udf("pg_subscript", element_type, subscript),
-        Whole::udf("pg_slice", |fields| members_type(&fields[..fields.len().min(1)]), slice),
+        BatchFunction::udf("pg_subscript", element_type, subscript),
+        BatchFunction::udf("pg_slice", |fields| vector_array_type(&fields[..fields.len().min(1)]), slice),
     ]
 }
 
 fn element_type(fields: &[FieldRef]) -> Result<FieldRef> {
     let [container, _, ..] = fields else { return plan_err!("a subscript needs a value and an index") };
-    Ok(Arc::new(match PgType::of(container) {
+    Ok(Arc::new(match PgType::from_field(container) {
         PgType::NAME => field("element", PgType::CHAR, true),
         _ => Field::new("element", base_type(container.data_type()), true),
     }))
@@ -41,18 +41,18 @@ fn integer_at(values: &Int64Array, row: usize) -> Option<i64> {
 }
 
 fn subscript(call: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Result<ArrayRef> {
-    if PgType::of(&call.fields[0]) == PgType::JSONB {
+    if PgType::from_field(&call.fields[0]) == PgType::JSONB {
         let texts = args.iter().map(|arg| cast(arg, &DataType::Utf8)).collect::<Result<Vec<_>, _>>()?;
         let text = |at: usize, row| texts[at].is_valid(row).then(|| texts[at].as_string::<i32>().value(row));
-        let follow = |row| (1..texts.len()).try_fold(text(0, row)?, |json, at| step(json, text(at, row)?));
+        let follow = |row| (1..texts.len()).try_fold(text(0, row)?, |json, at| follow_step(json, text(at, row)?));
         return Ok(Arc::new((0..count).map(follow).collect::<StringArray>()));
     }
-    let indices: Vec<Int64Array> = args[1..].iter().map(numbers).collect::<Result<_>>()?;
+    let indices: Vec<Int64Array> = args[1..].iter().map(to_numbers).collect::<Result<_>>()?;
     if let Some(names) = args[0].as_string_opt::<i32>() {
         // A `name` is a zero-padded array of bytes, with subscripts starting at 0.
         let byte = |(name, at): (Option<&str>, Option<i64>)| {
             let at = at.filter(|at| indices.len() == 1 && (0..PgType::NAME.len.into()).contains(at))?;
-            Some(show_byte(name?.as_bytes().get(at as usize).copied().unwrap_or(0)))
+            Some(format_byte(name?.as_bytes().get(at as usize).copied().unwrap_or(0)))
         };
         return Ok(Arc::new(names.iter().zip(&indices[0]).map(byte).collect::<StringArray>()));
     }
@@ -72,7 +72,7 @@ fn subscript(call: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> 
 }
 
 fn slice(_: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Result<ArrayRef> {
-    let bounds: Vec<Int64Array> = args[1..].iter().map(numbers).collect::<Result<_>>()?;
+    let bounds: Vec<Int64Array> = args[1..].iter().map(to_numbers).collect::<Result<_>>()?;
     let nulls = args.iter().fold(None, |all, arg| NullBuffer::union(all.as_ref(), arg.logical_nulls().as_ref()));
     slice_dimension(&args[0], (0..count).map(|row| (row, row)).collect(), &bounds, nulls)
 }
@@ -88,7 +88,7 @@ fn slice_dimension(
         return Ok(take(values, &UInt64Array::from_iter_values(places.iter().map(|of| of.1 as u64)), None)?);
     };
     let lists = values.as_list::<i32>();
-    let kept: Vec<_> = places.into_iter().map(|(row, place)| (row, kept_range(lists, place, bounds, row))).collect();
+    let kept: Vec<_> = places.into_iter().map(|(row, place)| (row, slice_range(lists, place, bounds, row))).collect();
     let offsets = OffsetBuffer::from_lengths(kept.iter().map(|(_, range)| range.len()));
     let inner = kept.into_iter().flat_map(|(row, range)| range.map(move |place| (row, place))).collect();
     let elements = slice_dimension(lists.values(), inner, bounds.get(2..).unwrap_or_default(), None)?;
@@ -97,14 +97,14 @@ fn slice_dimension(
 
 /// Returns the range of one list's elements that lie within the bounds. The range is empty if the slice of any inner
 /// dimension is empty.
-fn kept_range(lists: &ListArray, place: usize, bounds: &[Int64Array], row: usize) -> Range<usize> {
+fn slice_range(lists: &ListArray, place: usize, bounds: &[Int64Array], row: usize) -> Range<usize> {
     let all = element_range(lists, place);
     let [lower, upper, further @ ..] = bounds else { return all };
     let clamp = |offset: i64| all.start + offset.clamp(0, all.len() as i64) as usize;
     let kept = clamp(lower.value(row).saturating_sub(1))..clamp(upper.value(row));
     let is_empty = kept.is_empty()
         || match lists.values().as_list_opt() {
-            Some(inner) => kept_range(inner, kept.start, further, row).is_empty(),
+            Some(inner) => slice_range(inner, kept.start, further, row).is_empty(),
             None => !further.is_empty(),
         };
     if is_empty { 0..0 } else { kept }

@@ -11,9 +11,9 @@ use datafusion::logical_expr::ScalarUDF;
 use model::error;
 
 use crate::error::to_datafusion;
-use crate::functions::pg::whole::{Whole, is_text, map_parsed, result_field};
+use crate::functions::pg::batch_function::{BatchFunction, is_text, map_parsed, result_field};
 use syntax::pgtype::PgType;
-use syntax::pgvalue::bytea;
+use syntax::pgvalue::parse_bytea;
 
 const BASE64_DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 /// The number of bytes encoded by one base64 line of 76 characters.
@@ -22,18 +22,18 @@ const BASE64_LINE_BYTES: usize = 57;
 /// Returns the functions `octet_length`, `encode` and `decode`.
 pub(super) fn functions() -> [ScalarUDF; 3] {
     fn accepts(fields: &[FieldRef]) -> bool {
-        matches!(fields, [data, name] if is_text(name) && (is_text(data) || PgType::of(data) == PgType::BYTEA))
+        matches!(fields, [data, name] if is_text(name) && (is_text(data) || PgType::from_field(data) == PgType::BYTEA))
     }
     [
         octet_length(),
-        Whole::udf(
+        BatchFunction::udf(
             "encode",
             |fields| result_field("encode", fields, accepts(fields), PgType::TEXT),
             |_, args, _, _| {
                 Ok(Arc::new(StringArray::from(convert(args, |encoding, bytes| Ok(encoding.encode(bytes)))?)))
             },
         ),
-        Whole::udf(
+        BatchFunction::udf(
             "decode",
             |fields| result_field("decode", fields, accepts(fields), PgType::BYTEA),
             |_, args, _, _| {
@@ -46,10 +46,10 @@ pub(super) fn functions() -> [ScalarUDF; 3] {
 
 /// Returns the function that counts the bytes of a text or a bytea.
 pub(crate) fn octet_length() -> ScalarUDF {
-    Whole::udf(
+    BatchFunction::udf(
         "octet_length",
         |fields| {
-            let accepted = matches!(fields, [data] if is_text(data) || PgType::of(data) == PgType::BYTEA);
+            let accepted = matches!(fields, [data] if is_text(data) || PgType::from_field(data) == PgType::BYTEA);
             result_field("octet_length", fields, accepted, PgType::INT4)
         },
         |_, args, _, _| Ok(length(&cast(&args[0], &DataType::Binary)?)?),
@@ -104,12 +104,12 @@ impl Encoding {
 
     fn decode(self, text: &str) -> model::Result<Vec<u8>> {
         match self {
-            Self::Hex => bytea(&format!("\\x{text}")),
+            Self::Hex => parse_bytea(&format!("\\x{text}")),
             Self::Base64 { .. } => decode_base64(text),
             Self::Escape if text.starts_with("\\x") => {
                 Err(error!(InvalidTextRepresentation, "invalid input syntax for type bytea"))
             }
-            Self::Escape => bytea(text),
+            Self::Escape => parse_bytea(text),
         }
     }
 }

@@ -23,7 +23,7 @@ pub(super) struct TimeFields {
 
 impl TimeFields {
     /// Splits a timestamp into its fields in `zone`, or in UTC if it has no time zone.
-    pub(super) fn of_timestamp(ticks: i64, per_second: i64, zone: Option<TimeZone>) -> Self {
+    pub(super) fn from_timestamp(ticks: i64, per_second: i64, zone: Option<TimeZone>) -> Self {
         let (days, nanos) = split_local(zone.unwrap_or(TimeZone::UTC), ticks, per_second);
         let date = Date::from_days(days);
         let zone = zone.map(|zone| (zone, ticks.div_euclid(per_second)));
@@ -38,7 +38,7 @@ impl TimeFields {
     }
 
     /// Splits an interval into its fields.
-    pub(super) fn of_interval(interval: IntervalMonthDayNano) -> Self {
+    pub(super) fn from_interval(interval: IntervalMonthDayNano) -> Self {
         let (months, day) = (i64::from(interval.months), interval.days.into());
         Self { year: months / 12, month: months % 12, day, nanos: interval.nanoseconds, date: None, zone: None }
     }

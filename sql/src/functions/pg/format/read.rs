@@ -167,7 +167,7 @@ impl FieldReader<'_> {
             true => format!("{}{name}", if sign == Some('-') { '-' } else { '+' }),
             false => name.to_owned(),
         };
-        self.fields.zone = Some(TimeZone::of_timestamp(&name).map_err(|_| self.invalid(keyword))?);
+        self.fields.zone = Some(TimeZone::parse_timestamp_zone(&name).map_err(|_| self.invalid(keyword))?);
         self.rest = rest;
         Ok(())
     }

@@ -5,11 +5,11 @@ use model::{Result, error, fail};
 use super::pattern::Keyword;
 use crate::functions::pg::time::SECOND_NS;
 use syntax::pgvalue::calendar::{Date, EPOCH_JULIAN_DAY};
-use syntax::pgvalue::{Fields, TimeZone};
+use syntax::pgvalue::{DateTimeFields, TimeZone};
 
 /// The value that means PM in `half_of_day` and BC in `era`. These fields store the 1-based position of the parsed word
 /// in the lists AM, PM and AD, BC.
-const SECOND_WORD: i64 = 2;
+const PM_OR_BC: i64 = 2;
 
 /// The date and time fields parsed from a text. As in PostgreSQL, a field that is 0 counts as missing.
 #[derive(Default)]
@@ -104,11 +104,11 @@ impl ParsedFields {
     }
 
     /// Returns the date, time and zone. Fails with 22008 if a field is out of range; `text` is quoted in the message.
-    pub(super) fn resolve(&self, text: &str) -> Result<Fields> {
+    pub(super) fn resolve(&self, text: &str) -> Result<DateTimeFields> {
         let overflow = || error!(DatetimeFieldOverflow, "date/time field value out of range: \"{text}\"");
         let hour = self.resolve_hour()?;
-        let minute = given_or(self.minute, self.second_of_day / 60 % 60);
-        let second = given_or(self.second, self.second_of_day % 60);
+        let minute = nonzero_or(self.minute, self.second_of_day / 60 % 60);
+        let second = nonzero_or(self.second, self.second_of_day % 60);
         let nanos: i64 = self.fractions.iter().sum();
         let (zone_hours, zone_minutes) = self.offset.unwrap_or_default();
         let limits = [(hour, 25), (minute, 60), (second, 60), (nanos, SECOND_NS), (zone_hours, 16), (zone_minutes, 60)];
@@ -122,11 +122,11 @@ impl ParsedFields {
         let offset = (zone_hours * 3600 + zone_minutes * 60) as i32;
         let zone = self.offset.map(|_| TimeZone::Fixed(if self.west { -offset } else { offset })).or(self.zone);
         let days = self.resolve_date().ok_or_else(overflow)?.days;
-        Ok(Fields { days, seconds: hour * 3600 + minute * 60 + second, nanos, zone })
+        Ok(DateTimeFields { days, seconds: hour * 3600 + minute * 60 + second, nanos, zone })
     }
 
     fn resolve_hour(&self) -> Result<i64> {
-        let hour = given_or(self.hour, self.second_of_day / 3600);
+        let hour = nonzero_or(self.hour, self.second_of_day / 3600);
         if self.half_of_day == 0 {
             return Ok(if self.has_twelve_hours && hour == 12 { 0 } else { hour });
         }
@@ -134,18 +134,18 @@ impl ParsedFields {
             let error = error!(InvalidDatetimeFormat, "hour \"{hour}\" is invalid for the 12-hour clock");
             return Err(error.with_hint("Use the 24-hour clock, or give an hour between 1 and 12."));
         }
-        Ok(hour % 12 + if self.half_of_day == SECOND_WORD { 12 } else { 0 })
+        Ok(hour % 12 + if self.half_of_day == PM_OR_BC { 12 } else { 0 })
     }
 
     /// Returns the astronomical year.
     fn resolve_year(&self) -> i64 {
-        let sign = if self.era == SECOND_WORD { -1 } else { 1 };
+        let sign = if self.era == PM_OR_BC { -1 } else { 1 };
         let century = sign * self.century;
         let in_century = |year: i64| century.signum() * ((century.abs() - 1) * 100 + year);
         let year = match self.year {
             // The earliest year of the century.
             0 => in_century(if century > 0 { 1 } else { 100 }),
-            year if century != 0 && !self.has_long_year => in_century(given_or(year % 100, 100)),
+            year if century != 0 && !self.has_long_year => in_century(nonzero_or(year % 100, 100)),
             year => sign * year,
         };
         year + i64::from(year < 0)
@@ -158,11 +158,11 @@ impl ParsedFields {
         };
         let start_of = |week: i64, otherwise| if week == 0 { otherwise } else { week * 7 - 6 };
         if self.is_iso == Some(true) {
-            let day = if self.week == 0 { self.day_of_year } else { self.week * 7 - 7 + given_or(self.weekday, 1) };
+            let day = if self.week == 0 { self.day_of_year } else { self.week * 7 - 7 + nonzero_or(self.weekday, 1) };
             return Some(if day == 0 { base } else { Date::first_of_iso_year(base.year).add_days(day - 1) });
         }
         let (month, day) =
-            (given_or(self.month, base.month), start_of(self.week_of_month, given_or(self.day, base.day)));
+            (nonzero_or(self.month, base.month), start_of(self.week_of_month, nonzero_or(self.day, base.day)));
         match start_of(self.week, self.day_of_year) {
             day_of_year if day_of_year != 0 && (month == 1 || day == 1) => {
                 let counted = Date::first_of_month(base.year, 1).add_days(day_of_year - 1);
@@ -175,7 +175,7 @@ impl ParsedFields {
     }
 }
 
-fn given_or(field: i64, default: i64) -> i64 {
+fn nonzero_or(field: i64, default: i64) -> i64 {
     if field == 0 { default } else { field }
 }
 

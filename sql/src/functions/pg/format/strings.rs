@@ -6,7 +6,7 @@ use crate::catalogs::describe::quote_literal;
 use crate::catalogs::names::quote_ident;
 use crate::functions::pg::scalar::Cell;
 
-/// Substitutes values, which are strings or NULL, into a template. [`crate::functions::bounded`] limits the field
+/// Substitutes values, which are strings or NULL, into a template. [`crate::functions::size_limit`] limits the field
 /// widths.
 pub(super) fn format(template: &str, values: &[Cell]) -> Result<String> {
     let mut formatter = Formatter { rest: template, values, position: 0, out: String::new() };

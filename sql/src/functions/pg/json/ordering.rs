@@ -11,15 +11,17 @@ use datafusion::logical_expr::ScalarUDF;
 
 use crate::error::to_datafusion;
 use crate::functions::pg::arrays::{element_range, same_type};
-use crate::functions::pg::labelled::Label;
+use crate::functions::pg::batch_function::BatchFunction;
 use crate::functions::pg::scalar::Call;
-use crate::functions::pg::whole::Whole;
+use crate::functions::pg::type_label::TypeLabel;
 use syntax::pgvalue::json::Json;
 
 /// Returns the function that replaces each jsonb in a value with its ordering key. Unlabeled text is treated as jsonb.
 pub(crate) fn ordering_key() -> &'static Arc<ScalarUDF> {
     static KEY: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
-        Arc::new(Whole::udf("pg_jsonb_key", key_type, |call, args, _, _| keys(&args[0], &label_of(call))))
+        Arc::new(BatchFunction::udf("pg_jsonb_key", key_type, |call, args, _, _| {
+            ordering_keys(&args[0], &label_of(call))
+        }))
     });
     &KEY
 }
@@ -27,20 +29,24 @@ pub(crate) fn ordering_key() -> &'static Arc<ScalarUDF> {
 /// Returns the function `greatest` or `least` for jsonb.
 pub(crate) fn jsonb_extreme(greatest: bool) -> ScalarUDF {
     match greatest {
-        true => Whole::udf("pg_jsonb_greatest", same_type, |_, args, count, _| choose_extreme(args, count, true)),
-        false => Whole::udf("pg_jsonb_least", same_type, |_, args, count, _| choose_extreme(args, count, false)),
+        true => {
+            BatchFunction::udf("pg_jsonb_greatest", same_type, |_, args, count, _| choose_extreme(args, count, true))
+        }
+        false => {
+            BatchFunction::udf("pg_jsonb_least", same_type, |_, args, count, _| choose_extreme(args, count, false))
+        }
     }
 }
 
 /// Returns the function `pg_distinct_elements(array, descending, nulls_first)`. It finishes `array_agg(DISTINCT …)` of
 /// jsonb, which has only removed duplicates with identical text.
 pub(super) fn distinct_elements() -> ScalarUDF {
-    Whole::udf("pg_distinct_elements", same_type, |call, args, count, of| {
+    BatchFunction::udf("pg_distinct_elements", same_type, |call, args, count, of| {
         let (Some(lists), DataType::List(item)) = (args[0].as_list_opt::<i32>(), of.data_type()) else {
             return plan_err!("pg_distinct_elements requires an array argument");
         };
         let flag = |at: usize| args.get(at).and_then(|arg| arg.as_boolean_opt()).is_some_and(|of| of.true_count() > 0);
-        let keys = keys(lists.values(), &label_of(call))?;
+        let keys = ordering_keys(lists.values(), &label_of(call))?;
         let order = make_comparator(&keys, &keys, SortOptions { descending: flag(1), nulls_first: flag(2) })?;
         let distinct = |row| {
             let mut places: Vec<usize> = element_range(lists, row).collect();
@@ -56,8 +62,8 @@ pub(super) fn distinct_elements() -> ScalarUDF {
     })
 }
 
-fn label_of(call: &Call<'_>) -> Label {
-    Label::of(&call.fields[0]).filter(Label::contains_jsonb).unwrap_or(Label::JSONB)
+fn label_of(call: &Call<'_>) -> TypeLabel {
+    TypeLabel::from_field(&call.fields[0]).filter(TypeLabel::contains_jsonb).unwrap_or(TypeLabel::JSONB)
 }
 
 fn key_type(fields: &[FieldRef]) -> Result<FieldRef> {
@@ -65,7 +71,7 @@ fn key_type(fields: &[FieldRef]) -> Result<FieldRef> {
     Ok(Arc::new(Field::new("key", nested.unwrap_or(DataType::Utf8), true)))
 }
 
-fn keys(values: &ArrayRef, label: &Label) -> Result<ArrayRef> {
+fn ordering_keys(values: &ArrayRef, label: &TypeLabel) -> Result<ArrayRef> {
     let nulls = values.nulls().cloned();
     Ok(match values.data_type() {
         DataType::List(item) => {
@@ -73,13 +79,13 @@ fn keys(values: &ArrayRef, label: &Label) -> Result<ArrayRef> {
             Arc::new(ListArray::try_new(
                 Arc::clone(item),
                 lists.offsets().clone(),
-                keys(lists.values(), label)?,
+                ordering_keys(lists.values(), label)?,
                 nulls,
             )?)
         }
         DataType::Struct(fields) => {
             let key = |(at, column): (usize, &ArrayRef)| match label.field(at).filter(|of| of.contains_jsonb()) {
-                Some(label) => keys(column, label),
+                Some(label) => ordering_keys(column, label),
                 None => Ok(Arc::clone(column)),
             };
             let columns = values.as_struct().columns().iter().enumerate().map(key).collect::<Result<_>>()?;
@@ -87,7 +93,7 @@ fn keys(values: &ArrayRef, label: &Label) -> Result<ArrayRef> {
         }
         _ => {
             let texts = cast(values, &DataType::Utf8)?;
-            let keys = texts.as_string::<i32>().iter().map(|text| text.map(key_of).transpose());
+            let keys = texts.as_string::<i32>().iter().map(|text| text.map(encode_key).transpose());
             Arc::new(keys.collect::<Result<StringArray>>()?)
         }
     })
@@ -97,15 +103,15 @@ fn choose_extreme(args: &[ArrayRef], count: usize, greatest: bool) -> Result<Arr
     let texts = args.iter().map(|arg| cast(arg, &DataType::Utf8)).collect::<Result<Vec<_>, _>>()?;
     let choose = |row| {
         let given = texts.iter().filter(|of| of.is_valid(row)).map(|of| of.as_string::<i32>().value(row));
-        let keyed = given.map(|text| Ok((key_of(text)?, text))).collect::<Result<Vec<_>>>()?;
+        let keyed = given.map(|text| Ok((encode_key(text)?, text))).collect::<Result<Vec<_>>>()?;
         Ok(keyed.into_iter().min_by(|a, b| if greatest { b.0.cmp(&a.0) } else { a.0.cmp(&b.0) }).map(|of| of.1))
     };
     Ok(Arc::new((0..count).map(choose).collect::<Result<StringArray>>()?))
 }
 
-fn key_of(text: &str) -> Result<String> {
+fn encode_key(text: &str) -> Result<String> {
     let mut key = String::with_capacity(text.len());
-    match Json::read(text).map_err(to_datafusion)? {
+    match Json::parse(text).map_err(to_datafusion)? {
         // An empty array at the top sorts before everything, even null.
         Json::List(items) if items.is_empty() => {}
         json => write_key(&json, &mut key),

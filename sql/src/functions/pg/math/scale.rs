@@ -10,29 +10,30 @@ use datafusion::logical_expr::ScalarUDF;
 use model::error;
 
 use crate::error::to_datafusion;
-use crate::functions::pg::numeric::{to_numeric, unscaled};
-use crate::functions::pg::whole::{Whole, is_text, result_field};
+use crate::functions::pg::batch_function::{BatchFunction, is_text, result_field};
+use crate::functions::pg::numeric::{to_numeric, to_unscaled};
 use syntax::pgtype::PgType;
-use syntax::pgvalue::numeric::{self, Shape, Shown};
+use syntax::pgvalue::numeric::{self, DisplayScale, NumericShape};
 
 /// Returns the functions `scale`, `min_scale` and `trim_scale`.
 pub(super) fn functions() -> [ScalarUDF; 3] {
     fn returns(name: &str, fields: &[FieldRef], result: PgType) -> Result<FieldRef> {
-        let accepted = matches!(fields, [value] if is_text(value) || Shape::of(value.data_type()).is_some());
+        let accepted =
+            matches!(fields, [value] if is_text(value) || NumericShape::from_arrow(value.data_type()).is_some());
         result_field(name, fields, accepted, result)
     }
     [
-        Whole::udf(
+        BatchFunction::udf(
             "scale",
             |fields| returns("scale", fields, PgType::INT4),
-            |_, args, _, _| Ok(Arc::new(scales(&args[0], numeric::shown(args[0].data_type()))?)),
+            |_, args, _, _| Ok(Arc::new(scales(&args[0], numeric::display_scale(args[0].data_type()))?)),
         ),
-        Whole::udf(
+        BatchFunction::udf(
             "min_scale",
             |fields| returns("min_scale", fields, PgType::INT4),
-            |_, args, _, _| Ok(Arc::new(scales(&args[0], Shown::Free(0))?)),
+            |_, args, _, _| Ok(Arc::new(scales(&args[0], DisplayScale::Variable(0))?)),
         ),
-        Whole::udf(
+        BatchFunction::udf(
             "trim_scale",
             |fields| returns("trim_scale", fields, PgType::NUMERIC),
             |_, args, _, _| trim_scale(&args[0]),
@@ -43,22 +44,22 @@ pub(super) fn functions() -> [ScalarUDF; 3] {
 /// Converts exact numbers or numeric strings to numerics that print without trailing zeros. Fails if a value would have
 /// to be rounded.
 pub(crate) fn trim_scale(values: &ArrayRef) -> Result<ArrayRef> {
-    let max = i32::from(Shape::FREE.scale);
-    if scales(values, Shown::Free(0))?.iter().flatten().any(|scale| scale > max) {
+    let max = i32::from(NumericShape::VARIABLE.scale);
+    if scales(values, DisplayScale::Variable(0))?.iter().flatten().any(|scale| scale > max) {
         return Err(to_datafusion(error!(
             FeatureNotSupported,
             "a numeric without a fixed scale can have at most {max} digits after the decimal point"
         )));
     }
-    to_numeric(values, &Shape::FREE.arrow(), false)
+    to_numeric(values, &NumericShape::VARIABLE.arrow(), false)
 }
 
-fn scales(values: &ArrayRef, shown: Shown) -> Result<Int32Array> {
+fn scales(values: &ArrayRef, shown: DisplayScale) -> Result<Int32Array> {
     let scale_of = |(value, scale): (i256, u8)| {
-        numeric::shown_scale(shown, &value.wrapping_abs().to_string(), scale.into()) as i32
+        numeric::displayed_digits(shown, &value.wrapping_abs().to_string(), scale.into()) as i32
     };
-    if let Some(shape) = Shape::of(values.data_type()) {
-        return Ok(unscaled(values)?.iter().map(|value| Some(scale_of((value?, shape.scale)))).collect());
+    if let Some(shape) = NumericShape::from_arrow(values.data_type()) {
+        return Ok(to_unscaled(values)?.iter().map(|value| Some(scale_of((value?, shape.scale)))).collect());
     }
     let parse = |text: &str| {
         let invalid =

@@ -17,21 +17,21 @@ use model::{error, fail};
 
 use crate::error::to_datafusion;
 use crate::functions::floats;
-use crate::functions::pg::moments::{DAY_NS, intervals};
+use crate::functions::pg::batch_function::{BatchFunction, is_text, result_field, undefined_function};
+use crate::functions::pg::datetime_ops::{DAY_NS, to_intervals};
 use crate::functions::pg::numeric::to_numeric;
 use crate::functions::pg::scalar::Call;
 use crate::functions::pg::series;
-use crate::functions::pg::text::convert;
+use crate::functions::pg::text::convert_argument;
 use crate::functions::pg::time::SECOND_NS;
-use crate::functions::pg::whole::{Whole, is_text, result_field, undefined_function};
 use syntax::pgtype::PgType;
-use syntax::pgvalue::numeric::Shape;
+use syntax::pgvalue::numeric::NumericShape;
 
 /// Returns the function `width_bucket`.
 pub(super) fn function() -> ScalarUDF {
-    Whole::udf("width_bucket", result_type, |call, args, _, _| match args {
-        [values, thresholds] => Ok(Arc::new(by_thresholds(call, values, thresholds)?)),
-        _ => Ok(Arc::new(by_bounds(call, args)?)),
+    BatchFunction::udf("width_bucket", result_type, |call, args, _, _| match args {
+        [values, thresholds] => Ok(Arc::new(bucket_by_thresholds(call, values, thresholds)?)),
+        _ => Ok(Arc::new(bucket_by_bounds(call, args)?)),
     })
 }
 
@@ -48,16 +48,17 @@ fn result_type(fields: &[FieldRef]) -> Result<FieldRef> {
 
 /// Finds each value's bucket among equal-width buckets. Numerics are divided exactly, unless one of the arguments is a
 /// float.
-fn by_bounds(call: &Call<'_>, args: &[ArrayRef]) -> Result<Int32Array> {
+fn bucket_by_bounds(call: &Call<'_>, args: &[ArrayRef]) -> Result<Int32Array> {
     let types = || args[..3].iter().map(|arg| arg.data_type());
     let is_exact = !types().any(DataType::is_floating) && types().any(DataType::is_decimal);
-    let scale = types().map(|of| Shape::of(of).unwrap_or(Shape::FREE).scale).max().unwrap_or(0);
+    let scale =
+        types().map(|of| NumericShape::from_arrow(of).unwrap_or(NumericShape::VARIABLE).scale).max().unwrap_or(0);
     let prepare = |arg: &ArrayRef| match is_exact {
         true => to_numeric(arg, &DataType::Decimal256(76, scale.cast_signed()), false),
-        false => convert(call, arg, PgType::FLOAT8),
+        false => convert_argument(call, arg, PgType::FLOAT8),
     };
     let numbers = [prepare(&args[0])?, prepare(&args[1])?, prepare(&args[2])?];
-    let counts = convert(call, &args[3], PgType::INT4)?;
+    let counts = convert_argument(call, &args[3], PgType::INT4)?;
     let bucket = |(row, count): (usize, Option<i32>)| {
         let count = count.filter(|_| numbers.iter().all(|arg| arg.is_valid(row)))?;
         Some(match is_exact {
@@ -117,15 +118,15 @@ fn find_bucket<T: PartialOrd>(
 }
 
 /// Finds each value's bucket by counting the thresholds that do not exceed it. The thresholds must be sorted.
-fn by_thresholds(call: &Call<'_>, values: &ArrayRef, lists: &ArrayRef) -> Result<Int32Array> {
+fn bucket_by_thresholds(call: &Call<'_>, values: &ArrayRef, lists: &ArrayRef) -> Result<Int32Array> {
     let undefined = || undefined_function("width_bucket", call.fields);
     let lists = match lists.data_type() {
         DataType::List(_) => Arc::clone(lists),
-        _ => convert(call, lists, PgType::of(&call.fields[0]).array_of().ok_or_else(undefined)?)?,
+        _ => convert_argument(call, lists, PgType::from_field(&call.fields[0]).array_type().ok_or_else(undefined)?)?,
     };
     let lists = lists.as_list::<i32>();
     let values = match values.data_type().is_string() {
-        true => convert(call, values, PgType::of_arrow(&lists.value_type()))?,
+        true => convert_argument(call, values, PgType::from_arrow(&lists.value_type()))?,
         false => Arc::clone(values),
     };
     let [values, thresholds] = make_comparable(call, [&values, lists.values()])?;
@@ -154,16 +155,16 @@ fn make_comparable(call: &Call<'_>, arrays: [&ArrayRef; 2]) -> Result<[ArrayRef;
     let prepare = |array: &ArrayRef| -> Result<ArrayRef> {
         match comparison_coercion(types[0], types[1]) {
             _ if types.iter().all(is_time) => {
-                Ok(Arc::new(series::ticks(call, array, true, if has_nanos { SECOND_NS } else { 1_000_000 })?))
+                Ok(Arc::new(series::argument_ticks(call, array, true, if has_nanos { SECOND_NS } else { 1_000_000 })?))
             }
             Some(common) if common.is_numeric() && types.iter().any(|of| of.is_floating()) => {
-                Ok(normalize_float_zero(&floats::nearest(array, &DataType::Float64)?))
+                Ok(normalize_float_zero(&floats::cast_nearest(array, &DataType::Float64)?))
             }
             Some(DataType::Interval(_) | DataType::Duration(_)) => {
                 let length = |of: IntervalMonthDayNano| {
                     (i128::from(of.months) * 30 + i128::from(of.days)) * i128::from(DAY_NS) + i128::from(of.nanoseconds)
                 };
-                Ok(Arc::new(intervals(array)?.unary::<_, Decimal128Type>(length)))
+                Ok(Arc::new(to_intervals(array)?.unary::<_, Decimal128Type>(length)))
             }
             Some(common) if !common.is_nested() => Ok(cast_with_options(array, &common, &DEFAULT_CAST_OPTIONS)?),
             _ => Err(undefined_function("width_bucket", call.fields)),

@@ -7,14 +7,16 @@ use datafusion::common::Result;
 use datafusion::logical_expr::ScalarUDF;
 use model::error;
 
-use super::{SECOND_NS, is_infinite, moment_field, moments, parse_zones, to_local, to_ticks, to_utc};
+use super::{SECOND_NS, is_infinite, parse_zones, timestamp_field, to_local, to_ticks, to_timestamps, to_utc};
 use crate::error::to_datafusion;
+use crate::functions::pg::batch_function::{BatchFunction, is_text, parse_texts, result_field, undefined_function};
+use crate::functions::pg::datetime_ops::{
+    DAY_NS, add_interval, is_interval_or_time, negate_interval, out_of_range, to_intervals,
+};
 use crate::functions::pg::format::parse_intervals;
-use crate::functions::pg::moments::{DAY_NS, intervals, is_interval_or_time, moved, negated, out_of_range};
 use crate::functions::pg::scalar::Call;
 use crate::functions::pg::series;
-use crate::functions::pg::text::convert;
-use crate::functions::pg::whole::{Whole, is_text, parse_texts, result_field, undefined_function};
+use crate::functions::pg::text::convert_argument;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::TimeZone;
 use syntax::pgvalue::calendar::Date;
@@ -24,12 +26,15 @@ const MONDAY_S: i64 = 946_857_600;
 
 /// Returns the functions `date_bin` and `time_bucket`.
 pub(super) fn functions() -> [ScalarUDF; 2] {
-    [Whole::udf("date_bin", date_bin_type, date_bin), Whole::udf("time_bucket", time_bucket_type, time_bucket)]
+    [
+        BatchFunction::udf("date_bin", date_bin_type, date_bin),
+        BatchFunction::udf("time_bucket", time_bucket_type, time_bucket),
+    ]
 }
 
 fn date_bin_type(fields: &[FieldRef]) -> Result<FieldRef> {
     match fields {
-        [_, time] | [_, time, _] => Ok(moment_field(time)),
+        [_, time] | [_, time, _] => Ok(timestamp_field(time)),
         _ => Err(undefined_function("date_bin", fields)),
     }
 }
@@ -38,17 +43,17 @@ fn time_bucket_type(fields: &[FieldRef]) -> Result<FieldRef> {
     match fields {
         [_, value] | [_, value, _] if value.data_type().is_integer() => {
             let accepted = fields.iter().all(|field| field.data_type().is_integer() || is_text(field));
-            result_field("time_bucket", fields, accepted, PgType::of(value))
+            result_field("time_bucket", fields, accepted, PgType::from_field(value))
         }
         [width, ..] if width.data_type().is_numeric() => Err(undefined_function("time_bucket", fields)),
-        [_, time] | [_, time, _] => Ok(moment_field(time)),
-        [_, time, zone, _] | [_, time, zone, _, _] if is_text(zone) => Ok(moment_field(time)),
+        [_, time] | [_, time, _] => Ok(timestamp_field(time)),
+        [_, time, zone, _] | [_, time, zone, _, _] if is_text(zone) => Ok(timestamp_field(time)),
         _ => Err(undefined_function("time_bucket", fields)),
     }
 }
 
 fn read_intervals(call: &Call<'_>, array: &ArrayRef) -> Result<IntervalMonthDayNanoArray> {
-    if array.data_type().is_string() { parse_intervals(call, array) } else { intervals(array) }
+    if array.data_type().is_string() { parse_intervals(call, array) } else { to_intervals(array) }
 }
 
 /// Calls `bucket` for each row in which none of `required` is NULL.
@@ -61,8 +66,9 @@ fn map_rows(required: &[ArrayRef], result: &FieldRef, bucket: impl Fn(usize) -> 
 }
 
 fn date_bin(call: &Call<'_>, args: &[ArrayRef], _: usize, result: &FieldRef) -> Result<ArrayRef> {
-    let (widths, times) = (read_intervals(call, &args[0])?, moments(call, &args[1])?);
-    let origins = args.get(2).map(|origins| series::ticks(call, origins, times.zoned, times.per_second)).transpose()?;
+    let (widths, times) = (read_intervals(call, &args[0])?, to_timestamps(call, &args[1])?);
+    let origins =
+        args.get(2).map(|origins| series::argument_ticks(call, origins, times.zoned, times.per_second)).transpose()?;
     map_rows(args, result, |row| {
         let origin = origins.as_ref().map_or(0, |origins| origins.value(row));
         Buckets { width: widths.value(row), origin, per_second: times.per_second }.start_of(times.ticks.value(row))
@@ -83,7 +89,7 @@ impl BucketOptions {
         Ok(match args {
             [] => Self::default(),
             [texts] if texts.data_type().is_string() => {
-                let parse = |text: &str| match TimeZone::of_clock(text) {
+                let parse = |text: &str| match TimeZone::parse_at_time_zone(text) {
                     Err(_) if text.contains(|c: char| c.is_ascii_digit()) || text == "epoch" => Ok(None),
                     zone => zone.map(Some),
                 };
@@ -105,14 +111,14 @@ impl BucketOptions {
 
 fn time_bucket(call: &Call<'_>, args: &[ArrayRef], _: usize, result: &FieldRef) -> Result<ArrayRef> {
     if result.data_type().is_numeric() {
-        let args = args.iter().map(|arg| convert(call, arg, PgType::INT8)).collect::<Result<Vec<_>>>()?;
+        let args = args.iter().map(|arg| convert_argument(call, arg, PgType::INT8)).collect::<Result<Vec<_>>>()?;
         let value = |at: usize, row| args.get(at).map_or(0, |arg| arg.as_primitive::<Int64Type>().value(row));
         return map_rows(&args, result, |row| round_down(value(1, row), value(0, row).into(), value(2, row)));
     }
-    let (widths, times) = (read_intervals(call, &args[0])?, moments(call, &args[1])?);
+    let (widths, times) = (read_intervals(call, &args[0])?, to_timestamps(call, &args[1])?);
     let (per_second, session_zone) = (times.per_second, call.zone()?);
     let BucketOptions { zones, origins, offsets } = BucketOptions::read(&args[2..])?;
-    let origins = origins.map(|origins| series::ticks(call, &origins, times.zoned, per_second)).transpose()?;
+    let origins = origins.map(|origins| series::argument_ticks(call, &origins, times.zoned, per_second)).transpose()?;
     let offsets = offsets.map(|offsets| read_intervals(call, &offsets)).transpose()?;
     let default_zone = if *args[1].data_type() == DataType::Date32 { session_zone } else { TimeZone::UTC };
     // After a time zone argument, NULL selects the default origin or offset.
@@ -183,7 +189,7 @@ impl Buckets {
         }
         let start_within = |apart: i64| {
             let months = i32::try_from(round_down(apart, months.into(), 0)?).map_err(|_| out_of_range("timestamp"))?;
-            moved(self.origin, IntervalMonthDayNano::new(months, 0, 0), TimeZone::UTC, self.per_second)
+            add_interval(self.origin, IntervalMonthDayNano::new(months, 0, 0), TimeZone::UTC, self.per_second)
         };
         let (date, origin) = (self.date_of(ticks), self.date_of(self.origin));
         let apart = (date.year - origin.year) * 12 + date.month - origin.month;
@@ -197,9 +203,9 @@ impl Buckets {
     /// shifted by `offset`. The result is never later than `ticks`.
     fn start_in_zone(&self, ticks: i64, zone: TimeZone, offset: Option<IntervalMonthDayNano>) -> Result<i64> {
         let local = to_local(zone, ticks, self.per_second);
-        let shift = |ticks, by| moved(ticks, by, TimeZone::UTC, self.per_second);
+        let shift = |ticks, by| add_interval(ticks, by, TimeZone::UTC, self.per_second);
         let start = match offset {
-            Some(offset) => shift(self.start_of(shift(local, negated(offset)?)?)?, offset)?,
+            Some(offset) => shift(self.start_of(shift(local, negate_interval(offset)?)?)?, offset)?,
             None => self.start_of(local)?,
         };
         if zone == TimeZone::UTC || is_infinite(ticks) {
@@ -207,7 +213,7 @@ impl Buckets {
         }
         // If the first hour of a day is repeated, the day starts at its first occurrence.
         if (self.width.months != 0 || self.width.days != 0)
-            && let Some(east) = zone.offsets_of_local(start.div_euclid(self.per_second)).earliest()
+            && let Some(east) = zone.local_offsets(start.div_euclid(self.per_second)).earliest()
         {
             return Ok(start.saturating_sub(i64::from(east) * self.per_second));
         }

@@ -12,10 +12,10 @@ use model::error;
 
 use super::{to_date32, to_ticks};
 use crate::error::to_datafusion;
-use crate::functions::pg::moments::{DAY_NS, out_of_range};
-use crate::functions::pg::scalar::{Call, Cell, Scalar, float, int, text};
-use crate::functions::pg::text::convert;
-use crate::functions::pg::whole::{Whole, is_text, result_field};
+use crate::functions::pg::batch_function::{BatchFunction, is_text, result_field};
+use crate::functions::pg::datetime_ops::{DAY_NS, out_of_range};
+use crate::functions::pg::scalar::{Call, Cell, RowFunction, float, int, text};
+use crate::functions::pg::text::convert_argument;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::calendar::{Date, Unit};
 use syntax::pgvalue::{IntervalSum, TimeZone};
@@ -26,19 +26,21 @@ const INTERVAL_UNITS: [Unit; 6] = [Unit::YEAR, Unit::MONTH, Unit::WEEK, Unit::DA
 /// Returns the date and time constructor functions.
 pub(super) fn functions() -> [ScalarUDF; 5] {
     [
-        Scalar::new("make_date", "iii", PgType::DATE, |_, args| Ok(to_date32(make_date(args)?.days)?.into())).udf(),
-        Scalar::new("make_timestamp", "iiiiif", PgType::TIMESTAMP, |_, args| make_timestamp(args, TimeZone::UTC)).udf(),
-        Scalar::new("make_timestamptz", "iiiiif?t", PgType::TIMESTAMPTZ, |call, args| match args.get(6) {
-            Some(name) => make_timestamp(args, TimeZone::of_timestamp(text(name)?).map_err(to_datafusion)?),
+        RowFunction::new("make_date", "iii", PgType::DATE, |_, args| Ok(to_date32(make_date(args)?.days)?.into()))
+            .udf(),
+        RowFunction::new("make_timestamp", "iiiiif", PgType::TIMESTAMP, |_, args| make_timestamp(args, TimeZone::UTC))
+            .udf(),
+        RowFunction::new("make_timestamptz", "iiiiif?t", PgType::TIMESTAMPTZ, |call, args| match args.get(6) {
+            Some(name) => make_timestamp(args, TimeZone::parse_timestamp_zone(text(name)?).map_err(to_datafusion)?),
             None => make_timestamp(args, call.zone()?),
         })
         .udf(),
-        Whole::udf(
+        BatchFunction::udf(
             "make_time",
             |fields| result_field("make_time", fields, fields.len() == 3 && accepts(fields, 2), PgType::TIME),
             |call, args, rows, _| construct::<Time64MicrosecondType, 2>(call, args, rows, make_time),
         ),
-        Whole::udf(
+        BatchFunction::udf(
             "make_interval",
             |fields| result_field("make_interval", fields, fields.len() <= 7 && accepts(fields, 6), PgType::INTERVAL),
             |call, args, rows, _| construct::<IntervalMonthDayNanoType, 6>(call, args, rows, make_interval),
@@ -60,8 +62,10 @@ fn construct<T: ArrowPrimitiveType, const N: usize>(
     rows: usize,
     make: fn([i64; N], f64) -> Result<T::Native>,
 ) -> Result<ArrayRef> {
-    let typed =
-        args.iter().enumerate().map(|(at, arg)| convert(call, arg, if at < N { PgType::INT8 } else { PgType::FLOAT8 }));
+    let typed = args
+        .iter()
+        .enumerate()
+        .map(|(at, arg)| convert_argument(call, arg, if at < N { PgType::INT8 } else { PgType::FLOAT8 }));
     let args = typed.collect::<Result<Vec<_>>>()?;
     let make_row = |row| {
         let integers =
@@ -95,7 +99,7 @@ fn make_time([hour, minute]: [i64; 2], seconds: f64) -> Result<i64> {
 fn make_timestamp(args: &[Cell], zone: TimeZone) -> Result<Cell> {
     let days = make_date(args)?.days;
     let micros = make_time([int(&args[3])?, int(&args[4])?], float(&args[5])?)?;
-    let epoch_s = zone.epoch_of_local(days * 86_400 + micros / 1_000_000);
+    let epoch_s = zone.local_to_epoch(days * 86_400 + micros / 1_000_000);
     Ok(to_ticks(epoch_s, micros % 1_000_000 * 1000, 1_000_000)?.into())
 }
 

@@ -9,17 +9,17 @@ use datafusion::common::Result;
 use datafusion::logical_expr::ScalarUDF;
 use model::error;
 
-use super::{SECOND_NS, is_infinite, moment_field, moments, parse_unit, parse_zones, split_local, to_ticks};
-use crate::functions::pg::moments::{intervals, is_interval_or_time, out_of_range};
+use super::{SECOND_NS, is_infinite, parse_unit, parse_zones, split_local, timestamp_field, to_ticks, to_timestamps};
+use crate::functions::pg::batch_function::{BatchFunction, map_parsed, result_field, undefined_function};
+use crate::functions::pg::datetime_ops::{is_interval_or_time, out_of_range, to_intervals};
 use crate::functions::pg::scalar::Call;
-use crate::functions::pg::whole::{Whole, map_parsed, result_field, undefined_function};
 use syntax::pgtype::PgType;
 use syntax::pgvalue::calendar::{Date, Unit};
 use syntax::pgvalue::{TimeZone, truncate_interval};
 
 /// Returns the function `date_trunc`.
 pub(super) fn function() -> ScalarUDF {
-    Whole::udf("date_trunc", result_type, date_trunc)
+    BatchFunction::udf("date_trunc", result_type, date_trunc)
 }
 
 fn result_type(fields: &[FieldRef]) -> Result<FieldRef> {
@@ -27,13 +27,13 @@ fn result_type(fields: &[FieldRef]) -> Result<FieldRef> {
         [_, value, rest @ ..] if is_interval_or_time(value.data_type()) => {
             result_field("date_trunc", fields, rest.is_empty(), PgType::INTERVAL)
         }
-        [_, value] | [_, value, _] => Ok(moment_field(value)),
+        [_, value] | [_, value, _] => Ok(timestamp_field(value)),
         _ => Err(undefined_function("date_trunc", fields)),
     }
 }
 
 fn date_trunc(call: &Call<'_>, args: &[ArrayRef], _: usize, result: &FieldRef) -> Result<ArrayRef> {
-    let source = PgType::of(result);
+    let source = PgType::from_field(result);
     let parse = |name: &str| match parse_unit(name, source)? {
         Unit::WEEK if source == PgType::INTERVAL => {
             Err(error!(FeatureNotSupported, "unit \"{name}\" not supported for type interval"))
@@ -41,12 +41,12 @@ fn date_trunc(call: &Call<'_>, args: &[ArrayRef], _: usize, result: &FieldRef) -
         unit => Ok(unit),
     };
     if source == PgType::INTERVAL {
-        let truncated = map_parsed(&args[0], parse, &intervals(&args[1])?, |unit, value| {
+        let truncated = map_parsed(&args[0], parse, &to_intervals(&args[1])?, |unit, value| {
             Ok(Some(truncate_interval(value, *unit)))
         })?;
         return Ok(Arc::new(IntervalMonthDayNanoArray::from(truncated)));
     }
-    let times = moments(call, &args[1])?;
+    let times = to_timestamps(call, &args[1])?;
     let default_zone = if times.zoned { call.zone()? } else { TimeZone::UTC };
     let zones = args.get(2).map(parse_zones).transpose()?;
     let zone_of = |row: usize| zones.as_ref().map_or(Some(default_zone), |zones| zones[row]);
@@ -76,5 +76,5 @@ fn truncate(unit: Unit, zone: TimeZone, ticks: i64, per_second: i64) -> Result<i
             Date::first_of_month(date.year, date.month - excess).days
         }
     };
-    to_ticks(zone.epoch_of_local(first_day * 86_400), 0, per_second)
+    to_ticks(zone.local_to_epoch(first_day * 86_400), 0, per_second)
 }

@@ -6,11 +6,11 @@ use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::expr::InList;
 use datafusion::logical_expr::{Expr, Operator, lit, when};
 
-use super::{Family, Rewriter, from_ticks};
+use super::{Coercer, TypeFamily, from_ticks};
 use crate::functions::cast_markers::{self, AS_INEXACT, AS_NCHAR, AS_TIME, AS_VARCHAR};
 use crate::functions::pg::text_function;
 
-impl Rewriter<'_> {
+impl Coercer<'_> {
     /// Applies TDengine's implicit conversions to the operands of one expression, if the session's dialect enables
     /// them.
     pub(in crate::plan::coerce) fn apply_dialect(&self, mut expr: Expr) -> Result<Expr> {
@@ -25,11 +25,11 @@ impl Rewriter<'_> {
             Expr::ScalarFunction(call) if cast_markers::ALL.contains(&call.name()) && call.args.len() == 1 => {
                 let operand = call.args.remove(0);
                 return match (call.name(), self.family(&operand)) {
-                    (AS_TIME, Family::Number | Family::Boolean) => {
+                    (AS_TIME, TypeFamily::Number | TypeFamily::Boolean) => {
                         Ok(from_ticks(operand, &model::DataType::Timestamp.arrow(self.context.precision())))
                     }
-                    (AS_INEXACT, _) => Ok(self.as_doubles("", vec![operand]).remove(0)),
-                    (AS_VARCHAR | AS_NCHAR, Family::Time) => Ok(self.to_number(operand)),
+                    (AS_INEXACT, _) => Ok(self.decimals_to_doubles("", vec![operand]).remove(0)),
+                    (AS_VARCHAR | AS_NCHAR, TypeFamily::Time) => Ok(self.to_number(operand)),
                     _ => Ok(operand),
                 };
             }
@@ -42,13 +42,13 @@ impl Rewriter<'_> {
             Expr::ScalarFunction(call)
                 if call.name() == "nullif"
                     && call.args.len() == 2
-                    && self.family(&call.args[0]) == Family::Text
-                    && self.family(&call.args[1]) == Family::Number =>
+                    && self.family(&call.args[0]) == TypeFamily::Text
+                    && self.family(&call.args[1]) == TypeFamily::Number =>
             {
-                let is_equal = self.operate(call.args[0].clone(), Operator::Eq, call.args[1].clone())?;
+                let is_equal = self.coerce_binary(call.args[0].clone(), Operator::Eq, call.args[1].clone())?;
                 return when(is_equal, lit(ScalarValue::Null)).otherwise(call.args.remove(0));
             }
-            Expr::InList(list) if self.family(&list.expr) != Family::Time => {
+            Expr::InList(list) if self.family(&list.expr) != TypeFamily::Time => {
                 let members: Vec<&mut Expr> = std::iter::once(list.expr.as_mut()).chain(&mut list.list).collect();
                 if self.is_mixed(&members) {
                     return self.split_list(list.clone());
@@ -64,7 +64,7 @@ impl Rewriter<'_> {
                     if self.is_mixed(&compared) {
                         let operand = compared.remove(0);
                         for when in compared {
-                            *when = self.operate(operand.clone(), Operator::Eq, std::mem::take(when))?;
+                            *when = self.coerce_binary(operand.clone(), Operator::Eq, std::mem::take(when))?;
                         }
                         case.expr = None;
                     }
@@ -78,11 +78,11 @@ impl Rewriter<'_> {
     /// Splits an IN list with mixed types so that each member is compared as `=` would: text with text, and everything
     /// else as numbers.
     fn split_list(&self, InList { expr, list, negated }: InList) -> Result<Expr> {
-        let is_text = |expr: &Expr| matches!(self.family(expr), Family::Text | Family::Literal);
+        let is_text = |expr: &Expr| matches!(self.family(expr), TypeFamily::Text | TypeFamily::Literal);
         let (texts, others): (Vec<_>, Vec<_>) = list.into_iter().partition(|member| is_text(&expr) && is_text(member));
-        let own = self.type_of(&expr).unwrap_or(DataType::Null);
+        let own = self.arrow_type(&expr).unwrap_or(DataType::Null);
         let are_integers =
-            others.iter().all(|member| self.type_of(member).is_some_and(|of| of.is_integer() || of.is_null()));
+            others.iter().all(|member| self.arrow_type(member).is_some_and(|of| of.is_integer() || of.is_null()));
         let number =
             self.to_comparable(*expr.clone(), if are_integers { &DataType::Int64 } else { &DataType::Float64 });
         let of_numbers = InList::new(
@@ -93,15 +93,16 @@ impl Rewriter<'_> {
         if texts.is_empty() {
             return Ok(Expr::InList(of_numbers));
         }
-        let (of_texts, of_numbers) = (self.in_list(InList::new(expr, texts, negated))?, self.in_list(of_numbers)?);
+        let (of_texts, of_numbers) =
+            (self.coerce_in_list(InList::new(expr, texts, negated))?, self.coerce_in_list(of_numbers)?);
         Ok(if negated { of_texts.and(of_numbers) } else { of_texts.or(of_numbers) })
     }
 
     /// Returns whether the values belong to several type families and have no common type in PostgreSQL.
     fn is_mixed(&self, values: &[&mut Expr]) -> bool {
-        let mut families = values.iter().map(|value| self.family(value)).filter(|family| *family != Family::Other);
+        let mut families = values.iter().map(|value| self.family(value)).filter(|family| *family != TypeFamily::Other);
         let differ = families.next().is_some_and(|first| families.any(|family| family != first));
-        differ && self.as_common("", values.iter().map(|value| (**value).clone()).collect()).is_err()
+        differ && self.unify_exprs("", values.iter().map(|value| (**value).clone()).collect()).is_err()
     }
 
     /// Converts values of mixed types to one type: text if any is text, otherwise timestamp if any is a timestamp, and
@@ -118,17 +119,17 @@ impl Rewriter<'_> {
         };
         let has_text = values
             .iter()
-            .any(|value| matches!(self.family(value), Family::Text | Family::Literal) && !is_number(value));
+            .any(|value| matches!(self.family(value), TypeFamily::Text | TypeFamily::Literal) && !is_number(value));
         let time: Option<DataType> =
-            values.iter().find(|value| self.family(value) == Family::Time).map(|time| self.time_type(time));
+            values.iter().find(|value| self.family(value) == TypeFamily::Time).map(|time| self.time_type(time));
         for value in values {
             let (family, own) = (self.family(value), std::mem::take(value));
             *value = match (family, &time) {
-                (Family::Other, _) => own,
-                (Family::Text | Family::Literal, _) if has_text => own,
-                (Family::Boolean, _) if has_text => text_function().call(vec![own]),
+                (TypeFamily::Other, _) => own,
+                (TypeFamily::Text | TypeFamily::Literal, _) if has_text => own,
+                (TypeFamily::Boolean, _) if has_text => text_function().call(vec![own]),
                 _ if has_text => text_function().call(vec![self.to_number(own)]),
-                (Family::Time, _) => own,
+                (TypeFamily::Time, _) => own,
                 (_, Some(time)) => from_ticks(self.to_number(own), time),
                 (_, None) => self.to_number(own),
             };

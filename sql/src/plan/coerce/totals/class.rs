@@ -9,16 +9,16 @@ use datafusion::logical_expr::{Expr, Operator};
 
 use super::exact::make_exact;
 use crate::functions::chain;
-use crate::functions::pg::given;
-use crate::plan::coerce::aggregate;
+use crate::functions::pg::values_marker;
+use crate::plan::coerce::as_aggregate_call;
 use crate::plan::coerce::operators::operator_of;
-use crate::plan::coerce::{cast_to, fields, narrow};
+use crate::plan::coerce::{cast_to, fields, narrow_literal};
 use crate::tables::PlanContext;
 
 /// Classifies a number, or the elements of an array, by its type in PostgreSQL and in Marigraph. The two differ for
 /// sums and averages of integers. An operation on two classes yields the one that is declared later.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Class {
+pub(super) enum NumberClass {
     /// A small integer, whose sum is an integer in PostgreSQL too, or an untyped literal.
     Integer,
     Bigint,
@@ -33,9 +33,9 @@ pub(super) enum Class {
     Other,
 }
 
-impl Class {
+impl NumberClass {
     /// Returns the class of a plain value of `data_type`, or of its elements if it is an array.
-    pub(super) fn of(data_type: &DataType) -> Self {
+    pub(super) fn from_type(data_type: &DataType) -> Self {
         match base_type(data_type) {
             DataType::Int64 => Self::Bigint,
             other if other.is_integer() || other.is_null() => Self::Integer,
@@ -100,24 +100,26 @@ pub(super) struct Classifier<'a> {
 impl Classifier<'_> {
     /// Converts the operands of `expr` where needed, and returns its class. `classes` has the class of each child, in
     /// order.
-    pub(super) fn convert(&self, expr: &mut Expr, classes: &[Class]) -> Class {
-        let first = classes.first().copied().unwrap_or(Class::Other);
-        let is_total = (first.is_average() || first == Class::Sum) && !self.context.tdengine_functions;
+    pub(super) fn convert(&self, expr: &mut Expr, classes: &[NumberClass]) -> NumberClass {
+        let first = classes.first().copied().unwrap_or(NumberClass::Other);
+        let is_total = (first.is_average() || first == NumberClass::Sum) && !self.context.tdengine_functions;
         match expr {
-            Expr::BinaryExpr(of) => return self.operate(&[of.op], vec![&mut of.left, &mut of.right], classes),
+            Expr::BinaryExpr(of) => {
+                return self.classify_operators(&[of.op], vec![&mut of.left, &mut of.right], classes);
+            }
             Expr::Cast(cast) => {
                 // DataFusion casts the rows of VALUES, but coercion removes that cast later.
-                if matches!(cast.expr.as_ref(), Expr::ScalarFunction(call) if call.name() == given::NAME) {
+                if matches!(cast.expr.as_ref(), Expr::ScalarFunction(call) if call.name() == values_marker::NAME) {
                     return first;
                 }
                 if is_total && first.is_average() && cast.field.data_type().is_integer() {
                     make_exact(&mut cast.expr);
                 }
-                return Class::of(cast.field.data_type());
+                return NumberClass::from_type(cast.field.data_type());
             }
             Expr::ScalarFunction(call) => {
                 if let Some(operators) = list_operators(call) {
-                    return self.operate(&operators, call.args.iter_mut().collect(), classes);
+                    return self.classify_operators(&operators, call.args.iter_mut().collect(), classes);
                 }
                 if is_total && is_rounding(call) && first.is_average() {
                     make_exact(&mut call.args[0]);
@@ -139,55 +141,64 @@ impl Classifier<'_> {
 
     /// Returns the class of a chain of operators, applied from left to right. To make a division exact, it is enough to
     /// convert one operand to a numeric.
-    fn operate(&self, operators: &[Operator], mut operands: Vec<&mut Expr>, classes: &[Class]) -> Class {
+    fn classify_operators(
+        &self,
+        operators: &[Operator],
+        mut operands: Vec<&mut Expr>,
+        classes: &[NumberClass],
+    ) -> NumberClass {
         let mut class = classes[0];
         for (at, operator) in operators.iter().enumerate() {
             class = match (operator, class.max(classes[at + 1])) {
-                (Operator::Divide, _) if self.context.double_division => Class::Other,
-                (Operator::Divide, Class::Sum) => {
-                    make_exact(operands[if at == 0 && class == Class::Sum { 0 } else { at + 1 }]);
-                    Class::Numeric
+                (Operator::Divide, _) if self.context.double_division => NumberClass::Other,
+                (Operator::Divide, NumberClass::Sum) => {
+                    make_exact(operands[if at == 0 && class == NumberClass::Sum { 0 } else { at + 1 }]);
+                    NumberClass::Numeric
                 }
                 (_, common) if operator.is_numerical_operators() => common,
                 (Operator::BitwiseAnd | Operator::BitwiseOr | Operator::BitwiseXor, common) => common,
                 (Operator::BitwiseShiftLeft | Operator::BitwiseShiftRight, _) => class,
-                _ => Class::Other,
+                _ => NumberClass::Other,
             };
         }
         class
     }
 
-    fn classify(&self, expr: &Expr, first: Class, classes: &[Class]) -> Class {
-        let declared = |expr: &Expr| fields::type_of(expr, self.schema).map_or(Class::Other, |of| Class::of(&of));
+    fn classify(&self, expr: &Expr, first: NumberClass, classes: &[NumberClass]) -> NumberClass {
+        let declared = |expr: &Expr| {
+            fields::type_of(expr, self.schema).map_or(NumberClass::Other, |of| NumberClass::from_type(&of))
+        };
         let name = match expr {
             Expr::Alias(_) | Expr::Negative(_) => return first,
-            Expr::Literal(value, _) if value.is_null() || value.data_type().is_string() => return Class::Integer,
-            Expr::Literal(..) => return declared(&narrow(expr.clone())),
+            Expr::Literal(value, _) if value.is_null() || value.data_type().is_string() => return NumberClass::Integer,
+            Expr::Literal(..) => return declared(&narrow_literal(expr.clone())),
             Expr::Case(case) => {
                 let results = classes.iter().skip(1 + usize::from(case.expr.is_some())).step_by(2);
-                return Class::common(results.chain(classes.last()));
+                return NumberClass::common(results.chain(classes.last()));
             }
-            Expr::ScalarFunction(call) if is_rounding(call) && first == Class::Sum => {
-                return declared(expr).clamp(Class::Sum, Class::Average);
+            Expr::ScalarFunction(call) if is_rounding(call) && first == NumberClass::Sum => {
+                return declared(expr).clamp(NumberClass::Sum, NumberClass::Average);
             }
-            Expr::ScalarFunction(call) if is_rounding(call) && first == Class::Numeric => return first,
+            Expr::ScalarFunction(call) if is_rounding(call) && first == NumberClass::Numeric => return first,
             Expr::ScalarFunction(call) => call.name(),
-            _ => aggregate(expr).map_or("", |(name, _)| name),
+            _ => as_aggregate_call(expr).map_or("", |(name, _)| name),
         };
         match (name, first) {
-            ("sum", Class::Integer) | ("row_number" | "rank" | "dense_rank", _) => Class::Bigint,
-            ("sum", Class::Bigint) => Class::Sum,
-            (_, Class::Integer) if is_statistic(name) => Class::Average,
-            (_, Class::Bigint | Class::Sum) if is_statistic(name) => Class::BigAverage,
+            ("sum", NumberClass::Integer) | ("row_number" | "rank" | "dense_rank", _) => NumberClass::Bigint,
+            ("sum", NumberClass::Bigint) => NumberClass::Sum,
+            (_, NumberClass::Integer) if is_statistic(name) => NumberClass::Average,
+            (_, NumberClass::Bigint | NumberClass::Sum) if is_statistic(name) => NumberClass::BigAverage,
             (
                 "coalesce" | "nvl" | "nullif" | "greatest" | "least" | "mod" | "gcd" | "lcm" | "make_array"
                 | "pg_series",
                 _,
-            ) => Class::common(classes),
-            _ if KEEP_CLASS.contains(&name) => first,
+            ) => NumberClass::common(classes),
+            _ if CLASS_PRESERVING_FUNCTIONS.contains(&name) => first,
             // Integer literals are bigints until they are coerced, and so are the results of functions over them.
-            (_, Class::Integer) if matches!(expr, Expr::ScalarFunction(_)) && !classes.contains(&Class::Bigint) => {
-                Some(declared(expr)).filter(|class| *class != Class::Bigint).unwrap_or(first)
+            (_, NumberClass::Integer)
+                if matches!(expr, Expr::ScalarFunction(_)) && !classes.contains(&NumberClass::Bigint) =>
+            {
+                Some(declared(expr)).filter(|class| *class != NumberClass::Bigint).unwrap_or(first)
             }
             _ => declared(expr),
         }
@@ -195,7 +206,7 @@ impl Classifier<'_> {
 }
 
 /// Functions whose result has the class of their first argument.
-const KEEP_CLASS: &[&str] = &[
+const CLASS_PRESERVING_FUNCTIONS: &[&str] = &[
     "sum",
     "avg",
     "min",
@@ -217,5 +228,5 @@ const KEEP_CLASS: &[&str] = &[
     "pg_flatten",
     "pg_slice",
     "pg_signed",
-    given::NAME,
+    values_marker::NAME,
 ];

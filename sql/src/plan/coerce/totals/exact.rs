@@ -12,26 +12,26 @@ use datafusion::logical_expr::{
 use model::error;
 
 use crate::error::to_datafusion;
-use crate::functions::on_arrays;
+use crate::functions::invoke_on_arrays;
 use crate::functions::pg::numeric;
-use syntax::pgvalue::numeric::Shape;
+use syntax::pgvalue::numeric::NumericShape;
 
 pub(super) const NAME: &str = "__exact";
 
 /// A numeric type that can hold every integer value.
-pub(super) const INTEGER: Shape = Shape::fixed(20, 0);
+pub(super) const INTEGER: NumericShape = NumericShape::fixed(20, 0);
 
 /// Wraps a sum or average in the function that converts it to a numeric.
 pub(super) fn make_exact(total: &mut Expr) {
-    let function = ScalarUDF::from(Exact(Signature::any(1, Volatility::Immutable)));
+    let function = ScalarUDF::from(ExactNumericUdf(Signature::any(1, Volatility::Immutable)));
     *total = function.call(vec![std::mem::take(total)]);
 }
 
 /// The scalar function that converts an integer sum or a double average to a numeric.
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct Exact(Signature);
+struct ExactNumericUdf(Signature);
 
-impl ScalarUDFImpl for Exact {
+impl ScalarUDFImpl for ExactNumericUdf {
     fn name(&self) -> &str {
         NAME
     }
@@ -49,10 +49,10 @@ impl ScalarUDFImpl for Exact {
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        on_arrays(&args, |arrays, _| match arrays[0].as_primitive_opt::<Float64Type>() {
+        invoke_on_arrays(&args, |arrays, _| match arrays[0].as_primitive_opt::<Float64Type>() {
             Some(averages) => {
-                let quotients = averages.iter().map(|average| average.map(divide_again).transpose());
-                numeric::scaled(quotients.collect::<Result<_>>()?, args.return_type())
+                let quotients = averages.iter().map(|average| average.map(recover_exact_average).transpose());
+                numeric::from_unscaled(quotients.collect::<Result<_>>()?, args.return_type())
             }
             None if arrays[0].data_type().is_integer() => Ok(cast(&arrays[0], args.return_type())?),
             None => Ok(Arc::clone(&arrays[0])),
@@ -62,7 +62,7 @@ impl ScalarUDFImpl for Exact {
 
 /// Recovers the fraction from which an average was computed, and divides it again as numerics. For example, 201 / 200
 /// becomes exactly 1.005, although the nearest double is smaller.
-fn divide_again(average: f64) -> Result<i256> {
+fn recover_exact_average(average: f64) -> Result<i256> {
     let overflow = || to_datafusion(error!(NumericValueOutOfRange, "value overflows numeric format"));
     let whole = i256::from_f64(average.abs().trunc()).ok_or_else(overflow)?;
     // Tolerate the rounding errors of a few operations, as in `100 * avg(v)`. Large values have no spare digits for

@@ -3,8 +3,8 @@
 //! In PostgreSQL, `sum` of bigints and `avg` of integers are numerics. Here they are a bigint and a double. When such a
 //! *total* is divided, rounded or cast, it is first converted to a numeric.
 //!
-//! Arrow's types do not distinguish totals from other numbers, so one pass infers a [`Class`] for every column. It runs
-//! before coercion, while the plan has only explicit casts.
+//! Arrow's types do not distinguish totals from other numbers, so one pass infers a [`NumberClass`] for every column.
+//! It runs before coercion, while the plan has only explicit casts.
 //!
 //! Start reading at [`convert_operands`].
 
@@ -21,22 +21,23 @@ use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::{grouping_set_to_exprlist, merge_schema};
 use datafusion::logical_expr::{Distinct, Expr, LogicalPlan, Projection};
 
-use super::aggregate;
-use crate::plan::dependent::is_lateral;
-use crate::plan::runtime::aside::go_on;
+use super::as_aggregate_call;
+use crate::plan::decorrelate::is_lateral;
+use crate::plan::runtime::planner_pool::check_planning_cancelled;
 use crate::tables::PlanContext;
-use class::{Class, Classifier};
+use class::{Classifier, NumberClass};
 
 /// Converts sums and averages of integers to numerics wherever a plan divides, rounds or casts them, or stores them as
 /// integers.
 pub(in crate::plan) fn convert_operands(plan: LogicalPlan, context: &PlanContext) -> Result<LogicalPlan> {
-    let is_total = |expr: &Expr| aggregate(expr).is_some_and(|(name, _)| name == "sum" || class::is_statistic(name));
+    let is_total =
+        |expr: &Expr| as_aggregate_call(expr).is_some_and(|(name, _)| name == "sum" || class::is_statistic(name));
     if !has_expression(&plan, is_total)?
         || context.integer_outputs.is_empty() && !has_expression(&plan, class::may_convert)?
     {
         return Ok(plan);
     }
-    let (plan, classes) = Inference { context, scopes: Vec::new() }.rewrite_plan(plan)?;
+    let (plan, classes) = ClassInference { context, scopes: Vec::new() }.rewrite_plan(plan)?;
     let is_cast =
         |at: usize| classes[at].is_average() && context.integer_outputs.contains(&at) && !context.tdengine_functions;
     if !(0..classes.len()).any(is_cast) {
@@ -53,24 +54,24 @@ fn has_expression(plan: &LogicalPlan, matches: fn(&Expr) -> bool) -> Result<bool
 }
 
 /// The columns of one input of a plan node, with their number classes.
-type Scope = (DFSchemaRef, Vec<Class>);
+type Scope = (DFSchemaRef, Vec<NumberClass>);
 
-fn find_class(scopes: &[Scope], column: &Column) -> Class {
+fn find_class(scopes: &[Scope], column: &Column) -> NumberClass {
     let find = |(schema, classes): &Scope| classes.get(schema.maybe_index_of_column(column)?).copied();
-    scopes.iter().rev().find_map(find).unwrap_or(Class::Other)
+    scopes.iter().rev().find_map(find).unwrap_or(NumberClass::Other)
 }
 
 /// The state of the pass that infers number classes and converts totals.
-struct Inference<'a> {
+struct ClassInference<'a> {
     context: &'a PlanContext,
     /// The visible inputs. Those of the current node come last, after those that an outer reference can refer to.
     scopes: Vec<Scope>,
 }
 
-impl Inference<'_> {
+impl ClassInference<'_> {
     /// Rewrites a plan and returns it with the classes of its columns.
-    fn rewrite_plan(&mut self, plan: LogicalPlan) -> Result<(LogicalPlan, Vec<Class>)> {
-        go_on()?;
+    fn rewrite_plan(&mut self, plan: LogicalPlan) -> Result<(LogicalPlan, Vec<NumberClass>)> {
+        check_planning_cancelled()?;
         let first = self.scopes.len();
         let (is_join, mut inputs) = (matches!(plan, LogicalPlan::Join(_)), Vec::new());
         let rewrite_input = |input: LogicalPlan| {
@@ -104,7 +105,7 @@ impl Inference<'_> {
 
     /// Rewrites an expression and returns it with its class. `first` is the index of the first scope that belongs to
     /// the expression's own node.
-    fn rewrite_expr(&mut self, expr: Expr, schema: &DFSchema, first: usize) -> Result<(Expr, Class)> {
+    fn rewrite_expr(&mut self, expr: Expr, schema: &DFSchema, first: usize) -> Result<(Expr, NumberClass)> {
         let mut operands = Vec::new();
         let rewrite_operand = |operand| {
             let (operand, class) = self.rewrite_expr(operand, schema, first)?;
@@ -122,7 +123,7 @@ impl Inference<'_> {
             | Expr::SetComparison(SetComparison { subquery, .. }) => {
                 let (plan, classes) = self.rewrite_plan(subquery.subquery.as_ref().clone())?;
                 subquery.subquery = Arc::new(plan);
-                classes.first().copied().filter(|_| is_scalar).unwrap_or(Class::Other)
+                classes.first().copied().filter(|_| is_scalar).unwrap_or(NumberClass::Other)
             }
             other => Classifier { schema, context: self.context }.convert(other, &operands),
         };
@@ -131,9 +132,9 @@ impl Inference<'_> {
 }
 
 /// Returns the classes of a node's columns, given those of its expressions.
-fn classify_columns(plan: &LogicalPlan, inputs: &[Scope], computed: Vec<Class>) -> Result<Vec<Class>> {
+fn classify_columns(plan: &LogicalPlan, inputs: &[Scope], computed: Vec<NumberClass>) -> Result<Vec<NumberClass>> {
     let fields = plan.schema().fields();
-    let of_inputs = |at: usize| Class::common(inputs.iter().filter_map(|(_, classes)| classes.get(at)));
+    let of_inputs = |at: usize| NumberClass::common(inputs.iter().filter_map(|(_, classes)| classes.get(at)));
     Ok(match plan {
         LogicalPlan::Projection(_) => computed,
         LogicalPlan::Distinct(Distinct::On(of)) => computed[of.on_expr.len()..][..fields.len()].to_vec(),
@@ -142,21 +143,21 @@ fn classify_columns(plan: &LogicalPlan, inputs: &[Scope], computed: Vec<Class>) 
             let classify = |key: &Expr| match (of.group_expr.iter().position(|written| written == key), key) {
                 (Some(at), _) => computed[at],
                 (None, Expr::Column(column)) => find_class(inputs, column),
-                (None, _) => Class::Other,
+                (None, _) => NumberClass::Other,
             };
             let mut classes: Vec<_> = grouping_set_to_exprlist(&of.group_expr)?.into_iter().map(classify).collect();
-            classes.resize(fields.len() - of.aggr_expr.len(), Class::Other);
+            classes.resize(fields.len() - of.aggr_expr.len(), NumberClass::Other);
             classes.extend(&computed[computed.len() - of.aggr_expr.len()..]);
             classes
         }
         LogicalPlan::Values(_) => {
-            (0..fields.len()).map(|at| Class::common(computed.iter().skip(at).step_by(fields.len()))).collect()
+            (0..fields.len()).map(|at| NumberClass::common(computed.iter().skip(at).step_by(fields.len()))).collect()
         }
         LogicalPlan::Unnest(of) => of.dependency_indices.iter().copied().map(of_inputs).collect(),
         LogicalPlan::Join(_) => plan.schema().columns().iter().map(|column| find_class(inputs, column)).collect(),
         // The non-recursive term determines the types.
         LogicalPlan::RecursiveQuery(_) => inputs[0].1.clone(),
-        _ if inputs.is_empty() => fields.iter().map(|field| Class::of(field.data_type())).collect(),
+        _ if inputs.is_empty() => fields.iter().map(|field| NumberClass::from_type(field.data_type())).collect(),
         _ => (0..fields.len()).map(of_inputs).collect(),
     })
 }

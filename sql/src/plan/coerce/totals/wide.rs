@@ -10,16 +10,19 @@ use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::common::{Column, Result};
 use datafusion::logical_expr::{Aggregate, Expr, LogicalPlan};
 
-use super::class::{Class, is_rounding};
+use super::class::{NumberClass, is_rounding};
 use super::exact::{INTEGER, NAME};
 use crate::plan::coerce::cast_to;
-use crate::plan::outer_aggregates::{add_calls, find_groups};
+use crate::plan::outer_aggregates::{add_calls, find_aggregation};
 
 /// Replaces each sum or average of bigints that a select list converts to numeric with an aggregate that is computed in
 /// numerics from the start. `class_of` returns the number class of an input column.
-pub(super) fn widen_aggregates(mut plan: LogicalPlan, class_of: impl Fn(&Column) -> Class) -> Result<LogicalPlan> {
+pub(super) fn widen_aggregates(
+    mut plan: LogicalPlan,
+    class_of: impl Fn(&Column) -> NumberClass,
+) -> Result<LogicalPlan> {
     let LogicalPlan::Projection(list) = &mut plan else { return Ok(plan) };
-    let Some(groups) = find_groups(&list.input) else { return Ok(plan) };
+    let Some(groups) = find_aggregation(&list.input) else { return Ok(plan) };
     let mut calls = Vec::new();
     let mut widen = |part: Expr| {
         // The result of rounding is a double anyway.
@@ -27,8 +30,8 @@ pub(super) fn widen_aggregates(mut plan: LogicalPlan, class_of: impl Fn(&Column)
         {
             return Ok(Transformed::new(part, false, TreeNodeRecursion::Jump));
         }
-        let column =
-            converted_column(&part).filter(|column| matches!(class_of(column), Class::Sum | Class::BigAverage));
+        let column = converted_column(&part)
+            .filter(|column| matches!(class_of(column), NumberClass::Sum | NumberClass::BigAverage));
         let Some(call) = column.and_then(|column| widen_call(groups, column)) else { return Ok(Transformed::no(part)) };
         let name = format!("__wide_{}", calls.len());
         calls.push(call.alias(&name));

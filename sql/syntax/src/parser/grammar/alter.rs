@@ -3,10 +3,10 @@
 use model::{Result, error};
 use sqlparser::tokenizer::Token;
 
-use super::types::{compression, definition};
-use super::{cluster, database, dnode, refuse_object, replica, user};
+use super::types::{column_definition, compression};
+use super::{database, dnode, reject_cluster_ddl, reject_object, replica, user};
 use crate::parser::cursor::Cursor;
-use crate::statement::{AlterTable, ColumnName, Other, Statement};
+use crate::statement::{AlterTable, ColumnName, Statement, UnimplementedStatement};
 
 /// Parses an ALTER statement of any kind.
 pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
@@ -19,8 +19,8 @@ pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
         Some("CLUSTER") if cursor.is(1, "WAL_ARCHIVE") || cursor.is(1, "ARCHIVE_INTERVAL") => {
             super::backup::archive_cluster(cursor)
         }
-        Some("DNODE" | "ALL" | "LOCAL" | "CLUSTER") => cluster(cursor, "ALTER"),
-        Some(what) => refuse_object(cursor, "ALTER", what),
+        Some("DNODE" | "ALL" | "LOCAL" | "CLUSTER") => reject_cluster_ddl(cursor, "ALTER"),
+        Some(what) => reject_object(cursor, "ALTER", what),
         None => Err(cursor.unexpected()),
     }
 }
@@ -47,7 +47,7 @@ fn change(cursor: &mut Cursor<'_>, table: &str, changes: &mut Vec<AlterTable>) -
     let Some(word) = cursor.word_ahead() else { return Err(cursor.unexpected()) };
     let change = match word.as_str() {
         "ADD" => add(cursor, table)?,
-        "DROP" => drop_part(cursor)?,
+        "DROP" => drop_column_or_tag(cursor)?,
         "MODIFY" => modify(cursor, table)?,
         "RENAME" => rename(cursor)?,
         "SET" if cursor.is(1, "TAG") => {
@@ -66,9 +66,9 @@ fn change(cursor: &mut Cursor<'_>, table: &str, changes: &mut Vec<AlterTable>) -
             cursor.identifier()?;
             AlterTable::Ignored(word)
         }
-        "ALTER" => return Err(cursor.refuse("ALTER TABLE … ALTER COLUMN")),
+        "ALTER" => return Err(cursor.unsupported("ALTER TABLE … ALTER COLUMN")),
         "SET" | "RESET" | "ENABLE" | "DISABLE" | "INHERIT" | "ATTACH" | "DETACH" | "VALIDATE" | "REPLICA"
-        | "CLUSTER" => return Err(cursor.refuse(&format!("ALTER TABLE … {word}"))),
+        | "CLUSTER" => return Err(cursor.unsupported(&format!("ALTER TABLE … {word}"))),
         _ => return Err(cursor.unexpected()),
     };
     changes.push(change);
@@ -78,42 +78,42 @@ fn change(cursor: &mut Cursor<'_>, table: &str, changes: &mut Vec<AlterTable>) -
 fn add(cursor: &mut Cursor<'_>, table: &str) -> Result<AlterTable> {
     cursor.expect("ADD")?;
     if cursor.is_any(&["CONSTRAINT", "PRIMARY", "UNIQUE", "CHECK", "FOREIGN", "EXCLUDE"]) {
-        return Err(cursor.refuse("ALTER TABLE … ADD CONSTRAINT"));
+        return Err(cursor.unsupported("ALTER TABLE … ADD CONSTRAINT"));
     }
-    let tag = is_tag(cursor);
+    let tag = eat_tag_keyword(cursor);
     if !tag {
         cursor.eat("COLUMN");
     }
     if cursor.is(0, "IF") && cursor.is(1, "NOT") {
-        return Err(cursor.refuse("ADD COLUMN IF NOT EXISTS"));
+        return Err(cursor.unsupported("ADD COLUMN IF NOT EXISTS"));
     }
     let position = cursor.position();
-    let definition = definition(cursor, table)?;
+    let definition = column_definition(cursor, table)?;
     if definition.primary_key || definition.serial {
         return Err(error!(FeatureNotSupported, "adding a key to a table is not supported").at(position));
     }
     if tag {
-        super::table::untouched(&definition.column, position)?;
+        super::table::reject_tag_compression(&definition.column, position)?;
     }
     Ok(if tag { AlterTable::AddTag(definition.column) } else { AlterTable::AddColumn(definition.column) })
 }
 
 /// Consumes the keyword TAG, unless it is the column's own name. Returns whether it was consumed.
-fn is_tag(cursor: &mut Cursor<'_>) -> bool {
+fn eat_tag_keyword(cursor: &mut Cursor<'_>) -> bool {
     cursor.is_name(1) && cursor.eat("TAG")
 }
 
-fn drop_part(cursor: &mut Cursor<'_>) -> Result<AlterTable> {
+fn drop_column_or_tag(cursor: &mut Cursor<'_>) -> Result<AlterTable> {
     cursor.expect("DROP")?;
     if cursor.is(0, "CONSTRAINT") {
-        return Err(cursor.refuse("ALTER TABLE … DROP CONSTRAINT"));
+        return Err(cursor.unsupported("ALTER TABLE … DROP CONSTRAINT"));
     }
-    let tag = is_tag(cursor);
+    let tag = eat_tag_keyword(cursor);
     if !tag {
         cursor.eat("COLUMN");
     }
     if cursor.is(0, "IF") && cursor.is(1, "EXISTS") {
-        return Err(cursor.refuse("DROP COLUMN IF EXISTS"));
+        return Err(cursor.unsupported("DROP COLUMN IF EXISTS"));
     }
     let name = cursor.identifier()?;
     cursor.eat_any(&["RESTRICT", "CASCADE"]);
@@ -122,7 +122,7 @@ fn drop_part(cursor: &mut Cursor<'_>) -> Result<AlterTable> {
 
 fn modify(cursor: &mut Cursor<'_>, table: &str) -> Result<AlterTable> {
     cursor.expect("MODIFY")?;
-    let tag = is_tag(cursor);
+    let tag = eat_tag_keyword(cursor);
     if !tag {
         cursor.eat("COLUMN");
     }
@@ -136,9 +136,9 @@ fn modify(cursor: &mut Cursor<'_>, table: &str) -> Result<AlterTable> {
         return Ok(AlterTable::ModifyCompression(name, wanted));
     }
     let position = cursor.position();
-    let definition = definition(cursor, table)?;
+    let definition = column_definition(cursor, table)?;
     if tag {
-        super::table::untouched(&definition.column, position)?;
+        super::table::reject_tag_compression(&definition.column, position)?;
     }
     Ok(if tag { AlterTable::ModifyTag(definition.column) } else { AlterTable::ModifyColumn(definition.column) })
 }
@@ -148,7 +148,7 @@ fn rename(cursor: &mut Cursor<'_>) -> Result<AlterTable> {
     if cursor.eat("TO") {
         return Ok(AlterTable::Rename(cursor.identifier()?));
     }
-    let tag = is_tag(cursor);
+    let tag = eat_tag_keyword(cursor);
     if !tag {
         cursor.eat("COLUMN");
     }
@@ -207,7 +207,7 @@ pub(super) fn drop(cursor: &mut Cursor<'_>) -> Result<Statement> {
             let if_exists = cursor.if_exists();
             let view = cursor.table()?;
             if cursor.is_token(&Token::Comma) {
-                return Err(cursor.refuse("dropping several views at once"));
+                return Err(cursor.unsupported("dropping several views at once"));
             }
             cursor.eat_any(&["CASCADE", "RESTRICT"]);
             Ok(Statement::DropView { view, if_exists })
@@ -215,14 +215,14 @@ pub(super) fn drop(cursor: &mut Cursor<'_>) -> Result<Statement> {
         "USER" | "ROLE" => user::drop(cursor),
         "INDEX" => {
             super::skip_rest(cursor);
-            Ok(Statement::Other(Other::Accept("DROP INDEX")))
+            Ok(Statement::Other(UnimplementedStatement::Accept("DROP INDEX")))
         }
         "REPLICA" | "SUBSCRIBER" => replica::drop(cursor),
         "BACKUP" => super::schedule::drop(cursor),
         "DNODE" => dnode::drop_dnode(cursor),
         "MNODE" => dnode::drop_mnode(cursor),
-        "QNODE" | "SNODE" | "BNODE" => cluster(cursor, "DROP"),
-        other => refuse_object(cursor, "DROP", other),
+        "QNODE" | "SNODE" | "BNODE" => reject_cluster_ddl(cursor, "DROP"),
+        other => reject_object(cursor, "DROP", other),
     }
 }
 

@@ -12,20 +12,20 @@ use crate::statement::{DatabaseOption, Show, ShowArchivedDdl, Statement, TimeBou
 /// Parses `BACKUP { DATABASE d [, …] | CLUSTER } TO 'url' [WITH (…)]`.
 pub(super) fn back_up(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("BACKUP")?;
-    let (databases, mut options) = subject_and_store(cursor)?;
+    let (databases, mut options) = databases_and_url(cursor)?;
     let mut new_store = false;
-    with(cursor, |cursor| {
+    with_options(cursor, |cursor| {
         if !cursor.eat("NEW_STORE") {
             return backup_option(cursor, &mut options, "Valid options for BACKUP are FULL, NEW_STORE and USERS");
         }
-        new_store = !cursor.is_token(&Token::Eq) || either(cursor, "NEW_STORE", ["true", "false"])?;
+        new_store = !cursor.is_token(&Token::Eq) || two_valued_option(cursor, "NEW_STORE", ["true", "false"])?;
         Ok(())
     })?;
     Ok(Statement::BackUp { databases, options, new_store })
 }
 
 /// Parses `{ DATABASE d [, …] | CLUSTER } TO 'url'`.
-pub(super) fn subject_and_store(cursor: &mut Cursor<'_>) -> Result<(Vec<String>, BackupOptions)> {
+pub(super) fn databases_and_url(cursor: &mut Cursor<'_>) -> Result<(Vec<String>, BackupOptions)> {
     let mut databases = Vec::new();
     if !cursor.eat("CLUSTER") {
         cursor.expect("DATABASE")?;
@@ -38,15 +38,17 @@ pub(super) fn subject_and_store(cursor: &mut Cursor<'_>) -> Result<(Vec<String>,
 /// Parses the backup option FULL or USERS. Any other word is a syntax error with the given hint.
 pub(super) fn backup_option(cursor: &mut Cursor<'_>, options: &mut BackupOptions, hint: &str) -> Result<()> {
     match cursor.eat_any(&["FULL", "USERS"]) {
-        Some("FULL") => options.full = !cursor.is_token(&Token::Eq) || either(cursor, "FULL", ["true", "false"])?,
-        Some(name) => options.plain_users = either(cursor, name, ["plain", "encrypted"])?,
+        Some("FULL") => {
+            options.full = !cursor.is_token(&Token::Eq) || two_valued_option(cursor, "FULL", ["true", "false"])?
+        }
+        Some(name) => options.plain_users = two_valued_option(cursor, name, ["plain", "encrypted"])?,
         None => return Err(cursor.unexpected().with_hint(hint)),
     }
     Ok(())
 }
 
 /// Parses an optional clause that consists of `word` and a timestamp string.
-pub(super) fn time_after(cursor: &mut Cursor<'_>, word: &str) -> Result<Option<TimeBound>> {
+pub(super) fn time_clause(cursor: &mut Cursor<'_>, word: &str) -> Result<Option<TimeBound>> {
     if !cursor.eat(word) {
         return Ok(None);
     }
@@ -68,7 +70,7 @@ fn qualified_table(cursor: &mut Cursor<'_>) -> Result<(String, String)> {
 }
 
 /// Parses `{ TABLE t | DATABASE d | CLUSTER } FROM 'url' [AS name]`.
-fn restored(cursor: &mut Cursor<'_>) -> Result<RestoreOrder> {
+fn restore_target(cursor: &mut Cursor<'_>) -> Result<RestoreOrder> {
     let (mut database, mut table) = (None, None);
     if cursor.eat_any(&["TABLE", "STABLE"]).is_some() {
         table = Some(qualified_table(cursor)?);
@@ -94,14 +96,14 @@ fn restored(cursor: &mut Cursor<'_>) -> Result<RestoreOrder> {
 /// Parses `RESTORE { TABLE t | DATABASE d | CLUSTER } FROM 'url' [AS name] [TO TIMESTAMP 't'] [FOLLOW] [WITH (…)]`.
 pub(super) fn restore(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("RESTORE")?;
-    let (mut order, mut time) = (restored(cursor)?, None);
+    let (mut order, mut time) = (restore_target(cursor)?, None);
     if cursor.eat("TO") {
         cursor.expect("TIMESTAMP")?;
         time = Some(TimeBound { position: cursor.position(), text: cursor.string()? });
     }
     let position = cursor.position();
     order.follow = cursor.eat("FOLLOW");
-    with(cursor, |cursor| option(cursor, &mut order))?;
+    with_options(cursor, |cursor| option(cursor, &mut order))?;
     order.follow |= cursor.eat("FOLLOW");
     if order.follow
         && (order.database.is_some() || time.is_some() || order.backup.is_some() || order.options.skip_damaged)
@@ -124,7 +126,7 @@ fn option(cursor: &mut Cursor<'_>, order: &mut RestoreOrder) -> Result<()> {
         cursor.eat_token(&Token::Eq);
         order.backup = Some(cursor.string()?);
     } else if cursor.eat("DAMAGED") {
-        order.options.skip_damaged = either(cursor, "DAMAGED", ["skip", "fail"])?;
+        order.options.skip_damaged = two_valued_option(cursor, "DAMAGED", ["skip", "fail"])?;
     } else if cursor.eat("CLUSTER") {
         order.cluster = Some(cluster_id(cursor)?);
     } else if let Some(table) = &mut order.table {
@@ -161,12 +163,12 @@ fn cluster_id(cursor: &mut Cursor<'_>) -> Result<u64> {
 }
 
 /// Parses an optional `WITH (…)` clause, calling `option` for each item in it.
-pub(super) fn with(cursor: &mut Cursor<'_>, option: impl FnMut(&mut Cursor<'_>) -> Result<()>) -> Result<()> {
+pub(super) fn with_options(cursor: &mut Cursor<'_>, option: impl FnMut(&mut Cursor<'_>) -> Result<()>) -> Result<()> {
     if cursor.eat("WITH") { cursor.parenthesized(option).map(drop) } else { Ok(()) }
 }
 
 /// Parses the value of the option `name`. Returns true for `first` and false for `second`, and rejects other values.
-pub(super) fn either(cursor: &mut Cursor<'_>, name: &str, [first, second]: [&str; 2]) -> Result<bool> {
+pub(super) fn two_valued_option(cursor: &mut Cursor<'_>, name: &str, [first, second]: [&str; 2]) -> Result<bool> {
     cursor.eat_token(&Token::Eq);
     let (position, value) = (cursor.position(), cursor.option_value()?.to_ascii_lowercase());
     if value != first && value != second {
@@ -201,7 +203,7 @@ pub(super) fn show(cursor: &mut Cursor<'_>) -> Result<Option<Show>> {
     if cursor.eat_all(&["ARCHIVED", "DDL"]) {
         let url = cursor.eat("FROM").then(|| cursor.string()).transpose()?;
         let database = cursor.eat("DATABASE").then(|| cursor.identifier()).transpose()?;
-        let (filter, since) = (DdlFilter { url, database, since_ms: None }, time_after(cursor, "SINCE")?);
+        let (filter, since) = (DdlFilter { url, database, since_ms: None }, time_clause(cursor, "SINCE")?);
         return Ok(Some(Show::ArchivedDdl(Box::new(ShowArchivedDdl { filter, since }))));
     }
     if cursor.eat("BACKUPS") {

@@ -6,11 +6,11 @@ use sqlparser::tokenizer::Token;
 use super::query;
 use crate::parser::cursor::Cursor;
 use crate::pgvalue::{CopyFormat, ForceQuote};
-use crate::statement::{Copy, Statement};
+use crate::statement::{CopyStatement, Statement};
 
 /// The options of a COPY as written, before they are validated against the format.
 #[derive(Default)]
-struct Options {
+struct RawCopyOptions {
     format: Option<String>,
     delimiter: Option<(String, u32)>,
     null: Option<String>,
@@ -24,7 +24,7 @@ struct Options {
 /// Parses a COPY statement.
 pub(super) fn copy(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("COPY")?;
-    let mut options = Options::default();
+    let mut options = RawCopyOptions::default();
     let (mut table, mut columns, mut query) = (None, None, None);
     if cursor.eat_token(&Token::LParen) {
         query = Some(query::select(cursor)?);
@@ -50,7 +50,7 @@ pub(super) fn copy(cursor: &mut Cursor<'_>) -> Result<Statement> {
     let stream = if from { "STDIN" } else { "STDOUT" };
     if cursor.is_string() || cursor.is(0, "PROGRAM") {
         return Err(cursor
-            .refuse("COPY to or from a file or program on the server")
+            .unsupported("COPY to or from a file or program on the server")
             .with_hint(format!("use COPY … {stream}, or psql's \\copy to read and write files on the client")));
     }
     if cursor.eat_any(&["STDIN", "STDOUT"]).is_none() {
@@ -58,14 +58,14 @@ pub(super) fn copy(cursor: &mut Cursor<'_>) -> Result<Statement> {
     }
     read_options(cursor, &mut options)?;
     if cursor.is(0, "WHERE") {
-        return Err(cursor.refuse("COPY … WHERE"));
+        return Err(cursor.unsupported("COPY … WHERE"));
     }
     let encoding = options.encoding;
-    let format = options.format(from)?;
-    Ok(Statement::Copy(Box::new(Copy { table, columns, query, from, format, encoding })))
+    let format = options.into_format(from)?;
+    Ok(Statement::Copy(Box::new(CopyStatement { table, columns, query, is_from: from, format, encoding })))
 }
 
-fn read_options(cursor: &mut Cursor<'_>, options: &mut Options) -> Result<()> {
+fn read_options(cursor: &mut Cursor<'_>, options: &mut RawCopyOptions) -> Result<()> {
     if cursor.is(0, "DELIMITERS") || cursor.is(0, "USING") {
         cursor.eat("USING");
         cursor.expect("DELIMITERS")?;
@@ -74,17 +74,17 @@ fn read_options(cursor: &mut Cursor<'_>, options: &mut Options) -> Result<()> {
     }
     cursor.eat("WITH");
     if cursor.is_token(&Token::LParen) {
-        cursor.parenthesized(|cursor| new_option(cursor, options))?;
+        cursor.parenthesized(|cursor| parenthesized_option(cursor, options))?;
         return Ok(());
     }
     while !cursor.at_end() && !cursor.is(0, "WHERE") {
-        old_option(cursor, options)?;
+        legacy_option(cursor, options)?;
     }
     Ok(())
 }
 
 /// Parses one `NAME [value]` option of the parenthesized syntax.
-fn new_option(cursor: &mut Cursor<'_>, options: &mut Options) -> Result<()> {
+fn parenthesized_option(cursor: &mut Cursor<'_>, options: &mut RawCopyOptions) -> Result<()> {
     let position = cursor.position();
     let name = cursor.identifier()?.to_ascii_lowercase();
     let place = cursor.position();
@@ -94,18 +94,18 @@ fn new_option(cursor: &mut Cursor<'_>, options: &mut Options) -> Result<()> {
             if !matches!(format.to_ascii_lowercase().as_str(), "text" | "csv" | "binary") {
                 return Err(error!(InvalidParameterValue, "COPY format \"{format}\" not recognized").at(place));
             }
-            once(options.format.replace(format.to_ascii_lowercase()).is_some(), position)
+            reject_repeated(options.format.replace(format.to_ascii_lowercase()).is_some(), position)
         }
-        "delimiter" => once(options.delimiter.replace((cursor.string()?, place)).is_some(), position),
-        "null" => once(options.null.replace(cursor.string()?).is_some(), position),
-        "quote" => once(options.quote.replace((cursor.string()?, place)).is_some(), position),
-        "escape" => once(options.escape.replace((cursor.string()?, place)).is_some(), position),
+        "delimiter" => reject_repeated(options.delimiter.replace((cursor.string()?, place)).is_some(), position),
+        "null" => reject_repeated(options.null.replace(cursor.string()?).is_some(), position),
+        "quote" => reject_repeated(options.quote.replace((cursor.string()?, place)).is_some(), position),
+        "escape" => reject_repeated(options.escape.replace((cursor.string()?, place)).is_some(), position),
         "header" => {
             options.header = flag(cursor, "header")?;
             Ok(())
         }
         "freeze" => flag(cursor, "freeze").map(|_| ()),
-        "encoding" => once(options.encoding.replace(encoding(cursor)?).is_some(), position),
+        "encoding" => reject_repeated(options.encoding.replace(encoding(cursor)?).is_some(), position),
         "force_quote" => {
             options.force_quote = Some(if cursor.eat_token(&Token::Mul) {
                 ForceQuote::All
@@ -121,18 +121,18 @@ fn new_option(cursor: &mut Cursor<'_>, options: &mut Options) -> Result<()> {
     }
 }
 
-fn once(again: bool, position: u32) -> Result<()> {
+fn reject_repeated(again: bool, position: u32) -> Result<()> {
     if again { Err(error!(SyntaxError, "conflicting or redundant options").at(position)) } else { Ok(()) }
 }
 
 /// Parses one option of the syntax used before PostgreSQL 9, which has no parentheses.
-fn old_option(cursor: &mut Cursor<'_>, options: &mut Options) -> Result<()> {
+fn legacy_option(cursor: &mut Cursor<'_>, options: &mut RawCopyOptions) -> Result<()> {
     let Some(word) = cursor.word_ahead() else { return Err(cursor.unexpected()) };
     let position = cursor.position();
     match word.as_str() {
         "BINARY" | "CSV" => {
             cursor.skip();
-            once(options.format.replace(word.to_lowercase()).is_some(), position)
+            reject_repeated(options.format.replace(word.to_lowercase()).is_some(), position)
         }
         "HEADER" => {
             cursor.skip();
@@ -158,7 +158,7 @@ fn old_option(cursor: &mut Cursor<'_>, options: &mut Options) -> Result<()> {
         }
         "ENCODING" => {
             cursor.skip();
-            once(options.encoding.replace(encoding(cursor)?).is_some(), position)
+            reject_repeated(options.encoding.replace(encoding(cursor)?).is_some(), position)
         }
         "FORCE" if cursor.is(1, "QUOTE") => {
             cursor.skip();
@@ -170,7 +170,7 @@ fn old_option(cursor: &mut Cursor<'_>, options: &mut Options) -> Result<()> {
             });
             Ok(())
         }
-        "FORCE" => Err(cursor.refuse("COPY with FORCE NULL or FORCE NOT NULL")),
+        "FORCE" => Err(cursor.unsupported("COPY with FORCE NULL or FORCE NOT NULL")),
         _ => Err(cursor.unexpected()),
     }
 }
@@ -178,7 +178,7 @@ fn old_option(cursor: &mut Cursor<'_>, options: &mut Options) -> Result<()> {
 fn encoding(cursor: &mut Cursor<'_>) -> Result<&'static str> {
     let position = cursor.position();
     let name = cursor.string()?;
-    crate::pgvalue::encoding_named(&name).ok_or_else(|| {
+    crate::pgvalue::canonical_encoding(&name).ok_or_else(|| {
         error!(InvalidParameterValue, "argument to option \"encoding\" must be a valid encoding name")
             .with_hint("Available values: UTF8, SQL_ASCII, LATIN1, WIN1252.")
             .at(position)
@@ -197,9 +197,9 @@ fn flag(cursor: &mut Cursor<'_>, name: &str) -> Result<bool> {
     query::boolean(&text).ok_or_else(|| error!(SyntaxError, "{name} requires a Boolean value").at(position))
 }
 
-impl Options {
+impl RawCopyOptions {
     /// Validates the options as PostgreSQL does, fills in the defaults, and returns the format.
-    fn format(self, from: bool) -> Result<CopyFormat> {
+    fn into_format(self, from: bool) -> Result<CopyFormat> {
         let format = self.format.as_deref().unwrap_or("text");
         let refuse = |what: &str| Err(error!(FeatureNotSupported, "COPY {what}"));
         if format == "binary" {
@@ -233,7 +233,7 @@ impl Options {
                 "COPY null representation cannot use newline or carriage return"
             ));
         }
-        let delimiter = one_byte(self.delimiter, if csv { b',' } else { b'\t' }, "delimiter")?;
+        let delimiter = single_byte_option(self.delimiter, if csv { b',' } else { b'\t' }, "delimiter")?;
         if matches!(delimiter, b'\r' | b'\n') {
             return Err(error!(InvalidParameterValue, "COPY delimiter cannot be newline or carriage return"));
         }
@@ -249,8 +249,8 @@ impl Options {
             }
             return Ok(CopyFormat::Text { delimiter, null, header: self.header });
         }
-        let quote = one_byte(self.quote, b'"', "quote")?;
-        let escape = one_byte(self.escape, quote, "escape")?;
+        let quote = single_byte_option(self.quote, b'"', "quote")?;
+        let escape = single_byte_option(self.escape, quote, "escape")?;
         if delimiter == quote {
             return Err(error!(InvalidParameterValue, "COPY delimiter and quote must be different"));
         }
@@ -262,7 +262,7 @@ impl Options {
     }
 }
 
-fn one_byte(given: Option<(String, u32)>, default: u8, name: &str) -> Result<u8> {
+fn single_byte_option(given: Option<(String, u32)>, default: u8, name: &str) -> Result<u8> {
     match given {
         None => Ok(default),
         Some((text, _)) if text.len() == 1 => Ok(text.as_bytes()[0]),

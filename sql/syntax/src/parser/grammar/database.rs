@@ -1,8 +1,8 @@
 //! Parses CREATE, ALTER and USE DATABASE, and the commands FLUSH, COMPACT, KILL COMPACT and TRIM.
 //!
-//! Three tables classify the database options. [`NUMBERS`] lists integer options with their ranges, [`IGNORED`] lists
-//! options that have no effect, and [`REFUSED`] lists unsupported ones. PostgreSQL's options for CREATE DATABASE are
-//! ignored, except that an encoding other than UTF-8 is rejected.
+//! Three tables classify the database options. [`NUMBER_OPTIONS`] lists integer options with their ranges,
+//! [`IGNORED_OPTIONS`] lists options that have no effect, and [`UNSUPPORTED_OPTIONS`] lists unsupported ones.
+//! PostgreSQL's options for CREATE DATABASE are ignored, except that an encoding other than UTF-8 is rejected.
 
 use std::ops::RangeInclusive;
 
@@ -19,7 +19,7 @@ use crate::statement::{DatabaseOption, Statement, TimeBound};
 struct NumberOption {
     name: &'static str,
     range: RangeInclusive<i64>,
-    alter: bool,
+    alterable: bool,
     make: fn(i64) -> DatabaseOption,
 }
 
@@ -27,7 +27,7 @@ const I32_MAX: i64 = i32::MAX as i64;
 
 /// The integer options, each with its range and whether ALTER DATABASE accepts it. The ranges are TDengine's, except
 /// that of REPLICA.
-const NUMBERS: &[NumberOption] = &[
+const NUMBER_OPTIONS: &[NumberOption] = &[
     number("VGROUPS", 1..=1024, false, |n| DatabaseOption::Vgroups(n as u32)),
     number("REPLICA", 1..=5, true, |n| DatabaseOption::Replica(n as u8)),
     number("BUFFER", 3..=16384, true, |n| DatabaseOption::BufferMb(n as u32)),
@@ -65,7 +65,7 @@ const NUMBERS: &[NumberOption] = &[
 ];
 
 /// PostgreSQL's options and obsolete TDengine options, which accept any value and have no effect.
-const IGNORED: &[&str] = &[
+const IGNORED_OPTIONS: &[&str] = &[
     "OWNER",
     "TEMPLATE",
     "LOCALE",
@@ -82,7 +82,7 @@ const IGNORED: &[&str] = &[
 ];
 
 /// TDengine's options that Marigraph does not support.
-const REFUSED: &[&str] = &[
+const UNSUPPORTED_OPTIONS: &[&str] = &[
     "DNODES",
     "RETENTIONS",
     "S3_CHUNKPAGES",
@@ -103,7 +103,7 @@ const fn number(
     alter: bool,
     make: fn(i64) -> DatabaseOption,
 ) -> NumberOption {
-    NumberOption { name, range, alter, make }
+    NumberOption { name, range, alterable: alter, make }
 }
 
 const fn cachelast(n: i64) -> CacheModel {
@@ -137,7 +137,7 @@ pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
         return Ok(Statement::RenameDatabase(name, cursor.identifier()?));
     }
     if cursor.is_any(&["OWNER", "REFRESH"]) {
-        return Err(cursor.refuse("ALTER DATABASE with OWNER or REFRESH"));
+        return Err(cursor.unsupported("ALTER DATABASE with OWNER or REFRESH"));
     }
     if cursor.at_end() {
         return Err(cursor.unexpected());
@@ -154,33 +154,33 @@ pub(super) fn use_database(cursor: &mut Cursor<'_>) -> Result<Statement> {
 }
 
 /// Parses FLUSH, COMPACT and TRIM DATABASE. Unsupported clauses are rejected instead of being ignored.
-pub(super) fn operate(cursor: &mut Cursor<'_>) -> Result<Statement> {
+pub(super) fn maintenance(cursor: &mut Cursor<'_>) -> Result<Statement> {
     let verb = cursor.word_ahead().unwrap_or_default();
     cursor.skip();
     if verb == "COMPACT"
         && (cursor.is(0, "VGROUPS") || (cursor.peek(1).token == Token::Period && cursor.is(2, "VGROUPS")))
     {
-        return Err(cursor.refuse("COMPACT VGROUPS"));
+        return Err(cursor.unsupported("COMPACT VGROUPS"));
     }
     cursor.expect("DATABASE")?;
     let name = cursor.identifier()?;
     Ok(match verb.as_str() {
         "FLUSH" => Statement::Flush(name),
         "COMPACT" => {
-            let start = bound(cursor, "START")?;
-            let end = bound(cursor, "END")?;
+            let start = time_bound(cursor, "START")?;
+            let end = time_bound(cursor, "END")?;
             if cursor.is(0, "META_ONLY") {
-                return Err(cursor.refuse("COMPACT DATABASE … META_ONLY"));
+                return Err(cursor.unsupported("COMPACT DATABASE … META_ONLY"));
             }
             Statement::Compact { name, start, end }
         }
-        _ if cursor.is(0, "BWLIMIT") => return Err(cursor.refuse("TRIM DATABASE with BWLIMIT")),
+        _ if cursor.is(0, "BWLIMIT") => return Err(cursor.unsupported("TRIM DATABASE with BWLIMIT")),
         _ => Statement::Trim(name),
     })
 }
 
 /// Parses an optional `START WITH time` or `END WITH time`. The time is a string or a tick count.
-fn bound(cursor: &mut Cursor<'_>, word: &str) -> Result<Option<TimeBound>> {
+fn time_bound(cursor: &mut Cursor<'_>, word: &str) -> Result<Option<TimeBound>> {
     if !cursor.eat(word) {
         return Ok(None);
     }
@@ -228,16 +228,16 @@ fn options(cursor: &mut Cursor<'_>, alter: bool) -> Result<Vec<DatabaseOption>> 
 pub(super) fn option(cursor: &mut Cursor<'_>, alter: bool) -> Result<DatabaseOption> {
     let position = cursor.position();
     let Some(name) = cursor.word_ahead() else { return Err(cursor.unexpected()) };
-    if REFUSED.contains(&name.as_str()) {
-        return Err(cursor.refuse(&format!("database option {name}")));
+    if UNSUPPORTED_OPTIONS.contains(&name.as_str()) {
+        return Err(cursor.unsupported(&format!("database option {name}")));
     }
-    if let Some(option) = NUMBERS.iter().find(|option| option.name == name) {
-        if alter && !option.alter {
-            return Err(fixed(cursor, &name));
+    if let Some(option) = NUMBER_OPTIONS.iter().find(|option| option.name == name) {
+        if alter && !option.alterable {
+            return Err(immutable_option(cursor, &name));
         }
         cursor.skip();
         cursor.eat_token(&Token::Eq);
-        return Ok((option.make)(in_range(cursor, &name, &option.range)?));
+        return Ok((option.make)(integer_in_range(cursor, &name, &option.range)?));
     }
     let known = [
         "PRECISION",
@@ -252,11 +252,11 @@ pub(super) fn option(cursor: &mut Cursor<'_>, alter: bool) -> Result<DatabaseOpt
         "WAL_REMOTE",
     ]
     .contains(&name.as_str());
-    if !known && !IGNORED.contains(&name.as_str()) && !matches!(name.as_str(), "ENCODING" | "CONNECTION") {
+    if !known && !IGNORED_OPTIONS.contains(&name.as_str()) && !matches!(name.as_str(), "ENCODING" | "CONNECTION") {
         return Err(cursor.unexpected());
     }
     if alter && matches!(name.as_str(), "PRECISION" | "DURATION" | "DAYS") {
-        return Err(fixed(cursor, &name));
+        return Err(immutable_option(cursor, &name));
     }
     cursor.skip();
     cursor.eat_token(&Token::Eq);
@@ -265,14 +265,14 @@ pub(super) fn option(cursor: &mut Cursor<'_>, alter: bool) -> Result<DatabaseOpt
         "KEEP" => keep(cursor),
         "DURATION" | "DAYS" => {
             let minutes = minutes(cursor, &name)?;
-            check(&name, i64::from(minutes), &(60..=3650 * 1440), "60m to 3650d", position)?;
+            check_range(&name, i64::from(minutes), &(60..=3650 * 1440), "60m to 3650d", position)?;
             Ok(DatabaseOption::DurationMinutes(minutes))
         }
         "CACHEMODEL" => cachemodel(cursor),
         "COMMENT" => Ok(DatabaseOption::Comment(cursor.string()?)),
         "LEADER_ZONE" => Ok(DatabaseOption::LeaderZone(cursor.string()?)),
         "WAL_ARCHIVE" => Ok(DatabaseOption::WalArchive(cursor.string()?)),
-        "ARCHIVE_INTERVAL" => Ok(DatabaseOption::ArchiveInterval(in_range(cursor, &name, &(1..=3600))? as u32)),
+        "ARCHIVE_INTERVAL" => Ok(DatabaseOption::ArchiveInterval(integer_in_range(cursor, &name, &(1..=3600))? as u32)),
         "WAL_REMOTE" => Ok(DatabaseOption::WalRemote(cursor.string()?)),
         "ENCODING" => encoding(cursor),
         _ => {
@@ -290,14 +290,14 @@ pub(super) fn option(cursor: &mut Cursor<'_>, alter: bool) -> Result<DatabaseOpt
     }
 }
 
-fn fixed(cursor: &Cursor<'_>, name: &str) -> model::Error {
+fn immutable_option(cursor: &Cursor<'_>, name: &str) -> model::Error {
     error!(FeatureNotSupported, "cannot change {name} of an existing database")
         .with_hint("create a new database with the desired value and copy the data into it")
         .at(cursor.position())
 }
 
 /// Parses an integer, which may be quoted, and checks that it is within `range`.
-pub(super) fn in_range(cursor: &mut Cursor<'_>, name: &str, range: &RangeInclusive<i64>) -> Result<i64> {
+pub(super) fn integer_in_range(cursor: &mut Cursor<'_>, name: &str, range: &RangeInclusive<i64>) -> Result<i64> {
     let position = cursor.position();
     let value = if cursor.is_string() {
         let text = cursor.string()?;
@@ -305,11 +305,11 @@ pub(super) fn in_range(cursor: &mut Cursor<'_>, name: &str, range: &RangeInclusi
     } else {
         cursor.integer()?
     };
-    check(name, value, range, &format!("{} to {}", range.start(), range.end()), position)?;
+    check_range(name, value, range, &format!("{} to {}", range.start(), range.end()), position)?;
     Ok(value)
 }
 
-fn check(name: &str, value: i64, range: &RangeInclusive<i64>, valid: &str, position: u32) -> Result<()> {
+fn check_range(name: &str, value: i64, range: &RangeInclusive<i64>, valid: &str, position: u32) -> Result<()> {
     if range.contains(&value) {
         return Ok(());
     }
@@ -365,7 +365,7 @@ fn keep(cursor: &mut Cursor<'_>) -> Result<DatabaseOption> {
         // All values are in one string, such as '1d,2d,3d'.
         let text = cursor.string()?;
         let tiers: Result<Vec<u32>> = text.split(',').map(|part| to_minutes(part.trim(), "KEEP", position)).collect();
-        return tiers_of(&tiers?, position);
+        return keep_from_tiers(&tiers?, position);
     }
     let mut tiers = vec![minutes(cursor, "KEEP")?];
     // In an option list, a comma may also be followed by the next option.
@@ -373,12 +373,12 @@ fn keep(cursor: &mut Cursor<'_>) -> Result<DatabaseOption> {
     {
         tiers.push(minutes(cursor, "KEEP")?);
     }
-    tiers_of(&tiers, position)
+    keep_from_tiers(&tiers, position)
 }
 
-fn tiers_of(tiers: &[u32], position: u32) -> Result<DatabaseOption> {
+fn keep_from_tiers(tiers: &[u32], position: u32) -> Result<DatabaseOption> {
     for minutes in tiers {
-        check("KEEP", i64::from(*minutes), &(1440..=365_000 * 1440), "1d to 365000d", position)?;
+        check_range("KEEP", i64::from(*minutes), &(1440..=365_000 * 1440), "1d to 365000d", position)?;
     }
     let keep = match tiers {
         [a] => [*a; 3],

@@ -6,10 +6,10 @@ use sqlparser::tokenizer::Token;
 
 use crate::kill::Target;
 use crate::parser::cursor::Cursor;
-use crate::statement::{Cluster, DnodeName, Statement};
+use crate::statement::{ClusterStatement, DnodeName, Statement};
 
 /// The default internal port of a dnode, used if the statement specifies none.
-const PORT: u16 = 6030;
+const DEFAULT_PORT: u16 = 6030;
 
 /// Parses `CREATE DNODE 'host:port'`, `CREATE DNODE 'host' PORT n` or `CREATE DNODE host PORT n`.
 pub(super) fn create_dnode(cursor: &mut Cursor<'_>) -> Result<Statement> {
@@ -24,9 +24,9 @@ pub(super) fn create_dnode(cursor: &mut Cursor<'_>) -> Result<Statement> {
     } else if host.contains(':') {
         host
     } else {
-        format!("{host}:{PORT}")
+        format!("{host}:{DEFAULT_PORT}")
     };
-    check(&endpoint).map_err(|error| error.at(position))?;
+    check_endpoint(&endpoint).map_err(|error| error.at(position))?;
     cursor.expect_end()?;
     Ok(Statement::CreateDnode { endpoint })
 }
@@ -51,10 +51,10 @@ pub(super) fn drop_dnode(cursor: &mut Cursor<'_>) -> Result<Statement> {
     };
     let force = cursor.eat("FORCE");
     if cursor.is(0, "UNSAFE") {
-        return Err(cursor.refuse("DROP DNODE … UNSAFE, which loses rows,"));
+        return Err(cursor.unsupported("DROP DNODE … UNSAFE, which loses rows,"));
     }
     cursor.expect_end()?;
-    Ok(Statement::Cluster(Cluster::DropDnode { dnode, force }))
+    Ok(Statement::Cluster(ClusterStatement::DropDnode { dnode, force }))
 }
 
 /// Parses `DROP MNODE ON DNODE n`.
@@ -64,7 +64,7 @@ pub(super) fn drop_mnode(cursor: &mut Cursor<'_>) -> Result<Statement> {
     }
     let dnode = number(cursor, "dnode")?;
     cursor.expect_end()?;
-    Ok(Statement::Cluster(Cluster::DropMnode { dnode }))
+    Ok(Statement::Cluster(ClusterStatement::DropMnode { dnode }))
 }
 
 /// Parses `REDISTRIBUTE VGROUP n DNODE a [DNODE b …]`.
@@ -77,7 +77,7 @@ pub(super) fn redistribute(cursor: &mut Cursor<'_>) -> Result<Statement> {
         cursor.expect("DNODE")?;
         dnodes.push(number(cursor, "dnode")?);
     }
-    Ok(Statement::Cluster(Cluster::Redistribute { vgroup, dnodes }))
+    Ok(Statement::Cluster(ClusterStatement::Redistribute { vgroup, dnodes }))
 }
 
 /// Parses `SPLIT VGROUP n`.
@@ -86,10 +86,10 @@ pub(super) fn split(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("VGROUP")?;
     let vgroup = number(cursor, "vgroup")?;
     if cursor.is(0, "FORCE") {
-        return Err(cursor.refuse("SPLIT VGROUP … FORCE"));
+        return Err(cursor.unsupported("SPLIT VGROUP … FORCE"));
     }
     cursor.expect_end()?;
-    Ok(Statement::Cluster(Cluster::Split { vgroup }))
+    Ok(Statement::Cluster(ClusterStatement::Split { vgroup }))
 }
 
 /// Parses `BALANCE VGROUP` or `BALANCE VGROUP LEADER [DATABASE d]`.
@@ -99,11 +99,11 @@ pub(super) fn balance(cursor: &mut Cursor<'_>) -> Result<Statement> {
     let statement = if cursor.eat("LEADER") {
         let database = if cursor.eat("DATABASE") { Some(cursor.identifier()?) } else { None };
         if cursor.is(0, "ON") {
-            return Err(cursor.refuse("BALANCE VGROUP LEADER ON"));
+            return Err(cursor.unsupported("BALANCE VGROUP LEADER ON"));
         }
-        Cluster::BalanceLeaders { database }
+        ClusterStatement::BalanceLeaders { database }
     } else {
-        Cluster::Balance
+        ClusterStatement::Balance
     };
     cursor.expect_end()?;
     Ok(Statement::Cluster(statement))
@@ -127,7 +127,7 @@ pub(super) fn restore(cursor: &mut Cursor<'_>) -> Result<Statement> {
         cursor.expect(word)?;
     }
     cursor.expect_end()?;
-    Ok(Statement::Cluster(Cluster::Restore { vgroups }))
+    Ok(Statement::Cluster(ClusterStatement::Restore { vgroups }))
 }
 
 /// Parses `KILL TRANSACTION n`.
@@ -136,7 +136,7 @@ pub(super) fn kill_transaction(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("TRANSACTION")?;
     let id = number(cursor, "transaction")?;
     cursor.expect_end()?;
-    Ok(Statement::Cluster(Cluster::KillTransaction(u64::from(id))))
+    Ok(Statement::Cluster(ClusterStatement::KillTransaction(u64::from(id))))
 }
 
 /// Parses `KILL QUERY 'kill_id'` or `KILL CONNECTION conn_id`.
@@ -147,9 +147,10 @@ pub(super) fn kill(cursor: &mut Cursor<'_>) -> Result<Statement> {
         cursor.expect("CONNECTION")?;
     }
     let position = cursor.position();
-    let target = if query { Target::query(&cursor.string()?) } else { Target::connection(cursor.integer()?) };
+    let target =
+        if query { Target::from_query_id(&cursor.string()?) } else { Target::from_connection_id(cursor.integer()?) };
     cursor.expect_end()?;
-    Ok(Statement::Cluster(Cluster::Kill(target.map_err(|error| error.at(position))?)))
+    Ok(Statement::Cluster(ClusterStatement::Kill(target.map_err(|error| error.at(position))?)))
 }
 
 fn number(cursor: &mut Cursor<'_>, what: &str) -> Result<u32> {
@@ -168,7 +169,7 @@ fn host(cursor: &mut Cursor<'_>) -> Result<String> {
     Ok(host)
 }
 
-fn check(endpoint: &str) -> Result<()> {
+fn check_endpoint(endpoint: &str) -> Result<()> {
     let parts = endpoint.rsplit_once(':');
     let sound = parts.is_some_and(|(host, port)| {
         let named =

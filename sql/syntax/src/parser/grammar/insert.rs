@@ -31,7 +31,7 @@ pub(crate) fn insert(cursor: &mut Cursor<'_>) -> Result<Insert> {
 
 fn target(cursor: &mut Cursor<'_>) -> Result<InsertTarget> {
     if matches!(cursor.peek(0).token, Token::Placeholder(_) | Token::Question) {
-        return Err(cursor.refuse("using a parameter as the table name of INSERT").with_hint(
+        return Err(cursor.unsupported("using a parameter as the table name of INSERT").with_hint(
             "To pass the table name as a parameter, use INSERT INTO super_table (tbname, tags and columns …) \
                  VALUES ($1, …)",
         ));
@@ -44,7 +44,7 @@ fn target(cursor: &mut Cursor<'_>) -> Result<InsertTarget> {
     let using = if cursor.is(0, "USING") { Some(using(cursor)?) } else { None };
     let columns = if columns_before.is_some() { columns_before } else { columns(cursor)? };
     if cursor.is(0, "OVERRIDING") {
-        return Err(cursor.refuse("OVERRIDING"));
+        return Err(cursor.unsupported("OVERRIDING"));
     }
     let source = if cursor.eat("VALUES") {
         InsertSource::Values(rows(cursor)?)
@@ -82,7 +82,7 @@ pub(super) fn using(cursor: &mut Cursor<'_>) -> Result<Using> {
             comment = cursor.string()?;
         }
     }
-    Ok(Using { stable, tags, values, positions, opens, ttl_days, comment, hidden_tags: Vec::new() })
+    Ok(Using { stable, tags, values, positions, values_position: opens, ttl_days, comment, hidden_tags: Vec::new() })
 }
 
 /// Parses one or more rows, as in `(…)(…), (…)`. A trailing comma is allowed.
@@ -125,11 +125,11 @@ pub(super) fn expr_as_written(cursor: &mut Cursor<'_>) -> Result<Expr> {
     let at = usize::from(matches!(cursor.peek(0).token, Token::Plus | Token::Minus));
     let is_number = matches!(cursor.peek(at).token, Token::Number(..))
         && matches!(cursor.peek(at + 1).token, Token::Comma | Token::RParen | Token::EOF);
-    if !is_number || radix_prefix(cursor.written(at).as_bytes()).is_none() {
+    if !is_number || radix_prefix(cursor.token_text(at).as_bytes()).is_none() {
         return cursor.expr();
     }
     let sign = if at > 0 { cursor.peek(0).token.to_string() } else { String::new() };
-    let written = sign + cursor.written(at);
+    let written = sign + cursor.token_text(at);
     (0..=at).for_each(|_| cursor.skip());
     Ok(Expr::Value(Value::Number(written, false).into()))
 }

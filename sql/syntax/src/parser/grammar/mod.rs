@@ -18,7 +18,7 @@ mod user;
 use model::Result;
 
 use super::cursor::Cursor;
-use crate::statement::{Other, Statement};
+use crate::statement::{Statement, UnimplementedStatement};
 
 pub(crate) use insert::insert;
 
@@ -28,13 +28,13 @@ pub(crate) use insert::insert;
 ///
 /// 42601, 22023 or 0A000, with a position in the statement.
 pub(crate) fn statement(cursor: &mut Cursor<'_>) -> Result<Statement> {
-    let statement = one(cursor)?;
+    let statement = dispatch_statement(cursor)?;
     cursor.expect_end()?;
     Ok(statement)
 }
 
 /// Parses one statement and leaves the cursor after it.
-fn one(cursor: &mut Cursor<'_>) -> Result<Statement> {
+fn dispatch_statement(cursor: &mut Cursor<'_>) -> Result<Statement> {
     let Some(word) = cursor.word_ahead() else {
         return match cursor.peek(0).token {
             sqlparser::tokenizer::Token::LParen => query::query(cursor),
@@ -53,7 +53,7 @@ fn one(cursor: &mut Cursor<'_>) -> Result<Statement> {
         "DROP" => alter::drop(cursor),
         "TRUNCATE" => alter::truncate(cursor),
         "USE" => database::use_database(cursor),
-        "FLUSH" | "COMPACT" | "TRIM" => database::operate(cursor),
+        "FLUSH" | "COMPACT" | "TRIM" => database::maintenance(cursor),
         "KILL" if cursor.is(1, "COMPACT") => database::kill(cursor),
         "KILL" if cursor.is(1, "TRANSACTION") => dnode::kill_transaction(cursor),
         "KILL" if cursor.is(1, "QUERY") || cursor.is(1, "CONNECTION") => dnode::kill(cursor),
@@ -83,7 +83,7 @@ fn one(cursor: &mut Cursor<'_>) -> Result<Statement> {
         "EXECUTE" => session::execute(cursor),
         "DEALLOCATE" => session::deallocate(cursor),
         "DISCARD" => session::discard(cursor),
-        other => known(cursor, other),
+        other => unimplemented_statement(cursor, other),
     }
 }
 
@@ -99,23 +99,23 @@ fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
             cursor.expect("REPLACE")?;
             match cursor.word_ahead() {
                 Some(view) if view == "VIEW" => table::create_view(cursor, true),
-                Some(what) => refuse_object(cursor, "CREATE", &what),
+                Some(what) => reject_object(cursor, "CREATE", &what),
                 None => Err(cursor.unexpected()),
             }
         }
-        Some("INDEX") => Ok(accept(cursor, "CREATE INDEX")),
+        Some("INDEX") => Ok(accept_as_noop(cursor, "CREATE INDEX")),
         Some("REPLICA") => replica::create(cursor),
         Some("BACKUP") => schedule::create(cursor),
         Some("DNODE") => dnode::create_dnode(cursor),
         Some("MNODE") => dnode::create_mnode(cursor),
-        Some("QNODE" | "SNODE" | "BNODE") => cluster(cursor, "CREATE"),
-        Some(what) => refuse_object(cursor, "CREATE", what),
+        Some("QNODE" | "SNODE" | "BNODE") => reject_cluster_ddl(cursor, "CREATE"),
+        Some(what) => reject_object(cursor, "CREATE", what),
         None => Err(cursor.unexpected()),
     }
 }
 
 /// The kinds of objects that PostgreSQL or TDengine support but Marigraph does not.
-const OBJECTS: &[&str] = &[
+const UNSUPPORTED_OBJECTS: &[&str] = &[
     "ACCESS",
     "AGGREGATE",
     "ANODE",
@@ -166,46 +166,48 @@ const OBJECTS: &[&str] = &[
     "ROLE",
 ];
 
-fn refuse_object(cursor: &mut Cursor<'_>, verb: &str, what: &str) -> Result<Statement> {
-    if !OBJECTS.contains(&what) {
+fn reject_object(cursor: &mut Cursor<'_>, verb: &str, what: &str) -> Result<Statement> {
+    if !UNSUPPORTED_OBJECTS.contains(&what) {
         return Err(cursor.unexpected());
     }
     skip_rest(cursor);
-    Ok(Statement::Other(Other::Refuse(format!("{verb} {what} is not supported"))))
+    Ok(Statement::Other(UnimplementedStatement::Refuse(format!("{verb} {what} is not supported"))))
 }
 
 /// Skips cluster DDL that is recognized but not implemented yet, and returns a statement that rejects it.
-fn cluster(cursor: &mut Cursor<'_>, verb: &str) -> Result<Statement> {
+fn reject_cluster_ddl(cursor: &mut Cursor<'_>, verb: &str) -> Result<Statement> {
     let what = cursor.word_ahead().unwrap_or_default();
     skip_rest(cursor);
-    Ok(Statement::Other(Other::Refuse(format!("{verb} {what} is not supported yet"))))
+    Ok(Statement::Other(UnimplementedStatement::Refuse(format!("{verb} {what} is not supported yet"))))
 }
 
 /// Parses a statement that is recognized by its first word but not implemented. It is either accepted without effect or
 /// rejected.
-fn known(cursor: &mut Cursor<'_>, word: &str) -> Result<Statement> {
+fn unimplemented_statement(cursor: &mut Cursor<'_>, word: &str) -> Result<Statement> {
     let statement = match word {
         "LISTEN" => Statement::Accepted("LISTEN"),
         "UNLISTEN" => Statement::Accepted("UNLISTEN"),
         "NOTIFY" => Statement::Accepted("NOTIFY"),
         "LOCK" => Statement::Accepted("LOCK TABLE"),
         "CHECKPOINT" => Statement::Accepted("CHECKPOINT"),
-        "VACUUM" => Statement::Other(Other::Accept("VACUUM")),
-        "ANALYZE" | "ANALYSE" => Statement::Other(Other::Accept("ANALYZE")),
-        "REINDEX" => Statement::Other(Other::Accept("REINDEX")),
-        "CLUSTER" => Statement::Other(Other::Accept("CLUSTER")),
-        "COMMENT" => Statement::Other(Other::Accept("COMMENT")),
+        "VACUUM" => Statement::Other(UnimplementedStatement::Accept("VACUUM")),
+        "ANALYZE" | "ANALYSE" => Statement::Other(UnimplementedStatement::Accept("ANALYZE")),
+        "REINDEX" => Statement::Other(UnimplementedStatement::Accept("REINDEX")),
+        "CLUSTER" => Statement::Other(UnimplementedStatement::Accept("CLUSTER")),
+        "COMMENT" => Statement::Other(UnimplementedStatement::Accept("COMMENT")),
         "BALANCE" | "REDISTRIBUTE" | "SPLIT" | "MERGE" | "RESTORE" | "ASSIGN" | "OPEN" => {
             cursor.skip();
             let what = cursor.word_ahead().unwrap_or_default();
             let known =
                 matches!(what.as_str(), "VGROUP" | "VGROUPS" | "LEADER" | "DNODE" | "MNODE" | "VNODE" | "QNODE");
             let reason = if known { "yet" } else { "" };
-            Statement::Other(Other::Refuse(format!("{word} {what} is not supported {reason}").trim_end().to_owned()))
+            Statement::Other(UnimplementedStatement::Refuse(
+                format!("{word} {what} is not supported {reason}").trim_end().to_owned(),
+            ))
         }
         "GRANT" | "REVOKE" | "KILL" | "DO" | "CALL" | "IMPORT" | "LOAD" | "REFRESH" | "REASSIGN" | "SECURITY"
         | "PAUSE" | "RESUME" | "RELOAD" | "RECOVER" => {
-            Statement::Other(Other::Refuse(format!("{word} is not supported")))
+            Statement::Other(UnimplementedStatement::Refuse(format!("{word} is not supported")))
         }
         _ => return Err(cursor.unexpected()),
     };
@@ -213,9 +215,9 @@ fn known(cursor: &mut Cursor<'_>, word: &str) -> Result<Statement> {
     Ok(statement)
 }
 
-fn accept(cursor: &mut Cursor<'_>, tag: &'static str) -> Statement {
+fn accept_as_noop(cursor: &mut Cursor<'_>, tag: &'static str) -> Statement {
     skip_rest(cursor);
-    Statement::Other(Other::Accept(tag))
+    Statement::Other(UnimplementedStatement::Accept(tag))
 }
 
 /// Skips the rest of a statement that is accepted or rejected as a whole.

@@ -5,13 +5,13 @@ use sqlparser::ast::{self, Expr, Query, SetExpr};
 use sqlparser::tokenizer::Token;
 
 use crate::parser::cursor::Cursor;
-use crate::statement::{ChangedTable, Statement};
+use crate::statement::{Statement, TargetTable};
 
 /// Parses a query as a statement. asyncpg's type introspection query is replaced with an equivalent.
 pub(super) fn query(cursor: &mut Cursor<'_>) -> Result<Statement> {
     let query = select(cursor)?;
-    if let Some(text) = crate::parser::asyncpg::instead(&query) {
-        return crate::parser::statement(text, &Default::default());
+    if let Some(text) = crate::parser::asyncpg::replacement_for(&query) {
+        return crate::parser::parse_statement(text, &Default::default());
     }
     Ok(Statement::Query(query))
 }
@@ -20,7 +20,7 @@ pub(super) fn query(cursor: &mut Cursor<'_>) -> Result<Statement> {
 pub(super) fn select(cursor: &mut Cursor<'_>) -> Result<Box<Query>> {
     let position = cursor.position();
     let mut query = cursor.query()?;
-    fetch_is_limit(&mut query);
+    rewrite_fetch_to_limit(&mut query);
     let refused = match &*query.body {
         SetExpr::Insert(_) | SetExpr::Update(_) | SetExpr::Delete(_) | SetExpr::Merge(_) => {
             Some("WITH before a data-modifying statement")
@@ -67,7 +67,7 @@ pub(super) fn explain(cursor: &mut Cursor<'_>) -> Result<Statement> {
             cursor.expr()?;
         }
     }
-    let statement = Box::new(super::one(cursor)?);
+    let statement = Box::new(super::dispatch_statement(cursor)?);
     Ok(Statement::Explain { analyze, verbose, json, statement })
 }
 
@@ -103,10 +103,10 @@ pub(super) fn boolean(text: &str) -> Option<bool> {
 }
 
 /// Parses the target table `t [[AS] alias]`. A word in `ends` is not taken as an alias.
-fn changed(cursor: &mut Cursor<'_>, ends: &[&str]) -> Result<ChangedTable> {
+fn target_table(cursor: &mut Cursor<'_>, ends: &[&str]) -> Result<TargetTable> {
     let name = cursor.table()?;
     let named = cursor.eat("AS") || (matches!(cursor.peek(0).token, Token::Word(_)) && !cursor.is_any(ends));
-    Ok(ChangedTable { name, alias: if named { Some(cursor.identifier()?) } else { None } })
+    Ok(TargetTable { name, alias: if named { Some(cursor.identifier()?) } else { None } })
 }
 
 /// Parses `DELETE FROM t [[AS] alias] [WHERE …]`.
@@ -114,11 +114,11 @@ pub(super) fn delete(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("DELETE")?;
     cursor.expect("FROM")?;
     cursor.eat("ONLY");
-    let table = changed(cursor, &["USING", "WHERE", "RETURNING"])?;
+    let table = target_table(cursor, &["USING", "WHERE", "RETURNING"])?;
     if cursor.is(0, "USING") {
-        return Err(cursor.refuse("DELETE … USING"));
+        return Err(cursor.unsupported("DELETE … USING"));
     }
-    let condition = condition(cursor)?;
+    let condition = where_clause(cursor)?;
     Ok(Statement::Delete { table, condition })
 }
 
@@ -126,33 +126,33 @@ pub(super) fn delete(cursor: &mut Cursor<'_>) -> Result<Statement> {
 pub(super) fn update(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("UPDATE")?;
     cursor.eat("ONLY");
-    let table = changed(cursor, &["SET"])?;
+    let table = target_table(cursor, &["SET"])?;
     cursor.expect("SET")?;
     let assignments = cursor.list(|cursor| {
         if cursor.is_token(&Token::LParen) {
-            return Err(cursor.refuse("UPDATE … SET (columns) = (values)"));
+            return Err(cursor.unsupported("UPDATE … SET (columns) = (values)"));
         }
         let column = cursor.identifier()?;
         cursor.expect_token(&Token::Eq)?;
         Ok((column, cursor.expr()?))
     })?;
     if cursor.is(0, "FROM") {
-        return Err(cursor.refuse("UPDATE … FROM"));
+        return Err(cursor.unsupported("UPDATE … FROM"));
     }
-    let condition = condition(cursor)?;
+    let condition = where_clause(cursor)?;
     Ok(Statement::Update { table, assignments, condition })
 }
 
-fn condition(cursor: &mut Cursor<'_>) -> Result<Option<Expr>> {
+fn where_clause(cursor: &mut Cursor<'_>) -> Result<Option<Expr>> {
     let condition = if cursor.eat("WHERE") { Some(cursor.expr()?) } else { None };
     if cursor.is(0, "RETURNING") {
-        return Err(cursor.refuse("RETURNING"));
+        return Err(cursor.unsupported("RETURNING"));
     }
     Ok(condition)
 }
 
 /// Rewrites `FETCH FIRST n ROWS ONLY` to `LIMIT n`.
-fn fetch_is_limit(query: &mut Query) {
+fn rewrite_fetch_to_limit(query: &mut Query) {
     let plain = |fetch: &ast::Fetch| !fetch.percent && !fetch.with_ties;
     let Some(fetch) = query.fetch.take_if(|fetch| plain(fetch)) else { return };
     let one = || ast::Expr::Value(ast::Value::Number("1".to_owned(), false).with_empty_span());

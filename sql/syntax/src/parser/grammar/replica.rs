@@ -5,7 +5,7 @@ use model::replication::{Action, Alteration, Mode, Order, Url};
 use model::{Result, error};
 use sqlparser::tokenizer::Token;
 
-use super::backup::either;
+use super::backup::two_valued_option;
 use crate::parser::cursor::Cursor;
 use crate::statement::Statement;
 
@@ -17,7 +17,7 @@ pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
     let url = Url(cursor.string()?);
     let databases = if cursor.is(0, "DATABASE") { databases(cursor)? } else { Vec::new() };
     let option = |cursor: &mut Cursor<'_>| match cursor.eat("REVERSE") {
-        true => Ok(Alteration::Reverse(Url(text(cursor)?))),
+        true => Ok(Alteration::Reverse(Url(string_value(cursor)?))),
         false => option(cursor),
     };
     let options = if cursor.eat("WITH") { cursor.parenthesized(option)? } else { Vec::new() };
@@ -29,7 +29,7 @@ pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
 
 /// Parses `REPLICA { name | ALL } { ADD … | DROP … | STOP … | RESTART … | SET (…) | ACCEPT … }` after ALTER.
 pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
-    let name = which(cursor)?;
+    let name = replica_name(cursor)?;
     let action = match cursor.eat_any(&["ADD", "DROP", "STOP", "RESTART", "SET", "ACCEPT"]) {
         Some("ACCEPT") if cursor.eat("DIFFERENCES") => Action::AcceptDifferences,
         Some("ACCEPT") => {
@@ -40,7 +40,7 @@ pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
         Some("ADD") => Action::Add(databases(cursor)?),
         Some("DROP") => Action::Remove(databases(cursor)?),
         Some("SET") => Action::Set(cursor.parenthesized(|cursor| match cursor.eat("SOURCE") {
-            true => Ok(Alteration::Source(Url(text(cursor)?), String::new())),
+            true => Ok(Alteration::Source(Url(string_value(cursor)?), String::new())),
             false => option(cursor),
         })?),
         Some(word) => {
@@ -64,7 +64,7 @@ pub(super) fn drop(cursor: &mut Cursor<'_>) -> Result<Statement> {
         cursor.expect("DATABASE")?;
         Order::DropSubscriber(cursor.identifier()?)
     } else {
-        Order::Change(which(cursor)?, Action::Drop { force: cursor.eat("FORCE") })
+        Order::Change(replica_name(cursor)?, Action::Drop { force: cursor.eat("FORCE") })
     };
     Ok(Statement::Replica(order.into()))
 }
@@ -72,7 +72,7 @@ pub(super) fn drop(cursor: &mut Cursor<'_>) -> Result<Statement> {
 /// Parses `VERIFY REPLICA { name | ALL } [DATABASE d [, …]] [REPAIR]`.
 pub(super) fn verify(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("VERIFY")?;
-    let replica = which(cursor)?;
+    let replica = replica_name(cursor)?;
     let databases = if cursor.is(0, "DATABASE") { databases(cursor)? } else { Vec::new() };
     Ok(Statement::VerifyReplica(
         model::verification::Verification { replica, databases, repair: cursor.eat("REPAIR") }.into(),
@@ -98,7 +98,7 @@ pub(super) fn subscribe(cursor: &mut Cursor<'_>) -> Result<Statement> {
     Ok(Statement::Subscribe)
 }
 
-fn which(cursor: &mut Cursor<'_>) -> Result<Option<String>> {
+fn replica_name(cursor: &mut Cursor<'_>) -> Result<Option<String>> {
     cursor.expect("REPLICA")?;
     if cursor.eat("ALL") { Ok(None) } else { cursor.identifier().map(Some) }
 }
@@ -111,7 +111,7 @@ fn databases(cursor: &mut Cursor<'_>) -> Result<Vec<String>> {
     Ok(names)
 }
 
-fn text(cursor: &mut Cursor<'_>) -> Result<String> {
+fn string_value(cursor: &mut Cursor<'_>) -> Result<String> {
     cursor.eat_token(&Token::Eq);
     cursor.string()
 }
@@ -122,7 +122,9 @@ fn option(cursor: &mut Cursor<'_>) -> Result<Alteration> {
         cursor.unexpected().with_hint("Valid options for a replica are MODE, USERS, NEW_DATABASES and SINK")
     })?;
     if name == "USERS" {
-        return Ok(Alteration::Users(!cursor.is_token(&Token::Eq) || either(cursor, name, ["true", "false"])?));
+        return Ok(Alteration::Users(
+            !cursor.is_token(&Token::Eq) || two_valued_option(cursor, name, ["true", "false"])?,
+        ));
     }
     cursor.eat_token(&Token::Eq);
     let (position, value) = (cursor.position(), cursor.option_value()?);

@@ -17,15 +17,15 @@ pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
     let if_not_exists = cursor.if_not_exists();
     let name = cursor.identifier()?;
     cursor.expect("FOR")?;
-    let (databases, mut options) = backup::subject_and_store(cursor)?;
+    let (databases, mut options) = backup::databases_and_url(cursor)?;
     cursor.expect("EVERY")?;
-    let every_s = seconds(cursor)?;
-    let at = backup::time_after(cursor, "AT")?;
+    let every_s = interval_seconds(cursor)?;
+    let at = backup::time_clause(cursor, "AT")?;
     let (mut backups, mut days) = (None, None);
-    backup::with(cursor, |cursor| {
+    backup::with_options(cursor, |cursor| {
         match cursor.eat_any(&["KEEP_BACKUPS", "KEEP_DAYS"]) {
-            Some("KEEP_DAYS") => days = Some(positive(cursor, "KEEP_DAYS")?),
-            Some(option) => backups = Some(positive(cursor, option)?),
+            Some("KEEP_DAYS") => days = Some(positive_integer(cursor, "KEEP_DAYS")?),
+            Some(option) => backups = Some(positive_integer(cursor, option)?),
             None => backup::backup_option(
                 cursor,
                 &mut options,
@@ -50,7 +50,7 @@ pub(super) fn drop(cursor: &mut Cursor<'_>) -> Result<Statement> {
 }
 
 /// Parses the interval of EVERY, such as `6h`, and returns it in seconds.
-fn seconds(cursor: &mut Cursor<'_>) -> Result<u32> {
+fn interval_seconds(cursor: &mut Cursor<'_>) -> Result<u32> {
     let (position, text) = (cursor.position(), database::duration_text(cursor)?);
     let seconds = Duration::parse(&text).and_then(|of| of.count.checked_mul(of.unit.nanos()? / 1_000_000_000));
     seconds.and_then(|seconds| u32::try_from(seconds).ok()).filter(|seconds| *seconds > 0).ok_or_else(|| {
@@ -60,7 +60,7 @@ fn seconds(cursor: &mut Cursor<'_>) -> Result<u32> {
     })
 }
 
-fn positive(cursor: &mut Cursor<'_>, option: &str) -> Result<u32> {
+fn positive_integer(cursor: &mut Cursor<'_>, option: &str) -> Result<u32> {
     cursor.eat_token(&Token::Eq);
     let (position, number) = (cursor.position(), cursor.integer()?);
     let number = u32::try_from(number).ok().filter(|number| *number > 0);

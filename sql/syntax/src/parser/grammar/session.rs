@@ -13,7 +13,7 @@ use crate::statement::{Statement, TransactionModes};
 pub(super) fn set(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("SET")?;
     let session = cursor.eat_all(&["SESSION", "CHARACTERISTICS", "AS", "TRANSACTION"]);
-    if session || transaction_ahead(cursor) {
+    if session || eat_transaction(cursor) {
         let modes = modes(cursor)?;
         return if modes.is_empty() {
             Err(cursor.unexpected())
@@ -30,7 +30,7 @@ pub(super) fn set(cursor: &mut Cursor<'_>) -> Result<Statement> {
             super::skip_rest(cursor);
             return Ok(Statement::Accepted("SET"));
         }
-        return Err(cursor.refuse("SET SESSION AUTHORIZATION"));
+        return Err(cursor.unsupported("SET SESSION AUTHORIZATION"));
     }
     let local = cursor.eat("LOCAL");
     if !local && !matches!(cursor.peek(1).token, Token::Eq) && !cursor.is(1, "TO") {
@@ -52,10 +52,10 @@ pub(super) fn set(cursor: &mut Cursor<'_>) -> Result<Statement> {
         cursor.skip();
         return set("role", Some(vec![value(cursor)?]));
     }
-    let name = setting(cursor)?;
+    let name = setting_name(cursor)?;
     if cursor.is(0, "FROM") {
         return Err(cursor
-            .refuse("SET … FROM CURRENT")
+            .unsupported("SET … FROM CURRENT")
             .with_hint("Specify the value explicitly; SHOW displays the current one"));
     }
     if !(cursor.eat_token(&Token::Eq) || (name == "timezone" && cursor.is_string())) {
@@ -76,7 +76,7 @@ pub(super) fn preset(cursor: &mut Cursor<'_>, owner: Option<model::presets::Owne
 }
 
 /// Parses the name of a setting, which may have a dotted prefix, and returns it in lower case.
-fn setting(cursor: &mut Cursor<'_>) -> Result<String> {
+fn setting_name(cursor: &mut Cursor<'_>) -> Result<String> {
     let mut name = cursor.identifier()?.to_ascii_lowercase();
     while cursor.eat_token(&Token::Period) {
         name = format!("{name}.{}", cursor.identifier()?.to_ascii_lowercase());
@@ -85,7 +85,7 @@ fn setting(cursor: &mut Cursor<'_>) -> Result<String> {
 }
 
 /// Consumes `[LOCAL] TRANSACTION`, unless the word is used as the name of a setting. Returns whether it was consumed.
-fn transaction_ahead(cursor: &mut Cursor<'_>) -> bool {
+fn eat_transaction(cursor: &mut Cursor<'_>) -> bool {
     let at = usize::from(cursor.is(0, "LOCAL"));
     let found = cursor.is(at, "TRANSACTION") && cursor.peek(at + 1).token != Token::Eq && !cursor.is(at + 1, "TO");
     for _ in 0..if found { at + 1 } else { 0 } {
@@ -199,7 +199,7 @@ pub(super) fn reset(cursor: &mut Cursor<'_>) -> Result<Statement> {
     if cursor.eat_all(&["SESSION", "AUTHORIZATION"]) {
         return Ok(Statement::Accepted("RESET"));
     }
-    Ok(Statement::Reset(setting(cursor)?))
+    Ok(Statement::Reset(setting_name(cursor)?))
 }
 
 // ---- Transactions ----
@@ -218,14 +218,14 @@ pub(super) fn transaction(cursor: &mut Cursor<'_>) -> Result<Statement> {
             }
             Ok(Statement::Begin { modes: modes(cursor)?, start })
         }
-        "COMMIT" | "END" => Ok(Statement::Commit { chain: end(cursor, &word)? }),
+        "COMMIT" | "END" => Ok(Statement::Commit { chain: transaction_end(cursor, &word)? }),
         "ROLLBACK" | "ABORT" => {
             cursor.eat_any(&["WORK", "TRANSACTION"]);
             if cursor.eat("TO") {
                 cursor.eat("SAVEPOINT");
                 return Ok(Statement::RollbackTo(cursor.identifier()?));
             }
-            Ok(Statement::Rollback { chain: end(cursor, &word)? })
+            Ok(Statement::Rollback { chain: transaction_end(cursor, &word)? })
         }
         "SAVEPOINT" => Ok(Statement::Savepoint(cursor.identifier()?)),
         _ => {
@@ -236,9 +236,9 @@ pub(super) fn transaction(cursor: &mut Cursor<'_>) -> Result<Statement> {
 }
 
 /// Parses `[WORK | TRANSACTION] [AND [NO] CHAIN]`, and returns whether AND CHAIN was given.
-fn end(cursor: &mut Cursor<'_>, word: &str) -> Result<bool> {
+fn transaction_end(cursor: &mut Cursor<'_>, word: &str) -> Result<bool> {
     if cursor.is(0, "PREPARED") {
-        return Err(cursor.refuse(&format!("{word} PREPARED")));
+        return Err(cursor.unsupported(&format!("{word} PREPARED")));
     }
     cursor.eat_any(&["WORK", "TRANSACTION"]);
     cursor.eat_all(&["AND", "NO", "CHAIN"]);
@@ -275,7 +275,7 @@ pub(super) fn fetch(cursor: &mut Cursor<'_>) -> Result<Statement> {
     let only_move = cursor.is(0, "MOVE");
     cursor.skip();
     if cursor.is_any(&["FIRST", "LAST", "ABSOLUTE", "RELATIVE"]) && cursor.peek(1).token != Token::EOF {
-        return Err(cursor.refuse("FETCH with FIRST, LAST, ABSOLUTE or RELATIVE"));
+        return Err(cursor.unsupported("FETCH with FIRST, LAST, ABSOLUTE or RELATIVE"));
     }
     let named = matches!(cursor.peek(1).token, Token::EOF);
     let count = if named || cursor.eat("NEXT") {
@@ -285,9 +285,9 @@ pub(super) fn fetch(cursor: &mut Cursor<'_>) -> Result<Statement> {
     } else if cursor.eat("ALL") {
         None
     } else if cursor.eat("FORWARD") {
-        count(cursor)?
+        fetch_count(cursor)?
     } else if cursor.eat("BACKWARD") {
-        Some(count(cursor)?.map_or(i64::MIN, i64::wrapping_neg))
+        Some(fetch_count(cursor)?.map_or(i64::MIN, i64::wrapping_neg))
     } else if !cursor.is_any(&["FROM", "IN"]) {
         Some(cursor.integer()?)
     } else {
@@ -299,7 +299,7 @@ pub(super) fn fetch(cursor: &mut Cursor<'_>) -> Result<Statement> {
 }
 
 /// Parses the optional `n` or `ALL` after FORWARD or BACKWARD. The default is 1.
-fn count(cursor: &mut Cursor<'_>) -> Result<Option<i64>> {
+fn fetch_count(cursor: &mut Cursor<'_>) -> Result<Option<i64>> {
     if cursor.eat("ALL") {
         return Ok(None);
     }
@@ -324,7 +324,7 @@ pub(super) fn close(cursor: &mut Cursor<'_>) -> Result<Statement> {
 pub(super) fn prepare(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("PREPARE")?;
     if cursor.is(0, "TRANSACTION") && cursor.peek(1).token != Token::LParen && !cursor.is(1, "AS") {
-        return Err(cursor.refuse("PREPARE TRANSACTION"));
+        return Err(cursor.unsupported("PREPARE TRANSACTION"));
     }
     let name = cursor.identifier()?;
     let types = if cursor.is_token(&Token::LParen) { cursor.parenthesized(type_name)? } else { Vec::new() };
@@ -338,7 +338,7 @@ pub(super) fn prepare(cursor: &mut Cursor<'_>) -> Result<Statement> {
     if cursor.is(0, "EXPLAIN") {
         return Err(error!(FeatureNotSupported, "PREPARE of EXPLAIN is not supported").at(position));
     }
-    super::one(cursor)?;
+    super::dispatch_statement(cursor)?;
     Ok(Statement::Prepare { name, types, text })
 }
 

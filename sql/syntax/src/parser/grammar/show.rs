@@ -7,7 +7,7 @@ use crate::parser::cursor::Cursor;
 use crate::statement::{Show, Statement, TableName};
 
 /// The keywords of TDengine's SHOW statements that have no further arguments.
-const THINGS: &[&str] = &[
+const SIMPLE_FORMS: &[&str] = &[
     "DNODES",
     "MNODES",
     "QNODES",
@@ -50,7 +50,7 @@ pub(super) fn describe(cursor: &mut Cursor<'_>) -> Result<Statement> {
 /// Parses a SHOW statement, which is either one of TDengine's forms or the name of a setting.
 pub(super) fn show(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("SHOW")?;
-    if let Some(show) = special(cursor)? {
+    if let Some(show) = keyword_form(cursor)? {
         return Ok(Statement::Show(show));
     }
     for (words, name) in [
@@ -62,10 +62,10 @@ pub(super) fn show(cursor: &mut Cursor<'_>) -> Result<Statement> {
             return Ok(Statement::ShowSetting(name.to_owned()));
         }
     }
-    if let Some(show) = of_database(cursor)? {
+    if let Some(show) = database_form(cursor)? {
         return Ok(Statement::Show(show));
     }
-    let things = cursor.word_ahead().filter(|word| THINGS.contains(&word.as_str()));
+    let things = cursor.word_ahead().filter(|word| SIMPLE_FORMS.contains(&word.as_str()));
     if let Some(thing) = things {
         cursor.skip();
         if thing == "CLUSTER" && cursor.eat("ALIVE") {
@@ -81,7 +81,7 @@ pub(super) fn show(cursor: &mut Cursor<'_>) -> Result<Statement> {
 }
 
 /// Parses the forms of SHOW that have a grammar of their own, such as SHOW CREATE TABLE. Returns `None` for all others.
-fn special(cursor: &mut Cursor<'_>) -> Result<Option<Show>> {
+fn keyword_form(cursor: &mut Cursor<'_>) -> Result<Option<Show>> {
     if let Some(show) = super::backup::show(cursor)? {
         return Ok(Some(show));
     }
@@ -94,7 +94,7 @@ fn special(cursor: &mut Cursor<'_>) -> Result<Option<Show>> {
     if cursor.is_any(&["NORMAL", "CHILD"]) {
         let kind = cursor.word_ahead().unwrap_or_default().to_lowercase();
         cursor.skip();
-        let database = prefix(cursor)?;
+        let database = database_prefix(cursor)?;
         cursor.expect("TABLES")?;
         return tables(cursor, kind, database).map(Some);
     }
@@ -110,28 +110,28 @@ fn special(cursor: &mut Cursor<'_>) -> Result<Option<Show>> {
     if cursor.eat_all(&["TABLE", "TAGS"]) {
         let tags = if cursor.is(0, "FROM") { Vec::new() } else { cursor.list(Cursor::identifier)? };
         cursor.expect("FROM")?;
-        return Ok(Some(Show::TableTags(tags, from_table(cursor)?)));
+        return Ok(Some(Show::TableTags(tags, table_in_database(cursor)?)));
     }
     if cursor.eat_all(&["TABLE", "DISTRIBUTED"]) {
-        return Err(cursor.refuse("SHOW TABLE DISTRIBUTED").with_hint(
+        return Err(cursor.unsupported("SHOW TABLE DISTRIBUTED").with_hint(
             "Tables share their files. See information_schema.ins_disk_usage for the disk usage of each vgroup",
         ));
     }
     if cursor.eat_all(&["TAGS", "FROM"]) {
-        return Ok(Some(Show::Tags(from_table(cursor)?)));
+        return Ok(Some(Show::Tags(table_in_database(cursor)?)));
     }
     if cursor.eat_all(&["INDEXES", "FROM"]) {
-        return Ok(Some(Show::Indexes(from_table(cursor)?)));
+        return Ok(Some(Show::Indexes(table_in_database(cursor)?)));
     }
     if cursor.is(0, "COMPACT") && matches!(cursor.peek(1).token, Token::Number(..)) {
         cursor.skip();
         return Ok(Some(Show::Compact(cursor.integer()?)));
     }
-    of_cluster(cursor)
+    cluster_form(cursor)
 }
 
 /// Parses the multi-word forms of SHOW that describe the cluster and its dnodes.
-fn of_cluster(cursor: &mut Cursor<'_>) -> Result<Option<Show>> {
+fn cluster_form(cursor: &mut Cursor<'_>) -> Result<Option<Show>> {
     for words in [["SYSTEM", "DATABASES"], ["USER", "PRIVILEGES"]] {
         if cursor.eat_all(&words) {
             return Ok(Some(Show::Thing(words.join(" ").to_lowercase())));
@@ -148,7 +148,7 @@ fn of_cluster(cursor: &mut Cursor<'_>) -> Result<Option<Show>> {
 }
 
 /// Parses `table [FROM db]`.
-fn from_table(cursor: &mut Cursor<'_>) -> Result<TableName> {
+fn table_in_database(cursor: &mut Cursor<'_>) -> Result<TableName> {
     let mut table = cursor.table()?;
     if cursor.eat("FROM") {
         table.qualifier = vec![cursor.identifier()?];
@@ -157,7 +157,7 @@ fn from_table(cursor: &mut Cursor<'_>) -> Result<TableName> {
 }
 
 /// Parses an optional `db.` prefix before a keyword.
-fn prefix(cursor: &mut Cursor<'_>) -> Result<Option<String>> {
+fn database_prefix(cursor: &mut Cursor<'_>) -> Result<Option<String>> {
     if cursor.peek(1).token != Token::Period {
         return Ok(None);
     }
@@ -168,7 +168,7 @@ fn prefix(cursor: &mut Cursor<'_>) -> Result<Option<String>> {
 
 /// Parses `[db.]TABLES`, `[db.]STABLES`, `[db.]VGROUPS`, `db.ALIVE`, `[db.]VIEWS` or `db.STREAMS`. Consumes nothing if
 /// none of these comes next.
-fn of_database(cursor: &mut Cursor<'_>) -> Result<Option<Show>> {
+fn database_form(cursor: &mut Cursor<'_>) -> Result<Option<Show>> {
     let at = if cursor.peek(1).token == Token::Period { 2 } else { 0 };
     let known =
         ["TABLES", "STABLES", "VGROUPS", "ALIVE", "VIEWS", "STREAMS"].into_iter().find(|word| cursor.is(at, word));
@@ -176,24 +176,24 @@ fn of_database(cursor: &mut Cursor<'_>) -> Result<Option<Show>> {
     if word == "STREAMS" && at == 0 {
         return Ok(None);
     }
-    let database = prefix(cursor)?;
+    let database = database_prefix(cursor)?;
     cursor.skip();
     Ok(Some(match word {
         "TABLES" => tables(cursor, String::new(), database)?,
-        "STABLES" => Show::Stables(or_from(cursor, database)?, like(cursor)?),
-        "VGROUPS" => Show::Vgroups(or_from(cursor, database)?),
+        "STABLES" => Show::Stables(database_or_from(cursor, database)?, like(cursor)?),
+        "VGROUPS" => Show::Vgroups(database_or_from(cursor, database)?),
         "ALIVE" => Show::Alive(database),
-        "VIEWS" => Show::Views(or_from(cursor, database)?, like(cursor)?),
+        "VIEWS" => Show::Views(database_or_from(cursor, database)?, like(cursor)?),
         _ => Show::Streams(database.unwrap_or_default()),
     }))
 }
 
 fn tables(cursor: &mut Cursor<'_>, kind: String, database: Option<String>) -> Result<Show> {
-    Ok(Show::Tables(kind, or_from(cursor, database)?, like(cursor)?))
+    Ok(Show::Tables(kind, database_or_from(cursor, database)?, like(cursor)?))
 }
 
 /// Parses an optional `FROM db` after the keyword, unless a `db.` prefix already gave the database.
-fn or_from(cursor: &mut Cursor<'_>, database: Option<String>) -> Result<Option<String>> {
+fn database_or_from(cursor: &mut Cursor<'_>, database: Option<String>) -> Result<Option<String>> {
     if database.is_none() && cursor.eat_any(&["FROM", "IN"]).is_some() {
         return Ok(Some(cursor.identifier()?));
     }

@@ -4,7 +4,7 @@ use model::schema::{Column, Compression};
 use model::{Result, error};
 use sqlparser::tokenizer::Token;
 
-use super::types::{Definition, definition};
+use super::types::{ColumnDefinition, column_definition};
 use super::{database, insert, query};
 use crate::parser::cursor::Cursor;
 use crate::statement::{CreateChild, CreateTable, CreateTableAs, Expiry, Statement, TableName};
@@ -20,7 +20,7 @@ pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
     }
     let if_not_exists = cursor.if_not_exists();
     if cursor.is(0, "USING") {
-        return Err(cursor.refuse("CREATE TABLE USING … FILE").with_hint(
+        return Err(cursor.unsupported("CREATE TABLE USING … FILE").with_hint(
             "A single CREATE TABLE can create thousands of child tables: a USING st TAGS (…) b USING st TAGS (…) …",
         ));
     }
@@ -29,7 +29,7 @@ pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
         return children(cursor, table, if_not_exists);
     }
     if cursor.is_any(&["PARTITION", "OF"]) {
-        return Err(cursor.refuse("CREATE TABLE with PARTITION OF or OF"));
+        return Err(cursor.unsupported("CREATE TABLE with PARTITION OF or OF"));
     }
     let mut create = CreateTable {
         table,
@@ -37,7 +37,7 @@ pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
         tags: None,
         primary_key: Vec::new(),
         serial: false,
-        timed: false,
+        starts_with_timestamp: false,
         kind: None,
         temporary,
         comment: None,
@@ -58,7 +58,7 @@ pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
     }
     while option(cursor, &mut create)? {}
     if cursor.is(0, "AS") {
-        return Err(cursor.refuse("CREATE TABLE … AS SELECT with column definitions"));
+        return Err(cursor.unsupported("CREATE TABLE … AS SELECT with column definitions"));
     }
     Ok(Statement::CreateTable(Box::new(create)))
 }
@@ -72,10 +72,10 @@ fn elements(cursor: &mut Cursor<'_>, create: &mut CreateTable) -> Result<()> {
         if !constraint(cursor, &mut key)? {
             if create.columns.is_empty() {
                 let zoned = cursor.is(2, "WITH") || cursor.is(2, "WITHOUT") || cursor.peek(2).token == Token::LParen;
-                create.timed = cursor.is(1, "TIMESTAMP") && !zoned;
+                create.starts_with_timestamp = cursor.is(1, "TIMESTAMP") && !zoned;
             }
-            let Definition { column, primary_key, serial } = definition(cursor, &create.table.name)?;
-            once(&create.columns, &column, position)?;
+            let ColumnDefinition { column, primary_key, serial } = column_definition(cursor, &create.table.name)?;
+            reject_duplicate_column(&create.columns, &column, position)?;
             if primary_key {
                 create.primary_key.push(create.columns.len() as u16);
             }
@@ -97,7 +97,7 @@ fn elements(cursor: &mut Cursor<'_>, create: &mut CreateTable) -> Result<()> {
     Ok(())
 }
 
-fn once(columns: &[Column], column: &Column, position: u32) -> Result<()> {
+fn reject_duplicate_column(columns: &[Column], column: &Column, position: u32) -> Result<()> {
     if columns.iter().any(|other| other.name == column.name) {
         return Err(error!(DuplicateColumn, "column \"{}\" specified more than once", column.name).at(position));
     }
@@ -123,10 +123,10 @@ fn constraint(cursor: &mut Cursor<'_>, key: &mut Vec<(String, u32)>) -> Result<b
         || (cursor.is(0, "EXCLUDE") && (opens(1) || cursor.is(1, "USING")));
     if refused {
         let word = cursor.word_ahead().unwrap_or_default();
-        return Err(cursor.refuse(&format!("the constraint {word}")));
+        return Err(cursor.unsupported(&format!("the constraint {word}")));
     }
     if cursor.is(0, "LIKE") && matches!(cursor.peek(1).token, Token::Word(_)) && !opens(2) {
-        return Err(cursor.refuse("CREATE TABLE … (LIKE …)"));
+        return Err(cursor.unsupported("CREATE TABLE … (LIKE …)"));
     }
     Ok(false)
 }
@@ -136,13 +136,13 @@ fn tags(cursor: &mut Cursor<'_>, create: &CreateTable) -> Result<Vec<Column>> {
     let mut tags: Vec<Column> = Vec::new();
     loop {
         let position = cursor.position();
-        let definition = definition(cursor, &create.table.name)?;
+        let definition = column_definition(cursor, &create.table.name)?;
         if definition.primary_key || definition.serial || definition.column.default.is_some() {
             return Err(error!(InvalidTableDefinition, "a tag cannot be a key or have a default").at(position));
         }
-        untouched(&definition.column, position)?;
-        once(&tags, &definition.column, position)?;
-        once(&create.columns, &definition.column, position)?;
+        reject_tag_compression(&definition.column, position)?;
+        reject_duplicate_column(&tags, &definition.column, position)?;
+        reject_duplicate_column(&create.columns, &definition.column, position)?;
         tags.push(definition.column);
         if !cursor.eat_token(&Token::Comma) {
             cursor.expect_token(&Token::RParen)?;
@@ -152,7 +152,7 @@ fn tags(cursor: &mut Cursor<'_>, create: &CreateTable) -> Result<Vec<Column>> {
 }
 
 /// Rejects ENCODE, COMPRESS and LEVEL on a tag. Tags are not stored in blocks, so these options do not apply.
-pub(super) fn untouched(tag: &Column, position: u32) -> Result<()> {
+pub(super) fn reject_tag_compression(tag: &Column, position: u32) -> Result<()> {
     if tag.compression == Compression::default() {
         return Ok(());
     }
@@ -170,7 +170,7 @@ fn option(cursor: &mut Cursor<'_>, create: &mut CreateTable) -> Result<bool> {
         "TTL" | "KEEP" => create.expiries.push(expiry(cursor)?),
         "VIRTUAL" => {
             return Err(cursor
-                .refuse("the table option VIRTUAL")
+                .unsupported("the table option VIRTUAL")
                 .with_hint("Use a view with FULL JOIN … USING (ts), which returns the same rows"));
         }
         "SMA" => {
@@ -184,7 +184,7 @@ fn option(cursor: &mut Cursor<'_>, create: &mut CreateTable) -> Result<bool> {
             }
             create.ignored.push(word);
         }
-        "WITH" => with(cursor, create)?,
+        "WITH" => with_options(cursor, create)?,
         "WITHOUT" => {
             cursor.skip();
             cursor.expect("OIDS")?;
@@ -195,7 +195,7 @@ fn option(cursor: &mut Cursor<'_>, create: &mut CreateTable) -> Result<bool> {
             create.ignored.push(word);
         }
         "ROLLUP" | "MAX_DELAY" | "WATERMARK" | "DELETE_MARK" | "INHERITS" | "PARTITION" | "ON" => {
-            return Err(cursor.refuse(&format!("the table option {word}")));
+            return Err(cursor.unsupported(&format!("the table option {word}")));
         }
         _ => return Ok(false),
     }
@@ -219,11 +219,11 @@ pub(super) fn expiry(cursor: &mut Cursor<'_>) -> Result<Expiry> {
 
 /// Parses the number of days after TTL.
 pub(super) fn ttl(cursor: &mut Cursor<'_>) -> Result<u32> {
-    database::in_range(cursor, "TTL", &(0..=i64::from(i32::MAX))).map(|days| days as u32)
+    database::integer_in_range(cursor, "TTL", &(0..=i64::from(i32::MAX))).map(|days| days as u32)
 }
 
 /// Parses `WITH (kind = 'plain', …)`. PostgreSQL's storage parameters are accepted but have no effect.
-fn with(cursor: &mut Cursor<'_>, create: &mut CreateTable) -> Result<()> {
+fn with_options(cursor: &mut Cursor<'_>, create: &mut CreateTable) -> Result<()> {
     cursor.expect("WITH")?;
     let parameters = cursor.parenthesized(|cursor| {
         let name = cursor.column()?;
@@ -270,25 +270,25 @@ fn children(cursor: &mut Cursor<'_>, table: TableName, if_not_exists: bool) -> R
 fn create_as(cursor: &mut Cursor<'_>, mut create: CreateTable, named: bool) -> Result<Statement> {
     let names = if named { cursor.parenthesized(Cursor::column)? } else { Vec::new() };
     if cursor.is(0, "WITH") {
-        with(cursor, &mut create)?;
+        with_options(cursor, &mut create)?;
     }
     cursor.expect("AS")?;
     let query = query::select(cursor)?;
     let empty = cursor.eat_all(&["WITH", "NO", "DATA"]);
     cursor.eat_all(&["WITH", "DATA"]);
-    Ok(Statement::CreateTableAs(Box::new(CreateTableAs { create, names, query, empty })))
+    Ok(Statement::CreateTableAs(Box::new(CreateTableAs { create, names, query, no_data: empty })))
 }
 
 /// Parses `VIEW v [(columns)] AS query` after CREATE or CREATE OR REPLACE.
 pub(super) fn create_view(cursor: &mut Cursor<'_>, or_replace: bool) -> Result<Statement> {
     cursor.expect("VIEW")?;
     if cursor.is(0, "IF") {
-        return Err(cursor.refuse("CREATE VIEW IF NOT EXISTS"));
+        return Err(cursor.unsupported("CREATE VIEW IF NOT EXISTS"));
     }
     let view = cursor.table()?;
     let columns = if cursor.is_token(&Token::LParen) { cursor.parenthesized(Cursor::column)? } else { Vec::new() };
     cursor.expect("AS")?;
     let start = cursor.position();
     query::select(cursor)?;
-    Ok(Statement::CreateView { view, columns, query: cursor.stored(start)?, or_replace })
+    Ok(Statement::CreateView { view, columns, query: cursor.stored_text(start)?, or_replace })
 }

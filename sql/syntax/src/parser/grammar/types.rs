@@ -13,7 +13,7 @@ const STRING_BYTES_MAX: u32 = 65_517;
 const NCHAR_CHARACTERS_MAX: u32 = 16_379;
 
 /// A parsed column definition, with the parts of it that affect the table as a whole.
-pub(super) struct Definition {
+pub(super) struct ColumnDefinition {
     pub(super) column: Column,
     pub(super) primary_key: bool,
     pub(super) serial: bool,
@@ -76,7 +76,7 @@ pub(super) fn data_type(cursor: &mut Cursor<'_>) -> Result<(DataType, bool)> {
         }
     };
     if cursor.is_token(&Token::LBracket) || cursor.is(0, "ARRAY") {
-        return Err(cursor.refuse("an array type for a column"));
+        return Err(cursor.unsupported("an array type for a column"));
     }
     Ok((data_type, serial))
 }
@@ -167,10 +167,11 @@ fn decimal(cursor: &mut Cursor<'_>, position: u32) -> Result<DataType> {
 }
 
 /// Parses a column definition: `name type [modifiers]`.
-pub(super) fn definition(cursor: &mut Cursor<'_>, table: &str) -> Result<Definition> {
+pub(super) fn column_definition(cursor: &mut Cursor<'_>, table: &str) -> Result<ColumnDefinition> {
     let name = cursor.identifier()?;
     let (data_type, serial) = data_type(cursor)?;
-    let mut definition = Definition { column: Column::new(ColumnId(0), name, data_type), primary_key: false, serial };
+    let mut definition =
+        ColumnDefinition { column: Column::new(ColumnId(0), name, data_type), primary_key: false, serial };
     while modifier(cursor, &mut definition)? {}
     if definition.serial {
         let column = &mut definition.column;
@@ -180,7 +181,7 @@ pub(super) fn definition(cursor: &mut Cursor<'_>, table: &str) -> Result<Definit
     Ok(definition)
 }
 
-fn modifier(cursor: &mut Cursor<'_>, definition: &mut Definition) -> Result<bool> {
+fn modifier(cursor: &mut Cursor<'_>, definition: &mut ColumnDefinition) -> Result<bool> {
     let column = &mut definition.column;
     let Some(word) = cursor.word_ahead() else { return Ok(false) };
     match word.as_str() {
@@ -223,11 +224,11 @@ fn modifier(cursor: &mut Cursor<'_>, definition: &mut Definition) -> Result<bool
                 cursor.expect("DEFAULT")?;
             }
             if !cursor.eat_all(&["AS", "IDENTITY"]) {
-                return Err(cursor.refuse("a generated column"));
+                return Err(cursor.unsupported("a generated column"));
             }
             definition.serial = true;
         }
-        "UNIQUE" | "CHECK" | "REFERENCES" => return Err(cursor.refuse(&format!("the constraint {word}"))),
+        "UNIQUE" | "CHECK" | "REFERENCES" => return Err(cursor.unsupported(&format!("the constraint {word}"))),
         _ => return Ok(false),
     }
     Ok(true)
@@ -285,11 +286,11 @@ fn default(cursor: &mut Cursor<'_>) -> Result<String> {
         first = false;
         cursor.skip();
     }
-    let text = cursor.stored(start)?;
+    let text = cursor.stored_text(start)?;
     if text.is_empty() {
         return Err(cursor.unexpected());
     }
-    crate::parser::expression(&text).map_err(|error| {
+    crate::parser::parse_expression(&text).map_err(|error| {
         let position = error.fields().position.unwrap_or(1);
         error.at(position + start - 1)
     })?;

@@ -37,7 +37,7 @@ pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
         ),
     ] {
         if cursor.is_any(words) {
-            return Err(cursor.refuse(&format!("ALTER USER … {what}")).with_hint(way));
+            return Err(cursor.unsupported(&format!("ALTER USER … {what}")).with_hint(way));
         }
     }
     cursor.eat("WITH");

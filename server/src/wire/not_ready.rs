@@ -1,0 +1,62 @@
+//! Refuses clients while a starting server waits for its cluster, so that they can try the next host.
+
+use std::time::Duration;
+
+use bytes::Buf;
+use cluster::Waiting;
+use model::error;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+
+use super::encryption::{ENCRYPTION_DECLINED, GSS_REQUEST, SSL_REQUEST};
+use super::frame::Input;
+use super::output::Output;
+
+/// The interval between two checks of whether startup is waiting. A client of a server that is starting normally is
+/// left in the backlog, and is served shortly.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The timeout for refusing one client.
+const REJECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The maximum number of clients that are refused concurrently.
+const CONCURRENT_REJECTS_MAX: usize = 64;
+
+/// Refuses connections while startup waits for the cluster. Runs until the future is dropped.
+pub(crate) async fn reject_during_startup(listener: &TcpListener, waiting: &Waiting) -> ! {
+    let mut told = JoinSet::new();
+    loop {
+        let Some(why) = waiting.reason() else {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            continue;
+        };
+        if let Ok(Ok((stream, _))) = tokio::time::timeout(POLL_INTERVAL, listener.accept()).await {
+            told.spawn(tokio::time::timeout(REJECT_TIMEOUT, reject_client(stream, why)));
+        }
+        if told.len() >= CONCURRENT_REJECTS_MAX {
+            told.join_next().await;
+        }
+        while told.try_join_next().is_some() {}
+    }
+}
+
+/// Responds to any startup packet with the error 57P03.
+async fn reject_client(stream: TcpStream, why: String) {
+    let (reader, writer) = stream.into_split();
+    let (mut input, mut output) = (Input::new(reader), Output::new(writer));
+    loop {
+        match input.startup_packet() {
+            Ok(None) if input.fill().await.is_ok() => continue,
+            Ok(Some(packet)) if matches!(packet.chunk().get_u32(), SSL_REQUEST | GSS_REQUEST) => {
+                output.buffer().extend_from_slice(ENCRYPTION_DECLINED);
+                if output.flush().await.is_ok() {
+                    continue;
+                }
+            }
+            Ok(Some(_)) => {
+                output.put_fatal(&error!(CannotConnectNow, "the server is starting").with_detail(why));
+                let _ = output.flush().await;
+            }
+            Ok(None) | Err(_) => {}
+        }
+        return output.close().await;
+    }
+}

@@ -1,0 +1,224 @@
+//! The pre-authentication pool, which limits the connections that have not logged in yet.
+//!
+//! A client that connects and sends nothing uses a slot and a file descriptor that others need. So the slots are few,
+//! and when all are taken, the connection that has waited longest for its client is evicted. If none is waiting for its
+//! client, the next connection waits to be accepted. Start reading at [`PreAuthPool::acquire`].
+
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::os::fd::{AsFd, AsRawFd};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use model::{Result, error};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::guard::WireError;
+
+/// The maximum number of slots. A low open file limit reduces it.
+const SLOTS_MAX: usize = 256;
+/// The time for which a connection is protected from eviction. Its first bytes may have arrived while the thread that
+/// reads them is busy.
+const EVICTION_GRACE: Duration = Duration::from_millis(250);
+/// The advice for running out of file descriptors.
+const FILE_LIMIT_HINT: &str = "raise the open file limit (ulimit -n, LimitNOFILE) and restart the server";
+
+/// A bounded pool of slots for connections that have not logged in yet.
+pub(crate) struct PreAuthPool {
+    slots: usize,
+    /// The highest file descriptor that a session may have. Higher ones are reserved for pending connections, vnodes
+    /// and HTTP.
+    last_session_fd: u64,
+    files_max: u64,
+    state: Mutex<PoolState>,
+    /// Notified when a slot is released.
+    released: Notify,
+}
+
+/// The mutable state of the pre-authentication pool.
+#[derive(Default)]
+struct PoolState {
+    taken: usize,
+    wait_count: u64,
+    /// The connections that are waiting for their client, each with the start of its wait, oldest first.
+    evictable: BTreeMap<u64, (Instant, Arc<PreAuthSlot>)>,
+}
+
+/// One slot of the pre-authentication pool.
+#[derive(Default)]
+struct PreAuthSlot {
+    /// Whether the connection was evicted, and its slot given to another.
+    evicted: AtomicBool,
+    eviction: Notify,
+}
+
+/// A connection that has not logged in yet. Dropping it releases its slot.
+pub(crate) struct PendingConnection {
+    pool: Arc<PreAuthPool>,
+    slot: Arc<PreAuthSlot>,
+    /// Whether the connection has one of the file descriptors that sessions may not use.
+    has_reserved_fd: bool,
+}
+
+/// Marks a connection as waiting for its client, and so as evictable, until it is dropped.
+struct EvictableGuard<'a> {
+    connection: &'a PendingConnection,
+    number: u64,
+}
+
+impl PreAuthPool {
+    /// Creates the pool for a process with a limit of `files_max` open files.
+    pub(crate) fn new(files_max: u64) -> Arc<Self> {
+        let places = SLOTS_MAX.min(usize::try_from(files_max / 16).unwrap_or(SLOTS_MAX)).max(1);
+        let last_file = (files_max - files_max / 32).saturating_sub(places as u64);
+        Arc::new(Self {
+            slots: places,
+            last_session_fd: last_file,
+            files_max,
+            state: Mutex::default(),
+            released: Notify::new(),
+        })
+    }
+
+    /// Checks that the open file limit leaves at least one file descriptor for sessions. Otherwise no client could log
+    /// in.
+    pub(crate) fn check_file_limit(&self) -> std::result::Result<(), String> {
+        let next = std::fs::File::open("/dev/null");
+        if next.is_ok_and(|next| !self.is_reserved_fd(&next)) {
+            return Ok(());
+        }
+        let most = self.files_max;
+        Err(format!(
+            "open file limit too low: none of the {most} file descriptors is left for client connections; {FILE_LIMIT_HINT}"
+        ))
+    }
+
+    /// Returns whether `file` has one of the highest descriptor numbers, which sessions may not use. The kernel assigns
+    /// the lowest free number, so this means that the process is close to its open file limit.
+    fn is_reserved_fd(&self, file: &impl AsFd) -> bool {
+        u64::try_from(file.as_fd().as_raw_fd()).is_ok_and(|number| number > self.last_session_fd)
+    }
+
+    /// Waits for a slot for an accepted connection. Only one caller may wait at a time.
+    pub(crate) async fn acquire(self: &Arc<Self>, connection: &impl AsFd) -> PendingConnection {
+        let scarce = self.is_reserved_fd(connection);
+        loop {
+            let next = match self.state.lock().admit(self.slots) {
+                Ok(place) => return PendingConnection { pool: Arc::clone(self), slot: place, has_reserved_fd: scarce },
+                Err(next) => next,
+            };
+            tokio::select! {
+                () = self.released.notified() => {}
+                () = tokio::time::sleep_until(next) => {}
+            }
+        }
+    }
+}
+
+impl PoolState {
+    /// Returns a slot, evicting another connection if necessary, or else the time at which to retry.
+    fn admit(&mut self, places: usize) -> std::result::Result<Arc<PreAuthSlot>, Instant> {
+        let now = Instant::now();
+        if self.taken < places {
+            self.taken += 1;
+            return Ok(Arc::default());
+        }
+        match self.evictable.first_entry() {
+            Some(oldest) if now >= oldest.get().0 + EVICTION_GRACE => {
+                let (_, place) = oldest.remove();
+                place.evicted.store(true, Ordering::Release);
+                place.eviction.notify_one();
+                Ok(Arc::default())
+            }
+            Some(oldest) => Err(oldest.get().0 + EVICTION_GRACE),
+            None => Err(now + EVICTION_GRACE),
+        }
+    }
+}
+
+impl PendingConnection {
+    /// Awaits a future that depends on the client. Meanwhile the connection may be evicted, which returns a fatal
+    /// error.
+    pub(crate) async fn await_client<T>(&self, said: impl Future<Output = T>) -> std::result::Result<T, WireError> {
+        let _silence = self.mark_evictable();
+        tokio::select! {
+            biased;
+            said = said => Ok(said),
+            () = self.slot.eviction.notified() => Err(WireError::Fatal(
+                error!(TooManyConnections, "too many connections are waiting to log in")
+                    .with_hint("This connection was closed because it was idle the longest. Reconnect and log in immediately."),
+            )),
+        }
+    }
+
+    fn mark_evictable(&self) -> EvictableGuard<'_> {
+        let mut inside = self.pool.state.lock();
+        let number = inside.wait_count;
+        inside.wait_count += 1;
+        inside.evictable.insert(number, (Instant::now(), Arc::clone(&self.slot)));
+        EvictableGuard { connection: self, number }
+    }
+
+    /// Fails if the process has too few file descriptors left for this connection to become a session.
+    pub(crate) fn check_file_limit(&self) -> Result<()> {
+        if !self.has_reserved_fd {
+            return Ok(());
+        }
+        Err(error!(TooManyConnections, "sorry, too many clients already: the server is close to its open file limit")
+            .with_hint(format!("Close connections, or {FILE_LIMIT_HINT}.")))
+    }
+}
+
+impl Drop for EvictableGuard<'_> {
+    fn drop(&mut self) {
+        self.connection.pool.state.lock().evictable.remove(&self.number);
+    }
+}
+
+impl Drop for PendingConnection {
+    fn drop(&mut self) {
+        let mut inside = self.pool.state.lock();
+        if !self.slot.evicted.load(Ordering::Acquire) {
+            inside.taken -= 1;
+            self.pool.released.notify_one();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn longest_idle_connection_is_evicted() {
+        let (lobby, file) = (PreAuthPool::new(32), std::fs::File::open("/dev/null").unwrap());
+        assert_eq!(lobby.slots, 2);
+        let (first, second) = (lobby.acquire(&file).await, lobby.acquire(&file).await);
+        let began = Instant::now();
+        let silent = tokio::spawn(async move { first.await_client(pending::<()>()).await });
+        let third = lobby.acquire(&file).await;
+        assert!(began.elapsed() >= EVICTION_GRACE, "its first words might have come");
+        let told = silent.await.unwrap();
+        assert!(matches!(&told, Err(WireError::Fatal(error)) if error.state().code() == "53300"), "{told:?}");
+        // No connection is waiting for its client, so the next one waits until a slot is released.
+        assert!(second.await_client(ready(())).await.is_ok());
+        assert!(lobby.acquire(&file).now_or_never().is_none());
+        drop(third);
+        lobby.acquire(&file).await;
+    }
+
+    #[tokio::test]
+    async fn sessions_cannot_use_reserved_descriptors() {
+        let file = std::fs::File::open("/dev/null").unwrap();
+        let (many, few) = (PreAuthPool::new(1 << 20), PreAuthPool::new(1));
+        assert!(many.check_file_limit().is_ok() && many.acquire(&file).await.check_file_limit().is_ok());
+        assert!(few.check_file_limit().is_err() && few.acquire(&file).await.check_file_limit().is_err());
+    }
+}

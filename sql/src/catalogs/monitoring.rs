@@ -1,0 +1,156 @@
+//! Generates the system tables that operators use to watch the cluster: `ins_transactions`, `ins_alerts` and
+//! `ins_versions`.
+
+use model::Result;
+use model::backup::{Order, Progress};
+use model::moves::{Purpose, Split, Transaction};
+use model::plane::{Command, Reply, Status};
+
+use super::CatalogContext;
+use super::rows::{Cell, RowsBuilder, timestamp_cell};
+
+/// Adds one row to `ins_transactions` for each long-running cluster operation. In the progress figure, a finished
+/// replica move counts fully, and a running move counts in proportion to the bytes transferred.
+pub(super) async fn transactions(context: &CatalogContext, rows: &mut RowsBuilder, status: &Status) -> Result<()> {
+    let (work, transfers) = (&context.catalog.work, fetch_backup_progress(context).await?);
+    for (id, own) in &work.transactions {
+        let open: Vec<_> = work.moves.iter().filter(|(_, of)| of.transaction == *id).map(|(of, _)| *of).collect();
+        let finished = u64::from(own.moves).saturating_sub(open.len() as u64);
+        let (mut share, mut bytes, mut done, mut stages) = (finished * 100, 0, 0, Vec::new());
+        for vgroup in &open {
+            let Some(of) = status.moves.iter().find(|of| of.vgroup == *vgroup) else { continue };
+            let part = of.done.min(of.bytes).saturating_mul(100).checked_div(of.bytes);
+            // Changing the voters is the last step, and it is short.
+            share += part.unwrap_or(0).min(99).max(if of.stage == "vote" || of.stage == "remove" { 99 } else { 0 });
+            bytes += of.bytes;
+            done += of.done.min(of.bytes);
+            stages.push(format!("vgroup {}: {}, {} entries behind", vgroup.0, of.stage, of.lag));
+        }
+        let mut failures = 0;
+        for of in transfers.iter().filter(|of| of.transaction == *id) {
+            (bytes, done, failures) = (bytes + of.bytes, done + of.done, failures + of.failures);
+            stages.extend(of.failure.iter().map(|why| format!("retried after: {why}")));
+        }
+        if let Purpose::Restore(restore) = &own.purpose {
+            stages.extend(context.catalog.restore_obstacle(&restore.slice).map(|why| format!("stalled: {why}")));
+        }
+        let percent = share.checked_div(u64::from(own.moves)).or((done * 99).checked_div(bytes)).unwrap_or(0);
+        let number = |value: u64| Cell::Int(i64::try_from(value).unwrap_or(i64::MAX));
+        rows.add([
+            ("id", number(*id)),
+            ("create_time", timestamp_cell(own.created_ms)),
+            ("stage", if own.killed { "undo" } else { "execute" }.into()),
+            ("oper", operation_name(&own.purpose).into()),
+            ("db", database_name(context, own).into()),
+            ("failed_times", failures.into()),
+            ("last_action_info", describe_transaction(own, &stages).into()),
+            ("vgroups", own.moves.into()),
+            ("finished", number(finished)),
+            ("progress(%)", number(percent.min(100))),
+            ("bytes", number(bytes)),
+            ("bytes_done", number(done)),
+        ]);
+    }
+    Ok(())
+}
+
+/// Fetches the progress of running backups and restores. If none is running, no request is sent, because older dnodes
+/// do not support the request.
+async fn fetch_backup_progress(context: &CatalogContext) -> Result<Vec<Progress>> {
+    let mut all = context.catalog.work.transactions.values();
+    if all.any(|own| matches!(own.purpose, Purpose::Backup(_) | Purpose::Restore(_)))
+        && let Reply::Progress(progress) = context.plane.admin(Command::Recovery(Order::Progress)).await?
+    {
+        return Ok(progress);
+    }
+    Ok(Vec::new())
+}
+
+fn operation_name(purpose: &Purpose) -> &'static str {
+    match purpose {
+        Purpose::Redistribute(_) => "redistribute-vgroup",
+        Purpose::Balance => "balance-vgroup",
+        Purpose::Replica { .. } => "alter-db-replica",
+        Purpose::DropDnode { .. } => "drop-dnode",
+        Purpose::Split(_) => "split-vgroup",
+        Purpose::Backup(_) => "backup",
+        Purpose::Restore(_) => "restore",
+    }
+}
+
+fn database_name(context: &CatalogContext, own: &Transaction) -> Option<String> {
+    let id = match &own.purpose {
+        Purpose::Replica { database, .. } => *database,
+        Purpose::Redistribute(vgroup) | Purpose::Split(Split { vgroup, .. }) => {
+            context.catalog.vgroups.get(vgroup)?.database
+        }
+        Purpose::Backup(backup) if backup.databases.len() == 1 => backup.databases[0],
+        Purpose::Restore(restore) => return Some(restore.slice.database.name.clone()),
+        Purpose::Backup(_) | Purpose::Balance | Purpose::DropDnode { .. } => return None,
+    };
+    context.catalog.database_by_id(id).map(|of| of.name.clone())
+}
+
+fn describe_transaction(own: &Transaction, stages: &[String]) -> String {
+    let mut parts = match &own.purpose {
+        Purpose::DropDnode { dnode, force, .. } => {
+            vec![format!("dnode {}{}", dnode.0, if *force { ", by force" } else { "" })]
+        }
+        Purpose::Backup(backup) => vec![format!("backup {}", backup.id)],
+        Purpose::Restore(restore) => vec![format!("from backup {}", restore.point.backup)],
+        _ => Vec::new(),
+    };
+    parts.extend_from_slice(stages);
+    parts.join("; ")
+}
+
+/// Adds one row for each alert, oldest first. These are the past alerts in the catalog and the currently active ones.
+/// Then adds one row for each vnode that is faulty or offline.
+pub(super) async fn alerts(context: &CatalogContext, rows: &mut RowsBuilder, status: &Status) -> Result<()> {
+    let mut alerts = context.catalog.work.alerts.clone();
+    if let Reply::Alerts(now) = context.plane.admin(Command::Alerts).await? {
+        alerts.extend(now);
+        alerts.sort_by_key(|alert| alert.time_ms);
+    }
+    for alert in &alerts {
+        rows.add([
+            ("time", timestamp_cell(alert.time_ms)),
+            ("dnode_id", alert.dnode.0.into()),
+            ("name", (&alert.name).into()),
+            ("message", (&alert.message).into()),
+        ]);
+    }
+    for vnode in &status.vnodes {
+        let what = match &vnode.fault {
+            Some(fault) => fault.clone(),
+            None if vnode.role == "offline" => {
+                format!("the vnode is not open; run SHOW ALERTS on dnode {} for the reason", vnode.dnode.0)
+            }
+            None => continue,
+        };
+        rows.add([
+            ("time", timestamp_cell(vnode.role_ms)),
+            ("dnode_id", vnode.dnode.0.into()),
+            ("name", "broken".into()),
+            ("message", format!("the replica of vgroup {} on dnode {}: {what}", vnode.vgroup.0, vnode.dnode.0).into()),
+        ]);
+    }
+    Ok(())
+}
+
+/// Adds one row for each dnode with its version and feature level. An older dnode may hold back the cluster's feature
+/// level.
+pub(super) async fn versions(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()> {
+    let Reply::Versions(known) = context.plane.admin(Command::Versions).await? else { return Ok(()) };
+    for dnode in context.catalog.dnodes.values() {
+        let of = known.iter().find(|of| of.dnode == dnode.id);
+        rows.add([
+            ("dnode_id", dnode.id.0.into()),
+            ("endpoint", (&dnode.endpoint).into()),
+            ("version", of.map_or(Cell::Null, |of| (&of.version).into())),
+            ("level", of.map_or(Cell::Null, |of| of.level.into())),
+            ("cluster_level", context.catalog.level.into()),
+        ]);
+    }
+    Ok(())
+}

@@ -1,0 +1,236 @@
+//! Simplifies queries over system catalogs that are always empty.
+//!
+//! This server has no triggers, enums, foreign keys and similar objects. Client tools query for them anyway, and these
+//! queries need not be planned in full. The result columns keep their types.
+//!
+//! Start reading at [`simplify_if_empty`].
+
+use std::ops::ControlFlow;
+
+use sqlparser::ast::{
+    BinaryOperator, DataType, Expr, Function, FunctionArg, FunctionArgExpr, Query, Select, SelectItem, SetExpr,
+    SetOperator, SetQuantifier, TableFactor, TableWithJoins,
+};
+
+use super::subqueries::is_scalar_aggregate;
+use super::system_name;
+use syntax::build::{arguments, as_string_literal, boolean, call, cast, conjuncts, empty_query, null, number};
+use syntax::visit::{Visit, Visitor};
+
+/// System catalogs that are always empty, because this server has no such objects.
+const EMPTY_CATALOGS: [&str; 15] = [
+    "pg_policy",
+    "pg_statistic_ext",
+    "pg_publication",
+    "pg_publication_rel",
+    "pg_publication_namespace",
+    "pg_inherits",
+    "pg_sequence",
+    "pg_trigger",
+    "pg_enum",
+    "pg_range",
+    "pg_foreign_table",
+    "pg_foreign_server",
+    "pg_partitioned_table",
+    "pg_auth_members",
+    "pg_event_trigger",
+];
+
+/// Simplifies a SELECT that cannot return rows because it reads an empty system catalog. Its subqueries and array
+/// operations are replaced with NULLs of the same types, so they need not be planned.
+pub(super) fn simplify_if_empty(select: &mut Select) {
+    if is_empty_select(select) {
+        for item in &mut select.projection {
+            let (SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. }) = item else { continue };
+            if is_hard_to_plan(expr) {
+                *expr = typed_placeholder(expr);
+            }
+        }
+        // Add an explicit WHERE false so that none of the query is planned. Otherwise its NULLs would count as sorted.
+        select.selection = Some(boolean(false));
+    }
+}
+
+/// Returns whether a FROM item has no rows because it inner-joins an empty catalog.
+fn joins_empty_catalog(from: &TableWithJoins) -> bool {
+    use sqlparser::ast::JoinOperator as Op;
+    let inner = |op: &Op| matches!(op, Op::Join(_) | Op::Inner(_) | Op::CrossJoin(_));
+    is_empty_catalog(&from.relation)
+        && from.joins.iter().all(|join| inner(&join.join_operator) || is_left_join(&join.join_operator))
+        || from.joins.iter().all(|join| inner(&join.join_operator))
+            && from.joins.iter().any(|join| is_empty_catalog(&join.relation))
+}
+
+fn is_left_join(op: &sqlparser::ast::JoinOperator) -> bool {
+    use sqlparser::ast::JoinOperator as Op;
+    matches!(op, Op::Left(_) | Op::LeftOuter(_))
+}
+
+fn is_empty_catalog(table: &TableFactor) -> bool {
+    match table {
+        TableFactor::Table { name, args: None, .. } => {
+            system_name(name).is_some_and(|name| EMPTY_CATALOGS.contains(&name.as_str()))
+        }
+        TableFactor::Table { name, args: Some(args), .. } if system_name(name).as_deref() == Some("unnest") => {
+            let unset = |arg: &FunctionArg| match arg {
+                FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => is_always_null(expr),
+                _ => false,
+            };
+            args.args.iter().all(unset)
+        }
+        TableFactor::UNNEST { array_exprs, .. } => array_exprs.iter().all(is_always_null),
+        _ => false,
+    }
+}
+
+/// Returns whether `expr` is one of the catalogs' array columns that are always NULL. No object here has its own
+/// options or privileges.
+fn is_always_null(expr: &Expr) -> bool {
+    const UNSET: [&str; 9] =
+        ["reloptions", "attoptions", "spcoptions", "relacl", "attacl", "nspacl", "datacl", "proacl", "rolconfig"];
+    let column = match expr {
+        Expr::Identifier(ident) => Some(ident),
+        Expr::CompoundIdentifier(parts) => parts.last(),
+        _ => None,
+    };
+    column.is_some_and(|of| UNSET.contains(&of.value.to_ascii_lowercase().as_str()))
+}
+
+/// Returns whether a query returns no rows regardless of the data, for example because it inner-joins an empty catalog.
+pub(super) fn is_always_empty(query: &Query) -> bool {
+    matches!(query.body.as_ref(), SetExpr::Select(select) if is_empty_select(select))
+}
+
+fn is_empty_select(select: &Select) -> bool {
+    !is_scalar_aggregate(select) && select.from.iter().any(joins_empty_catalog) || selects_absent_constraints(select)
+}
+
+/// Replaces a recursive CTE whose recursive term is always empty with its first term.
+///
+/// If the query reads only that CTE, it is inlined as a subquery, because a named CTE could not refer to columns of the
+/// outer query.
+pub(super) fn remove_empty_recursion(query: &mut Query) {
+    let Some(with) = query.with.as_mut().filter(|with| with.recursive) else { return };
+    let mut ended = false;
+    for cte in &mut with.cte_tables {
+        if let SetExpr::SetOperation { op: SetOperator::Union, set_quantifier, left, right } = cte.query.body.as_mut()
+            && *set_quantifier == SetQuantifier::All
+            && matches!(right.as_ref(), SetExpr::Select(select) if is_empty_select(select))
+        {
+            let first = std::mem::replace(left, empty_query().body);
+            cte.query.body = first;
+            ended = true;
+        }
+    }
+    if let ([cte], SetExpr::Select(select), true) = (with.cte_tables.as_slice(), query.body.as_mut(), ended)
+        && let [TableWithJoins { relation: relation @ TableFactor::Table { .. }, joins }] = select.from.as_mut_slice()
+        && joins.is_empty()
+        && matches!(relation, TableFactor::Table { name, alias: None, .. } if name.to_string() == cte.alias.name.to_string())
+    {
+        let (subquery, alias) = (cte.query.clone(), Some(cte.alias.clone()));
+        *relation = TableFactor::Derived { lateral: false, subquery, alias, sample: None };
+        query.with = None;
+    }
+}
+
+/// Returns a NULL that is cast to `data_type`.
+pub(super) fn typed_null(data_type: DataType) -> Expr {
+    cast(null(), data_type)
+}
+
+/// Returns whether the WHERE clause selects only constraints other than primary keys, as `contype = 'f'` does. This
+/// server has no such constraints, so the query returns no rows.
+fn selects_absent_constraints(select: &Select) -> bool {
+    let absent = |expr: &&Expr| {
+        let Expr::BinaryOp { left, op: BinaryOperator::Eq, right } = expr else { return false };
+        let column = match left.as_ref() {
+            Expr::Identifier(ident) => &ident.value,
+            Expr::CompoundIdentifier(parts) => match parts.last() {
+                Some(ident) => &ident.value,
+                None => return false,
+            },
+            _ => return false,
+        };
+        column.eq_ignore_ascii_case("contype") && as_string_literal(right).is_some_and(|kind| kind != "p")
+    };
+    let Some(condition) = &select.selection else { return false };
+    !is_scalar_aggregate(select) && conjuncts(condition).iter().any(absent)
+}
+
+/// Returns whether an expression contains a subquery or an array function, which DataFusion may be unable to plan.
+fn is_hard_to_plan(expr: &Expr) -> bool {
+    /// A visitor that stops at the first subquery or array function.
+    struct Hard;
+    impl Visitor for Hard {
+        type Break = ();
+        fn pre_visit_query(&mut self, _: &Query) -> ControlFlow<()> {
+            ControlFlow::Break(())
+        }
+        fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<()> {
+            let set =
+                |of: &Function| matches!(system_name(&of.name).as_deref(), Some("unnest" | "generate_subscripts"));
+            match expr {
+                Expr::AnyOp { .. } | Expr::AllOp { .. } => ControlFlow::Break(()),
+                Expr::Function(of) if set(of) => ControlFlow::Break(()),
+                _ => ControlFlow::Continue(()),
+            }
+        }
+    }
+    expr.visit(&mut Hard).is_break()
+}
+
+/// Returns a placeholder for `expr` that has the same type and is cheap to plan. The type is text if it cannot be seen
+/// from the expression alone.
+fn typed_placeholder(expr: &Expr) -> Expr {
+    match expr {
+        Expr::Nested(inner) => typed_placeholder(inner),
+        Expr::Cast { data_type, .. } => typed_null(data_type.clone()),
+        Expr::AnyOp { .. } | Expr::AllOp { .. } | Expr::Exists { .. } | Expr::InSubquery { .. } => {
+            typed_null(DataType::Boolean)
+        }
+        Expr::Subquery(query) => {
+            typed_empty_query(query).map_or_else(|| typed_null(DataType::Text), |of| Expr::Subquery(Box::new(of)))
+        }
+        Expr::Function(function) => match (system_name(&function.name).as_deref(), arguments(function).as_deref()) {
+            (Some("unnest"), Some([array])) if !is_hard_to_plan(array) => {
+                call("array_element", vec![(*array).clone(), number(1)])
+            }
+            (Some("generate_subscripts"), _) => typed_null(DataType::Int(None)),
+            _ => typed_null(DataType::Text),
+        },
+        _ => typed_null(DataType::Text),
+    }
+}
+
+/// Returns an empty query whose column has the same type as that of `query`. Returns `None` unless `query` selects a
+/// single table column.
+pub(super) fn typed_empty_query(query: &Query) -> Option<Query> {
+    fn is_column(expr: &Expr) -> bool {
+        match expr {
+            Expr::Identifier(_) | Expr::CompoundIdentifier(_) => true,
+            Expr::Nested(inner) | Expr::Cast { expr: inner, .. } => is_column(inner),
+            _ => false,
+        }
+    }
+    let SetExpr::Select(select) = query.body.as_ref() else { return None };
+    let [item @ (SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. })] =
+        select.projection.as_slice()
+    else {
+        return None;
+    };
+    let tables = select
+        .from
+        .iter()
+        .flat_map(|from| std::iter::once(&from.relation).chain(from.joins.iter().map(|join| &join.relation)));
+    let plain = |table: &TableFactor| match table {
+        TableFactor::Table { args: None, .. } => Some(TableWithJoins { relation: table.clone(), joins: Vec::new() }),
+        _ => None,
+    };
+    let from = tables.map(plain).collect::<Option<Vec<_>>>()?;
+    let mut bare = syntax::build::empty_select();
+    bare.projection = vec![item.clone()];
+    bare.from = from;
+    bare.selection = Some(boolean(false));
+    let bare = syntax::build::query(bare);
+    is_column(expr).then_some(bare)
+}

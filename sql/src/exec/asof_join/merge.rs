@@ -1,0 +1,246 @@
+//! Merges the two sorted inputs of an ASOF or WINDOW join. It buffers one batch of the preserved side and the matches
+//! of one row.
+//!
+//! Start reading at [`MergeJoinStream::step`].
+
+use std::cmp::Ordering;
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
+
+use arrow::array::{Array, Int64Array, RecordBatch, UInt32Array, new_null_array};
+use arrow::compute::{interleave, take_arrays};
+use arrow::datatypes::SchemaRef;
+use datafusion::common::Result;
+use datafusion::execution::TaskContext;
+use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
+use datafusion::physical_plan::{ExecutionPlan, SendableRecordBatchStream};
+use futures::TryStreamExt;
+use model::scan::cell_bytes;
+
+use super::{JoinInput, MatchRange, NearestExec};
+use crate::exec::key_runs::{KeyRun, split_into_runs};
+
+/// The read position in one input of the join.
+struct Cursor {
+    side: JoinInput,
+    /// The input stream, or `None` after it has ended.
+    input: Option<SendableRecordBatchStream>,
+    batch: RecordBatch,
+    times: Int64Array,
+    /// The unconsumed rows of the current batch, as runs of equal join keys.
+    runs: VecDeque<KeyRun>,
+}
+
+impl Cursor {
+    fn new(side: &JoinInput, input: SendableRecordBatchStream) -> Self {
+        let batch = RecordBatch::new_empty(input.schema());
+        Self { side: side.clone(), input: Some(input), batch, times: Int64Array::new_null(0), runs: VecDeque::new() }
+    }
+
+    /// Advances to the next batch. Returns false at the end of the input.
+    async fn read_batch(&mut self) -> Result<bool> {
+        while let Some(input) = &mut self.input {
+            match input.try_next().await? {
+                Some(batch) if batch.num_rows() == 0 => {}
+                Some(batch) => {
+                    self.times = self.side.evaluate_times(&batch)?;
+                    self.runs = split_into_runs(&self.side.keys, &batch)?.into();
+                    self.batch = batch;
+                    return Ok(true);
+                }
+                None => self.input = None,
+            }
+        }
+        Ok(false)
+    }
+}
+
+/// The time and location of a matching row in the join's non-preserved input. Batch numbers start at 1.
+#[derive(Clone, Copy)]
+struct MatchedRow {
+    time: i64,
+    batch: usize,
+    row: usize,
+}
+
+/// The reason why the merge has paused: it needs a batch from one of the sides, or its output batch is full.
+enum PauseReason {
+    NeedsPreserved,
+    NeedsOther,
+    OutputFull,
+}
+
+/// The execution state of one output partition of the join.
+pub(super) struct MergeJoinStream {
+    preserved: Cursor,
+    other: Cursor,
+    match_range: MatchRange,
+    /// The key of the last preserved row, its matches in time order, and the number of matches already output for the
+    /// current row.
+    key: Box<[u8]>,
+    matches: VecDeque<MatchedRow>,
+    emitted: usize,
+    /// The batches that contain the current matches, and the number of earlier batches that were released.
+    buffered: VecDeque<RecordBatch>,
+    dropped: usize,
+    reserved: MemoryReservation,
+    /// The next output batch: rows of the preserved batch, and the locations of their matches in `held`. Batch numbers
+    /// start at 1, and 0 means no match.
+    rows: Vec<u32>,
+    match_locations: Vec<(usize, usize)>,
+    rows_max: usize,
+    schema: SchemaRef,
+}
+
+impl MergeJoinStream {
+    /// Starts executing partition `at` of both inputs of `join`.
+    pub(super) fn new(join: &NearestExec, at: usize, context: &Arc<TaskContext>) -> Result<Self> {
+        Ok(Self {
+            preserved: Cursor::new(&join.sides[0], join.execute_input(&join.sides[0], at, context)?),
+            other: Cursor::new(&join.sides[1], join.execute_input(&join.sides[1], at, context)?),
+            match_range: join.match_range,
+            key: Box::default(),
+            matches: VecDeque::new(),
+            emitted: 0,
+            buffered: VecDeque::new(),
+            dropped: 0,
+            reserved: MemoryConsumer::new("the window of a join").register(context.memory_pool()),
+            rows: Vec::new(),
+            match_locations: Vec::new(),
+            rows_max: context.session_config().batch_size(),
+            schema: join.schema(),
+        })
+    }
+
+    /// Returns the next batch of joined rows, or `None` after the last one.
+    pub(super) async fn next(&mut self) -> Result<Option<RecordBatch>> {
+        loop {
+            match self.step() {
+                PauseReason::NeedsPreserved if self.rows.is_empty() => {
+                    if !self.preserved.read_batch().await? {
+                        return Ok(None);
+                    }
+                }
+                PauseReason::NeedsOther if self.rows.is_empty() => {
+                    if self.other.read_batch().await? {
+                        self.buffer_batch()?;
+                    }
+                }
+                _ => {
+                    // Wide windows produce many batches without reading any. Yield here, because a query can be
+                    // cancelled only while it waits.
+                    tokio::task::coop::consume_budget().await;
+                    return self.build_output().map(Some);
+                }
+            }
+        }
+    }
+
+    /// Matches rows until more input is needed or the output batch is full.
+    fn step(&mut self) -> PauseReason {
+        while let Some(run) = self.preserved.runs.front() {
+            if run.key != self.key {
+                self.key.clone_from(&run.key);
+                self.matches.clear();
+            }
+            let (mut rows, null) = (run.rows.clone(), run.has_null);
+            if let Err(need) = self.match_run(&mut rows, null) {
+                self.preserved.runs[0].rows = rows;
+                return need;
+            }
+            self.preserved.runs.pop_front();
+        }
+        PauseReason::NeedsPreserved
+    }
+
+    /// Matches the preserved rows of one key. `rows` is advanced past the rows that are finished.
+    fn match_run(&mut self, rows: &mut Range<usize>, null: bool) -> Result<(), PauseReason> {
+        let mut found = !null && self.seek_key()?;
+        while rows.start < rows.end {
+            if self.rows.len() >= self.rows_max {
+                return Err(PauseReason::OutputFull);
+            }
+            if self.preserved.times.is_valid(rows.start) {
+                self.update_matches(self.preserved.times.value(rows.start), &mut found)?;
+            } else {
+                // Rows with a NULL time sort last within their key.
+                self.matches.clear();
+            }
+            if self.matches.is_empty() {
+                self.match_locations.push((0, 0));
+            }
+            let end = self.matches.len().min(self.emitted + self.rows_max - self.rows.len());
+            self.match_locations
+                .extend(self.matches.range(self.emitted..end).map(|of| (of.batch - self.dropped, of.row)));
+            self.rows.resize(self.match_locations.len(), rows.start as u32);
+            self.emitted = if end < self.matches.len() { end } else { 0 };
+            rows.start += usize::from(self.emitted == 0);
+        }
+        Ok(())
+    }
+
+    /// Skips smaller keys on the other side. Returns whether its next row has the current key.
+    fn seek_key(&mut self) -> Result<bool, PauseReason> {
+        while let Some(run) = self.other.runs.front() {
+            match run.key.cmp(&self.key) {
+                Ordering::Less => self.other.runs.pop_front(),
+                order => return Ok(order.is_eq()),
+            };
+        }
+        if self.other.input.is_some() { Err(PauseReason::NeedsOther) } else { Ok(false) }
+    }
+
+    /// Updates `matches` to the matches of a row at `time`. `found` is the latest result of [`Self::seek_key`].
+    fn update_matches(&mut self, time: i64, found: &mut bool) -> Result<(), PauseReason> {
+        let (first, last, MatchRange { limit, newest, .. }) =
+            (self.match_range.earliest_match(time), self.match_range.latest_match(time), self.match_range);
+        while self.matches.pop_front_if(|partner| partner.time < first).is_some() {}
+        while *found && (newest || self.matches.len() < limit) {
+            let rows = &mut self.other.runs[0].rows;
+            let (row, time) = (rows.start, self.other.times.value(rows.start));
+            if time > last || self.other.times.is_null(row) {
+                break;
+            }
+            if time >= first {
+                self.matches.push_back(MatchedRow { time, batch: self.dropped + self.buffered.len(), row });
+            }
+            if self.matches.len() > limit {
+                self.matches.pop_front();
+            }
+            rows.start += 1;
+            if rows.start == rows.end {
+                self.other.runs.pop_front();
+                *found = self.seek_key()?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Retains the new batch of the other side, and releases the batches that no longer contain a match.
+    fn buffer_batch(&mut self) -> Result<()> {
+        let bytes = |batch: &RecordBatch| cell_bytes(batch) + batch.num_rows() * size_of::<MatchedRow>();
+        let unused = self.matches.front().map_or(self.buffered.len(), |oldest| oldest.batch - self.dropped - 1);
+        self.reserved.shrink(self.buffered.drain(..unused).map(|batch| bytes(&batch)).sum());
+        self.dropped += unused;
+        self.buffered.push_back(self.other.batch.clone());
+        self.reserved.try_grow(bytes(&self.other.batch))
+    }
+
+    fn build_output(&mut self) -> Result<RecordBatch> {
+        let mut columns = if self.match_range.limit <= 1 {
+            self.preserved.batch.slice(self.rows[0] as usize, self.rows.len()).columns().to_vec()
+        } else {
+            take_arrays(self.preserved.batch.columns(), &UInt32Array::from(self.rows.clone()), None)?
+        };
+        for (at, column) in self.other.batch.columns().iter().enumerate() {
+            let null = new_null_array(column.data_type(), 1);
+            let held = self.buffered.iter().map(|batch| batch.column(at).as_ref());
+            columns
+                .push(interleave(&[null.as_ref()].into_iter().chain(held).collect::<Vec<_>>(), &self.match_locations)?);
+        }
+        self.rows.clear();
+        self.match_locations.clear();
+        Ok(RecordBatch::try_new(Arc::clone(&self.schema), columns)?)
+    }
+}

@@ -1,0 +1,231 @@
+//! Uses the build side of a hash join to restrict the tables and the time range that a scan of the other side reads.
+//!
+//! A hash join reads its smaller side first and derives a filter for the larger side from it
+//! ([`DynamicFilterPhysicalExpr`]). The filter is known before the first row of the larger side is requested. The scan
+//! extracts the parts that let a vgroup skip rows: a key range, and the tables whose tags and names satisfy the filter.
+//!
+//! The join still checks every row, so the extracted restrictions may be weaker than the filter, but never stronger.
+//!
+//! Start reading at [`narrow_request`].
+
+use std::sync::Arc;
+
+use datafusion::arrow::array::{Array, BooleanArray, RecordBatch, UInt32Array};
+use datafusion::common::cast::{as_boolean_array, as_uint32_array};
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
+use datafusion::common::{Result, ScalarValue};
+use datafusion::logical_expr::Operator;
+use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr::expressions::{BinaryExpr, CaseExpr, Column, DynamicFilterPhysicalExpr, Literal};
+use futures::TryStreamExt;
+use model::scan::{Output, RowsRequest, Series, TagsRequest};
+use model::{ColumnId, DataPlane, Sid, TimeRange, VgroupId};
+
+use crate::error::to_datafusion;
+
+/// Returns `filter` if it is a dynamic filter, whose value is known only after a join has read its other side.
+pub(super) fn as_dynamic_filter(filter: &Arc<dyn PhysicalExpr>) -> Option<Arc<dyn PhysicalExpr>> {
+    filter.is::<DynamicFilterPhysicalExpr>().then(|| Arc::clone(filter))
+}
+
+/// Narrows a request to a vgroup by the current values of the dynamic filters in `awaited`. Returns `None` if no row of
+/// the vgroup can match. `outputs[n]` describes column `n` of the filters.
+pub(super) async fn narrow_request(
+    plane: &dyn DataPlane,
+    vgroup: VgroupId,
+    request: RowsRequest,
+    awaited: &[Arc<dyn PhysicalExpr>],
+    outputs: &[Output],
+) -> Result<Option<RowsRequest>> {
+    let mut request = request;
+    let mut of_tables = Vec::new();
+    for filter in awaited {
+        let Some(filter) = filter.downcast_ref::<DynamicFilterPhysicalExpr>() else { continue };
+        let known = filter.current()?;
+        request.range = request.range.intersect(extract_time_range(&known, outputs));
+        of_tables.extend(weaken_to_tag_predicate(&known, outputs)?);
+    }
+    if request.range.is_empty() {
+        return Ok(None);
+    }
+    // Tables that exist only in an uncommitted transaction have no series ids yet.
+    let Some(predicate) = of_tables.into_iter().reduce(and).filter(|_| request.overlay.is_empty()) else {
+        return Ok(Some(request));
+    };
+    let (tags, predicate) = rewrite_for_tags(predicate, outputs)?;
+    let tables = TagsRequest {
+        relation: Arc::clone(&request.relation),
+        precision: request.precision,
+        tags,
+        series: request.series.clone(),
+        bare: false,
+    };
+    let (sids, all) = select_tables(plane, vgroup, tables, &predicate).await?;
+    if sids.is_empty() {
+        return Ok(None);
+    }
+    if sids.len() < all {
+        request.series = Series::Sids(sids.into());
+    }
+    Ok(Some(request))
+}
+
+/// Returns the tables of one vgroup whose tags satisfy `predicate`, and the total number of tables examined. The
+/// predicate is evaluated on the batches that `request` returns.
+pub(crate) async fn select_tables(
+    plane: &dyn DataPlane,
+    vgroup: VgroupId,
+    request: TagsRequest,
+    predicate: &Arc<dyn PhysicalExpr>,
+) -> Result<(Vec<Sid>, usize)> {
+    use model::scan::ScanRequest;
+    let mut batches = plane.scan(vgroup, ScanRequest::Tags(request)).await.map_err(to_datafusion)?;
+    let (mut sids, mut all): (Vec<Sid>, usize) = (Vec::new(), 0);
+    while let Some(batch) = batches.try_next().await.map_err(to_datafusion)? {
+        all += batch.num_rows();
+        let verdict = evaluate_predicate(predicate, &batch)?;
+        let ids: &UInt32Array = as_uint32_array(batch.column(0))?;
+        sids.extend(verdict.values().set_indices().map(|row| Sid(ids.value(row))));
+    }
+    sids.sort_unstable();
+    sids.dedup();
+    Ok((sids, all))
+}
+
+/// Evaluates a predicate for each row, treating NULL as false.
+fn evaluate_predicate(predicate: &Arc<dyn PhysicalExpr>, batch: &RecordBatch) -> Result<BooleanArray> {
+    let verdict = predicate.evaluate(batch)?.into_array(batch.num_rows())?;
+    let verdict: &BooleanArray = as_boolean_array(&verdict)?;
+    Ok(match verdict.nulls() {
+        Some(nulls) => BooleanArray::new(verdict.values() & nulls.inner(), None),
+        None => verdict.clone(),
+    })
+}
+
+fn and(left: Arc<dyn PhysicalExpr>, right: Arc<dyn PhysicalExpr>) -> Arc<dyn PhysicalExpr> {
+    Arc::new(BinaryExpr::new(left, Operator::And, right))
+}
+
+fn or(left: Arc<dyn PhysicalExpr>, right: Arc<dyn PhysicalExpr>) -> Arc<dyn PhysicalExpr> {
+    Arc::new(BinaryExpr::new(left, Operator::Or, right))
+}
+
+/// Weakens a predicate to one that reads only tags and table names. The result is true for every table that has a row
+/// which satisfies `expr`. Returns `None` if no table can be excluded.
+fn weaken_to_tag_predicate(expr: &Arc<dyn PhysicalExpr>, outputs: &[Output]) -> Result<Option<Arc<dyn PhysicalExpr>>> {
+    if let Some(literal) = expr.downcast_ref::<Literal>() {
+        let holds = matches!(literal.value(), ScalarValue::Boolean(Some(true)));
+        return Ok((!holds).then(|| Arc::clone(expr)));
+    }
+    if reads_only_tags(expr, outputs)? {
+        return Ok(Some(Arc::clone(expr)));
+    }
+    if let Some(binary) = expr.downcast_ref::<BinaryExpr>() {
+        let sides = || {
+            Ok::<_, _>((
+                weaken_to_tag_predicate(binary.left(), outputs)?,
+                weaken_to_tag_predicate(binary.right(), outputs)?,
+            ))
+        };
+        return match binary.op() {
+            Operator::And => sides().map(|(left, right)| left.into_iter().chain(right).reduce(and)),
+            Operator::Or => sides().map(|(left, right)| Some(or(left?, right?))),
+            _ => Ok(None),
+        };
+    }
+    // A CASE evaluates to one of its branches, so their disjunction covers it.
+    let Some(case) = expr.downcast_ref::<CaseExpr>() else { return Ok(None) };
+    let mut any: Option<Arc<dyn PhysicalExpr>> = None;
+    for result in case_results(case) {
+        let Some(result) = weaken_to_tag_predicate(result, outputs)? else { return Ok(None) };
+        any = any.into_iter().chain([result]).reduce(or);
+    }
+    // Without ELSE the CASE may also be NULL, which counts as false.
+    Ok(any)
+}
+
+fn case_results(case: &CaseExpr) -> impl Iterator<Item = &Arc<dyn PhysicalExpr>> {
+    case.when_then_expr().iter().map(|(_, result)| result).chain(case.else_expr())
+}
+
+/// Returns whether a predicate reads only tags and table names.
+fn reads_only_tags(expr: &Arc<dyn PhysicalExpr>, outputs: &[Output]) -> Result<bool> {
+    let (mut some, mut others) = (false, false);
+    expr.apply(|node| {
+        if let Some(column) = node.downcast_ref::<Column>() {
+            some = true;
+            others |= !matches!(outputs.get(column.index()), Some(Output::Tag(_) | Output::TableName));
+        }
+        Ok(if others { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+    })?;
+    Ok(some && !others)
+}
+
+/// Rewrites a predicate so that it can be evaluated on the batches of a [`TagsRequest`]. Also returns the tags to
+/// request.
+fn rewrite_for_tags(expr: Arc<dyn PhysicalExpr>, outputs: &[Output]) -> Result<(Vec<ColumnId>, Arc<dyn PhysicalExpr>)> {
+    /// The positions of the table name and of the first tag in those batches.
+    const NAME: usize = 1;
+    const TAGS: usize = 4;
+    let mut tags: Vec<ColumnId> = Vec::new();
+    let expr = expr.transform_up(|node| {
+        let Some(column) = node.downcast_ref::<Column>() else { return Ok(Transformed::no(node)) };
+        let at = match outputs.get(column.index()) {
+            Some(Output::Tag(id)) => {
+                let known = tags.iter().position(|known| known == id);
+                TAGS + known.unwrap_or_else(|| {
+                    tags.push(*id);
+                    tags.len() - 1
+                })
+            }
+            _ => NAME,
+        };
+        Ok(Transformed::yes(Arc::new(Column::new(column.name(), at)) as _))
+    });
+    let expr = expr.data()?;
+    Ok((tags, expr))
+}
+
+/// Returns a time range that contains the keys of all rows that satisfy a predicate.
+fn extract_time_range(expr: &Arc<dyn PhysicalExpr>, outputs: &[Output]) -> TimeRange {
+    let hull = |one: TimeRange, other: TimeRange| match (one.is_empty(), other.is_empty()) {
+        (true, _) => other,
+        (_, true) => one,
+        _ => TimeRange { min: one.min.min(other.min), max: one.max.max(other.max) },
+    };
+    if let Some(literal) = expr.downcast_ref::<Literal>() {
+        return if *literal.value() == ScalarValue::Boolean(Some(false)) { TimeRange::NONE } else { TimeRange::ALL };
+    }
+    if let Some(case) = expr.downcast_ref::<CaseExpr>() {
+        return case_results(case).map(|result| extract_time_range(result, outputs)).fold(TimeRange::NONE, hull);
+    }
+    let Some(binary) = expr.downcast_ref::<BinaryExpr>() else { return TimeRange::ALL };
+    let sides = || (extract_time_range(binary.left(), outputs), extract_time_range(binary.right(), outputs));
+    match binary.op() {
+        Operator::And => sides().0.intersect(sides().1),
+        Operator::Or => hull(sides().0, sides().1),
+        op => comparison_range(binary, *op, outputs).unwrap_or(TimeRange::ALL),
+    }
+}
+
+/// Returns the time range for a comparison such as `key >= literal`. Both sides have the same type, so the literal has
+/// the key's precision.
+fn comparison_range(binary: &BinaryExpr, op: Operator, outputs: &[Output]) -> Option<TimeRange> {
+    let column: &Column = binary.left().downcast_ref()?;
+    if outputs.get(column.index()) != Some(&Output::Column(ColumnId::KEY)) {
+        return None;
+    }
+    let literal: &Literal = binary.right().downcast_ref()?;
+    let tick = match literal.value() {
+        ScalarValue::TimestampMillisecond(Some(tick), _)
+        | ScalarValue::TimestampMicrosecond(Some(tick), _)
+        | ScalarValue::TimestampNanosecond(Some(tick), _) => *tick,
+        _ => return None,
+    };
+    Some(match op {
+        Operator::Eq => TimeRange { min: tick, max: tick },
+        Operator::GtEq => TimeRange { min: tick, max: i64::MAX },
+        Operator::LtEq => TimeRange { min: i64::MIN, max: tick },
+        _ => return None,
+    })
+}

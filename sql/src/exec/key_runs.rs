@@ -1,0 +1,50 @@
+//! Finds runs of adjacent rows that have equal keys in a batch.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, RecordBatch, UInt32Array};
+use arrow::compute::{SortOptions, partition, take_arrays};
+use arrow::row::{RowConverter, SortField};
+use datafusion::common::Result;
+use datafusion::physical_expr::{PhysicalExpr, PhysicalSortExpr};
+
+/// The sort order that operators require of their keys. The encoded keys of runs compare in this order too.
+const ASCENDING: SortOptions = SortOptions { descending: false, nulls_first: false };
+
+/// Adjacent rows of one batch that have the same key.
+pub(super) struct KeyRun {
+    pub(super) rows: Range<usize>,
+    /// The key, encoded so that the bytes sort in key order.
+    pub(super) key: Box<[u8]>,
+    /// Whether any column of the key is NULL.
+    pub(super) has_null: bool,
+}
+
+/// Returns a sort expression for `key`: ascending, with NULLs last.
+pub(super) fn ascending(key: &Arc<dyn PhysicalExpr>) -> PhysicalSortExpr {
+    PhysicalSortExpr::new(Arc::clone(key), ASCENDING)
+}
+
+/// Evaluates each expression on `batch`.
+pub(super) fn evaluate_all(exprs: &[Arc<dyn PhysicalExpr>], batch: &RecordBatch) -> Result<Vec<ArrayRef>> {
+    exprs.iter().map(|expr| expr.evaluate(batch)?.into_array(batch.num_rows())).collect()
+}
+
+/// Splits a non-empty batch into runs of equal keys. Without keys, the whole batch is one run.
+pub(super) fn split_into_runs(keys: &[Arc<dyn PhysicalExpr>], batch: &RecordBatch) -> Result<Vec<KeyRun>> {
+    if keys.is_empty() {
+        return Ok(vec![KeyRun { rows: 0..batch.num_rows(), key: Box::default(), has_null: false }]);
+    }
+    let keys = evaluate_all(keys, batch)?;
+    let ranges = partition(&keys)?.ranges();
+    let firsts = take_arrays(&keys, &UInt32Array::from_iter_values(ranges.iter().map(|rows| rows.start as u32)), None)?;
+    let fields = firsts.iter().map(|key| SortField::new_with_options(key.data_type().clone(), ASCENDING));
+    let bytes = RowConverter::new(fields.collect())?.convert_columns(&firsts)?;
+    let run = |(at, rows)| KeyRun {
+        rows,
+        key: bytes.row(at).data().into(),
+        has_null: firsts.iter().any(|key| key.is_null(at)),
+    };
+    Ok(ranges.into_iter().enumerate().map(run).collect())
+}

@@ -1,0 +1,62 @@
+//! Lets DataFusion's array functions accept a mix of numeric and integer arguments. They would otherwise reject the
+//! call before the planner can coerce the array and the element to one type.
+
+use std::sync::Arc;
+
+use arrow::datatypes::{DataType, Field, FieldRef};
+use datafusion::common::Result;
+use datafusion::common::utils::base_type;
+use datafusion::logical_expr::type_coercion::functions::fields_with_udf;
+use datafusion::logical_expr::{
+    ColumnarValue, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
+};
+
+use super::with_element_type;
+
+/// The functions that take an array and an element.
+pub(crate) const ELEMENT_FUNCTIONS: [&str; 5] =
+    ["array_append", "array_prepend", "array_position", "array_positions", "array_replace_all"];
+
+/// Wraps `inner` so that it accepts a mix of numeric and integer arguments.
+pub(crate) fn accept_mixed_numbers(inner: Arc<ScalarUDF>) -> ScalarUDF {
+    ScalarUDF::from(MixedNumbers { inner, signature: Signature::user_defined(Volatility::Immutable) })
+}
+
+/// A wrapper that coerces all number arguments to a numeric type if any of them is a numeric.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct MixedNumbers {
+    inner: Arc<ScalarUDF>,
+    signature: Signature,
+}
+
+impl ScalarUDFImpl for MixedNumbers {
+    fn name(&self) -> &str {
+        self.inner.name()
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.signature
+    }
+
+    fn return_type(&self, given: &[DataType]) -> Result<DataType> {
+        self.inner.return_type(given)
+    }
+
+    fn return_field_from_args(&self, args: ReturnFieldArgs<'_>) -> Result<FieldRef> {
+        self.inner.return_field_from_args(args)
+    }
+
+    fn coerce_types(&self, given: &[DataType]) -> Result<Vec<DataType>> {
+        let numeric = given.iter().map(base_type).find(DataType::is_decimal);
+        let field = |of: &DataType| {
+            let element = numeric.as_ref().filter(|_| base_type(of).is_numeric());
+            Arc::new(Field::new("", element.map_or_else(|| of.clone(), |to| with_element_type(of, to)), true))
+        };
+        let fields = fields_with_udf(&given.iter().map(field).collect::<Vec<_>>(), self.inner.as_ref())?;
+        Ok(fields.iter().map(|field| field.data_type().clone()).collect())
+    }
+
+    fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        self.inner.invoke_with_args(args)
+    }
+}

@@ -1,0 +1,141 @@
+//! Type labels, which record that a text value is JSON.
+//!
+//! A label is stored in the metadata of the value's own field. It is never part of the Arrow type, because DataFusion's
+//! array and row functions would not preserve it there. The planner inserts [`attach_label`], which cannot be called by
+//! name from SQL.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use arrow::datatypes::{DataType, Field, FieldRef};
+use datafusion::common::Result;
+use datafusion::common::utils::base_type;
+use datafusion::logical_expr::{
+    ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
+};
+use serde_json::{Value, json};
+
+use syntax::pgtype::{PG_OID, PgType};
+
+/// The metadata key that holds the labels of a row's fields.
+const PG_FIELDS: &str = "pg.fields";
+
+/// Records a value's PostgreSQL type where the Arrow type is ambiguous, as for `jsonb` stored as a string. For an
+/// array, the label describes the elements.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum TypeLabel {
+    /// A value that is stored as text.
+    Scalar(PgType),
+    /// A row value. PostgreSQL names the fields of an anonymous row f1, f2, and so on.
+    Row { fields: Vec<Option<TypeLabel>>, is_anonymous: bool },
+}
+
+impl TypeLabel {
+    pub(crate) const JSON: Self = Self::Scalar(PgType::JSON);
+    pub(crate) const JSONB: Self = Self::Scalar(PgType::JSONB);
+    pub(crate) const TEXT: Self = Self::Scalar(PgType::TEXT);
+
+    /// Returns the label of a field that is a row or holds JSON.
+    pub(crate) fn from_field(field: &Field) -> Option<Self> {
+        if let Some(fields) = field.metadata().get(PG_FIELDS) {
+            return Self::decode(&serde_json::from_str(fields).ok()?);
+        }
+        let pg = PgType::from_field(field);
+        let json = [PgType::JSON, PgType::JSONB].into_iter().find(|json| [pg.oid, pg.element].contains(&json.oid))?;
+        base_type(field.data_type()).is_string().then_some(Self::Scalar(json))
+    }
+
+    /// Returns the label that `expr` assigns, if it is a call built by [`attach_label`].
+    pub(crate) fn from_expr(expr: &Expr) -> Option<&Self> {
+        let Expr::ScalarFunction(call) = expr else { return None };
+        (call.func.inner().as_ref() as &dyn std::any::Any).downcast_ref::<LabelFunction>().map(|of| &of.label)
+    }
+
+    /// Returns whether this label is `json` or `jsonb`.
+    pub(crate) fn is_json(&self) -> bool {
+        *self == Self::JSON || *self == Self::JSONB
+    }
+
+    /// Returns whether this label is `jsonb`, or a row with a `jsonb` field at any depth.
+    pub(crate) fn contains_jsonb(&self) -> bool {
+        match self {
+            Self::Scalar(pg) => *pg == PgType::JSONB,
+            Self::Row { fields, .. } => fields.iter().flatten().any(Self::contains_jsonb),
+        }
+    }
+
+    /// Returns the label of one field of a row.
+    pub(crate) fn field(&self, at: usize) -> Option<&Self> {
+        match self {
+            Self::Scalar(_) => None,
+            Self::Row { fields, .. } => fields.get(at)?.as_ref(),
+        }
+    }
+
+    fn encode(&self) -> Value {
+        match self {
+            Self::Scalar(pg) => pg.oid.into(),
+            Self::Row { fields, is_anonymous } => {
+                let fields: Vec<_> = fields.iter().map(|field| field.as_ref().map(Self::encode)).collect();
+                json!([fields, is_anonymous])
+            }
+        }
+    }
+
+    fn decode(value: &Value) -> Option<Self> {
+        if let Some(oid) = value.as_u64() {
+            return PgType::from_oid(oid.try_into().ok()?).map(Self::Scalar);
+        }
+        let fields = value.get(0)?.as_array()?.iter().map(Self::decode).collect();
+        Some(Self::Row { fields, is_anonymous: value.get(1)?.as_bool()? })
+    }
+}
+
+/// An identity function that attaches a label to its result field.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct LabelFunction {
+    label: TypeLabel,
+    signature: Signature,
+}
+
+/// Returns `expr` with `label` attached, replacing any label that it already has.
+pub(crate) fn attach_label(expr: Expr, label: TypeLabel) -> Expr {
+    let is_labelled = TypeLabel::from_expr(&expr).is_some();
+    let args = match expr {
+        Expr::ScalarFunction(call) if is_labelled => call.args,
+        other => vec![other],
+    };
+    ScalarUDF::from(LabelFunction { label, signature: Signature::any(1, Volatility::Immutable) }).call(args)
+}
+
+impl ScalarUDFImpl for LabelFunction {
+    fn name(&self) -> &str {
+        match &self.label {
+            TypeLabel::Scalar(pg) => pg.name,
+            TypeLabel::Row { .. } => PgType::RECORD.name,
+        }
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.signature
+    }
+
+    fn return_type(&self, given: &[DataType]) -> Result<DataType> {
+        Ok(given[0].clone())
+    }
+
+    fn return_field_from_args(&self, args: ReturnFieldArgs<'_>) -> Result<FieldRef> {
+        let data_type = args.arg_fields[0].data_type();
+        let (key, value) = match (&self.label, data_type) {
+            (TypeLabel::Scalar(pg), DataType::List(_)) => (PG_OID, pg.array.to_string()),
+            (TypeLabel::Scalar(pg), _) => (PG_OID, pg.oid.to_string()),
+            (row, _) => (PG_FIELDS, row.encode().to_string()),
+        };
+        let metadata = HashMap::from([(key.to_owned(), value)]);
+        Ok(Arc::new(Field::new(self.name(), data_type.clone(), true).with_metadata(metadata)))
+    }
+
+    fn invoke_with_args(&self, mut args: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        Ok(args.args.swap_remove(0))
+    }
+}

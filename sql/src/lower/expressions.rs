@@ -1,0 +1,247 @@
+//! Lowers one expression of a SELECT. Its subqueries are lowered, and pseudo-columns and TDengine's functions are
+//! replaced.
+//!
+//! Start reading at [`Lowering::lower_expr`].
+
+use std::ops::ControlFlow;
+
+use model::{Error, Result, error};
+use sqlparser::ast::{
+    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, ObjectName, ObjectNamePart, Query,
+};
+
+use super::scope::{ColumnRole, FromItem, Scope};
+use super::{Env, Lowering};
+use syntax::build;
+use syntax::build::{fold_ident, fold_name_parts};
+use syntax::parser::markers::position_of;
+use syntax::visit::{VisitMut, VisitorMut};
+
+/// The pseudo-columns that are valid only with a window clause.
+pub(super) const WINDOW_COLUMNS: [&str; 3] = ["_wstart", "_wend", "_wduration"];
+
+/// The visitor that lowers an expression and its subqueries.
+struct ExprLowerer<'w, 'a> {
+    lowering: &'w mut Lowering<'a>,
+    scope: &'w Scope,
+    env: &'w Env,
+    /// The current subquery depth.
+    depth: usize,
+}
+
+impl Lowering<'_> {
+    /// Lowers one expression in place.
+    pub(super) fn lower_expr(&mut self, expr: &mut Expr, scope: &Scope, env: &Env) -> Result<()> {
+        let mut walker = ExprLowerer { lowering: self, scope, env, depth: 0 };
+        match expr.visit(&mut walker) {
+            ControlFlow::Continue(()) => Ok(()),
+            ControlFlow::Break(error) => Err(error),
+        }
+    }
+}
+
+impl VisitorMut for ExprLowerer<'_, '_> {
+    type Break = Error;
+
+    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<Error> {
+        if self.depth == 0
+            && let Err(error) = self.lowering.lower_query(query, self.env)
+        {
+            return ControlFlow::Break(error);
+        }
+        self.depth += 1;
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_query(&mut self, _: &mut Query) -> ControlFlow<Error> {
+        self.depth -= 1;
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<Error> {
+        if self.depth > 0 {
+            return ControlFlow::Continue(());
+        }
+        if matches!(expr, Expr::Identifier(name) if name.quote_style.is_none() && fold_ident(name) == "today")
+            && !self.lowering.has_today_column
+        {
+            *expr = build::call("today", Vec::new());
+        }
+        match rewrite_expr(expr, self.scope) {
+            Ok(Some(new)) => *expr = new,
+            Ok(None) => {}
+            Err(error) => return ControlFlow::Break(error),
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+/// Returns the expression that replaces `expr`, or `None` if it needs no rewrite.
+fn rewrite_expr(expr: &Expr, scope: &Scope) -> Result<Option<Expr>> {
+    match expr {
+        // References that lowering generated have no position, and are already unambiguous.
+        Expr::Identifier(ident) if scope.resolve(expr).is_some() => match position_of(expr) {
+            0 => Ok(None),
+            _ => scope.merged_column(&fold_ident(ident), expr),
+        },
+        Expr::Identifier(ident) if ident.quote_style.is_none() => match fold_ident(ident).as_str() {
+            "_c0" | "_rowts" => scope.key().map(Some).ok_or_else(|| no_time_column_error(expr)),
+            "now" => Ok(Some(build::call("now", Vec::new()))),
+            name @ ("tableoid" | "xmin" | "xmax") => {
+                let mut known = scope.items.iter().filter_map(|item| system_column(item, name));
+                Ok(known.next().filter(|_| known.next().is_none()))
+            }
+            name => Ok(find_selected(name, scope)),
+        },
+        Expr::CompoundIdentifier(parts) => {
+            let names: Vec<String> = parts.iter().map(fold_ident).collect();
+            if let ([.., table, name], true) = (names.as_slice(), position_of(expr) > 0) {
+                scope.check_qualified(table, name, expr)?;
+            }
+            match names.as_slice() {
+                // Shorten `db.t.c` and `db.public.t.c` to `t.c` if `t` is that table.
+                [.., database, table, name] if parts.len() <= 4 => {
+                    let known = scope.item(table).is_some_and(|item| {
+                        database == "public" || item.database.as_deref() == Some(database.as_str())
+                    });
+                    Ok(known.then(|| build::qualified(table, name)))
+                }
+                [table, name]
+                    if matches!(name.as_str(), "tableoid" | "xmin" | "xmax") && scope.resolve(expr).is_none() =>
+                {
+                    Ok(scope.item(table).and_then(|item| system_column(item, name)))
+                }
+                [table, name] if matches!(name.as_str(), "_c0" | "_rowts") => {
+                    let item = scope.item(table);
+                    let key = item.and_then(|item| item.columns.iter().find(|c| c.role == ColumnRole::Key));
+                    Ok(key.map(|key| build::qualified(table, &key.name)))
+                }
+                _ => Ok(None),
+            }
+        }
+        Expr::Function(function) => rewrite_call(function, expr, scope),
+        _ => Ok(super::json::lower_json_access(expr)),
+    }
+}
+
+/// Resolves the name `v` to a subquery's output column `last_row(v)`, `last(v)` or `first(v)`, as TDengine does.
+fn find_selected(name: &str, scope: &Scope) -> Option<Expr> {
+    let outputs = ["first", "last", "last_row"].map(|function| build::column(&format!("{function}({name})")));
+    let mut found = outputs.into_iter().filter(|output| scope.resolve(output).is_some());
+    found.next().filter(|_| found.next().is_none())
+}
+
+/// Returns the value of a system column: `tableoid` for any table, and `xmin` and `xmax` for system tables.
+fn system_column(item: &FromItem, name: &str) -> Option<Expr> {
+    let oid = item.oid?;
+    match name {
+        "tableoid" => Some(build::call("pg_oid", vec![build::number(oid.into())])),
+        _ if item.relation.is_some() => None,
+        "xmin" => Some(build::call("pg_xmin", Vec::new())),
+        _ => Some(build::call("pg_xmax", Vec::new())),
+    }
+}
+
+/// Returns the timestamp key of the rows, or else their only timestamp column. If there is neither, fails with an error
+/// positioned at `at`.
+pub(super) fn require_time_column(scope: &Scope, at: &Expr) -> Result<Expr> {
+    scope.key().or_else(|| scope.only_time_column()).ok_or_else(|| no_time_column_error(at))
+}
+
+fn no_time_column_error(at: &Expr) -> Error {
+    at_expr(error!(InvalidColumnReference, "could not find a time column to order the rows by"), at).with_hint(
+        "FROM must be a super table, child table or normal table, or a subquery that returns its timestamp \
+             key or exactly one timestamp column",
+    )
+}
+
+/// Sets the position of `error` to that of `expr` in the SQL text, if it has one.
+pub(super) fn at_expr(error: Error, expr: &Expr) -> Error {
+    match position_of(expr) {
+        0 => error,
+        position => error.at(position),
+    }
+}
+
+/// Returns the unqualified name of a function, in lower case unless it is quoted.
+pub(super) fn function_name(function: &Function) -> Option<String> {
+    let ObjectName(parts) = &function.name;
+    let [.., ObjectNamePart::Identifier(ident)] = parts.as_slice() else { return None };
+    Some(fold_ident(ident))
+}
+
+/// Returns the name of the function that `expr` calls.
+pub(super) fn called_name(expr: &Expr) -> Option<String> {
+    if let Expr::Function(function) = expr { function_name(function) } else { None }
+}
+
+/// Returns the arguments of a call if all are plain positional expressions. Returns `None` otherwise, or if the call
+/// has DISTINCT.
+pub(super) fn plain_args(function: &Function) -> Option<Vec<&Expr>> {
+    let FunctionArguments::List(list) = &function.args else { return None };
+    if list.duplicate_treatment.is_some() {
+        return None;
+    }
+    let plain = |arg| match arg {
+        &FunctionArg::Unnamed(FunctionArgExpr::Expr(ref expr)) => Some(expr),
+        _ => None,
+    };
+    list.args.iter().map(plain).collect()
+}
+
+/// Returns the table `t` in a call of the form `name(t.*)` or `name(t)`.
+fn whole_row_argument(function: &Function, scope: &Scope) -> Option<String> {
+    let FunctionArguments::List(list) = &function.args else { return None };
+    match list.args.as_slice() {
+        [FunctionArg::Unnamed(FunctionArgExpr::Expr(expr))] if list.duplicate_treatment.is_none() => {
+            scope.whole_row(expr).map(|item| item.qualifier.clone())
+        }
+        [FunctionArg::Unnamed(FunctionArgExpr::QualifiedWildcard(name))] if list.duplicate_treatment.is_none() => {
+            fold_name_parts(name).pop()
+        }
+        _ => None,
+    }
+}
+
+/// Builds a call of `name` with `args` that keeps the FILTER and OVER clauses of `function`.
+pub(super) fn with_args(function: &Function, name: &str, args: Vec<Expr>) -> Expr {
+    let mut new = build::function(name, args);
+    new.filter.clone_from(&function.filter);
+    new.over.clone_from(&function.over);
+    Expr::Function(new)
+}
+
+/// Replaces the whole-row arguments of a call, as in `row_to_json(t)`, with records. Returns `None` if it has no such
+/// argument.
+fn with_records(function: &Function, scope: &Scope) -> Option<Expr> {
+    let whole_row = |arg: &FunctionArg| match arg {
+        FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => scope.whole_row(expr),
+        FunctionArg::Unnamed(FunctionArgExpr::QualifiedWildcard(name)) => scope.item(&fold_name_parts(name).pop()?),
+        _ => None,
+    };
+    let FunctionArguments::List(list) = &function.args else { return None };
+    list.args.iter().any(|arg| whole_row(arg).is_some()).then(|| {
+        let mut new = function.clone();
+        if let FunctionArguments::List(list) = &mut new.args {
+            for arg in &mut list.args {
+                if let Some(item) = whole_row(arg) {
+                    *arg = FunctionArg::Unnamed(FunctionArgExpr::Expr(scope.build_record(item)));
+                }
+            }
+        }
+        Expr::Function(new)
+    })
+}
+
+/// Returns the expression that replaces a function call, or `None` if it needs no rewrite.
+fn rewrite_call(function: &Function, expr: &Expr, scope: &Scope) -> Result<Option<Expr>> {
+    let Some(name) = function_name(function) else { return Ok(None) };
+    if let ("count", Some(table)) = (name.as_str(), whole_row_argument(function, scope)) {
+        scope.check_visible(&table).map_err(|error| at_expr(error, expr))?;
+        return Ok(scope.count_argument(&table).map(|row| with_args(function, "count", vec![row])));
+    }
+    if let Some(new) = with_records(function, scope) {
+        return Ok(Some(new));
+    }
+    super::calls::lower_tdengine_call(function, &name, expr, scope)
+}

@@ -1,0 +1,68 @@
+//! A planned query, and the checks that decide whether another statement may reuse its plan.
+
+use std::sync::Arc;
+
+use datafusion::logical_expr::LogicalPlan;
+use model::{DataPlane, Result};
+
+use super::scans::all_tables;
+use crate::catalogs::CatalogContext;
+use crate::tables::names::TableLookup;
+use crate::tables::{PlanContext, system};
+use syntax::pgtype::{OutputColumn, PgType};
+
+/// A query that has been planned and can be executed once its parameter values are known.
+#[derive(Clone, Debug)]
+pub struct PlannedQuery {
+    /// The logical plan before optimization. Parameters are still placeholders.
+    pub plan: LogicalPlan,
+    /// The columns of the result.
+    pub columns: Arc<[OutputColumn]>,
+    /// The types of `$1`, `$2`, … in order.
+    pub parameters: Vec<PgType>,
+    /// The session state with which the query was planned.
+    pub context: Arc<PlanContext>,
+    /// The state that the query's system tables and session functions read.
+    pub catalogs: Arc<CatalogContext>,
+    /// Whether the query is large enough that planning it takes long.
+    pub(crate) large: bool,
+    /// The table names that were looked up in vgroups, with the results.
+    pub(crate) lookups: Arc<[TableLookup]>,
+}
+
+impl PlannedQuery {
+    /// Returns whether other statements may reuse the plan. It must depend only on the stored tables that it reads, and
+    /// on the state that [`PlanContext::is_plan_compatible`] compares.
+    #[must_use]
+    pub fn is_cacheable(&self) -> bool {
+        let known = Arc::ptr_eq(&self.catalogs.catalog, &self.context.catalog);
+        known && !self.context.embeds_now() && self.context.overlay.is_empty() && all_tables(&self.plan, |_| true)
+    }
+
+    /// Returns a copy of this plan for another statement, or `None` if that statement would be planned differently.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`DataPlane::lookup`] does.
+    pub async fn try_reuse(&self, plane: &Arc<dyn DataPlane>, context: Arc<PlanContext>) -> Result<Option<Self>> {
+        if !self.context.is_plan_compatible(&context)
+            || !self.is_cacheable()
+            || !self.revalidate_lookups(plane.as_ref()).await?
+        {
+            return Ok(None);
+        }
+        let context = context.with_precision(self.context.table_precision);
+        let catalogs = system::catalog_context(plane, &context.catalog, &context);
+        Ok(Some(Self { context, catalogs, ..self.clone() }))
+    }
+
+    /// Returns whether the names that were looked up in vgroups still resolve to the same tables.
+    pub(crate) async fn revalidate_lookups(&self, plane: &dyn DataPlane) -> Result<bool> {
+        for lookup in self.lookups.iter() {
+            if !lookup.revalidate(self.context.lookup_plane(plane)).await? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+}

@@ -1,0 +1,211 @@
+//! The shared DataFusion session states, which hold functions, rules and options. They are created once. Each query
+//! uses one of them, with its own options ([`QueryState`]).
+//!
+//! Most queries read a single table, while most rules deal with several. Omitting those rules halves the planning time
+//! of a single-table query.
+
+use std::sync::Arc;
+
+use datafusion::catalog::Session;
+use datafusion::common::config::ConfigNonZeroUsize;
+use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::execution::context::{QueryPlanner, SessionState};
+use datafusion::execution::session_state::SessionStateBuilder;
+use datafusion::logical_expr::{Expr, LogicalPlan};
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_planner::{DefaultPhysicalPlanner, PhysicalPlanner};
+use datafusion::prelude::SessionConfig;
+use model::Result;
+
+use super::rules::RuleSet;
+use super::{asof_join, fill};
+use crate::asynchronous::asynchronous;
+use crate::catalogs::CatalogContext;
+use crate::error::from_datafusion;
+use crate::functions::pg::{TIMESTAMP_SERIES, TimestampSeriesFunction};
+use crate::memory::{PlannerSettings, SqlMemory};
+use crate::plan::query_state::QueryState;
+use crate::tables::PlanContext;
+
+/// DataFusion's physical planner, extended with our logical nodes.
+#[derive(Debug)]
+struct ExtendedPlanner {
+    /// Whether the plans may contain joins.
+    joins: bool,
+}
+
+impl ExtendedPlanner {
+    async fn create_physical_plan(
+        &self,
+        logical_plan: &LogicalPlan,
+        session: &dyn Session,
+    ) -> datafusion::common::Result<Arc<dyn ExecutionPlan>> {
+        let planner = DefaultPhysicalPlanner::with_extension_planners(vec![
+            Arc::new(fill::FillPlanner),
+            Arc::new(asof_join::AsofJoinPlanner),
+        ]);
+        if self.joins && asof_join::has_asof_join(logical_plan)? {
+            return planner.create_physical_plan(&asof_join::insert_nodes(logical_plan.clone())?, session).await;
+        }
+        planner.create_physical_plan(logical_plan, session).await
+    }
+}
+
+impl QueryPlanner for ExtendedPlanner {
+    asynchronous!(
+        create_physical_plan<'s, 't, 'u>(plan: &'a LogicalPlan, session: &'a dyn Session) -> Arc<dyn ExecutionPlan>
+    );
+}
+
+/// The shared session states from which queries start, one for each set of rules.
+pub(super) struct SharedStates {
+    full: Arc<SessionState>,
+    /// The state for simple single-table plans; see [`PlanShape`].
+    simple: Arc<SessionState>,
+    /// The state for sessions with `optimizer = off`.
+    required: Arc<SessionState>,
+}
+
+impl SharedStates {
+    /// Creates the shared states and registers all functions in them.
+    pub(super) fn new(settings: &PlannerSettings, memory: &SqlMemory) -> Result<Self> {
+        let make = |rules: RuleSet| -> Result<Arc<SessionState>> {
+            let mut config = SessionConfig::new()
+                .with_target_partitions(settings.target_partitions.max(1))
+                .with_batch_size(settings.batch_rows.max(1))
+                .with_information_schema(false)
+                .with_create_default_catalog_and_schema(false);
+            let options = config.options_mut();
+            options.sql_parser.map_string_types_to_utf8view = false;
+            options.optimizer.max_passes = 4;
+            options.explain.show_statistics = false;
+            // The logical plan knows which CASE branches are never taken, but the physical plan does not, so their
+            // schemas can differ.
+            options.execution.skip_physical_aggregate_schema_check = true;
+            // Every sort in every partition reserves this much for its merge. Keep it low, because small queries sort
+            // too.
+            let merge = &mut options.execution.sort_spill_reservation_bytes;
+            *merge = (*merge).min(memory.admission().small_quota() / (4 * settings.target_partitions.max(1)));
+            // Use a separate file for each batch that spills between threads. With many batches per file, DataFusion
+            // can deadlock: the receiver waits for more data in the first file while the announced batch is in the
+            // second, and all senders wait for the receiver.
+            let file = ConfigNonZeroUsize::try_new(1).map_err(from_datafusion)?;
+            options.execution.max_spill_file_size_bytes = file;
+            let mut state = SessionStateBuilder::new()
+                .with_config(config)
+                .with_runtime_env(Arc::clone(memory.runtime()))
+                .with_default_features()
+                .with_query_planner(Arc::new(ExtendedPlanner { joins: rules != RuleSet::OneTable }))
+                .with_optimizer_rules(rules.logical())
+                .with_physical_optimizer_rules(rules.physical(settings.memory_bytes))
+                .build();
+            super::register_functions(&mut state).map_err(from_datafusion)?;
+            state.register_udtf(TIMESTAMP_SERIES, Arc::new(TimestampSeriesFunction));
+            Ok(Arc::new(state))
+        };
+        Ok(Self { full: make(RuleSet::All)?, simple: make(RuleSet::OneTable)?, required: make(RuleSet::Required)? })
+    }
+
+    /// Returns a query state for building a logical plan.
+    pub(super) fn for_planning(&self, context: &PlanContext, catalogs: &Arc<CatalogContext>) -> QueryState {
+        QueryState::new(&self.simple, context, catalogs, None)
+    }
+
+    /// Returns a query state for optimizing and running `plan`. It omits the optional rules if the session has
+    /// `optimizer = off`.
+    pub(super) fn for_execution(
+        &self,
+        plan: &LogicalPlan,
+        context: &PlanContext,
+        catalogs: &Arc<CatalogContext>,
+    ) -> QueryState {
+        if context.pushdown.optimizer {
+            return self.for_optimizing(plan, context, catalogs);
+        }
+        let mut state = QueryState::new(&self.required, context, catalogs, None);
+        state.use_single_partition();
+        state
+    }
+
+    /// Returns a query state for optimizing `plan`. It includes the optional rules regardless of the session's
+    /// settings.
+    pub(super) fn for_optimizing(
+        &self,
+        plan: &LogicalPlan,
+        context: &PlanContext,
+        catalogs: &Arc<CatalogContext>,
+    ) -> QueryState {
+        let shape = PlanShape::from_plan(plan);
+        let shared = if shape.simple { &self.simple } else { &self.full };
+        // A second pass is useful only to move a LIMIT past a WHERE that the first pass has pushed into the scan.
+        let passes = (shape.simple && !shape.has_limit).then_some(1);
+        QueryState::new(shared, context, catalogs, passes)
+    }
+}
+
+/// Tunes a query state for an optimized logical plan.
+///
+/// A plan that reads only a few tables of one relation, or only one row of each table, gets a single partition. Passing
+/// its rows between threads would take longer than reading them. A plan with a join gets row estimates.
+pub(super) fn tune_for_plan(state: &mut QueryState, plan: &LogicalPlan) {
+    let is_narrow = is_narrow(plan);
+    if is_narrow || super::latest::all_scans_narrowed(plan) {
+        state.use_single_partition();
+    }
+    if !is_narrow && plan.exists(|node| Ok(matches!(node, LogicalPlan::Join(_)))).unwrap_or(true) {
+        state.enable_row_estimates();
+    }
+}
+
+/// Returns whether an optimized logical plan reads only a few tables of one relation.
+pub(super) fn is_narrow(plan: &LogicalPlan) -> bool {
+    let (mut scans, mut wide) = (0, false);
+    let visited = plan.apply(|node| {
+        if let LogicalPlan::TableScan(scan) = node {
+            scans += 1;
+            wide |= !super::scans::table_of(scan).is_some_and(|table| table.is_narrow(&scan.filters));
+        }
+        Ok(if wide { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+    });
+    visited.is_ok() && scans == 1 && !wide
+}
+
+/// The properties of a plan that determine which optimizer rules it needs.
+pub(super) struct PlanShape {
+    /// Whether the plan has at most one table, and no subquery, window function or custom node.
+    pub(super) simple: bool,
+    has_limit: bool,
+}
+
+impl PlanShape {
+    /// Inspects `plan` and returns its properties.
+    pub(super) fn from_plan(plan: &LogicalPlan) -> Self {
+        let mut shape = Self { simple: true, has_limit: false };
+        let mut tables = 0;
+        let visited = plan.apply(|node| {
+            match node {
+                LogicalPlan::TableScan(_) => tables += 1,
+                LogicalPlan::Limit(_) => shape.has_limit = true,
+                LogicalPlan::Projection(_)
+                | LogicalPlan::Filter(_)
+                | LogicalPlan::Aggregate(_)
+                | LogicalPlan::Sort(_)
+                | LogicalPlan::SubqueryAlias(_) => {}
+                _ => shape.simple = false,
+            }
+            let subquery = node.expressions().iter().any(has_subquery);
+            shape.simple &= tables <= 1 && !subquery;
+            Ok(if shape.simple { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Stop })
+        });
+        shape.simple &= visited.is_ok();
+        shape
+    }
+}
+
+/// Returns whether an expression contains a subquery.
+pub(super) fn has_subquery(expr: &Expr) -> bool {
+    let is = |expr: &Expr| {
+        matches!(expr, Expr::ScalarSubquery(_) | Expr::InSubquery(_) | Expr::Exists(_) | Expr::SetComparison(_))
+    };
+    expr.exists(|expr| Ok(is(expr))).unwrap_or(true)
+}

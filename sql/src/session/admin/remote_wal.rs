@@ -1,0 +1,90 @@
+//! The WAL_REMOTE and LINGER options. Invalid combinations are rejected before anything is changed, and statements that
+//! change nothing still wait for the remote WAL.
+
+use model::backup::Order;
+use model::options::DatabaseOptions;
+use model::recovery::one_replica;
+use model::write::WriteBatch;
+use model::{DatabaseId, Result, error};
+
+use super::backup::archive_options;
+use crate::session::{Session, resolve};
+use syntax::statement::{DatabaseOption, TableName};
+
+/// Returns the last WAL_REMOTE and the last LINGER among the options.
+pub(in crate::session) fn remote_wal_options(given: &[DatabaseOption]) -> (Option<String>, Option<u32>) {
+    given.iter().fold((None, None), |(url, linger), option| match option {
+        DatabaseOption::WalRemote(url) => (Some(url.clone()), linger),
+        DatabaseOption::LingerMs(ms) => (url, Some(*ms)),
+        _ => (url, linger),
+    })
+}
+
+/// Returns whether WAL_REMOTE and LINGER are the only options. Such a statement must not wait for the object store,
+/// because it may be the one that disables the remote WAL.
+pub(in crate::session) fn sets_only_remote_wal(given: &[DatabaseOption]) -> bool {
+    given.iter().all(|option| matches!(option, DatabaseOption::WalRemote(_) | DatabaseOption::LingerMs(_)))
+}
+
+impl Session {
+    /// Validates the remote WAL options before anything is changed. `options` are the options that the database will
+    /// have, and `database` is `None` for a new one.
+    pub(in crate::session) async fn check_remote_wal(
+        &mut self,
+        given: &[DatabaseOption],
+        options: &DatabaseOptions,
+        database: Option<DatabaseId>,
+    ) -> Result<()> {
+        let (url, linger_ms) = remote_wal_options(given);
+        let was_remote = database.is_some_and(|id| self.plane().catalog().remote_logs.contains_key(&id));
+        let is_remote = url.as_ref().map_or(was_remote, |url| !url.is_empty());
+        if linger_ms.is_some() && !is_remote {
+            return Err(error!(InvalidParameterValue, "LINGER requires a remote WAL")
+                .with_hint("Specify WAL_REMOTE 'url' as well"));
+        }
+        if !was_remote && !is_remote {
+            return Ok(());
+        }
+        if options.replica != 1 {
+            return Err(one_replica());
+        }
+        if archive_options(given) != (None, None) {
+            return Err(error!(
+                FeatureNotSupported,
+                "WAL_ARCHIVE and ARCHIVE_INTERVAL cannot be combined with WAL_REMOTE"
+            )
+            .with_hint("A remote WAL also serves as an archive for RESTORE and standbys. WAL_REMOTE '' disables it"));
+        }
+        match url.filter(|_| is_remote) {
+            Some(url) => self.send_backup_command(Order::ProbeRemote(url), "").await.map(drop),
+            None => Ok(()),
+        }
+    }
+
+    /// Waits until the remote WAL of the table's database is uploaded, after a statement that changed nothing. The
+    /// statement may be a retry of one whose outcome was unknown (40003), and must not report success before the first
+    /// attempt's changes are durable.
+    pub(in crate::session) async fn await_remote_wal(&self, table: &TableName) -> Result<()> {
+        let catalog = self.plane().catalog();
+        if catalog.remote_logs.is_empty() || self.transaction.is_open() {
+            return Ok(());
+        }
+        // If the database does not exist, there is no remote WAL to wait for.
+        match resolve::database_of(self.plane(), &self.database, table).await {
+            Ok(own) if catalog.remote_logs.contains_key(&own.id) => {
+                self.plane().write(WriteBatch { database: own.id, changes: Vec::new() }).await.map(drop)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Applies the WAL_REMOTE and LINGER options, if they were given.
+    pub(in crate::session) async fn set_remote_wal(&mut self, name: &str, given: &[DatabaseOption]) -> Result<()> {
+        let (url, linger_ms) = remote_wal_options(given);
+        if url.is_some() || linger_ms.is_some() {
+            let database = resolve::database(self.plane(), name).await?.id;
+            self.send_backup_command(Order::Remote { database, url, linger_ms }, "").await?;
+        }
+        Ok(())
+    }
+}

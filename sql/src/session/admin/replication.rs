@@ -1,0 +1,53 @@
+//! Statements that manage replication links, and SUBSCRIBE, which the partner cluster uses to send requests to this
+//! one. The cluster does the work.
+
+use std::sync::Arc;
+
+use datafusion::arrow::array::{ArrayRef, BinaryArray, RecordBatch};
+use model::plane::{Command, Reply};
+use model::replication::{Action, Order};
+use model::{Error, Result, fail};
+
+use crate::session::execute::text_columns;
+use crate::session::{Parameter, Rows, Session};
+use syntax::pgtype::{OutputColumn, PgType};
+use syntax::statement::Statement;
+
+/// Returns the command tag of a replication statement.
+pub(in crate::session) const fn command_tag(order: &Order) -> &'static str {
+    match order {
+        Order::Create { .. } => "CREATE REPLICA",
+        Order::Change(_, Action::Drop { .. }) => "DROP REPLICA",
+        Order::Change(..) => "ALTER REPLICA",
+        Order::DropSubscriber(_) => "DROP SUBSCRIBER",
+        Order::TakeOver { .. } => "TAKE OVER",
+    }
+}
+
+/// Returns the result columns of SUBSCRIBE.
+pub(in crate::session) fn subscribe_columns() -> Arc<[OutputColumn]> {
+    text_columns("answer").iter().map(|column| OutputColumn { pg_type: PgType::BYTEA, ..column.clone() }).collect()
+}
+
+impl Session {
+    /// Runs a statement that manages a replication link, and returns its command tag.
+    pub(in crate::session) async fn manage_replication(&mut self, order: Order) -> Result<String> {
+        let tag = command_tag(&order);
+        self.send_admin_command(Command::Replication(order), tag).await
+    }
+
+    /// Runs SUBSCRIBE: passes the partner cluster's request to this cluster and returns the response as one bytea.
+    pub(in crate::session) async fn subscribe(&self, parameters: &[Parameter]) -> Result<Rows> {
+        self.check_privilege(&Statement::Subscribe)?;
+        let [Parameter { value: Some(question), binary: true }] = parameters else {
+            fail!(InvalidParameterValue, "SUBSCRIBE requires one bytea parameter in binary format");
+        };
+        let answer: ArrayRef = match self.plane().admin(Command::Subscribe(question.to_vec())).await? {
+            Reply::Subscribed(answer) => Arc::new(BinaryArray::from_vec(vec![&answer])),
+            other => fail!(InternalError, "unexpected reply to SUBSCRIBE: {other:?}"),
+        };
+        let batch = RecordBatch::try_from_iter([("answer", answer)]).map_err(Error::internal)?;
+        let (schema, stream) = (batch.schema(), Box::pin(futures::stream::iter([Ok(batch)])));
+        Ok(Rows { columns: subscribe_columns(), schema, stream, tag: "SELECT", binary: false })
+    }
+}

@@ -1,0 +1,108 @@
+//! Statements that write many rows. The rows are collected in a [`StagingBuffer`], checked together, and then written.
+//!
+//! Rows that fit in memory are written at once. Otherwise they are read back from a temporary file and written in
+//! groups, each of which is atomic on its own. In a transaction, all rows are buffered until COMMIT.
+
+use datafusion::common::ScalarValue;
+use futures::TryStreamExt;
+use model::Result;
+use model::write::{Change, WriteBatch};
+use sqlparser::ast;
+
+use super::insert::InsertTables;
+use crate::session::Session;
+use crate::staging::{StagedRows, StagingBuffer};
+use syntax::insert::InsertBatch;
+use syntax::pgtype::PgType;
+use syntax::statement::InsertTarget;
+
+impl Session {
+    /// Creates a staging buffer for the rows of the statement `what`.
+    pub(in crate::session) fn staging_buffer(&self, what: &'static str) -> StagingBuffer {
+        StagingBuffer::new(self.engine.memory(), what)
+    }
+
+    /// Runs a query and stages its rows for the table of `target`.
+    pub(in crate::session) async fn stage_query(
+        &self,
+        target: &InsertTarget,
+        tables: &InsertTables,
+        query: &ast::Query,
+        values: Vec<ScalarValue>,
+        types: &[PgType],
+    ) -> Result<StagedRows> {
+        let context = self.plan_context().with_target_columns(super::query_rows::list_target_columns(target, tables)?);
+        let types: Vec<Option<PgType>> = types.iter().copied().map(Some).collect();
+        let planned = self.engine.planner.plan_query(query, context, &types).await?;
+        let (_, mut stream) = self.engine.planner.execute(&planned, values).await?;
+        let mut staged = self.staging_buffer("INSERT … SELECT");
+        while let Some(batch) = stream.try_next().await? {
+            for rows in self.convert_query_rows(target, tables, vec![batch])? {
+                staged.push(self.fill_defaults(rows).await?).await?;
+            }
+        }
+        staged.finish().await
+    }
+
+    /// Checks staged rows and then writes or buffers them. `replaced` is true if they update existing rows. Returns the
+    /// number of rows; for an update, only those that still existed.
+    pub(in crate::session) async fn write_staged(&mut self, mut whole: StagedRows, replaced: bool) -> Result<u64> {
+        let _claimed = self.check_staged_rows(&whole, replaced).await?;
+        let mut twice = (!replaced && !whole.is_ordered()).then(|| self.duplicate_counter(whole.memory_batches()));
+        if whole.is_in_memory() {
+            let effective = self.write_checked(whole.take_memory_batches()).await?;
+            self.report_duplicates(twice);
+            return Ok(effective);
+        }
+        let mut reader = whole.read_spilled();
+        let mut group = reader.next().await?;
+        let (mut written, mut effective) = (0, 0);
+        while let Some(batches) = group {
+            let rows: u64 = batches.iter().map(|batch| batch.rows.rows() as u64).sum();
+            twice.iter_mut().for_each(|twice| twice.add(&batches));
+            let (done, next) = futures::join!(self.write_checked(batches), reader.next());
+            let partly = |error| self.partial_write_error(error, written, whole.rows());
+            effective += done.map_err(partly)?;
+            written += rows;
+            group = next.map_err(|error| self.partial_write_error(error, written, whole.rows()))?;
+        }
+        self.report_duplicates(twice);
+        Ok(effective)
+    }
+
+    /// Adds a detail to `error` that reports how many rows were written before it.
+    fn partial_write_error(&self, error: model::Error, written: u64, rows: u64) -> model::Error {
+        if self.transaction.is_open() {
+            return error;
+        }
+        let before = error.fields().detail.clone().map_or_else(String::new, |detail| format!("{detail}. "));
+        error.with_detail(format!(
+            "{before}Large statements are written in groups: {written} of {rows} rows were written before \
+                 the error"
+        ))
+    }
+
+    /// Writes rows that have been checked, with one write for each database. Returns the number of rows written, or of
+    /// all rows if they are only buffered.
+    pub(super) async fn write_checked(&mut self, batches: Vec<InsertBatch>) -> Result<u64> {
+        let rows = batches.iter().map(|batch| batch.rows.rows() as u64).sum();
+        let mut written = 0;
+        for write in group_by_database(batches) {
+            written += self.write(write).await?.written;
+        }
+        Ok(if self.transaction.is_open() { rows } else { written })
+    }
+}
+
+/// Groups batches into one write for each database, preserving their order.
+pub(super) fn group_by_database(batches: Vec<InsertBatch>) -> Vec<WriteBatch> {
+    let mut writes: Vec<WriteBatch> = Vec::new();
+    for InsertBatch { database, rows } in batches {
+        let change = Change::Rows(rows);
+        match writes.iter_mut().find(|write| write.database == database) {
+            Some(write) => write.changes.push(change),
+            None => writes.push(WriteBatch { database, changes: vec![change] }),
+        }
+    }
+    writes
+}

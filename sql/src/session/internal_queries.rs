@@ -1,0 +1,162 @@
+//! Builds the internal queries with which DELETE, UPDATE and COPY TO read their rows.
+
+use model::schema::{RelationKind, Table};
+use model::{Result, fail};
+use sqlparser::ast::{self, Expr};
+
+use super::Session;
+use super::dml::insert::BoundParameters;
+use super::resolve::TableOrView;
+use syntax::pgtype::PgType;
+use syntax::statement::{ColumnName, Statement, TableName, TargetTable};
+use syntax::visit::visit_expressions_mut;
+
+/// Parses a query that the server generated or stored. Such text is in the PostgreSQL dialect, regardless of the
+/// session's.
+pub(super) fn parse_internal_query(text: &str) -> Result<Box<ast::Query>> {
+    match syntax::message::parse(text, &Default::default())?.remove(0).statement {
+        Statement::Query(query) => Ok(query),
+        _ => fail!(InternalError, "not a query: {text}"),
+    }
+}
+
+impl Session {
+    /// Parses an internal SELECT, which the caller can modify before running it.
+    pub(super) fn internal_select(&self, text: &str) -> Result<ast::Select> {
+        match *parse_internal_query(text)?.body {
+            ast::SetExpr::Select(select) => Ok(*select),
+            _ => fail!(InternalError, "not a SELECT: {text}"),
+        }
+    }
+
+    /// Formats a table name, quoted, for use in a query.
+    pub(super) fn quoted_name(&self, table: &TableName) -> String {
+        let parts = table.qualifier.iter().chain([&table.name]);
+        parts.map(|part| format!("\"{}\"", part.replace('"', "\"\""))).collect::<Vec<_>>().join(".")
+    }
+
+    /// Formats the target table of an UPDATE or DELETE, with its alias, for a FROM clause.
+    pub(super) fn format_target_table(&self, table: &TargetTable) -> String {
+        let alias = table.alias.as_ref().map(|alias| format!(" AS \"{}\"", alias.replace('"', "\"\"")));
+        self.quoted_name(&table.name) + alias.as_deref().unwrap_or_default()
+    }
+
+    /// Builds `SELECT columns FROM table` for COPY TO. Without a column list, a super table's columns start with
+    /// tbname, as COPY FROM expects them.
+    pub(super) async fn table_query(
+        &self,
+        table: &TableName,
+        columns: Option<&[ColumnName]>,
+    ) -> Result<Box<ast::Query>> {
+        let found = super::resolve::table(self.plane(), &self.database, table).await;
+        let list = match columns {
+            None => match found.as_ref().map(|found| &found.object) {
+                Ok(TableOrView::Table(Table::Relation(of))) if of.kind == RelationKind::Super => "tbname, *".to_owned(),
+                _ => "*".to_owned(),
+            },
+            Some(columns) => {
+                let quoted = columns.iter().map(|column| format!("\"{}\"", column.name.replace('"', "\"\"")));
+                quoted.collect::<Vec<_>>().join(", ")
+            }
+        };
+        let select = self.internal_select(&format!("SELECT {list} FROM {}", self.quoted_name(table)))?;
+        Ok(Box::new(syntax::build::query(select)))
+    }
+
+    /// Infers the types of the parameters in a condition on `table` and in assignments to its columns.
+    pub(super) async fn infer_condition_parameters(
+        &self,
+        table: &TargetTable,
+        condition: Option<&Expr>,
+        assignments: &[(String, Expr)],
+        given: &[Option<PgType>],
+    ) -> Result<Vec<PgType>> {
+        let mut given = given.to_vec();
+        if !assignments.is_empty() {
+            let found = super::resolve::table(self.plane(), &self.database, &table.name).await?;
+            let relation = found.relation()?;
+            for (name, expr) in assignments {
+                let column = relation.column(name).or_else(|| relation.tag(name));
+                if let Expr::Value(value) = expr
+                    && let ast::Value::Placeholder(_) = &value.value
+                {
+                    super::execute::infer_parameter_types(
+                        expr,
+                        column.map(|of| super::dml::insert::column_type(of.data_type)),
+                        &mut given,
+                    );
+                }
+            }
+        }
+        let mut select = self.internal_select(&format!("SELECT 1 FROM {}", self.format_target_table(table)))?;
+        select.selection = condition.cloned();
+        // If a value is more than a bare parameter, infer its parameters from the expression, as a SELECT would.
+        let expr = assignments.iter().map(|(_, expr)| ast::SelectItem::UnnamedExpr(expr.clone()));
+        let default = |item: &ast::SelectItem| item.to_string().eq_ignore_ascii_case("default");
+        select.projection.extend(expr.filter(|item| !default(item)));
+        Ok(self.plan(&syntax::build::query(select), &given).await?.parameters)
+    }
+
+    /// Returns `expr` with its parameters replaced by typed literals.
+    pub(super) fn inline_parameters(&self, expr: Option<Expr>, bound: &BoundParameters<'_>) -> Result<Option<Expr>> {
+        let Some(mut expr) = expr else { return Ok(None) };
+        if bound.values.is_empty() {
+            return Ok(Some(expr));
+        }
+        let settings = std::sync::Arc::new(self.value_settings());
+        let mut failure = None;
+        let _ = visit_expressions_mut(&mut expr, |inner| {
+            let Expr::Value(value) = &*inner else { return std::ops::ControlFlow::Continue(()) };
+            let ast::Value::Placeholder(name) = &value.value else { return std::ops::ControlFlow::Continue(()) };
+            let n = name.strip_prefix('$').and_then(|n| n.parse::<usize>().ok()).unwrap_or(0);
+            match parameter_to_literal(n, bound, &settings) {
+                Ok(literal) => *inner = literal,
+                Err(error) => {
+                    failure = Some(error);
+                    return std::ops::ControlFlow::Break(());
+                }
+            }
+            std::ops::ControlFlow::Continue(())
+        });
+        failure.map_or(Ok(Some(expr)), Err)
+    }
+}
+
+/// Converts parameter `$n` into a literal such as `CAST('…' AS type)`.
+fn parameter_to_literal(
+    n: usize,
+    bound: &BoundParameters<'_>,
+    settings: &std::sync::Arc<syntax::pgvalue::ValueSettings>,
+) -> Result<Expr> {
+    let Some((pg_type, value)) = n.checked_sub(1).and_then(|at| bound.value(at, settings)) else {
+        fail!(UndefinedParameter, "there is no parameter ${n}");
+    };
+    let Some(text) = syntax::pgvalue::scalar_text(&value?, settings)? else {
+        return Ok(Expr::Value(ast::Value::Null.with_empty_span()));
+    };
+    let literal = Expr::Value(ast::Value::SingleQuotedString(text.clone()).with_empty_span());
+    if matches!(pg_type, PgType::TEXT | PgType::VARCHAR | PgType::UNKNOWN) {
+        return Ok(literal);
+    }
+    if matches!(pg_type, PgType::INT2 | PgType::INT4 | PgType::INT8 | PgType::FLOAT8)
+        && !text.starts_with(['N', 'I', '-'])
+    {
+        return Ok(Expr::Value(ast::Value::Number(text, false).with_empty_span()));
+    }
+    let name = ast::ObjectName::from(vec![ast::Ident::new(pg_type.name)]);
+    let data_type = match pg_type {
+        PgType::TIMESTAMPTZ => ast::DataType::Timestamp(None, ast::TimezoneInfo::WithTimeZone),
+        PgType::TIMESTAMP => ast::DataType::Timestamp(None, ast::TimezoneInfo::None),
+        PgType::INT2 => ast::DataType::SmallInt(None),
+        PgType::INT4 => ast::DataType::Int(None),
+        PgType::INT8 => ast::DataType::BigInt(None),
+        PgType::FLOAT4 => ast::DataType::Real,
+        PgType::FLOAT8 => ast::DataType::DoublePrecision,
+        PgType::BOOL => ast::DataType::Boolean,
+        PgType::DATE => ast::DataType::Date,
+        PgType::BYTEA => ast::DataType::Bytea,
+        PgType::NUMERIC => ast::DataType::Numeric(ast::ExactNumberInfo::None),
+        _ => ast::DataType::Custom(name, Vec::new()),
+    };
+    Ok(Expr::Cast { kind: ast::CastKind::Cast, expr: Box::new(literal), data_type, array: false, format: None })
+}

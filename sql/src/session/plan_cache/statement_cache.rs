@@ -1,0 +1,157 @@
+//! Caches parameterized statements that are prepared from the same text repeatedly. This helps drivers that send Parse
+//! for every execution, and SQL's EXECUTE, which has only the text.
+//!
+//! The cache belongs to the session. An entry is used only if the statement would be planned in the same way. Start
+//! reading at [`Session::prepare_text`].
+
+use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use model::{Result, fail};
+use sqlparser::ast::{self, Expr, UnaryOperator};
+use tokio::time::Instant;
+
+use crate::session::{NamedStatement, Parameter, PreparedStatement, Session};
+use syntax::statement::Statement;
+
+/// The maximum number of cached statements.
+const ENTRIES_MAX: usize = 16;
+/// The maximum number of statement texts tracked as seen once. A text is normally cached on its second use.
+const SEEN_MAX: usize = 64;
+/// The maximum length in bytes of a cached statement. Longer statements are slow enough that caching gains little.
+const TEXT_MAX: usize = 8 << 10;
+
+/// The cache key: a statement's text, its declared parameter types and the parser options.
+#[derive(PartialEq, Eq, Hash)]
+struct StatementKey {
+    text: String,
+    types: Vec<u32>,
+    options: syntax::statement::ParserOptions,
+}
+
+/// The recently prepared statements of one session.
+#[derive(Default)]
+pub(in crate::session) struct StatementCache {
+    /// The cached statements, with the most recently used last.
+    entries: Vec<(StatementKey, Arc<PreparedStatement>)>,
+    seen: Vec<u64>,
+    hasher: RandomState,
+}
+
+impl StatementCache {
+    fn find(&mut self, text: &StatementKey) -> Option<Arc<PreparedStatement>> {
+        let at = self.entries.iter().rposition(|(known, _)| known == text)?;
+        let found = self.entries.remove(at);
+        let prepared = Arc::clone(&found.1);
+        self.entries.push(found);
+        Some(prepared)
+    }
+
+    /// Caches a statement if it has been seen before, or if `comes_again` guarantees that it will be repeated.
+    fn insert(&mut self, text: StatementKey, prepared: &Arc<PreparedStatement>, comes_again: bool) {
+        self.entries.retain(|(known, _)| *known != text);
+        let hash = self.hasher.hash_one(&text);
+        if !comes_again && !self.seen.contains(&hash) {
+            if self.seen.len() >= SEEN_MAX {
+                self.seen.remove(0);
+            }
+            self.seen.push(hash);
+            return;
+        }
+        if self.entries.len() >= ENTRIES_MAX {
+            self.entries.remove(0);
+        }
+        self.entries.push((text, Arc::clone(prepared)));
+    }
+}
+
+impl Session {
+    /// Parses and prepares a text with one statement, like [`Session::parse`] and [`Session::prepare`], reusing a
+    /// cached result if possible. Returns `None` if the text holds no statement.
+    ///
+    /// # Errors
+    ///
+    /// As those two methods, and `SyntaxError` if the text holds several statements.
+    pub async fn prepare_text(&mut self, text: &str, types: &[u32]) -> Result<Option<Arc<PreparedStatement>>> {
+        Ok(self.prepare_or_find(text, types, false).await?.map(|(prepared, _)| prepared))
+    }
+
+    /// Prepares the text of a named statement. Also returns whether the result came from the cache.
+    pub(in crate::session) async fn prepare_named(
+        &mut self,
+        kept: &NamedStatement,
+    ) -> Result<(Arc<PreparedStatement>, bool)> {
+        match self.prepare_or_find(&kept.text, &kept.types, true).await? {
+            Some(found) => Ok(found),
+            None => fail!(SyntaxError, "the prepared statement is empty"),
+        }
+    }
+
+    async fn prepare_or_find(
+        &mut self,
+        text: &str,
+        types: &[u32],
+        comes_again: bool,
+    ) -> Result<Option<(Arc<PreparedStatement>, bool)>> {
+        let began = Instant::now();
+        let settings = self.settings.snapshot();
+        let may_be_kept = settings.caches_plans() && text.len() <= TEXT_MAX;
+        let key = may_be_kept.then(|| StatementKey {
+            text: text.to_owned(),
+            types: types.to_vec(),
+            options: settings.parser_options(),
+        });
+        if let Some(found) = key.as_ref().and_then(|key| self.statement_cache.find(key)) {
+            self.reject_if_aborted(&found.parsed.statement)?;
+            self.begin_statement(&found.parsed);
+            let context = self.client_query_context();
+            if found.plan.is_valid_for(&self.engine.plane, context, &found).await? {
+                found.plan.set_planning_time(began.elapsed());
+                return Ok(Some((found, true)));
+            }
+        }
+        let mut parsed = self.parse_with(text, syntax::message::parse).await?;
+        if parsed.len() > 1 {
+            fail!(SyntaxError, "cannot insert multiple commands into a prepared statement");
+        }
+        let Some(parsed) = parsed.pop() else { return Ok(None) };
+        let prepared = Arc::new(self.prepare(parsed, types).await?);
+        prepared.plan.set_planning_time(began.elapsed());
+        if let Some(key) = key.filter(|_| matches!(prepared.parsed.statement, Statement::Query(_))) {
+            self.statement_cache.insert(key, &prepared, comes_again);
+        }
+        Ok(Some((prepared, false)))
+    }
+}
+
+/// Converts an argument of EXECUTE into a text parameter without evaluating it, if it is a string, a short integer or
+/// NULL. For these literals, parsing the text gives the same value for any parameter type. Returns `None` for other
+/// expressions.
+pub(in crate::session) fn literal_to_parameter(expr: &Expr) -> Option<Parameter> {
+    let text = |text: String| Parameter { value: Some(Bytes::from(text)), binary: false };
+    match expr {
+        Expr::Value(value) => match &value.value {
+            ast::Value::SingleQuotedString(string) => Some(text(string.clone())),
+            ast::Value::Number(digits, false) if is_canonical_integer(digits) => Some(text(digits.clone())),
+            ast::Value::Null => Some(Parameter { value: None, binary: false }),
+            _ => None,
+        },
+        Expr::UnaryOp { op: UnaryOperator::Minus, expr } => match expr.as_ref() {
+            Expr::Value(value) => match &value.value {
+                ast::Value::Number(digits, false) if is_canonical_integer(digits) && digits != "0" => {
+                    Some(text(format!("-{digits}")))
+                }
+                _ => None,
+            },
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
+/// Returns whether `digits` is a short integer that prints exactly as it is written.
+fn is_canonical_integer(digits: &str) -> bool {
+    let leading = digits.len() > 1 && digits.starts_with('0');
+    digits.len() <= 18 && !leading && digits.bytes().all(|digit| digit.is_ascii_digit())
+}

@@ -1,0 +1,283 @@
+//! Transaction control: BEGIN, COMMIT, ROLLBACK and savepoints, and their effects on settings and cursors.
+//!
+//! Every statement runs in a transaction: a block, the implicit transaction of a message or pipeline, or one of its
+//! own. Each starts in [`Session::start_transaction`] and ends in [`Session::end_transaction`].
+
+use std::sync::Arc;
+
+use model::{Result, fail};
+
+use crate::session::{Notice, Session, TransactionStatus};
+use syntax::statement::{ParsedStatement, Statement, TransactionModes, UnimplementedStatement};
+
+impl Session {
+    /// Aborts the transaction after an error has been sent to the client. A block enters the failed state. Any other
+    /// transaction ends, and its writes are discarded.
+    pub fn abort_transaction(&mut self) {
+        // The pending rows are all newer than the last savepoint, because creating a savepoint flushes them.
+        self.pending_rows = None;
+        self.transaction.fail();
+        if !self.transaction.is_block() {
+            self.end_transaction(false);
+            return;
+        }
+        // Settings changed since the last savepoint are reverted immediately.
+        match self.transaction.last_savepoint() {
+            Some(before) => self.settings.restore(before),
+            None => self.settings.restore(self.rollback_settings.clone()),
+        }
+    }
+
+    /// Starts the implicit transaction that groups the statements of one message or pipeline, unless a transaction is
+    /// already open. After a COMMIT or ROLLBACK among these statements, another one starts.
+    pub fn begin_implicit(&mut self) {
+        if !self.transaction.is_open() {
+            self.transaction.begin_implicit();
+            self.start_transaction();
+        }
+    }
+
+    /// Ends a message or pipeline. Outside a transaction block, commits the buffered writes.
+    ///
+    /// # Errors
+    ///
+    /// The error of the write. The transaction ends in either case.
+    pub async fn end_implicit(&mut self) -> Result<()> {
+        if self.transaction.is_block() {
+            return Ok(());
+        }
+        let committed = match self.flush_pending_rows().await {
+            Ok(()) => self.commit_buffered_writes().await,
+            Err(error) => Err(error),
+        };
+        if committed.is_err() {
+            self.transaction.clear();
+        }
+        self.end_transaction(committed.is_ok());
+        committed
+    }
+
+    /// Prepares the session for a statement, and starts a transaction for it if none is open.
+    pub(in crate::session) fn begin_statement(&mut self, parsed: &ParsedStatement) {
+        self.refresh_read_only();
+        // Avoid copying the text of an INSERT. It may be megabytes long, and only the general parser needs it.
+        if !matches!(parsed.statement, Statement::InsertUnparsed | Statement::InsertValues) {
+            self.text = Arc::from(parsed.text.as_str());
+        }
+        if !self.transaction.is_open() {
+            self.start_transaction();
+        }
+    }
+
+    fn start_transaction(&mut self) {
+        self.settings.end_transaction();
+        self.rollback_settings = self.settings.snapshot();
+        self.first_cursor = self.cursors_declared;
+        self.now_us = Some(crate::session::wall_clock_us());
+    }
+
+    /// Ends a transaction, reverting SET LOCAL and closing cursors without HOLD. If `kept` is false, the transaction
+    /// did not commit, so its SETs and all its cursors are discarded too.
+    fn end_transaction(&mut self, kept: bool) {
+        let first = self.first_cursor;
+        self.cursors.retain(|_, cursor| cursor.hold && (kept || cursor.number < first));
+        if !kept {
+            self.settings.restore(self.rollback_settings.clone());
+        }
+        self.settings.end_transaction();
+        self.rollback_settings = self.settings.snapshot();
+        self.first_cursor = self.cursors_declared;
+        self.now_us = None;
+    }
+
+    /// Ends the single-statement transaction of a statement that ran in autocommit mode.
+    pub(in crate::session) fn end_statement(&mut self) {
+        if !self.transaction.is_open() {
+            self.settings.end_transaction();
+            self.rollback_settings = self.settings.snapshot();
+            self.first_cursor = self.cursors_declared;
+        }
+    }
+
+    /// Runs a transaction control statement and returns its command tag.
+    pub(in crate::session) async fn run_transaction_control(&mut self, statement: Statement) -> Result<String> {
+        match statement {
+            Statement::Begin { modes, start } => {
+                if !self.transaction.begin() {
+                    self.warn("25001", "there is already a transaction in progress");
+                }
+                self.set_characteristics(&modes)?;
+                Ok(if start { "START TRANSACTION" } else { "BEGIN" }.to_owned())
+            }
+            Statement::Commit { chain } => self.commit(chain).await,
+            Statement::Rollback { chain } => {
+                self.check_block_end("ROLLBACK", chain)?;
+                self.roll_back(chain)
+            }
+            Statement::SetTransaction { modes, session } => self.set_transaction(&modes, session),
+            Statement::Savepoint(name) => {
+                self.require_block("SAVEPOINT")?;
+                self.transaction.savepoint(name, self.settings.snapshot(), self.cursors_declared);
+                self.settings.set_savepoint_state(true, None);
+                Ok("SAVEPOINT".to_owned())
+            }
+            Statement::Release(name) => {
+                self.require_block("RELEASE SAVEPOINT")?;
+                let before = self.transaction.release(&name)?;
+                self.settings.set_savepoint_state(self.transaction.has_savepoint(), Some(before.is_read_only()));
+                Ok("RELEASE".to_owned())
+            }
+            Statement::RollbackTo(name) => {
+                self.require_block("ROLLBACK TO SAVEPOINT")?;
+                let (settings, first) = self.transaction.rollback_to(&name)?;
+                self.settings.restore(settings);
+                self.settings.set_savepoint_state(true, None);
+                self.cursors.retain(|_, cursor| cursor.number < first);
+                Ok("ROLLBACK".to_owned())
+            }
+            other => fail!(InternalError, "{other:?} is not a transaction control statement"),
+        }
+    }
+
+    async fn commit(&mut self, chain: bool) -> Result<String> {
+        if self.status() == TransactionStatus::Failed {
+            return self.roll_back(chain);
+        }
+        self.check_block_end("COMMIT", chain)?;
+        let modes = self.characteristics();
+        let committed = self.commit_buffered_writes().await;
+        self.end_transaction(committed.is_ok());
+        committed?;
+        self.chain_transaction(chain, modes)?;
+        Ok("COMMIT".to_owned())
+    }
+
+    /// Proposes all buffered writes and ends the transaction, even if the writes fail.
+    async fn commit_buffered_writes(&mut self) -> Result<()> {
+        let (batches, _reserved) = self.transaction.finish()?;
+        let _claimed = self.check_buffered_keys(&batches).await?;
+        for batch in batches {
+            self.engine.plane.write(batch).await?.total()?;
+        }
+        Ok(())
+    }
+
+    fn roll_back(&mut self, chain: bool) -> Result<String> {
+        let modes = self.characteristics();
+        self.transaction.clear();
+        self.end_transaction(false);
+        self.chain_transaction(chain, modes)?;
+        Ok("ROLLBACK".to_owned())
+    }
+
+    /// Checks COMMIT or ROLLBACK outside a transaction block: it causes a warning, or an error with AND CHAIN.
+    fn check_block_end(&mut self, what: &str, chain: bool) -> Result<()> {
+        if self.transaction.is_block() {
+            return Ok(());
+        }
+        if chain {
+            fail!(NoActiveSqlTransaction, "{what} AND CHAIN can only be used in transaction blocks");
+        }
+        self.warn("25P01", "there is no transaction in progress");
+        Ok(())
+    }
+
+    /// Returns the transaction characteristics that AND CHAIN passes on to the next transaction.
+    fn characteristics(&self) -> Vec<(&'static str, String)> {
+        let settings = self.settings.snapshot();
+        let of = |name| (name, settings.get(name).unwrap_or_default().to_owned());
+        vec![of("transaction_isolation"), of("transaction_read_only"), of("transaction_deferrable")]
+    }
+
+    fn chain_transaction(&mut self, chain: bool, modes: Vec<(&'static str, String)>) -> Result<()> {
+        if !chain {
+            return Ok(());
+        }
+        self.start_transaction();
+        self.transaction.begin();
+        self.settings.update(|settings| modes.iter().try_for_each(|(name, value)| settings.set(name, value, true)))?;
+        // An error reverts the settings to these inherited values.
+        self.rollback_settings = self.settings.snapshot();
+        Ok(())
+    }
+
+    fn set_characteristics(&mut self, modes: &TransactionModes) -> Result<()> {
+        if modes.is_empty() {
+            return Ok(());
+        }
+        self.settings.update(|settings| modes.iter().try_for_each(|(name, value)| settings.set(name, value, true)))
+    }
+
+    fn set_transaction(&mut self, modes: &TransactionModes, session: bool) -> Result<String> {
+        if session {
+            self.settings.update(|settings| {
+                modes.iter().try_for_each(|(name, value)| settings.set(&format!("default_{name}"), value, false))
+            })?;
+        } else if self.transaction.is_open() {
+            self.set_characteristics(modes)?;
+        } else {
+            self.warn("25P01", "SET TRANSACTION can only be used in transaction blocks");
+        }
+        Ok("SET".to_owned())
+    }
+
+    fn require_block(&self, what: &str) -> Result<()> {
+        if !self.transaction.is_block() {
+            fail!(NoActiveSqlTransaction, "{what} can only be used in transaction blocks");
+        }
+        Ok(())
+    }
+
+    /// Queues a WARNING for the client.
+    pub(in crate::session) fn warn(&mut self, code: &'static str, message: &str) {
+        self.notices.push(Notice { severity: "WARNING", code, message: message.to_owned() });
+    }
+
+    /// Rejects a statement in a failed transaction block, unless it ends the block or rolls back to a savepoint.
+    pub(in crate::session) fn reject_if_aborted(&self, statement: &Statement) -> Result<()> {
+        let allowed = matches!(
+            statement,
+            Statement::Commit { .. } | Statement::Rollback { .. } | Statement::RollbackTo(_) | Statement::Empty
+        );
+        if self.status() == TransactionStatus::Failed && !allowed {
+            fail!(
+                InFailedSqlTransaction,
+                "current transaction is aborted, commands ignored until end of transaction block"
+            );
+        }
+        Ok(())
+    }
+
+    /// Rejects a write in a read-only transaction, and records that the transaction has accessed data.
+    pub(in crate::session) fn begin_data_access(&self, statement: &Statement) -> Result<()> {
+        self.check_read_only(statement)?;
+        if self.transaction.is_open() && accesses_data(statement) {
+            self.settings.mark_data_accessed();
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether a statement accesses data, which fixes the transaction's isolation level.
+fn accesses_data(statement: &Statement) -> bool {
+    !matches!(
+        statement,
+        Statement::Empty
+            | Statement::Set { .. }
+            | Statement::Reset(_)
+            | Statement::ShowSetting(_)
+            | Statement::SetTransaction { .. }
+            | Statement::Begin { .. }
+            | Statement::Commit { .. }
+            | Statement::Rollback { .. }
+            | Statement::Savepoint(_)
+            | Statement::Release(_)
+            | Statement::RollbackTo(_)
+            | Statement::Fetch { .. }
+            | Statement::Close(_)
+            | Statement::Deallocate(_)
+            | Statement::Discard(_)
+            | Statement::Accepted(_)
+            | Statement::Other(UnimplementedStatement::Refuse(_))
+    )
+}

@@ -1,0 +1,32 @@
+//! Hints that suggest alternatives to statements that are not supported at all.
+
+use model::{Error, error};
+
+/// Keywords that may occur in the error message, each with the hint that suggests an alternative.
+const ALTERNATIVES: [(&[&str], &str); 10] = [
+    (
+        &["GRANT ", "REVOKE "],
+        "Every user can read and write every table. ALTER USER controls SYSINFO, CREATEDB and ENABLE.",
+    ),
+    (&["ALTER DNODE", "ALTER ALL", "ALTER CLUSTER"], "Change the configuration and restart the dnodes one by one."),
+    (&["ALTER LOCAL"], "SET changes a setting of the session; SHOW ALL lists them."),
+    (
+        &["RESTORE DNODE", "RESTORE MNODE", "RESTORE VNODE"],
+        "Run DROP DNODE … FORCE, then let the dnode rejoin with an empty data directory.",
+    ),
+    (&["ASSIGN LEADER"], "RESTORE VGROUP … ACCEPT DATA LOSS continues with the remaining replica."),
+    (&[" QNODE", " SNODE", " BNODE"], "Every dnode runs queries: CREATE DNODE adds one."),
+    (&[" VTABLE"], "A view with FULL JOIN … USING (ts) gives the same rows."),
+    (&[" STREAM", " TSMA"], "Run INSERT INTO … SELECT … INTERVAL(…) periodically."),
+    (&[" TOPIC", " CONSUMER"], "Poll for rows newer than the last timestamp that you have seen."),
+    (&[" FUNCTION", " AGGREGATE"], "Put the expression into a view, or compute it in the client."),
+];
+
+/// Returns error 0A000 with the message `reason`, and a hint if there is an alternative.
+pub(super) fn unsupported_statement(reason: &str) -> Error {
+    let error = error!(FeatureNotSupported, "{reason}");
+    match ALTERNATIVES.iter().find(|(words, _)| words.iter().any(|word| reason.contains(word))) {
+        Some((_, way)) => error.with_hint(*way).at(1),
+        None => error,
+    }
+}

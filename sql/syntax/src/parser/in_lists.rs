@@ -1,0 +1,145 @@
+//! Rewrites long lists of literals: `x IN (1, 2, …)` becomes `x = ANY('{1,2,…}')`, which is one expression instead of
+//! thousands.
+//!
+//! The rewrite works on tokens, so the individual expressions are never built. Start reading at [`rewrite_in_lists`].
+
+use sqlparser::keywords::Keyword;
+use sqlparser::tokenizer::{Span, Token, TokenWithSpan};
+
+/// The number of values at which a list is rewritten. Shorter lists stay as written, and so do their plans.
+const LONG_LIST_MIN: usize = 1000;
+
+/// Rewrites every long IN list of literals whose left operand is a name.
+pub(super) fn rewrite_in_lists(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+    let (mut lists, mut at) = (Vec::new(), 1);
+    while at + 2 * LONG_LIST_MIN < tokens.len() {
+        match InList::parse_at(&tokens, at) {
+            Some(list) => {
+                at = list.end;
+                lists.push(list);
+            }
+            None => at += 1,
+        }
+    }
+    if lists.is_empty() {
+        return tokens;
+    }
+    let (mut folded, mut rest, mut at) = (Vec::new(), tokens.into_iter(), 0);
+    for list in lists {
+        folded.extend(rest.by_ref().take(list.start - at));
+        rest.by_ref().take(list.end - list.start).for_each(drop);
+        at = list.end;
+        folded.extend(list.into_tokens());
+    }
+    folded.extend(rest);
+    folded
+}
+
+/// A long `IN (…)` or `NOT IN (…)` list of literals.
+struct InList {
+    start: usize,
+    /// The index just past the list's last token.
+    end: usize,
+    span: Span,
+    negated: bool,
+    /// The values as an array literal.
+    values: String,
+    /// Whether the values are integers instead of strings.
+    is_integer: bool,
+}
+
+impl InList {
+    /// Returns the list that starts at the token `start`, if it follows a name and is a long list of literals of one
+    /// type.
+    fn parse_at(tokens: &[TokenWithSpan], start: usize) -> Option<Self> {
+        let is = |at: usize, keyword| matches!(&tokens[at].token, Token::Word(word) if word.keyword == keyword);
+        let negated = is(start, Keyword::NOT);
+        let open = start + 1 + usize::from(negated);
+        let named = matches!(tokens[start - 1].token, Token::Word(_)) && !is(start - 1, Keyword::NOT);
+        if !named || !is(open - 1, Keyword::IN) || tokens[open].token != Token::LParen {
+            return None;
+        }
+        let mut list =
+            Self { start, end: open + 1, span: tokens[start].span, negated, values: "{".to_owned(), is_integer: false };
+        let (mut count, mut texts) = (0, false);
+        loop {
+            let negative = tokens.get(list.end)?.token == Token::Minus;
+            list.end += usize::from(negative);
+            match &tokens.get(list.end)?.token {
+                Token::Number(digits, false) if digits.parse::<i64>().is_ok() => {
+                    list.is_integer = true;
+                    list.values.push_str(if negative { "-" } else { "" });
+                    list.values.push_str(digits);
+                }
+                Token::SingleQuotedString(text) if !negative => {
+                    texts = true;
+                    list.values.push('"');
+                    for letter in text.chars() {
+                        if matches!(letter, '"' | '\\') {
+                            list.values.push('\\');
+                        }
+                        list.values.push(letter);
+                    }
+                    list.values.push('"');
+                }
+                Token::Word(word) if word.keyword == Keyword::NULL && !negative => list.values.push_str("NULL"),
+                _ => return None,
+            }
+            count += 1;
+            list.end += 2;
+            match tokens.get(list.end - 1)?.token {
+                Token::Comma => list.values.push(','),
+                Token::RParen => break,
+                _ => return None,
+            }
+        }
+        list.values.push('}');
+        (count >= LONG_LIST_MIN && list.is_integer != texts).then_some(list)
+    }
+
+    /// Returns the tokens of the replacement: `= ANY('{…}'::bigint[])` or `<> ALL(…)`.
+    fn into_tokens(self) -> impl Iterator<Item = TokenWithSpan> {
+        let (op, word) = if self.negated { (Token::Neq, "ALL") } else { (Token::Eq, "ANY") };
+        let mut tokens = vec![op, Token::make_keyword(word), Token::LParen, Token::SingleQuotedString(self.values)];
+        if self.is_integer {
+            tokens.extend([Token::DoubleColon, Token::make_keyword("BIGINT"), Token::LBracket, Token::RBracket]);
+        }
+        tokens.push(Token::RParen);
+        tokens.into_iter().map(move |token| TokenWithSpan { token, span: self.span })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::parser::lexer::lex;
+
+    fn rewrite_text(text: &str) -> String {
+        let tokens = rewrite_in_lists(lex(text, Default::default()).expect("a statement"));
+        tokens.iter().map(|token| token.token.to_string()).collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn long_uniform_lists_become_array_literals() {
+        let many = |item: &str| vec![item; LONG_LIST_MIN].join(", ");
+        let array = |item: &str| vec![item; LONG_LIST_MIN].join(",");
+        let numbers = format!("SELECT a IN (NULL, {}) OR b", many("-7"));
+        assert_eq!(rewrite_text(&numbers), format!("SELECT a = ANY ( '{{NULL,{}}}' :: BIGINT [ ] ) OR b", array("-7")));
+        let texts = format!("SELECT a NOT IN ({})", many(r#"'x"\,'"#));
+        assert_eq!(rewrite_text(&texts), format!("SELECT a <> ALL ( '{{{}}}' )", array(r#""x\"\\,""#)));
+        let both = format!("SELECT a IN ({}) AND c IN ({}) AND d", many("1"), many("2"));
+        assert_eq!(rewrite_text(&both).matches("ANY").count(), 2);
+        let others = [
+            format!("SELECT a IN ({}, 'x')", many("1")),
+            format!("SELECT a IN ({}, b)", many("1")),
+            format!("SELECT a IN ({}, 1.5)", many("1")),
+            format!("SELECT a -> 'b' IN ({})", many("'x'")),
+            format!("SELECT a IN ({}", many("1")),
+            format!("SELECT f({})", many("1")),
+            "SELECT a IN (1, 2)".to_owned(),
+        ];
+        for other in others {
+            assert!(!rewrite_text(&other).contains("ANY"), "{other}");
+        }
+    }
+}

@@ -1,0 +1,343 @@
+//! Passes over the tokens that run before TDengine's clauses are rewritten. They decide whether a quoted word is an
+//! identifier or a string, and reject statements that are nested too deeply.
+//!
+//! `"x"` is normally an identifier. It is a string inside VALUES (…), inside the TAGS (…) of INSERT and USING, and
+//! after FILE. With `SET double_quotes = 'string'`, it is a string wherever a string is allowed. `` `x` `` is always an
+//! identifier.
+
+use std::collections::HashSet;
+
+use model::{Result, error};
+use sqlparser::keywords::Keyword;
+use sqlparser::tokenizer::{Token, TokenWithSpan};
+
+/// The maximum nesting depth of parentheses, brackets and CASE.
+pub(crate) const NESTING_MAX: usize = 128;
+
+/// The maximum nesting depth of operators. A chain such as `1 + 1 + 1 …` is left-deep, so its depth equals its length.
+pub(crate) const DEPTH_MAX: usize = 900;
+
+/// The maximum number of AND and OR operators in one chain. They are rebalanced, so the chain does not count as
+/// nesting.
+pub(crate) const CHAIN_MAX: usize = 20_000;
+
+/// The maximum number of UNION, INTERSECT and EXCEPT operations in a statement. Consecutive ones of the same kind do
+/// not count as nesting, except for EXCEPT.
+pub(crate) const SET_OPERATIONS_MAX: usize = 4096;
+
+/// The maximum number of consecutive opening parentheses where a table may appear. sqlparser tries to parse each of
+/// them in two ways.
+pub(crate) const PARENTHESES_MAX: usize = 16;
+
+/// Decides for each quoted word whether it is an identifier or a string.
+///
+/// # Errors
+///
+/// 42601 for an empty identifier.
+pub(crate) fn resolve_quotes(tokens: &mut [TokenWithSpan], strings: bool) -> Result<()> {
+    let mut at = 0;
+    let mut using = tokens.first().is_some_and(|token| is_word(token, "INSERT"));
+    while at < tokens.len() {
+        using |= is_word(&tokens[at], "USING");
+        let opens = tokens.get(at + 1).is_some_and(|next| next.token == Token::LParen);
+        let values = is_word(&tokens[at], "VALUES") || (using && is_word(&tokens[at], "TAGS"));
+        if values && opens {
+            let end = rows_end(tokens, at + 1);
+            convert_quotes(&mut tokens[at + 1..end]);
+            at = end;
+        } else {
+            if is_word(&tokens[at], "FILE") && at + 1 < tokens.len() {
+                convert_to_string(&mut tokens[at + 1].token);
+            }
+            at += 1;
+        }
+    }
+    if strings {
+        convert_all_quotes(tokens);
+    }
+    for token in tokens.iter_mut() {
+        let position = token.span.start.column as u32;
+        if let Token::Word(word) = &mut token.token {
+            if word.quote_style.is_some() && word.value.is_empty() {
+                return Err(error!(SyntaxError, "zero-length delimited identifier at or near \"\"\"\"").at(position));
+            }
+            if word.quote_style == Some('`') {
+                word.quote_style = Some('"');
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Converts all double-quoted words to strings, except where only a name is possible. An alias stays a name when it is
+/// an item of ORDER BY or GROUP BY, and everywhere in a query of the system catalogs.
+fn convert_all_quotes(tokens: &mut [TokenWithSpan]) {
+    let of_catalogs = reads_catalogs(tokens);
+    let mut aliases = HashSet::new();
+    let (mut depth, mut listing) = (0_i32, None);
+    let start = TokenWithSpan::new_eof();
+    for at in 0..tokens.len() {
+        let before = tokens[..at].last().unwrap_or(&start);
+        depth += i32::from(before.token == Token::LParen) - i32::from(before.token == Token::RParen);
+        listing = if is_word(before, "BY") {
+            Some(depth)
+        } else {
+            listing.filter(|of| *of <= depth && !is_word(before, "SELECT"))
+        };
+        let Token::Word(word) = &tokens[at].token else { continue };
+        if is_word(before, "AS") {
+            aliases.insert(word.value.clone());
+            continue;
+        }
+        let listed = listing == Some(depth) && (before.token == Token::Comma || is_word(before, "BY"));
+        let name = matches!(before.token, Token::Period | Token::DoubleColon)
+            || is_word(before, "COLLATE")
+            || tokens.get(at + 1).is_some_and(|next| next.token == Token::Period)
+            || ((listed || of_catalogs) && aliases.contains(&word.value));
+        if !name {
+            convert_to_string(&mut tokens[at].token);
+        }
+    }
+}
+
+/// Returns whether a statement reads PostgreSQL's system catalogs. Drivers and tools send such queries automatically,
+/// regardless of the dialect.
+pub(crate) fn reads_catalogs(tokens: &[TokenWithSpan]) -> bool {
+    tokens.windows(2).any(|pair| {
+        let table = is_word(&pair[0], "FROM") || is_word(&pair[0], "JOIN");
+        is_word(&pair[0], "pg_catalog")
+            || (table && matches!(&pair[1].token, Token::Word(word) if word.value.starts_with("pg_")))
+    })
+}
+
+/// Removes the parentheses from `CURRENT_USER()` and `USER()`, which PostgreSQL writes without them.
+pub(crate) fn strip_user_parentheses(tokens: &mut Vec<TokenWithSpan>) {
+    let is_call = |three: &[TokenWithSpan]| {
+        matches!((&three[1].token, &three[2].token), (Token::LParen, Token::RParen))
+            && (is_word(&three[0], "CURRENT_USER") || is_word(&three[0], "USER"))
+    };
+    let calls = tokens.windows(3).filter(|three| is_call(three));
+    let parentheses: Vec<_> = calls.flat_map(|three| [three[1].span.start, three[2].span.start]).collect();
+    if !parentheses.is_empty() {
+        tokens.retain(|token| parentheses.binary_search(&token.span.start).is_err());
+    }
+}
+
+/// Replaces `OPERATOR(pg_catalog.=)` with the bare operator before ANY, SOME and ALL, where sqlparser accepts only bare
+/// operators.
+pub(crate) fn unwrap_quantified_operators(tokens: &mut Vec<TokenWithSpan>) {
+    let mut wrappers = Vec::new();
+    for at in (0..tokens.len()).filter(|at| is_word(&tokens[*at], "OPERATOR")) {
+        let is = |n: usize, token: Token| tokens.get(at + n).is_some_and(|found| found.token == token);
+        let operator = if is(3, Token::Period) && is_word(&tokens[at + 2], "pg_catalog") { 4 } else { 2 };
+        if is(1, Token::LParen)
+            && is(operator + 1, Token::RParen)
+            && is(operator + 3, Token::LParen)
+            && ["ANY", "SOME", "ALL"].iter().any(|word| is_word(&tokens[at + operator + 2], word))
+        {
+            wrappers.extend((0..operator).chain([operator + 1]).map(|n| tokens[at + n].span.start));
+        }
+    }
+    if !wrappers.is_empty() {
+        tokens.retain(|token| wrappers.binary_search(&token.span.start).is_err());
+    }
+}
+
+/// Returns the index just past the rows `(…)(…),(…)` that start at `at`.
+fn rows_end(tokens: &[TokenWithSpan], mut at: usize) -> usize {
+    let mut depth = 0_usize;
+    while let Some(token) = tokens.get(at) {
+        match token.token {
+            Token::LParen => depth += 1,
+            Token::RParen => depth = depth.saturating_sub(1),
+            Token::Comma => {}
+            _ if depth == 0 => break,
+            _ => {}
+        }
+        at += 1;
+    }
+    at
+}
+
+/// Converts double-quoted words to strings, except inside a subquery.
+fn convert_quotes(tokens: &mut [TokenWithSpan]) {
+    let mut depth = 0_usize;
+    let mut query: Option<usize> = None;
+    for token in tokens {
+        match &token.token {
+            Token::LParen => depth += 1,
+            Token::RParen => {
+                depth = depth.saturating_sub(1);
+                query = query.filter(|inside| depth >= *inside);
+            }
+            Token::Word(word) if word.keyword == Keyword::SELECT => query = query.or(Some(depth)),
+            _ if query.is_none() => convert_to_string(&mut token.token),
+            _ => {}
+        }
+    }
+}
+
+fn convert_to_string(token: &mut Token) {
+    if let Token::Word(word) = token
+        && word.quote_style == Some('"')
+    {
+        *token = Token::SingleQuotedString(std::mem::take(&mut word.value));
+    }
+}
+
+/// Returns whether `token` is the unquoted word `text`, ignoring case.
+pub(crate) fn is_word(token: &TokenWithSpan, text: &str) -> bool {
+    matches!(&token.token, Token::Word(word) if word.quote_style.is_none() && word.value.eq_ignore_ascii_case(text))
+}
+
+/// The depth counters for one open level of parentheses.
+#[derive(Default)]
+struct NestingLevel {
+    /// The number of AND and OR operators in the current list item.
+    chain: usize,
+    /// The number of operators in the current operand of AND or OR. `inside` is the greatest depth nested within that
+    /// operand.
+    operators: usize,
+    nested_depth: usize,
+    /// The depth of the deepest earlier operand.
+    earlier_depth: usize,
+}
+
+impl NestingLevel {
+    fn depth(&self) -> usize {
+        self.earlier_depth.max(self.operators + self.nested_depth)
+            + self.chain.checked_ilog2().map_or(0, |log| log as usize + 1)
+    }
+}
+
+/// Rejects a statement whose syntax tree would be too deep to traverse, in one pass over the tokens. Returns the length
+/// of the longest chain of AND, OR or set operations. The parser builds a tree of that depth; see [`super::chains`].
+///
+/// Set operations span all list items of their level, so they are counted for the whole statement.
+///
+/// # Errors
+///
+/// 54001, positioned at the token that exceeds a limit.
+pub(crate) fn check_depth(tokens: &[TokenWithSpan]) -> Result<usize> {
+    let refuse = |what: &str, limit: usize, token: &TokenWithSpan| {
+        Err(error!(StatementTooComplex, "statement is nested too deeply: more than {limit} {what}")
+            .with_hint("split the expression, or use IN (…) or a join with a VALUES list instead of long chains")
+            .at(token.span.start.column as u32))
+    };
+    let (mut levels, mut run) = (vec![NestingLevel::default()], 0);
+    let (mut set_operations, mut set_depth, mut kind) = (0, 0, None);
+    let mut longest = 0;
+    // Until a query starts, the parenthesized rows, tags and child tables of INSERT and CREATE do not nest.
+    let mut beside = tokens.first().is_some_and(|first| ["INSERT", "CREATE"].iter().any(|word| is_word(first, word)));
+    for (at, token) in tokens.iter().enumerate() {
+        beside = beside && reset_top_level(token, &mut levels);
+        run = match token.token {
+            Token::LParen if run > 0 || at > 0 && precedes_table(&tokens[at - 1]) => run + 1,
+            _ => 0,
+        };
+        let subquery = tokens.get(at + 1).is_some_and(starts_query);
+        if run > PARENTHESES_MAX && !subquery {
+            return refuse("consecutive opening parentheses", PARENTHESES_MAX, token);
+        }
+        let nesting = nesting_effect(&token.token);
+        if let NestingEffect::Closes = nesting
+            && levels.len() > 1
+        {
+            let inner = levels.pop().map_or(0, |level| level.depth());
+            if let Some(level) = levels.last_mut() {
+                level.operators += 1;
+                level.nested_depth = level.nested_depth.max(inner);
+            }
+        }
+        let open = levels.len();
+        let Some(level) = levels.last_mut() else { continue };
+        match nesting {
+            NestingEffect::Opens if open == NESTING_MAX => return refuse("levels of parentheses", NESTING_MAX, token),
+            NestingEffect::Opens => levels.push(NestingLevel::default()),
+            NestingEffect::Item => *level = NestingLevel::default(),
+            NestingEffect::SetOperation if set_operations == SET_OPERATIONS_MAX => {
+                return refuse("set operations", SET_OPERATIONS_MAX, token);
+            }
+            NestingEffect::SetOperation => {
+                set_operations += 1;
+                longest = longest.max(set_operations);
+                let all = tokens.get(at + 1).is_some_and(|next| is_word(next, "ALL"));
+                let before = kind.replace((token.token.clone(), all));
+                if is_word(token, "EXCEPT") || before != kind {
+                    set_depth += 1;
+                }
+                if set_depth > DEPTH_MAX {
+                    return refuse("nested set operations", DEPTH_MAX, token);
+                }
+                *level = NestingLevel::default();
+            }
+            NestingEffect::Chain if level.chain == CHAIN_MAX => {
+                return refuse("consecutive AND and OR operators", CHAIN_MAX, token);
+            }
+            NestingEffect::Chain => {
+                let before = level.earlier_depth.max(level.operators + level.nested_depth);
+                *level = NestingLevel { chain: level.chain + 1, earlier_depth: before, ..NestingLevel::default() };
+                longest = longest.max(level.chain);
+            }
+            NestingEffect::Operator => level.operators += 1,
+            NestingEffect::Closes | NestingEffect::Neutral => {}
+        }
+        if levels.last().is_some_and(|level| level.depth() > DEPTH_MAX) {
+            return refuse("nested operators", DEPTH_MAX, token);
+        }
+    }
+    Ok(longest)
+}
+
+/// Resets the depth counters at a top-level token of INSERT or CREATE, whose rows and tables follow each other without
+/// nesting. Returns false if `token` starts a query or an expression, from which point depth must be counted.
+fn reset_top_level(token: &TokenWithSpan, levels: &mut [NestingLevel]) -> bool {
+    let [level] = levels else { return true };
+    *level = NestingLevel::default();
+    !["AS", "SELECT", "WITH", "ON", "SET", "RETURNING"].iter().any(|word| is_word(token, word))
+}
+
+/// Returns whether a table may follow `token`.
+fn precedes_table(token: &TokenWithSpan) -> bool {
+    matches!(&token.token, Token::Word(word) if matches!(word.keyword, Keyword::FROM | Keyword::JOIN))
+        || token.token == Token::Comma
+}
+
+fn starts_query(token: &TokenWithSpan) -> bool {
+    let Token::Word(word) = &token.token else { return token.token == Token::LParen };
+    matches!(word.keyword, Keyword::SELECT | Keyword::WITH | Keyword::VALUES | Keyword::TABLE)
+}
+
+/// The effect of a token on the nesting depth.
+enum NestingEffect {
+    Opens,
+    Closes,
+    Item,
+    Operator,
+    /// AND and OR.
+    Chain,
+    SetOperation,
+    Neutral,
+}
+
+fn nesting_effect(token: &Token) -> NestingEffect {
+    match token {
+        Token::LParen | Token::LBracket => NestingEffect::Opens,
+        Token::RParen | Token::RBracket => NestingEffect::Closes,
+        Token::Comma => NestingEffect::Item,
+        Token::Word(word) => match word.keyword {
+            Keyword::CASE => NestingEffect::Opens,
+            Keyword::END => NestingEffect::Closes,
+            Keyword::AND | Keyword::OR => NestingEffect::Chain,
+            Keyword::NOT | Keyword::IS | Keyword::IN | Keyword::LIKE => NestingEffect::Operator,
+            Keyword::COLLATE | Keyword::AT => NestingEffect::Operator,
+            Keyword::UNION | Keyword::INTERSECT | Keyword::EXCEPT => NestingEffect::SetOperation,
+            _ => NestingEffect::Neutral,
+        },
+        Token::Number(..) | Token::SingleQuotedString(_) | Token::Placeholder(_) | Token::SemiColon => {
+            NestingEffect::Neutral
+        }
+        Token::Period | Token::HexStringLiteral(_) => NestingEffect::Neutral,
+        _ => NestingEffect::Operator,
+    }
+}

@@ -1,0 +1,94 @@
+//! Converts the SQL text of views and defaults to and from the form that the catalog stores. Stored text is always
+//! parsed with the default (PostgreSQL) options, so it must not depend on the options of the session that wrote it.
+
+use model::Result;
+use sqlparser::tokenizer::Token;
+
+use super::labels::Label;
+use super::{lexer, preprocess};
+use crate::statement::ParserOptions;
+
+/// Converts SQL that a session wrote under `options` to text that has the same meaning under the default options. The
+/// column names in `labels` are inserted as aliases. Their positions count from the start of the enclosing statement,
+/// in which `text` begins at `position`.
+pub(super) fn to_stored_text(text: &str, options: ParserOptions, labels: &[Label], position: u32) -> Result<String> {
+    if options == ParserOptions::default() {
+        return Ok(text.to_owned());
+    }
+    let mut edits = neutral_quote_edits(text, options)?;
+    for label in labels {
+        let at = label.end - u64::from(position);
+        edits.push((at, at, format!(" AS {}", quote_with(&label.text, "`"))));
+    }
+    Ok(apply_edits(text, edits))
+}
+
+/// Rewrites stored text so that it has the same meaning in a session with the options `reader`.
+///
+/// # Errors
+///
+/// Fails if the text is not valid stored text.
+pub fn from_stored_text(stored: &str, reader: ParserOptions) -> Result<String> {
+    if !reader.backslash_escapes && !reader.double_quotes_are_strings {
+        return Ok(stored.to_owned());
+    }
+    let letters: Vec<char> = stored.chars().collect();
+    let mut edits = neutral_quote_edits(stored, ParserOptions::default())?;
+    for (start, _, new) in &mut edits {
+        if letters[..*start as usize].last().is_none_or(|before| " (".contains(*before)) {
+            *new = new.trim_start().to_owned();
+        }
+    }
+    Ok(apply_edits(stored, edits))
+}
+
+/// Wraps the stored query of a view so that its columns get the given names.
+#[must_use]
+pub fn name_view_columns(view: &str, query: &str, names: &[&str]) -> String {
+    let names: Vec<_> = names.iter().map(|name| super::requalify::quote_if_needed(name)).collect();
+    let comment_end = if query.contains("--") { "\n" } else { "" };
+    format!(
+        "SELECT * FROM ({query}{comment_end}) AS {} ({})",
+        super::requalify::quote_if_needed(view),
+        names.join(", ")
+    )
+}
+
+/// Returns the edits that make the strings and quoted names in `text` mean the same under all parser options.
+fn neutral_quote_edits(text: &str, options: ParserOptions) -> Result<Vec<(u64, u64, String)>> {
+    let mut tokens = lexer::lex(text, options)?;
+    preprocess::resolve_quotes(&mut tokens, options.double_quotes_are_strings)?;
+    let mut edits = Vec::new();
+    for token in &tokens {
+        let new = match &token.token {
+            Token::SingleQuotedString(value) if value.contains('\\') => {
+                format!(" E{}", quote_with(&value.replace('\\', "\\\\"), "'"))
+            }
+            Token::SingleQuotedString(value) => quote_with(value, "'"),
+            Token::Word(word) if word.quote_style.is_some() => quote_with(&word.value, "`"),
+            _ => continue,
+        };
+        edits.push((token.span.start.column - 1, token.span.end.column - 1, new));
+    }
+    Ok(edits)
+}
+
+/// Applies edits to `text`. Each edit replaces a range of characters, and the ranges must not overlap.
+pub(super) fn apply_edits(text: &str, mut edits: Vec<(u64, u64, String)>) -> String {
+    edits.sort();
+    let letters: Vec<char> = text.chars().collect();
+    let (mut respelled, mut done) = (String::new(), 0);
+    for (start, end, new) in edits {
+        respelled.extend(&letters[done..start as usize]);
+        respelled.push_str(&new);
+        done = end as usize;
+    }
+    respelled.extend(&letters[done..]);
+    respelled
+}
+
+/// Encloses `text` in `quote`, and doubles any occurrence of the quote inside it.
+#[must_use]
+pub fn quote_with(text: &str, quote: &str) -> String {
+    format!("{quote}{}{quote}", text.replace(quote, &quote.repeat(2)))
+}

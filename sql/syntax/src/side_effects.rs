@@ -1,0 +1,127 @@
+//! Finds the side effects of a query, for callers that must know whether a query can be repeated.
+
+use std::ops::ControlFlow;
+
+use sqlparser::ast::{Expr, Function, Query, SelectItem, SetExpr, Value};
+
+use crate::build::arguments;
+use crate::visit::{Visit, Visitor, visit_expressions};
+
+/// Functions that change something outside their session.
+const WRITING_FUNCTIONS: [&str; 4] = ["nextval", "pg_cancel_backend", "pg_terminate_backend", "setval"];
+const SET_CONFIG: &str = "set_config";
+
+/// The side effects of a query.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SideEffects {
+    /// Whether the query contains a statement that writes, or calls a function that changes something outside the
+    /// session.
+    pub writes: bool,
+    /// The query's calls of `set_config`, except those known to be local to the transaction.
+    pub settings: Vec<SetConfig>,
+}
+
+/// One call of `set_config(name, value, is_local)`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SetConfig {
+    /// The name of the setting (the first argument).
+    pub name: Argument,
+    /// Whether the change is local to the transaction (the third argument).
+    pub is_local: Argument,
+    /// The index of the result column that holds the new value, if the call is an entire item of the select list.
+    pub column: Option<usize>,
+}
+
+/// An argument of a call.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Argument {
+    /// A string or boolean literal, as text.
+    Literal(String),
+    /// A parameter by its 0-based index, so `$1` is 0.
+    Parameter(usize),
+    /// Any other expression.
+    Computed,
+}
+
+/// Returns the side effects of `query`, at any depth.
+#[must_use]
+pub fn side_effects(query: &Query) -> SideEffects {
+    let columns: Vec<&Expr> = match &*query.body {
+        SetExpr::Select(select) => select.projection.iter().map_while(item_expr).collect(),
+        _ => Vec::new(),
+    };
+    let mut effects = SideEffects { writes: query.visit(&mut WriteFinder).is_break(), settings: Vec::new() };
+    let _ = visit_expressions(query, |expr| {
+        if let Expr::Function(function) = expr {
+            effects.writes |= WRITING_FUNCTIONS.iter().any(|name| is_named(function, name));
+            if is_named(function, SET_CONFIG) {
+                let given = arguments(function).unwrap_or_default();
+                let [name, is_local] =
+                    [0, 2].map(|at| given.get(at).map_or(Argument::Computed, |expr| classify_argument(expr)));
+                let column = columns.iter().position(|column| std::ptr::eq(*column, expr));
+                if !matches!(&is_local, Argument::Literal(text) if text == "true") {
+                    effects.settings.push(SetConfig { name, is_local, column });
+                }
+            }
+        }
+        ControlFlow::<()>::Continue(())
+    });
+    effects
+}
+
+/// A visitor that stops at a writing statement inside a query, such as a DELETE in WITH.
+struct WriteFinder;
+
+impl Visitor for WriteFinder {
+    type Break = ();
+
+    fn pre_visit_query(&mut self, query: &Query) -> ControlFlow<()> {
+        match &*query.body {
+            SetExpr::Insert(_) | SetExpr::Update(_) | SetExpr::Delete(_) | SetExpr::Merge(_) => ControlFlow::Break(()),
+            _ => ControlFlow::Continue(()),
+        }
+    }
+}
+
+/// Returns whether `expr` calls any function with a side effect.
+#[must_use]
+pub fn has_side_effects(expr: &Expr) -> bool {
+    let found = visit_expressions(expr, |expr| match expr {
+        Expr::Function(function)
+            if WRITING_FUNCTIONS.iter().chain([&SET_CONFIG]).any(|name| is_named(function, name)) =>
+        {
+            ControlFlow::Break(())
+        }
+        _ => ControlFlow::Continue(()),
+    });
+    found.is_break()
+}
+
+/// Returns the expression of a select list item, or `None` for a wildcard, after which column positions are unknown.
+fn item_expr(item: &SelectItem) -> Option<&Expr> {
+    match item {
+        SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => Some(expr),
+        _ => None,
+    }
+}
+
+fn is_named(function: &Function, name: &str) -> bool {
+    let own = function.name.0.last().and_then(|part| part.as_ident());
+    own.is_some_and(|own| own.value.eq_ignore_ascii_case(name))
+}
+
+fn classify_argument(expr: &Expr) -> Argument {
+    match expr {
+        Expr::Nested(inner) | Expr::Cast { expr: inner, .. } => classify_argument(inner),
+        Expr::Value(value) => match &value.value {
+            Value::SingleQuotedString(text) => Argument::Literal(text.clone()),
+            Value::Boolean(truth) => Argument::Literal(truth.to_string()),
+            Value::Placeholder(name) => {
+                let index = name.strip_prefix('$').and_then(|number| number.parse::<usize>().ok()?.checked_sub(1));
+                index.map_or(Argument::Computed, Argument::Parameter)
+            }
+            _ => Argument::Computed,
+        },
+        _ => Argument::Computed,
+    }
+}

@@ -1,0 +1,90 @@
+//! Tests access control: dropped users, other users' statements and passwords, session reuse by a pool, and silent
+//! clients that occupy connection slots.
+
+use std::io::Read;
+use std::net::TcpStream;
+use std::time::{Duration, Instant};
+
+use tests::raw::RawClient;
+use tests::{Options, Server, column, sqlstate};
+
+#[tokio::test]
+async fn users_are_isolated_from_each_other() {
+    let folder = tempfile::tempdir().expect("a temporary folder can be made");
+    let server = Server::start(folder.path(), &Options::default().set("log=debug")).await;
+    let root = server.connect("postgres").await;
+    let port = server.port;
+    let asked = move || {
+        let root = &mut RawClient::connect(port, "postgres");
+        for user in ["ann", "bob"] {
+            assert_eq!(root.query(&format!("CREATE USER {user}")), ["complete CREATE ROLE", "ready I"]);
+        }
+        let (mut ann, mut bob) =
+            (RawClient::connect_as(port, "ann", "postgres"), RawClient::connect_as(port, "bob", "postgres"));
+        root.query("ALTER USER root PASSWORD 'hunter2'; ALTER USER root PASSWORD NULL");
+        ann.query("SELECT 'of ann'");
+        // Each user sees the other's session, but only root and ann see ann's statement. Nobody sees a password.
+        let activity = "SELECT query FROM pg_stat_activity WHERE usename = 'ann'";
+        assert!(bob.query(activity).contains(&"row <insufficient privilege>".to_owned()));
+        assert!(root.query(activity).contains(&"row SELECT 'of ann'".to_owned()));
+        assert!(ann.query(activity).contains(&format!("row {activity}")));
+        assert!(
+            bob.query("SELECT \"sql\" FROM performance_schema.perf_queries")
+                .iter()
+                .any(|row| row.contains("perf_queries"))
+        );
+        // A dropped user can do nothing, even if a new user has the same name.
+        assert!(root.query("DROP USER ann").contains(&"complete DROP ROLE".to_owned()));
+        let gone = "error 28000 role \"ann\" does not exist";
+        for sql in ["CREATE USER eve SUPERUSER", "SELECT 1", "DROP DATABASE postgres"] {
+            assert_eq!(ann.query(sql)[0], gone, "{sql}");
+        }
+        root.query("CREATE USER ann SUPERUSER");
+        assert_eq!(ann.query("SELECT 1")[0], gone);
+        assert!(RawClient::connect_as(port, "ann", "postgres").query("SELECT 1").contains(&"row 1".to_owned()));
+    };
+    tokio::task::spawn_blocking(asked).await.expect("as it should be");
+    let shown = column(&root, "SELECT query FROM pg_stat_activity").await;
+    assert!(!shown.concat().contains("hunter2") && !server.log().contains("hunter2"), "{shown:?}");
+}
+
+#[tokio::test]
+async fn pooled_session_is_reset_for_next_client() {
+    let folder = tempfile::tempdir().expect("a temporary folder can be made");
+    let server = Server::start(folder.path(), &Options::default()).await;
+    let client = server.connect("postgres").await;
+    client.batch_execute("CREATE DATABASE other").await.expect("a database");
+    for reset in ["DISCARD ALL", "RESET ALL"] {
+        client
+            .batch_execute("USE other; SET TimeZone = 'Asia/Tokyo'; SET double_quotes = 'string'")
+            .await
+            .expect("set");
+        assert_eq!(column(&client, "SELECT current_database()").await, ["other"]);
+        client.batch_execute(reset).await.expect("reset");
+        assert_eq!(column(&client, "SELECT current_database()").await, ["postgres"], "{reset}");
+        assert_eq!(column(&client, "SHOW TimeZone").await, ["UTC"], "{reset}");
+    }
+    client.batch_execute("PREPARE p AS SELECT 1").await.expect("prepared");
+    client.batch_execute("DECLARE c CURSOR WITH HOLD FOR SELECT 1").await.expect("declared");
+    client.batch_execute("DISCARD ALL").await.expect("reset");
+    assert_eq!(sqlstate(&client, "EXECUTE p").await, "26000");
+    assert_eq!(sqlstate(&client, "FETCH c").await, "34000");
+}
+
+#[tokio::test]
+async fn silent_clients_do_not_block_logins() {
+    let folder = tempfile::tempdir().expect("a temporary folder can be made");
+    let server = Server::start(folder.path(), &Options::default()).await;
+    let address = ("127.0.0.1", server.port);
+    // Open twice as many connections as the pre-authentication pool holds.
+    let mut silent: Vec<TcpStream> = (0..512).map(|_| TcpStream::connect(address).expect("it listens")).collect();
+    let began = Instant::now();
+    let client = server.connect("postgres").await;
+    assert_eq!(column(&client, "SELECT 1").await, ["1"]);
+    assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
+    // The oldest connection was evicted, and received the reason.
+    let mut told = Vec::new();
+    silent[0].set_read_timeout(Some(Duration::from_secs(10))).expect("a time can be set");
+    silent[0].read_to_end(&mut told).expect("it ends");
+    assert!(String::from_utf8_lossy(&told).contains("C53300"), "{told:?}");
+}

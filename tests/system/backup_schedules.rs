@@ -1,0 +1,93 @@
+//! Tests that a backup schedule makes backups and deletes old ones, whichever dnode is the leader, and reports its
+//! failures.
+
+use std::time::{Duration, Instant};
+
+use tests::{column, sqlstate, wait_for};
+use tokio_postgres::Client;
+
+use crate::backup::{Site, query_lines, wait_for_row};
+use crate::memory::metric;
+use crate::restore::{run, start_three_dnodes};
+
+/// Waits until the object store has exactly `kept` backups of `d`, all newer than the current ones.
+async fn wait_for_rotation(client: &Client, kept: usize) {
+    let (before, begun) = (column(client, "SHOW BACKUPS").await, Instant::now());
+    let of_d = |rows: Vec<String>| rows.into_iter().filter(|row| row.contains("|d|")).collect::<Vec<_>>();
+    while let now = of_d(query_lines(client, "SHOW BACKUPS").await)
+        && !(now.len() == kept
+            && now.iter().all(|row| row.contains("complete") && !before.iter().any(|id| row.contains(id))))
+    {
+        assert!(
+            begun.elapsed() < Duration::from_secs(90),
+            "{now:#?}: {:?}",
+            query_lines(client, "SHOW BACKUP SCHEDULES").await
+        );
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+#[tokio::test]
+async fn schedule_survives_restart_and_reports_failures() {
+    let site = Site::new();
+    let mut server = site.start("one", &[]).await;
+    let client = server.connect("postgres").await;
+    run(&client, "CREATE DATABASE d VGROUPS 1; CREATE TABLE d.t (v INT); INSERT INTO d.t VALUES (7); CREATE USER u")
+        .await;
+    run(&client, "BACKUP DATABASE postgres TO ''; BACKUP DATABASE postgres TO ''").await;
+    let create = "CREATE BACKUP SCHEDULE";
+    run(&client, &format!("{create} often FOR DATABASE d TO '' EVERY 2s WITH (KEEP_BACKUPS = 1)")).await;
+    run(&client, &format!("{create} IF NOT EXISTS often FOR CLUSTER TO '' EVERY 1d AT '2026-01-01 02:00'")).await;
+    for (rest, expected) in [
+        ("often FOR CLUSTER TO '' EVERY 1d", "42710"),
+        ("s FOR CLUSTER TO '' EVERY 1d WITH (KEEP_DAYS = 7)", "22023"),
+        ("s FOR DATABASE nosuch TO '' EVERY 1d", "3D000"),
+        ("s FOR CLUSTER TO 'somewhere' EVERY 1d", "0A000"),
+        ("s FOR CLUSTER TO '' EVERY 5", "22023"),
+        ("s FOR CLUSTER TO '' EVERY 0s", "22023"),
+        ("s FOR CLUSTER TO '' EVERY 1d WITH (KEEP_BACKUPS = 0)", "22023"),
+    ] {
+        assert_eq!(sqlstate(&client, &format!("{create} {rest}")).await, expected, "{rest}");
+    }
+    for sql in ["DROP BACKUP SCHEDULE often", "SHOW BACKUP SCHEDULES"] {
+        assert_eq!(sqlstate(&server.connect("d user=u").await, sql).await, "42501", "{sql}");
+    }
+    wait_for_row(&client, "SHOW BACKUPS", "|d|").await;
+    server.stop().await;
+    let server = site.start("one", &[]).await;
+    let client = server.connect("postgres").await;
+    wait_for_rotation(&client, 1).await;
+    let others = query_lines(&client, "SHOW BACKUPS").await.iter().filter(|row| row.contains("|postgres|")).count();
+    assert_eq!(others, 2, "retention leaves other databases alone");
+
+    run(&client, "DROP DATABASE d").await;
+    wait_for_row(&client, "SHOW BACKUP SCHEDULES", "|failing|").await;
+    wait_for_row(&client, "SHOW ALERTS", "backup schedule \"often\" is failing: database \"d\" does not exist").await;
+    assert_eq!(metric(&server, "marigraph_backup_schedules_failing"), 1.0);
+    run(&client, "RESTORE DATABASE d FROM ''").await;
+    assert_eq!(column(&client, "SELECT v FROM d.t").await, ["7"]);
+    wait_for_row(&client, "SHOW BACKUP SCHEDULES", "|waiting|").await;
+
+    std::fs::rename(site.path("store"), site.path("away")).expect("the store can be moved");
+    std::fs::write(site.path("store"), "").expect("a file can take its place");
+    wait_for_row(&client, "SHOW BACKUP SCHEDULES", "|failing|").await;
+    run(&client, "DROP BACKUP SCHEDULE often; DROP BACKUP SCHEDULE IF EXISTS often").await;
+    assert_eq!(sqlstate(&client, "DROP BACKUP SCHEDULE often").await, "42704");
+    assert_eq!(metric(&server, "marigraph_backup_schedules_failing"), 0.0);
+}
+
+#[tokio::test]
+async fn new_leader_continues_schedule() {
+    let site = Site::new();
+    let mut servers = start_three_dnodes(&site).await;
+    let client = servers[0].connect("postgres").await;
+    run(&client, "CREATE DATABASE d VGROUPS 1 REPLICA 3").await;
+    run(&client, "CREATE BACKUP SCHEDULE s FOR DATABASE d TO '' EVERY 3s WITH (KEEP_BACKUPS = 2)").await;
+    wait_for_row(&client, "SHOW BACKUPS", "complete").await;
+    let leaders = "FROM information_schema.ins_mnodes WHERE role = 'leader'";
+    let leader: usize = column(&client, &format!("SELECT id {leaders}")).await[0].parse().expect("a number");
+    servers.remove(leader - 1).stop().await;
+    let client = servers[0].connect("postgres").await;
+    wait_for(&client, &format!("SELECT count(*) {leaders} AND id <> {leader}"), 1).await;
+    wait_for_rotation(&client, 2).await;
+}

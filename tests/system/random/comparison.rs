@@ -1,0 +1,62 @@
+//! Fetches query results in a comparable form, and compares two of them.
+
+use tests::grammar::Query;
+use tokio_postgres::{Client, SimpleQueryMessage};
+
+/// The rows, or the SQLSTATE and the message of the error.
+type QueryResult = Result<Vec<String>, String>;
+
+/// The outcome of a comparison with one oracle.
+pub(super) enum Verdict {
+    Equal,
+    /// The oracle returned this error, so nothing was compared.
+    Skipped(String),
+    /// The server returned this error.
+    Rejected(String),
+    /// The rows differ, or there was an internal error.
+    Failed(String),
+}
+
+/// Runs a query and returns its normalized rows, sorted unless the query orders them.
+pub(super) async fn fetch_result(client: &Client, query: &Query) -> QueryResult {
+    let messages = client.simple_query(&query.sql).await.map_err(|error| {
+        let error = error.as_db_error().unwrap_or_else(|| panic!("the connection is lost: {error}\n{}", query.sql));
+        format!("{} {}", error.code().code(), error.message())
+    })?;
+    let mut rows = Vec::new();
+    for message in messages {
+        if let SimpleQueryMessage::Row(row) = message {
+            rows.push((0..row.len()).map(|at| normalize(row.get(at))).collect::<Vec<_>>().join("|"));
+        }
+    }
+    if !query.is_ordered {
+        rows.sort_unstable();
+    }
+    Ok(rows)
+}
+
+/// Rounds numbers to twelve digits, because the servers print quotients and averages with different lengths.
+fn normalize(cell: Option<&str>) -> String {
+    let Some(cell) = cell else { return "NULL".to_owned() };
+    match cell.parse::<f64>().and_then(|number| format!("{:.11e}", number + 0.0).parse::<f64>()) {
+        Ok(number) => number.to_string(),
+        Err(_) => format!("'{cell}'"),
+    }
+}
+
+/// Compares the server's result with an oracle's.
+pub(super) fn compare_results(actual: &QueryResult, expected: &QueryResult) -> Verdict {
+    let is_internal = |error: &str| error.starts_with("XX") || error.to_lowercase().contains("internal error");
+    match (actual, expected) {
+        (Err(error), _) if is_internal(error) => Verdict::Failed(error.clone()),
+        (_, Err(error)) if is_internal(error) => Verdict::Failed(format!("in the oracle: {error}")),
+        (Err(error), _) => Verdict::Rejected(error.clone()),
+        (_, Err(error)) => Verdict::Skipped(error.clone()),
+        (Ok(actual), Ok(expected)) if actual == expected => Verdict::Equal,
+        (Ok(actual), Ok(expected)) => {
+            let equal = actual.iter().zip(expected).take_while(|(one, other)| one == other).count();
+            let show = |rows: &[String]| format!("{} rows, {:?}", rows.len(), &rows[equal..rows.len().min(equal + 4)]);
+            Verdict::Failed(format!("from row {} on: got {}; expected {}", equal + 1, show(actual), show(expected)))
+        }
+    }
+}

@@ -1,0 +1,247 @@
+//! Tests the remote WAL. When a server is lost, a new one recovers everything that it acknowledged. A server that
+//! cannot reach the object store, or has been fenced by another, acknowledges nothing.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use tests::{Options, Server, column, sqlstate, wait_for};
+use tokio_postgres::Client;
+
+use crate::backup::{
+    Site, assert_cli, corrupt_largest_file, create_filled_database, dump_database, insert_rows, query_lines, run,
+    wait_for_row,
+};
+
+const DATABASES: &str = "SELECT datname FROM pg_database WHERE length(datname) < 9 ORDER BY 1";
+const VALUES: &str = "SELECT v FROM d.t ORDER BY 1";
+
+fn insert_sql(value: u32) -> String {
+    format!("INSERT INTO d.t VALUES (now + {value}s, {value})")
+}
+
+impl Site {
+    fn recover_from(&self) -> String {
+        format!("recover_from={}", self.url())
+    }
+
+    /// Starts a server with one row in a database that has a remote WAL.
+    async fn start_owner(&self, settings: &[&str]) -> (Server, Client) {
+        let server = self.start("one", settings).await;
+        let client = server.connect("postgres").await;
+        run(&client, &format!("CREATE DATABASE d VGROUPS 1 WAL_REMOTE '{}' LINGER 0", self.url())).await;
+        run(&client, &format!("CREATE TABLE d.t (ts TIMESTAMP, v INT); {}", insert_sql(1))).await;
+        (server, client)
+    }
+
+    /// Asserts that a server fails to start, and that its log contains `says`.
+    async fn assert_start_fails(&self, name: &str, settings: &[&str], says: &str) {
+        let options = Options::default().set(&format!("backup_dir={}", self.path("store").display()));
+        let mut server = Server::spawn(&self.path(name), &settings.iter().fold(options, |all, one| all.set(one)));
+        assert_eq!(server.wait(Duration::from_secs(60)).await.code(), Some(2), "{}", server.log());
+        let said = async {
+            while !server.log().contains(says) {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        assert!(tokio::time::timeout(Duration::from_secs(10), said).await.is_ok(), "{says}: {}", server.log());
+    }
+
+    /// Recovers a new server from the remote WAL and returns its rows.
+    async fn recover_rows(&self, name: &str) -> Vec<String> {
+        let server = self.start(name, &[&self.recover_from()]).await;
+        column(&server.connect("d").await, VALUES).await
+    }
+}
+
+fn copy_directory(from: &Path, to: &Path) {
+    assert!(Command::new("cp").arg("-a").args([from, to]).status().expect("it runs").success());
+}
+
+#[tokio::test]
+async fn acknowledged_writes_survive_two_recoveries() {
+    let site = Site::new();
+    let (key, from, url) = (site.write_key(), site.recover_from(), site.url());
+    let mut server = site.start("one", &[&key]).await;
+    let client = create_filled_database(&server).await;
+    run(&client, &format!("ALTER DATABASE d WAL_REMOTE '{url}' LINGER 7")).await;
+    for name in ["dropped", "ended"] {
+        run(&client, &format!("CREATE DATABASE {name} VGROUPS 1 WAL_REMOTE '{url}' LINGER 0")).await;
+    }
+    run(&client, "DROP DATABASE dropped; ALTER DATABASE ended WAL_REMOTE ''").await;
+    insert_rows(&client, 600).await;
+    run(&client, "DELETE FROM m1; CREATE USER u; CREATE VIEW last AS SELECT 1").await;
+    let saved = dump_database(&client).await;
+    server.kill();
+
+    site.assert_start_fails("two", &[&from], "is encrypted with key").await;
+    let mut server = site.start("two", &[&key, &from]).await;
+    let client = server.connect("d").await;
+    assert_eq!(dump_database(&client).await, saved);
+    assert_eq!(column(&client, DATABASES).await, ["d", "postgres"]);
+    assert_eq!(column(&client, "SELECT * FROM last").await, ["1"]);
+    wait_for_row(&client, "SHOW CREATE DATABASE d", &format!("WAL_REMOTE '{url}' LINGER 7")).await;
+    wait_for_row(&client, "SHOW WAL ARCHIVE", "|remote|").await;
+    let vgroup = column(&client, "SHOW VGROUPS").await.remove(0);
+    run(&client, &format!("SPLIT VGROUP {vgroup}")).await;
+    insert_rows(&client, 900).await;
+    wait_for(&client, "SELECT count(*) FROM information_schema.ins_vgroups WHERE db_name = 'd'", 4).await;
+    run(&client, "DELETE FROM m2; ALTER USER u SET timezone = 'Asia/Tokyo'").await;
+    let saved = dump_database(&client).await;
+    server.kill();
+
+    let server = site.start("three", &[&key, &from]).await;
+    let client = server.connect("d").await;
+    assert_eq!(dump_database(&client).await, saved);
+    assert_eq!(column(&client, "SELECT rolconfig FROM pg_roles WHERE rolname = 'u'").await, ["{timezone=Asia/Tokyo}"]);
+}
+
+#[tokio::test]
+async fn fenced_owner_never_acknowledges_writes() {
+    let site = Site::new();
+    let from = site.recover_from();
+    let (mut old, stale) = site.start_owner(&[]).await;
+    old.signal("STOP");
+    let mut heir = site.start("two", &[&from]).await;
+    run(&heir.connect("d").await, &insert_sql(2)).await;
+    old.signal("CONT");
+    let first = sqlstate(&stale, &insert_sql(3)).await;
+    assert!(["40003", "55006"].contains(&first.as_str()), "{first}");
+    assert_eq!(sqlstate(&stale, &insert_sql(4)).await, "55006");
+    wait_for_row(&stale, "SHOW ALERTS", "has taken over the remote WAL").await;
+
+    // With its own data, the old owner starts normally and ignores `recover_from`. It stays fenced, even on a new
+    // timeline.
+    old.kill();
+    let old = site.start("one", &[&from]).await;
+    let stale = old.connect("postgres").await;
+    assert_eq!(sqlstate(&stale, &insert_sql(5)).await, "55006");
+    assert_eq!(sqlstate(&stale, "CREATE VIEW d.w AS SELECT 1").await, "55006");
+    assert_eq!(sqlstate(&stale, "DROP DATABASE d").await, "55000");
+    assert_eq!(sqlstate(&stale, &format!("CREATE DATABASE e WAL_REMOTE '{}'", site.url())).await, "55006");
+
+    heir.kill();
+    let mut heir = site.start("two", &[&from]).await;
+    run(&heir.connect("d").await, &insert_sql(6)).await;
+    heir.kill();
+    assert_eq!(site.recover_rows("three").await, ["1", "2", "6"]);
+}
+
+#[tokio::test]
+async fn nothing_is_acknowledged_during_store_outage() {
+    let site = Site::new();
+    let (mut server, client) = site.start_owner(&["leader_wait_ms=3000"]).await;
+    let (store, aside) = (site.path("store"), site.path("aside"));
+    let leave = || std::fs::rename(&store, &aside).and_then(|()| std::fs::write(&store, "no folder")).expect("gone");
+    let come_back = || std::fs::remove_file(&store).and_then(|()| std::fs::rename(&aside, &store)).expect("back");
+    leave();
+    let first = sqlstate(&client, &insert_sql(2)).await;
+    assert!(["40003", "58030"].contains(&first.as_str()), "{first}");
+    assert_eq!(sqlstate(&client, &insert_sql(3)).await, "58030");
+    // Each of these may be a retry of a statement that failed with 40003.
+    let repeated = [
+        "CREATE TABLE IF NOT EXISTS d.t (ts TIMESTAMP, v INT)",
+        "DROP TABLE IF EXISTS d.gone",
+        "DROP VIEW IF EXISTS d.gone",
+        "DELETE FROM d.t WHERE v = 9",
+        "UPDATE d.t SET v = 8 WHERE v = 9",
+    ];
+    for sql in repeated.into_iter().chain(["DROP TABLE d.t"]) {
+        assert_eq!(sqlstate(&client, sql).await, "58030", "{sql}");
+    }
+    wait_for_row(&client, "SHOW ALERTS", "the remote WAL of \"d\" is failing").await;
+    wait_for_row(&client, "SHOW WAL ARCHIVE", "|failing|").await;
+    come_back();
+    run(&client, &insert_sql(4)).await;
+    let here = column(&client, VALUES).await;
+    assert!(!here.contains(&"3".to_owned()), "what is refused changes nothing");
+    server.kill();
+
+    let server = site.start("two", &[&site.recover_from()]).await;
+    let client = server.connect("d").await;
+    assert_eq!(column(&client, VALUES).await, here);
+    leave();
+    run(&client, "ALTER DATABASE d WAL_REMOTE ''").await;
+    run(&client, &insert_sql(5)).await;
+}
+
+#[tokio::test]
+async fn interrupted_recovery_serves_nothing_and_resumes() {
+    let site = Site::new();
+    let from = site.recover_from();
+    drop(site.start_owner(&[]).await);
+    let (pieces, sound) = (site.path("store/piece"), site.path("sound"));
+    copy_directory(&pieces, &sound);
+    corrupt_largest_file(&pieces);
+    site.assert_start_fails("two", &[&from], "is damaged").await;
+    site.assert_start_fails("three", &[&from], "is damaged").await;
+    std::fs::remove_dir_all(&pieces).and_then(|()| std::fs::rename(&sound, &pieces)).expect("mended");
+
+    // The data directory remembers the unfinished recovery.
+    let server = site.start("three", &[]).await;
+    run(&server.connect("d").await, &insert_sql(2)).await;
+    site.assert_start_fails("two", &[&from], "has taken over").await;
+    run(&server.connect("d").await, &insert_sql(3)).await;
+    assert_eq!(site.recover_rows("four").await, ["1", "2", "3"]);
+}
+
+#[tokio::test]
+async fn old_base_backups_are_deletable_and_stale_disk_starts_no_new_one() {
+    let site = Site::new();
+    let (mut server, _) = site.start_owner(&[]).await;
+    server.stop().await;
+    copy_directory(&site.path("one"), &site.path("copy"));
+    let mut server = site.start("one", &["remote_base_interval=1"]).await;
+    let client = server.connect("d").await;
+    let mut last = 1;
+    let complete =
+        async || query_lines(&client, "SHOW BACKUPS").await.iter().filter(|of| of.contains("|complete|")).count();
+    while complete().await < 3 {
+        last += 1;
+        assert!(last < 1_000, "there is no new base");
+        run(&client, &insert_sql(last)).await;
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    server.stop().await;
+    let mut server = site.start("one", &[]).await;
+    let client = server.connect("d").await;
+    wait_for(&client, "SELECT count(*) FROM information_schema.ins_transactions", 0).await;
+    assert_cli(&server, &format!("backup delete {} --keep 1", site.url()), 0, "deleted");
+    run(&client, &insert_sql(last + 1)).await;
+    assert_cli(&server, &format!("backup verify {} --read", site.url()), 0, "damaged: 0");
+    server.kill();
+
+    let copy = site.start("copy", &[]).await;
+    let stale = copy.connect("d").await;
+    wait_for_row(&stale, "SHOW WAL ARCHIVE", "an older copy").await;
+    assert_eq!(sqlstate(&stale, &insert_sql(0)).await, "55006");
+    assert_eq!(site.recover_rows("two").await.len(), last as usize + 1);
+}
+
+#[tokio::test]
+async fn unsupported_configurations_are_rejected() {
+    let site = Site::new();
+    let (from, url) = (site.recover_from(), site.url());
+    site.assert_start_fails("one", &[&from], "has no remote WAL").await;
+    let (_server, client) = site.start_owner(&[]).await;
+    site.assert_start_fails(
+        "two",
+        &[&from, &format!("first_ep=127.0.0.1:{}", tests::free_port())],
+        "used with first_ep",
+    )
+    .await;
+    for (sql, state) in [
+        (format!("CREATE DATABASE e REPLICA 3 WAL_REMOTE '{url}'"), "0A000"),
+        ("CREATE DATABASE e WAL_REMOTE 'file:///elsewhere'".to_owned(), "42501"),
+        ("CREATE DATABASE e LINGER 5".to_owned(), "22023"),
+        ("ALTER DATABASE d LINGER 10001".to_owned(), "22023"),
+        ("ALTER DATABASE d REPLICA 3".to_owned(), "0A000"),
+        ("ALTER DATABASE d WAL_ARCHIVE ''".to_owned(), "0A000"),
+        (format!("ALTER DATABASE d WAL_REMOTE '{url}/other'"), "55000"),
+    ] {
+        assert_eq!(sqlstate(&client, &sql).await, state, "{sql}");
+    }
+    assert_eq!(column(&client, DATABASES).await, ["d", "postgres"]);
+    run(&client, "ALTER DATABASE d LINGER 9").await;
+    wait_for_row(&client, "SHOW CREATE DATABASE d", &format!("WAL_REMOTE '{url}' LINGER 9")).await;
+}

@@ -1,0 +1,224 @@
+//! Tests resource exhaustion: a full disk, and the limit on open files.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use tests::raw::RawClient;
+use tests::{Options, Server, column, sqlstate, wait_for};
+
+/// A small tmpfs file system, which is unmounted on drop.
+struct SmallDisk {
+    path: PathBuf,
+}
+
+impl SmallDisk {
+    /// Mounts the file system. Returns `None` if this process is not allowed to.
+    fn mount(path: &Path, megabytes: u32) -> Option<Self> {
+        std::fs::create_dir_all(path).expect("a folder can be made");
+        let size = format!("size={megabytes}m");
+        let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(path).output();
+        mounted.is_ok_and(|done| done.status.success()).then(|| Self { path: path.to_owned() })
+    }
+
+    /// Fills the file system until only `kilobytes` are free. Returns the filler file.
+    fn fill(&self, kilobytes: u64) -> PathBuf {
+        let ballast = self.path.join(format!("ballast-{kilobytes}"));
+        let free = Command::new("df").args(["--output=avail", "-k"]).arg(&self.path).output().expect("df can be run");
+        let text = String::from_utf8_lossy(&free.stdout).into_owned();
+        let free: u64 = text.lines().last().and_then(|line| line.trim().parse().ok()).expect("a number of kilobytes");
+        let file = std::fs::File::create(&ballast).expect("a file can be made");
+        let bytes = free.saturating_sub(kilobytes) << 10;
+        let mut rest = bytes;
+        let zeros = vec![0; 1 << 20];
+        while rest > 0 {
+            let now = rest.min(zeros.len() as u64) as usize;
+            std::io::Write::write_all(&mut &file, &zeros[..now]).expect("there is room for it");
+            rest -= now as u64;
+        }
+        ballast
+    }
+}
+
+/// Returns pseudo-random text that compresses poorly.
+fn incompressible_text(seed: u64) -> String {
+    let mut state = seed ^ 0x9e37_79b9_7f4a_7c15;
+    let mut word = || {
+        state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (state ^ (state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        mixed ^ (mixed >> 31)
+    };
+    (0..240).map(|_| format!("{:016x}", word())).collect()
+}
+
+impl Drop for SmallDisk {
+    fn drop(&mut self) {
+        let _ = Command::new("umount").arg("-l").arg(&self.path).status();
+    }
+}
+
+/// Waits until the server's log contains `words`.
+async fn wait_for_log(server: &Server, words: &str) {
+    let began = Instant::now();
+    while !server.log().contains(words) {
+        assert!(began.elapsed() < Duration::from_secs(60), "'{words}' is not in\n{}", server.log());
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+#[tokio::test]
+async fn a_full_disk_is_reported_and_loses_nothing() {
+    let folder = tempfile::tempdir().expect("a temporary folder can be made");
+    let Some(disk) = SmallDisk::mount(&folder.path().join("disk"), 400) else {
+        eprintln!("no file system can be mounted here: the test needs root");
+        return;
+    };
+    let data = disk.path.join("data");
+    let options = Options::default().set("flush_rows=1000");
+    let mut server = Server::start(&data, &options).await;
+    server.connect("postgres").await.batch_execute("CREATE DATABASE full VGROUPS 1").await.expect("a database");
+    let client = server.connect("full").await;
+    for table in ["o", "k", "n"] {
+        let create = format!("CREATE TABLE {table} (ts TIMESTAMP, v BIGINT, pad VARCHAR(4000))");
+        client.batch_execute(&create).await.expect("a table");
+    }
+    let time = |n: u64| 1_700_000_000_000 + n / 4000 * 30 * 86_400_000 + n;
+    let insert = |table: &str, from: u64| {
+        let rows = (from..from + 100).map(|n| format!("({}, {n}, '{}')", time(n), incompressible_text(n)));
+        format!("INSERT INTO {table} VALUES {}", rows.collect::<Vec<_>>().join(" "))
+    };
+    // Three runs, each with 7 MiB to drop and 7 to keep. The 12 MiB reserve is enough to rewrite one of them, but not
+    // two.
+    for from in (8000..20_000).step_by(100) {
+        for table in ["o", "k"] {
+            client.batch_execute(&insert(table, from)).await.expect("there is room");
+        }
+    }
+    client.batch_execute("COMPACT DATABASE full").await.expect("there is room");
+    let ballast = disk.fill(20 << 10);
+    let began = Instant::now();
+    let mut acknowledged = 0;
+    let error = loop {
+        assert!(began.elapsed() < Duration::from_secs(120), "the disk is not full after {acknowledged} rows");
+        match client.batch_execute(&insert("n", acknowledged)).await {
+            Ok(()) => acknowledged += 100,
+            Err(error) => break error,
+        }
+    };
+    let error = error.as_db_error().expect("the server says it");
+    assert_eq!(error.code().code(), "53100", "{error:?}");
+    assert!(acknowledged > 0 && error.hint().is_some_and(|hint| hint.contains("DROP")), "{error:?}");
+    let rows = [acknowledged.to_string()];
+    assert_eq!(column(&client, "SELECT count(*) FROM n").await, rows, "reads go on");
+    std::fs::remove_file(ballast).expect("there is room again");
+    let began = Instant::now();
+    while !data.join("reserve").exists() {
+        assert!(began.elapsed() < Duration::from_secs(60), "no room is kept aside:\n{}", server.log());
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    // While the server is down, other programs use up the last free byte.
+    drop(client);
+    server.kill();
+    let _all = disk.fill(0);
+    let server = Server::start(&data, &options).await;
+    let client = server.connect("full").await;
+    assert_eq!(column(&client, "SELECT count(*) FROM n").await, rows, "reads go on");
+    assert_eq!(sqlstate(&client, &insert("n", acknowledged)).await, "53100");
+    client.batch_execute("DROP TABLE o").await.expect("that makes room");
+    let began = Instant::now();
+    while let Err(error) = client.batch_execute(&insert("n", acknowledged)).await {
+        // Compaction frees that space, and its threads have the lowest priority on the machine.
+        assert!(began.elapsed() < Duration::from_secs(300), "{error:?}\n{}", server.log());
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    let found = column(&client, "SELECT v FROM n ORDER BY ts").await;
+    assert!((0..acknowledged + 100).map(|v| v.to_string()).eq(found), "the rows are those that were sent");
+    assert_eq!(column(&client, "SELECT count(*) FROM k").await, ["12000"]);
+}
+
+#[tokio::test]
+async fn split_on_full_disk_loses_nothing_and_can_be_retried() {
+    let folder = tempfile::tempdir().expect("a temporary folder can be made");
+    let Some(disk) = SmallDisk::mount(&folder.path().join("disk"), 400) else {
+        eprintln!("no file system can be mounted here: the test needs root");
+        return;
+    };
+    let server = Server::start(&disk.path.join("data"), &Options::default().set("leader_wait_ms=1000")).await;
+    server.connect("postgres").await.batch_execute("CREATE DATABASE full VGROUPS 1").await.expect("a database");
+    let client = server.connect("full").await;
+    client.batch_execute("CREATE STABLE s (ts TIMESTAMP, v INT) TAGS (g INT)").await.expect("a table");
+    for table in 0..20 {
+        let rows: String = (0..100).map(|n| format!("(now + {n}s, {n})")).collect();
+        client.batch_execute(&format!("INSERT INTO t{table} USING s TAGS (0) VALUES {rows}")).await.expect("written");
+    }
+    client.batch_execute("FLUSH DATABASE full").await.expect("flushed");
+    let vgroups = "SELECT vgroup_id FROM information_schema.ins_vgroups WHERE db_name = 'full'";
+    let split = format!("SPLIT VGROUP {}", column(&client, vgroups).await[0]);
+    let ballast = disk.fill(0);
+    client.batch_execute(&split).await.expect("the log has room for what is to be done");
+    wait_for_log(&server, "aborting a vgroup split").await;
+    std::fs::remove_file(ballast).expect("there is room again");
+    let began = Instant::now();
+    while client.batch_execute("INSERT INTO t0 VALUES (now + 1h, 1)").await.is_err() {
+        assert!(began.elapsed() < Duration::from_secs(60), "writes do not go on:\n{}", server.log());
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    assert_eq!(column(&client, "SELECT count(*) FROM s WHERE ts < now + 30m").await, ["2000"]);
+    client.batch_execute(&split).await.expect("there is room now");
+    wait_for(&client, "SELECT count(*) FROM information_schema.ins_vgroups WHERE db_name = 'full'", 2).await;
+    assert_eq!(column(&client, "SELECT count(*) FROM s WHERE ts < now + 30m").await, ["2000"]);
+}
+
+#[tokio::test]
+async fn full_disk_delays_backup_and_rejects_restore() {
+    let folder = tempfile::tempdir().expect("a temporary folder can be made");
+    let [Some(disk), Some(store)] = ["disk", "store"].map(|name| SmallDisk::mount(&folder.path().join(name), 200))
+    else {
+        eprintln!("no file system can be mounted here: the test needs root");
+        return;
+    };
+    let options = Options::default().set(&format!("backup_dir={}", store.path.join("backups").display()));
+    let server = Server::start(&disk.path.join("data"), &options).await;
+    let client = server.connect("postgres").await;
+    let rows: String = (0..5000).map(|n| format!("(now + {n}s, '{}')", incompressible_text(n))).collect();
+    let create = "CREATE DATABASE d VGROUPS 1; CREATE TABLE d.t (ts TIMESTAMP, pad VARCHAR(4000))";
+    for sql in [create, &format!("INSERT INTO d.t VALUES {rows}"), "FLUSH DATABASE d"] {
+        client.batch_execute(sql).await.expect("there is room");
+    }
+    // The rows take 9 MiB.
+    let ballast = store.fill(1 << 10);
+    let make_room = async {
+        wait_for_log(&server, "No space left").await;
+        std::fs::remove_file(ballast).expect("there is room again");
+    };
+    tokio::join!(client.batch_execute("BACKUP DATABASE d TO ''"), make_room).0.expect("it goes on");
+    let (ballast, restore) = (disk.fill(7 << 10), "RESTORE DATABASE d FROM '' AS e");
+    assert_eq!(sqlstate(&client, restore).await, "53100");
+    std::fs::remove_file(ballast).expect("there is room again");
+    client.batch_execute(restore).await.expect("nothing of the first try is in its way");
+    assert_eq!(column(&client, "SELECT count(*) FROM d.t a JOIN e.t b USING (ts, pad)").await, ["5000"]);
+}
+
+#[tokio::test]
+async fn a_database_whose_vnodes_do_not_open_is_reported_as_created() {
+    let folder = tempfile::tempdir().expect("a temporary folder can be made");
+    let server = Server::start(folder.path(), &Options::default()).await;
+    let client = server.connect("postgres").await;
+    let next = column(&client, "SELECT max(vgroup_id) + 1 FROM information_schema.ins_vgroups").await.remove(0);
+    std::fs::write(folder.path().join("vnode").join(next), "a file in place of the directory").expect("written");
+    let answers = RawClient::connect(server.port, "postgres").query("CREATE DATABASE d VGROUPS 1");
+    assert!(answers.iter().any(|answer| answer.contains("was created, but is not ready yet")), "{answers:?}");
+    assert!(answers.contains(&"complete CREATE DATABASE".to_owned()), "{answers:?}");
+    assert_eq!(sqlstate(&client, "CREATE DATABASE d").await, "42P04");
+}
+
+#[tokio::test]
+async fn open_file_limit_is_raised_at_startup() {
+    let folder = tempfile::tempdir().expect("a temporary folder can be made");
+    let server = Server::start(folder.path(), &Options::default()).await;
+    let limits = std::fs::read_to_string(format!("/proc/{}/limits", server.pid())).expect("the kernel tells");
+    let line = limits.lines().find(|line| line.starts_with("Max open files")).expect("it has this limit");
+    let words: Vec<&str> = line.split_whitespace().collect();
+    assert_eq!(words[3], words[4], "the limit is as high as it may be: {line}");
+}

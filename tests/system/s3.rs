@@ -1,0 +1,249 @@
+//! Tests backups against S3 servers that lack features, have extra requirements, hang, or are behind a broken proxy. A
+//! small mock server in this process simulates all of them.
+
+use std::collections::BTreeMap;
+use std::process::{Child, Command};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tests::{Options, Server, column, sqlstate};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio_postgres::Client;
+
+use crate::backup::{Site, now, query_lines, run, wait_for_row};
+use crate::object_stores::write_rows;
+
+const URL: &str = "s3://bucket/a";
+const BACKUP: &str = "BACKUP DATABASE d TO 's3://bucket/a'";
+
+/// The server's treatment of a request.
+#[derive(Clone, Copy)]
+enum RequestAction {
+    Serve,
+    Reject(u16, &'static str),
+    /// The request waits until the rule changes.
+    Hold,
+}
+
+/// Chooses a treatment by the request line and the headers, which are in lower case.
+type Rule = fn(&str) -> RequestAction;
+
+/// A mock S3 server whose behaviour is set by a [`Rule`].
+struct S3Server {
+    endpoint: String,
+    objects: Mutex<BTreeMap<String, Vec<u8>>>,
+    rule: watch::Sender<Rule>,
+    /// The number of requests that have been held.
+    held: AtomicUsize,
+}
+
+impl S3Server {
+    async fn start(rule: Rule) -> Arc<Self> {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
+        let endpoint = format!("http://{}", listener.local_addr().expect("it is bound"));
+        let s3 = Arc::new(Self { endpoint, objects: Mutex::default(), rule: watch::Sender::new(rule), held: 0.into() });
+        let serving = Arc::clone(&s3);
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                tokio::spawn(Arc::clone(&serving).serve(BufReader::new(stream)));
+            }
+        });
+        s3
+    }
+
+    async fn serve(self: Arc<Self>, mut stream: BufReader<TcpStream>) -> std::io::Result<()> {
+        loop {
+            let mut head = String::new();
+            while !head.ends_with("\r\n\r\n") {
+                if stream.read_line(&mut head).await? == 0 {
+                    return Ok(());
+                }
+            }
+            let length =
+                text_between(&head, "content-length: ", "\r").map_or(0, |text| text.parse().expect("a length"));
+            let (mut body, mut rule) = (vec![0; length], self.rule.subscribe());
+            stream.read_exact(&mut body).await?;
+            let (status, body) = loop {
+                let treatment = rule.borrow_and_update()(&head);
+                match treatment {
+                    RequestAction::Serve => break self.respond(&head, body),
+                    RequestAction::Reject(status, text) => break (status, text.into()),
+                    RequestAction::Hold => self.held.fetch_add(1, Ordering::Relaxed),
+                };
+                rule.changed().await.expect("the server has the sender");
+            };
+            let head = format!("HTTP/1.1 {status} -\r\nETag: \"1\"\r\nContent-Length: {}\r\n\r\n", body.len());
+            stream.write_all(&[head.into_bytes(), body].concat()).await?;
+        }
+    }
+
+    fn respond(&self, head: &str, body: Vec<u8>) -> (u16, Vec<u8>) {
+        let (method, target) =
+            (head.split(' ').next(), text_between(head, " ", " ").expect("a target").replace("%2F", "/"));
+        let (name, query) =
+            target.trim_start_matches("/bucket/").split_once('?').unwrap_or((&target["/bucket/".len()..], ""));
+        let parameter = |key: &str| query.split('&').find_map(|pair| pair.strip_prefix(key));
+        let mut objects = self.objects.lock().expect("no thread has panicked");
+        match (method, parameter("prefix=")) {
+            (Some("PUT"), _) if head.contains("if-none-match") && objects.contains_key(name) => {
+                return (412, Vec::new());
+            }
+            (Some("PUT"), _) => objects.insert(name.to_owned(), body),
+            (Some("DELETE"), _) => objects.remove(name),
+            (Some("POST"), _) => {
+                objects.remove(text_between(&String::from_utf8_lossy(&body), "<Key>", "<").expect("a key"))
+            }
+            (_, Some(prefix)) => {
+                let after = parameter("start-after=").unwrap_or("");
+                let found = objects.iter().filter(|(name, _)| name.starts_with(prefix) && name.as_str() > after);
+                let modified = "<LastModified>2024-01-01T00:00:00Z</LastModified>";
+                let rows: Vec<_> = found
+                    .map(|(name, bytes)| {
+                        format!("<Contents><Key>{name}</Key><Size>{}</Size>{modified}</Contents>", bytes.len())
+                    })
+                    .collect();
+                return (200, format!("<ListBucketResult>{}</ListBucketResult>", rows.concat()).into());
+            }
+            _ => return objects.get(name).map_or((404, "<Code>NoSuchKey</Code>".into()), |bytes| (200, bytes.clone())),
+        };
+        (200, "<DeleteResult></DeleteResult>".into())
+    }
+
+    fn set_rule(&self, rule: Rule) {
+        self.held.store(0, Ordering::Relaxed);
+        self.rule.send_replace(rule);
+    }
+
+    async fn wait_for_held(&self, count: usize) {
+        let held = async {
+            while self.held.load(Ordering::Relaxed) < count {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(20), held).await.expect("so many requests are in flight at once");
+    }
+
+    /// Starts a database server with ten rows in `d`.
+    async fn start_database(&self, site: &Site, options: &str) -> (Server, Client) {
+        let all =
+            environment(&self.endpoint).into_iter().fold(Options::default(), |all, (name, value)| all.env(name, value));
+        let server = Server::start(&site.path("one"), &all).await;
+        let client = server.connect("postgres").await;
+        run(&client, &format!("CREATE DATABASE d VGROUPS 1 {options}")).await;
+        write_rows(&client, 1, 10).await;
+        (server, client)
+    }
+
+    fn start_delete(&self) -> Child {
+        let mut delete = Command::new(tests::binary());
+        delete.args(["backup", "delete", URL, "--keep", "1"]).envs(environment(&self.endpoint));
+        delete.stdout(std::process::Stdio::null()).spawn().expect("it starts")
+    }
+}
+
+fn environment(endpoint: &str) -> [(&str, &str); 4] {
+    [
+        ("AWS_ENDPOINT", endpoint),
+        ("AWS_ACCESS_KEY_ID", "test"),
+        ("AWS_SECRET_ACCESS_KEY", "test"),
+        ("NO_PROXY", "127.0.0.1"),
+    ]
+}
+
+fn text_between<'a>(text: &'a str, start: &str, end: &str) -> Option<&'a str> {
+    Some(text.split_once(start)?.1.split_once(end)?.0)
+}
+
+async fn exit_code(mut process: Child) -> Option<i32> {
+    tokio::task::spawn_blocking(move || process.wait().expect("it ends").code()).await.expect("it is waited for")
+}
+
+const SERVE_ALL: Rule = |_| RequestAction::Serve;
+
+#[tokio::test]
+async fn backups_work_without_bulk_deletes_and_conditional_writes_and_with_object_lock() {
+    let rule: Rule = |head| {
+        if head.starts_with("POST") || head.contains("if-none-match") {
+            RequestAction::Reject(501, "<Code>NotImplemented</Code>")
+        } else if head.starts_with("PUT") && !head.contains("x-amz-checksum-sha256") {
+            RequestAction::Reject(400, "Content-MD5 OR x-amz-checksum- HTTP header is required")
+        } else {
+            RequestAction::Serve
+        }
+    };
+    let (site, s3) = (Site::new(), S3Server::start(rule).await);
+    let (_server, client) = s3.start_database(&site, "").await;
+    run(&client, &format!("SET statement_timeout = '60s'; {BACKUP}; {BACKUP}")).await;
+    assert_eq!(exit_code(s3.start_delete()).await, Some(0));
+    run(&client, BACKUP).await;
+    assert_eq!(query_lines(&client, &format!("SHOW BACKUPS FROM '{URL}'")).await.len(), 2);
+    assert_eq!(sqlstate(&client, &format!("ALTER DATABASE d WAL_ARCHIVE '{URL}'")).await, "0A000");
+}
+
+#[tokio::test]
+async fn proxy_404_or_hang_causes_no_archive_gap() {
+    let (site, s3) = (Site::new(), S3Server::start(SERVE_ALL).await);
+    let (_server, client) = s3.start_database(&site, &format!("WAL_ARCHIVE '{URL}' ARCHIVE_INTERVAL 1")).await;
+    wait_for_row(&client, "SHOW WAL ARCHIVE", "|archiving|").await;
+    s3.set_rule(|_| RequestAction::Reject(404, "404 page not found"));
+    write_rows(&client, 11, 20).await;
+    let during = now(&client).await;
+    wait_for_row(&client, "SHOW ALERTS", "404 page not found").await;
+    assert_eq!(sqlstate(&client, &format!("RESTORE DATABASE d FROM '{URL}' AS e")).await, "58030");
+    s3.set_rule(SERVE_ALL);
+    run(&client, &format!("RESTORE DATABASE d FROM '{URL}' AS e TO TIMESTAMP '{during}'")).await;
+    assert_eq!(column(&client, "SELECT count(*) FROM e.t").await, ["20"]);
+    s3.set_rule(|_| RequestAction::Hold);
+    run(&client, "SET statement_timeout = '20s'").await;
+    assert_eq!(query_lines(&client, "SHOW WAL ARCHIVE").await.len(), 1, "it answers, and there is no gap");
+}
+
+#[tokio::test]
+async fn restore_fetches_blobs_concurrently_and_delete_keeps_them() {
+    let (site, s3) = (Site::new(), S3Server::start(SERVE_ALL).await);
+    let (server, client) = s3.start_database(&site, &format!("WAL_REMOTE '{URL}' LINGER 0")).await;
+    for value in 11..=40 {
+        run(&client, &format!("INSERT INTO d.t VALUES ({}, {value})", 1_800_000_000_000_u64 + value)).await;
+    }
+    s3.set_rule(|head| {
+        if head.starts_with("GET") && head.contains("/entries/") { RequestAction::Hold } else { RequestAction::Serve }
+    });
+    let other = server.connect("postgres").await;
+    let restore = tokio::spawn(async move { run(&other, &format!("RESTORE DATABASE d FROM '{URL}' AS e")).await });
+    s3.wait_for_held(30).await;
+    run(&client, BACKUP).await;
+    assert_eq!(exit_code(s3.start_delete()).await, Some(0));
+    s3.set_rule(SERVE_ALL);
+    restore.await.expect("it is restored");
+    assert_eq!(column(&client, "SELECT count(*) FROM e.t").await, ["40"]);
+    assert_eq!(exit_code(s3.start_delete()).await, Some(0));
+    assert_eq!(query_lines(&client, &format!("SHOW BACKUPS FROM '{URL}'")).await.len(), 1, "the restore has let go");
+}
+
+#[tokio::test]
+async fn an_interrupted_delete_unlocks_the_store() {
+    let (site, s3) = (Site::new(), S3Server::start(SERVE_ALL).await);
+    let (_server, client) = s3.start_database(&site, "").await;
+    run(&client, BACKUP).await;
+    s3.set_rule(|head| if head.contains("prefix=a%2Fpiece") { RequestAction::Hold } else { RequestAction::Serve });
+    let delete = s3.start_delete();
+    s3.wait_for_held(1).await;
+    assert!(Command::new("kill").args(["-INT", &delete.id().to_string()]).status().expect("it runs").success());
+    assert_eq!(exit_code(delete).await, Some(2));
+    s3.set_rule(SERVE_ALL);
+    run(&client, BACKUP).await;
+}
+
+#[tokio::test]
+async fn refused_connection_is_reported() {
+    // A socket that is bound and does not listen.
+    let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
+    socket.bind(([127, 0, 0, 1], 0).into()).expect("a port is free");
+    let endpoint = format!("http://{}", socket.local_addr().expect("it is bound"));
+    let output = Command::new(tests::binary()).args(["backup", "list", URL]).envs(environment(&endpoint)).output();
+    let said = String::from_utf8_lossy(&output.expect("it runs").stderr).into_owned();
+    assert!(said.contains("Connection refused"), "{said}");
+}
