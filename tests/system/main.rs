@@ -16,6 +16,7 @@ mod drills;
 mod durability;
 mod final_segments;
 mod follower_reads;
+mod grafana;
 mod hosts;
 mod large_statements;
 mod large_values;

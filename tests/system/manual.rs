@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use tests::{Options, Server, root};
 
 /// Returns the code blocks of a page, as (language, content).
-fn code_blocks(page: &str) -> Vec<(String, String)> {
+pub(crate) fn code_blocks(page: &str) -> Vec<(String, String)> {
     let mut fences = Vec::new();
     let mut lines = page.lines();
     while let Some(line) = lines.next() {
@@ -24,7 +24,7 @@ fn trim_lines(answer: &str) -> String {
 }
 
 /// Runs the examples in one psql session and returns the output of each.
-fn run_examples(port: u16, examples: &[&str]) -> Vec<String> {
+pub(crate) fn run_examples(port: u16, examples: &[&str]) -> Vec<String> {
     let mut script = "\\set ON_ERROR_STOP on\n".to_owned();
     for example in examples {
         script.push_str(&format!("{example}\n\\echo ---next---\n"));
