@@ -3,7 +3,7 @@
 use std::io::{self, BufRead};
 use std::ops::Range;
 
-use crate::PIECE_BYTES;
+use crate::BLOB_BYTES;
 
 /// The minimum and maximum size of a content-defined blob. Most have about 100 KiB.
 const CHUNK_BYTES: Range<u64> = 32 << 10..512 << 10;
@@ -14,7 +14,7 @@ const BOUNDARY_BITS: u32 = 16;
 /// A strategy for splitting a file into blobs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Chunking {
-    /// Blobs of [`PIECE_BYTES`], for a file that never changes.
+    /// Blobs of [`BLOB_BYTES`], for a file that never changes.
     Fixed,
     /// Small blobs whose boundaries depend on the preceding 64 bytes, for a file that changes a little between backups.
     /// An insertion then changes only one blob instead of all later ones.
@@ -25,7 +25,7 @@ impl Chunking {
     /// Returns the byte range of each blob of a file of `length` bytes. Blocks, and may read the whole file.
     pub(crate) fn split(self, file: impl BufRead, length: u64) -> io::Result<Vec<Range<u64>>> {
         let mut starts = match self {
-            Self::Fixed => (0..length).step_by(PIECE_BYTES).collect(),
+            Self::Fixed => (0..length).step_by(BLOB_BYTES).collect(),
             Self::ContentDefined => find_starts(file)?,
         };
         starts.push(length);

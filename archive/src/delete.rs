@@ -7,18 +7,18 @@ use futures::future::try_join_all;
 use model::{Result, SqlState, error};
 
 use crate::lease::{EXPIRY, Lease};
-use crate::manifest::{DatabaseKey, begun, manifest, newest_first};
-use crate::{Archive, Found, Known, Manifest, Part, Saved, timeline};
+use crate::manifest::{DatabaseKey, backup_lease_name, manifest_name, sort_newest_first};
+use crate::{Archive, BlobIndex, DatabaseBackup, ListedBackup, Manifest, VgroupBackup, timeline};
 
 /// The object name of the lease that a running delete holds.
-pub(crate) const DELETING: &str = "deleting";
+pub(crate) const DELETE_LEASE: &str = "deleting";
 
 /// The number of objects that are removed concurrently.
-const AT_ONCE: usize = 64;
+const CONCURRENT_DELETES: usize = 64;
 
 /// The retention policy for backups. It applies separately to each database of each cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Kept {
+pub struct RetentionPolicy {
     /// The number of most recent backups to keep. At least one is always kept.
     pub newest: usize,
     /// Also keeps the backups needed to restore to any time within this many days.
@@ -27,15 +27,15 @@ pub struct Kept {
 
 /// The databases whose backups a delete may remove. A backup that also contains other databases is kept.
 #[derive(Clone, Copy, Debug)]
-pub struct Scope<'a> {
+pub struct DeleteScope<'a> {
     /// The id of the cluster that the databases belong to.
     pub cluster: u64,
     /// The most recent names of the databases in the object store. Empty means all databases of the cluster.
     pub databases: &'a [String],
 }
 
-impl Scope<'_> {
-    fn includes(self, backup: &Manifest, saved: &Saved) -> bool {
+impl DeleteScope<'_> {
+    fn includes(self, backup: &Manifest, saved: &DatabaseBackup) -> bool {
         let is_named = self.databases.is_empty() || self.databases.iter().any(|name| name == saved.name());
         backup.cluster == self.cluster && is_named
     }
@@ -46,25 +46,25 @@ impl Scope<'_> {
 struct NewerBackups {
     count: usize,
     /// The times of the newest and the oldest of these backups.
-    moments_ms: Option<(i64, i64)>,
+    times_ms: Option<(i64, i64)>,
     /// The timelines for which these backups are base backups.
     timelines: BTreeSet<u64>,
-    /// Whether the database is outside the [`Scope`], judged by its newest backup.
+    /// Whether the database is outside the [`DeleteScope`], judged by its newest backup.
     exempt: Option<bool>,
 }
 
 impl NewerBackups {
-    fn add(&mut self, saved: &Saved, time_ms: i64) {
+    fn add(&mut self, saved: &DatabaseBackup, time_ms: i64) {
         self.count += 1;
-        self.moments_ms = Some((self.moments_ms.map_or(time_ms, |(newest_ms, _)| newest_ms), time_ms));
+        self.times_ms = Some((self.times_ms.map_or(time_ms, |(newest_ms, _)| newest_ms), time_ms));
         self.timelines.extend(saved.link.map(|link| link.timeline));
     }
 }
 
-impl Kept {
+impl RetentionPolicy {
     /// Returns whether the policy requires keeping the backup of a database that was taken at `time_ms`.
-    fn requires(self, saved: &Saved, time_ms: i64, newer: &NewerBackups, now_ms: i64) -> bool {
-        let next_ms = newer.moments_ms.filter(|_| saved.link.is_some()).map(|(_, next_ms)| next_ms);
+    fn requires(self, saved: &DatabaseBackup, time_ms: i64, newer: &NewerBackups, now_ms: i64) -> bool {
+        let next_ms = newer.times_ms.filter(|_| saved.link.is_some()).map(|(_, next_ms)| next_ms);
         let serves_until_ms = next_ms.map_or(time_ms, |next_ms| next_ms.max(time_ms));
         newer.count < self.newest.max(1)
             || self.days > 0 && serves_until_ms > now_ms - i64::from(self.days) * 86_400_000
@@ -73,7 +73,7 @@ impl Kept {
 
 /// The changes that a delete makes, in this order.
 #[derive(Default)]
-struct Plan {
+struct DeletePlan {
     /// Backups that are kept for only some of their databases. The logs of the other databases are deleted, so these
     /// manifests are rewritten without the links to them.
     unlinked: Vec<Manifest>,
@@ -83,7 +83,7 @@ struct Plan {
     unneeded: Vec<(String, u64)>,
 }
 
-impl Plan {
+impl DeletePlan {
     fn summary(self) -> (Vec<String>, u64) {
         (self.expired.into_iter().map(|backup| backup.id).collect(), self.unneeded.iter().map(|(_, bytes)| bytes).sum())
     }
@@ -97,7 +97,7 @@ impl Archive {
     ///
     /// 55006 while a backup to this object store is in progress. Also fails if a manifest is unreadable, because the
     /// blobs that it needs are then unknown.
-    pub async fn delete(&self, kept: Kept, now_ms: impl Fn() -> i64) -> Result<(Vec<String>, u64)> {
+    pub async fn delete(&self, kept: RetentionPolicy, now_ms: impl Fn() -> i64) -> Result<(Vec<String>, u64)> {
         self.delete_until(kept, now_ms(), std::future::pending()).await
     }
 
@@ -105,7 +105,7 @@ impl Archive {
     /// completes.
     pub async fn delete_until(
         &self,
-        kept: Kept,
+        kept: RetentionPolicy,
         now_ms: i64,
         cancelled: impl Future<Output = ()>,
     ) -> Result<(Vec<String>, u64)> {
@@ -114,31 +114,36 @@ impl Archive {
 
     /// Deletes backups like [`Archive::delete`], but only in `scope`. Backups and logs of other databases and clusters
     /// are kept.
-    pub async fn delete_within(&self, kept: Kept, scope: Scope<'_>, now_ms: i64) -> Result<(Vec<String>, u64)> {
+    pub async fn delete_within(
+        &self,
+        kept: RetentionPolicy,
+        scope: DeleteScope<'_>,
+        now_ms: i64,
+    ) -> Result<(Vec<String>, u64)> {
         self.lock_and_delete(kept, Some(scope), now_ms, std::future::pending()).await
     }
 
     async fn lock_and_delete(
         &self,
-        kept: Kept,
-        scope: Option<Scope<'_>>,
+        kept: RetentionPolicy,
+        scope: Option<DeleteScope<'_>>,
         now_ms: i64,
         cancelled: impl Future<Output = ()>,
     ) -> Result<(Vec<String>, u64)> {
-        if self.is_alive(DELETING, now_ms).await? {
-            return Err(busy("another deletion of old backups"));
+        if self.is_lease_held(DELETE_LEASE, now_ms).await? {
+            return Err(in_progress_error("another deletion of old backups"));
         }
-        let mut lease = Lease::start(self, DELETING, now_ms);
+        let mut lease = Lease::start(self, DELETE_LEASE, now_ms);
         let deletion = async {
-            let removed = self.lock(kept, scope, now_ms).await?;
-            let plan = self.plan(kept, scope, now_ms, removed).await?;
-            self.carry_out(&plan).await.map(|()| plan.summary())
+            let removed = self.acquire_delete_lease(kept, scope, now_ms).await?;
+            let plan = self.plan_delete(kept, scope, now_ms, removed).await?;
+            self.execute_delete(&plan).await.map(|()| plan.summary())
         };
         let outcome = tokio::select! {
             biased;
             () = cancelled => Err(error!(QueryCanceled, "the deletion of old backups was cancelled")
                 .with_hint("Run the command again to finish deleting")),
-            error = lease.lost() => Err(error),
+            error = lease.wait_until_lost() => Err(error),
             outcome = deletion => outcome,
         };
         lease.release().await;
@@ -147,18 +152,23 @@ impl Archive {
 
     /// Writes the delete lease. If the object store is full, first removes expired objects until the lease fits. That
     /// is safe, because no backup can start in a full store either. Returns the backups whose manifests were removed.
-    async fn lock(&self, kept: Kept, scope: Option<Scope<'_>>, now_ms: i64) -> Result<Vec<Manifest>> {
+    async fn acquire_delete_lease(
+        &self,
+        kept: RetentionPolicy,
+        scope: Option<DeleteScope<'_>>,
+        now_ms: i64,
+    ) -> Result<Vec<Manifest>> {
         self.check_writable().await?;
-        let try_lock = async || match self.objects.put(DELETING, self.document(DELETING, &now_ms)).await {
+        let try_lock = async || match self.objects.put(DELETE_LEASE, self.encode_json(DELETE_LEASE, &now_ms)).await {
             Err(fault) if matches!(fault.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => Ok(false),
-            written => written.map(|()| true).map_err(self.failed("write to")),
+            written => written.map(|()| true).map_err(self.store_error("write to")),
         };
         let mut removed = Vec::new();
         if try_lock().await? {
             return Ok(removed);
         }
-        let plan = self.plan(kept, scope, now_ms, Vec::new()).await?;
-        let manifests = plan.expired.into_iter().map(|backup| (manifest(&backup.id), Some(backup)));
+        let plan = self.plan_delete(kept, scope, now_ms, Vec::new()).await?;
+        let manifests = plan.expired.into_iter().map(|backup| (manifest_name(&backup.id), Some(backup)));
         for (name, backup) in manifests.chain(plan.unneeded.into_iter().map(|(name, _)| (name, None))) {
             if try_lock().await? {
                 return Ok(removed);
@@ -166,56 +176,62 @@ impl Archive {
             self.remove(&name).await?;
             removed.extend(backup);
         }
-        self.write(DELETING, &now_ms).await.map(|()| removed)
+        self.write(DELETE_LEASE, &now_ms).await.map(|()| removed)
     }
 
     /// Returns the backup ids and bytes that [`Archive::delete`] would remove, without changing anything.
-    pub async fn preview_delete(&self, kept: Kept, now_ms: i64) -> Result<(Vec<String>, u64)> {
-        self.plan(kept, None, now_ms, Vec::new()).await.map(Plan::summary)
+    pub async fn preview_delete(&self, kept: RetentionPolicy, now_ms: i64) -> Result<(Vec<String>, u64)> {
+        self.plan_delete(kept, None, now_ms, Vec::new()).await.map(DeletePlan::summary)
     }
 
-    async fn carry_out(&self, plan: &Plan) -> Result<()> {
+    async fn execute_delete(&self, plan: &DeletePlan) -> Result<()> {
         for backup in &plan.unlinked {
             let archive = if backup.encrypted { self.clone() } else { self.unencrypted() };
-            archive.write(&manifest(&backup.id), backup).await?;
+            archive.write(&manifest_name(&backup.id), backup).await?;
         }
         for backup in &plan.expired {
-            self.remove(&manifest(&backup.id)).await?;
+            self.remove(&manifest_name(&backup.id)).await?;
         }
-        for batch in plan.unneeded.chunks(AT_ONCE) {
+        for batch in plan.unneeded.chunks(CONCURRENT_DELETES) {
             try_join_all(batch.iter().map(|(name, _)| self.remove(name))).await?;
         }
         Ok(())
     }
 
     /// Plans a delete. `removed` lists the backups whose manifests this delete has already removed.
-    async fn plan(&self, kept: Kept, scope: Option<Scope<'_>>, now_ms: i64, removed: Vec<Manifest>) -> Result<Plan> {
+    async fn plan_delete(
+        &self,
+        kept: RetentionPolicy,
+        scope: Option<DeleteScope<'_>>,
+        now_ms: i64,
+        removed: Vec<Manifest>,
+    ) -> Result<DeletePlan> {
         let (mut backups, leftovers) = self.complete_backups(now_ms).await?;
-        let pieces = self.known().await?;
+        let pieces = self.list_blobs().await?;
         self.check_all_read(&backups).await?;
-        let (pinned, expired_pins) = self.pins(now_ms).await?;
+        let (pinned, expired_pins) = self.list_pins(now_ms).await?;
         let removed_ids: BTreeSet<String> = removed.iter().map(|backup| backup.id.clone()).collect();
         backups.extend(removed);
-        newest_first(&mut backups);
+        sort_newest_first(&mut backups);
 
         // For each timeline, the first segment that a retained backup needs, if there is one.
         let mut first_cuts: BTreeMap<u64, Option<u64>> = BTreeMap::new();
         let mut history: BTreeMap<DatabaseKey, NewerBackups> = BTreeMap::new();
-        let (mut plan, mut staying) = (Plan::default(), Vec::new());
+        let (mut plan, mut staying) = (DeletePlan::default(), Vec::new());
         for backup in backups {
             let (time_ms, mut stays) = (backup.moment.ended_ms, false);
             for saved in &backup.databases {
-                let newer = history.entry(backup.key_of(saved)).or_default();
+                let newer = history.entry(backup.database_key(saved)).or_default();
                 let required = *newer.exempt.get_or_insert(scope.is_some_and(|scope| !scope.includes(&backup, saved)))
                     || pinned.contains(&backup.id)
                     || kept.requires(saved, time_ms, newer, now_ms)
-                    || self.leads_past(saved, newer).await?;
+                    || self.timeline_extends_past(saved, newer).await?;
                 if let Some(link) = saved.link {
                     let first = first_cuts.entry(link.timeline).or_default();
                     *first = first.iter().copied().chain(required.then_some(link.cut)).min();
                 }
                 // A backup with missing blobs cannot replace an older one.
-                if saved.parts.iter().flat_map(Part::pieces).all(|piece| pieces.has(piece)) {
+                if saved.parts.iter().flat_map(VgroupBackup::blobs).all(|piece| pieces.contains(piece)) {
                     newer.add(saved, time_ms);
                 }
                 stays |= required;
@@ -225,16 +241,17 @@ impl Archive {
         plan.expired.reverse();
 
         plan.unneeded.extend(leftovers.into_iter().chain(expired_pins).map(|name| (name, 0)));
-        plan.unneeded.extend(unneeded_pieces(pieces, &staying));
+        plan.unneeded.extend(unneeded_blobs(pieces, &staying));
         for (timeline, first) in &first_cuts {
             // Keep the segment at which a base backup was taken. It may be the last one, from which the archiver
             // continues.
-            let is_old =
-                |name: &str| first.is_none_or(|first| timeline::number_of(name).is_some_and(|cut| cut < first));
+            let is_old = |name: &str| {
+                first.is_none_or(|first| timeline::parse_segment_number(name).is_some_and(|cut| cut < first))
+            };
             let objects = self.list(&timeline::folder(*timeline), "").await?;
             plan.unneeded.extend(objects.into_iter().filter(|(name, _)| is_old(name)));
         }
-        plan.unlinked = staying.into_iter().filter_map(|backup| unlink(backup, &first_cuts)).collect();
+        plan.unlinked = staying.into_iter().filter_map(|backup| unlink_deleted_segments(backup, &first_cuts)).collect();
         Ok(plan)
     }
 
@@ -242,17 +259,17 @@ impl Archive {
     async fn complete_backups(&self, now_ms: i64) -> Result<(Vec<Manifest>, Vec<String>)> {
         let (mut complete, mut leftovers) = (Vec::new(), Vec::new());
         let unknown = "The blobs that this backup uses are unknown. If you no longer need it, remove its manifest.";
-        for Found { id, manifest } in self.backups(Vec::new()).await? {
-            if manifest.is_none() && self.is_alive(&begun(&id), now_ms).await? {
-                return Err(busy(&format!("backup {id}")));
+        for ListedBackup { id, manifest } in self.list_backups(Vec::new()).await? {
+            if manifest.is_none() && self.is_lease_held(&backup_lease_name(&id), now_ms).await? {
+                return Err(in_progress_error(&format!("backup {id}")));
             }
             // The backup may have completed since it was listed.
             let manifest = match manifest {
-                None => self.manifest(&id).await,
+                None => self.read_manifest(&id).await,
                 listed => listed.transpose(),
             };
             complete.extend(manifest.map_err(|error| error.with_detail(unknown))?);
-            leftovers.push(begun(&id));
+            leftovers.push(backup_lease_name(&id));
         }
         Ok((complete, leftovers))
     }
@@ -260,7 +277,7 @@ impl Archive {
     /// Fails if the object store has a manifest that is not among `backups`. A network share that is briefly unmounted
     /// hides manifests, and their blobs would then appear to be unneeded.
     async fn check_all_read(&self, backups: &[Manifest]) -> Result<()> {
-        let read: BTreeSet<String> = backups.iter().map(|backup| manifest(&backup.id)).collect();
+        let read: BTreeSet<String> = backups.iter().map(|backup| manifest_name(&backup.id)).collect();
         let names = self.list("backup", "").await?;
         match names.iter().find(|(name, _)| name.ends_with("/manifest") && !read.contains(name)) {
             Some((name, _)) => Err(error!(ObjectInUse, "{}/{name} appeared while backups were being listed", self.url)
@@ -271,24 +288,24 @@ impl Archive {
 
     /// Returns whether a backup is the last base backup of a timeline that extends past the newest backup of its
     /// database.
-    async fn leads_past(&self, saved: &Saved, newer: &NewerBackups) -> Result<bool> {
+    async fn timeline_extends_past(&self, saved: &DatabaseBackup, newer: &NewerBackups) -> Result<bool> {
         let Some(link) = saved.link.filter(|link| !newer.timelines.contains(&link.timeline)) else { return Ok(false) };
         match self.timeline_end(link).await {
             Err(error) if error.state() == SqlState::DataCorrupted => Ok(false),
-            end => Ok(Some(end?.time_ms) > newer.moments_ms.map(|(newest_ms, _)| newest_ms)),
+            end => Ok(Some(end?.time_ms) > newer.times_ms.map(|(newest_ms, _)| newest_ms)),
         }
     }
 }
 
-fn unneeded_pieces(mut pieces: Known, staying: &[Manifest]) -> impl Iterator<Item = (String, u64)> + use<> {
-    for piece in staying.iter().flat_map(Manifest::pieces) {
+fn unneeded_blobs(mut pieces: BlobIndex, staying: &[Manifest]) -> impl Iterator<Item = (String, u64)> + use<> {
+    for piece in staying.iter().flat_map(Manifest::blobs) {
         pieces.sizes.remove(&piece.name);
     }
     pieces.sizes.into_iter().collect::<BTreeMap<_, _>>().into_iter()
 }
 
 /// Removes a backup's links to archive segments that are about to be deleted. Returns the backup if it changed.
-fn unlink(mut backup: Manifest, first_cuts: &BTreeMap<u64, Option<u64>>) -> Option<Manifest> {
+fn unlink_deleted_segments(mut backup: Manifest, first_cuts: &BTreeMap<u64, Option<u64>>) -> Option<Manifest> {
     let mut changed = false;
     for saved in &mut backup.databases {
         changed |= saved.link.take_if(|link| first_cuts[&link.timeline].is_none_or(|first| link.cut < first)).is_some();
@@ -296,7 +313,7 @@ fn unlink(mut backup: Manifest, first_cuts: &BTreeMap<u64, Option<u64>>) -> Opti
     changed.then_some(backup)
 }
 
-fn busy(what: &str) -> model::Error {
+fn in_progress_error(what: &str) -> model::Error {
     error!(ObjectInUse, "{what} is in progress in the object store")
         .with_hint(format!("Retry when it has finished, or {} minutes after it was interrupted", EXPIRY.as_secs() / 60))
 }

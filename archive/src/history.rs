@@ -6,21 +6,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::StreamExt;
 use model::catalog::Database;
 use model::ddl_log::{ArchivedDdl, DdlFilter, quote_name};
-use model::recovery::{Edit, Link};
+use model::recovery::{DdlEdit, TimelinePosition};
 use model::schema::{Column, Relation};
 use model::{Result, SqlState};
 
-use crate::{Archive, Cut, Found, Manifest, Saved};
+use crate::{Archive, ArchiveSegment, DatabaseBackup, ListedBackup, Manifest};
 
 /// A base backup: the backup of one database from which a timeline continues.
 #[derive(Clone, Copy)]
-struct Base<'a> {
+struct BaseBackup<'a> {
     manifest: &'a Manifest,
-    saved: &'a Saved,
-    link: Link,
+    saved: &'a DatabaseBackup,
+    link: TimelinePosition,
 }
 
-impl Base<'_> {
+impl BaseBackup<'_> {
     fn time_ms(&self) -> i64 {
         self.manifest.moment.ended_ms
     }
@@ -29,7 +29,7 @@ impl Base<'_> {
 /// Collects the statements of one timeline.
 struct TimelineHistory<'a> {
     /// The base backups of the timeline, oldest first. Never empty.
-    bases: &'a [Base<'a>],
+    bases: &'a [BaseBackup<'a>],
     /// The statements found so far. This is a set because two segments may record the same drop or truncation.
     rows: BTreeSet<ArchivedDdl>,
 }
@@ -41,15 +41,17 @@ impl Archive {
     ///
     /// Fails if the object store fails or a manifest is encrypted with a different key. A damaged segment is reported
     /// as a row instead.
-    pub async fn ddl_log(&self, found: &[Found], filter: &DdlFilter) -> Result<Vec<ArchivedDdl>> {
-        if let Some(closed) = found.iter().filter_map(Found::fault).find(|of| of.state() != SqlState::DataCorrupted) {
+    pub async fn ddl_log(&self, found: &[ListedBackup], filter: &DdlFilter) -> Result<Vec<ArchivedDdl>> {
+        if let Some(closed) =
+            found.iter().filter_map(ListedBackup::error).find(|of| of.state() != SqlState::DataCorrupted)
+        {
             return Err(closed.clone());
         }
-        let mut timelines: BTreeMap<u64, Vec<Base<'_>>> = BTreeMap::new();
-        for manifest in found.iter().filter_map(Found::complete) {
+        let mut timelines: BTreeMap<u64, Vec<BaseBackup<'_>>> = BTreeMap::new();
+        for manifest in found.iter().filter_map(ListedBackup::complete) {
             for saved in &manifest.databases {
                 let Some(link) = saved.link else { continue };
-                timelines.entry(link.timeline).or_default().push(Base { manifest, saved, link });
+                timelines.entry(link.timeline).or_default().push(BaseBackup { manifest, saved, link });
             }
         }
         let mut rows = Vec::new();
@@ -68,7 +70,7 @@ impl Archive {
     }
 
     /// Returns the last millisecond to which a database of a backup can be restored.
-    pub async fn restorable_until(&self, manifest: &Manifest, saved: &Saved) -> Result<i64> {
+    pub async fn restorable_until(&self, manifest: &Manifest, saved: &DatabaseBackup) -> Result<i64> {
         let Some(link) = saved.link else { return Ok(manifest.moment.ended_ms) };
         Ok(self.timeline_end(link).await?.time_ms.max(manifest.moment.ended_ms))
     }
@@ -90,16 +92,16 @@ impl TimelineHistory<'_> {
     }
 
     /// Reads the segments after a base backup. Returns the number of the first one that is missing or damaged, if any.
-    async fn read_from(&mut self, archive: &Archive, base: &Base<'_>) -> Result<Option<u64>> {
+    async fn read_from(&mut self, archive: &Archive, base: &BaseBackup<'_>) -> Result<Option<u64>> {
         let (mut database, mut until_ms) = (base.saved.slice.database.clone(), base.time_ms());
-        let mut cuts = archive.cuts(base.link.timeline, archive.behind(base.link).await?);
+        let mut cuts = archive.read_segments(base.link.timeline, archive.segments_after(base.link).await?);
         let mut number = base.link.cut;
         while let Some(cut) = cuts.next().await {
             number += 1;
             match cut {
                 Ok(cut) => {
                     until_ms = until_ms.max(cut.moment.began_ms);
-                    self.add_cut(base, &cut, &mut database);
+                    self.add_segment(base, &cut, &mut database);
                     if cut.dropped {
                         self.add(until_ms + 1, true, "DROP DATABASE".to_owned());
                         break;
@@ -116,9 +118,9 @@ impl TimelineHistory<'_> {
     }
 
     /// Adds the statements of `cut` that ran after the base backup, and applies its edits to `database`.
-    fn add_cut(&mut self, base: &Base<'_>, cut: &Cut, database: &mut Database) {
+    fn add_segment(&mut self, base: &BaseBackup<'_>, cut: &ArchiveSegment, database: &mut Database) {
         for edit in cut.edits.iter().filter(|edit| edit.number > base.link.edited) {
-            describe(edit, database).into_iter().for_each(|statement| self.add(edit.time_ms, true, statement));
+            describe_edit(edit, database).into_iter().for_each(|statement| self.add(edit.time_ms, true, statement));
             edit.apply(database);
         }
         for erasure in cut.erasures.iter().filter(|erasure| erasure.time_ms > base.time_ms()) {
@@ -135,7 +137,7 @@ impl TimelineHistory<'_> {
 }
 
 /// Reconstructs the DDL statements that produced `edit`, given the database as it was `before`.
-fn describe(edit: &Edit, before: &Database) -> Vec<String> {
+fn describe_edit(edit: &DdlEdit, before: &Database) -> Vec<String> {
     let mut statements: Vec<String> = edit.options.iter().map(|_| "ALTER DATABASE".to_owned()).collect();
     let defined = || edit.relations.iter().filter_map(|(_, relation)| relation.as_ref());
     for (name, relation) in &edit.relations {
@@ -145,7 +147,7 @@ fn describe(edit: &Edit, before: &Database) -> Vec<String> {
                 Some(new) => format!("ALTER {} {name} RENAME TO {}", old.keyword(), quote_name(&new.name)),
                 None => format!("DROP {} {name}", old.keyword()),
             }),
-            (Some(old), Some(new)) => Some(format!("ALTER {} {name}{}", old.keyword(), alterations(old, new))),
+            (Some(old), Some(new)) => Some(format!("ALTER {} {name}{}", old.keyword(), alter_clauses(old, new))),
             (None, Some(new)) if before.relations.values().all(|old| old.suid != new.suid) => {
                 Some(format!("CREATE {} {name}", new.keyword()))
             }
@@ -164,7 +166,7 @@ fn describe(edit: &Edit, before: &Database) -> Vec<String> {
 }
 
 /// Returns the ALTER TABLE clauses that turn `old` into `new`, each preceded by a space.
-fn alterations(old: &Relation, new: &Relation) -> String {
+fn alter_clauses(old: &Relation, new: &Relation) -> String {
     let mut clauses = Vec::new();
     for (kind, old, new) in [("COLUMN", &old.columns, &new.columns), ("TAG", &old.tags, &new.tags)] {
         for column in old {

@@ -17,7 +17,7 @@ pub(crate) const EXPIRY: Duration = Duration::from_secs(15 * 60);
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The timeout for writing a pin and for releasing a lease.
-const PATIENCE: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The folder of pins, which are the leases of restores: `restoring/<backup>/<random>`.
 const PINS: &str = "restoring";
@@ -37,7 +37,7 @@ impl Lease {
     }
 
     /// Waits until renewals have failed for so long that the lease is about to expire, and returns the last error.
-    pub(crate) async fn lost(&mut self) -> Error {
+    pub(crate) async fn wait_until_lost(&mut self) -> Error {
         (&mut self.renewal).await.unwrap_or_else(Error::internal)
     }
 
@@ -79,12 +79,12 @@ async fn remove(archive: Archive, name: String) {
             let _ = archive.write(&name, &0).await;
         }
     };
-    let _ = timeout(PATIENCE, removal).await;
+    let _ = timeout(REQUEST_TIMEOUT, removal).await;
 }
 
 impl Archive {
     /// Returns whether the lease `name` exists and has not expired.
-    pub(crate) async fn is_alive(&self, name: &str, now_ms: i64) -> Result<bool> {
+    pub(crate) async fn is_lease_held(&self, name: &str, now_ms: i64) -> Result<bool> {
         let is_recent = |renewed_ms: i64| Duration::from_millis(now_ms.abs_diff(renewed_ms)) < EXPIRY;
         match self.read::<i64>(name).await {
             Err(error) if error.state() == SqlState::DataCorrupted => Ok(false),
@@ -97,7 +97,7 @@ impl Archive {
     pub async fn pin(&self, backup: &str, random: u64, now_ms: i64) -> Lease {
         let (archive, name) = (self.unencrypted(), format!("{PINS}/{backup}/{random:016x}"));
         let mut lease = Lease::start(&archive, &name, now_ms);
-        if !matches!(timeout(PATIENCE, archive.write(&name, &now_ms)).await, Ok(Ok(()))) {
+        if !matches!(timeout(REQUEST_TIMEOUT, archive.write(&name, &now_ms)).await, Ok(Ok(()))) {
             lease.renewal.abort();
             lease.object = None;
         }
@@ -105,10 +105,10 @@ impl Archive {
     }
 
     /// Returns the ids of the pinned backups, and the names of the pins that have expired.
-    pub(crate) async fn pins(&self, now_ms: i64) -> Result<(BTreeSet<String>, Vec<String>)> {
+    pub(crate) async fn list_pins(&self, now_ms: i64) -> Result<(BTreeSet<String>, Vec<String>)> {
         let (mut pinned, mut expired) = (BTreeSet::new(), Vec::new());
         for (name, _) in self.list(PINS, "").await? {
-            if self.is_alive(&name, now_ms).await? {
+            if self.is_lease_held(&name, now_ms).await? {
                 pinned.extend(name.split('/').nth(1).map(str::to_owned));
             } else {
                 expired.push(name);

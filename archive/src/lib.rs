@@ -19,20 +19,20 @@
 //!
 //! This crate does not depend on Raft or RocksDB, so the command line can read an object store without a server.
 //!
-//! Start reading at [`Archive`], then [`Manifest`], [`Cut`] and [`Route`].
+//! Start reading at [`Archive`], then [`Manifest`], [`ArchiveSegment`] and [`RestorePlan`].
 
+mod blobs;
 mod chunking;
 mod delete;
+mod envelope;
+mod fencing;
 mod history;
 mod lease;
 mod manifest;
-mod mark;
+mod marker;
 mod objects;
-mod owner;
-mod pieces;
 mod read_ahead;
-mod route;
-mod seal;
+mod restore_plan;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -50,17 +50,19 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
+pub use blobs::{BLOB_BYTES, Blob, BlobIndex, Throttle, total_blob_bytes};
 pub use chunking::Chunking;
-pub use delete::{Kept, Scope};
+pub use delete::{DeleteScope, RetentionPolicy};
+pub use envelope::EncryptionKey;
+pub use fencing::OwnerRecord;
 pub use lease::Lease;
-pub use manifest::{BackupRank, Found, Manifest, Moment, Part, Run, Saved, backup_id};
-pub use objects::{Memory, Objects};
-pub use owner::Owner;
-pub use pieces::{Known, PIECE_BYTES, Piece, Throttle, bytes_of};
+pub use manifest::{
+    BackupRank, ConsistentPoint, DatabaseBackup, ListedBackup, Manifest, RunBackup, VgroupBackup, backup_id,
+};
+pub use objects::{MemoryObjectStore, ObjectStorage};
 pub use read_ahead::ReadAhead;
-pub use route::{Choice, Leg, Route, choose};
-pub use seal::Key;
-pub use timeline::{Cut, Stretch};
+pub use restore_plan::{BackupCriteria, ReplayRange, RestorePlan, choose_base_backups};
+pub use timeline::{ArchiveSegment, LogRange};
 
 /// The maximum number of concurrent requests for small objects from one reader.
 const REQUESTS_MAX: usize = 64;
@@ -71,12 +73,12 @@ const REQUESTS_MAX: usize = 64;
 /// missing, 55000 if an object is encrypted with a different key, and 0A000 if an object has a newer format.
 #[derive(Clone)]
 pub struct Archive {
-    objects: Arc<dyn Objects>,
+    objects: Arc<dyn ObjectStorage>,
     url: String,
-    key: Option<Arc<Key>>,
-    mark: Option<mark::ExpectedMark>,
+    key: Option<Arc<EncryptionKey>>,
+    marker: Option<marker::ExpectedMarker>,
     /// Whether the last check found the cluster's marker in the object store.
-    mark_seen: Arc<AtomicBool>,
+    marker_seen: Arc<AtomicBool>,
 }
 
 impl Archive {
@@ -86,15 +88,15 @@ impl Archive {
     /// # Errors
     ///
     /// Fails with a hint if the URL is invalid or not allowed.
-    pub fn open(url: &str, below: Option<&Path>, key: Option<Arc<Key>>) -> Result<Self> {
+    pub fn open(url: &str, below: Option<&Path>, key: Option<Arc<EncryptionKey>>) -> Result<Self> {
         let (url, objects) = objects::open(url, below)?;
-        Ok(Self::over(objects, &url, key))
+        Ok(Self::with_store(objects, &url, key))
     }
 
     /// Creates an archive on top of an object store that is already open.
     #[must_use]
-    pub fn over(objects: Arc<dyn Objects>, url: &str, key: Option<Arc<Key>>) -> Self {
-        Self { objects, url: url.to_owned(), key, mark: None, mark_seen: Arc::default() }
+    pub fn with_store(objects: Arc<dyn ObjectStorage>, url: &str, key: Option<Arc<EncryptionKey>>) -> Self {
+        Self { objects, url: url.to_owned(), key, marker: None, marker_seen: Arc::default() }
     }
 
     /// Returns the normalized URL of the object store.
@@ -109,7 +111,7 @@ impl Archive {
         self.key.is_some()
     }
 
-    fn failed(&self, what: &'static str) -> impl FnOnce(std::io::Error) -> Error {
+    fn store_error(&self, what: &'static str) -> impl FnOnce(std::io::Error) -> Error {
         move |fault| {
             let state = match fault.kind() {
                 ErrorKind::PermissionDenied => SqlState::InsufficientPrivilege,
@@ -122,12 +124,12 @@ impl Archive {
         }
     }
 
-    fn damaged(&self, name: &str, how: &str) -> Error {
+    fn corruption_error(&self, name: &str, how: &str) -> Error {
         error!(DataCorrupted, "{}/{name} {how}", self.url)
     }
 
     async fn list(&self, folder: &str, after: &str) -> Result<Vec<(String, u64)>> {
-        let mut all = self.objects.list(folder, after).await.map_err(self.failed("list objects in"))?;
+        let mut all = self.objects.list(folder, after).await.map_err(self.store_error("list objects in"))?;
         if all.is_empty() {
             self.check_present().await?;
         }
@@ -136,11 +138,11 @@ impl Archive {
     }
 
     async fn remove(&self, name: &str) -> Result<()> {
-        self.objects.remove(name).await.map_err(self.failed("delete from"))
+        self.objects.remove(name).await.map_err(self.store_error("delete from"))
     }
 
     async fn get(&self, name: &str) -> Result<Option<Bytes>> {
-        let found = self.objects.get(name).await.map_err(self.failed("read from"))?;
+        let found = self.objects.get(name).await.map_err(self.store_error("read from"))?;
         if found.is_none() {
             self.check_present().await?;
         }
@@ -148,19 +150,19 @@ impl Archive {
     }
 
     /// Encodes `value` as the object `name`. The content is JSON, so that people can read it without this program.
-    fn document(&self, name: &str, value: &impl Serialize) -> Bytes {
+    fn encode_json(&self, name: &str, value: &impl Serialize) -> Bytes {
         self.seal(name, &serde_json::to_vec(value).expect("all maps have string keys"))
     }
 
     async fn write(&self, name: &str, value: &(impl Serialize + Sync)) -> Result<()> {
         self.check_writable().await?;
-        self.objects.put(name, self.document(name, value)).await.map_err(self.failed("write to"))
+        self.objects.put(name, self.encode_json(name, value)).await.map_err(self.store_error("write to"))
     }
 
     /// Creates the object `name` unless it exists. Returns the stored value, which is `value` or that of an earlier
     /// writer.
     async fn write_once<T: Serialize + DeserializeOwned>(&self, name: &str, value: T) -> Result<T> {
-        if self.write_checked(self.objects.create(name, self.document(name, &value))).await? {
+        if self.write_checked(self.objects.create(name, self.encode_json(name, &value))).await? {
             return Ok(value);
         }
         self.read(name).await?.ok_or_else(|| {
@@ -174,12 +176,12 @@ impl Archive {
     async fn read<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>> {
         let Some(sealed) = self.get(name).await? else { return Ok(None) };
         let read = serde_json::from_slice(&self.unseal(name, sealed)?);
-        read.map(Some).map_err(|fault| self.damaged(name, &format!("cannot be parsed: {fault}")))
+        read.map(Some).map_err(|fault| self.corruption_error(name, &format!("cannot be parsed: {fault}")))
     }
 
     /// Checks that this dnode sees the object `name`, which another dnode wrote, and that both use the same encryption
     /// key.
-    async fn shares(&self, name: &str) -> Result<()> {
+    async fn check_shared_object(&self, name: &str) -> Result<()> {
         match self.get(name).await? {
             Some(sealed) if self.has_own_key(&sealed) => Ok(()),
             Some(_) => Err(error!(
@@ -195,12 +197,12 @@ impl Archive {
 
 /// Formats milliseconds since the epoch as a SQL timestamp in UTC.
 #[must_use]
-pub fn time(ms: i64) -> String {
+pub fn format_time_ms(ms: i64) -> String {
     chrono::DateTime::from_timestamp_millis(ms).unwrap_or_default().format("%Y-%m-%d %H:%M:%S%.3f+00").to_string()
 }
 
 /// Runs `work` on a blocking thread. On a single-threaded runtime, as in a simulated cluster, runs it inline.
-async fn aside<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     if Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread {
         return work();
     }

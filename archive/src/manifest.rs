@@ -6,15 +6,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::{StreamExt, TryStreamExt, stream};
 use model::catalog::User;
 use model::presets::SavedPresets;
-use model::recovery::{Link, Slice};
+use model::recovery::{DatabaseMetadata, TimelinePosition};
 use model::{DatabaseId, DnodeId, Precision, Result, SqlState, TimeRange, VgroupId, error, fail};
 use serde::{Deserialize, Serialize};
 
-use crate::delete::DELETING;
-use crate::{Archive, Piece, time};
+use crate::delete::DELETE_LEASE;
+use crate::{Archive, Blob, format_time_ms};
 
 /// The number of manifests that are read concurrently.
-const MANIFESTS_AT_ONCE: usize = 8;
+const CONCURRENT_MANIFEST_READS: usize = 8;
 
 /// Identifies a database by its cluster, its id and its creation time. Names are reused after a DROP, and ids are
 /// reused after an older copy of a data directory is put back.
@@ -41,9 +41,9 @@ pub struct Manifest {
     /// Whether the blobs of the backup are encrypted.
     pub encrypted: bool,
     /// The consistent point that the backup captures.
-    pub moment: Moment,
+    pub moment: ConsistentPoint,
     /// The databases in the backup.
-    pub databases: Vec<Saved>,
+    pub databases: Vec<DatabaseBackup>,
     /// The users of the cluster, if they were included. Their credentials are as sensitive as passwords.
     pub users: Option<Vec<User>>,
     /// The number of bytes that this backup added to the object store.
@@ -53,7 +53,7 @@ pub struct Manifest {
 /// A consistent point: the short interval in which the log positions of all vgroups were collected. Times are
 /// milliseconds since the epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Moment {
+pub struct ConsistentPoint {
     /// Every write that was acknowledged by this time is included.
     pub began_ms: i64,
     /// No write that started after this time is included.
@@ -62,13 +62,13 @@ pub struct Moment {
 
 /// The backup of one database.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Saved {
+pub struct DatabaseBackup {
     /// The catalog entries of the database.
-    pub slice: Slice,
+    pub slice: DatabaseMetadata,
     /// The backups of its vgroups, in the order of the vgroups in `slice`.
-    pub parts: Vec<Part>,
+    pub parts: Vec<VgroupBackup>,
     /// The position from which the WAL archive continues, if the archive is in the same object store as this backup.
-    pub link: Option<Link>,
+    pub link: Option<TimelinePosition>,
     /// Stored settings and table lifetimes (TTL and KEEP). Empty in manifests of older versions.
     #[serde(default)]
     pub presets: SavedPresets,
@@ -76,25 +76,25 @@ pub struct Saved {
 
 /// The backup of one vgroup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Part {
+pub struct VgroupBackup {
     /// The id of the vgroup.
     pub vgroup: VgroupId,
     /// The dnode whose replica was backed up. The next backup uses the same replica, because replicas store the same
     /// rows in different files.
     pub dnode: DnodeId,
     /// The blobs of the vnode's metadata: tables, tags and tombstones.
-    pub meta: Vec<Piece>,
+    pub meta: Vec<Blob>,
     /// The runs, which hold the rows.
-    pub runs: Vec<Run>,
+    pub runs: Vec<RunBackup>,
     /// The blobs of the log entries between the state in `meta` and `runs` and the backup's consistent point.
-    pub log: Vec<Piece>,
+    pub log: Vec<Blob>,
 }
 
 /// The backup of one run, which is a file of rows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Run {
+pub struct RunBackup {
     /// The blobs that make up the file, in order.
-    pub pieces: Vec<Piece>,
+    pub pieces: Vec<Blob>,
     /// An identifier by which the dnode recognizes the file in a later backup without reading it.
     pub origin: Option<String>,
     /// The number of rows, including those that were later updated or deleted.
@@ -105,14 +105,14 @@ pub struct Run {
 
 /// A backup listed in an object store. It may be incomplete or unreadable.
 #[derive(Clone, Debug)]
-pub struct Found {
+pub struct ListedBackup {
     /// The id of the backup.
     pub id: String,
     /// The manifest, or the error from reading it. `None` if the backup is in progress or was interrupted.
     pub manifest: Option<Result<Manifest>>,
 }
 
-impl Found {
+impl ListedBackup {
     /// Returns the manifest if the backup is complete and the manifest is readable.
     #[must_use]
     pub fn complete(&self) -> Option<&Manifest> {
@@ -121,16 +121,16 @@ impl Found {
 
     /// Returns the error from reading the manifest, if there was one.
     #[must_use]
-    pub fn fault(&self) -> Option<&model::Error> {
+    pub fn error(&self) -> Option<&model::Error> {
         self.manifest.as_ref()?.as_ref().err()
     }
 }
 
-impl Run {
+impl RunBackup {
     /// Describes the rows of the run, for use in messages.
     #[must_use]
     pub fn describe(&self, precision: Precision) -> String {
-        let time = |ticks: i64| time(ticks.div_euclid(precision.ticks_per_second() / 1_000));
+        let time = |ticks: i64| format_time_ms(ticks.div_euclid(precision.ticks_per_second() / 1_000));
         match self.times {
             Some(times) => format!("{} rows from {} to {}", self.rows, time(times.min), time(times.max)),
             None => format!("{} rows of plain tables", self.rows),
@@ -138,14 +138,14 @@ impl Run {
     }
 }
 
-impl Part {
+impl VgroupBackup {
     /// Returns all blobs of this vgroup's backup.
-    pub fn pieces(&self) -> impl Iterator<Item = &Piece> {
+    pub fn blobs(&self) -> impl Iterator<Item = &Blob> {
         self.runs.iter().flat_map(|run| &run.pieces).chain(&self.meta).chain(&self.log)
     }
 }
 
-impl Saved {
+impl DatabaseBackup {
     /// Returns the name that the database had at the time of the backup.
     #[must_use]
     pub fn name(&self) -> &str {
@@ -155,8 +155,8 @@ impl Saved {
 
 impl Manifest {
     /// Returns all blobs of the backup.
-    pub fn pieces(&self) -> impl Iterator<Item = &Piece> {
-        self.databases.iter().flat_map(|saved| &saved.parts).flat_map(Part::pieces)
+    pub fn blobs(&self) -> impl Iterator<Item = &Blob> {
+        self.databases.iter().flat_map(|saved| &saved.parts).flat_map(VgroupBackup::blobs)
     }
 
     /// Returns the time by which this backup is ordered among the backups of all clusters.
@@ -166,7 +166,7 @@ impl Manifest {
 
     /// Returns the key that identifies a database of this backup regardless of its name.
     #[must_use]
-    pub const fn key_of(&self, saved: &Saved) -> DatabaseKey {
+    pub const fn database_key(&self, saved: &DatabaseBackup) -> DatabaseKey {
         (self.cluster, saved.slice.database.id, saved.slice.database.created_ms)
     }
 }
@@ -184,8 +184,8 @@ pub struct BackupRank {
 impl BackupRank {
     /// Returns the lowest rank that sorts a new backup of `cluster` after all backups in `found`.
     #[must_use]
-    pub fn after(found: &[Found], cluster: u64) -> Self {
-        let all = || found.iter().filter_map(Found::complete);
+    pub fn after(found: &[ListedBackup], cluster: u64) -> Self {
+        let all = || found.iter().filter_map(ListedBackup::complete);
         let index = all().filter(|backup| backup.cluster == cluster).map(|backup| backup.index).max();
         let order_ms = all().map(Manifest::rank_ms).max();
         Self { index: index.unwrap_or(0).saturating_add(1), order_ms: order_ms.unwrap_or(0).saturating_add(1) }
@@ -193,7 +193,7 @@ impl BackupRank {
 }
 
 /// Sorts backups, newest first. Backups of one cluster are ordered by their index, and clusters by their newest backup.
-pub(crate) fn newest_first<M: Borrow<Manifest>>(all: &mut [M]) {
+pub(crate) fn sort_newest_first<M: Borrow<Manifest>>(all: &mut [M]) {
     all.sort_by_key(|of| (of.borrow().index, of.borrow().moment.ended_ms));
     let last: BTreeMap<u64, i64> = all.iter().map(|of| (of.borrow().cluster, of.borrow().rank_ms())).collect();
     all.sort_by_key(|of| (last[&of.borrow().cluster], of.borrow().cluster));
@@ -208,24 +208,24 @@ pub fn backup_id(now_ms: i64, random: u64) -> String {
 }
 
 /// Returns the object name of the lease that backup `id` holds while it is in progress.
-pub(crate) fn begun(id: &str) -> String {
+pub(crate) fn backup_lease_name(id: &str) -> String {
     format!("backup/{id}/begun")
 }
 
 /// Returns the object name of the manifest of backup `id`.
-pub(crate) fn manifest(id: &str) -> String {
+pub(crate) fn manifest_name(id: &str) -> String {
     format!("backup/{id}/manifest")
 }
 
 impl Archive {
     /// Writes or renews the lease that marks backup `id` as in progress. The caller must repeat this every few minutes.
     /// Fails with 55006 while a delete is running.
-    pub async fn begin(&self, id: &str, now_ms: i64) -> Result<()> {
-        self.write(&begun(id), &now_ms).await?;
+    pub async fn begin_backup(&self, id: &str, now_ms: i64) -> Result<()> {
+        self.write(&backup_lease_name(id), &now_ms).await?;
         // A delete also writes its lease first and then looks for backup leases, so at least one of the two sees the
         // other.
-        if self.is_alive(DELETING, now_ms).await? {
-            self.abandon(id).await;
+        if self.is_lease_held(DELETE_LEASE, now_ms).await? {
+            self.abandon_backup(id).await;
             return Err(error!(ObjectInUse, "cannot back up to {}: old backups are being deleted", self.url)
                 .with_hint("Retry when the deletion has finished"));
         }
@@ -233,24 +233,24 @@ impl Archive {
     }
 
     /// Checks that this is the object store in which another dnode started backup `id`. Fails with 55000 otherwise.
-    pub async fn join(&self, id: &str) -> Result<()> {
-        Self { mark: None, ..self.clone() }.shares(&begun(id)).await
+    pub async fn join_backup(&self, id: &str) -> Result<()> {
+        Self { marker: None, ..self.clone() }.check_shared_object(&backup_lease_name(id)).await
     }
 
     /// Removes the lease of an unfinished backup. Its blobs remain, so that the next backup can reuse them.
-    pub async fn abandon(&self, id: &str) {
+    pub async fn abandon_backup(&self, id: &str) {
         // If the lease remains, it shows the backup as interrupted, which is accurate.
-        let _ = self.remove(&begun(id)).await;
+        let _ = self.remove(&backup_lease_name(id)).await;
     }
 
     /// Completes a backup by writing its manifest, after checking that all its blobs exist. Returns the stored
     /// manifest, which may be one that another leader wrote first.
-    pub async fn finish(&self, whole: Manifest) -> Result<Manifest> {
-        let known = self.known().await?;
-        if let Some(piece) = whole.pieces().find(|piece| !known.has(piece)) {
+    pub async fn finish_backup(&self, whole: Manifest) -> Result<Manifest> {
+        let known = self.list_blobs().await?;
+        if let Some(piece) = whole.blobs().find(|piece| !known.contains(piece)) {
             fail!(IoError, "blob {}/{} disappeared while the backup was running", self.url, piece.name);
         }
-        let name = manifest(&whole.id);
+        let name = manifest_name(&whole.id);
         match self.write_once(&name, whole.clone()).await {
             // Without conditional writes the later leader may overwrite the manifest. Both describe a complete backup.
             Err(error) if error.state() == SqlState::FeatureNotSupported => match self.read(&name).await? {
@@ -263,36 +263,37 @@ impl Archive {
 
     /// Returns whether a backup has a manifest, without reading it.
     pub async fn has_manifest(&self, id: &str) -> Result<bool> {
-        Ok(self.list(&format!("backup/{id}"), "").await?.iter().any(|(name, _)| *name == manifest(id)))
+        Ok(self.list(&format!("backup/{id}"), "").await?.iter().any(|(name, _)| *name == manifest_name(id)))
     }
 
     /// Reads the manifest of backup `id`. Returns `None` if the backup is not complete.
-    pub async fn manifest(&self, id: &str) -> Result<Option<Manifest>> {
-        self.read(&manifest(id)).await
+    pub async fn read_manifest(&self, id: &str) -> Result<Option<Manifest>> {
+        self.read(&manifest_name(id)).await
     }
 
     /// Lists all backups, oldest first. Manifests that are already in `before` are not read again.
-    pub async fn backups(&self, mut before: Vec<Found>) -> Result<Vec<Found>> {
+    pub async fn list_backups(&self, mut before: Vec<ListedBackup>) -> Result<Vec<ListedBackup>> {
         let names = self.list("backup", "").await?;
-        let ids: BTreeSet<String> = names.iter().filter_map(|(name, _)| id_of(name)).map(str::to_owned).collect();
+        let ids: BTreeSet<String> =
+            names.iter().filter_map(|(name, _)| parse_backup_id(name)).map(str::to_owned).collect();
         let read = |id: String| {
             let known = before.binary_search_by(|of| of.id.cmp(&id)).ok().and_then(|at| before[at].manifest.take());
             async move {
                 let manifest = match known {
                     Some(Ok(known)) => Ok(Some(known)),
-                    _ => self.manifest(&id).await,
+                    _ => self.read_manifest(&id).await,
                 };
                 match manifest {
                     Err(error) if error.state() == SqlState::IoError => Err(error),
-                    read => Ok(Found { id, manifest: read.transpose() }),
+                    read => Ok(ListedBackup { id, manifest: read.transpose() }),
                 }
             }
         };
-        stream::iter(ids).map(read).buffered(MANIFESTS_AT_ONCE).try_collect().await
+        stream::iter(ids).map(read).buffered(CONCURRENT_MANIFEST_READS).try_collect().await
     }
 }
 
-fn id_of(name: &str) -> Option<&str> {
+fn parse_backup_id(name: &str) -> Option<&str> {
     let (id, what) = name.strip_prefix("backup/")?.split_once('/')?;
     matches!(what, "begun" | "manifest").then_some(id)
 }

@@ -12,13 +12,13 @@ use futures::stream::FuturesOrdered;
 use futures::{FutureExt, StreamExt};
 use model::Result;
 
-use crate::pieces::local;
-use crate::{Archive, Piece, REQUESTS_MAX, aside};
+use crate::blobs::local_io_error;
+use crate::{Archive, Blob, REQUESTS_MAX, run_blocking};
 
 /// A reader for a sequence of blobs that prefetches up to a limit in bytes.
 pub struct ReadAhead<'a> {
     archive: &'a Archive,
-    waiting: VecDeque<&'a Piece>,
+    waiting: VecDeque<&'a Blob>,
     /// The requests in flight. Each yields the size and the content of its blob.
     requests: FuturesOrdered<BoxFuture<'a, (u64, Result<Bytes>)>>,
     requested_bytes: u64,
@@ -27,7 +27,7 @@ pub struct ReadAhead<'a> {
 
 impl Archive {
     /// Returns a reader for the given blobs. It prefetches at most `bytes_max`, or a single blob if that is larger.
-    pub fn read_ahead<'a>(&'a self, pieces: impl IntoIterator<Item = &'a Piece>, bytes_max: usize) -> ReadAhead<'a> {
+    pub fn read_ahead<'a>(&'a self, pieces: impl IntoIterator<Item = &'a Blob>, bytes_max: usize) -> ReadAhead<'a> {
         let (waiting, requests) = (pieces.into_iter().collect(), FuturesOrdered::new());
         ReadAhead { archive: self, waiting, requests, requested_bytes: 0, bytes_max: bytes_max as u64 }
     }
@@ -39,21 +39,21 @@ impl ReadAhead<'_> {
     /// # Panics
     ///
     /// If all blobs have already been read.
-    pub async fn next_piece(&mut self) -> Result<Bytes> {
+    pub async fn next_blob(&mut self) -> Result<Bytes> {
         while let Some(&piece) = self.waiting.front()
-            && self.has_room_for(piece)
+            && self.can_prefetch(piece)
         {
             let archive = self.archive;
             self.waiting.pop_front();
             self.requested_bytes += piece.bytes;
-            self.requests.push_back(async move { (piece.bytes, archive.piece(piece).await) }.boxed());
+            self.requests.push_back(async move { (piece.bytes, archive.read_blob(piece).await) }.boxed());
         }
         let (bytes, content) = self.requests.next().await.expect("the caller reads no more blobs than it has listed");
         self.requested_bytes -= bytes;
         content
     }
 
-    fn has_room_for(&self, piece: &Piece) -> bool {
+    fn can_prefetch(&self, piece: &Blob) -> bool {
         self.requests.is_empty()
             || self.requests.len() < REQUESTS_MAX && self.requested_bytes.saturating_add(piece.bytes) <= self.bytes_max
     }
@@ -73,11 +73,11 @@ impl ReadAhead<'_> {
     }
 
     async fn write_file(&mut self, count: usize, path: &Path, done: &AtomicU64) -> Result<()> {
-        let mut file = File::create(path).map_err(local(path))?;
+        let mut file = File::create(path).map_err(local_io_error(path))?;
         for _ in 0..count {
-            let (content, failed) = (self.next_piece().await?, local(path));
+            let (content, failed) = (self.next_blob().await?, local_io_error(path));
             done.fetch_add(content.len() as u64, Ordering::Relaxed);
-            file = aside(move || file.write_all(&content).map(|()| file).map_err(failed)).await?;
+            file = run_blocking(move || file.write_all(&content).map(|()| file).map_err(failed)).await?;
         }
         Ok(())
     }

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet, btree_map};
 
 use model::Catalog;
 use model::backup::BackupStatus;
-use model::recovery::Link;
+use model::recovery::TimelinePosition;
 
-use crate::manifest::{DatabaseKey, newest_first};
+use crate::manifest::{DatabaseKey, sort_newest_first};
 use crate::timeline::TimelineEnd;
-use crate::{Archive, Found, Manifest, Saved, bytes_of};
+use crate::{Archive, DatabaseBackup, ListedBackup, Manifest, total_blob_bytes};
 
 /// The end of each timeline, or `None` if its last segment cannot be read.
 type TimelineEnds = BTreeMap<u64, Option<TimelineEnd>>;
@@ -17,12 +17,12 @@ type TimelineEnds = BTreeMap<u64, Option<TimelineEnd>>;
 impl Archive {
     /// Returns the status of each backup, in the order in which they were taken. `catalog` is used to detect databases
     /// that its cluster has dropped.
-    pub async fn statuses(&self, found: Vec<Found>, catalog: Option<&Catalog>) -> Vec<BackupStatus> {
-        let mut backups: Vec<&Manifest> = found.iter().filter_map(Found::complete).collect();
-        newest_first(&mut backups);
+    pub async fn statuses(&self, found: Vec<ListedBackup>, catalog: Option<&Catalog>) -> Vec<BackupStatus> {
+        let mut backups: Vec<&Manifest> = found.iter().filter_map(ListedBackup::complete).collect();
+        sort_newest_first(&mut backups);
         // Start from the newest base backup, which has the fewest segments between it and the end of its timeline.
         let mut ends = TimelineEnds::new();
-        for link in links(&backups) {
+        for link in timeline_positions(&backups) {
             if let btree_map::Entry::Vacant(end) = ends.entry(link.timeline) {
                 end.insert(self.timeline_end(link).await.ok());
             }
@@ -33,10 +33,10 @@ impl Archive {
         for backup in &found {
             rank_ms = backup.complete().map_or(rank_ms, Manifest::rank_ms);
             let status = match backup.complete() {
-                Some(manifest) => describe(manifest, &ends, &dropped),
+                Some(manifest) => backup_status(manifest, &ends, &dropped),
                 None => BackupStatus {
                     id: backup.id.clone(),
-                    state: backup.fault().map_or("under way, or cut off".to_owned(), ToString::to_string),
+                    state: backup.error().map_or("under way, or cut off".to_owned(), ToString::to_string),
                     ..BackupStatus::default()
                 },
             };
@@ -47,7 +47,7 @@ impl Archive {
     }
 }
 
-fn links(backups: &[&Manifest]) -> Vec<Link> {
+fn timeline_positions(backups: &[&Manifest]) -> Vec<TimelinePosition> {
     backups.iter().flat_map(|backup| &backup.databases).filter_map(|saved| saved.link).collect()
 }
 
@@ -57,14 +57,14 @@ fn dropped_databases(backups: &[&Manifest], ends: &TimelineEnds, catalog: Option
     let (mut seen, mut dropped, mut saved_whole) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
     for backup in backups {
         let catalog = catalog.filter(|catalog| catalog.cluster_id == backup.cluster);
-        for saved in backup.databases.iter().filter(|saved| seen.insert(backup.key_of(saved))) {
+        for saved in backup.databases.iter().filter(|saved| seen.insert(backup.database_key(saved))) {
             let database = &saved.slice.database;
             let is_gone = |catalog: &Catalog| {
                 catalog.database_by_id(database.id).is_none_or(|now| now.created_ms != database.created_ms)
             };
             let log_ends = saved.link.and_then(|link| ends[&link.timeline]).is_some_and(|end| end.dropped);
             if log_ends || saved_whole.contains(&backup.cluster) || catalog.is_some_and(is_gone) {
-                dropped.insert(backup.key_of(saved));
+                dropped.insert(backup.database_key(saved));
             }
         }
         saved_whole.extend(backup.whole.then_some(backup.cluster));
@@ -72,22 +72,23 @@ fn dropped_databases(backups: &[&Manifest], ends: &TimelineEnds, catalog: Option
     dropped
 }
 
-fn describe(backup: &Manifest, ends: &TimelineEnds, dropped: &BTreeSet<DatabaseKey>) -> BackupStatus {
+fn backup_status(backup: &Manifest, ends: &TimelineEnds, dropped: &BTreeSet<DatabaseKey>) -> BackupStatus {
     let (time_ms, databases) = (backup.moment.ended_ms, || backup.databases.iter());
-    let name = |saved: &Saved| saved.name().to_owned();
-    let until =
-        |saved: &Saved| saved.link.map(|link| ends[&link.timeline].map_or(time_ms, |end| end.time_ms.max(time_ms)));
-    let needs_log = |saved: &&Saved| saved.link.is_some() || !saved.slice.database.relations.is_empty();
+    let name = |saved: &DatabaseBackup| saved.name().to_owned();
+    let until = |saved: &DatabaseBackup| {
+        saved.link.map(|link| ends[&link.timeline].map_or(time_ms, |end| end.time_ms.max(time_ms)))
+    };
+    let needs_log = |saved: &&DatabaseBackup| saved.link.is_some() || !saved.slice.database.relations.is_empty();
     BackupStatus {
         id: backup.id.clone(),
         databases: databases().map(name).collect(),
         time_ms: Some(time_ms),
         until_ms: databases().filter(needs_log).map(until).min().flatten(),
-        bytes: Some(bytes_of(backup.pieces())),
+        bytes: Some(total_blob_bytes(backup.blobs())),
         new_bytes: Some(backup.new_bytes),
         state: "complete".to_owned(),
         cluster: Some(backup.cluster),
-        dropped: databases().filter(|saved| dropped.contains(&backup.key_of(saved))).map(name).collect(),
+        dropped: databases().filter(|saved| dropped.contains(&backup.database_key(saved))).map(name).collect(),
         timelines: databases().filter_map(|saved| Some(saved.link?.timeline)).collect(),
     }
 }

@@ -10,35 +10,35 @@ use std::sync::Arc;
 use futures::{Stream, StreamExt, stream};
 use model::catalog::{User, Vgroup};
 use model::command::Position;
-use model::ddl_log::Erasure;
+use model::ddl_log::DestructiveDdl;
 use model::presets::SavedPresets;
-use model::recovery::{Edit, Link, Numbers};
+use model::recovery::{DdlEdit, IdCounters, TimelinePosition};
 use model::{Result, SqlState, VgroupId, error};
 use serde::{Deserialize, Serialize};
 
-use crate::{Archive, Known, Moment, Piece, REQUESTS_MAX};
+use crate::{Archive, Blob, BlobIndex, ConsistentPoint, REQUESTS_MAX};
 
 /// One segment of a WAL archive, with the changes to a database since the previous segment. The first segment of a
 /// timeline records only the starting log positions.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Cut {
+pub struct ArchiveSegment {
     /// The position of the segment in its timeline.
     pub number: u64,
     /// The id of the process that wrote the segment.
     pub author: u64,
     /// The consistent point at which the segment ends.
-    pub moment: Moment,
+    pub moment: ConsistentPoint,
     /// One log range for each vgroup, in the order of their hash ranges.
-    pub stretches: Vec<Stretch>,
+    pub stretches: Vec<LogRange>,
     /// The DDL changes since the previous segment.
-    pub edits: Vec<Arc<Edit>>,
+    pub edits: Vec<Arc<DdlEdit>>,
     /// Drops of child tables and truncations, for SHOW ARCHIVED DDL. Some may also be in the previous segment.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub erasures: Vec<Erasure>,
+    pub erasures: Vec<DestructiveDdl>,
     /// The number of the last DDL edit in this or an earlier segment.
     pub edited: u64,
     /// The ids and SERIAL values that the catalog would assign next.
-    pub numbers: Numbers,
+    pub numbers: IdCounters,
     /// The users of the cluster. They are included only if the segment is encrypted.
     pub users: Option<Vec<User>>,
     /// Whether the database was dropped. If so, this is the last segment.
@@ -62,11 +62,11 @@ pub struct Cut {
 
 /// The log entries of one vgroup in an archive segment.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Stretch {
+pub struct LogRange {
     /// The vgroup that logged the entries.
     pub vgroup: Vgroup,
     /// The blobs that hold the entries.
-    pub log: Vec<Piece>,
+    pub log: Vec<Blob>,
     /// The position of the vgroup's last archived entry, in this or an earlier segment.
     pub end: Position,
     /// The vgroups whose logs continue this one if its split succeeds. Empty unless the vgroup has stopped accepting
@@ -83,10 +83,10 @@ pub(crate) struct TimelineEnd {
     pub(crate) dropped: bool,
 }
 
-impl Cut {
+impl ArchiveSegment {
     /// Returns a successor of this segment that has no new log entries or DDL edits.
     #[must_use]
-    pub fn blank(mut self) -> Self {
+    pub fn empty_successor(mut self) -> Self {
         self.stretches.iter_mut().for_each(|stretch| stretch.log.clear());
         Self { number: self.number + 1, edits: Vec::new(), ..self }
     }
@@ -95,7 +95,7 @@ impl Cut {
     /// that of a vgroup split from it. Returns `None` if the range has a lower vgroup id, which means that the segment
     /// predates the split that created `vgroup`.
     #[must_use]
-    pub fn following(&self, vgroup: VgroupId, hash: u32) -> Option<&Stretch> {
+    pub fn range_continuing(&self, vgroup: VgroupId, hash: u32) -> Option<&LogRange> {
         let at = self.stretches.partition_point(|stretch| stretch.vgroup.hash_end < hash);
         self.stretches.get(at).filter(|stretch| stretch.vgroup.id >= vgroup)
     }
@@ -108,12 +108,12 @@ pub(crate) fn folder(timeline: u64) -> String {
 
 /// Returns an object name for segment `number`. The number is split in two, so that no folder has more than 4,096
 /// entries.
-fn name(timeline: u64, kind: &str, number: u64) -> String {
+fn segment_object_name(timeline: u64, kind: &str, number: u64) -> String {
     format!("{}/{kind}/{:07x}/{:03x}", folder(timeline), number >> 12, number & 0xfff)
 }
 
 /// Returns the number of the segment that an object of a timeline belongs to.
-pub(crate) fn number_of(name: &str) -> Option<u64> {
+pub(crate) fn parse_segment_number(name: &str) -> Option<u64> {
     let mut parts = name.split('/').skip(3).map(|part| u64::from_str_radix(part, 16).ok());
     Some(parts.next()?? << 12 | parts.next()??)
 }
@@ -124,10 +124,10 @@ impl Archive {
     pub async fn probe(&self, random: u64) -> Result<()> {
         let name = format!("probe-{random:016x}");
         self.write(&name, &0).await?;
-        let twice = self.objects.create(&name, self.document(&name, &1)).await;
+        let twice = self.objects.create(&name, self.encode_json(&name, &1)).await;
         // Archiving also works without permission to delete.
         let _ = self.remove(&name).await;
-        let refusal = match twice.map_err(self.failed("write to")) {
+        let refusal = match twice.map_err(self.store_error("write to")) {
             Ok(false) => return Ok(()),
             Ok(true) => error!(FeatureNotSupported, "object store {} does not support conditional writes", self.url),
             Err(error) if error.state() == SqlState::FeatureNotSupported => error,
@@ -139,25 +139,28 @@ impl Archive {
 
     /// Checks that this is the object store to which another dnode wrote the given segment. Fails with 55000 otherwise.
     pub async fn join_timeline(&self, timeline: u64, cut: u64) -> Result<()> {
-        self.shares(&name(timeline, "cut", cut)).await
+        self.check_shared_object(&segment_object_name(timeline, "cut", cut)).await
     }
 
     /// Uploads log entries as a blob for a segment that has not been written yet.
-    pub async fn put_entries(&self, timeline: u64, cut: u64, content: Vec<u8>) -> Result<Piece> {
-        self.put_named(content, &Known::default(), |hash| format!("{}/{hash}", name(timeline, "entries", cut))).await
+    pub async fn put_entries(&self, timeline: u64, cut: u64, content: Vec<u8>) -> Result<Blob> {
+        self.put_named(content, &BlobIndex::default(), |hash| {
+            format!("{}/{hash}", segment_object_name(timeline, "entries", cut))
+        })
+        .await
     }
 
     /// Writes a segment unless its number is taken. Returns the stored segment, which is `cut` or that of an earlier
     /// writer.
-    pub async fn offer(&self, timeline: u64, cut: Cut) -> Result<Cut> {
-        self.write_once(&name(timeline, "cut", cut.number), cut).await
+    pub async fn create_segment(&self, timeline: u64, cut: ArchiveSegment) -> Result<ArchiveSegment> {
+        self.write_once(&segment_object_name(timeline, "cut", cut.number), cut).await
     }
 
     /// Reads one segment of a timeline. Fails with XX001 if it is missing.
-    pub async fn cut(&self, timeline: u64, number: u64) -> Result<Cut> {
-        let name = name(timeline, "cut", number);
-        let cut = self.read::<Cut>(&name).await?.filter(|cut| cut.number == number);
-        cut.ok_or_else(|| self.damaged(&name, "is missing"))
+    pub async fn read_segment(&self, timeline: u64, number: u64) -> Result<ArchiveSegment> {
+        let name = segment_object_name(timeline, "cut", number);
+        let cut = self.read::<ArchiveSegment>(&name).await?.filter(|cut| cut.number == number);
+        cut.ok_or_else(|| self.corruption_error(&name, "is missing"))
     }
 
     /// Returns the segment from which archiving resumes, or the reason why a new timeline must be started.
@@ -166,34 +169,43 @@ impl Archive {
     ///
     /// 58030 if the object store has no objects of the timeline, and 55000 if the segment's key is missing. Both
     /// conditions may be temporary.
-    pub async fn resume(&self, timeline: u64, number: u64) -> Result<Result<Cut, String>> {
-        let name = name(timeline, "cut", number);
+    pub async fn resume_timeline(&self, timeline: u64, number: u64) -> Result<Result<ArchiveSegment, String>> {
+        let name = segment_object_name(timeline, "cut", number);
         match self.get(&name).await? {
-            None if self.list(&folder(timeline), "").await?.is_empty() => return Err(self.lost("the WAL archive")),
+            None if self.list(&folder(timeline), "").await?.is_empty() => {
+                return Err(self.missing_store_error("the WAL archive"));
+            }
             Some(sealed) if !self.has_own_key(&sealed) => match self.unseal(&name, sealed) {
                 Ok(_) => return Ok(Err("backup_key_file has changed".to_owned())),
-                Err(error) if error.state() == SqlState::ObjectNotInPrerequisiteState => return Err(self.key_missing()),
+                Err(error) if error.state() == SqlState::ObjectNotInPrerequisiteState => {
+                    return Err(self.missing_key_error());
+                }
                 Err(_) => {}
             },
             _ => {}
         }
-        match self.cut(timeline, number).await {
+        match self.read_segment(timeline, number).await {
             Err(error) if error.state() == SqlState::DataCorrupted => Ok(Err(error.to_string())),
             cut => cut.map(Ok),
         }
     }
 
     /// Streams the segments with the given numbers, in order.
-    pub fn cuts(&self, timeline: u64, numbers: RangeInclusive<u64>) -> impl Stream<Item = Result<Cut>> + Send + Unpin {
-        stream::iter(numbers).map(move |number| self.cut(timeline, number)).buffered(REQUESTS_MAX).boxed()
+    pub fn read_segments(
+        &self,
+        timeline: u64,
+        numbers: RangeInclusive<u64>,
+    ) -> impl Stream<Item = Result<ArchiveSegment>> + Send + Unpin {
+        stream::iter(numbers).map(move |number| self.read_segment(timeline, number)).buffered(REQUESTS_MAX).boxed()
     }
 
     /// Returns the numbers of the segments after `link`. If the last segment is lost but the idle note refers to it,
     /// its number is included.
-    pub async fn behind(&self, link: Link) -> Result<RangeInclusive<u64>> {
-        let (cuts, after) = (format!("{}/cut", folder(link.timeline)), name(link.timeline, "cut", link.cut));
-        let (names, idle) = tokio::try_join!(biased; self.list(&cuts, &after), self.idle_note(link.timeline))?;
-        let numbers = names.iter().filter_map(|(name, _)| number_of(name)).chain(idle.map(|(cut, _)| cut));
+    pub async fn segments_after(&self, link: TimelinePosition) -> Result<RangeInclusive<u64>> {
+        let (cuts, after) =
+            (format!("{}/cut", folder(link.timeline)), segment_object_name(link.timeline, "cut", link.cut));
+        let (names, idle) = tokio::try_join!(biased; self.list(&cuts, &after), self.read_idle_note(link.timeline))?;
+        let numbers = names.iter().filter_map(|(name, _)| parse_segment_number(name)).chain(idle.map(|(cut, _)| cut));
         Ok(link.cut + 1..=numbers.fold(link.cut, u64::max))
     }
 
@@ -202,23 +214,23 @@ impl Archive {
     /// # Errors
     ///
     /// XX001 if the whole timeline is missing, including the segment at which the base backup was taken.
-    pub(crate) async fn behind_base(&self, link: Link) -> Result<RangeInclusive<u64>> {
-        let numbers = self.behind(link).await?;
+    pub(crate) async fn segments_after_base(&self, link: TimelinePosition) -> Result<RangeInclusive<u64>> {
+        let numbers = self.segments_after(link).await?;
         if numbers.is_empty() {
-            self.cut(link.timeline, link.cut).await?;
+            self.read_segment(link.timeline, link.cut).await?;
         }
         Ok(numbers)
     }
 
     /// Writes the idle note, which records that the database had no writes between a segment and `until_ms`. Without
     /// it, an idle database would look the same as an archive that has lost segments.
-    pub async fn note_idle(&self, timeline: u64, cut: u64, until_ms: i64) -> Result<()> {
+    pub async fn write_idle_note(&self, timeline: u64, cut: u64, until_ms: i64) -> Result<()> {
         // Nothing else reads the last segment of an idle database, so its loss would go unnoticed.
-        self.cut(timeline, cut).await?;
+        self.read_segment(timeline, cut).await?;
         self.write(&format!("{}/idle", folder(timeline)), &(cut, until_ms)).await
     }
 
-    async fn idle_note(&self, timeline: u64) -> Result<Option<(u64, i64)>> {
+    async fn read_idle_note(&self, timeline: u64) -> Result<Option<(u64, i64)>> {
         match self.read(&format!("{}/idle", folder(timeline))).await {
             Err(error) if error.state() == SqlState::DataCorrupted => Ok(None),
             note => note,
@@ -228,12 +240,12 @@ impl Archive {
     /// Returns the time until which the database had no writes after the given segment, if the timeline's idle note
     /// records one for that segment.
     pub async fn idle_until(&self, timeline: u64, cut: u64) -> Result<Option<i64>> {
-        Ok(self.idle_note(timeline).await?.filter(|(of, _)| *of == cut).map(|(_, until_ms)| until_ms))
+        Ok(self.read_idle_note(timeline).await?.filter(|(of, _)| *of == cut).map(|(_, until_ms)| until_ms))
     }
 
     /// Returns the end of the timeline that `link` points into.
-    pub(crate) async fn timeline_end(&self, link: Link) -> Result<TimelineEnd> {
-        let last = self.cut(link.timeline, *self.behind(link).await?.end()).await?;
+    pub(crate) async fn timeline_end(&self, link: TimelinePosition) -> Result<TimelineEnd> {
+        let last = self.read_segment(link.timeline, *self.segments_after(link).await?.end()).await?;
         let time_ms = self.idle_until(link.timeline, last.number).await?.unwrap_or(last.moment.began_ms);
         Ok(TimelineEnd { time_ms, dropped: last.dropped })
     }

@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 
 use futures::StreamExt;
-use model::recovery::Link;
+use model::recovery::TimelinePosition;
 use model::{Result, SqlState};
 
-use crate::{Archive, Manifest, PIECE_BYTES, Piece, bytes_of, time, timeline};
+use crate::{Archive, BLOB_BYTES, Blob, Manifest, format_time_ms, timeline, total_blob_bytes};
 
 /// The required blobs by name, each with a description of its content for messages.
-type Needed = BTreeMap<String, (Piece, String)>;
+type RequiredBlobs = BTreeMap<String, (Blob, String)>;
 
-fn need(needed: &mut Needed, pieces: &[Piece], what: &str) {
+fn require_blobs(needed: &mut RequiredBlobs, pieces: &[Blob], what: &str) {
     needed.extend(pieces.iter().map(|piece| (piece.name.clone(), (piece.clone(), what.to_owned()))));
 }
 
@@ -20,14 +20,15 @@ impl Archive {
     /// Without `read`, only the sizes of blobs are compared. Calls `progress` with the bytes checked so far and the
     /// total.
     pub async fn verify(&self, backups: &[&Manifest], read: bool, progress: impl Fn(u64, u64)) -> Result<Vec<String>> {
-        let (mut needed, mut links, mut wrong) = (Needed::new(), BTreeMap::<u64, (Link, &str)>::new(), Vec::new());
+        let (mut needed, mut links, mut wrong) =
+            (RequiredBlobs::new(), BTreeMap::<u64, (TimelinePosition, &str)>::new(), Vec::new());
         for (id, saved) in backups.iter().flat_map(|of| of.databases.iter().map(|saved| (&of.id, saved))) {
             for part in &saved.parts {
                 let of = format!("vgroup {} of \"{}\" in backup {id}", part.vgroup.0, saved.name());
-                need(&mut needed, &part.meta, &format!("the tables of {of}"));
-                need(&mut needed, &part.log, &format!("the last writes to {of}"));
+                require_blobs(&mut needed, &part.meta, &format!("the tables of {of}"));
+                require_blobs(&mut needed, &part.log, &format!("the last writes to {of}"));
                 for run in &part.runs {
-                    need(
+                    require_blobs(
                         &mut needed,
                         &run.pieces,
                         &format!("{} in {of}", run.describe(saved.slice.database.options.precision)),
@@ -39,33 +40,36 @@ impl Archive {
                 first.cut = first.cut.min(link.cut);
             }
         }
-        let (mut known, mut remote) = (self.known().await?, false);
+        let (mut known, mut remote) = (self.list_blobs().await?, false);
         for (link, name) in links.into_values() {
-            let numbers =
-                unless_damaged(self.behind_base(link).await, &format!("the WAL archive of \"{name}\""), &mut wrong)?;
+            let numbers = record_damage(
+                self.segments_after_base(link).await,
+                &format!("the WAL archive of \"{name}\""),
+                &mut wrong,
+            )?;
             let Some(numbers) = numbers else { continue };
-            let mut cuts = self.cuts(link.timeline, numbers);
+            let mut cuts = self.read_segments(link.timeline, numbers);
             while let Some(cut) = cuts.next().await {
-                let Some(cut) = unless_damaged(cut, &format!("an archive segment of \"{name}\""), &mut wrong)? else {
+                let Some(cut) = record_damage(cut, &format!("an archive segment of \"{name}\""), &mut wrong)? else {
                     continue;
                 };
                 remote |= cut.linger_ms.is_some();
-                let what = format!("writes to \"{name}\" before {}", time(cut.moment.ended_ms));
-                cut.stretches.iter().for_each(|stretch| need(&mut needed, &stretch.log, &what));
+                let what = format!("writes to \"{name}\" before {}", format_time_ms(cut.moment.ended_ms));
+                cut.stretches.iter().for_each(|stretch| require_blobs(&mut needed, &stretch.log, &what));
             }
             known.sizes.extend(self.list(&timeline::folder(link.timeline), "").await?);
         }
         let what = "the owner record of the remote WAL";
-        if unless_damaged(self.owners().await, what, &mut wrong)?.is_some_and(|all| all.is_empty() && remote) {
-            wrong.push(format!("{}: {what}", self.damaged("owner", "is missing")));
+        if record_damage(self.list_owners().await, what, &mut wrong)?.is_some_and(|all| all.is_empty() && remote) {
+            wrong.push(format!("{}: {what}", self.corruption_error("owner", "is missing")));
         }
-        let (mut done, all) = (0, bytes_of(needed.values().map(|(piece, _)| piece)));
-        let is_read = |piece: &Piece| read || !known.has(piece);
-        let pieces: Vec<&Piece> = needed.values().map(|(piece, _)| piece).filter(|piece| is_read(piece)).collect();
-        let mut contents = self.read_ahead(pieces, 4 * PIECE_BYTES);
+        let (mut done, all) = (0, total_blob_bytes(needed.values().map(|(piece, _)| piece)));
+        let is_read = |piece: &Blob| read || !known.contains(piece);
+        let pieces: Vec<&Blob> = needed.values().map(|(piece, _)| piece).filter(|piece| is_read(piece)).collect();
+        let mut contents = self.read_ahead(pieces, 4 * BLOB_BYTES);
         for (piece, what) in needed.values() {
             if is_read(piece) {
-                unless_damaged(contents.next_piece().await, what, &mut wrong)?;
+                record_damage(contents.next_blob().await, what, &mut wrong)?;
             }
             done += piece.bytes;
             progress(done, all);
@@ -74,7 +78,7 @@ impl Archive {
     }
 }
 
-fn unless_damaged<T>(read: Result<T>, what: &str, wrong: &mut Vec<String>) -> Result<Option<T>> {
+fn record_damage<T>(read: Result<T>, what: &str, wrong: &mut Vec<String>) -> Result<Option<T>> {
     match read {
         Err(error) if error.state() == SqlState::DataCorrupted => {
             wrong.push(format!("{error}: {what}"));

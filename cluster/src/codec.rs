@@ -13,7 +13,7 @@ pub(crate) fn encode<T: Serialize>(value: &T) -> Bytes {
 }
 
 /// Decodes a value that [`encode`] wrote, and also returns the bytes after it.
-pub(crate) fn decode_first<T: for<'de> Deserialize<'de>>(bytes: &[u8]) -> std::io::Result<(T, &[u8])> {
+pub(crate) fn decode_prefix<T: for<'de> Deserialize<'de>>(bytes: &[u8]) -> std::io::Result<(T, &[u8])> {
     postcard::take_from_bytes(bytes).map_err(|error| std::io::Error::new(std::io::ErrorKind::InvalidData, error))
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use model::catalog::{Catalog, CatalogChange, Defined, Replica as Place};
+use model::catalog::{Catalog, CatalogChange, CatalogOutcome, Replica as Place};
 use model::{DnodeId, Error, Result, VgroupId, error, fail};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
@@ -13,16 +13,16 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::codec::encode;
-use crate::hlc::Uids;
+use crate::hlc::UidGenerator;
 use crate::identity::Identity;
 use crate::mnode::Proposal;
 use crate::peers::{Caller, Request, Response};
-use crate::raft::group::{Group, Lost};
-use crate::raft::types::{Answer, Member};
+use crate::raft::group::{Group, ProposeError};
+use crate::raft::types::{ApplyResult, Member};
 use crate::{Settings, World, mnode};
 
 /// A problem to alert on: the affected dnode, the kind of alert and the message.
-pub(crate) type Wrong = (DnodeId, &'static str, String);
+pub(crate) type AlertCondition = (DnodeId, &'static str, String);
 
 /// The state that every service of a dnode needs: its settings, identity, catalog and shutdown signal.
 pub(crate) struct DnodeContext {
@@ -32,14 +32,14 @@ pub(crate) struct DnodeContext {
     dnode: DnodeId,
     pub(crate) identity: RwLock<Identity>,
     pub(crate) mnode: Arc<Group>,
-    pub(crate) catalog: mnode::Machine,
+    pub(crate) catalog: mnode::CatalogMachine,
     /// The catalog index at the time this process first caught up with the catalog.
-    pub(crate) began: AtomicU64,
+    pub(crate) startup_index: AtomicU64,
     /// The writer id of this process, which no other run of any dnode has used. With the sequence number, it identifies
     /// a write so that retries are applied exactly once.
     writer: AtomicU64,
     seq: AtomicU64,
-    pub(crate) uids: RwLock<Arc<Uids>>,
+    pub(crate) uids: RwLock<Arc<UidGenerator>>,
     pub(crate) stopping: AtomicBool,
     pub(crate) stop: watch::Sender<bool>,
     /// The fatal error of this dnode, if one has occurred.
@@ -56,7 +56,7 @@ impl DnodeContext {
         world: World,
         identity: Identity,
         mnode: Arc<Group>,
-        catalog: mnode::Machine,
+        catalog: mnode::CatalogMachine,
         lock: std::fs::File,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -67,10 +67,10 @@ impl DnodeContext {
             identity: RwLock::new(identity),
             mnode,
             catalog,
-            began: AtomicU64::new(u64::MAX),
+            startup_index: AtomicU64::new(u64::MAX),
             writer: AtomicU64::default(),
             seq: AtomicU64::default(),
-            uids: RwLock::new(Arc::new(Uids::new(0))),
+            uids: RwLock::new(Arc::new(UidGenerator::new(0))),
             stopping: AtomicBool::default(),
             stop: watch::Sender::new(false),
             failure: watch::Sender::new(None),
@@ -100,7 +100,7 @@ impl DnodeContext {
     }
 
     /// Returns the writer id of this process and its next sequence number, which together identify a write.
-    pub(crate) fn next_seq(&self) -> (u128, u64) {
+    pub(crate) fn next_write_id(&self) -> (u128, u64) {
         let cluster = u128::from(self.catalog().cluster_id) << 64;
         let writer = cluster | u128::from(self.writer.load(Ordering::Acquire));
         (writer, self.seq.fetch_add(1, Ordering::Relaxed) + 1)
@@ -113,15 +113,18 @@ impl DnodeContext {
 
     /// Proposes a catalog change, which succeeds only if this dnode leads the mnode group. Returns the outcome of the
     /// change and its log index.
-    pub(crate) async fn propose_change(&self, change: CatalogChange) -> Result<(Result<Defined>, u64), Lost> {
-        let proposed = self.mnode.propose(proposal(change, self.world.clock.now_ms())).await?;
-        let (index, answer) = self.mnode.answer_to(proposed, self.deadline()).await?;
-        Ok((defined(answer), index))
+    pub(crate) async fn propose_change(
+        &self,
+        change: CatalogChange,
+    ) -> Result<(Result<CatalogOutcome>, u64), ProposeError> {
+        let proposed = self.mnode.propose(encode_proposal(change, self.world.clock.now_ms())).await?;
+        let (index, answer) = self.mnode.await_proposal(proposed, self.deadline()).await?;
+        Ok((catalog_result(answer), index))
     }
 
     /// Sends a maintenance request to another dnode and waits until the work is done. Fails with 57P03 if the dnode is
     /// unreachable.
-    pub(crate) async fn maintain_there(&self, catalog: &Catalog, dnode: DnodeId, request: Request) -> Result<()> {
+    pub(crate) async fn request_maintenance(&self, catalog: &Catalog, dnode: DnodeId, request: Request) -> Result<()> {
         // The last leader known to a replica may have been dropped from the cluster since.
         let Some(peer) = catalog.dnodes.get(&dnode) else {
             return Err(error!(CannotConnectNow, "dnode {} is not in the cluster", dnode.0));
@@ -135,11 +138,11 @@ impl DnodeContext {
     }
 
     /// Returns the current and the target replicas of a vgroup, with their dnodes.
-    pub(crate) fn carriers(&self, vgroup: VgroupId) -> BTreeMap<u64, Member> {
+    pub(crate) fn replica_hosts(&self, vgroup: VgroupId) -> BTreeMap<u64, Member> {
         let catalog = self.catalog();
         let Some(own) = catalog.vgroups.get(&vgroup) else { return BTreeMap::new() };
-        let places = own.replicas.iter().chain(catalog.target(own));
-        places.filter_map(|place| member(&catalog, place)).collect()
+        let places = own.replicas.iter().chain(catalog.target_replicas(own));
+        places.filter_map(|place| raft_member(&catalog, place)).collect()
     }
 
     /// Spawns a task that shutdown waits for.
@@ -150,48 +153,48 @@ impl DnodeContext {
     }
 
     /// Sets the identity and the feature levels that this dnode sends with its requests to peers.
-    pub(crate) fn introduce(&self) {
-        let (identity, knows, speaks) = (self.identity(), self.world.level, self.catalog().level);
-        self.world.network.introduce(Caller { identity, knows, speaks });
+    pub(crate) fn update_caller(&self) {
+        let (identity, knows, speaks) = (self.identity(), self.world.feature_level, self.catalog().level);
+        self.world.network.set_caller(Caller { identity, supported_level: knows, cluster_level: speaks });
     }
 
     /// Returns the message for the operator if the local catalog shows that this dnode was dropped.
-    pub(crate) fn dropped(&self) -> Option<String> {
+    pub(crate) fn removal_reason(&self) -> Option<String> {
         let catalog = self.catalog();
-        catalog.work.dropped.contains_key(&self.dnode()).then(|| explained(&dropped(self.dnode())))
+        catalog.work.dropped.contains_key(&self.dnode()).then(|| format_with_hint(&dropped_error(self.dnode())))
     }
 
     /// Fails if this dnode is shutting down or was dropped from the cluster.
-    pub(crate) fn running(&self) -> Result<()> {
+    pub(crate) fn check_running(&self) -> Result<()> {
         if self.stopping.load(Ordering::Acquire) {
             fail!(AdminShutdown, "the server is shutting down");
         }
-        match self.dropped() {
+        match self.removal_reason() {
             Some(why) => Err(error!(AdminShutdown, "{why}")),
             None => Ok(()),
         }
     }
 
     /// Waits until the catalog satisfies `holds`, and returns it.
-    pub(crate) async fn catalog_when(&self, holds: impl Fn(&Catalog) -> bool) -> Arc<Catalog> {
+    pub(crate) async fn await_catalog(&self, holds: impl Fn(&Catalog) -> bool) -> Arc<Catalog> {
         let mut changes = self.catalog.watch();
         changes.wait_for(|catalog| holds(catalog)).await.map_or_else(|_| self.catalog(), |catalog| Arc::clone(&catalog))
     }
 
     /// Returns the interval at which jobs check for work.
-    pub(crate) fn tick(&self) -> Duration {
+    pub(crate) fn job_interval(&self) -> Duration {
         Duration::from_millis(self.settings.background_ms)
     }
 
     /// Returns the time of the uncorrected machine clock, which also timestamps archived entries and DDL.
-    pub(crate) fn time_ms(&self) -> i64 {
+    pub(crate) fn wall_clock_ms(&self) -> i64 {
         self.world.clock.now_ms()
     }
 
     /// Sets the writer id that the catalog has assigned to this process.
     pub(crate) fn set_writer(&self, writer: u64) {
         self.writer.store(writer, Ordering::Release);
-        *self.uids.write() = Arc::new(Uids::new(writer));
+        *self.uids.write() = Arc::new(UidGenerator::new(writer));
     }
 
     /// Removes and returns the background tasks, so that a shutdown can wait for them.
@@ -201,20 +204,20 @@ impl DnodeContext {
 }
 
 /// Returns the id and the Raft membership entry of a replica, or `None` if its dnode is no longer in the catalog.
-pub(crate) fn member(catalog: &Catalog, place: &Place) -> Option<(u64, Member)> {
+pub(crate) fn raft_member(catalog: &Catalog, place: &Place) -> Option<(u64, Member)> {
     let endpoint = catalog.dnodes.get(&place.dnode)?.endpoint.clone();
     Some((place.id, Member { dnode: place.dnode, endpoint }))
 }
 
 /// Returns the 42501 error for a dnode that reconnects after it was dropped.
-pub(crate) fn dropped(dnode: DnodeId) -> Error {
+pub(crate) fn dropped_error(dnode: DnodeId) -> Error {
     error!(InsufficientPrivilege, "dnode {} was dropped from the cluster", dnode.0).with_hint(
         "Wipe its data directory, run CREATE DNODE 'host:port' on another dnode, and start it with --first-ep",
     )
 }
 
 /// Returns the 42501 error for a dnode that reconnects after the metadata was forcibly recovered without it.
-pub(crate) fn given_up(dnode: DnodeId) -> Error {
+pub(crate) fn declared_lost_error(dnode: DnodeId) -> Error {
     error!(InsufficientPrivilege, "dnode {} was given up when the metadata were restored", dnode.0).with_hint(
         "When DROP DNODE n FORCE is done, wipe its data directory, run CREATE DNODE 'host:port', and start it with \
          --first-ep",
@@ -222,20 +225,20 @@ pub(crate) fn given_up(dnode: DnodeId) -> Error {
 }
 
 /// Formats an error together with its hint.
-pub(crate) fn explained(error: &model::Error) -> String {
+pub(crate) fn format_with_hint(error: &model::Error) -> String {
     let hint = error.fields().hint.as_deref().map(|hint| format!(". {hint}")).unwrap_or_default();
     format!("{error}{hint}")
 }
 
 /// Encodes a catalog change as an entry for the mnode group's log.
-pub(crate) fn proposal(change: CatalogChange, stamp_ms: i64) -> bytes::Bytes {
+pub(crate) fn encode_proposal(change: CatalogChange, stamp_ms: i64) -> bytes::Bytes {
     encode(&Proposal { change, stamp_ms })
 }
 
 /// Extracts the result of a catalog change from the mnode group's response.
-pub(crate) fn defined(answer: Answer) -> Result<Defined> {
+pub(crate) fn catalog_result(answer: ApplyResult) -> Result<CatalogOutcome> {
     match answer {
-        Answer::Defined(defined) => defined.map_err(Error::from),
+        ApplyResult::Defined(defined) => defined.map_err(Error::from),
         other => Err(Error::internal(format!("unexpected response from the mnode group: {other:?}"))),
     }
 }

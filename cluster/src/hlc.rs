@@ -22,7 +22,7 @@ impl Hlc {
 /// Generates table uids that are unique in the cluster. A uid combines the incarnation number of this process, which
 /// the mnode group assigns, with a counter.
 #[derive(Debug)]
-pub(crate) struct Uids {
+pub(crate) struct UidGenerator {
     incarnation: u64,
     count: AtomicU64,
 }
@@ -30,7 +30,7 @@ pub(crate) struct Uids {
 /// The number of low bits of a uid that hold the counter.
 const COUNT_BITS: u32 = 36;
 
-impl Uids {
+impl UidGenerator {
     pub(crate) fn new(incarnation: u64) -> Self {
         Self { incarnation, count: AtomicU64::new(0) }
     }
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stamps_grow_whatever_the_clock_does() {
+    fn timestamps_increase_despite_clock_jumps() {
         let mut hlc = Hlc::default();
         let first = hlc.next(1_000, 0);
         assert_eq!(first, 1_000 << 16);
@@ -64,7 +64,7 @@ mod tests {
 
     #[test]
     fn uids_of_two_processes_differ() {
-        let (one, two) = (Uids::new(1), Uids::new(2));
+        let (one, two) = (UidGenerator::new(1), UidGenerator::new(2));
         assert!(one.next() < one.next());
         assert!(one.next() < two.next());
     }

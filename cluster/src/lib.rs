@@ -34,16 +34,16 @@ mod sessions;
 pub mod settings;
 mod standby;
 mod status;
-mod suspect;
 mod tasks;
 pub mod tls;
+mod unsynced_marker;
 mod vgroup;
 mod vnodes;
 mod wal_archive;
 pub mod world;
 
 pub use local_storage::MemoryUse;
-pub use node::{Node, StartError, Waiting, restore};
+pub use node::{Node, StartError, StartupStatus, force_metadata_recovery};
 pub use settings::Settings;
 pub use status::gauges::{Gauges, VnodeGauges};
 pub use world::World;

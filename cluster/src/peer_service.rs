@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::join_all;
-use model::catalog::{CatalogChange, Defined};
+use model::catalog::{CatalogChange, CatalogOutcome};
 use model::scan::{RowStream, ScanRequest};
 use model::{Error, Result, VgroupId, error};
 
@@ -18,18 +18,18 @@ use crate::maintenance::MaintenanceService;
 use crate::membership::MembershipService;
 use crate::moves::ReplicaMover;
 use crate::peer_status::PeerMonitor;
-use crate::peers::{Caller, Heartbeat, RaftCall, Reached, Request, Response, Service, Written};
-use crate::raft::group::Lost;
+use crate::peers::{Caller, FollowerReadTarget, Heartbeat, RaftCall, Request, Response, Service, WriteOutcome};
+use crate::raft::group::ProposeError;
 use crate::routing::Router;
 use crate::sessions::SessionRegistry;
 use crate::status::StatusReporter;
-use crate::vgroup::part::Part;
-use crate::vgroup::replica::{NotWritten, applied};
+use crate::vgroup::entry_batch::EntryBatch;
+use crate::vgroup::replica::{ReplicaError, into_applied};
 use crate::vnodes::VnodeManager;
 use crate::wal_archive::drop_database::DropCoordinator;
 
 /// The timeout for handling one heartbeat of a batch.
-const HEARTBEAT_MAX: Duration = Duration::from_millis(50);
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Authenticates the requests of other dnodes and passes each to the service that handles it.
 pub(crate) struct PeerService {
@@ -49,7 +49,7 @@ pub(crate) struct PeerService {
 
 #[async_trait]
 impl Service for PeerService {
-    async fn answer(&self, caller: &Caller, request: Request) -> Response {
+    async fn handle_request(&self, caller: &Caller, request: Request) -> Response {
         // Raft traffic is still served during shutdown, so that leader transfers can finish.
         let of_groups = matches!(request, Request::Raft { .. } | Request::Heartbeats(_));
         if self.context.stopping.load(Ordering::Acquire) && !of_groups {
@@ -59,23 +59,23 @@ impl Service for PeerService {
         let admitted = self
             .peers
             .check_version(caller)
-            .and_then(|()| if joins { Ok(()) } else { self.membership.admit(&caller.identity) });
+            .and_then(|()| if joins { Ok(()) } else { self.membership.authorize_peer(&caller.identity) });
         if let Err(error) = admitted {
             return Response::Failed(error.into());
         }
         match request {
-            Request::Raft { group, replica, call } => self.raft(group, replica, call).await,
+            Request::Raft { group, replica, call } => self.handle_raft(group, replica, call).await,
             Request::Heartbeats(all) => {
-                Response::Heartbeats(join_all(all.into_iter().map(|one| self.heartbeat(one))).await)
+                Response::Heartbeats(join_all(all.into_iter().map(|one| self.handle_heartbeat(one))).await)
             }
-            Request::QuietHeartbeats(all) => self.vnodes.answer_heartbeats(&all),
+            Request::QuietHeartbeats(all) => self.vnodes.handle_heartbeats(&all),
             Request::Define(change) => match self.context.propose_change(change).await {
                 Ok((defined, index)) => Response::Defined(defined.map(|defined| (defined, index)).map_err(Into::into)),
-                Err(lost) => self.lost(lost),
+                Err(lost) => self.propose_error_response(lost),
             },
-            Request::Barrier(group) => self.barrier(group).await,
+            Request::Barrier(group) => self.handle_barrier(group).await,
             Request::Mark(vgroup) => {
-                self.vnodes.mark(vgroup).await.map_or_else(|why| self.not_read(why), Response::Mark)
+                self.vnodes.read_index(vgroup).await.map_or_else(|why| self.read_error_response(why), Response::Mark)
             }
             Request::Lookup { vgroup, names } => self.answer_lookup(vgroup, None, &names).await,
             Request::LookupNear { vgroup, reached, names } => self.answer_lookup(vgroup, Some(reached), &names).await,
@@ -89,18 +89,18 @@ impl Service for PeerService {
                 Err(error) => Response::Failed(error.into()),
             },
             Request::KillCompact(id) => {
-                self.vnodes.compacts.kill(id);
+                self.vnodes.compactions.kill(id);
                 Response::Maintained
             }
-            Request::Status => Response::Status(self.status.own_status().into()),
+            Request::Status => Response::Status(self.status.local_status().into()),
             Request::Hello => Response::Hello(self.peers.hello()),
-            Request::Moving => Response::Moving(self.mover.moving()),
-            Request::HandOver { vgroup, replica } => match self.mover.hand_over(vgroup, replica).await {
+            Request::Moving => Response::Moving(self.mover.move_statuses()),
+            Request::HandOver { vgroup, replica } => match self.mover.transfer_leadership(vgroup, replica).await {
                 Ok(()) => Response::Maintained,
                 Err(error) => Response::Failed(error.into()),
             },
-            Request::Connections => Response::Connections(self.sessions.own_connections()),
-            Request::Stop { backend, what } => Response::Stopped(self.sessions.stop_own(backend, what)),
+            Request::Connections => Response::Connections(self.sessions.local_connections()),
+            Request::Stop { backend, what } => Response::Stopped(self.sessions.cancel_local_backend(backend, what)),
             Request::Recovery(task) => match self.jobs.answer_task(task).await {
                 Ok(report) => Response::Recovery(report),
                 Err(error) => Response::Failed(error.into()),
@@ -108,8 +108,8 @@ impl Service for PeerService {
             // The inviting dnode passed authorization, so this arbitrator already belongs to its cluster.
             Request::Invite { .. } => Response::Maintained,
             Request::Join { endpoint, support_vnodes, uuid, token } => {
-                match self.membership.may_join(&endpoint, &token) {
-                    Ok(()) => self.join(endpoint, support_vnodes, uuid).await,
+                match self.membership.authorize_join(&endpoint, &token) {
+                    Ok(()) => self.handle_join(endpoint, support_vnodes, uuid).await,
                     Err(error) => Response::Failed(error.into()),
                 }
             }
@@ -120,45 +120,45 @@ impl Service for PeerService {
         &self,
         caller: &Caller,
         vgroup: VgroupId,
-        reached: Option<Reached>,
+        reached: Option<FollowerReadTarget>,
         request: ScanRequest,
     ) -> Result<RowStream> {
         self.peers.check_version(caller)?;
-        self.membership.admit(&caller.identity)?;
+        self.membership.authorize_peer(&caller.identity)?;
         let not_here = || error!(CannotConnectNow, "this dnode is not the leader of vgroup {}", vgroup.0);
-        let rows = async { self.vnodes.readable(vgroup, reached).await?.scan_applied(request).await };
+        let rows = async { self.vnodes.readable_replica(vgroup, reached).await?.scan_applied(request).await };
         rows.await.map_err(|error| match error {
-            NotWritten::Refused(error) => error,
-            NotWritten::Lost(_) => not_here(),
+            ReplicaError::Rejected(error) => error,
+            ReplicaError::Unavailable(_) => not_here(),
         })
     }
 }
 
 impl PeerService {
     /// Adds a new dnode to the cluster, if this dnode leads the mnode group. A repeated request gets the same response.
-    async fn join(&self, endpoint: String, support_vnodes: u32, uuid: u128) -> Response {
+    async fn handle_join(&self, endpoint: String, support_vnodes: u32, uuid: u128) -> Response {
         let cluster_id = self.context.identity().cluster_id;
         match self.context.propose_change(CatalogChange::Join { endpoint, support_vnodes, uuid }).await {
-            Ok((Ok(Defined::Dnode(dnode)), _)) => Response::Joined(Identity { cluster_id, dnode, uuid }),
+            Ok((Ok(CatalogOutcome::Dnode(dnode)), _)) => Response::Joined(Identity { cluster_id, dnode, uuid }),
             Ok((Ok(other), _)) => {
                 Response::Failed(Error::internal(format!("unexpected join result: {other:?}")).into())
             }
             Ok((Err(error), _)) => Response::Failed(error.into()),
-            Err(lost) => self.lost(lost),
+            Err(lost) => self.propose_error_response(lost),
         }
     }
 
     /// Handles one heartbeat of a batch, with a timeout so that a busy group does not delay the responses of the
     /// others.
-    async fn heartbeat(&self, of: Heartbeat) -> Response {
-        let answer = self.raft(of.group, of.replica, RaftCall::Append(of.append));
-        match tokio::time::timeout(HEARTBEAT_MAX, answer).await {
+    async fn handle_heartbeat(&self, of: Heartbeat) -> Response {
+        let answer = self.handle_raft(of.group, of.replica, RaftCall::Append(of.append));
+        match tokio::time::timeout(HEARTBEAT_TIMEOUT, answer).await {
             Ok(answer) => answer,
             Err(_) => Response::Failed(Error::internal("the replica is busy").into()),
         }
     }
 
-    async fn raft(&self, group: VgroupId, replica: u64, call: RaftCall) -> Response {
+    async fn handle_raft(&self, group: VgroupId, replica: u64, call: RaftCall) -> Response {
         let refused = |why: String| Response::Failed(Error::internal(why).into());
         let answered = if group == VgroupId::MNODE {
             if self.context.mnode.replica != replica {
@@ -167,11 +167,11 @@ impl PeerService {
                     self.context.mnode.replica
                 ));
             }
-            self.context.mnode.answer(call).await
+            self.context.mnode.handle_call(call).await
         } else {
             match (self.vnodes.replica(group), self.vnodes.witness(group)) {
-                (Some(own), _) if own.group.replica == replica => own.group.answer(call).await,
-                (_, Some(own)) if own.group.replica == replica => own.group.answer(call).await,
+                (Some(own), _) if own.group.replica == replica => own.group.handle_call(call).await,
+                (_, Some(own)) if own.group.replica == replica => own.group.handle_call(call).await,
                 _ => return refused(format!("replica {replica} of {group} is not open on this dnode")),
             }
         };
@@ -181,72 +181,79 @@ impl PeerService {
         }
     }
 
-    async fn barrier(&self, group: VgroupId) -> Response {
+    async fn handle_barrier(&self, group: VgroupId) -> Response {
         let barrier = match (group, self.vnodes.replica(group)) {
-            (VgroupId::MNODE, _) => self.context.mnode.barrier().await,
-            (_, Some(replica)) => replica.group.barrier().await,
+            (VgroupId::MNODE, _) => self.context.mnode.read_barrier().await,
+            (_, Some(replica)) => replica.group.read_barrier().await,
             (_, None) => return Response::NotLeader(None),
         };
-        barrier.map_or_else(|lost| self.lost(lost), Response::Index)
+        barrier.map_or_else(|lost| self.propose_error_response(lost), Response::Index)
     }
 
-    async fn answer_lookup(&self, vgroup: VgroupId, reached: Option<Reached>, names: &[String]) -> Response {
-        let found = self.vnodes.readable(vgroup, reached).await.and_then(|replica| replica.lookup_applied(names));
-        found.map_or_else(|why| self.not_read(why), Response::Found)
+    async fn answer_lookup(&self, vgroup: VgroupId, reached: Option<FollowerReadTarget>, names: &[String]) -> Response {
+        let found =
+            self.vnodes.readable_replica(vgroup, reached).await.and_then(|replica| replica.lookup_applied(names));
+        found.map_or_else(|why| self.read_error_response(why), Response::Found)
     }
 
-    fn not_read(&self, why: NotWritten) -> Response {
+    fn read_error_response(&self, why: ReplicaError) -> Response {
         match why {
-            NotWritten::Lost(lost) => self.lost(lost),
-            NotWritten::Refused(error) => Response::Failed(error.into()),
+            ReplicaError::Unavailable(lost) => self.propose_error_response(lost),
+            ReplicaError::Rejected(error) => Response::Failed(error.into()),
         }
     }
 
     async fn write_forwarded(&self, vgroup: VgroupId, share: &[u8]) -> Response {
         let Some(replica) = self.vnodes.replica(vgroup) else { return Response::NotLeader(None) };
-        let part = match Part::decode(share) {
+        let part = match EntryBatch::decode(share) {
             Ok(part) => part,
             Err(error) => return Response::Failed(Error::internal(error).into()),
         };
-        let room = match self.storage.has_space(&part.steps) {
-            Ok(()) => self.storage.room(share.len() as u64, self.context.deadline()).await,
+        let room = match self.storage.check_disk_space(&part.steps) {
+            Ok(()) => self.storage.reserve_memtable(share.len() as u64, self.context.deadline()).await,
             Err(error) => Err(error),
         };
         let room = match room {
             Ok(room) => room,
-            Err(error) => return Response::Written(Written::Refused(error.into())),
+            Err(error) => return Response::Written(WriteOutcome::Refused(error.into())),
         };
-        let proposed = match replica.propose(&part, self.router.keep_floors(&part)).await {
+        let proposed = match replica.propose(&part, self.router.retention_cutoffs(&part)).await {
             Ok(proposed) => proposed,
-            Err(NotWritten::Refused(error)) => return Response::Written(Written::Refused(error.into())),
-            Err(NotWritten::Lost(Lost::Unknown(why))) => return Response::Written(Written::Unknown(why)),
-            Err(NotWritten::Lost(lost)) => return self.lost(lost),
+            Err(ReplicaError::Rejected(error)) => return Response::Written(WriteOutcome::Refused(error.into())),
+            Err(ReplicaError::Unavailable(ProposeError::Unknown(why))) => {
+                return Response::Written(WriteOutcome::Unknown(why));
+            }
+            Err(ReplicaError::Unavailable(lost)) => return self.propose_error_response(lost),
         };
-        let answer = replica.group.answer_to(proposed, self.context.deadline()).await;
+        let answer = replica.group.await_proposal(proposed, self.context.deadline()).await;
         drop(room);
         // The requesting dnode may not have seen a concurrent DROP DATABASE yet.
         if answer.is_ok()
             && let Err(error) = self.drops.confirm_not_dropped(part.database).await
         {
-            return Response::Written(Written::Unknown(error.to_string()));
+            return Response::Written(WriteOutcome::Unknown(error.to_string()));
         }
         match answer {
-            Ok((_, answer)) => match applied(answer) {
-                Ok(applied) => Response::Written(Written::Applied(applied)),
-                Err(error) => Response::Written(Written::Refused(error.into())),
+            Ok((_, answer)) => match into_applied(answer) {
+                Ok(applied) => Response::Written(WriteOutcome::Applied(applied)),
+                Err(error) => Response::Written(WriteOutcome::Refused(error.into())),
             },
-            Err(Lost::Unknown(why) | Lost::Stopped(why)) => Response::Written(Written::Unknown(why)),
-            Err(Lost::NotLeader(leader)) => Response::NotLeader(leader.map(|leader| leader.endpoint)),
+            Err(ProposeError::Unknown(why) | ProposeError::Stopped(why)) => {
+                Response::Written(WriteOutcome::Unknown(why))
+            }
+            Err(ProposeError::NotLeader(leader)) => Response::NotLeader(leader.map(|leader| leader.endpoint)),
         }
     }
 
-    fn lost(&self, lost: Lost) -> Response {
+    fn propose_error_response(&self, lost: ProposeError) -> Response {
         match lost {
-            Lost::NotLeader(leader) => Response::NotLeader(leader.map(|leader| leader.endpoint)),
-            Lost::Unknown(why) => {
+            ProposeError::NotLeader(leader) => Response::NotLeader(leader.map(|leader| leader.endpoint)),
+            ProposeError::Unknown(why) => {
                 Response::Failed(error!(StatementCompletionUnknown, "the request's outcome is unknown: {why}").into())
             }
-            Lost::Stopped(why) => Response::Failed(error!(CannotConnectNow, "the replica has stopped: {why}").into()),
+            ProposeError::Stopped(why) => {
+                Response::Failed(error!(CannotConnectNow, "the replica has stopped: {why}").into())
+            }
         }
     }
 }

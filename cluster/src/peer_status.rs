@@ -10,53 +10,53 @@ use std::time::Duration;
 use futures::future::join_all;
 use model::catalog::{Catalog, CatalogChange, Dnode};
 use model::plane::DnodeVersion;
-use model::{DnodeId, Error, Result, error, level};
+use model::{DnodeId, Error, Result, error, feature_level};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::catalog::has_joined;
-use crate::context::{DnodeContext, Wrong};
-use crate::identity::GIVEN_UP;
+use crate::context::{AlertCondition, DnodeContext};
+use crate::identity::ABANDONED_UUID;
 use crate::peers::{Caller, Hello, Request, Response};
 
 /// The number of maintenance rounds between two polls of a dnode.
-const ROUNDS: u32 = 5;
+const POLL_ROUNDS: u32 = 5;
 
 /// The timeout for one poll.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The number of missed polls after which a dnode's last response is ignored, because it may come back with another
 /// version.
-const MISSED_MAX: u32 = 3;
+const MISSED_POLLS_MAX: u32 = 3;
 
 /// A clock reading: a monotonic instant, and the wall-clock time at that instant in milliseconds since the epoch.
-pub(crate) type Reading = (Instant, i64);
+pub(crate) type ClockReading = (Instant, i64);
 
 /// The version, feature level and clock that a dnode reported.
 #[derive(Clone)]
-struct Said {
-    at: Instant,
+struct PeerInfo {
+    received_at: Instant,
     version: String,
     level: u32,
     /// `None` for a dnode of the first release, which does not report its clock.
-    clock: Option<Reading>,
+    clock: Option<ClockReading>,
 }
 
 /// Returns the dnodes other than `own` that have joined the cluster.
-pub(crate) fn others(catalog: &Catalog, own: DnodeId) -> impl Iterator<Item = &Dnode> {
+pub(crate) fn joined_peers(catalog: &Catalog, own: DnodeId) -> impl Iterator<Item = &Dnode> {
     catalog.dnodes.values().filter(move |dnode| dnode.id != own && has_joined(catalog, dnode.id))
 }
 
 /// Returns the dnodes that must support a feature level before it is enabled. Dnodes that were declared lost are
 /// excluded, because they never respond again.
-fn members(catalog: &Catalog) -> impl Iterator<Item = DnodeId> {
+fn active_dnodes(catalog: &Catalog) -> impl Iterator<Item = DnodeId> {
     let joined = catalog.dnodes.keys().filter(|dnode| has_joined(catalog, **dnode));
-    joined.filter(|dnode| catalog.joined.get(dnode) != Some(&GIVEN_UP)).copied()
+    joined.filter(|dnode| catalog.joined.get(dnode) != Some(&ABANDONED_UUID)).copied()
 }
 
 /// Tracks the version, feature level and clock that each other dnode last reported.
 pub(crate) struct PeerMonitor {
-    reports: Mutex<BTreeMap<DnodeId, Said>>,
+    reports: Mutex<BTreeMap<DnodeId, PeerInfo>>,
     context: Arc<DnodeContext>,
 }
 
@@ -65,21 +65,21 @@ impl PeerMonitor {
         Arc::new(Self { reports: Mutex::default(), context: Arc::clone(context) })
     }
 
-    pub(crate) fn pause(&self) -> Duration {
-        Duration::from_millis(self.context.settings.background_ms) * ROUNDS
+    pub(crate) fn poll_interval(&self) -> Duration {
+        Duration::from_millis(self.context.settings.background_ms) * POLL_ROUNDS
     }
 
     /// Returns this dnode's version, feature level and current time, as reported to its peers.
     pub(crate) fn hello(&self) -> Hello {
         let version = env!("CARGO_PKG_VERSION").to_owned();
-        Hello { version, level: self.context.world.level, now_ms: self.context.world.clock.now_ms() }
+        Hello { version, level: self.context.world.feature_level, now_ms: self.context.world.clock.now_ms() }
     }
 
     /// Asks all other dnodes for their version and clock, and stores the answers.
     pub(crate) async fn poll(&self) {
         let catalog = self.context.catalog();
-        let asked =
-            others(&catalog, self.context.dnode()).map(|peer| async { (peer.id, self.hello_of(&peer.endpoint).await) });
+        let asked = joined_peers(&catalog, self.context.dnode())
+            .map(|peer| async { (peer.id, self.poll_peer(&peer.endpoint).await) });
         for (dnode, answer) in join_all(asked.collect::<Vec<_>>()).await {
             if let Some(said) = answer {
                 self.reports.lock().insert(dnode, said);
@@ -89,23 +89,23 @@ impl PeerMonitor {
         self.reports.lock().retain(|dnode, _| catalog.dnodes.contains_key(dnode));
     }
 
-    async fn hello_of(&self, endpoint: &str) -> Option<Said> {
+    async fn poll_peer(&self, endpoint: &str) -> Option<PeerInfo> {
         let ask = async |request| {
             let asked = self.context.world.network.call(endpoint, request);
-            tokio::time::timeout(ANSWER_MAX, asked).await.ok()
+            tokio::time::timeout(POLL_TIMEOUT, asked).await.ok()
         };
         let begun = Instant::now();
         match ask(Request::Hello).await? {
             Ok(Response::Hello(Hello { version, level, now_ms })) => {
                 let at = Instant::now();
                 let clock = Some((begun + at.duration_since(begun) / 2, now_ms));
-                Some(Said { at, version, level, clock })
+                Some(PeerInfo { received_at: at, version, level, clock })
             }
             // A dnode of the first release does not understand this request, but it does answer a status request.
             Err(unreachable) if !unreachable.sent => match ask(Request::Status).await? {
                 Ok(Response::Status(_)) => {
-                    let version = level::version(level::FIRST).unwrap_or_default().to_owned();
-                    Some(Said { at: Instant::now(), version, level: level::FIRST, clock: None })
+                    let version = feature_level::version(feature_level::FIRST).unwrap_or_default().to_owned();
+                    Some(PeerInfo { received_at: Instant::now(), version, level: feature_level::FIRST, clock: None })
                 }
                 _ => None,
             },
@@ -114,60 +114,66 @@ impl PeerMonitor {
     }
 
     /// Returns a dnode's last poll response if it is recent.
-    fn lately(&self, dnode: DnodeId) -> Option<Said> {
-        self.said(dnode, Instant::now().checked_sub(self.pause() * MISSED_MAX + ANSWER_MAX))
+    fn recent_peer_info(&self, dnode: DnodeId) -> Option<PeerInfo> {
+        self.peer_info_since(dnode, Instant::now().checked_sub(self.poll_interval() * MISSED_POLLS_MAX + POLL_TIMEOUT))
     }
 
     /// Returns a dnode's last poll response if it arrived at or after `since`.
-    fn said(&self, dnode: DnodeId, since: Option<Instant>) -> Option<Said> {
+    fn peer_info_since(&self, dnode: DnodeId, since: Option<Instant>) -> Option<PeerInfo> {
         if dnode == self.context.dnode() {
             let Hello { version, level, now_ms } = self.hello();
             let at = Instant::now();
-            return Some(Said { at, version, level, clock: Some((at, now_ms)) });
+            return Some(PeerInfo { received_at: at, version, level, clock: Some((at, now_ms)) });
         }
         let said = self.reports.lock().get(&dnode).cloned()?;
-        (Some(said.at) >= since).then_some(said)
+        (Some(said.received_at) >= since).then_some(said)
     }
 
     /// Returns the recent clock readings of the other dnodes.
-    pub(crate) fn clocks_of_others(&self) -> Vec<(DnodeId, Reading)> {
+    pub(crate) fn peer_clocks(&self) -> Vec<(DnodeId, ClockReading)> {
         let catalog = self.context.catalog();
-        others(&catalog, self.context.dnode())
-            .filter_map(|peer| Some((peer.id, self.lately(peer.id)?.clock?)))
+        joined_peers(&catalog, self.context.dnode())
+            .filter_map(|peer| Some((peer.id, self.recent_peer_info(peer.id)?.clock?)))
             .collect()
     }
 
     /// Returns the change that raises the feature level, if every dnode supports a higher one. An unreachable dnode
     /// prevents this.
-    pub(crate) async fn risen(&self, catalog: &Catalog) -> Option<CatalogChange> {
-        let mut known = members(catalog).map(|dnode| self.lately(dnode).map_or(level::FIRST, |said| said.level));
+    pub(crate) async fn next_feature_level(&self, catalog: &Catalog) -> Option<CatalogChange> {
+        let mut known = active_dnodes(catalog)
+            .map(|dnode| self.recent_peer_info(dnode).map_or(feature_level::FIRST, |said| said.level));
         if known.any(|level| level <= catalog.level) {
             return None;
         }
         // Poll again first. Raising the level is irreversible, and a dnode may have been downgraded since its last
         // response.
-        self.risen_without(catalog, &BTreeSet::new()).await
+        self.next_feature_level_without(catalog, &BTreeSet::new()).await
     }
 
     /// Polls all dnodes now, and returns the change that raises the feature level if all except those in `gone` support
     /// a higher one.
-    pub(crate) async fn risen_without(&self, catalog: &Catalog, gone: &BTreeSet<DnodeId>) -> Option<CatalogChange> {
+    pub(crate) async fn next_feature_level_without(
+        &self,
+        catalog: &Catalog,
+        gone: &BTreeSet<DnodeId>,
+    ) -> Option<CatalogChange> {
         let begun = Instant::now();
         self.poll().await;
-        let asked = members(catalog).filter(|dnode| !gone.contains(dnode));
-        let known = asked.map(|dnode| self.said(dnode, Some(begun)).map_or(level::FIRST, |hello| hello.level));
+        let asked = active_dnodes(catalog).filter(|dnode| !gone.contains(dnode));
+        let known = asked
+            .map(|dnode| self.peer_info_since(dnode, Some(begun)).map_or(feature_level::FIRST, |hello| hello.level));
         let level = known.min()?;
         let known_by = catalog.dnodes.keys().filter(|dnode| has_joined(catalog, **dnode)).copied().collect();
         (level > catalog.level).then_some(CatalogChange::RaiseLevel { level, known_by })
     }
 
     /// Returns an alert for each dnode that keeps the cluster below the feature level that this dnode supports.
-    pub(crate) fn behind(&self, catalog: &Catalog) -> Vec<Wrong> {
-        if catalog.level >= self.context.world.level {
+    pub(crate) fn feature_level_alerts(&self, catalog: &Catalog) -> Vec<AlertCondition> {
+        if catalog.level >= self.context.world.feature_level {
             return Vec::new();
         }
-        let why = |peer: &Dnode| match self.lately(peer.id) {
-            Some(said) if said.level >= self.context.world.level => None,
+        let why = |peer: &Dnode| match self.recent_peer_info(peer.id) {
+            Some(said) if said.level >= self.context.world.feature_level => None,
             Some(said) => Some(format!("runs marigraph {}", said.version)),
             None => Some("is unreachable".to_owned()),
         };
@@ -182,14 +188,14 @@ impl PeerMonitor {
             );
             Some((peer.id, "level", message))
         };
-        others(catalog, self.context.dnode()).filter_map(wrong).collect()
+        joined_peers(catalog, self.context.dnode()).filter_map(wrong).collect()
     }
 
     /// Returns the versions of this dnode and of all dnodes that have responded recently.
     pub(crate) fn versions(&self) -> Vec<DnodeVersion> {
         let catalog = self.context.catalog();
         let version = |dnode: &DnodeId| {
-            let said = self.lately(*dnode)?;
+            let said = self.recent_peer_info(*dnode)?;
             Some(DnodeVersion { dnode: *dnode, version: said.version, level: said.level })
         };
         catalog.dnodes.keys().filter_map(version).collect()
@@ -199,13 +205,13 @@ impl PeerMonitor {
     /// because released versions that predate feature levels cannot check it themselves.
     pub(crate) fn check_version(&self, caller: &Caller) -> Result<()> {
         let level = self.context.catalog().level;
-        if caller.knows >= level { Ok(()) } else { Err(too_old(caller.knows, level)) }
+        if caller.supported_level >= level { Ok(()) } else { Err(version_too_old(caller.supported_level, level)) }
     }
 }
 
 /// Returns the 42501 error for a dnode whose version does not support the cluster's feature level.
-fn too_old(knows: u32, level: u32) -> Error {
-    let version = |level| level::version(level).unwrap_or("(unknown version)");
+fn version_too_old(knows: u32, level: u32) -> Error {
+    let version = |level| feature_level::version(level).unwrap_or("(unknown version)");
     error!(
         InsufficientPrivilege,
         "this dnode runs marigraph {}, which is too old: it supports feature level {knows}, but the cluster is at \

@@ -12,23 +12,25 @@ use crate::changes::ChangeExecutor;
 use crate::clock::ClusterClock;
 use crate::context::DnodeContext;
 use crate::peers::{Maintenance, Request};
-use crate::raft::group::Lost;
+use crate::raft::group::ProposeError;
 use crate::replication::schema::SchemaSync;
 use crate::routing::Router;
 use crate::vgroup::Replica;
 
 /// Returns the database if this cluster enforces its retention. A standby does not, because it receives deletes and
 /// drops from its source.
-fn expiring(catalog: &Catalog, id: DatabaseId) -> Option<&Arc<Database>> {
+fn database_with_retention(catalog: &Catalog, id: DatabaseId) -> Option<&Arc<Database>> {
     catalog.database_by_id(id).filter(|_| !catalog.is_standby())
 }
 
 /// Returns the normal and plain tables of a database whose TTL has expired.
-pub(crate) fn ended(catalog: &Catalog, id: DatabaseId, now_ms: i64) -> Vec<Suid> {
-    let Some(database) = expiring(catalog, id).filter(|_| !catalog.presets.spares(id, now_ms)) else {
+pub(crate) fn expired_relations(catalog: &Catalog, id: DatabaseId, now_ms: i64) -> Vec<Suid> {
+    let Some(database) =
+        database_with_retention(catalog, id).filter(|_| !catalog.presets.in_restore_grace_period(id, now_ms))
+    else {
         return Vec::new();
     };
-    let has_ended = |of: &&Arc<Relation>| matches!(catalog.presets.lifetime(id, of.suid), Some(Lifetime::Ttl(ttl)) if ttl.has_ended(of.created_ms, now_ms));
+    let has_ended = |of: &&Arc<Relation>| matches!(catalog.presets.lifetime(id, of.suid), Some(Lifetime::Ttl(ttl)) if ttl.has_expired(of.created_ms, now_ms));
     database.relations.values().filter(has_ended).map(|relation| relation.suid).collect()
 }
 
@@ -59,21 +61,24 @@ impl RetentionService {
     }
 
     /// Deletes the rows that have expired at `now_ms`, if the replica leads its vgroup.
-    pub(crate) async fn expire(&self, replica: &Replica, now_ms: i64) -> Result<()> {
+    pub(crate) async fn delete_expired_rows(&self, replica: &Replica, now_ms: i64) -> Result<()> {
         let catalog = self.context.catalog();
-        let database = catalog.vgroups.get(&replica.id()).and_then(|own| expiring(&catalog, own.database));
+        let database =
+            catalog.vgroups.get(&replica.id()).and_then(|own| database_with_retention(&catalog, own.database));
         let Some(database) = database else { return Ok(()) };
-        replica.expire(database.id, None, database.options.keep_floor(now_ms), self.context.deadline()).await?;
-        if catalog.presets.spares(database.id, now_ms) {
+        replica
+            .expire_buckets(database.id, None, database.options.retention_cutoff(now_ms), self.context.deadline())
+            .await?;
+        if catalog.presets.in_restore_grace_period(database.id, now_ms) {
             return Ok(());
         }
-        for (suid, lifetime) in catalog.presets.saved(database.id, false).database.lifetimes {
+        for (suid, lifetime) in catalog.presets.for_backup(database.id, false).database.lifetimes {
             if let Lifetime::KeepMinutes(_) = lifetime {
                 replica
-                    .expire(
+                    .expire_buckets(
                         database.id,
                         Some(suid),
-                        catalog.keep_floor(database, suid, now_ms),
+                        catalog.retention_cutoff(database, suid, now_ms),
                         self.context.deadline(),
                     )
                     .await?;
@@ -84,14 +89,16 @@ impl RetentionService {
 
     /// Drops the child tables whose TTL has expired at `now_ms`, if the replica leads its vgroup. May wait for the
     /// partner cluster.
-    pub(crate) async fn drop_ended_children(&self, replica: &Replica, now_ms: i64) -> Result<()> {
+    pub(crate) async fn drop_expired_children(&self, replica: &Replica, now_ms: i64) -> Result<()> {
         let catalog = self.context.catalog();
-        let database = catalog.vgroups.get(&replica.id()).and_then(|own| expiring(&catalog, own.database));
-        let Some(id) = database.map(|own| own.id).filter(|id| !catalog.presets.spares(*id, now_ms)) else {
+        let database =
+            catalog.vgroups.get(&replica.id()).and_then(|own| database_with_retention(&catalog, own.database));
+        let Some(id) = database.map(|own| own.id).filter(|id| !catalog.presets.in_restore_grace_period(*id, now_ms))
+        else {
             return Ok(());
         };
-        let names = self.schemas.confirm_ended_children(replica, id, replica.ended_children(now_ms).await?).await;
-        replica.drop_ended(id, &names, now_ms, &|| self.context.next_seq(), self.context.deadline()).await
+        let names = self.schemas.confirm_expired_children(replica, id, replica.expired_children(now_ms).await?).await;
+        replica.drop_expired(id, &names, now_ms, &|| self.context.next_write_id(), self.context.deadline()).await
     }
 
     /// Runs TRIM on the leader of the replica's vgroup, which deletes all data that has expired by now. Fails with
@@ -100,26 +107,28 @@ impl RetentionService {
         if let Some(leader) = replica.group.leader().filter(|leader| leader.dnode != self.context.dnode()) {
             // The recipient forwards the request only if it knows a later term, so forwarding cannot loop.
             let request = Request::Maintain { vgroup: replica.id(), work: Maintenance::Trim };
-            return self.context.maintain_there(&self.context.catalog(), leader.dnode, request).await;
+            return self.context.request_maintenance(&self.context.catalog(), leader.dnode, request).await;
         }
-        let term = replica.ready().await.map_err(|lost| replica.changing(&lost))?;
+        let term = replica.wait_term_ready().await.map_err(|lost| replica.leader_change_error(&lost))?;
         let now_ms = self.clock.agreed_time().await?;
         // Retention considers only flushed rows.
         replica.flush().await?;
-        self.expire(replica, now_ms).await?;
-        self.drop_ended_children(replica, now_ms).await?;
+        self.delete_expired_rows(replica, now_ms).await?;
+        self.drop_expired_children(replica, now_ms).await?;
         match replica.group.leading_term() == Some(term) {
             true => Ok(()),
-            false => Err(replica.changing(&Lost::NotLeader(replica.group.leader()))),
+            false => Err(replica.leader_change_error(&ProposeError::NotLeader(replica.group.leader()))),
         }
     }
 
     /// Drops the normal and plain tables of a database whose TTL has expired.
-    pub(crate) async fn drop_ended(&self, database: DatabaseId) -> Result<()> {
-        let suids = ended(&self.context.catalog(), database, self.clock.estimated_time_ms());
-        for suid in self.schemas.confirm_ended_relations(database, suids).await {
+    pub(crate) async fn drop_expired_relations(&self, database: DatabaseId) -> Result<()> {
+        let suids = expired_relations(&self.context.catalog(), database, self.clock.estimated_time_ms());
+        for suid in self.schemas.confirm_expired_relations(database, suids).await {
             // Check again with a fresh catalog, because the TTL may have been extended through another dnode.
-            if ended(&*self.router.refresh().await?, database, self.clock.agreed_time().await?).contains(&suid) {
+            if expired_relations(&*self.router.refresh().await?, database, self.clock.agreed_time().await?)
+                .contains(&suid)
+            {
                 tracing::info!(%database, %suid, "dropping a table whose TTL has expired");
                 match self.changes.define(CatalogChange::DropRelation { suid }).await {
                     Err(error) if error.state() != SqlState::UndefinedTable => return Err(error),

@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use futures::future::join_all;
-use model::connection::{Connection, Connections, Stop};
+use model::connection::{CancelScope, Connection, Connections};
 use model::{DnodeId, Error, Result, error};
 
 use crate::context::DnodeContext;
@@ -28,23 +28,23 @@ impl SessionRegistry {
     }
 
     /// Returns the client connections of this dnode.
-    pub(crate) fn own_connections(&self) -> Vec<Connection> {
+    pub(crate) fn local_connections(&self) -> Vec<Connection> {
         let mut own = self.local.get().map(|sessions| sessions.connections()).unwrap_or_default();
         own.iter_mut().for_each(|connection| connection.dnode = self.context.dnode());
         own
     }
 
     /// Cancels a query or session on this dnode. Returns whether it was found.
-    pub(crate) fn stop_own(&self, backend: i32, what: Stop) -> bool {
+    pub(crate) fn cancel_local_backend(&self, backend: i32, what: CancelScope) -> bool {
         self.local.get().is_some_and(|sessions| sessions.stop(backend, what))
     }
 
     /// Returns the client connections of all reachable dnodes, ordered by dnode.
-    pub(crate) async fn connections(&self) -> Vec<Connection> {
+    pub(crate) async fn cluster_connections(&self) -> Vec<Connection> {
         let catalog = self.context.catalog();
         let others = catalog.dnodes.values().filter(|peer| peer.id != self.context.dnode());
         let asked = others.map(|peer| self.context.world.network.call(&peer.endpoint, Request::Connections));
-        let mut all = self.own_connections();
+        let mut all = self.local_connections();
         for answer in join_all(asked.collect::<Vec<_>>()).await {
             if let Ok(Response::Connections(said)) = answer {
                 all.extend(said);
@@ -59,9 +59,9 @@ impl SessionRegistry {
     /// # Errors
     ///
     /// `UndefinedObject` if it does not exist, and `CannotConnectNow` if its dnode is unreachable.
-    pub(crate) async fn stop_session(&self, dnode: DnodeId, backend: i32, what: Stop) -> Result<()> {
+    pub(crate) async fn stop_session(&self, dnode: DnodeId, backend: i32, what: CancelScope) -> Result<()> {
         let stopped = if dnode == self.context.dnode() {
-            self.stop_own(backend, what)
+            self.cancel_local_backend(backend, what)
         } else {
             let catalog = self.context.catalog();
             let peer = catalog
@@ -81,8 +81,10 @@ impl SessionRegistry {
             return Ok(());
         }
         Err(match what {
-            Stop::Session => error!(UndefinedObject, "the connection does not exist").with_hint("See SHOW CONNECTIONS"),
-            Stop::Running | Stop::Statement(_) => {
+            CancelScope::Session => {
+                error!(UndefinedObject, "the connection does not exist").with_hint("See SHOW CONNECTIONS")
+            }
+            CancelScope::Running | CancelScope::Statement(_) => {
                 error!(UndefinedObject, "the query does not exist or has already finished")
                     .with_hint("See SHOW QUERIES")
             }

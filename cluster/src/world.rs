@@ -8,7 +8,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use async_trait::async_trait;
 use model::replication::Url;
 use storage::Halt;
-use storage::files::{LogFiles, RealFiles, Space};
+use storage::files::{DiskSpace, LogFiles, RealFiles};
 use storage::vnode::{EnvOptions, StorageEnv};
 use storage::wal::{Recovery, Wal, WalSettings};
 use tokio::runtime::{Handle, RuntimeFlavor};
@@ -58,19 +58,19 @@ pub trait Disk: Send + Sync {
     /// # Errors
     ///
     /// If the directory cannot be created.
-    fn files(&self, directory: &Path) -> io::Result<Arc<dyn LogFiles>>;
+    fn open_directory(&self, directory: &Path) -> io::Result<Arc<dyn LogFiles>>;
 
     /// Recovers the write-ahead log in `files` and opens it for writing. Blocks.
     ///
     /// # Errors
     ///
     /// See [`Wal::open`].
-    fn log(&self, files: Arc<dyn LogFiles>, settings: WalSettings) -> Result<(Wal, Recovery), Halt> {
+    fn open_wal(&self, files: Arc<dyn LogFiles>, settings: WalSettings) -> Result<(Wal, Recovery), Halt> {
         Wal::open(files, settings)
     }
 
     /// Returns the tracker of disk space for a data directory, which must exist.
-    fn space(&self, _directory: &Path) -> Arc<Space> {
+    fn space(&self, _directory: &Path) -> Arc<DiskSpace> {
         Arc::default()
     }
 
@@ -79,7 +79,7 @@ pub trait Disk: Send + Sync {
     /// # Errors
     ///
     /// If the block store cannot start.
-    fn vnodes(&self, settings: &Settings) -> Result<Arc<StorageEnv>, Halt>;
+    fn create_storage_env(&self, settings: &Settings) -> Result<Arc<StorageEnv>, Halt>;
 
     /// Returns the operating system's boot id, which changes whenever the machine restarts, for example after a power
     /// loss.
@@ -102,15 +102,15 @@ pub trait Disk: Send + Sync {
 pub struct RealDisk;
 
 impl Disk for RealDisk {
-    fn files(&self, directory: &Path) -> io::Result<Arc<dyn LogFiles>> {
+    fn open_directory(&self, directory: &Path) -> io::Result<Arc<dyn LogFiles>> {
         Ok(Arc::new(RealFiles::new(directory)?))
     }
 
-    fn space(&self, directory: &Path) -> Arc<Space> {
-        Space::of(directory)
+    fn space(&self, directory: &Path) -> Arc<DiskSpace> {
+        DiskSpace::new(directory)
     }
 
-    fn vnodes(&self, settings: &Settings) -> Result<Arc<StorageEnv>, Halt> {
+    fn create_storage_env(&self, settings: &Settings) -> Result<Arc<StorageEnv>, Halt> {
         let bytes = |value: u64| usize::try_from(value).unwrap_or(usize::MAX);
         StorageEnv::new(&EnvOptions {
             block_cache_bytes: bytes(settings.cache_bytes),
@@ -134,7 +134,7 @@ impl Disk for RealDisk {
 
 /// Connects to the source clusters of replication links.
 #[async_trait]
-pub trait Sources: Send + Sync {
+pub trait SourceConnector: Send + Sync {
     /// Returns the hosts of a URL for display, without the password.
     ///
     /// # Errors
@@ -147,18 +147,18 @@ pub trait Sources: Send + Sync {
     /// # Errors
     ///
     /// 57P03 if no host responds, or the error with which the server rejects the login.
-    async fn connect(&self, url: &Url) -> model::Result<Box<dyn Source>>;
+    async fn connect(&self, url: &Url) -> model::Result<Box<dyn SourceConnection>>;
 }
 
 /// A session on the source cluster of a replication link.
 #[async_trait]
-pub trait Source: Send + Sync {
+pub trait SourceConnection: Send + Sync {
     /// Sends an encoded request with `SUBSCRIBE` and returns the encoded response.
     ///
     /// # Errors
     ///
-    /// See [`Sources::connect`].
-    async fn ask(&self, question: Vec<u8>) -> model::Result<Vec<u8>>;
+    /// See [`SourceConnector::connect`].
+    async fn request(&self, question: Vec<u8>) -> model::Result<Vec<u8>>;
 }
 
 /// The external dependencies of a dnode, which tests can replace.
@@ -173,12 +173,12 @@ pub struct World {
     /// The source of random ids.
     pub randomness: Arc<dyn Randomness>,
     /// If set, every backup URL resolves to this object store instead of the one that the URL refers to.
-    pub objects: Option<Arc<dyn archive::Objects>>,
+    pub objects: Option<Arc<dyn archive::ObjectStorage>>,
     /// The connector to the source clusters of replication links, if there is one.
-    pub sources: Option<Arc<dyn Sources>>,
-    /// The newest feature level that this version supports ([`model::level`]). Tests lower it to simulate an older
-    /// dnode.
-    pub level: u32,
+    pub sources: Option<Arc<dyn SourceConnector>>,
+    /// The newest feature level that this version supports ([`model::feature_level`]). Tests lower it to simulate an
+    /// older dnode.
+    pub feature_level: u32,
 }
 
 impl World {
@@ -192,7 +192,7 @@ impl World {
             randomness: Arc::new(SystemRandomness),
             objects: None,
             sources: None,
-            level: model::level::NEWEST,
+            feature_level: model::feature_level::NEWEST,
         }
     }
 }
@@ -201,7 +201,7 @@ impl World {
 ///
 /// On a single-threaded runtime, which only the simulation uses, `work` runs as an ordinary task instead. A second
 /// thread would make the order of events nondeterministic.
-pub(crate) fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+pub(crate) fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
     match Handle::current().runtime_flavor() {
         RuntimeFlavor::CurrentThread => tokio::spawn(async move { work() }),
         _ => tokio::task::spawn_blocking(work),

@@ -31,7 +31,7 @@ pub(crate) fn run(what: &CertSubcommand) -> ExitCode {
 fn create_files(what: &CertSubcommand) -> io::Result<String> {
     Ok(match what {
         CertSubcommand::Ca { out, days } => {
-            authority::found(out, *days)?;
+            authority::create_ca(out, *days)?;
             let folder = out.display();
             format!(
                 "{folder}/{CA_CERTIFICATE} is the CA certificate that dnodes and clients trust, for {days} days.\n\
@@ -40,7 +40,7 @@ fn create_files(what: &CertSubcommand) -> io::Result<String> {
             )
         }
         CertSubcommand::Dnode { ca, host, out, days, renew } => {
-            authority::certify(ca, host, *days, out, *renew)?;
+            authority::issue_certificate(ca, host, *days, out, *renew)?;
             let (folder, hosts) = (out.display(), host.join(", "));
             format!(
                 "{folder}/{CERTIFICATE} and {KEY} are valid for {hosts}, for {days} days.\n\

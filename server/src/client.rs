@@ -12,7 +12,7 @@ use std::sync::mpsc::{Sender, channel};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use cluster::world::{Source, Sources};
+use cluster::world::{SourceConnection, SourceConnector};
 use model::replication::Url;
 use model::{Error, Result, SqlState, error};
 use parking_lot::Mutex;
@@ -236,12 +236,12 @@ fn source_error(hosts: &str, fault: ClientError) -> Error {
 }
 
 #[async_trait]
-impl Sources for PgSourceConnector {
+impl SourceConnector for PgSourceConnector {
     fn hosts(&self, url: &Url) -> Result<String> {
         parse_config(&url.0).map(|config| format_hosts(&config))
     }
 
-    async fn connect(&self, url: &Url) -> Result<Box<dyn Source>> {
+    async fn connect(&self, url: &Url) -> Result<Box<dyn SourceConnection>> {
         let mut config = parse_config(&url.0)?;
         config.login.application_name("marigraph replica").tcp_user_timeout(LOGIN_TIMEOUT);
         config.login.keepalives_idle(PROBE_TIMEOUT).keepalives_interval(Duration::from_secs(1));
@@ -252,8 +252,8 @@ impl Sources for PgSourceConnector {
 }
 
 #[async_trait]
-impl Source for SourceSession {
-    async fn ask(&self, question: Vec<u8>) -> Result<Vec<u8>> {
+impl SourceConnection for SourceSession {
+    async fn request(&self, question: Vec<u8>) -> Result<Vec<u8>> {
         let Session { client, address, .. } = &self.session;
         let answer = async { client.query_typed_one("SUBSCRIBE $1", &[(&question, Type::BYTEA)]).await?.try_get(0) };
         let answer = await_while_alive(address, RESPONSE_TIMEOUT, PROBE_TIMEOUT, answer).await;

@@ -8,7 +8,7 @@ use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use cluster::{Gauges, Node, VnodeGauges, Waiting};
+use cluster::{Gauges, Node, StartupStatus, VnodeGauges};
 use metrics_exporter_prometheus::PrometheusHandle;
 use serde_json::json;
 use sql::session::Engine;
@@ -36,7 +36,7 @@ pub(crate) struct HttpState {
     /// Set once the dnode has started.
     components: Arc<OnceLock<ServerComponents>>,
     /// The reason why startup is waiting, reported until the dnode has started.
-    pub(crate) startup: Waiting,
+    pub(crate) startup: StartupStatus,
 }
 
 impl HttpState {
@@ -103,7 +103,7 @@ async fn metrics_page(State(site): State<HttpState>) -> Response {
     metrics::counter!("marigraph_plan_cache_hits_microseconds_total").absolute(plans.hit_micros);
     metrics::counter!("marigraph_plan_cache_misses_microseconds_total").absolute(plans.miss_micros);
     let gauges = pages.node.gauges();
-    metrics::counter!("marigraph_near_scans_total").absolute(gauges.near_scans);
+    metrics::counter!("marigraph_near_scans_total").absolute(gauges.follower_scans);
     pages.budget.update_metrics(&pages.node.memory(), &pages.engine.memory().usage());
     let metrics = pages.metrics.clone();
     // Rendering many series is slow, so keep it off the threads that serve connections.
@@ -213,7 +213,7 @@ fn render_gauges(text: &mut String, own: &Gauges) {
     }
     let (name, what) = CLOCK_SKEW;
     line(format_args!("# HELP {name} {what}\n# TYPE {name} gauge"));
-    for (dnode, ms) in &own.clocks_ahead {
+    for (dnode, ms) in &own.clock_offsets {
         line(format_args!("{name}{{dnode=\"{dnode}\"}} {}", *ms as f64 / 1000.0));
     }
     let (name, what) = VNODE_ROLE;
@@ -237,7 +237,7 @@ mod tests {
             ..VnodeGauges::default()
         };
         let mut text = String::new();
-        render_gauges(&mut text, &Gauges { vnodes: vec![vnode], clocks_ahead: vec![(2, -1500)], ..Gauges::default() });
+        render_gauges(&mut text, &Gauges { vnodes: vec![vnode], clock_offsets: vec![(2, -1500)], ..Gauges::default() });
         let told = |line: &str| assert!(text.lines().any(|own| own == line), "{line} in\n{text}");
         told("marigraph_vnodes 1");
         told(r#"marigraph_clock_ahead_seconds{dnode="2"} -1.5"#);

@@ -129,7 +129,7 @@ pub(crate) async fn run(config: Config, data_mode: Option<u32>, queries: Handle)
     let site = http::HttpState::default();
     let answering = tokio::spawn(http::serve(ports.http, site.clone()));
     let node = tokio::select! {
-        node = Node::start_telling(production_environment(network), settings, site.startup.clone()) => node?,
+        node = Node::start_with_status(production_environment(network), settings, site.startup.clone()) => node?,
         never = wire::reject_during_startup(&ports.pg, &site.startup) => never,
         _ = interrupt.recv() => return Ok(()),
         _ = terminate.recv() => return Ok(()),
@@ -146,7 +146,7 @@ pub(crate) async fn run(config: Config, data_mode: Option<u32>, queries: Handle)
     }
     publish_settings(&engine, &config, data_mode);
     engine.set_observer(Arc::clone(&shared.registry) as Arc<dyn sql::catalogs::SessionObserver>);
-    node.serves(Arc::clone(&shared.registry) as Arc<dyn model::connection::Connections>);
+    node.register_sessions(Arc::clone(&shared.registry) as Arc<dyn model::connection::Connections>);
     let serving = tokio::spawn(wire::serve(ports.pg, shared, watching.clone()));
     site.set_running(http::ServerComponents {
         node: Arc::clone(&node),
@@ -157,9 +157,9 @@ pub(crate) async fn run(config: Config, data_mode: Option<u32>, queries: Handle)
     });
     announce_ready(&config, pg_address, http_address, began.elapsed());
     let dismissed = tokio::select! {
-        why = node.dismissed() => Err(other(why)),
+        why = node.wait_until_removed() => Err(other(why)),
         // Only a restart can fix this, and a supervisor notices the failure only if the process exits.
-        why = node.failed() => Err(other(why)),
+        why = node.wait_until_failed() => Err(other(why)),
         _ = interrupt.recv() => Ok(()),
         _ = terminate.recv() => Ok(()),
     };
@@ -237,7 +237,7 @@ pub(crate) async fn run_arbitrator(config: Config) -> Result<(), StartError> {
     };
     stdio::print_status(format_args!("the arbitrator belongs to cluster {:016x}", node.plane().catalog().cluster_id));
     let ended = tokio::select! {
-        why = node.failed() => Err(other(why)),
+        why = node.wait_until_failed() => Err(other(why)),
         _ = interrupt.recv() => Ok(()),
         _ = terminate.recv() => Ok(()),
     };
@@ -255,7 +255,7 @@ pub(crate) async fn run_arbitrator(config: Config) -> Result<(), StartError> {
 pub(crate) async fn force_metadata_recovery(config: Config, gone: &[u32]) -> Result<(), StartError> {
     let settings = config.dnode_settings(&MemoryBudget::for_this_machine(&config).map_err(StartError::Other)?);
     let network = WireNetwork::new(&settings.endpoint, load_peer_tls(&config, &settings.endpoint)?);
-    stdio::print_status(cluster::restore(World::real(network), &settings, gone).await?);
+    stdio::print_status(cluster::force_metadata_recovery(World::real(network), &settings, gone).await?);
     Ok(())
 }
 

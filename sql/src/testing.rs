@@ -10,7 +10,7 @@ use arrow::array::{ArrayRef, Int64Array, RecordBatch, StringArray, UInt32Array, 
 use async_trait::async_trait;
 use datafusion::arrow::array::RecordBatchOptions;
 use datafusion::common::ScalarValue;
-use model::catalog::{Catalog, CatalogChange, Database, Defined, Vgroup};
+use model::catalog::{Catalog, CatalogChange, CatalogOutcome, Database, Vgroup};
 use model::hash::hash_ranges;
 use model::options::DatabaseOptions;
 use model::plane::{Command, Reply, Status};
@@ -19,7 +19,7 @@ use model::scan::{
     statistics_schema,
 };
 use model::schema::{ChildTable, Column, Relation, RelationKind, Table};
-use model::write::{Change, Effect, Keys, NewTable, Outcome, RowBatch, Share, Tables, WriteBatch};
+use model::write::{Change, Effect, Keys, NewTable, Outcome, RowBatch, ShardOutcome, Tables, WriteBatch};
 use model::{ColumnId, DataPlane, DataType, DatabaseId, Precision, Result, Sid, Suid, Value, VgroupId, fail};
 use parking_lot::Mutex;
 
@@ -175,11 +175,11 @@ impl FakePlane {
         series.rows.entry(key).or_default().extend(cells);
     }
 
-    fn apply_catalog_change(&self, change: CatalogChange) -> Result<Defined> {
+    fn apply_catalog_change(&self, change: CatalogChange) -> Result<CatalogOutcome> {
         match change {
             CatalogChange::CreateDatabase { name, options, .. } => {
                 self.add_database(&name, options);
-                Ok(Defined::Done)
+                Ok(CatalogOutcome::Done)
             }
             CatalogChange::CreateRelation { database, name, kind, columns, tags, .. } => {
                 let database = self.catalog().database_by_id(database).expect("it exists").name.clone();
@@ -191,7 +191,7 @@ impl FakePlane {
                     list.iter().map(|(name, of)| (name.as_str(), *of)).collect()
                 }
                 let suid = self.create_relation(&database, &name, kind, &borrowed(&columns), &borrowed(&tags));
-                Ok(Defined::Relation(suid))
+                Ok(CatalogOutcome::Relation(suid))
             }
             CatalogChange::CreateView { database, name, query, .. } => {
                 let mut made = Suid(0);
@@ -204,7 +204,7 @@ impl FakePlane {
                         Arc::make_mut(of).views.insert(name.clone(), Arc::new(view.clone()));
                     }
                 });
-                Ok(Defined::Relation(made))
+                Ok(CatalogOutcome::Relation(made))
             }
             other => fail!(FeatureNotSupported, "the fake plane does not do {other:?}"),
         }
@@ -464,7 +464,7 @@ impl DataPlane for FakePlane {
         Ok(self.catalog())
     }
 
-    async fn define(&self, change: CatalogChange) -> Result<Defined> {
+    async fn change_catalog(&self, change: CatalogChange) -> Result<CatalogOutcome> {
         self.apply_catalog_change(change)
     }
 
@@ -478,7 +478,7 @@ impl DataPlane for FakePlane {
             total.created += effect.created;
             total.dropped += effect.dropped;
         }
-        Ok(Outcome { shares: vec![Share { vgroup: VgroupId(2), result: Ok(total) }] })
+        Ok(Outcome { shards: vec![ShardOutcome { vgroup: VgroupId(2), result: Ok(total) }] })
     }
 
     async fn scan(&self, vgroup: VgroupId, request: ScanRequest) -> Result<RowStream> {

@@ -56,7 +56,7 @@ impl Halt {
 
     /// Returns whether the only problem is that the disk is full.
     #[must_use]
-    pub fn is_full(&self) -> bool {
+    pub fn is_disk_full(&self) -> bool {
         matches!(self, Self::Disk { error, .. } if error.kind() == io::ErrorKind::StorageFull)
     }
 

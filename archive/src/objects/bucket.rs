@@ -20,7 +20,7 @@ use object_store::prefix::PrefixStore;
 use object_store::signer::Signer;
 use object_store::{ClientConfigKey, ClientOptions, Error, ObjectStore, ObjectStoreExt, PutMode, RetryConfig};
 
-use super::Objects;
+use super::ObjectStorage;
 
 /// The sources of credentials, each with all the settings that it needs. Without a complete source, the library would
 /// query a cloud metadata service, even outside a cloud.
@@ -36,7 +36,7 @@ const CREDENTIAL_SOURCES: [&[Setting]; 5] = [
 const RETRIES: u32 = 4;
 
 /// An object store under a prefix in an S3 bucket.
-pub(super) struct Bucket {
+pub(super) struct S3Store {
     builder: AmazonS3Builder,
     client_options: ClientOptions,
     prefix: Path,
@@ -48,7 +48,7 @@ pub(super) struct Bucket {
     single_deletes: OnceLock<HttpClient>,
 }
 
-impl Bucket {
+impl S3Store {
     /// Opens a bucket using the `AWS_` variables in `environment`. Sends no request.
     pub(super) fn new(bucket: &str, prefix: &str, environment: impl Iterator<Item = (String, String)>) -> Result<Self> {
         let wrong = |why: String| error!(InvalidParameterValue, "cannot open s3://{bucket}/{prefix}: {why}");
@@ -91,7 +91,7 @@ impl Bucket {
         let path = Path::from(name);
         if self.checksummed.get().is_none() {
             match self.store.put_opts(&path, bytes.clone().into(), mode.clone().into()).await {
-                Err(error) if mentions(&error, &["Content-MD5", "x-amz-checksum"]) => {}
+                Err(error) if response_contains(&error, &["Content-MD5", "x-amz-checksum"]) => {}
                 uploaded => return uploaded.map(drop),
             }
         }
@@ -111,11 +111,12 @@ impl Bucket {
         let mut request = HttpRequest::new(HttpRequestBody::empty());
         *request.method_mut() = "DELETE".parse().map_err(io::Error::other)?;
         let url =
-            self.s3.signed_url(request.method().clone(), &path, Duration::from_secs(900)).await.map_err(failed)?;
+            self.s3.signed_url(request.method().clone(), &path, Duration::from_secs(900)).await.map_err(to_io_error)?;
         *request.uri_mut() = url.as_str().parse().map_err(io::Error::other)?;
         let mut retries = 0;
         loop {
-            let response = client.execute(request.clone()).await.map_err(|error| io::Error::other(explain(&error)))?;
+            let response =
+                client.execute(request.clone()).await.map_err(|error| io::Error::other(format_error_chain(&error)))?;
             let status = response.status();
             let body = response.into_body().bytes().await.unwrap_or_default();
             let body = String::from_utf8_lossy(&body);
@@ -158,7 +159,7 @@ fn causes<'a>(error: &'a (dyn StdError + 'static)) -> impl Iterator<Item = &'a (
 
 /// Returns an error's message followed by those of its sources. Only the sources distinguish, for example, a refused
 /// connection from an unknown certificate.
-fn explain(error: &(dyn StdError + 'static)) -> String {
+fn format_error_chain(error: &(dyn StdError + 'static)) -> String {
     causes(error)
         .skip(1)
         .map(ToString::to_string)
@@ -166,23 +167,23 @@ fn explain(error: &(dyn StdError + 'static)) -> String {
 }
 
 /// Returns whether the store's response contains one of `words`. The library does not expose the response as a type.
-fn mentions(error: &Error, words: &[&str]) -> bool {
+fn response_contains(error: &Error, words: &[&str]) -> bool {
     let answer = causes(error).last().map(ToString::to_string).unwrap_or_default();
     words.iter().any(|word| answer.contains(word))
 }
 
-fn failed(error: Error) -> io::Error {
+fn to_io_error(error: Error) -> io::Error {
     let kind = match error {
         Error::PermissionDenied { .. } | Error::Unauthenticated { .. } => ErrorKind::PermissionDenied,
         _ => ErrorKind::Other,
     };
-    io::Error::new(kind, explain(&error))
+    io::Error::new(kind, format_error_chain(&error))
 }
 
 #[async_trait]
-impl Objects for Bucket {
+impl ObjectStorage for S3Store {
     async fn put(&self, name: &str, bytes: Bytes) -> io::Result<()> {
-        self.upload(name, bytes, PutMode::Overwrite).await.map_err(failed)
+        self.upload(name, bytes, PutMode::Overwrite).await.map_err(to_io_error)
     }
 
     async fn create(&self, name: &str, bytes: Bytes) -> io::Result<bool> {
@@ -191,25 +192,25 @@ impl Objects for Bucket {
             Err(Error::AlreadyExists { .. }) => Ok(false),
             Err(error)
                 if matches!(error, Error::NotImplemented { .. })
-                    || mentions(&error, &["501 Not Implemented", "NotImplemented"]) =>
+                    || response_contains(&error, &["501 Not Implemented", "NotImplemented"]) =>
             {
                 Err(io::Error::new(ErrorKind::Unsupported, "conditional writes (If-None-Match) are not supported"))
             }
-            Err(error) => Err(failed(error)),
+            Err(error) => Err(to_io_error(error)),
         }
     }
 
     async fn get(&self, name: &str) -> io::Result<Option<Bytes>> {
         match self.store.get(&name.into()).await {
             // Any other 404 is about the bucket, or comes from a proxy.
-            Err(error @ Error::NotFound { .. }) if mentions(&error, &["NoSuchKey"]) => Ok(None),
-            found => found.map_err(failed)?.bytes().await.map(Some).map_err(failed),
+            Err(error @ Error::NotFound { .. }) if response_contains(&error, &["NoSuchKey"]) => Ok(None),
+            found => found.map_err(to_io_error)?.bytes().await.map(Some).map_err(to_io_error),
         }
     }
 
     async fn list(&self, folder: &str, after: &str) -> io::Result<Vec<(String, u64)>> {
         let found = self.store.list_with_offset(Some(&folder.into()), &after.max(folder).into());
-        found.map_ok(|object| (object.location.to_string(), object.size)).try_collect().await.map_err(failed)
+        found.map_ok(|object| (object.location.to_string(), object.size)).try_collect().await.map_err(to_io_error)
     }
 
     async fn remove(&self, name: &str) -> io::Result<()> {
@@ -219,9 +220,9 @@ impl Objects for Bucket {
         let Err(error) = self.store.delete(&name.into()).await else { return Ok(()) };
         // The store was unreachable, so it has not rejected this kind of request.
         if causes(&error).any(|cause| cause.is::<HttpError>()) {
-            return Err(failed(error));
+            return Err(to_io_error(error));
         }
-        let client = ReqwestConnector::default().connect(&self.client_options).map_err(failed)?;
+        let client = ReqwestConnector::default().connect(&self.client_options).map_err(to_io_error)?;
         self.delete_single(&client, name).await?;
         self.single_deletes.get_or_init(|| client);
         Ok(())
@@ -233,7 +234,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn half_a_source_of_credentials_is_refused() {
+    fn incomplete_credentials_are_rejected() {
         let check = |set: &[Setting]| check_credentials(|setting| set.contains(setting)).map_err(|why| why.to_string());
         CREDENTIAL_SOURCES.iter().for_each(|source| assert_eq!(check(source), Ok(())));
         for (set, says) in [

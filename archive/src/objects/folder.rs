@@ -8,15 +8,15 @@ use std::path::{Component, Path, PathBuf};
 use async_trait::async_trait;
 use bytes::Bytes;
 
-use super::Objects;
+use super::ObjectStorage;
 
 /// The name prefix of files that are still being written.
-const UNFINISHED: &str = ".unfinished-";
+const UNFINISHED_PREFIX: &str = ".unfinished-";
 
 /// An object store in a folder. The folder is created together with the first object.
-pub(super) struct Folder(PathBuf);
+pub(super) struct FolderStore(PathBuf);
 
-impl Folder {
+impl FolderStore {
     pub(super) fn new(path: PathBuf) -> Self {
         Self(path)
     }
@@ -41,11 +41,11 @@ impl Folder {
 
 /// Writes and syncs a temporary file, then calls `publish` to give it its final name. A file with that name is
 /// therefore always complete, even after a power loss.
-fn write(path: &Path, bytes: &[u8], publish: fn(&Path, &Path) -> io::Result<()>) -> io::Result<()> {
+fn write_atomically(path: &Path, bytes: &[u8], publish: fn(&Path, &Path) -> io::Result<()>) -> io::Result<()> {
     let folder = path.parent().unwrap_or(path);
     let new_folders = folder.ancestors().take_while(|above| !above.exists()).count();
     fs::create_dir_all(folder)?;
-    let unfinished = folder.join(format!("{UNFINISHED}{:016x}", rand::random::<u64>()));
+    let unfinished = folder.join(format!("{UNFINISHED_PREFIX}{:016x}", rand::random::<u64>()));
     let written = File::create_new(&unfinished).and_then(|mut file| {
         file.write_all(bytes)?;
         file.sync_all()?;
@@ -58,16 +58,16 @@ fn write(path: &Path, bytes: &[u8], publish: fn(&Path, &Path) -> io::Result<()>)
 
 /// Collects the names and sizes of the files under `folder` that sort after `after`. Names are relative to `root`.
 /// Unfinished files are included, so that a delete removes those left by a crash.
-fn walk(root: &Path, folder: &Path, after: &str, found: &mut Vec<(String, u64)>) -> io::Result<()> {
-    let Some(entries) = if_there(fs::read_dir(folder))? else { return Ok(()) };
+fn list_files(root: &Path, folder: &Path, after: &str, found: &mut Vec<(String, u64)>) -> io::Result<()> {
+    let Some(entries) = ignore_not_found(fs::read_dir(folder))? else { return Ok(()) };
     for entry in entries {
         let path = entry?.path();
         let name = path.strip_prefix(root).unwrap_or(&path).to_string_lossy().into_owned();
         if name.as_str() < after && !after.starts_with(&name) {
             continue;
         }
-        match if_there(fs::metadata(&path))? {
-            Some(file) if file.is_dir() => walk(root, &path, after, found)?,
+        match ignore_not_found(fs::metadata(&path))? {
+            Some(file) if file.is_dir() => list_files(root, &path, after, found)?,
             Some(file) if name.as_str() > after => found.push((name, file.len())),
             _ => {}
         }
@@ -75,7 +75,7 @@ fn walk(root: &Path, folder: &Path, after: &str, found: &mut Vec<(String, u64)>)
     Ok(())
 }
 
-fn if_there<T>(found: io::Result<T>) -> io::Result<Option<T>> {
+fn ignore_not_found<T>(found: io::Result<T>) -> io::Result<Option<T>> {
     match found {
         Err(fault) if fault.kind() == ErrorKind::NotFound => Ok(None),
         found => found.map(Some),
@@ -83,30 +83,30 @@ fn if_there<T>(found: io::Result<T>) -> io::Result<Option<T>> {
 }
 
 #[async_trait]
-impl Objects for Folder {
+impl ObjectStorage for FolderStore {
     async fn put(&self, name: &str, bytes: Bytes) -> io::Result<()> {
-        self.run(name, move |_, path| write(path, &bytes, |from, to| fs::rename(from, to))).await
+        self.run(name, move |_, path| write_atomically(path, &bytes, |from, to| fs::rename(from, to))).await
     }
 
     async fn create(&self, name: &str, bytes: Bytes) -> io::Result<bool> {
-        match self.run(name, move |_, path| write(path, &bytes, |from, to| fs::hard_link(from, to))).await {
+        match self.run(name, move |_, path| write_atomically(path, &bytes, |from, to| fs::hard_link(from, to))).await {
             Err(fault) if fault.kind() == ErrorKind::AlreadyExists => Ok(false),
             created => created.map(|()| true),
         }
     }
 
     async fn get(&self, name: &str) -> io::Result<Option<Bytes>> {
-        self.run(name, |_, path| if_there(fs::read(path).map(Bytes::from))).await
+        self.run(name, |_, path| ignore_not_found(fs::read(path).map(Bytes::from))).await
     }
 
     async fn list(&self, folder: &str, after: &str) -> io::Result<Vec<(String, u64)>> {
         let (after, mut found) = (after.to_owned(), Vec::new());
-        self.run(folder, move |root, path| walk(root, path, &after, &mut found).map(|()| found)).await
+        self.run(folder, move |root, path| list_files(root, path, &after, &mut found).map(|()| found)).await
     }
 
     async fn remove(&self, name: &str) -> io::Result<()> {
         self.run(name, |root, path| {
-            if_there(fs::remove_file(path))?;
+            ignore_not_found(fs::remove_file(path))?;
             // Also remove parent folders that are now empty.
             let above = path.ancestors().skip(1).take_while(|above| *above != root);
             let _ = above.into_iter().try_for_each(fs::remove_dir);
@@ -115,7 +115,7 @@ impl Objects for Folder {
         .await
     }
 
-    fn is_mounted(&self) -> bool {
+    fn is_file_system(&self) -> bool {
         true
     }
 }

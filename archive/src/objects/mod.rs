@@ -2,7 +2,7 @@
 
 mod bucket;
 mod folder;
-mod place;
+mod url;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -11,12 +11,12 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-pub(crate) use place::open;
+pub(crate) use url::open;
 
 /// An object store, which survives the loss of every machine in the cluster. A write that returns an error may still
 /// have taken effect.
 #[async_trait]
-pub trait Objects: Send + Sync {
+pub trait ObjectStorage: Send + Sync {
     /// Stores an object atomically and durably, replacing any object of the same name.
     async fn put(&self, name: &str, bytes: Bytes) -> io::Result<()>;
 
@@ -34,17 +34,17 @@ pub trait Objects: Send + Sync {
     async fn remove(&self, name: &str) -> io::Result<()>;
 
     /// Returns whether the store is a file system, which turns into an empty folder when it is unmounted.
-    fn is_mounted(&self) -> bool {
+    fn is_file_system(&self) -> bool {
         false
     }
 }
 
 /// An in-memory object store for tests and the simulator.
 #[derive(Default)]
-pub struct Memory(Mutex<BTreeMap<String, Bytes>>);
+pub struct MemoryObjectStore(Mutex<BTreeMap<String, Bytes>>);
 
 #[async_trait]
-impl Objects for Memory {
+impl ObjectStorage for MemoryObjectStore {
     async fn put(&self, name: &str, bytes: Bytes) -> io::Result<()> {
         self.0.lock().insert(name.to_owned(), bytes);
         Ok(())

@@ -9,35 +9,37 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use archive::{Archive, BackupRank, Cut, Found, Manifest, Part, Saved, bytes_of};
+use archive::{
+    Archive, ArchiveSegment, BackupRank, DatabaseBackup, ListedBackup, Manifest, VgroupBackup, total_blob_bytes,
+};
 use futures::future::try_join_all;
 use model::catalog::Database;
-use model::recovery::{Backup, Link, RecoveryChange, Slice};
+use model::recovery::{Backup, DatabaseMetadata, RecoveryChange, TimelinePosition};
 use model::{Catalog, DatabaseId, DnodeId, Error, Result, SqlState, VgroupId, error, fail};
 use parking_lot::Mutex;
 
 use super::BackupService;
 use crate::catalog::recovery::backups;
-use crate::catalog::split::gone;
-use crate::peers::recovery::{Attempt, Report, Task};
-use crate::tasks::consistent_point::Fixed;
-use crate::tasks::{is_away, unexpected};
+use crate::catalog::split::vgroup_gone_error;
+use crate::peers::recovery::{BackupAttempt, RecoveryTask, TaskResponse};
+use crate::tasks::consistent_point::ConsistentBounds;
+use crate::tasks::{is_unavailable, unexpected_report};
 
 /// The interval at which a running backup renews its lease in the object store.
-const HEARTBEAT: Duration = Duration::from_secs(60);
+const LEASE_RENEW_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The coordinator of one backup, which assigns the uploads to dnodes and writes the manifest.
-struct Director<'a> {
+struct BackupCoordinator<'a> {
     service: &'a BackupService,
     transaction: u64,
     backup: &'a Backup,
     archive: Archive,
     /// The number of times that each dnode was unreachable during this backup.
-    absences: Mutex<BTreeMap<DnodeId, u32>>,
+    unreachable_counts: Mutex<BTreeMap<DnodeId, u32>>,
 }
 
 /// Returns the databases with the ids in `named`, or all databases if `named` is empty.
-pub(crate) fn databases<'a>(catalog: &'a Catalog, named: &[DatabaseId]) -> Result<Vec<&'a Arc<Database>>> {
+pub(crate) fn resolve_databases<'a>(catalog: &'a Catalog, named: &[DatabaseId]) -> Result<Vec<&'a Arc<Database>>> {
     let dropped = || error!(InvalidCatalogName, "a database was dropped during the backup");
     match named {
         [] => Ok(catalog.databases.values().collect()),
@@ -47,33 +49,34 @@ pub(crate) fn databases<'a>(catalog: &'a Catalog, named: &[DatabaseId]) -> Resul
 
 impl BackupService {
     /// Runs the backup of a transaction to its end, with retries, and records the outcome in the catalog.
-    pub(crate) async fn back_up(&self, transaction: u64) {
+    pub(crate) async fn run_backup(&self, transaction: u64) {
         let catalog = self.context.catalog();
         let Some((_, backup)) = backups(&catalog).find(|(id, _)| *id == transaction) else { return };
-        let archive = match self.shared_store(&backup.options.url).await {
+        let archive = match self.open_shared_store(&backup.options.url).await {
             Ok(archive) => archive,
-            Err(error) => return self.progress.give_up(transaction, error).await,
+            Err(error) => return self.progress.fail_job(transaction, error).await,
         };
-        let director = Director { service: self, transaction, backup, archive, absences: Mutex::default() };
+        let director =
+            BackupCoordinator { service: self, transaction, backup, archive, unreachable_counts: Mutex::default() };
         let made = tokio::select! {
             biased;
-            made = self.progress.while_open(transaction, self.progress.persist(transaction, || director.attempt())) => made,
-            never = director.stay_alive() => never,
+            made = self.progress.while_transaction_open(transaction, self.progress.retry_transient(transaction, || director.try_backup())) => made,
+            never = director.keep_lease_alive() => never,
         };
-        director.archive.abandon(&backup.id).await;
+        director.archive.abandon_backup(&backup.id).await;
         match made {
             // If this is not recorded, the job restarts and finds the finished manifest.
-            Ok(manifest) => drop(self.router.record(completed(transaction, &manifest)).await),
-            Err(error) => self.progress.give_up(transaction, error).await,
+            Ok(manifest) => drop(self.router.apply_recovery_change(completion_change(transaction, &manifest)).await),
+            Err(error) => self.progress.fail_job(transaction, error).await,
         }
     }
 
     /// Opens the object store of a backup, and fails if it lacks the marker object that this cluster wrote there. The
     /// dnode that started the backup has just seen the marker, so this dnode probably sees a different folder and a
     /// retry would not help.
-    async fn shared_store(&self, url: &str) -> Result<Archive> {
-        let archive = self.stores.archive(url)?;
-        if archive.lacks_mark().await == Ok(true) {
+    async fn open_shared_store(&self, url: &str) -> Result<Archive> {
+        let archive = self.stores.open_store(url)?;
+        if archive.lacks_marker().await == Ok(true) {
             return Err(error!(
                 ObjectNotInPrerequisiteState,
                 "{url} is missing or empty on dnode {}",
@@ -85,9 +88,10 @@ impl BackupService {
     }
 }
 
-fn completed(transaction: u64, manifest: &Manifest) -> RecoveryChange {
+fn completion_change(transaction: u64, manifest: &Manifest) -> RecoveryChange {
     let Manifest { id, new_bytes, .. } = manifest;
-    let mut notes = vec![format!("backup {id}: {} bytes, of which {new_bytes} were new", bytes_of(manifest.pieces()))];
+    let mut notes =
+        vec![format!("backup {id}: {} bytes, of which {new_bytes} were new", total_blob_bytes(manifest.blobs()))];
     tracing::info!("{}", notes[0]);
     if manifest.whole && manifest.users.is_none() {
         notes.push("the backup does not include users: set backup_key_file, or use WITH (USERS = 'plain')".to_owned());
@@ -96,54 +100,54 @@ fn completed(transaction: u64, manifest: &Manifest) -> RecoveryChange {
     RecoveryChange::BackedUp { transaction, time_ms: manifest.moment.ended_ms, databases: databases.collect(), notes }
 }
 
-impl Director<'_> {
-    async fn stay_alive(&self) -> ! {
+impl BackupCoordinator<'_> {
+    async fn keep_lease_alive(&self) -> ! {
         loop {
-            tokio::time::sleep(HEARTBEAT).await;
+            tokio::time::sleep(LEASE_RENEW_INTERVAL).await;
             // Ignore errors. If a delete removes blobs in the meantime, completing the backup fails.
-            let _ = self.archive.begin(&self.backup.id, self.service.context.time_ms()).await;
+            let _ = self.archive.begin_backup(&self.backup.id, self.service.context.wall_clock_ms()).await;
         }
     }
 
-    async fn attempt(&self) -> Result<Manifest> {
+    async fn try_backup(&self) -> Result<Manifest> {
         let Self { service, backup, .. } = self;
-        let archive = service.stores.writable_store(&backup.options.url).await?;
-        archive.begin(&backup.id, service.context.time_ms()).await?;
-        let found = archive.backups(Vec::new()).await?;
-        if let Some(made) = found.iter().filter_map(Found::complete).find(|of| of.id == backup.id) {
+        let archive = service.stores.open_writable_store(&backup.options.url).await?;
+        archive.begin_backup(&backup.id, service.context.wall_clock_ms()).await?;
+        let found = archive.list_backups(Vec::new()).await?;
+        if let Some(made) = found.iter().filter_map(ListedBackup::complete).find(|of| of.id == backup.id) {
             return Ok(made.clone());
         }
         let catalog = service.router.refresh().await?;
         let rank = BackupRank::after(&found, catalog.cluster_id);
-        let before = self.last_parts(found, &catalog);
-        let databases = databases(&catalog, &backup.databases)?;
+        let before = self.last_vgroup_backups(found, &catalog);
+        let databases = resolve_databases(&catalog, &backup.databases)?;
         let vgroups: Vec<VgroupId> = databases.iter().flat_map(|database| database.vgroups.clone()).collect();
         let mut shares: BTreeMap<DnodeId, BTreeSet<VgroupId>> = BTreeMap::new();
         for vgroup in &vgroups {
-            shares.entry(self.worker(&catalog, *vgroup, before.get(vgroup))?).or_default().insert(*vgroup);
+            shares.entry(self.choose_uploader(&catalog, *vgroup, before.get(vgroup))?).or_default().insert(*vgroup);
         }
-        let attempt = Attempt { transaction: self.transaction, number: service.context.world.randomness.id() };
-        self.assign(&shares, |own| Task::Export(attempt, own.iter().copied().collect())).await?;
-        let first = service.tasks.glance(vgroups.iter().map(|vgroup| (*vgroup, None)).collect()).await?;
-        let fixed = service.tasks.fix(&first).await?;
-        let saved = databases.iter().map(|database| self.describe(database.id, &catalog, &fixed.catalog));
+        let attempt = BackupAttempt { transaction: self.transaction, number: service.context.world.randomness.id() };
+        self.dispatch_tasks(&shares, |own| RecoveryTask::Export(attempt, own.iter().copied().collect())).await?;
+        let first = service.tasks.collect_log_positions(vgroups.iter().map(|vgroup| (*vgroup, None)).collect()).await?;
+        let fixed = service.tasks.choose_consistent_point(&first).await?;
+        let saved = databases.iter().map(|database| self.describe_database(database.id, &catalog, &fixed.catalog));
         let mut saved = saved.collect::<Result<Vec<_>>>()?;
         for database in &mut saved {
-            if !self.continues_in_store(&archive, database).await? {
+            if !self.archive_continues_from(&archive, database).await? {
                 database.link = None;
             }
         }
         let upload = |own: &BTreeSet<VgroupId>| {
-            let reaches = fixed.reaches.iter().filter(|reach| own.contains(&reach.vgroup)).copied();
+            let reaches = fixed.bounds.iter().filter(|reach| own.contains(&reach.vgroup)).copied();
             let runs = own.iter().filter_map(|vgroup| before.get(vgroup)).flat_map(|part| part.runs.clone());
-            Task::Upload(attempt, reaches.collect(), runs.collect())
+            RecoveryTask::Upload(attempt, reaches.collect(), runs.collect())
         };
-        let reports = self.assign(&shares, upload).await?;
-        archive.finish(self.manifest(&fixed, rank, saved, reports)?).await
+        let reports = self.dispatch_tasks(&shares, upload).await?;
+        archive.finish_backup(self.build_manifest(&fixed, rank, saved, reports)?).await
     }
 
     /// Returns the most recent backup of each vgroup in the object store.
-    fn last_parts(&self, found: Vec<Found>, catalog: &Catalog) -> BTreeMap<VgroupId, Part> {
+    fn last_vgroup_backups(&self, found: Vec<ListedBackup>, catalog: &Catalog) -> BTreeMap<VgroupId, VgroupBackup> {
         let manifests = found.into_iter().filter_map(|found| found.manifest?.ok());
         let own =
             manifests.filter(|of| of.cluster == catalog.cluster_id && of.encrypted == self.archive.is_encrypted());
@@ -152,26 +156,37 @@ impl Director<'_> {
 
     /// Chooses the dnode that uploads a vgroup. Prefers the dnode of the previous backup, because other replicas store
     /// the same rows in different files. Otherwise prefers a follower.
-    fn worker(&self, catalog: &Catalog, vgroup: VgroupId, before: Option<&Part>) -> Result<DnodeId> {
-        let absences = self.absences.lock();
+    fn choose_uploader(&self, catalog: &Catalog, vgroup: VgroupId, before: Option<&VgroupBackup>) -> Result<DnodeId> {
+        let absences = self.unreachable_counts.lock();
         let has_it = |dnode: &DnodeId| catalog.vgroups[&vgroup].vnodes().any(|replica| replica.dnode == *dnode);
         let rank = |dnode: &DnodeId| {
             (
-                catalog.work.silent.contains_key(dnode),
+                catalog.work.unreachable.contains_key(dnode),
                 absences.get(dnode).copied(),
                 before.is_none_or(|of| of.dnode != *dnode),
             )
         };
-        self.service.tasks.holders(vgroup).into_iter().rev().filter(has_it).min_by_key(rank).ok_or_else(|| gone(vgroup))
+        self.service
+            .tasks
+            .vnode_hosts(vgroup)
+            .into_iter()
+            .rev()
+            .filter(has_it)
+            .min_by_key(rank)
+            .ok_or_else(|| vgroup_gone_error(vgroup))
     }
 
     /// Sends each dnode the task for its vgroups, and collects the reports.
-    async fn assign<S>(&self, shares: &BTreeMap<DnodeId, S>, task: impl Fn(&S) -> Task) -> Result<Vec<Report>> {
-        let tasks: Vec<(DnodeId, Task)> = shares.iter().map(|(dnode, share)| (*dnode, task(share))).collect();
+    async fn dispatch_tasks<S>(
+        &self,
+        shares: &BTreeMap<DnodeId, S>,
+        task: impl Fn(&S) -> RecoveryTask,
+    ) -> Result<Vec<TaskResponse>> {
+        let tasks: Vec<(DnodeId, RecoveryTask)> = shares.iter().map(|(dnode, share)| (*dnode, task(share))).collect();
         let assign = |(dnode, task)| async move {
-            let report = self.service.tasks.assign(dnode, task).await;
-            if report.as_ref().is_err_and(is_away) {
-                *self.absences.lock().entry(dnode).or_default() += 1;
+            let report = self.service.tasks.run_on_dnode(dnode, task).await;
+            if report.as_ref().is_err_and(is_unavailable) {
+                *self.unreachable_counts.lock().entry(dnode).or_default() += 1;
             }
             report
         };
@@ -180,39 +195,49 @@ impl Director<'_> {
 
     /// Builds the manifest entry of a database, without its vgroups' files. `before` is the catalog from before the
     /// files were set aside, and `after` the one from after the consistent point.
-    fn describe(&self, id: DatabaseId, before: &Catalog, after: &Catalog) -> Result<Saved> {
+    fn describe_database(&self, id: DatabaseId, before: &Catalog, after: &Catalog) -> Result<DatabaseBackup> {
         let link = |catalog: &Catalog| {
             let own = catalog.recovery.archives.get(&id).filter(|own| own.url == self.archive.url())?;
-            Some(Link { timeline: own.timeline, cut: own.cuts.checked_sub(1)?, edited: own.edited })
+            Some(TimelinePosition { timeline: own.timeline, cut: own.segments.checked_sub(1)?, edited: own.edited })
         };
         let link = match (link(before), link(after)) {
             (_, None) => None,
-            (Some(before), Some(after)) if before.timeline == after.timeline => Some(Link { cut: before.cut, ..after }),
+            (Some(before), Some(after)) if before.timeline == after.timeline => {
+                Some(TimelinePosition { cut: before.cut, ..after })
+            }
             _ => fail!(SerializationFailure, "the WAL archive started a new timeline during the backup"),
         };
-        let database = databases(after, &[id])?[0];
+        let database = resolve_databases(after, &[id])?[0];
         let vgroups = database.vgroups.iter().map(|vgroup| after.vgroups[vgroup].clone()).collect();
-        let slice = Slice { database: Database::clone(database), vgroups, numbers: after.numbers(database) };
-        super::check_size(&slice)?;
-        Ok(Saved { slice, parts: Vec::new(), link, presets: after.presets.saved(id, self.takes_users()) })
+        let slice =
+            DatabaseMetadata { database: Database::clone(database), vgroups, numbers: after.id_counters(database) };
+        super::check_definition_size(&slice)?;
+        Ok(DatabaseBackup {
+            slice,
+            parts: Vec::new(),
+            link,
+            presets: after.presets.for_backup(id, self.includes_users()),
+        })
     }
 
     /// Returns whether the WAL archive in the object store continues from this backup of a database. It does not if the
     /// archive is lost or has diverged from this cluster's history. That happens with a copy of the cluster, or after
     /// an older data directory was put back.
-    async fn continues_in_store(&self, archive: &Archive, saved: &Saved) -> Result<bool> {
+    async fn archive_continues_from(&self, archive: &Archive, saved: &DatabaseBackup) -> Result<bool> {
         let Some(link) = saved.link else { return Ok(false) };
-        let last = *archive.behind(link).await?.end();
+        let last = *archive.segments_after(link).await?.end();
         // Read the catalog after the listing, so that it knows the author of every listed segment that this cluster has
         // written but not yet recorded.
         let catalog = self.service.router.refresh().await?;
         let own = catalog.recovery.archives.get(&saved.slice.database.id).filter(|own| own.timeline == link.timeline);
         let Some(own) = own else { return Ok(true) };
-        let is_own = |cut: &Cut| {
-            cut.number < own.cuts || own.authors.contains(&cut.author) || catalog.archival.is_stop_author(cut.author)
+        let is_own = |cut: &ArchiveSegment| {
+            cut.number < own.segments
+                || own.authors.contains(&cut.author)
+                || catalog.archival.is_stop_author(cut.author)
         };
-        for number in own.cuts.min(last)..=last {
-            match archive.cut(link.timeline, number).await {
+        for number in own.segments.min(last)..=last {
+            match archive.read_segment(link.timeline, number).await {
                 Ok(cut) if is_own(&cut) => {}
                 Err(error) if error.state() != SqlState::DataCorrupted => return Err(error),
                 _ => return Ok(false),
@@ -221,20 +246,20 @@ impl Director<'_> {
         Ok(true)
     }
 
-    fn takes_users(&self) -> bool {
+    fn includes_users(&self) -> bool {
         self.archive.is_encrypted() || self.backup.options.plain_users
     }
 
-    fn manifest(
+    fn build_manifest(
         &self,
-        fixed: &Fixed,
+        fixed: &ConsistentBounds,
         rank: BackupRank,
-        mut databases: Vec<Saved>,
-        reports: Vec<Report>,
+        mut databases: Vec<DatabaseBackup>,
+        reports: Vec<TaskResponse>,
     ) -> Result<Manifest> {
         let (mut parts, mut new_bytes) = (BTreeMap::new(), 0);
         for report in reports {
-            let Report::Uploaded(some, bytes) = report else { return Err(unexpected(&report)) };
+            let TaskResponse::Uploaded(some, bytes) = report else { return Err(unexpected_report(&report)) };
             parts.extend(some.into_iter().map(|part| (part.vgroup, part)));
             new_bytes += bytes;
         }
@@ -248,13 +273,13 @@ impl Director<'_> {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             cluster: catalog.cluster_id,
             index: catalog.index.max(rank.index),
-            order_ms: fixed.moment.ended_ms.max(rank.order_ms),
+            order_ms: fixed.point.ended_ms.max(rank.order_ms),
             // A database may have been created during the backup.
             whole: self.backup.databases.is_empty() && databases.len() == catalog.databases.len(),
             encrypted,
-            moment: fixed.moment,
+            moment: fixed.point,
             databases,
-            users: self.takes_users().then(|| catalog.users.values().cloned().collect()),
+            users: self.includes_users().then(|| catalog.users.values().cloned().collect()),
             new_bytes,
         })
     }

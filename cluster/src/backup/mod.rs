@@ -1,4 +1,4 @@
-//! Takes backups, on request and on a schedule. Start reading at [`BackupService::order_backup`].
+//! Takes backups, on request and on a schedule. Start reading at [`BackupService::execute_backup`].
 
 pub(crate) mod coordinator;
 pub(crate) mod progress;
@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use archive::backup_id;
 use model::backup::BackupOptions;
-use model::recovery::{Backup, RecoveryChange, Slice};
+use model::recovery::{Backup, DatabaseMetadata, RecoveryChange};
 use model::{Catalog, DatabaseId, Result, error};
 use parking_lot::Mutex;
 use storage::wal::RECORD_PAYLOAD_BYTES_MAX;
@@ -24,16 +24,16 @@ use crate::tasks::TaskClient;
 use crate::vnodes::VnodeManager;
 use crate::wal_archive::WalArchiver;
 use crate::wal_archive::log_shipping::LogShipper;
-use coordinator::databases;
+use coordinator::resolve_databases;
 use progress::ProgressTracker;
-use upload::Exports;
+use upload::BackupExports;
 
 /// The maximum encoded size of one database's definitions, which must fit in a single entry of the mnode group's log.
-const SLICE_BYTES_MAX: usize = RECORD_PAYLOAD_BYTES_MAX - (1 << 20);
+const DEFINITION_BYTES_MAX: usize = RECORD_PAYLOAD_BYTES_MAX - (1 << 20);
 
 /// Coordinates backups and backup schedules, and uploads this dnode's vnodes.
 pub(crate) struct BackupService {
-    pub(crate) exports: Mutex<BTreeMap<u64, Exports>>,
+    pub(crate) exports: Mutex<BTreeMap<u64, BackupExports>>,
     pub(crate) progress: Arc<ProgressTracker>,
     pub(crate) archiver: Arc<WalArchiver>,
     pub(crate) shipper: Arc<LogShipper>,
@@ -45,22 +45,22 @@ pub(crate) struct BackupService {
 }
 
 impl BackupService {
-    pub(crate) async fn order_backup(&self, named: Vec<DatabaseId>, options: BackupOptions) -> Result<Vec<String>> {
-        let (catalog, archive) = (self.router.refresh().await?, self.stores.writable_store(&options.url).await?);
+    pub(crate) async fn execute_backup(&self, named: Vec<DatabaseId>, options: BackupOptions) -> Result<Vec<String>> {
+        let (catalog, archive) = (self.router.refresh().await?, self.stores.open_writable_store(&options.url).await?);
         let vgroups: Vec<_> =
-            databases(&catalog, &named)?.iter().flat_map(|of| &of.vgroups).map(|id| (*id, None)).collect();
-        self.tasks.glance(vgroups).await?;
-        let id = backup_id(self.context.time_ms(), self.context.world.randomness.id());
-        archive.begin(&id, self.context.time_ms()).await?;
+            resolve_databases(&catalog, &named)?.iter().flat_map(|of| &of.vgroups).map(|id| (*id, None)).collect();
+        self.tasks.collect_log_positions(vgroups).await?;
+        let id = backup_id(self.context.wall_clock_ms(), self.context.world.randomness.id());
+        archive.begin_backup(&id, self.context.wall_clock_ms()).await?;
         let options = BackupOptions { url: archive.url().to_owned(), ..options };
         let begun = self
             .router
             .begin_transaction(RecoveryChange::BackUp(Backup { id: id.clone(), databases: named, options }))
             .await;
         if begun.is_err() {
-            archive.abandon(&id).await;
+            archive.abandon_backup(&id).await;
         }
-        self.progress.outcome(begun?).await
+        self.progress.await_job_outcome(begun?).await
     }
 
     /// Deletes the exported files of the backups that have ended.
@@ -70,11 +70,11 @@ impl BackupService {
 }
 
 /// Rejects a database whose definitions are too large to be restored.
-pub(crate) fn check_size(slice: &Slice) -> Result<()> {
-    if encode(slice).len() <= SLICE_BYTES_MAX {
+pub(crate) fn check_definition_size(slice: &DatabaseMetadata) -> Result<()> {
+    if encode(slice).len() <= DEFINITION_BYTES_MAX {
         return Ok(());
     }
-    let (name, most) = (&slice.database.name, SLICE_BYTES_MAX >> 20);
+    let (name, most) = (&slice.database.name, DEFINITION_BYTES_MAX >> 20);
     Err(error!(ProgramLimitExceeded, "the table and view definitions of database \"{name}\" exceed {most} MiB")
         .with_hint("Child tables do not count: put tables with the same columns under a super table"))
 }

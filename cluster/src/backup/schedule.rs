@@ -5,20 +5,20 @@
 
 use std::time::Duration;
 
-use archive::{Kept, Scope, backup_id};
-use model::catalog::Defined;
+use archive::{DeleteScope, RetentionPolicy, backup_id};
+use model::catalog::CatalogOutcome;
 use model::recovery::{Backup, RecoveryChange};
 use model::schedule::{Retention, Schedule, ScheduleChange, ScheduleStatus};
-use model::{Catalog, Error, Result, SqlState, error, level};
+use model::{Catalog, Error, Result, SqlState, error, feature_level};
 use tokio::time::Instant;
 
 use super::BackupService;
 
 /// The maximum time that the deletion of old backups waits for other backups and deletes in the object store.
-const BUSY_MAX: Duration = Duration::from_secs(300);
+const BUSY_STORE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Returns a message for each schedule whose last run failed.
-pub(crate) fn failures(catalog: &Catalog) -> Vec<String> {
+pub(crate) fn schedule_failures(catalog: &Catalog) -> Vec<String> {
     let describe = |(name, schedule): (&String, &Schedule)| {
         Some(format!("backup schedule \"{name}\" is failing: {}", schedule.status.failure.as_ref()?))
     };
@@ -28,18 +28,18 @@ pub(crate) fn failures(catalog: &Catalog) -> Vec<String> {
 impl BackupService {
     /// Runs CREATE or DROP BACKUP SCHEDULE. Returns its notices.
     pub(crate) async fn define_schedule(&self, mut change: ScheduleChange) -> Result<Vec<String>> {
-        if self.context.catalog().level < level::RESTORES {
-            return Err(level::too_low("does not support backup schedules"));
+        if self.context.catalog().level < feature_level::RESTORES {
+            return Err(feature_level::upgrade_required("does not support backup schedules"));
         }
         let skipped = match &mut change {
             ScheduleChange::Create { name, schedule, .. } => {
                 let (archive, id) =
-                    (self.stores.writable_store(&schedule.options.url).await?, self.context.world.randomness.id());
+                    (self.stores.open_writable_store(&schedule.options.url).await?, self.context.world.randomness.id());
                 // Test the object store now, so that a problem is reported by this statement and not by the first run.
-                let trial = backup_id(self.context.time_ms(), id);
-                match archive.begin(&trial, self.context.time_ms()).await {
+                let trial = backup_id(self.context.wall_clock_ms(), id);
+                match archive.begin_backup(&trial, self.context.wall_clock_ms()).await {
                     Err(error) if error.state() != SqlState::ObjectInUse => return Err(error),
-                    _ => archive.abandon(&trial).await,
+                    _ => archive.abandon_backup(&trial).await,
                 }
                 (schedule.id, schedule.options.url) = (id, archive.url().to_owned());
                 format!("backup schedule \"{name}\" already exists, skipping")
@@ -49,8 +49,8 @@ impl BackupService {
                 return Err(Error::internal("a statement cannot advance a backup schedule"));
             }
         };
-        let defined = self.router.record(RecoveryChange::Schedule(change)).await?;
-        Ok((defined == Defined::Existed).then_some(skipped).into_iter().collect())
+        let defined = self.router.apply_recovery_change(RecoveryChange::Schedule(change)).await?;
+        Ok((defined == CatalogOutcome::Existed).then_some(skipped).into_iter().collect())
     }
 
     /// Runs the backup schedule `id` until it is dropped.
@@ -59,10 +59,10 @@ impl BackupService {
             let catalog = self.context.catalog();
             let Some((name, schedule)) = catalog.backup_schedules.iter().find(|(_, of)| of.id == id) else { return };
             let (run, now_ms) =
-                (ScheduledRun { service: self, catalog: &catalog, name, schedule }, self.context.time_ms());
+                (ScheduledRun { service: self, catalog: &catalog, name, schedule }, self.context.wall_clock_ms());
             let recorded = match schedule.status.transaction {
                 Some(transaction) if catalog.work.transactions.contains_key(&transaction) => {
-                    run.watch(transaction).await
+                    run.record_retry_error(transaction).await
                 }
                 Some(transaction) => run.finish(transaction).await,
                 None if schedule.next_run_ms(now_ms) <= now_ms => run.start(now_ms).await,
@@ -71,7 +71,7 @@ impl BackupService {
             if let Err(error) = recorded {
                 tracing::warn!(schedule = name.as_str(), %error, "the state of a backup schedule could not be recorded");
             }
-            tokio::time::sleep(self.context.tick()).await;
+            tokio::time::sleep(self.context.job_interval()).await;
         }
     }
 }
@@ -85,11 +85,11 @@ struct ScheduledRun<'a> {
 }
 
 impl ScheduledRun<'_> {
-    async fn advance(&self, to: ScheduleStatus, backup: Option<Backup>) -> Result<()> {
+    async fn record_status(&self, to: ScheduleStatus, backup: Option<Backup>) -> Result<()> {
         let (id, from) = (self.schedule.id, self.schedule.status.clone());
         self.service
             .router
-            .record(RecoveryChange::Schedule(ScheduleChange::Advance { id, from, to, backup }))
+            .apply_recovery_change(RecoveryChange::Schedule(ScheduleChange::Advance { id, from, to, backup }))
             .await
             .map(drop)
     }
@@ -106,7 +106,7 @@ impl ScheduledRun<'_> {
     async fn start(&self, now_ms: i64) -> Result<()> {
         let started = ScheduleStatus { started_ms: Some(now_ms), ..self.schedule.status.clone() };
         let Err(error) = self.begin_backup(started.clone(), now_ms).await else { return Ok(()) };
-        self.advance(ScheduleStatus { failure: Some(error.to_string()), ..started }, None).await
+        self.record_status(ScheduleStatus { failure: Some(error.to_string()), ..started }, None).await
     }
 
     async fn begin_backup(&self, started: ScheduleStatus, now_ms: i64) -> Result<()> {
@@ -117,55 +117,55 @@ impl ScheduledRun<'_> {
             self.check_databases()?;
         }
         let (archive, id) = (
-            self.service.stores.writable_store(&options.url).await?,
+            self.service.stores.open_writable_store(&options.url).await?,
             backup_id(now_ms, self.service.context.world.randomness.id()),
         );
         // Probe the object store, so that an unreachable one fails the run now and not after five minutes of retries.
         // The backup writes its own lease later.
-        archive.begin(&id, now_ms).await?;
-        archive.abandon(&id).await;
-        self.advance(started, Some(Backup { id, databases, options: options.clone() })).await
+        archive.begin_backup(&id, now_ms).await?;
+        archive.abandon_backup(&id).await;
+        self.record_status(started, Some(Backup { id, databases, options: options.clone() })).await
     }
 
     /// Records the error of a backup that is being retried, without waiting for it to fail permanently.
-    async fn watch(&self, transaction: u64) -> Result<()> {
+    async fn record_retry_error(&self, transaction: u64) -> Result<()> {
         let (status, failure) = (&self.schedule.status, self.service.progress.current_failure(transaction));
         if failure.is_none() || status.failure.is_some() {
             return Ok(());
         }
-        self.advance(ScheduleStatus { failure, ..status.clone() }, None).await
+        self.record_status(ScheduleStatus { failure, ..status.clone() }, None).await
     }
 
     /// Finishes a run whose backup has ended. Old backups are deleted only if the new one succeeded.
     async fn finish(&self, transaction: u64) -> Result<()> {
         let mut status = ScheduleStatus { transaction: None, ..self.schedule.status.clone() };
-        let mut outcome = self.service.progress.outcome(transaction).await.map(drop);
+        let mut outcome = self.service.progress.await_job_outcome(transaction).await.map(drop);
         if outcome.is_ok() {
             status.succeeded_ms = status.started_ms;
             if let Some(retention) = self.schedule.retention {
                 let failed = |error: Error| Error::new(error.state(), format!("could not delete old backups: {error}"));
-                outcome = self.delete_old(retention).await.map_err(failed);
+                outcome = self.delete_old_backups(retention).await.map_err(failed);
             }
         }
         status.failure = outcome.and_then(|()| self.check_databases()).err().map(|error| error.to_string());
-        self.advance(status, None).await
+        self.record_status(status, None).await
     }
 
     /// Applies retention to this cluster's backups of the schedule's databases.
-    async fn delete_old(&self, Retention { backups, days }: Retention) -> Result<()> {
-        let (kept, begun) = (Kept { newest: backups as usize, days }, Instant::now());
-        let scope = Scope { cluster: self.catalog.cluster_id, databases: &self.schedule.databases };
-        let archive = self.service.stores.archive(&self.schedule.options.url)?;
+    async fn delete_old_backups(&self, Retention { backups, days }: Retention) -> Result<()> {
+        let (kept, begun) = (RetentionPolicy { newest: backups as usize, days }, Instant::now());
+        let scope = DeleteScope { cluster: self.catalog.cluster_id, databases: &self.schedule.databases };
+        let archive = self.service.stores.open_store(&self.schedule.options.url)?;
         loop {
-            match archive.delete_within(kept, scope, self.service.context.time_ms()).await {
+            match archive.delete_within(kept, scope, self.service.context.wall_clock_ms()).await {
                 Ok((ids, bytes)) => {
                     tracing::info!(schedule = self.name, backups = ids.len(), bytes, "deleted old backups");
                     return Ok(());
                 }
-                Err(error) if error.state() == SqlState::ObjectInUse && begun.elapsed() < BUSY_MAX => {}
+                Err(error) if error.state() == SqlState::ObjectInUse && begun.elapsed() < BUSY_STORE_TIMEOUT => {}
                 Err(error) => return Err(error),
             }
-            tokio::time::sleep(self.service.context.tick()).await;
+            tokio::time::sleep(self.service.context.job_interval()).await;
         }
     }
 }

@@ -4,93 +4,101 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use archive::{Chunking, Known, Part, Piece, Run, bytes_of};
+use archive::{Blob, BlobIndex, Chunking, RunBackup, VgroupBackup, total_blob_bytes};
 use model::{Result, VgroupId, error};
 use storage::vnode::{Export, ExportedRun};
 
 use super::BackupService;
 use crate::catalog::recovery::backups;
-use crate::peers::recovery::{Attempt, Reach, Report};
-use crate::vgroup::failed;
-use crate::vnodes::files::on_disk;
-use crate::vnodes::scratch::Scratch;
+use crate::peers::recovery::{BackupAttempt, LogBound, TaskResponse};
+use crate::vgroup::halt_to_error;
+use crate::vnodes::files::run_disk_io;
+use crate::vnodes::scratch::ScratchDir;
 
 /// The vnode files that this dnode has set aside for one attempt of a backup.
-pub(super) struct Exports {
-    attempt: Attempt,
-    vnodes: BTreeMap<VgroupId, (Export, Scratch)>,
+pub(crate) struct BackupExports {
+    attempt: BackupAttempt,
+    vnodes: BTreeMap<VgroupId, (Export, ScratchDir)>,
     /// Guards that keep the log entries after the exported files from being purged.
-    holds: Vec<Arc<()>>,
+    log_holds: Vec<Arc<()>>,
 }
 
 impl BackupService {
     /// Sets the files of the given vgroups aside for a backup attempt, and retains their logs until they are uploaded.
-    pub(crate) async fn export(&self, attempt: Attempt, vgroups: Vec<VgroupId>) -> Result<()> {
+    pub(crate) async fn export_vnodes(&self, attempt: BackupAttempt, vgroups: Vec<VgroupId>) -> Result<()> {
         self.router.refresh().await?;
-        let (mut exports, mut bytes) = (Exports { attempt, vnodes: BTreeMap::new(), holds: Vec::new() }, 0);
+        let (mut exports, mut bytes) = (BackupExports { attempt, vnodes: BTreeMap::new(), log_holds: Vec::new() }, 0);
         for vgroup in vgroups {
-            let replica = self.vnodes.own(vgroup)?;
-            exports.holds.push(replica.group.store.hold());
-            let (vnode, folder) = (replica.shard.vnode().map_err(failed)?, self.vnodes.scratch(vgroup, "backup")?);
-            let (export, folder) = on_disk(move || Ok((vnode.export(&folder.0)?, folder))).await?;
+            let replica = self.vnodes.require_replica(vgroup)?;
+            exports.log_holds.push(replica.group.store.block_purge());
+            let (vnode, folder) =
+                (replica.shard.vnode().map_err(halt_to_error)?, self.vnodes.create_scratch_dir(vgroup, "backup")?);
+            let (export, folder) = run_disk_io(move || Ok((vnode.export(&folder.0)?, folder))).await?;
             let files = export.runs.iter().map(|run| &run.file.path).chain([&export.meta]);
             bytes += files.filter_map(|path| path.metadata().ok()).map(|file| file.len()).sum::<u64>();
             exports.vnodes.insert(vgroup, (export, folder));
         }
-        self.progress.tally(attempt.transaction).set(0, bytes);
+        self.progress.job_progress(attempt.transaction).set(0, bytes);
         self.exports.lock().insert(attempt.transaction, exports);
         Ok(())
     }
 
     /// Uploads the exported files of a backup attempt, and each vgroup's log up to its bound in `reaches`. Runs that
     /// are listed in `before` and still stored are not read again.
-    pub(crate) async fn upload(&self, attempt: Attempt, reaches: Vec<Reach>, mut before: Vec<Run>) -> Result<Report> {
+    pub(crate) async fn upload_vnodes(
+        &self,
+        attempt: BackupAttempt,
+        reaches: Vec<LogBound>,
+        mut before: Vec<RunBackup>,
+    ) -> Result<TaskResponse> {
         let lost =
             || error!(CannotConnectNow, "dnode {} has no exported files for this backup", self.context.dnode().0);
         let exports = self.exports.lock().remove(&attempt.transaction);
-        let Exports { mut vnodes, holds, .. } = exports.filter(|of| of.attempt == attempt).ok_or_else(lost)?;
+        let BackupExports { mut vnodes, log_holds: holds, .. } =
+            exports.filter(|of| of.attempt == attempt).ok_or_else(lost)?;
         let catalog = self.context.catalog();
         let (_, backup) = backups(&catalog).find(|(id, _)| *id == attempt.transaction).ok_or_else(lost)?;
-        let archive = self.stores.archive(&backup.options.url)?;
-        archive.join(&backup.id).await?;
-        let known = if backup.options.full { Known::default() } else { archive.known().await? };
+        let archive = self.stores.open_store(&backup.options.url)?;
+        archive.join_backup(&backup.id).await?;
+        let known = if backup.options.full { BlobIndex::default() } else { archive.list_blobs().await? };
         // Upload the logs first. They cannot be purged until then, and the files may take hours.
         let mut pending = Vec::with_capacity(reaches.len());
         for reach in reaches {
             let (export, folder) = vnodes.remove(&reach.vgroup).ok_or_else(lost)?;
             let after = export.position.ok_or_else(lost)?;
-            let (log, _) = self.shipper.store_log(after, reach, |piece| archive.put_piece(piece, &known)).await?;
+            let (log, _) = self.shipper.upload_log(after, reach, |piece| archive.put_blob(piece, &known)).await?;
             #[cfg(test)]
             let log =
-                if crate::tests::simulation::rules::Rule::BackupsReachTheirMoment.is_broken() { vec![] } else { log };
+                if crate::tests::simulation::rules::SafetyRule::BackupsIncludeLog.is_broken() { vec![] } else { log };
             pending.push((reach.vgroup, export, log, folder));
         }
         drop(holds);
         let (tally, throttle, mut parts) =
-            (self.progress.tally(attempt.transaction), &self.stores.throttle, Vec::new());
+            (self.progress.job_progress(attempt.transaction), &self.stores.throttle, Vec::new());
         before.extend(tally.uploaded.lock().iter().cloned());
-        let stored = before.into_iter().filter(|run| run.pieces.iter().all(|piece| known.has(piece)));
-        let mut stored: BTreeMap<String, Vec<Piece>> =
+        let stored = before.into_iter().filter(|run| run.pieces.iter().all(|piece| known.contains(piece)));
+        let mut stored: BTreeMap<String, Vec<Blob>> =
             stored.filter_map(|run| Some((run.origin?, run.pieces))).collect();
         for (vgroup, export, log, _folder) in pending {
             let mut runs = Vec::with_capacity(export.runs.len());
             for ExportedRun { file, rows, times } in export.runs {
                 let same = file.origin.as_ref().and_then(|origin| stored.remove(origin));
                 let is_new = same.is_none();
-                let pieces = match same.inspect(|pieces| tally.add(bytes_of(pieces))) {
+                let pieces = match same.inspect(|pieces| tally.add(total_blob_bytes(pieces))) {
                     Some(pieces) => pieces,
-                    None => archive.put_file(&file.path, Chunking::Fixed, &known, throttle, &tally.done).await?,
+                    None => archive.put_file(&file.path, Chunking::Fixed, &known, throttle, &tally.done_bytes).await?,
                 };
-                let run = Run { pieces, origin: file.origin, rows, times };
+                let run = RunBackup { pieces, origin: file.origin, rows, times };
                 tally.uploaded.lock().extend(is_new.then(|| run.clone()));
                 runs.push(run);
                 // Remove the link now, so that a run that compaction has replaced frees its disk space as early as
                 // possible.
-                on_disk(move || Ok(std::fs::remove_file(file.path).ok())).await?;
+                run_disk_io(move || Ok(std::fs::remove_file(file.path).ok())).await?;
             }
-            let meta = archive.put_file(&export.meta, Chunking::ContentDefined, &known, throttle, &tally.done).await?;
-            parts.push(Part { vgroup, dnode: self.context.dnode(), meta, runs, log });
+            let meta =
+                archive.put_file(&export.meta, Chunking::ContentDefined, &known, throttle, &tally.done_bytes).await?;
+            parts.push(VgroupBackup { vgroup, dnode: self.context.dnode(), meta, runs, log });
         }
-        Ok(Report::Uploaded(parts, known.added()))
+        Ok(TaskResponse::Uploaded(parts, known.uploaded_bytes()))
     }
 }

@@ -3,33 +3,38 @@
 
 use std::collections::BTreeSet;
 
-use model::catalog::{Defined, Dnode, Mnode, Vgroup};
-use model::moves::{Dropped, Purpose};
+use model::catalog::{CatalogOutcome, Dnode, Mnode, Vgroup};
+use model::moves::{DroppedDnode, TransactionKind};
 use model::{Catalog, DatabaseId, DnodeId, Error, Result, error, fail};
 
-use super::outlive::named;
+use super::quorum_recovery::format_dnode;
 use super::{limits, mnode_replica, moves, placement};
-use crate::identity::FOUNDER;
+use crate::identity::FIRST_DNODE;
 
 /// Returns whether a dnode is a member of the cluster, because it created or joined it. A dnode that CREATE DNODE has
 /// only authorized is not a member yet.
 pub(crate) fn has_joined(catalog: &Catalog, dnode: DnodeId) -> bool {
-    dnode == FOUNDER || catalog.joined.contains_key(&dnode)
+    dnode == FIRST_DNODE || catalog.joined.contains_key(&dnode)
 }
 
 /// Returns error 42704 for a dnode that does not exist.
-pub(super) fn no_dnode(dnode: DnodeId) -> Error {
+pub(super) fn unknown_dnode_error(dnode: DnodeId) -> Error {
     error!(UndefinedObject, "dnode {} does not exist", dnode.0)
 }
 
 /// Returns error 55000 for a dnode that is authorized but has never joined.
-pub(super) fn not_joined(dnode: DnodeId) -> Error {
+pub(super) fn not_joined_error(dnode: DnodeId) -> Error {
     error!(ObjectNotInPrerequisiteState, "dnode {} has not joined yet", dnode.0)
         .with_hint("Start the dnode with --first-ep so that it joins the cluster")
 }
 
 /// Applies CREATE DNODE: authorizes a dnode at `endpoint` to join.
-pub(super) fn create(catalog: &mut Catalog, endpoint: &str, support_vnodes: u32, stamp_ms: i64) -> Result<Defined> {
+pub(super) fn create(
+    catalog: &mut Catalog,
+    endpoint: &str,
+    support_vnodes: u32,
+    stamp_ms: i64,
+) -> Result<CatalogOutcome> {
     if catalog.dnodes.values().any(|dnode| dnode.endpoint == endpoint) {
         fail!(DuplicateObject, "dnode \"{endpoint}\" already exists");
     }
@@ -37,7 +42,7 @@ pub(super) fn create(catalog: &mut Catalog, endpoint: &str, support_vnodes: u32,
     catalog.next.dnode = id.next();
     let dnode = Dnode { id, endpoint: endpoint.to_owned(), support_vnodes, created_ms: stamp_ms };
     catalog.dnodes.insert(id, dnode);
-    Ok(Defined::Done)
+    Ok(CatalogOutcome::Done)
 }
 
 /// Records that the dnode at `endpoint` has joined, and returns its id. Rejects a dnode that was dropped, or that
@@ -48,7 +53,7 @@ pub(super) fn join(
     support_vnodes: u32,
     uuid: u128,
     stamp_ms: i64,
-) -> Result<Defined> {
+) -> Result<CatalogOutcome> {
     let known = catalog.dnodes.values().find(|dnode| dnode.endpoint == endpoint).map(|dnode| dnode.id);
     let dropped = catalog.work.dropped.iter().find(|(_, dropped)| dropped.endpoint == endpoint);
     let id = match (known, dropped) {
@@ -64,7 +69,7 @@ pub(super) fn join(
         }
     };
     match catalog.joined.get(&id) {
-        None if id == FOUNDER => {
+        None if id == FIRST_DNODE => {
             fail!(DuplicateObject, "\"{endpoint}\" is the endpoint of the dnode that created the cluster")
         }
         Some(other) if *other != uuid => {
@@ -87,52 +92,52 @@ pub(super) fn join(
         dnode.support_vnodes = support_vnodes;
     }
     if catalog.joined.insert(id, uuid).is_none() {
-        catalog.work.newcomers.insert(id);
+        catalog.work.new_dnodes.insert(id);
     }
-    Ok(Defined::Dnode(id))
+    Ok(CatalogOutcome::Dnode(id))
 }
 
 /// Sets the LEADER_ZONE of a database. An empty `zone` removes it.
-pub(super) fn lead_from(catalog: &mut Catalog, id: DatabaseId, zone: &str) -> Result<Defined> {
+pub(super) fn set_leader_zone(catalog: &mut Catalog, id: DatabaseId, zone: &str) -> Result<CatalogOutcome> {
     super::database(catalog, id)?;
     catalog.check_zone(zone)?;
     let zones = &mut catalog.work.leader_zones;
     if zone.is_empty() {
-        return Ok(if zones.remove(&id).is_some() { Defined::Done } else { Defined::Existed });
+        return Ok(if zones.remove(&id).is_some() { CatalogOutcome::Done } else { CatalogOutcome::Existed });
     }
     zones.insert(id, zone.to_owned());
-    Ok(Defined::Done)
+    Ok(CatalogOutcome::Done)
 }
 
 /// Sets the zone of a dnode. A dnode whose zone changes is rebalanced like a new one, because its replicas may now
 /// belong elsewhere.
-pub(super) fn set_zone(catalog: &mut Catalog, id: DnodeId, zone: &str) -> Result<Defined> {
+pub(super) fn set_zone(catalog: &mut Catalog, id: DnodeId, zone: &str) -> Result<CatalogOutcome> {
     if !catalog.dnodes.contains_key(&id) {
-        return Err(no_dnode(id));
+        return Err(unknown_dnode_error(id));
     }
     if zone.is_empty() {
         catalog.work.zones.remove(&id);
-        return Ok(Defined::Done);
+        return Ok(CatalogOutcome::Done);
     }
-    limits::name("zone", zone, limits::ZONE_NAME_BYTES)?;
+    limits::check_name("zone", zone, limits::ZONE_NAME_BYTES)?;
     if catalog.work.zones.insert(id, zone.to_owned()).as_deref() == Some(zone) {
-        return Ok(Defined::Existed);
+        return Ok(CatalogOutcome::Existed);
     }
     if has_joined(catalog, id) {
-        catalog.work.newcomers.insert(id);
+        catalog.work.new_dnodes.insert(id);
     }
-    Ok(Defined::Done)
+    Ok(CatalogOutcome::Done)
 }
 
 /// Applies CREATE MNODE: makes a dnode a voter of the mnode group.
-pub(super) fn create_mnode(catalog: &mut Catalog, dnode: DnodeId, stamp_ms: i64) -> Result<Defined> {
+pub(super) fn create_mnode(catalog: &mut Catalog, dnode: DnodeId, stamp_ms: i64) -> Result<CatalogOutcome> {
     if !catalog.dnodes.contains_key(&dnode) {
-        return Err(no_dnode(dnode));
+        return Err(unknown_dnode_error(dnode));
     }
     if !has_joined(catalog, dnode) {
-        return Err(not_joined(dnode));
+        return Err(not_joined_error(dnode));
     }
-    if catalog.work.draining(dnode).is_some() {
+    if catalog.work.drain_transaction(dnode).is_some() {
         fail!(ObjectNotInPrerequisiteState, "dnode {} is being dropped", dnode.0);
     }
     if catalog.mnodes.contains_key(&dnode) {
@@ -143,13 +148,13 @@ pub(super) fn create_mnode(catalog: &mut Catalog, dnode: DnodeId, stamp_ms: i64)
     }
     catalog.mnodes.insert(dnode, Mnode { replica: mnode_replica(dnode), created_ms: stamp_ms });
     catalog.work.without_mnode.remove(&dnode);
-    Ok(Defined::Done)
+    Ok(CatalogOutcome::Done)
 }
 
 /// Applies DROP MNODE. The dnode is then not given an mnode automatically again.
-pub(super) fn drop_mnode(catalog: &mut Catalog, dnode: DnodeId) -> Result<Defined> {
+pub(super) fn drop_mnode(catalog: &mut Catalog, dnode: DnodeId) -> Result<CatalogOutcome> {
     if !catalog.dnodes.contains_key(&dnode) {
-        return Err(no_dnode(dnode));
+        return Err(unknown_dnode_error(dnode));
     }
     if !catalog.mnodes.contains_key(&dnode) {
         fail!(UndefinedObject, "dnode {} has no mnode", dnode.0);
@@ -162,20 +167,26 @@ pub(super) fn drop_mnode(catalog: &mut Catalog, dnode: DnodeId) -> Result<Define
         .with_hint("Create another mnode first with CREATE MNODE ON DNODE n"));
     }
     catalog.mnodes.remove(&dnode);
-    if catalog.work.draining(dnode).is_none() {
+    if catalog.work.drain_transaction(dnode).is_none() {
         catalog.work.without_mnode.insert(dnode);
     }
-    Ok(Defined::Done)
+    Ok(CatalogOutcome::Done)
 }
 
-/// Applies DROP DNODE: starts moving all replicas off the dnode. [`gone`] completes the drop.
-pub(super) fn drop(catalog: &mut Catalog, id: DnodeId, force: bool, automatic: bool, stamp_ms: i64) -> Result<Defined> {
-    let Some(dnode) = catalog.dnodes.get(&id) else { return Err(no_dnode(id)) };
+/// Applies DROP DNODE: starts moving all replicas off the dnode. [`finish_drop`] completes the drop.
+pub(super) fn begin_drop(
+    catalog: &mut Catalog,
+    id: DnodeId,
+    force: bool,
+    automatic: bool,
+    stamp_ms: i64,
+) -> Result<CatalogOutcome> {
+    let Some(dnode) = catalog.dnodes.get(&id) else { return Err(unknown_dnode_error(id)) };
     if !has_joined(catalog, id) {
         catalog.dnodes.remove(&id);
-        return Ok(Defined::Done);
+        return Ok(CatalogOutcome::Done);
     }
-    if let Some(transaction) = catalog.work.draining(id) {
+    if let Some(transaction) = catalog.work.drain_transaction(id) {
         return Err(error!(ObjectInUse, "dnode {} is already being dropped", id.0)
             .with_detail(format!("Transaction {transaction} is dropping it"))
             .with_hint("Use SHOW TRANSACTIONS to see the progress"));
@@ -185,49 +196,50 @@ pub(super) fn drop(catalog: &mut Catalog, id: DnodeId, force: bool, automatic: b
     if joined == 1 {
         fail!(ObjectNotInPrerequisiteState, "cannot drop dnode {}: it is the only dnode of the cluster", id.0);
     }
-    let silent = catalog.work.silent.contains_key(&id);
+    let silent = catalog.work.unreachable.contains_key(&id);
     if silent && !force {
         return Err(error!(ObjectNotInPrerequisiteState, "cannot drop dnode {}: it is unreachable", id.0)
             .with_detail("Its vnodes cannot be moved to other dnodes while it is unreachable")
             .with_hint(format!("Use DROP DNODE {} FORCE to drop it if the other dnodes have all of its data", id.0)));
     }
-    if automatic && catalog.work.silent.len() * 3 > joined {
+    if automatic && catalog.work.unreachable.len() * 3 > joined {
         fail!(
             ObjectNotInPrerequisiteState,
             "cannot drop a dnode automatically while more than a third of the dnodes are unreachable"
         );
     }
-    let transaction = moves::begin(catalog, Purpose::DropDnode { dnode: id, force, automatic }, stamp_ms);
+    let transaction =
+        moves::begin_transaction(catalog, TransactionKind::DropDnode { dnode: id, force, automatic }, stamp_ms);
     let concerned: Vec<Vgroup> =
-        catalog.vgroups.values().filter(|vgroup| catalog.kept_at(vgroup, id).next().is_some()).cloned().collect();
+        catalog.vgroups.values().filter(|vgroup| catalog.replicas_at(vgroup, id).next().is_some()).cloned().collect();
     if silent || force {
-        keep_quorum(catalog, &concerned, id)?;
+        check_quorum_without(catalog, &concerned, id)?;
     }
     for vgroup in concerned {
-        if !catalog.target(&vgroup).iter().any(|replica| replica.dnode == id) {
+        if !catalog.target_replicas(&vgroup).iter().any(|replica| replica.dnode == id) {
             // The vgroup is already moving off this dnode.
             continue;
         }
-        let dnodes = elsewhere(catalog, &vgroup, id, force && !automatic)?;
+        let dnodes = hosts_after_drop(catalog, &vgroup, id, force && !automatic)?;
         // A move of this vgroup that is in progress becomes part of this transaction.
         let before = catalog.work.moves.get(&vgroup.id).map(|own| own.transaction);
-        moves::aim(catalog, transaction, vgroup.id, &dnodes);
+        moves::set_target_replicas(catalog, transaction, vgroup.id, &dnodes);
         if let Some(before) = before {
-            moves::settle(catalog, before);
+            moves::end_transaction_if_done(catalog, before);
         }
     }
-    catalog.work.newcomers.remove(&id);
+    catalog.work.new_dnodes.remove(&id);
     if automatic {
         let message = format!("dnode {} at {endpoint} was unreachable for too long and is being dropped", id.0);
-        moves::alert(catalog, id, "dropped", message, stamp_ms);
+        moves::record_alert(catalog, id, "dropped", message, stamp_ms);
     }
-    Ok(Defined::Done)
+    Ok(CatalogOutcome::Done)
 }
 
 /// Chooses the dnodes that will hold a vgroup's data once dnode `id` is dropped. With `fewer`, the vgroup may end up
 /// with fewer replicas if there is no replacement.
-fn elsewhere(catalog: &Catalog, vgroup: &Vgroup, id: DnodeId, fewer: bool) -> Result<Vec<DnodeId>> {
-    let rows = catalog.target(vgroup).iter().filter(|replica| !replica.is_witness());
+fn hosts_after_drop(catalog: &Catalog, vgroup: &Vgroup, id: DnodeId, fewer: bool) -> Result<Vec<DnodeId>> {
+    let rows = catalog.target_replicas(vgroup).iter().filter(|replica| !replica.is_witness());
     let mut dnodes: Vec<DnodeId> = rows.map(|replica| replica.dnode).collect();
     let rows_here = dnodes.iter().position(|dnode| *dnode == id);
     let no_room = || {
@@ -242,7 +254,7 @@ fn elsewhere(catalog: &Catalog, vgroup: &Vgroup, id: DnodeId, fewer: bool) -> Re
         )
     };
     if let Some(at) = rows_here {
-        match placement::substitute(catalog, vgroup, &dnodes) {
+        match placement::choose_new_host(catalog, vgroup, &dnodes) {
             Some(other) => dnodes[at] = other,
             // No reachable dnode can take the replica, so the vgroup continues with one replica fewer.
             None if fewer && dnodes.len() > 1 => {
@@ -251,17 +263,18 @@ fn elsewhere(catalog: &Catalog, vgroup: &Vgroup, id: DnodeId, fewer: bool) -> Re
             None => return Err(no_room()),
         }
     }
-    if dnodes.len().is_multiple_of(2) && !fewer && placement::witness(catalog, vgroup.id, &dnodes).is_none() {
+    if dnodes.len().is_multiple_of(2) && !fewer && placement::choose_witness_host(catalog, vgroup.id, &dnodes).is_none()
+    {
         return Err(no_room());
     }
     Ok(dnodes)
 }
 
 /// Rejects dropping dnode `without` if the remaining reachable replicas of any of `vgroups` would not form a quorum.
-fn keep_quorum(catalog: &Catalog, vgroups: &[Vgroup], without: DnodeId) -> Result<()> {
+fn check_quorum_without(catalog: &Catalog, vgroups: &[Vgroup], without: DnodeId) -> Result<()> {
     let lost = |vgroup: &&Vgroup| {
         let votes = vgroup.replicas.iter().filter(|replica| replica.dnode != without);
-        let votes = votes.filter(|replica| !catalog.work.silent.contains_key(&replica.dnode)).count();
+        let votes = votes.filter(|replica| !catalog.work.unreachable.contains_key(&replica.dnode)).count();
         let carried = vgroup.replicas.iter().any(|replica| replica.dnode == without);
         carried && votes < vgroup.replicas.len() / 2 + 1
     };
@@ -269,8 +282,8 @@ fn keep_quorum(catalog: &Catalog, vgroups: &[Vgroup], without: DnodeId) -> Resul
     if lost.is_empty() {
         return Ok(());
     }
-    let (lost, dnode) = (lost.join(", "), named(catalog, without));
-    let hint = if catalog.work.silent.contains_key(&without) {
+    let (lost, dnode) = (lost.join(", "), format_dnode(catalog, without));
+    let hint = if catalog.work.unreachable.contains_key(&without) {
         format!(
             "Restart this dnode or another one that hosts these vgroups. If they are permanently lost, run \
                  RESTORE VGROUP {lost} ACCEPT DATA LOSS to continue with the remaining replicas, then drop the \
@@ -287,49 +300,53 @@ fn keep_quorum(catalog: &Catalog, vgroups: &[Vgroup], without: DnodeId) -> Resul
 }
 
 /// Completes DROP DNODE once the dnode hosts no replicas. From then on, the other dnodes reject its requests.
-pub(super) fn gone(catalog: &mut Catalog, id: DnodeId, stamp_ms: i64) -> Result<Defined> {
-    let Some(transaction) = catalog.work.draining(id) else { return Ok(Defined::Existed) };
-    if !moves::is_empty(catalog, id) || catalog.mnodes.contains_key(&id) {
+pub(super) fn finish_drop(catalog: &mut Catalog, id: DnodeId, stamp_ms: i64) -> Result<CatalogOutcome> {
+    let Some(transaction) = catalog.work.drain_transaction(id) else { return Ok(CatalogOutcome::Existed) };
+    if !moves::is_drained(catalog, id) || catalog.mnodes.contains_key(&id) {
         fail!(ObjectNotInPrerequisiteState, "dnode {} still hosts a replica or an mnode", id.0);
     }
-    let Some(dnode) = catalog.dnodes.remove(&id) else { return Ok(Defined::Existed) };
+    let Some(dnode) = catalog.dnodes.remove(&id) else { return Ok(CatalogOutcome::Existed) };
     let uuid = catalog.joined.remove(&id).unwrap_or(0);
     let work = &mut catalog.work;
-    work.dropped.insert(id, Dropped { endpoint: dnode.endpoint, uuid, dropped_ms: stamp_ms });
-    work.silent.remove(&id);
-    work.newcomers.remove(&id);
+    work.dropped.insert(id, DroppedDnode { endpoint: dnode.endpoint, uuid, dropped_ms: stamp_ms });
+    work.unreachable.remove(&id);
+    work.new_dnodes.remove(&id);
     work.without_mnode.remove(&id);
     work.zones.remove(&id);
     work.transactions.remove(&transaction);
-    Ok(Defined::Done)
+    Ok(CatalogOutcome::Done)
 }
 
 /// Marks a dnode as unreachable and raises an alert.
-pub(super) fn silent(catalog: &mut Catalog, id: DnodeId, stamp_ms: i64) -> Defined {
-    let Some(dnode) = catalog.dnodes.get(&id) else { return Defined::Existed };
+pub(super) fn mark_unreachable(catalog: &mut Catalog, id: DnodeId, stamp_ms: i64) -> CatalogOutcome {
+    let Some(dnode) = catalog.dnodes.get(&id) else { return CatalogOutcome::Existed };
     let message = format!("dnode {} at {} is unreachable", id.0, dnode.endpoint);
-    if catalog.work.silent.contains_key(&id) {
-        return Defined::Existed;
+    if catalog.work.unreachable.contains_key(&id) {
+        return CatalogOutcome::Existed;
     }
-    catalog.work.silent.insert(id, stamp_ms);
-    moves::alert(catalog, id, "offline", message, stamp_ms);
-    Defined::Done
+    catalog.work.unreachable.insert(id, stamp_ms);
+    moves::record_alert(catalog, id, "offline", message, stamp_ms);
+    CatalogOutcome::Done
 }
 
 /// Marks a dnode as reachable again and records that in an alert.
-pub(super) fn heard(catalog: &mut Catalog, id: DnodeId, stamp_ms: i64) -> Defined {
-    if catalog.work.silent.remove(&id).is_none() {
-        return Defined::Existed;
+pub(super) fn mark_reachable(catalog: &mut Catalog, id: DnodeId, stamp_ms: i64) -> CatalogOutcome {
+    if catalog.work.unreachable.remove(&id).is_none() {
+        return CatalogOutcome::Existed;
     }
-    moves::alert(catalog, id, "online", format!("dnode {} is reachable again", id.0), stamp_ms);
-    Defined::Done
+    moves::record_alert(catalog, id, "online", format!("dnode {} is reachable again", id.0), stamp_ms);
+    CatalogOutcome::Done
 }
 
 /// Raises the cluster's feature level. Fails if any member is missing from `known_by`, the dnodes that confirmed
 /// support for the level; this happens if a dnode joined after they were polled.
-pub(super) fn raise(catalog: &mut Catalog, level: u32, known_by: &BTreeSet<DnodeId>) -> Result<Defined> {
+pub(super) fn raise_feature_level(
+    catalog: &mut Catalog,
+    level: u32,
+    known_by: &BTreeSet<DnodeId>,
+) -> Result<CatalogOutcome> {
     if level <= catalog.level {
-        return Ok(Defined::Existed);
+        return Ok(CatalogOutcome::Existed);
     }
     let mut joined = catalog.dnodes.keys().filter(|dnode| has_joined(catalog, **dnode));
     if let Some(other) = joined.find(|dnode| !known_by.contains(dnode)) {
@@ -340,5 +357,5 @@ pub(super) fn raise(catalog: &mut Catalog, level: u32, known_by: &BTreeSet<Dnode
         );
     }
     catalog.level = level;
-    Ok(Defined::Done)
+    Ok(CatalogOutcome::Done)
 }

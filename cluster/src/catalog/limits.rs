@@ -34,7 +34,7 @@ pub(super) const MNODES_MAX: usize = 3;
 const REPLICA_MAX: u8 = 5;
 
 /// Checks that `name` is valid for an object of the kind `what`, such as "table" or "column".
-pub(super) fn name(what: &str, name: &str, bytes_max: usize) -> Result<()> {
+pub(super) fn check_name(what: &str, name: &str, bytes_max: usize) -> Result<()> {
     if name.is_empty() {
         fail!(InvalidName, "the name of a {what} must not be empty");
     }
@@ -48,13 +48,13 @@ pub(super) fn name(what: &str, name: &str, bytes_max: usize) -> Result<()> {
 }
 
 /// Checks that a comment is not too long.
-pub(super) fn comment(comment: Option<&String>) -> Result<()> {
+pub(super) fn check_comment_length(comment: Option<&String>) -> Result<()> {
     comment.map_or(Ok(()), |text| model::schema::check_comment(text))
 }
 
 /// Checks that database options are valid. The parser already rejects most invalid values, and can report their
 /// position.
-pub(super) fn options(options: &DatabaseOptions) -> Result<()> {
+pub(super) fn check_options(options: &DatabaseOptions) -> Result<()> {
     if !(1..=VGROUPS_MAX).contains(&options.vgroups) {
         fail!(InvalidParameterValue, "VGROUPS must be between 1 and {VGROUPS_MAX}, not {}", options.vgroups);
     }
@@ -72,11 +72,11 @@ pub(super) fn options(options: &DatabaseOptions) -> Result<()> {
         let duration = options.duration_minutes;
         fail!(InvalidParameterValue, "KEEP ({third}m) must not be shorter than DURATION ({duration}m)");
     }
-    comment(options.comment.as_ref())
+    check_comment_length(options.comment.as_ref())
 }
 
 /// Checks that ALTER DATABASE may change the options from `old` to `new`.
-pub(super) fn alterable(old: &DatabaseOptions, new: &DatabaseOptions) -> Result<()> {
+pub(super) fn check_alterable(old: &DatabaseOptions, new: &DatabaseOptions) -> Result<()> {
     let fixed = [
         ("PRECISION", old.precision != new.precision),
         ("VGROUPS", old.vgroups != new.vgroups),
@@ -96,9 +96,9 @@ pub(super) fn alterable(old: &DatabaseOptions, new: &DatabaseOptions) -> Result<
 }
 
 /// Checks the name, comment and type parameters of a column or tag.
-pub(super) fn column(what: &str, column: &Column) -> Result<()> {
-    name(what, &column.name, COLUMN_NAME_BYTES)?;
-    comment(column.comment.as_ref())?;
+pub(super) fn check_column(what: &str, column: &Column) -> Result<()> {
+    check_name(what, &column.name, COLUMN_NAME_BYTES)?;
+    check_comment_length(column.comment.as_ref())?;
     let (length, most) = match column.data_type {
         DataType::Varchar(n) | DataType::Varbinary(n) | DataType::Geometry(n) | DataType::Char(n) => (n, VARCHAR_MAX),
         DataType::NChar(n) => (n, NCHAR_MAX),
@@ -128,7 +128,7 @@ pub(super) fn column(what: &str, column: &Column) -> Result<()> {
 }
 
 /// Returns the maximum size of a column's value in a row, in bytes, as TDengine counts it.
-fn bytes(column: &Column) -> u64 {
+fn max_value_bytes(column: &Column) -> u64 {
     match column.data_type {
         DataType::NChar(n) => u64::from(n) * 4 + 2,
         DataType::Varchar(n) | DataType::Varbinary(n) | DataType::Geometry(n) => u64::from(n) + 2,
@@ -138,7 +138,7 @@ fn bytes(column: &Column) -> u64 {
 
 /// Checks the number, total size and name uniqueness of a relation's columns and tags. TDengine's row size limit
 /// applies only to time-series tables.
-pub(super) fn shape(kind: RelationKind, columns: &[Column], tags: &[Column]) -> Result<()> {
+pub(super) fn check_schema(kind: RelationKind, columns: &[Column], tags: &[Column]) -> Result<()> {
     if columns.len() + tags.len() > COLUMNS_MAX {
         let count = columns.len() + tags.len();
         fail!(TooManyColumns, "a table can have at most {COLUMNS_MAX} columns and tags, not {count}");
@@ -146,7 +146,7 @@ pub(super) fn shape(kind: RelationKind, columns: &[Column], tags: &[Column]) -> 
     if tags.len() > TAGS_MAX {
         fail!(TooManyColumns, "a super table can have at most {TAGS_MAX} tags, not {}", tags.len());
     }
-    let row: u64 = columns.iter().map(bytes).sum();
+    let row: u64 = columns.iter().map(max_value_bytes).sum();
     if kind != RelationKind::Plain && row > ROW_BYTES_MAX {
         fail!(TooManyColumns, "row is too large: the columns total {row} bytes, the maximum is {ROW_BYTES_MAX}");
     }
@@ -154,7 +154,7 @@ pub(super) fn shape(kind: RelationKind, columns: &[Column], tags: &[Column]) -> 
     if json && tags.len() > 1 {
         fail!(InvalidTableDefinition, "a JSON tag must be the only tag");
     }
-    let tag_bytes: u64 = tags.iter().map(bytes).sum();
+    let tag_bytes: u64 = tags.iter().map(max_value_bytes).sum();
     if tag_bytes > TAG_BYTES_MAX {
         fail!(TooManyColumns, "tags are too large: they total {tag_bytes} bytes, the maximum is {TAG_BYTES_MAX}");
     }

@@ -1,41 +1,41 @@
 //! Spreads mnodes over zones. The first dnodes to join become mnodes, so an mnode moves when a dnode in a better zone
 //! appears.
 
-use model::catalog::Defined;
+use model::catalog::CatalogOutcome;
 use model::{Catalog, DnodeId, Result};
 
 use super::dnodes;
-use super::placement::in_zone_of;
+use super::placement::count_in_zone;
 
 /// Finds an mnode that shares its zone with other mnodes, and a dnode where it would share a zone with fewer. Returns
 /// both as `(from, to)`.
 ///
 /// `able` reports whether a dnode can vote now. All mnodes must be able to, because a move needs a quorum of both the
 /// old and the new members. In a tie, the mnode on `leader` stays.
-pub(crate) fn better_place(
+pub(crate) fn find_mnode_move(
     catalog: &Catalog,
     leader: DnodeId,
     able: impl Fn(DnodeId) -> bool,
 ) -> Option<(DnodeId, DnodeId)> {
     let (work, all) = (&catalog.work, catalog.mnodes.keys().copied().collect::<Vec<_>>());
-    let stays = |dnode: DnodeId| able(dnode) && work.draining(dnode).is_none();
+    let stays = |dnode: DnodeId| able(dnode) && work.drain_transaction(dnode).is_none();
     if !all.iter().all(|dnode| stays(*dnode)) {
         return None;
     }
-    let from = *all.iter().max_by_key(|dnode| (in_zone_of(catalog, **dnode, &all), **dnode != leader))?;
+    let from = *all.iter().max_by_key(|dnode| (count_in_zone(catalog, **dnode, &all), **dnode != leader))?;
     let others: Vec<DnodeId> = all.iter().copied().filter(|dnode| *dnode != from).collect();
     // Skip dnodes without a zone, which may be about to report one. An arbitrator is assumed to be in a separate zone.
     let places = catalog.dnodes.values().filter(|to| work.zones.contains_key(&to.id) || to.is_arbitrator());
     let free = places.filter(|to| stays(to.id) && !all.contains(&to.id) && !work.without_mnode.contains(&to.id));
-    let (company, _, to) = free.map(|to| (in_zone_of(catalog, to.id, &others), to.is_arbitrator(), to.id)).min()?;
-    (company < in_zone_of(catalog, from, &others)).then_some((from, to))
+    let (company, _, to) = free.map(|to| (count_in_zone(catalog, to.id, &others), to.is_arbitrator(), to.id)).min()?;
+    (company < count_in_zone(catalog, from, &others)).then_some((from, to))
 }
 
 /// Moves an mnode in one step, so that the number of mnodes never drops. Unlike DROP MNODE, this does not exclude
 /// `from` from getting an mnode again.
-pub(super) fn relocate(catalog: &mut Catalog, from: DnodeId, to: DnodeId, stamp_ms: i64) -> Result<Defined> {
+pub(super) fn relocate(catalog: &mut Catalog, from: DnodeId, to: DnodeId, stamp_ms: i64) -> Result<CatalogOutcome> {
     if catalog.mnodes.remove(&from).is_none() {
-        return Ok(Defined::Existed);
+        return Ok(CatalogOutcome::Existed);
     }
     dnodes::create_mnode(catalog, to, stamp_ms)
 }

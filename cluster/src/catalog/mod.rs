@@ -8,26 +8,26 @@ mod dnodes;
 mod limits;
 pub(crate) mod mnodes;
 pub(crate) mod moves;
-pub(crate) mod outlive;
-pub(crate) mod pairs;
 pub(crate) mod placement;
 pub(crate) mod presets;
+pub(crate) mod quorum_recovery;
 pub(crate) mod recovery;
 mod relation;
+pub(crate) mod replication;
 mod serial;
 pub(crate) mod split;
 mod users;
 
 use std::sync::Arc;
 
-use model::catalog::{CatalogChange, Database, Defined, Dnode, Mnode, User, Vgroup, View};
+use model::catalog::{CatalogChange, CatalogOutcome, Database, Dnode, Mnode, User, Vgroup, View};
 use model::options::DatabaseOptions;
 use model::{Catalog, DatabaseId, DnodeId, Result, VgroupId, error, fail};
 
-use crate::identity::FOUNDER;
+use crate::identity::FIRST_DNODE;
 
 pub(crate) use dnodes::has_joined;
-use dnodes::{no_dnode, not_joined};
+use dnodes::{not_joined_error, unknown_dnode_error};
 
 /// The names of the databases that consist of system tables.
 pub const SYSTEM_DATABASES: [&str; 3] = ["information_schema", "performance_schema", "pg_catalog"];
@@ -44,13 +44,13 @@ pub const ROOT: &str = "root";
 /// # Errors
 ///
 /// The error to report to the client if the change is rejected. The catalog is then unchanged.
-pub fn apply(catalog: &Catalog, change: &CatalogChange, stamp_ms: i64) -> Result<(Catalog, Defined)> {
-    recovery::standby::admit(catalog, change)?;
-    recovery::archival::admit(catalog, change)?;
+pub fn apply(catalog: &Catalog, change: &CatalogChange, stamp_ms: i64) -> Result<(Catalog, CatalogOutcome)> {
+    recovery::standby::check_change(catalog, change)?;
+    recovery::archival::check_drop_lock(catalog, change)?;
     let mut next = catalog.clone();
     let defined = match change {
         CatalogChange::Found { cluster_id, endpoint, support_vnodes } => {
-            found(&mut next, *cluster_id, endpoint, *support_vnodes, stamp_ms)?
+            create_cluster(&mut next, *cluster_id, endpoint, *support_vnodes, stamp_ms)?
         }
         CatalogChange::CreateDatabase { name, options, if_not_exists } => {
             create_database(&mut next, name, options, *if_not_exists, stamp_ms)?
@@ -69,7 +69,7 @@ pub fn apply(catalog: &Catalog, change: &CatalogChange, stamp_ms: i64) -> Result
         CatalogChange::PutUser { user, create } => users::put(&mut next, user, *create, stamp_ms)?,
         CatalogChange::AlterUser { name, created_ms, fields } => users::alter(&mut next, name, *created_ms, fields)?,
         CatalogChange::DropUser { name } => users::drop(&mut next, name)?,
-        CatalogChange::TakeWriter => take_writer(&mut next),
+        CatalogChange::TakeWriter => allocate_writer(&mut next),
         CatalogChange::CreateDnode { endpoint, support_vnodes } => {
             dnodes::create(&mut next, endpoint, *support_vnodes, stamp_ms)?
         }
@@ -78,50 +78,50 @@ pub fn apply(catalog: &Catalog, change: &CatalogChange, stamp_ms: i64) -> Result
             dnodes::join(&mut next, endpoint, *support_vnodes, *uuid, stamp_ms)?
         }
         CatalogChange::TakeSerials { suid, column, floor, count } => {
-            serial::take(&mut next, *suid, *column, *floor, *count)?
+            serial::allocate(&mut next, *suid, *column, *floor, *count)?
         }
         CatalogChange::Redistribute { vgroup, dnodes } => moves::redistribute(&mut next, *vgroup, dnodes, stamp_ms)?,
         CatalogChange::Balance => moves::balance(&mut next, stamp_ms),
-        CatalogChange::MoveDone { vgroup, transaction } => moves::done(&mut next, *vgroup, *transaction),
-        CatalogChange::KillTransaction(id) => moves::kill(&mut next, *id)?,
+        CatalogChange::MoveDone { vgroup, transaction } => moves::finish_move(&mut next, *vgroup, *transaction),
+        CatalogChange::KillTransaction(id) => moves::kill_transaction(&mut next, *id)?,
         CatalogChange::DropDnode { dnode, force, automatic } => {
-            dnodes::drop(&mut next, *dnode, *force, *automatic, stamp_ms)?
+            dnodes::begin_drop(&mut next, *dnode, *force, *automatic, stamp_ms)?
         }
-        CatalogChange::DnodeGone(dnode) => dnodes::gone(&mut next, *dnode, stamp_ms)?,
+        CatalogChange::DnodeGone(dnode) => dnodes::finish_drop(&mut next, *dnode, stamp_ms)?,
         CatalogChange::DropMnode(dnode) => dnodes::drop_mnode(&mut next, *dnode)?,
         CatalogChange::MoveMnode { from, to } => mnodes::relocate(&mut next, *from, *to, stamp_ms)?,
-        CatalogChange::DnodeSilent(dnode) => dnodes::silent(&mut next, *dnode, stamp_ms),
-        CatalogChange::DnodeHeard(dnode) => dnodes::heard(&mut next, *dnode, stamp_ms),
+        CatalogChange::DnodeSilent(dnode) => dnodes::mark_unreachable(&mut next, *dnode, stamp_ms),
+        CatalogChange::DnodeHeard(dnode) => dnodes::mark_reachable(&mut next, *dnode, stamp_ms),
         CatalogChange::SetZone { dnode, zone } => dnodes::set_zone(&mut next, *dnode, zone)?,
         CatalogChange::AcceptLoss(vgroup) => moves::accept_loss(&mut next, *vgroup, stamp_ms)?,
-        CatalogChange::LeaderZone { database, zone } => dnodes::lead_from(&mut next, *database, zone)?,
+        CatalogChange::LeaderZone { database, zone } => dnodes::set_leader_zone(&mut next, *database, zone)?,
         CatalogChange::Split(vgroup) => split::begin(&mut next, *vgroup, stamp_ms)?,
         CatalogChange::SplitReady { vgroup, transaction, replica } => {
-            split::ready(&mut next, *vgroup, *transaction, *replica)
+            split::record_ready(&mut next, *vgroup, *transaction, *replica)
         }
-        CatalogChange::RaiseLevel { level, known_by } => dnodes::raise(&mut next, *level, known_by)?,
-        CatalogChange::Outlive { vgroup, replica } => outlive::begin(&mut next, *vgroup, *replica, stamp_ms)?,
+        CatalogChange::RaiseLevel { level, known_by } => dnodes::raise_feature_level(&mut next, *level, known_by)?,
+        CatalogChange::Outlive { vgroup, replica } => quorum_recovery::begin(&mut next, *vgroup, *replica, stamp_ms)?,
         CatalogChange::Recovery(change) => recovery::apply(&mut next, change, stamp_ms)?,
         CatalogChange::Preset(change) => presets::apply(&mut next, change)?,
-        CatalogChange::Replication(change) => pairs::apply(&mut next, change, stamp_ms)?,
+        CatalogChange::Replication(change) => replication::apply(&mut next, change, stamp_ms)?,
     };
-    recovery::follow(catalog, &mut next, stamp_ms);
-    recovery::remote::check(catalog, &next)?;
-    presets::follow(catalog, &mut next, stamp_ms);
-    pairs::follow(catalog, &mut next, change, stamp_ms);
+    recovery::after_change(catalog, &mut next, stamp_ms);
+    recovery::remote_wal::check(catalog, &next)?;
+    presets::after_change(catalog, &mut next, stamp_ms);
+    replication::after_change(catalog, &mut next, change, stamp_ms);
     if !next.serials.is_empty() {
-        serial::forget(&mut next, change);
+        serial::prune_counters(&mut next, change);
     }
     Ok((next, defined))
 }
 
-fn found(
+fn create_cluster(
     catalog: &mut Catalog,
     cluster_id: u64,
     endpoint: &str,
     support_vnodes: u32,
     stamp_ms: i64,
-) -> Result<Defined> {
+) -> Result<CatalogOutcome> {
     if catalog.cluster_id != 0 {
         fail!(DuplicateObject, "the cluster is already initialized");
     }
@@ -145,12 +145,12 @@ fn found(
         created_ms: stamp_ms,
     };
     catalog.users.insert(root.name.clone(), root);
-    Ok(Defined::Done)
+    Ok(CatalogOutcome::Done)
 }
 
-const fn take_writer(catalog: &mut Catalog) -> Defined {
+const fn allocate_writer(catalog: &mut Catalog) -> CatalogOutcome {
     catalog.next.writer += 1;
-    Defined::Writer(catalog.next.writer - 1)
+    CatalogOutcome::Writer(catalog.next.writer - 1)
 }
 
 /// Returns the id of a dnode's replica of the mnode group. Every dnode replicates that group, but only mnodes vote in
@@ -159,7 +159,7 @@ const fn take_writer(catalog: &mut Catalog) -> Defined {
 /// Dnode ids are never reused, so these ids are not either. They are above all replica ids that the catalog allocates.
 /// The exception is the first dnode, whose replica id the catalog did allocate.
 pub(crate) fn mnode_replica(dnode: DnodeId) -> u64 {
-    if dnode == FOUNDER { 1 } else { 1 << 32 | u64::from(dnode.0) }
+    if dnode == FIRST_DNODE { 1 } else { 1 << 32 | u64::from(dnode.0) }
 }
 
 fn create_database(
@@ -168,18 +168,18 @@ fn create_database(
     options: &DatabaseOptions,
     if_not_exists: bool,
     stamp_ms: i64,
-) -> Result<Defined> {
+) -> Result<CatalogOutcome> {
     if if_not_exists && catalog.databases.contains_key(name) {
-        return Ok(Defined::Existed);
+        return Ok(CatalogOutcome::Existed);
     }
-    free_name(catalog, name, false)?;
-    limits::options(options)?;
+    check_database_name(catalog, name, false)?;
+    limits::check_options(options)?;
     let id = catalog.next.database;
     catalog.next.database = id.next();
     let mut vgroups = Vec::new();
     for (hash_begin, hash_end) in model::hash::hash_ranges(options.vgroups) {
         let vgroup = catalog.next.vgroup;
-        let replicas = placement::place(catalog, options.replica)?;
+        let replicas = placement::place_vgroup(catalog, options.replica)?;
         catalog.next.vgroup = vgroup.next();
         catalog.vgroups.insert(vgroup, Vgroup { id: vgroup, database: id, hash_begin, hash_end, replicas, epoch: 1 });
         vgroups.push(vgroup);
@@ -194,13 +194,13 @@ fn create_database(
         vgroups,
     };
     catalog.databases.insert(name.to_owned(), Arc::new(database));
-    Ok(Defined::Done)
+    Ok(CatalogOutcome::Done)
 }
 
 /// Checks that `name` is valid for a new database and not in use. With `replace`, an existing database may have the
 /// name.
-fn free_name(catalog: &Catalog, name: &str, replace: bool) -> Result<()> {
-    limits::name("database", name, limits::DATABASE_NAME_BYTES)?;
+fn check_database_name(catalog: &Catalog, name: &str, replace: bool) -> Result<()> {
+    limits::check_name("database", name, limits::DATABASE_NAME_BYTES)?;
     if SYSTEM_DATABASES.contains(&name) {
         fail!(DuplicateDatabase, "database name \"{name}\" is reserved for system tables");
     }
@@ -217,28 +217,33 @@ fn free_name(catalog: &Catalog, name: &str, replace: bool) -> Result<()> {
 
 /// Checks that `name` is a valid table name.
 pub(crate) fn check_table_name(name: &str) -> Result<()> {
-    limits::name("table", name, limits::TABLE_NAME_BYTES)
+    limits::check_name("table", name, limits::TABLE_NAME_BYTES)
 }
 
-fn alter_database(catalog: &mut Catalog, id: DatabaseId, options: &DatabaseOptions, stamp_ms: i64) -> Result<Defined> {
+fn alter_database(
+    catalog: &mut Catalog,
+    id: DatabaseId,
+    options: &DatabaseOptions,
+    stamp_ms: i64,
+) -> Result<CatalogOutcome> {
     let old = database(catalog, id)?.options.clone();
-    limits::options(options)?;
-    limits::alterable(&old, options)?;
+    limits::check_options(options)?;
+    limits::check_alterable(&old, options)?;
     if options.replica != old.replica {
-        moves::replica(catalog, id, old.replica, options.replica, stamp_ms)?;
+        moves::set_replica_count(catalog, id, old.replica, options.replica, stamp_ms)?;
     }
     database_mut(catalog, id)?.options = options.clone();
-    Ok(Defined::Done)
+    Ok(CatalogOutcome::Done)
 }
 
-fn drop_database(catalog: &mut Catalog, id: DatabaseId) -> Result<Defined> {
-    pairs::may_drop(catalog, id)?;
+fn drop_database(catalog: &mut Catalog, id: DatabaseId) -> Result<CatalogOutcome> {
+    replication::check_droppable(catalog, id)?;
     let name = database(catalog, id)?.name.clone();
     catalog.databases.remove(&name);
     catalog.vgroups.retain(|_, vgroup| vgroup.database != id);
-    recovery::forget(catalog, id);
-    moves::forget_dropped(catalog);
-    Ok(Defined::Done)
+    recovery::remove_database_state(catalog, id);
+    moves::prune_dropped(catalog);
+    Ok(CatalogOutcome::Done)
 }
 
 fn create_view(
@@ -248,8 +253,8 @@ fn create_view(
     query: &str,
     or_replace: bool,
     stamp_ms: i64,
-) -> Result<Defined> {
-    limits::name("view", name, limits::TABLE_NAME_BYTES)?;
+) -> Result<CatalogOutcome> {
+    limits::check_name("view", name, limits::TABLE_NAME_BYTES)?;
     let suid = catalog.next.suid;
     let database = database_mut(catalog, id)?;
     if database.relations.contains_key(name) || (database.views.contains_key(name) && !or_replace) {
@@ -258,28 +263,28 @@ fn create_view(
     let view = View { suid, name: name.to_owned(), query: query.to_owned(), created_ms: stamp_ms };
     database.views.insert(name.to_owned(), Arc::new(view));
     catalog.next.suid = suid.next();
-    Ok(Defined::Relation(suid))
+    Ok(CatalogOutcome::Relation(suid))
 }
 
-fn drop_view(catalog: &mut Catalog, id: DatabaseId, name: &str) -> Result<Defined> {
+fn drop_view(catalog: &mut Catalog, id: DatabaseId, name: &str) -> Result<CatalogOutcome> {
     match database_mut(catalog, id)?.views.remove(name) {
-        Some(_) => Ok(Defined::Done),
+        Some(_) => Ok(CatalogOutcome::Done),
         None => Err(error!(UndefinedTable, "view \"{name}\" does not exist")),
     }
 }
 
 /// Returns the database with this id, or error 3D000.
 fn database(catalog: &Catalog, id: DatabaseId) -> Result<&Arc<Database>> {
-    catalog.database_by_id(id).ok_or_else(|| gone(id))
+    catalog.database_by_id(id).ok_or_else(|| database_dropped_error(id))
 }
 
 /// Returns the database with this id for modification, and copies it first if it is shared.
 fn database_mut(catalog: &mut Catalog, id: DatabaseId) -> Result<&mut Database> {
     let found = catalog.databases.values_mut().find(|database| database.id == id);
-    found.map(Arc::make_mut).ok_or_else(|| gone(id))
+    found.map(Arc::make_mut).ok_or_else(|| database_dropped_error(id))
 }
 
-fn gone(id: DatabaseId) -> model::Error {
+fn database_dropped_error(id: DatabaseId) -> model::Error {
     error!(InvalidCatalogName, "database {id} does not exist")
         .with_detail("It was dropped while the statement was running")
 }

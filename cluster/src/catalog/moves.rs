@@ -4,8 +4,8 @@
 //! The catalog only records the target replicas of a move. The vgroup's leader carries the move out (`moves/mod.rs`)
 //! and then reports [`done`]. Until then, every replica that was ever part of the move is kept.
 
-use model::catalog::{Defined, Replica};
-use model::moves::{ALERTS_MAX, Alert, Move, Purpose, Transaction};
+use model::catalog::{CatalogOutcome, Replica};
+use model::moves::{ALERTS_MAX, Alert, Move, Transaction, TransactionKind};
 use model::{Catalog, DatabaseId, DnodeId, Error, Result, VgroupId, error, fail};
 
 use super::{placement, vgroup};
@@ -14,10 +14,11 @@ use super::{placement, vgroup};
 const MOVES_MAX: usize = 4;
 
 /// Returns the vgroups whose moves may run now. A move to an unreachable dnode is queued after the others.
-pub(crate) fn under_way(catalog: &Catalog) -> Vec<VgroupId> {
+pub(crate) fn active_moves(catalog: &Catalog) -> Vec<VgroupId> {
     let work = &catalog.work;
-    let waits =
-        |own: &Move| own.target.iter().any(|new| work.silent.contains_key(&new.dnode) && own.made.contains(new));
+    let waits = |own: &Move| {
+        own.target.iter().any(|new| work.unreachable.contains_key(&new.dnode) && own.created.contains(new))
+    };
     // Splits go first, because they block writers.
     let rank =
         |(vgroup, own): (&VgroupId, &Move)| (catalog.split_of(*vgroup).is_none(), waits(own), own.transaction, *vgroup);
@@ -27,14 +28,14 @@ pub(crate) fn under_way(catalog: &Catalog) -> Vec<VgroupId> {
 }
 
 /// Returns error 55006 if the vgroup is being moved. A vgroup can have only one move at a time.
-pub(super) fn at_rest(catalog: &Catalog, id: VgroupId) -> Result<()> {
+pub(super) fn check_not_moving(catalog: &Catalog, id: VgroupId) -> Result<()> {
     match catalog.work.moves.get(&id) {
-        Some(under_way) => Err(busy(id, under_way.transaction)),
+        Some(under_way) => Err(busy_error(id, under_way.transaction)),
         None => Ok(()),
     }
 }
 
-fn busy(id: VgroupId, transaction: u64) -> Error {
+fn busy_error(id: VgroupId, transaction: u64) -> Error {
     error!(ObjectInUse, "the replicas of vgroup {} are already being changed", id.0)
         .with_detail(format!("Transaction {transaction} is changing them"))
         .with_hint(format!(
@@ -43,7 +44,7 @@ fn busy(id: VgroupId, transaction: u64) -> Error {
 }
 
 /// Registers a new cluster transaction and returns its id.
-pub(super) fn begin(catalog: &mut Catalog, purpose: Purpose, stamp_ms: i64) -> u64 {
+pub(super) fn begin_transaction(catalog: &mut Catalog, purpose: TransactionKind, stamp_ms: i64) -> u64 {
     let work = &mut catalog.work;
     work.last_transaction += 1;
     let transaction = Transaction { purpose, created_ms: stamp_ms, moves: 0, killed: false };
@@ -53,12 +54,12 @@ pub(super) fn begin(catalog: &mut Catalog, purpose: Purpose, stamp_ms: i64) -> u
 
 /// Sets the target replicas of a vgroup to `dnodes`, plus a witness if their number is even and a dnode can host one. A
 /// dnode that already has a replica keeps it; the others get new replicas.
-pub(super) fn aim(catalog: &mut Catalog, transaction: u64, id: VgroupId, dnodes: &[DnodeId]) {
-    super::split::give_up(catalog, id);
+pub(super) fn set_target_replicas(catalog: &mut Catalog, transaction: u64, id: VgroupId, dnodes: &[DnodeId]) {
+    super::split::abort(catalog, id);
     let Some(vgroup) = catalog.vgroups.get(&id) else { return };
     let known = vgroup.replicas.clone();
-    let mut made = catalog.work.moves.get(&id).map(|own| own.made.clone()).unwrap_or_default();
-    let witness = placement::witness(catalog, id, dnodes).map(|dnode| (dnode, true));
+    let mut made = catalog.work.moves.get(&id).map(|own| own.created.clone()).unwrap_or_default();
+    let witness = placement::choose_witness_host(catalog, id, dnodes).map(|dnode| (dnode, true));
     let target = dnodes.iter().map(|dnode| (*dnode, false)).chain(witness);
     let target: Vec<Replica> = target
         .map(|(dnode, witness)| {
@@ -74,38 +75,47 @@ pub(super) fn aim(catalog: &mut Catalog, transaction: u64, id: VgroupId, dnodes:
     if let Some(of) = catalog.work.transactions.get_mut(&transaction) {
         of.moves += 1;
     }
-    catalog.work.moves.insert(id, Move { transaction, target, made });
+    catalog.work.moves.insert(id, Move { transaction, target, created: made });
 }
 
 /// Removes a transaction that has no moves left. DROP DNODE, backup and restore transactions are kept unless they were
 /// killed, because they end by other means.
-pub(super) fn settle(catalog: &mut Catalog, transaction: u64) {
+pub(super) fn end_transaction_if_done(catalog: &mut Catalog, transaction: u64) {
     let work = &mut catalog.work;
     let open = work.moves.values().any(|own| own.transaction == transaction);
     let Some(own) = work.transactions.get(&transaction) else { return };
     if !open
-        && (own.killed || !matches!(own.purpose, Purpose::DropDnode { .. } | Purpose::Backup(_) | Purpose::Restore(_)))
+        && (own.killed
+            || !matches!(
+                own.purpose,
+                TransactionKind::DropDnode { .. } | TransactionKind::Backup(_) | TransactionKind::Restore(_)
+            ))
     {
         work.transactions.remove(&transaction);
     }
 }
 
 /// Removes the moves and other records of vgroups and databases that no longer exist.
-pub(super) fn forget_dropped(catalog: &mut Catalog) {
+pub(super) fn prune_dropped(catalog: &mut Catalog) {
     let Catalog { work, vgroups, databases, .. } = catalog;
     work.leader_zones.retain(|id, _| databases.values().any(|database| database.id == *id));
     work.moves.retain(|vgroup, _| vgroups.contains_key(vgroup));
     work.accepted_losses.retain(|vgroup, _| vgroups.contains_key(vgroup));
     let all: Vec<u64> = work.transactions.keys().copied().collect();
     for transaction in all {
-        settle(catalog, transaction);
+        end_transaction_if_done(catalog, transaction);
     }
 }
 
 /// Applies REDISTRIBUTE VGROUP: starts moving the vgroup's replicas to `dnodes`.
-pub(super) fn redistribute(catalog: &mut Catalog, id: VgroupId, dnodes: &[DnodeId], stamp_ms: i64) -> Result<Defined> {
+pub(super) fn redistribute(
+    catalog: &mut Catalog,
+    id: VgroupId,
+    dnodes: &[DnodeId],
+    stamp_ms: i64,
+) -> Result<CatalogOutcome> {
     let own = vgroup(catalog, id)?;
-    at_rest(catalog, id)?;
+    check_not_moving(catalog, id)?;
     let have = own.vnodes().count();
     if dnodes.len() != have {
         return Err(error!(
@@ -122,36 +132,42 @@ pub(super) fn redistribute(catalog: &mut Catalog, id: VgroupId, dnodes: &[DnodeI
             fail!(InvalidParameterValue, "dnode {} specified more than once", dnode.0);
         }
         if own.vnodes().all(|replica| replica.dnode != *dnode) {
-            placement::may_carry(catalog, *dnode)?;
+            placement::check_capacity(catalog, *dnode)?;
         }
     }
     if own.vnodes().all(|replica| seen.contains(&replica.dnode)) {
-        return Ok(Defined::Existed);
+        return Ok(CatalogOutcome::Existed);
     }
-    let transaction = begin(catalog, Purpose::Redistribute(id), stamp_ms);
-    aim(catalog, transaction, id, dnodes);
-    Ok(Defined::Done)
+    let transaction = begin_transaction(catalog, TransactionKind::Redistribute(id), stamp_ms);
+    set_target_replicas(catalog, transaction, id, dnodes);
+    Ok(CatalogOutcome::Done)
 }
 
 /// Applies ALTER DATABASE … REPLICA: changes every vgroup of the database from `before` to `replica` replicas.
-pub(super) fn replica(catalog: &mut Catalog, id: DatabaseId, before: u8, replica: u8, stamp_ms: i64) -> Result<()> {
-    placement::enough(catalog, replica)?;
+pub(super) fn set_replica_count(
+    catalog: &mut Catalog,
+    id: DatabaseId,
+    before: u8,
+    replica: u8,
+    stamp_ms: i64,
+) -> Result<()> {
+    placement::check_enough_dnodes(catalog, replica)?;
     let vgroups = super::database(catalog, id)?.vgroups.clone();
-    vgroups.iter().try_for_each(|vgroup| at_rest(catalog, *vgroup))?;
-    let transaction = begin(catalog, Purpose::Replica { database: id, before }, stamp_ms);
+    vgroups.iter().try_for_each(|vgroup| check_not_moving(catalog, *vgroup))?;
+    let transaction = begin_transaction(catalog, TransactionKind::Replica { database: id, before }, stamp_ms);
     for vgroup in vgroups {
-        let dnodes = placement::resized(catalog, vgroup, usize::from(replica))?;
-        aim(catalog, transaction, vgroup, &dnodes);
+        let dnodes = placement::plan_resize(catalog, vgroup, usize::from(replica))?;
+        set_target_replicas(catalog, transaction, vgroup, &dnodes);
     }
-    settle(catalog, transaction);
+    end_transaction_if_done(catalog, transaction);
     Ok(())
 }
 
 /// Applies BALANCE VGROUP: creates missing replicas where there is capacity, moves witnesses to an arbitrator, and
 /// spreads replicas evenly.
-pub(super) fn balance(catalog: &mut Catalog, stamp_ms: i64) -> Defined {
-    let transaction = begin(catalog, Purpose::Balance, stamp_ms);
-    catalog.work.newcomers.clear();
+pub(super) fn balance(catalog: &mut Catalog, stamp_ms: i64) -> CatalogOutcome {
+    let transaction = begin_transaction(catalog, TransactionKind::Balance, stamp_ms);
+    catalog.work.new_dnodes.clear();
     let resting: Vec<VgroupId> =
         catalog.vgroups.keys().filter(|id| !catalog.work.moves.contains_key(id)).copied().collect();
     for id in resting {
@@ -160,60 +176,60 @@ pub(super) fn balance(catalog: &mut Catalog, stamp_ms: i64) -> Defined {
         let mut dnodes: Vec<DnodeId> = vgroup.vnodes().map(|replica| replica.dnode).collect();
         let witness = vgroup.replicas.iter().find(|replica| replica.is_witness()).map(|witness| witness.dnode);
         let lacks = dnodes.len() < wanted;
-        if lacks && let Ok(more) = placement::resized(catalog, id, wanted) {
+        if lacks && let Ok(more) = placement::plan_resize(catalog, id, wanted) {
             dnodes = more;
-        } else if placement::witness(catalog, id, &dnodes) == witness {
+        } else if placement::choose_witness_host(catalog, id, &dnodes) == witness {
             continue;
         }
-        aim(catalog, transaction, id, &dnodes);
+        set_target_replicas(catalog, transaction, id, &dnodes);
     }
     let other = |id: &&VgroupId| catalog.work.moves.get(id).is_none_or(|own| own.transaction == transaction);
     let all: Vec<VgroupId> = catalog.vgroups.keys().filter(other).copied().collect();
     for id in all {
-        while let Some(dnodes) = placement::spread(catalog, id) {
-            aim(catalog, transaction, id, &dnodes);
+        while let Some(dnodes) = placement::plan_spread(catalog, id) {
+            set_target_replicas(catalog, transaction, id, &dnodes);
         }
     }
-    while let Some((id, dnodes)) = placement::relief(catalog) {
-        aim(catalog, transaction, id, &dnodes);
+    while let Some((id, dnodes)) = placement::plan_move_by_count(catalog) {
+        set_target_replicas(catalog, transaction, id, &dnodes);
     }
-    settle(catalog, transaction);
-    Defined::Done
+    end_transaction_if_done(catalog, transaction);
+    CatalogOutcome::Done
 }
 
 /// Completes a move after the vgroup's Raft membership has reached the target replicas.
-pub(super) fn done(catalog: &mut Catalog, id: VgroupId, transaction: u64) -> Defined {
+pub(super) fn finish_move(catalog: &mut Catalog, id: VgroupId, transaction: u64) -> CatalogOutcome {
     if catalog.work.moves.get(&id).is_none_or(|own| own.transaction != transaction) {
-        return Defined::Existed;
+        return CatalogOutcome::Existed;
     }
     if catalog.split_of(id).is_some() {
-        return super::split::done(catalog, id, transaction);
+        return super::split::finish(catalog, id, transaction);
     }
     let own = catalog.work.moves.remove(&id);
     if let (Some(vgroup), Some(own)) = (catalog.vgroups.get_mut(&id), own) {
         vgroup.replicas = own.target;
     }
-    settle(catalog, transaction);
-    Defined::Done
+    end_transaction_if_done(catalog, transaction);
+    CatalogOutcome::Done
 }
 
 /// Applies KILL TRANSACTION: reverses the moves in progress. For ALTER DATABASE … REPLICA, completed moves are reversed
 /// too. A backup, restore or split is canceled.
-pub(super) fn kill(catalog: &mut Catalog, id: u64) -> Result<Defined> {
+pub(super) fn kill_transaction(catalog: &mut Catalog, id: u64) -> Result<CatalogOutcome> {
     let Some(own) = catalog.work.transactions.get_mut(&id) else {
         return Err(error!(UndefinedObject, "transaction {id} does not exist")
             .with_hint("Use SHOW TRANSACTIONS to list the transactions in progress"));
     };
-    if matches!(own.purpose, Purpose::Backup(_) | Purpose::Restore(_)) {
-        return Ok(super::recovery::end(catalog, id, Err(error!(QueryCanceled, "transaction {id} was killed"))));
+    if matches!(own.purpose, TransactionKind::Backup(_) | TransactionKind::Restore(_)) {
+        return Ok(super::recovery::finish_job(catalog, id, Err(error!(QueryCanceled, "transaction {id} was killed"))));
     }
-    if let Purpose::Split(split) = &own.purpose {
+    if let TransactionKind::Split(split) = &own.purpose {
         let vgroup = split.vgroup;
-        super::split::give_up(catalog, vgroup);
-        return Ok(Defined::Done);
+        super::split::abort(catalog, vgroup);
+        return Ok(CatalogOutcome::Done);
     }
     if std::mem::replace(&mut own.killed, true) {
-        return Ok(Defined::Existed);
+        return Ok(CatalogOutcome::Existed);
     }
     let purpose = own.purpose.clone();
     let vgroups: Vec<VgroupId> =
@@ -224,25 +240,25 @@ pub(super) fn kill(catalog: &mut Catalog, id: u64) -> Result<Defined> {
             own.target = back;
         }
     }
-    if let Purpose::Replica { database, before } = purpose {
+    if let TransactionKind::Replica { database, before } = purpose {
         super::database_mut(catalog, database)?.options.replica = before;
         for vgroup in super::database(catalog, database)?.vgroups.clone() {
             let changed = catalog.vgroups[&vgroup].vnodes().count() != usize::from(before);
             if changed && !catalog.work.moves.contains_key(&vgroup) {
-                let dnodes = placement::resized(catalog, vgroup, usize::from(before))?;
-                aim(catalog, id, vgroup, &dnodes);
+                let dnodes = placement::plan_resize(catalog, vgroup, usize::from(before))?;
+                set_target_replicas(catalog, id, vgroup, &dnodes);
             }
         }
     }
-    settle(catalog, id);
-    Ok(Defined::Done)
+    end_transaction_if_done(catalog, id);
+    Ok(CatalogOutcome::Done)
 }
 
 /// Applies RESTORE VGROUP … ACCEPT DATA LOSS to a vgroup that still has a quorum, so that it stops waiting for its
 /// unreachable replicas.
-pub(super) fn accept_loss(catalog: &mut Catalog, id: VgroupId, stamp_ms: i64) -> Result<Defined> {
+pub(super) fn accept_loss(catalog: &mut Catalog, id: VgroupId, stamp_ms: i64) -> Result<CatalogOutcome> {
     let own = vgroup(catalog, id)?;
-    let silent = |replica: &&Replica| catalog.work.silent.contains_key(&replica.dnode);
+    let silent = |replica: &&Replica| catalog.work.unreachable.contains_key(&replica.dnode);
     let Some(missing) = own.replicas.iter().find(silent).map(|replica| replica.dnode) else {
         return Err(error!(
             ObjectNotInPrerequisiteState,
@@ -259,15 +275,15 @@ pub(super) fn accept_loss(catalog: &mut Catalog, id: VgroupId, stamp_ms: i64) ->
         .with_hint("Start more of the dnodes that host it; SHOW VGROUPS lists them"));
     }
     // Abort any split: its new vgroups may hold rows that the remaining replicas lack.
-    super::split::give_up(catalog, id);
+    super::split::abort(catalog, id);
     catalog.work.accepted_losses.insert(id, catalog.index);
     let message = format!("vgroup {} continues without its unreachable replicas: data loss was accepted", id.0);
-    alert(catalog, missing, "restored", message, stamp_ms);
-    Ok(Defined::Done)
+    record_alert(catalog, missing, "restored", message, stamp_ms);
+    Ok(CatalogOutcome::Done)
 }
 
 /// Records an alert for operators in the catalog, and discards the oldest ones above the limit.
-pub(crate) fn alert(catalog: &mut Catalog, dnode: DnodeId, name: &str, message: String, stamp_ms: i64) {
+pub(crate) fn record_alert(catalog: &mut Catalog, dnode: DnodeId, name: &str, message: String, stamp_ms: i64) {
     let alerts = &mut catalog.work.alerts;
     alerts.push(Alert { time_ms: stamp_ms, dnode, name: name.to_owned(), message });
     let over = alerts.len().saturating_sub(ALERTS_MAX);
@@ -275,6 +291,6 @@ pub(crate) fn alert(catalog: &mut Catalog, dnode: DnodeId, name: &str, message: 
 }
 
 /// Returns whether a dnode has no replica in any vgroup, either now or as the target of a move.
-pub(crate) fn is_empty(catalog: &Catalog, dnode: DnodeId) -> bool {
-    catalog.vgroups.values().all(|vgroup| catalog.kept_at(vgroup, dnode).next().is_none())
+pub(crate) fn is_drained(catalog: &Catalog, dnode: DnodeId) -> bool {
+    catalog.vgroups.values().all(|vgroup| catalog.replicas_at(vgroup, dnode).next().is_none())
 }

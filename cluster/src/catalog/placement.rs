@@ -1,7 +1,7 @@
 //! Replica placement: chooses the dnodes that host a new or changing vgroup, and balances replicas across dnodes.
 //!
 //! The replicas of a vgroup are always on different dnodes, and in different zones and on different hosts where
-//! possible (see [`company`]).
+//! possible (see [`count_colocated`]).
 //!
 //! A vgroup with an even number of replicas also has a witness. The witness is never on a dnode that holds the vgroup's
 //! data. It goes to the zone with the fewest of its replicas, and preferably to an arbitrator.
@@ -9,26 +9,26 @@
 use std::collections::BTreeMap;
 
 use model::catalog::{Dnode, Replica, Vgroup};
-use model::{Catalog, DnodeId, Error, Result, VgroupId, error, fail, level};
+use model::{Catalog, DnodeId, Error, Result, VgroupId, error, fail, feature_level};
 
 use super::has_joined;
 
 /// Returns the dnodes that are available for placement: those that have joined and are not being dropped.
-fn present(catalog: &Catalog) -> impl Iterator<Item = &Dnode> {
-    let stays = |dnode: &&Dnode| has_joined(catalog, dnode.id) && catalog.work.draining(dnode.id).is_none();
+fn available_dnodes(catalog: &Catalog) -> impl Iterator<Item = &Dnode> {
+    let stays = |dnode: &&Dnode| has_joined(catalog, dnode.id) && catalog.work.drain_transaction(dnode.id).is_none();
     catalog.dnodes.values().filter(stays)
 }
 
 /// Returns the available dnodes that can hold data, which excludes arbitrators.
-pub(crate) fn carriers(catalog: &Catalog) -> impl Iterator<Item = &Dnode> {
-    present(catalog).filter(|dnode| !dnode.is_arbitrator())
+pub(crate) fn replica_hosts(catalog: &Catalog) -> impl Iterator<Item = &Dnode> {
+    available_dnodes(catalog).filter(|dnode| !dnode.is_arbitrator())
 }
 
 /// Checks that the cluster has a dnode for each of `replica` replicas, and one more for the witness if the number is
 /// even.
-pub(super) fn enough(catalog: &Catalog, replica: u8) -> Result<()> {
-    let (dnodes, wanted) = (present(catalog).count(), usize::from(replica));
-    let carriers = carriers(catalog).count();
+pub(super) fn check_enough_dnodes(catalog: &Catalog, replica: u8) -> Result<()> {
+    let (dnodes, wanted) = (available_dnodes(catalog).count(), usize::from(replica));
+    let carriers = replica_hosts(catalog).count();
     let witness = wanted.is_multiple_of(2);
     if carriers >= wanted && dnodes >= wanted + usize::from(witness) {
         return Ok(());
@@ -52,43 +52,44 @@ pub(super) fn enough(catalog: &Catalog, replica: u8) -> Result<()> {
 /// Chooses the dnode for the witness of a vgroup whose data is on `dnodes`. The witness stays where it is, unless it
 /// must leave, or a zone with fewer of the replicas or an arbitrator is available. Returns `None` if the number of
 /// replicas is odd or no dnode is available.
-pub(super) fn witness(catalog: &Catalog, id: VgroupId, dnodes: &[DnodeId]) -> Option<DnodeId> {
+pub(super) fn choose_witness_host(catalog: &Catalog, id: VgroupId, dnodes: &[DnodeId]) -> Option<DnodeId> {
     if !dnodes.len().is_multiple_of(2) {
         return None;
     }
     let own = catalog.vgroups.get(&id);
     let here = |dnode: DnodeId| {
-        own.is_some_and(|own| catalog.target(own).iter().any(|of| of.is_witness() && of.dnode == dnode))
+        own.is_some_and(|own| catalog.target_replicas(own).iter().any(|of| of.is_witness() && of.dnode == dnode))
     };
     let watches = |dnode: DnodeId| {
-        let witness = |of: &&Vgroup| catalog.target(of).iter().any(|of| of.is_witness() && of.dnode == dnode);
+        let witness = |of: &&Vgroup| catalog.target_replicas(of).iter().any(|of| of.is_witness() && of.dnode == dnode);
         catalog.vgroups.values().filter(witness).count()
     };
     let rank = |dnode: &Dnode| {
-        let silent = catalog.work.silent.contains_key(&dnode.id);
-        let company = if catalog.level >= level::ZONED_VOTES { in_zone_of(catalog, dnode.id, dnodes) } else { 0 };
+        let silent = catalog.work.unreachable.contains_key(&dnode.id);
+        let company =
+            if catalog.level >= feature_level::ZONED_VOTES { count_in_zone(catalog, dnode.id, dnodes) } else { 0 };
         (silent, company, !dnode.is_arbitrator(), !here(dnode.id), watches(dnode.id), dnode.id)
     };
-    present(catalog).filter(|dnode| !dnodes.contains(&dnode.id)).map(rank).min().map(|(.., dnode)| dnode)
+    available_dnodes(catalog).filter(|dnode| !dnodes.contains(&dnode.id)).map(rank).min().map(|(.., dnode)| dnode)
 }
 
-fn exhausted() -> Error {
+fn vnodes_exhausted_error() -> Error {
     error!(ConfigurationLimitExceeded, "Vnodes exhausted: no dnode can host another vnode, more dnodes are needed")
 }
 
 /// Counts the dnodes in `others` that could fail together with `dnode`. Returns the number in its zone and the number
 /// on its host.
-fn company(catalog: &Catalog, dnode: DnodeId, others: &[DnodeId]) -> (usize, usize) {
+fn count_colocated(catalog: &Catalog, dnode: DnodeId, others: &[DnodeId]) -> (usize, usize) {
     let host = |dnode: DnodeId| {
         let endpoint = &catalog.dnodes.get(&dnode)?.endpoint;
         endpoint.rsplit_once(':').map(|(host, _)| host)
     };
     let on_its_host = others.iter().filter(|other| host(dnode).is_some() && host(**other) == host(dnode));
-    (in_zone_of(catalog, dnode, others), on_its_host.count())
+    (count_in_zone(catalog, dnode, others), on_its_host.count())
 }
 
 /// Counts the dnodes in `others` that are in the zone of `dnode`. Returns 0 if `dnode` has no zone.
-pub(crate) fn in_zone_of(catalog: &Catalog, dnode: DnodeId, others: &[DnodeId]) -> usize {
+pub(crate) fn count_in_zone(catalog: &Catalog, dnode: DnodeId, others: &[DnodeId]) -> usize {
     let zones = &catalog.work.zones;
     zones.get(&dnode).map_or(0, |zone| others.iter().filter(|other| zones.get(other) == Some(zone)).count())
 }
@@ -97,26 +98,27 @@ pub(crate) fn in_zone_of(catalog: &Catalog, dnode: DnodeId, others: &[DnodeId]) 
 ///
 /// Dnodes with the fewest vnodes are preferred, and the oldest wins a tie. An unreachable dnode is chosen last, unless
 /// it improves the spread over zones or hosts and the other replicas still form a quorum.
-pub(super) fn place(catalog: &mut Catalog, replica: u8) -> Result<Vec<Replica>> {
-    enough(catalog, replica)?;
-    let mut left = free(catalog);
+pub(super) fn place_vgroup(catalog: &mut Catalog, replica: u8) -> Result<Vec<Replica>> {
+    check_enough_dnodes(catalog, replica)?;
+    let mut left = hosts_with_capacity(catalog);
     let mut chosen: Vec<DnodeId> = Vec::new();
     while chosen.len() < usize::from(replica) {
-        let is_silent = |dnode: &DnodeId| catalog.level >= level::RESTORES && catalog.work.silent.contains_key(dnode);
+        let is_silent =
+            |dnode: &DnodeId| catalog.level >= feature_level::RESTORES && catalog.work.unreachable.contains_key(dnode);
         let needs_alive = 2 * (chosen.iter().filter(|dnode| is_silent(dnode)).count() + 1) >= usize::from(replica);
         let rank = |at: &usize| {
             let silent = is_silent(&left[*at].1);
-            (silent && needs_alive, company(catalog, left[*at].1, &chosen), silent, left[*at])
+            (silent && needs_alive, count_colocated(catalog, left[*at].1, &chosen), silent, left[*at])
         };
-        let best = (0..left.len()).min_by_key(rank).ok_or_else(exhausted)?;
+        let best = (0..left.len()).min_by_key(rank).ok_or_else(vnodes_exhausted_error)?;
         chosen.push(left.swap_remove(best).1);
     }
     // The last replica becomes the first leader (see `Node::open`), so put the dnode that leads the fewest vgroups
     // last.
-    if let Some(last) = (0..chosen.len()).min_by_key(|at| (last_of(catalog, chosen[*at]), *at)) {
+    if let Some(last) = (0..chosen.len()).min_by_key(|at| (count_initial_leaders(catalog, chosen[*at]), *at)) {
         chosen[last..].rotate_left(1);
     }
-    let witness = witness(catalog, catalog.next.vgroup, &chosen);
+    let witness = choose_witness_host(catalog, catalog.next.vgroup, &chosen);
     let mut replicas: Vec<Replica> = chosen.into_iter().map(|dnode| new_replica(catalog, dnode, false)).collect();
     replicas.extend(witness.map(|dnode| new_replica(catalog, dnode, true)));
     Ok(replicas)
@@ -130,24 +132,24 @@ pub(super) fn new_replica(catalog: &mut Catalog, dnode: DnodeId, witness: bool) 
 }
 
 /// Returns the dnodes that can host another vnode, each with its current number of vnodes.
-fn free(catalog: &Catalog) -> Vec<(usize, DnodeId)> {
-    let loads = present(catalog).map(|dnode| (carried(catalog, dnode.id), dnode));
+fn hosts_with_capacity(catalog: &Catalog) -> Vec<(usize, DnodeId)> {
+    let loads = available_dnodes(catalog).map(|dnode| (count_vnodes(catalog, dnode.id), dnode));
     let room = loads.filter(|(vnodes, dnode)| *vnodes < dnode.support_vnodes as usize);
     room.map(|(vnodes, dnode)| (vnodes, dnode.id)).collect()
 }
 
 /// Checks that a dnode can host another vnode.
-pub(super) fn may_carry(catalog: &Catalog, id: DnodeId) -> Result<()> {
+pub(super) fn check_capacity(catalog: &Catalog, id: DnodeId) -> Result<()> {
     let Some(dnode) = catalog.dnodes.get(&id) else {
-        return Err(super::no_dnode(id));
+        return Err(super::unknown_dnode_error(id));
     };
     if !has_joined(catalog, id) {
-        return Err(super::not_joined(id));
+        return Err(super::not_joined_error(id));
     }
-    if catalog.work.draining(id).is_some() {
+    if catalog.work.drain_transaction(id).is_some() {
         fail!(ObjectNotInPrerequisiteState, "dnode {} is being dropped", id.0);
     }
-    if carried(catalog, id) >= dnode.support_vnodes as usize {
+    if count_vnodes(catalog, id) >= dnode.support_vnodes as usize {
         fail!(
             ConfigurationLimitExceeded,
             "dnode {} already hosts its maximum of {} vnodes (support_vnodes)",
@@ -160,42 +162,44 @@ pub(super) fn may_carry(catalog: &Catalog, id: DnodeId) -> Result<()> {
 
 /// Chooses a dnode for an additional replica of a vgroup, among the reachable dnodes that have none and are not in
 /// `besides`. Prefers a separate zone and host, then the fewest vnodes.
-pub(super) fn substitute(catalog: &Catalog, vgroup: &Vgroup, besides: &[DnodeId]) -> Option<DnodeId> {
+pub(super) fn choose_new_host(catalog: &Catalog, vgroup: &Vgroup, besides: &[DnodeId]) -> Option<DnodeId> {
     let has_part = |dnode: DnodeId| besides.contains(&dnode) || catalog.replica_at(vgroup, dnode).is_some();
-    let answers = |dnode: &DnodeId| !catalog.work.silent.contains_key(dnode);
-    let others = free(catalog).into_iter().filter(|(_, dnode)| answers(dnode) && !has_part(*dnode));
-    let stay: Vec<DnodeId> = besides.iter().filter(|dnode| catalog.work.draining(**dnode).is_none()).copied().collect();
-    others.min_by_key(|other| (company(catalog, other.1, &stay), *other)).map(|(_, dnode)| dnode)
+    let answers = |dnode: &DnodeId| !catalog.work.unreachable.contains_key(dnode);
+    let others = hosts_with_capacity(catalog).into_iter().filter(|(_, dnode)| answers(dnode) && !has_part(*dnode));
+    let stay: Vec<DnodeId> =
+        besides.iter().filter(|dnode| catalog.work.drain_transaction(**dnode).is_none()).copied().collect();
+    others.min_by_key(|other| (count_colocated(catalog, other.1, &stay), *other)).map(|(_, dnode)| dnode)
 }
 
 /// Looks for a replica that shares a zone or host with another replica of the vgroup and can move to a better dnode.
 /// Returns the vgroup's dnodes after that move.
-pub(super) fn spread(catalog: &Catalog, id: VgroupId) -> Option<Vec<DnodeId>> {
+pub(super) fn plan_spread(catalog: &Catalog, id: VgroupId) -> Option<Vec<DnodeId>> {
     let vgroup = catalog.vgroups.get(&id)?;
-    let rows = catalog.target(vgroup).iter().filter(|replica| !replica.is_witness());
+    let rows = catalog.target_replicas(vgroup).iter().filter(|replica| !replica.is_witness());
     let dnodes: Vec<DnodeId> = rows.map(|replica| replica.dnode).collect();
     (0..dnodes.len()).find_map(|at| {
         let mut others = dnodes.clone();
-        let own = company(catalog, others.remove(at), &others);
-        let to = substitute(catalog, vgroup, &others)?;
-        let better = company(catalog, to, &others) < own && !dnodes.contains(&to);
+        let own = count_colocated(catalog, others.remove(at), &others);
+        let to = choose_new_host(catalog, vgroup, &others)?;
+        let better = count_colocated(catalog, to, &others) < own && !dnodes.contains(&to);
         better.then(|| dnodes.iter().map(|dnode| if *dnode == dnodes[at] { to } else { *dnode }).collect())
     })
 }
 
 /// Returns the dnodes that should hold a vgroup's data when it has `replica` replicas. Adds dnodes to the current ones,
 /// or removes the worst placed and most loaded.
-pub(super) fn resized(catalog: &Catalog, id: VgroupId, replica: usize) -> Result<Vec<DnodeId>> {
+pub(super) fn plan_resize(catalog: &Catalog, id: VgroupId, replica: usize) -> Result<Vec<DnodeId>> {
     let vgroup = super::vgroup(catalog, id)?;
     let mut dnodes: Vec<DnodeId> = vgroup.vnodes().map(|replica| replica.dnode).collect();
     while dnodes.len() < replica {
-        dnodes.push(substitute(catalog, vgroup, &dnodes).ok_or_else(exhausted)?);
+        dnodes.push(choose_new_host(catalog, vgroup, &dnodes).ok_or_else(vnodes_exhausted_error)?);
     }
     while dnodes.len() > replica {
         let weight = |dnode: DnodeId| {
-            let leaves = catalog.work.draining(dnode).is_some() || catalog.work.silent.contains_key(&dnode);
+            let leaves =
+                catalog.work.drain_transaction(dnode).is_some() || catalog.work.unreachable.contains_key(&dnode);
             let others: Vec<DnodeId> = dnodes.iter().filter(|other| **other != dnode).copied().collect();
-            (leaves, company(catalog, dnode, &others), load(catalog, dnode), dnode)
+            (leaves, count_colocated(catalog, dnode, &others), count_target_vnodes(catalog, dnode), dnode)
         };
         let most = (0..dnodes.len()).max_by_key(|at| weight(dnodes[*at]));
         dnodes.remove(most.unwrap_or(0));
@@ -205,17 +209,19 @@ pub(super) fn resized(catalog: &Catalog, id: VgroupId, replica: usize) -> Result
 
 /// Finds a vgroup to move from a heavily loaded dnode to one with at least two vnodes fewer. Returns the vgroup and its
 /// dnodes after the move.
-pub(super) fn relief(catalog: &Catalog) -> Option<(VgroupId, Vec<DnodeId>)> {
-    let answers = |dnode: &&Dnode| !catalog.work.silent.contains_key(&dnode.id);
-    let mut loads: Vec<(usize, DnodeId)> =
-        present(catalog).filter(answers).map(|dnode| (load(catalog, dnode.id), dnode.id)).collect();
+pub(super) fn plan_move_by_count(catalog: &Catalog) -> Option<(VgroupId, Vec<DnodeId>)> {
+    let answers = |dnode: &&Dnode| !catalog.work.unreachable.contains_key(&dnode.id);
+    let mut loads: Vec<(usize, DnodeId)> = available_dnodes(catalog)
+        .filter(answers)
+        .map(|dnode| (count_target_vnodes(catalog, dnode.id), dnode.id))
+        .collect();
     loads.sort_unstable();
-    let room = |dnode: DnodeId| may_carry(catalog, dnode).is_ok();
+    let room = |dnode: DnodeId| check_capacity(catalog, dnode).is_ok();
     for (most, from) in loads.iter().rev() {
         for (least, to) in loads.iter().filter(|(least, to)| least + 2 <= *most && room(*to)) {
             debug_assert!(least < most);
-            if let Some(vgroup) = catalog.vgroups.values().find(|vgroup| may_go(catalog, vgroup, *from, *to)) {
-                return Some((vgroup.id, gone(vgroup, *from, *to)));
+            if let Some(vgroup) = catalog.vgroups.values().find(|vgroup| can_move(catalog, vgroup, *from, *to)) {
+                return Some((vgroup.id, hosts_after_move(vgroup, *from, *to)));
             }
         }
     }
@@ -223,17 +229,17 @@ pub(super) fn relief(catalog: &Catalog) -> Option<(VgroupId, Vec<DnodeId>)> {
 }
 
 /// Returns whether a vgroup's replica can move from `from` to `to` without worsening its spread over zones and hosts.
-fn may_go(catalog: &Catalog, vgroup: &Vgroup, from: DnodeId, to: DnodeId) -> bool {
+fn can_move(catalog: &Catalog, vgroup: &Vgroup, from: DnodeId, to: DnodeId) -> bool {
     let carriers: Vec<DnodeId> = vgroup.vnodes().map(|replica| replica.dnode).collect();
     let others: Vec<DnodeId> = carriers.iter().filter(|dnode| **dnode != from).copied().collect();
     !catalog.work.moves.contains_key(&vgroup.id)
         && carriers.contains(&from)
         && !carriers.contains(&to)
-        && company(catalog, to, &others) <= company(catalog, from, &others)
+        && count_colocated(catalog, to, &others) <= count_colocated(catalog, from, &others)
 }
 
 /// Returns the dnodes of a vgroup, with `from` replaced by `to`.
-fn gone(vgroup: &Vgroup, from: DnodeId, to: DnodeId) -> Vec<DnodeId> {
+fn hosts_after_move(vgroup: &Vgroup, from: DnodeId, to: DnodeId) -> Vec<DnodeId> {
     vgroup.vnodes().map(|replica| if replica.dnode == from { to } else { replica.dnode }).collect()
 }
 
@@ -242,7 +248,7 @@ fn gone(vgroup: &Vgroup, from: DnodeId, to: DnodeId) -> Vec<DnodeId> {
 ///
 /// The destination must hold less data by more than `apart` bytes and by more than a quarter. The chosen vgroup is the
 /// one that best evens out the two dnodes, provided that it reduces their difference by at least a quarter.
-pub(crate) fn lighten(
+pub(crate) fn plan_move_by_size(
     catalog: &Catalog,
     sizes: &BTreeMap<VgroupId, u64>,
     apart: u64,
@@ -252,32 +258,33 @@ pub(crate) fn lighten(
         let own = catalog.vgroups.values().filter(|vgroup| vgroup.vnodes().any(|replica| replica.dnode == dnode));
         own.map(size).sum::<u64>()
     };
-    let carriers = carriers(catalog);
+    let carriers = replica_hosts(catalog);
     let mut loads: Vec<(u64, DnodeId)> = carriers.map(|dnode| (held(dnode.id), dnode.id)).collect();
     loads.sort_unstable();
     let (most, from) = *loads.last()?;
-    let uneven = |(few, to): &&(u64, DnodeId)| most - few > apart.max(most / 4) && may_carry(catalog, *to).is_ok();
+    let uneven = |(few, to): &&(u64, DnodeId)| most - few > apart.max(most / 4) && check_capacity(catalog, *to).is_ok();
     loads.iter().filter(uneven).find_map(|(few, to)| {
         let left = |vgroup: &&Vgroup| (most - few).abs_diff(2 * size(vgroup));
-        let best = catalog.vgroups.values().filter(|vgroup| may_go(catalog, vgroup, from, *to)).min_by_key(left)?;
-        (left(&best) <= (most - few) / 4 * 3).then(|| (best.id, gone(best, from, *to)))
+        let best = catalog.vgroups.values().filter(|vgroup| can_move(catalog, vgroup, from, *to)).min_by_key(left)?;
+        (left(&best) <= (most - few) / 4 * 3).then(|| (best.id, hosts_after_move(best, from, *to)))
     })
 }
 
 /// Counts the vgroups whose initial leader is on `dnode`. The initial leader is the last in a vgroup's list of
 /// replicas.
-fn last_of(catalog: &Catalog, dnode: DnodeId) -> usize {
+fn count_initial_leaders(catalog: &Catalog, dnode: DnodeId) -> usize {
     let last = |vgroup: &&Vgroup| vgroup.vnodes().last().is_some_and(|replica| replica.dnode == dnode);
     catalog.vgroups.values().filter(last).count()
 }
 
 /// Counts the vnodes on a dnode, including those that are moving to or from it.
-pub(super) fn carried(catalog: &Catalog, dnode: DnodeId) -> usize {
+pub(super) fn count_vnodes(catalog: &Catalog, dnode: DnodeId) -> usize {
     catalog.vgroups.values().filter(|vgroup| catalog.replica_at(vgroup, dnode).is_some()).count()
 }
 
 /// Counts the vnodes that a dnode will host once all moves are complete.
-fn load(catalog: &Catalog, dnode: DnodeId) -> usize {
-    let carries = |vgroup: &&Vgroup| catalog.target(vgroup).iter().any(|of| !of.is_witness() && of.dnode == dnode);
+fn count_target_vnodes(catalog: &Catalog, dnode: DnodeId) -> usize {
+    let carries =
+        |vgroup: &&Vgroup| catalog.target_replicas(vgroup).iter().any(|of| !of.is_witness() && of.dnode == dnode);
     catalog.vgroups.values().filter(carries).count()
 }

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use model::catalog::{CatalogChange, Defined};
-use model::presets::{DatabasePresets, Owner, PresetChange, Presets, Values};
+use model::catalog::{CatalogChange, CatalogOutcome};
+use model::presets::{DatabasePresets, PresetChange, PresetOwner, Presets, SettingValues};
 use model::recovery::RecoveryChange;
-use model::{Catalog, Result, error, fail, level};
+use model::{Catalog, Result, error, fail, feature_level};
 
 use super::recovery::{restores, standby};
 
@@ -16,7 +16,7 @@ const SETTINGS_MAX: usize = 128;
 const SETTING_BYTES_MAX: usize = 1024;
 
 /// Rejects a preset change that some dnode could not decode. Called before the change is proposed.
-pub(crate) fn check_level(catalog: &Catalog, change: &CatalogChange) -> Result<()> {
+pub(crate) fn check_feature_level(catalog: &Catalog, change: &CatalogChange) -> Result<()> {
     use RecoveryChange::{DatabasePresets, RestoreWithPresets, UserPresets};
     let new = match change {
         CatalogChange::Recovery(change) => {
@@ -24,17 +24,17 @@ pub(crate) fn check_level(catalog: &Catalog, change: &CatalogChange) -> Result<(
         }
         other => matches!(other, CatalogChange::Preset(_)),
     };
-    if new && catalog.level < level::PRESETS {
-        return Err(level::too_low("does not support stored settings"));
+    if new && catalog.level < feature_level::PRESETS {
+        return Err(feature_level::upgrade_required("does not support stored settings"));
     }
     Ok(())
 }
 
 /// Sets or resets a setting of a user or database, or the TTL or KEEP of a relation.
-pub(super) fn apply(catalog: &mut Catalog, change: &PresetChange) -> Result<Defined> {
+pub(super) fn apply(catalog: &mut Catalog, change: &PresetChange) -> Result<CatalogOutcome> {
     match change {
         PresetChange::Set(owner, name, value) => {
-            let values = values(catalog, owner)?;
+            let values = settings_mut(catalog, owner)?;
             values.insert(name.clone(), value.clone());
             if values.len() > SETTINGS_MAX || name.len() + value.len() > SETTING_BYTES_MAX {
                 return Err(error!(
@@ -45,31 +45,32 @@ pub(super) fn apply(catalog: &mut Catalog, change: &PresetChange) -> Result<Defi
                 .with_hint("Use SET in the session for the other settings"));
             }
         }
-        PresetChange::Reset(owner, Some(name)) => drop(values(catalog, owner)?.remove(name)),
-        PresetChange::Reset(owner, None) => values(catalog, owner)?.clear(),
+        PresetChange::Reset(owner, Some(name)) => drop(settings_mut(catalog, owner)?.remove(name)),
+        PresetChange::Reset(owner, None) => settings_mut(catalog, owner)?.clear(),
         PresetChange::Lifetime(suid, lifetime) => {
-            let name = catalog.relation(*suid).ok_or_else(|| super::relation::gone(*suid))?.0.name.clone();
-            let lifetimes = &mut of_database(catalog, &name)?.lifetimes;
+            let name =
+                catalog.relation(*suid).ok_or_else(|| super::relation::table_dropped_error(*suid))?.0.name.clone();
+            let lifetimes = &mut database_presets_mut(catalog, &name)?.lifetimes;
             lifetimes.remove(suid);
             lifetimes.extend(lifetime.map(|lifetime| (*suid, lifetime)));
         }
     }
-    Ok(Defined::Done)
+    Ok(CatalogOutcome::Done)
 }
 
-fn values<'a>(catalog: &'a mut Catalog, owner: &Owner) -> Result<&'a mut Values> {
+fn settings_mut<'a>(catalog: &'a mut Catalog, owner: &PresetOwner) -> Result<&'a mut SettingValues> {
     match owner {
-        Owner::User(name) if !catalog.users.contains_key(name) => {
+        PresetOwner::User(name) if !catalog.users.contains_key(name) => {
             fail!(UndefinedObject, "role \"{name}\" does not exist")
         }
-        Owner::User(name) => Ok(catalog.presets.users.entry(name.clone()).or_default()),
-        Owner::Database(name) => Ok(&mut of_database(catalog, name)?.settings),
+        PresetOwner::User(name) => Ok(catalog.presets.users.entry(name.clone()).or_default()),
+        PresetOwner::Database(name) => Ok(&mut database_presets_mut(catalog, name)?.settings),
     }
 }
 
-fn of_database<'a>(catalog: &'a mut Catalog, name: &str) -> Result<&'a mut DatabasePresets> {
+fn database_presets_mut<'a>(catalog: &'a mut Catalog, name: &str) -> Result<&'a mut DatabasePresets> {
     if catalog.is_standby() {
-        return Err(standby::read_only());
+        return Err(standby::read_only_error());
     }
     let id = catalog.database(name).ok_or_else(|| error!(InvalidCatalogName, "database \"{name}\" does not exist"))?.id;
     Ok(catalog.presets.databases.entry(id).or_default())
@@ -77,8 +78,8 @@ fn of_database<'a>(catalog: &'a mut Catalog, name: &str) -> Result<&'a mut Datab
 
 /// Updates the presets after a change has turned `old` into `catalog`: removes those whose owner no longer exists, and
 /// records when databases were restored.
-pub(super) fn follow(old: &Catalog, catalog: &mut Catalog, stamp_ms: i64) {
-    if catalog.level < level::PRESETS {
+pub(super) fn after_change(old: &Catalog, catalog: &mut Catalog, stamp_ms: i64) {
+    if catalog.level < feature_level::PRESETS {
         return;
     }
     let Presets { mut users, mut databases, mut restored_ms } = std::mem::take(&mut catalog.presets);

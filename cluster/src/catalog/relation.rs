@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use model::catalog::{CatalogChange, Database, Defined, RelationChange};
+use model::catalog::{CatalogChange, CatalogOutcome, Database, RelationChange};
 use model::schema::{Column, Relation, RelationKind};
 use model::{Catalog, ColumnId, DataType, Result, Suid, error, fail};
 
 use super::{database_mut, limits};
 
 /// Applies CREATE STABLE, or CREATE TABLE of a normal or plain table.
-pub(super) fn create(catalog: &mut Catalog, change: &CatalogChange, stamp_ms: i64) -> Result<Defined> {
+pub(super) fn create(catalog: &mut Catalog, change: &CatalogChange, stamp_ms: i64) -> Result<CatalogOutcome> {
     let CatalogChange::CreateRelation { database, name, kind, columns, tags, primary_key, comment, if_not_exists } =
         change
     else {
@@ -17,21 +17,21 @@ pub(super) fn create(catalog: &mut Catalog, change: &CatalogChange, stamp_ms: i6
     };
     let suid = catalog.next.suid;
     let owner = database_mut(catalog, *database)?;
-    limits::name("table", name, limits::TABLE_NAME_BYTES)?;
+    limits::check_name("table", name, limits::TABLE_NAME_BYTES)?;
     if owner.relations.contains_key(name) && *if_not_exists {
-        return Ok(Defined::Existed);
+        return Ok(CatalogOutcome::Existed);
     }
-    free(owner, name)?;
-    limits::comment(comment.as_ref())?;
-    check(*kind, columns, tags)?;
+    check_name_available(owner, name)?;
+    limits::check_comment_length(comment.as_ref())?;
+    check_definition(*kind, columns, tags)?;
     let supers = || owner.relations.values().any(|relation| relation.kind == RelationKind::Super);
     if *kind == RelationKind::Super && owner.options.single_stable && supers() {
         fail!(InvalidTableDefinition, "database \"{}\" already has a super table (SINGLE_STABLE 1)", owner.name);
     }
     let first = if *kind == RelationKind::Plain { ColumnId::KEY.next() } else { ColumnId::KEY };
-    let (columns, next) = number(columns, first);
-    let (tags, next_column) = number(tags, next);
-    let primary_key = key(*kind, &columns, primary_key)?;
+    let (columns, next) = assign_column_ids(columns, first);
+    let (tags, next_column) = assign_column_ids(tags, next);
+    let primary_key = resolve_primary_key(*kind, &columns, primary_key)?;
     let relation = Relation {
         suid,
         name: name.clone(),
@@ -47,11 +47,11 @@ pub(super) fn create(catalog: &mut Catalog, change: &CatalogChange, stamp_ms: i6
     };
     owner.relations.insert(name.clone(), Arc::new(relation));
     catalog.next.suid = suid.next();
-    Ok(Defined::Relation(suid))
+    Ok(CatalogOutcome::Relation(suid))
 }
 
 /// Checks that no relation or view of the database has this name.
-pub(super) fn free(database: &Database, name: &str) -> Result<()> {
+pub(super) fn check_name_available(database: &Database, name: &str) -> Result<()> {
     if database.relations.contains_key(name) || database.views.contains_key(name) {
         fail!(DuplicateTable, "relation \"{name}\" already exists");
     }
@@ -59,10 +59,10 @@ pub(super) fn free(database: &Database, name: &str) -> Result<()> {
 }
 
 /// Checks that these columns and tags are valid for a relation of this kind.
-pub(super) fn check(kind: RelationKind, columns: &[Column], tags: &[Column]) -> Result<()> {
-    limits::shape(kind, columns, tags)?;
-    columns.iter().try_for_each(|column| typed(kind, "column", column))?;
-    tags.iter().try_for_each(|tag| typed(kind, "tag", tag))?;
+pub(super) fn check_definition(kind: RelationKind, columns: &[Column], tags: &[Column]) -> Result<()> {
+    limits::check_schema(kind, columns, tags)?;
+    columns.iter().try_for_each(|column| check_column_type(kind, "column", column))?;
+    tags.iter().try_for_each(|tag| check_column_type(kind, "tag", tag))?;
     if kind == RelationKind::Plain {
         if columns.is_empty() {
             fail!(InvalidTableDefinition, "a table needs at least one column");
@@ -85,8 +85,8 @@ pub(super) fn check(kind: RelationKind, columns: &[Column], tags: &[Column]) -> 
 }
 
 /// Checks that a column or tag is valid, and that a relation of this kind supports its type.
-fn typed(kind: RelationKind, what: &str, column: &Column) -> Result<()> {
-    limits::column(what, column)?;
+fn check_column_type(kind: RelationKind, what: &str, column: &Column) -> Result<()> {
+    limits::check_column(what, column)?;
     if kind != RelationKind::Plain && what == "column" && column.data_type == DataType::Json {
         return Err(error!(
             InvalidTableDefinition,
@@ -94,7 +94,7 @@ fn typed(kind: RelationKind, what: &str, column: &Column) -> Result<()> {
         )
         .with_hint("JSON can be the only tag of a super table, or a column of a plain table"));
     }
-    if kind != RelationKind::Plain && column.data_type != column.data_type.as_before() {
+    if kind != RelationKind::Plain && column.data_type != column.data_type.fallback_type() {
         fail!(
             InvalidTableDefinition,
             "{what} \"{}\" of a time-series table cannot have type {}",
@@ -106,7 +106,7 @@ fn typed(kind: RelationKind, what: &str, column: &Column) -> Result<()> {
 }
 
 /// Assigns consecutive column ids, starting at `first`. Returns the columns and the next unused id.
-fn number(columns: &[Column], first: ColumnId) -> (Vec<Column>, ColumnId) {
+fn assign_column_ids(columns: &[Column], first: ColumnId) -> (Vec<Column>, ColumnId) {
     let mut next = first;
     let mut numbered = Vec::with_capacity(columns.len());
     for column in columns {
@@ -118,7 +118,7 @@ fn number(columns: &[Column], first: ColumnId) -> (Vec<Column>, ColumnId) {
 }
 
 /// Converts the primary key from column positions to column ids. The result is empty for a time-series table.
-fn key(kind: RelationKind, columns: &[Column], positions: &[u16]) -> Result<Vec<ColumnId>> {
+fn resolve_primary_key(kind: RelationKind, columns: &[Column], positions: &[u16]) -> Result<Vec<ColumnId>> {
     if kind != RelationKind::Plain {
         if positions.iter().any(|position| *position != 0) {
             return Err(error!(FeatureNotSupported, "a time-series table cannot have a composite primary key")
@@ -134,15 +134,15 @@ fn key(kind: RelationKind, columns: &[Column], positions: &[u16]) -> Result<Vec<
 }
 
 /// Applies DROP STABLE or DROP TABLE.
-pub(super) fn drop(catalog: &mut Catalog, suid: Suid) -> Result<Defined> {
-    let (database, relation) = catalog.relation(suid).ok_or_else(|| gone(suid))?;
+pub(super) fn drop(catalog: &mut Catalog, suid: Suid) -> Result<CatalogOutcome> {
+    let (database, relation) = catalog.relation(suid).ok_or_else(|| table_dropped_error(suid))?;
     let (id, name) = (database.id, relation.name.clone());
     database_mut(catalog, id)?.relations.remove(&name);
-    Ok(Defined::Done)
+    Ok(CatalogOutcome::Done)
 }
 
 /// Returns the error for a table that was dropped while a statement was running.
-pub(super) fn gone(suid: Suid) -> model::Error {
+pub(super) fn table_dropped_error(suid: Suid) -> model::Error {
     error!(UndefinedTable, "table {suid} does not exist").with_detail("It was dropped while the statement was running")
 }
 
@@ -153,16 +153,16 @@ pub(super) fn alter(
     version: u32,
     change: &RelationChange,
     stamp_ms: i64,
-) -> Result<Defined> {
-    let (database, relation) = catalog.relation(suid).ok_or_else(|| gone(suid))?;
+) -> Result<CatalogOutcome> {
+    let (database, relation) = catalog.relation(suid).ok_or_else(|| table_dropped_error(suid))?;
     if relation.version != version {
         fail!(SerializationFailure, "table \"{}\" was altered by another session", relation.name);
     }
     let (id, old_name) = (database.id, relation.name.clone());
     let mut next = Relation::clone(relation);
     if let RelationChange::Rename(name) = change {
-        limits::name("table", name, limits::TABLE_NAME_BYTES)?;
-        free(database, name)?;
+        limits::check_name("table", name, limits::TABLE_NAME_BYTES)?;
+        check_name_available(database, name)?;
         if next.kind != RelationKind::Super {
             fail!(
                 FeatureNotSupported,
@@ -172,8 +172,8 @@ pub(super) fn alter(
         }
         next.name.clone_from(name);
     } else {
-        change_shape(&mut next, change)?;
-        check(next.kind, &next.columns, &next.tags)?;
+        apply_alteration(&mut next, change)?;
+        check_definition(next.kind, &next.columns, &next.tags)?;
     }
     next.version += 1;
     // The partner cluster's clock may be ahead, and the latest ALTER must win there too.
@@ -181,52 +181,52 @@ pub(super) fn alter(
     let owner = database_mut(catalog, id)?;
     owner.relations.remove(&old_name);
     owner.relations.insert(next.name.clone(), Arc::new(next));
-    Ok(Defined::Done)
+    Ok(CatalogOutcome::Done)
 }
 
 /// Applies any change to a relation except RENAME TO.
-fn change_shape(relation: &mut Relation, change: &RelationChange) -> Result<()> {
+fn apply_alteration(relation: &mut Relation, change: &RelationChange) -> Result<()> {
     match change {
         RelationChange::AddColumn(column) => {
-            addable(column)?;
-            unused(relation, &column.name)?;
-            let id = take_id(&relation.name, &mut relation.next_column)?;
+            check_addable(column)?;
+            check_column_name_unused(relation, &column.name)?;
+            let id = allocate_column_id(&relation.name, &mut relation.next_column)?;
             relation.columns.push(Column { id, ..column.clone() });
         }
         RelationChange::DropColumn(id) => drop_column(relation, *id)?,
-        RelationChange::ModifyColumn(column) => modify("column", &mut relation.columns, column)?,
+        RelationChange::ModifyColumn(column) => modify_column("column", &mut relation.columns, column)?,
         RelationChange::RenameColumn(id, name) => {
             if relation.kind == RelationKind::Super {
                 fail!(WrongObjectType, "columns of super table \"{}\" cannot be renamed", relation.name);
             }
-            unused(relation, name)?;
-            rename("column", &mut relation.columns, *id, name)?;
+            check_column_name_unused(relation, name)?;
+            rename_column("column", &mut relation.columns, *id, name)?;
         }
         RelationChange::AddTag(tag) => {
-            tagged(relation)?;
-            unused(relation, &tag.name)?;
-            let id = take_id(&relation.name, &mut relation.next_column)?;
+            check_super_table(relation)?;
+            check_column_name_unused(relation, &tag.name)?;
+            let id = allocate_column_id(&relation.name, &mut relation.next_column)?;
             relation.tags.push(Column { id, ..tag.clone() });
         }
         RelationChange::DropTag(id) => {
-            tagged(relation)?;
-            let at = position("tag", &relation.tags, *id)?;
+            check_super_table(relation)?;
+            let at = column_position("tag", &relation.tags, *id)?;
             if relation.tags.len() == 1 {
                 fail!(InvalidTableDefinition, "the last tag of \"{}\" cannot be dropped", relation.name);
             }
             relation.tags.remove(at);
         }
         RelationChange::ModifyTag(tag) => {
-            tagged(relation)?;
-            modify("tag", &mut relation.tags, tag)?;
+            check_super_table(relation)?;
+            modify_column("tag", &mut relation.tags, tag)?;
         }
         RelationChange::RenameTag(id, name) => {
-            tagged(relation)?;
-            unused(relation, name)?;
-            rename("tag", &mut relation.tags, *id, name)?;
+            check_super_table(relation)?;
+            check_column_name_unused(relation, name)?;
+            rename_column("tag", &mut relation.tags, *id, name)?;
         }
         RelationChange::Comment(comment) => {
-            limits::comment(comment.as_ref())?;
+            limits::check_comment_length(comment.as_ref())?;
             relation.comment.clone_from(comment);
         }
         RelationChange::Rename(_) => {
@@ -237,7 +237,7 @@ fn change_shape(relation: &mut Relation, change: &RelationChange) -> Result<()> 
 }
 
 /// Checks that no column or tag has this name. Columns and tags share one namespace.
-fn unused(relation: &Relation, name: &str) -> Result<()> {
+fn check_column_name_unused(relation: &Relation, name: &str) -> Result<()> {
     if relation.column(name).is_some() || relation.tag(name).is_some() {
         fail!(DuplicateColumn, "column \"{name}\" of relation \"{}\" already exists", relation.name);
     }
@@ -245,7 +245,7 @@ fn unused(relation: &Relation, name: &str) -> Result<()> {
 }
 
 /// Checks that a new column is nullable and has no default, because existing rows have no value for it.
-fn addable(column: &Column) -> Result<()> {
+fn check_addable(column: &Column) -> Result<()> {
     if !column.nullable || column.default.is_some() {
         return Err(error!(FeatureNotSupported, "column \"{}\" cannot be added with NOT NULL or DEFAULT", column.name)
             .with_hint("Add the column without these constraints; it is NULL in existing rows"));
@@ -254,7 +254,7 @@ fn addable(column: &Column) -> Result<()> {
 }
 
 /// Allocates the `next` column or tag id of a table. Fails if the ids are exhausted.
-pub(super) fn take_id(table: &str, next: &mut ColumnId) -> Result<ColumnId> {
+pub(super) fn allocate_column_id(table: &str, next: &mut ColumnId) -> Result<ColumnId> {
     let id = *next;
     if id.0 == u16::MAX {
         return Err(error!(
@@ -268,20 +268,20 @@ pub(super) fn take_id(table: &str, next: &mut ColumnId) -> Result<ColumnId> {
     Ok(id)
 }
 
-fn tagged(relation: &Relation) -> Result<()> {
+fn check_super_table(relation: &Relation) -> Result<()> {
     if relation.kind != RelationKind::Super {
         fail!(WrongObjectType, "\"{}\" is not a super table and has no tags", relation.name);
     }
     Ok(())
 }
 
-fn position(what: &str, columns: &[Column], id: ColumnId) -> Result<usize> {
+fn column_position(what: &str, columns: &[Column], id: ColumnId) -> Result<usize> {
     let at = columns.iter().position(|column| column.id == id);
     at.ok_or_else(|| error!(UndefinedColumn, "{what} {id} does not exist"))
 }
 
 fn drop_column(relation: &mut Relation, id: ColumnId) -> Result<()> {
-    let at = position("column", &relation.columns, id)?;
+    let at = column_position("column", &relation.columns, id)?;
     let name = &relation.columns[at].name;
     if id == ColumnId::KEY || relation.primary_key.contains(&id) {
         fail!(
@@ -321,8 +321,8 @@ pub(super) fn is_wider(one: DataType, other: DataType) -> bool {
 
 /// Lengthens a string or binary column, or changes a column's compression. Other changes are rejected, because stored
 /// blocks keep the old type.
-fn modify(what: &str, columns: &mut [Column], new: &Column) -> Result<()> {
-    let at = position(what, columns, new.id)?;
+fn modify_column(what: &str, columns: &mut [Column], new: &Column) -> Result<()> {
+    let at = column_position(what, columns, new.id)?;
     let old = &mut columns[at];
     let wider = match lengths(old.data_type, new.data_type) {
         Some((from, to)) => to > from || (to == from && *old != *new),
@@ -340,9 +340,9 @@ fn modify(what: &str, columns: &mut [Column], new: &Column) -> Result<()> {
     Ok(())
 }
 
-fn rename(what: &str, columns: &mut [Column], id: ColumnId, name: &str) -> Result<()> {
-    limits::name(what, name, limits::COLUMN_NAME_BYTES)?;
-    let at = position(what, columns, id)?;
+fn rename_column(what: &str, columns: &mut [Column], id: ColumnId, name: &str) -> Result<()> {
+    limits::check_name(what, name, limits::COLUMN_NAME_BYTES)?;
+    let at = column_position(what, columns, id)?;
     name.clone_into(&mut columns[at].name);
     Ok(())
 }

@@ -1,13 +1,19 @@
 //! Allocates the values of SERIAL columns. The mnode group allocates them, so that two dnodes never use the same value.
 
-use model::catalog::{CatalogChange, Defined};
+use model::catalog::{CatalogChange, CatalogOutcome};
 use model::{Catalog, ColumnId, Result, Suid, error};
 
 /// Allocates `count` consecutive values, none below `floor`, and returns the first.
 ///
 /// A dnode requests more values than it needs and assigns them locally. Values that it has not used when it stops are
 /// skipped.
-pub(super) fn take(catalog: &mut Catalog, suid: Suid, column: ColumnId, floor: i64, count: u32) -> Result<Defined> {
+pub(super) fn allocate(
+    catalog: &mut Catalog,
+    suid: Suid,
+    column: ColumnId,
+    floor: i64,
+    count: u32,
+) -> Result<CatalogOutcome> {
     let relation = catalog.relation(suid).map(|(_, relation)| relation);
     let name = relation.and_then(|relation| relation.columns.iter().find(|known| known.id == column));
     let Some(name) = name.map(|column| column.name.clone()) else {
@@ -19,11 +25,11 @@ pub(super) fn take(catalog: &mut Catalog, suid: Suid, column: ColumnId, floor: i
         error!(NumericValueOutOfRange, "nextval: reached maximum value of sequence of column \"{name}\"")
     })?;
     catalog.serials.insert((suid, column), after);
-    Ok(Defined::Serial(first))
+    Ok(CatalogOutcome::Serial(first))
 }
 
 /// Removes the counters of the columns that `change` has dropped.
-pub(super) fn forget(catalog: &mut Catalog, change: &CatalogChange) {
+pub(super) fn prune_counters(catalog: &mut Catalog, change: &CatalogChange) {
     let drops = matches!(
         change,
         CatalogChange::DropDatabase { .. } | CatalogChange::DropRelation { .. } | CatalogChange::AlterRelation { .. }

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use model::catalog::{Defined, Replica, Vgroup};
-use model::moves::{Move, Purpose, Split};
+use model::catalog::{CatalogOutcome, Replica, Vgroup};
+use model::moves::{Move, Split, TransactionKind};
 use model::{Catalog, Result, VgroupId, error, fail};
 
 use super::{limits, moves, placement};
@@ -16,9 +16,9 @@ use super::{limits, moves, placement};
 pub(crate) const EPOCHS: u64 = 2;
 
 /// Starts splitting a vgroup: allocates the two new vgroups and begins the transaction.
-pub(super) fn begin(catalog: &mut Catalog, id: VgroupId, stamp_ms: i64) -> Result<Defined> {
+pub(super) fn begin(catalog: &mut Catalog, id: VgroupId, stamp_ms: i64) -> Result<CatalogOutcome> {
     let own = super::vgroup(catalog, id)?.clone();
-    moves::at_rest(catalog, id)?;
+    moves::check_not_moving(catalog, id)?;
     let database = super::database(catalog, own.database)?;
     if database.vgroups.len() >= limits::VGROUPS_MAX as usize || own.hash_begin == own.hash_end {
         fail!(
@@ -28,14 +28,14 @@ pub(super) fn begin(catalog: &mut Catalog, id: VgroupId, stamp_ms: i64) -> Resul
         );
     }
     for replica in own.vnodes() {
-        if catalog.work.silent.contains_key(&replica.dnode) {
+        if catalog.work.unreachable.contains_key(&replica.dnode) {
             return Err(error!(
                 ObjectNotInPrerequisiteState,
                 "cannot split vgroup {}: its replica on dnode {} is unreachable", id.0, replica.dnode.0
             )
             .with_hint("Start that dnode first, or drop it"));
         }
-        placement::may_carry(catalog, replica.dnode)?;
+        placement::check_capacity(catalog, replica.dnode)?;
     }
     let middle = own.hash_begin + (own.hash_end - own.hash_begin) / 2;
     let mut parts = Vec::new();
@@ -52,64 +52,66 @@ pub(super) fn begin(catalog: &mut Catalog, id: VgroupId, stamp_ms: i64) -> Resul
         parts.push(Vgroup { id: part, database: own.database, hash_begin, hash_end, replicas, epoch });
     }
     let split = Split { vgroup: id, parts, ready: Default::default() };
-    let transaction = moves::begin(catalog, Purpose::Split(split), stamp_ms);
+    let transaction = moves::begin_transaction(catalog, TransactionKind::Split(split), stamp_ms);
     if let Some(of) = catalog.work.transactions.get_mut(&transaction) {
         of.moves = 1;
     }
-    catalog.work.moves.insert(id, Move { transaction, target: own.replicas, made: Vec::new() });
-    Ok(Defined::Done)
+    catalog.work.moves.insert(id, Move { transaction, target: own.replicas, created: Vec::new() });
+    Ok(CatalogOutcome::Done)
 }
 
 /// Records that `replica` has built its replicas of the two new vgroups.
-pub(super) fn ready(catalog: &mut Catalog, id: VgroupId, transaction: u64, replica: u64) -> Defined {
+pub(super) fn record_ready(catalog: &mut Catalog, id: VgroupId, transaction: u64, replica: u64) -> CatalogOutcome {
     if catalog.split_of(id).is_none_or(|(own, _)| own != transaction) {
-        return Defined::Existed;
+        return CatalogOutcome::Existed;
     }
-    if let Some(Purpose::Split(split)) = catalog.work.transactions.get_mut(&transaction).map(|own| &mut own.purpose) {
+    if let Some(TransactionKind::Split(split)) =
+        catalog.work.transactions.get_mut(&transaction).map(|own| &mut own.purpose)
+    {
         split.ready.insert(replica);
     }
-    Defined::Done
+    CatalogOutcome::Done
 }
 
 /// Returns whether more than half of the vgroup's replicas have built the new vgroups, so that the old one is no longer
 /// needed.
-fn are_enough(own: &Vgroup, ready: &BTreeSet<u64>) -> bool {
+fn is_majority_ready(own: &Vgroup, ready: &BTreeSet<u64>) -> bool {
     let made = own.vnodes().filter(|replica| ready.contains(&replica.id)).count();
     made > own.vnodes().count() / 2
 }
 
 /// Returns whether a split can finish: more than half of the replicas are `ready`, and all others are unreachable.
 /// Those are rebuilt from the ready replicas later.
-pub(crate) fn are_ready(catalog: &Catalog, id: VgroupId, ready: &BTreeSet<u64>) -> bool {
+pub(crate) fn can_finish(catalog: &Catalog, id: VgroupId, ready: &BTreeSet<u64>) -> bool {
     let Some(own) = catalog.vgroups.get(&id) else { return false };
-    let silent = |replica: &Replica| catalog.work.silent.contains_key(&replica.dnode);
-    are_enough(own, ready) && own.vnodes().all(|replica| ready.contains(&replica.id) || silent(replica))
+    let silent = |replica: &Replica| catalog.work.unreachable.contains_key(&replica.dnode);
+    is_majority_ready(own, ready) && own.vnodes().all(|replica| ready.contains(&replica.id) || silent(replica))
 }
 
 /// Replaces the old vgroup, which no longer serves requests, with the two new ones.
-pub(super) fn done(catalog: &mut Catalog, id: VgroupId, transaction: u64) -> Defined {
-    let Some((_, split)) = catalog.split_of(id) else { return Defined::Existed };
+pub(super) fn finish(catalog: &mut Catalog, id: VgroupId, transaction: u64) -> CatalogOutcome {
+    let Some((_, split)) = catalog.split_of(id) else { return CatalogOutcome::Existed };
     // Do not wait for a dnode that has returned since the leader's check: the old vgroup already rejects reads, so it
     // must be replaced.
-    if !catalog.vgroups.get(&id).is_some_and(|own| are_enough(own, &split.ready)) {
-        return Defined::Existed;
+    if !catalog.vgroups.get(&id).is_some_and(|own| is_majority_ready(own, &split.ready)) {
+        return CatalogOutcome::Existed;
     }
     let parts = split.parts.clone();
-    let Some(whole) = catalog.vgroups.remove(&id) else { return Defined::Existed };
+    let Some(whole) = catalog.vgroups.remove(&id) else { return CatalogOutcome::Existed };
     if let Ok(database) = super::database_mut(catalog, whole.database) {
         let at = database.vgroups.iter().position(|vgroup| *vgroup == id).unwrap_or(0);
         database.vgroups.splice(at..=at, parts.iter().map(|part| part.id));
         database.options.vgroups = u32::try_from(database.vgroups.len()).unwrap_or(u32::MAX);
     }
     catalog.vgroups.extend(parts.into_iter().map(|part| (part.id, part)));
-    moves::forget_dropped(catalog);
+    moves::prune_dropped(catalog);
     debug_assert!(!catalog.work.transactions.contains_key(&transaction), "the split transaction must have ended");
-    Defined::Done
+    CatalogOutcome::Done
 }
 
 /// Aborts the split of a vgroup, if there is one. Advances the epoch past those that the split may have written to the
 /// log.
-pub(super) fn give_up(catalog: &mut Catalog, id: VgroupId) {
+pub(super) fn abort(catalog: &mut Catalog, id: VgroupId) {
     let Some((transaction, _)) = catalog.split_of(id) else { return };
     catalog.work.transactions.remove(&transaction);
     catalog.work.moves.remove(&id);
@@ -119,7 +121,7 @@ pub(super) fn give_up(catalog: &mut Catalog, id: VgroupId) {
 }
 
 /// Returns error 40001 for a statement whose vgroup no longer exists.
-pub(crate) fn gone(id: VgroupId) -> model::Error {
+pub(crate) fn vgroup_gone_error(id: VgroupId) -> model::Error {
     error!(SerializationFailure, "vgroup {} no longer exists", id.0)
         .with_detail("It was split while the statement ran, or its database was dropped")
         .with_hint("Run the statement again")

@@ -12,12 +12,12 @@ use model::{Catalog, ColumnId, DataType, DatabaseId, DnodeId, Precision, Suid, V
 
 /// Runs a script against one catalog. The timestamp of each change is the number of earlier changes.
 #[derive(Default)]
-struct Script {
+struct CatalogRunner {
     catalog: Catalog,
     changes: i64,
 }
 
-fn data_type(text: &str) -> Result<DataType, String> {
+fn parse_data_type(text: &str) -> Result<DataType, String> {
     let (name, arguments) = text.split_once('(').unwrap_or((text, ""));
     let numbers: Vec<u32> =
         arguments.trim_end_matches(')').split(',').filter_map(|number| number.trim().parse().ok()).collect();
@@ -36,25 +36,25 @@ fn data_type(text: &str) -> Result<DataType, String> {
 }
 
 /// Parses a column list such as `name type; name type not_null; n*int`. The last form creates n columns.
-fn columns(text: &str) -> Result<Vec<Column>, String> {
+fn parse_columns(text: &str) -> Result<Vec<Column>, String> {
     let mut columns = Vec::new();
     for part in text.split(';').map(str::trim).filter(|part| !part.is_empty()) {
         if let Some((count, kind)) = part.split_once('*') {
-            let (first, kind) = (columns.len(), data_type(kind)?);
+            let (first, kind) = (columns.len(), parse_data_type(kind)?);
             let count: usize = count.parse().map_err(|_| format!("bad count {count}"))?;
             columns.extend((first..first + count).map(|at| Column::new(ColumnId(0), format!("c{at}"), kind)));
             continue;
         }
         let mut words = part.split(' ');
         let (name, kind) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
-        let mut column = Column::new(ColumnId(0), name, data_type(kind)?);
+        let mut column = Column::new(ColumnId(0), name, parse_data_type(kind)?);
         column.nullable = words.next() != Some("not_null");
         columns.push(column);
     }
     Ok(columns)
 }
 
-impl Script {
+impl CatalogRunner {
     fn database(&self, name: &str) -> DatabaseId {
         self.catalog.database(name).map_or(DatabaseId(999), |database| database.id)
     }
@@ -70,30 +70,30 @@ impl Script {
         found.map_or(ColumnId(999), |column| column.id)
     }
 
-    fn change(&self, command: &Command) -> Result<Option<CatalogChange>, Box<dyn Error>> {
+    fn parse_change(&self, command: &Command) -> Result<Option<CatalogChange>, Box<dyn Error>> {
         let mut args = command.consume_args();
         let name = args.next_pos().unwrap_or_default().to_owned();
         let change = match command.name.as_str() {
             "found" => CatalogChange::Found { cluster_id: 42, endpoint: "a:6030".to_owned(), support_vnodes: 8 },
             "create-database" => CatalogChange::CreateDatabase {
                 if_not_exists: args.take_key("if_not_exists").is_some(),
-                options: options(DatabaseOptions::default(), &mut args)?,
+                options: parse_options(DatabaseOptions::default(), &mut args)?,
                 name,
             },
             "alter-database" => {
                 let database = self.database(&name);
                 let old = self.catalog.database(&name).map(|database| database.options.clone()).unwrap_or_default();
-                CatalogChange::AlterDatabase { database, options: options(old, &mut args)? }
+                CatalogChange::AlterDatabase { database, options: parse_options(old, &mut args)? }
             }
             "drop-database" => CatalogChange::DropDatabase { database: self.database(&name) },
-            "create" => self.create(&name, &mut args)?,
+            "create" => self.parse_create(&name, &mut args)?,
             "alter" => CatalogChange::AlterRelation {
                 suid: self.relation(&name).map_or(Suid(999), |relation| relation.suid),
                 version: match args.take_key("version") {
                     Some(version) => version.parse()?,
                     None => self.relation(&name).map_or(0, |relation| relation.version),
                 },
-                change: self.alter(&name, &mut args)?,
+                change: self.parse_alter(&name, &mut args)?,
             },
             "drop" => CatalogChange::DropRelation { suid: self.relation(&name).map_or(Suid(999), |found| found.suid) },
             "create-view" | "drop-view" => {
@@ -129,7 +129,7 @@ impl Script {
                 floor: args.take_key("floor").unwrap_or("1").parse()?,
                 count: args.take_key("count").unwrap_or("1").parse()?,
             },
-            other => match moves(other, &name, &mut args)? {
+            other => match parse_placement_change(other, &name, &mut args)? {
                 Some(change) => change,
                 None => return Ok(None),
             },
@@ -138,7 +138,7 @@ impl Script {
         Ok(Some(change))
     }
 
-    fn create(&self, path: &str, args: &mut ArgumentConsumer<'_>) -> Result<CatalogChange, Box<dyn Error>> {
+    fn parse_create(&self, path: &str, args: &mut ArgumentConsumer<'_>) -> Result<CatalogChange, Box<dyn Error>> {
         let (database, name) = path.split_once('.').ok_or("a relation is database.name")?;
         let kind = match args.take_key("kind").unwrap_or("super") {
             "super" => RelationKind::Super,
@@ -150,17 +150,17 @@ impl Script {
             database: self.database(database),
             name: if name == "long" { "x".repeat(193) } else { name.to_owned() },
             kind,
-            columns: columns(args.take_key("columns").unwrap_or_default())?,
-            tags: columns(args.take_key("tags").unwrap_or_default())?,
+            columns: parse_columns(args.take_key("columns").unwrap_or_default())?,
+            tags: parse_columns(args.take_key("tags").unwrap_or_default())?,
             primary_key: key.transpose()?.unwrap_or_default(),
             comment: None,
             if_not_exists: args.take_key("if_not_exists").is_some(),
         })
     }
 
-    fn alter(&self, path: &str, args: &mut ArgumentConsumer<'_>) -> Result<RelationChange, Box<dyn Error>> {
+    fn parse_alter(&self, path: &str, args: &mut ArgumentConsumer<'_>) -> Result<RelationChange, Box<dyn Error>> {
         let (what, value) = args.next_key().ok_or("what to alter")?;
-        let one = |text: &str| columns(text).map(|mut columns| columns.remove(0));
+        let one = |text: &str| parse_columns(text).map(|mut columns| columns.remove(0));
         let known = |text: &str| one(text).map(|column| Column { id: self.column(path, &column.name), ..column });
         let renamed = |text: &str| {
             let (old, new) = text.split_once('>').unwrap_or((text, ""));
@@ -188,7 +188,7 @@ impl Script {
     }
 
     /// Formats the transactions, moves, dnodes and alerts of the catalog.
-    fn work(&self) -> String {
+    fn format_activity(&self) -> String {
         let (work, mut text) = (&self.catalog.work, String::new());
         for (id, own) in &work.transactions {
             let killed = if own.killed { " killed" } else { "" };
@@ -196,11 +196,11 @@ impl Script {
         }
         for (vgroup, own) in &work.moves {
             let (target, made): (Vec<String>, Vec<String>) =
-                (own.target.iter().map(place).collect(), own.made.iter().map(place).collect());
+                (own.target.iter().map(format_replica).collect(), own.created.iter().map(format_replica).collect());
             let _ = writeln!(text, "{vgroup} of {} to {} made {}", own.transaction, target.join(" "), made.join(" "));
         }
         let _ = writeln!(text, "dnodes {:?} mnodes {:?}", ids(&self.catalog.dnodes), ids(&self.catalog.mnodes));
-        let _ = writeln!(text, "dropped {:?} silent {:?}", ids(&work.dropped), ids(&work.silent));
+        let _ = writeln!(text, "dropped {:?} silent {:?}", ids(&work.dropped), ids(&work.unreachable));
         for alert in &work.alerts {
             let _ = writeln!(text, "alert {} {}", alert.name, alert.message);
         }
@@ -208,23 +208,23 @@ impl Script {
     }
 
     /// Runs `lighten 2=100 3=50 apart=10`, which shows the vgroup that would move given these sizes.
-    fn lighten(&self, command: &Command) -> Result<String, Box<dyn Error>> {
+    fn plan_move_by_size(&self, command: &Command) -> Result<String, Box<dyn Error>> {
         let mut args = command.consume_args();
         let apart = args.take_key("apart").unwrap_or("0").parse()?;
         let mut sizes = std::collections::BTreeMap::new();
         while let Some((vgroup, size)) = args.next_key() {
             sizes.insert(VgroupId(vgroup.parse()?), size.parse()?);
         }
-        Ok(format!("{:?}", super::placement::lighten(&self.catalog, &sizes, apart)))
+        Ok(format!("{:?}", super::placement::plan_move_by_size(&self.catalog, &sizes, apart)))
     }
 
-    fn show(&self) -> String {
+    fn format_catalog(&self) -> String {
         let mut text = String::new();
         for database in self.catalog.databases.values() {
             let _ = writeln!(text, "{} {}", database.id, database.name);
             for vgroup in &database.vgroups {
                 let vgroup = &self.catalog.vgroups[vgroup];
-                let replicas: Vec<String> = vgroup.replicas.iter().map(place).collect();
+                let replicas: Vec<String> = vgroup.replicas.iter().map(format_replica).collect();
                 let (first, last) = (vgroup.hash_begin, vgroup.hash_end);
                 let _ = writeln!(text, "  {} {first:08x}-{last:08x} {}", vgroup.id, replicas.join(" "));
             }
@@ -249,14 +249,18 @@ impl Script {
 }
 
 /// Formats a replica as `r5@d1`, a witness as `w6@d3`, and the survivor of a forced quorum recovery as `r5'@d1`.
-fn place(replica: &Replica) -> String {
+fn format_replica(replica: &Replica) -> String {
     let kind = if replica.is_witness() { "w" } else { "r" };
-    let lives = "'".repeat((replica.id / Replica::LIFE) as usize);
-    format!("{kind}{}{lives}@{}", (replica.id % Replica::LIFE) & !Replica::WITNESS, replica.dnode)
+    let lives = "'".repeat((replica.id / Replica::RECOVERY_STEP) as usize);
+    format!("{kind}{}{lives}@{}", (replica.id % Replica::RECOVERY_STEP) & !Replica::WITNESS, replica.dnode)
 }
 
 /// Parses the commands that change membership or placement.
-fn moves(command: &str, name: &str, args: &mut ArgumentConsumer<'_>) -> Result<Option<CatalogChange>, Box<dyn Error>> {
+fn parse_placement_change(
+    command: &str,
+    name: &str,
+    args: &mut ArgumentConsumer<'_>,
+) -> Result<Option<CatalogChange>, Box<dyn Error>> {
     Ok(Some(match command {
         "drop-mnode" => CatalogChange::DropMnode(DnodeId(name.parse()?)),
         "drop-dnode" => {
@@ -304,7 +308,10 @@ fn ids<T>(of: &std::collections::BTreeMap<DnodeId, T>) -> Vec<u32> {
     of.keys().map(|dnode| dnode.0).collect()
 }
 
-fn options(mut options: DatabaseOptions, args: &mut ArgumentConsumer<'_>) -> Result<DatabaseOptions, Box<dyn Error>> {
+fn parse_options(
+    mut options: DatabaseOptions,
+    args: &mut ArgumentConsumer<'_>,
+) -> Result<DatabaseOptions, Box<dyn Error>> {
     while let Some((key, value)) = args.next_key() {
         match key {
             "vgroups" => options.vgroups = value.parse()?,
@@ -323,20 +330,20 @@ fn options(mut options: DatabaseOptions, args: &mut ArgumentConsumer<'_>) -> Res
     Ok(options)
 }
 
-impl Runner for Script {
+impl Runner for CatalogRunner {
     type Command = Command;
 
     fn run(&mut self, command: &Command, _context: &Context) -> Result<String, Box<dyn Error>> {
         if command.name == "show" {
-            return Ok(self.show());
+            return Ok(self.format_catalog());
         }
         if command.name == "work" {
-            return Ok(self.work());
+            return Ok(self.format_activity());
         }
         if command.name == "lighten" {
-            return self.lighten(command);
+            return self.plan_move_by_size(command);
         }
-        let change = self.change(command)?.ok_or_else(|| format!("unknown command {}", command.name))?;
+        let change = self.parse_change(command)?.ok_or_else(|| format!("unknown command {}", command.name))?;
         let before = self.catalog.clone();
         match super::apply(&before, &change, self.changes) {
             Ok((catalog, defined)) => {
@@ -350,12 +357,13 @@ impl Runner for Script {
 }
 
 #[test]
-fn every_change_and_refusal() {
+fn catalog_golden_scripts() {
     let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("testscripts/catalog");
     let mut ran = 0;
     for entry in std::fs::read_dir(scripts).expect("the scripts are in the repository") {
         let path = entry.expect("readable").path();
-        goldenscript::run(&mut Script::default(), &path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+        goldenscript::run(&mut CatalogRunner::default(), &path)
+            .unwrap_or_else(|error| panic!("{}: {error}", path.display()));
         ran += 1;
     }
     assert!(ran >= 4, "only {ran} scripts were found");

@@ -1,14 +1,14 @@
 //! Creates, alters and drops users.
 
-use model::catalog::{Catalog, Defined, User};
+use model::catalog::{Catalog, CatalogOutcome, User};
 use model::user::UserFields;
 use model::{Result, error, fail};
 
 use super::{ROOT, limits};
 
 /// Creates a user if `create` is set, and otherwise replaces an existing one. `root` must remain an enabled superuser.
-pub(super) fn put(catalog: &mut Catalog, user: &User, create: bool, stamp_ms: i64) -> Result<Defined> {
-    limits::name("user", &user.name, limits::USER_NAME_BYTES)?;
+pub(super) fn put(catalog: &mut Catalog, user: &User, create: bool, stamp_ms: i64) -> Result<CatalogOutcome> {
+    limits::check_name("user", &user.name, limits::USER_NAME_BYTES)?;
     let old = catalog.users.get(&user.name);
     match (old, create) {
         (Some(_), true) => fail!(DuplicateObject, "role \"{}\" already exists", user.name),
@@ -20,11 +20,11 @@ pub(super) fn put(catalog: &mut Catalog, user: &User, create: bool, stamp_ms: i6
         fail!(InsufficientPrivilege, "user \"{ROOT}\" must stay an enabled superuser");
     }
     catalog.users.insert(user.name.clone(), User { created_ms, ..user.clone() });
-    Ok(Defined::Done)
+    Ok(CatalogOutcome::Done)
 }
 
 /// Applies ALTER USER. `created_ms` distinguishes the user from a newer one with the same name.
-pub(super) fn alter(catalog: &mut Catalog, name: &str, created_ms: i64, fields: &UserFields) -> Result<Defined> {
+pub(super) fn alter(catalog: &mut Catalog, name: &str, created_ms: i64, fields: &UserFields) -> Result<CatalogOutcome> {
     let Some(user) = catalog.users.get(name).filter(|user| user.created_ms == created_ms) else {
         fail!(UndefinedObject, "role \"{name}\" does not exist");
     };
@@ -33,12 +33,12 @@ pub(super) fn alter(catalog: &mut Catalog, name: &str, created_ms: i64, fields: 
 }
 
 /// Applies DROP USER. `root` cannot be dropped.
-pub(super) fn drop(catalog: &mut Catalog, name: &str) -> Result<Defined> {
+pub(super) fn drop(catalog: &mut Catalog, name: &str) -> Result<CatalogOutcome> {
     if name == ROOT {
         fail!(InsufficientPrivilege, "user \"{ROOT}\" cannot be dropped");
     }
     match catalog.users.remove(name) {
-        Some(_) => Ok(Defined::Done),
+        Some(_) => Ok(CatalogOutcome::Done),
         None => Err(error!(UndefinedObject, "role \"{name}\" does not exist")),
     }
 }

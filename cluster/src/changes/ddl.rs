@@ -1,74 +1,74 @@
 //! Executes DDL: applies a change to the catalog, and then does the related work in the vgroups.
 
-use model::catalog::{CatalogChange, Defined, User};
+use model::catalog::{CatalogChange, CatalogOutcome, User};
 use model::schema::{RelationKind, Table};
 use model::write::{Change, NewTable, WriteBatch};
 use model::{DatabaseId, Result, Suid, fail};
 
 use super::ChangeExecutor;
 use crate::catalog::recovery::standby;
-use crate::routing::catalog::unknown;
-use crate::routing::database;
+use crate::routing::catalog::outcome_unknown;
+use crate::routing::find_database;
 
 impl ChangeExecutor {
     /// Applies a catalog change together with its effects on the vgroups. On return, a new database has leaders or is
     /// reported as `NotReady`, a new normal or plain table has its series, and the tables of a dropped relation are
     /// removed.
-    pub(super) async fn define_all(&self, change: CatalogChange) -> Result<Defined> {
+    pub(super) async fn execute_ddl(&self, change: CatalogChange) -> Result<CatalogOutcome> {
         match &change {
             CatalogChange::CreateDatabase { name, options, .. } => {
-                self.storage.has_space_for_vnodes(options.vgroups)?;
-                let defined = self.router.define_one(change.clone()).await?;
+                self.storage.check_vnode_capacity(options.vgroups)?;
+                let defined = self.router.commit_change(change.clone()).await?;
                 match self.router.wait_for_leaders(name).await {
                     // The database exists, and an error would tell the client that the statement had no effect.
-                    Err(error) if defined == Defined::Done => Ok(Defined::NotReady(error.to_string())),
+                    Err(error) if defined == CatalogOutcome::Done => Ok(CatalogOutcome::NotReady(error.to_string())),
                     led => led.map(|()| defined),
                 }
             }
             CatalogChange::CreateRelation { database, name, kind, .. } => {
-                self.shadowed(*database, name).await?;
-                let defined = self.router.define_one(change.clone()).await?;
-                if let (Defined::Relation(suid), RelationKind::Normal | RelationKind::Plain) = (&defined, kind) {
-                    self.make_series(*database, *suid, name).await?;
+                self.check_no_child_named(*database, name).await?;
+                let defined = self.router.commit_change(change.clone()).await?;
+                if let (CatalogOutcome::Relation(suid), RelationKind::Normal | RelationKind::Plain) = (&defined, kind) {
+                    self.create_series(*database, *suid, name).await?;
                 }
                 Ok(defined)
             }
             CatalogChange::CreateView { database, name, .. } => {
-                self.shadowed(*database, name).await?;
-                self.router.define_one(change).await
+                self.check_no_child_named(*database, name).await?;
+                self.router.commit_change(change).await
             }
             CatalogChange::DropRelation { suid } => {
                 let owner = self.context.catalog().relation(*suid).map(|(database, _)| database.id);
                 let suid = *suid;
-                let defined = self.router.define_one(change).await?;
+                let defined = self.router.commit_change(change).await?;
                 self.drop_series(owner, suid).await;
                 Ok(defined)
             }
             CatalogChange::DropDatabase { database } => {
-                Box::pin(self.drops.archive_to_end(*database, self.router.define_one(change.clone()))).await
+                Box::pin(self.drops.archive_and_drop(*database, self.router.commit_change(change.clone()))).await
             }
             CatalogChange::PutUser { user: User { name, .. }, .. }
             | CatalogChange::AlterUser { name, .. }
             | CatalogChange::DropUser { name } => {
                 standby::check_user_change(&self.context.catalog(), name)?;
-                self.router.define_one(change).await
+                self.router.commit_change(change).await
             }
-            CatalogChange::AcceptLoss(vgroup) => self.restore(*vgroup).await,
-            _ => self.router.define_one(change).await,
+            CatalogChange::AcceptLoss(vgroup) => self.restore_vgroup(*vgroup).await,
+            _ => self.router.commit_change(change).await,
         }
     }
 
     /// Rejects a new relation or view that has the name of a child table, because it would hide that table.
-    async fn shadowed(&self, id: DatabaseId, name: &str) -> Result<()> {
+    async fn check_no_child_named(&self, id: DatabaseId, name: &str) -> Result<()> {
         let catalog = self.context.catalog();
-        let own = database(&catalog, id)?;
+        let own = find_database(&catalog, id)?;
         if own.relations.contains_key(name) || own.views.contains_key(name) {
             // Leave this case to the mnode group, which also handles IF NOT EXISTS.
             return Ok(());
         }
         match self
             .router
-            .look_up(id, &[name.to_owned()], |vgroup, names| self.router.look_up_in(vgroup, names))
+            .resolve_tables(id, &[name.to_owned()], |vgroup, names| self.router.look_up_on_leader(vgroup, names))
             .await?
             .pop()
         {
@@ -78,19 +78,21 @@ impl ChangeExecutor {
     }
 
     /// Creates the single series of a new normal or plain table. If that fails, drops the relation again.
-    async fn make_series(&self, database: DatabaseId, suid: Suid, name: &str) -> Result<()> {
+    async fn create_series(&self, database: DatabaseId, suid: Suid, name: &str) -> Result<()> {
         let tables = vec![NewTable { name: name.to_owned(), tags: Vec::new() }];
         let change = Change::CreateTables { suid, tables, if_not_exists: true };
-        let made = match self.router.write_all(WriteBatch { database, changes: vec![change] }).await {
+        let made = match self.router.execute_write(WriteBatch { database, changes: vec![change] }).await {
             Ok(outcome) => outcome.total(),
             Err(error) => Err(error),
         };
         match made {
             Ok(_) => Ok(()),
             Err(error) => {
-                if let Err(kept) = self.router.define_one(CatalogChange::DropRelation { suid }).await {
+                if let Err(kept) = self.router.commit_change(CatalogChange::DropRelation { suid }).await {
                     tracing::warn!(table = name, error = %kept, "could not roll back a failed CREATE TABLE");
-                    return Err(unknown(&format!("{error}; dropping the incomplete table also failed: {kept}")));
+                    return Err(outcome_unknown(&format!(
+                        "{error}; dropping the incomplete table also failed: {kept}"
+                    )));
                 }
                 Err(error)
             }
@@ -102,7 +104,7 @@ impl ChangeExecutor {
     async fn drop_series(&self, owner: Option<DatabaseId>, suid: Suid) {
         let Some(database) = owner else { return };
         let batch = WriteBatch { database, changes: vec![Change::DropRelation { suid }] };
-        let dropped = match self.router.write_all(batch).await {
+        let dropped = match self.router.execute_write(batch).await {
             Ok(outcome) => outcome.total().map(|_| ()),
             Err(error) => Err(error),
         };

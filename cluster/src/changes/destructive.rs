@@ -6,7 +6,7 @@ use model::catalog::{CatalogChange, RelationChange};
 use model::ddl_log::quote_name;
 use model::recovery::RecoveryChange;
 use model::write::{Change, Tables};
-use model::{Catalog, DatabaseId, TimeRange, level};
+use model::{Catalog, DatabaseId, TimeRange, feature_level};
 
 use super::ChangeExecutor;
 
@@ -15,22 +15,22 @@ const NAMES_MAX: usize = 20;
 
 /// A pause that puts the statement into a later millisecond than earlier writes, because restore points are whole
 /// milliseconds.
-const PAUSE: Duration = Duration::from_millis(2);
+const RESTORE_POINT_DELAY: Duration = Duration::from_millis(2);
 
 /// A statement that destroys data.
-pub(super) struct Destructive {
+pub(super) struct DestructiveStatement {
     database: DatabaseId,
     statement: String,
     /// Whether the statement leaves the catalog unchanged, so that it must be recorded in the WAL archive separately.
-    is_erasure: bool,
+    is_data_only: bool,
     /// The time at which the statement ran in the partner cluster, if it was replicated from there.
     origin_ms: Option<i64>,
 }
 
-impl Destructive {
+impl DestructiveStatement {
     /// Returns the destructive statement for a DDL change that drops something. `catalog` must be from before the
     /// change.
-    pub(super) fn of_definition(catalog: &Catalog, change: &CatalogChange) -> Option<Self> {
+    pub(super) fn from_ddl(catalog: &Catalog, change: &CatalogChange) -> Option<Self> {
         let (database, statement) = match change {
             CatalogChange::DropDatabase { database } => (*database, "DROP DATABASE".to_owned()),
             CatalogChange::DropView { database, name } => (*database, format!("DROP VIEW {}", quote_name(name))),
@@ -50,11 +50,11 @@ impl Destructive {
             }
             _ => return None,
         };
-        Some(Self { database, statement, is_erasure: false, origin_ms: None })
+        Some(Self { database, statement, is_data_only: false, origin_ms: None })
     }
 
     /// Returns the destructive statement for a write that drops child tables or deletes all rows of tables.
-    pub(super) fn of_write(catalog: &Catalog, database: DatabaseId, change: &Change) -> Option<Self> {
+    pub(super) fn from_write(catalog: &Catalog, database: DatabaseId, change: &Change) -> Option<Self> {
         let (verb, names) = match change {
             Change::DropTables { names, .. } => ("DROP TABLE", names.as_slice()),
             Change::DeleteRange { range, .. } if *range != TimeRange::ALL => return None,
@@ -67,38 +67,43 @@ impl Destructive {
         if names.len() > NAMES_MAX {
             statement += &format!(" and {} more", names.len() - NAMES_MAX);
         }
-        (!names.is_empty()).then_some(Self { database, statement, is_erasure: true, origin_ms: None })
+        (!names.is_empty()).then_some(Self { database, statement, is_data_only: true, origin_ms: None })
     }
 }
 
 impl ChangeExecutor {
     /// Records a change that the partner cluster made at `origin_ms`, if it destroys data.
-    pub(crate) async fn announce_arrival(&self, database: DatabaseId, change: &Change, origin_ms: i64) {
+    pub(crate) async fn record_replicated_change(&self, database: DatabaseId, change: &Change, origin_ms: i64) {
         let catalog = self.context.catalog();
-        if let Some(destructive) = Destructive::of_write(&catalog, database, change) {
-            self.announce(&catalog, Destructive { origin_ms: Some(origin_ms), ..destructive }).await;
+        if let Some(destructive) = DestructiveStatement::from_write(&catalog, database, change) {
+            self.record_destructive(&catalog, DestructiveStatement { origin_ms: Some(origin_ms), ..destructive }).await;
         }
     }
 
     /// Logs a destructive statement that is about to run, and records its restore point. Never fails, because the
     /// statement does not depend on this.
-    pub(super) async fn announce(&self, catalog: &Catalog, destructive: Destructive) {
-        let Destructive { database, statement, is_erasure, origin_ms } = destructive;
+    pub(super) async fn record_destructive(&self, catalog: &Catalog, destructive: DestructiveStatement) {
+        let DestructiveStatement { database, statement, is_data_only: is_erasure, origin_ms } = destructive;
         let Some(name) = catalog.database_by_id(database).map(|of| of.name.as_str()) else { return };
-        let restore_to = archive::time(origin_ms.map_or_else(|| self.context.world.clock.now_ms(), |ms| ms - 1));
+        let restore_to =
+            archive::format_time_ms(origin_ms.map_or_else(|| self.context.world.clock.now_ms(), |ms| ms - 1));
         tracing::warn!(database = name, statement, restore_to, "running a destructive statement");
         if !catalog.recovery.archives.contains_key(&database) {
             return;
         }
-        if is_erasure && catalog.level >= level::RESTORES {
-            let recorded = match self.router.leaderless() {
+        if is_erasure && catalog.level >= feature_level::RESTORES {
+            let recorded = match self.router.mnode_leader_error() {
                 Some(error) => Err(error),
-                None => self.router.define_one(RecoveryChange::Erasure(database, statement, origin_ms).into()).await,
+                None => {
+                    self.router
+                        .commit_change(RecoveryChange::DestructiveDdl(database, statement, origin_ms).into())
+                        .await
+                }
             };
             if let Err(error) = recorded {
                 tracing::warn!(database = name, %error, "SHOW ARCHIVED DDL may not list this statement");
             }
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RESTORE_POINT_DELAY).await;
     }
 }

@@ -7,12 +7,12 @@ mod quorum_recovery;
 
 use std::sync::Arc;
 
-use model::catalog::{CatalogChange, Defined};
+use model::catalog::{CatalogChange, CatalogOutcome};
 use model::replication::ReplicationChange;
 use model::write::{Outcome, WriteBatch};
 use model::{Catalog, Result};
 
-use crate::catalog::recovery::remote::Concern;
+use crate::catalog::recovery::remote_wal::AffectedArchives;
 use crate::catalog::recovery::standby;
 use crate::context::DnodeContext;
 use crate::local_storage::LocalStorage;
@@ -21,7 +21,7 @@ use crate::routing::Router;
 use crate::vnodes::VnodeManager;
 use crate::wal_archive::drop_database::DropCoordinator;
 use crate::wal_archive::remote::RemoteWal;
-use destructive::Destructive;
+use destructive::DestructiveStatement;
 
 /// Executes DDL and writes, and returns once they are as durable as their database requires.
 pub(crate) struct ChangeExecutor {
@@ -56,37 +56,43 @@ impl ChangeExecutor {
     }
 
     /// Applies a replication change to the catalog.
-    pub(crate) async fn change_pairs(&self, change: ReplicationChange) -> Result<Defined> {
+    pub(crate) async fn change_replication(&self, change: ReplicationChange) -> Result<CatalogOutcome> {
         self.define(change.into()).await
     }
 
     /// Executes a catalog change, including its work in the vgroups.
-    pub(crate) async fn define(&self, change: CatalogChange) -> Result<Defined> {
-        self.context.running()?;
+    pub(crate) async fn define(&self, change: CatalogChange) -> Result<CatalogOutcome> {
+        self.context.check_running()?;
         let catalog = self.context.catalog();
-        if let Some(destructive) = Destructive::of_definition(&catalog, &change) {
-            self.announce(&catalog, destructive).await;
+        if let Some(destructive) = DestructiveStatement::from_ddl(&catalog, &change) {
+            self.record_destructive(&catalog, destructive).await;
         }
-        self.remote_wal.once_defined(Concern::of(&self.context.catalog(), &change), self.define_all(change)).await
+        self.remote_wal
+            .define_with_commit_wait(
+                AffectedArchives::for_change(&self.context.catalog(), &change),
+                self.execute_ddl(change),
+            )
+            .await
     }
 
     /// Returns the current catalog if this dnode accepts writes. Fails on a standby and during a shutdown.
     pub(crate) fn writable_catalog(&self) -> Result<Arc<Catalog>> {
-        self.context.running()?;
-        Some(self.context.catalog()).filter(|catalog| !catalog.is_standby()).ok_or_else(standby::read_only)
+        self.context.check_running()?;
+        Some(self.context.catalog()).filter(|catalog| !catalog.is_standby()).ok_or_else(standby::read_only_error)
     }
 
     /// Applies a write in this cluster, ignoring replication links. `catalog` comes from [`Self::writable_catalog`].
     pub(crate) async fn write(&self, catalog: &Catalog, batch: WriteBatch) -> Result<Outcome> {
         let database = batch.database;
         for change in &batch.changes {
-            if let Some(destructive) = Destructive::of_write(catalog, database, change) {
+            if let Some(destructive) = DestructiveStatement::from_write(catalog, database, change) {
                 // Box this future, because every write passes through here and few are destructive.
-                Box::pin(self.announce(catalog, destructive)).await;
+                Box::pin(self.record_destructive(catalog, destructive)).await;
             }
         }
         // A session sends an empty write to wait for its earlier writes, so that waits too.
-        let waits = |Outcome { shares }: &Outcome| shares.is_empty() || shares.iter().any(|share| share.result.is_ok());
-        self.remote_wal.once_stored(database, self.router.write_all(batch), waits).await
+        let waits =
+            |Outcome { shards: shares }: &Outcome| shares.is_empty() || shares.iter().any(|share| share.result.is_ok());
+        self.remote_wal.write_with_commit_wait(database, self.router.execute_write(batch), waits).await
     }
 }

@@ -7,71 +7,72 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::join_all;
-use model::catalog::{Catalog, CatalogChange, Defined, Replica, Vgroup};
-use model::{DnodeId, Result, VgroupId, error, level};
+use model::catalog::{Catalog, CatalogChange, CatalogOutcome, Replica, Vgroup};
+use model::{DnodeId, Result, VgroupId, error, feature_level};
 
 use super::ChangeExecutor;
-use crate::catalog::outlive::{all, all_named, missing, named};
-use crate::context::member;
+use crate::catalog::quorum_recovery::{all_replicas, format_dnode, format_dnodes, missing_quorum_dnodes};
+use crate::context::raft_member;
 use crate::peers::{RaftCall, Request, Response};
-use crate::raft::end_of;
+use crate::raft::decode_log_end;
 use crate::raft::types::{LogId, Member, log_id};
 
 /// The timeout for a dnode to report the state of its replica.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the 55000 error that explains why a vgroup cannot be restored.
-fn refused(id: VgroupId, why: &str, hint: String) -> model::Error {
+fn cannot_restore(id: VgroupId, why: &str, hint: String) -> model::Error {
     error!(ObjectNotInPrerequisiteState, "cannot restore vgroup {}: {why}", id.0).with_hint(hint)
 }
 
 impl ChangeExecutor {
     /// Runs RESTORE VGROUP … ACCEPT DATA LOSS. Fails if the vgroup has a working leader, or if a missing dnode is not
     /// yet recorded as unreachable.
-    pub(super) async fn restore(&self, id: VgroupId) -> Result<Defined> {
+    pub(super) async fn restore_vgroup(&self, id: VgroupId) -> Result<CatalogOutcome> {
         let catalog = self.router.sync_catalog().await?;
         let Some(own) = catalog.vgroups.get(&id) else {
-            return self.router.define_one(CatalogChange::AcceptLoss(id)).await;
+            return self.router.commit_change(CatalogChange::AcceptLoss(id)).await;
         };
-        let replicas = all(&catalog, own);
-        if let Some(leader) = self.proven_leader(&catalog, id, &replicas).await {
-            let why = format!("it has a quorum and a leader, {}", named(&catalog, leader));
-            return Err(refused(id, &why, "The vgroup is available and needs no recovery".to_owned()));
+        let replicas = all_replicas(&catalog, own);
+        if let Some(leader) = self.confirmed_leader(&catalog, id, &replicas).await {
+            let why = format!("it has a quorum and a leader, {}", format_dnode(&catalog, leader));
+            return Err(cannot_restore(id, &why, "The vgroup is available and needs no recovery".to_owned()));
         }
-        let dnodes: Vec<Member> = replicas.iter().filter_map(|place| member(&catalog, place)).map(|of| of.1).collect();
+        let dnodes: Vec<Member> =
+            replicas.iter().filter_map(|place| raft_member(&catalog, place)).map(|of| of.1).collect();
         let absent: BTreeSet<DnodeId> =
-            self.router.absent(&dnodes, id).await.0.into_iter().map(|of| of.dnode).collect();
-        let Some(absent) = missing(&catalog, own, |dnode| absent.contains(&dnode)) else {
-            return self.router.define_one(CatalogChange::AcceptLoss(id)).await;
+            self.router.find_unreachable(&dnodes, id).await.0.into_iter().map(|of| of.dnode).collect();
+        let Some(absent) = missing_quorum_dnodes(&catalog, own, |dnode| absent.contains(&dnode)) else {
+            return self.router.commit_change(CatalogChange::AcceptLoss(id)).await;
         };
         // Waiting a few seconds costs nothing here, and a dnode that is only hanging may be back by then.
-        if let Some(early) = absent.iter().find(|dnode| !catalog.work.silent.contains_key(dnode)) {
-            let why = format!("{} has only just become unreachable", named(&catalog, *early));
-            return Err(refused(id, &why, "Retry when SHOW ALERTS reports the dnode as offline".to_owned()));
+        if let Some(early) = absent.iter().find(|dnode| !catalog.work.unreachable.contains_key(dnode)) {
+            let why = format!("{} has only just become unreachable", format_dnode(&catalog, *early));
+            return Err(cannot_restore(id, &why, "Retry when SHOW ALERTS reports the dnode as offline".to_owned()));
         }
-        let replica = self.richest(&catalog, own, &replicas, &absent).await?;
-        self.raise_level(&catalog).await?;
-        self.router.define_one(CatalogChange::Outlive { vgroup: id, replica }).await
+        let replica = self.most_recent_replica(&catalog, own, &replicas, &absent).await?;
+        self.raise_feature_level(&catalog).await?;
+        self.router.commit_change(CatalogChange::Outlive { vgroup: id, replica }).await
     }
 
     /// Raises the feature level to the one that forced quorum recovery needs, if all reachable dnodes support it. An
     /// unreachable dnode with an older version gets an explicit version error if it returns.
-    async fn raise_level(&self, catalog: &Catalog) -> Result<()> {
-        if catalog.level >= level::OUTLIVE {
+    async fn raise_feature_level(&self, catalog: &Catalog) -> Result<()> {
+        if catalog.level >= feature_level::QUORUM_RECOVERY {
             return Ok(());
         }
-        let silent: BTreeSet<DnodeId> = catalog.work.silent.keys().copied().collect();
-        match self.peers.risen_without(catalog, &silent).await {
-            Some(change @ CatalogChange::RaiseLevel { level, .. }) if level >= level::OUTLIVE => {
-                self.router.define_one(change).await.map(drop)
+        let silent: BTreeSet<DnodeId> = catalog.work.unreachable.keys().copied().collect();
+        match self.peers.next_feature_level_without(catalog, &silent).await {
+            Some(change @ CatalogChange::RaiseLevel { level, .. }) if level >= feature_level::QUORUM_RECOVERY => {
+                self.router.commit_change(change).await.map(drop)
             }
-            _ => Err(level::too_low("cannot restore a vgroup")),
+            _ => Err(feature_level::upgrade_required("cannot restore a vgroup")),
         }
     }
 
     /// Returns the reachable replica with the most recent log. It has every committed entry that survives on any
     /// replica.
-    async fn richest(
+    async fn most_recent_replica(
         &self,
         catalog: &Catalog,
         own: &Vgroup,
@@ -80,50 +81,55 @@ impl ChangeExecutor {
     ) -> Result<u64> {
         let left = replicas.iter().filter(|replica| !replica.is_witness() && !absent.contains(&replica.dnode));
         let left: Vec<Replica> = left.copied().collect();
-        let ends = join_all(left.iter().map(|replica| self.end(catalog, own.id, replica))).await;
+        let ends = join_all(left.iter().map(|replica| self.fetch_last_log_id(catalog, own.id, replica))).await;
         let mut best: Option<(LogId, u64)> = None;
         for (replica, end) in left.iter().zip(ends) {
             let Some(end) = end else {
-                let dnode = named(catalog, replica.dnode);
+                let dnode = format_dnode(catalog, replica.dnode);
                 let hint = "Check SHOW VNODES and that dnode's log. To continue without its replica, stop the dnode";
-                return Err(refused(own.id, &format!("{dnode} did not report its log position"), hint.to_owned()));
+                return Err(cannot_restore(
+                    own.id,
+                    &format!("{dnode} did not report its log position"),
+                    hint.to_owned(),
+                ));
             };
             // A replica that was still being created has an empty log.
             best = best.max(end.map(|end| (end, replica.id)));
         }
         best.map(|(_, replica)| replica).ok_or_else(|| {
             let database = catalog.database_by_id(own.database).map_or("", |database| database.name.as_str());
-            let why = format!("no replica is reachable: all were on {}", all_named(catalog, absent.iter().copied()));
+            let why =
+                format!("no replica is reachable: all were on {}", format_dnodes(catalog, absent.iter().copied()));
             let hint =
                 format!("If those dnodes are permanently lost, remove the vgroup with DROP DATABASE \"{database}\"");
-            refused(own.id, &why, hint)
+            cannot_restore(own.id, &why, hint)
         })
     }
 
     /// Returns the id of the last entry in a replica's log. The outer `None` means that the replica did not respond.
-    async fn end(&self, catalog: &Catalog, group: VgroupId, of: &Replica) -> Option<Option<LogId>> {
+    async fn fetch_last_log_id(&self, catalog: &Catalog, group: VgroupId, of: &Replica) -> Option<Option<LogId>> {
         if of.dnode == self.context.dnode() {
             let own = self.vnodes.replica(group).filter(|own| own.group.replica == of.id)?;
-            return Some(own.group.last().map(log_id));
+            return Some(own.group.last_position().map(log_id));
         }
         let endpoint = &catalog.dnodes.get(&of.dnode)?.endpoint;
         let standing = Request::Raft { group, replica: of.id, call: RaftCall::Standing };
-        match tokio::time::timeout(ANSWER_MAX, self.context.world.network.call(endpoint, standing)).await {
-            Ok(Ok(Response::Raft(bytes))) => end_of(&bytes).ok(),
+        match tokio::time::timeout(RESPONSE_TIMEOUT, self.context.world.network.call(endpoint, standing)).await {
+            Ok(Ok(Response::Raft(bytes))) => decode_log_end(&bytes).ok(),
             _ => None,
         }
     }
 
     /// Returns the dnode that leads a vgroup, if it can confirm a quorum. A partitioned leader still believes that it
     /// leads.
-    async fn proven_leader(&self, catalog: &Catalog, vgroup: VgroupId, replicas: &[Replica]) -> Option<DnodeId> {
+    async fn confirmed_leader(&self, catalog: &Catalog, vgroup: VgroupId, replicas: &[Replica]) -> Option<DnodeId> {
         let asked = replicas.iter().filter(|replica| !replica.is_witness()).map(|of| async move {
             if of.dnode == self.context.dnode() {
-                return self.vnodes.replica(vgroup)?.group.barrier().await.ok().map(|_| of.dnode);
+                return self.vnodes.replica(vgroup)?.group.read_barrier().await.ok().map(|_| of.dnode);
             }
             let asked =
                 self.context.world.network.call(&catalog.dnodes.get(&of.dnode)?.endpoint, Request::Barrier(vgroup));
-            let answer = tokio::time::timeout(ANSWER_MAX, asked).await;
+            let answer = tokio::time::timeout(RESPONSE_TIMEOUT, asked).await;
             matches!(answer, Ok(Ok(Response::Index(_)))).then_some(of.dnode)
         });
         join_all(asked.collect::<Vec<_>>()).await.into_iter().flatten().next()

@@ -18,75 +18,75 @@ use model::{DnodeId, Result, error};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::context::{DnodeContext, Wrong};
-use crate::peer_status::{PeerMonitor, Reading, others};
+use crate::context::{AlertCondition, DnodeContext};
+use crate::peer_status::{ClockReading, PeerMonitor, joined_peers};
 
 /// The largest difference between two clocks that counts as agreement, in milliseconds.
-const APART_MAX_MS: i64 = 3_000;
+const SKEW_MAX_MS: i64 = 3_000;
 
 /// The maximum age of the last log entry at startup for which the local clock is trusted. A greater age means that the
 /// dnode was down for a long time or that its clock is wrong.
-const AWAY_MAX_MS: i64 = 24 * 3_600_000;
+const DOWNTIME_MAX_MS: i64 = 24 * 3_600_000;
 
 /// Extrapolates a clock reading to `now`.
-fn later((at, ms): Reading, now: Instant) -> i64 {
+fn extrapolate((at, ms): ClockReading, now: Instant) -> i64 {
     ms.saturating_add(i64::try_from(now.saturating_duration_since(at).as_millis()).unwrap_or(i64::MAX))
 }
 
 /// Returns whether the clocks of other dnodes are taken into account. Only a simulation test turns this off, because a
 /// single clock that is ahead would delete rows on all replicas.
-fn is_compared() -> bool {
+fn uses_peer_clocks() -> bool {
     #[cfg(test)]
-    return !crate::tests::simulation::rules::Rule::ClocksAreCompared.is_broken();
+    return !crate::tests::simulation::rules::SafetyRule::ClocksAreCompared.is_broken();
     #[cfg(not(test))]
     true
 }
 
 /// One dnode's estimate of the cluster's time.
-pub(crate) struct Clocks(Mutex<State>);
+pub(crate) struct TimeEstimator(Mutex<ClockState>);
 
 /// The current time estimate and the history of the local clock.
-struct State {
-    believed: Reading,
+struct ClockState {
+    estimate: ClockReading,
     /// Whether a majority of the dnodes agrees on the estimate. A single dnode agrees with itself unless its clock has
     /// jumped ahead.
     agreed: bool,
     /// The last reading of the local clock.
-    seen: Reading,
+    last_reading: ClockReading,
     /// The time since which the local clock has run without a jump.
-    even: Instant,
+    steady_since: Instant,
 }
 
-impl Clocks {
+impl TimeEstimator {
     /// Creates an estimate that starts from the local clock.
     pub(crate) fn new(now: Instant, own_ms: i64) -> Self {
         let seen = (now, own_ms);
-        Self(Mutex::new(State { believed: seen, agreed: false, seen, even: now }))
+        Self(Mutex::new(ClockState { estimate: seen, agreed: false, last_reading: seen, steady_since: now }))
     }
 
     /// Resets the estimate to `last_ms`, the time of the last log entry, if the local clock is far ahead of it at
     /// startup.
-    fn recall(&self, now: Instant, last_ms: i64) {
+    fn reset_if_far_ahead(&self, now: Instant, last_ms: i64) {
         let state = &mut *self.0.lock();
-        if later(state.believed, now) > last_ms.saturating_add(AWAY_MAX_MS) {
-            state.believed = (now, last_ms);
+        if extrapolate(state.estimate, now) > last_ms.saturating_add(DOWNTIME_MAX_MS) {
+            state.estimate = (now, last_ms);
         }
     }
 
     /// Updates the estimate from the local clock and the known clocks (`others`) in a cluster of `dnodes`. A single
     /// dnode accepts a forward jump only after its clock has run steadily for `proven`.
-    fn look(&self, now: Instant, own_ms: i64, others: &[i64], dnodes: usize, proven: Duration) {
-        let (others, dnodes) = if is_compared() { (others, dnodes) } else { (&[][..], 1) };
+    fn update(&self, now: Instant, own_ms: i64, others: &[i64], dnodes: usize, proven: Duration) {
+        let (others, dnodes) = if uses_peer_clocks() { (others, dnodes) } else { (&[][..], 1) };
         let state = &mut *self.0.lock();
-        if own_ms.abs_diff(later(state.seen, now)) > APART_MAX_MS.unsigned_abs() {
-            state.even = now;
+        if own_ms.abs_diff(extrapolate(state.last_reading, now)) > SKEW_MAX_MS.unsigned_abs() {
+            state.steady_since = now;
         }
-        state.seen = (now, own_ms);
+        state.last_reading = (now, own_ms);
         let mut clocks = [others, &[own_ms]].concat();
         clocks.sort_unstable_by_key(|ms| std::cmp::Reverse(*ms));
-        let before = later(state.believed, now);
-        let leaps = own_ms > before + APART_MAX_MS && now.duration_since(state.even) < proven;
-        (state.believed, state.agreed) = match clocks.get(dnodes / 2) {
+        let before = extrapolate(state.estimate, now);
+        let leaps = own_ms > before + SKEW_MAX_MS && now.duration_since(state.steady_since) < proven;
+        (state.estimate, state.agreed) = match clocks.get(dnodes / 2) {
             Some(ms) if dnodes > 1 => ((now, *ms), true),
             _ if leaps || dnodes > 1 => ((now, before), false),
             _ => ((now, own_ms), true),
@@ -95,26 +95,26 @@ impl Clocks {
 
     /// Returns the estimated time, even if no majority of the dnodes agrees on it.
     pub(crate) fn now_ms(&self, now: Instant) -> i64 {
-        later(self.0.lock().believed, now)
+        extrapolate(self.0.lock().estimate, now)
     }
 
     /// Returns the estimated time if a majority agrees on it. An explicit request may delete expired rows by this time.
     pub(crate) fn agreed_ms(&self, now: Instant) -> Option<i64> {
         let state = self.0.lock();
-        state.agreed.then(|| later(state.believed, now))
+        state.agreed.then(|| extrapolate(state.estimate, now))
     }
 
     /// Returns the estimated time if a majority agrees on it and the local clock has run steadily for `proven`.
     /// Automatic retention uses this time.
-    pub(crate) fn proven_ms(&self, now: Instant, proven: Duration) -> Option<i64> {
+    pub(crate) fn trusted_ms(&self, now: Instant, proven: Duration) -> Option<i64> {
         let state = self.0.lock();
-        (state.agreed && now.duration_since(state.even) >= proven).then(|| later(state.believed, now))
+        (state.agreed && now.duration_since(state.steady_since) >= proven).then(|| extrapolate(state.estimate, now))
     }
 }
 
 /// Provides the time that a majority of the dnodes agree on.
 pub(crate) struct ClusterClock {
-    clocks: Clocks,
+    estimator: TimeEstimator,
     /// Notified after each comparison with the clocks of the other dnodes.
     compared: tokio::sync::Notify,
     peers: Arc<PeerMonitor>,
@@ -124,7 +124,7 @@ pub(crate) struct ClusterClock {
 impl ClusterClock {
     pub(crate) fn new(context: &Arc<DnodeContext>, peers: &Arc<PeerMonitor>) -> Arc<Self> {
         Arc::new(Self {
-            clocks: Clocks::new(Instant::now(), context.world.clock.now_ms()),
+            estimator: TimeEstimator::new(Instant::now(), context.world.clock.now_ms()),
             compared: tokio::sync::Notify::default(),
             peers: Arc::clone(peers),
             context: Arc::clone(context),
@@ -132,24 +132,24 @@ impl ClusterClock {
     }
 
     /// Checks the clock at startup against `last`, the timestamp of the newest log entry on this dnode.
-    pub(crate) fn recall_time(&self, last: Option<u64>) {
+    pub(crate) fn check_clock_at_startup(&self, last: Option<u64>) {
         // The entries that start a replication link have no timestamp.
         if let Some(last_ms) = last.and_then(|stamp| i64::try_from(stamp >> COUNTER_BITS).ok()).filter(|ms| *ms > 0) {
-            self.clocks.recall(Instant::now(), last_ms);
+            self.estimator.reset_if_far_ahead(Instant::now(), last_ms);
         }
     }
 
     /// Updates the time estimate from the latest clock readings of a cluster of `dnodes`.
-    fn look_at_clocks(&self, dnodes: usize) {
+    fn update_cluster_clock(&self, dnodes: usize) {
         let (now, own_ms) = (Instant::now(), self.context.world.clock.now_ms());
-        let others: Vec<i64> = self.peers.clocks_of_others().into_iter().map(|(_, of)| later(of, now)).collect();
-        self.clocks.look(now, own_ms, &others, dnodes, self.context.settings.clock_proven());
+        let others: Vec<i64> = self.peers.peer_clocks().into_iter().map(|(_, of)| extrapolate(of, now)).collect();
+        self.estimator.update(now, own_ms, &others, dnodes, self.context.settings.clock_proven());
     }
 
     /// Returns the majority-agreed time, for an explicit request to delete expired data. Fails with 55000 if there is
     /// no agreement.
     pub(crate) async fn agreed_time(&self) -> Result<i64> {
-        if self.clocks.agreed_ms(Instant::now()).is_none() {
+        if self.estimator.agreed_ms(Instant::now()).is_none() {
             self.compare_with_peers().await;
         }
         let doubted = || {
@@ -161,39 +161,40 @@ impl ClusterClock {
             .with_detail("The dnode's clock has jumped forward, or no majority of dnodes has reported its time")
             .with_hint("Check SHOW ALERTS and correct the system clocks")
         };
-        self.clocks.agreed_ms(Instant::now()).ok_or_else(doubted)
+        self.estimator.agreed_ms(Instant::now()).ok_or_else(doubted)
     }
 
     /// Returns how many milliseconds the local clock is ahead of the estimated time, or 0 if it is within tolerance.
     pub(crate) fn ahead_ms(&self) -> i64 {
-        let ahead = self.context.world.clock.now_ms() - self.clocks.now_ms(Instant::now());
-        if ahead.abs() > APART_MAX_MS { ahead } else { 0 }
+        let ahead = self.context.world.clock.now_ms() - self.estimator.now_ms(Instant::now());
+        if ahead.abs() > SKEW_MAX_MS { ahead } else { 0 }
     }
 
     /// Returns how many milliseconds each other dnode's clock is ahead of the local clock.
-    pub(crate) fn clocks_ahead(&self) -> Vec<(DnodeId, i64)> {
+    pub(crate) fn peer_clock_offsets(&self) -> Vec<(DnodeId, i64)> {
         let (now, own_ms) = (Instant::now(), self.context.world.clock.now_ms());
-        self.peers.clocks_of_others().into_iter().map(|(dnode, of)| (dnode, later(of, now) - own_ms)).collect()
+        self.peers.peer_clocks().into_iter().map(|(dnode, of)| (dnode, extrapolate(of, now) - own_ms)).collect()
     }
 
     /// Returns an alert for each dnode whose clock differs too much from the estimated time.
-    pub(crate) fn wrong_clocks(&self) -> Vec<Wrong> {
+    pub(crate) fn clock_alerts(&self) -> Vec<AlertCondition> {
         let now = Instant::now();
         let (own, others) =
-            ((self.context.dnode(), (now, self.context.world.clock.now_ms())), self.peers.clocks_of_others());
-        let (believed, proven) = (self.clocks.now_ms(now), self.context.settings.clock_proven_s * 1000);
+            ((self.context.dnode(), (now, self.context.world.clock.now_ms())), self.peers.peer_clocks());
+        let (believed, proven) = (self.estimator.now_ms(now), self.context.settings.clock_proven_s * 1000);
         let advice = match others.is_empty() {
             true => format!(
                 "the expected time: if the clock is wrong, correct it within {}, before KEEP uses it to delete rows",
-                told(proven)
+                format_duration(proven)
             ),
             false => "the other dnodes: correct its system time".to_owned(),
         };
-        let wrong = |(dnode, of): (DnodeId, Reading)| {
-            let ahead = later(of, now) - believed;
+        let wrong = |(dnode, of): (DnodeId, ClockReading)| {
+            let ahead = extrapolate(of, now) - believed;
             let side = if ahead > 0 { "ahead of" } else { "behind" };
-            let message = format!("the clock of dnode {} is {} {side} {advice}", dnode.0, told(ahead.unsigned_abs()));
-            (ahead.abs() > APART_MAX_MS).then_some((dnode, "clock", message))
+            let message =
+                format!("the clock of dnode {} is {} {side} {advice}", dnode.0, format_duration(ahead.unsigned_abs()));
+            (ahead.abs() > SKEW_MAX_MS).then_some((dnode, "clock", message))
         };
         others.into_iter().chain([own]).filter_map(wrong).collect()
     }
@@ -201,7 +202,7 @@ impl ClusterClock {
     /// Polls the other dnodes periodically until shutdown.
     pub(crate) async fn run(self: Arc<Self>) {
         let mut stop = self.context.stop.subscribe();
-        let mut round = tokio::time::interval(self.peers.pause());
+        let mut round = tokio::time::interval(self.peers.poll_interval());
         round.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             tokio::select! {
@@ -220,7 +221,7 @@ impl ClusterClock {
     /// Reads the clocks of all other dnodes and updates the time estimate.
     async fn compare_with_peers(&self) {
         self.peers.poll().await;
-        self.look_at_clocks(others(&self.context.catalog(), self.context.dnode()).count() + 1);
+        self.update_cluster_clock(joined_peers(&self.context.catalog(), self.context.dnode()).count() + 1);
         self.compared.notify_one();
     }
 
@@ -231,17 +232,17 @@ impl ClusterClock {
 
     /// Returns the best estimate of the current time, even if no majority confirms it.
     pub(crate) fn estimated_time_ms(&self) -> i64 {
-        self.clocks.now_ms(Instant::now())
+        self.estimator.now_ms(Instant::now())
     }
 
     /// Returns the majority-agreed time, provided that the local clock has not jumped within `clock_proven_s`.
     pub(crate) fn stable_time_ms(&self) -> Option<i64> {
-        self.clocks.proven_ms(Instant::now(), self.context.settings.clock_proven())
+        self.estimator.trusted_ms(Instant::now(), self.context.settings.clock_proven())
     }
 }
 
 /// Formats a duration in the largest unit of which it has at least two.
-fn told(ms: u64) -> String {
+fn format_duration(ms: u64) -> String {
     let units = [("days", 86_400_000), ("hours", 3_600_000), ("minutes", 60_000)];
     let unit = units.into_iter().find(|(_, length)| ms >= 2 * length);
     unit.map_or_else(|| format!("{} s", ms / 1000), |(name, length)| format!("{} {name}", ms / length))
@@ -255,45 +256,52 @@ mod tests {
     const DAY_MS: i64 = 86_400_000;
 
     /// Simulates one clock update per minute for `time`, with clocks that are ahead by the given milliseconds.
-    fn pass(clocks: &Clocks, from: Reading, time: Duration, ahead: i64, others: &[i64], dnodes: usize) -> Reading {
+    fn pass(
+        clocks: &TimeEstimator,
+        from: ClockReading,
+        time: Duration,
+        ahead: i64,
+        others: &[i64],
+        dnodes: usize,
+    ) -> ClockReading {
         let mut at = from;
         for _ in 0..time.as_secs() / 60 {
             let now = at.0 + Duration::from_secs(60);
-            at = (now, later(at, now));
+            at = (now, extrapolate(at, now));
             let others: Vec<i64> = others.iter().map(|ahead| at.1 + ahead).collect();
-            clocks.look(at.0, at.1 + ahead, &others, dnodes, HOUR);
+            clocks.update(at.0, at.1 + ahead, &others, dnodes, HOUR);
         }
         at
     }
 
     #[test]
-    fn a_dnode_alone_believes_a_clock_that_has_gone_evenly() {
+    fn single_dnode_trusts_a_steady_clock() {
         let begun = (Instant::now(), 1000 * DAY_MS);
-        let clocks = Clocks::new(begun.0, begun.1);
+        let clocks = TimeEstimator::new(begun.0, begun.1);
         let at = pass(&clocks, begun, HOUR / 2, 0, &[], 1);
         assert_eq!(
-            (clocks.now_ms(at.0), clocks.proven_ms(at.0, HOUR)),
+            (clocks.now_ms(at.0), clocks.trusted_ms(at.0, HOUR)),
             (at.1, None),
             "a start may be with a wrong clock"
         );
         let at = pass(&clocks, at, HOUR, 0, &[], 1);
-        assert_eq!(clocks.proven_ms(at.0, HOUR), Some(at.1));
+        assert_eq!(clocks.trusted_ms(at.0, HOUR), Some(at.1));
 
         let at = pass(&clocks, at, HOUR / 2, 30 * DAY_MS, &[], 1);
-        assert_eq!((clocks.now_ms(at.0), clocks.proven_ms(at.0, HOUR)), (at.1, None), "it leaps ahead");
+        assert_eq!((clocks.now_ms(at.0), clocks.trusted_ms(at.0, HOUR)), (at.1, None), "it leaps ahead");
         let at = pass(&clocks, at, HOUR / 2, 0, &[], 1);
-        assert_eq!((clocks.now_ms(at.0), clocks.proven_ms(at.0, HOUR)), (at.1, None), "and back");
+        assert_eq!((clocks.now_ms(at.0), clocks.trusted_ms(at.0, HOUR)), (at.1, None), "and back");
         let at = pass(&clocks, at, HOUR * 2, 30 * DAY_MS, &[], 1);
-        assert_eq!(clocks.proven_ms(at.0, HOUR), Some(at.1 + 30 * DAY_MS), "it stays there: it was wrong before");
+        assert_eq!(clocks.trusted_ms(at.0, HOUR), Some(at.1 + 30 * DAY_MS), "it stays there: it was wrong before");
     }
 
     #[test]
-    fn a_start_long_after_the_last_entry_is_doubted() {
+    fn clock_far_ahead_of_last_entry_is_not_trusted_at_startup() {
         let begun = (Instant::now(), 1000 * DAY_MS);
         for (last_ms, believed) in [(999 * DAY_MS, begun.1), (970 * DAY_MS, 970 * DAY_MS), (1030 * DAY_MS, begun.1)] {
-            let clocks = Clocks::new(begun.0, begun.1);
-            clocks.recall(begun.0, last_ms);
-            clocks.look(begun.0, begun.1, &[], 1, HOUR);
+            let clocks = TimeEstimator::new(begun.0, begun.1);
+            clocks.reset_if_far_ahead(begun.0, last_ms);
+            clocks.update(begun.0, begun.1, &[], 1, HOUR);
             assert_eq!(clocks.now_ms(begun.0), believed, "{last_ms}");
             let at = pass(&clocks, begun, HOUR, 0, &[], 1);
             assert_eq!(clocks.now_ms(at.0), at.1, "it goes evenly");
@@ -301,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn the_time_has_come_when_a_majority_says_so() {
+    fn estimate_is_the_time_a_majority_has_reached() {
         let begun = (Instant::now(), 1000 * DAY_MS);
         let ahead = 30 * DAY_MS;
         for (own, others, dnodes, believed) in [
@@ -313,16 +321,16 @@ mod tests {
             (0, &[], 2, None),
             (0, &[0], 4, None),
         ] {
-            let clocks = Clocks::new(begun.0, begun.1 + own);
+            let clocks = TimeEstimator::new(begun.0, begun.1 + own);
             let at = pass(&clocks, begun, HOUR * 2, own, others, dnodes);
-            let found = clocks.proven_ms(at.0, HOUR).map(|ms| ms - at.1);
+            let found = clocks.trusted_ms(at.0, HOUR).map(|ms| ms - at.1);
             assert_eq!(found, believed, "{own}, {others:?} of {dnodes}");
         }
     }
 
     #[test]
-    fn times_are_told_in_words() {
+    fn durations_are_formatted_in_the_largest_unit() {
         let cases = [(4_999, "4 s"), (119_999, "119 s"), (7_200_000, "2 hours"), (2_592_000_000, "30 days")];
-        cases.into_iter().for_each(|(ms, text)| assert_eq!(told(ms), text));
+        cases.into_iter().for_each(|(ms, text)| assert_eq!(format_duration(ms), text));
     }
 }

@@ -13,7 +13,7 @@ use crate::world::Clock;
 
 /// The machine's clock, corrected while it is known to be wrong.
 pub(crate) struct StampClock {
-    machine: Arc<dyn Clock>,
+    system: Arc<dyn Clock>,
     clock: Weak<ClusterClock>,
     database: DatabaseId,
 }
@@ -21,7 +21,7 @@ pub(crate) struct StampClock {
 impl StampClock {
     /// Creates the clock for a vgroup of `database`.
     pub(crate) fn new(clock: &Arc<ClusterClock>, database: DatabaseId) -> Self {
-        Self { machine: Arc::clone(&clock.context.world.clock), clock: Arc::downgrade(clock), database }
+        Self { system: Arc::clone(&clock.context.world.clock), clock: Arc::downgrade(clock), database }
     }
 
     /// Returns the number of milliseconds to subtract from the machine's clock.
@@ -38,6 +38,6 @@ impl StampClock {
 
 impl Clock for StampClock {
     fn now_ms(&self) -> i64 {
-        self.machine.now_ms() - self.clock.upgrade().map_or(0, |clock| self.correction_ms(&clock))
+        self.system.now_ms() - self.clock.upgrade().map_or(0, |clock| self.correction_ms(&clock))
     }
 }

@@ -3,53 +3,61 @@
 //! A statement that cannot succeed is rejected at once. Any other is recorded in the catalog, and continues even if the
 //! client or this dnode goes away.
 
-use model::backup::Order;
+use model::backup::BackupCommand;
 use model::plane::Reply;
-use model::{Result, level};
+use model::{Result, feature_level};
 
 use super::JobRunner;
 
 impl JobRunner {
     /// Executes a backup, restore or archive command, and returns the reply for the client.
-    pub(crate) async fn carry_out(&self, order: Order) -> Result<Reply> {
+    pub(crate) async fn execute_backup_command(&self, order: BackupCommand) -> Result<Reply> {
         let notes = match order {
-            Order::List(url) => {
-                let archive = self.stores.archive(&url)?;
-                let found = archive.backups(Vec::new()).await?;
+            BackupCommand::List(url) => {
+                let archive = self.stores.open_store(&url)?;
+                let found = archive.list_backups(Vec::new()).await?;
                 return Ok(Reply::Backups(archive.statuses(found, Some(&*self.context.catalog())).await));
             }
-            Order::ListDdl(filter) => return self.archiver.list_archived_ddl(&filter).await.map(Reply::ArchivedDdl),
-            _ if self.context.catalog().level < level::BACKUPS => {
-                return Err(level::too_low("does not support backups"));
+            BackupCommand::ListDdl(filter) => {
+                return self.archiver.list_archived_ddl(&filter).await.map(Reply::ArchivedDdl);
             }
-            Order::Progress => return Ok(Reply::Progress(self.progress.cluster_progress().await)),
-            Order::Probe(url) => {
-                let archive = self.stores.store_for_archive(&url).await?;
+            _ if self.context.catalog().level < feature_level::BACKUPS => {
+                return Err(feature_level::upgrade_required("does not support backups"));
+            }
+            BackupCommand::Progress => return Ok(Reply::Progress(self.progress.cluster_progress().await)),
+            BackupCommand::Probe(url) => {
+                let archive = self.stores.open_archive_store(&url).await?;
                 return archive.probe(self.context.world.randomness.id()).await.map(|()| Reply::Done);
             }
-            Order::NewStore(url) => return self.stores.mark_store(&url).await.map(|_| Reply::Done),
-            Order::ProbeRemote(url) => return self.remote_wal.probe_remote(&url).await.map(|_| Reply::Done),
-            Order::Remote { database, url, linger_ms } => self.remote_wal.order_remote(database, url, linger_ms).await,
-            Order::BackUp { databases, options } => self.backups.order_backup(databases, options).await,
-            Order::Restore(order) => self.noting_protection(self.restores.restore_databases(order)).await,
-            Order::Rename(wanted) => self.backups.rename_database(wanted).await,
-            Order::Schedule(change) => self.backups.define_schedule(change).await,
-            Order::Archive { database, url, interval_s } => {
-                self.archiver.order_archive(database, url, interval_s).await
+            BackupCommand::NewStore(url) => return self.stores.write_store_marker(&url).await.map(|_| Reply::Done),
+            BackupCommand::ProbeRemote(url) => {
+                return self.remote_wal.probe_remote_wal(&url).await.map(|_| Reply::Done);
             }
-            Order::ArchiveCluster { url, interval_s } => self.archiver.order_cluster_archive(url, interval_s).await,
-            Order::Promote { force } => self.standby.promote(force).await,
+            BackupCommand::Remote { database, url, linger_ms } => {
+                self.remote_wal.set_remote_wal(database, url, linger_ms).await
+            }
+            BackupCommand::BackUp { databases, options } => self.backups.execute_backup(databases, options).await,
+            BackupCommand::Restore(order) => self.with_protection_notices(self.restores.execute_restore(order)).await,
+            BackupCommand::Rename(wanted) => self.backups.rename_database(wanted).await,
+            BackupCommand::Schedule(change) => self.backups.define_schedule(change).await,
+            BackupCommand::Archive { database, url, interval_s } => {
+                self.archiver.set_database_archive(database, url, interval_s).await
+            }
+            BackupCommand::ArchiveCluster { url, interval_s } => {
+                self.archiver.set_cluster_archive(url, interval_s).await
+            }
+            BackupCommand::Promote { force } => self.standby.promote_standby(force).await,
         };
-        notes.map(Reply::Notes)
+        notes.map(Reply::Notices)
     }
 
     /// Runs a restore, and adds a notice for each restored database that is not archived.
-    async fn noting_protection(&self, restore: impl Future<Output = Result<Vec<String>>>) -> Result<Vec<String>> {
+    async fn with_protection_notices(&self, restore: impl Future<Output = Result<Vec<String>>>) -> Result<Vec<String>> {
         let first = self.context.catalog().next.database;
         let mut notes = restore.await?;
         let restored: Vec<_> =
             self.context.catalog().presets.restored_ms.keys().copied().filter(|id| *id >= first).collect();
-        notes.extend(self.archiver.protection_notes(&restored).await);
+        notes.extend(self.archiver.protection_notices(&restored).await);
         Ok(notes)
     }
 }

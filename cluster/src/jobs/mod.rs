@@ -38,25 +38,25 @@ use crate::routing::Router;
 use crate::standby::StandbyFollower;
 use crate::vnodes::VnodeManager;
 use crate::wal_archive::WalArchiver;
-use crate::wal_archive::audit::BaseAudit;
+use crate::wal_archive::audit::ArchiveAudit;
 use crate::wal_archive::drop_database::DropCoordinator;
 use crate::wal_archive::log_shipping::LogShipper;
 use crate::wal_archive::remote::RemoteWal;
 
 /// A background job that this dnode runs. Its task may be cancelled at any point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Job {
+enum RecoveryJob {
     Backup(u64),
     Archive(DatabaseId),
     Audit(DatabaseId),
-    Unlock(DatabaseId),
-    RegisterStopAuthor,
+    ReleaseDropLock(DatabaseId),
+    RegisterShutdownAuthor,
     CheckStores,
-    Rebuild(u64),
+    RestoreReplicas(u64),
     RestoreDeadline(u64),
     Schedule(u64),
-    Follow,
-    Pair(ReplicationJob),
+    Standby,
+    Replication(ReplicationJob),
 }
 
 /// Starts the disaster recovery jobs of this dnode, and passes commands and tasks to the service that handles them.
@@ -82,21 +82,22 @@ pub(crate) struct JobRunner {
 }
 
 impl JobRunner {
-    /// Starts and cancels jobs until shutdown, so that exactly those that the catalog assigns to this dnode are running.
+    /// Starts and cancels jobs until shutdown, so that exactly those that the catalog assigns to this dnode are
+    /// running.
     pub(crate) async fn run(self: Arc<Self>) {
         self.started.store(true, Ordering::Release);
         let (mut stop, mut changes) = (self.context.stop.subscribe(), self.context.catalog.watch());
-        let (mut tasks, mut running) = (JoinSet::new(), BTreeMap::<Job, AbortHandle>::new());
+        let (mut tasks, mut running) = (JoinSet::new(), BTreeMap::<RecoveryJob, AbortHandle>::new());
         loop {
             let catalog = changes.borrow_and_update().clone();
-            let wanted = self.jobs(&catalog);
+            let wanted = self.assigned_jobs(&catalog);
             // Do not abort a killed backup. It ends by itself and removes its lease from the object store.
-            let tidies = |job: &Job| matches!(job, Job::Backup(id) if !catalog.work.transactions.contains_key(id));
+            let tidies = |job: &RecoveryJob| matches!(job, RecoveryJob::Backup(id) if !catalog.work.transactions.contains_key(id));
             running.iter().filter(|(job, _)| !wanted.contains(job) && !tidies(job)).for_each(|(_, task)| task.abort());
             running.retain(|_, task| !task.is_finished());
             while tasks.try_join_next().is_some() {}
             for job in wanted {
-                running.entry(job).or_insert_with(|| tasks.spawn(Arc::clone(&self).work_on(job)));
+                running.entry(job).or_insert_with(|| tasks.spawn(Arc::clone(&self).run_job(job)));
             }
             self.progress.forget_ended(&catalog);
             self.backups.forget_ended(&catalog);
@@ -105,48 +106,53 @@ impl JobRunner {
             tokio::select! {
                 biased;
                 _ = stop.wait_for(|stop| *stop) => break,
-                _ = tokio::time::timeout(self.context.tick(), changes.changed()) => {}
+                _ = tokio::time::timeout(self.context.job_interval(), changes.changed()) => {}
             }
         }
         tasks.shutdown().await;
     }
 
-    fn jobs(&self, catalog: &Catalog) -> BTreeSet<Job> {
-        let own = restores(catalog).filter(|(_, restore)| self.restores.unbuilt(restore).next().is_some());
-        let mut jobs: BTreeSet<Job> = own.map(|(id, _)| Job::Rebuild(id)).collect();
-        jobs.extend(self.replication.pair_jobs(catalog).into_iter().map(Job::Pair));
+    fn assigned_jobs(&self, catalog: &Catalog) -> BTreeSet<RecoveryJob> {
+        let own = restores(catalog).filter(|(_, restore)| self.restores.replicas_to_restore(restore).next().is_some());
+        let mut jobs: BTreeSet<RecoveryJob> = own.map(|(id, _)| RecoveryJob::RestoreReplicas(id)).collect();
+        jobs.extend(self.replication.replication_jobs(catalog).into_iter().map(RecoveryJob::Replication));
         let locked = catalog.archival.drop_locks.keys().copied();
-        jobs.extend(locked.filter(|database| self.drops.abandoned_lock(catalog, *database).is_some()).map(Job::Unlock));
-        jobs.extend(self.archiver.must_register(catalog).then_some(Job::RegisterStopAuthor));
+        jobs.extend(
+            locked
+                .filter(|database| self.drops.abandoned_drop_lock(catalog, *database).is_some())
+                .map(RecoveryJob::ReleaseDropLock),
+        );
+        jobs.extend(self.archiver.needs_shutdown_author(catalog).then_some(RecoveryJob::RegisterShutdownAuthor));
         // A single dnode notices an unusable object store through its own jobs.
         let checks_stores = catalog.dnodes.len() > 1 && !object_stores::stores_in_use(catalog).is_empty();
         jobs.extend(
-            (checks_stores || catalog.stores.unusable.contains_key(&self.context.dnode())).then_some(Job::CheckStores),
+            (checks_stores || catalog.stores.unusable.contains_key(&self.context.dnode()))
+                .then_some(RecoveryJob::CheckStores),
         );
         if self.context.mnode.is_leader() {
-            jobs.extend(backups(catalog).map(|(id, _)| Job::Backup(id)));
-            jobs.extend(restores(catalog).map(|(id, _)| Job::RestoreDeadline(id)));
-            jobs.extend(catalog.backup_schedules.values().map(|schedule| Job::Schedule(schedule.id)));
-            jobs.extend(catalog.recovery.archives.keys().copied().map(Job::Archive));
-            jobs.extend(catalog.recovery.archives.keys().copied().map(Job::Audit));
-            jobs.extend(catalog.is_standby().then_some(Job::Follow));
+            jobs.extend(backups(catalog).map(|(id, _)| RecoveryJob::Backup(id)));
+            jobs.extend(restores(catalog).map(|(id, _)| RecoveryJob::RestoreDeadline(id)));
+            jobs.extend(catalog.backup_schedules.values().map(|schedule| RecoveryJob::Schedule(schedule.id)));
+            jobs.extend(catalog.recovery.archives.keys().copied().map(RecoveryJob::Archive));
+            jobs.extend(catalog.recovery.archives.keys().copied().map(RecoveryJob::Audit));
+            jobs.extend(catalog.is_standby().then_some(RecoveryJob::Standby));
         }
         jobs
     }
 
-    async fn work_on(self: Arc<Self>, job: Job) {
+    async fn run_job(self: Arc<Self>, job: RecoveryJob) {
         match job {
-            Job::Backup(transaction) => self.backups.back_up(transaction).await,
-            Job::Archive(database) => self.archiver.keep_archiving(database, &self.remote_wal).await,
-            Job::Audit(database) => BaseAudit::new(&self.archiver, database).run().await,
-            Job::Unlock(database) => self.drops.release_abandoned_lock(database).await,
-            Job::RegisterStopAuthor => self.archiver.register_stop_author().await,
-            Job::CheckStores => self.stores.keep_checking().await,
-            Job::Rebuild(transaction) => self.restores.rebuild(transaction).await,
-            Job::RestoreDeadline(transaction) => self.restores.enforce_deadline(transaction).await,
-            Job::Schedule(id) => self.backups.run_schedule(id).await,
-            Job::Follow => self.standby.keep_following().await,
-            Job::Pair(job) => self.replication.work_on_pair(job).await,
+            RecoveryJob::Backup(transaction) => self.backups.run_backup(transaction).await,
+            RecoveryJob::Archive(database) => self.archiver.run_archiver(database, &self.remote_wal).await,
+            RecoveryJob::Audit(database) => ArchiveAudit::new(&self.archiver, database).run().await,
+            RecoveryJob::ReleaseDropLock(database) => self.drops.release_abandoned_lock(database).await,
+            RecoveryJob::RegisterShutdownAuthor => self.archiver.register_shutdown_author().await,
+            RecoveryJob::CheckStores => self.stores.monitor_stores().await,
+            RecoveryJob::RestoreReplicas(transaction) => self.restores.restore_replicas(transaction).await,
+            RecoveryJob::RestoreDeadline(transaction) => self.restores.enforce_deadline(transaction).await,
+            RecoveryJob::Schedule(id) => self.backups.run_schedule(id).await,
+            RecoveryJob::Standby => self.standby.run_standby().await,
+            RecoveryJob::Replication(job) => self.replication.run_replication_job(job).await,
         }
     }
 }

@@ -6,12 +6,12 @@ use futures::future::BoxFuture;
 use model::{Result, error};
 
 use super::JobRunner;
-use crate::peers::recovery::{Report, Task};
-use crate::tasks::{TaskHandler, not_leading};
+use crate::peers::recovery::{RecoveryTask, TaskResponse};
+use crate::tasks::{TaskHandler, not_leader_error};
 
 impl JobRunner {
     /// Performs a task for another dnode. Fails if this dnode is still starting or shuts down first.
-    pub(crate) async fn answer_task(&self, task: Task) -> Result<Report> {
+    pub(crate) async fn answer_task(&self, task: RecoveryTask) -> Result<TaskResponse> {
         if !self.started.load(Ordering::Acquire) {
             return Err(error!(CannotConnectNow, "the dnode is starting"));
         }
@@ -26,37 +26,60 @@ impl JobRunner {
 
 impl TaskHandler for JobRunner {
     /// Performs a task on this dnode. The future is boxed because tasks can start other tasks recursively.
-    fn perform(&self, task: Task) -> BoxFuture<'_, Result<Report>> {
-        let done = |()| Report::Done;
+    fn perform(&self, task: RecoveryTask) -> BoxFuture<'_, Result<TaskResponse>> {
+        let done = |()| TaskResponse::Done;
         Box::pin(async move {
             match task {
-                Task::Look(vgroup, after) => self.shipper.look(vgroup, after).await.map(Report::Seen),
-                Task::Hear(vgroup, heard) => {
-                    self.vnodes.own(vgroup)?.hear(heard, self.context.deadline()).await.map(done).map_err(not_leading)
+                RecoveryTask::InspectLog(vgroup, after) => {
+                    self.shipper.report_log_position(vgroup, after).await.map(TaskResponse::Seen)
                 }
-                Task::Ship { url, timeline, cut, after, reach } => {
-                    self.shipper.ship(&url, (timeline, cut), after, reach).await
+                RecoveryTask::AckReader(vgroup, heard) => self
+                    .vnodes
+                    .require_replica(vgroup)?
+                    .propose_reader_ack(heard, self.context.deadline())
+                    .await
+                    .map(done)
+                    .map_err(not_leader_error),
+                RecoveryTask::UploadLog { url, timeline, cut, after, reach } => {
+                    self.shipper.upload_segment_entries(&url, (timeline, cut), after, reach).await
                 }
-                Task::Export(attempt, vgroups) => self.backups.export(attempt, vgroups).await.map(done),
-                Task::Upload(attempt, reaches, before) => {
-                    self.progress.while_open(attempt.transaction, self.backups.upload(attempt, reaches, before)).await
+                RecoveryTask::Export(attempt, vgroups) => self.backups.export_vnodes(attempt, vgroups).await.map(done),
+                RecoveryTask::Upload(attempt, reaches, before) => {
+                    self.progress
+                        .while_transaction_open(
+                            attempt.transaction,
+                            self.backups.upload_vnodes(attempt, reaches, before),
+                        )
+                        .await
                 }
-                Task::Replay { vgroup, source, log } => self.standby.replay(vgroup, source, &log).await.map(done),
-                Task::Cut(_) | Task::CatchUp | Task::Store(_) if !self.context.mnode.is_leader() => {
-                    Err(not_leading(()))
+                RecoveryTask::Replay { vgroup, source, log } => {
+                    self.standby.replay_archived_log(vgroup, source, &log).await.map(done)
                 }
-                Task::Cut(database) => self.archiver.cut_now(database).await.map(done),
-                Task::CatchUp => Ok(if self.standby.follow().await? { Report::Done } else { Report::Behind }),
-                Task::Progress => Ok(Report::Progress(self.progress.own_progress())),
-                Task::Give(vgroup, pull) => self.source.give(vgroup, *pull).await.map(Report::Given),
-                Task::Await(vgroup) => self.source.await_mark(vgroup).await.map(done),
-                Task::Pairing(vgroup) => self.links.report_pairing(vgroup).await,
-                Task::AcceptLead(vgroup, version) => self.links.accept_lead(vgroup, version).await.map(done),
-                Task::Head(vgroup) => self.source.head(vgroup).await,
-                Task::Taken(vgroup, hashes) => self.sink.taken(vgroup, hashes).await.map(Report::Taken),
-                Task::Store(database) => self.remote_wal.await_round(database).await.map(done),
-                Task::Refresh => self.router.refresh().await.map(|_| Report::Done),
-                Task::RefreshLeader(vgroup) => self.drops.refresh_as_leader(vgroup).await.map(done),
+                RecoveryTask::WriteSegment(_) | RecoveryTask::CatchUp | RecoveryTask::AwaitRemoteWal(_)
+                    if !self.context.mnode.is_leader() =>
+                {
+                    Err(not_leader_error(()))
+                }
+                RecoveryTask::WriteSegment(database) => self.archiver.force_segment(database).await.map(done),
+                RecoveryTask::CatchUp => {
+                    Ok(if self.standby.advance_standby().await? { TaskResponse::Done } else { TaskResponse::Behind })
+                }
+                RecoveryTask::Progress => Ok(TaskResponse::Progress(self.progress.local_progress())),
+                RecoveryTask::ExportChanges(vgroup, pull) => {
+                    self.source.export_page(vgroup, *pull).await.map(TaskResponse::Given)
+                }
+                RecoveryTask::AwaitSink(vgroup) => self.source.await_sink_position(vgroup).await.map(done),
+                RecoveryTask::Pairing(vgroup) => self.links.report_link_state(vgroup).await,
+                RecoveryTask::AdvanceClock(vgroup, version) => {
+                    self.links.advance_vgroup_clock(vgroup, version).await.map(done)
+                }
+                RecoveryTask::Head(vgroup) => self.source.report_log_head(vgroup).await,
+                RecoveryTask::SinkProgress(vgroup, hashes) => {
+                    self.sink.report_sink_position(vgroup, hashes).await.map(TaskResponse::Taken)
+                }
+                RecoveryTask::AwaitRemoteWal(database) => self.remote_wal.await_commit_round(database).await.map(done),
+                RecoveryTask::Refresh => self.router.refresh().await.map(|_| TaskResponse::Done),
+                RecoveryTask::RefreshLeader(vgroup) => self.drops.refresh_as_leader(vgroup).await.map(done),
             }
         })
     }

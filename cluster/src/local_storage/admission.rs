@@ -16,39 +16,43 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
 /// The interval at which a waiting write checks for memtable space.
-const LOOK_AGAIN: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The unit, in bytes, in which writes in flight to other dnodes are counted.
-const PASSING_UNIT: u64 = 1 << 10;
+const INFLIGHT_UNIT_BYTES: u64 = 1 << 10;
 
 /// Tracks the bytes of admitted writes, both to local memtables and to other dnodes.
 #[derive(Debug)]
 pub(super) struct Admission {
-    under_way: AtomicU64,
-    /// The remaining capacity for writes in flight to other dnodes, with one permit per [`PASSING_UNIT`].
-    passing: Semaphore,
+    reserved_bytes: AtomicU64,
+    /// The remaining capacity for writes in flight to other dnodes, with one permit per [`INFLIGHT_UNIT_BYTES`].
+    inflight: Semaphore,
     /// The total capacity for writes in flight to other dnodes, in permits.
-    passing_max: u32,
+    inflight_max: u32,
 }
 
 /// A reservation of memtable space, held until the write is applied or abandoned.
 #[derive(Debug)]
-pub(crate) struct Admitted<'a> {
-    counted: &'a AtomicU64,
+pub(crate) struct MemtableReservation<'a> {
+    total: &'a AtomicU64,
     bytes: u64,
 }
 
-impl Drop for Admitted<'_> {
+impl Drop for MemtableReservation<'_> {
     fn drop(&mut self) {
-        self.counted.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.total.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
 impl Admission {
     /// Creates the tracker. At most `passing` bytes of writes may be in flight to other dnodes.
     pub(crate) fn new(passing: u64) -> Self {
-        let passing_max = u32::try_from(passing / PASSING_UNIT).unwrap_or(u32::MAX).max(1);
-        Self { under_way: AtomicU64::new(0), passing: Semaphore::new(passing_max as usize), passing_max }
+        let passing_max = u32::try_from(passing / INFLIGHT_UNIT_BYTES).unwrap_or(u32::MAX).max(1);
+        Self {
+            reserved_bytes: AtomicU64::new(0),
+            inflight: Semaphore::new(passing_max as usize),
+            inflight_max: passing_max,
+        }
     }
 
     /// Waits until a write of `bytes` fits in the memtable budget, and reserves the space. A write that exceeds the
@@ -57,14 +61,14 @@ impl Admission {
     /// # Errors
     ///
     /// 53200 if there is still no space at `deadline`.
-    pub(crate) async fn enter(
+    pub(crate) async fn reserve_memtable(
         &self,
         memtables: &MemtableBudget,
         bytes: u64,
         deadline: Instant,
-    ) -> Result<Admitted<'_>> {
+    ) -> Result<MemtableReservation<'_>> {
         loop {
-            if let Some(admitted) = self.try_enter(memtables, bytes) {
+            if let Some(admitted) = self.try_reserve_memtable(memtables, bytes) {
                 return Ok(admitted);
             }
             memtables.flush_largest();
@@ -73,29 +77,29 @@ impl Admission {
                     .with_detail("Rows arrive faster than they can be written to disk")
                     .with_hint("Reduce the write rate, or increase the server's memory setting"));
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Waits until a write of `bytes` fits within the limit on writes in flight to other dnodes. Writes are served in
     /// arrival order, and one that exceeds the limit runs alone. There is no timeout, although slow links cause long
     /// waits: every write in flight ends eventually, at the latest when its dnode is gone.
-    pub(crate) async fn pass(&self, bytes: u64) -> Option<SemaphorePermit<'_>> {
-        let wanted = u32::try_from(bytes.div_ceil(PASSING_UNIT)).unwrap_or(u32::MAX);
+    pub(crate) async fn reserve_inflight(&self, bytes: u64) -> Option<SemaphorePermit<'_>> {
+        let wanted = u32::try_from(bytes.div_ceil(INFLIGHT_UNIT_BYTES)).unwrap_or(u32::MAX);
         // The semaphore is never closed.
-        self.passing.acquire_many(wanted.min(self.passing_max)).await.ok()
+        self.inflight.acquire_many(wanted.min(self.inflight_max)).await.ok()
     }
 
-    fn try_enter(&self, memtables: &MemtableBudget, bytes: u64) -> Option<Admitted<'_>> {
+    fn try_reserve_memtable(&self, memtables: &MemtableBudget, bytes: u64) -> Option<MemtableReservation<'_>> {
         let enter = |under_way: u64| {
-            let held = memtables.held();
+            let held = memtables.used_bytes();
             let fits = held.saturating_add(under_way).saturating_add(bytes) <= memtables.limit();
-            let alone = under_way == 0 && held <= memtables.mark();
+            let alone = under_way == 0 && held <= memtables.flush_threshold();
             (fits || alone).then_some(under_way + bytes)
         };
-        let entered = self.under_way.fetch_update(Ordering::Relaxed, Ordering::Relaxed, enter);
+        let entered = self.reserved_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, enter);
         // Create the reservation only on success, because dropping one releases its bytes.
-        entered.is_ok().then(|| Admitted { counted: &self.under_way, bytes })
+        entered.is_ok().then(|| MemtableReservation { total: &self.reserved_bytes, bytes })
     }
 }
 
@@ -107,28 +111,30 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_was_let_in_counts_until_it_is_written() {
+    async fn reservations_count_until_dropped() {
         let options = EnvOptions { workers: 0, memtable_bytes_max: 100, ..EnvOptions::default() };
         let env = StorageEnv::new(&options).expect("environment");
-        let (admission, memtables) = (Admission::new(50 * PASSING_UNIT), env.memtables());
+        let (admission, memtables) = (Admission::new(50 * INFLIGHT_UNIT_BYTES), env.memtables());
         let soon = || Instant::now() + Duration::from_millis(1);
-        let first = admission.enter(memtables, 60, soon()).await.expect("it fits");
-        let refused = admission.enter(memtables, 60, soon()).await.expect_err("both do not fit");
+        let first = admission.reserve_memtable(memtables, 60, soon()).await.expect("it fits");
+        let refused = admission.reserve_memtable(memtables, 60, soon()).await.expect_err("both do not fit");
         assert_eq!(refused.state(), model::SqlState::OutOfMemory);
-        let second = admission.enter(memtables, 40, soon()).await.expect("it fits");
+        let second = admission.reserve_memtable(memtables, 40, soon()).await.expect("it fits");
         drop((first, second));
-        let huge =
-            admission.enter(memtables, 1000, soon()).await.expect("an oversized write is admitted when no other is");
-        admission.enter(memtables, 1, soon()).await.expect_err("an oversized write runs alone");
+        let huge = admission
+            .reserve_memtable(memtables, 1000, soon())
+            .await
+            .expect("an oversized write is admitted when no other is");
+        admission.reserve_memtable(memtables, 1, soon()).await.expect_err("an oversized write runs alone");
         drop(huge);
-        let all = admission.enter(memtables, 100, soon()).await.expect("all of it is free again");
+        let all = admission.reserve_memtable(memtables, 100, soon()).await.expect("all of it is free again");
         // Writes to other dnodes need no local memtable space and have their own limit.
-        let mut waits = std::pin::pin!(admission.pass(1));
-        let passing = admission.pass(1000 * PASSING_UNIT).await;
+        let mut waits = std::pin::pin!(admission.reserve_inflight(1));
+        let passing = admission.reserve_inflight(1000 * INFLIGHT_UNIT_BYTES).await;
         assert!(waits.as_mut().now_or_never().is_none(), "an oversized write runs alone");
         drop((all, passing));
         let passing = waits.await;
-        let beside = admission.pass(49 * PASSING_UNIT).await;
+        let beside = admission.reserve_inflight(49 * INFLIGHT_UNIT_BYTES).await;
         drop((passing, beside));
     }
 }

@@ -1,5 +1,5 @@
 //! Handles a full disk. The dnode logs the condition and rejects writes that need more space, while reads, deletes and
-//! drops continue. See [`storage::files::Space`].
+//! drops continue. See [`storage::files::DiskSpace`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,31 +9,31 @@ use model::{Error, Result, error};
 use storage::files::open_files;
 
 use super::LocalStorage;
-use crate::vgroup::part::Step;
-use crate::world::blocking;
+use crate::vgroup::entry_batch::BatchStep;
+use crate::world::run_blocking;
 
 /// The interval between two checks of the free disk space.
-const LOOK: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The approximate number of files that an empty vnode keeps open.
-const FILES_OF_VNODE: u64 = 8;
+const FILES_PER_VNODE: u64 = 8;
 
 impl LocalStorage {
     /// Monitors the free disk space until shutdown.
     pub(crate) async fn monitor_space(self: Arc<Self>) {
         let mut stop = self.context.stop.subscribe();
-        while self.space.free().is_some() {
+        while self.space.free_bytes().is_some() {
             tokio::select! {
                 biased;
                 _ = stop.wait_for(|stop| *stop) => return,
-                () = tokio::time::sleep(LOOK) => {}
+                () = tokio::time::sleep(CHECK_INTERVAL) => {}
             }
-            let (space, unwritten) = (Arc::clone(&self.space), self.env.memtables().held());
-            if !blocking(move || space.look(unwritten)).await.unwrap_or(false) {
+            let (space, unwritten) = (Arc::clone(&self.space), self.env.memtables().used_bytes());
+            if !run_blocking(move || space.refresh(unwritten)).await.unwrap_or(false) {
                 continue;
             }
             if self.space.is_full() {
-                tracing::error!(why = %self.full(), "the disk is full: rejecting writes until space is freed");
+                tracing::error!(why = %self.disk_full_error(), "the disk is full: rejecting writes until space is freed");
             } else {
                 tracing::warn!("disk space is available again: accepting writes");
             }
@@ -45,9 +45,9 @@ impl LocalStorage {
     /// # Errors
     ///
     /// 53100 if the disk is full.
-    pub(crate) fn has_space(&self, steps: &[Step]) -> Result<()> {
-        let adds = |step: &Step| matches!(step.operation, Operation::Write(_) | Operation::CreateTables { .. });
-        if self.space.is_full() && steps.iter().any(adds) { Err(self.full()) } else { Ok(()) }
+    pub(crate) fn check_disk_space(&self, steps: &[BatchStep]) -> Result<()> {
+        let adds = |step: &BatchStep| matches!(step.operation, Operation::Write(_) | Operation::CreateTables { .. });
+        if self.space.is_full() && steps.iter().any(adds) { Err(self.disk_full_error()) } else { Ok(()) }
     }
 
     /// Checks that there are enough disk space and file descriptors for the given number of new vnodes.
@@ -55,11 +55,11 @@ impl LocalStorage {
     /// # Errors
     ///
     /// 53100 if the disk is full, and 53400 if the open file limit is too low.
-    pub(crate) fn has_space_for_vnodes(&self, vnodes: u32) -> Result<()> {
+    pub(crate) fn check_vnode_capacity(&self, vnodes: u32) -> Result<()> {
         if self.space.is_full() {
-            return Err(self.full());
+            return Err(self.disk_full_error());
         }
-        let needed = u64::from(vnodes) * FILES_OF_VNODE;
+        let needed = u64::from(vnodes) * FILES_PER_VNODE;
         match open_files() {
             // Leave an eighth of the limit for clients and for future runs.
             Some((open, most)) if open + needed > most - most / 8 => Err(error!(
@@ -71,8 +71,8 @@ impl LocalStorage {
         }
     }
 
-    fn full(&self) -> Error {
-        let (dnode, free) = (self.context.dnode().0, self.space.free().unwrap_or(0) >> 20);
+    fn disk_full_error(&self) -> Error {
+        let (dnode, free) = (self.context.dnode().0, self.space.free_bytes().unwrap_or(0) >> 20);
         error!(DiskFull, "the disk of dnode {dnode} is full: the last {free} MiB are reserved for deletes and drops")
             .with_hint(
                 "DROP or DELETE unneeded data, shorten KEEP, or remove other files. Writes resume automatically.",

@@ -6,16 +6,16 @@ mod disk_space;
 
 use std::sync::Arc;
 
-use model::{Result, VgroupId};
-use storage::files::{LogFiles, Space};
+use model::Result;
+use storage::files::{DiskSpace, LogFiles};
 use storage::vnode::StorageEnv;
 use storage::wal::Wal;
 use tokio::sync::SemaphorePermit;
 use tokio::time::Instant;
 
 use crate::context::DnodeContext;
-use admission::{Admission, Admitted};
-use boot::Boot;
+use admission::{Admission, MemtableReservation};
+use boot::BootState;
 
 /// The memory use of a dnode's storage in bytes, by category.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -35,9 +35,9 @@ pub(crate) struct LocalStorage {
     pub(crate) wal: Wal,
     admission: Admission,
     pub(crate) env: Arc<StorageEnv>,
-    pub(crate) space: Arc<Space>,
-    pub(crate) boot: Boot,
-    pub(crate) marks: Arc<dyn LogFiles>,
+    pub(crate) space: Arc<DiskSpace>,
+    pub(crate) boot: BootState,
+    pub(crate) boot_files: Arc<dyn LogFiles>,
     context: Arc<DnodeContext>,
 }
 
@@ -46,8 +46,8 @@ impl LocalStorage {
         context: &Arc<DnodeContext>,
         wal: Wal,
         env: Arc<StorageEnv>,
-        space: Arc<Space>,
-        boot: Boot,
+        space: Arc<DiskSpace>,
+        boot: BootState,
         marks: Arc<dyn LogFiles>,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -56,21 +56,21 @@ impl LocalStorage {
             env,
             space,
             boot,
-            marks,
+            boot_files: marks,
             context: Arc::clone(context),
         })
     }
 
     /// Returns the groups that have records in the WAL.
     #[cfg(test)]
-    pub(crate) fn log_groups(&self) -> Vec<VgroupId> {
+    pub(crate) fn log_groups(&self) -> Vec<model::VgroupId> {
         self.wal.groups()
     }
 
     /// Waits until a write of `bytes` fits within the limit on writes in flight to other dnodes. The bytes count until
     /// the permit is dropped.
-    pub(crate) async fn passage(&self, bytes: u64) -> Option<SemaphorePermit<'_>> {
-        self.admission.pass(bytes).await
+    pub(crate) async fn reserve_inflight(&self, bytes: u64) -> Option<SemaphorePermit<'_>> {
+        self.admission.reserve_inflight(bytes).await
     }
 
     /// Waits until a write of `bytes` fits in the memtable budget. The space is reserved until the result is dropped.
@@ -78,14 +78,14 @@ impl LocalStorage {
     /// # Errors
     ///
     /// 53200 if there is still no space at `deadline`.
-    pub(crate) async fn room(&self, bytes: u64, deadline: Instant) -> Result<Admitted<'_>> {
-        self.admission.enter(self.env.memtables(), bytes, deadline).await
+    pub(crate) async fn reserve_memtable(&self, bytes: u64, deadline: Instant) -> Result<MemtableReservation<'_>> {
+        self.admission.reserve_memtable(self.env.memtables(), bytes, deadline).await
     }
 
     /// Returns the current memory use of the memtables, the caches and the WAL.
     pub(crate) fn memory(&self) -> MemoryUse {
         MemoryUse {
-            memtables: self.env.memtables().held(),
+            memtables: self.env.memtables().used_bytes(),
             block_cache: self.env.block_cache_bytes(),
             headers: self.env.header_bytes(),
             log: self.wal.memory_bytes(),

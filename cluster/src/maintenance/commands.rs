@@ -11,9 +11,9 @@ use tokio::time::Instant;
 
 use super::MaintenanceService;
 use crate::peers::{Maintenance, Request};
-use crate::routing::database;
+use crate::routing::find_database;
 use crate::vgroup::Replica;
-use crate::vnodes::compaction::busy;
+use crate::vnodes::compaction::already_compacting;
 
 impl MaintenanceService {
     /// Runs FLUSH or TRIM on this dnode's replica of a vgroup.
@@ -21,7 +21,7 @@ impl MaintenanceService {
         let Some(replica) = self.vnodes.replica(vgroup) else { return Ok(()) };
         let deadline = self.context.deadline();
         let may_pass = |error: &Error| {
-            error.state() == SqlState::CannotConnectNow && replica.group.running() && Instant::now() < deadline
+            error.state() == SqlState::CannotConnectNow && replica.group.is_running() && Instant::now() < deadline
         };
         loop {
             match self.maintain_once(&replica, work).await {
@@ -44,12 +44,12 @@ impl MaintenanceService {
     /// Stops COMPACT `id` on this dnode and on `dnodes`. If one of them is unreachable, returns an error but still
     /// stops the others.
     pub(crate) async fn kill_compact(&self, id: u64, dnodes: &BTreeSet<DnodeId>) -> Result<()> {
-        self.vnodes.compacts.kill(id);
+        self.vnodes.compactions.kill(id);
         let catalog = self.context.catalog();
         // Skip dropped dnodes, whose compactions ended with them.
         let others =
             dnodes.iter().filter(|dnode| **dnode != self.context.dnode() && catalog.dnodes.contains_key(dnode));
-        let asked = others.map(|dnode| self.context.maintain_there(&catalog, *dnode, Request::KillCompact(id)));
+        let asked = others.map(|dnode| self.context.request_maintenance(&catalog, *dnode, Request::KillCompact(id)));
         join_all(asked).await.into_iter().collect()
     }
 
@@ -57,10 +57,10 @@ impl MaintenanceService {
     /// version does not forward TRIM to its leader.
     pub(crate) async fn maintain_database(&self, id: DatabaseId, work: Maintenance) -> Result<Reply> {
         let catalog = self.context.catalog();
-        let database = database(&catalog, id)?;
+        let database = find_database(&catalog, id)?;
         for vgroup in &database.vgroups {
             for replica in catalog.vgroups[vgroup].vnodes() {
-                self.maintain_one(&catalog, *vgroup, replica.dnode, work).await?;
+                self.maintain_replica(&catalog, *vgroup, replica.dnode, work).await?;
             }
         }
         Ok(Reply::Done)
@@ -69,13 +69,13 @@ impl MaintenanceService {
     /// Runs COMPACT DATABASE, one vnode at a time. Dropping the future stops it.
     pub(crate) async fn compact_database(&self, id: DatabaseId, range: model::TimeRange) -> Result<Reply> {
         let catalog = self.context.catalog();
-        let database = database(&catalog, id)?;
+        let database = find_database(&catalog, id)?;
         let running = self.status.cluster_status().await.compacts;
         if let Some(other) = running.iter().find(|other| other.database == id) {
-            return Err(busy(other.id));
+            return Err(already_compacting(other.id));
         }
         let (own, now) = (self.context.dnode(), self.context.world.clock.now_ms());
-        let number = self.vnodes.compacts.next_id(own);
+        let number = self.vnodes.compactions.next_id(own);
         let mut vnodes: Vec<(VgroupId, DnodeId)> = Vec::new();
         for vgroup in &database.vgroups {
             vnodes.extend(catalog.vgroups[vgroup].vnodes().map(|replica| (*vgroup, replica.dnode)));
@@ -83,13 +83,15 @@ impl MaintenanceService {
         // Register the local vnodes now, so that SHOW COMPACTS lists them before their turn comes.
         let mut held = Vec::new();
         for (vgroup, _) in vnodes.iter().filter(|(_, dnode)| *dnode == own) {
-            held.push(self.vnodes.compacts.hold((number, *vgroup), id, range, now)?);
+            held.push(self.vnodes.compactions.register((number, *vgroup), id, range, now)?);
         }
         for (vgroup, dnode) in vnodes {
             if dnode == own {
                 self.vnodes.compact(number, vgroup, range).await?;
             } else {
-                self.context.maintain_there(&catalog, dnode, Request::Compact { id: number, vgroup, range }).await?;
+                self.context
+                    .request_maintenance(&catalog, dnode, Request::Compact { id: number, vgroup, range })
+                    .await?;
             }
         }
         Ok(Reply::Done)
@@ -106,7 +108,7 @@ impl MaintenanceService {
         self.kill_compact(id, &dnodes).await.map(|()| Reply::Done)
     }
 
-    async fn maintain_one(
+    async fn maintain_replica(
         &self,
         catalog: &Catalog,
         vgroup: VgroupId,
@@ -116,6 +118,6 @@ impl MaintenanceService {
         if dnode == self.context.dnode() {
             return self.maintain(vgroup, work).await;
         }
-        self.context.maintain_there(catalog, dnode, Request::Maintain { vgroup, work }).await
+        self.context.request_maintenance(catalog, dnode, Request::Maintain { vgroup, work }).await
     }
 }

@@ -13,33 +13,34 @@ use tokio::time::Instant;
 
 use super::MaintenanceService;
 use crate::vgroup::Replica;
-use crate::vgroup::part::{PART_BYTES_MAX, Part, Step, cut};
-use crate::world::blocking;
+use crate::vgroup::entry_batch::{BatchStep, ENTRY_BATCH_BYTES_MAX, EntryBatch, split_into_entries};
+use crate::world::run_blocking;
 
 /// The progress of orphan cleanup for each vgroup that this dnode leads.
 #[derive(Default)]
-pub(super) struct Looked {
+pub(super) struct CleanupProgress {
     /// The term and catalog index at which each vgroup's relations were last compared with the catalog.
     relations: BTreeMap<VgroupId, (u64, u64)>,
-    /// The term in which each vgroup's plain tables were last searched for incomplete rows. See [`delete_torn`].
+    /// The term in which each vgroup's plain tables were last searched for incomplete rows. See
+    /// [`MaintenanceService::delete_torn_rows`].
     rows: BTreeMap<VgroupId, u64>,
 }
 
-impl Looked {
+impl CleanupProgress {
     /// Deletes orphaned data from a vgroup that this dnode leads, once the entries of earlier terms are applied. Looks
-    /// for dropped relations once per term and catalog version, and for incomplete rows ([`delete_torn`]) once per
-    /// term.
-    pub(super) async fn after(&mut self, service: &Arc<MaintenanceService>, replica: &Arc<Replica>) {
+    /// for dropped relations once per term and catalog version, and for incomplete rows
+    /// ([`MaintenanceService::delete_torn_rows`]) once per term.
+    pub(super) async fn clean_vgroup(&mut self, service: &Arc<MaintenanceService>, replica: &Arc<Replica>) {
         let (catalog, id) = (service.context.catalog(), replica.id());
         // On a standby, only entries from the source may change tables.
         let Some(term) = replica.group.leading_term().filter(|_| !catalog.is_standby()) else { return };
         let compared = self.relations.get(&id) == Some(&(term, catalog.index));
         let searched = self.rows.get(&id) == Some(&term);
-        if (compared && searched) || replica.ready().await.is_err() {
+        if (compared && searched) || replica.wait_term_ready().await.is_err() {
             return;
         }
         let Some(vgroup) = catalog.vgroups.get(&id) else { return };
-        if !compared && service.drop_forgotten(replica, vgroup).await {
+        if !compared && service.drop_orphan_relations(replica, vgroup).await {
             self.relations.insert(id, (term, catalog.index));
         }
         if !searched {
@@ -47,7 +48,7 @@ impl Looked {
             // This may read a lot of data, so it must not block flushes.
             let (service, replica, vgroup) = (Arc::clone(service), Arc::clone(replica), vgroup.clone());
             tokio::spawn(async move {
-                if let Err(error) = service.delete_torn(&replica, &vgroup).await {
+                if let Err(error) = service.delete_torn_rows(&replica, &vgroup).await {
                     tracing::warn!(vgroup = %vgroup.id, %error, "could not delete incomplete rows of plain tables");
                 }
             });
@@ -58,7 +59,7 @@ impl Looked {
 impl MaintenanceService {
     /// Drops the tables of relations that are no longer in the catalog, which remain if a crash interrupted the drop.
     /// Returns `true` if there were none.
-    async fn drop_forgotten(&self, replica: &Replica, vgroup: &Vgroup) -> bool {
+    async fn drop_orphan_relations(&self, replica: &Replica, vgroup: &Vgroup) -> bool {
         let catalog = self.context.catalog();
         let Ok(vnode) = replica.shard.vnode() else { return false };
         let gone = |suid: &Suid| *suid < catalog.next.suid && catalog.relation(*suid).is_none();
@@ -69,17 +70,17 @@ impl MaintenanceService {
         }
         tracing::info!(vgroup = %replica.id(), ?suids, "deleting the orphaned data of dropped tables");
         let operations = suids.into_iter().map(|suid| Operation::DropRelation { suid });
-        let steps = operations.map(|operation| Step::new(operation, Vec::new())).collect();
+        let steps = operations.map(|operation| BatchStep::new(operation, Vec::new())).collect();
         if let Err(error) = self.propose_cleanup(replica, vgroup, steps).await {
             tracing::warn!(vgroup = %replica.id(), %error, "could not delete the data of dropped tables");
         }
         false
     }
 
-    /// Deletes torn rows, which an UPDATE created by writing to a row that was already deleted. They can be detected only
-    /// by a NULL in a NOT NULL column, and they make their table unreadable. Leaders that resolve UPDATEs against pending
-    /// deletes create no new ones.
-    async fn delete_torn(&self, replica: &Replica, vgroup: &Vgroup) -> io::Result<()> {
+    /// Deletes torn rows, which an UPDATE created by writing to a row that was already deleted. They can be detected
+    /// only by a NULL in a NOT NULL column, and they make their table unreadable. Leaders that resolve UPDATEs against
+    /// pending deletes create no new ones.
+    async fn delete_torn_rows(&self, replica: &Replica, vgroup: &Vgroup) -> io::Result<()> {
         let catalog = self.context.catalog();
         let strict = |relation: &&Arc<Relation>| {
             relation.kind == RelationKind::Plain && relation.columns.iter().any(|column| !column.nullable)
@@ -88,7 +89,7 @@ impl MaintenanceService {
         let relations = replica.shard.vnode()?.relations();
         for relation in relations.into_iter().filter_map(|suid| Some(catalog.relation(suid)?.1)).filter(strict) {
             let (vnode, of) = (replica.shard.vnode()?, Arc::clone(relation));
-            let keys = blocking(move || vnode.torn_rows(&of)).await.map_err(io::Error::other)??;
+            let keys = run_blocking(move || vnode.torn_rows(&of)).await.map_err(io::Error::other)??;
             if keys.is_empty() {
                 continue;
             }
@@ -99,23 +100,23 @@ impl MaintenanceService {
             );
             let operation =
                 Operation::DeleteKeys { suid: relation.suid, sids: vec![Sid(0); keys.len()], keys, counted: 0 };
-            steps.push(Step::new(operation, vec![relation.name.as_str().into()]));
+            steps.push(BatchStep::new(operation, vec![relation.name.as_str().into()]));
         }
-        for steps in cut(steps, PART_BYTES_MAX) {
+        for steps in split_into_entries(steps, ENTRY_BATCH_BYTES_MAX) {
             self.propose_cleanup(replica, vgroup, steps).await?;
         }
         Ok(())
     }
 
-    async fn propose_cleanup(&self, replica: &Replica, vgroup: &Vgroup, steps: Vec<Step>) -> io::Result<()> {
-        let (writer, seq) = self.context.next_seq();
+    async fn propose_cleanup(&self, replica: &Replica, vgroup: &Vgroup, steps: Vec<BatchStep>) -> io::Result<()> {
+        let (writer, seq) = self.context.next_write_id();
         let stamp = Stamp { hlc: 0, origin: 0, writer, seq };
-        let part = Part { stamp, database: vgroup.database, epoch: vgroup.epoch, steps };
+        let part = EntryBatch { stamp, database: vgroup.database, epoch: vgroup.epoch, steps };
         let pending = replica
-            .propose(&part, self.router.keep_floors(&part))
+            .propose(&part, self.router.retention_cutoffs(&part))
             .await
             .map_err(|error| io::Error::other(format!("{error:?}")))?;
-        let answer = replica.group.answer_to(pending, Instant::now()).await;
+        let answer = replica.group.await_proposal(pending, Instant::now()).await;
         answer.map(drop).map_err(|lost| io::Error::other(format!("{lost:?}")))
     }
 }

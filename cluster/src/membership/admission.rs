@@ -3,12 +3,12 @@
 use model::{Result, error};
 
 use super::MembershipService;
-use crate::context::{dropped, given_up};
-use crate::identity::{GIVEN_UP, Identity};
+use crate::context::{declared_lost_error, dropped_error};
+use crate::identity::{ABANDONED_UUID, Identity};
 
 impl MembershipService {
     /// Rejects a caller that belongs to another cluster, was dropped, or has lost its data directory.
-    pub(crate) fn admit(&self, caller: &Identity) -> Result<()> {
+    pub(crate) fn authorize_peer(&self, caller: &Identity) -> Result<()> {
         let own = self.context.identity();
         let refused = |why: String| Err(error!(InsufficientPrivilege, "{why}"));
         if own.cluster_id == 0 {
@@ -21,10 +21,10 @@ impl MembershipService {
         let known = catalog.dnodes.contains_key(&caller.dnode);
         // An unknown dnode with a higher id may have joined just now, so it is not rejected.
         if !known && caller.dnode < catalog.next.dnode {
-            return Err(dropped(caller.dnode));
+            return Err(dropped_error(caller.dnode));
         }
         match catalog.joined.get(&caller.dnode) {
-            Some(&GIVEN_UP) => Err(given_up(caller.dnode)),
+            Some(&ABANDONED_UUID) => Err(declared_lost_error(caller.dnode)),
             Some(uuid) if *uuid != caller.uuid => {
                 refused(format!("dnode {} was restarted with a different data directory", caller.dnode.0))
             }
@@ -32,8 +32,8 @@ impl MembershipService {
         }
     }
 
-    pub(crate) fn may_join(&self, endpoint: &str, token: &str) -> Result<()> {
-        if !same(token.as_bytes(), self.context.settings.join_token.as_bytes()) {
+    pub(crate) fn authorize_join(&self, endpoint: &str, token: &str) -> Result<()> {
+        if !constant_time_eq(token.as_bytes(), self.context.settings.join_token.as_bytes()) {
             return Err(error!(InvalidAuthorizationSpecification, "the join token does not match this cluster's")
                 .with_hint("Start the new dnode with the same join_token as the other dnodes"));
         }
@@ -61,6 +61,6 @@ impl MembershipService {
 }
 
 /// Compares two secrets in constant time, so that timing does not reveal where they differ.
-fn same(a: &[u8], b: &[u8]) -> bool {
+fn constant_time_eq(a: &[u8], b: &[u8]) -> bool {
     a.len() == b.len() && a.iter().zip(b).fold(0, |differs, (a, b)| differs | (a ^ b)) == 0
 }

@@ -17,20 +17,20 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::MembershipService;
-use crate::peers::{Caller, Reached, Request, Response, Service};
+use crate::peers::{Caller, FollowerReadTarget, Request, Response, Service};
 use crate::{Settings, World};
 
 /// The interval between invitations, which is also the timeout of each.
-const INVITE_AGAIN: Duration = Duration::from_secs(1);
+const INVITE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Serves peer requests for an arbitrator that has not joined a cluster yet.
-struct Waiting {
+struct InvitationListener {
     invited: watch::Sender<Option<String>>,
 }
 
 #[async_trait]
-impl Service for Waiting {
-    async fn answer(&self, _caller: &Caller, request: Request) -> Response {
+impl Service for InvitationListener {
+    async fn handle_request(&self, _caller: &Caller, request: Request) -> Response {
         if let Request::Invite { first_ep } = request {
             self.invited.send_replace(Some(first_ep));
             return Response::Maintained;
@@ -42,7 +42,7 @@ impl Service for Waiting {
         &self,
         _caller: &Caller,
         _vgroup: VgroupId,
-        _reached: Option<Reached>,
+        _reached: Option<FollowerReadTarget>,
         _request: ScanRequest,
     ) -> Result<RowStream> {
         Err(error!(CannotConnectNow, "cannot scan an arbitrator: it stores no rows"))
@@ -50,9 +50,9 @@ impl Service for Waiting {
 }
 
 /// Waits until a cluster invites this arbitrator. Returns the endpoint of the dnode to join through.
-pub(crate) async fn invited(world: &World, settings: &Settings) -> String {
+pub(crate) async fn wait_for_invitation(world: &World, settings: &Settings) -> String {
     let (invited, mut invitation) = watch::channel(None);
-    let waiting: Arc<dyn Service> = Arc::new(Waiting { invited });
+    let waiting: Arc<dyn Service> = Arc::new(InvitationListener { invited });
     world.network.serve(&settings.endpoint, Arc::downgrade(&waiting));
     tracing::info!(endpoint = settings.endpoint, "waiting for a cluster to invite this arbitrator");
     let first_ep = invitation.wait_for(Option::is_some).await.map(|named| named.clone());
@@ -63,14 +63,14 @@ pub(crate) async fn invited(world: &World, settings: &Settings) -> String {
 impl MembershipService {
     /// Invites the configured arbitrator, unless it has joined and is reachable. An arbitrator that has lost its data
     /// is invited too, and so learns that it is rejected.
-    pub(super) fn invite(&self, catalog: &Catalog, last: &mut Option<Instant>) {
+    pub(super) fn invite_arbitrator(&self, catalog: &Catalog, last: &mut Option<Instant>) {
         let endpoint = self.context.settings.arbitrator.clone();
         let there = |known: &&model::catalog::Dnode| {
             known.endpoint == endpoint
                 && catalog.joined.contains_key(&known.id)
-                && !catalog.work.silent.contains_key(&known.id)
+                && !catalog.work.unreachable.contains_key(&known.id)
         };
-        let lately = last.is_some_and(|last| last.elapsed() < INVITE_AGAIN);
+        let lately = last.is_some_and(|last| last.elapsed() < INVITE_INTERVAL);
         if endpoint.is_empty() || lately || catalog.dnodes.values().any(|known| there(&known)) {
             return;
         }
@@ -78,7 +78,7 @@ impl MembershipService {
         let (network, first_ep) = (self.context.world.network.clone(), self.context.settings.endpoint.clone());
         tokio::spawn(async move {
             let asked = network.call(&endpoint, Request::Invite { first_ep });
-            if let Ok(Ok(Response::Failed(refusal))) = tokio::time::timeout(INVITE_AGAIN, asked).await {
+            if let Ok(Ok(Response::Failed(refusal))) = tokio::time::timeout(INVITE_INTERVAL, asked).await {
                 tracing::warn!(endpoint, why = %model::Error::from(refusal), "the arbitrator rejected the invitation");
             }
         });

@@ -6,41 +6,43 @@ use model::catalog::{Catalog, CatalogChange, Database};
 use model::options::DatabaseOptions;
 
 use crate::catalog::FIRST_DATABASE;
-use crate::catalog::placement::carriers;
+use crate::catalog::placement::replica_hosts;
 
 const REPLICAS: u8 = 3;
 
 /// The state that the mnode leader keeps to decide whether the initial database should get more replicas.
 #[derive(Default)]
-pub(super) struct FirstDatabase {
+pub(super) struct InitialDatabase {
     /// Whether the database has one replica only because there were too few dnodes. This must be remembered, because a
     /// rebalance clears the list of new dnodes, including any that joined after the last check.
-    cramped: bool,
+    needs_replicas: bool,
 }
 
-impl FirstDatabase {
+impl InitialDatabase {
     /// Updates the state from `catalog`. `upgraded` is true if the cluster is just now being upgraded from the first
     /// release, which never added replicas.
-    pub(super) fn look(&mut self, catalog: &Catalog, upgraded: bool) {
-        let old = carriers(catalog).filter(|dnode| !catalog.work.newcomers.contains(&dnode.id));
-        self.cramped = single(catalog).is_some() && (self.cramped || upgraded || old.count() < usize::from(REPLICAS));
+    pub(super) fn update(&mut self, catalog: &Catalog, upgraded: bool) {
+        let old = replica_hosts(catalog).filter(|dnode| !catalog.work.new_dnodes.contains(&dnode.id));
+        self.needs_replicas = unreplicated_database(catalog).is_some()
+            && (self.needs_replicas || upgraded || old.count() < usize::from(REPLICAS));
     }
 
     /// Returns the change that adds replicas to the initial database, if it is due and there are enough dnodes.
-    pub(super) fn grown(&self, catalog: &Catalog) -> Option<CatalogChange> {
-        let first = single(catalog).filter(|_| self.cramped && carriers(catalog).count() >= usize::from(REPLICAS))?;
+    pub(super) fn plan_replica_increase(&self, catalog: &Catalog) -> Option<CatalogChange> {
+        let first = unreplicated_database(catalog)
+            .filter(|_| self.needs_replicas && replica_hosts(catalog).count() >= usize::from(REPLICAS))?;
         let options = DatabaseOptions { replica: REPLICAS, ..first.options.clone() };
         Some(CatalogChange::AlterDatabase { database: first.id, options })
     }
 
     /// Records that adding replicas to the initial database was rejected, so that it is not proposed again.
-    pub(super) fn refused(&mut self) {
-        self.cramped = false;
+    pub(super) fn record_rejection(&mut self) {
+        self.needs_replicas = false;
     }
 }
 
 /// Returns the initial database if it has only one replica.
-fn single(catalog: &Catalog) -> Option<&Database> {
+fn unreplicated_database(catalog: &Catalog) -> Option<&Database> {
     catalog
         .database_by_id(DatabaseId(1))
         .filter(|of| of.name == FIRST_DATABASE && of.options.replica == 1)
@@ -60,29 +62,29 @@ mod tests {
     }
 
     #[test]
-    fn it_grows_though_a_balance_has_forgotten_the_third_dnode() {
-        let (mut catalog, mut first) = (Catalog::default(), FirstDatabase::default());
+    fn replicas_are_added_even_if_a_rebalance_cleared_the_new_dnodes() {
+        let (mut catalog, mut first) = (Catalog::default(), InitialDatabase::default());
         change(&mut catalog, &CatalogChange::Found { cluster_id: 1, endpoint: "d1:1".into(), support_vnodes: 8 });
         let options = DatabaseOptions { vgroups: 1, ..DatabaseOptions::default() };
         let name = FIRST_DATABASE.to_owned();
         change(&mut catalog, &CatalogChange::CreateDatabase { name, options, if_not_exists: false });
         join(&mut catalog, 2);
-        first.look(&catalog, false);
-        assert!(first.grown(&catalog).is_none(), "two dnodes are too few");
+        first.update(&catalog, false);
+        assert!(first.plan_replica_increase(&catalog).is_none(), "two dnodes are too few");
 
         // The rebalance for the second dnode was in flight when the third one joined.
         join(&mut catalog, 3);
         change(&mut catalog, &CatalogChange::Balance);
-        first.look(&catalog, false);
+        first.update(&catalog, false);
         let mut grown = catalog.clone();
-        change(&mut grown, &first.grown(&catalog).expect("there are three"));
+        change(&mut grown, &first.plan_replica_increase(&catalog).expect("there are three"));
         assert_eq!(grown.database(FIRST_DATABASE).expect("there").options.replica, 3);
 
         // A user goes back to one replica.
-        first.look(&grown, false);
-        first.look(&catalog, false);
-        assert!(first.grown(&catalog).is_none(), "the user's choice is respected");
-        first.look(&catalog, true);
-        assert!(first.grown(&catalog).is_some(), "an upgrade from the first release adds replicas");
+        first.update(&grown, false);
+        first.update(&catalog, false);
+        assert!(first.plan_replica_increase(&catalog).is_none(), "the user's choice is respected");
+        first.update(&catalog, true);
+        assert!(first.plan_replica_increase(&catalog).is_some(), "an upgrade from the first release adds replicas");
     }
 }

@@ -28,7 +28,7 @@ impl MembershipService {
         for vgroup in catalog.vgroups.values() {
             let Some(leader) = leaders.get(&vgroup.id) else { continue };
             let count = |dnode: DnodeId| leads.get(&dnode).copied().unwrap_or(0);
-            let elsewhere = |dnode| catalog.leads_elsewhere(vgroup.database, dnode);
+            let elsewhere = |dnode| catalog.is_outside_leader_zone(vgroup.database, dnode);
             let may = |dnode| follows(vgroup.id, dnode) && (!elsewhere(dnode) || elsewhere(*leader));
             let others = vgroup.replicas.iter().filter(|replica| may(replica.dnode));
             let Some(heir) = others.min_by_key(|replica| (count(replica.dnode), replica.dnode)) else { continue };
@@ -37,9 +37,9 @@ impl MembershipService {
             }
             let request = Request::HandOver { vgroup: vgroup.id, replica: heir.id };
             if *leader == self.context.dnode() {
-                self.mover.hand_over(vgroup.id, heir.id).await?;
+                self.mover.transfer_leadership(vgroup.id, heir.id).await?;
             } else {
-                self.context.maintain_there(&catalog, *leader, request).await?;
+                self.context.request_maintenance(&catalog, *leader, request).await?;
             }
             *leads.entry(*leader).or_default() -= 1;
             *leads.entry(heir.dnode).or_default() += 1;

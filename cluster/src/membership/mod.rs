@@ -15,59 +15,59 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use model::catalog::{Catalog, CatalogChange, Dnode, Vgroup};
-use model::moves::Purpose;
+use model::moves::TransactionKind;
 use model::plane::VnodeStatus;
-use model::{DnodeId, Result, VgroupId, level};
+use model::{DnodeId, Result, VgroupId, feature_level};
 use tokio::time::Instant;
 
 use crate::catalog::{FIRST_DATABASE, has_joined, mnode_replica, mnodes, moves, placement};
 use crate::context::DnodeContext;
-use crate::identity::GIVEN_UP;
+use crate::identity::ABANDONED_UUID;
 use crate::moves::ReplicaMover;
 use crate::peer_status::PeerMonitor;
-use crate::raft::group::{Change, Members};
+use crate::raft::group::{Members, MembershipChange};
 use crate::raft::types::Member;
 use crate::status::StatusReporter;
-use first_database::FirstDatabase;
+use first_database::InitialDatabase;
 
 /// The interval between two membership checks.
-const LOOK: Duration = Duration::from_millis(200);
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The number of entries that a replica may lack and still count as caught up.
 const LAG_ENTRIES_MAX: u64 = 16;
 
 /// The time without a response after which a dnode counts as unreachable.
-const SILENCE: Duration = Duration::from_secs(5);
+const UNREACHABLE_AFTER: Duration = Duration::from_secs(5);
 
 /// The delay before retrying the automatic drop of an unreachable dnode after it was rejected.
-const DROP_AGAIN: Duration = Duration::from_secs(60);
+const DROP_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// The number of maintenance rounds between two comparisons of the dnodes' disk usage.
-const WEIGH: u32 = 30;
+const REBALANCE_ROUNDS: u32 = 30;
 
 /// The timeout for collecting the dnodes' disk usage.
-const STATUS_MAX: Duration = Duration::from_secs(2);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The timeout for one membership change. The change is then retried, after checking again which dnodes are reachable.
-const STEP_MAX: Duration = Duration::from_secs(10);
+const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The time for which a dropped dnode keeps receiving the log, so that it learns that it was dropped.
-const FAREWELL: Duration = Duration::from_secs(2);
+const REMOVAL_GRACE_PERIOD: Duration = Duration::from_secs(2);
 
 /// The state that the mnode leader keeps for managing membership. It is reset when leadership is lost.
 #[derive(Default)]
-struct Watch {
+struct MembershipState {
     /// The time of each dnode's last response, or of the first check if it has not responded.
-    heard: BTreeMap<DnodeId, Instant>,
+    last_response: BTreeMap<DnodeId, Instant>,
     /// The time at which the automatic drop of each unreachable dnode was last rejected.
-    refused: BTreeMap<DnodeId, Instant>,
+    drop_rejected_at: BTreeMap<DnodeId, Instant>,
     /// The replicas of dropped dnodes that await removal, with the time they were first noticed.
-    farewell: BTreeMap<u64, Instant>,
+    pending_removals: BTreeMap<u64, Instant>,
     /// The time of the last invitation to the arbitrator.
-    invited: Option<Instant>,
+    invited_at: Option<Instant>,
     /// The time at which the dnodes' disk usage was last compared.
-    weighed: Option<Instant>,
-    first: FirstDatabase,
+    usage_checked_at: Option<Instant>,
+    initial_database: InitialDatabase,
 }
 
 /// Adds and removes dnodes, detects unreachable ones, and balances replicas and leaders.
@@ -96,9 +96,9 @@ impl MembershipService {
     /// Manages the membership of the mnode group whenever this dnode leads it, until shutdown.
     pub(crate) async fn run(self: Arc<Self>) {
         let mut stop = self.context.stop.subscribe();
-        let mut look = tokio::time::interval(LOOK);
+        let mut look = tokio::time::interval(CHECK_INTERVAL);
         look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut watch = Watch::default();
+        let mut watch = MembershipState::default();
         loop {
             tokio::select! {
                 biased;
@@ -106,12 +106,12 @@ impl MembershipService {
                 _ = look.tick() => {}
             }
             if !self.context.mnode.is_leader() {
-                watch = Watch::default();
+                watch = MembershipState::default();
                 continue;
             }
             let minding = async {
-                self.call_roll(&mut watch).await?;
-                match tokio::time::timeout(STEP_MAX, self.mind(&mut watch)).await {
+                self.detect_failures(&mut watch).await?;
+                match tokio::time::timeout(STEP_TIMEOUT, self.reconcile_members(&mut watch)).await {
                     Ok(minded) => minded,
                     Err(_) => Err(model::Error::internal("the membership change timed out")),
                 }
@@ -128,43 +128,47 @@ impl MembershipService {
 
     /// Takes one step to align the membership of the mnode group with the catalog, and proposes the catalog changes
     /// that are due.
-    async fn mind(&self, watch: &mut Watch) -> Result<()> {
+    async fn reconcile_members(&self, watch: &mut MembershipState) -> Result<()> {
         let catalog = self.context.catalog();
         let members = self.context.mnode.membership();
-        self.invite(&catalog, &mut watch.invited);
-        let belongs = |of: &&Dnode| has_joined(&catalog, of.id) && catalog.joined.get(&of.id) != Some(&GIVEN_UP);
+        self.invite_arbitrator(&catalog, &mut watch.invited_at);
+        let belongs = |of: &&Dnode| has_joined(&catalog, of.id) && catalog.joined.get(&of.id) != Some(&ABANDONED_UUID);
         for dnode in catalog.dnodes.values().filter(belongs) {
             let replica = mnode_replica(dnode.id);
             if !members.all.contains(&replica) {
                 let member = Member { dnode: dnode.id, endpoint: dnode.endpoint.clone() };
-                let follow = Change::Follow(BTreeMap::from([(replica, member)]));
-                self.context.mnode.change(follow, &members).await.map_err(failed)?;
+                let follow = MembershipChange::AddLearners(BTreeMap::from([(replica, member)]));
+                self.context.mnode.change_membership(follow, &members).await.map_err(internal_error)?;
                 tracing::info!(dnode = dnode.id.0, "added a dnode to the mnode group as a learner");
                 return Ok(());
             }
         }
         if members.joint {
-            return self.context.mnode.change(Change::Finish, &members).await.map_err(failed);
+            return self
+                .context
+                .mnode
+                .change_membership(MembershipChange::FinishJoint, &members)
+                .await
+                .map_err(internal_error);
         }
-        let ready = self.context.mnode.caught_up(LAG_ENTRIES_MAX);
+        let ready = self.context.mnode.caught_up_replicas(LAG_ENTRIES_MAX);
         // If leadership has moved in the meantime, the new leader repeats these checks.
-        let risen = self.peers.risen(&catalog).await;
-        watch.first.look(&catalog, risen.is_some() && catalog.level == level::FIRST);
+        let risen = self.peers.next_feature_level(&catalog).await;
+        watch.initial_database.update(&catalog, risen.is_some() && catalog.level == feature_level::FIRST);
         let mut changes: Vec<CatalogChange> = risen.into_iter().collect();
-        changes.extend(self.due(&catalog, &members, &ready, &watch.first));
-        if watch
-            .weighed
-            .is_none_or(|at| at.elapsed() > Duration::from_millis(self.context.settings.background_ms) * WEIGH)
-        {
-            watch.weighed = Some(Instant::now());
-            changes.extend(self.lighter(&catalog).await);
+        changes.extend(self.plan_catalog_changes(&catalog, &members, &ready, &watch.initial_database));
+        if watch.usage_checked_at.is_none_or(|at| {
+            at.elapsed() > Duration::from_millis(self.context.settings.background_ms) * REBALANCE_ROUNDS
+        }) {
+            watch.usage_checked_at = Some(Instant::now());
+            changes.extend(self.plan_rebalance(&catalog).await);
         }
         for change in changes {
             let may_fail = matches!(change, CatalogChange::AlterDatabase { .. });
             match self.context.propose_change(change).await {
                 Err(_) => return Ok(()),
                 Ok((Err(error), _)) if may_fail => {
-                    watch.first.refused();
+                    watch.initial_database.record_rejection();
                     tracing::warn!(%error, database = FIRST_DATABASE, "could not add replicas to the initial database");
                 }
                 // Postpone the rebalance. It skips vgroups that are moving, and would overlook a dnode that has only
@@ -175,13 +179,13 @@ impl MembershipService {
                 }
             }
         }
-        self.mind_voters(&self.context.catalog(), &ready, watch).await
+        self.reconcile_voters(&self.context.catalog(), &ready, watch).await
     }
 
     /// Records in the catalog which dnodes have become unreachable or reachable again. This is separate from membership
     /// changes, which unreachable dnodes can delay for a long time.
-    async fn call_roll(&self, watch: &mut Watch) -> Result<()> {
-        for change in self.roll_call(&self.context.catalog(), watch) {
+    async fn detect_failures(&self, watch: &mut MembershipState) -> Result<()> {
+        for change in self.plan_liveness_changes(&self.context.catalog(), watch) {
             let dropped = match &change {
                 CatalogChange::DropDnode { dnode, automatic: true, .. } => Some(*dnode),
                 _ => None,
@@ -189,7 +193,7 @@ impl MembershipService {
             match (self.context.propose_change(change).await, dropped) {
                 (Err(_), _) => return Ok(()),
                 (Ok((Err(error), _)), Some(dnode)) => {
-                    watch.refused.insert(dnode, Instant::now());
+                    watch.drop_rejected_at.insert(dnode, Instant::now());
                     tracing::warn!(dnode = dnode.0, %error, "could not drop a dnode that has been offline too long");
                 }
                 (Ok((defined, _)), _) => {
@@ -202,40 +206,40 @@ impl MembershipService {
 
     /// Returns the catalog changes that are due now: creating, moving and dropping mnodes, removing drained dnodes, and
     /// rebalancing.
-    fn due(
+    fn plan_catalog_changes(
         &self,
         catalog: &Catalog,
         members: &Members,
         ready: &BTreeSet<u64>,
-        first: &FirstDatabase,
+        first: &InitialDatabase,
     ) -> Vec<CatalogChange> {
         let mut changes = Vec::new();
-        let grown = chosen(catalog, ready, self.context.settings.num_of_mnodes as usize);
-        for dnode in draining(catalog) {
+        let grown = choose_new_mnodes(catalog, ready, self.context.settings.num_of_mnodes as usize);
+        for dnode in draining_dnodes(catalog) {
             if catalog.mnodes.contains_key(&dnode) {
                 if catalog.mnodes.len() > 1 {
                     changes.push(CatalogChange::DropMnode(dnode));
                 } else if let Some(heir) = catalog.dnodes.keys().find(|other| {
                     **other != dnode
                         && ready.contains(&mnode_replica(**other))
-                        && catalog.work.draining(**other).is_none()
+                        && catalog.work.drain_transaction(**other).is_none()
                 }) {
                     changes.push(CatalogChange::CreateMnode { dnode: *heir });
                 }
-            } else if moves::is_empty(catalog, dnode) && !members.voters.contains(&mnode_replica(dnode)) {
+            } else if moves::is_drained(catalog, dnode) && !members.voters.contains(&mnode_replica(dnode)) {
                 changes.push(CatalogChange::DnodeGone(dnode));
             }
         }
         changes.extend(grown.into_iter().map(|dnode| CatalogChange::CreateMnode { dnode }));
-        let at_rest = changes.is_empty() && members.voters == replicas(catalog.mnodes.keys());
-        if self.context.settings.balance && at_rest && catalog.level >= level::ZONED_VOTES {
+        let at_rest = changes.is_empty() && members.voters == mnode_replicas(catalog.mnodes.keys());
+        if self.context.settings.balance && at_rest && catalog.level >= feature_level::ZONED_VOTES {
             let better =
-                mnodes::better_place(catalog, self.context.dnode(), |dnode| ready.contains(&mnode_replica(dnode)));
+                mnodes::find_mnode_move(catalog, self.context.dnode(), |dnode| ready.contains(&mnode_replica(dnode)));
             changes.extend(better.map(|(from, to)| CatalogChange::MoveMnode { from, to }));
         }
-        let new = &catalog.work.newcomers;
-        if self.context.settings.balance && replicas(new).is_subset(ready) && catalog.work.moves.is_empty() {
-            changes.extend(first.grown(catalog));
+        let new = &catalog.work.new_dnodes;
+        if self.context.settings.balance && mnode_replicas(new).is_subset(ready) && catalog.work.moves.is_empty() {
+            changes.extend(first.plan_replica_increase(catalog));
             changes.extend((!new.is_empty()).then_some(CatalogChange::Balance));
         }
         changes
@@ -243,13 +247,13 @@ impl MembershipService {
 
     /// Returns a change that moves a vgroup off a dnode that stores much more data than another. Returns `None` while
     /// other moves are in progress.
-    async fn lighter(&self, catalog: &Catalog) -> Option<CatalogChange> {
+    async fn plan_rebalance(&self, catalog: &Catalog) -> Option<CatalogChange> {
         let work = &catalog.work;
-        let rests = work.transactions.is_empty() && work.silent.is_empty() && work.newcomers.is_empty();
+        let rests = work.transactions.is_empty() && work.unreachable.is_empty() && work.new_dnodes.is_empty();
         if !self.context.settings.balance || !rests || catalog.dnodes.len() < 2 {
             return None;
         }
-        let status = tokio::time::timeout(STATUS_MAX, self.status.cluster_status()).await.ok()?;
+        let status = tokio::time::timeout(STATUS_TIMEOUT, self.status.cluster_status()).await.ok()?;
         // A vnode that has not reported its size must not be counted as empty.
         let told = |vgroup: &Vgroup, dnode| {
             let is_it = |of: &VnodeStatus| (of.vgroup, of.dnode) == (vgroup.id, dnode) && of.role != "offline";
@@ -263,26 +267,26 @@ impl MembershipService {
             let size = sizes.entry(vnode.vgroup).or_default();
             *size = vnode.disk_bytes.max(*size);
         }
-        let (vgroup, dnodes) = placement::lighten(catalog, &sizes, self.context.settings.balance_bytes)?;
+        let (vgroup, dnodes) = placement::plan_move_by_size(catalog, &sizes, self.context.settings.balance_bytes)?;
         tracing::info!(%vgroup, ?dnodes, "moving a vgroup to balance disk usage");
         Some(CatalogChange::Redistribute { vgroup, dnodes })
     }
 
     /// Returns the catalog changes for dnodes that have become unreachable, are reachable again, or have been
     /// unreachable for long enough to be dropped.
-    fn roll_call(&self, catalog: &Catalog, watch: &mut Watch) -> Vec<CatalogChange> {
-        let (now, ages) = (Instant::now(), self.context.mnode.heard());
+    fn plan_liveness_changes(&self, catalog: &Catalog, watch: &mut MembershipState) -> Vec<CatalogChange> {
+        let (now, ages) = (Instant::now(), self.context.mnode.contact_ages());
         let threshold = Duration::from_secs(self.context.settings.offline_threshold_s);
         let mut changes = Vec::new();
         let others =
             catalog.dnodes.keys().filter(|dnode| **dnode != self.context.dnode() && has_joined(catalog, **dnode));
         for dnode in others {
-            let last = watch.heard.entry(*dnode).or_insert(now);
+            let last = watch.last_response.entry(*dnode).or_insert(now);
             if let Some(age) = ages.get(&mnode_replica(*dnode)) {
                 *last = (*last).max(now.checked_sub(*age).unwrap_or(*last));
             }
-            let silent = last.elapsed() > SILENCE;
-            match catalog.work.silent.get(dnode) {
+            let silent = last.elapsed() > UNREACHABLE_AFTER;
+            match catalog.work.unreachable.get(dnode) {
                 None if silent => changes.push(CatalogChange::DnodeSilent(*dnode)),
                 Some(_) if !silent && ages.contains_key(&mnode_replica(*dnode)) => {
                     changes.push(CatalogChange::DnodeHeard(*dnode));
@@ -291,8 +295,8 @@ impl MembershipService {
                     // Use the monotonic clock of the current leader, so that changing a system clock cannot cause a
                     // drop.
                     let over = last.elapsed() > threshold;
-                    let again = watch.refused.get(dnode).is_none_or(|at| at.elapsed() > DROP_AGAIN);
-                    if over && again && catalog.work.draining(*dnode).is_none() {
+                    let again = watch.drop_rejected_at.get(dnode).is_none_or(|at| at.elapsed() > DROP_RETRY_DELAY);
+                    if over && again && catalog.work.drain_transaction(*dnode).is_none() {
                         changes.push(CatalogChange::DropDnode { dnode: *dnode, force: true, automatic: true });
                     }
                 }
@@ -303,51 +307,70 @@ impl MembershipService {
     }
 
     /// Takes one step to make the mnodes the only voters, and removes the replicas of dropped dnodes from the group.
-    async fn mind_voters(&self, catalog: &Catalog, ready: &BTreeSet<u64>, watch: &mut Watch) -> Result<()> {
+    async fn reconcile_voters(
+        &self,
+        catalog: &Catalog,
+        ready: &BTreeSet<u64>,
+        watch: &mut MembershipState,
+    ) -> Result<()> {
         let members = self.context.mnode.membership();
-        let wanted = electorate(catalog, self.context.mnode.replica);
+        let wanted = target_voters(catalog, self.context.mnode.replica);
         let missing: BTreeSet<u64> = wanted.difference(&members.voters).copied().collect();
         let able: BTreeSet<u64> = missing.intersection(ready).copied().collect();
         let surplus: BTreeSet<u64> = members.voters.difference(&wanted).copied().collect();
         // Promote only some of the missing voters only if the number of voters ends up odd.
         if !able.is_empty() && (able == missing || (members.voters.len() + able.len()) % 2 == 1 || !surplus.is_empty())
         {
-            self.context.mnode.change(Change::AddVoters(able.clone()), &members).await.map_err(failed)?;
+            self.context
+                .mnode
+                .change_membership(MembershipChange::AddVoters(able.clone()), &members)
+                .await
+                .map_err(internal_error)?;
             tracing::info!(replicas = ?able, "added voters to the mnode group");
             return Ok(());
         }
         if !surplus.is_empty() && missing.is_empty() {
             if surplus.contains(&self.context.mnode.replica) {
                 let Some(heir) = wanted.iter().find(|replica| ready.contains(replica)) else { return Ok(()) };
-                return self.context.mnode.lead_instead(*heir).await.map_err(failed);
+                return self.context.mnode.transfer_leadership(*heir).await.map_err(internal_error);
             }
-            self.context.mnode.change(Change::FollowersOnly(surplus.clone()), &members).await.map_err(failed)?;
+            self.context
+                .mnode
+                .change_membership(MembershipChange::DemoteVoters(surplus.clone()), &members)
+                .await
+                .map_err(internal_error)?;
             tracing::info!(replicas = ?surplus, "removed voters from the mnode group");
             return Ok(());
         }
-        let known = replicas(catalog.dnodes.keys());
+        let known = mnode_replicas(catalog.dnodes.keys());
         let gone: BTreeSet<u64> = members.all.difference(&known).copied().collect();
-        watch.farewell.retain(|replica, _| gone.contains(replica));
+        watch.pending_removals.retain(|replica, _| gone.contains(replica));
         for replica in &gone {
-            watch.farewell.entry(*replica).or_insert_with(Instant::now);
+            watch.pending_removals.entry(*replica).or_insert_with(Instant::now);
         }
-        let over = |replica: &u64| watch.farewell.get(replica).is_some_and(|since| since.elapsed() > FAREWELL);
+        let over = |replica: &u64| {
+            watch.pending_removals.get(replica).is_some_and(|since| since.elapsed() > REMOVAL_GRACE_PERIOD)
+        };
         let gone: BTreeSet<u64> = gone.into_iter().filter(over).collect();
         if !gone.is_empty() && gone.is_disjoint(&members.voters) {
-            self.context.mnode.change(Change::Forget(gone), &members).await.map_err(failed)?;
+            self.context
+                .mnode
+                .change_membership(MembershipChange::RemoveLearners(gone), &members)
+                .await
+                .map_err(internal_error)?;
         }
         Ok(())
     }
 }
 
 /// Returns the ids of the given dnodes' replicas in the mnode group.
-fn replicas<'a>(dnodes: impl IntoIterator<Item = &'a DnodeId>) -> BTreeSet<u64> {
+fn mnode_replicas<'a>(dnodes: impl IntoIterator<Item = &'a DnodeId>) -> BTreeSet<u64> {
     dnodes.into_iter().map(|dnode| mnode_replica(*dnode)).collect()
 }
 
 /// Returns the replicas that should vote: all mnodes, or only the leader if there are exactly two.
-fn electorate(catalog: &Catalog, leader: u64) -> BTreeSet<u64> {
-    let all = replicas(catalog.mnodes.keys());
+fn target_voters(catalog: &Catalog, leader: u64) -> BTreeSet<u64> {
+    let all = mnode_replicas(catalog.mnodes.keys());
     match all.contains(&leader) && all.len() == 2 {
         true => BTreeSet::from([leader]),
         false => all,
@@ -356,9 +379,11 @@ fn electorate(catalog: &Catalog, leader: u64) -> BTreeSet<u64> {
 
 /// Chooses the dnodes that get an mnode now, so that the number of mnodes grows towards `wanted` and stays odd. A
 /// target of two is treated as three.
-fn chosen(catalog: &Catalog, ready: &BTreeSet<u64>, wanted: usize) -> Vec<DnodeId> {
+fn choose_new_mnodes(catalog: &Catalog, ready: &BTreeSet<u64>, wanted: usize) -> Vec<DnodeId> {
     let wanted = if wanted == 2 { 3 } else { wanted };
-    let may = |dnode: &DnodeId| catalog.work.draining(*dnode).is_none() && !catalog.work.without_mnode.contains(dnode);
+    let may = |dnode: &DnodeId| {
+        catalog.work.drain_transaction(*dnode).is_none() && !catalog.work.without_mnode.contains(dnode)
+    };
     let free = |dnode: &&DnodeId| !catalog.mnodes.contains_key(dnode) && ready.contains(&mnode_replica(**dnode));
     let mut free: Vec<DnodeId> = catalog.dnodes.keys().filter(free).filter(|dnode| may(dnode)).copied().collect();
     let have = catalog.mnodes.len();
@@ -368,7 +393,7 @@ fn chosen(catalog: &Catalog, ready: &BTreeSet<u64>, wanted: usize) -> Vec<DnodeI
     while all.len() < odd {
         // Prefer zones with fewer mnodes, and then dnodes that are not arbitrators.
         free.sort_by_key(|dnode| {
-            (placement::in_zone_of(catalog, *dnode, &all), catalog.dnodes[dnode].is_arbitrator(), *dnode)
+            (placement::count_in_zone(catalog, *dnode, &all), catalog.dnodes[dnode].is_arbitrator(), *dnode)
         });
         all.push(free.remove(0));
     }
@@ -376,16 +401,16 @@ fn chosen(catalog: &Catalog, ready: &BTreeSet<u64>, wanted: usize) -> Vec<DnodeI
 }
 
 /// Returns the dnodes that are being dropped.
-fn draining(catalog: &Catalog) -> Vec<DnodeId> {
-    let drops = |purpose: &Purpose| match purpose {
-        Purpose::DropDnode { dnode, .. } => Some(*dnode),
+fn draining_dnodes(catalog: &Catalog) -> Vec<DnodeId> {
+    let drops = |purpose: &TransactionKind| match purpose {
+        TransactionKind::DropDnode { dnode, .. } => Some(*dnode),
         _ => None,
     };
     let all = catalog.work.transactions.values().filter(|own| !own.killed);
     all.filter_map(|own| drops(&own.purpose)).collect()
 }
 
-fn failed(error: std::io::Error) -> model::Error {
+fn internal_error(error: std::io::Error) -> model::Error {
     model::Error::internal(error)
 }
 
@@ -405,14 +430,14 @@ mod tests {
             let join = CatalogChange::Join { endpoint: endpoint.into(), support_vnodes: 1, uuid: number as u128 + 1 };
             change(&mut catalog, join);
         }
-        let all = replicas(catalog.dnodes.keys());
-        assert_eq!(chosen(&catalog, &BTreeSet::new(), 3), []);
-        assert_eq!(chosen(&catalog, &replicas(&[DnodeId(3)]), 3), [], "two are worse than one");
-        assert_eq!(chosen(&catalog, &all, 3), [DnodeId(2), DnodeId(3)]);
-        assert_eq!(chosen(&catalog, &all, 1), []);
+        let all = mnode_replicas(catalog.dnodes.keys());
+        assert_eq!(choose_new_mnodes(&catalog, &BTreeSet::new(), 3), []);
+        assert_eq!(choose_new_mnodes(&catalog, &mnode_replicas(&[DnodeId(3)]), 3), [], "two are worse than one");
+        assert_eq!(choose_new_mnodes(&catalog, &all, 3), [DnodeId(2), DnodeId(3)]);
+        assert_eq!(choose_new_mnodes(&catalog, &all, 1), []);
         for dnode in [DnodeId(2), DnodeId(3)] {
             change(&mut catalog, CatalogChange::CreateMnode { dnode });
         }
-        assert_eq!(chosen(&catalog, &all, 3), []);
+        assert_eq!(choose_new_mnodes(&catalog, &all, 3), []);
     }
 }

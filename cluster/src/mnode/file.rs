@@ -5,7 +5,7 @@
 use std::io;
 
 use bytes::Bytes;
-use model::{Catalog, level};
+use model::{Catalog, feature_level};
 use serde::{Deserialize, Serialize};
 use storage::Halt;
 use storage::wal::Position;
@@ -16,17 +16,17 @@ const MAGIC: &[u8; 6] = b"MGCAT\0";
 /// The file format version at feature level 0. Each level adds one, so that a dnode that does not support the level
 /// rejects the file with a clear error. Versions below this one differ only in having fewer fields at the end of the
 /// catalog.
-const FORMAT: u16 = 5;
-const HEADER: usize = 12;
+const BASE_FORMAT_VERSION: u16 = 5;
+const HEADER_BYTES: usize = 12;
 
 /// Zero padding that is appended to a file before decoding. New catalog fields go at the end and encode as zeros while
 /// they are empty, so the padding completes a file from an older version. An older version can also read a newer file,
 /// if it supports the feature level.
-const ADDED: [u8; 64] = [0; 64];
+const DECODE_PADDING: [u8; 64] = [0; 64];
 
 /// Returns the file format version for a feature level.
-fn format(level: u32) -> u16 {
-    u16::try_from(level).map_or(u16::MAX, |level| FORMAT.saturating_add(level))
+fn format_version(level: u32) -> u16 {
+    u16::try_from(level).map_or(u16::MAX, |level| BASE_FORMAT_VERSION.saturating_add(level))
 }
 
 /// The catalog at one position of the mnode group's log.
@@ -47,9 +47,9 @@ impl CatalogFile {
     /// Encodes the catalog with its header and checksum.
     pub(crate) fn encode(&self) -> Bytes {
         let body = encode(self);
-        let mut bytes = Vec::with_capacity(HEADER + body.len());
+        let mut bytes = Vec::with_capacity(HEADER_BYTES + body.len());
         bytes.extend_from_slice(MAGIC);
-        bytes.extend_from_slice(&format(self.catalog.level).to_le_bytes());
+        bytes.extend_from_slice(&format_version(self.catalog.level).to_le_bytes());
         bytes.extend_from_slice(&crc32c::crc32c(&body).to_le_bytes());
         bytes.extend_from_slice(&body);
         Bytes::from(bytes)
@@ -58,11 +58,11 @@ impl CatalogFile {
     /// Verifies and decodes a catalog file. `place` identifies the file in errors.
     pub(crate) fn decode(place: &str, bytes: &[u8]) -> Result<Self, Halt> {
         let damaged = || Halt::corrupt(place);
-        let (header, body) = bytes.split_at_checked(HEADER).ok_or_else(damaged)?;
+        let (header, body) = bytes.split_at_checked(HEADER_BYTES).ok_or_else(damaged)?;
         if &header[..6] != MAGIC {
             return Err(damaged());
         }
-        let (found, known) = (u16::from_le_bytes([header[6], header[7]]), format(level::NEWEST));
+        let (found, known) = (u16::from_le_bytes([header[6], header[7]]), format_version(feature_level::NEWEST));
         if found > known {
             return Err(Halt::newer(place, u32::from(found), u32::from(known)));
         }
@@ -70,7 +70,7 @@ impl CatalogFile {
         if checksum != crc32c::crc32c(body) {
             return Err(damaged());
         }
-        decode(&[body, &ADDED].concat()).map_err(|_: io::Error| damaged())
+        decode(&[body, &DECODE_PADDING].concat()).map_err(|_: io::Error| damaged())
     }
 }
 
@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_and_every_damaged_byte_is_noticed() {
+    fn catalog_round_trips_and_any_corrupt_byte_is_detected() {
         let (catalog, _) = crate::catalog::apply(
             &Catalog::default(),
             &model::catalog::CatalogChange::Found { cluster_id: 7, endpoint: "a:1".into(), support_vnodes: 3 },
@@ -99,14 +99,14 @@ mod tests {
         // zeros.
         let zeros = bytes.iter().rev().take_while(|byte| **byte == 0).count();
         for added in 0..=zeros {
-            let body = &bytes[HEADER..bytes.len() - added];
-            let mut older = bytes[..HEADER].to_vec();
+            let body = &bytes[HEADER_BYTES..bytes.len() - added];
+            let mut older = bytes[..HEADER_BYTES].to_vec();
             older[8..].copy_from_slice(&crc32c::crc32c(body).to_le_bytes());
             older.extend_from_slice(body);
             assert_eq!(CatalogFile::decode("x", &older).expect("an older one"), file, "without {added} zeros");
         }
         let mut newer = file;
-        newer.catalog.level = level::NEWEST;
+        newer.catalog.level = feature_level::NEWEST;
         assert_eq!(CatalogFile::decode("x", &newer.encode()).expect("whole"), newer);
         newer.catalog.level += 1;
         let refused = CatalogFile::decode("x", &newer.encode());

@@ -11,16 +11,16 @@ use model::catalog::CatalogChange;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use storage::Halt;
-use storage::files::{LogFiles, read_twice, write_twice};
+use storage::files::{LogFiles, read_mirrored, write_mirrored};
 use storage::wal::GroupState;
 use tokio::sync::watch;
 
 use super::CatalogFile;
 use crate::codec::{decode, encode};
-use crate::raft::machine::{Described, StateMachine};
+use crate::raft::machine::{SnapshotWithMeta, StateMachine};
 use crate::raft::network::Snapshot;
-use crate::raft::types::{Answer, LogId, Membership, Payload, SnapshotMeta, StoredMembership, log_id, position};
-use crate::world::blocking;
+use crate::raft::types::{ApplyResult, LogId, Membership, Payload, SnapshotMeta, StoredMembership, log_id, position};
+use crate::world::run_blocking;
 
 /// One entry of the mnode group's log.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -33,13 +33,13 @@ pub(crate) struct Proposal {
 
 /// The Raft state machine that holds one replica's catalog. Clones share the same state.
 #[derive(Clone)]
-pub(crate) struct Machine(Arc<Shared>);
+pub(crate) struct CatalogMachine(Arc<Shared>);
 
-/// The state that all clones of a [`Machine`] share.
+/// The state that all clones of a [`CatalogMachine`] share.
 struct Shared {
     files: Arc<dyn LogFiles>,
     /// Held while the file is written, so that an older state cannot overwrite a newer one.
-    writing: Mutex<()>,
+    write_lock: Mutex<()>,
     /// The Raft state. Its lock is also held while a new catalog is computed and published, so that the catalog always
     /// matches the applied log id.
     state: Mutex<State>,
@@ -54,20 +54,21 @@ struct State {
     stored: Option<(SnapshotMeta, Bytes)>,
 }
 
-impl Machine {
+impl CatalogMachine {
     /// Opens the state machine from the catalog file in `files`, if there is one. If `log` is given, fails when there
     /// is a gap between the file and the log.
     pub(crate) fn open(files: Arc<dyn LogFiles>, log: Option<&GroupState>) -> Result<Self, Halt> {
-        let found = read_twice(files.as_ref(), CatalogFile::NAME, |bytes| opened(Bytes::copy_from_slice(bytes)))?;
+        let found =
+            read_mirrored(files.as_ref(), CatalogFile::NAME, |bytes| decode_state(Bytes::copy_from_slice(bytes)))?;
         let (state, catalog) = found.unwrap_or_else(|| {
             (State { applied: None, membership: StoredMembership::default(), stored: None }, Catalog::default())
         });
         let applied = state.applied.as_ref().map(position);
-        if let Some(gap) = log.and_then(|log| log.gap(applied)) {
+        if let Some(gap) = log.and_then(|log| log.describe_gap(applied)) {
             return Err(Halt::corrupt(format!("mnode/catalog: {gap}")));
         }
         let (catalog, _) = watch::channel(Arc::new(catalog));
-        Ok(Self(Arc::new(Shared { files, writing: Mutex::new(()), state: Mutex::new(state), catalog })))
+        Ok(Self(Arc::new(Shared { files, write_lock: Mutex::new(()), state: Mutex::new(state), catalog })))
     }
 
     /// Returns a receiver for the current catalog and all later versions.
@@ -88,8 +89,8 @@ impl Machine {
     }
 
     /// Writes the catalog into its file.
-    fn store(&self) -> io::Result<Described> {
-        let _writing = self.0.writing.lock();
+    fn store(&self) -> io::Result<SnapshotWithMeta> {
+        let _writing = self.0.write_lock.lock();
         let (meta, file) = {
             let state = self.0.state.lock();
             let membership = state
@@ -103,14 +104,14 @@ impl Machine {
             (meta, CatalogFile { applied: applied.as_ref().map(position), membership, catalog })
         };
         let bytes = file.encode();
-        write_twice(self.0.files.as_ref(), CatalogFile::NAME, &bytes)?;
+        write_mirrored(self.0.files.as_ref(), CatalogFile::NAME, &bytes)?;
         self.0.state.lock().stored = Some((meta.clone(), bytes.clone()));
-        Ok(Described { meta, snapshot: Snapshot::Catalog(bytes) })
+        Ok(SnapshotWithMeta { meta, snapshot: Snapshot::Catalog(bytes) })
     }
 
     /// Replaces the state without a log entry: edits the catalog with `change`, and sets the membership to `members` as
     /// of `at`, which is after all applied entries. Blocks until the file is written.
-    pub(crate) fn put_behind(
+    pub(crate) fn force_state(
         &self,
         at: LogId,
         members: Membership,
@@ -129,13 +130,13 @@ impl Machine {
 
     /// Replaces the catalog with a snapshot from the leader. Ignores a snapshot that is not newer than the current
     /// state.
-    fn replace(&self, bytes: Bytes) -> io::Result<()> {
-        let _writing = self.0.writing.lock();
-        let (state, mut catalog) = opened(bytes.clone())?;
+    fn replace_from_snapshot(&self, bytes: Bytes) -> io::Result<()> {
+        let _writing = self.0.write_lock.lock();
+        let (state, mut catalog) = decode_state(bytes.clone())?;
         if state.applied <= self.0.state.lock().applied {
             return Ok(());
         }
-        write_twice(self.0.files.as_ref(), CatalogFile::NAME, &bytes)?;
+        write_mirrored(self.0.files.as_ref(), CatalogFile::NAME, &bytes)?;
         catalog.index = state.applied.as_ref().map_or(0, |id| id.index);
         let mut own = self.0.state.lock();
         *own = state;
@@ -144,7 +145,7 @@ impl Machine {
     }
 }
 
-fn opened(bytes: Bytes) -> Result<(State, Catalog), Halt> {
+fn decode_state(bytes: Bytes) -> Result<(State, Catalog), Halt> {
     let file = CatalogFile::decode("mnode/catalog", &bytes)?;
     let applied = file.applied.map(log_id);
     let membership = match file.membership {
@@ -159,19 +160,19 @@ fn opened(bytes: Bytes) -> Result<(State, Catalog), Halt> {
 }
 
 #[async_trait]
-impl StateMachine for Machine {
+impl StateMachine for CatalogMachine {
     fn applied(&self) -> io::Result<(Option<LogId>, StoredMembership)> {
         let state = self.0.state.lock();
         Ok((state.applied, state.membership.clone()))
     }
 
-    fn apply(&self, id: LogId, payload: Payload) -> io::Result<Answer> {
+    fn apply(&self, id: LogId, payload: Payload) -> io::Result<ApplyResult> {
         let mut state = self.0.state.lock();
         let answer = match payload {
-            Payload::Blank => Answer::Nothing,
+            Payload::Blank => ApplyResult::Nothing,
             Payload::Membership(membership) => {
                 state.membership = StoredMembership::new(Some(id), membership);
-                Answer::Nothing
+                ApplyResult::Nothing
             }
             Payload::Normal(command) => {
                 let proposal: Proposal = decode(&command.0)?;
@@ -179,11 +180,11 @@ impl StateMachine for Machine {
                 match crate::catalog::apply(&old, &proposal.change, proposal.stamp_ms) {
                     Ok((catalog, defined)) => {
                         self.publish(catalog, id.index);
-                        Answer::Defined(Ok(defined))
+                        ApplyResult::Defined(Ok(defined))
                     }
                     Err(refusal) => {
                         self.publish(Catalog::clone(&old), id.index);
-                        Answer::Defined(Err(refusal.into()))
+                        ApplyResult::Defined(Err(refusal.into()))
                     }
                 }
             }
@@ -192,31 +193,31 @@ impl StateMachine for Machine {
         Ok(answer)
     }
 
-    fn snapshot(&self) -> io::Result<Option<Described>> {
+    fn snapshot(&self) -> io::Result<Option<SnapshotWithMeta>> {
         let stored = self.0.state.lock().stored.clone();
-        Ok(stored.map(|(meta, bytes)| Described { meta, snapshot: Snapshot::Catalog(bytes) }))
+        Ok(stored.map(|(meta, bytes)| SnapshotWithMeta { meta, snapshot: Snapshot::Catalog(bytes) }))
     }
 
-    async fn make_snapshot(&self) -> io::Result<Described> {
+    async fn make_snapshot(&self) -> io::Result<SnapshotWithMeta> {
         let machine = self.clone();
-        blocking(move || machine.store()).await.map_err(io::Error::other)?
+        run_blocking(move || machine.store()).await.map_err(io::Error::other)?
     }
 
     async fn install(&self, _meta: &SnapshotMeta, snapshot: Snapshot) -> io::Result<()> {
         let bytes = match snapshot {
             Snapshot::Catalog(bytes) => bytes,
             Snapshot::Received(received) => {
-                let directory = received.directory().await?;
+                let directory = received.sync_and_take_directory().await?;
                 let bytes = std::fs::read(directory.join(CatalogFile::NAME))?;
                 std::fs::remove_dir_all(directory)?;
                 Bytes::from(bytes)
             }
-            Snapshot::Vnode(_) | Snapshot::Ids => {
+            Snapshot::Vnode(_) | Snapshot::MetadataOnly => {
                 return Err(io::Error::other("the mnode group received a vnode snapshot instead of a catalog"));
             }
         };
         let machine = self.clone();
-        blocking(move || machine.replace(bytes)).await.map_err(io::Error::other)?
+        run_blocking(move || machine.replace_from_snapshot(bytes)).await.map_err(io::Error::other)?
     }
 }
 
@@ -234,8 +235,8 @@ mod tests {
         (log_id(Position { term: 1, node: 1, index }), Payload::Normal(command))
     }
 
-    fn founded(files: &SimulatedFiles) -> Machine {
-        let machine = Machine::open(Arc::new(files.clone()), None).expect("opens");
+    fn bootstrapped_machine(files: &SimulatedFiles) -> CatalogMachine {
+        let machine = CatalogMachine::open(Arc::new(files.clone()), None).expect("opens");
         let found = CatalogChange::Found { cluster_id: 1, endpoint: "a:1".into(), support_vnodes: 1 };
         let (id, payload) = entry(1, found);
         machine.apply(id, payload).expect("applied");
@@ -250,16 +251,16 @@ mod tests {
     /// Opening must fail if the catalog file lacks entries that the log has purged. A dnode that started with an empty
     /// catalog would remove all of its vnodes.
     #[test]
-    fn a_catalog_that_lacks_what_the_log_has_no_more_is_refused() {
+    fn gap_between_catalog_and_log_is_rejected() {
         let files = SimulatedFiles::new();
-        founded(&files).store().expect("stored");
+        bootstrapped_machine(&files).store().expect("stored");
         let open = |files: &SimulatedFiles, index| {
             let purged = Some(Position { term: 1, node: 1, index });
             let log = GroupState { purged, last: purged, ..GroupState::default() };
-            Machine::open(Arc::new(files.clone()), Some(&log)).map(drop)
+            CatalogMachine::open(Arc::new(files.clone()), Some(&log)).map(drop)
         };
         open(&files, 1).expect("the log goes on where the file ends");
-        let no_log = Machine::open(Arc::new(files.clone()), Some(&GroupState::default())).map(drop);
+        let no_log = CatalogMachine::open(Arc::new(files.clone()), Some(&GroupState::default())).map(drop);
         for refused in [open(&files, 2), open(&SimulatedFiles::new(), 1), no_log] {
             assert!(matches!(refused, Err(Halt::Corrupt { .. })), "{refused:?}");
         }
@@ -268,9 +269,9 @@ mod tests {
     /// A catalog file that is written while entries are applied must match the log position that it records. Otherwise
     /// an entry would be applied twice after a restart, and two writers would get the same id.
     #[test]
-    fn a_file_that_is_written_beside_apply_holds_what_it_says() {
+    fn snapshot_during_apply_matches_its_log_position() {
         let files = SimulatedFiles::new();
-        let machine = founded(&files);
+        let machine = bootstrapped_machine(&files);
         std::thread::scope(|scope| {
             let applying = scope.spawn(|| {
                 for index in 2..20_000 {
@@ -287,8 +288,8 @@ mod tests {
     }
 
     #[test]
-    fn what_was_installed_is_not_written_over_by_what_was_older() {
-        let source = founded(&SimulatedFiles::new());
+    fn older_state_does_not_overwrite_installed_snapshot() {
+        let source = bootstrapped_machine(&SimulatedFiles::new());
         let mut snapshots = Vec::new();
         for index in 2..500 {
             let (id, payload) = entry(index, CatalogChange::TakeWriter);
@@ -297,12 +298,12 @@ mod tests {
             snapshots.push(bytes);
         }
         let files = SimulatedFiles::new();
-        let machine = founded(&files);
+        let machine = bootstrapped_machine(&files);
         let installed = AtomicU64::new(1);
         std::thread::scope(|scope| {
             let installing = scope.spawn(|| {
                 for (bytes, index) in snapshots.iter().zip(2..) {
-                    machine.replace(bytes.clone()).expect("installed");
+                    machine.replace_from_snapshot(bytes.clone()).expect("installed");
                     installed.store(index, Ordering::Release);
                 }
             });
@@ -314,7 +315,7 @@ mod tests {
             }
         });
         // A snapshot that arrives late does not overwrite a newer one either.
-        machine.replace(snapshots[0].clone()).expect("passed over");
+        machine.replace_from_snapshot(snapshots[0].clone()).expect("passed over");
         assert_eq!(machine.catalog().index, 499);
         assert_eq!(file(&files).applied.expect("not empty").index, 499);
     }

@@ -4,4 +4,4 @@ mod file;
 mod machine;
 
 pub(crate) use file::CatalogFile;
-pub(crate) use machine::{Machine, Proposal};
+pub(crate) use machine::{CatalogMachine, Proposal};

@@ -21,11 +21,11 @@ use model::plane::MoveStatus;
 use model::{Catalog, VgroupId, error};
 use tokio::task::JoinSet;
 
-use crate::catalog::moves::under_way;
+use crate::catalog::moves::active_moves;
 use crate::changes::ChangeExecutor;
-use crate::context::{DnodeContext, member};
+use crate::context::{DnodeContext, raft_member};
 use crate::peers::{Request, Response};
-use crate::raft::group::{Change, Members};
+use crate::raft::group::{Members, MembershipChange};
 use crate::raft::types::Member;
 use crate::routing::Router;
 use crate::vgroup::Replica;
@@ -33,13 +33,13 @@ use crate::vnodes::VnodeManager;
 use crate::wal_archive::WalArchiver;
 
 /// The interval between two checks of the vgroups.
-const LOOK: Duration = Duration::from_millis(100);
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The number of [`LOOK`] intervals between two checks of the vgroups while no move is in progress.
-const IDLE_LOOKS: u32 = 10;
+/// The number of [`CHECK_INTERVAL`] intervals between two checks of the vgroups while no move is in progress.
+const IDLE_INTERVALS: u32 = 10;
 
 /// The timeout for one step of a vgroup move or split, after which the step is retried.
-const STEP_MAX: Duration = Duration::from_secs(10);
+const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The number of entries that a new replica may lack when it becomes a voter.
 const LAG_ENTRIES_MAX: u64 = 64;
@@ -73,7 +73,7 @@ impl ReplicaMover {
     /// Drives the moves and splits of this dnode's vgroups until shutdown.
     pub(crate) async fn run(self: Arc<Self>) {
         let mut stop = self.context.stop.subscribe();
-        let mut look = tokio::time::interval(LOOK);
+        let mut look = tokio::time::interval(CHECK_INTERVAL);
         look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut steps: JoinSet<VgroupId> = JoinSet::new();
         let mut at_work = BTreeSet::new();
@@ -95,7 +95,7 @@ impl ReplicaMover {
                 _ = look.tick() => {}
             }
             looks = looks.wrapping_add(1);
-            if self.context.catalog().work.moves.is_empty() && !looks.is_multiple_of(IDLE_LOOKS) {
+            if self.context.catalog().work.moves.is_empty() && !looks.is_multiple_of(IDLE_INTERVALS) {
                 continue;
             }
             let catalog = self.context.catalog();
@@ -103,13 +103,13 @@ impl ReplicaMover {
             let works = |own: &Arc<Replica>| own.group.is_leader() || catalog.split_of(own.id()).is_some();
             let all: Vec<Arc<Replica>> = self.vnodes.replicas().into_iter().filter(works).collect();
             for replica in all {
-                if at_work.contains(&replica.id()) || self.as_wanted(&replica) {
+                if at_work.contains(&replica.id()) || self.matches_target(&replica) {
                     continue;
                 }
                 at_work.insert(replica.id());
                 let mover = self.clone();
                 steps.spawn(async move {
-                    match tokio::time::timeout(STEP_MAX, mover.step(&replica)).await {
+                    match tokio::time::timeout(STEP_TIMEOUT, mover.run_move_step(&replica)).await {
                         Ok(Ok(())) => {}
                         Ok(Err(error)) => {
                             tracing::debug!(vgroup = %replica.id(), %error, "move or split step failed; will retry")
@@ -125,30 +125,30 @@ impl ReplicaMover {
 
     /// Returns whether a vgroup's members, their endpoints and its leader's zone need no change, which is the usual
     /// case. Uses only local state.
-    fn as_wanted(&self, replica: &Replica) -> bool {
+    fn matches_target(&self, replica: &Replica) -> bool {
         let catalog = self.context.catalog();
-        let Some((target, transaction)) = aim(&catalog, replica.id()) else { return true };
+        let Some((target, transaction)) = target_replicas(&catalog, replica.id()) else { return true };
         let members = replica.group.membership();
-        let wanted = ids(target);
+        let wanted = replica_ids(target);
         let settled = transaction.is_none() && !members.joint && members.voters == wanted && members.all == wanted;
-        settled && moved(&catalog, replica).is_empty() && self.better_leader(&catalog, replica).is_none()
+        settled && changed_endpoints(&catalog, replica).is_empty() && self.preferred_leader(&catalog, replica).is_none()
     }
 
     /// Returns a caught-up replica in the database's preferred leader zone, if this dnode is outside that zone.
-    fn better_leader(&self, catalog: &Catalog, replica: &Replica) -> Option<u64> {
+    fn preferred_leader(&self, catalog: &Catalog, replica: &Replica) -> Option<u64> {
         let vgroup = catalog.vgroups.get(&replica.id())?;
-        let elsewhere = |dnode| catalog.leads_elsewhere(vgroup.database, dnode);
+        let elsewhere = |dnode| catalog.is_outside_leader_zone(vgroup.database, dnode);
         if !elsewhere(self.context.dnode()) {
             return None;
         }
-        let ready = replica.group.caught_up(LAG_ENTRIES_MAX);
+        let ready = replica.group.caught_up_replicas(LAG_ENTRIES_MAX);
         let able = |place: &&Place| !elsewhere(place.dnode) && ready.contains(&place.id);
         vgroup.vnodes().find(able).map(|place| place.id)
     }
 
     /// Returns whether the dnode of a replica reports it as a follower. A dnode that is shutting down still responds to
     /// Raft, but could not serve clients as the leader.
-    async fn follows(&self, catalog: &Catalog, vgroup: VgroupId, replica: u64) -> bool {
+    async fn is_active_follower(&self, catalog: &Catalog, vgroup: VgroupId, replica: u64) -> bool {
         let place = catalog.vgroups.get(&vgroup).and_then(|own| own.vnodes().find(|place| place.id == replica));
         let Some(peer) = place.and_then(|place| catalog.dnodes.get(&place.dnode)) else { return false };
         match self.context.world.network.call(&peer.endpoint, Request::Status).await {
@@ -158,50 +158,51 @@ impl ReplicaMover {
     }
 
     /// Performs the next step of moving or splitting one vgroup.
-    async fn step(&self, replica: &Arc<Replica>) -> io::Result<()> {
+    async fn run_move_step(&self, replica: &Arc<Replica>) -> io::Result<()> {
         let group = &replica.group;
         let members = group.membership();
         let catalog = self.router.refresh().await.map_err(io::Error::other)?;
-        let Some((target, transaction)) = aim(&catalog, replica.id()) else { return Ok(()) };
+        let Some((target, transaction)) = target_replicas(&catalog, replica.id()) else { return Ok(()) };
         if catalog.split_of(replica.id()).is_some() {
-            return self.split_step(replica, &catalog).await;
+            return self.run_split_step(replica, &catalog).await;
         }
-        let moved = moved(&catalog, replica);
+        let moved = changed_endpoints(&catalog, replica);
         if !moved.is_empty() {
-            return group.change(Change::Rename(moved), &members).await;
+            return group.change_membership(MembershipChange::SetEndpoints(moved), &members).await;
         }
-        let step = choose(&members, &ids(target), group.replica, &group.caught_up(LAG_ENTRIES_MAX));
-        if !matches!(step, Step::Wait) {
+        let step =
+            choose_step(&members, &replica_ids(target), group.replica, &group.caught_up_replicas(LAG_ENTRIES_MAX));
+        if !matches!(step, MoveStep::Wait) {
             tracing::info!(vgroup = %replica.id(), transaction, ?step, "running the next step of a vgroup move");
         }
-        if matches!(step, Step::Vote(_) | Step::Settle(_)) {
+        if matches!(step, MoveStep::Vote(_) | MoveStep::Settle(_)) {
             // Archive the log first, because new replicas lack the entries from before their snapshots.
-            self.archiver.cut_before_leaving(replica.id(), STEP_MAX * 3 / 4).await;
+            self.archiver.archive_before_move(replica.id(), STEP_TIMEOUT * 3 / 4).await;
         }
         match step {
-            Step::Wait => Ok(()),
-            Step::Finish => group.change(Change::Finish, &members).await,
-            Step::Follow(new) => {
+            MoveStep::Wait => Ok(()),
+            MoveStep::Finish => group.change_membership(MembershipChange::FinishJoint, &members).await,
+            MoveStep::Follow(new) => {
                 let new = target.iter().filter(|place| new.contains(&place.id));
-                let new = new.filter_map(|place| member(&catalog, place));
-                group.change(Change::Follow(new.collect()), &members).await
+                let new = new.filter_map(|place| raft_member(&catalog, place));
+                group.change_membership(MembershipChange::AddLearners(new.collect()), &members).await
             }
-            Step::Vote(voters) => group.change(Change::AddVoters(voters), &members).await,
-            Step::Settle(voters) => group.change(Change::Voters(voters), &members).await,
-            Step::Forget(gone) => group.change(Change::Forget(gone), &members).await,
-            Step::HandOver(heir) => group.lead_instead(heir).await,
-            Step::Done => {
+            MoveStep::Vote(voters) => group.change_membership(MembershipChange::AddVoters(voters), &members).await,
+            MoveStep::Settle(voters) => group.change_membership(MembershipChange::SetVoters(voters), &members).await,
+            MoveStep::Forget(gone) => group.change_membership(MembershipChange::RemoveLearners(gone), &members).await,
+            MoveStep::HandOver(heir) => group.transfer_leadership(heir).await,
+            MoveStep::Done => {
                 let Some(transaction) = transaction else {
-                    return match self.better_leader(&catalog, replica) {
-                        Some(heir) if self.follows(&catalog, replica.id(), heir).await => {
-                            group.lead_instead(heir).await
+                    return match self.preferred_leader(&catalog, replica) {
+                        Some(heir) if self.is_active_follower(&catalog, replica.id(), heir).await => {
+                            group.transfer_leadership(heir).await
                         }
                         _ => Ok(()),
                     };
                 };
                 // Confirm leadership first. If this leader was deposed, the membership that it sees may not be in
                 // effect.
-                group.barrier().await.map_err(|lost| io::Error::other(format!("{lost:?}")))?;
+                group.read_barrier().await.map_err(|lost| io::Error::other(format!("{lost:?}")))?;
                 let done = CatalogChange::MoveDone { vgroup: replica.id(), transaction };
                 self.changes.define(done).await.map(drop).map_err(io::Error::other)
             }
@@ -209,13 +210,13 @@ impl ReplicaMover {
     }
 
     /// Transfers leadership of a vgroup to replica `heir`, if this dnode is the leader and `heir` is a caught-up voter.
-    pub(crate) async fn hand_over(&self, vgroup: VgroupId, heir: u64) -> model::Result<()> {
+    pub(crate) async fn transfer_leadership(&self, vgroup: VgroupId, heir: u64) -> model::Result<()> {
         let Some(own) = self.vnodes.replica(vgroup).filter(|own| own.group.is_leader()) else { return Ok(()) };
         let able = !is_witness(heir)
             && own.group.voters().contains(&heir)
-            && own.group.caught_up(LAG_ENTRIES_MAX).contains(&heir);
+            && own.group.caught_up_replicas(LAG_ENTRIES_MAX).contains(&heir);
         if heir != own.group.replica && able {
-            own.group.lead_instead(heir).await.map_err(|why| {
+            own.group.transfer_leadership(heir).await.map_err(|why| {
                 error!(CannotConnectNow, "could not transfer the leadership of vgroup {}: {why}", vgroup.0)
                     .with_hint("Check SHOW DNODES for offline dnodes, then retry")
             })?;
@@ -224,22 +225,23 @@ impl ReplicaMover {
     }
 
     /// Returns the progress of the moves of the vgroups that this dnode leads.
-    pub(crate) fn moving(&self) -> Vec<MoveStatus> {
+    pub(crate) fn move_statuses(&self) -> Vec<MoveStatus> {
         let catalog = self.context.catalog();
         let replicas = catalog.work.moves.keys().filter_map(|vgroup| self.vnodes.replica(*vgroup));
         let led = replicas.filter(|replica| replica.group.is_leader());
-        led.map(|replica| self.progress(&catalog, &replica)).collect()
+        led.map(|replica| self.move_status(&catalog, &replica)).collect()
     }
 
-    fn progress(&self, catalog: &Catalog, replica: &Replica) -> MoveStatus {
+    fn move_status(&self, catalog: &Catalog, replica: &Replica) -> MoveStatus {
         let group = &replica.group;
-        let wanted = aim(catalog, replica.id()).map_or_else(BTreeSet::new, |(target, _)| ids(target));
+        let wanted =
+            target_replicas(catalog, replica.id()).map_or_else(BTreeSet::new, |(target, _)| replica_ids(target));
         let members = group.membership();
         let new = wanted.difference(&members.voters).filter(|replica| !is_witness(**replica));
         let new: BTreeSet<u64> = new.copied().collect();
         let size = replica.shard.vnode().map_or(0, |vnode| vnode.disk_bytes());
-        let sent: BTreeMap<u64, (u64, u64)> = group.transfers.under_way();
-        let (lags, ready) = (group.lags(), group.caught_up(LAG_ENTRIES_MAX));
+        let sent: BTreeMap<u64, (u64, u64)> = group.transfers.in_progress();
+        let (lags, ready) = (group.lags(), group.caught_up_replicas(LAG_ENTRIES_MAX));
         let (mut bytes, mut done) = (0, 0);
         for id in &new {
             let (total, have) = sent.get(id).copied().unwrap_or((size, 0));
@@ -259,13 +261,13 @@ impl ReplicaMover {
 }
 
 /// Returns the ids of the given replicas.
-fn ids(places: &[Place]) -> BTreeSet<u64> {
+fn replica_ids(places: &[Place]) -> BTreeSet<u64> {
     places.iter().map(|place| place.id).collect()
 }
 
 /// The next step in moving a vgroup to its target replicas.
 #[derive(Debug, PartialEq, Eq)]
-enum Step {
+enum MoveStep {
     /// Complete a joint consensus change that is in progress.
     Finish,
     /// Add these replicas as learners.
@@ -286,47 +288,47 @@ enum Step {
 
 /// Chooses the next step towards the `wanted` replicas. `own` is the leader, and `ready` are the replicas that are
 /// reachable and caught up. A witness counts as a vote, but never as a copy of the data.
-fn choose(members: &Members, wanted: &BTreeSet<u64>, own: u64, ready: &BTreeSet<u64>) -> Step {
+fn choose_step(members: &Members, wanted: &BTreeSet<u64>, own: u64, ready: &BTreeSet<u64>) -> MoveStep {
     if members.joint {
-        return Step::Finish;
+        return MoveStep::Finish;
     }
     let up = |replica: &u64| *replica == own || ready.contains(replica);
     if members.voters == *wanted {
         let extra: BTreeSet<u64> = members.all.difference(wanted).copied().collect();
-        return if extra.is_empty() { Step::Done } else { Step::Forget(extra) };
+        return if extra.is_empty() { MoveStep::Done } else { MoveStep::Forget(extra) };
     }
     let missing: BTreeSet<u64> = wanted.difference(&members.all).copied().collect();
     if !missing.is_empty() {
-        return Step::Follow(missing);
+        return MoveStep::Follow(missing);
     }
     let new = wanted.difference(&members.voters);
     let copies: Vec<&u64> = wanted.iter().filter(|replica| !is_witness(**replica)).collect();
     let majority = copies.iter().filter(|replica| up(replica)).count() > copies.len() / 2;
     if !new.clone().all(up) || !majority {
-        return Step::Wait;
+        return MoveStep::Wait;
     }
     if wanted.contains(&own) {
-        return Step::Settle(wanted.clone());
+        return MoveStep::Settle(wanted.clone());
     }
     match copies.into_iter().find(|replica| members.voters.contains(replica) && up(replica)) {
-        Some(heir) => Step::HandOver(*heir),
-        None => Step::Vote(wanted.clone()),
+        Some(heir) => MoveStep::HandOver(*heir),
+        None => MoveStep::Vote(wanted.clone()),
     }
 }
 
 /// Returns the target replicas of a vgroup, and the transaction that is moving it if there is one. Returns `None` if
 /// the vgroup does not exist or its move is still queued.
-fn aim(catalog: &Catalog, vgroup: VgroupId) -> Option<(&[Place], Option<u64>)> {
+fn target_replicas(catalog: &Catalog, vgroup: VgroupId) -> Option<(&[Place], Option<u64>)> {
     let own = catalog.vgroups.get(&vgroup)?;
     match catalog.work.moves.get(&vgroup) {
-        Some(_) if !under_way(catalog).contains(&vgroup) => None,
+        Some(_) if !active_moves(catalog).contains(&vgroup) => None,
         Some(under_way) => Some((&under_way.target, Some(under_way.transaction))),
         None => Some((&own.replicas, None)),
     }
 }
 
 /// Returns the members of a vgroup whose dnodes have changed their endpoints, with the new endpoints.
-fn moved(catalog: &Catalog, replica: &Replica) -> BTreeMap<u64, Member> {
+fn changed_endpoints(catalog: &Catalog, replica: &Replica) -> BTreeMap<u64, Member> {
     let now = |(id, known): (u64, Member)| {
         let endpoint = &catalog.dnodes.get(&known.dnode)?.endpoint;
         (*endpoint != known.endpoint).then(|| (id, Member { endpoint: endpoint.clone(), ..known }))
@@ -350,27 +352,27 @@ mod tests {
         let mut steps = Vec::new();
         loop {
             let ready: BTreeSet<u64> = members.all.iter().copied().filter(|id| *id != own).collect();
-            let step = choose(&members, &set(to), own, &ready);
-            assert_eq!(step, choose(&members, &set(to), own, &ready));
+            let step = choose_step(&members, &set(to), own, &ready);
+            assert_eq!(step, choose_step(&members, &set(to), own, &ready));
             steps.push(format!("{step:?}"));
             assert!(steps.len() < 10, "{steps:?}");
             match step {
-                Step::Done => return steps,
-                Step::Follow(new) => members.all.extend(new),
-                Step::Vote(new) => members.voters.extend(new),
-                Step::HandOver(heir) => own = heir,
-                Step::Settle(voters) => {
+                MoveStep::Done => return steps,
+                MoveStep::Follow(new) => members.all.extend(new),
+                MoveStep::Vote(new) => members.voters.extend(new),
+                MoveStep::HandOver(heir) => own = heir,
+                MoveStep::Settle(voters) => {
                     members.all.retain(|id| voters.contains(id) || !members.voters.contains(id));
                     members.voters = voters;
                 }
-                Step::Forget(gone) => members.all.retain(|id| !gone.contains(id)),
+                MoveStep::Forget(gone) => members.all.retain(|id| !gone.contains(id)),
                 other => panic!("{other:?}"),
             }
         }
     }
 
     #[test]
-    fn every_change_of_replicas_ends() {
+    fn every_move_terminates() {
         assert_eq!(walk(&[1], &[2]), ["Follow({2})", "Vote({2})", "HandOver(2)", "Settle({2})", "Done"]);
         assert_eq!(walk(&[1], &[1, 2, 3]), ["Follow({2, 3})", "Settle({1, 2, 3})", "Done"]);
         assert_eq!(walk(&[1, 2, 3], &[3]), ["HandOver(3)", "Settle({3})", "Done"]);
@@ -389,26 +391,26 @@ mod tests {
         assert_eq!(walk(&[1, 2, W], &[1, 2, 3]), ["Follow({3})", "Settle({1, 2, 3})", "Done"]);
         // Two of three votes are available but only one copy, so the replica with the other copy is not removed.
         let three = Members { at: None, voters: set(&[1, 2, 3]), all: set(&[1, 2, 3, W]), joint: false };
-        assert_eq!(choose(&three, &set(&[1, 2, W]), 1, &set(&[3, W])), Step::Wait);
-        assert_eq!(choose(&three, &set(&[1, 2, W]), 1, &set(&[2, W])), Step::Settle(set(&[1, 2, W])));
+        assert_eq!(choose_step(&three, &set(&[1, 2, W]), 1, &set(&[3, W])), MoveStep::Wait);
+        assert_eq!(choose_step(&three, &set(&[1, 2, W]), 1, &set(&[2, W])), MoveStep::Settle(set(&[1, 2, W])));
     }
 
     #[test]
-    fn nothing_is_taken_away_before_the_new_ones_are_there() {
+    fn old_voters_stay_until_new_replicas_catch_up() {
         let members =
             |voters: &[u64], all: &[u64], joint| Members { at: None, voters: set(voters), all: set(all), joint };
         let one = members(&[1], &[1, 2], false);
-        assert_eq!(choose(&one, &set(&[2]), 1, &set(&[])), Step::Wait);
+        assert_eq!(choose_step(&one, &set(&[2]), 1, &set(&[])), MoveStep::Wait);
         // The move does not wait for a dead replica that is being removed, but it does wait for one that is being
         // added.
         let three = members(&[1, 2, 3], &[1, 2, 3, 4], false);
-        assert_eq!(choose(&three, &set(&[1, 2, 4]), 1, &set(&[2, 4])), Step::Settle(set(&[1, 2, 4])));
-        assert_eq!(choose(&three, &set(&[1, 2, 4]), 1, &set(&[2])), Step::Wait);
+        assert_eq!(choose_step(&three, &set(&[1, 2, 4]), 1, &set(&[2, 4])), MoveStep::Settle(set(&[1, 2, 4])));
+        assert_eq!(choose_step(&three, &set(&[1, 2, 4]), 1, &set(&[2])), MoveStep::Wait);
         // The voters never change to a set that has no quorum.
-        assert_eq!(choose(&three, &set(&[1, 2, 3, 4, 5]), 1, &set(&[4])), Step::Follow(set(&[5])));
-        assert_eq!(choose(&members(&[1, 2, 3], &[1, 2, 3], false), &set(&[1, 2]), 1, &set(&[3])), Step::Wait);
+        assert_eq!(choose_step(&three, &set(&[1, 2, 3, 4, 5]), 1, &set(&[4])), MoveStep::Follow(set(&[5])));
+        assert_eq!(choose_step(&members(&[1, 2, 3], &[1, 2, 3], false), &set(&[1, 2]), 1, &set(&[3])), MoveStep::Wait);
         // After a move is killed, its learners are removed.
-        assert_eq!(choose(&one, &set(&[1]), 1, &set(&[2])), Step::Forget(set(&[2])));
-        assert_eq!(choose(&members(&[1, 2], &[1, 2], true), &set(&[2]), 1, &set(&[2])), Step::Finish);
+        assert_eq!(choose_step(&one, &set(&[1]), 1, &set(&[2])), MoveStep::Forget(set(&[2])));
+        assert_eq!(choose_step(&members(&[1, 2], &[1, 2], true), &set(&[2]), 1, &set(&[2])), MoveStep::Finish);
     }
 }

@@ -17,30 +17,30 @@ use model::catalog::{Catalog, CatalogChange, Vgroup};
 use model::moves::Split;
 
 use super::{LAG_ENTRIES_MAX, ReplicaMover};
-use crate::catalog::split::{EPOCHS, are_ready};
+use crate::catalog::split::{EPOCHS, can_finish};
 use crate::vgroup::Replica;
-use crate::world::blocking;
+use crate::world::run_blocking;
 
 /// The number of memtable rows above which a vnode is flushed before a split pauses writes. This keeps the pause short.
-const ROWS_LEFT_MAX: u64 = 10_000;
+const UNFLUSHED_ROWS_MAX: u64 = 10_000;
 
 /// The maximum time that a split may block writers before it is aborted, as a multiple of `leader_wait_ms`.
-const FROZEN_MAX: u32 = 3;
+const WRITE_PAUSE_FACTOR: u32 = 3;
 
 /// The maximum time that a split waits for the WAL archive to catch up. After a timeout, the archive has a gap.
-const ARCHIVE_MAX: Duration = Duration::from_secs(3);
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl ReplicaMover {
     /// Performs this dnode's next step in splitting a vgroup of which it has a replica.
-    pub(super) async fn split_step(&self, replica: &Arc<Replica>, catalog: &Catalog) -> io::Result<()> {
+    pub(super) async fn run_split_step(&self, replica: &Arc<Replica>, catalog: &Catalog) -> io::Result<()> {
         let Some((transaction, split)) = catalog.split_of(replica.id()) else { return Ok(()) };
         let Some(own) = catalog.vgroups.get(&replica.id()) else { return Ok(()) };
         let vgroup = own.id;
         if replica.shard.vnode()?.epoch() <= own.epoch {
-            return self.refuse_writes(replica, (catalog, own)).await;
+            return self.pause_writes(replica, (catalog, own)).await;
         }
         let patience = Duration::from_millis(self.context.settings.leader_wait_ms);
-        if replica.group.is_leader() && replica.waited_for(transaction) > patience * FROZEN_MAX {
+        if replica.group.is_leader() && replica.split_wait_time(transaction) > patience * WRITE_PAUSE_FACTOR {
             tracing::warn!(%vgroup, transaction, ready = ?split.ready, "aborting a vgroup split that timed out");
             return self
                 .changes
@@ -52,16 +52,16 @@ impl ReplicaMover {
         if !split.ready.contains(&replica.group.replica) {
             // Run in a separate task, so that the work finishes even if this step times out.
             let (vnodes, of, split) = (self.vnodes.clone(), replica.clone(), split.clone());
-            let made = tokio::spawn(async move { vnodes.make_parts(&of, &split).await });
+            let made = tokio::spawn(async move { vnodes.build_split_vnodes(&of, &split).await });
             made.await.map_err(io::Error::other)??;
             let ready = CatalogChange::SplitReady { vgroup, transaction, replica: replica.group.replica };
             self.changes.define(ready).await.map_err(io::Error::other)?;
         }
         let catalog = self.context.catalog();
-        let ready = |split: &Split| are_ready(&catalog, vgroup, &split.ready);
+        let ready = |split: &Split| can_finish(&catalog, vgroup, &split.ready);
         let done = catalog.split_of(vgroup).is_some_and(|(now, split)| now == transaction && ready(split));
         if done && replica.group.is_leader() {
-            self.archiver.cut_before_leaving(vgroup, ARCHIVE_MAX).await;
+            self.archiver.archive_before_move(vgroup, ARCHIVE_TIMEOUT).await;
             replica.begin_epoch(own, own.epoch + EPOCHS, self.context.deadline()).await?;
             tracing::info!(%vgroup, transaction, "completing a vgroup split");
             self.changes.define(CatalogChange::MoveDone { vgroup, transaction }).await.map_err(io::Error::other)?;
@@ -71,16 +71,16 @@ impl ReplicaMover {
 
     /// Starts the epoch in which the vgroup rejects writes, if this dnode leads it and enough replicas are nearly
     /// caught up.
-    async fn refuse_writes(&self, replica: &Replica, (catalog, own): (&Catalog, &Vgroup)) -> io::Result<()> {
+    async fn pause_writes(&self, replica: &Replica, (catalog, own): (&Catalog, &Vgroup)) -> io::Result<()> {
         // Flush first, so that less is left to flush while writers wait.
-        if replica.shard.vnode()?.memtable_rows() > ROWS_LEFT_MAX {
+        if replica.shard.vnode()?.memtable_rows() > UNFLUSHED_ROWS_MAX {
             let vnode = replica.shard.vnode()?;
-            blocking(move || vnode.flush()).await.map_err(io::Error::other)??;
+            run_blocking(move || vnode.flush()).await.map_err(io::Error::other)??;
         }
-        let mut near = replica.group.caught_up(LAG_ENTRIES_MAX);
+        let mut near = replica.group.caught_up_replicas(LAG_ENTRIES_MAX);
         near.insert(replica.group.replica);
-        if replica.group.is_leader() && are_ready(catalog, own.id, &near) {
-            self.archiver.cut_before_leaving(own.id, ARCHIVE_MAX).await;
+        if replica.group.is_leader() && can_finish(catalog, own.id, &near) {
+            self.archiver.archive_before_move(own.id, ARCHIVE_TIMEOUT).await;
             tracing::info!(vgroup = %own.id, "pausing writes to split a vgroup");
             replica.begin_epoch(own, own.epoch + 1, self.context.deadline()).await?;
         }

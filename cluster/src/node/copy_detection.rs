@@ -8,7 +8,7 @@ use std::time::UNIX_EPOCH;
 
 /// Returns the lock file's inode number and creation time as the text to store in that file. Returns `None` if the file
 /// already contains this text or cannot be accessed.
-fn missing_text(directory: &Path) -> Option<String> {
+fn missing_fingerprint(directory: &Path) -> Option<String> {
     let path = directory.join("lock");
     let metadata = std::fs::metadata(&path).ok()?;
     let created = metadata.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
@@ -19,13 +19,13 @@ fn missing_text(directory: &Path) -> Option<String> {
 /// Returns whether the directory was copied since its last start. Also returns `true` if an older version last started
 /// it.
 pub(super) fn is_copy(directory: &Path) -> bool {
-    missing_text(directory).is_some()
+    missing_fingerprint(directory).is_some()
 }
 
 /// Writes the lock file's inode number and creation time into it, so that [`is_copy`] returns `false` for this
 /// directory. If the write fails, for example on a full disk, the directory still counts as a copy.
-pub(super) fn mark(directory: &Path, lock: &File) {
-    if let Some(Err(error)) = missing_text(directory).map(|text| lock.write_all_at(text.as_bytes(), 0)) {
+pub(super) fn mark_as_original(directory: &Path, lock: &File) {
+    if let Some(Err(error)) = missing_fingerprint(directory).map(|text| lock.write_all_at(text.as_bytes(), 0)) {
         tracing::warn!(%error, "could not write the lock file");
     }
 }

@@ -1,7 +1,7 @@
 //! Forces the mnode group to have this dnode as its only member, without a quorum.
 //!
 //! This is needed in two cases. A dnode that has never had peers is started with a different endpoint
-//! ([`take_endpoint`]), or an operator declares that the quorum of the mnode group is lost for good.
+//! ([`update_endpoint`]), or an operator declares that the quorum of the mnode group is lost for good.
 //!
 //! The group must not be running. Its whole log is applied, the changed catalog is stored as a state after the end of
 //! the log, and the log restarts from there. Any dnode that follows the group later therefore receives that state as a
@@ -23,19 +23,19 @@ use crate::raft::log_store::LogStore;
 use crate::raft::types::{LogId, Member, Membership, StoredMembership, log_id, position};
 
 /// The log and state machine of the mnode group, opened without starting Raft.
-pub(super) struct Metadata {
+pub(super) struct OfflineMnode {
     log: LogStore,
-    machine: mnode::Machine,
+    machine: mnode::CatalogMachine,
 }
 
-impl Metadata {
+impl OfflineMnode {
     /// Loads the catalog and applies all entries in the log to it. Writes nothing.
     pub(super) fn open(files: Arc<dyn LogFiles>, wal: &Wal) -> io::Result<Self> {
         use crate::raft::machine::StateMachine;
         let log = LogStore::open(wal, VgroupId::MNODE, FsyncPolicy::Always)?;
-        let machine = mnode::Machine::open(files, Some(&log.log().state()))?;
+        let machine = mnode::CatalogMachine::open(files, Some(&log.log().state()))?;
         let (applied, _) = machine.applied()?;
-        for entry in log.rest(applied.as_ref().map(position))? {
+        for entry in log.entries_after(applied.as_ref().map(position))? {
             machine.apply(entry.log_id, entry.payload)?;
         }
         Ok(Self { log, machine })
@@ -53,20 +53,20 @@ impl Metadata {
     }
 
     /// Returns the id of the last log entry.
-    pub(super) fn end(&self) -> Option<LogId> {
-        self.log.end().map(log_id)
+    pub(super) fn last_log_id(&self) -> Option<LogId> {
+        self.log.last_position().map(log_id)
     }
 
     /// Makes `own` the only member of the mnode group, and stores the catalog as modified by `change`.
-    pub(super) async fn leave_to(self, own: Member, change: impl FnOnce(&mut Catalog)) -> io::Result<()> {
+    pub(super) async fn force_single_voter(self, own: Member, change: impl FnOnce(&mut Catalog)) -> io::Result<()> {
         use crate::raft::machine::StateMachine;
         let (applied, _) = self.machine.applied()?;
         let replica = mnode_replica(own.dnode);
-        let at = self.log.behind_all(replica, applied.as_ref().map(position))?;
+        let at = self.log.next_term_position(replica, applied.as_ref().map(position))?;
         let members = Membership::new(vec![BTreeSet::from([replica])], BTreeMap::from([(replica, own)]));
-        self.log.vote_for(at).await?;
-        self.machine.put_behind(log_id(at), members.map_err(io::Error::other)?, change)?;
-        self.log.begin_behind(at).await
+        self.log.save_vote_for(at).await?;
+        self.machine.force_state(log_id(at), members.map_err(io::Error::other)?, change)?;
+        self.log.purge_through(at).await
     }
 }
 
@@ -75,7 +75,7 @@ impl Metadata {
 ///
 /// `stored` is the content of the catalog file, which is enough to detect that nothing has changed. If the data
 /// directory is a copy (`is_copy`), its replication from other clusters is also stopped.
-pub(super) async fn take_endpoint(
+pub(super) async fn update_endpoint(
     stored: &Catalog,
     files: Arc<dyn LogFiles>,
     wal: &Wal,
@@ -85,7 +85,7 @@ pub(super) async fn take_endpoint(
     if stored.dnodes.get(&own.dnode).is_some_and(|known| known.endpoint == own.endpoint) {
         return Ok(());
     }
-    let metadata = Metadata::open(files, wal)?;
+    let metadata = OfflineMnode::open(files, wal)?;
     let catalog = metadata.catalog();
     let others = catalog.dnodes.keys().any(|dnode| *dnode != own.dnode && has_joined(&catalog, *dnode));
     let Some(known) = catalog.dnodes.get(&own.dnode).filter(|known| known.endpoint != own.endpoint) else {
@@ -105,8 +105,8 @@ pub(super) async fn take_endpoint(
             known.endpoint = endpoint;
         }
         if is_copy {
-            crate::catalog::pairs::stop_in_copy(catalog);
+            crate::catalog::replication::stop_in_copy(catalog);
         }
     };
-    metadata.leave_to(own, change).await
+    metadata.force_single_voter(own, change).await
 }

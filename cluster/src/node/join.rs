@@ -9,21 +9,21 @@ use std::time::Duration;
 use storage::files::LogFiles;
 
 use super::StartError;
-use super::startup_status::Waiting;
-use crate::identity::{FOUNDER, Identity};
+use super::startup_status::StartupStatus;
+use crate::identity::{FIRST_DNODE, Identity};
 use crate::membership::arbitrator;
 use crate::peers::{Request, Response};
 use crate::{Settings, World};
 
 /// The delay between two attempts to join.
-const ASK_AGAIN: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Returns the identity of this dnode. If it has none yet and does not found a cluster, joins one first.
-pub(super) async fn identity(
+pub(super) async fn establish_identity(
     world: &World,
     settings: &Settings,
     marks: &Arc<dyn LogFiles>,
-    waiting: &Waiting,
+    waiting: &StartupStatus,
 ) -> Result<Identity, StartError> {
     let failed = |source: io::Error| StartError::Io {
         what: format!("could not read or write the dnode identity in {}", settings.data_dir.display()),
@@ -32,29 +32,29 @@ pub(super) async fn identity(
     if let Some(known) = Identity::load(marks).map_err(failed)? {
         return Ok(known);
     }
-    let founds = founds(settings);
+    let founds = creates_cluster(settings);
     if !founds && has_metadata(&settings.data_dir) {
         let why =
             format!("{} has cluster metadata, but its dnode identity file is missing", settings.data_dir.display());
         return Err(StartError::Damaged(why));
     }
     if founds {
-        return Ok(Identity { cluster_id: 0, dnode: FOUNDER, uuid: 0 });
+        return Ok(Identity { cluster_id: 0, dnode: FIRST_DNODE, uuid: 0 });
     }
     let random = || u128::from(world.randomness.id());
-    let uuid = Identity::candidate(marks, random() << 64 | random()).map_err(failed)?;
+    let uuid = Identity::join_uuid(marks, random() << 64 | random()).map_err(failed)?;
     let first_ep = match settings.first_ep.is_empty() {
-        true => arbitrator::invited(world, settings).await,
+        true => arbitrator::wait_for_invitation(world, settings).await,
         false => settings.first_ep.clone(),
     };
-    let joined = ask(world, settings, &first_ep, (uuid, waiting)).await?;
+    let joined = request_join(world, settings, &first_ep, (uuid, waiting)).await?;
     joined.store(marks).map_err(failed)?;
     tracing::info!(dnode = joined.dnode.0, cluster = format!("{:016x}", joined.cluster_id), "joined the cluster");
     Ok(joined)
 }
 
 /// Returns whether a dnode with these settings and an empty data directory founds a new cluster.
-pub(super) fn founds(settings: &Settings) -> bool {
+pub(super) fn creates_cluster(settings: &Settings) -> bool {
     settings.support_vnodes > 0 && (settings.first_ep.is_empty() || settings.first_ep == settings.endpoint)
 }
 
@@ -64,11 +64,11 @@ pub(super) fn has_metadata(directory: &Path) -> bool {
 }
 
 /// Sends join requests to `first_ep`, following redirects to the mnode leader, until one is accepted or rejected.
-async fn ask(
+async fn request_join(
     world: &World,
     settings: &Settings,
     first_ep: &str,
-    (uuid, waiting): (u128, &Waiting),
+    (uuid, waiting): (u128, &StartupStatus),
 ) -> Result<Identity, StartError> {
     let mut endpoint = first_ep.to_owned();
     let mut redirected = false;
@@ -81,7 +81,7 @@ async fn ask(
         };
         let why = match world.network.call(&endpoint, request).await {
             Ok(Response::Joined(identity)) => {
-                waiting.over();
+                waiting.clear();
                 return Ok(identity);
             }
             // Follow only one redirect before pausing. Two dnodes that each consider the other the leader would cause a
@@ -94,7 +94,7 @@ async fn ask(
             Ok(Response::NotLeader(_)) => "the mnode group has no leader".to_owned(),
             Ok(Response::Failed(refusal)) => {
                 // Joining is idempotent, so retry if the outcome is unknown.
-                let again = refusal.moves_on() || refusal.is_unknown();
+                let again = refusal.can_retry_elsewhere() || refusal.is_outcome_unknown();
                 let error = model::Error::from(refusal);
                 if !again {
                     let hint = error.fields().hint.as_deref().map(|hint| format!(". {hint}")).unwrap_or_default();
@@ -107,9 +107,9 @@ async fn ask(
             Ok(other) => format!("unexpected response from {endpoint}: {other:?}"),
             Err(unreachable) => unreachable.to_string(),
         };
-        waiting.because(format!("waiting to join through first_ep {first_ep}: {why}"));
+        waiting.set_reason(format!("waiting to join through first_ep {first_ep}: {why}"));
         redirected = false;
         first_ep.clone_into(&mut endpoint);
-        tokio::time::sleep(ASK_AGAIN).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }

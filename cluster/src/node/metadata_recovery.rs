@@ -15,18 +15,18 @@ use model::{DnodeId, VgroupId};
 use storage::wal::WalSettings;
 
 use super::StartError;
-use super::force_membership::Metadata;
-use super::open::{check_level, failed, lock, open_wal};
+use super::force_membership::OfflineMnode;
+use super::open::{check_feature_level, io_context, lock_directory, open_wal};
 use crate::catalog::mnode_replica;
-use crate::catalog::moves::alert;
-use crate::identity::{GIVEN_UP, Identity};
+use crate::catalog::moves::record_alert;
+use crate::identity::{ABANDONED_UUID, Identity};
 use crate::peers::{Caller, RaftCall, Request, Response};
-use crate::raft::end_of;
+use crate::raft::decode_log_end;
 use crate::raft::types::{LogId, Member};
 use crate::{Settings, World};
 
 /// The timeout for another dnode to report the end of its metadata log.
-const ANSWER_MAX: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Forces metadata recovery from the stopped dnode in `settings`, without the dnodes that are `gone` for good. Returns
 /// a message with the result and the next steps.
@@ -34,30 +34,30 @@ const ANSWER_MAX: Duration = Duration::from_secs(3);
 /// # Errors
 ///
 /// Fails with the reason and advice if the recovery is not safe or not needed. Nothing has been changed in that case.
-pub async fn restore(world: World, settings: &Settings, gone: &[u32]) -> Result<String, StartError> {
+pub async fn force_metadata_recovery(world: World, settings: &Settings, gone: &[u32]) -> Result<String, StartError> {
     let refused = |why: String| Err(StartError::Setting(why));
     let directory = &settings.data_dir;
-    let _lock = lock(directory)?;
-    let marks = world.disk.files(&directory.join("boot")).map_err(failed("read", directory))?;
-    let Some(own) = Identity::load(&marks).map_err(failed("read the identity in", directory))? else {
+    let _lock = lock_directory(directory)?;
+    let marks = world.disk.open_directory(&directory.join("boot")).map_err(io_context("read", directory))?;
+    let Some(own) = Identity::load(&marks).map_err(io_context("read the identity in", directory))? else {
         return refused(format!("{} is not the data directory of a dnode", directory.display()));
     };
-    let files = world.disk.files(&directory.join("wal")).map_err(failed("read", directory))?;
-    let (wal, _) = open_wal(&*world.disk, files, WalSettings::within(settings.log_bytes))?;
-    let files = world.disk.files(&directory.join("mnode")).map_err(failed("read", directory))?;
-    let metadata = Metadata::open(files, &wal).map_err(failed("read the metadata in", directory))?;
+    let files = world.disk.open_directory(&directory.join("wal")).map_err(io_context("read", directory))?;
+    let (wal, _) = open_wal(&*world.disk, files, WalSettings::for_memory(settings.log_bytes))?;
+    let files = world.disk.open_directory(&directory.join("mnode")).map_err(io_context("read", directory))?;
+    let metadata = OfflineMnode::open(files, &wal).map_err(io_context("read the metadata in", directory))?;
     let speaks = metadata.catalog().level;
-    check_level(&world, speaks)?;
-    world.network.introduce(Caller { identity: own, knows: world.level, speaks });
+    check_feature_level(&world, speaks)?;
+    world.network.set_caller(Caller { identity: own, supported_level: world.feature_level, cluster_level: speaks });
     let gone: BTreeSet<DnodeId> = gone.iter().copied().map(DnodeId).collect();
-    let done = match survey(&world, &metadata, own.dnode, &gone).await {
+    let done = match check_preconditions(&world, &metadata, own.dnode, &gone).await {
         Err(why) => return refused(why),
         Ok(member) => {
             let now_ms = world.clock.now_ms();
-            metadata.leave_to(member, |catalog| give_up(catalog, own.dnode, &gone, now_ms)).await
+            metadata.force_single_voter(member, |catalog| mark_dnodes_lost(catalog, own.dnode, &gone, now_ms)).await
         }
     };
-    done.map_err(failed("write the metadata in", directory))?;
+    done.map_err(io_context("write the metadata in", directory))?;
     wal.close().await?;
     Ok(format!(
         "The metadata was recovered from dnode {}. Start that dnode, and then:\n\
@@ -69,7 +69,12 @@ pub async fn restore(world: World, settings: &Settings, gone: &[u32]) -> Result<
 
 /// Checks that it is safe and necessary to make this dnode the only member of the mnode group. Returns its membership
 /// entry.
-async fn survey(world: &World, metadata: &Metadata, own: DnodeId, gone: &BTreeSet<DnodeId>) -> Result<Member, String> {
+async fn check_preconditions(
+    world: &World,
+    metadata: &OfflineMnode,
+    own: DnodeId,
+    gone: &BTreeSet<DnodeId>,
+) -> Result<Member, String> {
     let members = metadata.members().map_err(|error| error.to_string())?;
     let members = members.membership();
     let all: Vec<(u64, Member)> = members.nodes().map(|(id, member)| (*id, member.clone())).collect();
@@ -92,58 +97,60 @@ async fn survey(world: &World, metadata: &Metadata, own: DnodeId, gone: &BTreeSe
         ));
     }
     let others: Vec<&(u64, Member)> = all.iter().filter(|(_, member)| member.dnode != own).collect();
-    let ends = join_all(others.iter().map(|(replica, member)| end(world, *replica, member))).await;
-    let own_end = metadata.end();
+    let ends = join_all(others.iter().map(|(replica, member)| probe_log(world, *replica, member))).await;
+    let own_end = metadata.last_log_id();
     for ((_, other), end) in others.into_iter().zip(ends) {
         match (end, gone.contains(&other.dnode)) {
-            (Said::Nothing, true) => {}
+            (LogProbe::Unreachable, true) => {}
             (_, true) => {
                 return Err(format!(
                     "{other} is listed in --gone but is still running: stop it first, or remove it from the list"
                 ));
             }
-            (Said::Nothing, false) => {
+            (LogProbe::Unreachable, false) => {
                 return Err(format!(
                     "{other} is unreachable: start it, or list it in --gone if it is permanently lost"
                 ));
             }
-            (Said::Other(why), false) => return Err(format!("{other} did not report its log position: {why}")),
-            (Said::End(end), false) if end > own_end => {
+            (LogProbe::Failed(why), false) => return Err(format!("{other} did not report its log position: {why}")),
+            (LogProbe::LastLogId(end), false) if end > own_end => {
                 return Err(format!("{other} has newer metadata: start this dnode, stop that one, and restore there"));
             }
-            (Said::End(_), false) => {}
+            (LogProbe::LastLogId(_), false) => {}
         }
     }
     Ok(member.clone())
 }
 
 /// Another dnode's response to the request for the end of its metadata log.
-enum Said {
-    Nothing,
-    End(Option<LogId>),
-    Other(String),
+enum LogProbe {
+    Unreachable,
+    LastLogId(Option<LogId>),
+    Failed(String),
 }
 
-async fn end(world: &World, replica: u64, member: &Member) -> Said {
+async fn probe_log(world: &World, replica: u64, member: &Member) -> LogProbe {
     let standing = Request::Raft { group: VgroupId::MNODE, replica, call: RaftCall::Standing };
-    match tokio::time::timeout(ANSWER_MAX, world.network.call(&member.endpoint, standing)).await {
-        Ok(Ok(Response::Raft(bytes))) => end_of(&bytes).map_or_else(|why| Said::Other(why.to_string()), Said::End),
-        Ok(Ok(Response::Failed(refusal))) => Said::Other(model::Error::from(refusal).to_string()),
-        Ok(Ok(other)) => Said::Other(format!("{other:?}")),
-        _ => Said::Nothing,
+    match tokio::time::timeout(RESPONSE_TIMEOUT, world.network.call(&member.endpoint, standing)).await {
+        Ok(Ok(Response::Raft(bytes))) => {
+            decode_log_end(&bytes).map_or_else(|why| LogProbe::Failed(why.to_string()), LogProbe::LastLogId)
+        }
+        Ok(Ok(Response::Failed(refusal))) => LogProbe::Failed(model::Error::from(refusal).to_string()),
+        Ok(Ok(other)) => LogProbe::Failed(format!("{other:?}")),
+        _ => LogProbe::Unreachable,
     }
 }
 
 /// Removes the mnodes of the lost dnodes from the catalog, and marks those dnodes so that they are rejected from now
 /// on.
-fn give_up(catalog: &mut Catalog, own: DnodeId, gone: &BTreeSet<DnodeId>, now_ms: i64) {
+fn mark_dnodes_lost(catalog: &mut Catalog, own: DnodeId, gone: &BTreeSet<DnodeId>, now_ms: i64) {
     for dnode in gone {
-        catalog.joined.insert(*dnode, GIVEN_UP);
+        catalog.joined.insert(*dnode, ABANDONED_UUID);
         catalog.mnodes.remove(dnode);
     }
     catalog.mnodes.entry(own).or_insert(Mnode { replica: mnode_replica(own), created_ms: now_ms });
     let list: Vec<String> = gone.iter().map(|dnode| dnode.0.to_string()).collect();
     let message =
         format!("the metadata was recovered from dnode {}, without the lost dnodes {}", own.0, list.join(", "));
-    alert(catalog, own, "restored", message, now_ms);
+    record_alert(catalog, own, "restored", message, now_ms);
 }

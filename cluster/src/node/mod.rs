@@ -43,15 +43,15 @@ use crate::status::gauges::Gauges;
 use crate::vnodes::VnodeManager;
 use crate::wal_archive::WalArchiver;
 use crate::{Settings, World};
-pub use metadata_recovery::restore;
+pub use metadata_recovery::force_metadata_recovery;
 use recover_from::RemoteWalTakeover;
-pub use startup_status::Waiting;
+pub use startup_status::StartupStatus;
 
 /// The interval at which a dnode without an mnode leader asks its peers whether it still belongs to the cluster.
-const ASK_AGAIN: Duration = Duration::from_secs(5);
+const REMOVAL_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The timeout for leader transfers to other dnodes at shutdown.
-const HAND_OVER_MAX: Duration = Duration::from_secs(1);
+const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The reason why a dnode could not start. Each one needs action by the operator, and the process exits with code 2.
 #[derive(Debug, thiserror::Error)]
@@ -112,7 +112,7 @@ impl Node {
     ///
     /// See [`StartError`].
     pub async fn start(world: World, settings: Settings) -> Result<Arc<Self>, StartError> {
-        Self::start_telling(world, settings, Waiting::default()).await
+        Self::start_with_status(world, settings, StartupStatus::default()).await
     }
 
     /// Starts a dnode and reports in `waiting` what the startup is waiting for. The future may be dropped at any time,
@@ -121,10 +121,10 @@ impl Node {
     /// # Errors
     ///
     /// See [`StartError`].
-    pub fn start_telling(
+    pub fn start_with_status(
         world: World,
         settings: Settings,
-        waiting: Waiting,
+        waiting: StartupStatus,
     ) -> BoxFuture<'static, Result<Arc<Self>, StartError>> {
         // Boxed because an `async fn` is compiled in the crate that awaits it, and this one pulls in all of Raft.
         Box::pin(open::start(world, settings, waiting))
@@ -138,7 +138,7 @@ impl Node {
 
     /// Waits until this dnode has a fatal error, such as a failed WAL or mnode replica, and returns the reason. No
     /// acknowledged write is lost. Writes are rejected until a restart recovers the dnode.
-    pub async fn failed(&self) -> String {
+    pub async fn wait_until_failed(&self) -> String {
         let mut failure = self.context.failure.subscribe();
         let known = failure.wait_for(Option::is_some).await.map(|why| why.clone());
         known.ok().flatten().unwrap_or_else(|| "the dnode has stopped".to_owned())
@@ -146,20 +146,20 @@ impl Node {
 
     /// Waits until this dnode is dropped from its cluster, which makes its data useless. Returns a message with advice
     /// for the operator.
-    pub async fn dismissed(&self) -> String {
+    pub async fn wait_until_removed(&self) -> String {
         let mut catalog = self.context.catalog.watch();
         loop {
-            if let Some(why) = self.context.dropped() {
+            if let Some(why) = self.context.removal_reason() {
                 return why;
             }
             // A dnode that was unreachable when it was dropped receives no more catalog updates, so it must ask.
             if self.context.mnode.leader().is_none()
-                && let Some(why) = self.told_dropped().await
+                && let Some(why) = self.poll_removal_reason().await
             {
                 return why;
             }
             // The sender of the catalog watch outlives this call.
-            let _ = tokio::time::timeout(ASK_AGAIN, catalog.changed()).await;
+            let _ = tokio::time::timeout(REMOVAL_POLL_INTERVAL, catalog.changed()).await;
         }
     }
 
@@ -172,23 +172,23 @@ impl Node {
     /// If the WAL cannot be synced.
     pub fn shutdown(&self, deadline: Duration) -> BoxFuture<'_, std::io::Result<()>> {
         // Boxed so that the future is compiled in this crate and not in the caller's.
-        Box::pin(self.stop_in_order(deadline))
+        Box::pin(self.shut_down_cleanly(deadline))
     }
 
-    async fn stop_in_order(&self, deadline: Duration) -> std::io::Result<()> {
+    async fn shut_down_cleanly(&self, deadline: Duration) -> std::io::Result<()> {
         let (whole, deadline) = (deadline, Instant::now() + deadline);
         if !self.context.stopping.load(Ordering::Acquire) {
-            self.archiver.cut_before_stop(whole).await;
+            self.archiver.archive_before_shutdown(whole).await;
         }
         if self.context.stopping.swap(true, Ordering::AcqRel) {
             return Ok(());
         }
         self.context.stop.send_replace(true);
-        self.storage.space.wait(false);
-        self.vnodes.compacts.end();
+        self.storage.space.set_retry_when_full(false);
+        self.vnodes.compactions.stop_all();
         let replicas = self.vnodes.replicas();
-        let led = replicas.iter().map(|replica| replica.group.hand_over(HAND_OVER_MAX));
-        tokio::join!(futures::future::join_all(led), self.context.mnode.hand_over(HAND_OVER_MAX));
+        let led = replicas.iter().map(|replica| replica.group.transfer_before_stop(LEADER_TRANSFER_TIMEOUT));
+        tokio::join!(futures::future::join_all(led), self.context.mnode.transfer_before_stop(LEADER_TRANSFER_TIMEOUT));
         for task in self.context.take_tasks() {
             // Each task ends when it next checks the stop signal, after finishing any flush in progress.
             if tokio::time::timeout_at(deadline, task).await.is_err() {
@@ -198,7 +198,7 @@ impl Node {
         let replicas = self.vnodes.replicas();
         let flushes = replicas.iter().map(|replica| replica.flush());
         let flushes = tokio::time::timeout_at(deadline, futures::future::join_all(flushes));
-        let (clean, ()) = tokio::join!(flushes, self.archiver.make_stop_cuts(deadline));
+        let (clean, ()) = tokio::join!(flushes, self.archiver.write_final_segments(deadline));
         match &clean {
             Ok(flushed) => {
                 for error in flushed.iter().filter_map(|result| result.as_ref().err()) {
@@ -207,7 +207,7 @@ impl Node {
             }
             Err(_) => tracing::warn!("timed out flushing the vnodes; the WAL will be replayed at the next start"),
         }
-        if let Err(error) = self.context.mnode.flushed().await {
+        if let Err(error) = self.context.mnode.notify_flushed().await {
             tracing::warn!(%error, "could not write the catalog; its WAL will be replayed at the next start");
         }
         for replica in &replicas {
@@ -216,16 +216,16 @@ impl Node {
         let mut lasts = self.vnodes.stop_witnesses().await;
         self.context.mnode.stop().await;
         self.storage.env.stop();
-        lasts.extend(replicas.iter().map(|replica| (replica.id(), replica.group.last())));
-        lasts.insert(VgroupId::MNODE, self.context.mnode.last());
+        lasts.extend(replicas.iter().map(|replica| (replica.id(), replica.group.last_position())));
+        lasts.insert(VgroupId::MNODE, self.context.mnode.last_position());
         self.storage.wal.sync().await?;
         self.storage.wal.close().await?;
-        self.storage.boot.leave(&lasts)
+        self.storage.boot.mark_clean_shutdown(&lasts)
     }
 
     /// Simulates a process crash: stops without a flush, a sync or a clean-shutdown marker.
     #[cfg(test)]
-    pub(crate) async fn abandon(&self) {
+    pub(crate) async fn simulate_crash(&self) {
         self.context.stopping.store(true, Ordering::Release);
         self.context.stop.send_replace(true);
         for task in self.context.take_tasks() {
@@ -253,7 +253,7 @@ impl Node {
     }
 
     /// Registers the client sessions of this process, so that every dnode can list and cancel them.
-    pub fn serves(&self, sessions: Arc<dyn Connections>) {
+    pub fn register_sessions(&self, sessions: Arc<dyn Connections>) {
         self.sessions.register(sessions);
     }
 }

@@ -6,27 +6,27 @@ use std::path::Path;
 use std::sync::Arc;
 
 use model::options::FsyncPolicy;
-use model::{DnodeId, VgroupId, level};
+use model::{DnodeId, VgroupId, feature_level};
 use storage::Halt;
-use storage::files::{LogFiles, Patient};
+use storage::files::{LogFiles, RetryOnDiskFull};
 use storage::wal::{GroupRecovery, Recovery, Wal, WalSettings};
 
-use super::startup_status::Waiting;
+use super::startup_status::StartupStatus;
 use super::wiring::{CoreServices, assemble};
 use super::{Node, StartError, copy_detection, force_membership, join, recover_from};
 use crate::catalog::mnode_replica;
-use crate::context::{DnodeContext, explained};
+use crate::context::{DnodeContext, format_with_hint};
 use crate::local_storage::LocalStorage;
-use crate::local_storage::boot::Boot;
+use crate::local_storage::boot::BootState;
 use crate::object_stores::cache::StoreCache;
 use crate::peers::Caller;
-use crate::raft::group::{Group, Parts};
-use crate::raft::inbox::Inbox;
+use crate::raft::group::{Group, GroupParts};
 use crate::raft::log_store::LogStore;
+use crate::raft::snapshot_inbox::SnapshotInbox;
 use crate::raft::types::Member;
-use crate::suspect::Suspicion;
-use crate::vnodes::replica_manifest::Occupants;
-use crate::world::{Disk, blocking};
+use crate::unsynced_marker::UnsyncedMarker;
+use crate::vnodes::replica_manifest::ReplicaManifest;
+use crate::world::{Disk, run_blocking};
 use crate::{Settings, World, mnode};
 
 impl From<Halt> for StartError {
@@ -43,25 +43,25 @@ impl From<Halt> for StartError {
 }
 
 /// Returns a function that converts an I/O error into a [`StartError`] with the message "could not `what` `path`".
-pub(super) fn failed(what: &str, path: &Path) -> impl FnOnce(io::Error) -> StartError {
+pub(super) fn io_context(what: &str, path: &Path) -> impl FnOnce(io::Error) -> StartError {
     let what = format!("could not {what} {}", path.display());
     move |source| StartError::Io { what, source }
 }
 
 /// Creates the data directory if needed, and locks it against other processes.
-pub(super) fn lock(directory: &Path) -> Result<File, StartError> {
-    std::fs::create_dir_all(directory).map_err(failed("create", directory))?;
+pub(super) fn lock_directory(directory: &Path) -> Result<File, StartError> {
+    std::fs::create_dir_all(directory).map_err(io_context("create", directory))?;
     let path = directory.join("lock");
     let options = File::options().create(true).truncate(false).write(true).open(&path);
-    let file = options.map_err(failed("open", &path))?;
+    let file = options.map_err(io_context("open", &path))?;
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(std::fs::TryLockError::WouldBlock) => Err(StartError::InUse(directory.display().to_string())),
-        Err(std::fs::TryLockError::Error(error)) => Err(failed("lock", &path)(error)),
+        Err(std::fs::TryLockError::Error(error)) => Err(io_context("lock", &path)(error)),
     }
 }
 
-fn check(settings: &Settings) -> Result<(), StartError> {
+fn check_settings(settings: &Settings) -> Result<(), StartError> {
     let wrong = |what: &str| Err(StartError::Setting(what.to_owned()));
     if settings.heartbeat_ms == 0 || settings.heartbeat_ms * 2 > settings.election_min_ms {
         return wrong("election_min_ms must be at least twice heartbeat_ms, and heartbeat_ms must not be 0");
@@ -81,7 +81,7 @@ pub(super) fn open_wal(
     files: Arc<dyn LogFiles>,
     settings: WalSettings,
 ) -> Result<(Wal, Recovery), StartError> {
-    let (wal, recovery) = disk.log(files, settings)?;
+    let (wal, recovery) = disk.open_wal(files, settings)?;
     if let Some((segment, range)) = &recovery.torn {
         tracing::info!(segment, ?range, "truncated an incomplete, unsynced write at the end of the WAL");
     }
@@ -97,50 +97,52 @@ pub(super) fn open_wal(
 }
 
 /// Starts the dnode that the data directory belongs to, or a new dnode if the directory is empty.
-pub(super) async fn start(world: World, settings: Settings, waiting: Waiting) -> Result<Arc<Node>, StartError> {
-    check(&settings)?;
-    let stores = StoreCache::new(&settings).map_err(|error| StartError::Setting(explained(&error)))?;
+pub(super) async fn start(world: World, settings: Settings, waiting: StartupStatus) -> Result<Arc<Node>, StartError> {
+    check_settings(&settings)?;
+    let stores = StoreCache::new(&settings).map_err(|error| StartError::Setting(format_with_hint(&error)))?;
     let directory = settings.data_dir.clone();
-    let lock = lock(&directory)?;
+    let lock = lock_directory(&directory)?;
     let space = world.disk.space(&directory);
-    let marks = world.disk.files(&directory.join("boot")).map_err(failed("create", &directory.join("boot")))?;
-    let takeover = recover_from::due((&world, &settings, &stores), &marks).await?;
-    let caller = Caller { knows: world.level, ..Caller::default() };
-    world.network.introduce(caller);
-    let identity = join::identity(&world, &settings, &marks, &waiting).await?;
-    world.network.introduce(Caller { identity, ..caller });
-    let boot = Boot::enter(&marks, &world.disk.boot_id()?)?;
-    let wal_files = world.disk.files(&directory.join("wal")).map_err(failed("create", &directory.join("wal")))?;
-    let wal_files = Arc::new(Patient::new(wal_files, Arc::clone(&space)));
+    let marks =
+        world.disk.open_directory(&directory.join("boot")).map_err(io_context("create", &directory.join("boot")))?;
+    let takeover = recover_from::prepare_recovery((&world, &settings, &stores), &marks).await?;
+    let caller = Caller { supported_level: world.feature_level, ..Caller::default() };
+    world.network.set_caller(caller);
+    let identity = join::establish_identity(&world, &settings, &marks, &waiting).await?;
+    world.network.set_caller(Caller { identity, ..caller });
+    let boot = BootState::open(&marks, &world.disk.boot_id()?)?;
+    let wal_files =
+        world.disk.open_directory(&directory.join("wal")).map_err(io_context("create", &directory.join("wal")))?;
+    let wal_files = Arc::new(RetryOnDiskFull::new(wal_files, Arc::clone(&space)));
     let same_boot = boot.is_same_machine_boot();
-    let (disk, log) = (world.disk.clone(), WalSettings { same_boot, ..WalSettings::within(settings.log_bytes) });
-    let opened = blocking(move || open_wal(&*disk, wal_files, log)).await;
-    let (wal, _) = opened.map_err(|error| failed("open", &directory)(io::Error::other(error)))??;
-    let env = world.disk.vnodes(&settings)?;
-    env.lie_on(Arc::clone(&space));
+    let (disk, log) = (world.disk.clone(), WalSettings { same_boot, ..WalSettings::for_memory(settings.log_bytes) });
+    let opened = run_blocking(move || open_wal(&*disk, wal_files, log)).await;
+    let (wal, _) = opened.map_err(|error| io_context("open", &directory)(io::Error::other(error)))??;
+    let env = world.disk.create_storage_env(&settings)?;
+    env.set_disk_space(Arc::clone(&space));
     let (group, catalog) = open_mnode(&world, &settings, &wal, &marks, identity.dnode).await?;
-    check_level(&world, catalog.catalog().level)?;
-    copy_detection::mark(&directory, &lock);
-    let occupants = Occupants::load(marks.clone()).map_err(failed("read", &directory.join("boot")))?;
+    check_feature_level(&world, catalog.catalog().level)?;
+    copy_detection::mark_as_original(&directory, &lock);
+    let occupants = ReplicaManifest::load(marks.clone()).map_err(io_context("read", &directory.join("boot")))?;
     let context = DnodeContext::new(settings, world, identity, group, catalog, lock);
     let storage = LocalStorage::new(&context, wal, env, space, boot, marks);
     let node = Arc::new(assemble(&CoreServices::new(context, storage, occupants, stores)));
-    node.begin(&waiting, takeover).await?;
+    node.enter_service(&waiting, takeover).await?;
     Ok(node)
 }
 
 /// Fails if the cluster's feature level (`of`) is higher than this version supports, because the data would then be
 /// unreadable.
-pub(super) fn check_level(world: &World, of: u32) -> Result<(), StartError> {
-    if of <= world.level {
+pub(super) fn check_feature_level(world: &World, of: u32) -> Result<(), StartError> {
+    if of <= world.feature_level {
         return Ok(());
     }
     Err(StartError::NewerFormat(format!(
         "the cluster's data is at feature level {}, but this version of marigraph supports only up to level {}: \
          install {} or newer",
         of,
-        world.level,
-        level::version(of).unwrap_or("the version that the other dnodes run")
+        world.feature_level,
+        feature_level::version(of).unwrap_or("the version that the other dnodes run")
     )))
 }
 
@@ -150,29 +152,29 @@ async fn open_mnode(
     wal: &Wal,
     marks: &Arc<dyn LogFiles>,
     dnode: DnodeId,
-) -> Result<(Arc<Group>, mnode::Machine), StartError> {
+) -> Result<(Arc<Group>, mnode::CatalogMachine), StartError> {
     let directory = settings.data_dir.join("mnode");
-    let files = world.disk.files(&directory).map_err(failed("create", &directory))?;
+    let files = world.disk.open_directory(&directory).map_err(io_context("create", &directory))?;
     let own = Member { dnode, endpoint: settings.endpoint.clone() };
-    let stored = mnode::Machine::open(files.clone(), None)?.catalog();
+    let stored = mnode::CatalogMachine::open(files.clone(), None)?.catalog();
     let is_copy = copy_detection::is_copy(&settings.data_dir);
-    force_membership::take_endpoint(&stored, files.clone(), wal, own, is_copy)
+    force_membership::update_endpoint(&stored, files.clone(), wal, own, is_copy)
         .await
-        .map_err(failed("update the endpoint in", &directory))?;
+        .map_err(io_context("update the endpoint in", &directory))?;
     let replica = mnode_replica(dnode);
     let store = LogStore::open(wal, VgroupId::MNODE, FsyncPolicy::Always)?;
-    let machine = mnode::Machine::open(files, Some(&store.log().state()))?;
+    let machine = mnode::CatalogMachine::open(files, Some(&store.log().state()))?;
     // The mnode group syncs before every acknowledgement, so it can never lose unsynced entries.
-    let suspicion = Suspicion::load(marks.clone(), replica, false).map_err(failed("read", &directory))?;
-    let parts = Parts {
+    let suspicion = UnsyncedMarker::load(marks.clone(), replica, false).map_err(io_context("read", &directory))?;
+    let parts = GroupParts {
         id: VgroupId::MNODE,
         replica,
         store,
         machine: Arc::new(machine.clone()),
         network: world.network.clone(),
-        suspicion,
-        inbox: Inbox::new(directory.join("incoming")).map_err(failed("clear", &directory))?,
+        unsynced: suspicion,
+        inbox: SnapshotInbox::new(directory.join("incoming")).map_err(io_context("clear", &directory))?,
     };
-    let group = Group::start(parts, settings).await.map_err(failed("start the mnode in", &directory))?;
+    let group = Group::start(parts, settings).await.map_err(io_context("start the mnode in", &directory))?;
     Ok((group, machine))
 }

@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use archive::{Archive, Choice, Owner, Route, choose, time};
+use archive::{Archive, BackupCriteria, OwnerRecord, RestorePlan, choose_base_backups, format_time_ms};
 use futures::future::try_join_all;
 use model::backup::RestoreOptions;
 use model::catalog::CatalogChange;
@@ -15,68 +15,69 @@ use model::recovery::RecoveryChange;
 use model::{Error, Result, SqlState, error, fail};
 use storage::files::{LogFiles, read_small, write_durably};
 
-use super::open::failed;
-use super::startup_status::Waiting;
+use super::open::io_context;
+use super::startup_status::StartupStatus;
 use super::{StartError, join};
-use crate::backup::progress::{ProgressTracker, may_pass};
+use crate::backup::progress::{ProgressTracker, is_transient};
 use crate::catalog::ROOT;
-use crate::catalog::recovery::{is_untouched, restores};
+use crate::catalog::recovery::{is_empty_initial_database, restores};
 use crate::changes::ChangeExecutor;
-use crate::context::{DnodeContext, explained};
+use crate::context::{DnodeContext, format_with_hint};
 use crate::identity::Identity;
 use crate::local_storage::LocalStorage;
 use crate::object_stores::cache::StoreCache;
-use crate::object_stores::{ObjectStores, deposed};
-use crate::restore::proposal;
+use crate::object_stores::{ObjectStores, fenced_error};
+use crate::restore::restore_change;
 use crate::routing::Router;
 use crate::wal_archive::WalArchiver;
 use crate::wal_archive::remote::RemoteWal;
 use crate::{Settings, World};
 
 /// The name of the marker file of an unfinished recovery. The file contains the URL of the object store.
-const UNDER_WAY: &str = "recovering";
+const RECOVERY_MARKER_FILE: &str = "recovering";
 
 /// Returns the URL of the object store that this start must recover from, if any. If the recovery is rejected here, the
 /// data directory is still usable as a new one and the object store is unchanged.
-pub(super) async fn due(
+pub(super) async fn prepare_recovery(
     (world, settings, stores): (&World, &Settings, &StoreCache),
     marks: &Arc<dyn LogFiles>,
 ) -> Result<Option<String>, StartError> {
     let directory = &settings.data_dir;
-    if let Some(url) = read_small(marks.as_ref(), UNDER_WAY).map_err(failed("read", directory))? {
+    if let Some(url) = read_small(marks.as_ref(), RECOVERY_MARKER_FILE).map_err(io_context("read", directory))? {
         return Ok(Some(String::from_utf8_lossy(&url).into_owned()));
     }
     if settings.recover_from.is_empty()
         || join::has_metadata(directory)
-        || Identity::load(marks).map_err(failed("read", directory))?.is_some()
+        || Identity::load(marks).map_err(io_context("read", directory))?.is_some()
     {
         return Ok(None);
     }
-    if !join::founds(settings) {
+    if !join::creates_cluster(settings) {
         return Err(StartError::Setting(
             "recover_from creates a new cluster, so it cannot be used with first_ep or on an arbitrator".into(),
         ));
     }
-    let refused = |error: Error| StartError::Setting(format!("recover_from: {}", explained(&error)));
+    let refused = |error: Error| StartError::Setting(format!("recover_from: {}", format_with_hint(&error)));
     let archive = stores.open(world, settings, &settings.recover_from).map_err(refused)?;
-    owners(&archive).await.map_err(refused)?;
+    read_owners(&archive).await.map_err(refused)?;
     archive.probe(world.randomness.id()).await.map_err(refused)?;
-    write_durably(marks.as_ref(), UNDER_WAY, archive.url().as_bytes()).map_err(failed("write to", directory))?;
+    write_durably(marks.as_ref(), RECOVERY_MARKER_FILE, archive.url().as_bytes())
+        .map_err(io_context("write to", directory))?;
     Ok(Some(archive.url().to_owned()))
 }
 
 /// Returns the current owner of an object store and the earlier ones. Fails if there is none, because the URL is then
 /// most likely wrong.
-async fn owners(archive: &Archive) -> Result<(Owner, Vec<Owner>)> {
-    let mut all = archive.owners().await?;
+async fn read_owners(archive: &Archive) -> Result<(OwnerRecord, Vec<OwnerRecord>)> {
+    let mut all = archive.list_owners().await?;
     let none = || error!(UndefinedObject, "{} has no remote WAL", archive.url());
     Ok((all.pop().ok_or_else(|| none().with_hint("Use RESTORE CLUSTER for backups and WAL archives"))?, all))
 }
 
 /// A database to recover from the remote WAL, with its restore plan.
-struct Found {
+struct RecoverableDatabase {
     name: String,
-    route: Route,
+    plan: RestorePlan,
     linger_ms: u32,
 }
 
@@ -95,76 +96,87 @@ pub(crate) struct RemoteWalTakeover {
 impl RemoteWalTakeover {
     /// Recovers this cluster from the remote WAL at `url`. Retries transient failures without a timeout, like all other
     /// startup steps.
-    pub(super) async fn take_over(&self, url: &str, waiting: &Waiting) -> Result<(), StartError> {
-        waiting.because(format!("recovering from {url}"));
-        while let Err(error) = self.try_to_take_over(url).await {
-            let why = format!("recovering from {url}: {}", explained(&error));
-            if !may_pass(&error) || error.state() == SqlState::ObjectInUse || !self.context.mnode.running() {
+    pub(super) async fn recover_from_remote_wal(&self, url: &str, waiting: &StartupStatus) -> Result<(), StartError> {
+        waiting.set_reason(format!("recovering from {url}"));
+        while let Err(error) = self.try_recover_remote_wal(url).await {
+            let why = format!("recovering from {url}: {}", format_with_hint(&error));
+            if !is_transient(&error) || error.state() == SqlState::ObjectInUse || !self.context.mnode.is_running() {
                 let way_out = "The next start tries again, unless the data directory is emptied";
                 return Err(StartError::Damaged(format!("{why}. {way_out}")));
             }
-            waiting.because(why);
-            tokio::time::sleep(self.context.tick()).await;
+            waiting.set_reason(why);
+            tokio::time::sleep(self.context.job_interval()).await;
         }
-        waiting.over();
-        let removed = self.storage.marks.remove(UNDER_WAY).and_then(|()| self.storage.marks.sync_directory());
-        removed.map_err(failed("write to", &self.context.settings.data_dir))
+        waiting.clear();
+        let removed = self
+            .storage
+            .boot_files
+            .remove(RECOVERY_MARKER_FILE)
+            .and_then(|()| self.storage.boot_files.sync_directory());
+        removed.map_err(io_context("write to", &self.context.settings.data_dir))
     }
 
-    async fn try_to_take_over(&self, url: &str) -> Result<()> {
-        let (archive, cluster) = (self.stores.archive(url)?, self.context.catalog().cluster_id);
-        let (mut owner, earlier) = owners(&archive).await?;
+    async fn try_recover_remote_wal(&self, url: &str) -> Result<()> {
+        let (archive, cluster) = (self.stores.open_store(url)?, self.context.catalog().cluster_id);
+        let (mut owner, earlier) = read_owners(&archive).await?;
         if owner.cluster != cluster {
             // This cluster was an owner before, so its data may be older than what the current owner has acknowledged.
             if earlier.iter().any(|of| of.cluster == cluster) {
-                return Err(deposed(&archive, owner));
+                return Err(fenced_error(&archive, owner));
             }
-            owner = Owner { number: owner.number + 1, cluster, source: owner.source };
-            archive.claim(owner).await?;
+            owner = OwnerRecord { number: owner.number + 1, cluster, source: owner.source };
+            archive.claim_ownership(owner).await?;
         }
         if owner.source == cluster {
             return Ok(());
         }
-        let found = fence(&archive, owner).await?;
-        self.take_users(&found).await?;
-        try_join_all(found.iter().map(|found| self.take_database(found, url))).await?;
-        archive.claim(Owner { number: owner.number + 1, cluster, source: cluster }).await
+        let found = fence_timelines(&archive, owner).await?;
+        self.recover_users(&found).await?;
+        try_join_all(found.iter().map(|found| self.recover_database(found, url))).await?;
+        archive.claim_ownership(OwnerRecord { number: owner.number + 1, cluster, source: cluster }).await
     }
 
     /// Recovers the users. Unlike a restore, this includes root's password, because to its clients this is the same
     /// server.
-    async fn take_users(&self, found: &[Found]) -> Result<()> {
-        let known = found.iter().filter_map(|of| Some((&of.route, of.route.users()?)));
+    async fn recover_users(&self, found: &[RecoverableDatabase]) -> Result<()> {
+        let known = found.iter().filter_map(|of| Some((&of.plan, of.plan.users()?)));
         let Some((route, users)) = known.max_by_key(|(route, _)| route.reached_ms()) else {
             tracing::warn!("users were not recovered because archiving them requires backup_key_file: run CREATE USER");
             return Ok(());
         };
-        self.router.record(RecoveryChange::Users(users.clone(), route.reached_ms())).await?;
-        self.router.record(RecoveryChange::UserPresets(route.presets().users)).await?;
+        self.router.apply_recovery_change(RecoveryChange::Users(users.clone(), route.reached_ms())).await?;
+        self.router.apply_recovery_change(RecoveryChange::UserPresets(route.presets().users)).await?;
         if let Some(root) = users.iter().find(|user| user.name == ROOT) {
             self.changes.define(CatalogChange::PutUser { user: root.clone(), create: false }).await?;
         }
         Ok(())
     }
 
-    async fn take_database(&self, Found { name, route, linger_ms }: &Found, url: &str) -> Result<()> {
+    async fn recover_database(
+        &self,
+        RecoverableDatabase { name, plan: route, linger_ms }: &RecoverableDatabase,
+        url: &str,
+    ) -> Result<()> {
         let catalog = self.router.refresh().await?;
         let begun = restores(&catalog).find(|(_, restore)| restore.slice.database.name == *name);
         if let Some((transaction, _)) = begun {
-            self.progress.outcome(transaction).await?;
-        } else if catalog.database(name).is_none_or(|own| is_untouched(own) && !self.archiver.is_remote(own.id)) {
+            self.progress.await_job_outcome(transaction).await?;
+        } else if catalog
+            .database(name)
+            .is_none_or(|own| is_empty_initial_database(own) && !self.archiver.has_remote_wal(own.id))
+        {
             let options = RestoreOptions { url: url.to_owned(), ..RestoreOptions::default() };
             self.progress
-                .outcome(self.router.begin_transaction(proposal(route, name, &options, false)?).await?)
+                .await_job_outcome(self.router.begin_transaction(restore_change(route, name, &options, false)?).await?)
                 .await?;
         }
         let Some(database) = self.context.catalog().database(name).map(|own| own.id) else {
             fail!(InternalError, "database \"{name}\" is missing after its restore");
         };
-        self.remote_wal.order_remote(database, Some(url.to_owned()), Some(*linger_ms)).await?;
+        self.remote_wal.set_remote_wal(database, Some(url.to_owned()), Some(*linger_ms)).await?;
         tracing::info!(
             database = name,
-            last_cut = time(route.reached_ms()),
+            last_cut = format_time_ms(route.reached_ms()),
             "recovered a database from the remote WAL"
         );
         Ok(())
@@ -173,9 +185,10 @@ impl RemoteWalTakeover {
 
 /// Fences all timelines of the cluster being recovered, because any of them may be about to become a remote WAL.
 /// Returns the databases that have one.
-async fn fence(archive: &Archive, owner: Owner) -> Result<Vec<Found>> {
-    let backups = archive.backups(Vec::new()).await?;
-    let bases = choose(&backups, Choice { cluster: Some(owner.source), ..Choice::default() })?;
+async fn fence_timelines(archive: &Archive, owner: OwnerRecord) -> Result<Vec<RecoverableDatabase>> {
+    let backups = archive.list_backups(Vec::new()).await?;
+    let bases =
+        choose_base_backups(&backups, BackupCriteria { cluster: Some(owner.source), ..BackupCriteria::default() })?;
     let mut found = Vec::new();
     for (manifest, base) in bases {
         let last = match base.link {
@@ -186,10 +199,10 @@ async fn fence(archive: &Archive, owner: Owner) -> Result<Vec<Found>> {
         match last.map(|last| (last.dropped, last.linger_ms)) {
             Some((true, _)) => {}
             Some((_, Some(linger_ms))) => {
-                let mut route = Route::new(manifest, base, None);
-                archive.extend(&mut route).await?;
+                let mut route = RestorePlan::new(manifest, base, None);
+                archive.extend_plan(&mut route).await?;
                 route.damage.take().map_or(Ok(()), Err)?;
-                found.push(Found { name, route, linger_ms });
+                found.push(RecoverableDatabase { name, plan: route, linger_ms });
             }
             _ => tracing::warn!(database = name, "skipped a database without a remote WAL: use RESTORE DATABASE"),
         }

@@ -4,51 +4,59 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use model::catalog::{CatalogChange, Defined};
+use model::catalog::{CatalogChange, CatalogOutcome};
 use model::options::{DatabaseOptions, FsyncPolicy};
 use model::{SqlState, VgroupId};
 
-use super::open::{check_level, failed};
-use super::startup_status::Waiting;
+use super::open::{check_feature_level, io_context};
+use super::startup_status::StartupStatus;
 use super::{Node, StartError};
 use crate::catalog::{FIRST_DATABASE, mnode_replica};
 use crate::context;
-use crate::context::explained;
-use crate::identity::FOUNDER;
+use crate::context::format_with_hint;
+use crate::identity::FIRST_DNODE;
 use crate::peers::{Request, Response};
 use crate::raft::types::Member;
 
 /// The interval at which startup reports the dnodes it is waiting for. An election normally finishes within it.
-const TELL: Duration = Duration::from_secs(2);
+const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The delay before retrying a startup step that needs the mnode leader.
-const TRY_AGAIN: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The timeout for asking a peer whether this dnode still belongs to the cluster.
-const ASK_MAX: Duration = Duration::from_millis(500);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Node {
     /// Brings a fully constructed dnode into service in its cluster. If `takeover` is set, then recovers from the
     /// remote WAL at that URL.
-    pub(super) async fn begin(&self, waiting: &Waiting, takeover: Option<String>) -> Result<(), StartError> {
+    pub(super) async fn enter_service(
+        &self,
+        waiting: &StartupStatus,
+        takeover: Option<String>,
+    ) -> Result<(), StartError> {
         let own: Arc<dyn crate::peers::Service> = self.peer_service.clone();
         self.context.world.network.serve(&self.context.settings.endpoint, Arc::downgrade(&own));
-        if self.context.dnode() == FOUNDER {
-            self.initialize().await?;
+        if self.context.dnode() == FIRST_DNODE {
+            self.initialize_mnode().await?;
         }
-        self.found(waiting).await?;
-        self.context.began.store(self.context.catalog().index, std::sync::atomic::Ordering::Release);
-        self.take_writer(waiting).await?;
-        self.say_zone(waiting).await?;
-        waiting.over();
-        self.vnodes.clear_leftovers().await.map_err(failed("clear", &self.context.settings.data_dir.join("vnode")))?;
+        self.bootstrap_cluster(waiting).await?;
+        self.context.startup_index.store(self.context.catalog().index, std::sync::atomic::Ordering::Release);
+        self.allocate_writer_id(waiting).await?;
+        self.register_zone(waiting).await?;
+        waiting.clear();
+        self.vnodes
+            .remove_orphan_files()
+            .await
+            .map_err(io_context("clear", &self.context.settings.data_dir.join("vnode")))?;
         self.vnodes.reconcile().await;
-        self.clock.recall_time(self.vnodes.replicas().iter().filter_map(|replica| replica.last_stamp()).max());
-        self.settle()?;
+        self.clock
+            .check_clock_at_startup(self.vnodes.replicas().iter().filter_map(|replica| replica.last_stamp()).max());
+        self.finish_crash_recovery()?;
         self.spawn_services();
-        self.first_database().await?;
+        self.create_initial_database().await?;
         let Some(url) = takeover else { return Ok(()) };
-        let taken = self.takeover.take_over(&url, waiting).await;
+        let taken = self.takeover.recover_from_remote_wal(&url, waiting).await;
         if taken.is_err() {
             // Stop the background tasks, which are already running. The takeover error is reported even if the shutdown
             // fails.
@@ -58,21 +66,21 @@ impl Node {
     }
 
     /// Initializes the mnode group with this dnode as its only member, unless the group already exists.
-    async fn initialize(&self) -> Result<(), StartError> {
+    async fn initialize_mnode(&self) -> Result<(), StartError> {
         let failed = |source| StartError::Io { what: "could not start the mnode group".to_owned(), source };
-        let own = Member { dnode: FOUNDER, endpoint: self.context.settings.endpoint.clone() };
-        self.context.mnode.initialize(BTreeMap::from([(mnode_replica(FOUNDER), own)])).await.map_err(failed)
+        let own = Member { dnode: FIRST_DNODE, endpoint: self.context.settings.endpoint.clone() };
+        self.context.mnode.initialize(BTreeMap::from([(mnode_replica(FIRST_DNODE), own)])).await.map_err(failed)
     }
 
     /// Waits for the mnode group to have a leader, and founds the cluster if it does not exist yet.
-    async fn found(&self, waiting: &Waiting) -> Result<(), StartError> {
+    async fn bootstrap_cluster(&self, waiting: &StartupStatus) -> Result<(), StartError> {
         let wait = async {
             loop {
                 match self.router.refresh().await {
                     Ok(catalog) => return Ok(catalog),
                     // The mnode may have halted on a catalog change from a newer version.
-                    Err(error) if !self.context.mnode.running() => {
-                        return check_level(&self.context.world, self.context.catalog().level)
+                    Err(error) if !self.context.mnode.is_running() => {
+                        return check_feature_level(&self.context.world, self.context.catalog().level)
                             .and(Err(StartError::Damaged(error.to_string())));
                     }
                     Err(_) => tokio::time::sleep(Duration::from_millis(5)).await,
@@ -83,75 +91,75 @@ impl Node {
         let catalog = tokio::select! {
             biased;
             catalog = wait => catalog?,
-            refused = self.refused() => return Err(refused),
-            never = self.tell(waiting) => never,
+            refused = self.wait_until_rejected() => return Err(refused),
+            never = self.report_startup_wait(waiting) => never,
         };
-        check_level(&self.context.world, catalog.level)?;
+        check_feature_level(&self.context.world, catalog.level)?;
         if catalog.cluster_id == 0 {
-            self.must_define(CatalogChange::Found {
+            self.define_at_startup(CatalogChange::Found {
                 cluster_id: self.context.world.randomness.id(),
                 endpoint: self.context.settings.endpoint.clone(),
                 support_vnodes: self.context.settings.support_vnodes,
             })
             .await?;
-            let (level, known_by) = (self.context.world.level, BTreeSet::from([FOUNDER]));
-            self.must_define(CatalogChange::RaiseLevel { level, known_by }).await?;
+            let (level, known_by) = (self.context.world.feature_level, BTreeSet::from([FIRST_DNODE]));
+            self.define_at_startup(CatalogChange::RaiseLevel { level, known_by }).await?;
         }
-        self.remember()
+        self.confirm_identity()
     }
 
     /// Periodically reports the dnodes that startup is waiting for. Never returns.
-    async fn tell(&self, waiting: &Waiting) -> ! {
+    async fn report_startup_wait(&self, waiting: &StartupStatus) -> ! {
         loop {
-            tokio::time::sleep(TELL).await;
-            waiting.because(self.router.no_leader(VgroupId::MNODE).await.to_string());
+            tokio::time::sleep(REPORT_INTERVAL).await;
+            waiting.set_reason(self.router.no_leader_error(VgroupId::MNODE).await.to_string());
         }
     }
 
     /// Waits until the catalog or a peer shows that this dnode does not belong to the cluster, and returns the reason.
-    async fn refused(&self) -> StartError {
+    async fn wait_until_rejected(&self) -> StartError {
         loop {
-            if let Some(why) = self.context.dropped() {
+            if let Some(why) = self.context.removal_reason() {
                 return StartError::NotJoined(why);
             }
             // Use the membership in the log, because the catalog may not be applied yet.
-            for peer in self.context.mnode.others() {
-                let Some(error) = self.refusal_of(&peer).await else { continue };
+            for peer in self.context.mnode.other_members() {
+                let Some(error) = self.probe_rejection(&peer).await else { continue };
                 if error.state() == SqlState::InsufficientPrivilege {
-                    let why = format!("{} rejected this dnode: {}", peer.endpoint, explained(&error));
+                    let why = format!("{} rejected this dnode: {}", peer.endpoint, format_with_hint(&error));
                     return StartError::NotJoined(why);
                 }
             }
-            tokio::time::sleep(ASK_MAX).await;
+            tokio::time::sleep(PROBE_TIMEOUT).await;
         }
     }
 
     /// Sends a status request to a peer. Returns the error if the peer rejects it.
-    async fn refusal_of(&self, peer: &Member) -> Option<model::Error> {
+    async fn probe_rejection(&self, peer: &Member) -> Option<model::Error> {
         let asked = self.context.world.network.call(&peer.endpoint, Request::Status);
-        match tokio::time::timeout(ASK_MAX, asked).await {
+        match tokio::time::timeout(PROBE_TIMEOUT, asked).await {
             Ok(Ok(Response::Failed(refusal))) => Some(refusal.into()),
             _ => None,
         }
     }
 
     /// Asks the peers whether this dnode was dropped or declared lost. If so, returns the message for the operator.
-    pub(super) async fn told_dropped(&self) -> Option<String> {
-        let known = [context::dropped(self.context.dnode()), context::given_up(self.context.dnode())];
-        for peer in self.context.mnode.others() {
+    pub(super) async fn poll_removal_reason(&self) -> Option<String> {
+        let known = [context::dropped_error(self.context.dnode()), context::declared_lost_error(self.context.dnode())];
+        for peer in self.context.mnode.other_members() {
             // A dnode of another cluster also rejects this one, so compare the exact message.
-            let refusal = self.refusal_of(&peer).await;
+            let refusal = self.probe_rejection(&peer).await;
             let is_it =
                 |error: &&model::Error| refusal.as_ref().is_some_and(|said| said.to_string() == error.to_string());
             if let Some(error) = known.iter().find(is_it) {
-                return Some(explained(error));
+                return Some(format_with_hint(error));
             }
         }
         None
     }
 
     /// Checks this dnode's identity against the catalog, and stores the cluster id once the cluster is founded.
-    fn remember(&self) -> Result<(), StartError> {
+    fn confirm_identity(&self) -> Result<(), StartError> {
         let mut identity = self.context.identity.write();
         let catalog = self.context.catalog();
         let own = catalog.dnodes.get(&identity.dnode).filter(|own| own.endpoint != self.context.settings.endpoint);
@@ -174,12 +182,14 @@ impl Node {
             return Err(StartError::Damaged(why));
         }
         identity.cluster_id = cluster_id;
-        identity.store(&self.storage.marks).map_err(failed("write the identity in", &self.context.settings.data_dir))
+        identity
+            .store(&self.storage.boot_files)
+            .map_err(io_context("write the identity in", &self.context.settings.data_dir))
     }
 
     /// Records that recovery from the previous run is complete, provided that all replicas are open and any that are
     /// unsynced have been marked.
-    fn settle(&self) -> Result<(), StartError> {
+    fn finish_crash_recovery(&self) -> Result<(), StartError> {
         let policies = self
             .context
             .catalog()
@@ -193,48 +203,52 @@ impl Node {
             FsyncPolicy::Always => (2, 0),
         });
         if self.vnodes.broken_vgroups().is_empty() {
-            self.storage.boot.settle(weakest.unwrap_or(FsyncPolicy::Always))?;
+            self.storage.boot.mark_recovered(weakest.unwrap_or(FsyncPolicy::Always))?;
         }
         Ok(())
     }
 
     /// Applies a catalog change that startup depends on, and converts a failure into a [`StartError`].
-    async fn must_define(&self, change: CatalogChange) -> Result<Defined, StartError> {
+    async fn define_at_startup(&self, change: CatalogChange) -> Result<CatalogOutcome, StartError> {
         self.changes.define(change).await.map_err(|error| match error.state() {
             SqlState::CannotConnectNow | SqlState::StatementCompletionUnknown => {
                 StartError::NoLeader(error.to_string())
             }
-            _ => StartError::Setting(explained(&error)),
+            _ => StartError::Setting(format_with_hint(&error)),
         })
     }
 
     /// Records this dnode's zone in the catalog if it has changed.
-    async fn say_zone(&self, waiting: &Waiting) -> Result<(), StartError> {
+    async fn register_zone(&self, waiting: &StartupStatus) -> Result<(), StartError> {
         let (dnode, zone) = (self.context.dnode(), self.context.settings.zone.clone());
         let known = self.context.catalog().work.zones.get(&dnode).cloned().unwrap_or_default();
         if known != zone {
-            self.define_at_last(CatalogChange::SetZone { dnode, zone }, waiting).await?;
+            self.define_with_retry(CatalogChange::SetZone { dnode, zone }, waiting).await?;
         }
         Ok(())
     }
 
     /// Applies an idempotent catalog change. Retries until it is known to have succeeded, because the leader may fail
     /// at any time.
-    async fn define_at_last(&self, change: CatalogChange, waiting: &Waiting) -> Result<Defined, StartError> {
+    async fn define_with_retry(
+        &self,
+        change: CatalogChange,
+        waiting: &StartupStatus,
+    ) -> Result<CatalogOutcome, StartError> {
         loop {
-            match self.must_define(change.clone()).await {
-                Err(StartError::NoLeader(why)) if self.context.mnode.running() => waiting.because(why),
+            match self.define_at_startup(change.clone()).await {
+                Err(StartError::NoLeader(why)) if self.context.mnode.is_running() => waiting.set_reason(why),
                 defined => return defined,
             }
-            tokio::time::sleep(TRY_AGAIN).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
     /// Obtains a writer id that no earlier run of any dnode has used.
-    async fn take_writer(&self, waiting: &Waiting) -> Result<(), StartError> {
+    async fn allocate_writer_id(&self, waiting: &StartupStatus) -> Result<(), StartError> {
         // A retry may skip an id, which is harmless.
-        match self.define_at_last(CatalogChange::TakeWriter, waiting).await? {
-            Defined::Writer(writer) => {
+        match self.define_with_retry(CatalogChange::TakeWriter, waiting).await? {
+            CatalogOutcome::Writer(writer) => {
                 self.context.set_writer(writer);
                 Ok(())
             }
@@ -242,14 +256,14 @@ impl Node {
         }
     }
 
-    async fn first_database(&self) -> Result<(), StartError> {
+    async fn create_initial_database(&self) -> Result<(), StartError> {
         let catalog = self.context.catalog();
         if catalog.next.database != model::DatabaseId(1) {
             return Ok(());
         }
         let options = DatabaseOptions { vgroups: 1, ..DatabaseOptions::default() };
         let create = CatalogChange::CreateDatabase { name: FIRST_DATABASE.to_owned(), options, if_not_exists: true };
-        match self.must_define(create).await {
+        match self.define_at_startup(create).await {
             // The database exists in the catalog, so startup need not wait for its vgroup to elect a leader.
             Err(StartError::NoLeader(why)) if self.context.catalog().database(FIRST_DATABASE).is_some() => {
                 tracing::warn!(why, database = FIRST_DATABASE, "a new database has no leader yet");
@@ -261,7 +275,7 @@ impl Node {
 
     /// Starts the background tasks, which run until shutdown.
     fn spawn_services(&self) {
-        self.storage.space.wait(true);
+        self.storage.space.set_retry_when_full(true);
         self.context.spawn(self.storage.clone().monitor_space());
         self.context.spawn(self.vnodes.clone().follow_catalog());
         self.context.spawn(self.maintenance.clone().run());

@@ -9,13 +9,13 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// The minimum interval between two log messages about the wait.
-const SAY_AGAIN: Duration = Duration::from_secs(30);
+const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The reason why a dnode's startup is currently waiting. Clones share the same state.
 #[derive(Clone, Debug, Default)]
-pub struct Waiting(Arc<Mutex<Option<(String, Instant)>>>);
+pub struct StartupStatus(Arc<Mutex<Option<(String, Instant)>>>);
 
-impl Waiting {
+impl StartupStatus {
     /// Returns what startup is waiting for, or `None` if it is not waiting.
     #[must_use]
     pub fn reason(&self) -> Option<String> {
@@ -23,9 +23,9 @@ impl Waiting {
     }
 
     /// Records that startup is waiting because of `why`, and logs that periodically.
-    pub(super) fn because(&self, why: String) {
+    pub(super) fn set_reason(&self, why: String) {
         let mut known = self.0.lock();
-        let said = known.as_ref().map(|(_, said)| *said).filter(|said| said.elapsed() < SAY_AGAIN);
+        let said = known.as_ref().map(|(_, said)| *said).filter(|said| said.elapsed() < LOG_INTERVAL);
         if said.is_none() {
             tracing::warn!(why, "waiting to start");
         }
@@ -33,7 +33,7 @@ impl Waiting {
     }
 
     /// Records that startup is no longer waiting.
-    pub(super) fn over(&self) {
+    pub(super) fn clear(&self) {
         if self.0.lock().take().is_some() {
             tracing::info!("continuing startup");
         }

@@ -39,7 +39,7 @@ use crate::status::StatusReporter;
 use crate::status::alerts::Alerts;
 use crate::tasks::TaskClient;
 use crate::vnodes::VnodeManager;
-use crate::vnodes::replica_manifest::Occupants;
+use crate::vnodes::replica_manifest::ReplicaManifest;
 use crate::wal_archive::WalArchiver;
 use crate::wal_archive::drop_database::DropCoordinator;
 use crate::wal_archive::log_shipping::LogShipper;
@@ -68,7 +68,7 @@ impl CoreServices {
     pub(super) fn new(
         context: Arc<DnodeContext>,
         storage: Arc<LocalStorage>,
-        occupants: Occupants,
+        occupants: ReplicaManifest,
         stores: StoreCache,
     ) -> Self {
         let peers = PeerMonitor::new(&context);

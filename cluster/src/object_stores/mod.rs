@@ -10,10 +10,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use archive::{Archive, Lease, Owner, PIECE_BYTES, Throttle};
+use archive::{Archive, BLOB_BYTES, Lease, OwnerRecord, Throttle};
 use model::recovery::RecoveryChange;
 use model::stores::MarkedStore;
-use model::{Catalog, Error, Result, error, level};
+use model::{Catalog, Error, Result, error, feature_level};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
@@ -51,34 +51,34 @@ impl ObjectStores {
     }
 
     /// Opens the object store at `url`. If the cluster has written its marker there, the returned handle checks for it.
-    pub(crate) fn archive(&self, url: &str) -> Result<Archive> {
+    pub(crate) fn open_store(&self, url: &str) -> Result<Archive> {
         let (archive, catalog) =
             (self.cache.open(&self.context.world, &self.context.settings, url)?, self.context.catalog());
         Ok(match catalog.stores.get(archive.url()) {
-            Some(store) => archive.expecting_mark(catalog.cluster_id, store.key),
+            Some(store) => archive.expecting_marker(catalog.cluster_id, store.key),
             None => archive,
         })
     }
 
     /// Opens an object store for writing, and writes the cluster's marker on first use.
-    pub(crate) async fn writable_store(&self, url: &str) -> Result<Archive> {
-        let (archive, catalog) = (self.archive(url)?, self.context.catalog());
+    pub(crate) async fn open_writable_store(&self, url: &str) -> Result<Archive> {
+        let (archive, catalog) = (self.open_store(url)?, self.context.catalog());
         match catalog.stores.get(archive.url()) {
-            _ if catalog.level < level::STORE_MARKS => return Ok(archive),
+            _ if catalog.level < feature_level::STORE_MARKERS => return Ok(archive),
             Some(store) if store.key == archive.key_id() => return Ok(archive),
             // An unencrypted object store may start using a key.
             Some(_) => archive.check_writable().await?,
-            None => check_unmarked(&archive, &catalog).await?,
+            None => check_unmarked_store(&archive, &catalog).await?,
         }
-        self.mark_store(url).await
+        self.write_store_marker(url).await
     }
 
     /// Opens the object store for a `WAL_ARCHIVE` or `WAL_REMOTE` option. Writes a new marker if a failing archive
     /// there was turned off earlier.
-    pub(crate) async fn store_for_archive(&self, url: &str) -> Result<Archive> {
-        let archive = self.archive(url)?;
+    pub(crate) async fn open_archive_store(&self, url: &str) -> Result<Archive> {
+        let archive = self.open_store(url)?;
         if self.context.catalog().stores.abandoned.contains(archive.url()) {
-            self.mark_store(url).await
+            self.write_store_marker(url).await
         } else {
             Ok(archive)
         }
@@ -86,34 +86,35 @@ impl ObjectStores {
 
     /// Writes and records the cluster's marker with this dnode's key. This accepts the object store in its current
     /// state, whatever the cluster wrote there before.
-    pub(crate) async fn mark_store(&self, url: &str) -> Result<Archive> {
+    pub(crate) async fn write_store_marker(&self, url: &str) -> Result<Archive> {
         let (archive, catalog) =
             (self.cache.open(&self.context.world, &self.context.settings, url)?, self.context.catalog());
-        if catalog.level >= level::STORE_MARKS {
-            archive.write_mark(catalog.cluster_id).await?;
+        if catalog.level >= feature_level::STORE_MARKERS {
+            archive.write_marker(catalog.cluster_id).await?;
             let store = MarkedStore { url: archive.url().to_owned(), key: archive.key_id() };
-            self.router.record(RecoveryChange::MarkStore(store)).await?;
+            self.router.apply_recovery_change(RecoveryChange::MarkStore(store)).await?;
             tracing::info!(
                 url = archive.url(),
                 encrypted = archive.is_encrypted(),
                 "wrote the cluster marker to an object store"
             );
         }
-        self.archive(url)
+        self.open_store(url)
     }
 
     /// Keeps `backup delete` from removing a backup and its log while the returned lease is held.
     pub(crate) async fn pin_backup(&self, archive: &Archive, backup: &str) -> Lease {
-        archive.pin(backup, self.context.world.randomness.id(), self.context.time_ms()).await
+        archive.pin(backup, self.context.world.randomness.id(), self.context.wall_clock_ms()).await
     }
 
-    /// Periodically checks that this dnode can write to the object stores in use, and records the result in the catalog. A
-    /// dnode that leads nothing would otherwise notice a problem only when it takes over.
-    pub(crate) async fn keep_checking(&self) {
+    /// Periodically checks that this dnode can write to the object stores in use, and records the result in the
+    /// catalog. A dnode that leads nothing would otherwise notice a problem only when it takes over.
+    pub(crate) async fn monitor_stores(&self) {
         loop {
             let (catalog, mut failure) = (self.context.catalog(), None);
             for url in stores_in_use(&catalog) {
-                let checked = timeout(self.store_patience(), async { self.archive(url)?.check_writable().await }).await;
+                let checked =
+                    timeout(self.store_timeout(), async { self.open_store(url)?.check_writable().await }).await;
                 let checked = checked.unwrap_or_else(|_| Err(error!(IoError, "object store {url} is not responding")));
                 failure = failure.or(checked.err().map(|error| error.to_string()));
             }
@@ -121,25 +122,28 @@ impl ObjectStores {
             let known = catalog.stores.unusable.get(&self.context.dnode());
             if !known.zip(failure.as_ref()).map_or(known == failure.as_ref(), |(old, new)| is_same_failure(old, new)) {
                 // If this fails, it is recorded after the next check.
-                let _ = self.router.record(RecoveryChange::StoreUnusable(self.context.dnode(), failure)).await;
+                let _ = self
+                    .router
+                    .apply_recovery_change(RecoveryChange::StoreUnusable(self.context.dnode(), failure))
+                    .await;
             }
-            tokio::time::sleep(self.context.tick() * rounds).await;
+            tokio::time::sleep(self.context.job_interval() * rounds).await;
         }
     }
 
     /// Returns this cluster's owner record in an object store. Fails if another cluster owns the store or it has no
     /// owner.
-    pub(crate) async fn ownership(&self, archive: &Archive) -> Result<Owner> {
-        match archive.owners().await?.pop() {
+    pub(crate) async fn check_store_owner(&self, archive: &Archive) -> Result<OwnerRecord> {
+        match archive.list_owners().await?.pop() {
             Some(last) if last.cluster == self.context.catalog().cluster_id => Ok(last),
-            Some(heir) => Err(deposed(archive, heir)),
+            Some(heir) => Err(fenced_error(archive, heir)),
             None => Err(error!(IoError, "the remote WAL is missing from {}", archive.url())
                 .with_hint("Check that the object store is mounted. If it was emptied, set WAL_REMOTE to '' and back")),
         }
     }
 
     /// Returns the timeout for an unresponsive object store. By default it allows 30 s for one blob.
-    pub(crate) fn store_patience(&self) -> Duration {
+    pub(crate) fn store_timeout(&self) -> Duration {
         Duration::from_millis(self.context.settings.leader_wait_ms) * 3
     }
 
@@ -150,10 +154,10 @@ impl ObjectStores {
 }
 
 /// Checks an object store without a marker against the catalog, because an older version may have written to it.
-async fn check_unmarked(archive: &Archive, catalog: &Catalog) -> Result<()> {
+async fn check_unmarked_store(archive: &Archive, catalog: &Catalog) -> Result<()> {
     let mut failure = None;
-    for own in catalog.recovery.archives.values().filter(|own| own.url == archive.url() && own.cuts > 0) {
-        match archive.resume(own.timeline, own.cuts - 1).await {
+    for own in catalog.recovery.archives.values().filter(|own| own.url == archive.url() && own.segments > 0) {
+        match archive.resume_timeline(own.timeline, own.segments - 1).await {
             Ok(_) => return Ok(()),
             Err(error) => failure = Some(error),
         }
@@ -179,12 +183,12 @@ pub(crate) fn stores_in_use(catalog: &Catalog) -> BTreeSet<&str> {
 }
 
 /// Returns the 55006 error which reports that another cluster has taken over the remote WAL.
-pub(crate) fn deposed(archive: &Archive, heir: Owner) -> Error {
+pub(crate) fn fenced_error(archive: &Archive, heir: OwnerRecord) -> Error {
     error!(ObjectInUse, "cluster {:016x} has taken over the remote WAL in {}", heir.cluster, archive.url())
         .with_hint("Connect to that cluster, and stop this one")
 }
 
 /// Returns how many blobs a transfer may hold in memory, in proportion to the memtable budget.
 fn blobs_in_memory(settings: &Settings) -> usize {
-    (settings.memtable_bytes / 16 / PIECE_BYTES as u64).clamp(1, 4) as usize
+    (settings.memtable_bytes / 16 / BLOB_BYTES as u64).clamp(1, 4) as usize
 }

@@ -3,44 +3,51 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use archive::{Archive, Choice, Found, Manifest, Saved, choose, time};
-use model::backup::RestoreOrder;
+use archive::{Archive, BackupCriteria, DatabaseBackup, ListedBackup, Manifest, choose_base_backups, format_time_ms};
+use model::backup::RestoreCommand;
 use model::ddl_log::quote_name;
 use model::{Result, error};
 
 use super::ObjectStores;
-use crate::catalog::recovery::is_untouched;
+use crate::catalog::recovery::is_empty_initial_database;
 
 /// A base backup: a manifest and one of the databases in it.
-pub(crate) type Base<'a> = (&'a Manifest, &'a Saved);
+pub(crate) type BaseBackup<'a> = (&'a Manifest, &'a DatabaseBackup);
 
-fn all_bases(found: &[Found]) -> impl Iterator<Item = Base<'_>> {
-    found.iter().filter_map(Found::complete).flat_map(|of| of.databases.iter().map(move |saved| (of, saved)))
+fn all_base_backups(found: &[ListedBackup]) -> impl Iterator<Item = BaseBackup<'_>> {
+    found.iter().filter_map(ListedBackup::complete).flat_map(|of| of.databases.iter().map(move |saved| (of, saved)))
 }
 
 /// Returns whether two base backups are of the same database, regardless of its name.
-fn is_same(one: Base<'_>, other: Base<'_>) -> bool {
-    one.0.key_of(one.1) == other.0.key_of(other.1)
+fn is_same_database(one: BaseBackup<'_>, other: BaseBackup<'_>) -> bool {
+    one.0.database_key(one.1) == other.0.database_key(other.1)
 }
 
 /// Returns the newest base backup of each requested database. All come from one cluster: the one that the statement
 /// specifies, or else this cluster if it has matching backups, or else the one that took the newest backup.
-pub(crate) fn select<'a>(found: &'a [Found], order: &RestoreOrder, own_cluster: u64) -> Result<Vec<Base<'a>>> {
+pub(crate) fn select_base_backups<'a>(
+    found: &'a [ListedBackup],
+    order: &RestoreCommand,
+    own_cluster: u64,
+) -> Result<Vec<BaseBackup<'a>>> {
     let (database, backup) = (order.database.as_ref().map(|(old, _)| old.as_str()), order.backup.as_deref());
-    let is_own_candidate = |(manifest, saved): Base<'_>| {
+    let is_own_candidate = |(manifest, saved): BaseBackup<'_>| {
         manifest.cluster == own_cluster
             && backup.is_none_or(|id| manifest.id == id)
             && order.time_ms.is_none_or(|time_ms| manifest.moment.ended_ms <= time_ms)
-            && database.map_or(!is_untouched(&saved.slice.database), |name| saved.name() == name)
+            && database.map_or(!is_empty_initial_database(&saved.slice.database), |name| saved.name() == name)
     };
-    let clusters: BTreeSet<u64> = all_bases(found).map(|(manifest, _)| manifest.cluster).collect();
+    let clusters: BTreeSet<u64> = all_base_backups(found).map(|(manifest, _)| manifest.cluster).collect();
     if let Some(asked) = order.cluster.filter(|asked| !clusters.is_empty() && !clusters.contains(asked)) {
         return Err(error!(UndefinedObject, "the object store has no backup of cluster {asked:016x}")
             .with_hint(format!("It has backups of cluster {}", list_clusters(&clusters))));
     }
     // A standby follows another cluster, so it does not prefer its own backups.
-    let own = (!order.follow && all_bases(found).any(is_own_candidate)).then_some(own_cluster);
-    choose(found, Choice { database, backup, cluster: order.cluster.or(own), time_ms: order.time_ms })
+    let own = (!order.follow && all_base_backups(found).any(is_own_candidate)).then_some(own_cluster);
+    choose_base_backups(
+        found,
+        BackupCriteria { database, backup, cluster: order.cluster.or(own), time_ms: order.time_ms },
+    )
 }
 
 fn list_clusters(clusters: &BTreeSet<u64>) -> String {
@@ -50,12 +57,12 @@ fn list_clusters(clusters: &BTreeSet<u64>) -> String {
 impl ObjectStores {
     /// Returns a warning if the object store that this cluster starts archiving to also has backups of other clusters.
     pub(crate) async fn warn_of_other_clusters(&self, url: Option<&str>) -> Option<String> {
-        let archive = self.archive(url.filter(|url| !url.is_empty())?).ok()?;
+        let archive = self.open_store(url.filter(|url| !url.is_empty())?).ok()?;
         let own_cluster = self.context.catalog().cluster_id;
         // Ignore errors. If the object store cannot be listed, the archiver reports that.
-        let found = archive.backups(Vec::new()).await.ok()?;
+        let found = archive.list_backups(Vec::new()).await.ok()?;
         let others: BTreeSet<u64> =
-            all_bases(&found).map(|(of, _)| of.cluster).filter(|of| *of != own_cluster).collect();
+            all_base_backups(&found).map(|(of, _)| of.cluster).filter(|of| *of != own_cluster).collect();
         (!others.is_empty()).then(|| {
             format!(
                 "{} also has backups of another cluster ({}). If that cluster is still running, give each cluster its \
@@ -70,9 +77,13 @@ impl ObjectStores {
 
 /// Returns notices about other databases with the same name as the chosen one: those of other clusters, and an earlier
 /// one of the same cluster. Also reports if the chosen database was later renamed.
-pub(crate) async fn namesakes(archive: &Archive, found: &[Found], chosen: Base<'_>) -> Vec<String> {
+pub(crate) async fn same_name_notices(
+    archive: &Archive,
+    found: &[ListedBackup],
+    chosen: BaseBackup<'_>,
+) -> Vec<String> {
     let (name, cluster) = (chosen.1.name(), chosen.0.cluster);
-    let others = || all_bases(found).filter(|base| base.1.name() == name && !is_same(*base, chosen));
+    let others = || all_base_backups(found).filter(|base| base.1.name() == name && !is_same_database(*base, chosen));
     let clusters: BTreeSet<u64> = others().map(|(manifest, _)| manifest.cluster).filter(|of| *of != cluster).collect();
     let describe = |other: &u64| {
         format!(
@@ -82,10 +93,10 @@ pub(crate) async fn namesakes(archive: &Archive, found: &[Found], chosen: Base<'
     };
     let mut notes: Vec<String> = clusters.iter().map(describe).collect();
     let older = others().filter(|(of, _)| of.cluster == cluster && of.moment.ended_ms < chosen.0.moment.ended_ms);
-    let older: BTreeMap<_, Base<'_>> = older.map(|base| (base.0.key_of(base.1), base)).collect();
+    let older: BTreeMap<_, BaseBackup<'_>> = older.map(|base| (base.0.database_key(base.1), base)).collect();
     let (count, last) = (older.len(), older.into_values().max_by_key(|(manifest, _)| manifest.moment.ended_ms));
     if let Some((manifest, saved)) = last {
-        let until = time(archive.restorable_until(manifest, saved).await.unwrap_or(manifest.moment.ended_ms));
+        let until = format_time_ms(archive.restorable_until(manifest, saved).await.unwrap_or(manifest.moment.ended_ms));
         let more = if count > 1 { format!(", and {} before it", count - 1) } else { String::new() };
         notes.push(format!(
             "the object store also has an older database \"{name}\" that was dropped or renamed{more}: TO \
@@ -93,7 +104,8 @@ pub(crate) async fn namesakes(archive: &Archive, found: &[Found], chosen: Base<'
             manifest.id
         ));
     }
-    let newest = all_bases(found).filter(|base| is_same(*base, chosen)).max_by_key(|(of, _)| of.moment.ended_ms);
+    let newest =
+        all_base_backups(found).filter(|base| is_same_database(*base, chosen)).max_by_key(|(of, _)| of.moment.ended_ms);
     if let Some((_, renamed)) = newest.filter(|(_, saved)| saved.name() != name) {
         notes.push(format!("database \"{name}\" was renamed; its newer backups use the name \"{}\"", renamed.name()));
     }
@@ -102,14 +114,17 @@ pub(crate) async fn namesakes(archive: &Archive, found: &[Found], chosen: Base<'
 
 /// Returns a notice for each database in the object store that RESTORE CLUSTER skips, with the statement that restores
 /// it.
-pub(crate) fn left_out(found: &[Found], restored: &[Base<'_>], url: &str) -> Vec<String> {
-    let is_restored =
-        |base: &Base<'_>| restored.iter().any(|own| own.1.name() == base.1.name() || is_same(*own, *base));
+pub(crate) fn skipped_database_notices(found: &[ListedBackup], restored: &[BaseBackup<'_>], url: &str) -> Vec<String> {
+    let is_restored = |base: &BaseBackup<'_>| {
+        restored.iter().any(|own| own.1.name() == base.1.name() || is_same_database(*own, *base))
+    };
     // A database that was renamed counts once, under its newest name.
-    let mut bases: Vec<Base<'_>> = all_bases(found).collect();
+    let mut bases: Vec<BaseBackup<'_>> = all_base_backups(found).collect();
     bases.sort_by_key(|(manifest, _)| manifest.moment.ended_ms);
-    let newest: BTreeMap<_, Base<'_>> = bases.into_iter().map(|base| (base.0.key_of(base.1), base)).collect();
-    let rest = newest.into_values().filter(|base| !is_restored(base) && !is_untouched(&base.1.slice.database));
+    let newest: BTreeMap<_, BaseBackup<'_>> =
+        bases.into_iter().map(|base| (base.0.database_key(base.1), base)).collect();
+    let rest =
+        newest.into_values().filter(|base| !is_restored(base) && !is_empty_initial_database(&base.1.slice.database));
     let rest: BTreeSet<(&str, u64)> = rest.map(|(manifest, saved)| (saved.name(), manifest.cluster)).collect();
     let describe = |(name, cluster): (&str, u64)| {
         let why = match restored.iter().any(|(manifest, _)| manifest.cluster == cluster) {

@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use model::catalog::{CatalogChange, Defined, RelationChange};
-use model::command::{Applied, Rejection};
-use model::connection::{Connection, State, Stop};
+use model::catalog::{CatalogChange, CatalogOutcome, RelationChange};
+use model::command::{ApplyOutcome, Rejection};
+use model::connection::{CancelScope, Connection, State};
 use model::options::DatabaseOptions;
 use model::presets::{Lifetime, PresetChange, Ttl};
 use model::schema::{Column, RelationKind};
@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     FoundTable, Heartbeat, Hello, Maintenance, PeerStatus, PeerVnode, RaftCall, Request, Response, SnapshotPart,
-    Written,
+    WriteOutcome,
 };
 use crate::codec::{decode, encode};
 use crate::identity::Identity;
@@ -28,12 +28,12 @@ const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/peers/testdata/pr
 /// The bytes of a message, and a function that decodes and re-encodes them.
 type Sample = (Vec<u8>, fn(&[u8]) -> std::io::Result<Vec<u8>>);
 
-fn again<T: Serialize + for<'de> Deserialize<'de>>(bytes: &[u8]) -> std::io::Result<Vec<u8>> {
+fn reencode<T: Serialize + for<'de> Deserialize<'de>>(bytes: &[u8]) -> std::io::Result<Vec<u8>> {
     Ok(encode(&decode::<T>(bytes)?).to_vec())
 }
 
 /// Returns the name of a message: `kind` and its variant name, as `Debug` prints it.
-fn name(kind: &str, message: &impl std::fmt::Debug) -> String {
+fn message_name(kind: &str, message: &impl std::fmt::Debug) -> String {
     let text = format!("{message:?}");
     let end = text.find([' ', '(', '{']).unwrap_or(text.len());
     format!("{kind}::{}", &text[..end])
@@ -109,20 +109,20 @@ fn requests() -> Vec<Request> {
         Request::Moving,
         Request::HandOver { vgroup, replica: 9 },
         Request::Connections,
-        Request::Stop { backend: 77, what: Stop::Statement(4) },
+        Request::Stop { backend: 77, what: CancelScope::Statement(4) },
         Request::Invite { first_ep: "h:1".to_owned() },
         Request::Heartbeats(vec![Heartbeat { group: vgroup, replica: 9, append: bytes() }]),
         Request::Hello,
-        Request::QuietHeartbeats(vec![super::QuietHeartbeat {
+        Request::QuietHeartbeats(vec![super::QuiescentHeartbeat {
             group: vgroup,
             replica: 9,
             last: storage::wal::Position { term: 2, node: 8, index: 300 },
         }]),
-        Request::Recovery(super::recovery::Task::Progress),
+        Request::Recovery(super::recovery::RecoveryTask::Progress),
         Request::Mark(vgroup),
         Request::LookupNear {
             vgroup,
-            reached: super::Reached { replica: 9, index: 300 },
+            reached: super::FollowerReadTarget { replica: 9, index: 300 },
             names: vec!["d1".to_owned()],
         },
     ]
@@ -161,11 +161,11 @@ fn responses() -> Vec<Response> {
     let connection = Connection { user: "root".to_owned(), state: State::InTransaction, ..Connection::default() };
     vec![
         Response::Raft(vec![1]),
-        Response::Defined(Ok((Defined::Serial(3), 4))),
+        Response::Defined(Ok((CatalogOutcome::Serial(3), 4))),
         Response::Index(5),
-        Response::Mark(super::Mark { index: 300, replicas: vec![9, 10] }),
+        Response::Mark(super::ReadIndex { index: 300, replicas: vec![9, 10] }),
         Response::Found(vec![None, Some(found)]),
-        Response::Written(Written::Applied(Applied::Done(Effect { written: 300, ..Effect::default() }))),
+        Response::Written(WriteOutcome::Applied(ApplyOutcome::Done(Effect { written: 300, ..Effect::default() }))),
         Response::Maintained,
         Response::Status(status),
         Response::Joined(Identity { cluster_id: 1, dnode: DnodeId(2), uuid: 3 }),
@@ -176,29 +176,33 @@ fn responses() -> Vec<Response> {
         Response::Stopped(true),
         Response::QuietHeartbeats(vec![true, false]),
         Response::Heartbeats(vec![Response::Raft(vec![1])]),
-        Response::Recovery(super::recovery::Report::Progress(vec![Default::default()])),
+        Response::Recovery(super::recovery::TaskResponse::Progress(vec![Default::default()])),
         Response::Hello(Hello { version: "1.2.3".to_owned(), level: 300, now_ms: 1_700_000_000_000 }),
     ]
 }
 
 fn samples() -> BTreeMap<String, Sample> {
     let mut all: BTreeMap<String, Sample> = BTreeMap::new();
-    let changes =
-        changes().into_iter().map(|of| (name("CatalogChange", &of), encode(&of), again::<CatalogChange> as _));
-    let requests = requests().into_iter().map(|of| (name("Request", &of), encode(&of), again::<Request> as _));
-    let calls = calls().into_iter().map(|of| (name("RaftCall", &of), encode(&of), again::<RaftCall> as _));
-    let responses = responses().into_iter().map(|of| (name("Response", &of), encode(&of), again::<Response> as _));
-    let written = [Written::Refused(error!(DiskFull, "full").into()), Written::Unknown("why".to_owned())];
-    let written = written.into_iter().map(|of| (name("Written", &of), encode(&of), again::<Written> as _));
-    let applied = Applied::Rejected(Rejection::NoTable("t".to_owned()));
-    let applied = [(name("Applied", &applied), encode(&applied), again::<Applied> as _)];
+    let changes = changes()
+        .into_iter()
+        .map(|of| (message_name("CatalogChange", &of), encode(&of), reencode::<CatalogChange> as _));
+    let requests =
+        requests().into_iter().map(|of| (message_name("Request", &of), encode(&of), reencode::<Request> as _));
+    let calls = calls().into_iter().map(|of| (message_name("RaftCall", &of), encode(&of), reencode::<RaftCall> as _));
+    let responses =
+        responses().into_iter().map(|of| (message_name("Response", &of), encode(&of), reencode::<Response> as _));
+    let written = [WriteOutcome::Refused(error!(DiskFull, "full").into()), WriteOutcome::Unknown("why".to_owned())];
+    let written =
+        written.into_iter().map(|of| (message_name("Written", &of), encode(&of), reencode::<WriteOutcome> as _));
+    let applied = ApplyOutcome::Rejected(Rejection::NoTable("t".to_owned()));
+    let applied = [(message_name("Applied", &applied), encode(&applied), reencode::<ApplyOutcome> as _)];
     for (name, bytes, again) in changes.chain(requests).chain(calls).chain(responses).chain(written).chain(applied) {
         assert!(all.insert(name.clone(), (bytes.to_vec(), again)).is_none(), "{name} twice");
     }
     all
 }
 
-fn hex(bytes: &[u8]) -> String {
+fn encode_hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |mut text, byte| {
         // Writing to a string cannot fail.
         let _ = write!(text, "{byte:02x}");
@@ -206,24 +210,25 @@ fn hex(bytes: &[u8]) -> String {
     })
 }
 
-fn bytes(hex: &str) -> Vec<u8> {
+fn decode_hex(hex: &str) -> Vec<u8> {
     let digit = |at: usize| u8::from_str_radix(&hex[at..at + 2], 16).expect("two digits");
     (0..hex.len()).step_by(2).map(digit).collect()
 }
 
 #[test]
-fn other_versions_understand_us_and_we_them() {
+fn message_encodings_match_golden_file() {
     let text = std::fs::read_to_string(GOLDEN).unwrap_or_default();
     let known: BTreeMap<&str, &str> = text.lines().filter_map(|line| line.split_once(' ')).collect();
     let mut samples = samples();
     for (name, golden) in known {
         let (written, again) =
             samples.remove(name).unwrap_or_else(|| panic!("{name} is gone: older dnodes still say it"));
-        assert_eq!(hex(&written), golden, "{name} is written otherwise: older dnodes do not understand it");
-        assert_eq!(again(&bytes(golden)).map(|bytes| hex(&bytes)).ok().as_deref(), Some(golden), "{name}");
+        assert_eq!(encode_hex(&written), golden, "{name} is written otherwise: older dnodes do not understand it");
+        assert_eq!(again(&decode_hex(golden)).map(|bytes| encode_hex(&bytes)).ok().as_deref(), Some(golden), "{name}");
     }
     if std::env::var_os("BLESS").is_some() {
-        let new = samples.iter().fold(text, |text, (name, (written, _))| format!("{text}{name} {}\n", hex(written)));
+        let new =
+            samples.iter().fold(text, |text, (name, (written, _))| format!("{text}{name} {}\n", encode_hex(written)));
         std::fs::write(GOLDEN, new).expect("written");
     } else {
         assert!(samples.is_empty(), "new, run with BLESS=1: {:?}", samples.keys());

@@ -1,5 +1,5 @@
 //! Chooses the lane and the timeout for each request to another dnode. The real network and the simulation share this
-//! logic, and only supply the transport ([`Carrier`]). Start reading at [`Lanes::ask`].
+//! logic, and only supply the transport ([`Transport`]). Start reading at [`Lanes::send`].
 //!
 //! Short requests, such as heartbeats, votes and status queries, have their own lane, so that a saturated link does not
 //! cause elections. They have fixed timeouts. Large transfers (log entries, snapshots and rows) have no timeout. They
@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
 
-use super::recovery::Task;
+use super::recovery::RecoveryTask;
 use super::{RaftCall, Request, Response, Unreachable};
 
 /// The maximum bytes in flight to one dnode across all groups, for log entries and for snapshots. A larger window would
@@ -27,16 +27,16 @@ const SMALL_BYTES: usize = 64 << 10;
 
 /// The longest time for which a message counts toward [`WINDOW_BYTES`]. The message's Raft group may be stuck, and must
 /// not block the other groups.
-const UNDER_WAY_MAX: Duration = Duration::from_secs(10);
+const WINDOW_HOLD_MAX: Duration = Duration::from_secs(10);
 
 /// An append of at most this size has few or no entries, and is treated as a heartbeat.
 const HEARTBEAT_BYTES_MAX: usize = 96;
 
 /// The parameters of the liveness probes during a long request: the interval between probes, the timeout of each, and
 /// the number of consecutive failures after which the request fails.
-const ASK_AFTER: Duration = Duration::from_secs(1);
-const ANSWER_MAX: Duration = Duration::from_secs(2);
-const SILENT_MAX: u32 = 2;
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+const PROBE_FAILURES_MAX: u32 = 2;
 
 /// A channel to another dnode. Traffic on one lane does not delay the other lanes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -53,19 +53,19 @@ pub(crate) enum Lane {
 
 /// Delivers requests to other dnodes and returns their responses. A transport applies no timeouts.
 #[async_trait]
-pub(crate) trait Carrier: Send + Sync {
+pub(crate) trait Transport: Send + Sync {
     /// Sends a request on `lane` to the dnode at `endpoint` and waits for the response.
-    async fn carry(&self, endpoint: &str, lane: Lane, request: Request) -> Result<Response, Unreachable>;
+    async fn send_request(&self, endpoint: &str, lane: Lane, request: Request) -> Result<Response, Unreachable>;
 
     /// Discards the connections to an unresponsive dnode, so that requests do not wait on them when it returns.
-    fn give_up(&self, _endpoint: &str) {
+    fn disconnect(&self, _endpoint: &str) {
         // Only the real network has connections.
     }
 }
 
 /// Returns the lane and the timeout for a request. `None` means to wait as long as the dnode responds to liveness
 /// probes.
-fn way(request: &Request) -> (Lane, Option<Duration>) {
+fn lane_and_timeout(request: &Request) -> (Lane, Option<Duration>) {
     let seconds = match request {
         Request::Raft { call: RaftCall::Append(append), .. } if append.len() > HEARTBEAT_BYTES_MAX => {
             return (Lane::Log, None);
@@ -90,8 +90,8 @@ fn way(request: &Request) -> (Lane, Option<Duration>) {
         | Request::Stop { .. }
         | Request::Invite { .. }
         | Request::Hello
-        | Request::Recovery(Task::Progress) => 2,
-        Request::Recovery(Task::Look(..) | Task::Hear(..) | Task::Refresh) => 5,
+        | Request::Recovery(RecoveryTask::Progress) => 2,
+        Request::Recovery(RecoveryTask::InspectLog(..) | RecoveryTask::AckReader(..) | RecoveryTask::Refresh) => 5,
         Request::Recovery(_) => return (Lane::Bulk, None),
         Request::Define(_) | Request::Join { .. } => 20,
         Request::Maintain { .. } | Request::Compact { .. } => 24 * 3600,
@@ -107,43 +107,44 @@ pub(crate) struct Lanes {
 
 impl Lanes {
     /// Sends a request to the dnode at `endpoint`, on the lane and with the timeout that suit the request.
-    pub(crate) async fn ask(
+    pub(crate) async fn send(
         &self,
-        carrier: &dyn Carrier,
+        carrier: &dyn Transport,
         endpoint: &str,
         request: Request,
     ) -> Result<Response, Unreachable> {
-        let (lane, patience) = way(&request);
+        let (lane, patience) = lane_and_timeout(&request);
         if let Some(limit) = patience {
-            let answer = timeout(limit, carrier.carry(endpoint, lane, request)).await;
-            return answer
-                .unwrap_or_else(|_| Err(silent(endpoint, format!("no response within {} s", limit.as_secs()))));
+            let answer = timeout(limit, carrier.send_request(endpoint, lane, request)).await;
+            return answer.unwrap_or_else(|_| {
+                Err(unreachable_error(endpoint, format!("no response within {} s", limit.as_secs())))
+            });
         }
-        let passage = self.passage(endpoint, lane, &request).await;
+        let passage = self.reserve_inflight(endpoint, lane, &request).await;
         let asked = async {
-            let mut asked = carrier.carry(endpoint, lane, request);
-            if let Ok(answer) = timeout(UNDER_WAY_MAX, &mut asked).await {
+            let mut asked = carrier.send_request(endpoint, lane, request);
+            if let Ok(answer) = timeout(WINDOW_HOLD_MAX, &mut asked).await {
                 return answer;
             }
             drop(passage);
             asked.await
         };
-        let answer = while_it_answers(carrier, endpoint, asked);
+        let answer = await_while_alive(carrier, endpoint, asked);
         #[cfg(test)]
-        if crate::tests::simulation::rules::Rule::SlowIsNotLost.is_broken() {
+        if crate::tests::simulation::rules::SafetyRule::SlowIsNotLost.is_broken() {
             let answer = timeout(Duration::from_secs(2), answer).await;
-            return answer.unwrap_or_else(|_| Err(silent(endpoint, "the response is too slow".to_owned())));
+            return answer.unwrap_or_else(|_| Err(unreachable_error(endpoint, "the response is too slow".to_owned())));
         }
         answer.await
     }
 
     /// Waits until the message fits into the in-flight window. Waiters are served in arrival order, and each group has
     /// one message in flight at a time, so all groups progress equally.
-    async fn passage(&self, endpoint: &str, lane: Lane, request: &Request) -> Option<OwnedSemaphorePermit> {
+    async fn reserve_inflight(&self, endpoint: &str, lane: Lane, request: &Request) -> Option<OwnedSemaphorePermit> {
         let bytes = match request {
             Request::Raft { call: RaftCall::Append(append), .. } => append.len(),
             Request::Raft { call: RaftCall::SnapshotPart(part), .. } => part.bytes.len(),
-            // Other requests are limited by their senders (`Admission::pass`).
+            // Other requests are limited by their senders (`Admission::reserve_inflight`).
             _ => return None,
         };
         if bytes <= SMALL_BYTES {
@@ -160,33 +161,33 @@ impl Lanes {
 }
 
 /// Awaits `asked` while the dnode at `endpoint` still responds to liveness probes.
-pub(crate) async fn while_it_answers<T>(
-    carrier: &dyn Carrier,
+pub(crate) async fn await_while_alive<T>(
+    carrier: &dyn Transport,
     endpoint: &str,
     asked: impl Future<Output = Result<T, Unreachable>>,
 ) -> Result<T, Unreachable> {
     let gone = async {
         let mut missed = 0;
         loop {
-            sleep(ASK_AFTER).await;
+            sleep(PROBE_INTERVAL).await;
             // The probe is an empty batch of heartbeats, which is cheap and which every dnode answers.
             let question = Request::Heartbeats(Vec::new());
-            match timeout(ANSWER_MAX, carrier.carry(endpoint, Lane::Calls, question)).await {
+            match timeout(PROBE_TIMEOUT, carrier.send_request(endpoint, Lane::Calls, question)).await {
                 Ok(Ok(_)) => missed = 0,
                 Ok(Err(_)) | Err(_) => missed += 1,
             }
-            if missed == SILENT_MAX {
-                return carrier.give_up(endpoint);
+            if missed == PROBE_FAILURES_MAX {
+                return carrier.disconnect(endpoint);
             }
         }
     };
     tokio::select! {
         biased;
         answer = asked => answer,
-        () = gone => Err(silent(endpoint, "it stopped responding to liveness probes".to_owned())),
+        () = gone => Err(unreachable_error(endpoint, "it stopped responding to liveness probes".to_owned())),
     }
 }
 
-fn silent(endpoint: &str, why: String) -> Unreachable {
+fn unreachable_error(endpoint: &str, why: String) -> Unreachable {
     Unreachable { endpoint: endpoint.to_owned(), why, sent: true }
 }

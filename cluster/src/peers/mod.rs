@@ -15,9 +15,9 @@ pub mod wire;
 use std::sync::Weak;
 
 use async_trait::async_trait;
-use model::catalog::{CatalogChange, Defined};
-use model::command::Applied;
-use model::connection::{Connection, Stop};
+use model::catalog::{CatalogChange, CatalogOutcome};
+use model::command::ApplyOutcome;
+use model::connection::{CancelScope, Connection};
 use model::plane::{CompactStatus, MoveStatus, Status, VnodeStatus};
 use model::scan::{RowStream, ScanRequest};
 use model::{DnodeId, Result, TimeRange, Value, VgroupId};
@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use storage::wal::Position;
 
 use crate::identity::Identity;
-pub use model::refusal::Refusal;
+pub use model::remote_error::RemoteError;
 
 /// A request from one dnode to another.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -105,7 +105,7 @@ pub enum Request {
         /// The backend process id of the session.
         backend: i32,
         /// Selects whether a statement or the whole session is stopped.
-        what: Stop,
+        what: CancelScope,
     },
     /// Invites an arbitrator, which may not belong to any cluster yet, to join this one.
     Invite {
@@ -117,25 +117,25 @@ pub enum Request {
     /// Requests the version and the clock of the receiving dnode. The first release does not support this request.
     Hello,
     /// A task for a backup, a WAL archive or a standby.
-    Recovery(recovery::Task),
-    /// Asks the leader of a vgroup for its read index, a [`Mark`].
+    Recovery(recovery::RecoveryTask),
+    /// Asks the leader of a vgroup for its read index, a [`ReadIndex`].
     Mark(VgroupId),
     /// Looks up tables like [`Request::Lookup`], but on a replica that need not be the leader.
     LookupNear {
         /// The vgroup that owns the names.
         vgroup: VgroupId,
         /// The replica to read from, and the log index that it must have applied.
-        reached: Reached,
+        reached: FollowerReadTarget,
         /// The table names.
         names: Vec<String>,
     },
     /// The heartbeats of all quiescent vgroups that the caller leads and that have a replica on the receiving dnode.
-    QuietHeartbeats(Vec<QuietHeartbeat>),
+    QuietHeartbeats(Vec<QuiescentHeartbeat>),
 }
 
 /// Informs a follower that the leader of its quiescent vgroup is alive and has no new entries.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct QuietHeartbeat {
+pub struct QuiescentHeartbeat {
     /// The vgroup.
     pub group: VgroupId,
     /// The follower.
@@ -146,7 +146,7 @@ pub struct QuietHeartbeat {
 
 /// The read index of a vgroup, as reported by its leader for follower reads.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Mark {
+pub struct ReadIndex {
     /// A log index that covers every write acknowledged before the request.
     pub index: u64,
     /// The voting data replicas that are caught up.
@@ -155,7 +155,7 @@ pub struct Mark {
 
 /// The replica that a follower read is addressed to, and the log index that it must have applied.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct Reached {
+pub struct FollowerReadTarget {
     /// The id of the replica. The dnode rejects the read if it hosts a different replica.
     pub replica: u64,
     /// The log index that the replica must have applied.
@@ -242,13 +242,13 @@ pub enum Response {
     /// The encoded response to a [`Request::Raft`].
     Raft(Vec<u8>),
     /// The response to [`Request::Define`]: the result of the change and its log index.
-    Defined(std::result::Result<(Defined, u64), Refusal>),
+    Defined(std::result::Result<(CatalogOutcome, u64), RemoteError>),
     /// The response to [`Request::Barrier`].
     Index(u64),
     /// The response to [`Request::Lookup`], with one element per name.
     Found(Vec<Option<FoundTable>>),
     /// The response to [`Request::Write`].
-    Written(Written),
+    Written(WriteOutcome),
     /// The response to [`Request::Maintain`], [`Request::Compact`], [`Request::KillCompact`], [`Request::HandOver`] and
     /// [`Request::Invite`].
     Maintained,
@@ -259,7 +259,7 @@ pub enum Response {
     /// The dnode does not lead the group. Contains the leader's endpoint, if it is known.
     NotLeader(Option<String>),
     /// The request could not be served.
-    Failed(Refusal),
+    Failed(RemoteError),
     /// The response to [`Request::Moving`].
     Moving(Vec<MoveStatus>),
     /// The response to [`Request::Connections`].
@@ -271,9 +271,9 @@ pub enum Response {
     /// The response to [`Request::Hello`].
     Hello(Hello),
     /// The response to [`Request::Recovery`].
-    Recovery(recovery::Report),
+    Recovery(recovery::TaskResponse),
     /// The response to [`Request::Mark`].
-    Mark(Mark),
+    Mark(ReadIndex),
     /// The response to [`Request::QuietHeartbeats`]: whether each heartbeat was accepted, in order.
     QuietHeartbeats(Vec<bool>),
 }
@@ -283,7 +283,7 @@ pub enum Response {
 pub struct Hello {
     /// The dnode's software version.
     pub version: String,
-    /// The newest feature level that the dnode supports; see [`model::level`].
+    /// The newest feature level that the dnode supports; see [`model::feature_level`].
     pub level: u32,
     /// The dnode's time, in milliseconds since the epoch.
     pub now_ms: i64,
@@ -294,19 +294,19 @@ pub struct Hello {
 pub struct Caller {
     /// The identity of the calling dnode.
     pub identity: Identity,
-    /// The newest feature level that the caller supports; see [`model::level`].
-    pub knows: u32,
+    /// The newest feature level that the caller supports; see [`model::feature_level`].
+    pub supported_level: u32,
     /// The cluster's feature level according to the caller. Its requests may need this level.
-    pub speaks: u32,
+    pub cluster_level: u32,
 }
 
 /// The outcome of writing a shard batch.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Written {
+pub enum WriteOutcome {
     /// The batch was committed. Contains the result of applying it.
-    Applied(Applied),
+    Applied(ApplyOutcome),
     /// The batch was rejected before it was proposed.
-    Refused(Refusal),
+    Refused(RemoteError),
     /// The batch was proposed, but the dnode does not know whether it was committed.
     Unknown(String),
 }
@@ -372,7 +372,7 @@ pub trait Network: Send + Sync {
 
     /// Sends a heartbeat like [`Network::call`], but may delay it a few milliseconds to batch it with others for the
     /// same dnode.
-    async fn beat(&self, endpoint: &str, heartbeat: Heartbeat) -> std::result::Result<Response, Unreachable> {
+    async fn send_heartbeat(&self, endpoint: &str, heartbeat: Heartbeat) -> std::result::Result<Response, Unreachable> {
         self.call(endpoint, heartbeat.into()).await
     }
 
@@ -382,7 +382,7 @@ pub trait Network: Send + Sync {
         &self,
         endpoint: &str,
         vgroup: VgroupId,
-        reached: Option<Reached>,
+        reached: Option<FollowerReadTarget>,
         request: ScanRequest,
     ) -> std::result::Result<Result<RowStream>, Unreachable>;
 
@@ -390,27 +390,27 @@ pub trait Network: Send + Sync {
     fn serve(&self, endpoint: &str, service: Weak<dyn Service>);
 
     /// Sets the caller identity that is sent with all later requests.
-    fn introduce(&self, caller: Caller);
+    fn set_caller(&self, caller: Caller);
 }
 
 /// Handles requests from other dnodes.
 #[async_trait]
 pub trait Service: Send + Sync {
     /// Handles a request from `caller`. Rejects a caller that does not belong to this cluster.
-    async fn answer(&self, caller: &Caller, request: Request) -> Response;
+    async fn handle_request(&self, caller: &Caller, request: Request) -> Response;
 
     /// Scans a vgroup for `caller`. This dnode must be the leader, unless `reached` requests a follower read.
     async fn scan(
         &self,
         caller: &Caller,
         vgroup: VgroupId,
-        reached: Option<Reached>,
+        reached: Option<FollowerReadTarget>,
         request: ScanRequest,
     ) -> Result<RowStream>;
 }
 
 /// The maximum size of one snapshot part, in bytes.
-pub(crate) const PART_BYTES: usize = 1 << 20;
+pub(crate) const SNAPSHOT_PART_BYTES: usize = 1 << 20;
 
 impl From<VnodeStatus> for PeerVnode {
     fn from(vnode: VnodeStatus) -> Self {

@@ -1,7 +1,7 @@
 //! Follower reads: queries with `max_staleness` may miss recent writes, and are served by the nearest replica that has
 //! all older ones.
 //!
-//! The leader of a vgroup is periodically asked for a read index ([`Mark`]), which covers every entry that was
+//! The leader of a vgroup is periodically asked for a read index ([`ReadIndex`]), which covers every entry that was
 //! acknowledged when the request was sent. A replica that has applied this index has every write older than the
 //! request.
 //!
@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use model::catalog::{Catalog, CatalogChange, Defined, Replica as Place};
+use model::catalog::{Catalog, CatalogChange, CatalogOutcome, Replica as Place};
 use model::plane::{Command, Reply};
 use model::scan::{RowStream, ScanRequest};
 use model::schema::Table;
@@ -26,91 +26,99 @@ use super::Plane;
 use crate::peers::{FoundTable, Request, Response};
 
 /// A data plane that serves lookups and scans as follower reads, for queries that tolerate some staleness.
-pub(super) struct Near {
+pub(super) struct FollowerReadPlane {
     plane: Plane,
     staleness: Duration,
-    answered: Mutex<BTreeMap<VgroupId, DnodeId>>,
+    served_by: Mutex<BTreeMap<VgroupId, DnodeId>>,
 }
 
-impl Near {
+impl FollowerReadPlane {
     /// Creates a data plane whose reads may be up to `staleness` out of date.
     pub(super) fn new(plane: Plane, staleness: Duration) -> Self {
-        Self { plane, staleness, answered: Mutex::default() }
+        Self { plane, staleness, served_by: Mutex::default() }
     }
 }
 
-impl Near {
+impl FollowerReadPlane {
     fn endpoint(&self, place: Place) -> Option<String> {
         Some(self.plane.catalog().dnodes.get(&place.dnode)?.endpoint.clone())
     }
 
     /// Looks up table names in the nearest replica of a vgroup, and falls back to the leader.
-    pub(super) async fn look_up_in(&self, vgroup: VgroupId, names: Vec<String>) -> Result<Vec<Option<FoundTable>>> {
-        for (place, reached) in self.plane.read_indexes.nearest(vgroup, self.staleness).await? {
+    pub(super) async fn look_up_in_vgroup(
+        &self,
+        vgroup: VgroupId,
+        names: Vec<String>,
+    ) -> Result<Vec<Option<FoundTable>>> {
+        for (place, reached) in self.plane.read_indexes.eligible_replicas(vgroup, self.staleness).await? {
             let Some(endpoint) = self.endpoint(place) else { continue };
             let request = Request::LookupNear { vgroup, reached, names: names.clone() };
             match self.plane.context.world.network.call(&endpoint, request).await {
                 Ok(Response::Found(found)) => return Ok(found),
-                Ok(_) | Err(_) => self.plane.read_indexes.pass_over(vgroup, place),
+                Ok(_) | Err(_) => self.plane.read_indexes.exclude_replica(vgroup, place),
             }
         }
-        self.plane.router.look_up_in(vgroup, names).await
+        self.plane.router.look_up_on_leader(vgroup, names).await
     }
 }
 
 #[async_trait]
-impl DataPlane for Near {
+impl DataPlane for FollowerReadPlane {
     async fn lookup(&self, database: DatabaseId, names: &[String]) -> Result<Vec<Option<Table>>> {
-        self.plane.context.running()?;
-        let found = self.plane.router.look_up(database, names, |vgroup, names| self.look_up_in(vgroup, names)).await?;
+        self.plane.context.check_running()?;
+        let found = self
+            .plane
+            .router
+            .resolve_tables(database, names, |vgroup, names| self.look_up_in_vgroup(vgroup, names))
+            .await?;
         // A missing table causes an error, so only the leader may decide that it does not exist.
         if found.iter().all(Option::is_some) { Ok(found) } else { self.plane.lookup(database, names).await }
     }
 
     async fn scan(&self, vgroup: VgroupId, request: ScanRequest) -> Result<RowStream> {
-        self.plane.context.running()?;
-        for (place, reached) in self.plane.read_indexes.nearest(vgroup, self.staleness).await? {
+        self.plane.context.check_running()?;
+        for (place, reached) in self.plane.read_indexes.eligible_replicas(vgroup, self.staleness).await? {
             let Some(endpoint) = self.endpoint(place) else { continue };
             // Ignore errors. If the request itself is invalid, the leader reports that too.
             if let Ok(Ok(rows)) =
                 self.plane.context.world.network.scan(&endpoint, vgroup, Some(reached), request.clone()).await
             {
                 self.plane.read_indexes.count_follower_scan();
-                self.answered.lock().insert(vgroup, place.dnode);
+                self.served_by.lock().insert(vgroup, place.dnode);
                 return Ok(rows);
             }
-            self.plane.read_indexes.pass_over(vgroup, place);
+            self.plane.read_indexes.exclude_replica(vgroup, place);
         }
-        self.answered.lock().remove(&vgroup);
+        self.served_by.lock().remove(&vgroup);
         self.plane.scan(vgroup, request).await
     }
 
-    fn answered_near(&self) -> BTreeMap<VgroupId, DnodeId> {
-        self.answered.lock().clone()
+    fn follower_read_dnodes(&self) -> BTreeMap<VgroupId, DnodeId> {
+        self.served_by.lock().clone()
     }
 
     fn catalog(&self) -> Arc<Catalog> {
         self.plane.catalog()
     }
 
-    fn leaderless(&self) -> Option<Error> {
-        self.plane.leaderless()
+    fn no_leader_error(&self) -> Option<Error> {
+        self.plane.no_leader_error()
     }
 
     async fn refresh(&self) -> Result<Arc<Catalog>> {
         self.plane.refresh().await
     }
 
-    async fn define(&self, change: CatalogChange) -> Result<Defined> {
-        self.plane.define(change).await
+    async fn change_catalog(&self, change: CatalogChange) -> Result<CatalogOutcome> {
+        self.plane.change_catalog(change).await
     }
 
     async fn write(&self, batch: WriteBatch) -> Result<Outcome> {
         self.plane.write(batch).await
     }
 
-    fn ahead_ms(&self) -> i64 {
-        self.plane.ahead_ms()
+    fn clock_lead_ms(&self) -> i64 {
+        self.plane.clock_lead_ms()
     }
 
     async fn admin(&self, command: Command) -> Result<Reply> {

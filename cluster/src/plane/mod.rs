@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use model::catalog::{Catalog, CatalogChange, Defined};
+use model::catalog::{Catalog, CatalogChange, CatalogOutcome};
 use model::plane::{Command, Reply};
 use model::scan::{RowStream, ScanRequest};
 use model::schema::Table;
@@ -30,7 +30,7 @@ use crate::routing::Router;
 use crate::routing::read_index::ReadIndexCache;
 use crate::sessions::SessionRegistry;
 use crate::status::StatusReporter;
-use follower_read::Near;
+use follower_read::FollowerReadPlane;
 
 /// The implementation of [`DataPlane`] for one dnode.
 #[derive(Clone)]
@@ -58,8 +58,8 @@ impl DataPlane for Plane {
         self.context.catalog()
     }
 
-    fn leaderless(&self) -> Option<Error> {
-        self.router.leaderless()
+    fn no_leader_error(&self) -> Option<Error> {
+        self.router.mnode_leader_error()
     }
 
     async fn lookup(&self, database: DatabaseId, names: &[String]) -> Result<Vec<Option<Table>>> {
@@ -70,7 +70,7 @@ impl DataPlane for Plane {
         self.router.refresh().await
     }
 
-    async fn define(&self, change: CatalogChange) -> Result<Defined> {
+    async fn change_catalog(&self, change: CatalogChange) -> Result<CatalogOutcome> {
         self.changes.define(change).await
     }
 
@@ -82,36 +82,40 @@ impl DataPlane for Plane {
         self.router.scan(vgroup, request).await
     }
 
-    fn near(&self, staleness: Duration) -> Option<Arc<dyn DataPlane>> {
-        Some(Arc::new(Near::new(self.clone(), staleness)))
+    fn with_follower_reads(&self, staleness: Duration) -> Option<Arc<dyn DataPlane>> {
+        Some(Arc::new(FollowerReadPlane::new(self.clone(), staleness)))
     }
 
-    fn ahead_ms(&self) -> i64 {
+    fn clock_lead_ms(&self) -> i64 {
         self.clock.ahead_ms()
     }
 
     async fn admin(&self, command: Command) -> Result<Reply> {
-        self.context.running()?;
+        self.context.check_running()?;
         match command {
             Command::Flush(database) => self.maintenance.maintain_database(database, Maintenance::Flush).await,
             Command::Compact { database, range } => self.maintenance.compact_database(database, range).await,
             Command::KillCompact(id) => self.maintenance.kill_compaction(id).await,
             Command::Trim(database) => {
-                self.retention.drop_ended(database).await?;
+                self.retention.drop_expired_relations(database).await?;
                 self.maintenance.maintain_database(database, Maintenance::Trim).await
             }
             Command::BalanceLeaders(database) => self.membership.balance_leaders(database).await,
             Command::Status => Ok(Reply::Status(self.status.cluster_status().await)),
             Command::Versions => Ok(Reply::Versions(self.peers.versions())),
             Command::Alerts => Ok(Reply::Alerts(self.status.alerts())),
-            Command::Recovery(order) => self.jobs.carry_out(order).await,
-            Command::Replication(order) => Box::pin(self.replication.replicate(order)).await.map(Reply::Notes),
+            Command::Recovery(order) => self.jobs.execute_backup_command(order).await,
+            Command::Replication(order) => {
+                Box::pin(self.replication.execute_replication_command(order)).await.map(Reply::Notices)
+            }
             Command::ReplicationProgress => self.sink.replication_progress().await.map(Reply::ReplicationProgress),
-            Command::Subscribe(question) => self.replication.answer_sink(&question).await.map(Reply::Subscribed),
+            Command::Subscribe(question) => {
+                self.replication.handle_sink_request(&question).await.map(Reply::Subscribed)
+            }
             Command::VerifyReplica(request) => {
                 Box::pin(self.replication.verify_replica(request)).await.map(Reply::Findings)
             }
-            Command::Connections => Ok(Reply::Connections(self.sessions.connections().await)),
+            Command::Connections => Ok(Reply::Connections(self.sessions.cluster_connections().await)),
             Command::Stop { dnode, backend, what } => {
                 self.sessions.stop_session(dnode, backend, what).await.map(|()| Reply::Done)
             }

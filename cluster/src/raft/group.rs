@@ -15,21 +15,22 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, InitializeError, LinearizableReadError, RaftError};
 use openraft::impls::ProgressResponder;
 use openraft::raft::{AppendEntriesRequest, ClientWriteResult, VoteRequest, VoteResponse};
-use openraft::{Config, LinearizerOption, Raft, ServerState, SnapshotPolicy};
+use openraft::{LinearizerOption, Raft, ServerState};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::gate::{Gate, Patience, View};
+use super::config::build_config;
 use super::log_store::LogStore;
-use super::machine::{Described, Machine, StateMachine};
-use super::network::{Links, Received, Snapshot, Transfers};
-use super::quiet::Quiescence;
-use super::types::{Answer, Command, LogId, Member, SnapshotMeta, Types, Vote};
+use super::machine::{MachineAdapter, SnapshotWithMeta, StateMachine};
+use super::network::{ConnectionFactory, ReceivedSnapshot, Snapshot, SnapshotTransfers};
+use super::quiescence::Quiescence;
+use super::types::{ApplyResult, Command, LogId, Member, SnapshotMeta, Types, Vote};
+use super::witness_gate::{GateTimeouts, LeaderView, WitnessGate};
 use crate::Settings;
 use crate::codec::{decode, encode};
 use crate::peers::{Network, RaftCall};
-use crate::raft::inbox::Inbox;
-use crate::suspect::Suspicion;
+use crate::raft::snapshot_inbox::SnapshotInbox;
+use crate::unsynced_marker::UnsyncedMarker;
 
 /// The percentage of the election timeout for which a leader lease is valid. The rest is a margin for clock drift.
 const LEASE_PERCENT: u64 = 80;
@@ -39,12 +40,12 @@ const LEASE_PERCENT: u64 = 80;
 const CAMPAIGN_PAUSE_MIN: Duration = Duration::from_millis(50);
 const CAMPAIGN_PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// The delay between the turns in which the replicas of a new group try to initialize it; see [`Group::found`].
-const FOUND_LATER: Duration = Duration::from_secs(3);
+/// The delay between the turns in which the replicas of a new group try to initialize it; see [`Group::bootstrap`].
+const BOOTSTRAP_STAGGER: Duration = Duration::from_secs(3);
 
 /// The reason why a proposal or a read barrier failed.
 #[derive(Clone, Debug)]
-pub(crate) enum Lost {
+pub(crate) enum ProposeError {
     /// This replica is not the leader, so nothing happened. Contains the leader, if it is known.
     NotLeader(Option<Member>),
     /// The entry was proposed, but this replica does not know whether it was committed.
@@ -54,31 +55,31 @@ pub(crate) enum Lost {
 }
 
 /// A proposal whose result has not arrived yet.
-pub(crate) struct Pending(tokio::sync::oneshot::Receiver<ClientWriteResult<Types>>);
+pub(crate) struct PendingProposal(tokio::sync::oneshot::Receiver<ClientWriteResult<Types>>);
 
 /// One replica of a Raft group.
 pub(crate) struct Group {
     pub(crate) id: VgroupId,
     pub(crate) replica: u64,
     pub(crate) store: LogStore,
-    pub(super) raft: Raft<Types, Machine>,
+    pub(super) raft: Raft<Types, MachineAdapter>,
     pub(super) lease: Duration,
     pub(crate) quiescence: Arc<Quiescence>,
     /// In a group with several replicas, no vote is granted before this time, because a previous leader may still hold
     /// its lease.
     votes_from: Instant,
-    pub(super) suspicion: Arc<Suspicion>,
+    pub(super) unsynced: Arc<UnsyncedMarker>,
     /// While this replica is marked unsynced, the log id that a candidate must have reached to get its vote. `None`
     /// means that it votes for no candidate.
-    votes_for: Mutex<Option<Option<LogId>>>,
-    inbox: Inbox,
+    vote_floor: Mutex<Option<Option<LogId>>>,
+    inbox: SnapshotInbox,
     /// The snapshots that are being sent to other replicas.
-    pub(crate) transfers: Arc<Transfers>,
+    pub(crate) transfers: Arc<SnapshotTransfers>,
     role_ms: AtomicI64,
     /// Set when shutdown begins. Messages are then rejected, because openraft would log an error for each one.
     stopping: AtomicBool,
     #[cfg(test)]
-    gate: Arc<Gate>,
+    gate: Arc<WitnessGate>,
 }
 
 /// The membership of a group as of one log entry.
@@ -96,90 +97,69 @@ pub(crate) struct Members {
 
 /// A change to the membership of a group.
 #[derive(Clone, Debug)]
-pub(crate) enum Change {
+pub(crate) enum MembershipChange {
     /// Adds these replicas as learners, which do not vote.
-    Follow(BTreeMap<u64, Member>),
+    AddLearners(BTreeMap<u64, Member>),
     /// Promotes these learners to voters.
     AddVoters(BTreeSet<u64>),
     /// Replaces the set of voters. Former voters leave the group.
-    Voters(BTreeSet<u64>),
+    SetVoters(BTreeSet<u64>),
     /// Demotes these voters to learners.
-    FollowersOnly(BTreeSet<u64>),
+    DemoteVoters(BTreeSet<u64>),
     /// Removes these learners from the group.
-    Forget(BTreeSet<u64>),
+    RemoveLearners(BTreeSet<u64>),
     /// Updates the endpoints of these members.
-    Rename(BTreeMap<u64, Member>),
+    SetEndpoints(BTreeMap<u64, Member>),
     /// Completes a half-done change of voters. Former voters leave the group.
-    Finish,
+    FinishJoint,
 }
 
 /// The components from which a [`Group`] is started.
-pub(crate) struct Parts {
+pub(crate) struct GroupParts {
     pub(crate) id: VgroupId,
     pub(crate) replica: u64,
     pub(crate) store: LogStore,
     pub(crate) machine: Arc<dyn StateMachine>,
     pub(crate) network: Arc<dyn Network>,
-    pub(crate) suspicion: Arc<Suspicion>,
-    pub(crate) inbox: Inbox,
-}
-
-/// Builds the openraft configuration for a replica. A witness never campaigns, because it has no data to serve.
-fn config(settings: &Settings, replica: u64) -> Result<Arc<Config>, String> {
-    let config = Config {
-        cluster_name: "marigraph".to_owned(),
-        heartbeat_interval: settings.heartbeat_ms,
-        election_timeout_min: settings.election_min_ms,
-        election_timeout_max: settings.election_max_ms,
-        install_snapshot_timeout: 600_000,
-        snapshot_policy: SnapshotPolicy::Never,
-        max_in_snapshot_log_to_keep: 0,
-        purge_batch_size: 1,
-        max_payload_entries: 64,
-        enable_elect: !is_witness(replica),
-        enable_pre_vote: Some(true),
-        enable_leader_restore: Some(restores_leaders()),
-        allow_log_reversion: Some(true),
-        ..Config::default()
-    };
-    config.validate().map(Arc::new).map_err(|error| error.to_string())
-}
-
-/// Returns whether a restarted leader resumes leading without an election. This is always false outside of tests: after
-/// a power loss, the leader would reuse the ids of lost entries, and the replicas would silently diverge.
-fn restores_leaders() -> bool {
-    #[cfg(test)]
-    return crate::tests::simulation::rules::Rule::LeadersStartAsFollowers.is_broken();
-    #[cfg(not(test))]
-    false
+    pub(crate) unsynced: Arc<UnsyncedMarker>,
+    pub(crate) inbox: SnapshotInbox,
 }
 
 impl Group {
     /// Starts a replica. A sole voter campaigns immediately, because no other replica can be the leader.
-    pub(crate) async fn start(parts: Parts, settings: &Settings) -> io::Result<Arc<Self>> {
-        let Parts { id, replica, store, machine, network, suspicion, inbox } = parts;
-        let config = config(settings, replica).map_err(io::Error::other)?;
+    pub(crate) async fn start(parts: GroupParts, settings: &Settings) -> io::Result<Arc<Self>> {
+        let GroupParts { id, replica, store, machine, network, unsynced: suspicion, inbox } = parts;
+        let config = build_config(settings, replica).map_err(io::Error::other)?;
         // A replica that has never voted has not granted any lease.
         let state = store.log().state();
         let lease_ms = if state.vote.is_none() { 0 } else { settings.election_max_ms };
-        let transfers = Arc::new(Transfers::new(settings.move_bytes_per_second));
+        let transfers = Arc::new(SnapshotTransfers::new(settings.move_bytes_per_second));
         let lease = Duration::from_millis(settings.election_max_ms * LEASE_PERCENT / 100);
-        let gate = Arc::new(Gate::new(
+        let gate = Arc::new(WitnessGate::new(
             replica,
-            Patience {
-                first: Duration::from_millis(settings.heartbeat_ms),
-                silence: lease,
-                standstill: Duration::from_millis(settings.leader_wait_ms / 2),
+            GateTimeouts {
+                first_response: Duration::from_millis(settings.heartbeat_ms),
+                no_response: lease,
+                no_progress: Duration::from_millis(settings.leader_wait_ms / 2),
             },
         ));
         let (log, waking) = (store.log().clone(), Arc::new(AtomicBool::new(false)));
-        let links =
-            Links { group: id, network, transfers: transfers.clone(), gate: gate.clone(), log, waking: waking.clone() };
-        let raft =
-            Raft::new(replica, config, links, store.clone(), Machine(machine)).await.map_err(io::Error::other)?;
+        let links = ConnectionFactory {
+            group: id,
+            network,
+            transfers: transfers.clone(),
+            gate: gate.clone(),
+            log,
+            waking: waking.clone(),
+        };
+        let raft = Raft::new(replica, config, links, store.clone(), MachineAdapter(machine))
+            .await
+            .map_err(io::Error::other)?;
         let quiescence = Arc::new(Quiescence::new(raft.clone(), settings, lease, waking));
         let (metrics, weak) = (raft.metrics(), Arc::downgrade(&quiescence));
-        gate.watch_by(Box::new(move || weak.upgrade().and_then(|quiet| View::of(&metrics.borrow_watched(), &quiet))));
+        gate.set_view_source(Box::new(move || {
+            weak.upgrade().and_then(|quiet| LeaderView::from_metrics(&metrics.borrow_watched(), &quiet))
+        }));
         let group = Arc::new(Self {
             id,
             replica,
@@ -188,8 +168,8 @@ impl Group {
             lease,
             quiescence,
             votes_from: Instant::now() + Duration::from_millis(lease_ms),
-            suspicion,
-            votes_for: Mutex::new(None),
+            unsynced: suspicion,
+            vote_floor: Mutex::new(None),
             inbox,
             transfers,
             role_ms: AtomicI64::new(0),
@@ -197,7 +177,7 @@ impl Group {
             #[cfg(test)]
             gate,
         });
-        group.campaign_if_alone().await?;
+        group.campaign_if_sole_voter().await?;
         group.wait_for_old_leases();
         Ok(group)
     }
@@ -205,7 +185,7 @@ impl Group {
     /// Delays this replica's own campaigns while a previous leader may still hold its lease. A sole voter does not
     /// wait.
     fn wait_for_old_leases(self: &Arc<Self>) {
-        if self.alone() || self.votes_from <= Instant::now() {
+        if self.is_sole_voter() || self.votes_from <= Instant::now() {
             return;
         }
         self.raft.runtime_config().elect(false);
@@ -213,7 +193,7 @@ impl Group {
         tokio::spawn(async move {
             tokio::time::sleep_until(until).await;
             if let Some(group) = group.upgrade()
-                && !group.suspicion.is_suspect()
+                && !group.unsynced.is_set()
             {
                 group.allow_campaigns();
             }
@@ -230,22 +210,22 @@ impl Group {
     /// The first replica initializes immediately. The others do so in turn, and only if they have received no entry by
     /// then. All propose the same membership, but each would campaign with its own first entry, so a late one would
     /// only depose the leader.
-    pub(crate) async fn found(self: &Arc<Self>, members: BTreeMap<u64, Member>, before: u32) -> io::Result<()> {
+    pub(crate) async fn bootstrap(self: &Arc<Self>, members: BTreeMap<u64, Member>, before: u32) -> io::Result<()> {
         if self.store.log().state().vote.is_some() {
             return self.initialize(members).await;
         }
         if before == 0 {
             self.initialize(members).await?;
-            if !self.alone() {
+            if !self.is_sole_voter() {
                 self.campaign_first();
             }
             return Ok(());
         }
         let group = Arc::downgrade(self);
         tokio::spawn(async move {
-            tokio::time::sleep(FOUND_LATER * before).await;
+            tokio::time::sleep(BOOTSTRAP_STAGGER * before).await;
             if let Some(group) = group.upgrade()
-                && group.last().is_none()
+                && group.last_position().is_none()
                 && let Err(error) = group.initialize(members).await
             {
                 tracing::warn!(group = %group.id, %error, "could not initialize a new Raft group on this dnode");
@@ -262,15 +242,15 @@ impl Group {
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
             Err(error) => return Err(io::Error::other(error)),
         }
-        self.campaign_if_alone().await
+        self.campaign_if_sole_voter().await
     }
 
-    async fn campaign_if_alone(&self) -> io::Result<()> {
-        if self.alone() {
+    async fn campaign_if_sole_voter(&self) -> io::Result<()> {
+        if self.is_sole_voter() {
             self.raft.runtime_config().elect(true);
             return self.raft.trigger().elect(false).await.map_err(io::Error::other);
         }
-        if self.suspicion.is_suspect() {
+        if self.unsynced.is_set() {
             self.raft.runtime_config().elect(false);
         }
         Ok(())
@@ -295,74 +275,78 @@ impl Group {
     }
 
     /// Returns whether this replica is the only voter.
-    pub(crate) fn alone(&self) -> bool {
+    pub(crate) fn is_sole_voter(&self) -> bool {
         self.raft.voter_ids().eq([self.replica])
     }
 
     /// Wakes a quiescent leader and waits for its lease, without which openraft rejects new entries.
-    async fn wake_for_write(&self) -> Result<(), Lost> {
+    async fn wake_for_write(&self) -> Result<(), ProposeError> {
         self.quiescence.wake_leader();
         if self.quiescence.awaits_lease() {
-            Box::pin(self.barrier()).await?;
+            Box::pin(self.read_barrier()).await?;
         }
         Ok(())
     }
 
     /// Proposes a log entry. The proposals of one caller keep their order. An error means that nothing was proposed.
-    pub(crate) async fn propose(&self, command: Bytes) -> Result<Pending, Lost> {
+    pub(crate) async fn propose(&self, command: Bytes) -> Result<PendingProposal, ProposeError> {
         self.wake_for_write().await?;
         let (responder, answer) = ProgressResponder::complete_only();
         match self.raft.client_write_ff(Command(command), Some(responder)).await {
-            Ok(()) => Ok(Pending(answer)),
-            Err(fatal) => Err(Lost::Stopped(fatal.to_string())),
+            Ok(()) => Ok(PendingProposal(answer)),
+            Err(fatal) => Err(ProposeError::Stopped(fatal.to_string())),
         }
     }
 
     /// Waits for the result of a proposal, and returns its log index and the state machine's answer.
     ///
     /// A slow proposal is awaited past `deadline` as long as a quorum responds. Without a quorum the wait could last
-    /// forever, so after `deadline` it fails with [`Lost::Unknown`].
-    pub(crate) async fn answer_to(&self, pending: Pending, deadline: Instant) -> Result<(u64, Answer), Lost> {
-        let mut answer = std::pin::pin!(pending.answer());
+    /// forever, so after `deadline` it fails with [`ProposeError::Unknown`].
+    pub(crate) async fn await_proposal(
+        &self,
+        pending: PendingProposal,
+        deadline: Instant,
+    ) -> Result<(u64, ApplyResult), ProposeError> {
+        let mut answer = std::pin::pin!(pending.wait());
         let mut look = deadline;
         loop {
             match tokio::time::timeout_at(look, &mut answer).await {
                 // Do not acknowledge: the final archive segment contains only what was applied before the shutdown
                 // began.
                 Ok(Ok(_)) if self.stopping.load(Ordering::Acquire) => {
-                    return Err(Lost::Unknown("the replica has stopped".to_owned()));
+                    return Err(ProposeError::Unknown("the replica has stopped".to_owned()));
                 }
                 Ok(answer) => return answer,
-                Err(_) if self.is_heard() => look = Instant::now() + self.lease,
-                Err(_) => return Err(Lost::Unknown("no quorum of the replicas is reachable".to_owned())),
+                Err(_) if self.has_quorum_contact() => look = Instant::now() + self.lease,
+                Err(_) => return Err(ProposeError::Unknown("no quorum of the replicas is reachable".to_owned())),
             }
         }
     }
 
     /// Returns whether this replica is the leader and a quorum has responded recently.
-    fn is_heard(&self) -> bool {
+    fn has_quorum_contact(&self) -> bool {
         let metrics = self.raft.metrics();
         let acked = metrics.borrow_watched().last_quorum_acked;
-        self.alone() || acked.is_some_and(|acked| openraft::Instant::elapsed(&*acked) < self.lease * 2)
+        self.is_sole_voter() || acked.is_some_and(|acked| openraft::Instant::elapsed(&*acked) < self.lease * 2)
     }
 
     /// Waits until this replica has applied everything that was committed before the call, and returns that read index.
     /// Fails unless this replica is the leader.
-    pub(crate) async fn barrier(&self) -> Result<u64, Lost> {
+    pub(crate) async fn read_barrier(&self) -> Result<u64, ProposeError> {
         self.quiescence.wake_leader();
         let option = LinearizerOption::new(Some(self.lease), true).with_wait_timeout(self.lease);
         match self.raft.ensure_linearizable(option).await {
             Ok(read) => Ok(read.index()),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
-                Err(Lost::NotLeader(forward.leader_node))
+                Err(ProposeError::NotLeader(forward.leader_node))
             }
-            Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => Err(Lost::NotLeader(None)),
-            Err(RaftError::Fatal(fatal)) => Err(Lost::Stopped(fatal.to_string())),
+            Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => Err(ProposeError::NotLeader(None)),
+            Err(RaftError::Fatal(fatal)) => Err(ProposeError::Stopped(fatal.to_string())),
         }
     }
 
     /// Waits until this replica has applied `index`. Returns `false` if that takes longer than `limit`.
-    pub(crate) async fn applied(&self, index: u64, limit: Duration) -> bool {
+    pub(crate) async fn wait_applied(&self, index: u64, limit: Duration) -> bool {
         self.raft.wait(Some(limit)).applied_index_at_least(Some(index), "applied").await.is_ok()
     }
 
@@ -372,12 +356,12 @@ impl Group {
     }
 
     /// Returns whether the replica is running, which means neither stopped nor halted by a disk failure.
-    pub(crate) fn running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         self.raft.metrics().borrow_watched().running_state.is_ok()
     }
 
     /// Returns the fatal error that stopped the replica, if any, and whether it was a panic in openraft.
-    pub(crate) fn fatal(&self) -> Option<(String, bool)> {
+    pub(crate) fn fatal_error(&self) -> Option<(String, bool)> {
         let state = self.raft.metrics().borrow_watched().running_state.clone();
         state.err().map(|fatal| (fatal.to_string(), matches!(fatal, openraft::errors::Fatal::Panicked)))
     }
@@ -393,10 +377,10 @@ impl Group {
     /// Returns the replica's role for display: `leader`, `follower`, `candidate`, `learner`, `offline`, `arb` for a
     /// witness, or `unsynced` while the unsynced marker is set.
     pub(crate) fn role(&self) -> &'static str {
-        if !self.running() {
+        if !self.is_running() {
             return "offline";
         }
-        if self.suspicion.is_suspect() && !self.alone() {
+        if self.unsynced.is_set() && !self.is_sole_voter() {
             return "unsynced";
         }
         if is_witness(self.replica) {
@@ -422,12 +406,12 @@ impl Group {
     }
 
     /// Records `now_ms` as the time of the last role change.
-    pub(crate) fn role_changed(&self, now_ms: i64) {
+    pub(crate) fn record_role_change(&self, now_ms: i64) {
         self.role_ms.store(now_ms, Ordering::Relaxed);
     }
 
     /// Notifies openraft that the state machine has flushed to disk, so that the log up to that state can be purged.
-    pub(crate) async fn flushed(&self) -> io::Result<()> {
+    pub(crate) async fn notify_flushed(&self) -> io::Result<()> {
         self.raft.trigger().snapshot().await.map_err(io::Error::other)
     }
 
@@ -442,16 +426,16 @@ impl Group {
     /// Changes the membership, provided that it still equals `seen`. Fails unless this replica is the leader.
     ///
     /// A change of voters goes through joint consensus, during which [`Members::joint`] is true.
-    pub(crate) async fn change(&self, change: Change, seen: &Members) -> io::Result<()> {
+    pub(crate) async fn change_membership(&self, change: MembershipChange, seen: &Members) -> io::Result<()> {
         use openraft::ChangeMembers;
         let (change, retain) = match change {
-            Change::Follow(members) => (ChangeMembers::AddNodes(members), false),
-            Change::AddVoters(voters) => (ChangeMembers::AddVoterIds(voters), true),
-            Change::Voters(voters) => (ChangeMembers::ReplaceAllVoters(voters), false),
-            Change::FollowersOnly(voters) => (ChangeMembers::RemoveVoters(voters), true),
-            Change::Rename(moved) => (ChangeMembers::SetNodes(moved), true),
-            Change::Forget(gone) => (ChangeMembers::RemoveNodes(gone), false),
-            Change::Finish => (ChangeMembers::AddVoterIds(BTreeSet::new()), false),
+            MembershipChange::AddLearners(members) => (ChangeMembers::AddNodes(members), false),
+            MembershipChange::AddVoters(voters) => (ChangeMembers::AddVoterIds(voters), true),
+            MembershipChange::SetVoters(voters) => (ChangeMembers::ReplaceAllVoters(voters), false),
+            MembershipChange::DemoteVoters(voters) => (ChangeMembers::RemoveVoters(voters), true),
+            MembershipChange::SetEndpoints(moved) => (ChangeMembers::SetNodes(moved), true),
+            MembershipChange::RemoveLearners(gone) => (ChangeMembers::RemoveNodes(gone), false),
+            MembershipChange::FinishJoint => (ChangeMembers::AddVoterIds(BTreeSet::new()), false),
         };
         self.wake_for_write().await.map_err(|lost| io::Error::other(format!("{lost:?}")))?;
         let still = openraft::Precondition::LastMembershipLogId { last_membership_log_id: seen.at };
@@ -480,13 +464,13 @@ impl Group {
     }
 
     /// Returns the dnodes and endpoints of the voters.
-    pub(crate) fn voting(&self) -> Vec<Member> {
+    pub(crate) fn voting_members(&self) -> Vec<Member> {
         let voters = self.voters();
         self.members().into_iter().filter(|(id, _)| voters.contains(id)).map(|(_, member)| member).collect()
     }
 
     /// Returns the dnodes and endpoints of all other replicas.
-    pub(crate) fn others(&self) -> Vec<Member> {
+    pub(crate) fn other_members(&self) -> Vec<Member> {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
         let nodes = metrics.membership_config.membership().nodes();
@@ -508,13 +492,13 @@ impl Group {
     }
 
     /// Returns the time since each replica last responded. Only the leader has this information.
-    pub(crate) fn heard(&self) -> BTreeMap<u64, Duration> {
+    pub(crate) fn contact_ages(&self) -> BTreeMap<u64, Duration> {
         self.quiescence.contact_ages(&self.raft.metrics().borrow_watched())
     }
 
     /// Returns the responsive replicas that lag this leader by at most `entries` entries. A witness is delayed on
     /// purpose, so its lag is ignored.
-    pub(crate) fn caught_up(&self, entries: u64) -> BTreeSet<u64> {
+    pub(crate) fn caught_up_replicas(&self, entries: u64) -> BTreeSet<u64> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let last = metrics.last_log_index.unwrap_or(0);
@@ -528,7 +512,7 @@ impl Group {
     }
 
     /// Handles a Raft message from another replica, and returns the encoded response.
-    pub(crate) async fn answer(&self, call: RaftCall) -> io::Result<Vec<u8>> {
+    pub(crate) async fn handle_call(&self, call: RaftCall) -> io::Result<Vec<u8>> {
         if self.stopping.load(Ordering::Acquire) {
             return Err(io::Error::other("the replica is shutting down"));
         }
@@ -538,9 +522,9 @@ impl Group {
                 let response = self.raft.append_entries(decode(&rpc)?).await.map_err(failed)?;
                 encode(&response)
             }
-            RaftCall::Vote(rpc) => encode(&self.vote(decode(&rpc)?, false).await?),
-            RaftCall::PreVote(rpc) => encode(&self.vote(decode(&rpc)?, true).await?),
-            RaftCall::Transfer(_) if self.suspicion.is_suspect() || is_witness(self.replica) => {
+            RaftCall::Vote(rpc) => encode(&self.handle_vote(decode(&rpc)?, false).await?),
+            RaftCall::PreVote(rpc) => encode(&self.handle_vote(decode(&rpc)?, true).await?),
+            RaftCall::Transfer(_) if self.unsynced.is_set() || is_witness(self.replica) => {
                 return Err(io::Error::other(
                     "cannot transfer leadership to a witness or to a replica that may have lost unsynced entries",
                 ));
@@ -550,21 +534,24 @@ impl Group {
                 encode(&answer)
             }
             RaftCall::SnapshotPart(part) => {
-                self.inbox.take(&part)?;
+                self.inbox.receive_part(&part)?;
                 encode(&())
             }
             RaftCall::SnapshotInstall { transfer, vote, meta, parts } => {
                 let (vote, meta): (Vote, SnapshotMeta) = (decode(&vote)?, decode(&meta)?);
                 let snapshot = match parts {
-                    0 => Snapshot::Ids,
-                    _ => Snapshot::Received(Received::new(self.inbox.complete(transfer, parts)?, self.store.clone())),
+                    0 => Snapshot::MetadataOnly,
+                    _ => Snapshot::Received(ReceivedSnapshot::new(
+                        self.inbox.complete(transfer, parts)?,
+                        self.store.clone(),
+                    )),
                 };
-                self.give_way_to(vote, meta.last_log_id).await?;
-                let snapshot = Described { meta, snapshot };
+                self.truncate_conflicts(vote, meta.last_log_id).await?;
+                let snapshot = SnapshotWithMeta { meta, snapshot };
                 let response = self.raft.install_full_snapshot(vote, snapshot).await.map_err(io::Error::other)?;
                 encode(&response.vote)
             }
-            RaftCall::Standing => return Ok(self.standing()),
+            RaftCall::Standing => return Ok(self.encode_log_status()),
             RaftCall::LastLogId => encode(&self.raft.is_leader().then(|| self.store.log().state().last).flatten()),
         };
         Ok(bytes.to_vec())
@@ -575,14 +562,14 @@ impl Group {
     /// openraft would instead truncate from the last entry known to be committed, which is far back after a restart. A
     /// crash before the snapshot is installed would then lose acknowledged entries. Simulating an empty append from the
     /// leader truncates only the conflicting entries.
-    async fn give_way_to(&self, vote: Vote, last: Option<LogId>) -> io::Result<()> {
+    async fn truncate_conflicts(&self, vote: Vote, last: Option<LogId>) -> io::Result<()> {
         let says = AppendEntriesRequest { vote, prev_log_id: last, entries: Vec::new(), leader_commit: None };
         self.raft.append_entries(says).await.map(drop).map_err(io::Error::other)
     }
 
     /// Allows this replica, although it is marked unsynced, to vote for candidates whose log reaches `end`.
-    pub(super) fn vote_from(&self, end: Option<LogId>) {
-        *self.votes_for.lock() = Some(end);
+    pub(super) fn set_vote_floor(&self, end: Option<LogId>) {
+        *self.vote_floor.lock() = Some(end);
     }
 
     /// Starts an election if a pre-vote shows that a quorum would vote for this replica.
@@ -593,11 +580,11 @@ impl Group {
     /// Handles a vote request, or a pre-vote request if `before` is set.
     ///
     /// A replica that has just started refuses the vote. So does an unsynced replica, unless the candidate has all
-    /// entries that it may have lost (see `parley.rs`).
-    async fn vote(&self, request: VoteRequest<Types>, before: bool) -> io::Result<VoteResponse<Types>> {
-        let lacks = || self.votes_for.lock().is_none_or(|end| request.last_log_id < end);
+    /// entries that it may have lost (see `recovery_election.rs`).
+    async fn handle_vote(&self, request: VoteRequest<Types>, before: bool) -> io::Result<VoteResponse<Types>> {
+        let lacks = || self.vote_floor.lock().is_none_or(|end| request.last_log_id < end);
         let is_led = !request.leadership_transfer && self.quiescence.has_live_leader();
-        if is_led || (self.suspicion.is_suspect() && lacks()) || Instant::now() < self.votes_from {
+        if is_led || (self.unsynced.is_set() && lacks()) || Instant::now() < self.votes_from {
             let vote = self.raft.metrics().borrow_watched().vote;
             return Ok(VoteResponse::new(vote, None, false));
         }
@@ -606,15 +593,15 @@ impl Group {
         let answer = answer.map_err(io::Error::other)?;
         // The candidate cannot win, but this replica may, so campaign now instead of waiting for the election timeout.
         // This has no effect while the leader is still in contact.
-        if before && end < answer.last_log_id && !is_witness(self.replica) && !self.suspicion.is_suspect() {
+        if before && end < answer.last_log_id && !is_witness(self.replica) && !self.unsynced.is_set() {
             self.campaign().await?;
         }
         Ok(answer)
     }
 
     /// Returns whether this replica may have lost unsynced entries that it had acknowledged.
-    pub(crate) fn is_suspect(&self) -> bool {
-        self.suspicion.is_suspect()
+    pub(crate) fn is_unsynced(&self) -> bool {
+        self.unsynced.is_set()
     }
 
     /// Returns the id and location of the leader, if it is known and is another replica.
@@ -656,31 +643,31 @@ impl Group {
     }
 
     /// Returns the position of the last entry in the log.
-    pub(crate) fn last(&self) -> Option<storage::wal::Position> {
+    pub(crate) fn last_position(&self) -> Option<storage::wal::Position> {
         self.store.log().state().last
     }
 
     /// Disables the witness gate, so that tests can show that this is unsafe.
     #[cfg(test)]
-    pub(crate) fn remove_gate(&self) {
-        self.gate.gone.store(true, Ordering::Release);
+    pub(crate) fn disable_witness_gate(&self) {
+        self.gate.disabled.store(true, Ordering::Release);
     }
 
     /// Returns the position of the last purged entry.
     #[cfg(test)]
-    pub(crate) fn purged(&self) -> Option<storage::wal::Position> {
+    pub(crate) fn last_purged(&self) -> Option<storage::wal::Position> {
         self.raft.metrics().borrow_watched().purged.as_ref().map(super::types::position)
     }
 }
 
-impl Pending {
+impl PendingProposal {
     /// Waits for the proposal's log index and the state machine's answer.
-    pub(crate) async fn answer(self) -> Result<(u64, Answer), Lost> {
+    pub(crate) async fn wait(self) -> Result<(u64, ApplyResult), ProposeError> {
         match self.0.await {
             Ok(Ok(response)) => Ok((response.log_id.index, response.data)),
-            Ok(Err(ClientWriteError::ForwardToLeader(forward))) => Err(Lost::NotLeader(forward.leader_node)),
-            Ok(Err(error)) => Err(Lost::Unknown(error.to_string())),
-            Err(_) => Err(Lost::Unknown("the replica stopped before the entry was applied".to_owned())),
+            Ok(Err(ClientWriteError::ForwardToLeader(forward))) => Err(ProposeError::NotLeader(forward.leader_node)),
+            Ok(Err(error)) => Err(ProposeError::Unknown(error.to_string())),
+            Err(_) => Err(ProposeError::Unknown("the replica stopped before the entry was applied".to_owned())),
         }
     }
 }

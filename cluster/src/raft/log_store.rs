@@ -44,16 +44,16 @@ pub(crate) struct LogStore {
     log: GroupLog,
     policy: Arc<RwLock<FsyncPolicy>>,
     /// The index of the last entry that all readers of the log have consumed.
-    floor: Arc<AtomicU64>,
-    kept: Arc<Mutex<Kept>>,
+    reader_watermark: Arc<AtomicU64>,
+    retention: Arc<Mutex<LogRetention>>,
 }
 
 /// Tracks the entries that are retained although Raft no longer needs them.
 #[derive(Debug, Default)]
-struct Kept {
+struct LogRetention {
     /// The position through which openraft has purged.
-    unneeded: Option<Position>,
-    /// The reference count for the guards of [`LogStore::hold`]. Nothing is purged while a guard exists.
+    raft_purged: Option<Position>,
+    /// The reference count for the guards of [`LogStore::block_purge`]. Nothing is purged while a guard exists.
     holds: Arc<()>,
 }
 
@@ -61,33 +61,33 @@ impl LogStore {
     /// Opens the log of group `id`. `policy` determines when an entry counts as persisted.
     pub(crate) fn open(wal: &Wal, id: VgroupId, policy: FsyncPolicy) -> Result<Self, Halt> {
         let (policy, floor) = (Arc::new(RwLock::new(policy)), Arc::new(AtomicU64::new(u64::MAX)));
-        Ok(Self { wal: wal.clone(), log: wal.group(id)?, policy, floor, kept: Arc::default() })
+        Ok(Self { wal: wal.clone(), log: wal.group(id)?, policy, reader_watermark: floor, retention: Arc::default() })
     }
 
     /// Makes the log retain all entries after the index in `floor`, for its readers.
-    pub(crate) fn keeping(self, floor: Arc<AtomicU64>) -> Self {
+    pub(crate) fn with_reader_watermark(self, floor: Arc<AtomicU64>) -> Self {
         #[cfg(test)]
-        if crate::tests::simulation::rules::Rule::LogIsKeptForReaders.is_broken() {
+        if crate::tests::simulation::rules::SafetyRule::LogIsKeptForReaders.is_broken() {
             return self;
         }
-        Self { floor, ..self }
+        Self { reader_watermark: floor, ..self }
     }
 
     /// Prevents purging until the returned guard is dropped.
-    pub(crate) fn hold(&self) -> Arc<()> {
-        Arc::clone(&self.kept.lock().holds)
+    pub(crate) fn block_purge(&self) -> Arc<()> {
+        Arc::clone(&self.retention.lock().holds)
     }
 
     /// Purges the entries that neither Raft nor a reader needs. Returns the number of entries that are retained only
     /// for readers.
     pub(crate) fn trim(&self) -> Result<u64, Halt> {
-        let kept = self.kept.lock();
-        let Some(unneeded) = kept.unneeded else { return Ok(0) };
+        let kept = self.retention.lock();
+        let Some(unneeded) = kept.raft_purged else { return Ok(0) };
         let upto = match self.log.position_at(unneeded.index) {
             // A snapshot has replaced this log. Purge regardless of readers, so that the log has no gap.
             found if found != Some(unneeded) => Some(unneeded),
             _ if Arc::strong_count(&kept.holds) > 1 => None,
-            _ => self.log.position_at(self.floor.load(Ordering::Acquire).min(unneeded.index)),
+            _ => self.log.position_at(self.reader_watermark.load(Ordering::Acquire).min(unneeded.index)),
         };
         let purged = || self.log.state().purged.map(|purged| purged.index);
         if let Some(upto) = upto.filter(|upto| Some(upto.index) > purged()) {
@@ -97,8 +97,8 @@ impl LogStore {
     }
 
     /// Purges the entries that are retained only for readers.
-    pub(crate) fn let_go(&self) -> Result<(), Halt> {
-        self.kept.lock().unneeded.map_or(Ok(()), |unneeded| self.log.purge(unneeded))
+    pub(crate) fn purge_retained(&self) -> Result<(), Halt> {
+        self.retention.lock().raft_purged.map_or(Ok(()), |unneeded| self.log.purge(unneeded))
     }
 
     /// Syncs the log. Fails if the synced log does not reach `position`.
@@ -123,7 +123,7 @@ impl LogStore {
     /// Durably saves an encoded vote, in the form that [`GroupState::vote`] returns.
     ///
     /// [`GroupState::vote`]: storage::wal::GroupState::vote
-    pub(crate) async fn put_vote(&self, vote: bytes::Bytes) -> io::Result<()> {
+    pub(crate) async fn save_encoded_vote(&self, vote: bytes::Bytes) -> io::Result<()> {
         let (done, saved) = tokio::sync::oneshot::channel();
         self.log.save_vote(vote, Box::new(move |result| drop(done.send(result))));
         saved.await.unwrap_or(Err(Halt::Closed)).map_err(io::Error::from)
@@ -142,11 +142,11 @@ impl LogStore {
     /// Reads the entries in `from..to`, up to about `bytes_max` bytes of payload.
     pub(super) fn read(&self, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let records = self.log.read(from..to, bytes_max).map_err(io::Error::from)?;
-        records.into_iter().map(entry).collect()
+        records.into_iter().map(record_to_entry).collect()
     }
 }
 
-fn record(entry: Entry) -> Record {
+fn entry_to_record(entry: Entry) -> Record {
     let (kind, payload) = match entry.payload {
         EntryPayload::Blank => (BLANK, bytes::Bytes::new()),
         EntryPayload::Normal(Command(payload)) => (NORMAL, payload),
@@ -155,7 +155,7 @@ fn record(entry: Entry) -> Record {
     Record { position: position(&entry.log_id), kind, payload }
 }
 
-fn entry(record: Record) -> io::Result<Entry> {
+fn record_to_entry(record: Record) -> io::Result<Entry> {
     let payload = match record.kind {
         BLANK => EntryPayload::Blank,
         NORMAL => EntryPayload::Normal(Command(record.payload)),
@@ -169,7 +169,7 @@ fn entry(record: Record) -> io::Result<Entry> {
 }
 
 /// Converts a range to its inclusive start and exclusive end.
-fn ends<RB: RangeBounds<u64>>(range: &RB) -> (u64, u64) {
+fn half_open_bounds<RB: RangeBounds<u64>>(range: &RB) -> (u64, u64) {
     let from = match range.start_bound() {
         Bound::Included(index) => *index,
         Bound::Excluded(index) => index + 1,
@@ -188,7 +188,7 @@ impl RaftLogReader<Types> for LogStore {
         &mut self,
         range: RB,
     ) -> io::Result<Vec<Entry>> {
-        let (from, to) = ends(&range);
+        let (from, to) = half_open_bounds(&range);
         self.read(from, to, usize::MAX)
     }
 
@@ -197,8 +197,8 @@ impl RaftLogReader<Types> for LogStore {
     }
 
     /// Reads entries for replication. Returns none if `start` has been purged, which can happen to a replication task
-    /// that is about to be replaced; `Link` then ends that task. Returning later entries would leave a gap in the
-    /// follower's log.
+    /// that is about to be replaced; `ReplicaConnection` then ends that task. Returning later entries would leave a gap
+    /// in the follower's log.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let entries = self.read(start, end, SEND_BYTES_MAX)?;
         let begins = entries.first().is_some_and(|first| first.index() == start);
@@ -210,7 +210,7 @@ impl RaftLogReader<Types> for LogStore {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let (from, to) = ends(&range);
+        let (from, to) = half_open_bounds(&range);
         let store = self.clone();
         futures::stream::unfold((from, false), move |(next, failed)| {
             let chunk = if failed || next >= to { Ok(Vec::new()) } else { store.read(next, to, READ_BYTES_MAX) };
@@ -243,7 +243,7 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        self.put_vote(encode(vote)).await
+        self.save_encoded_vote(encode(vote)).await
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
@@ -251,7 +251,7 @@ impl RaftLogStorage<Types> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let records: Vec<Record> = entries.into_iter().map(record).collect();
+        let records: Vec<Record> = entries.into_iter().map(entry_to_record).collect();
         if records.is_empty() {
             callback.io_completed(Ok(()));
             return Ok(());
@@ -267,7 +267,7 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
-        self.kept.lock().unneeded = Some(position(&upto));
+        self.retention.lock().raft_purged = Some(position(&upto));
         self.trim().map(drop).map_err(io::Error::from)
     }
 }

@@ -13,13 +13,13 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 
 use super::network::Snapshot;
-use super::types::{Answer, LogId, Payload, SnapshotMeta, StoredMembership, Types};
+use super::types::{ApplyResult, LogId, Payload, SnapshotMeta, StoredMembership, Types};
 
 /// A snapshot together with its metadata.
-pub(crate) type Described = openraft::type_config::alias::SnapshotOf<Types, Snapshot>;
+pub(crate) type SnapshotWithMeta = openraft::type_config::alias::SnapshotOf<Types, Snapshot>;
 
 /// The interval between checks of whether a stalled state machine can accept entries again.
-const LOOK_FOR_ROOM: Duration = Duration::from_millis(5);
+const STALL_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The state of one replica, which results from applying its group's log.
 #[async_trait]
@@ -29,18 +29,18 @@ pub(crate) trait StateMachine: Send + Sync {
 
     /// Returns whether a command can be applied without waiting for the disk. Such a wait would block one of the
     /// runtime threads that the whole process shares.
-    fn has_room(&self) -> io::Result<bool> {
+    fn has_capacity(&self) -> io::Result<bool> {
         Ok(true)
     }
 
     /// Applies the next entry.
-    fn apply(&self, id: LogId, payload: Payload) -> io::Result<Answer>;
+    fn apply(&self, id: LogId, payload: Payload) -> io::Result<ApplyResult>;
 
     /// Returns the newest existing snapshot, if there is one.
-    fn snapshot(&self) -> io::Result<Option<Described>>;
+    fn snapshot(&self) -> io::Result<Option<SnapshotWithMeta>>;
 
     /// Returns a snapshot of the applied state, and creates one if necessary.
-    async fn make_snapshot(&self) -> io::Result<Described>;
+    async fn make_snapshot(&self) -> io::Result<SnapshotWithMeta>;
 
     /// Replaces the state with a snapshot from another replica.
     async fn install(&self, meta: &SnapshotMeta, snapshot: Snapshot) -> io::Result<()>;
@@ -48,17 +48,17 @@ pub(crate) trait StateMachine: Send + Sync {
 
 /// Adapts a [`StateMachine`] to openraft's traits.
 #[derive(Clone)]
-pub(crate) struct Machine(pub(crate) Arc<dyn StateMachine>);
+pub(crate) struct MachineAdapter(pub(crate) Arc<dyn StateMachine>);
 
-impl RaftSnapshotBuilder<Types> for Machine {
+impl RaftSnapshotBuilder<Types> for MachineAdapter {
     type SnapshotData = Snapshot;
 
-    async fn build_snapshot(&mut self) -> io::Result<Described> {
+    async fn build_snapshot(&mut self) -> io::Result<SnapshotWithMeta> {
         self.0.make_snapshot().await
     }
 }
 
-impl RaftStateMachine<Types> for Machine {
+impl RaftStateMachine<Types> for MachineAdapter {
     type SnapshotData = Snapshot;
     type SnapshotBuilder = Self;
 
@@ -71,8 +71,8 @@ impl RaftStateMachine<Types> for Machine {
         S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + OptionalSend,
     {
         while let Some((entry, responder)) = entries.try_next().await? {
-            while matches!(entry.payload, EntryPayload::Normal(_)) && !self.0.has_room()? {
-                tokio::time::sleep(LOOK_FOR_ROOM).await;
+            while matches!(entry.payload, EntryPayload::Normal(_)) && !self.0.has_capacity()? {
+                tokio::time::sleep(STALL_POLL_INTERVAL).await;
             }
             let answer = self.0.apply(entry.log_id, entry.payload)?;
             if let Some(responder) = responder {
@@ -90,7 +90,7 @@ impl RaftStateMachine<Types> for Machine {
         self.0.install(meta, snapshot).await
     }
 
-    async fn get_current_snapshot(&mut self) -> io::Result<Option<Described>> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotWithMeta>> {
         self.0.snapshot()
     }
 }

@@ -1,19 +1,20 @@
 //! The Raft layer, and the only module that uses openraft. It implements openraft's log store on the shared write-ahead
 //! log and openraft's network on `peers`. The rest of the crate uses Raft through [`group::Group`].
 
-mod alone;
-mod gate;
+mod config;
+mod force_membership;
 pub(crate) mod group;
-mod heir;
-pub(crate) mod inbox;
+mod leader_transfer;
 pub(crate) mod log_store;
 pub(crate) mod machine;
 pub(crate) mod network;
-pub(crate) mod parley;
-pub(crate) mod quiet;
+pub(crate) mod quiescence;
+pub(crate) mod recovery_election;
+pub(crate) mod snapshot_inbox;
 pub(crate) mod types;
+mod witness_gate;
 
-pub(crate) use parley::end_of;
+pub(crate) use recovery_election::decode_log_end;
 
 #[cfg(test)]
 mod tests;

@@ -24,15 +24,15 @@ use serde::de::DeserializeOwned;
 use storage::wal::GroupLog;
 use tokio::time::Instant;
 
-use super::gate::Gate;
 use super::log_store::LogStore;
 use super::types::{Command, LogId, Member, SnapshotMeta, Types, Vote};
+use super::witness_gate::WitnessGate;
 use crate::codec::{decode, encode};
-use crate::peers::{Heartbeat, Network, PART_BYTES, RaftCall, Request, Response, SnapshotPart};
-use crate::world::blocking;
+use crate::peers::{Heartbeat, Network, RaftCall, Request, Response, SNAPSHOT_PART_BYTES, SnapshotPart};
+use crate::world::run_blocking;
 
 /// A heartbeat with a shorter timeout than this is sent immediately instead of being batched.
-const GATHER_TTL_MIN: Duration = Duration::from_millis(100);
+const BATCHING_TTL_MIN: Duration = Duration::from_millis(100);
 
 /// The contents of a snapshot, for any kind of group.
 #[derive(Clone)]
@@ -42,19 +42,19 @@ pub(crate) enum Snapshot {
     /// A vnode, which writes a checkpoint only when the snapshot is sent.
     Vnode(Arc<dyn Checkpoint>),
     /// Files received from the leader.
-    Received(Received),
+    Received(ReceivedSnapshot),
     /// No contents besides the metadata. Used for a witness.
-    Ids,
+    MetadataOnly,
 }
 
 /// Snapshot files received from the leader. The state machine that installs them takes ownership of the directory.
 #[derive(Clone)]
-pub(crate) struct Received {
+pub(crate) struct ReceivedSnapshot {
     directory: PathBuf,
     log: LogStore,
 }
 
-impl Received {
+impl ReceivedSnapshot {
     pub(crate) fn new(directory: PathBuf, log: LogStore) -> Self {
         Self { directory, log }
     }
@@ -63,7 +63,7 @@ impl Received {
     ///
     /// Any truncation for this snapshot must be durable before its files are. A log that continues after the snapshot
     /// with entries of an older term cannot be reopened.
-    pub(crate) async fn directory(self) -> std::io::Result<PathBuf> {
+    pub(crate) async fn sync_and_take_directory(self) -> std::io::Result<PathBuf> {
         self.log.sync().await?;
         Ok(self.directory)
     }
@@ -72,16 +72,16 @@ impl Received {
 /// State that can be written to a directory as a snapshot.
 pub(crate) trait Checkpoint: Send + Sync {
     /// Writes a checkpoint to a new directory, and returns the directory and the snapshot metadata.
-    fn make(&self, transfer: u64) -> std::io::Result<(PathBuf, SnapshotMeta)>;
+    fn write_checkpoint(&self, transfer: u64) -> std::io::Result<(PathBuf, SnapshotMeta)>;
 }
 
 /// Creates the connections from one replica to the other replicas of its group.
 #[derive(Clone)]
-pub(crate) struct Links {
+pub(crate) struct ConnectionFactory {
     pub(crate) group: VgroupId,
     pub(crate) network: Arc<dyn Network>,
-    pub(crate) transfers: Arc<Transfers>,
-    pub(super) gate: Arc<Gate>,
+    pub(crate) transfers: Arc<SnapshotTransfers>,
+    pub(super) gate: Arc<WitnessGate>,
     pub(super) log: GroupLog,
     /// Set while a request waits for a previously quiescent leader to renew its lease.
     pub(super) waking: Arc<AtomicBool>,
@@ -89,47 +89,47 @@ pub(crate) struct Links {
 
 /// Tracks and rate-limits the snapshots that one replica is sending.
 #[derive(Debug)]
-pub(crate) struct Transfers {
+pub(crate) struct SnapshotTransfers {
     /// The rate limit for each snapshot. 0 means no limit.
     bytes_per_second: u64,
-    under_way: Mutex<BTreeMap<u64, (u64, u64)>>,
+    in_progress: Mutex<BTreeMap<u64, (u64, u64)>>,
 }
 
-impl Transfers {
+impl SnapshotTransfers {
     /// Creates a tracker with a rate limit for each snapshot. 0 means no limit.
     pub(crate) fn new(bytes_per_second: u64) -> Self {
-        Self { bytes_per_second, under_way: Mutex::new(BTreeMap::new()) }
+        Self { bytes_per_second, in_progress: Mutex::new(BTreeMap::new()) }
     }
 
     /// Returns the total bytes and the sent bytes of each snapshot in progress, by receiving replica.
-    pub(crate) fn under_way(&self) -> BTreeMap<u64, (u64, u64)> {
-        self.under_way.lock().clone()
+    pub(crate) fn in_progress(&self) -> BTreeMap<u64, (u64, u64)> {
+        self.in_progress.lock().clone()
     }
 }
 
-/// A snapshot transfer in progress. Dropping it removes it from [`Transfers`].
-struct Transfer<'a> {
-    transfers: &'a Transfers,
+/// A snapshot transfer in progress. Dropping it removes it from [`SnapshotTransfers`].
+struct OutgoingTransfer<'a> {
+    transfers: &'a SnapshotTransfers,
     replica: u64,
     number: u64,
     start: Instant,
 }
 
-impl Drop for Transfer<'_> {
+impl Drop for OutgoingTransfer<'_> {
     fn drop(&mut self) {
-        self.transfers.under_way.lock().remove(&self.replica);
+        self.transfers.in_progress.lock().remove(&self.replica);
     }
 }
 
-impl<'a> Transfer<'a> {
-    fn begin(transfers: &'a Transfers, replica: u64, number: u64, bytes: u64) -> Self {
-        transfers.under_way.lock().insert(replica, (bytes, 0));
+impl<'a> OutgoingTransfer<'a> {
+    fn begin(transfers: &'a SnapshotTransfers, replica: u64, number: u64, bytes: u64) -> Self {
+        transfers.in_progress.lock().insert(replica, (bytes, 0));
         Self { transfers, replica, number, start: Instant::now() }
     }
 
     /// Records sent bytes, and sleeps if the rate limit is exceeded.
-    async fn sent(&self, bytes: u64) {
-        let done = match self.transfers.under_way.lock().get_mut(&self.replica) {
+    async fn record_sent(&self, bytes: u64) {
+        let done = match self.transfers.in_progress.lock().get_mut(&self.replica) {
             Some((_, done)) => {
                 *done += bytes;
                 *done
@@ -144,57 +144,58 @@ impl<'a> Transfer<'a> {
 }
 
 /// A connection from one replica to another replica of its group.
-pub(crate) struct Link {
+pub(crate) struct ReplicaConnection {
     group: VgroupId,
     replica: u64,
     endpoint: String,
     network: Arc<dyn Network>,
-    transfers: Arc<Transfers>,
+    transfers: Arc<SnapshotTransfers>,
     /// The number of parts sent of the current snapshot. A connection sends one snapshot at a time.
-    pieces: AtomicU64,
-    gate: Arc<Gate>,
-    /// The last time at which the witness had all entries that it was allowed to have; see [`Gate::pass`].
-    told: Option<Instant>,
+    parts_sent: AtomicU64,
+    gate: Arc<WitnessGate>,
+    /// The last time at which the witness had all entries that it was allowed to have; see
+    /// [`WitnessGate::wait_until_sendable`].
+    witness_caught_up_at: Option<Instant>,
     log: GroupLog,
     /// Whether this connection is used only for heartbeats.
-    beats: bool,
-    /// Set while a previously quiescent leader renews its lease; see [`Links::waking`].
+    heartbeats_only: bool,
+    /// Set while a previously quiescent leader renews its lease; see [`ConnectionFactory::waking`].
     waking: Arc<AtomicBool>,
 }
 
-impl RaftNetworkFactory<Types> for Links {
-    type Network = Link;
+impl RaftNetworkFactory<Types> for ConnectionFactory {
+    type Network = ReplicaConnection;
 
-    async fn new_client(&mut self, target: u64, node: &Member) -> Link {
+    async fn new_client(&mut self, target: u64, node: &Member) -> ReplicaConnection {
         let Self { group, network, transfers, gate, log, waking } = self.clone();
         let (endpoint, pieces) = (node.endpoint.clone(), AtomicU64::new(0));
-        Link {
+        ReplicaConnection {
             group,
             replica: target,
             endpoint,
             network,
             transfers,
-            pieces,
+            parts_sent: pieces,
             gate,
-            told: None,
+            witness_caught_up_at: None,
             log,
-            beats: false,
+            heartbeats_only: false,
             waking,
         }
     }
 
-    async fn new_heartbeat_client(&mut self, target: u64, node: &Member) -> Link {
-        Link { beats: true, ..self.new_client(target, node).await }
+    async fn new_heartbeat_client(&mut self, target: u64, node: &Member) -> ReplicaConnection {
+        ReplicaConnection { heartbeats_only: true, ..self.new_client(target, node).await }
     }
 }
 
-impl Link {
+impl ReplicaConnection {
     async fn call<Answer: DeserializeOwned>(&self, call: RaftCall) -> Result<Answer, Unreachable<Types>> {
         let request = Request::Raft { group: self.group, replica: self.replica, call };
-        self.read(self.network.call(&self.endpoint, request).await)
+        self.decode_response(self.network.call(&self.endpoint, request).await)
     }
 
-    fn read<Answer: DeserializeOwned>(
+    fn decode_response<Answer: DeserializeOwned>(
         &self,
         answer: Result<Response, crate::peers::Unreachable>,
     ) -> Result<Answer, Unreachable<Types>> {
@@ -218,43 +219,48 @@ impl Link {
     }
 
     /// Sends all files of a snapshot, and then asks the replica to install it.
-    async fn send(&self, vote: Vote, meta: SnapshotMeta, snapshot: Snapshot) -> Result<Vote, Unreachable<Types>> {
+    async fn send_snapshot(
+        &self,
+        vote: Vote,
+        meta: SnapshotMeta,
+        snapshot: Snapshot,
+    ) -> Result<Vote, Unreachable<Types>> {
         let transfer = rand::random::<u64>();
-        self.pieces.store(0, Ordering::Relaxed);
+        self.parts_sent.store(0, Ordering::Relaxed);
         if is_witness(self.replica) {
-            self.gate.pass(meta.last_log_id.as_ref().map_or(0, |last| last.index), &mut None).await;
-            let (vote, meta) = (bytes_of(&vote), bytes_of(&meta));
+            self.gate.wait_until_sendable(meta.last_log_id.as_ref().map_or(0, |last| last.index), &mut None).await;
+            let (vote, meta) = (encode_to_vec(&vote), encode_to_vec(&meta));
             return self.call(RaftCall::SnapshotInstall { transfer, vote, meta, parts: 0 }).await;
         }
         let failed = |error: std::io::Error| Unreachable::new(&error);
         let meta = match snapshot {
             Snapshot::Catalog(bytes) => {
-                let sending = Transfer::begin(&self.transfers, self.replica, transfer, bytes.len() as u64);
+                let sending = OutgoingTransfer::begin(&self.transfers, self.replica, transfer, bytes.len() as u64);
                 self.send_bytes(&sending, "catalog", &bytes).await?;
                 meta
             }
             Snapshot::Vnode(source) => {
-                let made = blocking(move || source.make(transfer)).await;
+                let made = run_blocking(move || source.write_checkpoint(transfer)).await;
                 let (directory, meta) = made.map_err(|error| failed(std::io::Error::other(error)))?.map_err(failed)?;
                 let sent = self.send_directory(transfer, &directory).await;
                 let _ = std::fs::remove_dir_all(&directory);
                 sent?;
                 meta
             }
-            Snapshot::Received(_) | Snapshot::Ids => {
+            Snapshot::Received(_) | Snapshot::MetadataOnly => {
                 return Err(Unreachable::from_string("cannot forward a received snapshot to another replica"));
             }
         };
-        let (vote, meta) = (bytes_of(&vote), bytes_of(&meta));
-        let parts = self.pieces.load(Ordering::Relaxed);
+        let (vote, meta) = (encode_to_vec(&vote), encode_to_vec(&meta));
+        let parts = self.parts_sent.load(Ordering::Relaxed);
         self.call(RaftCall::SnapshotInstall { transfer, vote, meta, parts }).await
     }
 
     async fn send_directory(&self, transfer: u64, directory: &Path) -> Result<(), Unreachable<Types>> {
         let failed = |error: std::io::Error| Unreachable::new(&error);
-        let files = files_below(directory).map_err(failed)?;
+        let files = list_files(directory).map_err(failed)?;
         let sizes = files.iter().map(|path| path.metadata().map_or(0, |metadata| metadata.len()));
-        let sending = Transfer::begin(&self.transfers, self.replica, transfer, sizes.sum());
+        let sending = OutgoingTransfer::begin(&self.transfers, self.replica, transfer, sizes.sum());
         for path in files {
             let name = path.strip_prefix(directory).map_err(|error| failed(std::io::Error::other(error)))?;
             let file = std::fs::File::open(&path).map_err(failed)?;
@@ -265,7 +271,7 @@ impl Link {
 
     async fn send_file(
         &self,
-        sending: &Transfer<'_>,
+        sending: &OutgoingTransfer<'_>,
         name: &str,
         file: &std::fs::File,
     ) -> Result<(), Unreachable<Types>> {
@@ -274,7 +280,7 @@ impl Link {
         let length = file.metadata().map_err(failed)?.len();
         let mut offset = 0;
         loop {
-            let size = usize::try_from(length - offset).unwrap_or(PART_BYTES).min(PART_BYTES);
+            let size = usize::try_from(length - offset).unwrap_or(SNAPSHOT_PART_BYTES).min(SNAPSHOT_PART_BYTES);
             let mut bytes = vec![0; size];
             file.read_exact_at(&mut bytes, offset).map_err(failed)?;
             self.send_part(sending, name, offset, bytes).await?;
@@ -285,9 +291,14 @@ impl Link {
         }
     }
 
-    async fn send_bytes(&self, sending: &Transfer<'_>, name: &str, bytes: &[u8]) -> Result<(), Unreachable<Types>> {
+    async fn send_bytes(
+        &self,
+        sending: &OutgoingTransfer<'_>,
+        name: &str,
+        bytes: &[u8],
+    ) -> Result<(), Unreachable<Types>> {
         let mut offset = 0;
-        for chunk in bytes.chunks(PART_BYTES) {
+        for chunk in bytes.chunks(SNAPSHOT_PART_BYTES) {
             self.send_part(sending, name, offset, chunk.to_vec()).await?;
             offset += chunk.len() as u64;
         }
@@ -296,22 +307,22 @@ impl Link {
 
     async fn send_part(
         &self,
-        sending: &Transfer<'_>,
+        sending: &OutgoingTransfer<'_>,
         file: &str,
         offset: u64,
         bytes: Vec<u8>,
     ) -> Result<(), Unreachable<Types>> {
         let (checksum, size) = (crc32c::crc32c(&bytes), bytes.len() as u64);
-        let number = self.pieces.fetch_add(1, Ordering::Relaxed);
+        let number = self.parts_sent.fetch_add(1, Ordering::Relaxed);
         let part = SnapshotPart { transfer: sending.number, file: file.to_owned(), offset, bytes, checksum, number };
         self.call::<()>(RaftCall::SnapshotPart(part)).await?;
-        sending.sent(size).await;
+        sending.record_sent(size).await;
         Ok(())
     }
 }
 
 /// Lists all files under a directory, sorted so that every transfer uses the same order.
-fn files_below(directory: &Path) -> std::io::Result<Vec<PathBuf>> {
+fn list_files(directory: &Path) -> std::io::Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     let mut open = vec![directory.to_owned()];
     while let Some(directory) = open.pop() {
@@ -330,15 +341,15 @@ fn files_below(directory: &Path) -> std::io::Result<Vec<PathBuf>> {
 
 /// Returns whether an encoded [`RaftCall::Append`] contains entries, rather than being a heartbeat.
 #[cfg(test)]
-pub(crate) fn brings_entries(append: &[u8]) -> bool {
+pub(crate) fn append_has_entries(append: &[u8]) -> bool {
     decode::<AppendEntriesRequest<Types>>(append).is_ok_and(|append| !append.entries.is_empty())
 }
 
-fn bytes_of<T: Serialize>(value: &T) -> Vec<u8> {
+fn encode_to_vec<T: Serialize>(value: &T) -> Vec<u8> {
     encode(value).to_vec()
 }
 
-impl RaftNetworkV2<Types> for Link {
+impl RaftNetworkV2<Types> for ReplicaConnection {
     type SnapshotData = Snapshot;
 
     async fn append_entries(
@@ -349,25 +360,25 @@ impl RaftNetworkV2<Types> for Link {
         if is_witness(self.replica)
             && let Some(last) = rpc.entries.last().map(|entry| entry.log_id.index)
         {
-            self.gate.pass(last, &mut self.told).await;
+            self.gate.wait_until_sendable(last, &mut self.witness_caught_up_at).await;
             for entry in &mut rpc.entries {
                 if let EntryPayload::Normal(command) = &mut entry.payload {
                     *command = Command(Bytes::new());
                 }
             }
         }
-        if !self.beats && rpc.entries.is_empty() && self.is_purged_after(rpc.prev_log_id.as_ref()) {
+        if !self.heartbeats_only && rpc.entries.is_empty() && self.is_purged_after(rpc.prev_log_id.as_ref()) {
             return Err(NetworkError::from_string(
                 "the next entries have been purged and are only available in a snapshot",
             )
             .into());
         }
-        let append = bytes_of(&rpc);
-        if !self.beats || option.hard_ttl() < GATHER_TTL_MIN || self.waking.load(Ordering::Acquire) {
+        let append = encode_to_vec(&rpc);
+        if !self.heartbeats_only || option.hard_ttl() < BATCHING_TTL_MIN || self.waking.load(Ordering::Acquire) {
             return Ok(self.call(RaftCall::Append(append)).await?);
         }
         let heartbeat = Heartbeat { group: self.group, replica: self.replica, append };
-        Ok(self.read(self.network.beat(&self.endpoint, heartbeat).await)?)
+        Ok(self.decode_response(self.network.send_heartbeat(&self.endpoint, heartbeat).await)?)
     }
 
     async fn vote(
@@ -375,7 +386,7 @@ impl RaftNetworkV2<Types> for Link {
         rpc: VoteRequest<Types>,
         _option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        Ok(self.call(RaftCall::Vote(bytes_of(&rpc))).await?)
+        Ok(self.call(RaftCall::Vote(encode_to_vec(&rpc))).await?)
     }
 
     async fn pre_vote(
@@ -383,7 +394,7 @@ impl RaftNetworkV2<Types> for Link {
         rpc: VoteRequest<Types>,
         _option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        Ok(self.call(RaftCall::PreVote(bytes_of(&rpc))).await?)
+        Ok(self.call(RaftCall::PreVote(encode_to_vec(&rpc))).await?)
     }
 
     async fn full_snapshot(
@@ -393,7 +404,7 @@ impl RaftNetworkV2<Types> for Link {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        let sending = Box::pin(self.send(vote, snapshot.meta, snapshot.snapshot));
+        let sending = Box::pin(self.send_snapshot(vote, snapshot.meta, snapshot.snapshot));
         match select(sending, Box::pin(cancel)).await {
             Either::Left((vote, _)) => Ok(SnapshotResponse::new(vote?)),
             Either::Right((closed, _)) => Err(closed.into()),
@@ -405,6 +416,6 @@ impl RaftNetworkV2<Types> for Link {
         request: TransferLeaderRequest<Types>,
         _option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
-        Ok(self.call(RaftCall::Transfer(bytes_of(&request))).await?)
+        Ok(self.call(RaftCall::Transfer(encode_to_vec(&request))).await?)
     }
 }

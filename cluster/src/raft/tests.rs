@@ -15,36 +15,37 @@ use openraft::{RaftNetworkV2, StorageError};
 use storage::files::SimulatedFiles;
 use storage::wal::{Position, Record, Wal, WalSettings};
 
-use super::gate::{Gate, Patience};
 use super::log_store::LogStore;
-use super::machine::Machine;
-use super::network::{Links, Received, Transfers};
+use super::machine::MachineAdapter;
+use super::network::{ConnectionFactory, ReceivedSnapshot, SnapshotTransfers};
 use super::types::{Member, Types, Vote, log_id};
+use super::witness_gate::{GateTimeouts, WitnessGate};
 use crate::mnode;
 use crate::peers::local::LocalNetwork;
 
 /// Builds log stores with the given sync policy.
 struct Builder(FsyncPolicy);
 
-impl StoreBuilder<Types, LogStore, Machine, Wal> for Builder {
-    async fn build(&self) -> Result<(Wal, LogStore, Machine), StorageError<Types>> {
+impl StoreBuilder<Types, LogStore, MachineAdapter, Wal> for Builder {
+    async fn build(&self) -> Result<(Wal, LogStore, MachineAdapter), StorageError<Types>> {
         let settings = WalSettings { segment_bytes: 1 << 16, ..WalSettings::default() };
         let (wal, _) = Wal::open(Arc::new(SimulatedFiles::new()), settings).expect("an empty log opens");
         let store = LogStore::open(&wal, VgroupId(2), self.0).expect("an empty group opens");
-        let machine = mnode::Machine::open(Arc::new(SimulatedFiles::new()), None).expect("an empty catalog opens");
-        Ok((wal, store, Machine(Arc::new(machine))))
+        let machine =
+            mnode::CatalogMachine::open(Arc::new(SimulatedFiles::new()), None).expect("an empty catalog opens");
+        Ok((wal, store, MachineAdapter(Arc::new(machine))))
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_log_store_passes_the_suite_of_openraft() {
+async fn log_store_passes_openraft_suite() {
     for policy in [FsyncPolicy::Always, FsyncPolicy::Never] {
         Suite::test_all(Builder(policy)).await.unwrap_or_else(|error| panic!("{policy:?}: {error}"));
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_truncated_does_not_come_back_with_a_power_loss() {
+async fn truncation_survives_power_loss() {
     let at = |index| Position { term: 3, node: 1, index };
     let files = SimulatedFiles::new();
     let (wal, _) = Wal::open(Arc::new(files.clone()), WalSettings::default()).expect("opens");
@@ -60,23 +61,31 @@ async fn what_was_truncated_does_not_come_back_with_a_power_loss() {
     while files.counts().0 == writes {
         tokio::time::sleep(std::time::Duration::from_millis(1)).await;
     }
-    let received = Received::new("snapshot".into(), store);
-    received.directory().await.expect("synced");
+    let received = ReceivedSnapshot::new("snapshot".into(), store);
+    received.sync_and_take_directory().await.expect("synced");
     files.crash_machine_hard();
     let (wal, _) = Wal::open(Arc::new(files), WalSettings::default()).expect("opens");
     assert_eq!(wal.group(VgroupId(2)).expect("opens").state().last, Some(at(50)));
 }
 
 #[tokio::test]
-async fn a_stream_whose_next_entries_are_purged_ends_and_heartbeats_go_on() {
+async fn purged_entries_end_replication_stream_but_not_heartbeats() {
     let at = |index| Position { term: 3, node: 1, index };
     let (wal, _) = Wal::open(Arc::new(SimulatedFiles::new()), WalSettings::default()).expect("opens");
     let log = wal.group(VgroupId(2)).expect("opens");
     log.purge(at(10)).expect("purged");
-    let patience = Patience { first: Duration::ZERO, silence: Duration::ZERO, standstill: Duration::ZERO };
-    let (gate, transfers) = (Arc::new(Gate::new(1, patience)), Arc::new(Transfers::new(0)));
+    let patience =
+        GateTimeouts { first_response: Duration::ZERO, no_response: Duration::ZERO, no_progress: Duration::ZERO };
+    let (gate, transfers) = (Arc::new(WitnessGate::new(1, patience)), Arc::new(SnapshotTransfers::new(0)));
     let waking = Arc::default();
-    let mut links = Links { group: VgroupId(2), network: LocalNetwork::new().at("here"), transfers, gate, log, waking };
+    let mut links = ConnectionFactory {
+        group: VgroupId(2),
+        network: LocalNetwork::new().interface("here"),
+        transfers,
+        gate,
+        log,
+        waking,
+    };
     let nobody = Member::default();
     let mut results = Vec::new();
     for previous in [9, 10] {

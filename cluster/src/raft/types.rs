@@ -4,20 +4,20 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use model::DnodeId;
-use model::catalog::Defined;
-use model::command::Applied;
+use model::catalog::CatalogOutcome;
+use model::command::ApplyOutcome;
 use serde::{Deserialize, Serialize};
 use storage::wal::Position;
 
 use crate::codec::encode;
-use crate::peers::Refusal;
+use crate::peers::RemoteError;
 
 openraft::declare_raft_types!(
     /// The openraft type configuration for all groups. The mnode group and the vgroups differ only in the contents of
     /// their commands.
     pub(crate) Types:
         D = Command,
-        R = Answer,
+        R = ApplyResult,
         NodeId = u64,
         Node = Member,
 );
@@ -94,17 +94,17 @@ impl<'de> Deserialize<'de> for Command {
 
 /// The result of applying a log entry, which is returned to the proposer.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Answer {
+pub(crate) enum ApplyResult {
     /// No result: the entry was blank or a membership change.
     Nothing,
     /// The result of a vgroup entry.
-    Applied(Applied),
+    Applied(ApplyOutcome),
     /// The result of an mnode group entry.
-    Defined(Result<Defined, Refusal>),
+    Defined(Result<CatalogOutcome, RemoteError>),
 }
 
 /// Encodes the initial membership of a group in which all `members` are voters.
-pub(crate) fn founding(members: BTreeMap<u64, Member>) -> Bytes {
+pub(crate) fn encode_initial_membership(members: BTreeMap<u64, Member>) -> Bytes {
     let voters = members.keys().copied().collect();
     encode(&Membership::new(vec![voters], members).expect("every voter is a member"))
 }

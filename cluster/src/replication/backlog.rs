@@ -6,22 +6,22 @@
 
 use model::pair::Direction;
 use model::replication::ReplicationChange;
-use model::{Catalog, Result, VgroupId, level};
+use model::{Catalog, Result, VgroupId, feature_level};
 use storage::vnode::Cursor;
 
-use super::note_of;
+use super::format_error_line;
 use super::source::ReplicationSource;
-use crate::catalog::pairs::abandoned;
-use crate::catalog::split::gone;
-use crate::vgroup::{Replica, failed};
+use crate::catalog::replication::abandoned;
+use crate::catalog::split::vgroup_gone_error;
+use crate::vgroup::{Replica, halt_to_error};
 
 /// The number of maintenance rounds without progress after which a link is abandoned. This is a minute by default.
-const PATIENCE_ROUNDS: u32 = 60;
+const STALLED_ROUNDS_MAX: u32 = 60;
 
 /// The progress of a replication link for which a vnode must still retain deletes. Two equal samples mean that the link
 /// has stalled.
 #[derive(PartialEq)]
-struct Position {
+struct LinkProgressSample {
     link: u64,
     reached: u64,
     /// The cursor that the sink last requested in a round of several pages.
@@ -32,30 +32,31 @@ impl ReplicationSource {
     /// Returns whether a vgroup retains more deletes for the partner cluster than `replica_deletes_max` allows.
     pub(super) fn is_backlogged(&self, catalog: &Catalog, replica: &Replica) -> bool {
         let limit = usize::try_from(self.context.settings.replica_deletes_max).unwrap_or(usize::MAX);
-        catalog.level >= level::PAIR_CHECKS && replica.shard.vnode().is_ok_and(|vnode| vnode.backlog_exceeds(limit))
+        catalog.level >= feature_level::PAIR_CHECKS
+            && replica.shard.vnode().is_ok_and(|vnode| vnode.backlog_exceeds(limit))
     }
 
     /// Waits for a while, and then abandons those links of a backlogged vgroup that made no progress.
     pub(super) async fn limit_backlog(&self, vgroup: VgroupId) -> Result<()> {
         let before = self.lagging_links(vgroup)?;
-        tokio::time::sleep(self.context.tick() * PATIENCE_ROUNDS).await;
+        tokio::time::sleep(self.context.job_interval() * STALLED_ROUNDS_MAX).await;
         for position in self.lagging_links(vgroup)?.into_iter().filter(|position| before.contains(position)) {
             tracing::warn!(%vgroup, "abandoning a replication link: too many deletes are retained for it");
-            self.changes.change_pairs(ReplicationChange::Abandon(position.link)).await?;
+            self.changes.change_replication(ReplicationChange::Abandon(position.link)).await?;
         }
         Ok(())
     }
 
-    fn lagging_links(&self, id: VgroupId) -> Result<Vec<Position>> {
+    fn lagging_links(&self, id: VgroupId) -> Result<Vec<LinkProgressSample>> {
         let catalog = self.context.catalog();
-        let vgroup = catalog.vgroups.get(&id).ok_or_else(|| gone(id))?;
-        let Some(pairing) = self.vnodes.own(id)?.shard.vnode().map_err(failed)?.pairing() else {
+        let vgroup = catalog.vgroups.get(&id).ok_or_else(|| vgroup_gone_error(id))?;
+        let Some(pairing) = self.vnodes.require_replica(id)?.shard.vnode().map_err(halt_to_error)?.pairing() else {
             return Ok(Vec::new());
         };
         let position = |direction, cursor| {
-            let flow = pairing.flow(direction)?;
-            let reached = flow.reached(vgroup.hashes());
-            (reached <= pairing.horizon).then_some(Position { link: flow.link, reached, cursor })
+            let flow = pairing.link(direction)?;
+            let reached = flow.reached_version(vgroup.hashes());
+            (reached <= pairing.horizon).then_some(LinkProgressSample { link: flow.link, reached, cursor })
         };
         let is_down = catalog.inbound(vgroup.database).is_some_and(|own| own.stopped || !own.notes.is_empty());
         let inbound = position(Direction::In, None).filter(|_| is_down);
@@ -68,6 +69,6 @@ impl ReplicationSource {
 pub(super) fn abandoned_subscribers(catalog: &Catalog) -> impl Iterator<Item = String> {
     catalog.databases.values().filter_map(|database| {
         let error = abandoned::check(catalog, catalog.outbound(database.id)?.link).err()?;
-        Some(format!("the subscriber of \"{}\" is interrupted: {}", database.name, note_of(&error)))
+        Some(format!("the subscriber of \"{}\" is interrupted: {}", database.name, format_error_line(&error)))
     })
 }

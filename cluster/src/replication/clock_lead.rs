@@ -2,18 +2,18 @@
 //! clock has left behind.
 
 use model::command::{COUNTER_BITS, Operation};
-use model::pair::Pair;
+use model::pair::ReplicationOp;
 use model::{Result, VgroupId, error};
 use storage::entry::Item;
-use storage::vnode::Pairing;
+use storage::vnode::ReplicationState;
 
-use super::link_requests::{Inquiry, LinkState, Party};
+use super::link_requests::{ClusterHandle, DatabaseRequest, LinkState};
 use super::links::LinkManager;
-use crate::catalog::pairs::links;
+use crate::catalog::replication::inbound_links;
 
 /// The maximum lead of the partner cluster's clock over the local one. For that long, its writes win over all local
 /// writes.
-const AHEAD_MAX_MS: i64 = 60_000;
+const CLOCK_LEAD_MAX_MS: i64 = 60_000;
 
 const fn version_ms(version: u64) -> i64 {
     (version >> COUNTER_BITS) as i64
@@ -22,13 +22,13 @@ const fn version_ms(version: u64) -> i64 {
 impl LinkManager {
     /// Rejects a version from the partner cluster that is too far in the future. `role` is the partner's role in the
     /// link, for the message. If the vnode's own versions are already in the future, the limit counts from those.
-    pub(super) fn check_clock(&self, version: u64, own: &Pairing, role: &str) -> Result<()> {
-        let (now_ms, own_ms) = (self.context.time_ms() - self.clock.ahead_ms().min(0), version_ms(own.latest));
-        let limit_ms = if own_ms > now_ms + AHEAD_MAX_MS { own_ms } else { now_ms } + AHEAD_MAX_MS;
+    pub(super) fn check_clock_lead(&self, version: u64, own: &ReplicationState, role: &str) -> Result<()> {
+        let (now_ms, own_ms) = (self.context.wall_clock_ms() - self.clock.ahead_ms().min(0), version_ms(own.latest));
+        let limit_ms = if own_ms > now_ms + CLOCK_LEAD_MAX_MS { own_ms } else { now_ms } + CLOCK_LEAD_MAX_MS;
         if version_ms(version) <= limit_ms {
             return Ok(());
         }
-        let seconds = AHEAD_MAX_MS / 1_000;
+        let seconds = CLOCK_LEAD_MAX_MS / 1_000;
         Err(error!(
             ObjectNotInPrerequisiteState,
             "the {role} has written at a time more than {seconds} s ahead of the other cluster's clock"
@@ -40,20 +40,21 @@ impl LinkManager {
     /// version that any of them has. Returns the notices for the client.
     pub(super) async fn accept_clock_lead(&self, replica: &str) -> Result<Vec<String>> {
         let (catalog, mut notes) = (self.context.catalog(), Vec::new());
-        let databases: Vec<_> = links(&catalog, replica).filter_map(|(id, _)| catalog.database_by_id(id)).collect();
+        let databases: Vec<_> =
+            inbound_links(&catalog, replica).filter_map(|(id, _)| catalog.database_by_id(id)).collect();
         for database in databases {
-            let (parties, mut version) = (Party::both(self, database.id).await?, 0);
+            let (parties, mut version) = (ClusterHandle::local_and_source(self, database.id).await?, 0);
             for party in &parties {
-                let state: LinkState = party.ask(Inquiry::Links).await?;
+                let state: LinkState = party.request(DatabaseRequest::Links).await?;
                 version = state.vgroups.iter().map(|vgroup| vgroup.clock).fold(version, u64::max);
             }
-            let (name, lead_ms) = (&database.name, version_ms(version) - self.context.time_ms());
-            if lead_ms <= AHEAD_MAX_MS {
+            let (name, lead_ms) = (&database.name, version_ms(version) - self.context.wall_clock_ms());
+            if lead_ms <= CLOCK_LEAD_MAX_MS {
                 notes.push(format!("database \"{name}\" is not ahead of this cluster's clock"));
                 continue;
             }
             for party in &parties {
-                party.ask::<()>(Inquiry::AcceptLead(version)).await?;
+                party.request::<()>(DatabaseRequest::AcceptLead(version)).await?;
             }
             notes.push(format!("both clusters accepted a clock lead of {} s for database \"{name}\"", lead_ms / 1_000));
         }
@@ -61,8 +62,13 @@ impl LinkManager {
     }
 
     /// Advances the clock of a vgroup that this dnode leads to `version`.
-    pub(crate) async fn accept_lead(&self, vgroup: VgroupId, version: u64) -> Result<()> {
-        let replica = self.aligned(vgroup).await?;
-        self.write_pair(&replica, &[Item::Other(&Operation::Pair(Pair::AcceptLead(version)))], version).await
+    pub(crate) async fn advance_vgroup_clock(&self, vgroup: VgroupId, version: u64) -> Result<()> {
+        let replica = self.reconcile_links(vgroup).await?;
+        self.write_link_entry(
+            &replica,
+            &[Item::Other(&Operation::Replication(ReplicationOp::AcceptClockLead(version)))],
+            version,
+        )
+        .await
     }
 }

@@ -5,33 +5,33 @@ use std::sync::Arc;
 
 use model::catalog::{CatalogChange, Database};
 use model::options::DatabaseOptions;
-use model::replication::{Action, Alteration, Mode, Order, Replica, ReplicationChange, Url};
-use model::{Catalog, DatabaseId, Error, Result, SqlState, error, fail, level};
+use model::replication::{Action, Alteration, Mode, Replica, ReplicationChange, ReplicationCommand, Url};
+use model::{Catalog, DatabaseId, Error, Result, SqlState, error, fail, feature_level};
 
-use super::link_setup::OppositeStep;
-use super::partner::Greeting;
-use super::protocol::{Question, Talk};
-use super::takeover::PlainTables;
-use super::{ReplicationService, note_of};
-use crate::catalog::pairs::join::Schema;
-use crate::catalog::pairs::{STOPPED_IN_COPY, alter, ended, links, no_replica};
+use super::link_setup::ReverseReplicaStep;
+use super::partner::SourceDescription;
+use super::protocol::{SourceClient, SourceRequest};
+use super::takeover::PlainTableOwnership;
+use super::{ReplicationService, format_error_line};
 use crate::catalog::recovery::standby;
+use crate::catalog::replication::schema_mapping::SourceSchema;
+use crate::catalog::replication::{STOPPED_IN_COPY, alter, inbound_links, link_ended_error, unknown_replica_error};
 
 /// The interval in seconds between checks for new databases, if CREATE REPLICA lists none.
-const NEW_DATABASES_S: u32 = 1_800;
+const DISCOVERY_INTERVAL_S: u32 = 1_800;
 
 /// The databases in which a site keeps its own monitoring data. They are replicated only if listed explicitly.
 const LOCAL_DATABASES: [&str; 2] = ["audit", "log"];
 
 /// Returns whether a replica that discovers new databases should replicate `database`.
-pub(super) fn is_wanted(replica: &Replica, database: &str) -> bool {
-    !replica.unwanted.contains(database) && !LOCAL_DATABASES.contains(&database)
+pub(super) fn should_replicate(replica: &Replica, database: &str) -> bool {
+    !replica.excluded.contains(database) && !LOCAL_DATABASES.contains(&database)
 }
 
 /// Returns the databases of a replica that are in `names`, or all of them if `names` is empty, each with the id of its
 /// link.
-fn chosen(catalog: &Catalog, replica: &str, names: &[String]) -> Vec<(Arc<Database>, u64)> {
-    let all = links(catalog, replica)
+fn select_links(catalog: &Catalog, replica: &str, names: &[String]) -> Vec<(Arc<Database>, u64)> {
+    let all = inbound_links(catalog, replica)
         .filter_map(|(id, inbound)| Some((Arc::clone(catalog.database_by_id(id)?), inbound.link)));
     all.filter(|(database, _)| names.is_empty() || names.contains(&database.name)).collect()
 }
@@ -44,7 +44,7 @@ pub(super) fn replica_names(catalog: &Catalog) -> Vec<String> {
 
 /// Returns the first default replica name, normally a letter, that is not used in this cluster and not `in_use` in the
 /// partner cluster.
-pub(super) fn free_name(catalog: &Catalog, in_use: &[String]) -> String {
+pub(super) fn unused_replica_name(catalog: &Catalog, in_use: &[String]) -> String {
     let own = replica_names(catalog);
     let mut letters = ('a'..='z').map(String::from).chain((27..).map(|number: u32| format!("r{number}")));
     letters.find(|name| !own.contains(name) && !in_use.contains(name)).unwrap_or_default()
@@ -54,14 +54,14 @@ pub(super) fn free_name(catalog: &Catalog, in_use: &[String]) -> String {
 fn unknown_replica(catalog: &Catalog, name: &str) -> Error {
     let mut subscribers = catalog.replication.pairs.values().filter_map(|paired| paired.outbound.as_ref());
     match subscribers.find(|outbound| outbound.replica == name) {
-        Some(outbound) => no_replica(name)
+        Some(outbound) => unknown_replica_error(name)
             .with_hint(format!("The replica belongs to the sink {}: run the statement there", outbound.sink)),
-        None => no_replica(name),
+        None => unknown_replica_error(name),
     }
 }
 
 /// Returns a replica definition with default options.
-pub(super) fn unnamed(url: Url, cluster: u64) -> Replica {
+pub(super) fn default_replica(url: Url, cluster: u64) -> Replica {
     let (source, sink, unwanted) = Default::default();
     Replica {
         url,
@@ -71,7 +71,7 @@ pub(super) fn unnamed(url: Url, cluster: u64) -> Replica {
         mode: Mode::Async,
         users: false,
         new_databases_s: 0,
-        unwanted,
+        excluded: unwanted,
         stopped: false,
         note: None,
     }
@@ -79,24 +79,26 @@ pub(super) fn unnamed(url: Url, cluster: u64) -> Replica {
 
 impl ReplicationService {
     /// Executes a replication statement, and returns the notices for the client.
-    pub(crate) async fn replicate(&self, order: Order) -> Result<Vec<String>> {
-        self.may_pair()?;
+    pub(crate) async fn execute_replication_command(&self, order: ReplicationCommand) -> Result<Vec<String>> {
+        self.check_can_replicate()?;
         let catalog = self.router.refresh().await?;
         match order {
-            Order::Create { name, url, databases, options } => {
+            ReplicationCommand::Create { name, url, databases, options } => {
                 self.create_replica(name, url, databases, &options).await
             }
-            Order::TakeOver { databases, force } => self.links.take_over_tables(&catalog, &databases, force).await,
-            Order::DropSubscriber(name) => {
+            ReplicationCommand::TakeOver { databases, force } => {
+                self.links.take_over_tables(&catalog, &databases, force).await
+            }
+            ReplicationCommand::DropSubscriber(name) => {
                 let database = catalog.database(&name);
                 let database =
                     database.ok_or_else(|| error!(InvalidCatalogName, "database \"{name}\" does not exist"))?;
                 let Some(outbound) = catalog.outbound(database.id) else {
                     fail!(UndefinedObject, "database \"{name}\" has no subscriber")
                 };
-                self.changes.change_pairs(ReplicationChange::Unlink(outbound.link)).await.map(|_| Vec::new())
+                self.changes.change_replication(ReplicationChange::Unlink(outbound.link)).await.map(|_| Vec::new())
             }
-            Order::Change(name, action) => {
+            ReplicationCommand::Change(name, action) => {
                 let all = catalog.replication.replicas.iter();
                 let replicas: Vec<_> = all.filter(|(of, _)| name.as_ref().is_none_or(|name| name == *of)).collect();
                 if let Some(name) = name.as_ref().filter(|_| replicas.is_empty()) {
@@ -104,7 +106,9 @@ impl ReplicationService {
                 }
                 if let Action::Remove(names) | Action::Stop { databases: Some(names), .. } = &action {
                     let has = |name| {
-                        replicas.iter().any(|(of, _)| !chosen(&catalog, of, std::slice::from_ref(name)).is_empty())
+                        replicas
+                            .iter()
+                            .any(|(of, _)| !select_links(&catalog, of, std::slice::from_ref(name)).is_empty())
                     };
                     if let Some(missing) = names.iter().find(|name| !has(name)) {
                         return Err(error!(UndefinedObject, "database \"{missing}\" is not part of this replica")
@@ -122,12 +126,12 @@ impl ReplicationService {
 
     /// Checks that this cluster can be a source or a sink. Its feature level must support replication, and it must not
     /// be a standby.
-    pub(super) fn may_pair(&self) -> Result<()> {
+    pub(super) fn check_can_replicate(&self) -> Result<()> {
         let catalog = self.context.catalog();
-        if catalog.level < level::PAIRS {
-            return Err(level::too_low("does not support replication links"));
+        if catalog.level < feature_level::PAIRS {
+            return Err(feature_level::upgrade_required("does not support replication links"));
         }
-        if catalog.is_standby() { Err(standby::read_only()) } else { Ok(()) }
+        if catalog.is_standby() { Err(standby::read_only_error()) } else { Ok(()) }
     }
 
     async fn create_replica(
@@ -137,36 +141,36 @@ impl ReplicationService {
         named: Vec<String>,
         options: &[Alteration],
     ) -> Result<Vec<String>> {
-        let (source, catalog) = (self.partner.sources()?.hosts(&url)?, self.context.catalog());
-        let talk = self.partner.talk(&url).await?;
-        let Greeting { hello, replicas: in_use, .. } = self.partner.greeting(&talk, false).await?;
+        let (source, catalog) = (self.partner.source_connector()?.hosts(&url)?, self.context.catalog());
+        let talk = self.partner.connect_source(&url).await?;
+        let SourceDescription { hello, replicas: in_use, .. } = self.partner.describe_source(&talk, false).await?;
         if hello.cluster == catalog.cluster_id {
             return Err(error!(InvalidParameterValue, "{source} is this cluster itself, or a copy of its files")
                 .with_hint("Run CREATE REPLICA on the sink, with the URL of the source"));
         }
         let mut replica =
-            Replica { source, sink: self.context.settings.endpoint.clone(), ..unnamed(url, hello.cluster) };
+            Replica { source, sink: self.context.settings.endpoint.clone(), ..default_replica(url, hello.cluster) };
         let is_named = !named.is_empty();
         let databases = if named.is_empty() {
-            replica.new_databases_s = NEW_DATABASES_S;
-            hello.databases.into_iter().filter(|database| is_wanted(&replica, database)).collect()
+            replica.new_databases_s = DISCOVERY_INTERVAL_S;
+            hello.databases.into_iter().filter(|database| should_replicate(&replica, database)).collect()
         } else {
-            replica.unwanted = hello.databases.into_iter().collect();
+            replica.excluded = hello.databases.into_iter().collect();
             named
         };
         options.iter().for_each(|option| alter(&mut replica, option));
         for database in &databases {
-            self.rehearse(&talk, database).await?;
+            self.dry_run_link(&talk, database).await?;
         }
-        let name = name.unwrap_or_else(|| free_name(&catalog, &in_use));
+        let name = name.unwrap_or_else(|| unused_replica_name(&catalog, &in_use));
         // Create it stopped until its databases are linked. Otherwise they would be discovered as new databases.
         self.changes
-            .change_pairs(ReplicationChange::Create(name.clone(), Replica { stopped: true, ..replica.clone() }))
+            .change_replication(ReplicationChange::Create(name.clone(), Replica { stopped: true, ..replica.clone() }))
             .await?;
         let started = async {
             for option in options {
                 if let Alteration::Reverse(url) = option {
-                    self.create_opposite(&talk, (&name, &replica), url, is_named).await?;
+                    self.create_reverse_replica(&talk, (&name, &replica), url, is_named).await?;
                 }
             }
             self.start_replica(&talk, &name, &replica, &databases).await
@@ -174,8 +178,8 @@ impl ReplicationService {
         let started = started.await;
         if started.is_err() {
             // If the cleanup fails too, SHOW REPLICAS shows what remains.
-            if let Some(opposite) = self.context.catalog().partners.opposites.get(&name) {
-                let _ = self.ask_opposite(&talk, OppositeStep::Drop(opposite.clone())).await;
+            if let Some(opposite) = self.context.catalog().partners.reverse_replicas.get(&name) {
+                let _ = self.request_reverse_step(&talk, ReverseReplicaStep::Drop(opposite.clone())).await;
             }
             let _ = self.drop_replica(&name, &replica, true).await;
         }
@@ -185,30 +189,35 @@ impl ReplicationService {
     /// Links the databases and users of a new replica, and then starts it together with its opposite replica.
     async fn start_replica(
         &self,
-        talk: &Talk,
+        talk: &SourceClient,
         name: &str,
         replica: &Replica,
         databases: &[String],
     ) -> Result<Vec<String>> {
-        let (list, opposite) = (databases.join(", "), self.context.catalog().partners.opposites.get(name).cloned());
+        let (list, opposite) =
+            (databases.join(", "), self.context.catalog().partners.reverse_replicas.get(name).cloned());
         let mut notes = vec![format!("replica {name} replicates {list} from {}", replica.source)];
         notes.extend(
             opposite.iter().map(|opposite| format!("replica {opposite} replicates {list} from {}", replica.sink)),
         );
         notes.extend(self.link_databases(talk, name, replica, databases).await?);
         if replica.users {
-            notes.extend(self.schemas.start_users(self.partner.greet(talk, replica).await?, opposite.is_some()).await?);
+            notes.extend(
+                self.schemas
+                    .start_user_replication(self.partner.identify_source(talk, replica).await?, opposite.is_some())
+                    .await?,
+            );
         }
-        self.changes.change_pairs(ReplicationChange::Alter(name.to_owned(), Alteration::Stopped(false))).await?;
+        self.changes.change_replication(ReplicationChange::Alter(name.to_owned(), Alteration::Stopped(false))).await?;
         if let Some(opposite) = opposite {
-            self.ask_opposite(talk, OppositeStep::Start(opposite)).await?;
+            self.request_reverse_step(talk, ReverseReplicaStep::Start(opposite)).await?;
         }
         Ok(notes)
     }
 
     async fn link_databases(
         &self,
-        talk: &Talk,
+        talk: &SourceClient,
         name: &str,
         replica: &Replica,
         databases: &[String],
@@ -224,15 +233,15 @@ impl ReplicationService {
     /// the two databases.
     pub(super) async fn link_database(
         &self,
-        talk: &Talk,
+        talk: &SourceClient,
         name: &str,
         replica: &Replica,
         database: &str,
     ) -> Result<Vec<String>> {
-        let rehearsal = self.rehearse(talk, database).await?;
+        let rehearsal = self.dry_run_link(talk, database).await?;
         let theirs = Arc::clone(&rehearsal.schema.database);
-        let own = self.database_like(&theirs).await?;
-        let (link, note) = self.begin_link(talk, (name, replica), &own, rehearsal).await?;
+        let own = self.ensure_sink_database(&theirs).await?;
+        let (link, note) = self.start_link(talk, (name, replica), &own, rehearsal).await?;
         let (here, there) = (&own.options, &theirs.options);
         let mut notes = Vec::from_iter(note);
         if here.keep_minutes != there.keep_minutes {
@@ -248,17 +257,23 @@ impl ReplicationService {
         // Pull the schema now, so that the next statement finds the tables. Failures are retried in the background and
         // shown in SHOW REPLICAS.
         let joined = async {
-            self.schemas.join_schema(talk, own.id, link, 0).await?;
-            PlainTables::new(&self.links, own.id).settle(talk, false).await
+            self.schemas.pull_schema(talk, own.id, link, 0).await?;
+            PlainTableOwnership::new(&self.links, own.id).reconcile(talk, false).await
         };
-        notes
-            .extend(joined.await.err().filter(|of| of.state() != SqlState::SerializationFailure).as_ref().map(note_of));
+        notes.extend(
+            joined
+                .await
+                .err()
+                .filter(|of| of.state() != SqlState::SerializationFailure)
+                .as_ref()
+                .map(format_error_line),
+        );
         Ok(notes)
     }
 
     /// Returns the local database with the name of the source's, and creates it if needed. Falls back to one replica if
     /// the cluster cannot host more.
-    async fn database_like(&self, theirs: &Database) -> Result<Arc<Database>> {
+    async fn ensure_sink_database(&self, theirs: &Database) -> Result<Arc<Database>> {
         let create = |replica| {
             let options = DatabaseOptions { replica, ..theirs.options.clone() };
             CatalogChange::CreateDatabase { name: theirs.name.clone(), options, if_not_exists: true }
@@ -271,28 +286,30 @@ impl ReplicationService {
                 other => other?,
             };
         }
-        self.context.catalog().database(&theirs.name).cloned().ok_or_else(ended)
+        self.context.catalog().database(&theirs.name).cloned().ok_or_else(link_ended_error)
     }
 
     async fn change_replica(&self, name: &str, replica: &Replica, action: &Action) -> Result<Vec<String>> {
-        let alter = |alteration| self.changes.change_pairs(ReplicationChange::Alter(name.to_owned(), alteration));
+        let alter = |alteration| self.changes.change_replication(ReplicationChange::Alter(name.to_owned(), alteration));
         match action {
             Action::Add(databases) => {
-                let (talk, known) =
-                    (self.partner.talk(&replica.url).await?, chosen(&self.context.catalog(), name, databases));
-                self.partner.greet(&talk, replica).await?;
+                let (talk, known) = (
+                    self.partner.connect_source(&replica.url).await?,
+                    select_links(&self.context.catalog(), name, databases),
+                );
+                self.partner.identify_source(&talk, replica).await?;
                 let new = databases.iter().filter(|database| known.iter().all(|(known, _)| known.name != **database));
                 self.link_databases(&talk, name, replica, &new.cloned().collect::<Vec<_>>()).await
             }
             Action::Remove(databases) => {
-                self.unlink(name, replica, chosen(&self.context.catalog(), name, databases)).await
+                self.unlink_databases(name, replica, select_links(&self.context.catalog(), name, databases)).await
             }
             Action::Stop { stopped, databases } => {
                 if databases.is_none() {
                     alter(Alteration::Stopped(*stopped)).await?;
                 }
-                for (_, link) in chosen(&self.context.catalog(), name, databases.as_deref().unwrap_or_default()) {
-                    self.changes.change_pairs(ReplicationChange::Stop(link, *stopped)).await?;
+                for (_, link) in select_links(&self.context.catalog(), name, databases.as_deref().unwrap_or_default()) {
+                    self.changes.change_replication(ReplicationChange::Stop(link, *stopped)).await?;
                 }
                 Ok(Vec::new())
             }
@@ -302,19 +319,24 @@ impl ReplicationService {
                     // If the source is unreachable, its users are pulled when it is back.
                     let greeted = async {
                         self.partner
-                            .greet(&self.partner.talk(&replica.url).await?, &Replica { users: true, ..replica.clone() })
+                            .identify_source(
+                                &self.partner.connect_source(&replica.url).await?,
+                                &Replica { users: true, ..replica.clone() },
+                            )
                             .await
                     };
                     if let Ok(greeting) = greeted.await {
-                        notes = self.schemas.start_users(greeting, false).await?;
+                        notes = self.schemas.start_user_replication(greeting, false).await?;
                     }
                 }
                 for option in options {
-                    alter(self.checked(replica, option).await?).await?;
+                    alter(self.validate_replica_option(replica, option).await?).await?;
                 }
                 let has_mode = options.iter().any(|option| matches!(option, Alteration::Mode(_)));
-                for (database, link) in chosen(&self.context.catalog(), name, &[]).into_iter().filter(|_| has_mode) {
-                    self.tell_mode(database.id, link).await.map_err(|error| {
+                for (database, link) in
+                    select_links(&self.context.catalog(), name, &[]).into_iter().filter(|_| has_mode)
+                {
+                    self.send_link_mode(database.id, link).await.map_err(|error| {
                         error.with_detail("The new mode takes effect at the source when the link recovers.")
                     })?;
                 }
@@ -327,18 +349,21 @@ impl ReplicationService {
     }
 
     /// Validates an option and completes it for the catalog. A new URL must lead to the same cluster.
-    async fn checked(&self, replica: &Replica, option: &Alteration) -> Result<Alteration> {
+    async fn validate_replica_option(&self, replica: &Replica, option: &Alteration) -> Result<Alteration> {
         let Alteration::Source(url, _) = option else { return Ok(option.clone()) };
-        let source = self.partner.sources()?.hosts(url)?;
+        let source = self.partner.source_connector()?.hosts(url)?;
         self.partner
-            .greet(&self.partner.talk(url).await?, &Replica { source: source.clone(), ..replica.clone() })
+            .identify_source(
+                &self.partner.connect_source(url).await?,
+                &Replica { source: source.clone(), ..replica.clone() },
+            )
             .await?;
         Ok(Alteration::Source(url.clone(), source))
     }
 
-    async fn tell_mode(&self, database: DatabaseId, link: u64) -> Result<()> {
-        let question = Question::Schema { link, known: 0, mode: self.partner.replica_of(database)?.mode };
-        self.partner.talk_about(database).await?.ask::<Option<Schema>>(question).await.map(drop)
+    async fn send_link_mode(&self, database: DatabaseId, link: u64) -> Result<()> {
+        let question = SourceRequest::Schema { link, known: 0, mode: self.partner.replica_definition(database)?.mode };
+        self.partner.connect_source_of(database).await?.request::<Option<SourceSchema>>(question).await.map(drop)
     }
 
     /// Ends the stopped links of a replica, or all its links with `force`. Drops the replica itself if no link remains.
@@ -346,33 +371,43 @@ impl ReplicationService {
         let catalog = self.context.catalog();
         let may_go =
             |(database, _): &(Arc<Database>, u64)| force || catalog.inbound(database.id).is_some_and(|own| own.stopped);
-        let (going, running): (Vec<_>, Vec<_>) = chosen(&catalog, name, &[]).into_iter().partition(may_go);
+        let (going, running): (Vec<_>, Vec<_>) = select_links(&catalog, name, &[]).into_iter().partition(may_go);
         if going.is_empty() && !running.is_empty() {
             return Err(error!(ObjectInUse, "replica \"{name}\" is running")
                 .with_hint(format!("Run ALTER REPLICA {name} STOP first, or use FORCE")));
         }
         if running.is_empty() {
-            self.changes.change_pairs(ReplicationChange::Alter(name.to_owned(), Alteration::Stopped(true))).await?;
+            self.changes
+                .change_replication(ReplicationChange::Alter(name.to_owned(), Alteration::Stopped(true)))
+                .await?;
         }
-        let mut notes = self.unlink(name, replica, going).await?;
+        let mut notes = self.unlink_databases(name, replica, going).await?;
         notes.extend(
             running.iter().map(|(database, _)| {
                 format!("database \"{}\" is not stopped, so it stays in the replica", database.name)
             }),
         );
         if running.is_empty() {
-            self.changes.change_pairs(ReplicationChange::Drop(name.to_owned())).await?;
+            self.changes.change_replication(ReplicationChange::Drop(name.to_owned())).await?;
         }
         Ok(notes)
     }
 
     /// Ends links in this cluster, and also at the source if it is reachable. The source may be lost for good.
-    async fn unlink(&self, name: &str, replica: &Replica, links: Vec<(Arc<Database>, u64)>) -> Result<Vec<String>> {
+    async fn unlink_databases(
+        &self,
+        name: &str,
+        replica: &Replica,
+        links: Vec<(Arc<Database>, u64)>,
+    ) -> Result<Vec<String>> {
         for (database, link) in &links {
             self.changes
-                .change_pairs(ReplicationChange::Alter(name.to_owned(), Alteration::Unwanted(database.name.clone())))
+                .change_replication(ReplicationChange::Alter(
+                    name.to_owned(),
+                    Alteration::Unwanted(database.name.clone()),
+                ))
                 .await?;
-            self.changes.change_pairs(ReplicationChange::Unlink(*link)).await?;
+            self.changes.change_replication(ReplicationChange::Unlink(*link)).await?;
         }
         if replica.note.as_deref() == Some(STOPPED_IN_COPY) {
             return Ok(vec![
@@ -380,10 +415,10 @@ impl ReplicationService {
                     .to_owned(),
             ]);
         }
-        let (talk, mut notes) = (self.partner.talk(&replica.url).await, Vec::new());
+        let (talk, mut notes) = (self.partner.connect_source(&replica.url).await, Vec::new());
         for (database, link) in links {
             let told = match &talk {
-                Ok(talk) => talk.ask::<()>(Question::Unsubscribe(link)).await,
+                Ok(talk) => talk.request::<()>(SourceRequest::Unsubscribe(link)).await,
                 Err(error) => Err(error.clone()),
             };
             notes.extend(told.err().map(|error| {

@@ -7,53 +7,55 @@ use model::Result;
 use model::replication::{Alteration, Replica, ReplicationChange};
 use tokio::time::Instant;
 
-use super::commands::is_wanted;
-use super::protocol::Talk;
-use super::{ReplicationService, note_of};
+use super::commands::should_replicate;
+use super::protocol::SourceClient;
+use super::{ReplicationService, format_error_line};
 
 /// The interval between two polls of a source for users and new databases.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const SOURCE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The state that is kept for a replica between two polls of its source.
 #[derive(Default)]
-struct Looking {
-    talk: Option<Talk>,
+struct SourcePollState {
+    client: Option<SourceClient>,
     /// The time of the last successful check for new databases.
-    looked: Option<Instant>,
+    last_discovery: Option<Instant>,
 }
 
 impl ReplicationService {
     /// Polls one source cluster for users and new databases on behalf of its replicas, until the job is cancelled.
-    pub(super) async fn keep_looking(&self, cluster: u64) {
-        let mut all: BTreeMap<String, Looking> = BTreeMap::new();
+    pub(super) async fn run_source_poller(&self, cluster: u64) {
+        let mut all: BTreeMap<String, SourcePollState> = BTreeMap::new();
         loop {
             let catalog = self.context.catalog();
             let runs = |replica: &Replica| replica.cluster == cluster && !replica.stopped;
             all.retain(|name, _| catalog.replication.replicas.get(name).is_some_and(runs));
             for (name, replica) in catalog.replication.replicas.iter().filter(|(_, replica)| runs(replica)) {
-                let note = self.look_at(name, replica, all.entry(name.clone()).or_default()).await.err();
-                let note = note.as_ref().map(note_of);
+                let note = self.poll_source(name, replica, all.entry(name.clone()).or_default()).await.err();
+                let note = note.as_ref().map(format_error_line);
                 if note != replica.note {
                     // If this fails, it is recorded after the next poll.
-                    let _ =
-                        self.changes.change_pairs(ReplicationChange::Alter(name.clone(), Alteration::Note(note))).await;
+                    let _ = self
+                        .changes
+                        .change_replication(ReplicationChange::Alter(name.clone(), Alteration::Note(note)))
+                        .await;
                 }
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(SOURCE_POLL_INTERVAL).await;
         }
     }
 
-    async fn look_at(&self, name: &str, replica: &Replica, looking: &mut Looking) -> Result<()> {
+    async fn poll_source(&self, name: &str, replica: &Replica, looking: &mut SourcePollState) -> Result<()> {
         let interval = Duration::from_secs(replica.new_databases_s.into());
-        let is_due = !interval.is_zero() && looking.looked.is_none_or(|looked| looked.elapsed() >= interval);
+        let is_due = !interval.is_zero() && looking.last_discovery.is_none_or(|looked| looked.elapsed() >= interval);
         if !is_due && !replica.users {
             return Ok(());
         }
-        let talk = match looking.talk.take() {
+        let talk = match looking.client.take() {
             Some(talk) => talk,
-            None => self.partner.talk(&replica.url).await?,
+            None => self.partner.connect_source(&replica.url).await?,
         };
-        let greeting = self.partner.greet(&talk, replica).await?;
+        let greeting = self.partner.identify_source(&talk, replica).await?;
         // The replica may have been stopped, or a database removed from it, in the meantime.
         let catalog = self.context.catalog();
         let Some(replica) = catalog.replication.replicas.get(name).filter(|now| !now.stopped) else { return Ok(()) };
@@ -65,7 +67,7 @@ impl ReplicationService {
                 catalog.database(name).is_some_and(|own| catalog.inbound(own.id).is_some())
             };
             let mut failure = None;
-            for database in databases.iter().filter(|name| is_wanted(replica, name)) {
+            for database in databases.iter().filter(|name| should_replicate(replica, name)) {
                 if !is_taken(database) {
                     // The source may start the same link concurrently, together with its own.
                     let linked = self.link_database(&talk, name, replica, database).await;
@@ -73,9 +75,9 @@ impl ReplicationService {
                 }
             }
             failure.map_or(Ok(()), Err)?;
-            looking.looked = Some(Instant::now());
+            looking.last_discovery = Some(Instant::now());
         }
-        looking.talk = Some(talk).filter(|_| replica.users);
+        looking.client = Some(talk).filter(|_| replica.users);
         Ok(())
     }
 }

@@ -7,37 +7,37 @@ use model::command::COUNTER_BITS;
 use model::pair::Page;
 use model::write::{Change, Tables};
 use model::{Name, Suid, TimeRange};
-use storage::vnode::{Pairing, Vnode};
+use storage::vnode::{ReplicationState, Vnode};
 
 /// The kind of destructive statement that a replicated change came from.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Verb {
+enum ErasureKind {
     Drop,
     Truncate,
 }
 
 /// Returns the drops and truncations in `page` as one change per relation and kind. Each comes with the time, in
 /// milliseconds, at which the source started it.
-pub(super) fn erasures(vnode: &Vnode, page: &Page, own: &Pairing) -> Vec<(Change, i64)> {
-    let mut groups: BTreeMap<(Suid, Verb), (Vec<String>, u64)> = BTreeMap::new();
+pub(super) fn extract_erasures(vnode: &Vnode, page: &Page, own: &ReplicationState) -> Vec<(Change, i64)> {
+    let mut groups: BTreeMap<(Suid, ErasureKind), (Vec<String>, u64)> = BTreeMap::new();
     let mut add = |key, name: Option<&String>, version: u64| {
         let (names, first) = groups.entry(key).or_insert((Vec::new(), version));
         names.extend(name.filter(|name| names.last() != Some(name)).cloned());
         *first = version.min(*first);
     };
     let taken = page.after.map_or(0, |mark| mark.version);
-    for table in page.tables.iter().filter(|table| table.dropped > taken && !own.site.made(table.dropped)) {
-        if let Some(holder) = vnode.find(&[Name::from(table.name.as_str())])[0] {
-            add((holder.suid, Verb::Drop), Some(&table.name), table.dropped);
+    for table in page.tables.iter().filter(|table| table.dropped > taken && !own.site.originated(table.dropped)) {
+        if let Some(holder) = vnode.find_ids(&[Name::from(table.name.as_str())])[0] {
+            add((holder.suid, ErasureKind::Drop), Some(&table.name), table.dropped);
         }
     }
     for delete in page.deletes.iter().filter(|delete| delete.range == TimeRange::ALL) {
-        add((delete.suid, Verb::Truncate), delete.table.as_ref(), delete.version);
+        add((delete.suid, ErasureKind::Truncate), delete.table.as_ref(), delete.version);
     }
-    let to_change = |((suid, verb), (names, version)): ((Suid, Verb), (Vec<String>, u64))| {
+    let to_change = |((suid, verb), (names, version)): ((Suid, ErasureKind), (Vec<String>, u64))| {
         let change = match verb {
-            Verb::Drop => Change::DropTables { suid, names },
-            Verb::Truncate => {
+            ErasureKind::Drop => Change::DropTables { suid, names },
+            ErasureKind::Truncate => {
                 let tables = if names.is_empty() { Tables::All } else { Tables::Named(names) };
                 Change::DeleteRange { suid, tables, range: TimeRange::ALL }
             }

@@ -9,19 +9,19 @@ use std::collections::BTreeSet;
 use model::pair::Direction;
 use model::presets::DatedLifetime;
 use model::replication::ReplicationChange;
-use model::{Catalog, DatabaseId, Result, Suid, VgroupId, fail, level};
+use model::{Catalog, DatabaseId, Result, Suid, VgroupId, fail, feature_level};
 
-use super::link_requests::{Inquiry, POLL};
-use super::links::pairing;
-use super::protocol::{Head, Question, Talk};
+use super::link_requests::{CATCH_UP_POLL_INTERVAL, DatabaseRequest};
+use super::links::read_link_state;
+use super::protocol::{LogHead, SourceClient, SourceRequest};
 use super::schema::SchemaSync;
-use crate::catalog::pairs::{ended, lifetimes};
-use crate::catalog::split::gone;
+use crate::catalog::replication::{lifetimes, link_ended_error};
+use crate::catalog::split::vgroup_gone_error;
 use crate::vgroup::Replica;
 
 /// Returns the id of a database's inbound link. Fails if an operator has stopped it.
 fn running_link(catalog: &Catalog, database: DatabaseId) -> Result<u64> {
-    let inbound = catalog.inbound(database).ok_or_else(ended)?;
+    let inbound = catalog.inbound(database).ok_or_else(link_ended_error)?;
     if inbound.stopped {
         fail!(ObjectNotInPrerequisiteState, "replica {} is stopped", inbound.replica);
     }
@@ -30,7 +30,7 @@ fn running_link(catalog: &Catalog, database: DatabaseId) -> Result<u64> {
 
 /// Returns the tables whose expiry the source has confirmed, or none if the check failed. The status of the replica
 /// shows the reason.
-fn or_postponed<T>(vgroup: VgroupId, confirmed: Result<Vec<T>>) -> Vec<T> {
+fn confirmed_or_empty<T>(vgroup: VgroupId, confirmed: Result<Vec<T>>) -> Vec<T> {
     confirmed.unwrap_or_else(|error| {
         tracing::info!(%vgroup, %error, "keeping expired tables until the other cluster confirms their TTL");
         Vec::new()
@@ -40,46 +40,51 @@ fn or_postponed<T>(vgroup: VgroupId, confirmed: Result<Vec<T>>) -> Vec<T> {
 impl SchemaSync {
     /// Applies the source's TTL and KEEP settings that are newer than the local ones. Returns all of the source's
     /// settings, with local suids.
-    pub(super) async fn take_lifetimes(&self, talk: &Talk, id: DatabaseId, link: u64) -> Result<Vec<DatedLifetime>> {
-        if self.context.catalog().level < level::PAIR_CHECKS {
+    pub(super) async fn pull_lifetimes(
+        &self,
+        talk: &SourceClient,
+        id: DatabaseId,
+        link: u64,
+    ) -> Result<Vec<DatedLifetime>> {
+        if self.context.catalog().level < feature_level::PAIR_CHECKS {
             return Ok(Vec::new());
         }
-        let theirs: Vec<DatedLifetime> = talk.try_inquire(link, Inquiry::Lifetimes).await?.unwrap_or_default();
+        let theirs: Vec<DatedLifetime> = talk.try_inquire(link, DatabaseRequest::Lifetimes).await?.unwrap_or_default();
         let catalog = self.context.catalog();
-        let twins = &catalog.inbound(id).ok_or_else(ended)?.twins;
-        let translate = |of: DatedLifetime| Some(DatedLifetime { suid: twins.get(&of.suid)?.own, ..of });
+        let twins = &catalog.inbound(id).ok_or_else(link_ended_error)?.mappings;
+        let translate = |of: DatedLifetime| Some(DatedLifetime { suid: twins.get(&of.suid)?.local, ..of });
         let theirs: Vec<DatedLifetime> = theirs.into_iter().filter_map(translate).collect();
         let relations = catalog.database_by_id(id).into_iter().flat_map(|database| database.relations.values());
         let suids: BTreeSet<Suid> = relations.map(|relation| relation.suid).collect();
         let is_news = |of: &DatedLifetime| suids.contains(&of.suid) && lifetimes::is_later(&catalog, id, of);
         let news: Vec<DatedLifetime> = theirs.iter().copied().filter(is_news).collect();
         if !news.is_empty() {
-            self.changes.change_pairs(ReplicationChange::Lifetimes(id, news)).await?;
+            self.changes.change_replication(ReplicationChange::Lifetimes(id, news)).await?;
         }
         Ok(theirs)
     }
 
     /// Syncs the TTLs with the source, and returns those of the given normal and plain tables that this cluster may
     /// drop. The caller must check again that they have expired.
-    pub(crate) async fn confirm_ended_relations(&self, id: DatabaseId, mut suids: Vec<Suid>) -> Vec<Suid> {
+    pub(crate) async fn confirm_expired_relations(&self, id: DatabaseId, mut suids: Vec<Suid>) -> Vec<Suid> {
         let catalog = self.context.catalog();
         if suids.is_empty() || catalog.inbound(id).is_none() {
             return suids;
         }
         let confirm = async {
             let link = running_link(&catalog, id)?;
-            let theirs = self.take_lifetimes(&self.partner.talk_about(id).await?, id, link).await?;
+            let theirs = self.pull_lifetimes(&self.partner.connect_source_of(id).await?, id, link).await?;
             if catalog.outbound(id).is_none() {
                 suids.retain(|suid| !theirs.iter().any(|of| of.suid == *suid && of.lifetime.is_some()));
             }
             Ok(suids)
         };
-        or_postponed(VgroupId::MNODE, confirm.await)
+        confirmed_or_empty(VgroupId::MNODE, confirm.await)
     }
 
     /// Catches up with the source, and returns those of the given child tables that this cluster may drop. The caller
     /// must check again that they have expired.
-    pub(crate) async fn confirm_ended_children(
+    pub(crate) async fn confirm_expired_children(
         &self,
         replica: &Replica,
         id: DatabaseId,
@@ -88,28 +93,38 @@ impl SchemaSync {
         if names.is_empty() || self.context.catalog().inbound(id).is_none() {
             return names;
         }
-        or_postponed(replica.id(), self.await_source(replica, id, names).await)
+        confirmed_or_empty(replica.id(), self.sync_expired_children(replica, id, names).await)
     }
 
     /// Waits until a vgroup has all current changes of its source. Returns the child tables whose drop is not left to
     /// the source.
-    async fn await_source(&self, replica: &Replica, id: DatabaseId, mut names: Vec<String>) -> Result<Vec<String>> {
+    async fn sync_expired_children(
+        &self,
+        replica: &Replica,
+        id: DatabaseId,
+        mut names: Vec<String>,
+    ) -> Result<Vec<String>> {
         let catalog = self.context.catalog();
         let (link, deadline) = (running_link(&catalog, id)?, self.context.deadline());
-        let talk = self.partner.talk_about(id).await?;
+        let talk = self.partner.connect_source_of(id).await?;
         if catalog.outbound(id).is_none() {
-            let has_ttl: Vec<bool> = talk.try_inquire(link, Inquiry::HasTtl(names.clone())).await?.unwrap_or_default();
+            let has_ttl: Vec<bool> =
+                talk.try_inquire(link, DatabaseRequest::HasTtl(names.clone())).await?.unwrap_or_default();
             let mut has_ttl = has_ttl.into_iter();
             names.retain(|_| !has_ttl.next().unwrap_or(false));
         }
-        let own = catalog.vgroups.get(&replica.id()).ok_or_else(|| gone(replica.id()))?.hashes();
-        for head in talk.ask::<Vec<Head>>(Question::Heads(link)).await? {
+        let own = catalog.vgroups.get(&replica.id()).ok_or_else(|| vgroup_gone_error(replica.id()))?.hashes();
+        for head in talk.request::<Vec<LogHead>>(SourceRequest::Heads(link)).await? {
             let Some(hashes) = head.hashes.intersect(own) else { continue };
-            while pairing(replica, Direction::In, link)?.1.mark(hashes).is_none_or(|mark| mark.version < head.written) {
+            while read_link_state(replica, Direction::In, link)?
+                .1
+                .position(hashes)
+                .is_none_or(|mark| mark.version < head.written)
+            {
                 if tokio::time::Instant::now() > deadline {
                     fail!(ObjectNotInPrerequisiteState, "the replication link has not caught up");
                 }
-                tokio::time::sleep(POLL).await;
+                tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await;
             }
         }
         Ok(names)

@@ -1,32 +1,32 @@
-//! Requests about one replicated database that both clusters answer in the same way. A [`Party`] hides whether the
-//! local or the partner cluster is asked.
+//! Requests about one replicated database that both clusters answer in the same way. A [`ClusterHandle`] hides whether
+//! the local or the partner cluster is asked.
 
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use model::pair::{Direction, Hashes};
-use model::{DatabaseId, Error, Result, SqlState, VgroupId, error, level};
+use model::pair::{Direction, HashRange};
+use model::{DatabaseId, Error, Result, SqlState, VgroupId, error, feature_level};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use storage::vnode::{Flow, Pairing};
+use storage::vnode::{ReplicationState, VnodeLink};
 use tokio::time::Instant;
 
 use super::links::LinkManager;
-use super::protocol::{Question, Talk};
-use super::verify::checksum::{Contents, Probe, RelationShape};
-use super::verify::repair::Repair;
-use crate::catalog::pairs::{ended, lifetimes};
+use super::protocol::{SourceClient, SourceRequest};
+use super::verify::checksum::{ChecksumProbe, ChecksumReader, RelationShape};
+use super::verify::repair::RepairWrite;
+use crate::catalog::replication::{lifetimes, link_ended_error};
 use crate::codec::{decode, encode};
-use crate::peers::recovery::{Report, Task};
-use crate::tasks::unexpected;
-use crate::vgroup::failed;
+use crate::peers::recovery::{RecoveryTask, TaskResponse};
+use crate::tasks::unexpected_report;
+use crate::vgroup::halt_to_error;
 
 /// The interval between checks of whether a link has caught up.
-pub(super) const POLL: Duration = Duration::from_millis(50);
+pub(super) const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// An idempotent request about one replicated database. Each variant documents the type of its response.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) enum Inquiry {
+pub(super) enum DatabaseRequest {
     /// Requests the state of the replication links: [`LinkState`].
     Links,
     /// Advances the clocks of all vgroups to this version: `()`.
@@ -37,16 +37,16 @@ pub(super) enum Inquiry {
     HasTtl(Vec<String>),
     /// Requests the retention cutoff of a relation: `i64`.
     KeepFloor(RelationShape),
-    /// Requests checksums: [`Scanned`](super::checksum::Scanned).
-    Checksums(Probe),
+    /// Requests checksums: [`ChecksumPage`](super::checksum::ChecksumPage).
+    Checksums(ChecksumProbe),
     /// Applies a write that repairs differences: `()`.
-    Repair(RelationShape, Repair),
+    Repair(RelationShape, RepairWrite),
 }
 
 /// The state of a database's replication links in one cluster.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct LinkState {
-    pub(super) vgroups: Vec<VgroupState>,
+    pub(super) vgroups: Vec<VgroupLinkState>,
     /// Whether the database pulls changes from the partner cluster.
     pub(super) is_sink: bool,
     /// Whether an operator has stopped the inbound link.
@@ -57,17 +57,17 @@ pub(super) struct LinkState {
 
 /// The replication state of one vgroup.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct VgroupState {
-    pub(super) hashes: Hashes,
-    pub(super) pairing: Option<Pairing>,
+pub(super) struct VgroupLinkState {
+    pub(super) hashes: HashRange,
+    pub(super) pairing: Option<ReplicationState>,
     /// The version of the vgroup's last entry.
     pub(super) clock: u64,
 }
 
-impl VgroupState {
+impl VgroupLinkState {
     /// Returns the state of the vgroup's link in the given direction, if it has one.
-    pub(super) fn flow(&self, direction: Direction) -> Option<&Flow> {
-        self.pairing.as_ref()?.flow(direction)
+    pub(super) fn flow(&self, direction: Direction) -> Option<&VnodeLink> {
+        self.pairing.as_ref()?.link(direction)
     }
 }
 
@@ -76,58 +76,60 @@ impl LinkState {
     /// yet.
     pub(super) fn latest_start(&self, direction: Direction, link: u64) -> Result<u64> {
         self.vgroups.iter().try_fold(0, |latest, vgroup| match (&vgroup.pairing, vgroup.flow(direction)) {
-            (Some(pairing), Some(flow)) if flow.link == link => Ok(pairing.born.max(latest)),
+            (Some(pairing), Some(flow)) if flow.link == link => Ok(pairing.paired_at.max(latest)),
             _ => Err(error!(ObjectNotInPrerequisiteState, "not all vgroups have started the replication link yet")),
         })
     }
 
     /// Returns whether this sink has every client write that its source had in the state `source`.
-    fn has_all_of(&self, source: &Self) -> bool {
-        let has_all = |own: &VgroupState, theirs: &VgroupState| {
+    fn has_caught_up_with(&self, source: &Self) -> bool {
+        let has_all = |own: &VgroupLinkState, theirs: &VgroupLinkState| {
             let Some(hashes) = own.hashes.intersect(theirs.hashes) else { return true };
-            let mark = own.flow(Direction::In).and_then(|flow| flow.mark(hashes));
+            let mark = own.flow(Direction::In).and_then(|flow| flow.position(hashes));
             mark.zip(theirs.pairing.as_ref()).is_some_and(|(mark, theirs)| mark.version >= theirs.written)
         };
         self.vgroups.iter().all(|own| source.vgroups.iter().all(|theirs| has_all(own, theirs)))
     }
 
     /// Returns a value that changes whenever this sink applies changes.
-    fn progress(&self) -> Vec<Option<&Flow>> {
+    fn progress(&self) -> Vec<Option<&VnodeLink>> {
         self.vgroups.iter().map(|own| own.flow(Direction::In)).collect()
     }
 
-    fn behind(&self) -> Error {
+    fn lagging_error(&self) -> Error {
         let why = if self.stopped { "it is stopped" } else { self.note.as_deref().unwrap_or("it makes no progress") };
         error!(ObjectNotInPrerequisiteState, "a replication link has not caught up: {why}")
     }
 }
 
 /// A handle for sending requests to one of the two clusters of a replicated database.
-pub(super) struct Party<'a> {
+pub(super) struct ClusterHandle<'a> {
     manager: &'a LinkManager,
     database: DatabaseId,
     /// The connection to the source and the id of the link. `None` for the local cluster.
-    source: Option<(Talk, u64)>,
+    source: Option<(SourceClient, u64)>,
 }
 
-impl<'a> Party<'a> {
+impl<'a> ClusterHandle<'a> {
     /// Returns the handle for the local cluster.
     pub(super) const fn local(manager: &'a LinkManager, database: DatabaseId) -> Self {
         Self { manager, database, source: None }
     }
 
     /// Connects to the source of the database, and returns the handles for the local cluster and the source.
-    pub(super) async fn both(manager: &'a LinkManager, database: DatabaseId) -> Result<[Self; 2]> {
-        let link = manager.context.catalog().inbound(database).ok_or_else(ended)?.link;
-        let source = Some((manager.partner.talk_about(database).await?, link));
+    pub(super) async fn local_and_source(manager: &'a LinkManager, database: DatabaseId) -> Result<[Self; 2]> {
+        let link = manager.context.catalog().inbound(database).ok_or_else(link_ended_error)?.link;
+        let source = Some((manager.partner.connect_source_of(database).await?, link));
         Ok([Self::local(manager, database), Self { manager, database, source }])
     }
 
     /// Sends a request to the cluster that this handle represents, and decodes its response.
-    pub(super) async fn ask<T: DeserializeOwned>(&self, inquiry: Inquiry) -> Result<T> {
+    pub(super) async fn request<T: DeserializeOwned>(&self, inquiry: DatabaseRequest) -> Result<T> {
         match &self.source {
-            Some((talk, link)) => talk.ask(Question::Inquire(*link, inquiry)).await,
-            None => decode(&self.manager.answer_inquiry(self.database, inquiry).await?).map_err(Error::internal),
+            Some((talk, link)) => talk.request(SourceRequest::Inquire(*link, inquiry)).await,
+            None => {
+                decode(&self.manager.handle_database_request(self.database, inquiry).await?).map_err(Error::internal)
+            }
         }
     }
 
@@ -137,19 +139,19 @@ impl<'a> Party<'a> {
     /// Schemas have no replication position, so with `with_schema` this also waits until the link is healthy. Fails if
     /// the link makes no progress for `leader_wait_ms`.
     pub(super) async fn catch_up(&self, other: &Self, with_schema: bool) -> Result<()> {
-        let target: LinkState = other.ask(Inquiry::Links).await?;
+        let target: LinkState = other.request(DatabaseRequest::Links).await?;
         let (mut state, mut deadline): (LinkState, _) =
-            (self.ask(Inquiry::Links).await?, self.manager.context.deadline());
+            (self.request(DatabaseRequest::Links).await?, self.manager.context.deadline());
         loop {
             let works = !state.stopped && state.note.is_none();
-            if !state.is_sink || (state.has_all_of(&target) && (works || !with_schema)) {
+            if !state.is_sink || (state.has_caught_up_with(&target) && (works || !with_schema)) {
                 return Ok(());
             }
             if state.stopped || Instant::now() > deadline {
-                return Err(state.behind());
+                return Err(state.lagging_error());
             }
-            tokio::time::sleep(POLL).await;
-            let next: LinkState = self.ask(Inquiry::Links).await?;
+            tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await;
+            let next: LinkState = self.request(DatabaseRequest::Links).await?;
             if works && next.progress() != state.progress() {
                 deadline = self.manager.context.deadline();
             }
@@ -158,10 +160,14 @@ impl<'a> Party<'a> {
     }
 }
 
-impl Talk {
+impl SourceClient {
     /// Sends a database request to the source of a link. Returns `None` if the source's version does not support it.
-    pub(super) async fn try_inquire<T: DeserializeOwned>(&self, link: u64, inquiry: Inquiry) -> Result<Option<T>> {
-        match self.ask(Question::Inquire(link, inquiry)).await {
+    pub(super) async fn try_inquire<T: DeserializeOwned>(
+        &self,
+        link: u64,
+        inquiry: DatabaseRequest,
+    ) -> Result<Option<T>> {
+        match self.request(SourceRequest::Inquire(link, inquiry)).await {
             Err(error) if error.state() == SqlState::FeatureNotSupported => Ok(None),
             answer => answer.map(Some),
         }
@@ -170,20 +176,24 @@ impl Talk {
 
 impl LinkManager {
     /// Handles a request about a local replicated database, and returns the encoded response.
-    pub(super) async fn answer_inquiry(&self, id: DatabaseId, inquiry: Inquiry) -> Result<bytes::Bytes> {
-        if self.context.catalog().level < level::PAIR_CHECKS {
+    pub(super) async fn handle_database_request(
+        &self,
+        id: DatabaseId,
+        inquiry: DatabaseRequest,
+    ) -> Result<bytes::Bytes> {
+        if self.context.catalog().level < feature_level::PAIR_CHECKS {
             return Err(error!(
                 FeatureNotSupported,
                 "some dnodes run an older version, which cannot compare two clusters"
             )
             .with_hint("Upgrade both clusters first. SHOW VERSIONS lists the version of each dnode"));
         }
-        let contents = Contents::new(self, id)?;
-        let Contents { catalog, database, .. } = &contents;
+        let contents = ChecksumReader::new(self, id)?;
+        let ChecksumReader { catalog, database, .. } = &contents;
         Ok(match inquiry {
-            Inquiry::Links => {
+            DatabaseRequest::Links => {
                 let vgroups =
-                    try_join_all(database.vgroups.iter().map(|id| self.ask_vgroup_state(&catalog.vgroups[id])));
+                    try_join_all(database.vgroups.iter().map(|id| self.fetch_link_state(&catalog.vgroups[id])));
                 let inbound = catalog.inbound(id);
                 encode(&LinkState {
                     vgroups: vgroups.await?,
@@ -192,37 +202,37 @@ impl LinkManager {
                     note: catalog.link_failure(id),
                 })
             }
-            Inquiry::AcceptLead(version) => {
+            DatabaseRequest::AcceptLead(version) => {
                 for vgroup in &database.vgroups {
-                    self.tasks.assign_to_leader(*vgroup, Task::AcceptLead(*vgroup, version)).await?;
+                    self.tasks.run_on_leader(*vgroup, RecoveryTask::AdvanceClock(*vgroup, version)).await?;
                 }
                 encode(&())
             }
-            Inquiry::Lifetimes => encode(&lifetimes::list(catalog, database)),
-            Inquiry::HasTtl(names) => {
+            DatabaseRequest::Lifetimes => encode(&lifetimes::list(catalog, database)),
+            DatabaseRequest::HasTtl(names) => {
                 let has_ttl = |table| matches!(table, Some(model::schema::Table::Child(child)) if child.ttl.is_some());
                 encode(&self.router.lookup(id, &names).await?.into_iter().map(has_ttl).collect::<Vec<bool>>())
             }
-            Inquiry::KeepFloor(shape) => {
-                encode(&contents.keep_floor(&shape, self.context.time_ms() - self.clock.ahead_ms())?)
+            DatabaseRequest::KeepFloor(shape) => {
+                encode(&contents.keep_floor(&shape, self.context.wall_clock_ms() - self.clock.ahead_ms())?)
             }
-            Inquiry::Checksums(probe) => encode(&contents.scan(&probe).await?),
-            Inquiry::Repair(shape, repair) => encode(&repair.apply(&contents, &shape).await?),
+            DatabaseRequest::Checksums(probe) => encode(&contents.scan(&probe).await?),
+            DatabaseRequest::Repair(shape, repair) => encode(&repair.apply(&contents, &shape).await?),
         })
     }
 
-    async fn ask_vgroup_state(&self, vgroup: &model::catalog::Vgroup) -> Result<VgroupState> {
-        match self.tasks.assign_to_leader(vgroup.id, Task::Pairing(vgroup.id)).await? {
-            Report::Pairing { pairing, clock } => {
-                Ok(VgroupState { hashes: vgroup.hashes(), pairing: pairing.map(|pairing| *pairing), clock })
+    async fn fetch_link_state(&self, vgroup: &model::catalog::Vgroup) -> Result<VgroupLinkState> {
+        match self.tasks.run_on_leader(vgroup.id, RecoveryTask::Pairing(vgroup.id)).await? {
+            TaskResponse::Pairing { pairing, clock } => {
+                Ok(VgroupLinkState { hashes: vgroup.hashes(), pairing: pairing.map(|pairing| *pairing), clock })
             }
-            other => Err(unexpected(&other)),
+            other => Err(unexpected_report(&other)),
         }
     }
 
     /// Reports the replication state of a vgroup that this dnode leads.
-    pub(crate) async fn report_pairing(&self, vgroup: VgroupId) -> Result<Report> {
-        let vnode = self.aligned(vgroup).await?.shard.vnode().map_err(failed)?;
-        Ok(Report::Pairing { pairing: vnode.pairing().map(Box::new), clock: vnode.clock() })
+    pub(crate) async fn report_link_state(&self, vgroup: VgroupId) -> Result<TaskResponse> {
+        let vnode = self.reconcile_links(vgroup).await?.shard.vnode().map_err(halt_to_error)?;
+        Ok(TaskResponse::Pairing { pairing: vnode.pairing().map(Box::new), clock: vnode.clock() })
     }
 }

@@ -9,25 +9,25 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use model::catalog::Database;
-use model::partner::{Beginning, Ownership, PartnerChange, Role, Transfer};
-use model::replication::{Alteration, Joined, Other, Outbound, Replica, ReplicationChange, Url};
+use model::partner::{LinkStart, Ownership, OwnershipTransfer, PartnerChange, TableRole};
+use model::replication::{Alteration, Outbound, RemoteDatabase, Replica, ReplicationChange, SourceSchemaChange, Url};
 use model::{Catalog, DatabaseId, Result, error};
 use serde::{Deserialize, Serialize};
 
 use super::ReplicationService;
-use super::commands::{free_name, is_wanted, unnamed};
-use super::partner::{PartnerQuestion, needs_upgrade};
-use super::plain_rows::Contents;
-use super::protocol::{Question, Talk};
-use crate::catalog::pairs::definitions::{Definitions, SharedTable};
-use crate::catalog::pairs::join::{Schema, conflict, differences};
-use crate::catalog::pairs::{ended, join, merge, no_replica};
+use super::commands::{default_replica, should_replicate, unused_replica_name};
+use super::partner::{PartnerRequest, upgrade_required_error};
+use super::plain_rows::PlainTableReader;
+use super::protocol::{SourceClient, SourceRequest};
+use crate::catalog::replication::definitions::{SharedTable, SourceDefinitions};
+use crate::catalog::replication::schema_mapping::{SourceSchema, conflict_error, diff_schemas};
+use crate::catalog::replication::{link_ended_error, merge, schema_mapping, unknown_replica_error};
 
 /// A sink's request to start a replication link.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct LinkRequest {
-    source: Other,
-    sink: Other,
+    source: RemoteDatabase,
+    sink: RemoteDatabase,
     outbound: Outbound,
     /// The name of the source's replica for the opposite direction, if both were created together.
     opposite: Option<String>,
@@ -38,7 +38,7 @@ pub(super) struct LinkRequest {
 
 /// One step in creating the replica for the opposite direction at the source.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) enum OppositeStep {
+pub(super) enum ReverseReplicaStep {
     /// Creates the replica, stopped, as the opposite of the sink's replica `name`. Its own name avoids those that are
     /// `in_use` at the sink.
     Create { replica: Replica, name: String, in_use: Vec<String> },
@@ -49,42 +49,46 @@ pub(super) enum OppositeStep {
 }
 
 /// The result of the dry run for a new replication link.
-pub(super) struct Rehearsal {
-    pub(super) schema: Schema,
+pub(super) struct LinkDryRun {
+    pub(super) schema: SourceSchema,
     /// `None` if either cluster runs an older version.
-    history: Option<History>,
+    history: Option<LinkHistory>,
 }
 
 /// The earlier replication history of two databases, as far as it affects a new link.
 #[derive(Default)]
-struct History {
+struct LinkHistory {
     restarts: bool,
     own_loss: bool,
     partner_loss: bool,
     /// The plain tables whose ownership the sink gives up.
-    transfers: Vec<Transfer>,
+    transfers: Vec<OwnershipTransfer>,
 }
 
 /// Derives the id of the first link between two databases. If both clusters start the link at the same time, they get
 /// the same id.
-fn first_link(source: Other, sink: Other) -> u64 {
+fn first_link_id(source: RemoteDatabase, sink: RemoteDatabase) -> u64 {
     let parts = [source.cluster, source.database.0.into(), sink.cluster, sink.database.0.into()];
     parts.into_iter().fold(0_u64, |link, part| (link ^ part).wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(29))
 }
 
 /// Returns a copy of the catalog in which the database has a trial inbound link with id 0, and the schema changes that
 /// this link would apply.
-fn try_link(catalog: &Catalog, own: &Database, schema: &Schema) -> Result<(Catalog, Vec<Joined>)> {
+fn simulate_link(
+    catalog: &Catalog,
+    own: &Database,
+    schema: &SourceSchema,
+) -> Result<(Catalog, Vec<SourceSchemaChange>)> {
     let name = &own.name;
     if own.options.precision != schema.database.options.precision {
         return Err(error!(DatatypeMismatch, "database \"{name}\" has a different PRECISION at the source")
             .with_hint("Drop the database here. The replica then creates it with the source's options"));
     }
     let (mut trial, replica) = (catalog.clone(), String::new());
-    trial.replication.replicas.insert(replica.clone(), unnamed(Url(String::new()), schema.cluster));
-    let link = ReplicationChange::Link(own.id, schema.other(), 0, replica);
+    trial.replication.replicas.insert(replica.clone(), default_replica(Url(String::new()), schema.cluster));
+    let link = ReplicationChange::Link(own.id, schema.remote_database(), 0, replica);
     let (trial, _) = crate::catalog::apply(&trial, &link.into(), 0)?;
-    let (drops, joined) = differences(own, &BTreeMap::new(), schema);
+    let (drops, joined) = diff_schemas(own, &BTreeMap::new(), schema);
     if let Some((table, _)) = drops.first() {
         return Err(error!(
             ObjectNotInPrerequisiteState,
@@ -97,111 +101,113 @@ fn try_link(catalog: &Catalog, own: &Database, schema: &Schema) -> Result<(Catal
 
 /// Performs the dry run for a link where either side runs an older version. Such a link cannot replace an existing
 /// plain table.
-fn rehearse_older(catalog: &Catalog, own: &Database, schema: &Schema) -> Result<()> {
-    let (mut trial, joined) = try_link(catalog, own, schema)?;
+fn dry_run_legacy_link(catalog: &Catalog, own: &Database, schema: &SourceSchema) -> Result<()> {
+    let (mut trial, joined) = simulate_link(catalog, own, schema)?;
     let is_former_copy = |own: &&Arc<model::schema::Relation>| {
-        !own.is_time_series() && schema.twins.get(&own.suid).is_some_and(|twin| !twin.copy)
+        !own.is_time_series() && schema.mappings.get(&own.suid).is_some_and(|twin| !twin.copy)
     };
     if let Some(table) = own.relations.values().find(is_former_copy) {
-        return Err(needs_upgrade(&format!("replicate plain table \"{}\" again", table.name)));
+        return Err(upgrade_required_error(&format!("replicate plain table \"{}\" again", table.name)));
     }
-    joined.iter().try_for_each(|joined| join::apply(&mut trial, 0, 0, joined, 0))
+    joined.iter().try_for_each(|joined| schema_mapping::apply(&mut trial, 0, 0, joined, 0))
 }
 
 impl ReplicationService {
     /// Performs a dry run of replicating the source's database `name`. Fails if it cannot be merged with the local
     /// database of that name.
-    pub(super) async fn rehearse(&self, talk: &Talk, name: &str) -> Result<Rehearsal> {
+    pub(super) async fn dry_run_link(&self, talk: &SourceClient, name: &str) -> Result<LinkDryRun> {
         let before = self.context.catalog();
         let database = before.database(name).map(|own| own.id).unwrap_or_default();
-        let sink = Other { cluster: before.cluster_id, database };
-        let described: Option<Definitions> =
-            self.partner.ask_partner(talk, PartnerQuestion::Describe(name.to_owned(), sink)).await?;
+        let sink = RemoteDatabase { cluster: before.cluster_id, database };
+        let described: Option<SourceDefinitions> =
+            self.partner.send_partner_request(talk, PartnerRequest::Describe(name.to_owned(), sink)).await?;
         let Some(mut definitions) = described else {
-            let schema: Schema = talk.ask(Question::Describe(name.to_owned(), sink)).await?;
-            before.database(name).map_or(Ok(()), |own| rehearse_older(&before, own, &schema))?;
-            return Ok(Rehearsal { schema, history: None });
+            let schema: SourceSchema = talk.request(SourceRequest::Describe(name.to_owned(), sink)).await?;
+            before.database(name).map_or(Ok(()), |own| dry_run_legacy_link(&before, own, &schema))?;
+            return Ok(LinkDryRun { schema, history: None });
         };
         let catalog = self.router.refresh().await?;
         let Some(own) = catalog.database(name) else {
-            return Ok(Rehearsal { schema: definitions.schema, history: Some(History::default()) });
+            return Ok(LinkDryRun { schema: definitions.schema, history: Some(LinkHistory::default()) });
         };
-        let (source, lineage) = (definitions.schema.other(), &definitions.lineage);
+        let (source, lineage) = (definitions.schema.remote_database(), &definitions.lineage);
         let (own_loss, partner_loss) =
             (lineage.sink_has_lost(&catalog), lineage.source_has_lost(&before, own.id, source));
         if own_loss || partner_loss {
-            definitions.schema.twins.clear();
+            definitions.schema.mappings.clear();
         }
-        let (mut trial, joined) = try_link(&catalog, own, &definitions.schema)?;
-        for step in definitions.steps(own, &BTreeMap::new(), joined) {
+        let (mut trial, joined) = simulate_link(&catalog, own, &definitions.schema)?;
+        for step in definitions.split_into_batches(own, &BTreeMap::new(), joined) {
             merge::apply(&mut trial, 0, &step, 0)?.into_iter().next().map_or(Ok(()), Err)?;
         }
         let mut transfers = Vec::new();
         for table in definitions.shared_tables(&trial, own.id) {
-            transfers.extend(self.yield_table(talk, source, trial.ownership(own.id, table.own.suid), &table).await?);
+            transfers
+                .extend(self.plan_table_handover(talk, source, trial.ownership(own.id, table.own.suid), &table).await?);
         }
-        let has_taken = catalog.partner(own.id).is_some_and(|partner| partner.other == source && partner.has_taken);
-        let restarts = has_taken || definitions.has_given || own_loss || partner_loss;
-        Ok(Rehearsal {
+        let has_taken = catalog.partner(own.id).is_some_and(|partner| partner.other == source && partner.had_inbound);
+        let restarts = has_taken || definitions.has_replicated || own_loss || partner_loss;
+        Ok(LinkDryRun {
             schema: definitions.schema,
-            history: Some(History { restarts, own_loss, partner_loss, transfers }),
+            history: Some(LinkHistory { restarts, own_loss, partner_loss, transfers }),
         })
     }
 
     /// Returns the transfer that gives up a plain table which both clusters write, if one is needed. Rejects the link
     /// if that would lose rows.
-    async fn yield_table(
+    async fn plan_table_handover(
         &self,
-        talk: &Talk,
-        source: Other,
+        talk: &SourceClient,
+        source: RemoteDatabase,
         from: Ownership,
         table: &SharedTable<'_>,
-    ) -> Result<Option<Transfer>> {
+    ) -> Result<Option<OwnershipTransfer>> {
         let (name, suid, theirs) = (&table.own.name, table.own.suid, table.record);
-        if from.role == Role::Original && matches!(theirs.role, Role::Unchecked | Role::Diverged) {
-            return Err(conflict(
+        if from.role == TableRole::Original && matches!(theirs.role, TableRole::Unchecked | TableRole::Diverged) {
+            return Err(conflict_error(
                 name,
                 "the source's copy has rows that are missing from the original in this cluster",
             )
             .with_hint("At the source, save them with CREATE TABLE … AS and TRUNCATE the table"));
         }
-        if from.role != Role::Original || theirs.writer != source.cluster {
+        if from.role != TableRole::Original || theirs.writer != source.cluster {
             return Ok(None);
         }
-        let contents = Contents::of(&self.links, suid)?;
+        let contents = PlainTableReader::by_suid(&self.links, suid)?;
         // An empty table means that the operator has given it up, as the hint below advises.
         let is_empty = contents.checksum().await? == 0;
         let theirs = Ownership { inherited: theirs.inherited.filter(|_| !is_empty), ..theirs };
         if !contents.is_replaceable(talk, source.database, theirs.inherited).await? {
             let why =
                 "only one cluster can write a plain table, and this cluster has rows or deletes that the source lacks";
-            return Err(conflict(name, why).with_hint(
+            return Err(conflict_error(name, why).with_hint(
                 "To keep this cluster's table, start the opposite direction first. To take the source's, save the rows \
                  here with CREATE TABLE … AS and TRUNCATE the table",
             ));
         }
         // Clients may still write until the link starts, so the table is compared again then.
-        let to = Ownership { term: from.term.max(theirs.term) + 1, role: Role::Unchecked, dispute: None, ..theirs };
-        Ok(Some(Transfer { suid, from, to }))
+        let to =
+            Ownership { term: from.term.max(theirs.term) + 1, role: TableRole::Unchecked, dispute: None, ..theirs };
+        Ok(Some(OwnershipTransfer { suid, from, to }))
     }
 
     /// Starts the link over which a replica pulls a database. Returns the id of the link and an optional notice for the
     /// client.
-    pub(super) async fn begin_link(
+    pub(super) async fn start_link(
         &self,
-        talk: &Talk,
+        talk: &SourceClient,
         (name, replica): (&str, &Replica),
         own: &Database,
-        rehearsal: Rehearsal,
+        rehearsal: LinkDryRun,
     ) -> Result<(u64, Option<String>)> {
-        let (catalog, source) = (self.context.catalog(), rehearsal.schema.other());
-        let sink = Other { cluster: catalog.cluster_id, database: own.id };
+        let (catalog, source) = (self.context.catalog(), rehearsal.schema.remote_database());
+        let sink = RemoteDatabase { cluster: catalog.cluster_id, database: own.id };
         let is_first = rehearsal.history.as_ref().is_some_and(|history| !history.restarts);
-        let link = if is_first { first_link(source, sink) } else { self.context.world.randomness.id() };
-        let outbound = describe(link, name, replica);
-        let Some(History { restarts, own_loss, partner_loss, transfers }) = rehearsal.history else {
-            talk.ask::<()>(Question::Subscribe { source, sink, outbound }).await?;
-            self.changes.change_pairs(ReplicationChange::Link(own.id, source, link, name.to_owned())).await?;
+        let link = if is_first { first_link_id(source, sink) } else { self.context.world.randomness.id() };
+        let outbound = outbound_record(link, name, replica);
+        let Some(LinkHistory { restarts, own_loss, partner_loss, transfers }) = rehearsal.history else {
+            talk.request::<()>(SourceRequest::Subscribe { source, sink, outbound }).await?;
+            self.changes.change_replication(ReplicationChange::Link(own.id, source, link, name.to_owned())).await?;
             return Ok((link, None));
         };
         if restarts && catalog.outbound(own.id).is_some() {
@@ -209,11 +215,11 @@ impl ReplicationService {
             // working, they are undone.
             self.links.has_subscriber_caught_up(own).await;
         }
-        let opposite = catalog.partners.opposites.get(name).cloned();
+        let opposite = catalog.partners.reverse_replicas.get(name).cloned();
         let request =
             LinkRequest { source, sink, outbound, opposite, restarts, source_loss: partner_loss, sink_loss: own_loss };
-        let answer = self.partner.ask_partner::<Option<Outbound>>(talk, PartnerQuestion::Link(request)).await?;
-        let outbound = answer.ok_or_else(|| needs_upgrade("start this replication link"))?;
+        let answer = self.partner.send_partner_request::<Option<Outbound>>(talk, PartnerRequest::Link(request)).await?;
+        let outbound = answer.ok_or_else(|| upgrade_required_error("start this replication link"))?;
         let fate = match outbound {
             Some(_) => "rows that only one cluster has deleted since then will reappear",
             None => {
@@ -222,7 +228,7 @@ impl ReplicationService {
             }
         };
         let inbound = Some((link, name.to_owned()));
-        let beginning = Beginning {
+        let beginning = LinkStart {
             database: own.id,
             other: source,
             inbound,
@@ -233,7 +239,7 @@ impl ReplicationService {
             partner_loss,
             transfers,
         };
-        self.begin_links(beginning).await?;
+        self.record_new_links(beginning).await?;
         Ok((link, restarts.then(|| format!("database \"{}\" was replicated before: {fate}", own.name))))
     }
 
@@ -244,18 +250,22 @@ impl ReplicationService {
         let database = catalog
             .database_by_id(source.database)
             .filter(|_| source.cluster == catalog.cluster_id)
-            .ok_or_else(ended)?;
+            .ok_or_else(link_ended_error)?;
         let wants = |name: &String, replica: &Replica| match catalog.inbound(database.id) {
             Some(inbound) => restarts && inbound.replica == *name,
             None if opposite.as_ref() == Some(name) => true,
-            None => !replica.stopped && replica.new_databases_s > 0 && is_wanted(replica, &database.name),
+            None => !replica.stopped && replica.new_databases_s > 0 && should_replicate(replica, &database.name),
         };
         let mut replicas = catalog.replication.replicas.iter();
         let back = replicas.find(|(name, replica)| replica.cluster == sink.cluster && wants(name, replica)).map(
             |(name, replica)| {
-                let has_taken = catalog.partner(database.id).is_some_and(|partner| partner.has_taken);
-                describe(
-                    if restarts || has_taken { self.context.world.randomness.id() } else { first_link(sink, source) },
+                let has_taken = catalog.partner(database.id).is_some_and(|partner| partner.had_inbound);
+                outbound_record(
+                    if restarts || has_taken {
+                        self.context.world.randomness.id()
+                    } else {
+                        first_link_id(sink, source)
+                    },
                     name,
                     replica,
                 )
@@ -264,7 +274,7 @@ impl ReplicationService {
         if back.is_some() && catalog.outbound(database.id).is_some() {
             self.links.has_subscriber_caught_up(database).await;
         }
-        self.begin_links(Beginning {
+        self.record_new_links(LinkStart {
             database: database.id,
             other: sink,
             inbound: back.as_ref().map(|back| (back.link, back.replica.clone())),
@@ -280,64 +290,68 @@ impl ReplicationService {
     }
 
     /// Records the new links in the catalog, and waits until the vgroups retain their changes for them.
-    async fn begin_links(&self, beginning: Beginning) -> Result<()> {
+    async fn record_new_links(&self, beginning: LinkStart) -> Result<()> {
         let id: DatabaseId = beginning.database;
         self.changes.define(PartnerChange::Begin(beginning).into()).await?;
         self.links.refresh_dnodes().await;
         let catalog = self.context.catalog();
         let vgroups = catalog.vgroups.values().filter(|vgroup| vgroup.database == id);
         // Ignore errors. A vgroup without a leader accepts no writes, and starts its links once it has one.
-        futures::future::join_all(vgroups.map(|vgroup| self.links.ask_head(vgroup))).await;
+        futures::future::join_all(vgroups.map(|vgroup| self.links.fetch_log_head(vgroup))).await;
         Ok(())
     }
 
     /// Asks the source to create the replica for the opposite direction, which connects to this cluster at `url`.
     /// Returns its name.
-    pub(super) async fn create_opposite(
+    pub(super) async fn create_reverse_replica(
         &self,
-        talk: &Talk,
+        talk: &SourceClient,
         (name, own): (&str, &Replica),
         url: &Url,
         named: bool,
     ) -> Result<String> {
         let catalog = self.context.catalog();
         let mut replica = Replica { url: url.clone(), cluster: catalog.cluster_id, stopped: true, ..own.clone() };
-        (replica.source, replica.sink) = (self.partner.sources()?.hosts(url)?, own.source.clone());
-        replica.unwanted.extend(catalog.databases.keys().filter(|_| named).cloned());
+        (replica.source, replica.sink) = (self.partner.source_connector()?.hosts(url)?, own.source.clone());
+        replica.excluded.extend(catalog.databases.keys().filter(|_| named).cloned());
         let in_use = catalog.replication.replicas.keys().cloned().collect();
-        let opposite = self.ask_opposite(talk, OppositeStep::Create { replica, name: name.to_owned(), in_use }).await?;
-        self.changes.define(PartnerChange::Opposite(name.to_owned(), opposite.clone()).into()).await?;
+        let opposite = self
+            .request_reverse_step(talk, ReverseReplicaStep::Create { replica, name: name.to_owned(), in_use })
+            .await?;
+        self.changes.define(PartnerChange::ReverseReplica(name.to_owned(), opposite.clone()).into()).await?;
         Ok(opposite)
     }
 
     /// Asks the source to create, start or drop the replica for the opposite direction. Returns the name of that
     /// replica.
-    pub(super) async fn ask_opposite(&self, talk: &Talk, step: OppositeStep) -> Result<String> {
+    pub(super) async fn request_reverse_step(&self, talk: &SourceClient, step: ReverseReplicaStep) -> Result<String> {
         self.partner
-            .ask_partner(talk, PartnerQuestion::Opposite(step))
+            .send_partner_request(talk, PartnerRequest::Opposite(step))
             .await?
-            .ok_or_else(|| needs_upgrade("start both directions at once"))
+            .ok_or_else(|| upgrade_required_error("start both directions at once"))
     }
 
     /// Creates, starts or drops the replica for the opposite direction, at the request of a sink. Returns the name of
     /// that replica.
-    pub(super) async fn change_opposite(&self, catalog: &Catalog, step: OppositeStep) -> Result<String> {
+    pub(super) async fn handle_reverse_step(&self, catalog: &Catalog, step: ReverseReplicaStep) -> Result<String> {
         match step {
-            OppositeStep::Create { replica, name: opposite, in_use } => {
-                let reached = async { self.partner.greet(&self.partner.talk(&replica.url).await?, &replica).await };
+            ReverseReplicaStep::Create { replica, name: opposite, in_use } => {
+                let reached = async {
+                    self.partner.identify_source(&self.partner.connect_source(&replica.url).await?, &replica).await
+                };
                 reached.await.map_err(|error| error.with_detail("The opposite direction cannot start."))?;
-                let name = free_name(catalog, &in_use);
-                self.changes.change_pairs(ReplicationChange::Create(name.clone(), replica)).await?;
-                self.changes.define(PartnerChange::Opposite(name.clone(), opposite).into()).await?;
+                let name = unused_replica_name(catalog, &in_use);
+                self.changes.change_replication(ReplicationChange::Create(name.clone(), replica)).await?;
+                self.changes.define(PartnerChange::ReverseReplica(name.clone(), opposite).into()).await?;
                 Ok(name)
             }
-            OppositeStep::Start(name) => self
+            ReverseReplicaStep::Start(name) => self
                 .changes
-                .change_pairs(ReplicationChange::Alter(name.clone(), Alteration::Stopped(false)))
+                .change_replication(ReplicationChange::Alter(name.clone(), Alteration::Stopped(false)))
                 .await
                 .map(|_| name),
-            OppositeStep::Drop(name) => {
-                let replica = catalog.replication.replicas.get(&name).ok_or_else(|| no_replica(&name))?;
+            ReverseReplicaStep::Drop(name) => {
+                let replica = catalog.replication.replicas.get(&name).ok_or_else(|| unknown_replica_error(&name))?;
                 self.drop_replica(&name, replica, true).await?;
                 Ok(name)
             }
@@ -346,7 +360,7 @@ impl ReplicationService {
 }
 
 /// Builds the record that the source keeps for a link of a replica.
-fn describe(link: u64, name: &str, replica: &Replica) -> Outbound {
+fn outbound_record(link: u64, name: &str, replica: &Replica) -> Outbound {
     Outbound {
         link,
         replica: name.to_owned(),

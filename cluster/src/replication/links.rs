@@ -5,26 +5,26 @@ use std::sync::Arc;
 use futures::future::{join_all, try_join_all};
 use model::catalog::Vgroup;
 use model::command::Operation;
-use model::pair::{Direction, Pair};
+use model::pair::{Direction, ReplicationOp};
 use model::replication::{Mode, ReplicationChange};
 use model::write::{Outcome, WriteBatch};
 use model::{Catalog, DatabaseId, Error, Result, VgroupId, error};
 use storage::entry::Item;
-use storage::vnode::Pairing;
+use storage::vnode::ReplicationState;
 
-use super::note_of;
-use super::protocol::{Head, PartnerClient};
+use super::format_error_line;
+use super::protocol::{LogHead, PartnerClient};
 use super::schema::SchemaSync;
-use super::write_guard::WriteGuard;
-use crate::catalog::pairs::ended;
-use crate::catalog::split::gone;
+use super::write_guard::OwnershipGuard;
+use crate::catalog::replication::link_ended_error;
+use crate::catalog::split::vgroup_gone_error;
 use crate::changes::ChangeExecutor;
 use crate::clock::ClusterClock;
 use crate::context::DnodeContext;
-use crate::peers::recovery::{Report, Task};
+use crate::peers::recovery::{RecoveryTask, TaskResponse};
 use crate::routing::Router;
-use crate::tasks::{TaskClient, not_leading, unexpected};
-use crate::vgroup::{Replica, failed};
+use crate::tasks::{TaskClient, not_leader_error, unexpected_report};
+use crate::vgroup::{Replica, halt_to_error};
 use crate::vnodes::VnodeManager;
 
 /// Keeps the state of the replication links in the vgroups, and enforces their rules on local writes.
@@ -42,30 +42,37 @@ pub(crate) struct LinkManager {
 impl LinkManager {
     /// Returns this dnode's replica of a vgroup that it leads, once the replica has applied all acknowledged writes and
     /// its links match the catalog.
-    pub(super) async fn aligned(&self, vgroup: VgroupId) -> Result<Arc<Replica>> {
-        let replica = self.vnodes.own(vgroup)?;
-        replica.current().await.map_err(not_leading)?;
-        if !alignment(&self.context.catalog(), &replica).is_empty() {
+    pub(super) async fn reconcile_links(&self, vgroup: VgroupId) -> Result<Arc<Replica>> {
+        let replica = self.vnodes.require_replica(vgroup)?;
+        replica.read_barrier().await.map_err(not_leader_error)?;
+        if !pending_link_changes(&self.context.catalog(), &replica).is_empty() {
             // Refresh the catalog first. An ended link cannot be resumed, so a stale catalog must not end one.
             let catalog = self.router.refresh().await?;
-            let operations: Vec<Operation> = alignment(&catalog, &replica).into_iter().map(Operation::Pair).collect();
-            self.write_pair(&replica, &operations.iter().map(Item::Other).collect::<Vec<_>>(), 0).await?;
+            let operations: Vec<Operation> =
+                pending_link_changes(&catalog, &replica).into_iter().map(Operation::Replication).collect();
+            self.write_link_entry(&replica, &operations.iter().map(Item::Other).collect::<Vec<_>>(), 0).await?;
         }
         Ok(replica)
     }
 
     /// Appends a replication entry to the log of a vgroup that this dnode leads, and waits until it is applied.
     /// `latest` is the partner cluster's version that the entry must follow, or 0.
-    pub(super) async fn write_pair(&self, replica: &Replica, items: &[Item<'_>], latest: u64) -> Result<()> {
+    pub(super) async fn write_link_entry(&self, replica: &Replica, items: &[Item<'_>], latest: u64) -> Result<()> {
         let catalog = self.context.catalog();
-        let vgroup = catalog.vgroups.get(&replica.id()).ok_or_else(|| gone(replica.id()))?;
-        replica.say_for_pair(vgroup, items, latest, self.context.deadline()).await
+        let vgroup = catalog.vgroups.get(&replica.id()).ok_or_else(|| vgroup_gone_error(replica.id()))?;
+        replica.propose_replication(vgroup, items, latest, self.context.deadline()).await
     }
 
     /// Records in the catalog why a vgroup of a link is stuck, or that it no longer is. Does nothing if that is already
     /// recorded.
-    pub(super) async fn note(&self, database: DatabaseId, link: u64, vgroup: VgroupId, error: Option<&Error>) {
-        let note = error.map(note_of);
+    pub(super) async fn record_link_error(
+        &self,
+        database: DatabaseId,
+        link: u64,
+        vgroup: VgroupId,
+        error: Option<&Error>,
+    ) {
+        let note = error.map(format_error_line);
         if self
             .context
             .catalog()
@@ -73,15 +80,17 @@ impl LinkManager {
             .is_some_and(|own| own.link == link && own.notes.get(&vgroup) != note.as_ref())
         {
             // If this fails, it is recorded after the next attempt.
-            let _ = self.changes.change_pairs(ReplicationChange::Note(link, vgroup, note)).await;
+            let _ = self.changes.change_replication(ReplicationChange::Note(link, vgroup, note)).await;
         }
     }
 
     /// Asks the leader of a vgroup for its last log index and the version of its last client write.
-    pub(super) async fn ask_head(&self, vgroup: &model::catalog::Vgroup) -> Result<Head> {
-        match self.tasks.assign_to_leader(vgroup.id, Task::Head(vgroup.id)).await? {
-            Report::Head { index, written } => Ok(Head { vgroup: vgroup.id, hashes: vgroup.hashes(), index, written }),
-            other => Err(unexpected(&other)),
+    pub(super) async fn fetch_log_head(&self, vgroup: &model::catalog::Vgroup) -> Result<LogHead> {
+        match self.tasks.run_on_leader(vgroup.id, RecoveryTask::Head(vgroup.id)).await? {
+            TaskResponse::Head { index, written } => {
+                Ok(LogHead { vgroup: vgroup.id, hashes: vgroup.hashes(), index, written })
+            }
+            other => Err(unexpected_report(&other)),
         }
     }
 
@@ -89,35 +98,35 @@ impl LinkManager {
     /// `outcome` become errors. `before` is the catalog by which the write was routed.
     async fn await_sink(&self, before: &Catalog, database: DatabaseId, outcome: &mut Outcome) {
         #[cfg(test)]
-        if crate::tests::simulation::rules::Rule::SyncWritesAwaitTheSink.is_broken() {
+        if crate::tests::simulation::rules::SafetyRule::SyncWritesAwaitTheSink.is_broken() {
             return;
         }
         let catalog = self.context.catalog();
         let outbound = catalog.outbound(database).filter(|_| !catalog.is_sync_suspended(database));
         let Some(outbound) = outbound.filter(|outbound| outbound.mode != Mode::Async) else { return };
-        let applied = outcome.shares.iter_mut().filter(|share| share.result.is_ok());
+        let applied = outcome.shards.iter_mut().filter(|share| share.result.is_ok());
         let awaited = applied.map(|share| async {
             // The vgroup may have been split in the meantime.
             let hashes = before.vgroups.get(&share.vgroup).map(model::catalog::Vgroup::hashes);
             let heirs = catalog.vgroups.values().filter(|vgroup| {
                 vgroup.database == database && hashes.is_none_or(|hashes| hashes.covers(vgroup.hashes()))
             });
-            let waits = heirs.map(|vgroup| self.tasks.assign_to_leader(vgroup.id, Task::Await(vgroup.id)));
+            let waits = heirs.map(|vgroup| self.tasks.run_on_leader(vgroup.id, RecoveryTask::AwaitSink(vgroup.id)));
             if let Err(error) = try_join_all(waits).await
                 && outbound.mode == Mode::Sync
             {
-                share.result = Err(unconfirmed(&outbound.sink, &error));
+                share.result = Err(unconfirmed_write_error(&outbound.sink, &error));
             }
         });
         tokio::select! {
             biased;
             _ = join_all(awaited) => {}
-            _ = self.context.catalog_when(|now| now.is_sync_suspended(database)) => {}
+            _ = self.context.await_catalog(|now| now.is_sync_suspended(database)) => {}
         }
     }
 
     /// Returns the replicated vgroups that this dnode leads, with the names of their databases.
-    pub(super) fn led_pairs<'a>(&self, catalog: &'a Catalog) -> Vec<(&'a str, &'a Vgroup, Arc<Replica>)> {
+    pub(super) fn led_replicated_vgroups<'a>(&self, catalog: &'a Catalog) -> Vec<(&'a str, &'a Vgroup, Arc<Replica>)> {
         let paired = catalog.databases.values().filter(|database| catalog.replication.pairs.contains_key(&database.id));
         let all = paired
             .flat_map(|database| database.vgroups.iter().map(|id| (database.name.as_str(), &catalog.vgroups[id])));
@@ -131,13 +140,13 @@ impl LinkManager {
     /// involved, and waits for the sink if the link is synchronous.
     pub(crate) async fn write(&self, batch: WriteBatch) -> Result<Outcome> {
         let (catalog, database) = (self.changes.writable_catalog()?, batch.database);
-        let guard = WriteGuard::new(&catalog, &batch);
+        let guard = OwnershipGuard::new(&catalog, &batch);
         if let Some(guard) = &guard {
-            guard.admit(self).await?;
+            guard.check_before_write(self).await?;
         }
         let mut outcome = self.changes.write(&catalog, batch).await?;
         if let Some(guard) = &guard {
-            guard.confirm(self).await?;
+            guard.check_after_write(self).await?;
         }
         self.await_sink(&catalog, database, &mut outcome).await;
         Ok(outcome)
@@ -145,33 +154,41 @@ impl LinkManager {
 }
 
 /// Returns the operations that make the replication links of a vnode match the catalog.
-pub(super) fn alignment(catalog: &Catalog, replica: &Replica) -> Vec<Pair> {
+pub(super) fn pending_link_changes(catalog: &Catalog, replica: &Replica) -> Vec<ReplicationOp> {
     // A standby replays the log of its source, including the entries for links.
     let Some(vgroup) = catalog.vgroups.get(&replica.id()).filter(|_| !catalog.is_standby()) else { return Vec::new() };
     let (id, Ok(vnode)) = (vgroup.database, replica.shard.vnode()) else { return Vec::new() };
     let (pairing, mut ends, mut begins) = (vnode.pairing(), Vec::new(), Vec::new());
     let wanted = [catalog.inbound(id).map(|of| of.link), catalog.outbound(id).map(|of| of.link)];
     for (direction, wanted) in [Direction::In, Direction::Out].into_iter().zip(wanted) {
-        let own = pairing.as_ref().and_then(|pairing| pairing.flow(direction)).map(|flow| flow.link);
+        let own = pairing.as_ref().and_then(|pairing| pairing.link(direction)).map(|flow| flow.link);
         let wanted = wanted.filter(|link| !catalog.abandoned_links.contains(link));
         if own != wanted {
-            ends.extend(own.map(Pair::End));
-            begins.extend(wanted.zip(catalog.site(id)).map(|(link, site)| Pair::Begin { direction, link, site }));
+            ends.extend(own.map(ReplicationOp::End));
+            begins.extend(wanted.zip(catalog.site(id)).map(|(link, site)| ReplicationOp::Begin {
+                direction,
+                link,
+                site,
+            }));
         }
     }
     [ends, begins].concat()
 }
 
 /// Returns the replication state of a vnode and that of the given link. Fails if the vnode does not have the link.
-pub(super) fn pairing(replica: &Replica, direction: Direction, link: u64) -> Result<(Pairing, storage::vnode::Flow)> {
-    let pairing = replica.shard.vnode().map_err(failed)?.pairing().ok_or_else(ended)?;
-    let flow = pairing.flow(direction).filter(|flow| flow.link == link).cloned().ok_or_else(ended)?;
+pub(super) fn read_link_state(
+    replica: &Replica,
+    direction: Direction,
+    link: u64,
+) -> Result<(ReplicationState, storage::vnode::VnodeLink)> {
+    let pairing = replica.shard.vnode().map_err(halt_to_error)?.pairing().ok_or_else(link_ended_error)?;
+    let flow = pairing.link(direction).filter(|flow| flow.link == link).cloned().ok_or_else(link_ended_error)?;
     Ok((pairing, flow))
 }
 
 /// Returns the 40003 error for a write that was applied locally but may not have reached the sink.
-fn unconfirmed(sink: &str, why: &Error) -> Error {
+fn unconfirmed_write_error(sink: &str, why: &Error) -> Error {
     error!(StatementCompletionUnknown, "the write was applied in this cluster, but may not have reached {sink}")
-        .with_detail(note_of(why))
+        .with_detail(format_error_line(why))
         .with_hint("It is replicated when the link recovers. If the sink is lost, run TAKE OVER FORCE to stop waiting")
 }

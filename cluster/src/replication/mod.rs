@@ -44,48 +44,48 @@ use futures::future::try_join_all;
 use model::replication::ReplicationChange;
 use model::{Catalog, DatabaseId, Error, Result, VgroupId, error};
 
-use crate::catalog::pairs::join::Schema;
-use crate::catalog::pairs::{ended, linked, users};
+use crate::catalog::replication::schema_mapping::SourceSchema;
+use crate::catalog::replication::{database_of_link, link_ended_error, users};
 use crate::changes::ChangeExecutor;
 use crate::codec::encode;
 use crate::context::DnodeContext;
-use crate::peers::recovery::{Report, Task};
+use crate::peers::recovery::{RecoveryTask, TaskResponse};
 use crate::routing::Router;
-use crate::tasks::{TaskClient, unexpected};
+use crate::tasks::{TaskClient, unexpected_report};
 use crate::vnodes::VnodeManager;
-use links::{LinkManager, alignment};
-use protocol::{Hello, PartnerClient, Question};
+use links::{LinkManager, pending_link_changes};
+use protocol::{PartnerClient, SourceIdentity, SourceRequest};
 use schema::SchemaSync;
 use sink::ReplicationSink;
-use source::{ReplicationSource, subscribed};
+use source::{ReplicationSource, subscribed_database};
 use verify::restart_check;
 
 /// The delay before a failed replication step is retried.
-const AGAIN: Duration = Duration::from_millis(500);
+const LINK_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// The number of pages that a dnode exports concurrently. The same limit applies to the pages that it pulls in rounds
 /// of several pages.
-const PAGES_MAX: usize = 4;
+const CONCURRENT_PAGES_MAX: usize = 4;
 
 /// A replication job that this dnode runs. Its task may be cancelled at any point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ReplicationJob {
     /// Starts and ends the links of a vgroup so that they match the catalog.
-    Align(VgroupId),
+    ReconcileLinks(VgroupId),
     /// Pulls the changes for a vgroup over the given link.
-    Take(VgroupId, u64),
+    PullChanges(VgroupId, u64),
     /// Abandons the links of a vgroup that retains too many deletes for them, if they make no progress.
     LimitBacklog(VgroupId),
     /// Pulls the schema of a database over the given link.
-    Schema(DatabaseId, u64),
+    PullSchema(DatabaseId, u64),
     /// Compares a database with its source over the given link.
-    Check(DatabaseId, u64),
+    CheckContents(DatabaseId, u64),
     /// Pulls users and new databases from the cluster with this id.
-    Replicas(u64),
+    PollSource(u64),
 }
 
 /// Formats an error with its detail and hint on one line.
-fn note_of(error: &Error) -> String {
+fn format_error_line(error: &Error) -> String {
     let more = error.fields().detail.iter().chain(&error.fields().hint);
     more.fold(error.to_string(), |note, more| format!("{}. {more}", note.trim_end_matches('.')))
 }
@@ -106,33 +106,36 @@ pub(crate) struct ReplicationService {
 
 impl ReplicationService {
     /// Returns the replication jobs that the catalog assigns to this dnode.
-    pub(crate) fn pair_jobs(&self, catalog: &Catalog) -> Vec<ReplicationJob> {
+    pub(crate) fn replication_jobs(&self, catalog: &Catalog) -> Vec<ReplicationJob> {
         let mut jobs = Vec::new();
         let running = |id: DatabaseId| catalog.inbound(id).filter(|inbound| !inbound.stopped).map(|of| of.link);
-        for vgroup in catalog.vgroups.values().filter(|_| catalog.level >= model::level::PAIRS) {
+        for vgroup in catalog.vgroups.values().filter(|_| catalog.level >= model::feature_level::PAIRS) {
             let Some(replica) = self.vnodes.replica(vgroup.id).filter(|own| own.group.is_leader()) else { continue };
-            jobs.extend((!alignment(catalog, &replica).is_empty()).then_some(ReplicationJob::Align(vgroup.id)));
+            jobs.extend(
+                (!pending_link_changes(catalog, &replica).is_empty())
+                    .then_some(ReplicationJob::ReconcileLinks(vgroup.id)),
+            );
             jobs.extend(
                 self.source.is_backlogged(catalog, &replica).then_some(ReplicationJob::LimitBacklog(vgroup.id)),
             );
-            jobs.extend(running(vgroup.database).map(|link| ReplicationJob::Take(vgroup.id, link)));
+            jobs.extend(running(vgroup.database).map(|link| ReplicationJob::PullChanges(vgroup.id, link)));
         }
         if self.context.mnode.is_leader() {
             let replication = &catalog.replication;
-            jobs.extend(replication.pairs.keys().filter_map(|id| Some(ReplicationJob::Schema(*id, running(*id)?))));
+            jobs.extend(replication.pairs.keys().filter_map(|id| Some(ReplicationJob::PullSchema(*id, running(*id)?))));
             let unchecked = replication.pairs.keys().filter(|id| restart_check::is_check_pending(catalog, **id));
-            jobs.extend(unchecked.filter_map(|id| Some(ReplicationJob::Check(*id, running(*id)?))));
-            jobs.extend(replication.replicas.values().map(|replica| ReplicationJob::Replicas(replica.cluster)));
+            jobs.extend(unchecked.filter_map(|id| Some(ReplicationJob::CheckContents(*id, running(*id)?))));
+            jobs.extend(replication.replicas.values().map(|replica| ReplicationJob::PollSource(replica.cluster)));
         }
         jobs
     }
 
     /// Runs one replication job until it finishes or is cancelled.
-    pub(crate) async fn work_on_pair(&self, job: ReplicationJob) {
+    pub(crate) async fn run_replication_job(&self, job: ReplicationJob) {
         match job {
-            ReplicationJob::Align(vgroup) => {
-                if self.links.aligned(vgroup).await.is_err() {
-                    tokio::time::sleep(AGAIN).await;
+            ReplicationJob::ReconcileLinks(vgroup) => {
+                if self.links.reconcile_links(vgroup).await.is_err() {
+                    tokio::time::sleep(LINK_RETRY_DELAY).await;
                 }
             }
             ReplicationJob::LimitBacklog(vgroup) => {
@@ -140,63 +143,69 @@ impl ReplicationService {
                     tracing::warn!(%vgroup, %error, "could not limit the deletes retained for a replication link");
                 }
             }
-            ReplicationJob::Take(vgroup, link) => self.sink.keep_taking(vgroup, link).await,
-            ReplicationJob::Schema(database, link) => self.sink.keep_joining(database, link).await,
-            ReplicationJob::Check(database, _) => Box::pin(self.run_restart_check(database)).await,
-            ReplicationJob::Replicas(cluster) => self.keep_looking(cluster).await,
+            ReplicationJob::PullChanges(vgroup, link) => self.sink.run_change_puller(vgroup, link).await,
+            ReplicationJob::PullSchema(database, link) => self.sink.run_schema_sync(database, link).await,
+            ReplicationJob::CheckContents(database, _) => Box::pin(self.run_restart_check(database)).await,
+            ReplicationJob::PollSource(cluster) => self.run_source_poller(cluster).await,
         }
     }
 
     /// Handles SUBSCRIBE: decodes a request from a sink and returns the encoded response.
-    pub(crate) async fn answer_sink(&self, question: &[u8]) -> Result<Vec<u8>> {
-        let question = Question::decode(question)?;
-        self.may_pair()?;
+    pub(crate) async fn handle_sink_request(&self, question: &[u8]) -> Result<Vec<u8>> {
+        let question = SourceRequest::decode(question)?;
+        self.check_can_replicate()?;
         let catalog = match &question {
-            Question::Pull(pull) if linked(&self.context.catalog(), pull.wish.link).is_some() => self.context.catalog(),
+            SourceRequest::Pull(pull) if database_of_link(&self.context.catalog(), pull.request.link).is_some() => {
+                self.context.catalog()
+            }
             _ => self.router.refresh().await?,
         };
         let answer = match question {
-            Question::Hello { users: with_users } => {
-                let users = if with_users { users::states(&catalog) } else { Vec::new() };
-                encode(&Hello {
+            SourceRequest::Hello { users: with_users } => {
+                let users = if with_users { users::user_states(&catalog) } else { Vec::new() };
+                encode(&SourceIdentity {
                     cluster: catalog.cluster_id,
                     databases: catalog.databases.keys().cloned().collect(),
                     users,
                 })
             }
-            Question::Describe(name, sink) => {
+            SourceRequest::Describe(name, sink) => {
                 let database = catalog.database(&name);
                 let database =
                     database.ok_or_else(|| error!(InvalidCatalogName, "the source has no database \"{name}\""))?;
-                encode(&Schema::of(&catalog, database, sink))
+                encode(&SourceSchema::for_sink(&catalog, database, sink))
             }
-            Question::Subscribe { source, .. } if source.cluster != catalog.cluster_id => return Err(ended()),
-            Question::Subscribe { source, sink, outbound } => encode(
+            SourceRequest::Subscribe { source, .. } if source.cluster != catalog.cluster_id => {
+                return Err(link_ended_error());
+            }
+            SourceRequest::Subscribe { source, sink, outbound } => encode(
                 &self
                     .changes
-                    .change_pairs(ReplicationChange::Subscribe(source.database, sink, outbound))
+                    .change_replication(ReplicationChange::Subscribe(source.database, sink, outbound))
                     .await
                     .map(drop)?,
             ),
-            Question::Unsubscribe(link) => {
-                encode(&self.changes.change_pairs(ReplicationChange::Unlink(link)).await.map(drop)?)
+            SourceRequest::Unsubscribe(link) => {
+                encode(&self.changes.change_replication(ReplicationChange::Unlink(link)).await.map(drop)?)
             }
-            Question::Schema { link, known, mode } => encode(&self.source.tell_schema(link, known, mode).await?),
-            Question::Inquire(link, inquiry) => {
-                Box::pin(self.links.answer_inquiry(subscribed(&catalog, link)?.id, inquiry)).await?
+            SourceRequest::Schema { link, known, mode } => {
+                encode(&self.source.await_schema_change(link, known, mode).await?)
             }
-            Question::Partner(question) => Box::pin(self.answer_partner(&catalog, *question)).await?,
-            Question::Heads(link) => {
-                let vgroups = subscribed(&catalog, link)?.vgroups.iter().map(|id| &catalog.vgroups[id]);
-                encode(&try_join_all(vgroups.map(|vgroup| self.links.ask_head(vgroup))).await?)
+            SourceRequest::Inquire(link, inquiry) => {
+                Box::pin(self.links.handle_database_request(subscribed_database(&catalog, link)?.id, inquiry)).await?
             }
-            Question::Pull(pull) => {
-                let mut vgroups = subscribed(&catalog, pull.wish.link)?.vgroups.iter();
-                let vgroup = vgroups.find(|id| catalog.vgroups[id].hashes().covers(pull.wish.hashes));
+            SourceRequest::Partner(question) => Box::pin(self.handle_partner_request(&catalog, *question)).await?,
+            SourceRequest::Heads(link) => {
+                let vgroups = subscribed_database(&catalog, link)?.vgroups.iter().map(|id| &catalog.vgroups[id]);
+                encode(&try_join_all(vgroups.map(|vgroup| self.links.fetch_log_head(vgroup))).await?)
+            }
+            SourceRequest::Pull(pull) => {
+                let mut vgroups = subscribed_database(&catalog, pull.request.link)?.vgroups.iter();
+                let vgroup = vgroups.find(|id| catalog.vgroups[id].hashes().covers(pull.request.hashes));
                 let vgroup = *vgroup.ok_or_else(|| error!(SerializationFailure, "a vgroup of the source was split"))?;
-                match self.tasks.assign_to_leader(vgroup, Task::Give(vgroup, Box::new(pull))).await? {
-                    Report::Given(pulled) => encode(&pulled),
-                    other => return Err(unexpected(&other)),
+                match self.tasks.run_on_leader(vgroup, RecoveryTask::ExportChanges(vgroup, Box::new(pull))).await? {
+                    TaskResponse::Given(pulled) => encode(&pulled),
+                    other => return Err(unexpected_report(&other)),
                 }
             }
         };

@@ -20,7 +20,7 @@ const ROW_BYTES_MAX: usize = RECORD_PAYLOAD_BYTES_MAX / 4;
 const SINGLE_ROW_BYTES_MAX: usize = RECORD_PAYLOAD_BYTES_MAX - 1024;
 
 /// Splits a page and its rows into log entries. Nearly always there is only one.
-pub(super) fn cut_page(mut page: Page, rows: Vec<Chunk>) -> Vec<(Page, Vec<Chunk>)> {
+pub(super) fn split_page(mut page: Page, rows: Vec<Chunk>) -> Vec<(Page, Vec<Chunk>)> {
     if rows.iter().map(chunk_bytes).sum::<usize>() <= ROW_BYTES_MAX {
         return vec![(page, rows)];
     }
@@ -28,9 +28,9 @@ pub(super) fn cut_page(mut page: Page, rows: Vec<Chunk>) -> Vec<(Page, Vec<Chunk
     let plain = std::mem::take(&mut page.plain);
     // Each entry with rows or deletes must also carry the last DROP of their tables.
     let drops = tables.iter().filter(|table| table.dropped > 0);
-    let drops: Vec<TableState> = drops.map(|table| TableState { living: None, ..table.clone() }).collect();
+    let drops: Vec<TableState> = drops.map(|table| TableState { live: None, ..table.clone() }).collect();
     let mut entries = vec![(Page { tables, ..page.clone() }, Vec::new())];
-    for rows in group_chunks(rows.into_iter().flat_map(cut_chunk)) {
+    for rows in group_chunks(rows.into_iter().flat_map(split_chunk)) {
         let names: BTreeSet<&str> = rows.iter().flat_map(|chunk| &chunk.targets).map(target_name).collect();
         let tables = drops.iter().filter(|table| names.contains(table.name.as_str())).cloned().collect();
         let plain = rows.iter().map(|chunk| chunk.suid).filter(|suid| plain.contains(suid)).collect();
@@ -73,14 +73,14 @@ fn group_chunks(chunks: impl Iterator<Item = Chunk>) -> Vec<Vec<Chunk>> {
 }
 
 /// Halves a chunk repeatedly until each part fits in an entry.
-fn cut_chunk(chunk: Chunk) -> Vec<Chunk> {
+fn split_chunk(chunk: Chunk) -> Vec<Chunk> {
     match &chunk.keys {
         Keys::Given(keys) if chunk_bytes(&chunk) > ROW_BYTES_MAX => match keys.len() {
             0 | 1 if chunk_bytes(&chunk) <= SINGLE_ROW_BYTES_MAX => vec![chunk],
-            0 | 1 => cut_row(&chunk),
+            0 | 1 => split_row(&chunk),
             rows => {
                 let halves = [0..rows / 2, rows / 2..rows].map(|half| slice_chunk(&chunk, keys, half));
-                halves.into_iter().flat_map(cut_chunk).collect()
+                halves.into_iter().flat_map(split_chunk).collect()
             }
         },
         _ => vec![chunk],
@@ -106,7 +106,7 @@ fn slice_chunk(chunk: &Chunk, keys: &[i64], rows: std::ops::Range<usize>) -> Chu
 }
 
 /// Splits a chunk of a single row by columns.
-fn cut_row(chunk: &Chunk) -> Vec<Chunk> {
+fn split_row(chunk: &Chunk) -> Vec<Chunk> {
     let (versions, columns): (Vec<_>, Vec<_>) = chunk.columns.iter().cloned().partition(|of| of.id == VERSIONS);
     let (mut parts, mut bytes): (Vec<Chunk>, usize) = (Vec::new(), 0);
     for column in columns {

@@ -1,4 +1,5 @@
-//! The requests between two clusters that were added with [`level::PARTNERS`], and their handling at the source.
+//! The requests between two clusters that were added with [`feature_level::PARTNERS`], and their handling at the
+//! source.
 //!
 //! An older source rejects them with 0A000. The sink then falls back to the older request, or reports that the source
 //! must be upgraded.
@@ -7,30 +8,30 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use model::partner::UserRecord;
-use model::replication::{Mode, Other};
-use model::{Catalog, DatabaseId, Error, Result, Suid, error, level};
+use model::replication::{Mode, RemoteDatabase};
+use model::{Catalog, DatabaseId, Error, Result, Suid, error, feature_level};
 use serde::{Deserialize, Serialize};
 
 use super::ReplicationService;
 use super::commands::replica_names;
-use super::link_setup::{LinkRequest, OppositeStep};
-use super::plain_rows::Contents;
-use super::protocol::Hello;
-use super::source::subscribed;
-use super::takeover::PlainTables;
-use crate::catalog::pairs::definitions::Definitions;
-use crate::catalog::pairs::lineage::Lineage;
-use crate::catalog::pairs::users;
+use super::link_setup::{LinkRequest, ReverseReplicaStep};
+use super::plain_rows::PlainTableReader;
+use super::protocol::SourceIdentity;
+use super::source::subscribed_database;
+use super::takeover::PlainTableOwnership;
+use crate::catalog::replication::definitions::SourceDefinitions;
+use crate::catalog::replication::lineage::Lineage;
+use crate::catalog::replication::users;
 use crate::codec::encode;
 
 /// A request from a sink to its source. Each variant documents the type of its response. All ids are those of the
 /// source.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) enum PartnerQuestion {
-    /// Requests the identity of the source: [`Greeting`].
+pub(super) enum PartnerRequest {
+    /// Requests the identity of the source: [`SourceDescription`].
     Greet { users: bool },
-    /// Requests the definitions of a database, for a sink database that may not exist yet: [`Definitions`].
-    Describe(String, Other),
+    /// Requests the definitions of a database, for a sink database that may not exist yet: [`SourceDefinitions`].
+    Describe(String, RemoteDatabase),
     /// Requests the definitions of a link's database, if the catalog is past the `known` index or gets there soon:
     /// `Option<Definitions>`.
     Definitions { link: u64, known: u64, mode: Mode },
@@ -39,7 +40,7 @@ pub(super) enum PartnerQuestion {
     /// Starts a link, and possibly the opposite link, which is then returned: `Option<Outbound>`.
     Link(LinkRequest),
     /// Changes the replica for the opposite direction, and returns its name: `String`.
-    Opposite(OppositeStep),
+    Opposite(ReverseReplicaStep),
     /// Asks the source to give up ownership of these plain tables of a link: `()`.
     HandOver(u64, Vec<Suid>),
     /// Requests the hashes of a plain table's rows, starting at a row id: [`RowHashes`](super::contents::RowHashes).
@@ -51,69 +52,69 @@ pub(super) enum PartnerQuestion {
 
 /// A source's description of itself: its identity, databases, replicas and users.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Greeting {
+pub(super) struct SourceDescription {
     /// The identity and databases of the source. It contains users only if the source runs an older version.
-    pub(super) hello: Hello,
+    pub(super) hello: SourceIdentity,
     /// The names of the source's replicas and subscribers.
     pub(super) replicas: Vec<String>,
     pub(super) users: Vec<UserRecord>,
 }
 
-impl Greeting {
-    fn of(catalog: &Catalog, with_users: bool) -> Self {
-        let states = if with_users { users::states(catalog) } else { Vec::new() };
+impl SourceDescription {
+    fn from_catalog(catalog: &Catalog, with_users: bool) -> Self {
+        let states = if with_users { users::user_states(catalog) } else { Vec::new() };
         let databases = catalog.databases.keys().cloned().collect();
         Self {
-            hello: Hello { cluster: catalog.cluster_id, databases, users: Vec::new() },
+            hello: SourceIdentity { cluster: catalog.cluster_id, databases, users: Vec::new() },
             replicas: replica_names(catalog),
-            users: states.iter().map(|state| users::record(catalog, &state.name)).collect(),
+            users: states.iter().map(|state| users::user_record(catalog, &state.name)).collect(),
         }
     }
 }
 
 /// Returns the 0A000 error for an operation that needs a newer version in both clusters. `what` describes the
 /// operation.
-pub(super) fn needs_upgrade(what: &str) -> Error {
+pub(super) fn upgrade_required_error(what: &str) -> Error {
     error!(FeatureNotSupported, "one of the two clusters runs an older version, which cannot {what}")
         .with_hint("Upgrade the older dnodes first. SHOW VERSIONS lists them")
 }
 
 impl ReplicationService {
     /// Handles a request from a sink and returns the encoded response. `catalog` must be up to date.
-    pub(super) async fn answer_partner(&self, catalog: &Catalog, question: PartnerQuestion) -> Result<Bytes> {
-        if catalog.level < level::PARTNERS {
-            return Err(needs_upgrade("handle this request"));
+    pub(super) async fn handle_partner_request(&self, catalog: &Catalog, question: PartnerRequest) -> Result<Bytes> {
+        if catalog.level < feature_level::PARTNERS {
+            return Err(upgrade_required_error("handle this request"));
         }
         let linked = |catalog: &Catalog, link| {
-            let database = Arc::clone(subscribed(catalog, link)?);
+            let database = Arc::clone(subscribed_database(catalog, link)?);
             Ok::<_, Error>((catalog.replication.pairs[&database.id].other, database))
         };
         Ok(match question {
-            PartnerQuestion::Greet { users } => encode(&Greeting::of(catalog, users)),
-            PartnerQuestion::Describe(name, sink) => match catalog.database(&name) {
-                Some(database) => encode(&Definitions::of(catalog, database, sink)),
+            PartnerRequest::Greet { users } => encode(&SourceDescription::from_catalog(catalog, users)),
+            PartnerRequest::Describe(name, sink) => match catalog.database(&name) {
+                Some(database) => encode(&SourceDefinitions::for_sink(catalog, database, sink)),
                 None => return Err(error!(InvalidCatalogName, "the source has no database \"{name}\"")),
             },
-            PartnerQuestion::Definitions { link, known, mode } => {
-                let has_news = self.source.tell_schema(link, known, mode).await?.is_some();
+            PartnerRequest::Definitions { link, known, mode } => {
+                let has_news = self.source.await_schema_change(link, known, mode).await?.is_some();
                 let catalog = self.context.catalog();
                 let (sink, database) = linked(&catalog, link)?;
-                encode(&has_news.then(|| Definitions::of(&catalog, &database, sink)))
+                encode(&has_news.then(|| SourceDefinitions::for_sink(&catalog, &database, sink)))
             }
-            PartnerQuestion::Lineage(link) => {
+            PartnerRequest::Lineage(link) => {
                 let (sink, database) = linked(catalog, link)?;
-                encode(&Lineage::of(catalog, database.id, sink))
+                encode(&Lineage::for_sink(catalog, database.id, sink))
             }
-            PartnerQuestion::Link(request) => encode(&self.accept_link(catalog, request).await?),
-            PartnerQuestion::Opposite(step) => encode(&self.change_opposite(catalog, step).await?),
-            PartnerQuestion::HandOver(link, tables) => {
-                encode(&PlainTables::new(&self.links, linked(catalog, link)?.1.id).hand_over(&tables).await?)
+            PartnerRequest::Link(request) => encode(&self.accept_link(catalog, request).await?),
+            PartnerRequest::Opposite(step) => encode(&self.handle_reverse_step(catalog, step).await?),
+            PartnerRequest::HandOver(link, tables) => {
+                encode(&PlainTableOwnership::new(&self.links, linked(catalog, link)?.1.id).hand_over(&tables).await?)
             }
-            PartnerQuestion::RowHashes { database, table, from } => {
-                encode(&Contents::named(&self.links, database, &table)?.hashes(from).await?)
+            PartnerRequest::RowHashes { database, table, from } => {
+                encode(&PlainTableReader::by_name(&self.links, database, &table)?.read_hashes(from).await?)
             }
-            PartnerQuestion::Rows { database, table, from } => {
-                encode(&Contents::named(&self.links, database, &table)?.page(from).await?)
+            PartnerRequest::Rows { database, table, from } => {
+                encode(&PlainTableReader::by_name(&self.links, database, &table)?.read_page(from).await?)
             }
         })
     }

@@ -12,7 +12,7 @@ use arrow::datatypes::Int64Type;
 use arrow::row::{RowConverter, SortField};
 use futures::TryStreamExt;
 use model::catalog::Database;
-use model::command::{Chunk, Creation, Entry, Operation, Stamp, Target};
+use model::command::{Chunk, Entry, Operation, Stamp, TableCreation, Target};
 use model::options::CacheModel;
 use model::scan::{Order, Output, RowStream, RowsRequest, ScanRequest, Series, cell_bytes};
 use model::schema::Relation;
@@ -21,9 +21,9 @@ use model::{ColumnId, DatabaseId, Error, Result, Suid, TimeRange, error};
 use serde::{Deserialize, Serialize};
 
 use super::links::LinkManager;
-use super::partner::{PartnerQuestion, needs_upgrade};
-use super::protocol::Talk;
-use crate::catalog::pairs::ended;
+use super::partner::{PartnerRequest, upgrade_required_error};
+use super::protocol::SourceClient;
+use crate::catalog::replication::link_ended_error;
 
 /// The number of row hashes at which a page of [`RowHashes`] is full.
 const HASHES_MAX: usize = 100_000;
@@ -43,15 +43,15 @@ pub(super) struct RowHashes {
 }
 
 /// A reader for the rows of one plain table in this cluster.
-pub(super) struct Contents<'a> {
+pub(super) struct PlainTableReader<'a> {
     manager: &'a LinkManager,
     database: Arc<Database>,
     pub(super) relation: Arc<Relation>,
 }
 
-impl<'a> Contents<'a> {
+impl<'a> PlainTableReader<'a> {
     /// Creates a reader for the plain table with id `suid`.
-    pub(super) fn of(manager: &'a LinkManager, suid: Suid) -> Result<Self> {
+    pub(super) fn by_suid(manager: &'a LinkManager, suid: Suid) -> Result<Self> {
         let catalog = manager.context.catalog();
         let (database, relation) =
             catalog.relation(suid).ok_or_else(|| error!(UndefinedTable, "table {suid} was dropped"))?;
@@ -59,8 +59,8 @@ impl<'a> Contents<'a> {
     }
 
     /// Creates a reader for the plain table `name` in a database.
-    pub(super) fn named(manager: &'a LinkManager, database: DatabaseId, name: &str) -> Result<Self> {
-        let database = manager.context.catalog().database_by_id(database).cloned().ok_or_else(ended)?;
+    pub(super) fn by_name(manager: &'a LinkManager, database: DatabaseId, name: &str) -> Result<Self> {
+        let database = manager.context.catalog().database_by_id(database).cloned().ok_or_else(link_ended_error)?;
         let relation = database.relations.get(name).filter(|relation| !relation.is_time_series()).cloned();
         let relation = relation.ok_or_else(|| error!(UndefinedTable, "the source has no plain table \"{name}\""))?;
         Ok(Self { manager, database, relation })
@@ -83,7 +83,7 @@ impl<'a> Contents<'a> {
             cachemodel: CacheModel::None,
         };
         let catalog = self.manager.context.catalog();
-        let database = catalog.database_by_id(self.database.id).ok_or_else(ended)?;
+        let database = catalog.database_by_id(self.database.id).ok_or_else(link_ended_error)?;
         let batches = self
             .manager
             .router
@@ -93,7 +93,7 @@ impl<'a> Contents<'a> {
     }
 
     /// Returns one page of row hashes, starting at row id `from`.
-    pub(super) async fn hashes(&self, from: i64) -> Result<RowHashes> {
+    pub(super) async fn read_hashes(&self, from: i64) -> Result<RowHashes> {
         let (mut batches, mut hashes) = (self.scan(from, None).await?, Vec::new());
         while let Some(batch) = batches.try_next().await? {
             hashes.extend(hash_rows(&self.relation, &batch)?);
@@ -124,7 +124,12 @@ impl<'a> Contents<'a> {
     ///
     /// If the source took the table over, `inherited` is its checksum at that time. The table must then be unchanged
     /// since, or equal to the source's. Otherwise it is enough that the source has each of its rows.
-    pub(super) async fn is_replaceable(&self, talk: &Talk, source: DatabaseId, inherited: Option<u64>) -> Result<bool> {
+    pub(super) async fn is_replaceable(
+        &self,
+        talk: &SourceClient,
+        source: DatabaseId,
+        inherited: Option<u64>,
+    ) -> Result<bool> {
         if inherited.is_some() && inherited == Some(self.checksum().await?) {
             return Ok(true);
         }
@@ -132,13 +137,13 @@ impl<'a> Contents<'a> {
         self.visit_hashes(|hash| *unmatched.entry(hash).or_default() += 1).await?;
         let mut next = Some(TimeRange::ALL.min);
         while let Some(from) = next.filter(|_| inherited.is_some() || !unmatched.is_empty()) {
-            let question = PartnerQuestion::RowHashes { database: source, table: self.relation.name.clone(), from };
+            let question = PartnerRequest::RowHashes { database: source, table: self.relation.name.clone(), from };
             let theirs: RowHashes = self
                 .manager
                 .partner
-                .ask_partner(talk, question)
+                .send_partner_request(talk, question)
                 .await?
-                .ok_or_else(|| needs_upgrade("compare plain tables"))?;
+                .ok_or_else(|| upgrade_required_error("compare plain tables"))?;
             for hash in theirs.hashes {
                 match unmatched.remove(&hash) {
                     None if inherited.is_some() => return Ok(false),
@@ -153,7 +158,7 @@ impl<'a> Contents<'a> {
 
     /// Returns one page of rows, starting at row id `from`, encoded as a log entry. Fails unless this cluster owns the
     /// table.
-    pub(super) async fn page(&self, from: i64) -> Result<Vec<u8>> {
+    pub(super) async fn read_page(&self, from: i64) -> Result<Vec<u8>> {
         if self.manager.context.catalog().check_writable(self.database.id, self.relation.suid).is_err() {
             return Err(error!(
                 ObjectNotInPrerequisiteState,
@@ -161,12 +166,12 @@ impl<'a> Contents<'a> {
             ));
         }
         let batch = self.scan(from, Some(PAGE_ROWS)).await?.try_next().await?;
-        let operations = batch.into_iter().map(|batch| Operation::Write(self.chunk(batch))).collect();
+        let operations = batch.into_iter().map(|batch| Operation::Write(self.build_chunk(batch))).collect();
         let entry = Entry { stamp: Stamp::default(), database: DatabaseId::default(), epoch: 0, operations };
         Ok(storage::entry::encode(&entry).into())
     }
 
-    fn chunk(&self, mut batch: RecordBatch) -> Chunk {
+    fn build_chunk(&self, mut batch: RecordBatch) -> Chunk {
         while batch.num_rows() > 1 && cell_bytes(&batch) > PAGE_BYTES {
             batch = batch.slice(0, batch.num_rows() / 2);
         }
@@ -176,7 +181,7 @@ impl<'a> Contents<'a> {
             values: Arc::clone(values),
             absent: None,
         });
-        let table = Creation { name: self.relation.name.clone(), uid: 0, tags: Vec::new() };
+        let table = TableCreation { name: self.relation.name.clone(), uid: 0, tags: Vec::new() };
         Chunk {
             suid: self.relation.suid,
             version: 0,

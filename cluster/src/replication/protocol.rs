@@ -6,49 +6,49 @@
 
 use std::sync::Arc;
 
-use model::pair::Hashes;
-use model::replication::{Mode, Other, Outbound, Replica, Url, UserState};
-use model::{Error, Result, SqlState, VgroupId, error, fail, level};
+use model::pair::HashRange;
+use model::replication::{Mode, Outbound, RemoteDatabase, Replica, Url, UserState};
+use model::{Error, Result, SqlState, VgroupId, error, fail, feature_level};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::link_requests::Inquiry;
-use super::partner::{Greeting, PartnerQuestion};
+use super::link_requests::DatabaseRequest;
+use super::partner::{PartnerRequest, SourceDescription};
 use crate::codec::{decode, encode};
 use crate::context::DnodeContext;
-use crate::peers::recovery::Pull;
-use crate::world::{Source, Sources};
+use crate::peers::recovery::PageRequest;
+use crate::world::{SourceConnection, SourceConnector};
 
 /// The protocol version, which is needed because the two clusters are upgraded independently.
 const PROTOCOL: u8 = 1;
 
 /// A request from a sink to its source. Each variant documents the type of its response.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) enum Question {
-    /// Requests the identity of the source, and optionally its users: [`Hello`].
+pub(super) enum SourceRequest {
+    /// Requests the identity of the source, and optionally its users: [`SourceIdentity`].
     Hello { users: bool },
     /// Requests the schema of a database, for a sink database that may not exist yet:
-    /// [`Schema`](crate::catalog::pairs::join::Schema).
-    Describe(String, Other),
+    /// [`SourceSchema`](crate::catalog::replication::schema_mapping::SourceSchema).
+    Describe(String, RemoteDatabase),
     /// Starts a link from the source's database to the sink's: `()`.
-    Subscribe { source: Other, sink: Other, outbound: Outbound },
+    Subscribe { source: RemoteDatabase, sink: RemoteDatabase, outbound: Outbound },
     /// Ends a link: `()`.
     Unsubscribe(u64),
     /// Requests the schema of a link, if the catalog is past the `known` index or gets there soon: `Option<Schema>`.
     Schema { link: u64, known: u64, mode: Mode },
     /// Requests the log positions of the vgroups of a link: `Vec<Head>`.
     Heads(u64),
-    /// Requests a page of changes: [`Pulled`](crate::peers::recovery::Pulled).
-    Pull(Pull),
+    /// Requests a page of changes: [`ChangePage`](crate::peers::recovery::ChangePage).
+    Pull(PageRequest),
     /// A request about the database of a link. The inner request determines the response.
-    Inquire(u64, Inquiry),
-    /// One of the requests that were added with [`model::level::PARTNERS`].
-    Partner(Box<PartnerQuestion>),
+    Inquire(u64, DatabaseRequest),
+    /// One of the requests that were added with [`model::feature_level::PARTNERS`].
+    Partner(Box<PartnerRequest>),
 }
 
 /// The cluster id, database names and, if requested, users of a source.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Hello {
+pub(super) struct SourceIdentity {
     pub(super) cluster: u64,
     pub(super) databases: Vec<String>,
     pub(super) users: Vec<UserState>,
@@ -56,16 +56,16 @@ pub(super) struct Hello {
 
 /// The current log position of one vgroup of the source.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) struct Head {
+pub(super) struct LogHead {
     pub(super) vgroup: VgroupId,
-    pub(super) hashes: Hashes,
+    pub(super) hashes: HashRange,
     /// The index of the last applied log entry.
     pub(super) index: u64,
     /// The version of the last change made by a client.
     pub(super) written: u64,
 }
 
-impl Question {
+impl SourceRequest {
     /// Decodes a request from a sink. Fails with 0A000 if the protocol version or the request is unknown.
     pub(super) fn decode(bytes: &[u8]) -> Result<Self> {
         let refused = || {
@@ -80,12 +80,12 @@ impl Question {
 }
 
 /// A sink's connection to its source cluster.
-pub(super) struct Talk(Box<dyn Source>);
+pub(super) struct SourceClient(Box<dyn SourceConnection>);
 
-impl Talk {
+impl SourceClient {
     /// Sends a request to the source and decodes its response.
-    pub(super) async fn ask<T: DeserializeOwned>(&self, question: Question) -> Result<T> {
-        let answer = self.0.ask([&[PROTOCOL], &encode(&question)[..]].concat()).await?;
+    pub(super) async fn request<T: DeserializeOwned>(&self, question: SourceRequest) -> Result<T> {
+        let answer = self.0.request([&[PROTOCOL], &encode(&question)[..]].concat()).await?;
         decode(&answer).map_err(|why| error!(ProtocolViolation, "could not decode the source's response: {why}"))
     }
 }
@@ -101,7 +101,7 @@ impl PartnerClient {
     }
 
     /// Returns the connector for reaching source clusters. Fails if this dnode has none.
-    pub(super) fn sources(&self) -> Result<&dyn Sources> {
+    pub(super) fn source_connector(&self) -> Result<&dyn SourceConnector> {
         self.context
             .world
             .sources
@@ -110,43 +110,43 @@ impl PartnerClient {
     }
 
     /// Connects to the source cluster at `url`.
-    pub(super) async fn talk(&self, url: &Url) -> Result<Talk> {
-        self.sources()?.connect(url).await.map(Talk)
+    pub(super) async fn connect_source(&self, url: &Url) -> Result<SourceClient> {
+        self.source_connector()?.connect(url).await.map(SourceClient)
     }
 
     /// Connects to the source of a replicated database.
-    pub(super) async fn talk_about(&self, database: model::DatabaseId) -> Result<Talk> {
-        self.talk(&self.replica_of(database)?.url).await
+    pub(super) async fn connect_source_of(&self, database: model::DatabaseId) -> Result<SourceClient> {
+        self.connect_source(&self.replica_definition(database)?.url).await
     }
 
     /// Returns the definition of the replica that pulls a database from its source.
-    pub(super) fn replica_of(&self, database: model::DatabaseId) -> Result<model::replication::Replica> {
+    pub(super) fn replica_definition(&self, database: model::DatabaseId) -> Result<model::replication::Replica> {
         let catalog = self.context.catalog();
         let replica = catalog.inbound(database).and_then(|inbound| catalog.replication.replicas.get(&inbound.replica));
-        replica.cloned().ok_or_else(crate::catalog::pairs::ended)
+        replica.cloned().ok_or_else(crate::catalog::replication::link_ended_error)
     }
 
     /// Sends a request to the source. Returns `None` if either cluster is too old to support it.
-    pub(super) async fn ask_partner<T: DeserializeOwned>(
+    pub(super) async fn send_partner_request<T: DeserializeOwned>(
         &self,
-        talk: &Talk,
-        question: PartnerQuestion,
+        talk: &SourceClient,
+        question: PartnerRequest,
     ) -> Result<Option<T>> {
-        if self.context.catalog().level < level::PARTNERS {
+        if self.context.catalog().level < feature_level::PARTNERS {
             return Ok(None);
         }
-        match talk.ask(Question::Partner(Box::new(question))).await {
+        match talk.request(SourceRequest::Partner(Box::new(question))).await {
             Err(error) if error.state() == SqlState::FeatureNotSupported => Ok(None),
             answer => answer.map(Some),
         }
     }
 
     /// Requests the description of a source, falling back to the older request if necessary.
-    pub(super) async fn greeting(&self, talk: &Talk, users: bool) -> Result<Greeting> {
-        match self.ask_partner(talk, PartnerQuestion::Greet { users }).await? {
+    pub(super) async fn describe_source(&self, talk: &SourceClient, users: bool) -> Result<SourceDescription> {
+        match self.send_partner_request(talk, PartnerRequest::Greet { users }).await? {
             Some(greeting) => Ok(greeting),
-            None => Ok(Greeting {
-                hello: talk.ask(Question::Hello { users }).await?,
+            None => Ok(SourceDescription {
+                hello: talk.request(SourceRequest::Hello { users }).await?,
                 replicas: Vec::new(),
                 users: Vec::new(),
             }),
@@ -154,8 +154,8 @@ impl PartnerClient {
     }
 
     /// Requests the description of a replica's source. Fails if a different cluster responds.
-    pub(super) async fn greet(&self, talk: &Talk, replica: &Replica) -> Result<Greeting> {
-        let greeting = self.greeting(talk, replica.users).await?;
+    pub(super) async fn identify_source(&self, talk: &SourceClient, replica: &Replica) -> Result<SourceDescription> {
+        let greeting = self.describe_source(talk, replica.users).await?;
         if greeting.hello.cluster != replica.cluster {
             fail!(
                 ObjectNotInPrerequisiteState,

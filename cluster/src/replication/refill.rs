@@ -10,75 +10,80 @@ use std::sync::Arc;
 
 use arrow::array::UInt64Array;
 use model::command::{COUNTER_BITS, Chunk, Operation};
-use model::pair::{Delete, Direction, Hashes, Living, Mark, Page, Pair, TableState, VERSIONS};
-use model::partner::{Ownership, Role};
+use model::pair::{
+    Delete, Direction, HashRange, LiveTable, Page, ReplicationOp, ReplicationPosition, TableState, VERSIONS,
+};
+use model::partner::{Ownership, TableRole};
 use model::schema::Relation;
 use model::write::{Keys, WriteColumn};
 use model::{DataType, DatabaseId, Result, Suid, TimeRange, error, fail};
 use storage::entry::{Item, Rows};
 
-use super::links::pairing;
-use super::page_split::cut_page;
-use super::partner::{PartnerQuestion, needs_upgrade};
-use super::plain_rows::Contents;
-use super::protocol::Talk;
+use super::links::read_link_state;
+use super::page_split::split_page;
+use super::partner::{PartnerRequest, upgrade_required_error};
+use super::plain_rows::PlainTableReader;
+use super::protocol::SourceClient;
 use super::sink::ReplicationSink;
-use super::takeover::PlainTables;
-use crate::catalog::pairs::ended;
+use super::takeover::PlainTableOwnership;
+use crate::catalog::replication::link_ended_error;
 use crate::vgroup::Replica;
 
 /// Replaces the stale plain tables in one hash range of a vgroup that this dnode leads.
-pub(super) struct Refill<'a> {
+pub(super) struct TableResync<'a> {
     sink: &'a ReplicationSink,
     replica: &'a Replica,
     database: DatabaseId,
     link: u64,
-    hashes: Hashes,
+    hashes: HashRange,
     /// The tables to replace, each with this attempt's ownership record and the version that the replication position
     /// must reach first.
     pending: BTreeMap<Suid, (Ownership, u64)>,
 }
 
-impl<'a> Refill<'a> {
+impl<'a> TableResync<'a> {
     /// Creates the state for one hash range of a link, with no tables pending.
     pub(super) const fn new(
         sink: &'a ReplicationSink,
         replica: &'a Replica,
         database: DatabaseId,
         link: u64,
-        hashes: Hashes,
+        hashes: HashRange,
     ) -> Self {
         Self { sink, replica, database, link, hashes, pending: BTreeMap::new() }
     }
 
     /// Claims the stale tables for this attempt. Call it before pulling a page. An earlier leader can then no longer
     /// mark them as replaced.
-    pub(super) async fn prepare(&mut self) -> Result<()> {
+    pub(super) async fn claim_stale_tables(&mut self) -> Result<()> {
         let catalog = self.sink.context.catalog();
         self.pending.retain(|suid, (record, _)| catalog.ownership(self.database, *suid) == *record);
-        let stale: Vec<_> =
-            catalog.ownerships(self.database).filter(|(_, record)| matches!(record.role, Role::Stale(_))).collect();
+        let stale: Vec<_> = catalog
+            .ownerships(self.database)
+            .filter(|(_, record)| matches!(record.role, TableRole::Stale(_)))
+            .collect();
         for (suid, from) in stale {
-            let is_here = || catalog.relation(suid).is_some_and(|(_, relation)| self.hashes.has(&relation.name));
+            let is_here =
+                || catalog.relation(suid).is_some_and(|(_, relation)| self.hashes.contains_table(&relation.name));
             if !self.pending.contains_key(&suid) && is_here() {
-                let to = Ownership { role: Role::Stale(self.sink.context.world.randomness.id()), ..from };
-                PlainTables::new(&self.sink.links, self.database).transfer(suid, from, to).await?;
-                self.pending.insert(suid, (to, pairing(self.replica, Direction::In, self.link)?.0.latest));
+                let to = Ownership { role: TableRole::Stale(self.sink.context.world.randomness.id()), ..from };
+                PlainTableOwnership::new(&self.sink.links, self.database).transfer(suid, from, to).await?;
+                self.pending.insert(suid, (to, read_link_state(self.replica, Direction::In, self.link)?.0.latest));
             }
         }
         Ok(())
     }
 
     /// Replaces the pending tables for which the link has advanced far enough. No round may be in progress.
-    pub(super) async fn run(&mut self, talk: &Talk) -> Result<()> {
+    pub(super) async fn run(&mut self, talk: &SourceClient) -> Result<()> {
         for (suid, (from, version)) in self.pending.clone() {
-            let mark = pairing(self.replica, Direction::In, self.link)?.1.mark(self.hashes);
+            let mark = read_link_state(self.replica, Direction::In, self.link)?.1.position(self.hashes);
             let Some(mark) = mark.filter(|mark| mark.version >= version) else { continue };
-            self.sink.schemas.join_schema(talk, self.database, self.link, 0).await?;
+            self.sink.schemas.pull_schema(talk, self.database, self.link, 0).await?;
             if self.sink.context.catalog().ownership(self.database, suid) == from {
-                self.replace(talk, &Contents::of(&self.sink.links, suid)?.relation, mark).await?;
-                PlainTables::new(&self.sink.links, self.database)
-                    .transfer(suid, from, Ownership { role: Role::Copy, ..from })
+                self.replace_table(talk, &PlainTableReader::by_suid(&self.sink.links, suid)?.relation, mark).await?;
+                PlainTableOwnership::new(&self.sink.links, self.database)
+                    .transfer(suid, from, Ownership { role: TableRole::Copy, ..from })
                     .await?;
             }
             self.pending.remove(&suid);
@@ -88,59 +93,60 @@ impl<'a> Refill<'a> {
 
     /// Copies a table from the source page by page. Each page deletes the old rows only up to its last row id, so
     /// readers never see an empty table.
-    async fn replace(&self, talk: &Talk, relation: &Relation, mark: Mark) -> Result<()> {
-        let source = self.sink.context.catalog().partner(self.database).ok_or_else(ended)?.other.database;
+    async fn replace_table(&self, talk: &SourceClient, relation: &Relation, mark: ReplicationPosition) -> Result<()> {
+        let source = self.sink.context.catalog().partner(self.database).ok_or_else(link_ended_error)?.other.database;
         let mut from = TimeRange::ALL.min;
         loop {
-            let question = PartnerQuestion::Rows { database: source, table: relation.name.clone(), from };
+            let question = PartnerRequest::Rows { database: source, table: relation.name.clone(), from };
             let entry: Vec<u8> = self
                 .sink
                 .partner
-                .ask_partner(talk, question)
+                .send_partner_request(talk, question)
                 .await?
-                .ok_or_else(|| needs_upgrade("replace a plain table"))?;
-            let _room = self.sink.storage.room(entry.len() as u64, self.sink.context.deadline()).await?;
-            let rows = self.translate(entry, relation, mark.version + 1)?;
+                .ok_or_else(|| upgrade_required_error("replace a plain table"))?;
+            let _room = self.sink.storage.reserve_memtable(entry.len() as u64, self.sink.context.deadline()).await?;
+            let rows = self.translate_rows(entry, relation, mark.version + 1)?;
             let last = rows
                 .as_ref()
                 .and_then(|rows| if let Keys::Given(keys) = &rows.keys { keys.last().copied() } else { None });
-            if !matches!(self.sink.context.catalog().ownership(self.database, relation.suid).role, Role::Stale(_)) {
+            if !matches!(self.sink.context.catalog().ownership(self.database, relation.suid).role, TableRole::Stale(_))
+            {
                 fail!(
                     SerializationFailure,
                     "plain table \"{}\" was taken over while it was being replaced",
                     relation.name
                 );
             }
-            let page = self.page(relation, mark, last.unwrap_or(TimeRange::ALL.max));
-            self.write(page, rows).await?;
+            let page = self.build_page(relation, mark, last.unwrap_or(TimeRange::ALL.max));
+            self.write_page(page, rows).await?;
             let Some(last) = last else { return Ok(()) };
             from = last + 1;
         }
     }
 
-    async fn write(&self, page: Page, rows: Option<Chunk>) -> Result<()> {
-        for (page, rows) in cut_page(page, Vec::from_iter(rows)) {
-            let take = Operation::Pair(Pair::Take(page.into()));
+    async fn write_page(&self, page: Page, rows: Option<Chunk>) -> Result<()> {
+        for (page, rows) in split_page(page, Vec::from_iter(rows)) {
+            let take = Operation::Replication(ReplicationOp::Apply(page.into()));
             let rows = rows.iter().map(|chunk| Item::Rows(Rows { chunk, targets: &chunk.targets, picked: None }));
             self.sink
                 .links
-                .write_pair(self.replica, &[Item::Other(&take)].into_iter().chain(rows).collect::<Vec<_>>(), 0)
+                .write_link_entry(self.replica, &[Item::Other(&take)].into_iter().chain(rows).collect::<Vec<_>>(), 0)
                 .await?;
         }
         Ok(())
     }
 
-    fn page(&self, relation: &Relation, mark: Mark, last: i64) -> Page {
+    fn build_page(&self, relation: &Relation, mark: ReplicationPosition, last: i64) -> Page {
         let (suid, name, range) = (relation.suid, relation.name.clone(), TimeRange { max: last, ..TimeRange::ALL });
         let (uid, created) = (self.sink.context.uids.read().next(), relation.created_ms.unsigned_abs() << COUNTER_BITS);
-        let living = Living { suid, uid, created, tags: Vec::new(), set: Vec::new() };
+        let living = LiveTable { suid, uid, created, tags: Vec::new(), tag_versions: Vec::new() };
         Page {
             link: self.link,
             hashes: self.hashes,
             after: Some(mark),
             // No earlier DROP of this name applies to the page.
             seen: u64::MAX,
-            tables: vec![TableState { name: name.clone(), dropped: 0, living: Some(living) }],
+            tables: vec![TableState { name: name.clone(), dropped: 0, live: Some(living) }],
             deletes: vec![Delete { suid, table: Some(name), range, version: mark.version + 1 }],
             plain: vec![suid],
             end: None,
@@ -148,7 +154,7 @@ impl<'a> Refill<'a> {
     }
 
     /// Decodes the rows in the source's response, maps them to local ids and gives them `version`.
-    fn translate(&self, entry: Vec<u8>, relation: &Relation, version: u64) -> Result<Option<Chunk>> {
+    fn translate_rows(&self, entry: Vec<u8>, relation: &Relation, version: u64) -> Result<Option<Chunk>> {
         let entry = storage::entry::decode(entry.into())
             .map_err(|why| error!(ProtocolViolation, "could not decode the rows from the source: {why}"))?;
         let Some(Operation::Write(chunk)) = entry.operations.into_iter().next() else { return Ok(None) };
@@ -156,8 +162,8 @@ impl<'a> Refill<'a> {
         let altered = || {
             error!(SerializationFailure, "plain table \"{}\" was altered while it was being replaced", relation.name)
         };
-        let twin = catalog.inbound(self.database).and_then(|inbound| inbound.twins.get(&chunk.suid));
-        let twin = twin.filter(|twin| twin.own == relation.suid).ok_or_else(altered)?;
+        let twin = catalog.inbound(self.database).and_then(|inbound| inbound.mappings.get(&chunk.suid));
+        let twin = twin.filter(|twin| twin.local == relation.suid).ok_or_else(altered)?;
         let values = Arc::new(UInt64Array::from(vec![version; chunk.keys.len()]));
         let mut columns = Vec::new();
         for column in chunk.columns {

@@ -3,7 +3,7 @@
 //!
 //! A page becomes one log entry unless it is too large, and the last page of a round carries the new replication
 //! position. A crash therefore never separates rows from their position, and repeating a round is harmless. Start
-//! reading at [`Taking::keep_taking`].
+//! reading at [`ChangePuller::pull_range`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -13,64 +13,64 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use model::command::{Chunk, Operation, Target};
-use model::pair::{Direction, Hashes, Mark, Page, Pair};
+use model::pair::{Direction, HashRange, Page, ReplicationOp, ReplicationPosition};
 use model::partner::PartnerChange;
 use model::replication::Mode;
 use model::write::Keys;
-use model::{DatabaseId, Error, Name, Result, SqlState, Suid, VgroupId, level};
+use model::{DatabaseId, Error, Name, Result, SqlState, Suid, VgroupId, feature_level};
 use parking_lot::Mutex;
 use storage::entry::{Item, Rows};
-use storage::vnode::{Cursor, Pairing, Vnode, Wish};
+use storage::vnode::{Cursor, PullRequest, ReplicationState, Vnode};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use super::erasures::erasures;
-use super::link_requests::{Inquiry, LinkState, Party};
-use super::links::{LinkManager, pairing};
-use super::page_split::cut_page;
-use super::protocol::{Head, PartnerClient, Question, Talk};
-use super::refill::Refill;
+use super::erasures::extract_erasures;
+use super::link_requests::{ClusterHandle, DatabaseRequest, LinkState};
+use super::links::{LinkManager, read_link_state};
+use super::page_split::split_page;
+use super::protocol::{LogHead, PartnerClient, SourceClient, SourceRequest};
+use super::refill::TableResync;
 use super::schema::SchemaSync;
-use super::takeover::PlainTables;
-use super::translate::{Stranger, Translation, unpacked};
-use super::{AGAIN, PAGES_MAX};
-use crate::catalog::pairs::abandoned;
-use crate::catalog::split::gone;
+use super::takeover::PlainTableOwnership;
+use super::translate::{IdTranslator, UnmappedId, decode_page};
+use super::{CONCURRENT_PAGES_MAX, LINK_RETRY_DELAY};
+use crate::catalog::replication::abandoned;
+use crate::catalog::split::vgroup_gone_error;
 use crate::changes::ChangeExecutor;
 use crate::context::DnodeContext;
 use crate::local_storage::LocalStorage;
-use crate::peers::recovery::{Pull, Pulled};
-use crate::tasks::{TaskClient, not_leading};
-use crate::vgroup::{Replica, failed};
-use crate::vnodes::files::on_disk;
+use crate::peers::recovery::{ChangePage, PageRequest};
+use crate::tasks::{TaskClient, not_leader_error};
+use crate::vgroup::{Replica, halt_to_error};
+use crate::vnodes::files::run_disk_io;
 
 /// The delay between two pull rounds of an asynchronous link. Each round costs both clusters a sync of their logs.
-const REST: Duration = Duration::from_millis(100);
+const ASYNC_PULL_DELAY: Duration = Duration::from_millis(100);
 
 /// Diverged plain tables are compared again after this multiple of the time that the last comparison took.
-const RECHECK_PAUSE: u32 = 10;
+const RECHECK_DELAY_FACTOR: u32 = 10;
 
 /// The task that pulls changes from the source for one sink vgroup.
-struct Taking<'a> {
+struct ChangePuller<'a> {
     sink: &'a ReplicationSink,
     vgroup: VgroupId,
     database: DatabaseId,
     link: u64,
     /// The start position and cursor of each round in progress, so that it can resume after a failure.
-    rounds: Mutex<BTreeMap<Hashes, (Option<Mark>, Cursor)>>,
+    rounds: Mutex<BTreeMap<HashRange, (Option<ReplicationPosition>, Cursor)>>,
     /// The hash ranges for which no page has been pulled since the last failure.
-    doubtful: Mutex<BTreeSet<Hashes>>,
+    unrecovered: Mutex<BTreeSet<HashRange>>,
     /// Whether there was a failure from which not all hash ranges have recovered yet.
     failing: AtomicBool,
     /// The relations and columns that pulled rows refer to, but that are no longer in the source's schema.
-    dropped: Mutex<BTreeSet<Stranger>>,
+    dropped: Mutex<BTreeSet<UnmappedId>>,
 }
 
 /// Pulls a source cluster's changes into the vgroups that this dnode leads.
 pub(crate) struct ReplicationSink {
-    taking: Semaphore,
+    pull_slots: Semaphore,
     /// For each sink vgroup and hash range, the time before which it has every write that the source acknowledged.
-    pub(super) taken_ms: Mutex<BTreeMap<(VgroupId, Hashes), i64>>,
+    pub(super) replicated_until_ms: Mutex<BTreeMap<(VgroupId, HashRange), i64>>,
     pub(super) links: Arc<LinkManager>,
     pub(super) schemas: Arc<SchemaSync>,
     pub(super) partner: Arc<PartnerClient>,
@@ -91,8 +91,8 @@ impl ReplicationSink {
         links: &Arc<LinkManager>,
     ) -> Arc<Self> {
         Arc::new(Self {
-            taking: Semaphore::new(PAGES_MAX),
-            taken_ms: Mutex::default(),
+            pull_slots: Semaphore::new(CONCURRENT_PAGES_MAX),
+            replicated_until_ms: Mutex::default(),
             links: Arc::clone(links),
             schemas: Arc::clone(schemas),
             partner: Arc::clone(partner),
@@ -104,12 +104,13 @@ impl ReplicationSink {
     }
 
     /// Pulls the changes for a vgroup over `link` until the job is cancelled. Records repeated failures in the catalog.
-    pub(super) async fn keep_taking(&self, vgroup: VgroupId, link: u64) {
+    pub(super) async fn run_change_puller(&self, vgroup: VgroupId, link: u64) {
         let Some(database) = self.context.catalog().vgroups.get(&vgroup).map(|own| own.database) else { return };
         let (rounds, doubtful, failing, dropped) = Default::default();
-        let taking = Taking { sink: self, vgroup, database, link, rounds, doubtful, failing, dropped };
+        let taking =
+            ChangePuller { sink: self, vgroup, database, link, rounds, unrecovered: doubtful, failing, dropped };
         loop {
-            let Err(error) = taking.take_all().await;
+            let Err(error) = taking.pull_all_ranges().await;
             if error.state() == SqlState::SnapshotTooOld {
                 // Record the loss, because the source can detect it only briefly. If this fails, it is recorded after
                 // the next attempt.
@@ -117,53 +118,60 @@ impl ReplicationSink {
             }
             // Report only the second failure in a row. A single one is normal after a leader change or a split.
             if taking.failing.swap(true, Ordering::Relaxed) {
-                self.links.note(database, link, vgroup, Some(&error)).await;
+                self.links.record_link_error(database, link, vgroup, Some(&error)).await;
             }
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(LINK_RETRY_DELAY).await;
         }
     }
 
     /// Pulls the schema of a database continuously, until the job is cancelled. Records repeated failures in the
     /// catalog.
-    pub(super) async fn keep_joining(&self, database: DatabaseId, link: u64) {
+    pub(super) async fn run_schema_sync(&self, database: DatabaseId, link: u64) {
         let mut failed = false;
         loop {
-            let Err(error) = self.join_schemas(database, link, &mut failed).await;
+            let Err(error) = self.pull_schema_until_error(database, link, &mut failed).await;
             if std::mem::replace(&mut failed, true) {
-                self.links.note(database, link, VgroupId::MNODE, Some(&error)).await;
+                self.links.record_link_error(database, link, VgroupId::MNODE, Some(&error)).await;
             }
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(LINK_RETRY_DELAY).await;
         }
     }
 
-    async fn join_schemas(&self, database: DatabaseId, link: u64, failed: &mut bool) -> Result<Infallible> {
-        let (talk, mut known) = (self.partner.talk_about(database).await?, 0);
+    async fn pull_schema_until_error(&self, database: DatabaseId, link: u64, failed: &mut bool) -> Result<Infallible> {
+        let (talk, mut known) = (self.partner.connect_source_of(database).await?, 0);
         let mut recheck_at = Instant::now();
         loop {
-            known = self.schemas.join_schema(&talk, database, link, known).await?;
+            known = self.schemas.pull_schema(&talk, database, link, known).await?;
             let began = Instant::now();
-            PlainTables::new(&self.links, database).settle(&talk, began >= recheck_at).await?;
+            PlainTableOwnership::new(&self.links, database).reconcile(&talk, began >= recheck_at).await?;
             if began >= recheck_at {
-                recheck_at = Instant::now() + began.elapsed() * RECHECK_PAUSE;
+                recheck_at = Instant::now() + began.elapsed() * RECHECK_DELAY_FACTOR;
             }
             *failed = false;
-            self.links.note(database, link, VgroupId::MNODE, None).await;
+            self.links.record_link_error(database, link, VgroupId::MNODE, None).await;
         }
     }
 }
 
-impl Taking<'_> {
-    async fn take_all(&self) -> Result<Infallible> {
+impl ChangePuller<'_> {
+    async fn pull_all_ranges(&self) -> Result<Infallible> {
         abandoned::check(&self.sink.context.catalog(), self.link)?;
-        let replica = self.sink.links.aligned(self.vgroup).await?;
-        let own = self.sink.context.catalog().vgroups.get(&self.vgroup).ok_or_else(|| gone(self.vgroup))?.hashes();
-        let talk = self.sink.schemas.checked_talk(self.database, self.link).await?;
-        let heads: Vec<Head> = talk.ask(Question::Heads(self.link)).await?;
+        let replica = self.sink.links.reconcile_links(self.vgroup).await?;
+        let own = self
+            .sink
+            .context
+            .catalog()
+            .vgroups
+            .get(&self.vgroup)
+            .ok_or_else(|| vgroup_gone_error(self.vgroup))?
+            .hashes();
+        let talk = self.sink.schemas.connect_and_check_lineage(self.database, self.link).await?;
+        let heads: Vec<LogHead> = talk.request(SourceRequest::Heads(self.link)).await?;
         self.raise_floor(&replica, talk).await?;
-        let parts: Vec<Hashes> = heads.iter().filter_map(|head| head.hashes.intersect(own)).collect();
-        self.sink.taken_ms.lock().retain(|(of, part), _| *of != self.vgroup || parts.contains(part));
-        *self.doubtful.lock() = parts.iter().copied().collect();
-        try_join_all(parts.iter().map(|hashes| self.keep_taking(&replica, *hashes))).await?;
+        let parts: Vec<HashRange> = heads.iter().filter_map(|head| head.hashes.intersect(own)).collect();
+        self.sink.replicated_until_ms.lock().retain(|(of, part), _| *of != self.vgroup || parts.contains(part));
+        *self.unrecovered.lock() = parts.iter().copied().collect();
+        try_join_all(parts.iter().map(|hashes| self.pull_range(&replica, *hashes))).await?;
         Err(Error::internal("the source has no vgroup for these tables"))
     }
 
@@ -172,45 +180,57 @@ impl Taking<'_> {
     /// All vgroups must agree on where the link starts. A delete above one side's floor and below the other's would not
     /// be sent, but would still hide the other side's copy of the row. A common floor also marks all rows of the
     /// initial copy as copied, so that they are not sent back.
-    async fn raise_floor(&self, replica: &Replica, talk: Talk) -> Result<()> {
-        let (pairing, flow) = pairing(replica, Direction::In, self.link)?;
-        if self.sink.context.catalog().level < level::PAIR_CHECKS || !pairing.may_raise_floor() {
+    async fn raise_floor(&self, replica: &Replica, talk: SourceClient) -> Result<()> {
+        let (pairing, flow) = read_link_state(replica, Direction::In, self.link)?;
+        if self.sink.context.catalog().level < feature_level::PAIR_CHECKS || !pairing.may_raise_floor() {
             return Ok(());
         }
-        let Some(source) = talk.try_inquire::<LinkState>(self.link, Inquiry::Links).await? else { return Ok(()) };
-        let sink: LinkState = Party::local(&self.sink.links, self.database).ask(Inquiry::Links).await?;
+        let Some(source) = talk.try_inquire::<LinkState>(self.link, DatabaseRequest::Links).await? else {
+            return Ok(());
+        };
+        let sink: LinkState =
+            ClusterHandle::local(&self.sink.links, self.database).request(DatabaseRequest::Links).await?;
         let source_start = source.latest_start(Direction::Out, self.link)?;
         let floor = source_start.max(sink.latest_start(Direction::In, self.link)?);
         if floor <= flow.floor {
             return Ok(());
         }
-        self.sink.links.check_clock(floor, &pairing, if floor == source_start { "source" } else { "sink" })?;
-        let raise = Operation::Pair(Pair::RaiseFloor { link: self.link, floor });
-        self.sink.links.write_pair(replica, &[Item::Other(&raise)], floor).await
+        self.sink.links.check_clock_lead(floor, &pairing, if floor == source_start { "source" } else { "sink" })?;
+        let raise = Operation::Replication(ReplicationOp::RaiseFloor { link: self.link, floor });
+        self.sink.links.write_link_entry(replica, &[Item::Other(&raise)], floor).await
     }
 
     /// Pulls the changes of the tables in one hash range until an error occurs.
-    async fn keep_taking(&self, replica: &Arc<Replica>, hashes: Hashes) -> Result<Infallible> {
-        let (sink, talk) = (self.sink, self.sink.partner.talk_about(self.database).await?);
+    async fn pull_range(&self, replica: &Arc<Replica>, hashes: HashRange) -> Result<Infallible> {
+        let (sink, talk) = (self.sink, self.sink.partner.connect_source_of(self.database).await?);
         let (mut durable, mut began_ms) = (None, None);
-        let mut refill = Refill::new(sink, replica, self.database, self.link, hashes);
+        let mut refill = TableResync::new(sink, replica, self.database, self.link, hashes);
         loop {
-            refill.prepare().await?;
-            let (pairing, flow) = pairing(replica, Direction::In, self.link)?;
-            let after = flow.mark(hashes);
+            refill.claim_stale_tables().await?;
+            let (pairing, flow) = read_link_state(replica, Direction::In, self.link)?;
+            let after = flow.position(hashes);
             // Sync regardless of WAL_LEVEL, because the source discards the changes that the sink confirms.
             if durable.replace(after) != Some(after) {
-                replica.group.store.sync().await.map_err(not_leading)?;
+                replica.group.store.sync().await.map_err(not_leader_error)?;
             }
             let cursor = self.rounds.lock().get(&hashes).filter(|(from, _)| *from == after).map(|(_, at)| at.clone());
-            began_ms = if cursor.is_none() { Some(sink.context.time_ms()) } else { began_ms };
+            began_ms = if cursor.is_none() { Some(sink.context.wall_clock_ms()) } else { began_ms };
             let is_long = after.is_none() || cursor.is_some();
-            let slot = if is_long { Some(sink.taking.acquire().await) } else { None };
-            let wish =
-                Wish { link: self.link, hashes, after, floor: flow.floor, cursor, described: false, eager: false };
-            let has_moved =
-                || self::pairing(replica, Direction::In, self.link).is_ok_and(|now| now.0.horizon > pairing.horizon);
-            let cursor = match self.take_page(replica, &talk, &pairing, wish).await {
+            let slot = if is_long { Some(sink.pull_slots.acquire().await) } else { None };
+            let wish = PullRequest {
+                link: self.link,
+                hashes,
+                after,
+                floor: flow.floor,
+                cursor,
+                include_tables: false,
+                eager: false,
+            };
+            let has_moved = || {
+                self::read_link_state(replica, Direction::In, self.link)
+                    .is_ok_and(|now| now.0.horizon > pairing.horizon)
+            };
+            let cursor = match self.pull_page(replica, &talk, &pairing, wish).await {
                 // The vnode rejects a page if its horizon has advanced far since the page was read. Pull it again.
                 Err(error) if error.state() == SqlState::SerializationFailure && has_moved() => continue,
                 taken => taken?,
@@ -219,70 +239,71 @@ impl Taking<'_> {
             if cursor.is_none() {
                 refill.run(&talk).await?;
             }
-            self.succeeded(hashes).await;
+            self.record_success(hashes).await;
             if let Some(cursor) = cursor {
                 self.rounds.lock().insert(hashes, (after, cursor));
                 continue;
             }
             self.rounds.lock().remove(&hashes);
-            sink.taken_ms.lock().extend(began_ms.map(|began_ms| ((self.vgroup, hashes), began_ms)));
-            if !is_long && sink.partner.replica_of(self.database)?.mode == Mode::Async {
-                tokio::time::sleep(REST).await;
+            sink.replicated_until_ms.lock().extend(began_ms.map(|began_ms| ((self.vgroup, hashes), began_ms)));
+            if !is_long && sink.partner.replica_definition(self.database)?.mode == Mode::Async {
+                tokio::time::sleep(ASYNC_PULL_DELAY).await;
             }
         }
     }
 
-    async fn succeeded(&self, hashes: Hashes) {
-        self.doubtful.lock().remove(&hashes);
-        if self.doubtful.lock().is_empty() {
+    async fn record_success(&self, hashes: HashRange) {
+        self.unrecovered.lock().remove(&hashes);
+        if self.unrecovered.lock().is_empty() {
             self.failing.store(false, Ordering::Relaxed);
-            self.sink.links.note(self.database, self.link, self.vgroup, None).await;
+            self.sink.links.record_link_error(self.database, self.link, self.vgroup, None).await;
         }
     }
 
     /// Pulls and applies one page. Returns the cursor at which the round continues, or `None` if it has ended. `own` is
     /// the vnode's replication state from before the call.
-    async fn take_page(
+    async fn pull_page(
         &self,
         replica: &Arc<Replica>,
-        talk: &Talk,
-        own: &Pairing,
-        wish: Wish,
+        talk: &SourceClient,
+        own: &ReplicationState,
+        wish: PullRequest,
     ) -> Result<Option<Cursor>> {
-        let mut pull = Pull { wish, above: own.latest };
-        let (sink, vnode) = (self.sink, replica.shard.vnode().map_err(failed)?);
+        let mut pull = PageRequest { request: wish, known_version: own.latest };
+        let (sink, vnode) = (self.sink, replica.shard.vnode().map_err(halt_to_error)?);
         let (mut page, rows, cursor, bytes, latest) = loop {
-            let Pulled { entry, cursor, latest } = talk.ask(Question::Pull(pull.clone())).await?;
+            let ChangePage { entry, cursor, latest } = talk.request(SourceRequest::Pull(pull.clone())).await?;
             if entry.is_empty() {
                 return Ok(None);
             }
-            sink.links.check_clock(latest, own, "source")?;
+            sink.links.check_clock_lead(latest, own, "source")?;
             let bytes = entry.len() as u64;
-            let (page, rows) = self.translated(talk, unpacked(entry)?).await?;
-            if pull.wish.described || !lacks_tables(&vnode, &page, &rows) {
+            let (page, rows) = self.translate_page(talk, decode_page(entry)?).await?;
+            if pull.request.include_tables || !has_unknown_tables(&vnode, &page, &rows) {
                 break (page, rows, cursor, bytes, latest);
             }
-            pull.wish.described = true;
+            pull.request.include_tables = true;
         };
         if !rows.is_empty() {
-            sink.storage.has_space_for_vnodes(0)?;
+            sink.storage.check_vnode_capacity(0)?;
         }
-        for (change, origin_ms) in erasures(&vnode, &page, own) {
-            Box::pin(sink.changes.announce_arrival(self.database, &change, origin_ms)).await;
+        for (change, origin_ms) in extract_erasures(&vnode, &page, own) {
+            Box::pin(sink.changes.record_replicated_change(self.database, &change, origin_ms)).await;
         }
-        let _room = sink.storage.room(bytes, sink.context.deadline()).await?;
+        let _room = sink.storage.reserve_memtable(bytes, sink.context.deadline()).await?;
         // The source already has everything below the horizon and the floor, or will never receive it.
-        page.seen = page.seen.max(own.horizon).max(pull.wish.floor);
-        for (page, rows) in cut_page(page, rows) {
-            let (take, vnode) = (Operation::Pair(self.take_operation(&vnode, page, &rows)?), Arc::clone(&vnode));
-            let sifted =
-                on_disk(move || rows.into_iter().map(|chunk| sifted(&vnode, chunk)).collect::<Result<Vec<_>, _>>());
+        page.seen = page.seen.max(own.horizon).max(pull.request.floor);
+        for (page, rows) in split_page(page, rows) {
+            let (take, vnode) = (Operation::Replication(self.page_operation(&vnode, page, &rows)?), Arc::clone(&vnode));
+            let sifted = run_disk_io(move || {
+                rows.into_iter().map(|chunk| filter_initial_rows(&vnode, chunk)).collect::<Result<Vec<_>, _>>()
+            });
             let rows = sifted.await?;
             let rows = rows
                 .iter()
                 .map(|(chunk, picked)| Item::Rows(Rows { chunk, targets: &chunk.targets, picked: picked.as_deref() }));
             sink.links
-                .write_pair(replica, &[Item::Other(&take)].into_iter().chain(rows).collect::<Vec<_>>(), latest)
+                .write_link_entry(replica, &[Item::Other(&take)].into_iter().chain(rows).collect::<Vec<_>>(), latest)
                 .await?;
         }
         Ok(cursor)
@@ -290,61 +311,67 @@ impl Taking<'_> {
 
     /// Returns the operation that applies a translated page. The DROP of a child table must not affect a normal or
     /// plain table of the same name.
-    fn take_operation(&self, vnode: &Vnode, mut page: Page, rows: &[Chunk]) -> Result<Pair> {
+    fn page_operation(&self, vnode: &Vnode, mut page: Page, rows: &[Chunk]) -> Result<ReplicationOp> {
         let catalog = self.sink.context.catalog();
-        let translation = Translation::new(&catalog, self.database)?;
-        let holder = |name: &str| vnode.find(&[Name::from(name)])[0].map(|table| table.suid);
-        if catalog.level < level::PAIR_CHECKS {
+        let translation = IdTranslator::new(&catalog, self.database)?;
+        let holder = |name: &str| vnode.find_ids(&[Name::from(name)])[0].map(|table| table.suid);
+        if catalog.level < feature_level::PAIR_CHECKS {
             for table in page.tables.iter_mut().filter(|table| table.dropped > 0) {
                 if holder(&table.name).is_some_and(|suid| translation.is_standalone(suid)) {
                     table.dropped = 0;
                 }
             }
-            return Ok(Pair::Take(page.into()));
+            return Ok(ReplicationOp::Apply(page.into()));
         }
         let holders = page.tables.iter().filter(|table| table.dropped > 0).filter_map(|table| holder(&table.name));
-        let living = page.tables.iter().flat_map(|table| &table.living).map(|table| table.suid);
+        let living = page.tables.iter().flat_map(|table| &table.live).map(|table| table.suid);
         let changed = rows.iter().map(|chunk| chunk.suid).chain(page.deletes.iter().map(|delete| delete.suid));
         let suids: BTreeSet<Suid> = holders.chain(living).chain(changed).collect();
         let standalone = suids.into_iter().filter(|suid| translation.is_standalone(*suid)).collect();
-        Ok(Pair::TakeChecked { page: page.into(), standalone })
+        Ok(ReplicationOp::ApplyChecked { page: page.into(), standalone })
     }
 
     /// Maps a page and its rows to local ids, and pulls the schema first if they contain unknown ids. Ids that are
     /// still unknown then were dropped at the source.
-    async fn translated(&self, talk: &Talk, (page, rows): (Page, Vec<Chunk>)) -> Result<(Page, Vec<Chunk>)> {
-        let strangers =
-            || Ok::<_, Error>(Translation::new(&self.sink.context.catalog(), self.database)?.strangers(&page, &rows));
+    async fn translate_page(
+        &self,
+        talk: &SourceClient,
+        (page, rows): (Page, Vec<Chunk>),
+    ) -> Result<(Page, Vec<Chunk>)> {
+        let strangers = || {
+            Ok::<_, Error>(IdTranslator::new(&self.sink.context.catalog(), self.database)?.unmapped_ids(&page, &rows))
+        };
         if !strangers()?.is_subset(&self.dropped.lock()) {
-            self.sink.schemas.join_schema(talk, self.database, self.link, 0).await?;
+            self.sink.schemas.pull_schema(talk, self.database, self.link, 0).await?;
             let dropped = strangers()?;
             self.dropped.lock().extend(dropped);
         }
         let (catalog, uids) = (self.sink.context.catalog(), Arc::clone(&self.sink.context.uids.read()));
-        let translation = Translation::new(&catalog, self.database)?;
-        let rows: Vec<Option<Chunk>> = rows.into_iter().map(|chunk| translation.rows(chunk)).collect::<Result<_>>()?;
+        let translation = IdTranslator::new(&catalog, self.database)?;
+        let rows: Vec<Option<Chunk>> =
+            rows.into_iter().map(|chunk| translation.translate_rows(chunk)).collect::<Result<_>>()?;
         let rows: Vec<Chunk> = rows.into_iter().flatten().collect();
-        Ok((translation.page(page, &rows, &uids)?, rows))
+        Ok((translation.translate_page(page, &rows, &uids)?, rows))
     }
 }
 
 /// Returns whether any rows belong to tables that neither exist locally nor are described in their page.
-fn lacks_tables(vnode: &Vnode, page: &Page, rows: &[Chunk]) -> bool {
-    let told: BTreeSet<&str> = page.tables.iter().filter(|of| of.living.is_some()).map(|of| of.name.as_str()).collect();
+fn has_unknown_tables(vnode: &Vnode, page: &Page, rows: &[Chunk]) -> bool {
+    let told: BTreeSet<&str> = page.tables.iter().filter(|of| of.live.is_some()).map(|of| of.name.as_str()).collect();
     rows.iter().any(|chunk| {
         let name = |target: &Target| match target {
             Target::Create(table) if !told.contains(table.name.as_str()) => Some(Name::from(&table.name)),
             _ => None,
         };
         let names: Vec<Name> = chunk.targets.iter().filter_map(name).collect();
-        vnode.find(&names).iter().any(|found| found.is_none_or(|found| found.suid != chunk.suid))
+        vnode.find_ids(&names).iter().any(|found| found.is_none_or(|found| found.suid != chunk.suid))
     })
 }
 
 /// Removes the rows of an initial copy that lose against local rows. If any were removed, also returns the positions of
 /// the remaining rows in the columns.
-fn sifted(vnode: &Vnode, mut chunk: Chunk) -> Result<(Chunk, Option<Vec<u32>>), storage::Halt> {
-    let picked = vnode.sift(&chunk)?;
+fn filter_initial_rows(vnode: &Vnode, mut chunk: Chunk) -> Result<(Chunk, Option<Vec<u32>>), storage::Halt> {
+    let picked = vnode.select_winning_rows(&chunk)?;
     if let (Some(picked), Keys::Given(keys)) = (&picked, &mut chunk.keys) {
         *keys = picked.iter().map(|row| keys[*row as usize]).collect();
         chunk.ordinals = picked.iter().filter_map(|row| chunk.ordinals.get(*row as usize).copied()).collect();

@@ -6,58 +6,60 @@ use std::time::Duration;
 use futures::future::{join_all, try_join_all};
 use model::catalog::Vgroup;
 use model::command::COUNTER_BITS;
-use model::pair::{Direction, Hashes};
-use model::partner::Role;
-use model::replication::Progress;
+use model::pair::{Direction, HashRange};
+use model::partner::TableRole;
+use model::replication::LinkProgress;
 use model::{Catalog, DatabaseId, Result, VgroupId};
 
 use super::ReplicationService;
-use super::protocol::{Head, Question};
+use super::protocol::{LogHead, SourceRequest};
 use super::sink::ReplicationSink;
 use super::verify::restart_check::is_check_pending;
-use crate::context::Wrong;
-use crate::peers::recovery::{Report, Taken, Task};
-use crate::tasks::unexpected;
-use crate::vgroup::{Replica, failed};
+use crate::context::AlertCondition;
+use crate::peers::recovery::{RecoveryTask, SinkProgress, TaskResponse};
+use crate::tasks::unexpected_report;
+use crate::vgroup::{Replica, halt_to_error};
 
 /// The maximum time that a progress query waits for the source.
 const SOURCE_WAIT: Duration = Duration::from_secs(3);
 
 /// Returns whether this sink is discarding the source's changes to a plain table. Its replication positions then do not
 /// show what it lacks.
-pub(super) fn holds_table_back(catalog: &Catalog, database: DatabaseId) -> bool {
-    catalog.ownerships(database).any(|(_, record)| record.role != Role::Original && !record.follows())
+pub(super) fn discards_table_changes(catalog: &Catalog, database: DatabaseId) -> bool {
+    catalog.ownerships(database).any(|(_, record)| record.role != TableRole::Original && !record.accepts_partner_rows())
 }
 
 impl ReplicationSink {
     /// Returns the replication progress, with one row for each local vgroup and source vgroup that share tables.
-    pub(crate) async fn replication_progress(&self) -> Result<Vec<Progress>> {
+    pub(crate) async fn replication_progress(&self) -> Result<Vec<LinkProgress>> {
         let catalog = self.context.catalog();
         let taken = catalog.replication.pairs.keys().filter_map(|id| Some((*id, catalog.inbound(*id)?.link)));
-        let all = join_all(taken.map(|(id, link)| self.progress_of(&catalog, id, link))).await;
+        let all = join_all(taken.map(|(id, link)| self.link_progress(&catalog, id, link))).await;
         Ok(all.into_iter().collect::<Result<Vec<_>>>()?.concat())
     }
 
-    async fn progress_of(&self, catalog: &Catalog, database: DatabaseId, link: u64) -> Result<Vec<Progress>> {
-        let ask = async { self.partner.talk_about(database).await?.ask::<Vec<Head>>(Question::Heads(link)).await };
-        let heads: Vec<Option<Head>> = match tokio::time::timeout(SOURCE_WAIT, ask).await {
+    async fn link_progress(&self, catalog: &Catalog, database: DatabaseId, link: u64) -> Result<Vec<LinkProgress>> {
+        let ask = async {
+            self.partner.connect_source_of(database).await?.request::<Vec<LogHead>>(SourceRequest::Heads(link)).await
+        };
+        let heads: Vec<Option<LogHead>> = match tokio::time::timeout(SOURCE_WAIT, ask).await {
             Ok(Ok(heads)) => heads.into_iter().map(Some).collect(),
             _ => vec![None],
         };
         let vgroups = catalog.vgroups.values().filter(|vgroup| vgroup.database == database);
         let parts = vgroups.flat_map(|own| {
             let part =
-                move |head: &Option<Head>| head.map_or(Some(own.hashes()), |of| of.hashes.intersect(own.hashes()));
+                move |head: &Option<LogHead>| head.map_or(Some(own.hashes()), |of| of.hashes.intersect(own.hashes()));
             heads.iter().filter_map(move |head| Some((own, part(head)?, *head)))
         });
-        try_join_all(parts.map(|(own, hashes, head)| self.progress_in(own, hashes, head))).await
+        try_join_all(parts.map(|(own, hashes, head)| self.range_progress(own, hashes, head))).await
     }
 
-    async fn progress_in(&self, own: &Vgroup, hashes: Hashes, head: Option<Head>) -> Result<Progress> {
-        let Taken { mark, lag_ms, rows } =
-            match self.tasks.assign_to_leader(own.id, Task::Taken(own.id, hashes)).await? {
-                Report::Taken(taken) => taken,
-                other => return Err(unexpected(&other)),
+    async fn range_progress(&self, own: &Vgroup, hashes: HashRange, head: Option<LogHead>) -> Result<LinkProgress> {
+        let SinkProgress { mark, lag_ms, rows } =
+            match self.tasks.run_on_leader(own.id, RecoveryTask::SinkProgress(own.id, hashes)).await? {
+                TaskResponse::Taken(taken) => taken,
+                other => return Err(unexpected_report(&other)),
             };
         // Entries after the last client write in the source's log do not count as lag.
         let level = head.filter(|head| mark.is_some_and(|mark| mark.version >= head.written));
@@ -66,9 +68,9 @@ impl ReplicationSink {
         // Report a plain table whose changes are discarded like an unfinished initial copy. Do the same for the
         // comparison after a copy.
         let catalog = self.context.catalog();
-        let is_complete = !holds_table_back(&catalog, own.database);
+        let is_complete = !discards_table_changes(&catalog, own.database);
         let is_whole = is_complete && !is_check_pending(&catalog, own.database);
-        Ok(Progress {
+        Ok(LinkProgress {
             database: own.database,
             vgroup: own.id,
             source_vgroup: head.map(|head| head.vgroup),
@@ -80,31 +82,31 @@ impl ReplicationSink {
     }
 
     /// Returns the replication position and lag for a hash range of a vgroup that this dnode leads.
-    pub(crate) async fn taken(&self, vgroup: VgroupId, hashes: Hashes) -> Result<Taken> {
-        self.taken_by(&*self.links.aligned(vgroup).await?, hashes)
+    pub(crate) async fn report_sink_position(&self, vgroup: VgroupId, hashes: HashRange) -> Result<SinkProgress> {
+        self.sink_position(&*self.links.reconcile_links(vgroup).await?, hashes)
     }
 
-    fn taken_by(&self, replica: &Replica, hashes: Hashes) -> Result<Taken> {
-        let pairing = replica.shard.vnode().map_err(failed)?.pairing();
-        let Some(flow) = pairing.as_ref().and_then(|pairing| pairing.flow(Direction::In)) else {
-            return Ok(Taken::default());
+    fn sink_position(&self, replica: &Replica, hashes: HashRange) -> Result<SinkProgress> {
+        let pairing = replica.shard.vnode().map_err(halt_to_error)?.pairing();
+        let Some(flow) = pairing.as_ref().and_then(|pairing| pairing.link(Direction::In)) else {
+            return Ok(SinkProgress::default());
         };
-        let lag_ms = flow.mark(hashes).map(|mark| {
-            let known = self.taken_ms.lock();
+        let lag_ms = flow.position(hashes).map(|mark| {
+            let known = self.replicated_until_ms.lock();
             let own = known.iter().filter(|((of, part), _)| *of == replica.id() && part.intersect(hashes).is_some());
             let taken_ms = own.map(|(_, ms)| *ms).min().unwrap_or(0).max((mark.version >> COUNTER_BITS) as i64);
-            (self.context.time_ms() - taken_ms).max(0)
+            (self.context.wall_clock_ms() - taken_ms).max(0)
         });
-        Ok(Taken { mark: flow.mark(hashes), lag_ms, rows: flow.rows })
+        Ok(SinkProgress { mark: flow.position(hashes), lag_ms, rows: flow.rows })
     }
 
     /// Returns the replication lag of each database in milliseconds, as the maximum over the vgroups that this dnode
     /// leads.
     pub(crate) fn replica_lags(&self) -> Vec<(String, i64)> {
         let (catalog, mut lags) = (self.context.catalog(), BTreeMap::new());
-        for (name, vgroup, replica) in self.links.led_pairs(&catalog) {
-            if let Ok(Taken { lag_ms: Some(lag_ms), .. }) = self.taken_by(&replica, vgroup.hashes())
-                && !holds_table_back(&catalog, vgroup.database)
+        for (name, vgroup, replica) in self.links.led_replicated_vgroups(&catalog) {
+            if let Ok(SinkProgress { lag_ms: Some(lag_ms), .. }) = self.sink_position(&replica, vgroup.hashes())
+                && !discards_table_changes(&catalog, vgroup.database)
             {
                 lags.entry(name.to_owned()).and_modify(|most| *most = lag_ms.max(*most)).or_insert(lag_ms);
             }
@@ -114,14 +116,14 @@ impl ReplicationSink {
 
     /// Discards the replication lag of the vgroups that this dnode no longer leads.
     fn forget_unled_vgroups(&self, catalog: &Catalog) {
-        let led = self.links.led_pairs(catalog);
-        self.taken_ms.lock().retain(|(id, _), _| led.iter().any(|(_, vgroup, _)| vgroup.id == *id));
+        let led = self.links.led_replicated_vgroups(catalog);
+        self.replicated_until_ms.lock().retain(|(id, _), _| led.iter().any(|(_, vgroup, _)| vgroup.id == *id));
     }
 }
 
 impl ReplicationService {
     /// Returns the alerts for interrupted replicas and for subscribers that are lagging or absent.
-    pub(crate) fn unreplicated(&self, catalog: &Catalog) -> Vec<Wrong> {
+    pub(crate) fn replication_alerts(&self, catalog: &Catalog) -> Vec<AlertCondition> {
         self.sink.forget_unled_vgroups(catalog);
         let stuck = catalog.databases.values().filter_map(|database| {
             let inbound = catalog.inbound(database.id)?;
@@ -129,14 +131,14 @@ impl ReplicationService {
                 "replica {} of \"{}\" is interrupted: {}",
                 inbound.replica,
                 database.name,
-                catalog.interruption(database.id).filter(|_| !inbound.stopped)?
+                catalog.divergence_reason(database.id).filter(|_| !inbound.stopped)?
             ))
         });
         let replicas = catalog.replication.replicas.iter();
         let stuck =
             stuck.chain(replicas.filter_map(|(name, own)| Some(format!("replica {name}: {}", own.note.as_ref()?))));
         let all: [(_, Vec<String>); 2] =
-            [("replica", stuck.collect()), ("subscriber", self.source.missed_subscribers(catalog))];
+            [("replica", stuck.collect()), ("subscriber", self.source.subscriber_alerts(catalog))];
         all.into_iter()
             .filter(|(_, said)| !said.is_empty())
             .map(|(name, said)| (self.context.dnode(), name, said.join("; ")))

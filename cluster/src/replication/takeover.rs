@@ -6,25 +6,25 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all, try_join_all};
 use model::catalog::Database;
-use model::partner::{Ownership, PartnerChange, Role, Transfer};
-use model::{Catalog, DatabaseId, Error, Result, SqlState, Suid, error, fail, level};
+use model::partner::{Ownership, OwnershipTransfer, PartnerChange, TableRole};
+use model::{Catalog, DatabaseId, Error, Result, SqlState, Suid, error, fail, feature_level};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::link_requests::{POLL, Party};
+use super::link_requests::{CATCH_UP_POLL_INTERVAL, ClusterHandle};
 use super::links::LinkManager;
-use super::partner::{PartnerQuestion, needs_upgrade};
-use super::plain_rows::Contents;
-use super::protocol::Talk;
-use crate::catalog::pairs::ended;
-use crate::catalog::pairs::ownership::{claim, is_disputed};
-use crate::peers::recovery::Task;
+use super::partner::{PartnerRequest, upgrade_required_error};
+use super::plain_rows::PlainTableReader;
+use super::protocol::SourceClient;
+use crate::catalog::replication::link_ended_error;
+use crate::catalog::replication::ownership::{claim, is_disputed};
+use crate::peers::recovery::RecoveryTask;
 
 /// How long a subscriber may take to confirm all writes, and still count as caught up.
 const CAUGHT_UP_WAIT: Duration = Duration::from_secs(1);
 
 /// Returns the replicated databases in `names`. If `names` is empty, returns all of them, provided that they have the
 /// same partner cluster.
-fn chosen(catalog: &Catalog, names: &[String]) -> Result<Vec<Arc<Database>>> {
+fn select_databases(catalog: &Catalog, names: &[String]) -> Result<Vec<Arc<Database>>> {
     let pairs = &catalog.replication.pairs;
     let paired = |name: &String| {
         let database =
@@ -47,8 +47,8 @@ fn chosen(catalog: &Catalog, names: &[String]) -> Result<Vec<Arc<Database>>> {
     Ok(pairs.keys().filter_map(|id| catalog.database_by_id(*id).cloned()).collect())
 }
 
-fn copies(catalog: &Catalog, database: DatabaseId) -> Vec<(Suid, Ownership)> {
-    catalog.ownerships(database).filter(|(_, record)| record.role != Role::Original).collect()
+fn unowned_tables(catalog: &Catalog, database: DatabaseId) -> Vec<(Suid, Ownership)> {
+    catalog.ownerships(database).filter(|(_, record)| record.role != TableRole::Original).collect()
 }
 
 impl LinkManager {
@@ -59,14 +59,14 @@ impl LinkManager {
         names: &[String],
         force: bool,
     ) -> Result<Vec<String>> {
-        if catalog.level < level::PARTNERS {
-            return Err(level::too_low("cannot take over from another cluster"));
+        if catalog.level < feature_level::PARTNERS {
+            return Err(feature_level::upgrade_required("cannot take over from another cluster"));
         }
         let mut notes = Vec::new();
-        for database in chosen(catalog, names)? {
-            let tables = PlainTables::new(self, database.id);
+        for database in select_databases(catalog, names)? {
+            let tables = PlainTableOwnership::new(self, database.id);
             let count = match force {
-                true => tables.seize(&mut notes).await?,
+                true => tables.force_takeover(&mut notes).await?,
                 false => tables.request_handover(&database.name).await.map_err(|error| match error.fields().hint {
                     Some(_) => error,
                     None => error.with_hint(
@@ -82,7 +82,8 @@ impl LinkManager {
 
     /// Returns whether the subscriber of a database confirms all writes so far within a short timeout.
     pub(super) async fn has_subscriber_caught_up(&self, database: &Database) -> bool {
-        let waits = database.vgroups.iter().map(|vgroup| self.tasks.assign_to_leader(*vgroup, Task::Await(*vgroup)));
+        let waits =
+            database.vgroups.iter().map(|vgroup| self.tasks.run_on_leader(*vgroup, RecoveryTask::AwaitSink(*vgroup)));
         matches!(timeout(CAUGHT_UP_WAIT, try_join_all(waits)).await, Ok(Ok(_)))
     }
 
@@ -102,44 +103,44 @@ impl LinkManager {
     /// Asks all reachable dnodes to refresh their catalogs, because each one checks the writes of its own clients.
     pub(super) async fn refresh_dnodes(&self) {
         let (catalog, deadline) = (self.context.catalog(), self.context.deadline());
-        let heard = catalog.dnodes.keys().filter(|dnode| !catalog.work.silent.contains_key(dnode));
-        join_all(heard.map(|dnode| timeout_at(deadline, self.tasks.assign(*dnode, Task::Refresh)))).await;
+        let heard = catalog.dnodes.keys().filter(|dnode| !catalog.work.unreachable.contains_key(dnode));
+        join_all(heard.map(|dnode| timeout_at(deadline, self.tasks.run_on_dnode(*dnode, RecoveryTask::Refresh)))).await;
     }
 }
 
 /// Manages the ownership of the plain tables in a database that has, or once had, a replication link.
 #[derive(Clone, Copy)]
-pub(super) struct PlainTables<'a> {
+pub(super) struct PlainTableOwnership<'a> {
     manager: &'a LinkManager,
     database: DatabaseId,
 }
 
-impl<'a> PlainTables<'a> {
+impl<'a> PlainTableOwnership<'a> {
     /// Creates the manager for the plain tables of `database`.
     pub(super) const fn new(manager: &'a LinkManager, database: DatabaseId) -> Self {
         Self { manager, database }
     }
 
-    fn record(self, suid: Suid) -> Ownership {
+    fn ownership(self, suid: Suid) -> Ownership {
         self.manager.context.catalog().ownership(self.database, suid)
     }
 
     /// Replaces the ownership record of a table, unless it has changed since it was read.
     pub(super) async fn transfer(self, suid: Suid, from: Ownership, to: Ownership) -> Result<()> {
-        let change = PartnerChange::Transfer(self.database, vec![Transfer { suid, from, to }]);
+        let change = PartnerChange::Transfer(self.database, vec![OwnershipTransfer { suid, from, to }]);
         self.manager.changes.define(change.into()).await.map(drop)
     }
 
     /// Takes ownership of all tables without contacting the partner cluster, and stops writers from waiting for the
     /// subscriber. Returns the number of tables that changed owner.
-    async fn seize(self, notes: &mut Vec<String>) -> Result<usize> {
+    async fn force_takeover(self, notes: &mut Vec<String>) -> Result<usize> {
         if self.manager.context.catalog().outbound(self.database).is_some() {
             self.manager.changes.define(PartnerChange::SuspendSync(self.database, true).into()).await?;
         }
-        let copies = copies(&self.manager.context.catalog(), self.database);
+        let copies = unowned_tables(&self.manager.context.catalog(), self.database);
         for (suid, record) in &copies {
             let name = self.claim(*suid).await?;
-            if matches!(record.role, Role::Stale(_)) {
+            if matches!(record.role, TableRole::Stale(_)) {
                 notes.push(format!(
                     "plain table \"{name}\" was being replaced by the other cluster's, and may have outdated rows"
                 ));
@@ -150,15 +151,15 @@ impl<'a> PlainTables<'a> {
 
     /// Takes ownership of a table with its current rows, and returns its name.
     pub(super) async fn claim(self, suid: Suid) -> Result<String> {
-        let contents = Contents::of(self.manager, suid)?;
+        let contents = PlainTableReader::by_suid(self.manager, suid)?;
         let checksum = contents.checksum().await?;
         let catalog = self.manager.router.refresh().await?;
         let from = catalog.ownership(self.database, suid);
-        if from.role != Role::Original {
+        if from.role != TableRole::Original {
             let claimed = self.transfer(suid, from, claim(catalog.cluster_id, from, checksum)).await;
             // Another statement may have taken ownership first.
             if claimed.is_err()
-                && self.manager.router.refresh().await?.ownership(self.database, suid).role != Role::Original
+                && self.manager.router.refresh().await?.ownership(self.database, suid).role != TableRole::Original
             {
                 claimed?;
             }
@@ -178,20 +179,21 @@ impl<'a> PlainTables<'a> {
             )
             .with_hint("Start the opposite direction first. If the other cluster is lost, run TAKE OVER FORCE"));
         };
-        let talk = manager.partner.talk_about(id).await?;
+        let talk = manager.partner.connect_source_of(id).await?;
         // The schema sync job does the same work concurrently, so ignore a conflict with it.
-        self.follow_source(&talk, link, true).await.or_else(unless_overtaken)?;
+        self.sync_with_source(&talk, link, true).await.or_else(ignore_conflict)?;
         // Catch up first. From the handover until this cluster has caught up, neither cluster can write the tables.
         self.catch_up().await?;
         let wanted = self.await_copies().await?;
-        let twins = manager.context.catalog().inbound(id).ok_or_else(ended)?.twins.clone();
-        let theirs = twins.iter().filter(|(_, twin)| wanted.contains(&twin.own)).map(|(suid, _)| *suid).collect();
-        let handed: Option<()> = manager.partner.ask_partner(&talk, PartnerQuestion::HandOver(link, theirs)).await?;
-        handed.ok_or_else(|| needs_upgrade("hand over plain tables"))?;
+        let twins = manager.context.catalog().inbound(id).ok_or_else(link_ended_error)?.mappings.clone();
+        let theirs = twins.iter().filter(|(_, twin)| wanted.contains(&twin.local)).map(|(suid, _)| *suid).collect();
+        let handed: Option<()> =
+            manager.partner.send_partner_request(&talk, PartnerRequest::HandOver(link, theirs)).await?;
+        handed.ok_or_else(|| upgrade_required_error("hand over plain tables"))?;
         let deadline = manager.context.deadline();
         loop {
-            let followed = self.follow_source(&talk, link, false).await;
-            if wanted.iter().all(|suid| self.record(*suid).role == Role::Original) {
+            let followed = self.sync_with_source(&talk, link, false).await;
+            if wanted.iter().all(|suid| self.ownership(*suid).role == TableRole::Original) {
                 return Ok(wanted.len());
             }
             if Instant::now() > deadline {
@@ -204,13 +206,13 @@ impl<'a> PlainTables<'a> {
                         "It completes when the link recovers. To end it now, run TAKE OVER FORCE on either cluster",
                     ));
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await;
         }
     }
 
-    async fn follow_source(self, talk: &Talk, link: u64, recheck: bool) -> Result<()> {
-        self.manager.schemas.join_schema(talk, self.database, link, 0).await?;
-        self.settle(talk, recheck).await
+    async fn sync_with_source(self, talk: &SourceClient, link: u64, recheck: bool) -> Result<()> {
+        self.manager.schemas.pull_schema(talk, self.database, link, 0).await?;
+        self.reconcile(talk, recheck).await
     }
 
     /// Waits until all copies of plain tables are replicating from their owner, and returns them.
@@ -218,16 +220,17 @@ impl<'a> PlainTables<'a> {
         let database = self.database;
         let is_ready = |catalog: &Catalog| {
             catalog.link_failure(database).is_some()
-                || copies(catalog, database).iter().all(|(_, record)| record.follows())
+                || unowned_tables(catalog, database).iter().all(|(_, record)| record.accepts_partner_rows())
         };
         let Ok(catalog) =
-            timeout_at(self.manager.context.deadline(), self.manager.context.catalog_when(is_ready)).await
+            timeout_at(self.manager.context.deadline(), self.manager.context.await_catalog(is_ready)).await
         else {
             return Err(error!(ObjectNotInPrerequisiteState, "plain tables are still being copied from the source")
                 .with_hint("Try again when `marigraph replica diff` shows 0"));
         };
-        let copies = copies(&catalog, database);
-        match catalog.link_failure(database).filter(|_| copies.iter().any(|(_, record)| !record.follows())) {
+        let copies = unowned_tables(&catalog, database);
+        match catalog.link_failure(database).filter(|_| copies.iter().any(|(_, record)| !record.accepts_partner_rows()))
+        {
             Some(why) => Err(error!(ObjectNotInPrerequisiteState, "the replica is interrupted: {why}")
                 .with_hint("Resolve the interruption, then run TAKE OVER again")),
             None => Ok(copies.into_iter().map(|(suid, _)| suid).collect()),
@@ -240,12 +243,12 @@ impl<'a> PlainTables<'a> {
         // still being discarded.
         self.catch_up().await?;
         let catalog = self.manager.context.catalog();
-        let writer = catalog.partner(self.database).ok_or_else(ended)?.other.cluster;
+        let writer = catalog.partner(self.database).ok_or_else(link_ended_error)?.other.cluster;
         let mut transfers = Vec::new();
         for suid in tables {
             let from = catalog.ownership(self.database, *suid);
-            let to = Ownership { term: from.term + 1, ..Ownership::new(writer, Role::Copy) };
-            transfers.extend((from.role == Role::Original).then_some(Transfer { suid: *suid, from, to }));
+            let to = Ownership { term: from.term + 1, ..Ownership::new(writer, TableRole::Copy) };
+            transfers.extend((from.role == TableRole::Original).then_some(OwnershipTransfer { suid: *suid, from, to }));
         }
         self.manager.changes.define(PartnerChange::Transfer(self.database, transfers).into()).await?;
         self.manager.refresh_dnodes().await;
@@ -254,25 +257,25 @@ impl<'a> PlainTables<'a> {
 
     /// Takes ownership of the tables that were handed over, and compares those that the partner cluster has claimed.
     /// Diverged tables are compared only with `recheck`.
-    pub(super) async fn settle(self, talk: &Talk, recheck: bool) -> Result<()> {
+    pub(super) async fn reconcile(self, talk: &SourceClient, recheck: bool) -> Result<()> {
         let catalog = self.manager.context.catalog();
-        let (Some(partner), copies) = (catalog.partner(self.database), copies(&catalog, self.database)) else {
+        let (Some(partner), copies) = (catalog.partner(self.database), unowned_tables(&catalog, self.database)) else {
             return Ok(());
         };
-        if copies.iter().any(|(_, record)| record.role == Role::Offered) {
+        if copies.iter().any(|(_, record)| record.role == TableRole::Offered) {
             self.catch_up().await?;
         }
         for (suid, from) in copies {
             let role = match from.role {
-                Role::Offered => Role::Original,
-                Role::Unchecked | Role::Diverged if recheck || from.role == Role::Unchecked => {
-                    let contents = Contents::of(self.manager, suid)?;
+                TableRole::Offered => TableRole::Original,
+                TableRole::Unchecked | TableRole::Diverged if recheck || from.role == TableRole::Unchecked => {
+                    let contents = PlainTableReader::by_suid(self.manager, suid)?;
                     let is_replaceable = contents.is_replaceable(talk, partner.other.database, from.inherited).await?;
-                    if is_replaceable { Role::Stale(0) } else { Role::Diverged }
+                    if is_replaceable { TableRole::Stale(0) } else { TableRole::Diverged }
                 }
                 _ => continue,
             };
-            if role != from.role && self.record(suid) == from {
+            if role != from.role && self.ownership(suid) == from {
                 self.transfer(suid, from, Ownership { role, ..from }).await?;
             }
         }
@@ -283,12 +286,12 @@ impl<'a> PlainTables<'a> {
     fn catch_up(self) -> BoxFuture<'a, Result<()>> {
         // Boxed because deeper nesting of futures would exceed the compiler's limit.
         Box::pin(async move {
-            let [own, source] = Party::both(self.manager, self.database).await?;
+            let [own, source] = ClusterHandle::local_and_source(self.manager, self.database).await?;
             own.catch_up(&source, false).await
         })
     }
 }
 
-fn unless_overtaken(error: Error) -> Result<()> {
+fn ignore_conflict(error: Error) -> Result<()> {
     if error.state() == SqlState::SerializationFailure { Ok(()) } else { Err(error) }
 }

@@ -5,23 +5,25 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use model::catalog::Database;
 use model::command::{Chunk, Operation};
-use model::pair::{Delete, Living, Page, Pair, TableState, VERSIONS};
-use model::replication::Twin;
+use model::pair::{Delete, LiveTable, Page, ReplicationOp, TableState, VERSIONS};
+use model::replication::RelationMapping;
 use model::schema::{ChildTable, Column, Relation, RelationKind};
 use model::write::WriteColumn;
 use model::{Catalog, ColumnId, DatabaseId, Result, Suid, error, fail};
 
-use crate::catalog::pairs::ended;
-use crate::hlc::Uids;
+use crate::catalog::replication::link_ended_error;
+use crate::hlc::UidGenerator;
 
 /// A relation of the source, or one of its columns or tags, that has no local mapping.
-pub(super) type Stranger = (Suid, Option<ColumnId>);
+pub(super) type UnmappedId = (Suid, Option<ColumnId>);
 
 /// Decodes a page and its rows from the bytes that the source sent.
-pub(super) fn unpacked(entry: Vec<u8>) -> Result<(Page, Vec<Chunk>)> {
+pub(super) fn decode_page(entry: Vec<u8>) -> Result<(Page, Vec<Chunk>)> {
     let damaged = |why: &dyn std::fmt::Display| error!(ProtocolViolation, "could not decode the source's page: {why}");
     let mut operations = storage::entry::decode(entry.into()).map_err(|why| damaged(&why))?.operations.into_iter();
-    let Some(Operation::Pair(Pair::Take(page))) = operations.next() else { return Err(damaged(&"no page header")) };
+    let Some(Operation::Replication(ReplicationOp::Apply(page))) = operations.next() else {
+        return Err(damaged(&"no page header"));
+    };
     let rows = |operation| {
         if let Operation::Write(chunk) = operation { Ok(chunk) } else { Err(damaged(&"unexpected operation")) }
     };
@@ -29,16 +31,16 @@ pub(super) fn unpacked(entry: Vec<u8>) -> Result<(Page, Vec<Chunk>)> {
 }
 
 /// The mapping from the source's ids to local ids for one database, at one version of the catalog.
-pub(super) struct Translation<'a> {
+pub(super) struct IdTranslator<'a> {
     database: &'a Database,
-    twins: &'a BTreeMap<Suid, Twin>,
+    twins: &'a BTreeMap<Suid, RelationMapping>,
 }
 
-impl<'a> Translation<'a> {
+impl<'a> IdTranslator<'a> {
     /// Returns the id mapping of a database. Fails if it has no inbound link.
     pub(super) fn new(catalog: &'a Catalog, id: DatabaseId) -> Result<Self> {
-        let (database, inbound) = catalog.database_by_id(id).zip(catalog.inbound(id)).ok_or_else(ended)?;
-        Ok(Self { database, twins: &inbound.twins })
+        let (database, inbound) = catalog.database_by_id(id).zip(catalog.inbound(id)).ok_or_else(link_ended_error)?;
+        Ok(Self { database, twins: &inbound.mappings })
     }
 
     /// Returns whether a local relation is a normal or a plain table.
@@ -47,15 +49,15 @@ impl<'a> Translation<'a> {
     }
 
     /// Returns the relations, columns and tags in a page that have no local mapping.
-    pub(super) fn strangers(&self, page: &Page, rows: &[Chunk]) -> BTreeSet<Stranger> {
-        let tables = page.tables.iter().flat_map(|table| &table.living).flat_map(|table| {
-            let tags = table.tags.iter().map(|(id, _)| *id).chain(table.set.iter().map(|(id, _)| *id));
+    pub(super) fn unmapped_ids(&self, page: &Page, rows: &[Chunk]) -> BTreeSet<UnmappedId> {
+        let tables = page.tables.iter().flat_map(|table| &table.live).flat_map(|table| {
+            let tags = table.tags.iter().map(|(id, _)| *id).chain(table.tag_versions.iter().map(|(id, _)| *id));
             tags.filter(|id| !ChildTable::is_hidden_tag(*id)).map(Some).chain([None]).map(|id| (table.suid, id))
         });
         let columns = rows.iter().flat_map(|chunk| {
             chunk.columns.iter().map(|column| (chunk.suid, Some(column.id).filter(|id| *id != VERSIONS)))
         });
-        let is_strange = |(suid, id): &Stranger| {
+        let is_strange = |(suid, id): &UnmappedId| {
             self.twins.get(suid).is_none_or(|twin| id.is_some_and(|id| !twin.columns.contains_key(&id)))
         };
         tables.chain(columns).chain(page.deletes.iter().map(|delete| (delete.suid, None))).filter(is_strange).collect()
@@ -63,19 +65,19 @@ impl<'a> Translation<'a> {
 
     /// Returns the local relation that receives the changes of a source relation. A plain table that this cluster owns
     /// receives none.
-    fn relation(&self, suid: Suid) -> Option<(&'a Twin, &'a Relation)> {
+    fn local_relation(&self, suid: Suid) -> Option<(&'a RelationMapping, &'a Relation)> {
         let twin = self.twins.get(&suid)?;
-        let own = self.database.relations.get_by_suid(twin.own)?;
+        let own = self.database.relations.get_by_suid(twin.local)?;
         (twin.copy || own.is_time_series()).then_some((twin, &**own))
     }
 
     /// Maps a chunk of rows to local ids. Returns `None` if its relation receives no changes, and fails if a column's
     /// type differs.
-    pub(super) fn rows(&self, chunk: Chunk) -> Result<Option<Chunk>> {
-        let Some((twin, relation)) = self.relation(chunk.suid) else { return Ok(None) };
+    pub(super) fn translate_rows(&self, chunk: Chunk) -> Result<Option<Chunk>> {
+        let Some((twin, relation)) = self.local_relation(chunk.suid) else { return Ok(None) };
         let (mut columns, precision) = (Vec::new(), self.database.options.precision);
         for column in chunk.columns {
-            match own(twin, &relation.columns, column.id) {
+            match local_column(twin, &relation.columns, column.id) {
                 _ if column.id == VERSIONS => columns.push(column),
                 Some(own) if own.data_type.arrow(precision) == column.data_type.arrow(precision) => {
                     columns.push(WriteColumn { id: own.id, ..column });
@@ -94,9 +96,9 @@ impl<'a> Translation<'a> {
     }
 
     /// Maps the tables and deletes of a page to local ids. `rows` must already be mapped.
-    pub(super) fn page(&self, page: Page, rows: &[Chunk], uids: &Uids) -> Result<Page> {
-        let tables = page.tables.into_iter().map(|table| self.table(table, uids)).collect::<Result<_>>()?;
-        let delete = |delete: Delete| Some(Delete { suid: self.relation(delete.suid)?.1.suid, ..delete });
+    pub(super) fn translate_page(&self, page: Page, rows: &[Chunk], uids: &UidGenerator) -> Result<Page> {
+        let tables = page.tables.into_iter().map(|table| self.translate_table(table, uids)).collect::<Result<_>>()?;
+        let delete = |delete: Delete| Some(Delete { suid: self.local_relation(delete.suid)?.1.suid, ..delete });
         let deletes = page.deletes.into_iter().filter_map(delete).collect();
         let is_plain =
             |suid: &Suid| self.database.relations.get_by_suid(*suid).is_some_and(|own| !own.is_time_series());
@@ -104,10 +106,14 @@ impl<'a> Translation<'a> {
         Ok(Page { tables, deletes, plain, ..page })
     }
 
-    fn table(&self, TableState { name, dropped, living }: TableState, uids: &Uids) -> Result<TableState> {
+    fn translate_table(
+        &self,
+        TableState { name, dropped, live: living }: TableState,
+        uids: &UidGenerator,
+    ) -> Result<TableState> {
         let is_defined = self.database.relations.contains_key(&name) || self.database.views.contains_key(&name);
-        let Some(((twin, relation), living)) = living.and_then(|of| Some((self.relation(of.suid)?, of))) else {
-            return Ok(TableState { name, dropped, living: None });
+        let Some(((twin, relation), living)) = living.and_then(|of| Some((self.local_relation(of.suid)?, of))) else {
+            return Ok(TableState { name, dropped, live: None });
         };
         if relation.kind == RelationKind::Super && is_defined {
             return Err(error!(
@@ -116,17 +122,23 @@ impl<'a> Translation<'a> {
             )
             .with_hint("Drop or rename the conflicting object in one of the clusters"));
         }
-        let id =
-            |id| if ChildTable::is_hidden_tag(id) { Some(id) } else { own(twin, &relation.tags, id).map(|tag| tag.id) };
+        let id = |id| {
+            if ChildTable::is_hidden_tag(id) {
+                Some(id)
+            } else {
+                local_column(twin, &relation.tags, id).map(|tag| tag.id)
+            }
+        };
         let tags = living.tags.into_iter().filter_map(|(tag, value)| Some((id(tag)?, value))).collect();
-        let set = living.set.into_iter().filter_map(|(tag, version)| Some((id(tag)?, version))).collect();
-        let living = Living { suid: relation.suid, uid: uids.next(), created: living.created, tags, set };
-        Ok(TableState { name, dropped, living: Some(living) })
+        let set = living.tag_versions.into_iter().filter_map(|(tag, version)| Some((id(tag)?, version))).collect();
+        let living =
+            LiveTable { suid: relation.suid, uid: uids.next(), created: living.created, tags, tag_versions: set };
+        Ok(TableState { name, dropped, live: Some(living) })
     }
 }
 
 /// Returns the local column or tag among `columns` that corresponds to the source's `id`.
-fn own<'a>(twin: &Twin, columns: &'a [Column], id: ColumnId) -> Option<&'a Column> {
+fn local_column<'a>(twin: &RelationMapping, columns: &'a [Column], id: ColumnId) -> Option<&'a Column> {
     let id = twin.columns.get(&id)?;
     columns.iter().find(|column| column.id == *id)
 }

@@ -5,21 +5,21 @@ use model::partner::{PartnerChange, UserRecord};
 use model::replication::ReplicationChange;
 use model::{Catalog, Result};
 
-use super::partner::Greeting;
+use super::partner::SourceDescription;
 use super::schema::SchemaSync;
-use crate::catalog::pairs::users::{differ, is_later, is_later_record, record};
+use crate::catalog::replication::users::{is_later, is_later_record, records_differ, user_record};
 
 /// Returns a notice for a user that both clusters have, if merging changes it at the sink or, with `both_ways`, at the
 /// source.
 fn describe_change(catalog: &Catalog, theirs: &UserRecord, site: Site, both_ways: bool) -> Option<String> {
-    let (name, own) = (&theirs.state.name, record(catalog, &theirs.state.name));
+    let (name, own) = (&theirs.state.name, user_record(catalog, &theirs.state.name));
     let (loser, winner, place, other) = match is_later_record(catalog, theirs, site) {
         true => (&own, theirs, "at the sink", "source"),
         false if both_ways => (theirs, &own, "at the source", "sink"),
         false => return None,
     };
     let fate = match (&loser.state.user, &winner.state.user) {
-        _ if !differ(loser, winner) || loser.state.time_ms == 0 => return None,
+        _ if !records_differ(loser, winner) || loser.state.time_ms == 0 => return None,
         (_, None) => "is dropped",
         (None, Some(_)) => "is created again",
         (Some(_), Some(_)) => "is overwritten, with password and settings,",
@@ -29,12 +29,12 @@ fn describe_change(catalog: &Catalog, theirs: &UserRecord, site: Site, both_ways
 
 impl SchemaSync {
     /// Applies those users of a source that were changed more recently than the local ones.
-    pub(super) async fn merge_users(&self, greeting: Greeting) -> Result<()> {
+    pub(super) async fn merge_users(&self, greeting: SourceDescription) -> Result<()> {
         let catalog = self.context.catalog();
-        let site = Site::of(catalog.cluster_id, greeting.hello.cluster);
+        let site = Site::from_cluster_ids(catalog.cluster_id, greeting.hello.cluster);
         let states: Vec<_> = greeting.hello.users.into_iter().filter(|user| is_later(&catalog, user, site)).collect();
         if !states.is_empty() {
-            self.changes.change_pairs(ReplicationChange::Users(states, site)).await?;
+            self.changes.change_replication(ReplicationChange::Users(states, site)).await?;
         }
         let records: Vec<_> = greeting.users.into_iter().filter(|user| is_later_record(&catalog, user, site)).collect();
         if !records.is_empty() {
@@ -44,17 +44,21 @@ impl SchemaSync {
     }
 
     /// Merges the users of a source for the first time. Returns a notice for each user that changes.
-    pub(super) async fn start_users(&self, mut greeting: Greeting, both_ways: bool) -> Result<Vec<String>> {
+    pub(super) async fn start_user_replication(
+        &self,
+        mut greeting: SourceDescription,
+        both_ways: bool,
+    ) -> Result<Vec<String>> {
         let catalog = self.context.catalog();
         for theirs in &mut greeting.users {
             // If an older version made the last change on both sides, it is unknown which is newer. The first source
             // wins.
-            let own = record(&catalog, &theirs.state.name);
-            if !theirs.is_dated && !own.is_dated && differ(theirs, &own) {
+            let own = user_record(&catalog, &theirs.state.name);
+            if !theirs.is_dated && !own.is_dated && records_differ(theirs, &own) {
                 theirs.state.time_ms = theirs.state.time_ms.max(own.state.time_ms + 1);
             }
         }
-        let site = Site::of(catalog.cluster_id, greeting.hello.cluster);
+        let site = Site::from_cluster_ids(catalog.cluster_id, greeting.hello.cluster);
         let notes =
             greeting.users.iter().filter_map(|theirs| describe_change(&catalog, theirs, site, both_ways)).collect();
         self.merge_users(greeting).await?;

@@ -2,23 +2,23 @@
 
 use std::collections::BTreeMap;
 
-use model::partner::{Ownership, Role};
+use model::partner::{Ownership, TableRole};
 use model::replication::Mode;
 use model::write::{Change, WriteBatch};
 use model::{Catalog, DatabaseId, Result, Suid, error};
 
 use super::links::LinkManager;
-use super::takeover::PlainTables;
-use crate::catalog::pairs::ownership::is_disputed;
+use super::takeover::PlainTableOwnership;
+use crate::catalog::replication::ownership::is_disputed;
 
 /// The ownership checks before and after one write to a database that has, or once had, a replication link.
-pub(super) struct WriteGuard {
+pub(super) struct OwnershipGuard {
     database: DatabaseId,
     /// The relations that the write touches, each with whether it only deletes rows there.
     relations: BTreeMap<Suid, bool>,
 }
 
-impl WriteGuard {
+impl OwnershipGuard {
     /// Creates the guard for a write. Returns `None` if the database has never had a replication link.
     pub(crate) fn new(catalog: &Catalog, batch: &WriteBatch) -> Option<Self> {
         let (database, mut relations) = (batch.database, BTreeMap::new());
@@ -34,16 +34,16 @@ impl WriteGuard {
 
     /// Rejects a write to a plain table that the partner cluster owns. If the replication link was removed, takes
     /// ownership of the table instead.
-    pub(crate) async fn admit(&self, manager: &LinkManager) -> Result<()> {
+    pub(crate) async fn check_before_write(&self, manager: &LinkManager) -> Result<()> {
         let catalog = manager.context.catalog();
         for (suid, only_deletes) in &self.relations {
             match catalog.ownership(self.database, *suid).role {
-                Role::Original => catalog.check_writable(self.database, *suid)?,
+                TableRole::Original => catalog.check_writable(self.database, *suid)?,
                 _ if catalog.inbound(self.database).is_none() => {
-                    drop(Box::pin(PlainTables::new(manager, self.database).claim(*suid)).await?)
+                    drop(Box::pin(PlainTableOwnership::new(manager, self.database).claim(*suid)).await?)
                 }
                 // Deletes are allowed, because they are how an operator discards the diverged rows.
-                Role::Unchecked | Role::Diverged if *only_deletes => {}
+                TableRole::Unchecked | TableRole::Diverged if *only_deletes => {}
                 _ => catalog.check_writable(self.database, *suid)?,
             }
         }
@@ -55,27 +55,29 @@ impl WriteGuard {
     /// Fails with 40003 if the partner cluster took over a table during the write, and marks that table to be replaced
     /// by the partner's. In `sync` mode it also fails if the sink discards a table's changes, because the sink's
     /// position would skip the write.
-    pub(crate) async fn confirm(&self, manager: &LinkManager) -> Result<()> {
+    pub(crate) async fn check_after_write(&self, manager: &LinkManager) -> Result<()> {
         let (catalog, mut outcome) = (manager.context.catalog(), Ok(()));
         for (suid, only_deletes) in &self.relations {
             let from = catalog.ownership(self.database, *suid);
-            if matches!(from.role, Role::Copy | Role::Stale(_)) {
-                let to = Ownership { role: Role::Stale(manager.context.world.randomness.id()), ..from };
-                if let Err(error) = Box::pin(PlainTables::new(manager, self.database).transfer(*suid, from, to)).await {
+            if matches!(from.role, TableRole::Copy | TableRole::Stale(_)) {
+                let to = Ownership { role: TableRole::Stale(manager.context.world.randomness.id()), ..from };
+                if let Err(error) =
+                    Box::pin(PlainTableOwnership::new(manager, self.database).transfer(*suid, from, to)).await
+                {
                     tracing::warn!(%suid, %error, "a plain table written during its handover may have diverged");
                 }
             }
-            if from.role == Role::Diverged && from.inherited.is_some() && *only_deletes {
+            if from.role == TableRole::Diverged && from.inherited.is_some() && *only_deletes {
                 // The operator has seen the divergence. From now on, only rows that the owner lacks prevent replacing
                 // the table.
                 let to = Ownership { inherited: None, ..from };
-                outcome =
-                    outcome.and(Box::pin(PlainTables::new(manager, self.database).transfer(*suid, from, to)).await);
+                outcome = outcome
+                    .and(Box::pin(PlainTableOwnership::new(manager, self.database).transfer(*suid, from, to)).await);
             }
             let is_kept = match from.role {
-                Role::Original => true,
-                Role::Copy | Role::Offered => false,
-                Role::Unchecked | Role::Diverged | Role::Stale(_) => *only_deletes,
+                TableRole::Original => true,
+                TableRole::Copy | TableRole::Offered => false,
+                TableRole::Unchecked | TableRole::Diverged | TableRole::Stale(_) => *only_deletes,
             };
             if !is_kept {
                 outcome = Err(error!(

@@ -8,24 +8,24 @@ mod vnode_builder;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use archive::{Archive, Found, Lease, Manifest, Route, Saved, time};
+use archive::{Archive, DatabaseBackup, Lease, ListedBackup, Manifest, RestorePlan, format_time_ms};
 use futures::future::join_all;
-use model::backup::{RestoreOptions, RestoreOrder, ViewRewriter};
+use model::backup::{RestoreCommand, RestoreOptions, ViewRewriter};
 use model::catalog::User;
-use model::presets::{DatabasePresets, Lifetime, Values};
-use model::recovery::{RecoveryChange, Restore, Slice};
+use model::presets::{DatabasePresets, Lifetime, SettingValues};
+use model::recovery::{DatabaseMetadata, RecoveryChange, Restore};
 use model::{Catalog, Result, VgroupId, error};
 use tokio::sync::Semaphore;
 
-use crate::backup::check_size;
+use crate::backup::check_definition_size;
 use crate::backup::progress::ProgressTracker;
-use crate::catalog::recovery::is_untouched;
+use crate::catalog::recovery::is_empty_initial_database;
 use crate::changes::ChangeExecutor;
 use crate::context::DnodeContext;
 use crate::local_storage::LocalStorage;
-use crate::object_stores::selection::Base;
+use crate::object_stores::selection::BaseBackup;
 use crate::object_stores::{ObjectStores, selection};
-use crate::peers::recovery::{Report, Task};
+use crate::peers::recovery::{RecoveryTask, TaskResponse};
 use crate::replication::links::LinkManager;
 use crate::routing::Router;
 use crate::tasks::TaskClient;
@@ -33,24 +33,29 @@ use crate::vnodes::VnodeManager;
 use crate::wal_archive::WalArchiver;
 use table::restore_table;
 
-const NO_USERS: &str = "users were not restored because the object store is not encrypted: run CREATE USER";
+const NO_USERS_NOTICE: &str = "users were not restored because the object store is not encrypted: run CREATE USER";
 
 /// Returns whether a restore of the cluster includes this database. An unused `postgres` database is skipped, because
 /// every cluster has its own.
-pub(crate) fn is_worth(base: &Saved) -> bool {
-    base.link.is_some() || !is_untouched(&base.slice.database)
+pub(crate) fn should_restore(base: &DatabaseBackup) -> bool {
+    base.link.is_some() || !is_empty_initial_database(&base.slice.database)
 }
 
 /// Returns the catalog change that starts restoring a plan as the database `name`.
-pub(crate) fn proposal(route: &Route, name: &str, options: &RestoreOptions, follow: bool) -> Result<RecoveryChange> {
-    let mut slice = route.slice();
+pub(crate) fn restore_change(
+    route: &RestorePlan,
+    name: &str,
+    options: &RestoreOptions,
+    follow: bool,
+) -> Result<RecoveryChange> {
+    let mut slice = route.metadata();
     name.clone_into(&mut slice.database.name);
-    propose_slice(route, slice, options, follow)
+    restore_change_for_slice(route, slice, options, follow)
 }
 
 /// Renames a restored database, including the references in its views. Returns a notice for each view that could not be
 /// rewritten.
-fn rename(slice: &mut Slice, new: &str, rewriter: Option<ViewRewriter>) -> Vec<String> {
+fn rename_restored_database(slice: &mut DatabaseMetadata, new: &str, rewriter: Option<ViewRewriter>) -> Vec<String> {
     let old = std::mem::replace(&mut slice.database.name, new.to_owned());
     let mut notes = Vec::new();
     for view in slice.database.views.values_mut().filter(|_| old != new) {
@@ -62,10 +67,15 @@ fn rename(slice: &mut Slice, new: &str, rewriter: Option<ViewRewriter>) -> Vec<S
     notes
 }
 
-fn propose_slice(route: &Route, slice: Slice, options: &RestoreOptions, follow: bool) -> Result<RecoveryChange> {
-    check_size(&slice)?;
-    let (options, point, follow) = (options.clone(), route.point(), follow.then(|| route.followed()));
-    let presets = wanted(route.presets().database, &options);
+fn restore_change_for_slice(
+    route: &RestorePlan,
+    slice: DatabaseMetadata,
+    options: &RestoreOptions,
+    follow: bool,
+) -> Result<RecoveryChange> {
+    check_definition_size(&slice)?;
+    let (options, point, follow) = (options.clone(), route.point(), follow.then(|| route.replay_state()));
+    let presets = presets_to_restore(route.presets().database, &options);
     let restore = Box::new(Restore { options, point, slice, follow, suids: BTreeMap::new(), built: BTreeMap::new() });
     Ok(match presets == DatabasePresets::default() {
         true => RecoveryChange::Restore(restore),
@@ -75,23 +85,23 @@ fn propose_slice(route: &Route, slice: Slice, options: &RestoreOptions, follow: 
 
 /// Removes the KEEP of individual super tables from `presets` if the restore sets a KEEP, because that applies to all
 /// rows.
-pub(crate) fn wanted(mut presets: DatabasePresets, options: &RestoreOptions) -> DatabasePresets {
+pub(crate) fn presets_to_restore(mut presets: DatabasePresets, options: &RestoreOptions) -> DatabasePresets {
     presets.lifetimes.retain(|_, own| options.keep_minutes.is_none() || matches!(own, Lifetime::Ttl(_)));
     presets
 }
 
 /// Applies `changes` to a copy of the catalog, so that an error is found before any of them is made.
-fn rehearse<'a>(catalog: &Catalog, changes: impl IntoIterator<Item = &'a RecoveryChange>) -> Result<()> {
+fn dry_run_changes<'a>(catalog: &Catalog, changes: impl IntoIterator<Item = &'a RecoveryChange>) -> Result<()> {
     let apply = |catalog, change: &RecoveryChange| Ok(crate::catalog::apply(&catalog, &change.clone().into(), 0)?.0);
     changes.into_iter().try_fold(catalog.clone(), apply).map(drop)
 }
 
 /// Rejects a restore if KEEP, which counts back from the current time, would immediately delete more than a day of its
 /// rows.
-fn check_keep(route: &Route, now_ms: i64) -> Result<()> {
+fn check_keep(route: &RestorePlan, now_ms: i64) -> Result<()> {
     const DAY_MS: i64 = 86_400_000;
-    let (database, oldest) = (route.slice().database, route.oldest_tick());
-    if oldest >= database.options.keep_floor(now_ms - DAY_MS) {
+    let (database, oldest) = (route.metadata().database, route.oldest_tick());
+    if oldest >= database.options.retention_cutoff(now_ms - DAY_MS) {
         return Ok(());
     }
     let days = (now_ms - oldest / (database.options.precision.ticks_per_second() / 1_000)) / DAY_MS + 2;
@@ -101,8 +111,8 @@ fn check_keep(route: &Route, now_ms: i64) -> Result<()> {
 
 /// Rejects a restore plan that ends before the requested time or at a damaged segment. If the user chose to skip
 /// damage, returns a notice about the lost data instead.
-fn check_end(route: &Route, base: &Saved, order: &RestoreOrder) -> Result<Option<String>> {
-    let (name, end) = (base.name(), time(route.reached_ms()));
+fn check_plan_end(route: &RestorePlan, base: &DatabaseBackup, order: &RestoreCommand) -> Result<Option<String>> {
+    let (name, end) = (base.name(), format_time_ms(route.reached_ms()));
     if let Some(error) = &route.damage {
         let lost = format!("the writes to database \"{name}\" after {end}");
         if order.options.skip_damaged {
@@ -119,50 +129,57 @@ fn check_end(route: &Route, base: &Saved, order: &RestoreOrder) -> Result<Option
         Some(_) if route.is_dropped() => format!("The database was dropped just after {end}."),
         Some(_) => format!("The WAL archive ends at {end}, or has a gap that starts there."),
     };
-    Err(error!(InvalidParameterValue, "the object store does not have database \"{name}\" as of {}", time(asked))
-        .with_detail(why)
-        .with_hint("SHOW BACKUPS FROM 'url' lists the restorable times. Omit TO TIMESTAMP to restore the latest"))
+    Err(error!(
+        InvalidParameterValue,
+        "the object store does not have database \"{name}\" as of {}",
+        format_time_ms(asked)
+    )
+    .with_detail(why)
+    .with_hint("SHOW BACKUPS FROM 'url' lists the restorable times. Omit TO TIMESTAMP to restore the latest"))
 }
 
 /// Returns the notice that states the time, backup and cluster that a database or table is restored from.
-fn describe_origin(name: &str, manifest: &Manifest, route: &Route) -> String {
+fn describe_origin(name: &str, manifest: &Manifest, route: &RestorePlan) -> String {
     let Manifest { id, cluster, .. } = manifest;
-    format!("database \"{name}\" as of {}, from backup {id} of cluster {cluster:016x}", time(route.reached_ms()))
+    format!(
+        "database \"{name}\" as of {}, from backup {id} of cluster {cluster:016x}",
+        format_time_ms(route.reached_ms())
+    )
 }
 
 /// The catalog changes of a RESTORE DATABASE or RESTORE CLUSTER, all computed before any is applied.
 #[derive(Default)]
-struct RestorePlan {
+struct PreparedRestore {
     /// One change for each database to restore.
     changes: Vec<RecoveryChange>,
     /// The names of the restored databases.
     names: Vec<String>,
     /// The most recent users in the object store, with the time they were saved and their settings.
-    users: Option<(i64, Vec<User>, BTreeMap<String, Values>)>,
+    users: Option<(i64, Vec<User>, BTreeMap<String, SettingValues>)>,
     notes: Vec<String>,
 }
 
-impl RestorePlan {
+impl PreparedRestore {
     async fn new(
         service: &Arc<RestoreService>,
-        (archive, found): (&Archive, &[Found]),
-        bases: Vec<Base<'_>>,
-        order: &RestoreOrder,
+        (archive, found): (&Archive, &[ListedBackup]),
+        bases: Vec<BaseBackup<'_>>,
+        order: &RestoreCommand,
     ) -> Result<Self> {
         let ((first, saved), is_cluster) = (bases[0], order.database.is_none());
         let users = first.users.clone().map(|all| (first.moment.ended_ms, all, saved.presets.users.clone()));
         let (mut plan, mut restored, mut too_late) = (Self { users, ..Self::default() }, Vec::new(), Vec::new());
         for (manifest, base) in bases {
-            if is_cluster && !is_worth(base) {
+            if is_cluster && !should_restore(base) {
                 continue;
             }
-            let route = service.find_route(archive, manifest, base, order).await?;
+            let route = service.plan_restore(archive, manifest, base, order).await?;
             if is_cluster && route.is_dropped() {
                 continue;
             }
             let name = order.database.as_ref().map_or(base.name(), |(_, new)| new.as_str());
             plan.notes.push(describe_origin(name, manifest, &route));
-            match check_end(&route, base, order) {
+            match check_plan_end(&route, base, order) {
                 // A database without a WAL archive must not prevent restoring the others to the requested time.
                 Err(error) if is_cluster && route.is_unarchived() => {
                     plan.notes.push(format!(
@@ -172,8 +189,8 @@ impl RestorePlan {
                 }
                 checked => plan.notes.extend(checked?),
             }
-            plan.notes.extend(selection::namesakes(archive, found, (manifest, base)).await);
-            plan.add(&route, (base, name), order, service.context.time_ms())?;
+            plan.notes.extend(selection::same_name_notices(archive, found, (manifest, base)).await);
+            plan.add_database(&route, (base, name), order, service.context.wall_clock_ms())?;
             restored.push((manifest, base));
         }
         if too_late.len() == restored.len()
@@ -182,14 +199,20 @@ impl RestorePlan {
             return Err(error);
         }
         if is_cluster {
-            plan.notes.extend(selection::left_out(found, &restored, archive.url()));
-            plan.notes.extend(plan.users.is_none().then(|| NO_USERS.to_owned()));
+            plan.notes.extend(selection::skipped_database_notices(found, &restored, archive.url()));
+            plan.notes.extend(plan.users.is_none().then(|| NO_USERS_NOTICE.to_owned()));
         }
         Ok(plan)
     }
 
     /// Adds the restore of one database, which follows `route` and gets the name `name`.
-    fn add(&mut self, route: &Route, (base, name): (&Saved, &str), order: &RestoreOrder, now_ms: i64) -> Result<()> {
+    fn add_database(
+        &mut self,
+        route: &RestorePlan,
+        (base, name): (&DatabaseBackup, &str),
+        order: &RestoreCommand,
+        now_ms: i64,
+    ) -> Result<()> {
         if order.follow && base.link.is_none() {
             self.notes.push(format!("database \"{name}\" has no WAL archive there: only newer backups will update it"));
         } else if !order.follow && order.options.keep_minutes.is_none() {
@@ -197,9 +220,9 @@ impl RestorePlan {
         }
         let newer = route.users().map(|all| (route.reached_ms(), all.clone(), route.presets().users));
         self.users = self.users.take().into_iter().chain(newer).max_by_key(|(time_ms, ..)| *time_ms);
-        let mut slice = route.slice();
-        self.notes.extend(rename(&mut slice, name, order.view_rewriter));
-        self.changes.push(propose_slice(route, slice, &order.options, order.follow)?);
+        let mut slice = route.metadata();
+        self.notes.extend(rename_restored_database(&mut slice, name, order.view_rewriter));
+        self.changes.push(restore_change_for_slice(route, slice, &order.options, order.follow)?);
         self.names.push(name.to_owned());
         Ok(())
     }
@@ -224,11 +247,11 @@ pub(crate) struct RestoreService {
 impl RestoreService {
     /// Runs a RESTORE of a cluster, a database or a table, and returns the notices for the client. The backups are
     /// pinned while it runs.
-    pub(crate) async fn restore_databases(self: &Arc<Self>, mut order: RestoreOrder) -> Result<Vec<String>> {
-        let archive = self.stores.archive(&order.options.url)?;
+    pub(crate) async fn execute_restore(self: &Arc<Self>, mut order: RestoreCommand) -> Result<Vec<String>> {
+        let archive = self.stores.open_store(&order.options.url)?;
         archive.url().clone_into(&mut order.options.url);
-        let found = archive.backups(Vec::new()).await?;
-        let bases = selection::select(&found, &order, self.context.catalog().cluster_id)?;
+        let found = archive.list_backups(Vec::new()).await?;
+        let bases = selection::select_base_backups(&found, &order, self.context.catalog().cluster_id)?;
         let mut pins = Vec::new();
         for id in bases.iter().map(|(manifest, _)| manifest.id.clone()).collect::<BTreeSet<_>>() {
             pins.push(self.stores.pin_backup(&archive, &id).await);
@@ -236,13 +259,13 @@ impl RestoreService {
         let (manifest, base) = bases[0];
         let notes = async {
             let Some(((_, into), table)) = order.database.as_ref().zip(order.table.as_deref()) else {
-                let plan = RestorePlan::new(self, (&archive, &found), bases, &order).await?;
-                return self.run_plan(plan, &order, manifest.cluster).await;
+                let plan = PreparedRestore::new(self, (&archive, &found), bases, &order).await?;
+                return self.run_prepared_restore(plan, &order, manifest.cluster).await;
             };
-            let route = self.find_route(&archive, manifest, base, &order).await?;
+            let route = self.plan_restore(&archive, manifest, base, &order).await?;
             let mut notes = vec![describe_origin(base.name(), manifest, &route)];
-            notes.extend(check_end(&route, base, &order)?);
-            notes.extend(selection::namesakes(&archive, &found, (manifest, base)).await);
+            notes.extend(check_plan_end(&route, base, &order)?);
+            notes.extend(selection::same_name_notices(&archive, &found, (manifest, base)).await);
             notes.extend(Box::pin(restore_table(self, (archive.clone(), route), &order.options, (into, table))).await?);
             Ok(notes)
         };
@@ -252,22 +275,27 @@ impl RestoreService {
     }
 
     /// Applies the planned changes and waits for the restores. `cluster` is the id of the cluster that was backed up.
-    async fn run_plan(&self, plan: RestorePlan, order: &RestoreOrder, cluster: u64) -> Result<Vec<String>> {
-        let RestorePlan { changes, names, users, mut notes } = plan;
+    async fn run_prepared_restore(
+        &self,
+        plan: PreparedRestore,
+        order: &RestoreCommand,
+        cluster: u64,
+    ) -> Result<Vec<String>> {
+        let PreparedRestore { changes, names, users, mut notes } = plan;
         let follow = order.follow.then(|| RecoveryChange::Follow(order.options.clone(), cluster));
-        rehearse(&*self.router.refresh().await?, follow.iter().chain(&changes))?;
+        dry_run_changes(&*self.router.refresh().await?, follow.iter().chain(&changes))?;
         if let Some(follow) = follow {
-            self.router.record(follow).await?;
-            self.catch_up()
+            self.router.apply_recovery_change(follow).await?;
+            self.catch_up_standby()
                 .await
                 .map_err(|error| error.with_detail("The cluster is now a standby and keeps retrying."))?;
         } else {
             if let Some((time_ms, users, mut presets)) = users.filter(|_| order.database.is_none()) {
                 // Existing users are left unchanged.
                 presets.retain(|name, _| !self.context.catalog().users.contains_key(name));
-                self.router.record(RecoveryChange::Users(users, time_ms)).await?;
+                self.router.apply_recovery_change(RecoveryChange::Users(users, time_ms)).await?;
                 if !presets.is_empty() {
-                    self.router.record(RecoveryChange::UserPresets(presets)).await?;
+                    self.router.apply_recovery_change(RecoveryChange::UserPresets(presets)).await?;
                 }
             }
             notes.extend(self.run_restores(changes).await?);
@@ -280,14 +308,14 @@ impl RestoreService {
         Ok(notes)
     }
 
-    async fn find_route(
+    async fn plan_restore(
         &self,
         archive: &Archive,
         manifest: &Manifest,
-        base: &Saved,
-        order: &RestoreOrder,
-    ) -> Result<Route> {
-        let mut route = Route::new(manifest, base, order.time_ms);
+        base: &DatabaseBackup,
+        order: &RestoreCommand,
+    ) -> Result<RestorePlan> {
+        let mut route = RestorePlan::new(manifest, base, order.time_ms);
         if order.backup.is_some() && order.time_ms.is_none() {
             return Ok(route);
         }
@@ -300,22 +328,23 @@ impl RestoreService {
         if own.is_some_and(|own| order.time_ms.is_none_or(|asked| asked > own.until_ms)) {
             // Ignore errors: the database may be being restored because it has lost its leaders. The user is told which
             // time the restore reaches.
-            let _ = self.archiver.ask_for_cut(database).await;
+            let _ = self.archiver.request_segment(database).await;
         }
-        archive.extend(&mut route).await?;
+        archive.extend_plan(&mut route).await?;
         Ok(route)
     }
 
     /// Runs the restores concurrently and independently. If one fails, the others still complete.
     async fn run_restores(&self, changes: Vec<RecoveryChange>) -> Result<Vec<String>> {
-        let run = |change| async move { self.progress.outcome(self.router.begin_transaction(change).await?).await };
+        let run =
+            |change| async move { self.progress.await_job_outcome(self.router.begin_transaction(change).await?).await };
         Ok(join_all(changes.into_iter().map(run)).await.into_iter().collect::<Result<Vec<_>>>()?.concat())
     }
 
     /// Waits until this standby has replayed everything in its object store, and returns the refreshed catalog.
-    pub(crate) async fn catch_up(&self) -> Result<Arc<Catalog>> {
-        while let Report::Behind = self.tasks.assign_to_leader(VgroupId::MNODE, Task::CatchUp).await? {
-            tokio::time::sleep(self.context.tick() / 4).await;
+    pub(crate) async fn catch_up_standby(&self) -> Result<Arc<Catalog>> {
+        while let TaskResponse::Behind = self.tasks.run_on_leader(VgroupId::MNODE, RecoveryTask::CatchUp).await? {
+            tokio::time::sleep(self.context.job_interval() / 4).await;
         }
         self.router.refresh().await
     }

@@ -4,7 +4,7 @@ use model::{Catalog, error};
 use tokio::time::Instant;
 
 use super::RestoreService;
-use crate::backup::progress::PATIENCE;
+use crate::backup::progress::JOB_RETRY_TIMEOUT;
 use crate::catalog::recovery::restores;
 
 impl RestoreService {
@@ -29,15 +29,15 @@ impl RestoreService {
             let Some((_, restore)) = restores(&catalog).find(|(id, _)| *id == transaction) else { return };
             match catalog.restore_obstacle(&restore.slice) {
                 None => unblocked = Instant::now(),
-                Some(why) if unblocked.elapsed() > PATIENCE => {
+                Some(why) if unblocked.elapsed() > JOB_RETRY_TIMEOUT => {
                     let name = &restore.slice.database.name;
                     let error = error!(CannotConnectNow, "could not restore database \"{name}\": {why}")
                         .with_hint("Start the dnode, or ask for fewer replicas: WITH (REPLICA = 1)");
-                    self.progress.give_up(transaction, error).await;
+                    self.progress.fail_job(transaction, error).await;
                 }
                 Some(_) => {}
             }
-            tokio::time::sleep(self.context.tick()).await;
+            tokio::time::sleep(self.context.job_interval()).await;
         }
     }
 }

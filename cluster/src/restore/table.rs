@@ -7,14 +7,14 @@
 
 use std::sync::Arc;
 
-use archive::{Archive, Route, time};
+use archive::{Archive, RestorePlan, format_time_ms};
 use arrow::array::{ArrayRef, AsArray, RecordBatch};
 use arrow::datatypes::{DataType as Arrow, Int64Type};
 use futures::future::BoxFuture;
 use model::backup::{RestoreOptions, TableRestore};
-use model::catalog::{CatalogChange, Database, Defined, RelationChange, Vgroup};
+use model::catalog::{CatalogChange, CatalogOutcome, Database, RelationChange, Vgroup};
 use model::options::CacheModel;
-use model::recovery::{Restore, Slice};
+use model::recovery::{DatabaseMetadata, Restore};
 use model::scan::{Order, Output, RowsRequest, ScanRequest, Series, TagsRequest};
 use model::schema::{ChildTable, Column, Relation, RelationKind};
 use model::write::{Change, Keys, NewTable, RowBatch, TableRef, WriteBatch, WriteColumn};
@@ -22,36 +22,36 @@ use model::{ColumnId, DatabaseId, Error, Result, SqlState, TimeRange, VgroupId, 
 use storage::vnode::{Batches, SeriesInfo, Vnode};
 
 use super::RestoreService;
-use super::vnode_builder::Builder;
+use super::vnode_builder::VnodeRestorer;
 use crate::catalog::check_table_name;
 use crate::replication::links::LinkManager;
 use crate::routing::Router;
-use crate::vnodes::files::on_disk;
+use crate::vnodes::files::run_disk_io;
 
 /// The name prefix of a super table while it is being restored.
-const UNFINISHED: &str = "restoring_";
+const RESTORING_PREFIX: &str = "restoring_";
 
 /// Rows are batched into writes of about this size.
 const WRITE_BYTES: usize = 4 << 20;
 
 /// The vgroup id of the vnodes in the scratch folder. No real vnode has this id, so their metrics stay separate.
-const SCRATCH: VgroupId = VgroupId::MNODE;
+const SCRATCH_VGROUP: VgroupId = VgroupId::MNODE;
 
 /// Restores one table, as of the end of a restore plan, into the database `into`. Returns the notices for the client.
 pub(super) async fn restore_table(
     service: &Arc<RestoreService>,
-    (archive, route): (Archive, Route),
+    (archive, route): (Archive, RestorePlan),
     options: &RestoreOptions,
     (into, table): (&str, &TableRestore),
 ) -> Result<Vec<String>> {
-    let (slice, reached_ms) = (route.slice(), route.reached_ms());
+    let (slice, reached_ms) = (route.metadata(), route.reached_ms());
     let database = check_destination(&service.router, &slice.database, into, table).await?;
     let suids = slice.database.relations.values().map(|relation| (relation.suid, relation.suid)).collect();
     let (options, point) = (options.clone(), route.point());
     let restore = Arc::new(Restore { options, point, slice, suids, follow: None, built: Default::default() });
-    let builder = Builder { service, restore: &restore, archive, route, tally: Arc::default() };
+    let builder = VnodeRestorer { service, restore: &restore, archive, plan: route, progress: Arc::default() };
     let mut copy =
-        TableCopy { service, slice: &restore.slice, reached_ms, table, database, notes: Vec::new(), undo: None };
+        TableRestorer { service, slice: &restore.slice, reached_ms, table, database, notes: Vec::new(), undo: None };
     let copied = copy.run(&builder).await;
     match (copied, copy.undo.take()) {
         (Ok(()), _) => Ok(std::mem::take(&mut copy.notes)),
@@ -92,17 +92,17 @@ async fn check_destination(
     Ok(database)
 }
 
-async fn write(links: &LinkManager, database: DatabaseId, changes: Vec<Change>) -> Result<()> {
+async fn write_changes(links: &LinkManager, database: DatabaseId, changes: Vec<Change>) -> Result<()> {
     links.write(WriteBatch { database, changes }).await?.total().map(drop)
 }
 
 /// Reads the next batch of a scan on a blocking thread.
 async fn next_batch(mut batches: Batches) -> Result<Option<(RecordBatch, Batches)>> {
-    on_disk(move || Ok(batches.next().transpose()?.map(|batch| (batch, batches)))).await
+    run_disk_io(move || Ok(batches.next().transpose()?.map(|batch| (batch, batches)))).await
 }
 
 /// The mapping from a relation in the backup to the relation that receives its rows.
-struct Mapping {
+struct RestoreMapping {
     source: Arc<Relation>,
     target: Arc<Relation>,
     /// The tables of `source` that are restored.
@@ -116,9 +116,9 @@ struct Mapping {
 }
 
 /// The state of a running RESTORE TABLE.
-struct TableCopy<'a> {
+struct TableRestorer<'a> {
     service: &'a Arc<RestoreService>,
-    slice: &'a Slice,
+    slice: &'a DatabaseMetadata,
     reached_ms: i64,
     table: &'a TableRestore,
     /// The database that receives the table.
@@ -128,7 +128,7 @@ struct TableCopy<'a> {
     undo: Option<BoxFuture<'static, Result<()>>>,
 }
 
-impl Drop for TableCopy<'_> {
+impl Drop for TableRestorer<'_> {
     /// Drops the incomplete table in the background if the statement was cancelled.
     fn drop(&mut self) {
         if let Some((undo, runtime)) = self.undo.take().zip(tokio::runtime::Handle::try_current().ok()) {
@@ -141,8 +141,8 @@ impl Drop for TableCopy<'_> {
     }
 }
 
-impl TableCopy<'_> {
-    async fn run(&mut self, builder: &Builder<'_>) -> Result<()> {
+impl TableRestorer<'_> {
+    async fn run(&mut self, builder: &VnodeRestorer<'_>) -> Result<()> {
         let (slice, table) = (self.slice, self.table);
         let is_super = slice.database.relations.get(&table.name).is_some_and(|of| of.kind == RelationKind::Super);
         let hash = model::hash::table_hash(&table.name);
@@ -152,13 +152,13 @@ impl TableCopy<'_> {
                 continue;
             }
             let _turn = builder.service.rebuilding.acquire().await;
-            let (draft, damaged) = builder.draft(&Vgroup { id: SCRATCH, ..vgroup.clone() }).await?;
+            let (draft, damaged) = builder.restore_vnode(&Vgroup { id: SCRATCH_VGROUP, ..vgroup.clone() }).await?;
             self.notes.extend(damaged);
             // Flush first, because its memtable counts against the dnode's budget, which the writes below need.
-            let draft = on_disk(move || draft.vnode.flush().map(|_| draft)).await?;
+            let draft = run_disk_io(move || draft.vnode.flush().map(|_| draft)).await?;
             let mapping = match known.take() {
                 Some(mapping) => mapping,
-                None => self.prepare(&draft.vnode).await?,
+                None => self.prepare_target(&draft.vnode).await?,
             };
             if mapping.source.kind == RelationKind::Super {
                 self.copy_children(&mapping, &draft.vnode).await?;
@@ -166,7 +166,7 @@ impl TableCopy<'_> {
             let copied = self.copy_rows(&mapping, &draft.vnode).await?;
             (known, rows, expired) = (Some(mapping), rows + copied.0, expired + copied.1);
         }
-        if let Some(Mapping { target, .. }) = known.filter(|_| is_super) {
+        if let Some(RestoreMapping { target, .. }) = known.filter(|_| is_super) {
             let change = RelationChange::Rename(table.new_name.clone());
             self.service
                 .changes
@@ -185,13 +185,13 @@ impl TableCopy<'_> {
 
     /// Finds the table in the backup and creates the relation that receives its rows, unless that is an existing super
     /// table.
-    async fn prepare(&mut self, vnode: &Vnode) -> Result<Mapping> {
+    async fn prepare_target(&mut self, vnode: &Vnode) -> Result<RestoreMapping> {
         let TableRestore { name, new_name, child_prefix } = self.table;
         let relations = &self.slice.database.relations;
         let child = vnode.lookup(std::slice::from_ref(name)).pop().flatten();
         let parent = || relations.get_by_suid(child.as_ref()?.suid);
         let Some(source) = relations.get(name).or_else(parent).cloned() else {
-            let (database, then) = (&self.slice.database.name, time(self.reached_ms));
+            let (database, then) = (&self.slice.database.name, format_time_ms(self.reached_ms));
             return Err(error!(UndefinedTable, "database \"{database}\" had no table \"{name}\" as of {then}")
                 .with_hint("Use SHOW ARCHIVED DDL to find a time before the DROP, and pass it to TO TIMESTAMP"));
         };
@@ -214,7 +214,7 @@ impl TableCopy<'_> {
                     self.notes.push(format!("the names of the restored child tables begin with \"{chosen}\""));
                 }
                 // The super table gets its final name only when it is complete.
-                let temporary = format!("{UNFINISHED}{:016x}", self.service.context.world.randomness.id());
+                let temporary = format!("{RESTORING_PREFIX}{:016x}", self.service.context.world.randomness.id());
                 self.create_relation(&source, &temporary).await?
             }
             _ => self.create_relation(&source, new_name).await?,
@@ -223,7 +223,7 @@ impl TableCopy<'_> {
         let columns = self.match_columns((&source, &source.columns[first..]), (&target, &target.columns[first..]))?;
         let tags = self.match_columns((&source, &source.tags), (&target, &target.tags))?;
         let series = if is_child { Series::Named([name.clone()].into()) } else { Series::All };
-        Ok(Mapping { source, target, series, columns, tags, child_prefix: prefix })
+        Ok(RestoreMapping { source, target, series, columns, tags, child_prefix: prefix })
     }
 
     /// Creates a relation with the definition of `source`. Its SERIAL columns continue from the values in the backup.
@@ -239,7 +239,7 @@ impl TableCopy<'_> {
             comment: source.comment.clone(),
             if_not_exists: false,
         };
-        let Defined::Relation(suid) = self.service.changes.define(change).await? else {
+        let CatalogOutcome::Relation(suid) = self.service.changes.define(change).await? else {
             return Err(Error::internal("CREATE TABLE did not return a relation"));
         };
         let changes = Arc::clone(&self.service.changes);
@@ -289,18 +289,18 @@ impl TableCopy<'_> {
         Ok(matched)
     }
 
-    fn new_name(&self, mapping: &Mapping, old: &str) -> String {
+    fn new_name(&self, mapping: &RestoreMapping, old: &str) -> String {
         mapping.child_prefix.as_ref().map_or_else(|| self.table.new_name.clone(), |prefix| format!("{prefix}{old}"))
     }
 
     /// Creates the child tables of a vnode with their tags and comments, including those without rows.
-    async fn copy_children(&mut self, mapping: &Mapping, vnode: &Arc<Vnode>) -> Result<()> {
+    async fn copy_children(&mut self, mapping: &RestoreMapping, vnode: &Arc<Vnode>) -> Result<()> {
         let (database, suid) = (self.database.id, mapping.target.suid);
         let (relation, precision) = (Arc::clone(&mapping.source), self.database.options.precision);
         let request =
             TagsRequest { relation, precision, tags: Vec::new(), series: mapping.series.clone(), bare: false };
         let scanned = Arc::clone(vnode);
-        let mut batches = on_disk(move || scanned.scan(ScanRequest::Tags(request))).await?;
+        let mut batches = run_disk_io(move || scanned.scan(ScanRequest::Tags(request))).await?;
         while let Some((batch, rest)) = next_batch(batches).await? {
             batches = rest;
             let names: Vec<String> = batch.column(1).as_string::<i32>().iter().flatten().map(str::to_owned).collect();
@@ -315,11 +315,14 @@ impl TableCopy<'_> {
             };
             let tables: Vec<NewTable> = vnode.lookup(&names).into_iter().flatten().map(describe).collect();
             tables.iter().try_for_each(|table| check_table_name(&table.name))?;
-            let created =
-                write(&self.service.links, database, vec![Change::CreateTables { suid, tables, if_not_exists: false }]);
+            let created = write_changes(
+                &self.service.links,
+                database,
+                vec![Change::CreateTables { suid, tables, if_not_exists: false }],
+            );
             created.await.map_err(|error| match error.state() {
                 SqlState::DuplicateTable if mapping.child_prefix.is_some() => {
-                    let is_unfinished = |of: &&Arc<Relation>| of.name.starts_with(UNFINISHED) && of.suid != suid;
+                    let is_unfinished = |of: &&Arc<Relation>| of.name.starts_with(RESTORING_PREFIX) && of.suid != suid;
                     error.with_hint(match self.database.relations.values().find(is_unfinished) {
                         Some(other) => format!(
                             "Another RESTORE TABLE is unfinished. If it was interrupted, run DROP STABLE {} and retry",
@@ -333,7 +336,7 @@ impl TableCopy<'_> {
         }
         if self.undo.is_none() {
             let (links, names) = (Arc::clone(&self.service.links), vec![self.table.new_name.clone()]);
-            let undo = async move { write(&links, database, vec![Change::DropTables { suid, names }]).await };
+            let undo = async move { write_changes(&links, database, vec![Change::DropTables { suid, names }]).await };
             self.undo = Some(Box::pin(undo));
         }
         Ok(())
@@ -341,11 +344,11 @@ impl TableCopy<'_> {
 
     /// Copies the table's rows from a restored vnode. Returns the number of rows, and how many of them are now older
     /// than KEEP.
-    async fn copy_rows(&mut self, mapping: &Mapping, vnode: &Arc<Vnode>) -> Result<(usize, usize)> {
+    async fn copy_rows(&mut self, mapping: &RestoreMapping, vnode: &Arc<Vnode>) -> Result<(usize, usize)> {
         let (source, database) = (&mapping.source, self.database.id);
         let columns = mapping.columns.iter().map(|(id, _)| Output::Column(*id));
         // Skip rows that had already expired at the restore time. They may still be in the files.
-        let min = self.slice.database.options.keep_floor(self.reached_ms);
+        let min = self.slice.database.options.retention_cutoff(self.reached_ms);
         let request = RowsRequest {
             relation: Arc::clone(source),
             precision: self.database.options.precision,
@@ -359,13 +362,13 @@ impl TableCopy<'_> {
             overlay: Vec::new(),
             cachemodel: CacheModel::None,
         };
-        let floor = self.service.context.catalog().keep_floor(
+        let floor = self.service.context.catalog().retention_cutoff(
             &self.database,
             mapping.target.suid,
-            self.service.context.time_ms(),
+            self.service.context.wall_clock_ms(),
         );
         let scanned = Arc::clone(vnode);
-        let mut batches = on_disk(move || scanned.scan(ScanRequest::Rows(request))).await?;
+        let mut batches = run_disk_io(move || scanned.scan(ScanRequest::Rows(request))).await?;
         let (mut changes, mut bytes, mut count, mut expired) = (Vec::new(), 0, 0, 0);
         while let Some((batch, rest)) = next_batch(batches).await? {
             batches = rest;
@@ -379,19 +382,19 @@ impl TableCopy<'_> {
             (bytes, count) = (bytes + rows.bytes(), count + rows.rows());
             changes.push(Change::Rows(rows));
             if bytes >= WRITE_BYTES {
-                write(&self.service.links, database, std::mem::take(&mut changes)).await?;
+                write_changes(&self.service.links, database, std::mem::take(&mut changes)).await?;
                 bytes = 0;
             }
         }
         if !changes.is_empty() {
-            write(&self.service.links, database, changes).await?;
+            write_changes(&self.service.links, database, changes).await?;
         }
         Ok((count, expired))
     }
 
     /// Converts a scanned batch into rows to write. The batch holds the table name, the key and the columns, ordered by
     /// table.
-    fn row_batch(&self, mapping: &Mapping, batch: &RecordBatch) -> Result<RowBatch> {
+    fn row_batch(&self, mapping: &RestoreMapping, batch: &RecordBatch) -> Result<RowBatch> {
         let (mut tables, mut ordinals, mut last) = (Vec::new(), Vec::with_capacity(batch.num_rows()), None);
         for name in batch.column(0).as_string::<i32>().iter().flatten() {
             if last.replace(name) != Some(name) {

@@ -9,28 +9,28 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use archive::{Archive, Leg, Part, Route, bytes_of, time};
+use archive::{Archive, ReplayRange, RestorePlan, VgroupBackup, format_time_ms, total_blob_bytes};
 use bytes::Bytes;
 use model::catalog::Vgroup;
-use model::command::{Arrived, Entry, Operation, Reader, Stamp};
+use model::command::{Entry, LogConsumer, Operation, SourcePosition, Stamp};
 use model::recovery::{RecoveryChange, Restore};
 use model::schema::{Relation, RelationKind};
 use model::{Error, Result, SqlState, Suid, VgroupId, error};
 use storage::Halt;
-use storage::vnode::{Adoption, Bookmarks, ResolvedKeys, StorageEnv, Vnode, VnodeOptions};
+use storage::vnode::{Bookmarks, IdRemap, ResolvedKeys, StorageEnv, Vnode, VnodeOptions};
 use storage::wal::Position;
 
 use super::RestoreService;
-use crate::backup::progress::Tally;
+use crate::backup::progress::JobProgress;
 use crate::catalog::recovery::restores;
-use crate::vnodes::files::{BEGIN, on_disk};
+use crate::vnodes::files::{INITIAL_POSITION, run_disk_io};
 use crate::vnodes::replica_config::vnode_options;
-use crate::vnodes::scratch::Scratch;
-use crate::wal_archive::log_shipping::unpack;
+use crate::vnodes::scratch::ScratchDir;
+use crate::wal_archive::log_shipping::decode_log_blob;
 
 impl RestoreService {
     /// Returns the replicas of a restore that this dnode still has to build.
-    pub(crate) fn unbuilt<'a>(&'a self, restore: &'a Restore) -> impl Iterator<Item = (&'a Vgroup, u64)> {
+    pub(crate) fn replicas_to_restore<'a>(&'a self, restore: &'a Restore) -> impl Iterator<Item = (&'a Vgroup, u64)> {
         restore.slice.vgroups.iter().filter_map(|vgroup| {
             let own = vgroup.vnodes().find(|replica| replica.dnode == self.context.dnode())?;
             (!restore.built.contains_key(&own.id)).then_some((vgroup, own.id))
@@ -38,41 +38,51 @@ impl RestoreService {
     }
 
     /// Builds this dnode's replicas for a restore transaction, and fails the transaction if that is not possible.
-    pub(crate) async fn rebuild(self: &Arc<Self>, transaction: u64) {
+    pub(crate) async fn restore_replicas(self: &Arc<Self>, transaction: u64) {
         let catalog = self.context.catalog();
         let Some((_, restore)) = restores(&catalog).find(|(id, _)| *id == transaction) else { return };
-        if let Err(error) = self.rebuild_all(transaction, restore).await {
-            self.progress.give_up(transaction, error).await;
+        if let Err(error) = self.try_restore_replicas(transaction, restore).await {
+            self.progress.fail_job(transaction, error).await;
         }
     }
 
-    async fn rebuild_all(self: &Arc<Self>, transaction: u64, restore: &Arc<Restore>) -> Result<()> {
-        let archive = self.stores.archive(&restore.options.url)?;
+    async fn try_restore_replicas(self: &Arc<Self>, transaction: u64, restore: &Arc<Restore>) -> Result<()> {
+        let archive = self.stores.open_store(&restore.options.url)?;
         let mut pin = Some(self.stores.pin_backup(&archive, &restore.point.backup).await);
-        let route = self.progress.persist(transaction, || archive.route(&restore.point)).await?;
-        let builder = Builder { service: self, restore, archive, route, tally: self.progress.tally(transaction) };
+        let route = self.progress.retry_transient(transaction, || archive.load_plan(&restore.point)).await?;
+        let builder = VnodeRestorer {
+            service: self,
+            restore,
+            archive,
+            plan: route,
+            progress: self.progress.job_progress(transaction),
+        };
         let mut replicas = Vec::new();
-        for (vgroup, replica) in self.unbuilt(restore) {
-            let (part, legs) = builder.route.legs(vgroup.hash_begin)?;
-            replicas.push((vgroup, replica, bytes_of(part.pieces().chain(legs[1..].iter().flat_map(|leg| leg.log)))));
+        for (vgroup, replica) in self.replicas_to_restore(restore) {
+            let (part, legs) = builder.plan.replay_ranges(vgroup.hash_begin)?;
+            replicas.push((
+                vgroup,
+                replica,
+                total_blob_bytes(part.blobs().chain(legs[1..].iter().flat_map(|leg| leg.log))),
+            ));
         }
         let (mut done, all) = (0, replicas.iter().map(|(.., bytes)| bytes).sum());
         let last = replicas.last().map(|(_, replica, _)| *replica);
         for (vgroup, replica, bytes) in replicas {
             let build = || {
-                builder.tally.set(done, all);
-                builder.build(vgroup)
+                builder.progress.set(done, all);
+                builder.restore_replica(vgroup)
             };
             let built = RecoveryChange::Built {
                 transaction,
                 replica,
-                damaged: self.progress.persist(transaction, build).await?,
+                damaged: self.progress.retry_transient(transaction, build).await?,
             };
             // Release the pin first, because the last report ends this job and may end the statement.
             if let Some(pin) = pin.take_if(|_| Some(replica) == last) {
                 pin.release().await;
             }
-            self.progress.persist(transaction, || self.router.record(built.clone())).await?;
+            self.progress.retry_transient(transaction, || self.router.apply_recovery_change(built.clone())).await?;
             done += bytes;
         }
         Ok(())
@@ -80,46 +90,50 @@ impl RestoreService {
 }
 
 /// Builds the vnodes of one restore from its base backup and archived entries.
-pub(super) struct Builder<'a> {
+pub(super) struct VnodeRestorer<'a> {
     pub(super) service: &'a Arc<RestoreService>,
     pub(super) restore: &'a Arc<Restore>,
     pub(super) archive: Archive,
-    pub(super) route: Route,
-    pub(super) tally: Arc<Tally>,
+    pub(super) plan: RestorePlan,
+    pub(super) progress: Arc<JobProgress>,
 }
 
-impl Builder<'_> {
+impl VnodeRestorer<'_> {
     /// Builds and installs this dnode's replica of a vgroup. Returns a notice for each damaged object that was skipped.
-    async fn build(&self, vgroup: &Vgroup) -> Result<Vec<String>> {
+    async fn restore_replica(&self, vgroup: &Vgroup) -> Result<Vec<String>> {
         let _turn = self.service.rebuilding.acquire().await;
-        let (draft, damaged) = self.draft(vgroup).await?;
+        let (draft, damaged) = self.restore_vnode(vgroup).await?;
         // Run in a separate task, so that it finishes even if the caller is cancelled.
-        let installed =
-            tokio::spawn(install(Arc::clone(self.service), draft, Arc::clone(self.restore), vgroup.clone()));
+        let installed = tokio::spawn(install_restored_vnode(
+            Arc::clone(self.service),
+            draft,
+            Arc::clone(self.restore),
+            vgroup.clone(),
+        ));
         installed.await.map_err(Error::internal)??;
         Ok(damaged)
     }
 
     /// Builds a vgroup of the original database as of the end of the restore plan. Returns it with a notice for each
     /// damaged object that was skipped.
-    pub(super) async fn draft(&self, vgroup: &Vgroup) -> Result<(Draft, Vec<String>)> {
-        let (part, legs) = self.route.legs(vgroup.hash_begin)?;
+    pub(super) async fn restore_vnode(&self, vgroup: &Vgroup) -> Result<(RestoringVnode, Vec<String>)> {
+        let (part, legs) = self.plan.replay_ranges(vgroup.hash_begin)?;
         let mut damaged = Vec::new();
-        let draft = self.fetch(vgroup.id, part, legs[0].vgroup, &mut damaged).await?;
-        let mut draft = self.replay(draft, &legs, &mut damaged).await?;
+        let draft = self.download_base_backup(vgroup.id, part, legs[0].vgroup, &mut damaged).await?;
+        let mut draft = self.replay_log(draft, &legs, &mut damaged).await?;
         // The last split may have happened after the last entry.
         if let Some(last) = legs.last().map(|leg| leg.vgroup.clone()) {
-            draft = on_disk(move || draft.narrow(&last)).await?;
+            draft = run_disk_io(move || draft.apply_split(&last)).await?;
         }
         if !damaged.is_empty() {
             let restore = Arc::clone(self.restore);
-            draft = on_disk(move || draft.delete_torn(&restore).map(|()| draft)).await?;
+            draft = run_disk_io(move || draft.delete_torn_rows(&restore).map(|()| draft)).await?;
         }
         Ok((draft, damaged))
     }
 
     /// Records the data lost with a damaged blob if the restore may skip damage. Otherwise returns the error.
-    fn skip(&self, error: Error, lost: String, damaged: &mut Vec<String>) -> Result<()> {
+    fn skip_damaged(&self, error: Error, lost: String, damaged: &mut Vec<String>) -> Result<()> {
         if error.state() != SqlState::DataCorrupted {
             return Err(error);
         }
@@ -131,9 +145,15 @@ impl Builder<'_> {
         Ok(())
     }
 
-    async fn fetch(&self, id: VgroupId, part: &Part, source: &Vgroup, damaged: &mut Vec<String>) -> Result<Draft> {
-        let Self { service, archive, tally, .. } = self;
-        let (needed, free) = (bytes_of(part.pieces()), service.storage.space.free().unwrap_or(u64::MAX));
+    async fn download_base_backup(
+        &self,
+        id: VgroupId,
+        part: &VgroupBackup,
+        source: &Vgroup,
+        damaged: &mut Vec<String>,
+    ) -> Result<RestoringVnode> {
+        let Self { service, archive, progress: tally, .. } = self;
+        let (needed, free) = (total_blob_bytes(part.blobs()), service.storage.space.free_bytes().unwrap_or(u64::MAX));
         // Leave an eighth of the free space for the other databases.
         if needed > free - free / 8 {
             let (dnode, free, needed) = (service.context.dnode().0, free >> 20, needed >> 20);
@@ -142,11 +162,11 @@ impl Builder<'_> {
                 "dnode {dnode} has {free} MiB free, but restoring a vgroup needs {needed} MiB"
             ));
         }
-        let folder = service.vnodes.scratch(id, "restore")?;
+        let folder = service.vnodes.create_scratch_dir(id, "restore")?;
         let pieces: Vec<_> = part.meta.iter().chain(part.runs.iter().flat_map(|run| &run.pieces)).collect();
         let mut files = archive.read_ahead(pieces, service.stores.throttle.memory_bytes());
         let (meta, mut runs) = (folder.0.join("meta"), Vec::new());
-        files.next_file(part.meta.len(), &meta, &tally.done).await.map_err(|error| {
+        files.next_file(part.meta.len(), &meta, &tally.done_bytes).await.map_err(|error| {
             error.with_detail(format!(
                 "The object holds the table metadata of vgroup {}, which cannot be skipped.",
                 source.id.0
@@ -156,9 +176,9 @@ impl Builder<'_> {
         for (number, run) in part.runs.iter().enumerate() {
             let path = folder.0.join(format!("run-{number}"));
             let lost = format!("{} in vgroup {}", run.describe(database.options.precision), source.id.0);
-            match files.next_file(run.pieces.len(), &path, &tally.done).await {
+            match files.next_file(run.pieces.len(), &path, &tally.done_bytes).await {
                 Ok(()) => runs.push(path),
-                Err(error) => self.skip(error, lost, damaged)?,
+                Err(error) => self.skip_damaged(error, lost, damaged)?,
             }
         }
         let options = VnodeOptions {
@@ -170,35 +190,41 @@ impl Builder<'_> {
         let options = VnodeOptions { flush_bytes_max: options.flush_bytes_max / 2, ..options };
         let (source, env, kept) =
             (source.id, Arc::clone(&service.storage.env), self.restore.suids.keys().copied().collect());
-        on_disk(move || {
+        run_disk_io(move || {
             let directory = folder.0.join(source.0.to_string());
             Vnode::import(&directory, &meta, &runs, &options, &env)?;
             let vnode = Vnode::open(&directory, options.clone(), Arc::clone(&env))?;
-            Ok(Draft { vnode, source, options, env, kept, folder })
+            Ok(RestoringVnode { vnode, source, options, env, live_relations: kept, folder })
         })
         .await
     }
 
-    async fn replay(&self, mut draft: Draft, legs: &[Leg<'_>], damaged: &mut Vec<String>) -> Result<Draft> {
+    async fn replay_log(
+        &self,
+        mut draft: RestoringVnode,
+        legs: &[ReplayRange<'_>],
+        damaged: &mut Vec<String>,
+    ) -> Result<RestoringVnode> {
         let pieces: Vec<_> = legs.iter().flat_map(|leg| leg.log.iter().map(move |piece| (leg, piece))).collect();
         let bytes_max = self.service.stores.throttle.memory_bytes();
         let mut contents = self.archive.read_ahead(legs.iter().flat_map(|leg| leg.log), bytes_max);
         for (leg, piece) in pieces {
-            let content = match contents.next_piece().await {
+            let content = match contents.next_blob().await {
                 Ok(content) => content,
                 Err(error) => {
-                    let lost = format!("the writes to vgroup {} after {}", leg.vgroup.id.0, time(leg.since_ms));
-                    return self.skip(error, lost, damaged).map(|()| draft);
+                    let lost =
+                        format!("the writes to vgroup {} after {}", leg.vgroup.id.0, format_time_ms(leg.since_ms));
+                    return self.skip_damaged(error, lost, damaged).map(|()| draft);
                 }
             };
             let (source, time_ms) = (leg.vgroup.clone(), leg.time_ms);
             let goes_on;
-            (goes_on, draft) = on_disk(move || {
-                let draft = draft.narrow(&source)?;
-                Ok((draft.apply(content, time_ms)?, draft))
+            (goes_on, draft) = run_disk_io(move || {
+                let draft = draft.apply_split(&source)?;
+                Ok((draft.apply_log_blob(content, time_ms)?, draft))
             })
             .await?;
-            self.tally.add(piece.bytes);
+            self.progress.add(piece.bytes);
             if !goes_on {
                 break;
             }
@@ -208,7 +234,7 @@ impl Builder<'_> {
 }
 
 /// A temporary vnode of the original database, to which the archived log is replayed. All its methods block.
-pub(super) struct Draft {
+pub(super) struct RestoringVnode {
     pub(super) vnode: Arc<Vnode>,
     /// The original vgroup whose entries are being replayed.
     source: VgroupId,
@@ -216,17 +242,18 @@ pub(super) struct Draft {
     env: Arc<StorageEnv>,
     /// The relations that are in the catalog at the restore point. They are kept even if the vgroup, by its own clock,
     /// dropped one earlier.
-    kept: BTreeSet<Suid>,
-    folder: Scratch,
+    live_relations: BTreeSet<Suid>,
+    folder: ScratchDir,
 }
 
-impl Draft {
+impl RestoringVnode {
     /// Applies the entries of a log blob up to `time_ms`. Returns `false` once an entry after that time is reached.
-    fn apply(&self, piece: Bytes, time_ms: Option<i64>) -> Result<bool, Halt> {
+    fn apply_log_blob(&self, piece: Bytes, time_ms: Option<i64>) -> Result<bool, Halt> {
         #[cfg(test)]
-        let time_ms = time_ms.filter(|_| !crate::tests::simulation::rules::Rule::RestoresEndInTime.is_broken());
-        for next in unpack(piece) {
-            let ((position, entry), applied) = (next?, self.vnode.applied().unwrap_or(BEGIN));
+        let time_ms =
+            time_ms.filter(|_| !crate::tests::simulation::rules::SafetyRule::RestoresStopAtTarget.is_broken());
+        for next in decode_log_blob(piece) {
+            let ((position, entry), applied) = (next?, self.vnode.applied().unwrap_or(INITIAL_POSITION));
             if position == applied || position.index < applied.index {
                 continue;
             }
@@ -244,9 +271,9 @@ impl Draft {
                     return Ok(false);
                 }
                 Some(mut entry) => {
-                    entry
-                        .operations
-                        .retain(|of| !matches!(of, Operation::DropRelation { suid } if self.kept.contains(suid)));
+                    entry.operations.retain(
+                        |of| !matches!(of, Operation::DropRelation { suid } if self.live_relations.contains(suid)),
+                    );
                     self.vnode.apply(position, &entry)?;
                 }
             }
@@ -256,7 +283,7 @@ impl Draft {
 
     /// Deletes incomplete rows of plain tables. They arise when an UPDATE is replayed for a row that was in a skipped,
     /// damaged blob. A table with such a row cannot be read.
-    fn delete_torn(&self, restore: &Restore) -> Result<(), Halt> {
+    fn delete_torn_rows(&self, restore: &Restore) -> Result<(), Halt> {
         let old: BTreeMap<Suid, Suid> = restore.suids.iter().map(|(old, new)| (*new, *old)).collect();
         for relation in restore.slice.database.relations.values().filter(|of| of.kind == RelationKind::Plain) {
             let Some(&suid) = old.get(&relation.suid) else { continue };
@@ -272,14 +299,14 @@ impl Draft {
                 epoch: self.vnode.epoch(),
                 operations: vec![Operation::DeleteKeys { suid, sids, keys, counted }],
             };
-            let applied = self.vnode.applied().unwrap_or(BEGIN);
+            let applied = self.vnode.applied().unwrap_or(INITIAL_POSITION);
             self.vnode.apply(Position { index: applied.index + 1, ..applied }, &entry)?;
         }
         Ok(())
     }
 
     /// Flushes and closes the vnode, and returns the path of a checkpoint with all its data.
-    fn close(&self) -> Result<PathBuf, Halt> {
+    fn checkpoint_and_close(&self) -> Result<PathBuf, Halt> {
         let copy = self.vnode.dir().with_extension("copy");
         self.vnode.flush()?;
         self.vnode.checkpoint(&copy)?;
@@ -289,49 +316,60 @@ impl Draft {
 
     /// Reduces the vnode to the hash range of `heir`, a vgroup that was split from its own. Does nothing if `heir` is
     /// its own vgroup.
-    fn narrow(mut self, heir: &Vgroup) -> Result<Self, Halt> {
+    fn apply_split(mut self, heir: &Vgroup) -> Result<Self, Halt> {
         if heir.id != self.source {
             (self.source, self.options.hash_begin, self.options.hash_end) = (heir.id, heir.hash_begin, heir.hash_end);
             let directory = self.folder.0.join(heir.id.0.to_string());
-            Vnode::split_off(&self.close()?, &directory, &self.options, (BEGIN, Bytes::new()), &self.env)?;
+            Vnode::split_off(
+                &self.checkpoint_and_close()?,
+                &directory,
+                &self.options,
+                (INITIAL_POSITION, Bytes::new()),
+                &self.env,
+            )?;
             self.vnode = Vnode::open(&directory, self.options.clone(), Arc::clone(&self.env))?;
         }
         Ok(self)
     }
 
-    fn adoption(&self, restore: &Restore) -> Adoption {
+    fn id_remap(&self, restore: &Restore) -> IdRemap {
         let mut bookmarks = Bookmarks::default();
         if restore.follow.is_none() {
-            return Adoption { suids: Some(restore.suids.clone()), bookmarks };
+            return IdRemap { suids: Some(restore.suids.clone()), bookmarks };
         }
-        let (index, hlc) = (self.vnode.applied().unwrap_or(BEGIN).index, self.vnode.clock());
-        bookmarks.note(&Operation::Arrived(Arrived {
-            source: Reader::Standby,
+        let (index, hlc) = (self.vnode.applied().unwrap_or(INITIAL_POSITION).index, self.vnode.clock());
+        bookmarks.update(&Operation::SourcePosition(SourcePosition {
+            source: LogConsumer::Standby,
             vgroup: self.source,
             index,
             part: 0,
             hlc,
         }));
-        Adoption { suids: None, bookmarks }
+        IdRemap { suids: None, bookmarks }
     }
 }
 
 /// Installs a restored vnode as this dnode's replica of the new vgroup, unless the restore was cancelled.
-async fn install(service: Arc<RestoreService>, draft: Draft, restore: Arc<Restore>, vgroup: Vgroup) -> Result<()> {
-    let (copy, draft) = on_disk(move || Ok((draft.close()?, draft))).await?;
+async fn install_restored_vnode(
+    service: Arc<RestoreService>,
+    draft: RestoringVnode,
+    restore: Arc<Restore>,
+    vgroup: Vgroup,
+) -> Result<()> {
+    let (copy, draft) = run_disk_io(move || Ok((draft.checkpoint_and_close()?, draft))).await?;
     let _changing = service.vnodes.lock_changes().await;
     let (catalog, database) = (service.context.catalog(), &restore.slice.database);
-    if catalog.parts().all(|part| part.id != vgroup.id) {
+    if catalog.pending_vgroups().all(|part| part.id != vgroup.id) {
         return Ok(());
     }
-    let (options, adoption) = (vnode_options(&service.context.settings, database, &vgroup), draft.adoption(&restore));
+    let (options, adoption) = (vnode_options(&service.context.settings, database, &vgroup), draft.id_remap(&restore));
     let make = move |directory: &Path, begin| {
         // Move the whole value into the closure, so that its scratch folder exists until here.
         let draft = draft;
         Vnode::split_off(&copy, directory, &draft.options, begin, &draft.env)?;
-        Vnode::adopt(directory, &options, &adoption, &draft.env)
+        Vnode::remap_ids(directory, &options, &adoption, &draft.env)
     };
-    let made = service.vnodes.make_part((&catalog, database, &vgroup), make).await;
+    let made = service.vnodes.build_seeded_vnode((&catalog, database, &vgroup), make).await;
     made.map_err(|fault| {
         fault.downcast().unwrap_or_else(|fault| error!(IoError, "dnode {}: {fault}", service.context.dnode().0))
     })

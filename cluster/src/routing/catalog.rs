@@ -2,19 +2,19 @@
 
 use std::sync::Arc;
 
-use model::catalog::{Catalog, CatalogChange, Defined};
+use model::catalog::{Catalog, CatalogChange, CatalogOutcome};
 use model::recovery::RecoveryChange;
 use model::{Error, Result, VgroupId, error};
 use tokio::time::Instant;
 
-use super::{LOOK_AGAIN, Router};
+use super::{RETRY_DELAY, Router};
 use crate::peers::{Request, Response};
-use crate::raft::group::Lost;
+use crate::raft::group::ProposeError;
 
 impl Router {
     /// Commits one catalog change through the mnode leader, and waits until the local catalog has it.
-    pub(crate) async fn define_one(&self, change: CatalogChange) -> Result<Defined> {
-        crate::catalog::presets::check_level(&self.context.catalog(), &change)?;
+    pub(crate) async fn commit_change(&self, change: CatalogChange) -> Result<CatalogOutcome> {
+        crate::catalog::presets::check_feature_level(&self.context.catalog(), &change)?;
         let deadline = self.context.deadline();
         loop {
             let lost = match self.context.propose_change(change.clone()).await {
@@ -22,39 +22,43 @@ impl Router {
                 Err(lost) => lost,
             };
             match lost {
-                Lost::Unknown(why) => return Err(unknown(&why)),
-                Lost::Stopped(why) => {
-                    self.context.running()?;
-                    return Err(self.no_leader(VgroupId::MNODE).await.with_detail(why));
+                ProposeError::Unknown(why) => return Err(outcome_unknown(&why)),
+                ProposeError::Stopped(why) => {
+                    self.context.check_running()?;
+                    return Err(self.no_leader_error(VgroupId::MNODE).await.with_detail(why));
                 }
-                Lost::NotLeader(Some(leader)) if leader.dnode != self.context.dnode() => {
+                ProposeError::NotLeader(Some(leader)) if leader.dnode != self.context.dnode() => {
                     let request = Request::Define(change.clone());
                     match self.context.world.network.call(&leader.endpoint, request).await {
                         Ok(Response::Defined(Ok((defined, index)))) => {
                             let left = deadline.saturating_duration_since(Instant::now());
-                            if !self.context.mnode().applied(index, left).await {
-                                return Err(unknown("This dnode timed out waiting for the updated catalog"));
+                            if !self.context.mnode().wait_applied(index, left).await {
+                                return Err(outcome_unknown("This dnode timed out waiting for the updated catalog"));
                             }
                             return Ok(defined);
                         }
                         Ok(Response::Defined(Err(refusal))) => return Err(refusal.into()),
-                        Ok(Response::Failed(refusal)) if refusal.moves_on() || refusal.disowns() => {}
+                        Ok(Response::Failed(refusal))
+                            if refusal.can_retry_elsewhere() || refusal.is_caller_removed() => {}
                         Ok(Response::Failed(refusal)) => return Err(refusal.into()),
                         Ok(Response::NotLeader(_)) => {}
                         Ok(other) => {
-                            return Err(unknown(&format!("unexpected response from {}: {other:?}", leader.endpoint)));
+                            return Err(outcome_unknown(&format!(
+                                "unexpected response from {}: {other:?}",
+                                leader.endpoint
+                            )));
                         }
-                        Err(unreachable) if unreachable.sent => return Err(unknown(&unreachable.to_string())),
+                        Err(unreachable) if unreachable.sent => return Err(outcome_unknown(&unreachable.to_string())),
                         Err(_) => {}
                     }
                 }
-                Lost::NotLeader(_) => {}
+                ProposeError::NotLeader(_) => {}
             }
-            self.context.running()?;
+            self.context.check_running()?;
             if Instant::now() > deadline {
-                return Err(self.no_leader(VgroupId::MNODE).await);
+                return Err(self.no_leader_error(VgroupId::MNODE).await);
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
@@ -62,54 +66,54 @@ impl Router {
     pub(crate) async fn sync_catalog(&self) -> Result<Arc<Catalog>> {
         let deadline = self.context.deadline();
         loop {
-            match self.context.mnode().barrier().await {
+            match self.context.mnode().read_barrier().await {
                 Ok(_) => return Ok(self.context.catalog()),
-                Err(Lost::NotLeader(Some(leader))) if leader.dnode != self.context.dnode() => {
+                Err(ProposeError::NotLeader(Some(leader))) if leader.dnode != self.context.dnode() => {
                     let request = Request::Barrier(VgroupId::MNODE);
                     let asked = self.context.world.network.call(&leader.endpoint, request);
-                    if let Ok(Response::Index(index)) = self.while_leading(VgroupId::MNODE, &leader, asked).await {
+                    if let Ok(Response::Index(index)) = self.await_while_leader(VgroupId::MNODE, &leader, asked).await {
                         let left = deadline.saturating_duration_since(Instant::now());
-                        if self.context.mnode().applied(index, left).await {
+                        if self.context.mnode().wait_applied(index, left).await {
                             return Ok(self.context.catalog());
                         }
                     }
                 }
-                Err(Lost::Stopped(why)) => {
-                    self.context.running()?;
-                    return Err(self.no_leader(VgroupId::MNODE).await.with_detail(why));
+                Err(ProposeError::Stopped(why)) => {
+                    self.context.check_running()?;
+                    return Err(self.no_leader_error(VgroupId::MNODE).await.with_detail(why));
                 }
                 Err(_) => {}
             }
-            self.context.running()?;
+            self.context.check_running()?;
             if Instant::now() > deadline {
-                return Err(self.no_leader(VgroupId::MNODE).await);
+                return Err(self.no_leader_error(VgroupId::MNODE).await);
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
     /// Applies a recovery change to the catalog.
-    pub(crate) async fn record(&self, change: RecoveryChange) -> Result<Defined> {
-        self.context.running()?;
-        self.define_one(change.into()).await
+    pub(crate) async fn apply_recovery_change(&self, change: RecoveryChange) -> Result<CatalogOutcome> {
+        self.context.check_running()?;
+        self.commit_change(change.into()).await
     }
 
     /// Applies a recovery change that starts a transaction, and returns the transaction id.
     pub(crate) async fn begin_transaction(&self, change: RecoveryChange) -> Result<u64> {
-        match self.record(change).await? {
-            Defined::Transaction(id) => Ok(id),
+        match self.apply_recovery_change(change).await? {
+            CatalogOutcome::Transaction(id) => Ok(id),
             other => Err(Error::internal(format!("unexpected response from the mnode group: {other:?}"))),
         }
     }
 
     /// Returns a catalog that includes every change acknowledged so far. Fails if the dnode is shutting down.
     pub(crate) async fn refresh(&self) -> Result<Arc<Catalog>> {
-        self.context.running()?;
+        self.context.check_running()?;
         self.sync_catalog().await
     }
 }
 
-pub(crate) fn unknown(why: &str) -> Error {
+pub(crate) fn outcome_unknown(why: &str) -> Error {
     error!(StatementCompletionUnknown, "it is not known whether the catalog change was applied")
         .with_detail(why.to_owned())
         .with_hint("Check whether the statement took effect before retrying it")

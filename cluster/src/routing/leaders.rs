@@ -13,32 +13,32 @@ use model::{DnodeId, Result, VgroupId};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{LOOK_AFTER_LEADER, Router};
+use super::{LEADER_CHECK_INTERVAL, Router};
 use crate::peers::{Request, Response};
 use crate::raft::types::Member;
 
 /// The maximum time that a response may take before the other replicas are probed for leadership. This is also the
 /// interval between probes.
-const ASK_AROUND: Duration = Duration::from_millis(200);
+const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The cached information about the leader of one vgroup.
 #[derive(Default)]
-struct Known {
+struct LeaderHint {
     /// The dnode that was contacted last. A rejected request moves on to the next dnode, so this ends up being the
     /// leader.
-    asked: Option<DnodeId>,
+    last_tried: Option<DnodeId>,
     /// The dnode that last confirmed its leadership, and the time at which it was probed.
-    proved: Option<(DnodeId, Instant)>,
+    confirmed: Option<(DnodeId, Instant)>,
     /// The start of the last round of probes, which all waiting requests share.
-    round: Option<Instant>,
+    probed_at: Option<Instant>,
 }
 
 /// A cache of the likely leader of each vgroup that has no replica on this dnode.
 #[derive(Default)]
-pub(super) struct Leaders(Mutex<BTreeMap<VgroupId, Known>>);
+pub(super) struct LeaderCache(Mutex<BTreeMap<VgroupId, LeaderHint>>);
 
 impl Router {
-    fn known<T>(&self, vgroup: VgroupId, work: impl FnOnce(&mut Known) -> T) -> T {
+    fn with_leader_hint<T>(&self, vgroup: VgroupId, work: impl FnOnce(&mut LeaderHint) -> T) -> T {
         let mut all = self.leaders.0.lock();
         if !all.contains_key(&vgroup) {
             let catalog = self.context.catalog();
@@ -48,50 +48,53 @@ impl Router {
     }
 
     /// Chooses which of a vgroup's `dnodes` to contact, after `tried` earlier attempts.
-    pub(super) fn guess(&self, vgroup: VgroupId, dnodes: &[DnodeId], tried: usize) -> Option<DnodeId> {
+    pub(super) fn guess_leader(&self, vgroup: VgroupId, dnodes: &[DnodeId], tried: usize) -> Option<DnodeId> {
         let in_turn = *dnodes.get(tried % dnodes.len().max(1))?;
-        self.known(vgroup, |known| {
-            let proved = known.proved.filter(|(_, at)| at.elapsed() < 2 * ASK_AROUND).map(|(dnode, _)| dnode);
-            let likely = proved.or(known.asked.filter(|_| tried == 0)).filter(|dnode| dnodes.contains(dnode));
-            known.asked = likely.or(Some(in_turn));
-            known.asked
+        self.with_leader_hint(vgroup, |known| {
+            let proved = known.confirmed.filter(|(_, at)| at.elapsed() < 2 * PROBE_INTERVAL).map(|(dnode, _)| dnode);
+            let likely = proved.or(known.last_tried.filter(|_| tried == 0)).filter(|dnode| dnodes.contains(dnode));
+            known.last_tried = likely.or(Some(in_turn));
+            known.last_tried
         })
     }
 
     /// Waits until a dnode other than `asked` confirms, after this call, that it leads a vgroup without a local
     /// replica.
-    pub(super) async fn led_by_another(&self, vgroup: VgroupId, asked: &Member) {
+    pub(super) async fn wait_for_other_leader(&self, vgroup: VgroupId, asked: &Member) {
         let begun = Instant::now();
-        tokio::time::sleep(ASK_AROUND).await;
+        tokio::time::sleep(PROBE_INTERVAL).await;
         let mut questions = FuturesUnordered::new();
         loop {
-            let (proved, due) = self.known(vgroup, |known| {
-                let due = known.round.is_none_or(|round| round.elapsed() >= ASK_AROUND);
-                known.round = if due { Some(Instant::now()) } else { known.round };
-                (known.proved, due)
+            let (proved, due) = self.with_leader_hint(vgroup, |known| {
+                let due = known.probed_at.is_none_or(|round| round.elapsed() >= PROBE_INTERVAL);
+                known.probed_at = if due { Some(Instant::now()) } else { known.probed_at };
+                (known.confirmed, due)
             });
             if proved.is_some_and(|(dnode, at)| dnode != asked.dnode && at >= begun) {
                 return;
             }
             if due {
-                let others = self.context.carriers(vgroup).into_values().filter(|other| other.dnode != asked.dnode);
-                questions.extend(others.map(|other| self.prove(vgroup, other)));
+                let others =
+                    self.context.replica_hosts(vgroup).into_values().filter(|other| other.dnode != asked.dnode);
+                questions.extend(others.map(|other| self.probe_leader(vgroup, other)));
             }
             tokio::select! {
                 biased;
                 Some(()) = questions.next() => {}
-                () = tokio::time::sleep(LOOK_AFTER_LEADER) => {}
+                () = tokio::time::sleep(LEADER_CHECK_INTERVAL) => {}
             }
         }
     }
 
     /// Asks `member` to confirm that it leads a vgroup, and caches a positive result.
-    async fn prove(&self, vgroup: VgroupId, member: Member) {
+    async fn probe_leader(&self, vgroup: VgroupId, member: Member) {
         let asked = Instant::now();
         if let Ok(Response::Index(_)) =
             self.context.world.network.call(&member.endpoint, Request::Barrier(vgroup)).await
         {
-            self.known(vgroup, |known| (known.asked, known.proved) = (Some(member.dnode), Some((member.dnode, asked))));
+            self.with_leader_hint(vgroup, |known| {
+                (known.last_tried, known.confirmed) = (Some(member.dnode), Some((member.dnode, asked)))
+            });
         }
     }
 
@@ -102,9 +105,9 @@ impl Router {
         let Some(database) = catalog.database(name) else { return Ok(()) };
         for vgroup in &database.vgroups {
             let deadline = self.context.deadline();
-            while !self.led(*vgroup).await {
-                if Instant::now() > deadline || self.vnodes.broken(*vgroup).is_some() {
-                    return Err(self.no_leader(*vgroup).await);
+            while !self.has_leader(*vgroup).await {
+                if Instant::now() > deadline || self.vnodes.vnode_fault(*vgroup).is_some() {
+                    return Err(self.no_leader_error(*vgroup).await);
                 }
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
@@ -112,7 +115,7 @@ impl Router {
         Ok(())
     }
 
-    async fn led(&self, vgroup: VgroupId) -> bool {
+    async fn has_leader(&self, vgroup: VgroupId) -> bool {
         if let Some(replica) = self.vnodes.replica(vgroup) {
             return replica.group.leader().is_some();
         }

@@ -12,27 +12,27 @@ use tokio::time::Instant;
 
 use super::Router;
 use crate::peers::{Request, Response};
-use crate::raft::group::Lost;
+use crate::raft::group::ProposeError;
 
 /// The interval between two health checks.
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The timeout for the leader's response.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The time for which checks may fail before the problem is reported. An election takes a second or two.
-const PATIENCE: Duration = Duration::from_secs(5);
+const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// The result of the recent health checks of the mnode group.
-pub(super) struct Contact {
-    heard: Mutex<Instant>,
+pub(super) struct MetaHealth {
+    last_success: Mutex<Instant>,
     /// The reason why there is no leader, once that has lasted longer than the grace period.
-    lost: Mutex<Option<Error>>,
+    error: Mutex<Option<Error>>,
 }
 
-impl Default for Contact {
+impl Default for MetaHealth {
     fn default() -> Self {
-        Self { heard: Mutex::new(Instant::now()), lost: Mutex::default() }
+        Self { last_success: Mutex::new(Instant::now()), error: Mutex::default() }
     }
 }
 
@@ -49,30 +49,30 @@ impl Router {
             tokio::select! {
                 biased;
                 _ = stop.wait_for(|stop| *stop) => return,
-                () = tokio::time::sleep(LOOK) => {}
+                () = tokio::time::sleep(CHECK_INTERVAL) => {}
             }
         }
     }
 
     async fn check_mnode(&self) {
-        let contact = &self.contact;
-        if matches!(tokio::time::timeout(ANSWER_MAX, self.is_led()).await, Ok(true)) {
-            *contact.heard.lock() = Instant::now();
-            if contact.lost.lock().take().is_some() {
+        let contact = &self.meta_health;
+        if matches!(tokio::time::timeout(RESPONSE_TIMEOUT, self.mnode_has_leader()).await, Ok(true)) {
+            *contact.last_success.lock() = Instant::now();
+            if contact.error.lock().take().is_some() {
                 tracing::info!("the mnode group has a leader again");
             }
-        } else if contact.heard.lock().elapsed() > PATIENCE {
-            let why = self.no_leader(VgroupId::MNODE).await;
-            if contact.lost.lock().replace(why.clone()).is_none() {
+        } else if contact.last_success.lock().elapsed() > GRACE_PERIOD {
+            let why = self.no_leader_error(VgroupId::MNODE).await;
+            if contact.error.lock().replace(why.clone()).is_none() {
                 tracing::error!(%why, "the mnode group has no leader: DDL fails and only superusers can log in");
             }
         }
     }
 
-    async fn is_led(&self) -> bool {
-        match self.context.mnode.barrier().await {
+    async fn mnode_has_leader(&self) -> bool {
+        match self.context.mnode.read_barrier().await {
             Ok(_) => true,
-            Err(Lost::NotLeader(Some(leader))) if leader.dnode != self.context.dnode() => {
+            Err(ProposeError::NotLeader(Some(leader))) if leader.dnode != self.context.dnode() => {
                 let asked = self.context.world.network.call(&leader.endpoint, Request::Barrier(VgroupId::MNODE)).await;
                 matches!(asked, Ok(Response::Index(_)))
             }
@@ -82,7 +82,7 @@ impl Router {
 
     /// Returns a 57P03 error if the mnode group has had no leader for several seconds. The local catalog may then be
     /// stale.
-    pub(crate) fn leaderless(&self) -> Option<Error> {
-        self.contact.lost.lock().clone()
+    pub(crate) fn mnode_leader_error(&self) -> Option<Error> {
+        self.meta_health.error.lock().clone()
     }
 }

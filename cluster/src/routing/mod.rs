@@ -19,33 +19,33 @@ use model::{DatabaseId, DnodeId, Error, Result, VgroupId, error};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::catalog::split::gone;
+use crate::catalog::split::vgroup_gone_error;
 use crate::clock::ClusterClock;
 use crate::context::DnodeContext;
 use crate::local_storage::LocalStorage;
 use crate::peers::{Request, Response, Unreachable};
 use crate::raft::types::Member;
 use crate::vnodes::VnodeManager;
-use leaders::Leaders;
-use meta_health::Contact;
+use leaders::LeaderCache;
+use meta_health::MetaHealth;
 
 /// The maximum time that a dnode may take to respond before it is reported to a client as unreachable.
-const ANSWER_MAX: Duration = Duration::from_millis(500);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The delay between two attempts to find a leader.
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
+const RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// The interval at which a pending request checks whether its recipient is still the leader.
-const LOOK_AFTER_LEADER: Duration = Duration::from_millis(50);
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Sends catalog changes, writes, lookups and scans to the leader of the Raft group that they concern.
 pub(crate) struct Router {
     /// The cached leaders of the vgroups that have no replica on this dnode.
-    leaders: Leaders,
+    leaders: LeaderCache,
     /// Vgroups on which a write is waiting for a split to finish, with their databases.
     splitting: Mutex<BTreeMap<VgroupId, DatabaseId>>,
     /// Tracks whether the mnode group has a leader.
-    contact: Contact,
+    meta_health: MetaHealth,
     vnodes: Arc<VnodeManager>,
     clock: Arc<ClusterClock>,
     storage: Arc<LocalStorage>,
@@ -60,9 +60,9 @@ impl Router {
         vnodes: &Arc<VnodeManager>,
     ) -> Arc<Self> {
         Arc::new(Self {
-            leaders: Leaders::default(),
+            leaders: LeaderCache::default(),
             splitting: Mutex::default(),
-            contact: Contact::default(),
+            meta_health: MetaHealth::default(),
             vnodes: Arc::clone(vnodes),
             clock: Arc::clone(clock),
             storage: Arc::clone(storage),
@@ -72,11 +72,11 @@ impl Router {
 
     /// Returns those of `dnodes` that are unreachable, and whether any reachable replica of `group` may have lost
     /// unsynced entries.
-    pub(crate) async fn absent(&self, dnodes: &[Member], group: VgroupId) -> (Vec<Member>, bool) {
+    pub(crate) async fn find_unreachable(&self, dnodes: &[Member], group: VgroupId) -> (Vec<Member>, bool) {
         let others: Vec<&Member> = dnodes.iter().filter(|peer| peer.dnode != self.context.dnode()).collect();
         let asked = others.iter().map(|peer| {
             let answer = self.context.world.network.call(&peer.endpoint, Request::Status);
-            tokio::time::timeout(ANSWER_MAX, answer)
+            tokio::time::timeout(PROBE_TIMEOUT, answer)
         });
         let mut in_doubt = self.vnodes.replica(group).is_some_and(|own| own.group.role() == "unsynced");
         let mut absent = Vec::new();
@@ -93,25 +93,25 @@ impl Router {
     }
 
     /// Fails if a vgroup is no longer in the catalog, because it will then never have a leader.
-    pub(crate) fn present(&self, vgroup: VgroupId) -> Result<()> {
+    pub(crate) fn check_vgroup_exists(&self, vgroup: VgroupId) -> Result<()> {
         let there = vgroup == VgroupId::MNODE || self.context.catalog().vgroups.contains_key(&vgroup);
-        if there { Ok(()) } else { Err(gone(vgroup)) }
+        if there { Ok(()) } else { Err(vgroup_gone_error(vgroup)) }
     }
 
     /// Returns the 57P03 error for a group without a leader. Probes its replicas, so that the message can name the
     /// unreachable dnodes.
-    pub(crate) async fn no_leader(&self, group: VgroupId) -> Error {
-        if let Some(fault) = self.vnodes.broken(group) {
+    pub(crate) async fn no_leader_error(&self, group: VgroupId) -> Error {
+        if let Some(fault) = self.vnodes.vnode_fault(group) {
             let error = error!(CannotConnectNow, "vgroup {} is not open on this dnode", group.0);
-            return error.with_detail(fault.why).with_hint(fault.way_out);
+            return error.with_detail(fault.reason).with_hint(fault.hint);
         }
         let dnodes = match group {
-            VgroupId::MNODE => self.context.mnode().voting(),
-            _ => self.context.carriers(group).into_values().collect(),
+            VgroupId::MNODE => self.context.mnode().voting_members(),
+            _ => self.context.replica_hosts(group).into_values().collect(),
         };
         let what = if group == VgroupId::MNODE { "the mnode group".to_owned() } else { format!("vgroup {}", group.0) };
         let list = |dnodes: &[Member]| dnodes.iter().map(Member::to_string).collect::<Vec<_>>().join(", ");
-        let (absent, in_doubt) = self.absent(&dnodes, group).await;
+        let (absent, in_doubt) = self.find_unreachable(&dnodes, group).await;
         let verb = if absent.len() == 1 { "is" } else { "are" };
         let why = match absent.is_empty() {
             true => String::new(),
@@ -145,14 +145,14 @@ impl Router {
         }
         let catalog = self.context.catalog();
         let replicas: Vec<DnodeId> = catalog.vgroups.get(&vgroup)?.vnodes().map(|replica| replica.dnode).collect();
-        let dnode = self.guess(vgroup, &replicas, tried)?;
+        let dnode = self.guess_leader(vgroup, &replicas, tried)?;
         let endpoint = catalog.dnodes.get(&dnode)?.endpoint.clone();
         (dnode != self.context.dnode()).then_some(Member { dnode, endpoint })
     }
 
     /// Awaits a response from `member`, but gives up once another dnode is known to lead the vgroup. A leader that
     /// hangs is replaced long before it is detected as unreachable.
-    async fn while_leading<T>(
+    async fn await_while_leader<T>(
         &self,
         vgroup: VgroupId,
         member: &Member,
@@ -160,11 +160,11 @@ impl Router {
     ) -> std::result::Result<T, Unreachable> {
         let replaced = async {
             loop {
-                tokio::time::sleep(LOOK_AFTER_LEADER).await;
+                tokio::time::sleep(LEADER_CHECK_INTERVAL).await;
                 let leader = match (vgroup, self.vnodes.replica(vgroup)) {
                     (VgroupId::MNODE, _) => self.context.mnode().leader(),
                     (_, Some(replica)) => replica.group.leader(),
-                    (_, None) => return self.led_by_another(vgroup, member).await,
+                    (_, None) => return self.wait_for_other_leader(vgroup, member).await,
                 };
                 if leader.is_some_and(|leader| leader.dnode != member.dnode) {
                     return;
@@ -183,29 +183,29 @@ impl Router {
 
     /// Sends an idempotent request to the leader of a vgroup on another dnode, and retries until `deadline`. Never
     /// returns `NotLeader`. Fails if the leader rejects the request or no leader is reached.
-    async fn ask(&self, vgroup: VgroupId, request: &Request, deadline: Instant) -> Result<Response> {
+    async fn call_leader(&self, vgroup: VgroupId, request: &Request, deadline: Instant) -> Result<Response> {
         for tried in 0.. {
             if let Some(member) = self.leader_of(vgroup, tried) {
                 let asked = self.context.world.network.call(&member.endpoint, request.clone());
-                match self.while_leading(vgroup, &member, asked).await {
+                match self.await_while_leader(vgroup, &member, asked).await {
                     Ok(Response::NotLeader(_)) | Err(_) => {}
-                    Ok(Response::Failed(refusal)) if refusal.moves_on() || refusal.disowns() => {}
+                    Ok(Response::Failed(refusal)) if refusal.can_retry_elsewhere() || refusal.is_caller_removed() => {}
                     Ok(Response::Failed(refusal)) => return Err(refusal.into()),
                     Ok(response) => return Ok(response),
                 }
             }
-            self.context.running()?;
-            self.present(vgroup)?;
+            self.context.check_running()?;
+            self.check_vgroup_exists(vgroup)?;
             if Instant::now() > deadline {
                 break;
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
-        Err(self.no_leader(vgroup).await)
+        Err(self.no_leader_error(vgroup).await)
     }
 }
 
 /// Returns the database with this id. Fails with 3D000 if it does not exist.
-pub(crate) fn database(catalog: &Catalog, id: DatabaseId) -> Result<&Arc<Database>> {
+pub(crate) fn find_database(catalog: &Catalog, id: DatabaseId) -> Result<&Arc<Database>> {
     catalog.database_by_id(id).ok_or_else(|| error!(InvalidCatalogName, "database {id} does not exist"))
 }

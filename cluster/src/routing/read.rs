@@ -10,14 +10,14 @@ use model::schema::{ChildTable, Relation, Table};
 use model::{DatabaseId, Error, Result, SqlState, Suid, Value, VgroupId};
 use tokio::time::Instant;
 
-use super::{LOOK_AGAIN, Router, database};
-use crate::peers::{FoundTable, Refusal, Request, Response};
-use crate::raft::group::Lost;
-use crate::vgroup::replica::NotWritten;
+use super::{RETRY_DELAY, Router, find_database};
+use crate::peers::{FoundTable, RemoteError, Request, Response};
+use crate::raft::group::ProposeError;
+use crate::vgroup::replica::ReplicaError;
 
 impl Router {
     /// Resolves table names in a database. `find` looks up child tables in one vgroup, on its leader or a follower.
-    pub(crate) async fn look_up<F: Future<Output = Result<Vec<Option<FoundTable>>>>>(
+    pub(crate) async fn resolve_tables<F: Future<Output = Result<Vec<Option<FoundTable>>>>>(
         &self,
         id: DatabaseId,
         names: &[String],
@@ -25,7 +25,7 @@ impl Router {
     ) -> Result<Vec<Option<Table>>> {
         let mut catalog = self.context.catalog();
         loop {
-            match self.look_up_by(catalog, id, names, find).await {
+            match self.try_resolve_tables(catalog, id, names, find).await {
                 // A vgroup was split during the lookup, so retry with a fresh catalog.
                 Err(error) if error.state() == SqlState::SerializationFailure => catalog = self.sync_catalog().await?,
                 answer => return answer,
@@ -33,14 +33,14 @@ impl Router {
         }
     }
 
-    async fn look_up_by<F: Future<Output = Result<Vec<Option<FoundTable>>>>>(
+    async fn try_resolve_tables<F: Future<Output = Result<Vec<Option<FoundTable>>>>>(
         &self,
         mut catalog: Arc<Catalog>,
         id: DatabaseId,
         names: &[String],
         find: impl Fn(VgroupId, Vec<String>) -> F + Copy,
     ) -> Result<Vec<Option<Table>>> {
-        let own = database(&catalog, id)?;
+        let own = find_database(&catalog, id)?;
         let mut answer = vec![None; names.len()];
         let mut open: BTreeMap<VgroupId, Vec<usize>> = BTreeMap::new();
         for (at, name) in names.iter().enumerate() {
@@ -57,35 +57,40 @@ impl Router {
         for (vgroup, places, found) in try_join_all(asked).await? {
             for (at, found) in places.into_iter().zip(found) {
                 let Some(found) = found else { continue };
-                if relation(&catalog, id, found.suid).is_none() {
+                if find_relation(&catalog, id, found.suid).is_none() {
                     catalog = self.sync_catalog().await?;
                 }
-                answer[at] = relation(&catalog, id, found.suid).map(|parent| table(parent, &names[at], vgroup, found));
+                answer[at] =
+                    find_relation(&catalog, id, found.suid).map(|parent| to_table(parent, &names[at], vgroup, found));
             }
         }
         Ok(answer)
     }
 
     /// Looks up table names on the leader of a vgroup.
-    pub(crate) async fn look_up_in(&self, vgroup: VgroupId, names: Vec<String>) -> Result<Vec<Option<FoundTable>>> {
+    pub(crate) async fn look_up_on_leader(
+        &self,
+        vgroup: VgroupId,
+        names: Vec<String>,
+    ) -> Result<Vec<Option<FoundTable>>> {
         let deadline = self.context.deadline();
         loop {
-            self.present(vgroup)?;
+            self.check_vgroup_exists(vgroup)?;
             if let Some(replica) = self.vnodes.replica(vgroup) {
-                if let Some(error) = replica.broken() {
+                if let Some(error) = replica.sole_voter_error() {
                     return Err(error);
                 }
                 match replica.lookup(&names).await {
                     Ok(found) => return Ok(found),
-                    Err(NotWritten::Refused(error)) => return Err(error),
-                    Err(NotWritten::Lost(lost)) => self.not_here(vgroup, &lost, deadline).await?,
+                    Err(ReplicaError::Rejected(error)) => return Err(error),
+                    Err(ReplicaError::Unavailable(lost)) => self.wait_before_retry(vgroup, &lost, deadline).await?,
                 }
                 if replica.group.is_leader() || replica.group.leader().is_none() {
                     continue;
                 }
             }
             let request = Request::Lookup { vgroup, names: names.clone() };
-            return match self.ask(vgroup, &request, deadline).await? {
+            return match self.call_leader(vgroup, &request, deadline).await? {
                 Response::Found(found) => Ok(found),
                 other => Err(Error::internal(format!("unexpected response to a table lookup: {other:?}"))),
             };
@@ -96,84 +101,84 @@ impl Router {
     ///
     /// A stopped replica may have moved, may be reopened soon, or may have been replaced as leader. It causes an
     /// immediate error only if it is the only replica.
-    async fn not_here(&self, vgroup: VgroupId, lost: &Lost, deadline: Instant) -> Result<()> {
-        if let Lost::Stopped(why) = lost
-            && self.vnodes.replica(vgroup).is_some_and(|replica| replica.group.alone())
+    async fn wait_before_retry(&self, vgroup: VgroupId, lost: &ProposeError, deadline: Instant) -> Result<()> {
+        if let ProposeError::Stopped(why) = lost
+            && self.vnodes.replica(vgroup).is_some_and(|replica| replica.group.is_sole_voter())
         {
-            self.context.running()?;
+            self.context.check_running()?;
             return Err(self
-                .no_leader(vgroup)
+                .no_leader_error(vgroup)
                 .await
                 .with_detail(format!("The replica on this dnode has stopped: {why}")));
         }
         if Instant::now() > deadline {
-            return Err(self.no_leader(vgroup).await);
+            return Err(self.no_leader_error(vgroup).await);
         }
-        if !matches!(lost, Lost::NotLeader(Some(leader)) if leader.dnode != self.context.dnode()) {
-            tokio::time::sleep(LOOK_AGAIN).await;
+        if !matches!(lost, ProposeError::NotLeader(Some(leader)) if leader.dnode != self.context.dnode()) {
+            tokio::time::sleep(RETRY_DELAY).await;
         }
         Ok(())
     }
 
     /// Scans a vgroup on its leader, which may be on this dnode or another. Retries until a leader responds or the
     /// deadline passes.
-    async fn scan_one(&self, vgroup: VgroupId, request: ScanRequest) -> Result<RowStream> {
+    async fn scan_on_leader(&self, vgroup: VgroupId, request: ScanRequest) -> Result<RowStream> {
         let deadline = self.context.deadline();
         for tried in 0.. {
             if let Some(replica) = self.vnodes.replica(vgroup) {
-                if let Some(error) = replica.broken() {
+                if let Some(error) = replica.sole_voter_error() {
                     return Err(error);
                 }
                 match replica.scan(request.clone()).await {
                     Ok(stream) => return Ok(stream),
-                    Err(NotWritten::Refused(error)) => return Err(error),
-                    Err(NotWritten::Lost(lost)) => self.not_here(vgroup, &lost, deadline).await?,
+                    Err(ReplicaError::Rejected(error)) => return Err(error),
+                    Err(ReplicaError::Unavailable(lost)) => self.wait_before_retry(vgroup, &lost, deadline).await?,
                 }
             }
             if let Some(member) = self.leader_of(vgroup, tried).filter(|member| member.dnode != self.context.dnode()) {
                 let asked = self.context.world.network.scan(&member.endpoint, vgroup, None, request.clone());
-                match self.while_leading(vgroup, &member, asked).await {
+                match self.await_while_leader(vgroup, &member, asked).await {
                     Ok(Ok(stream)) => return Ok(stream),
                     Ok(Err(error)) => {
-                        let refusal = Refusal::from(error);
-                        if !refusal.moves_on() && !refusal.disowns() {
+                        let refusal = RemoteError::from(error);
+                        if !refusal.can_retry_elsewhere() && !refusal.is_caller_removed() {
                             return Err(refusal.into());
                         }
                     }
                     Err(_) => {}
                 }
             }
-            self.context.running()?;
-            self.present(vgroup)?;
+            self.context.check_running()?;
+            self.check_vgroup_exists(vgroup)?;
             if Instant::now() > deadline {
                 break;
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
-        Err(self.no_leader(vgroup).await)
+        Err(self.no_leader_error(vgroup).await)
     }
 
     /// Resolves table names on the leaders of their vgroups. Fails if the dnode is shutting down.
     pub(crate) async fn lookup(&self, database: DatabaseId, names: &[String]) -> Result<Vec<Option<Table>>> {
-        self.context.running()?;
-        self.look_up(database, names, |vgroup, names| self.look_up_in(vgroup, names)).await
+        self.context.check_running()?;
+        self.resolve_tables(database, names, |vgroup, names| self.look_up_on_leader(vgroup, names)).await
     }
 
     /// Scans a vgroup on its leader. Fails if the dnode is shutting down.
     pub(crate) async fn scan(&self, vgroup: VgroupId, request: ScanRequest) -> Result<RowStream> {
-        self.context.running()?;
-        self.scan_one(vgroup, request).await
+        self.context.check_running()?;
+        self.scan_on_leader(vgroup, request).await
     }
 }
 
-fn relation(catalog: &Catalog, database: DatabaseId, suid: Suid) -> Option<&Arc<Relation>> {
+fn find_relation(catalog: &Catalog, database: DatabaseId, suid: Suid) -> Option<&Arc<Relation>> {
     let database: &Arc<Database> = catalog.database_by_id(database)?;
     database.relations.get_by_suid(suid)
 }
 
 /// Converts a vgroup's lookup result into a table. It is a child table, or the single series of a relation that was
 /// renamed in the meantime.
-fn table(parent: &Arc<Relation>, name: &str, vgroup: VgroupId, found: FoundTable) -> Table {
+fn to_table(parent: &Arc<Relation>, name: &str, vgroup: VgroupId, found: FoundTable) -> Table {
     if parent.kind != model::schema::RelationKind::Super {
         return Table::Relation(parent.clone());
     }
@@ -183,7 +188,7 @@ fn table(parent: &Arc<Relation>, name: &str, vgroup: VgroupId, found: FoundTable
     };
     Table::Child(ChildTable {
         tags: parent.tags.iter().map(value).collect(),
-        ttl: model::presets::Ttl::among(&found.tags),
+        ttl: model::presets::Ttl::from_tags(&found.tags),
         comment: found.tags.iter().find_map(|tag| match tag {
             (ChildTable::COMMENT_TAG, Value::Text(text)) => Some(text.clone()),
             _ => None,

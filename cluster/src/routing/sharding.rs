@@ -1,23 +1,23 @@
-//! Splits a write into one shard batch per vgroup. A shard batch is a list of steps, which [`crate::vgroup::part`] then
-//! splits into log entries.
+//! Splits a write into one shard batch per vgroup. A shard batch is a list of steps, which
+//! [`crate::vgroup::entry_batch`] then splits into log entries.
 
 use std::collections::BTreeMap;
 
 use model::catalog::{Catalog, Database, Vgroup};
-use model::command::{Chunk, Creation, Operation, Target};
+use model::command::{Chunk, Operation, TableCreation, Target};
 use model::schema::RelationKind;
 use model::write::{Change, Keys, NewTable, RowBatch, TableRef, Tables, WriteBatch};
 use model::{Name, Result, Sid, Suid, VgroupId, fail};
 
-use crate::vgroup::part::{Part, Step};
+use crate::vgroup::entry_batch::{BatchStep, EntryBatch};
 
 /// Splits a write by vgroup. Returns the steps of each vgroup in the order of the statement.
-pub(super) fn split(catalog: &Catalog, batch: WriteBatch) -> Result<BTreeMap<VgroupId, Vec<Step>>> {
+pub(super) fn split_by_vgroup(catalog: &Catalog, batch: WriteBatch) -> Result<BTreeMap<VgroupId, Vec<BatchStep>>> {
     let Some(database) = catalog.database_by_id(batch.database) else {
         fail!(InvalidCatalogName, "database {} does not exist", batch.database);
     };
     let ends = database.vgroups.iter().map(|id| (catalog.vgroups[id].hash_end, *id)).collect();
-    let mut shares = Shares { database, ends, steps: BTreeMap::new() };
+    let mut shares = ShardRouter { database, hash_ends: ends, steps: BTreeMap::new() };
     for change in batch.changes {
         shares.add(change)?;
     }
@@ -25,29 +25,33 @@ pub(super) fn split(catalog: &Catalog, batch: WriteBatch) -> Result<BTreeMap<Vgr
 }
 
 /// Splits an entry batch that was meant for the vgroup `old` among the vgroups that now cover its hash range.
-pub(super) fn split_again(catalog: &Catalog, old: &Vgroup, part: &Part) -> Result<BTreeMap<VgroupId, Vec<Step>>> {
+pub(super) fn reroute_batch(
+    catalog: &Catalog,
+    old: &Vgroup,
+    part: &EntryBatch,
+) -> Result<BTreeMap<VgroupId, Vec<BatchStep>>> {
     let Some(database) = catalog.database_by_id(part.database) else {
         fail!(InvalidCatalogName, "database {} does not exist", part.database);
     };
     let own = |of: &&Vgroup| old.hash_begin <= of.hash_begin && of.hash_end <= old.hash_end;
     let now = database.vgroups.iter().map(|id| &catalog.vgroups[id]).filter(own);
     let ends = now.map(|vgroup| (vgroup.hash_end, vgroup.id)).collect();
-    let mut shares = Shares { database, ends, steps: BTreeMap::new() };
+    let mut shares = ShardRouter { database, hash_ends: ends, steps: BTreeMap::new() };
     // Encode and decode the batch, so that its columns contain only its own rows.
-    let part = Part::decode(&part.encode()).map_err(model::Error::internal)?;
+    let part = EntryBatch::decode(&part.encode()).map_err(model::Error::internal)?;
     for step in part.steps {
-        shares.add(change(step)?)?;
+        shares.add(step_to_change(step)?)?;
     }
     Ok(shares.steps)
 }
 
-fn strings(names: Vec<Name>) -> Vec<String> {
+fn into_strings(names: Vec<Name>) -> Vec<String> {
     names.into_iter().map(String::from).collect()
 }
 
 /// Converts a step back into the change that it was made from.
-fn change(step: Step) -> Result<Change> {
-    let Step { operation, names, picked: _ } = step;
+fn step_to_change(step: BatchStep) -> Result<Change> {
+    let BatchStep { operation, names, selection: _ } = step;
     Ok(match operation {
         Operation::Write(chunk) => {
             let table = |(name, target): (Name, Target)| match target {
@@ -71,86 +75,88 @@ fn change(step: Step) -> Result<Change> {
         Operation::DropRelation { suid } => Change::DropRelation { suid },
         Operation::SetTags { suid, name, values } => Change::SetTags { suid, name, values },
         Operation::DeleteRange { suid, range, .. } => {
-            let tables = if names.is_empty() { Tables::All } else { Tables::Named(strings(names)) };
+            let tables = if names.is_empty() { Tables::All } else { Tables::Named(into_strings(names)) };
             Change::DeleteRange { suid, tables, range }
         }
         Operation::DeleteKeys { suid, sids, keys, .. } => Change::DeleteKeys {
             suid,
             ordinals: sids.into_iter().map(|sid| sid.0).collect(),
-            names: strings(names),
+            names: into_strings(names),
             keys,
         },
-        Operation::Heard(_) | Operation::Arrived(_) | Operation::Pair(_) => {
+        Operation::ReaderAck(_) | Operation::SourcePosition(_) | Operation::Replication(_) => {
             fail!(InternalError, "unexpected operation in a client write: {operation:?}")
         }
     })
 }
 
 /// Collects the shard batches of one write by routing each change to the vgroups of its tables.
-struct Shares<'a> {
+struct ShardRouter<'a> {
     database: &'a Database,
     /// The last hash of each vgroup in ascending order, for the same lookup as in [`Catalog::vgroup_of`].
-    ends: Vec<(u32, VgroupId)>,
-    steps: BTreeMap<VgroupId, Vec<Step>>,
+    hash_ends: Vec<(u32, VgroupId)>,
+    steps: BTreeMap<VgroupId, Vec<BatchStep>>,
 }
 
-impl Shares<'_> {
+impl ShardRouter<'_> {
     fn add(&mut self, change: Change) -> Result<()> {
         match change {
-            Change::Rows(rows) => self.rows(rows)?,
-            Change::CreateTables { suid, tables, if_not_exists } => self.create(suid, tables, if_not_exists)?,
+            Change::Rows(rows) => self.route_rows(rows)?,
+            Change::CreateTables { suid, tables, if_not_exists } => self.route_creates(suid, tables, if_not_exists)?,
             Change::DropTables { suid, names } => {
-                for (vgroup, names) in self.by_name(names) {
+                for (vgroup, names) in self.group_by_vgroup(names) {
                     self.push(vgroup, Operation::DropTables { suid, names }, Vec::new());
                 }
             }
-            Change::DropRelation { suid } => self.everywhere(&Operation::DropRelation { suid }),
+            Change::DropRelation { suid } => self.broadcast(&Operation::DropRelation { suid }),
             Change::SetTags { suid, name, values } => {
-                let vgroup = self.vgroup(&name);
+                let vgroup = self.vgroup_of(&name);
                 self.push(vgroup, Operation::SetTags { suid, name, values }, Vec::new());
             }
             Change::DeleteRange { suid, tables, range } => {
                 let all = Operation::DeleteRange { suid, sids: None, range, counted: 0 };
                 match tables {
-                    Tables::All => self.everywhere(&all),
+                    Tables::All => self.broadcast(&all),
                     Tables::Named(names) => {
-                        for (vgroup, names) in self.by_name(names) {
+                        for (vgroup, names) in self.group_by_vgroup(names) {
                             self.push(vgroup, all.clone(), names.into_iter().map(Name::from).collect());
                         }
                     }
                 }
             }
-            Change::DeleteKeys { suid, ordinals, names, keys } => self.delete_keys(suid, &ordinals, &names, &keys)?,
+            Change::DeleteKeys { suid, ordinals, names, keys } => {
+                self.route_key_deletes(suid, &ordinals, &names, &keys)?
+            }
         }
         Ok(())
     }
 
-    fn vgroup(&self, name: &str) -> VgroupId {
+    fn vgroup_of(&self, name: &str) -> VgroupId {
         let hash = model::hash::table_hash(name);
-        self.ends[self.ends.partition_point(|(end, _)| *end < hash)].1
+        self.hash_ends[self.hash_ends.partition_point(|(end, _)| *end < hash)].1
     }
 
     fn push(&mut self, vgroup: VgroupId, operation: Operation, names: Vec<Name>) {
-        self.steps.entry(vgroup).or_default().push(Step::new(operation, names));
+        self.steps.entry(vgroup).or_default().push(BatchStep::new(operation, names));
     }
 
-    fn everywhere(&mut self, operation: &Operation) {
-        for (_, vgroup) in self.ends.clone() {
+    fn broadcast(&mut self, operation: &Operation) {
+        for (_, vgroup) in self.hash_ends.clone() {
             self.push(vgroup, operation.clone(), Vec::new());
         }
     }
 
-    fn by_name(&self, names: Vec<String>) -> BTreeMap<VgroupId, Vec<String>> {
+    fn group_by_vgroup(&self, names: Vec<String>) -> BTreeMap<VgroupId, Vec<String>> {
         let mut cut: BTreeMap<VgroupId, Vec<String>> = BTreeMap::new();
         for name in names {
-            cut.entry(self.vgroup(&name)).or_default().push(name);
+            cut.entry(self.vgroup_of(&name)).or_default().push(name);
         }
         cut
     }
 
     /// Checks that a table of relation `suid` may be created as `name`. Relations and views in the catalog take
     /// precedence.
-    fn nameable(&self, suid: Suid, name: &str) -> Result<()> {
+    fn check_name_available(&self, suid: Suid, name: &str) -> Result<()> {
         let other = self
             .database
             .relations
@@ -163,17 +169,17 @@ impl Shares<'_> {
     }
 
     /// Returns whether the relation keeps all its rows in one series, which is created and dropped with it.
-    fn single(&self, suid: Suid) -> bool {
+    fn is_single_series(&self, suid: Suid) -> bool {
         let relation = self.database.relations.get_by_suid(suid);
         relation.is_some_and(|relation| relation.kind != RelationKind::Super)
     }
 
-    fn create(&mut self, suid: Suid, tables: Vec<NewTable>, if_not_exists: bool) -> Result<()> {
-        let if_not_exists = if_not_exists || self.single(suid);
-        let mut cut: BTreeMap<VgroupId, Vec<Creation>> = BTreeMap::new();
+    fn route_creates(&mut self, suid: Suid, tables: Vec<NewTable>, if_not_exists: bool) -> Result<()> {
+        let if_not_exists = if_not_exists || self.is_single_series(suid);
+        let mut cut: BTreeMap<VgroupId, Vec<TableCreation>> = BTreeMap::new();
         for NewTable { name, tags } in tables {
-            self.nameable(suid, &name)?;
-            cut.entry(self.vgroup(&name)).or_default().push(Creation { name, uid: 0, tags });
+            self.check_name_available(suid, &name)?;
+            cut.entry(self.vgroup_of(&name)).or_default().push(TableCreation { name, uid: 0, tags });
         }
         for (vgroup, tables) in cut {
             self.push(vgroup, Operation::CreateTables { suid, tables, if_not_exists }, Vec::new());
@@ -181,7 +187,7 @@ impl Shares<'_> {
         Ok(())
     }
 
-    fn rows(&mut self, rows: RowBatch) -> Result<()> {
+    fn route_rows(&mut self, rows: RowBatch) -> Result<()> {
         if rows.rows() == 0 && rows.tables.iter().all(|table| table.create.is_none()) {
             return Ok(());
         }
@@ -190,20 +196,20 @@ impl Shares<'_> {
         if !covered {
             return Err(model::Error::internal("a row batch does not specify a table for every row"));
         }
-        let single = self.single(rows.suid);
+        let single = self.is_single_series(rows.suid);
         let mut vgroups = Vec::with_capacity(rows.tables.len());
         for table in &rows.tables {
             if single || table.create.is_some() {
-                self.nameable(rows.suid, &table.name)?;
+                self.check_name_available(rows.suid, &table.name)?;
             }
-            vgroups.push(self.vgroup(&table.name));
+            vgroups.push(self.vgroup_of(&table.name));
         }
         let first = vgroups[0];
         if vgroups.iter().all(|vgroup| *vgroup == first) {
             self.push_rows(first, rows, None, single);
             return Ok(());
         }
-        for (vgroup, part, picked) in cut_rows(rows, &vgroups)? {
+        for (vgroup, part, picked) in partition_rows(rows, &vgroups)? {
             self.push_rows(vgroup, part, Some(picked), single);
         }
         Ok(())
@@ -215,7 +221,7 @@ impl Shares<'_> {
         for TableRef { name, create } in rows.tables {
             let create = create.or_else(|| single.then(Vec::new));
             targets.push(match create {
-                Some(tags) => Target::Create(Creation { name: name.to_string(), uid: 0, tags }.into()),
+                Some(tags) => Target::Create(TableCreation { name: name.to_string(), uid: 0, tags }.into()),
                 None => Target::Existing { uid: 0, sid: Sid(0) },
             });
             names.push(name);
@@ -228,16 +234,16 @@ impl Shares<'_> {
             keys: rows.keys,
             columns: rows.columns,
         };
-        let step = Step { operation: Operation::Write(chunk), names, picked };
+        let step = BatchStep { operation: Operation::Write(chunk), names, selection: picked };
         self.steps.entry(vgroup).or_default().push(step);
     }
 
-    fn delete_keys(&mut self, suid: Suid, ordinals: &[u32], names: &[String], keys: &[i64]) -> Result<()> {
+    fn route_key_deletes(&mut self, suid: Suid, ordinals: &[u32], names: &[String], keys: &[i64]) -> Result<()> {
         if ordinals.len() != keys.len() {
             return Err(model::Error::internal("a delete does not specify a table for every row"));
         }
         let mut cut: BTreeMap<VgroupId, (Vec<Sid>, Vec<i64>)> = BTreeMap::new();
-        let vgroups: Vec<VgroupId> = names.iter().map(|name| self.vgroup(name)).collect();
+        let vgroups: Vec<VgroupId> = names.iter().map(|name| self.vgroup_of(name)).collect();
         for (ordinal, key) in ordinals.iter().zip(keys) {
             let vgroup = vgroups.get(*ordinal as usize).copied();
             let vgroup =
@@ -259,7 +265,7 @@ impl Shares<'_> {
 
 /// Splits rows by vgroup, in ascending order of vgroup. `vgroups[i]` is the vgroup of `rows.tables[i]`. All resulting
 /// batches share the columns, so each comes with the positions of its own rows.
-fn cut_rows(rows: RowBatch, vgroups: &[VgroupId]) -> Result<Vec<(VgroupId, RowBatch, Vec<u32>)>> {
+fn partition_rows(rows: RowBatch, vgroups: &[VgroupId]) -> Result<Vec<(VgroupId, RowBatch, Vec<u32>)>> {
     let count = u32::try_from(rows.rows()).map_err(|_| model::Error::internal("a batch has 2^32 or more rows"))?;
     let mut all = vgroups.to_vec();
     all.sort_unstable();
@@ -298,13 +304,13 @@ mod tests {
     use model::command::Stamp;
 
     use super::*;
-    use crate::vgroup::part::cut;
-    use crate::vgroup::part::tests::{rows, step};
+    use crate::vgroup::entry_batch::split_into_entries;
+    use crate::vgroup::entry_batch::tests::{rows, step};
 
-    /// Splitting a batch by vgroup with `cut_rows` preserves its rows, also after splitting into entries and after
-    /// encoding.
+    /// Splitting a batch by vgroup with `partition_rows` preserves its rows, also after splitting into entries and
+    /// after encoding.
     #[test]
-    fn rows_that_are_picked_from_shared_columns_are_the_same_rows() {
+    fn partitioning_by_vgroup_preserves_rows() {
         let whole = step(900, 7);
         let Operation::Write(chunk) = whole.operation.clone() else { panic!("{whole:?}") };
         let batch = RowBatch {
@@ -326,16 +332,16 @@ mod tests {
             views: BTreeMap::new(),
             vgroups: Vec::new(),
         };
-        let mut shares = Shares { database: &database, ends, steps: BTreeMap::new() };
-        for (vgroup, rows, picked) in cut_rows(batch, &vgroups).expect("covered") {
+        let mut shares = ShardRouter { database: &database, hash_ends: ends, steps: BTreeMap::new() };
+        for (vgroup, rows, picked) in partition_rows(batch, &vgroups).expect("covered") {
             shares.push_rows(vgroup, rows, Some(picked), false);
         }
         let mut all = Vec::new();
         for (vgroup, steps) in shares.steps {
-            let here = rows(&cut(steps.clone(), 1 << 20));
-            assert_eq!(rows(&cut(steps.clone(), 700)), here, "split into entries");
-            let part = Part { stamp: Stamp::default(), database: model::DatabaseId(3), epoch: 4, steps };
-            assert_eq!(rows(&[Part::decode(&part.encode()).expect("decodes").steps]), here, "after encoding");
+            let here = rows(&split_into_entries(steps.clone(), 1 << 20));
+            assert_eq!(rows(&split_into_entries(steps.clone(), 700)), here, "split into entries");
+            let part = EntryBatch { stamp: Stamp::default(), database: model::DatabaseId(3), epoch: 4, steps };
+            assert_eq!(rows(&[EntryBatch::decode(&part.encode()).expect("decodes").steps]), here, "after encoding");
             assert!(here.iter().all(|(name, ..)| vgroups[name[1..].parse::<usize>().expect("t…")] == vgroup));
             all.extend(here);
         }

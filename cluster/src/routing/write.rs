@@ -8,41 +8,41 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use model::catalog::Vgroup;
-use model::command::{Applied, Operation, Rejection, Stamp};
-use model::write::{Effect, Outcome, Share, WriteBatch};
+use model::command::{ApplyOutcome, Operation, Rejection, Stamp};
+use model::write::{Effect, Outcome, ShardOutcome, WriteBatch};
 use model::{Catalog, DatabaseId, Error, Result, Suid, VgroupId, error};
 use tokio::time::Instant;
 
-use super::sharding::{split, split_again};
-use super::{LOOK_AGAIN, Router};
-use crate::catalog::split::gone;
-use crate::peers::{Request, Response, Written};
-use crate::raft::group::{Lost, Pending};
+use super::sharding::{reroute_batch, split_by_vgroup};
+use super::{RETRY_DELAY, Router};
+use crate::catalog::split::vgroup_gone_error;
+use crate::peers::{Request, Response, WriteOutcome};
+use crate::raft::group::{PendingProposal, ProposeError};
 use crate::vgroup::Replica;
-use crate::vgroup::part::{PART_BYTES_MAX, Part, Step, bytes_of, cut};
-use crate::vgroup::replica::{NotWritten, applied};
+use crate::vgroup::entry_batch::{BatchStep, ENTRY_BATCH_BYTES_MAX, EntryBatch, estimate_bytes, split_into_entries};
+use crate::vgroup::replica::{ReplicaError, into_applied};
 
 /// The maximum number of retries for an entry batch whose table lookup was stale. A retry fails again only if another
 /// table is dropped concurrently.
-const STALE_MAX: usize = 8;
+const STALE_RETRIES_MAX: usize = 8;
 
 /// The maximum time that a write waits for a vgroup split to finish.
-const SPLIT_MAX: Duration = Duration::from_secs(60);
+const SPLIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The result of proposing an entry batch to a local replica.
-type Proposed = Result<(Arc<Replica>, Pending), NotWritten>;
+type LocalProposal = Result<(Arc<Replica>, PendingProposal), ReplicaError>;
 
 /// A guard that marks a vgroup as paused for a split while a write is waiting for it.
-struct Waiting<'a>(&'a Router, VgroupId);
+struct SplitWaitGuard<'a>(&'a Router, VgroupId);
 
-impl<'a> Waiting<'a> {
+impl<'a> SplitWaitGuard<'a> {
     fn new(router: &'a Router, vgroup: &Vgroup) -> Self {
         router.splitting.lock().insert(vgroup.id, vgroup.database);
         Self(router, vgroup.id)
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for SplitWaitGuard<'_> {
     fn drop(&mut self) {
         self.0.splitting.lock().remove(&self.1);
     }
@@ -50,11 +50,11 @@ impl Drop for Waiting<'_> {
 
 /// The outcome of one attempt to write an entry batch.
 enum Attempt {
-    Applied(Applied),
+    Applied(ApplyOutcome),
     /// This attempt was rejected and certainly not applied.
-    Refused(Error),
+    Rejected(Error),
     /// This attempt did not reach a leader, but a retry may succeed.
-    NotLed,
+    NoLeader,
     /// This attempt may or may not have been applied.
     Unknown(String),
 }
@@ -62,79 +62,80 @@ enum Attempt {
 impl Router {
     /// Writes a batch to all vgroups concerned, concurrently and with backpressure. Returns the outcome for each
     /// vgroup.
-    pub(crate) async fn write_all(&self, batch: WriteBatch) -> Result<Outcome> {
+    pub(crate) async fn execute_write(&self, batch: WriteBatch) -> Result<Outcome> {
         // Wait for a split before reserving memory. A write that waits while it holds a reservation blocks other
         // writes.
         let begun = Instant::now();
-        while self.splitting.lock().values().any(|of| *of == batch.database) && begun.elapsed() < SPLIT_MAX {
-            tokio::time::sleep(LOOK_AGAIN).await;
+        while self.splitting.lock().values().any(|of| *of == batch.database) && begun.elapsed() < SPLIT_TIMEOUT {
+            tokio::time::sleep(RETRY_DELAY).await;
         }
         let catalog = self.context.catalog();
         let database = batch.database;
-        let shares = split(&catalog, batch)?;
+        let shares = split_by_vgroup(&catalog, batch)?;
         let led_here = |vgroup: &VgroupId| self.vnodes.replica(*vgroup).is_some_and(|own| own.group.is_leader());
         let (here, there): (Vec<_>, Vec<_>) = shares.into_iter().partition(|(vgroup, _)| led_here(vgroup));
-        here.iter().try_for_each(|(_, steps)| self.storage.has_space(steps))?;
-        let bytes = |shares: &[(VgroupId, Vec<Step>)]| shares.iter().map(|(_, steps)| bytes_of(steps)).sum::<u64>();
+        here.iter().try_for_each(|(_, steps)| self.storage.check_disk_space(steps))?;
+        let bytes =
+            |shares: &[(VgroupId, Vec<BatchStep>)]| shares.iter().map(|(_, steps)| estimate_bytes(steps)).sum::<u64>();
         let passage = match bytes(&there) {
             0 => None,
-            bytes => self.storage.passage(bytes).await,
+            bytes => self.storage.reserve_inflight(bytes).await,
         };
         let room = match bytes(&here) {
             0 => None,
-            bytes => Some(self.storage.room(bytes, self.context.deadline()).await?),
+            bytes => Some(self.storage.reserve_memtable(bytes, self.context.deadline()).await?),
         };
         // Release each reservation as soon as its own shard batches are done. A write must not hold memtable space here
         // while it waits for space on another dnode.
         let here = async {
-            let shares = self.write_shares(&catalog, database, here).await;
+            let shares = self.write_shard_batches(&catalog, database, here).await;
             drop(room);
             shares
         };
         let there = async {
-            let shares = self.write_shares(&catalog, database, there).await;
+            let shares = self.write_shard_batches(&catalog, database, there).await;
             drop(passage);
             shares
         };
         let (mut shares, others) = futures::future::join(here, there).await;
         shares.extend(others);
         shares.sort_by_key(|share| share.vgroup);
-        Ok(Outcome { shares })
+        Ok(Outcome { shards: shares })
     }
 
-    async fn write_shares(
+    async fn write_shard_batches(
         &self,
         catalog: &Catalog,
         database: DatabaseId,
-        shares: Vec<(VgroupId, Vec<Step>)>,
-    ) -> Vec<Share> {
+        shares: Vec<(VgroupId, Vec<BatchStep>)>,
+    ) -> Vec<ShardOutcome> {
         let writes = shares.into_iter().map(|(vgroup, steps)| async move {
-            Share { vgroup, result: self.write_share(catalog, database, vgroup, steps).await }
+            ShardOutcome { vgroup, result: self.write_shard_batch(catalog, database, vgroup, steps).await }
         });
         join_all(writes).await
     }
 
-    async fn write_share(
+    async fn write_shard_batch(
         &self,
         catalog: &Catalog,
         database: DatabaseId,
         vgroup: VgroupId,
-        steps: Vec<Step>,
+        steps: Vec<BatchStep>,
     ) -> Result<Effect> {
-        let Some(own) = catalog.vgroups.get(&vgroup) else { return Err(gone(vgroup)) };
-        let part = |steps| Part { stamp: self.stamp(), database, epoch: own.epoch, steps };
-        let parts: Vec<Part> = cut(steps, PART_BYTES_MAX).into_iter().map(part).collect();
+        let Some(own) = catalog.vgroups.get(&vgroup) else { return Err(vgroup_gone_error(vgroup)) };
+        let part = |steps| EntryBatch { stamp: self.next_stamp(), database, epoch: own.epoch, steps };
+        let parts: Vec<EntryBatch> = split_into_entries(steps, ENTRY_BATCH_BYTES_MAX).into_iter().map(part).collect();
         let of = parts.len();
         let mut total = Effect::default();
         // Propose all entry batches in order before awaiting the first response. One that fails is retried on its own.
         let mut proposed = Vec::with_capacity(of);
         for part in parts {
-            let first = self.propose_here(vgroup, &part).await;
+            let first = self.propose_locally(vgroup, &part).await;
             proposed.push((part, first));
         }
         for (done, (part, first)) in proposed.into_iter().enumerate() {
-            match self.finish(own, part, first).await {
-                Ok(effect) => add(&mut total, effect),
+            match self.write_with_retry(own, part, first).await {
+                Ok(effect) => add_effect(&mut total, effect),
                 Err(error) if done == 0 && of == 1 => return Err(error),
                 Err(error) => {
                     let message = format!(
@@ -150,27 +151,32 @@ impl Router {
     }
 
     /// Returns a stamp with this process's writer id and its next sequence number. The leader adds the timestamp.
-    fn stamp(&self) -> Stamp {
-        let (writer, seq) = self.context.next_seq();
+    fn next_stamp(&self) -> Stamp {
+        let (writer, seq) = self.context.next_write_id();
         Stamp { hlc: 0, origin: 0, writer, seq }
     }
 
     /// Proposes an entry batch to the local replica, if there is one and it is the leader.
-    async fn propose_here(&self, vgroup: VgroupId, part: &Part) -> Option<Proposed> {
+    async fn propose_locally(&self, vgroup: VgroupId, part: &EntryBatch) -> Option<LocalProposal> {
         let replica = self.vnodes.replica(vgroup)?;
-        if let Some(error) = replica.broken() {
-            return Some(Err(NotWritten::Refused(error)));
+        if let Some(error) = replica.sole_voter_error() {
+            return Some(Err(ReplicaError::Rejected(error)));
         }
         if !replica.group.is_leader() {
             return None;
         }
-        let proposed = replica.propose(part, self.keep_floors(part)).await;
+        let proposed = replica.propose(part, self.retention_cutoffs(part)).await;
         Some(proposed.map(|pending| (replica, pending)))
     }
 
     /// Retries an entry batch until its outcome is known or the deadline passes. `first` is an attempt that was already
     /// proposed.
-    async fn finish(&self, own: &Vgroup, mut part: Part, first: Option<Proposed>) -> Result<Effect> {
+    async fn write_with_retry(
+        &self,
+        own: &Vgroup,
+        mut part: EntryBatch,
+        first: Option<LocalProposal>,
+    ) -> Result<Effect> {
         let vgroup = own.id;
         let deadline = self.context.deadline();
         let mut first = Some(first);
@@ -178,119 +184,126 @@ impl Router {
         let mut stale = 0;
         for tried in 0.. {
             let attempt = match first.take().flatten() {
-                Some(proposed) => pending(proposed, deadline).await,
-                None => self.attempt(vgroup, &part, tried, deadline).await,
+                Some(proposed) => await_proposal(proposed, deadline).await,
+                None => self.attempt_write(vgroup, &part, tried, deadline).await,
             };
             match attempt {
-                Attempt::Applied(Applied::Done(effect)) => return Ok(effect),
-                Attempt::Applied(Applied::Rejected(Rejection::Stale)) if stale < STALE_MAX => {
+                Attempt::Applied(ApplyOutcome::Done(effect)) => return Ok(effect),
+                Attempt::Applied(ApplyOutcome::Rejected(Rejection::Stale)) if stale < STALE_RETRIES_MAX => {
                     // The rejection is final for this sequence number, so the retry needs a new one.
                     stale += 1;
-                    part.stamp = self.stamp();
+                    part.stamp = self.next_stamp();
                     doubt = None;
                     continue;
                 }
-                Attempt::Applied(Applied::Rejected(Rejection::WrongVgroup)) => return self.redirect(own, part).await,
-                Attempt::Applied(Applied::Rejected(rejection)) => return Err(rejected(vgroup, rejection)),
-                Attempt::Refused(error) => return Err(doubt.map_or(error, |why| unknown(vgroup, &why))),
+                Attempt::Applied(ApplyOutcome::Rejected(Rejection::WrongVgroup)) => {
+                    return self.reroute_after_split(own, part).await;
+                }
+                Attempt::Applied(ApplyOutcome::Rejected(rejection)) => return Err(rejection_error(vgroup, rejection)),
+                Attempt::Rejected(error) => return Err(doubt.map_or(error, |why| outcome_unknown(vgroup, &why))),
                 Attempt::Unknown(why) => doubt = Some(why),
-                Attempt::NotLed => {}
+                Attempt::NoLeader => {}
             }
-            if self.present(vgroup).is_err() {
+            if self.check_vgroup_exists(vgroup).is_err() {
                 return match doubt {
-                    None if !part.steps.is_empty() => self.redirect(own, part).await,
-                    why => self.recall(own, part, why.as_deref().unwrap_or("The vgroup was split")).await,
+                    None if !part.steps.is_empty() => self.reroute_after_split(own, part).await,
+                    why => self.resolve_after_split(own, part, why.as_deref().unwrap_or("The vgroup was split")).await,
                 };
             }
-            if Instant::now() > deadline || self.context.running().is_err() {
+            if Instant::now() > deadline || self.context.check_running().is_err() {
                 break;
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
         match doubt {
-            Some(why) => Err(unknown(vgroup, &why)),
+            Some(why) => Err(outcome_unknown(vgroup, &why)),
             None => {
-                self.context.running()?;
-                Err(self.no_leader(vgroup).await)
+                self.context.check_running()?;
+                Err(self.no_leader_error(vgroup).await)
             }
         }
     }
 
     /// Waits for the split of `old` to end, and then writes an entry batch to the vgroups that cover its hash range.
     /// `old` must have certainly not applied the batch, and never will.
-    async fn redirect(&self, old: &Vgroup, part: Part) -> Result<Effect> {
-        let waiting = Waiting::new(self, old);
-        let catalog = self.split_over(old.id, part.epoch).await?;
+    async fn reroute_after_split(&self, old: &Vgroup, part: EntryBatch) -> Result<Effect> {
+        let waiting = SplitWaitGuard::new(self, old);
+        let catalog = self.wait_for_split(old.id, part.epoch).await?;
         drop(waiting);
-        let shares = split_again(&catalog, old, &part)?.into_iter().collect();
-        Outcome { shares: Box::pin(self.write_shares(&catalog, part.database, shares)).await }.total()
+        let shares = reroute_batch(&catalog, old, &part)?.into_iter().collect();
+        Outcome { shards: Box::pin(self.write_shard_batches(&catalog, part.database, shares)).await }.total()
     }
 
     /// Waits until the split of a vgroup in `epoch` has finished or was aborted, and returns the catalog.
-    async fn split_over(&self, vgroup: VgroupId, epoch: u64) -> Result<Arc<Catalog>> {
-        let deadline = Instant::now() + SPLIT_MAX;
+    async fn wait_for_split(&self, vgroup: VgroupId, epoch: u64) -> Result<Arc<Catalog>> {
+        let deadline = Instant::now() + SPLIT_TIMEOUT;
         loop {
             let catalog = self.context.catalog();
             if catalog.vgroups.get(&vgroup).is_none_or(|now| now.epoch > epoch) {
                 return Ok(catalog);
             }
-            self.context.running()?;
+            self.context.check_running()?;
             if Instant::now() > deadline {
                 return Err(error!(CannotConnectNow, "timed out writing to vgroup {}, which is being split", vgroup.0)
                     .with_hint("Check the split with SHOW TRANSACTIONS, or cancel it with KILL TRANSACTION"));
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
     /// Determines the outcome of an entry batch that `old` may have applied before it was split. The new vgroups
     /// inherit its record of applied writes.
-    async fn recall(&self, old: &Vgroup, part: Part, why: &str) -> Result<Effect> {
+    async fn resolve_after_split(&self, old: &Vgroup, part: EntryBatch, why: &str) -> Result<Effect> {
         let catalog = self.context.catalog();
         let heir = catalog.vgroups.values().find(|of| of.database == old.database && of.hash_begin == old.hash_begin);
-        let Some(heir) = heir else { return Err(unknown(old.id, why)) };
-        let nothing = Part { epoch: heir.epoch, steps: Vec::new(), ..part.clone() };
-        match Box::pin(self.finish(heir, nothing, None)).await? {
+        let Some(heir) = heir else { return Err(outcome_unknown(old.id, why)) };
+        let nothing = EntryBatch { epoch: heir.epoch, steps: Vec::new(), ..part.clone() };
+        match Box::pin(self.write_with_retry(heir, nothing, None)).await? {
             // The new vgroup has no record of the batch, so it was never applied.
-            effect if effect == Effect::default() => self.redirect(old, part).await,
+            effect if effect == Effect::default() => self.reroute_after_split(old, part).await,
             effect => Ok(effect),
         }
     }
 
     /// Makes one attempt to write an entry batch, on the local replica or on a remote leader.
-    async fn attempt(&self, vgroup: VgroupId, part: &Part, tried: usize, deadline: Instant) -> Attempt {
-        if let Some(proposed) = self.propose_here(vgroup, part).await {
-            return pending(proposed, deadline).await;
+    async fn attempt_write(&self, vgroup: VgroupId, part: &EntryBatch, tried: usize, deadline: Instant) -> Attempt {
+        if let Some(proposed) = self.propose_locally(vgroup, part).await {
+            return await_proposal(proposed, deadline).await;
         }
         let Some(member) = self.leader_of(vgroup, tried).filter(|member| member.dnode != self.context.dnode()) else {
-            return Attempt::NotLed;
+            return Attempt::NoLeader;
         };
         let request = Request::Write { vgroup, share: part.encode() };
         let asked = self.context.world.network.call(&member.endpoint, request);
-        match self.while_leading(vgroup, &member, asked).await {
-            Ok(Response::Written(Written::Applied(applied))) => Attempt::Applied(applied),
-            Ok(Response::Written(Written::Refused(refusal))) => Attempt::Refused(refusal.into()),
-            Ok(Response::Written(Written::Unknown(why))) => Attempt::Unknown(why),
-            Ok(Response::NotLeader(_)) => Attempt::NotLed,
+        match self.await_while_leader(vgroup, &member, asked).await {
+            Ok(Response::Written(WriteOutcome::Applied(applied))) => Attempt::Applied(applied),
+            Ok(Response::Written(WriteOutcome::Refused(refusal))) => Attempt::Rejected(refusal.into()),
+            Ok(Response::Written(WriteOutcome::Unknown(why))) => Attempt::Unknown(why),
+            Ok(Response::NotLeader(_)) => Attempt::NoLeader,
             // The dnode is shutting down or still starting, so another one will become the leader.
-            Ok(Response::Failed(refusal)) if refusal.moves_on() || refusal.disowns() => Attempt::NotLed,
-            Ok(Response::Failed(refusal)) => Attempt::Refused(refusal.into()),
+            Ok(Response::Failed(refusal)) if refusal.can_retry_elsewhere() || refusal.is_caller_removed() => {
+                Attempt::NoLeader
+            }
+            Ok(Response::Failed(refusal)) => Attempt::Rejected(refusal.into()),
             Ok(other) => Attempt::Unknown(format!("unexpected response from {}: {other:?}", member.endpoint)),
             Err(unreachable) if unreachable.sent => Attempt::Unknown(unreachable.to_string()),
-            Err(_) => Attempt::NotLed,
+            Err(_) => Attempt::NoLeader,
         }
     }
 
     /// Returns the retention cutoff of each time-series relation from which `part` deletes a range. Queries do not see
     /// older keys.
-    pub(crate) fn keep_floors(&self, part: &Part) -> BTreeMap<Suid, i64> {
+    pub(crate) fn retention_cutoffs(&self, part: &EntryBatch) -> BTreeMap<Suid, i64> {
         let floors = part.steps.iter().filter_map(|step| {
             let Operation::DeleteRange { suid, .. } = step.operation else { return None };
             let catalog = self.context.catalog();
             let database = catalog.database_by_id(part.database)?;
             let is_series = database.relations.get_by_suid(suid).is_some_and(|relation| relation.is_time_series());
             is_series.then(|| {
-                (suid, catalog.keep_floor(database, suid, self.context.world.clock.now_ms() - self.clock.ahead_ms()))
+                (
+                    suid,
+                    catalog.retention_cutoff(database, suid, self.context.world.clock.now_ms() - self.clock.ahead_ms()),
+                )
             })
         });
         floors.collect()
@@ -298,20 +311,20 @@ impl Router {
 }
 
 /// Waits for the outcome of a proposal to a local replica.
-async fn pending(proposed: Proposed, deadline: Instant) -> Attempt {
+async fn await_proposal(proposed: LocalProposal, deadline: Instant) -> Attempt {
     match proposed {
-        Ok((replica, pending)) => match replica.group.answer_to(pending, deadline).await {
-            Ok((_, answer)) => applied(answer).map_or_else(Attempt::Refused, Attempt::Applied),
-            Err(Lost::NotLeader(_)) => Attempt::NotLed,
-            Err(Lost::Unknown(why) | Lost::Stopped(why)) => Attempt::Unknown(why),
+        Ok((replica, pending)) => match replica.group.await_proposal(pending, deadline).await {
+            Ok((_, answer)) => into_applied(answer).map_or_else(Attempt::Rejected, Attempt::Applied),
+            Err(ProposeError::NotLeader(_)) => Attempt::NoLeader,
+            Err(ProposeError::Unknown(why) | ProposeError::Stopped(why)) => Attempt::Unknown(why),
         },
-        Err(NotWritten::Refused(error)) => Attempt::Refused(error),
-        Err(NotWritten::Lost(Lost::Unknown(why))) => Attempt::Unknown(why),
-        Err(NotWritten::Lost(_)) => Attempt::NotLed,
+        Err(ReplicaError::Rejected(error)) => Attempt::Rejected(error),
+        Err(ReplicaError::Unavailable(ProposeError::Unknown(why))) => Attempt::Unknown(why),
+        Err(ReplicaError::Unavailable(_)) => Attempt::NoLeader,
     }
 }
 
-fn add(total: &mut Effect, effect: Effect) {
+fn add_effect(total: &mut Effect, effect: Effect) {
     total.written += effect.written;
     total.deleted += effect.deleted;
     total.created += effect.created;
@@ -319,19 +332,19 @@ fn add(total: &mut Effect, effect: Effect) {
 }
 
 /// Returns the 40003 error for a write whose outcome is unknown, which the client must check.
-fn unknown(vgroup: VgroupId, why: &str) -> Error {
+fn outcome_unknown(vgroup: VgroupId, why: &str) -> Error {
     error!(StatementCompletionUnknown, "it is not known whether vgroup {} applied the write", vgroup.0)
         .with_detail(why.to_owned())
         .with_hint("Check whether the rows were written, or retry the write: rows with the same key replace each other")
 }
 
-fn rejected(vgroup: VgroupId, rejection: Rejection) -> Error {
+fn rejection_error(vgroup: VgroupId, rejection: Rejection) -> Error {
     match rejection {
         Rejection::Stale => error!(UndefinedTable, "a target table was dropped during the write"),
-        Rejection::WrongVgroup => gone(vgroup),
+        Rejection::WrongVgroup => vgroup_gone_error(vgroup),
         Rejection::TableExists(name) => error!(DuplicateTable, "table \"{name}\" already exists"),
         Rejection::OtherRelation(name) => error!(DuplicateTable, "table \"{name}\" exists in another super table"),
         Rejection::NoTable(name) => error!(UndefinedTable, "table \"{name}\" does not exist"),
-        Rejection::Forgotten => unknown(vgroup, "The write is too old: its outcome is no longer recorded"),
+        Rejection::Forgotten => outcome_unknown(vgroup, "The write is too old: its outcome is no longer recorded"),
     }
 }

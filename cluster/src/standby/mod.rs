@@ -13,66 +13,69 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use archive::{Archive, Choice, Cut, Found, Manifest, Route, Saved, choose, time};
+use archive::{
+    Archive, ArchiveSegment, BackupCriteria, DatabaseBackup, ListedBackup, Manifest, RestorePlan, choose_base_backups,
+    format_time_ms,
+};
 use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt};
 use model::archival::ArchivalChange;
 use model::catalog::{Database, User};
 use model::presets::SavedPresets;
-use model::recovery::{Followed, Link, RecoveryChange, Standby};
+use model::recovery::{RecoveryChange, ReplayState, Standby, TimelinePosition};
 use model::{Catalog, DatabaseId, Result, SqlState, error, fail};
 use tokio::time::{Instant, timeout};
 
 use crate::catalog::ROOT;
-use crate::catalog::recovery::{INTERVAL_S, restores, standby};
+use crate::catalog::recovery::{DEFAULT_ARCHIVE_INTERVAL_S, restores, standby};
 use crate::context::DnodeContext;
 use crate::local_storage::LocalStorage;
 use crate::object_stores::ObjectStores;
-use crate::peers::recovery::Task;
+use crate::peers::recovery::RecoveryTask;
 use crate::restore;
-use crate::restore::{RestoreService, is_worth, proposal};
+use crate::restore::{RestoreService, restore_change, should_restore};
 use crate::routing::Router;
 use crate::tasks::TaskClient;
 use crate::vnodes::VnodeManager;
-use crate::wal_archive::{LATE_MS, WalArchiver};
-use successor::{check_heir, check_no_successor, find_heir};
+use crate::wal_archive::{LAG_TOLERANCE_MS, WalArchiver};
+use successor::{check_new_owner, check_no_successor, find_new_owner};
 
 /// The maximum number of segments that are replayed in one step.
-const CUTS_MAX: usize = 64;
+const SEGMENTS_PER_STEP_MAX: usize = 64;
 
 /// The delay before a failed restore is started again.
-const RESTORE_AGAIN: Duration = Duration::from_secs(30);
+const RESTORE_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// The state that a standby keeps between two steps.
 #[derive(Default)]
-pub(crate) struct Follower {
-    backups: Vec<Found>,
+pub(crate) struct StandbyCache {
+    backups: Vec<ListedBackup>,
     /// The transaction of each database's last restore, and the time at which it was last seen running.
     restores: BTreeMap<String, (u64, Instant)>,
     /// The timelines that end with a DROP DATABASE.
     dropped: BTreeSet<u64>,
     /// The last segment that was replayed for each database.
-    last_cuts: BTreeMap<DatabaseId, LastCut>,
+    last_segments: BTreeMap<DatabaseId, ReplayedSegment>,
 }
 
 /// The fields of a segment that determine whether and when the next one is due.
 #[derive(Clone, Copy)]
-struct LastCut {
+struct ReplayedSegment {
     number: u64,
     ended: bool,
     interval_s: u32,
 }
 
-impl From<&Cut> for LastCut {
-    fn from(cut: &Cut) -> Self {
-        let interval_s = if cut.interval_s == 0 { INTERVAL_S } else { cut.interval_s };
+impl From<&ArchiveSegment> for ReplayedSegment {
+    fn from(cut: &ArchiveSegment) -> Self {
+        let interval_s = if cut.interval_s == 0 { DEFAULT_ARCHIVE_INTERVAL_S } else { cut.interval_s };
         Self { number: cut.number, ended: cut.ended, interval_s }
     }
 }
 
 /// Keeps a standby cluster up to date with its source's WAL archive.
 pub(crate) struct StandbyFollower {
-    pub(crate) follower: tokio::sync::Mutex<Follower>,
+    pub(crate) follower: tokio::sync::Mutex<StandbyCache>,
     pub(crate) restores: Arc<RestoreService>,
     pub(crate) archiver: Arc<WalArchiver>,
     pub(crate) stores: Arc<ObjectStores>,
@@ -86,51 +89,59 @@ pub(crate) struct StandbyFollower {
 impl StandbyFollower {
     /// Makes the standby follow its source, one step at a time, until the job is cancelled. Reports a step that takes
     /// too long.
-    pub(crate) async fn keep_following(&self) {
+    pub(crate) async fn run_standby(&self) {
         loop {
-            let (mut step, patience) = (pin!(self.follow()), self.stores.store_patience());
+            let (mut step, patience) = (pin!(self.advance_standby()), self.stores.store_timeout());
             if timeout(patience, &mut step).await.is_err() {
                 let slow = format!("replaying the next archive segments is taking more than {} s", patience.as_secs());
                 // The step reports its own failure.
-                let _ = tokio::join!(self.report_troubles(vec![slow]), step);
+                let _ = tokio::join!(self.record_standby_problems(vec![slow]), step);
             }
-            tokio::time::sleep(self.context.tick()).await;
+            tokio::time::sleep(self.context.job_interval()).await;
         }
     }
 
     /// Advances every database of the standby by one step. Returns whether they have everything that was in the object
     /// store at the time of the call.
-    pub(crate) async fn follow(&self) -> Result<bool> {
+    pub(crate) async fn advance_standby(&self) -> Result<bool> {
         let (mut follower, mut troubles) = (self.follower.lock().await, Vec::new());
-        let outcome = self.take_step(&mut follower, &mut troubles).await;
+        let outcome = self.run_standby_step(&mut follower, &mut troubles).await;
         if let Some(error) = outcome.as_ref().err().map(ToString::to_string)
             && !troubles.iter().any(|known| known.ends_with(&error))
         {
             troubles.insert(0, error);
         }
-        self.report_troubles(troubles).await;
+        self.record_standby_problems(troubles).await;
         outcome
     }
 
-    async fn take_step(&self, follower: &mut Follower, troubles: &mut Vec<String>) -> Result<bool> {
-        let Follower { backups, restores, dropped, last_cuts } = follower;
+    async fn run_standby_step(&self, follower: &mut StandbyCache, troubles: &mut Vec<String>) -> Result<bool> {
+        let StandbyCache { backups, restores, dropped, last_segments: last_cuts } = follower;
         let catalog = self.router.refresh().await?;
-        let standby = catalog.recovery.standby.as_ref().ok_or_else(standby::none)?;
-        let archive = self.stores.archive(&standby.options.url)?;
+        let standby = catalog.recovery.standby.as_ref().ok_or_else(standby::not_standby_error)?;
+        let archive = self.stores.open_store(&standby.options.url)?;
         // Look for a new owner before listing the backups. A takeover is complete only once the new owner has its base
         // backups.
-        let heir = find_heir(&archive, standby).await;
-        *backups = archive.backups(std::mem::take(backups)).await?;
+        let heir = find_new_owner(&archive, standby).await;
+        *backups = archive.list_backups(std::mem::take(backups)).await?;
         last_cuts.retain(|id, _| catalog.database_by_id(*id).is_some());
-        let mut step =
-            Step { service: self, catalog: &catalog, standby, archive, restores, dropped, last_cuts, troubles };
+        let mut step = StandbyStep {
+            service: self,
+            catalog: &catalog,
+            standby,
+            archive,
+            restores,
+            dropped,
+            last_segments: last_cuts,
+            problems: troubles,
+        };
         match (step.run(backups).await, heir?) {
             (Ok(false), _) => Ok(false),
             // The standby has everything from the old source, or the object store no longer has it.
             (_, Some(heir)) => {
-                check_heir(&self.context.catalog(), backups, heir)?;
+                check_new_owner(&self.context.catalog(), backups, heir)?;
                 tracing::info!("the standby follows cluster {heir:016x}, which has taken over from its source");
-                self.router.record(ArchivalChange::FollowHeir(heir).into()).await.map(|_| false)
+                self.router.apply_recovery_change(ArchivalChange::FollowSuccessor(heir).into()).await.map(|_| false)
             }
             (outcome, None) => {
                 outcome.and_then(|_| check_no_successor(&self.context.catalog(), backups)).map(|()| true)
@@ -138,24 +149,25 @@ impl StandbyFollower {
         }
     }
 
-    async fn report_troubles(&self, troubles: Vec<String>) {
+    async fn record_standby_problems(&self, troubles: Vec<String>) {
         let trouble = (!troubles.is_empty()).then(|| troubles.join("; "));
-        if self.context.catalog().recovery.standby.as_ref().is_some_and(|own| own.trouble != trouble) {
+        if self.context.catalog().recovery.standby.as_ref().is_some_and(|own| own.error != trouble) {
             // If this fails, it is recorded after the next step.
-            let _ = self.router.record(RecoveryChange::Trouble(trouble)).await;
+            let _ = self.router.apply_recovery_change(RecoveryChange::StandbyError(trouble)).await;
         }
     }
 
-    pub(crate) async fn promote(&self, force: bool) -> Result<Vec<String>> {
+    pub(crate) async fn promote_standby(&self, force: bool) -> Result<Vec<String>> {
         let mut catalog = self.router.refresh().await?;
         if catalog.is_standby() && !force {
             let way_out = "The object store may have newer data. Use PROMOTE STANDBY FORCE to promote without it";
-            catalog = self.restores.catch_up().await.map_err(|error| error.with_hint(way_out))?;
+            catalog = self.restores.catch_up_standby().await.map_err(|error| error.with_hint(way_out))?;
         }
-        let Standby { databases: followed, trouble, .. } =
-            catalog.recovery.standby.as_ref().ok_or_else(standby::none)?;
-        self.router.record(RecoveryChange::Promote).await?;
-        let notes = followed.iter().map(|(name, own)| format!("database \"{name}\" as of {}", time(own.until_ms)));
+        let Standby { databases: followed, error: trouble, .. } =
+            catalog.recovery.standby.as_ref().ok_or_else(standby::not_standby_error)?;
+        self.router.apply_recovery_change(RecoveryChange::Promote).await?;
+        let notes =
+            followed.iter().map(|(name, own)| format!("database \"{name}\" as of {}", format_time_ms(own.until_ms)));
         let missing =
             restores(&catalog).map(|(_, of)| &of.slice.database.name).filter(|name| !followed.contains_key(*name));
         let notes =
@@ -163,7 +175,7 @@ impl StandbyFollower {
         let mut notes: Vec<String> = notes.collect();
         notes.extend(trouble.iter().map(|why| format!("the standby may lack writes of its source: {why}")));
         notes.extend(
-            self.archiver.protection_notes(&catalog.databases.values().map(|own| own.id).collect::<Vec<_>>()).await,
+            self.archiver.protection_notices(&catalog.databases.values().map(|own| own.id).collect::<Vec<_>>()).await,
         );
         if catalog.backup_schedules.is_empty() {
             notes
@@ -175,100 +187,109 @@ impl StandbyFollower {
 }
 
 /// One step of a standby, in which each database is restored or replays its new segments.
-struct Step<'a> {
+struct StandbyStep<'a> {
     service: &'a StandbyFollower,
     catalog: &'a Catalog,
     standby: &'a Standby,
     archive: Archive,
     restores: &'a mut BTreeMap<String, (u64, Instant)>,
     dropped: &'a mut BTreeSet<u64>,
-    last_cuts: &'a mut BTreeMap<DatabaseId, LastCut>,
+    last_segments: &'a mut BTreeMap<DatabaseId, ReplayedSegment>,
     /// The reasons why databases are stuck or lagging. Only errors prevent a promotion.
-    troubles: &'a mut Vec<String>,
+    problems: &'a mut Vec<String>,
 }
 
-impl Step<'_> {
+impl StandbyStep<'_> {
     /// Advances all databases, and returns whether each has everything that the source has archived. A stuck database
     /// does not delay the others.
-    async fn run(&mut self, backups: &[Found]) -> Result<bool> {
+    async fn run(&mut self, backups: &[ListedBackup]) -> Result<bool> {
         let standby = self.standby;
         if backups.is_empty() {
             fail!(IoError, "the standby's object store {} is missing or empty", standby.options.url);
         }
-        let bases = choose(backups, Choice { cluster: Some(standby.cluster), ..Choice::default() })?;
+        let bases = choose_base_backups(
+            backups,
+            BackupCriteria { cluster: Some(standby.cluster), ..BackupCriteria::default() },
+        )?;
         let mut outcomes = Vec::new();
         for (manifest, base) in &bases {
-            outcomes.push((base.name(), self.database(manifest, base).await));
+            outcomes.push((base.name(), self.sync_database(manifest, base).await));
         }
-        self.drop_missing(&bases).await?;
+        self.drop_missing_databases(&bases).await?;
         for (name, followed) in &standby.databases {
             if bases.iter().all(|(_, base)| base.name() != name) {
-                outcomes.push((name, self.advance_without_base(name, followed).await));
+                outcomes.push((name, self.replay_without_base_backup(name, followed).await));
             }
         }
         let failed = outcomes.iter().filter_map(|(name, outcome)| Some((name, outcome.as_ref().err()?)));
-        self.troubles.extend(failed.map(|(name, error)| format!("database \"{name}\": {error}")));
-        self.note_lags();
+        self.problems.extend(failed.map(|(name, error)| format!("database \"{name}\": {error}")));
+        self.report_lags();
         outcomes.into_iter().try_fold(true, |all, (_, current)| Ok(current? && all))
     }
 
     /// Reports the databases whose WAL archive has ended, and those that lag by much more than their archive interval.
-    fn note_lags(&mut self) {
-        let (catalog, now_ms) = (self.service.context.catalog(), self.service.context.time_ms());
+    fn report_lags(&mut self) {
+        let (catalog, now_ms) = (self.service.context.catalog(), self.service.context.wall_clock_ms());
         for (name, followed) in catalog.recovery.standby.iter().flat_map(|standby| &standby.databases) {
             let Some(own) = catalog.database(name).filter(|_| followed.link.is_some()) else { continue };
-            let (last, until) = (self.last_cuts.get(&own.id), time(followed.until_ms));
-            let interval_ms = i64::from(last.map_or(INTERVAL_S, |last| last.interval_s)) * 1_000;
+            let (last, until) = (self.last_segments.get(&own.id), format_time_ms(followed.until_ms));
+            let interval_ms = i64::from(last.map_or(DEFAULT_ARCHIVE_INTERVAL_S, |last| last.interval_s)) * 1_000;
             if last.is_some_and(|last| last.ended) {
-                self.troubles.push(format!("the source ended the archive of database \"{name}\" at {until}"));
-            } else if followed.lag_ms(now_ms) > interval_ms + LATE_MS {
-                self.troubles
+                self.problems.push(format!("the source ended the archive of database \"{name}\" at {until}"));
+            } else if followed.lag_ms(now_ms) > interval_ms + LAG_TOLERANCE_MS {
+                self.problems
                     .push(format!("database \"{name}\" has received nothing newer than {until} from the source"));
             }
         }
     }
 
     /// Advances a database whose base backups are no longer in the object store. New segments may still arrive for it.
-    async fn advance_without_base(&mut self, name: &str, followed: &Followed) -> Result<bool> {
+    async fn replay_without_base_backup(&mut self, name: &str, followed: &ReplayState) -> Result<bool> {
         let catalog = self.service.context.catalog();
         let Some((own, link)) = catalog.database(name).zip(followed.link) else { return Ok(true) };
-        let current = self.advance(own, followed, link).await?;
+        let current = self.replay_segments(own, followed, link).await?;
         current
             .ok_or_else(|| error!(UndefinedObject, "a vgroup was split, and there is no base backup to restore from"))
     }
 
     /// Advances the time up to which a standby database is current, if the source has recorded that it stayed idle
     /// after the last replayed segment.
-    async fn take_idle_time(&mut self, database: DatabaseId, followed: &Followed, link: Link) -> Result<()> {
-        if self.last_cuts.get(&database).is_none_or(|last| last.number != link.cut) {
-            self.last_cuts.insert(database, LastCut::from(&self.archive.cut(link.timeline, link.cut).await?));
+    async fn apply_idle_time(
+        &mut self,
+        database: DatabaseId,
+        followed: &ReplayState,
+        link: TimelinePosition,
+    ) -> Result<()> {
+        if self.last_segments.get(&database).is_none_or(|last| last.number != link.cut) {
+            self.last_segments
+                .insert(database, ReplayedSegment::from(&self.archive.read_segment(link.timeline, link.cut).await?));
         }
         let idle_ms = self.archive.idle_until(link.timeline, link.cut).await?;
         if let Some(until_ms) = idle_ms.filter(|idle_ms| *idle_ms > followed.until_ms) {
             self.service
                 .router
-                .record(RecoveryChange::Followed { database, cut: link.cut, until_ms, dropped: false })
+                .apply_recovery_change(RecoveryChange::Replayed { database, cut: link.cut, until_ms, dropped: false })
                 .await?;
         }
         Ok(())
     }
 
     /// Restores or advances the database whose newest base backup is `base`. Returns whether it is caught up.
-    async fn database(&mut self, manifest: &Manifest, base: &Saved) -> Result<bool> {
+    async fn sync_database(&mut self, manifest: &Manifest, base: &DatabaseBackup) -> Result<bool> {
         let name = base.name();
         if let Some((id, _)) = restores(self.catalog).find(|(_, restore)| restore.slice.database.name == name) {
             self.restores.insert(name.to_owned(), (id, Instant::now()));
             return Ok(false);
         }
-        self.take_users(manifest.users.as_ref(), &base.presets, manifest.moment.ended_ms).await?;
+        self.sync_users(manifest.users.as_ref(), &base.presets, manifest.moment.ended_ms).await?;
         let Some((followed, own)) = self.standby.databases.get(name).zip(self.catalog.database(name)) else {
-            return if is_worth(base) { self.restore(manifest, base).await } else { Ok(true) };
+            return if should_restore(base) { self.start_restore(manifest, base).await } else { Ok(true) };
         };
         match followed.link.zip(base.link).filter(|(own, newest)| own.timeline == newest.timeline) {
-            Some((link, newest)) => match self.advance(own, followed, link).await {
+            Some((link, newest)) => match self.replay_segments(own, followed, link).await {
                 Ok(Some(current)) => return Ok(current),
                 #[cfg(test)]
-                Ok(None) if crate::tests::simulation::rules::Rule::StandbysOutliveSplits.is_broken() => {
+                Ok(None) if crate::tests::simulation::rules::SafetyRule::StandbysSurviveSplits.is_broken() => {
                     return Ok(true);
                 }
                 Ok(None) => {}
@@ -278,46 +299,52 @@ impl Step<'_> {
             None if followed.backup == manifest.id => return Ok(true),
             None => {}
         }
-        self.restore(manifest, base).await
+        self.start_restore(manifest, base).await
     }
 
     /// Replays the next segments of a database. Returns whether those were all, or `None` if they contain a vgroup
     /// split.
-    async fn advance(&mut self, own: &Database, followed: &Followed, link: Link) -> Result<Option<bool>> {
-        let behind = self.archive.behind(link).await?;
-        let cuts: Vec<Cut> = self.archive.cuts(link.timeline, behind.clone()).take(CUTS_MAX).try_collect().await?;
+    async fn replay_segments(
+        &mut self,
+        own: &Database,
+        followed: &ReplayState,
+        link: TimelinePosition,
+    ) -> Result<Option<bool>> {
+        let behind = self.archive.segments_after(link).await?;
+        let cuts: Vec<ArchiveSegment> =
+            self.archive.read_segments(link.timeline, behind.clone()).take(SEGMENTS_PER_STEP_MAX).try_collect().await?;
         let Some(last) = cuts.last() else {
-            return self.take_idle_time(own.id, followed, link).await.map(|()| Some(true));
+            return self.apply_idle_time(own.id, followed, link).await.map(|()| Some(true));
         };
         let (service, database) = (self.service, own.id);
         if !last.dropped {
             let mut tasks = Vec::new();
             for (&vgroup, &source) in own.vgroups.iter().zip(&followed.sources) {
                 let hash = self.catalog.vgroups[&vgroup].hash_begin;
-                let stretches: Vec<_> = cuts.iter().filter_map(|cut| cut.following(source, hash)).collect();
+                let stretches: Vec<_> = cuts.iter().filter_map(|cut| cut.range_continuing(source, hash)).collect();
                 if stretches.iter().any(|stretch| stretch.vgroup.id != source) {
                     return Ok(None);
                 }
                 let log = stretches.iter().flat_map(|stretch| stretch.log.clone()).collect();
-                tasks.push(service.tasks.assign_to_leader(vgroup, Task::Replay { vgroup, source, log }));
+                tasks.push(service.tasks.run_on_leader(vgroup, RecoveryTask::Replay { vgroup, source, log }));
             }
-            self.redefine(own, &cuts).await?;
-            let presets = restore::wanted(last.presets.database.clone(), &self.standby.options);
-            if presets != self.catalog.presets.saved(database, false).database {
-                service.router.record(RecoveryChange::DatabasePresets(database, presets)).await?;
+            self.replay_ddl(own, &cuts).await?;
+            let presets = restore::presets_to_restore(last.presets.database.clone(), &self.standby.options);
+            if presets != self.catalog.presets.for_backup(database, false).database {
+                service.router.apply_recovery_change(RecoveryChange::DatabasePresets(database, presets)).await?;
             }
             try_join_all(tasks).await?;
         }
-        self.take_users(last.users.as_ref(), &last.presets, last.moment.ended_ms).await?;
+        self.sync_users(last.users.as_ref(), &last.presets, last.moment.ended_ms).await?;
         let (cut, until_ms, dropped) = (last.number, last.moment.began_ms, last.dropped);
-        service.router.record(RecoveryChange::Followed { database, cut, until_ms, dropped }).await?;
-        self.last_cuts.insert(database, last.into());
+        service.router.apply_recovery_change(RecoveryChange::Replayed { database, cut, until_ms, dropped }).await?;
+        self.last_segments.insert(database, last.into());
         Ok(Some(cut == *behind.end()))
     }
 
     /// Applies the DDL of the given segments. This must precede their entries, so that the catalog covers all data in
     /// the vnodes whenever the standby is promoted.
-    async fn redefine(&self, own: &Database, cuts: &[Cut]) -> Result<()> {
+    async fn replay_ddl(&self, own: &Database, cuts: &[ArchiveSegment]) -> Result<()> {
         let epoch = cuts.iter().flat_map(|cut| &cut.stretches).map(|stretch| stretch.vgroup.epoch).max().unwrap_or(0);
         let numbers = cuts.last().map(|last| last.numbers.clone()).unwrap_or_default();
         let edits: Vec<_> = cuts.iter().flat_map(|cut| cut.edits.clone()).collect();
@@ -325,13 +352,18 @@ impl Step<'_> {
         for edit in edits.into_iter().map(Some).chain([None]) {
             self.service
                 .router
-                .record(RecoveryChange::Redefine { database: own.id, edit, numbers: numbers.clone(), epoch })
+                .apply_recovery_change(RecoveryChange::ReplayMetadata {
+                    database: own.id,
+                    edit,
+                    numbers: numbers.clone(),
+                    epoch,
+                })
                 .await?;
         }
         Ok(())
     }
 
-    async fn take_users(&self, users: Option<&Vec<User>>, presets: &SavedPresets, time_ms: i64) -> Result<()> {
+    async fn sync_users(&self, users: Option<&Vec<User>>, presets: &SavedPresets, time_ms: i64) -> Result<()> {
         let other = |user: &&User| user.name != ROOT;
         let names = users.into_iter().flatten().filter(other).map(|user| &user.name);
         let changed = names.filter(|name| presets.users.get(*name) != self.catalog.presets.users.get(*name));
@@ -345,9 +377,9 @@ impl Step<'_> {
         };
         let newest_ms = self.standby.databases.values().map(|of| of.until_ms).fold(self.standby.users_ms + 1, i64::max);
         if let Some(users) = users.filter(differ).filter(|_| time_ms >= newest_ms) {
-            self.service.router.record(RecoveryChange::Users(users.clone(), time_ms)).await?;
+            self.service.router.apply_recovery_change(RecoveryChange::Users(users.clone(), time_ms)).await?;
             if !changed.is_empty() {
-                self.service.router.record(RecoveryChange::UserPresets(changed)).await?;
+                self.service.router.apply_recovery_change(RecoveryChange::UserPresets(changed)).await?;
             }
         }
         Ok(())
@@ -355,34 +387,37 @@ impl Step<'_> {
 
     /// Starts restoring a database up to its last segment. Returns `true` if no restore is needed because the source
     /// dropped it.
-    async fn restore(&mut self, manifest: &Manifest, base: &Saved) -> Result<bool> {
+    async fn start_restore(&mut self, manifest: &Manifest, base: &DatabaseBackup) -> Result<bool> {
         let timeline = base.link.map(|link| link.timeline);
         if timeline.is_some_and(|timeline| self.dropped.contains(&timeline)) {
             return Ok(true);
         }
-        let lately = self.restores.get(base.name()).filter(|(_, seen)| seen.elapsed() < RESTORE_AGAIN);
+        let lately = self.restores.get(base.name()).filter(|(_, seen)| seen.elapsed() < RESTORE_RETRY_DELAY);
         lately.and_then(|(id, _)| self.catalog.recovery.outcome(*id)).transpose()?;
-        let mut route = Route::new(manifest, base, None);
-        self.archive.extend(&mut route).await?;
+        let mut route = RestorePlan::new(manifest, base, None);
+        self.archive.extend_plan(&mut route).await?;
         if route.is_dropped() {
             self.drop_database(base.name()).await?;
             self.dropped.extend(timeline);
             return Ok(true);
         }
-        self.take_users(route.users(), &route.presets(), route.reached_ms()).await?;
-        let id =
-            self.service.router.begin_transaction(proposal(&route, base.name(), &self.standby.options, true)?).await?;
+        self.sync_users(route.users(), &route.presets(), route.reached_ms()).await?;
+        let id = self
+            .service
+            .router
+            .begin_transaction(restore_change(&route, base.name(), &self.standby.options, true)?)
+            .await?;
         self.restores.insert(base.name().to_owned(), (id, Instant::now()));
         Ok(false)
     }
 
     /// Drops databases that are missing from a later backup of the whole cluster, and renamed databases once they exist
     /// under their new name.
-    async fn drop_missing(&self, bases: &[(&Manifest, &Saved)]) -> Result<()> {
+    async fn drop_missing_databases(&self, bases: &[(&Manifest, &DatabaseBackup)]) -> Result<()> {
         let whole_ms = bases.iter().filter(|(of, _)| of.whole).map(|(of, _)| of.moment.began_ms).max();
         for (name, followed) in &self.standby.databases {
-            let timeline = |of: &Followed| of.link.map(|link| link.timeline);
-            let is_same = |other: &Followed| {
+            let timeline = |of: &ReplayState| of.link.map(|link| link.timeline);
+            let is_same = |other: &ReplayState| {
                 timeline(other) == timeline(followed) && (other.link.is_some() || other.sources == followed.sources)
             };
             let is_renamed = bases.iter().any(|(_, base)| self.standby.databases.get(base.name()).is_some_and(is_same));
@@ -397,7 +432,7 @@ impl Step<'_> {
         let Some(own) = self.catalog.database(name) else { return Ok(()) };
         self.service
             .router
-            .record(RecoveryChange::Followed { database: own.id, cut: 0, until_ms: 0, dropped: true })
+            .apply_recovery_change(RecoveryChange::Replayed { database: own.id, cut: 0, until_ms: 0, dropped: true })
             .await
             .map(drop)
     }

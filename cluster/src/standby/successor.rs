@@ -4,32 +4,33 @@
 //! successor, such as a restored cluster or another promoted standby, may be running alongside the source. The standby
 //! is then stuck until an operator decides.
 
-use archive::{Archive, Choice, Found, Manifest, choose, time};
+use archive::{Archive, BackupCriteria, ListedBackup, Manifest, choose_base_backups, format_time_ms};
 use model::catalog::Database;
 use model::recovery::Standby;
-use model::{Catalog, Result, fail, level};
+use model::{Catalog, Result, fail, feature_level};
 
-use crate::catalog::recovery::is_untouched;
+use crate::catalog::recovery::is_empty_initial_database;
 
 /// Returns the cluster that has completed a takeover of the remote WAL of the standby's source, if there is one.
-pub(super) async fn find_heir(archive: &Archive, standby: &Standby) -> Result<Option<u64>> {
-    let owners = archive.owners().await?;
+pub(super) async fn find_new_owner(archive: &Archive, standby: &Standby) -> Result<Option<u64>> {
+    let owners = archive.list_owners().await?;
     let was_owner = owners.iter().any(|owner| owner.source == standby.cluster);
     Ok(owners.last().map(|last| last.source).filter(|source| was_owner && *source != standby.cluster))
 }
 
 /// Checks that the standby can follow the new owner `heir`. It must have all of the standby's databases, because table
 /// ids from two clusters would collide.
-pub(super) fn check_heir(catalog: &Catalog, backups: &[Found], heir: u64) -> Result<()> {
+pub(super) fn check_new_owner(catalog: &Catalog, backups: &[ListedBackup], heir: u64) -> Result<()> {
     let taken_over = format!("cluster {heir:016x} has taken over the remote WAL of the source");
-    if catalog.level < level::FINAL_CUTS {
+    if catalog.level < feature_level::FINAL_SEGMENTS {
         fail!(
             ObjectNotInPrerequisiteState,
             "{taken_over}, but some dnodes of this standby need an upgrade to follow it"
         );
     }
-    let bases = choose(backups, Choice { cluster: Some(heir), ..Choice::default() })?;
-    let is_missing = |own: &&Database| !is_untouched(own) && bases.iter().all(|(_, base)| base.name() != own.name);
+    let bases = choose_base_backups(backups, BackupCriteria { cluster: Some(heir), ..BackupCriteria::default() })?;
+    let is_missing =
+        |own: &&Database| !is_empty_initial_database(own) && bases.iter().all(|(_, base)| base.name() != own.name);
     if let Some(Database { name, .. }) = catalog.databases.values().map(|own| &**own).find(is_missing) {
         fail!(
             ObjectNotInPrerequisiteState,
@@ -41,11 +42,11 @@ pub(super) fn check_heir(catalog: &Catalog, backups: &[Found], heir: u64) -> Res
 }
 
 /// Fails if another cluster has backed up one of the standby's databases after the last time replayed from the source.
-pub(super) fn check_no_successor(catalog: &Catalog, backups: &[Found]) -> Result<()> {
+pub(super) fn check_no_successor(catalog: &Catalog, backups: &[ListedBackup]) -> Result<()> {
     let Some(standby) = &catalog.recovery.standby else { return Ok(()) };
     // Ignore the standby's own backups, which hold nothing that it lacks.
     let is_other = |manifest: &&Manifest| ![standby.cluster, catalog.cluster_id].contains(&manifest.cluster);
-    let others = || backups.iter().filter_map(Found::complete).filter(is_other);
+    let others = || backups.iter().filter_map(ListedBackup::complete).filter(is_other);
     for (name, followed) in &standby.databases {
         // A restore preserves the creation time, which distinguishes a copy from an unrelated database of the same
         // name.
@@ -61,7 +62,7 @@ pub(super) fn check_no_successor(catalog: &Catalog, backups: &[Found]) -> Result
                 "cluster {:016x} has continued database \"{name}\" in this object store after {}: \
                  set up a new standby to follow it",
                 other.cluster,
-                time(followed.until_ms)
+                format_time_ms(followed.until_ms)
             );
         }
     }

@@ -9,7 +9,7 @@ use model::moves::Alert;
 use parking_lot::Mutex;
 
 use super::StatusReporter;
-use crate::context::Wrong;
+use crate::context::AlertCondition;
 
 /// The alerts that are currently active on this dnode.
 #[derive(Default)]
@@ -18,7 +18,7 @@ pub(crate) struct Alerts(Mutex<BTreeMap<(DnodeId, &'static str), Alert>>);
 impl Alerts {
     /// Replaces the active alerts with `wrong`, and logs those that start or end. An alert that continues keeps its
     /// start time.
-    pub(super) fn set(&self, now_ms: i64, wrong: Vec<Wrong>) {
+    pub(super) fn set(&self, now_ms: i64, wrong: Vec<AlertCondition>) {
         let mut known = self.0.lock();
         let mut before = std::mem::take(&mut *known);
         for (dnode, name, message) in wrong {
@@ -44,7 +44,7 @@ impl Alerts {
 
 impl StatusReporter {
     /// Returns an alert for each unreachable dnode that vgroups are waiting for after a power loss.
-    fn missed(&self) -> Vec<Wrong> {
+    fn unsynced_alerts(&self) -> Vec<AlertCondition> {
         let mut missed: BTreeMap<DnodeId, (String, Vec<String>)> = BTreeMap::new();
         for (vgroup, members) in &self.vnodes.awaited_replicas() {
             for member in members {
@@ -74,12 +74,12 @@ impl StatusReporter {
                 () = self.clock.wait_for_comparison() => {}
             }
             let catalog = self.context.catalog();
-            let mut problems = self.peers.behind(&catalog);
-            problems.extend(self.clock.wrong_clocks());
-            problems.extend(self.missed());
-            problems.extend(self.unprotected(&catalog));
-            problems.extend(self.replication.unreplicated(&catalog));
-            self.alerts.set(self.context.time_ms(), problems);
+            let mut problems = self.peers.feature_level_alerts(&catalog);
+            problems.extend(self.clock.clock_alerts());
+            problems.extend(self.unsynced_alerts());
+            problems.extend(self.recovery_alerts(&catalog));
+            problems.extend(self.replication.replication_alerts(&catalog));
+            self.alerts.set(self.context.wall_clock_ms(), problems);
         }
     }
 
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_lasts_keeps_its_time() {
+    fn ongoing_alert_keeps_its_start_time() {
         let alerts = Alerts::default();
         let wrong = |dnode, message: &str| (DnodeId(dnode), "clock", message.to_owned());
         let shown = || alerts.all().into_iter().map(|of| (of.time_ms, of.dnode.0, of.message)).collect::<Vec<_>>();

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::StatusReporter;
 use crate::backup::schedule;
 use crate::vgroup::Replica;
-use crate::vnodes::witnesses::named;
+use crate::vnodes::witnesses::vgroup_of_log;
 
 /// A snapshot of a dnode's health and metrics, taken from local state only.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -17,13 +17,13 @@ pub struct Gauges {
     /// The reason why the mnode group has no leader, if that has lasted several seconds.
     pub leaderless: Option<String>,
     /// The number of scans by this dnode's sessions that were served as follower reads (`max_staleness`).
-    pub near_scans: u64,
+    pub follower_scans: u64,
     /// The open vnodes of this dnode, ordered by vgroup.
     pub vnodes: Vec<VnodeGauges>,
     /// The unhealthy vnodes with the reason: they cannot be opened, have halted, or are being rebuilt from their peers.
     pub broken: BTreeMap<u32, String>,
     /// The lead of each other dnode's clock over the local clock, in milliseconds.
-    pub clocks_ahead: Vec<(u32, i64)>,
+    pub clock_offsets: Vec<(u32, i64)>,
     /// The number of restores that this dnode sees making no progress.
     pub restores_stalled: usize,
     /// The number of backup schedules whose last run failed.
@@ -77,19 +77,24 @@ impl StatusReporter {
         Gauges {
             dnode: self.context.dnode().0,
             dnodes: self.context.catalog().dnodes.len(),
-            leaderless: self.router.leaderless().map(|why| why.to_string()),
-            near_scans: self.read_indexes.follower_scans(),
+            leaderless: self.router.mnode_leader_error().map(|why| why.to_string()),
+            follower_scans: self.read_indexes.follower_scans(),
             vnodes: self.vnodes.replicas().iter().map(|replica| self.vnode_gauges(replica)).collect(),
-            broken: self.vnodes.faults().into_iter().map(|(vgroup, why)| (named(vgroup).0, why)).collect(),
-            clocks_ahead: self.clock.clocks_ahead().into_iter().map(|(dnode, ms)| (dnode.0, ms)).collect(),
+            broken: self
+                .vnodes
+                .vnode_faults()
+                .into_iter()
+                .map(|(vgroup, why)| (vgroup_of_log(vgroup).0, why))
+                .collect(),
+            clock_offsets: self.clock.peer_clock_offsets().into_iter().map(|(dnode, ms)| (dnode.0, ms)).collect(),
             restores_stalled: self.restores.stalled_restores(&self.context.catalog()).len(),
-            schedules_failing: schedule::failures(&self.context.catalog()).len(),
+            schedules_failing: schedule::schedule_failures(&self.context.catalog()).len(),
             backup_ages: self.backup_ages(),
             archive_lags: self.archive_lags(),
             failing_archives: self.failing_archives(),
             unarchived_databases: self.unarchived_databases().len(),
             standby_lags: self.standby_lags(),
-            standby_stuck: self.standby_trouble().is_some(),
+            standby_stuck: self.standby_problem().is_some(),
             replica_lags: self.sink.replica_lags(),
             failure: self.context.failure.borrow().clone(),
         }
@@ -106,7 +111,7 @@ impl StatusReporter {
             role: if status.role == "offline" { "offline" } else { group.role() },
             term: group.term(),
             applied: status.applied,
-            queue: group.last().map_or(0, |last| last.index).saturating_sub(status.applied),
+            queue: group.last_position().map_or(0, |last| last.index).saturating_sub(status.applied),
             lag: if group.is_leader() { group.lags().into_values().max().unwrap_or(0) } else { 0 },
             tables: status.tables,
             memtable_rows: status.memtable_rows,

@@ -22,7 +22,7 @@ use crate::routing::Router;
 use crate::routing::read_index::ReadIndexCache;
 use crate::vgroup::Replica;
 use crate::vnodes::VnodeManager;
-use crate::vnodes::witnesses::named;
+use crate::vnodes::witnesses::vgroup_of_log;
 use alerts::Alerts;
 
 /// Collects the status, metrics and alerts of this dnode from its services.
@@ -42,18 +42,18 @@ pub(crate) struct StatusReporter {
 
 impl StatusReporter {
     /// Returns the status of this dnode and its replicas.
-    pub(crate) fn own_status(&self) -> Status {
+    pub(crate) fn local_status(&self) -> Status {
         let dnode = self.context.dnode();
         let mut vnodes: Vec<VnodeStatus> = self.vnodes.replicas().iter().map(|own| self.vnode_status(own)).collect();
         vnodes.extend(self.vnodes.witness_status());
-        let faults = self.vnodes.faults();
+        let faults = self.vnodes.vnode_faults();
         for vnode in &mut vnodes {
             vnode.fault = faults.get(&vnode.vgroup).cloned().filter(|_| vnode.role != "arb");
         }
         for vgroup in &self.vnodes.broken_vgroups() {
             vnodes.push(VnodeStatus {
                 dnode,
-                vgroup: named(*vgroup),
+                vgroup: vgroup_of_log(*vgroup),
                 fault: faults.get(vgroup).cloned(),
                 role: "offline".to_owned(),
                 role_ms: self.context.start_ms,
@@ -78,8 +78,8 @@ impl StatusReporter {
                 reboot_ms: self.context.start_ms,
                 note: String::new(),
             }],
-            compacts: self.vnodes.compacts.status(dnode),
-            moves: self.mover.moving(),
+            compacts: self.vnodes.compactions.status(dnode),
+            moves: self.mover.move_statuses(),
         }
     }
 
@@ -95,7 +95,7 @@ impl StatusReporter {
             role_ms: replica.group.role_ms(),
             start_ms: replica.start_ms,
             restored: applied >= replica.start_index,
-            tables: count(storage::vnode::Vnode::tables),
+            tables: count(storage::vnode::Vnode::table_count),
             memtable_rows: count(storage::vnode::Vnode::memtable_rows),
             disk_bytes: count(storage::vnode::Vnode::disk_bytes),
             applied,
@@ -105,7 +105,7 @@ impl StatusReporter {
 
     /// Collects the status of all dnodes. A dnode that does not respond is reported as offline.
     pub(crate) async fn cluster_status(&self) -> Status {
-        let mut status = self.own_status();
+        let mut status = self.local_status();
         let catalog = self.context.catalog();
         let others = catalog.dnodes.values().filter(|peer| peer.id != self.context.dnode());
         let asked = others
@@ -129,7 +129,7 @@ impl StatusReporter {
             status.vnodes.extend(said.vnodes.into_iter().map(|vnode| VnodeStatus { dnode: peer.id, ..vnode.into() }));
         }
         mark_unsynced(&mut status.vnodes);
-        mark_outvoted(&mut status.vnodes, &catalog);
+        mark_leaders_without_quorum(&mut status.vnodes, &catalog);
         if !catalog.work.moves.is_empty() {
             let others = catalog.dnodes.values().filter(|peer| peer.id != self.context.dnode());
             let asked = others.map(|peer| self.context.world.network.call(&peer.endpoint, Request::Moving));
@@ -145,7 +145,7 @@ impl StatusReporter {
 
 /// Reports the leader of a vgroup without a quorum as a candidate. It still believes that it leads, but can serve
 /// neither reads nor writes.
-fn mark_outvoted(vnodes: &mut [VnodeStatus], catalog: &Catalog) {
+fn mark_leaders_without_quorum(vnodes: &mut [VnodeStatus], catalog: &Catalog) {
     for vgroup in catalog.vgroups.values() {
         let there = vnodes.iter().filter(|of| of.vgroup == vgroup.id && of.role != "offline").count();
         if 2 * there <= vgroup.replicas.len() {

@@ -2,42 +2,44 @@
 //! catalog, so every dnode can report them.
 
 use model::Catalog;
-use model::recovery::{Archiving, Health};
+use model::recovery::{ArchiveHealth, ArchiveState};
 
 use super::StatusReporter;
 use crate::backup::schedule;
-use crate::catalog::recovery::archival::unarchived;
-use crate::catalog::recovery::is_untouched;
-use crate::context::Wrong;
-use crate::wal_archive::LATE_MS;
-use crate::wal_archive::archiver::BASE_MS;
+use crate::catalog::recovery::archival::list_unarchived;
+use crate::catalog::recovery::is_empty_initial_database;
+use crate::context::AlertCondition;
+use crate::wal_archive::LAG_TOLERANCE_MS;
+use crate::wal_archive::archiver::BASE_BACKUP_INTERVAL_MS;
 
-fn archived(catalog: &Catalog) -> impl Iterator<Item = (&String, &Archiving)> {
+fn archived_databases(catalog: &Catalog) -> impl Iterator<Item = (&String, &ArchiveState)> {
     catalog.databases.iter().filter_map(|(name, database)| Some((name, catalog.recovery.archives.get(&database.id)?)))
 }
 
-fn is_remote(catalog: &Catalog, name: &str) -> bool {
-    catalog.database(name).is_some_and(|of| catalog.remote_logs.contains_key(&of.id))
+fn has_remote_wal(catalog: &Catalog, name: &str) -> bool {
+    catalog.database(name).is_some_and(|of| catalog.remote_wals.contains_key(&of.id))
 }
 
-fn trouble(own: &Archiving, now_ms: i64) -> Option<String> {
+fn describe_archive_problem(own: &ArchiveState, now_ms: i64) -> Option<String> {
     let lag_ms = own.lag_ms(now_ms);
     match (&own.health, own.bases_ms, own.gaps.last()) {
-        (Health::Failing(why), ..) => Some(format!("is failing: {why}")),
+        (ArchiveHealth::Failing(why), ..) => Some(format!("is failing: {why}")),
         (_, None, Some(gap)) => Some(format!("has a gap until its next base backup: {}", gap.reason)),
         (_, None, None) => Some("has no base backup yet".to_owned()),
-        (_, Some((_, newest_ms)), _) if now_ms - newest_ms > 2 * BASE_MS => {
+        (_, Some((_, newest_ms)), _) if now_ms - newest_ms > 2 * BASE_BACKUP_INTERVAL_MS => {
             Some("has had no new base backup for two days".to_owned())
         }
-        _ => (lag_ms > i64::from(own.interval_s) * 1_000 + LATE_MS).then(|| format!("is {} s behind", lag_ms / 1_000)),
+        _ => (lag_ms > i64::from(own.interval_s) * 1_000 + LAG_TOLERANCE_MS)
+            .then(|| format!("is {} s behind", lag_ms / 1_000)),
     }
 }
 
 impl StatusReporter {
     /// Returns the milliseconds since each database's last backup, or since its creation if it has none.
     pub(super) fn backup_ages(&self) -> Vec<(String, i64)> {
-        let (catalog, now_ms) = (self.context.catalog(), self.context.time_ms());
-        let own = catalog.databases.values().filter(|database| !is_untouched(database) && !catalog.is_standby());
+        let (catalog, now_ms) = (self.context.catalog(), self.context.wall_clock_ms());
+        let own =
+            catalog.databases.values().filter(|database| !is_empty_initial_database(database) && !catalog.is_standby());
         own.map(|of| (of.name.clone(), now_ms - catalog.recovery.backed_up.get(&of.id).unwrap_or(&of.created_ms)))
             .collect()
     }
@@ -45,60 +47,61 @@ impl StatusReporter {
     /// Returns the lag of each database's WAL archive in milliseconds.
     pub(super) fn archive_lags(&self) -> Vec<(String, i64)> {
         let catalog = self.context.catalog();
-        let lag_ms =
-            |name, own: &Archiving| if is_remote(&catalog, name) { 0 } else { own.lag_ms(self.context.time_ms()) };
-        archived(&catalog).map(|(name, own)| (name.clone(), lag_ms(name, own))).collect()
+        let lag_ms = |name, own: &ArchiveState| {
+            if has_remote_wal(&catalog, name) { 0 } else { own.lag_ms(self.context.wall_clock_ms()) }
+        };
+        archived_databases(&catalog).map(|(name, own)| (name.clone(), lag_ms(name, own))).collect()
     }
 
     /// Returns for each archived database whether its archive has an alert.
     pub(super) fn failing_archives(&self) -> Vec<(String, bool)> {
-        archived(&self.context.catalog())
-            .map(|(name, own)| (name.clone(), self.archive_trouble(own).is_some()))
+        archived_databases(&self.context.catalog())
+            .map(|(name, own)| (name.clone(), self.archive_problem(own).is_some()))
             .collect()
     }
 
     /// Returns how many milliseconds each database of a standby lags its source.
     pub(super) fn standby_lags(&self) -> Vec<(String, i64)> {
-        let (catalog, now_ms) = (self.context.catalog(), self.context.time_ms());
+        let (catalog, now_ms) = (self.context.catalog(), self.context.wall_clock_ms());
         let followed = catalog.recovery.standby.iter().flat_map(|standby| &standby.databases);
         followed.map(|(name, own)| (name.clone(), own.lag_ms(now_ms))).collect()
     }
 
     /// Returns the reason why this cluster is stuck or lagging, if it is a standby.
-    pub(super) fn standby_trouble(&self) -> Option<String> {
-        let known = self.context.catalog().recovery.standby.as_ref()?.trouble.clone();
-        self.router.leaderless().map(|why| why.to_string()).or(known)
+    pub(super) fn standby_problem(&self) -> Option<String> {
+        let known = self.context.catalog().recovery.standby.as_ref()?.error.clone();
+        self.router.mnode_leader_error().map(|why| why.to_string()).or(known)
     }
 
     /// Returns the databases without a WAL archive, if the cluster archives any other database.
     pub(super) fn unarchived_databases(&self) -> Vec<String> {
         let catalog = self.context.catalog();
         let archives = catalog.archival.cluster.is_some() || !catalog.recovery.archives.is_empty();
-        unarchived(&catalog).filter(|_| archives).map(|database| database.name.clone()).collect()
+        list_unarchived(&catalog).filter(|_| archives).map(|database| database.name.clone()).collect()
     }
 
     /// Returns the problem of a WAL archive, if it has one. A missing mnode leader counts, because it stops archiving
     /// and cannot be recorded in the catalog.
-    fn archive_trouble(&self, own: &Archiving) -> Option<String> {
+    fn archive_problem(&self, own: &ArchiveState) -> Option<String> {
         self.router
-            .leaderless()
+            .mnode_leader_error()
             .map(|why| format!("is failing: {why}"))
-            .or_else(|| trouble(own, self.context.time_ms()))
+            .or_else(|| describe_archive_problem(own, self.context.wall_clock_ms()))
     }
 
     /// Returns the alerts about object stores, backups, WAL archives, the standby, restores and backup schedules.
-    pub(super) fn unprotected(&self, catalog: &Catalog) -> Vec<Wrong> {
+    pub(super) fn recovery_alerts(&self, catalog: &Catalog) -> Vec<AlertCondition> {
         let most = self.context.settings.backup_age_max_s;
         let old = self
             .backup_ages()
             .into_iter()
             .filter(|(_, ms)| most > 0 && u64::try_from(ms / 1_000).is_ok_and(|s| s >= most));
         let old = old.map(|(name, ms)| format!("database \"{name}\" has had no backup for {} s", ms / 1_000));
-        let failing = archived(catalog).filter_map(|(name, own)| {
-            let what = if is_remote(catalog, name) { "remote WAL" } else { "WAL archive" };
-            Some(format!("the {what} of \"{name}\" {}", self.archive_trouble(own)?))
+        let failing = archived_databases(catalog).filter_map(|(name, own)| {
+            let what = if has_remote_wal(catalog, name) { "remote WAL" } else { "WAL archive" };
+            Some(format!("the {what} of \"{name}\" {}", self.archive_problem(own)?))
         });
-        let stuck = self.standby_trouble().into_iter().map(|why| format!("the standby is stuck: {why}"));
+        let stuck = self.standby_problem().into_iter().map(|why| format!("the standby is stuck: {why}"));
         let left_out =
             self.unarchived_databases().into_iter().map(|name| format!("database \"{name}\" is not archived"));
         let unusable = catalog.stores.unusable.iter().filter(|(dnode, _)| catalog.dnodes.contains_key(dnode));
@@ -112,7 +115,7 @@ impl StatusReporter {
         ];
         all.into_iter()
             .chain([("restore", self.restores.stalled_restores(catalog))])
-            .chain([("schedule", schedule::failures(catalog))])
+            .chain([("schedule", schedule::schedule_failures(catalog))])
             .filter(|(_, said)| !said.is_empty())
             .map(|(name, said)| (self.context.dnode(), name, said.join("; ")))
             .collect()

@@ -8,54 +8,62 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use archive::Moment;
+use archive::ConsistentPoint;
 use futures::future::try_join_all;
 use model::command::Position;
 use model::{Catalog, Result, VgroupId};
 
-use super::{TaskClient, unexpected};
-use crate::catalog::split::gone;
-use crate::peers::recovery::{Reach, Report, Seen, Task};
+use super::{TaskClient, unexpected_report};
+use crate::catalog::split::vgroup_gone_error;
+use crate::peers::recovery::{LogBound, LogSummary, RecoveryTask, TaskResponse};
 
 /// The log positions that the leaders of some vgroups reported in one round of requests.
-pub(crate) struct Glance {
+pub(crate) struct LogPositions {
     began_ms: i64,
-    pub(crate) seen: Vec<(VgroupId, Seen)>,
+    pub(crate) positions: Vec<(VgroupId, LogSummary)>,
 }
 
 /// A consistent point, its bound in each vgroup's log, and a catalog that contains every relation in those logs.
-pub(crate) struct Fixed {
-    pub(crate) moment: Moment,
-    pub(crate) reaches: Vec<Reach>,
+pub(crate) struct ConsistentBounds {
+    pub(crate) point: ConsistentPoint,
+    pub(crate) bounds: Vec<LogBound>,
     pub(crate) catalog: Arc<Catalog>,
 }
 
 impl TaskClient {
     /// Asks the leader of each vgroup for its log position, and whether it has new entries after the given one.
-    pub(crate) async fn glance(&self, vgroups: Vec<(VgroupId, Option<Position>)>) -> Result<Glance> {
+    pub(crate) async fn collect_log_positions(
+        &self,
+        vgroups: Vec<(VgroupId, Option<Position>)>,
+    ) -> Result<LogPositions> {
         // The current millisecond is not over yet, so later writes may still fall into it.
-        let began_ms = self.context.time_ms() - 1;
+        let began_ms = self.context.wall_clock_ms() - 1;
         let look = |(vgroup, after)| async move {
-            match self.assign_to_leader(vgroup, Task::Look(vgroup, after)).await? {
-                Report::Seen(seen) => Ok((vgroup, seen)),
-                other => Err(unexpected(&other)),
+            match self.run_on_leader(vgroup, RecoveryTask::InspectLog(vgroup, after)).await? {
+                TaskResponse::Seen(seen) => Ok((vgroup, seen)),
+                other => Err(unexpected_report(&other)),
             }
         };
-        Ok(Glance { began_ms, seen: try_join_all(vgroups.into_iter().map(look)).await? })
+        Ok(LogPositions { began_ms, positions: try_join_all(vgroups.into_iter().map(look)).await? })
     }
 
     /// Chooses the consistent point by collecting the log positions a second time. Fails with 40001 if a vgroup no
     /// longer exists.
-    pub(crate) async fn fix(&self, first: &Glance) -> Result<Fixed> {
-        let time_ms = self.context.time_ms();
+    pub(crate) async fn choose_consistent_point(&self, first: &LogPositions) -> Result<ConsistentBounds> {
+        let time_ms = self.context.wall_clock_ms();
         tokio::time::sleep(Duration::from_millis(2)).await;
-        let second = self.glance(first.seen.iter().map(|(vgroup, _)| (*vgroup, None)).collect()).await?;
+        let second =
+            self.collect_log_positions(first.positions.iter().map(|(vgroup, _)| (*vgroup, None)).collect()).await?;
         let catalog = self.router.refresh().await?;
-        let mut reaches = Vec::with_capacity(first.seen.len());
-        for ((vgroup, first), (_, second)) in first.seen.iter().zip(second.seen) {
-            catalog.vgroups.get(vgroup).ok_or_else(|| gone(*vgroup))?;
-            reaches.push(Reach { vgroup: *vgroup, least: first.position.index, most: second.position, time_ms });
+        let mut reaches = Vec::with_capacity(first.positions.len());
+        for ((vgroup, first), (_, second)) in first.positions.iter().zip(second.positions) {
+            catalog.vgroups.get(vgroup).ok_or_else(|| vgroup_gone_error(*vgroup))?;
+            reaches.push(LogBound { vgroup: *vgroup, lower: first.position.index, upper: second.position, time_ms });
         }
-        Ok(Fixed { moment: Moment { began_ms: first.began_ms, ended_ms: self.context.time_ms() }, reaches, catalog })
+        Ok(ConsistentBounds {
+            point: ConsistentPoint { began_ms: first.began_ms, ended_ms: self.context.wall_clock_ms() },
+            bounds: reaches,
+            catalog,
+        })
     }
 }

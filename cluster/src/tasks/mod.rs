@@ -10,37 +10,37 @@ use model::{DnodeId, Error, Result, SqlState, VgroupId, error};
 use tokio::time::Instant;
 
 use crate::context::DnodeContext;
-use crate::peers::recovery::{Report, Task};
+use crate::peers::recovery::{RecoveryTask, TaskResponse};
 use crate::peers::{Request, Response};
 use crate::routing::Router;
 use crate::vnodes::VnodeManager;
 
 /// The delay between two attempts to find a leader.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const LEADER_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Performs the tasks that are addressed to this dnode.
 pub(crate) trait TaskHandler: Send + Sync {
     /// Performs one task. The future is boxed because a task may send further tasks.
-    fn perform(&self, task: Task) -> BoxFuture<'_, Result<Report>>;
+    fn perform(&self, task: RecoveryTask) -> BoxFuture<'_, Result<TaskResponse>>;
 }
 
 /// Returns whether an error means that the contacted dnode is unavailable, so that another dnode may succeed.
-pub(crate) fn is_away(error: &Error) -> bool {
+pub(crate) fn is_unavailable(error: &Error) -> bool {
     matches!(error.state(), SqlState::CannotConnectNow | SqlState::AdminShutdown)
 }
 
 /// Returns the 57P03 error for a task that was sent to a dnode that is not the leader. Ignores its argument, so that it
 /// can be passed to `map_err`.
-pub(crate) fn not_leading<T>(_why: T) -> Error {
+pub(crate) fn not_leader_error<T>(_why: T) -> Error {
     error!(CannotConnectNow, "this dnode is not the leader")
 }
 
 /// Returns the internal error for a report of the wrong kind.
-pub(crate) fn unexpected(report: &Report) -> Error {
+pub(crate) fn unexpected_report(report: &TaskResponse) -> Error {
     Error::internal(format!("unexpected response from a dnode: {report:?}"))
 }
 
-/// Sends a [`Task`] to the dnode that must perform it, which may be this one.
+/// Sends a [`RecoveryTask`] to the dnode that must perform it, which may be this one.
 pub(crate) struct TaskClient {
     /// Performs the tasks addressed to this dnode. It is set later, because it depends on the users of this client.
     handler: OnceLock<Weak<dyn TaskHandler>>,
@@ -60,7 +60,7 @@ impl TaskClient {
     }
 
     /// Runs a task on `dnode`, locally or through a peer request, and returns its report.
-    pub(crate) async fn assign(&self, dnode: DnodeId, task: Task) -> Result<Report> {
+    pub(crate) async fn run_on_dnode(&self, dnode: DnodeId, task: RecoveryTask) -> Result<TaskResponse> {
         if dnode == self.context.dnode() {
             let handler = self.handler.get().and_then(Weak::upgrade);
             let handler = handler.ok_or_else(|| error!(AdminShutdown, "dnode {} is shutting down", dnode.0))?;
@@ -82,42 +82,42 @@ impl TaskClient {
 
     /// Returns the dnodes that store or are about to store the rows of a vgroup. The leader comes first if it is known,
     /// and unreachable dnodes come last.
-    pub(crate) fn holders(&self, vgroup: VgroupId) -> Vec<DnodeId> {
+    pub(crate) fn vnode_hosts(&self, vgroup: VgroupId) -> Vec<DnodeId> {
         let (catalog, leader) =
             (self.context.catalog(), self.vnodes.replica(vgroup).and_then(|own| own.group.leader()));
         let carriers =
-            self.context.carriers(vgroup).into_iter().filter(|(replica, _)| !model::catalog::is_witness(*replica));
+            self.context.replica_hosts(vgroup).into_iter().filter(|(replica, _)| !model::catalog::is_witness(*replica));
         let mut dnodes: Vec<DnodeId> = carriers.map(|(_, member)| member.dnode).collect();
         dnodes.sort_by_key(|dnode| {
-            (catalog.work.silent.contains_key(dnode), leader.as_ref().is_none_or(|of| of.dnode != *dnode))
+            (catalog.work.unreachable.contains_key(dnode), leader.as_ref().is_none_or(|of| of.dnode != *dnode))
         });
         dnodes
     }
 
     /// Runs a task on the leader of a group. Tries each possible leader in turn, and retries until `leader_wait_ms` has
     /// passed.
-    pub(crate) async fn assign_to_leader(&self, group: VgroupId, task: Task) -> Result<Report> {
+    pub(crate) async fn run_on_leader(&self, group: VgroupId, task: RecoveryTask) -> Result<TaskResponse> {
         let deadline = self.context.deadline();
         // Keep the last error, because the mnode leader may have failed while waiting for another group's leader.
         let mut said = None;
         while Instant::now() < deadline {
             let dnodes = match group {
                 VgroupId::MNODE => self.context.mnode.leader().map(|leader| leader.dnode).into_iter().collect(),
-                vgroup => self.holders(vgroup),
+                vgroup => self.vnode_hosts(vgroup),
             };
             for dnode in dnodes {
-                match self.assign(dnode, task.clone()).await {
-                    Err(error) if is_away(&error) => said = Some(error),
+                match self.run_on_dnode(dnode, task.clone()).await {
+                    Err(error) if is_unavailable(&error) => said = Some(error),
                     report => return report,
                 }
             }
-            self.context.running()?;
-            self.router.present(group)?;
-            tokio::time::sleep(LOOK_AGAIN).await;
+            self.context.check_running()?;
+            self.router.check_vgroup_exists(group)?;
+            tokio::time::sleep(LEADER_RETRY_DELAY).await;
         }
         match said.filter(|_| group == VgroupId::MNODE) {
             Some(error) => Err(error),
-            None => Err(self.router.no_leader(group).await),
+            None => Err(self.router.no_leader_error(group).await),
         }
     }
 

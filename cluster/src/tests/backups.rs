@@ -2,7 +2,7 @@
 //! is rejected.
 
 use archive::Manifest;
-use model::backup::{BackupOptions, Order, RestoreOrder};
+use model::backup::{BackupCommand, BackupOptions, RestoreCommand};
 use model::options::DatabaseOptions;
 use model::schema::RelationKind;
 use model::{DatabaseId, SqlState};
@@ -13,12 +13,21 @@ use crate::peers::local::LocalNetwork;
 
 async fn back_up(cluster: &Cluster, at: usize, database: DatabaseId) -> model::Result<Manifest> {
     let node = cluster.node(at);
-    node.jobs.carry_out(Order::BackUp { databases: vec![database], options: BackupOptions::default() }).await?;
-    node.jobs.stores.archive("")?.backups(Vec::new()).await?.pop().and_then(|last| last.manifest).expect("it is there")
+    node.jobs
+        .execute_backup_command(BackupCommand::BackUp { databases: vec![database], options: BackupOptions::default() })
+        .await?;
+    node.jobs
+        .stores
+        .open_store("")?
+        .list_backups(Vec::new())
+        .await?
+        .pop()
+        .and_then(|last| last.manifest)
+        .expect("it is there")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_backup_is_whole_whichever_replica_makes_it() {
+async fn backup_is_complete_from_any_replica() {
     let folder = tempfile::tempdir().expect("a folder");
     let mut cluster = Cluster::start_with(Some(LocalNetwork::new()), |own| own.backup_dir = folder.path().into()).await;
     let options = DatabaseOptions { vgroups: 1, replica: 3, ..DatabaseOptions::default() };
@@ -36,25 +45,25 @@ async fn each_backup_is_whole_whichever_replica_makes_it() {
     let all = read(&*cluster.plane(left), &meters).await;
 
     // The replica that is down receives its rows from the others.
-    let order = RestoreOrder { database: Some(("d".to_owned(), "e".to_owned())), ..RestoreOrder::default() };
-    cluster.node(left).jobs.carry_out(Order::Restore(order)).await.expect("restored");
-    cluster.run(dead).await.expect("starts");
+    let order = RestoreCommand { database: Some(("d".to_owned(), "e".to_owned())), ..RestoreCommand::default() };
+    cluster.node(left).jobs.execute_backup_command(BackupCommand::Restore(order)).await.expect("restored");
+    cluster.start_dnode(dead).await.expect("starts");
     cluster.kill(left).await;
     let (plane, restored) = (cluster.plane(dead), cluster.node(dead).catalog().databases["e"].clone());
     write(&*plane, restored.id, rows(&restored.relations["s"], &["c"], 0, 100)).await.expect("it takes writes");
     assert_eq!(read(&*plane, &restored.relations["s"]).await, all);
     drop(plane);
-    cluster.run(left).await.expect("starts");
-    cluster.end().await;
+    cluster.start_dnode(left).await.expect("starts");
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_folder_that_only_some_dnodes_see_is_refused() {
+async fn directory_not_shared_by_all_dnodes_is_rejected() {
     let cluster = Cluster::start_with(Some(LocalNetwork::new()), |own| own.backup_dir = own.data_dir.join("b")).await;
     let options = DatabaseOptions { vgroups: 6, ..DatabaseOptions::default() };
     let database = create_database(&*cluster.plane(0), "d", options).await;
     let refused = back_up(&cluster, 0, database).await.expect_err("it is not shared");
     assert_eq!(refused.state(), SqlState::InsufficientPrivilege, "{refused:?}");
     assert!(refused.fields().hint.as_deref().is_some_and(|hint| hint.contains("backup_dir")), "{refused:?}");
-    cluster.end().await;
+    cluster.shutdown().await;
 }

@@ -23,10 +23,10 @@ use crate::tls::{PeerTls, authority};
 use crate::{Node, Settings, World};
 
 /// The time to wait for a stopped dnode to release its data directory.
-const RELEASED_MAX: Duration = Duration::from_secs(60);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The gRPC server of a dnode that listens on its own port.
-struct Served {
+struct RpcServer {
     stop: oneshot::Sender<()>,
     task: JoinHandle<std::io::Result<()>>,
 }
@@ -37,7 +37,7 @@ pub(super) struct Cluster {
     pub(super) network: Option<LocalNetwork>,
     pub(super) settings: Vec<Settings>,
     pub(super) nodes: Vec<Option<Arc<Node>>>,
-    served: Vec<Option<Served>>,
+    servers: Vec<Option<RpcServer>>,
     directory: tempfile::TempDir,
     /// The directory of the CA for TCP connections, or `None` for no encryption.
     authority: Option<PathBuf>,
@@ -51,16 +51,16 @@ impl Cluster {
     pub(super) async fn start_with(network: Option<LocalNetwork>, change: impl Fn(&mut Settings)) -> Self {
         let directory = tempfile::tempdir().expect("a directory");
         let (settings, nodes, served) = (Vec::new(), Vec::new(), Vec::new());
-        let cluster = Self { network, settings, nodes, served, directory, authority: None };
-        cluster.grown(change).await
+        let cluster = Self { network, settings, nodes, servers: served, directory, authority: None };
+        cluster.with_three_dnodes(change).await
     }
 
     /// Starts a cluster with a single dnode.
-    pub(super) async fn alone(network: Option<LocalNetwork>, change: impl Fn(&mut Settings)) -> Self {
+    pub(super) async fn start_single(network: Option<LocalNetwork>, change: impl Fn(&mut Settings)) -> Self {
         let directory = tempfile::tempdir().expect("a directory");
         let (settings, nodes, served) = (Vec::new(), Vec::new(), Vec::new());
-        let mut cluster = Self { network, settings, nodes, served, directory, authority: None };
-        cluster.add(change).await;
+        let mut cluster = Self { network, settings, nodes, servers: served, directory, authority: None };
+        cluster.add_dnode(change).await;
         cluster
     }
 
@@ -68,17 +68,17 @@ impl Cluster {
     async fn start_encrypted() -> Self {
         let directory = tempfile::tempdir().expect("a directory");
         let authority = directory.path().join("ca");
-        authority::found(&authority, 1).expect("made");
+        authority::create_ca(&authority, 1).expect("made");
         let (settings, nodes, served) = (Vec::new(), Vec::new(), Vec::new());
-        let cluster = Self { network: None, settings, nodes, served, directory, authority: Some(authority) };
-        cluster.grown(|_| {}).await
+        let cluster = Self { network: None, settings, nodes, servers: served, directory, authority: Some(authority) };
+        cluster.with_three_dnodes(|_| {}).await
     }
 
-    async fn grown(mut self, change: impl Fn(&mut Settings)) -> Self {
+    async fn with_three_dnodes(mut self, change: impl Fn(&mut Settings)) -> Self {
         for _ in 0..3 {
-            self.add(&change).await;
+            self.add_dnode(&change).await;
         }
-        self.settled().await;
+        self.wait_for_mnodes().await;
         self
     }
 
@@ -87,13 +87,13 @@ impl Cluster {
         let folder = self.directory.path().join(endpoint);
         if !folder.exists() {
             let host = endpoint.rsplit_once(':').expect("host:port").0.to_owned();
-            authority::certify(self.authority.as_ref()?, &[host], 1, &folder, false).expect("made");
+            authority::issue_certificate(self.authority.as_ref()?, &[host], 1, &folder, false).expect("made");
         }
         Some(PeerTls::open(&folder, endpoint).expect("of use"))
     }
 
     /// Starts one more dnode, which joins.
-    pub(super) async fn add(&mut self, change: impl Fn(&mut Settings)) {
+    pub(super) async fn add_dnode(&mut self, change: impl Fn(&mut Settings)) {
         let number = self.settings.len() + 1;
         let endpoint = match &self.network {
             Some(_) => format!("d{number}:6030"),
@@ -105,11 +105,11 @@ impl Cluster {
         change(&mut own);
         self.settings.push(own);
         self.nodes.push(None);
-        self.served.push(None);
-        self.run(number - 1).await.expect("starts");
+        self.servers.push(None);
+        self.start_dnode(number - 1).await.expect("starts");
     }
 
-    pub(super) async fn run(&mut self, at: usize) -> Result<(), StartError> {
+    pub(super) async fn start_dnode(&mut self, at: usize) -> Result<(), StartError> {
         let settings = self.settings[at].clone();
         let world = match &self.network {
             Some(network) => network.world(&settings),
@@ -121,7 +121,7 @@ impl Cluster {
                 let listener = socket.listen(64).expect("listens");
                 let (stop, stopped) = oneshot::channel();
                 let serving = wire::serve(network.clone(), listener, None, async { drop(stopped.await) });
-                self.served[at] = Some(Served { stop, task: tokio::spawn(serving) });
+                self.servers[at] = Some(RpcServer { stop, task: tokio::spawn(serving) });
                 World::real(network)
             }
         };
@@ -129,7 +129,7 @@ impl Cluster {
         let start = Instant::now();
         let node = loop {
             match Node::start(world.clone(), settings.clone()).await {
-                Err(StartError::InUse(_)) if start.elapsed() < RELEASED_MAX => {
+                Err(StartError::InUse(_)) if start.elapsed() < RELEASE_TIMEOUT => {
                     tokio::time::sleep(Duration::from_millis(20)).await
                 }
                 started => break started?,
@@ -139,9 +139,9 @@ impl Cluster {
         Ok(())
     }
 
-    pub(super) async fn halt(&mut self, at: usize) {
+    pub(super) async fn stop_dnode(&mut self, at: usize) {
         stop(self.nodes[at].take().expect("runs")).await;
-        if let Some(served) = self.served[at].take() {
+        if let Some(served) = self.servers[at].take() {
             let _ = served.stop.send(());
             served.task.abort();
             let _ = served.task.await;
@@ -151,17 +151,17 @@ impl Cluster {
     /// Kills a dnode like `kill -9`, without a flush or a leader transfer.
     pub(super) async fn kill(&mut self, at: usize) {
         let node = self.nodes[at].take().expect("runs");
-        node.abandon().await;
+        node.simulate_crash().await;
         drop(node);
-        if let Some(served) = self.served[at].take() {
+        if let Some(served) = self.servers[at].take() {
             served.task.abort();
             let _ = served.task.await;
         }
     }
 
     pub(super) async fn restart(&mut self, at: usize) {
-        self.halt(at).await;
-        self.run(at).await.expect("starts again");
+        self.stop_dnode(at).await;
+        self.start_dnode(at).await.expect("starts again");
     }
 
     pub(super) fn plane(&self, at: usize) -> Arc<dyn DataPlane> {
@@ -178,7 +178,7 @@ impl Cluster {
             loop {
                 for at in 0..3 {
                     let Some(replica) = self.node(at).replica(vgroup) else { continue };
-                    if replica.group.barrier().await.is_ok() {
+                    if replica.group.read_barrier().await.is_ok() {
                         return at;
                     }
                 }
@@ -196,7 +196,7 @@ impl Cluster {
     }
 
     /// Waits until the mnode group has grown to three voters.
-    async fn settled(&self) {
+    async fn wait_for_mnodes(&self) {
         let grown = async {
             loop {
                 let status = self.status(0).await;
@@ -210,17 +210,17 @@ impl Cluster {
         tokio::time::timeout(Duration::from_secs(60), grown).await.expect("three dnodes carry three mnodes");
     }
 
-    pub(super) async fn end(mut self) {
+    pub(super) async fn shutdown(mut self) {
         for at in 0..self.nodes.len() {
             if self.nodes[at].is_some() {
-                self.halt(at).await;
+                self.stop_dnode(at).await;
             }
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_dnodes_serve_every_statement_while_one_is_away() {
+async fn three_dnodes_serve_every_statement_with_one_down() {
     let network = LocalNetwork::new();
     let mut cluster = Cluster::start(Some(network.clone())).await;
     let options = DatabaseOptions { vgroups: 2, replica: 3, ..DatabaseOptions::default() };
@@ -245,7 +245,7 @@ async fn three_dnodes_serve_every_statement_while_one_is_away() {
     // Partition each dnode in turn. The other two continue, and it catches up afterwards.
     let mut expected = 120;
     for away in 0..3 {
-        network.cut(&cluster.settings[away].endpoint);
+        network.partition(&cluster.settings[away].endpoint);
         let plane = cluster.plane((away + 1) % 3);
         let change = rows(&meters, &["a", "b", "c", "d"], 100 + away as i64 * 10, 10);
         write(&*plane, database, change).await.expect("two are a majority");
@@ -268,11 +268,11 @@ async fn three_dnodes_serve_every_statement_while_one_is_away() {
     let vgroups = cluster.plane(1).catalog().database("d").expect("there").vgroups.clone();
     let vnodes = status.vnodes.iter().filter(|vnode| vgroups.contains(&vnode.vgroup));
     assert_eq!((status.mnodes.len(), vnodes.count()), (3, 6));
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_dnodes_talk_over_tcp() {
+async fn cluster_works_over_tcp() {
     let mut cluster = Cluster::start(None).await;
     let options = DatabaseOptions { vgroups: 3, replica: 3, ..DatabaseOptions::default() };
     let database = create_database(&*cluster.plane(2), "d", options).await;
@@ -287,7 +287,7 @@ async fn three_dnodes_talk_over_tcp() {
     }
     // Stop each dnode in turn. The others continue, and it returns with the same identity.
     for away in 0..3 {
-        cluster.halt(away).await;
+        cluster.stop_dnode(away).await;
         let plane = cluster.plane((away + 1) % 3);
         let change = rows(&meters, &["a", "b", "c", "d", "e", "f"], 100 + away as i64 * 10, 10);
         write(&*plane, database, change).await.expect("two are a majority");
@@ -295,30 +295,31 @@ async fn three_dnodes_talk_over_tcp() {
         assert_eq!(read(&*plane, &meters).await.len(), expected, "without {away}");
         let status = cluster.status((away + 1) % 3).await;
         assert_eq!(status.dnodes.iter().filter(|dnode| dnode.status == "offline").count(), 1);
-        cluster.run(away).await.expect("starts again");
+        cluster.start_dnode(away).await.expect("starts again");
         assert_eq!(read(&*cluster.plane(away), &meters).await.len(), expected, "through {away}");
     }
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_dnodes_talk_encrypted_and_to_nobody_else() {
+async fn cluster_works_over_tls_and_rejects_outsiders() {
     let mut cluster = Cluster::start_encrypted().await;
     let options = DatabaseOptions { vgroups: 2, replica: 3, ..DatabaseOptions::default() };
     let database = create_database(&*cluster.plane(2), "d", options).await;
     let meters = create(&*cluster.plane(1), database, "s", RelationKind::Super).await;
-    cluster.halt(1).await;
+    cluster.stop_dnode(1).await;
     let change = rows(&meters, &["a", "b", "c", "d"], 0, 10);
     write(&*cluster.plane(2), database, change).await.expect("two are a majority");
-    cluster.run(1).await.expect("starts again");
+    cluster.start_dnode(1).await.expect("starts again");
     for at in 0..3 {
         assert_eq!(read(&*cluster.plane(at), &meters).await.len(), 40, "through {at}");
     }
 
     // A request succeeds with a certificate from the cluster's CA, and fails with none or with one from another CA.
     let other = tempfile::tempdir().expect("a directory");
-    authority::found(&other.path().join("ca"), 1).expect("made");
-    authority::certify(&other.path().join("ca"), &["127.0.0.1".to_owned()], 1, other.path(), false).expect("made");
+    authority::create_ca(&other.path().join("ca"), 1).expect("made");
+    authority::issue_certificate(&other.path().join("ca"), &["127.0.0.1".to_owned()], 1, other.path(), false)
+        .expect("made");
     let stranger = PeerTls::open(other.path(), "127.0.0.1:1").expect("of use");
     let called = cluster.settings[0].endpoint.clone();
     let ask = async |tls| WireNetwork::new("127.0.0.1:1", tls).call(&called, Request::Status).await;
@@ -334,11 +335,11 @@ async fn three_dnodes_talk_encrypted_and_to_nobody_else() {
     let refused = ask(Some(stranger)).await.unwrap_err();
     // The connection may close before the reason arrives.
     assert!(refused.why.contains("UnknownCA") || refused.why.contains("closed"), "{refused:?}");
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dnode_that_stops_hands_over_what_it_leads() {
+async fn stopping_dnode_transfers_leadership() {
     // The election timeout is so long that no election happens during this test.
     let patient = |settings: &mut Settings| (settings.election_min_ms, settings.election_max_ms) = (120_000, 121_000);
     let mut cluster = Cluster::start_with(Some(LocalNetwork::new()), patient).await;
@@ -353,23 +354,23 @@ async fn a_dnode_that_stops_hands_over_what_it_leads() {
     let away = (1..=3).max_by_key(|dnode| leads(&status, *dnode)).expect("three");
     assert!(leads(&status, away) > 0, "{status:?}");
     let others: Vec<usize> = (0..3).filter(|at| *at != away as usize - 1).collect();
-    cluster.halt(away as usize - 1).await;
+    cluster.stop_dnode(away as usize - 1).await;
     let change = rows(&meters, &["a", "b", "c", "d"], 100, 10);
     write(&*cluster.plane(others[0]), database, change).await.expect("the two others lead");
     assert_eq!(read(&*cluster.plane(others[1]), &meters).await.len(), 80);
     create(&*cluster.plane(others[1]), database, "n", RelationKind::Normal).await;
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_does_not_belong_is_refused() {
+async fn non_members_are_rejected() {
     let network = LocalNetwork::new();
     let mut cluster = Cluster::start(Some(network.clone())).await;
     // A dnode that has lost its data directory, and so its votes, must not rejoin.
-    cluster.halt(2).await;
+    cluster.stop_dnode(2).await;
     let lost = cluster.settings[2].data_dir.clone();
     std::fs::remove_dir_all(&lost).expect("removed");
-    let Err(StartError::NotJoined(why)) = cluster.run(2).await else { panic!("it was taken") };
+    let Err(StartError::NotJoined(why)) = cluster.start_dnode(2).await else { panic!("it was taken") };
     assert!(why.contains("\"d3:6030\" has already joined with a different data directory"), "{why}");
     // A dnode with the wrong token must not join either.
     let stranger = cluster.settings[2].data_dir.with_file_name("stranger");
@@ -382,5 +383,5 @@ async fn who_does_not_belong_is_refused() {
     let world = network.world(&settings);
     let Err(StartError::NotJoined(why)) = Node::start(world, settings).await else { panic!("it was taken") };
     assert!(why.contains("token"), "{why}");
-    cluster.end().await;
+    cluster.shutdown().await;
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use arrow::array::{Array, AsArray, Float64Array, RecordBatch};
 use arrow::datatypes::{Float64Type, TimestampMillisecondType};
 use futures::TryStreamExt;
-use model::catalog::{CatalogChange, Defined};
+use model::catalog::{CatalogChange, CatalogOutcome};
 use model::options::DatabaseOptions;
 use model::plane::{Command, Reply};
 use model::scan::{Order, Output, RowStream, RowsRequest, ScanRequest, Series};
@@ -22,16 +22,16 @@ use crate::{Node, Settings, World};
 pub(super) const START: i64 = 1_767_225_600_000;
 
 /// The timeout for anything that must happen eventually.
-pub(super) const PATIENCE: Duration = Duration::from_secs(120);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Waits until a condition holds. Panics with `what` on timeout.
-pub(super) async fn until(what: &str, mut has_come: impl AsyncFnMut() -> bool) {
+pub(super) async fn wait_until(what: &str, mut has_come: impl AsyncFnMut() -> bool) {
     let looks = async {
         while !has_come().await {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, looks).await.unwrap_or_else(|_| panic!("never: {what}"));
+    tokio::time::timeout(TIMEOUT, looks).await.unwrap_or_else(|_| panic!("never: {what}"));
 }
 
 pub(super) fn settings(directory: &std::path::Path) -> Settings {
@@ -54,7 +54,7 @@ fn column(name: &str, data_type: DataType) -> Column {
 
 pub(super) async fn create_database(plane: &dyn DataPlane, name: &str, options: DatabaseOptions) -> DatabaseId {
     let change = CatalogChange::CreateDatabase { name: name.to_owned(), options, if_not_exists: false };
-    plane.define(change).await.expect("created");
+    plane.change_catalog(change).await.expect("created");
     plane.catalog().database(name).expect("there").id
 }
 
@@ -76,13 +76,13 @@ pub(super) async fn create(
         comment: None,
         if_not_exists: false,
     };
-    let defined = plane.define(change).await.expect("created");
-    let Defined::Relation(suid) = defined else { panic!("{defined:?}") };
+    let defined = plane.change_catalog(change).await.expect("created");
+    let CatalogOutcome::Relation(suid) = defined else { panic!("{defined:?}") };
     relation(plane, suid)
 }
 
 /// Creates a plain table whose first column is NOT NULL.
-pub(super) async fn create_strict(plane: &dyn DataPlane, database: DatabaseId, name: &str) -> Arc<Relation> {
+pub(super) async fn create_not_null_table(plane: &dyn DataPlane, database: DatabaseId, name: &str) -> Arc<Relation> {
     let change = CatalogChange::CreateRelation {
         database,
         name: name.to_owned(),
@@ -93,7 +93,9 @@ pub(super) async fn create_strict(plane: &dyn DataPlane, database: DatabaseId, n
         comment: None,
         if_not_exists: false,
     };
-    let Defined::Relation(suid) = plane.define(change).await.expect("created") else { panic!("no relation") };
+    let CatalogOutcome::Relation(suid) = plane.change_catalog(change).await.expect("created") else {
+        panic!("no relation")
+    };
     relation(plane, suid)
 }
 
@@ -133,7 +135,7 @@ pub(super) async fn write(plane: &dyn DataPlane, database: DatabaseId, change: C
 }
 
 /// Builds a request that scans the table name, key and value of all rows.
-pub(super) fn all_rows(relation: &Arc<Relation>) -> ScanRequest {
+pub(super) fn full_scan_request(relation: &Arc<Relation>) -> ScanRequest {
     ScanRequest::Rows(RowsRequest {
         relation: relation.clone(),
         precision: Precision::Milli,
@@ -151,7 +153,7 @@ pub(super) fn all_rows(relation: &Arc<Relation>) -> ScanRequest {
 
 /// Scans the table name, key and value of all rows of a relation in one vgroup.
 pub(super) async fn scan(plane: &dyn DataPlane, relation: &Arc<Relation>, vgroup: VgroupId) -> RowStream {
-    plane.scan(vgroup, all_rows(relation)).await.expect("scans")
+    plane.scan(vgroup, full_scan_request(relation)).await.expect("scans")
 }
 
 /// Reads all rows of a relation as sorted (table, key, value) tuples.
@@ -168,7 +170,7 @@ pub(super) async fn try_read(
     let (database, _) = catalog.relation(relation.suid).expect("there");
     let mut found = Vec::new();
     for vgroup in &database.vgroups {
-        let batches: Vec<RecordBatch> = plane.scan(*vgroup, all_rows(relation)).await?.try_collect().await?;
+        let batches: Vec<RecordBatch> = plane.scan(*vgroup, full_scan_request(relation)).await?.try_collect().await?;
         found.extend(batches.iter().flat_map(tuples));
     }
     found.sort_by(|a, b| (&a.0, a.1).cmp(&(&b.0, b.1)));
@@ -177,7 +179,7 @@ pub(super) async fn try_read(
 
 /// Reads all rows like [`read`], but from a single vnode.
 pub(super) fn read_vnode(vnode: &Vnode, relation: &Arc<Relation>) -> Result<Vec<(String, i64, f64)>, storage::Halt> {
-    let batches = vnode.scan(all_rows(relation))?.collect::<Result<Vec<RecordBatch>, _>>()?;
+    let batches = vnode.scan(full_scan_request(relation))?.collect::<Result<Vec<RecordBatch>, _>>()?;
     let mut found: Vec<_> = batches.iter().flat_map(tuples).collect();
     found.sort_by(|a, b| (&a.0, a.1).cmp(&(&b.0, b.1)));
     Ok(found)
@@ -218,7 +220,7 @@ async fn one_dnode_keeps_everything_over_restarts() {
     write(&*node.plane(), database, rows(&meters, &["a", "f"], 100, 3)).await.expect("written");
     let more = read(&*node.plane(), &meters).await;
     assert_eq!(more.len(), 56);
-    node.abandon().await;
+    node.simulate_crash().await;
     drop(node);
     let node = start(&settings).await;
     assert_eq!(read(&*node.plane(), &meters).await, more);
@@ -235,7 +237,7 @@ async fn one_dnode_keeps_everything_over_restarts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tables_come_and_go() {
+async fn tables_are_created_and_dropped() {
     let directory = tempfile::tempdir().expect("a directory");
     let settings = settings(directory.path());
     let node = start(&settings).await;
@@ -259,7 +261,7 @@ async fn tables_come_and_go() {
         comment: None,
         if_not_exists: true,
     };
-    assert_eq!(plane.define(again).await.expect_err("a is a child").state(), SqlState::DuplicateTable);
+    assert_eq!(plane.change_catalog(again).await.expect_err("a is a child").state(), SqlState::DuplicateTable);
     let tables = vec![NewTable { name: "a".to_owned(), tags: Vec::new() }];
     let twice = Change::CreateTables { suid: meters.suid, tables, if_not_exists: false };
     assert_eq!(write(&*plane, database, twice).await.expect_err("is there").state(), SqlState::DuplicateTable);
@@ -276,17 +278,17 @@ async fn tables_come_and_go() {
     let drop_child = Change::DropTables { suid: meters.suid, names: vec!["a".to_owned()] };
     assert_eq!(write(&*plane, database, drop_child.clone()).await.expect("dropped").dropped, 1);
     assert_eq!(write(&*plane, database, drop_child).await.expect_err("gone").state(), SqlState::UndefinedTable);
-    plane.define(CatalogChange::DropRelation { suid: meters.suid }).await.expect("dropped");
+    plane.change_catalog(CatalogChange::DropRelation { suid: meters.suid }).await.expect("dropped");
     let late = write(&*plane, database, rows(&meters, &["b"], 9, 1)).await.expect_err("the super table is gone");
     assert_eq!(late.state(), SqlState::UndefinedTable);
     assert!(plane.lookup(database, &["b".to_owned()]).await.expect("looked up")[0].is_none());
 
     // A dropped database leaves nothing behind.
     let vgroups = plane.catalog().database("d").expect("there").vgroups.clone();
-    plane.define(CatalogChange::DropDatabase { database }).await.expect("dropped");
+    plane.change_catalog(CatalogChange::DropDatabase { database }).await.expect("dropped");
     for vgroup in vgroups {
         let path = settings.data_dir.join("vnode").join(vgroup.0.to_string());
-        until("the files are gone", async || !path.exists()).await;
+        wait_until("the files are gone", async || !path.exists()).await;
     }
     let refused = write(&*plane, database, rows(&normal, &["n"], 0, 1)).await.expect_err("gone");
     assert_eq!(refused.state(), SqlState::InvalidCatalogName);
@@ -295,7 +297,7 @@ async fn tables_come_and_go() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_large_write_is_cut_and_flushes_purge_the_log() {
+async fn large_write_is_split_and_flushes_purge_log() {
     let directory = tempfile::tempdir().expect("a directory");
     let settings = Settings { flush_rows: 1000, ..settings(directory.path()) };
     let node = start(&settings).await;
@@ -311,7 +313,7 @@ async fn a_large_write_is_cut_and_flushes_purge_the_log() {
     plane.admin(Command::Flush(database)).await.expect("flushed");
     let vgroup = plane.catalog().database("d").expect("there").vgroups[0];
     let replica = node.replica(vgroup).expect("here");
-    until("the log is purged", async || replica.group.purged().is_some()).await;
+    wait_until("the log is purged", async || replica.group.last_purged().is_some()).await;
     assert_eq!(read(&*plane, &meters).await.len(), 1_000_000);
     drop(replica);
     drop(plane);
@@ -322,7 +324,7 @@ async fn a_large_write_is_cut_and_flushes_purge_the_log() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_data_directory_has_one_process() {
+async fn data_directory_is_locked_by_one_process() {
     let directory = tempfile::tempdir().expect("a directory");
     let settings = settings(directory.path());
     let node = start(&settings).await;
@@ -333,7 +335,7 @@ async fn a_data_directory_has_one_process() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_crash_left_half_done_is_finished() {
+async fn operations_interrupted_by_crash_are_completed() {
     let directory = tempfile::tempdir().expect("a directory");
     let settings = Settings { background_ms: 20, ..settings(directory.path()) };
     let node = start(&settings).await;
@@ -349,7 +351,7 @@ async fn what_a_crash_left_half_done_is_finished() {
         .0
         .expect("dropped");
     drop(plane);
-    node.abandon().await;
+    node.simulate_crash().await;
     drop(node);
 
     let node = start(&settings).await;
@@ -361,9 +363,9 @@ async fn what_a_crash_left_half_done_is_finished() {
     };
     for vgroup in &vgroups {
         let replica = node.replica(*vgroup).expect("here");
-        until("the vnode is ready", async || replica.ready().await.is_ok()).await;
+        wait_until("the vnode is ready", async || replica.wait_term_ready().await.is_ok()).await;
     }
-    until("nothing is left", async || left() == 0).await;
+    wait_until("nothing is left", async || left() == 0).await;
     let again = create(&*plane, database, "s", RelationKind::Super).await;
     write(&*plane, database, rows(&again, &["a", "b", "c"], 0, 4)).await.expect("the names are free");
 
@@ -371,8 +373,10 @@ async fn what_a_crash_left_half_done_is_finished() {
     let halted = node.replica(vgroups[0]).expect("here");
     halted.group.stop().await;
     drop(halted);
-    until("the vnode runs again", async || node.replica(vgroups[0]).is_some_and(|replica| replica.group.running()))
-        .await;
+    wait_until("the vnode runs again", async || {
+        node.replica(vgroups[0]).is_some_and(|replica| replica.group.is_running())
+    })
+    .await;
     write(&*plane, database, rows(&again, &["a", "b", "c"], 4, 4)).await.expect("written");
     assert_eq!(read(&*plane, &again).await.len(), 24);
     drop(plane);
@@ -384,15 +388,15 @@ async fn what_a_crash_left_half_done_is_finished() {
 pub(super) struct FailingLog(pub(super) storage::files::SimulatedFiles);
 
 impl crate::world::Disk for FailingLog {
-    fn files(&self, directory: &std::path::Path) -> std::io::Result<Arc<dyn storage::files::LogFiles>> {
+    fn open_directory(&self, directory: &std::path::Path) -> std::io::Result<Arc<dyn storage::files::LogFiles>> {
         if directory.ends_with("wal") {
             return Ok(Arc::new(self.0.clone()));
         }
-        crate::world::RealDisk.files(directory)
+        crate::world::RealDisk.open_directory(directory)
     }
 
-    fn vnodes(&self, settings: &Settings) -> Result<Arc<storage::vnode::StorageEnv>, storage::Halt> {
-        crate::world::RealDisk.vnodes(settings)
+    fn create_storage_env(&self, settings: &Settings) -> Result<Arc<storage::vnode::StorageEnv>, storage::Halt> {
+        crate::world::RealDisk.create_storage_env(settings)
     }
 
     fn boot_id(&self) -> Result<String, storage::Halt> {
@@ -405,7 +409,7 @@ impl crate::world::Disk for FailingLog {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_that_nobody_knows_of_is_40003_and_the_next_ones_are_refused() {
+async fn unknown_write_outcome_is_40003_and_later_writes_are_rejected() {
     let directory = tempfile::tempdir().expect("a directory");
     let settings = Settings { leader_wait_ms: 5_000, ..settings(directory.path()) };
     let disk = Arc::new(FailingLog::default());
@@ -421,9 +425,9 @@ async fn a_write_that_nobody_knows_of_is_40003_and_the_next_ones_are_refused() {
     assert_eq!(lost.state(), SqlState::StatementCompletionUnknown);
     let refused = write(&*plane, database, rows(&meters, &["a"], 6, 3)).await.expect_err("the replica has stopped");
     assert_eq!(refused.state(), SqlState::CannotConnectNow);
-    assert!(node.failed().await.starts_with("the WAL has failed"));
+    assert!(node.wait_until_failed().await.starts_with("the WAL has failed"));
     drop(plane);
-    node.abandon().await;
+    node.simulate_crash().await;
     drop(node);
     disk.0.crash_process();
     disk.0.heal();

@@ -2,7 +2,7 @@
 
 use model::SqlState;
 use model::archival::{ArchivalChange, DropLock};
-use model::backup::Order;
+use model::backup::BackupCommand;
 use model::catalog::CatalogChange;
 use model::options::DatabaseOptions;
 use model::recovery::RecoveryChange;
@@ -20,14 +20,19 @@ async fn an_abandoned_lock_is_released_and_no_drop_succeeds_without_one() {
     let database = create_database(&*cluster.plane(0), "d", options).await;
     let meters = create(&*cluster.plane(0), database, "s", RelationKind::Super).await;
     let url = Some(format!("file://{}", folder.path().display()));
-    cluster.node(0).jobs.carry_out(Order::Archive { database, url, interval_s: None }).await.expect("archived");
+    cluster
+        .node(0)
+        .jobs
+        .execute_backup_command(BackupCommand::Archive { database, url, interval_s: None })
+        .await
+        .expect("archived");
 
     // The first lock belongs to a statement that is no longer running, and the second to a dead dnode.
     let holders = [cluster.node(1).dnode(), cluster.node(2).dnode()];
     cluster.kill(2).await;
     for (round, dnode) in holders.into_iter().enumerate() {
         let lock = RecoveryChange::from(ArchivalChange::Lock(database, DropLock { dnode, statement: 7 }));
-        while cluster.plane(0).define(lock.clone().into()).await.is_err() {}
+        while cluster.plane(0).change_catalog(lock.clone().into()).await.is_err() {}
         write(&*cluster.plane(0), database, rows(&meters, &["a"], round as i64, 1))
             .await
             .expect("it waits, and is written");
@@ -36,6 +41,6 @@ async fn an_abandoned_lock_is_released_and_no_drop_succeeds_without_one() {
 
     let late = crate::catalog::apply(&cluster.node(0).catalog(), &CatalogChange::DropDatabase { database }, 0);
     assert_eq!(late.expect_err("its lock is gone").state(), SqlState::ObjectNotInPrerequisiteState);
-    cluster.run(2).await.expect("starts");
-    cluster.end().await;
+    cluster.start_dnode(2).await.expect("starts");
+    cluster.shutdown().await;
 }

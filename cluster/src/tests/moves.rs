@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use arrow::array::Float64Array;
-use model::catalog::{CatalogChange, Defined};
+use model::catalog::{CatalogChange, CatalogOutcome};
 use model::options::DatabaseOptions;
 use model::plane::Command;
 use model::schema::{Relation, RelationKind};
@@ -16,7 +16,7 @@ use model::{DataPlane, DatabaseId, DnodeId, SqlState, VgroupId};
 use tokio::task::JoinHandle;
 
 use super::cluster::Cluster;
-use super::dnode::{PATIENCE, create, create_database, read, rows, until, write};
+use super::dnode::{TIMEOUT, create, create_database, read, rows, wait_until, write};
 use crate::Settings;
 use crate::node::StartError;
 use crate::peers::local::LocalNetwork;
@@ -63,7 +63,7 @@ impl Writers {
     }
 
     /// Stops like [`Writers::stop`], but ignores writer `at`, which may have failed because its dnode is gone.
-    async fn stop_but(mut self, at: usize) -> (usize, Duration) {
+    async fn stop_ignoring(mut self, at: usize) -> (usize, Duration) {
         let gone = self.tasks.remove(at);
         gone.abort();
         let _ = gone.await;
@@ -84,12 +84,12 @@ impl Writers {
 }
 
 impl Cluster {
-    pub(super) async fn define(&self, at: usize, change: CatalogChange) -> model::Result<Defined> {
-        self.plane(at).define(change).await
+    pub(super) async fn define(&self, at: usize, change: CatalogChange) -> model::Result<CatalogOutcome> {
+        self.plane(at).change_catalog(change).await
     }
 
     /// Changes the number of replicas of a database.
-    pub(super) async fn alter(&self, at: usize, name: &str, replica: u8) -> model::Result<Defined> {
+    pub(super) async fn set_replicas(&self, at: usize, name: &str, replica: u8) -> model::Result<CatalogOutcome> {
         let catalog = self.plane(at).refresh().await?;
         let database = catalog.database(name).expect("there");
         let options = DatabaseOptions { replica, ..database.options.clone() };
@@ -97,26 +97,26 @@ impl Cluster {
     }
 
     /// Waits until no move is in progress, and every dnode hosts exactly the replicas that the catalog lists.
-    pub(super) async fn at_rest(&self, at: usize) {
+    pub(super) async fn wait_for_moves(&self, at: usize) {
         let rests = async {
             loop {
                 let catalog = self.plane(at).refresh().await.expect("the mnode group has a leader");
                 let wanted: usize = catalog.vgroups.values().map(|vgroup| vgroup.replicas.len()).sum();
-                let open: usize = self.nodes.iter().flatten().map(|node| node.status.own_status().vnodes.len()).sum();
+                let open: usize = self.nodes.iter().flatten().map(|node| node.status.local_status().vnodes.len()).sum();
                 if catalog.work.transactions.is_empty() && catalog.work.moves.is_empty() && open == wanted {
                     return;
                 }
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        if tokio::time::timeout(PATIENCE, rests).await.is_err() {
+        if tokio::time::timeout(TIMEOUT, rests).await.is_err() {
             let catalog = self.plane(at).catalog();
             panic!("not at rest: {:#?}\n{:#?}\n{:#?}", catalog.work, catalog.vgroups, self.status(at).await);
         }
     }
 
     /// Counts the replicas of a database on each dnode.
-    fn spread(&self, at: usize, name: &str) -> BTreeMap<u32, usize> {
+    fn replica_counts(&self, at: usize, name: &str) -> BTreeMap<u32, usize> {
         let catalog = self.plane(at).catalog();
         let mut spread = BTreeMap::new();
         for vgroup in &catalog.database(name).expect("there").vgroups {
@@ -128,7 +128,7 @@ impl Cluster {
     }
 
     /// Returns the index in `nodes` of the dnode that leads the mnode group.
-    fn controller(&self) -> usize {
+    fn mnode_leader(&self) -> usize {
         let leads = |node: &Option<Arc<crate::Node>>| node.as_ref().is_some_and(|node| node.mnode().is_leader());
         self.nodes.iter().position(leads).expect("somebody leads")
     }
@@ -137,7 +137,7 @@ impl Cluster {
         (0..self.nodes.len()).filter(|at| self.nodes[*at].is_some()).map(|at| self.plane(at)).collect()
     }
 
-    pub(super) async fn database(&self, vgroups: u32, replica: u8) -> (DatabaseId, Arc<Relation>) {
+    pub(super) async fn create_database(&self, vgroups: u32, replica: u8) -> (DatabaseId, Arc<Relation>) {
         let options = DatabaseOptions { vgroups, replica, ..DatabaseOptions::default() };
         let database = create_database(&*self.plane(0), "d", options).await;
         let meters = create(&*self.plane(0), database, "s", RelationKind::Super).await;
@@ -149,22 +149,22 @@ impl Cluster {
 }
 
 /// Disables automatic balancing.
-pub(super) fn by_hand(settings: &mut Settings) {
+pub(super) fn no_balancing(settings: &mut Settings) {
     settings.balance = false;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn replicas_move_and_change_their_number_under_writers() {
-    let mut cluster = Cluster::start_with(Some(LocalNetwork::new()), by_hand).await;
-    cluster.add(by_hand).await;
-    let (database, meters) = cluster.database(3, 1).await;
+async fn replicas_move_and_resize_during_writes() {
+    let mut cluster = Cluster::start_with(Some(LocalNetwork::new()), no_balancing).await;
+    cluster.add_dnode(no_balancing).await;
+    let (database, meters) = cluster.create_database(3, 1).await;
     let writers = Writers::start(cluster.planes(), database, &meters, 0);
     let begin = Instant::now();
-    cluster.alter(1, "d", 3).await.expect("begun");
-    let refused = cluster.alter(1, "d", 1).await.expect_err("one at a time");
+    cluster.set_replicas(1, "d", 3).await.expect("begun");
+    let refused = cluster.set_replicas(1, "d", 1).await.expect_err("one at a time");
     assert_eq!(refused.state(), SqlState::ObjectInUse);
-    cluster.at_rest(2).await;
-    assert_eq!(cluster.spread(2, "d").values().sum::<usize>(), 9);
+    cluster.wait_for_moves(2).await;
+    assert_eq!(cluster.replica_counts(2, "d").values().sum::<usize>(), 9);
     let grown = begin.elapsed();
 
     // Move one replica to the dnode that does not host the vgroup.
@@ -175,13 +175,13 @@ async fn replicas_move_and_change_their_number_under_writers() {
     let mut dnodes: Vec<DnodeId> = vgroup.replicas.iter().map(|replica| replica.dnode).collect();
     dnodes[0] = absent;
     let redistribute = CatalogChange::Redistribute { vgroup: vgroup.id, dnodes: dnodes.clone() };
-    assert_eq!(cluster.define(3, redistribute.clone()).await.expect("begun"), Defined::Done);
-    cluster.at_rest(0).await;
-    assert_eq!(cluster.define(3, redistribute).await.expect("nothing to do"), Defined::Existed);
+    assert_eq!(cluster.define(3, redistribute.clone()).await.expect("begun"), CatalogOutcome::Done);
+    cluster.wait_for_moves(0).await;
+    assert_eq!(cluster.define(3, redistribute).await.expect("nothing to do"), CatalogOutcome::Existed);
 
-    cluster.alter(3, "d", 1).await.expect("begun");
-    cluster.at_rest(1).await;
-    assert_eq!(cluster.spread(1, "d").values().sum::<usize>(), 3);
+    cluster.set_replicas(3, "d", 1).await.expect("begun");
+    cluster.wait_for_moves(1).await;
+    assert_eq!(cluster.replica_counts(1, "d").values().sum::<usize>(), 3);
     let (written, longest) = writers.stop().await;
     println!("1 to 3 replicas of 3 vgroups: {grown:?}; {written} rows, the longest write took {longest:?}");
     for at in 0..4 {
@@ -191,15 +191,15 @@ async fn replicas_move_and_change_their_number_under_writers() {
     for at in 0..4 {
         cluster.restart(at).await;
     }
-    cluster.at_rest(0).await;
+    cluster.wait_for_moves(0).await;
     assert_eq!(read(&*cluster.plane(3), &meters).await.len(), written);
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 /// Moves a vgroup with a purged log back and forth, so that later moves go to a dnode that hosted it before.
-async fn moves_by_snapshot(network: Option<LocalNetwork>) {
-    let mut cluster = Cluster::start_with(network, by_hand).await;
-    let (database, meters) = cluster.database(1, 1).await;
+async fn check_moves_by_snapshot(network: Option<LocalNetwork>) {
+    let mut cluster = Cluster::start_with(network, no_balancing).await;
+    let (database, meters) = cluster.create_database(1, 1).await;
     let mut expected = 0;
     for turn in 0..3_i64 {
         for step in 0..4 {
@@ -213,12 +213,12 @@ async fn moves_by_snapshot(network: Option<LocalNetwork>) {
         let from = vgroup.replicas[0];
         let source = cluster.nodes[from.dnode.0 as usize - 1].as_ref().expect("runs").replica(vgroup.id).expect("open");
         let purged = async {
-            while source.group.purged().is_none() {
-                source.group.flushed().await.expect("told");
+            while source.group.last_purged().is_none() {
+                source.group.notify_flushed().await.expect("told");
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, purged).await.expect("the log is purged");
+        tokio::time::timeout(TIMEOUT, purged).await.expect("the log is purged");
         drop(source);
         // Add a few rows that are only in the log.
         write(&*cluster.plane(1), database, rows(&meters, &["a"], turn * 1000 + 500, 10)).await.expect("written");
@@ -227,33 +227,33 @@ async fn moves_by_snapshot(network: Option<LocalNetwork>) {
         let redistribute = CatalogChange::Redistribute { vgroup: vgroup.id, dnodes: vec![to] };
         let (id, begin) = (vgroup.id, Instant::now());
         cluster.define(2, redistribute).await.expect("begun");
-        cluster.at_rest(2).await;
+        cluster.wait_for_moves(2).await;
         println!("moved by snapshot in {:?}", begin.elapsed());
         let old = cluster.settings[from.dnode.0 as usize - 1].data_dir.join("vnode").join(id.0.to_string());
-        until("what moved away is wiped", async || !old.exists()).await;
+        wait_until("what moved away is wiped", async || !old.exists()).await;
         assert_eq!(read(&*cluster.plane(2), &meters).await.len(), expected);
         cluster.restart(to.0 as usize - 1).await;
         assert_eq!(read(&*cluster.plane(2), &meters).await.len(), expected);
     }
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_vgroup_whose_log_is_gone_moves_by_snapshot() {
-    moves_by_snapshot(Some(LocalNetwork::new())).await;
+async fn vgroup_with_purged_log_moves_by_snapshot() {
+    check_moves_by_snapshot(Some(LocalNetwork::new())).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_travels_over_tcp() {
-    moves_by_snapshot(None).await;
+async fn snapshot_is_sent_over_tcp() {
+    check_moves_by_snapshot(None).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_move_goes_on_whoever_dies() {
-    let mut cluster = Cluster::start_with(Some(LocalNetwork::new()), by_hand).await;
-    cluster.add(by_hand).await;
-    cluster.add(by_hand).await;
-    let (database, meters) = cluster.database(2, 3).await;
+async fn move_survives_crash_of_any_dnode() {
+    let mut cluster = Cluster::start_with(Some(LocalNetwork::new()), no_balancing).await;
+    cluster.add_dnode(no_balancing).await;
+    cluster.add_dnode(no_balancing).await;
+    let (database, meters) = cluster.create_database(2, 3).await;
     let mut written = 0;
     for (turn, who) in ["controller", "source", "target"].into_iter().enumerate() {
         let catalog = cluster.plane(0).refresh().await.expect("led");
@@ -263,7 +263,7 @@ async fn a_move_goes_on_whoever_dies() {
         let absent = (1..=5).map(DnodeId).rfind(|dnode| !dnodes.contains(dnode)).expect("three of five");
         dnodes[0] = absent;
         let victim = match who {
-            "controller" => cluster.controller(),
+            "controller" => cluster.mnode_leader(),
             "source" => source.0 as usize - 1,
             _ => absent.0 as usize - 1,
         };
@@ -276,8 +276,8 @@ async fn a_move_goes_on_whoever_dies() {
         tokio::time::sleep(Duration::from_millis(turn as u64 * 60)).await;
         cluster.kill(victim).await;
         tokio::time::sleep(Duration::from_secs(2)).await;
-        cluster.run(victim).await.expect("starts again");
-        cluster.at_rest(gateway).await;
+        cluster.start_dnode(victim).await.expect("starts again");
+        cluster.wait_for_moves(gateway).await;
         let (rows, longest) = writers.stop().await;
         println!("{who} killed: {rows} rows, the longest write took {longest:?}");
         written += rows;
@@ -285,47 +285,49 @@ async fn a_move_goes_on_whoever_dies() {
             assert_eq!(read(&*cluster.plane(at), &meters).await.len(), written, "{who} killed, through gateway {at}");
         }
     }
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_killed_transaction_leaves_everything_as_it_was() {
+async fn killed_transaction_is_rolled_back() {
     let network = LocalNetwork::new();
-    let cluster = Cluster::start_with(Some(network.clone()), by_hand).await;
-    let (database, meters) = cluster.database(2, 1).await;
+    let cluster = Cluster::start_with(Some(network.clone()), no_balancing).await;
+    let (database, meters) = cluster.create_database(2, 1).await;
     write(&*cluster.plane(0), database, rows(&meters, &["a", "b", "c", "d"], 0, 10)).await.expect("written");
     let before = cluster.plane(0).catalog().vgroups.clone();
     // Partition the third dnode, so that the move cannot finish before it is killed.
     let on_three = |vgroup: &model::catalog::Vgroup| vgroup.replicas.iter().any(|of| of.dnode == DnodeId(3));
     let vgroup = before.values().find(|of| of.database == database && !on_three(of)).expect("two on three").id;
-    network.cut(&cluster.settings[2].endpoint);
+    network.partition(&cluster.settings[2].endpoint);
     let redistribute = CatalogChange::Redistribute { vgroup, dnodes: vec![DnodeId(3)] };
     let gateway = (0..2).find(|at| *at != 2).expect("one");
     cluster.define(gateway, redistribute).await.expect("begun");
     let has_added_a_member =
         |at: usize| cluster.node(at).replica(vgroup).is_some_and(|of| of.group.members().len() > 1);
-    until("the move begins", async || (0..2).any(has_added_a_member)).await;
+    wait_until("the move begins", async || (0..2).any(has_added_a_member)).await;
     let catalog = cluster.plane(gateway).refresh().await.expect("led");
     let transaction = *catalog.work.transactions.keys().next().expect("under way");
     let unknown = cluster.define(gateway, CatalogChange::KillTransaction(99)).await.expect_err("there is none");
     assert_eq!(unknown.state(), SqlState::UndefinedObject);
     cluster.define(gateway, CatalogChange::KillTransaction(transaction)).await.expect("killed");
     network.heal(&cluster.settings[2].endpoint);
-    cluster.at_rest(gateway).await;
+    cluster.wait_for_moves(gateway).await;
     assert_eq!(cluster.plane(gateway).catalog().vgroups, before);
     assert_eq!(read(&*cluster.plane(gateway), &meters).await.len(), 40);
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dnode_that_joins_gets_its_part_and_one_that_is_dropped_gives_it_back() {
+async fn replicas_are_rebalanced_on_join_and_drop() {
     let mut cluster = Cluster::start_with(Some(LocalNetwork::new()), |_| {}).await;
-    let (database, meters) = cluster.database(4, 3).await;
+    let (database, meters) = cluster.create_database(4, 3).await;
     let writers = Writers::start(cluster.planes(), database, &meters, 0);
-    cluster.add(|_| {}).await;
-    until("the new dnode is given vgroups", async || cluster.spread(3, "d").get(&4).is_some_and(|vnodes| *vnodes >= 2))
-        .await;
-    cluster.at_rest(3).await;
+    cluster.add_dnode(|_| {}).await;
+    wait_until("the new dnode is given vgroups", async || {
+        cluster.replica_counts(3, "d").get(&4).is_some_and(|vnodes| *vnodes >= 2)
+    })
+    .await;
+    cluster.wait_for_moves(3).await;
 
     // Drop the dnode that created the cluster, which leads the most groups.
     let begin = Instant::now();
@@ -333,15 +335,19 @@ async fn a_dnode_that_joins_gets_its_part_and_one_that_is_dropped_gives_it_back(
     cluster.define(1, drop(false)).await.expect("begun");
     let twice = cluster.define(1, drop(false)).await;
     assert!(twice.is_err(), "{twice:?}");
-    until("it is drained", async || !cluster.plane(1).refresh().await.expect("led").dnodes.contains_key(&DnodeId(1)))
-        .await;
+    wait_until("it is drained", async || {
+        !cluster.plane(1).refresh().await.expect("led").dnodes.contains_key(&DnodeId(1))
+    })
+    .await;
     println!("drained in {:?}", begin.elapsed());
-    let why = tokio::time::timeout(PATIENCE, cluster.nodes[0].as_ref().expect("runs").failed()).await.expect("told");
+    let why = tokio::time::timeout(TIMEOUT, cluster.nodes[0].as_ref().expect("runs").wait_until_failed())
+        .await
+        .expect("told");
     assert!(why.contains("was dropped"), "{why}");
-    let (written, longest) = writers.stop_but(0).await;
+    let (written, longest) = writers.stop_ignoring(0).await;
     println!("{written} rows, the longest write took {longest:?}");
-    cluster.halt(0).await;
-    let Err(StartError::NotJoined(why)) = cluster.run(0).await else { panic!("it was taken back") };
+    cluster.stop_dnode(0).await;
+    let Err(StartError::NotJoined(why)) = cluster.start_dnode(0).await else { panic!("it was taken back") };
     assert!(why.contains("was dropped") && why.contains("CREATE DNODE"), "{why}");
     assert!(read(&*cluster.plane(1), &meters).await.len() >= written);
     // Three dnodes host three replicas, so no further dnode can be dropped.
@@ -353,22 +359,22 @@ async fn a_dnode_that_joins_gets_its_part_and_one_that_is_dropped_gives_it_back(
     // With a wiped directory, the dnode is rejected until CREATE DNODE, and then joins with a new id.
     std::fs::remove_dir_all(&cluster.settings[0].data_dir).expect("wiped");
     cluster.settings[0].first_ep = cluster.settings[1].endpoint.clone();
-    let Err(StartError::NotJoined(why)) = cluster.run(0).await else { panic!("it was taken") };
+    let Err(StartError::NotJoined(why)) = cluster.start_dnode(0).await else { panic!("it was taken") };
     assert!(why.contains("CREATE DNODE 'd1:6030'"), "{why}");
     let create = CatalogChange::CreateDnode { endpoint: "d1:6030".to_owned(), support_vnodes: 64 };
     cluster.define(1, create).await.expect("authorised");
-    cluster.run(0).await.expect("joins");
+    cluster.start_dnode(0).await.expect("joins");
     assert_eq!(cluster.nodes[0].as_ref().expect("runs").dnode(), DnodeId(5));
     assert!(read(&*cluster.plane(0), &meters).await.len() >= written);
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dnode_that_is_silent_for_too_long_is_dropped_and_its_replicas_made_anew() {
+async fn long_unreachable_dnode_is_dropped_and_replicas_are_rebuilt() {
     let short = |settings: &mut Settings| settings.offline_threshold_s = 1;
     let mut cluster = Cluster::start_with(Some(LocalNetwork::new()), short).await;
-    cluster.add(short).await;
-    let (database, meters) = cluster.database(2, 3).await;
+    cluster.add_dnode(short).await;
+    let (database, meters) = cluster.create_database(2, 3).await;
     write(&*cluster.plane(0), database, rows(&meters, &["a", "b", "c", "d"], 0, 10)).await.expect("written");
     cluster.kill(2).await;
     let gone = async {
@@ -380,32 +386,32 @@ async fn a_dnode_that_is_silent_for_too_long_is_dropped_and_its_replicas_made_an
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
-    let catalog = tokio::time::timeout(PATIENCE, gone).await.expect("it is dropped");
+    let catalog = tokio::time::timeout(TIMEOUT, gone).await.expect("it is dropped");
     let names: Vec<&str> = catalog.work.alerts.iter().map(|alert| alert.name.as_str()).collect();
     assert_eq!(names, ["offline", "dropped"]);
-    cluster.at_rest(0).await;
-    assert_eq!(cluster.spread(0, "d"), BTreeMap::from([(1, 2), (2, 2), (4, 2)]));
-    let Err(StartError::NotJoined(why)) = cluster.run(2).await else { panic!("it was taken back") };
+    cluster.wait_for_moves(0).await;
+    assert_eq!(cluster.replica_counts(0, "d"), BTreeMap::from([(1, 2), (2, 2), (4, 2)]));
+    let Err(StartError::NotJoined(why)) = cluster.start_dnode(2).await else { panic!("it was taken back") };
     assert!(why.contains("was dropped"), "{why}");
 
     // The next unreachable dnode is not dropped, because no other dnode can take its replicas.
     cluster.kill(3).await;
-    until("it is noticed", async || cluster.plane(0).catalog().work.silent.contains_key(&DnodeId(4))).await;
+    wait_until("it is noticed", async || cluster.plane(0).catalog().work.unreachable.contains_key(&DnodeId(4))).await;
     // The leader proposes the same change when the threshold has passed.
     let automatic = CatalogChange::DropDnode { dnode: DnodeId(4), force: true, automatic: true };
     let refused = cluster.define(0, automatic).await.expect_err("no dnode can take its replicas");
     assert_eq!(refused.state(), SqlState::ConfigurationLimitExceeded, "{refused}");
     let catalog = cluster.plane(0).refresh().await.expect("led");
-    assert!(catalog.dnodes.contains_key(&DnodeId(4)) && catalog.work.silent.contains_key(&DnodeId(4)));
-    assert_eq!(catalog.work.draining(DnodeId(4)), None);
+    assert!(catalog.dnodes.contains_key(&DnodeId(4)) && catalog.work.unreachable.contains_key(&DnodeId(4)));
+    assert_eq!(catalog.work.drain_transaction(DnodeId(4)), None);
     assert_eq!(read(&*cluster.plane(1), &meters).await.len(), 40);
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leaders_are_spread_when_asked() {
-    let cluster = Cluster::start_with(Some(LocalNetwork::new()), by_hand).await;
-    let (database, meters) = cluster.database(6, 3).await;
+async fn leaders_are_balanced_on_request() {
+    let cluster = Cluster::start_with(Some(LocalNetwork::new()), no_balancing).await;
+    let (database, meters) = cluster.create_database(6, 3).await;
     write(&*cluster.plane(0), database, rows(&meters, &["a", "b", "c", "d"], 0, 10)).await.expect("written");
     let options = DatabaseOptions { vgroups: 3, replica: 3, ..DatabaseOptions::default() };
     create_database(&*cluster.plane(0), "other", options).await;
@@ -438,32 +444,33 @@ async fn leaders_are_spread_when_asked() {
                 let to = catalog.vgroups[vgroup].replicas.iter().find(|of| of.dnode == dnode).expect("on each").id;
                 while cluster.leader(*vgroup).await != at {
                     for node in cluster.nodes.iter().flatten() {
-                        let _ = node.mover.hand_over(*vgroup, to).await;
+                        let _ = node.mover.transfer_leadership(*vgroup, to).await;
                     }
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }
             }
         }
     };
-    tokio::time::timeout(PATIENCE, uneven).await.expect("one leads all");
-    tokio::time::timeout(PATIENCE, even).await.expect("two each");
+    tokio::time::timeout(TIMEOUT, uneven).await.expect("one leads all");
+    tokio::time::timeout(TIMEOUT, even).await.expect("two each");
     assert_eq!(read(&*cluster.plane(2), &meters).await.len(), 40);
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dnode_that_holds_much_more_gives_some_away() {
+async fn vgroups_move_off_dnode_with_much_more_data() {
     // The threshold exceeds the size of empty vnodes, which would otherwise be moved too.
     let soon = |settings: &mut Settings| (settings.background_ms, settings.balance_bytes) = (20, 100_000);
     let cluster = Cluster::start_with(Some(LocalNetwork::new()), soon).await;
-    until("the balance for new dnodes is over", async || cluster.plane(0).catalog().work.newcomers.is_empty()).await;
-    let (database, meters) = cluster.database(3, 1).await;
-    cluster.at_rest(0).await;
+    wait_until("the balance for new dnodes is over", async || cluster.plane(0).catalog().work.new_dnodes.is_empty())
+        .await;
+    let (database, meters) = cluster.create_database(3, 1).await;
+    cluster.wait_for_moves(0).await;
     for vgroup in cluster.plane(0).catalog().database("d").expect("there").vgroups.clone() {
         cluster.define(0, CatalogChange::Redistribute { vgroup, dnodes: vec![DnodeId(1)] }).await.expect("begun");
     }
-    cluster.at_rest(0).await;
-    assert_eq!(cluster.spread(0, "d"), BTreeMap::from([(1, 3)]));
+    cluster.wait_for_moves(0).await;
+    assert_eq!(cluster.replica_counts(0, "d"), BTreeMap::from([(1, 3)]));
     let names: Vec<String> = (0..60).map(|table| format!("t{table}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     let Change::Rows(mut batch) = rows(&meters, &names, 0, 1_000) else { unreachable!("they are rows") };
@@ -471,21 +478,24 @@ async fn a_dnode_that_holds_much_more_gives_some_away() {
     batch.columns[0].values = Arc::new(Float64Array::from_iter_values((0..60_000).map(|row| f64::from(row).sin())));
     write(&*cluster.plane(0), database, Change::Rows(batch)).await.expect("written");
     cluster.plane(0).admin(Command::Flush(database)).await.expect("flushed");
-    until("each holds a third", async || cluster.spread(0, "d") == BTreeMap::from([(1, 1), (2, 1), (3, 1)])).await;
-    cluster.at_rest(0).await;
+    wait_until("each holds a third", async || {
+        cluster.replica_counts(0, "d") == BTreeMap::from([(1, 1), (2, 1), (3, 1)])
+    })
+    .await;
+    cluster.wait_for_moves(0).await;
     assert_eq!(read(&*cluster.plane(1), &meters).await.len(), 60_000);
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_database_is_led_from_the_zone_that_it_asks_for() {
+async fn leaders_move_to_leader_zone() {
     let mut cluster = Cluster::start_with(Some(LocalNetwork::new()), |settings| {
-        by_hand(settings);
+        no_balancing(settings);
         let zone = if settings.endpoint.starts_with("d2") { "north" } else { "south" };
         zone.clone_into(&mut settings.zone);
     })
     .await;
-    let (database, meters) = cluster.database(3, 3).await;
+    let (database, meters) = cluster.create_database(3, 3).await;
     write(&*cluster.plane(0), database, rows(&meters, &["a", "b", "c"], 0, 10)).await.expect("written");
     let nowhere = CatalogChange::LeaderZone { database, zone: "west".to_owned() };
     assert_eq!(cluster.define(0, nowhere).await.expect_err("no dnode is there").state(), SqlState::UndefinedObject);
@@ -499,7 +509,7 @@ async fn a_database_is_led_from_the_zone_that_it_asks_for() {
                 }
             }
         };
-        tokio::time::timeout(PATIENCE, led).await.expect("the dnode in that zone leads all");
+        tokio::time::timeout(TIMEOUT, led).await.expect("the dnode in that zone leads all");
         // Balancing leaders does not move any out of the zone, and the dnode leads again after a restart.
         cluster.plane(0).admin(Command::BalanceLeaders(Some(database))).await.expect("done");
         if round == 0 {
@@ -507,5 +517,5 @@ async fn a_database_is_led_from_the_zone_that_it_asks_for() {
         }
     }
     assert_eq!(read(&*cluster.plane(2), &meters).await.len(), 30);
-    cluster.end().await;
+    cluster.shutdown().await;
 }

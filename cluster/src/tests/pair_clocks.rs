@@ -8,15 +8,15 @@ use model::catalog::CatalogChange;
 use model::options::DatabaseOptions;
 use model::plane::{Command, Reply};
 use model::presets::{Lifetime, PresetChange, Ttl};
-use model::replication::{Action, Order, Url};
+use model::replication::{Action, ReplicationCommand, Url};
 use model::schema::{Relation, RelationKind};
 use model::write::{Change, Tables};
 use model::{DatabaseId, Result, TimeRange, Value, error};
 use parking_lot::Mutex;
 
-use super::dnode::{create, create_database, read, rows, settings, stop, until, write};
+use super::dnode::{create, create_database, read, rows, settings, stop, wait_until, write};
 use crate::peers::local::LocalNetwork;
-use crate::world::{Clock, Source, Sources, SystemClock};
+use crate::world::{Clock, SourceConnection, SourceConnector, SystemClock};
 use crate::{Node, Settings, World};
 
 const HOUR_MS: i64 = 3_600_000;
@@ -27,7 +27,7 @@ const DAY_MS: i64 = 24 * HOUR_MS;
 struct Machine {
     ahead_ms: AtomicI64,
     node: Mutex<Weak<Node>>,
-    is_cut_off: AtomicBool,
+    is_partitioned: AtomicBool,
 }
 
 impl Clock for Machine {
@@ -39,21 +39,21 @@ impl Clock for Machine {
 struct Connection(Arc<Machine>);
 
 #[async_trait]
-impl Sources for Connection {
+impl SourceConnector for Connection {
     fn hosts(&self, url: &Url) -> Result<String> {
         Ok(url.0.clone())
     }
 
-    async fn connect(&self, _url: &Url) -> Result<Box<dyn Source>> {
+    async fn connect(&self, _url: &Url) -> Result<Box<dyn SourceConnection>> {
         Ok(Box::new(Self(Arc::clone(&self.0))))
     }
 }
 
 #[async_trait]
-impl Source for Connection {
-    async fn ask(&self, question: Vec<u8>) -> Result<Vec<u8>> {
+impl SourceConnection for Connection {
+    async fn request(&self, question: Vec<u8>) -> Result<Vec<u8>> {
         let reach = || {
-            let node = self.0.node.lock().upgrade().filter(|_| !self.0.is_cut_off.load(Ordering::Relaxed));
+            let node = self.0.node.lock().upgrade().filter(|_| !self.0.is_partitioned.load(Ordering::Relaxed));
             node.ok_or_else(|| error!(CannotConnectNow, "the link is cut"))
         };
         let Reply::Subscribed(answer) = reach()?.plane().admin(Command::Subscribe(question)).await? else {
@@ -85,16 +85,17 @@ impl Pair {
         pair.write(0, "first").await;
         for sink in [1, 0] {
             let (url, databases) = (Url("other".to_owned()), vec!["d".to_owned()]);
-            pair.order(sink, Order::Create { name: None, url, databases, options: Vec::new() }).await;
+            pair.run_command(sink, ReplicationCommand::Create { name: None, url, databases, options: Vec::new() })
+                .await;
         }
-        pair.until_rows(1).await;
+        pair.wait_for_rows(1).await;
         pair
     }
 
     async fn start(&self, at: usize) -> Arc<Node> {
         let own = settings(&self.directory.path().join(at.to_string()));
         let own = Settings { background_ms: 20, clock_proven_s: self.clock_proven_s, ..own };
-        let sources: Arc<dyn Sources> = Arc::new(Connection(Arc::clone(&self.machines[1 - at])));
+        let sources: Arc<dyn SourceConnector> = Arc::new(Connection(Arc::clone(&self.machines[1 - at])));
         let world =
             World { clock: self.machines[at].clone(), sources: Some(sources), ..LocalNetwork::new().world(&own) };
         let node = Node::start(world, own).await.expect("starts");
@@ -108,7 +109,7 @@ impl Pair {
         let stopped = Arc::downgrade(&node.context);
         *self.machines[0].node.lock() = Weak::new();
         stop(node).await;
-        until("the other cluster has let go of it", async || stopped.strong_count() == 0).await;
+        wait_until("the other cluster has let go of it", async || stopped.strong_count() == 0).await;
         self.machines[0].ahead_ms.store(ahead_ms, Ordering::Relaxed);
         let node = self.start(0).await;
         self.nodes.insert(0, node);
@@ -117,11 +118,11 @@ impl Pair {
     /// Sets the clock of a running cluster, and waits until the cluster trusts it.
     async fn set_clock(&self, at: usize, ahead_ms: i64) {
         self.machines[at].ahead_ms.store(ahead_ms, Ordering::Relaxed);
-        until("the clock is believed", async || self.nodes[at].clock.ahead_ms() == 0).await;
+        wait_until("the clock is believed", async || self.nodes[at].clock.ahead_ms() == 0).await;
     }
 
-    fn cut(&self, is_cut: bool) {
-        self.machines.iter().for_each(|machine| machine.is_cut_off.store(is_cut, Ordering::Relaxed));
+    fn set_partitioned(&self, is_cut: bool) {
+        self.machines.iter().for_each(|machine| machine.is_partitioned.store(is_cut, Ordering::Relaxed));
     }
 
     fn database(&self, at: usize) -> DatabaseId {
@@ -132,7 +133,7 @@ impl Pair {
         Arc::clone(&self.nodes[at].catalog().databases["d"].relations[name])
     }
 
-    async fn order(&self, at: usize, order: Order) {
+    async fn run_command(&self, at: usize, order: ReplicationCommand) {
         self.nodes[at].plane().admin(Command::Replication(order)).await.expect("accepted");
     }
 
@@ -142,10 +143,10 @@ impl Pair {
         write(&*self.nodes[at].plane(), self.database(at), change).await.expect("written");
     }
 
-    async fn until_rows(&self, count: usize) {
+    async fn wait_for_rows(&self, count: usize) {
         for (at, node) in self.nodes.iter().enumerate() {
             let meters = self.relation(at, "s");
-            until("both have all rows", async || read(&*node.plane(), &meters).await.len() == count).await;
+            wait_until("both have all rows", async || read(&*node.plane(), &meters).await.len() == count).await;
         }
     }
 
@@ -156,7 +157,7 @@ impl Pair {
         let change = Change::SetTags { suid: self.relation(at, "s").suid, name: "first".to_owned(), values };
         write(&*plane, self.database(at), change).await.expect("set");
         let change = PresetChange::Lifetime(self.relation(at, "n").suid, ttl.map(Lifetime::Ttl));
-        plane.define(CatalogChange::Preset(change)).await.expect("set");
+        plane.change_catalog(CatalogChange::Preset(change)).await.expect("set");
     }
 
     /// Returns the TTL in days of `first` and of `n`, for those that exist.
@@ -185,24 +186,24 @@ impl Pair {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_start_with_the_clock_ahead_leaves_no_lead() {
+async fn start_with_clock_ahead_leaves_no_future_versions() {
     let mut pair = Pair::new(3_600).await;
     // A clock that is an hour ahead is still trusted, but the link's own entries do not use it.
     pair.restart(HOUR_MS).await;
     pair.write(1, "taken").await;
-    pair.until_rows(2).await;
+    pair.wait_for_rows(2).await;
     // A clock that is a month ahead is not trusted, so client writes do not use it either.
     pair.restart(30 * DAY_MS).await;
     pair.write(0, "written").await;
     pair.restart(0).await;
     pair.write(0, "here").await;
     pair.write(1, "there").await;
-    pair.until_rows(5).await;
+    pair.wait_for_rows(5).await;
     pair.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lead_interrupts_the_link_until_it_is_accepted() {
+async fn future_versions_interrupt_link_until_accepted() {
     let pair = Pair::new(0).await;
     pair.set_clock(0, DAY_MS).await;
     pair.write(0, "ahead").await;
@@ -211,26 +212,26 @@ async fn a_lead_interrupts_the_link_until_it_is_accepted() {
         let catalog = pair.nodes[1].catalog();
         catalog.inbound(pair.database(1)).is_some_and(|own| own.notes.values().any(|note| note.contains("CLOCK LEAD")))
     };
-    until("the link says why it is interrupted", async || says_why()).await;
-    pair.order(1, Order::Change(None, Action::AcceptClockLead)).await;
+    wait_until("the link says why it is interrupted", async || says_why()).await;
+    pair.run_command(1, ReplicationCommand::Change(None, Action::AcceptClockLead)).await;
     pair.write(1, "later").await;
-    pair.until_rows(3).await;
+    pair.wait_for_rows(3).await;
     pair.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_ttl_ends_on_both_sides_or_on_neither() {
+async fn ttl_expires_on_both_sides_or_neither() {
     let pair = Pair::new(0).await;
     pair.set_ttl(0, 1).await;
-    until("the TTL has travelled", async || pair.ttls(1).await == [1, 1]).await;
-    pair.cut(true);
+    wait_until("the TTL has travelled", async || pair.ttls(1).await == [1, 1]).await;
+    pair.set_partitioned(true);
     pair.set_ttl(0, 5).await;
     for at in 0..2 {
         pair.set_clock(at, 2 * DAY_MS).await;
     }
     pair.trim(1).await;
     assert_eq!(pair.ttls(1).await, [1, 1], "the other cluster has not confirmed");
-    pair.cut(false);
+    pair.set_partitioned(false);
     pair.trim(1).await;
     assert_eq!(pair.ttls(1).await, [5, 5]);
 
@@ -239,21 +240,21 @@ async fn a_ttl_ends_on_both_sides_or_on_neither() {
     }
     pair.trim(1).await;
     assert_eq!(pair.ttls(1).await, [0; 0]);
-    until("the drops have travelled", async || pair.ttls(0).await.is_empty()).await;
+    wait_until("the drops have travelled", async || pair.ttls(0).await.is_empty()).await;
     pair.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deletes_between_the_starts_of_the_two_sides_leave_them_equal() {
     let pair = Pair::new(0).await;
-    let alter = |action: fn(Vec<String>) -> Action| Order::Change(None, action(vec!["d".to_owned()]));
+    let alter = |action: fn(Vec<String>) -> Action| ReplicationCommand::Change(None, action(vec!["d".to_owned()]));
     pair.write(0, "second").await;
-    pair.until_rows(2).await;
-    pair.order(1, alter(Action::Remove)).await;
+    pair.wait_for_rows(2).await;
+    pair.run_command(1, alter(Action::Remove)).await;
     // The second cluster starts an hour later by its own clock, and the links wait for that hour.
     pair.set_clock(1, HOUR_MS).await;
     pair.write(1, "ahead").await;
-    pair.order(1, alter(Action::Add)).await;
+    pair.run_command(1, alter(Action::Add)).await;
     let suid = pair.relation(0, "s").suid;
     let changes = [
         Change::DeleteRange { suid, tables: Tables::All, range: TimeRange::ALL },
@@ -263,6 +264,6 @@ async fn deletes_between_the_starts_of_the_two_sides_leave_them_equal() {
         write(&*pair.nodes[0].plane(), pair.database(0), change).await.expect("deleted");
     }
     pair.set_clock(0, HOUR_MS).await;
-    pair.until_rows(3).await;
+    pair.wait_for_rows(3).await;
     pair.stop().await;
 }

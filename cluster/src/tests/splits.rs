@@ -9,12 +9,12 @@ use model::schema::{Relation, RelationKind, Table};
 use model::{DataPlane, DatabaseId, SqlState, VgroupId};
 
 use super::cluster::Cluster;
-use super::dnode::{PATIENCE, create, create_database, read, read_vnode, rows, until, write};
-use super::moves::{Writers, by_hand};
+use super::dnode::{TIMEOUT, create, create_database, read, read_vnode, rows, wait_until, write};
+use super::moves::{Writers, no_balancing};
 use crate::peers::local::LocalNetwork;
 
 async fn start(replica: u8) -> (Cluster, DatabaseId, Arc<Relation>) {
-    let cluster = Cluster::start_with(Some(LocalNetwork::new()), by_hand).await;
+    let cluster = Cluster::start_with(Some(LocalNetwork::new()), no_balancing).await;
     let options = DatabaseOptions { replica, vgroups: 1, ..DatabaseOptions::default() };
     let database = create_database(&*cluster.plane(0), "power", options).await;
     let meters = create(&*cluster.plane(0), database, "meters", RelationKind::Super).await;
@@ -27,7 +27,7 @@ impl Cluster {
     }
 
     /// Asserts that every dnode returns the same rows, and that every replica has the rows of its vgroup.
-    async fn agrees(&self, meters: &Arc<Relation>, expected: usize) {
+    async fn assert_consistent(&self, meters: &Arc<Relation>, expected: usize) {
         let all = read(&*self.plane(0), meters).await;
         assert_eq!(all.len(), expected);
         for at in 1..3 {
@@ -36,11 +36,11 @@ impl Cluster {
         }
         for vgroup in self.vgroups(0) {
             let leader = self.node(self.leader(vgroup).await).replica(vgroup).expect("leads");
-            let last = leader.group.barrier().await.expect("leads");
+            let last = leader.group.read_barrier().await.expect("leads");
             let own = read_vnode(&leader.shard.vnode().expect("open"), meters).expect("reads");
             for node in self.nodes.iter().flatten() {
                 let Some(replica) = node.replica(vgroup) else { continue };
-                assert!(replica.group.applied(last, PATIENCE).await, "it catches up");
+                assert!(replica.group.wait_applied(last, TIMEOUT).await, "it catches up");
                 let same = read_vnode(&replica.shard.vnode().expect("open"), meters).expect("reads") == own;
                 assert!(same, "{vgroup} on dnode {}", node.dnode());
             }
@@ -49,14 +49,14 @@ impl Cluster {
 }
 
 /// Reads all rows repeatedly, and asserts that their number never decreases.
-async fn watch(plane: Arc<dyn DataPlane>, meters: Arc<Relation>, stop: Arc<AtomicBool>) -> usize {
+async fn check_monotonic_reads(plane: Arc<dyn DataPlane>, meters: Arc<Relation>, stop: Arc<AtomicBool>) -> usize {
     plane.refresh().await.expect("a catalog");
     let (mut known, mut reads) = (0, 0);
     while !stop.load(Ordering::Acquire) {
         let vgroups = plane.catalog().relation(meters.suid).expect("there").0.vgroups.clone();
         let mut found = 0;
         for vgroup in vgroups {
-            let request = super::dnode::all_rows(&meters);
+            let request = super::dnode::full_scan_request(&meters);
             match plane.scan(vgroup, request).await {
                 Ok(stream) => {
                     let batches: Vec<_> = futures::TryStreamExt::try_collect(stream).await.expect("reads");
@@ -77,18 +77,20 @@ async fn watch(plane: Arc<dyn DataPlane>, meters: Arc<Relation>, stop: Arc<Atomi
     reads
 }
 
-async fn splits_under_load(replica: u8) {
+async fn check_splits_under_load(replica: u8) {
     let (mut cluster, database, meters) = start(replica).await;
     let planes = || (0..3).map(|at| cluster.plane(at)).collect::<Vec<_>>();
     let writers = Writers::start(planes(), database, &meters, 0);
     let stop = Arc::new(AtomicBool::new(false));
-    let readers: Vec<_> =
-        planes().into_iter().map(|plane| tokio::spawn(watch(plane, meters.clone(), stop.clone()))).collect();
+    let readers: Vec<_> = planes()
+        .into_iter()
+        .map(|plane| tokio::spawn(check_monotonic_reads(plane, meters.clone(), stop.clone())))
+        .collect();
     for round in 0..2 {
         tokio::time::sleep(std::time::Duration::from_millis(300)).await;
         let first = cluster.vgroups(round)[0];
         cluster.define(round, CatalogChange::Split(first)).await.expect("begun");
-        cluster.at_rest(round).await;
+        cluster.wait_for_moves(round).await;
         assert_eq!(cluster.vgroups(round).len(), round + 2);
     }
     tokio::time::sleep(std::time::Duration::from_millis(300)).await;
@@ -98,7 +100,7 @@ async fn splits_under_load(replica: u8) {
         assert!(reader.await.expect("it never sees fewer rows") > 0);
     }
     println!("{written} rows written, the longest write took {longest:?}");
-    cluster.agrees(&meters, written).await;
+    cluster.assert_consistent(&meters, written).await;
     let names = ["w0t0", "w1t3", "w2t5", "w9"].map(str::to_owned);
     for at in 0..3 {
         let found = cluster.plane(at).lookup(database, &names).await.expect("looked up");
@@ -106,28 +108,28 @@ async fn splits_under_load(replica: u8) {
         assert_eq!(there, [true, true, true, false]);
         cluster.restart(at).await;
     }
-    cluster.at_rest(0).await;
-    cluster.agrees(&meters, written).await;
-    cluster.end().await;
+    cluster.wait_for_moves(0).await;
+    cluster.assert_consistent(&meters, written).await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn vgroups_are_split_while_rows_are_written() {
-    splits_under_load(3).await;
+    check_splits_under_load(3).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_single_replica_is_split_while_rows_are_written() {
-    splits_under_load(1).await;
+    check_splits_under_load(1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_replicas_with_a_witness_are_split_while_rows_are_written() {
-    splits_under_load(2).await;
+    check_splits_under_load(2).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_split_goes_on_whoever_dies_or_is_given_up() {
+async fn split_survives_any_crash_or_is_aborted() {
     let (mut cluster, database, meters) = start(3).await;
     write(&*cluster.plane(0), database, rows(&meters, &["a", "b", "c", "d"], 0, 50)).await.expect("written");
     // After an aborted split, the vgroup accepts writes as before.
@@ -137,10 +139,10 @@ async fn a_split_goes_on_whoever_dies_or_is_given_up() {
     assert_eq!(busy.state(), SqlState::ObjectInUse);
     let transaction = cluster.plane(0).catalog().work.last_transaction;
     let killed = cluster.define(0, CatalogChange::KillTransaction(transaction)).await;
-    cluster.at_rest(0).await;
+    cluster.wait_for_moves(0).await;
     assert_eq!(cluster.vgroups(0).len(), if killed.is_ok() { 1 } else { 2 });
     write(&*cluster.plane(1), database, rows(&meters, &["a", "b"], 50, 50)).await.expect("written");
-    cluster.agrees(&meters, 300).await;
+    cluster.assert_consistent(&meters, 300).await;
     // Kill the leader at various points of the split.
     for (round, wait) in [0, 60, 150].into_iter().enumerate() {
         let first = cluster.vgroups(0)[0];
@@ -152,19 +154,19 @@ async fn a_split_goes_on_whoever_dies_or_is_given_up() {
         cluster.kill(leader).await;
         let from = 200 + 50 * round as i64;
         write(&*cluster.plane(other), database, rows(&meters, &["a", "e"], from, 50)).await.expect("written");
-        cluster.run(leader).await.expect("starts again");
-        cluster.at_rest(other).await;
+        cluster.start_dnode(leader).await.expect("starts again");
+        cluster.wait_for_moves(other).await;
         cluster.plane(0).refresh().await.expect("a catalog");
         assert_eq!(cluster.vgroups(0).len(), before + 1);
-        cluster.agrees(&meters, 300 + 100 * (round + 1)).await;
+        cluster.assert_consistent(&meters, 300 + 100 * (round + 1)).await;
     }
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_split_that_cannot_be_done_keeps_no_writer_waiting_for_ever() {
+async fn stuck_split_does_not_block_writers_forever() {
     let soon = |settings: &mut crate::Settings| {
-        by_hand(settings);
+        no_balancing(settings);
         settings.leader_wait_ms = 2_000;
     };
     let cluster = Cluster::start_with(Some(LocalNetwork::new()), soon).await;
@@ -182,11 +184,11 @@ async fn a_split_that_cannot_be_done_keeps_no_writer_waiting_for_ever() {
     // Read the epoch from the catalog, because the replica may not have applied its first entry yet.
     let before = cluster.node(0).catalog().vgroups[&whole[0]].epoch;
     cluster.define(0, CatalogChange::Split(whole[0])).await.expect("begun");
-    until("the vgroup refuses writes", async || epoch() > before).await;
+    wait_until("the vgroup refuses writes", async || epoch() > before).await;
     write(&*cluster.plane(1), database, rows(&meters, &["a", "b"], 50, 50)).await.expect("written in the end");
     let catalog = cluster.plane(1).refresh().await.expect("a catalog");
     assert!(catalog.split_of(whole[0]).is_none(), "it had to wait until the split was given up");
     assert_eq!(cluster.vgroups(1), whole);
-    cluster.agrees(&meters, 200).await;
-    cluster.end().await;
+    cluster.assert_consistent(&meters, 200).await;
+    cluster.shutdown().await;
 }

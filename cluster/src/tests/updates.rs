@@ -5,15 +5,15 @@ use std::sync::Arc;
 use arrow::array::{Float64Array, Int32Array};
 use futures::TryStreamExt;
 use futures::future::join_all;
-use model::command::{Applied, Chunk, Operation, Stamp, Target};
+use model::command::{ApplyOutcome, Chunk, Operation, Stamp, Target};
 use model::options::DatabaseOptions;
 use model::schema::{Column, Relation};
 use model::write::{Change, Keys, RowBatch, TableRef, Tables, WriteColumn};
 use model::{DataPlane, DataType, TimeRange};
 
-use super::dnode::{create_database, create_strict, scan, settings, start, stop, until, write};
+use super::dnode::{create_database, create_not_null_table, scan, settings, start, stop, wait_until, write};
 use crate::Node;
-use crate::raft::types::Answer;
+use crate::raft::types::ApplyResult;
 
 /// The number of rows in the table in each round.
 const ROWS: i64 = 200;
@@ -58,7 +58,7 @@ fn delete(relation: &Relation, keys: Vec<i64>) -> Change {
 }
 
 /// Writes new cells without checking that their rows exist, as leaders of older versions did.
-async fn update_blindly(node: &Arc<Node>, relation: &Relation, keys: Vec<i64>) {
+async fn update_unchecked(node: &Arc<Node>, relation: &Relation, keys: Vec<i64>) {
     let catalog = node.catalog();
     let (database, _) = catalog.relation(relation.suid).expect("there");
     let vgroup = catalog.vgroup_of(database, &relation.name);
@@ -83,18 +83,18 @@ async fn update_blindly(node: &Arc<Node>, relation: &Relation, keys: Vec<i64>) {
     let operations = vec![Operation::Write(chunk)];
     let entry = model::command::Entry { stamp, database: database.id, epoch: vgroup.epoch, operations };
     let pending = replica.group.propose(storage::entry::encode(&entry)).await.expect("proposed");
-    let (_, answer) = pending.answer().await.expect("applied");
-    assert!(matches!(answer, Answer::Applied(Applied::Done(_))), "{answer:?}");
+    let (_, answer) = pending.wait().await.expect("applied");
+    assert!(matches!(answer, ApplyResult::Applied(ApplyOutcome::Done(_))), "{answer:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_update_beside_a_delete_leaves_no_row() {
+async fn concurrent_update_does_not_resurrect_deleted_row() {
     let directory = tempfile::tempdir().expect("a directory");
     let settings = settings(directory.path());
     let node = start(&settings).await;
     let plane: Arc<dyn DataPlane> = node.plane();
     let database = create_database(&*plane, "d", DatabaseOptions::default()).await;
-    let table = create_strict(&*plane, database, "t").await;
+    let table = create_not_null_table(&*plane, database, "t").await;
     // Row ids start at 1 and are never reused.
     for round in 0..4 {
         write(&*plane, database, insert(&table)).await.expect("written");
@@ -121,13 +121,13 @@ async fn an_update_beside_a_delete_leaves_no_row() {
     assert_eq!(late.written, 1);
 
     // The rows that such UPDATEs left behind are removed after the next start.
-    update_blindly(&node, &table, vec![first, first + 1]).await;
+    update_unchecked(&node, &table, vec![first, first + 1]).await;
     assert_eq!(count(&*plane, &table).await, ROWS);
     drop(plane);
     stop(node).await;
     let node = start(&crate::Settings { background_ms: 20, ..settings }).await;
     let plane = node.plane();
-    until("the rest is done", async || count(&*plane, &table).await == ROWS - 2).await;
+    wait_until("the rest is done", async || count(&*plane, &table).await == ROWS - 2).await;
     drop(plane);
     stop(node).await;
 }

@@ -11,7 +11,7 @@ use arrow::array::{AsArray, Float64Array, RecordBatch};
 use arrow::datatypes::{Float64Type, TimestampMillisecondType, UInt32Type};
 use async_trait::async_trait;
 use model::catalog::CatalogChange;
-use model::command::{Applied, Chunk, Creation, Operation, Stamp, Target};
+use model::command::{ApplyOutcome, Chunk, Operation, Stamp, TableCreation, Target};
 use model::options::FsyncPolicy;
 use model::scan::{Order, Output, RowStream, RowsRequest, ScanRequest, Series};
 use model::schema::{Column, Relation, RelationKind};
@@ -21,19 +21,19 @@ use storage::files::SimulatedFiles;
 use storage::vnode::{EnvOptions, StorageEnv, VnodeOptions};
 use storage::wal::{Wal, WalSettings};
 
-use super::dnode::{PATIENCE, until};
+use super::dnode::{TIMEOUT, wait_until};
 use crate::context;
-use crate::hlc::Uids;
+use crate::hlc::UidGenerator;
 use crate::mnode;
 use crate::peers::local::LocalNetwork;
-use crate::peers::{Caller, RaftCall, Reached, Request, Response, Service};
-use crate::raft::group::{Group, Lost, Parts};
-use crate::raft::inbox::Inbox;
+use crate::peers::{Caller, FollowerReadTarget, RaftCall, Request, Response, Service};
+use crate::raft::group::{Group, GroupParts, ProposeError};
 use crate::raft::log_store::LogStore;
+use crate::raft::snapshot_inbox::SnapshotInbox;
 use crate::raft::types::Member;
-use crate::suspect::Suspicion;
-use crate::vgroup::part::{Part, Step};
-use crate::vgroup::{Machine, Replica, Shard, replica};
+use crate::unsynced_marker::UnsyncedMarker;
+use crate::vgroup::entry_batch::{BatchStep, EntryBatch};
+use crate::vgroup::{Replica, Shard, VnodeMachine, replica};
 use crate::world::SystemClock;
 use crate::{Settings, World};
 
@@ -44,7 +44,7 @@ struct Disk {
     directory: PathBuf,
     wal: SimulatedFiles,
     catalog: SimulatedFiles,
-    marks: SimulatedFiles,
+    markers: SimulatedFiles,
 }
 
 /// A minimal dnode that has only its two replicas.
@@ -52,11 +52,11 @@ struct Voter {
     number: u64,
     wal: Wal,
     mnode: Arc<Group>,
-    catalog: mnode::Machine,
+    catalog: mnode::CatalogMachine,
     replica: Arc<Replica>,
     world: World,
     /// The number of vote requests that this voter has received for the vgroup.
-    votes_asked: AtomicU64,
+    vote_requests: AtomicU64,
 }
 
 fn endpoint(number: u64) -> String {
@@ -69,15 +69,15 @@ fn members() -> BTreeMap<u64, Member> {
 
 #[async_trait]
 impl Service for Voter {
-    async fn answer(&self, _caller: &Caller, request: Request) -> Response {
+    async fn handle_request(&self, _caller: &Caller, request: Request) -> Response {
         let Request::Raft { group, replica, call } = request else { return Response::NotLeader(None) };
         assert_eq!(replica, self.number);
         if group == VGROUP && matches!(call, RaftCall::Vote(_) | RaftCall::PreVote(_)) {
-            self.votes_asked.fetch_add(1, Ordering::Relaxed);
+            self.vote_requests.fetch_add(1, Ordering::Relaxed);
         }
         let answered = match group {
-            VgroupId::MNODE => self.mnode.answer(call).await,
-            _ => self.replica.group.answer(call).await,
+            VgroupId::MNODE => self.mnode.handle_call(call).await,
+            _ => self.replica.group.handle_call(call).await,
         };
         answered.map_or_else(|error| Response::Failed(model::Error::internal(error).into()), Response::Raft)
     }
@@ -86,7 +86,7 @@ impl Service for Voter {
         &self,
         _caller: &Caller,
         _vgroup: VgroupId,
-        _reached: Option<Reached>,
+        _reached: Option<FollowerReadTarget>,
         _request: ScanRequest,
     ) -> model::Result<RowStream> {
         Err(model::Error::internal("not here"))
@@ -98,29 +98,29 @@ impl Voter {
         let settings = Settings { endpoint: endpoint(number), ..Settings::default() };
         let world = network.world(&settings);
         let (wal, _) = Wal::open(Arc::new(disk.wal.clone()), WalSettings::default()).expect("the log opens");
-        let marks = Arc::new(disk.marks.clone());
+        let marks = Arc::new(disk.markers.clone());
         let parts = |id: VgroupId, doubtful: bool| {
             let directory = disk.directory.join(format!("{id}.incoming"));
             (
                 LogStore::open(&wal, id, FsyncPolicy::Never).expect("the group opens"),
-                Suspicion::load(marks.clone(), u64::from(id.0) * 10 + number, doubtful).expect("the mark is read"),
-                Inbox::new(directory).expect("the inbox is cleared"),
+                UnsyncedMarker::load(marks.clone(), u64::from(id.0) * 10 + number, doubtful).expect("the mark is read"),
+                SnapshotInbox::new(directory).expect("the inbox is cleared"),
             )
         };
-        let catalog = mnode::Machine::open(Arc::new(disk.catalog.clone()), None).expect("the catalog opens");
+        let catalog = mnode::CatalogMachine::open(Arc::new(disk.catalog.clone()), None).expect("the catalog opens");
         let (store, suspicion, inbox) = parts(VgroupId::MNODE, false);
         let (id, machine, network) = (VgroupId::MNODE, Arc::new(catalog.clone()), world.network.clone());
-        let mnode = Parts { id, replica: number, store, machine, network, suspicion, inbox };
+        let mnode = GroupParts { id, replica: number, store, machine, network, unsynced: suspicion, inbox };
         let mnode = Group::start(mnode, &settings).await.expect("the mnode starts");
         let env = StorageEnv::new(&EnvOptions { workers: 0, ..EnvOptions::default() }).expect("the store starts");
         let options = VnodeOptions::new(VGROUP, DATABASE, Precision::Milli);
         let shard = Shard::open(disk.directory.join("2"), options, env).expect("the vnode opens");
         let (store, suspicion, inbox) = parts(VGROUP, doubtful);
-        let (id, machine, network) = (VGROUP, Arc::new(Machine::new(shard.clone())), world.network.clone());
-        let group = Parts { id, replica: number, store, machine, network, suspicion, inbox };
+        let (id, machine, network) = (VGROUP, Arc::new(VnodeMachine::new(shard.clone())), world.network.clone());
+        let group = GroupParts { id, replica: number, store, machine, network, unsynced: suspicion, inbox };
         let group = Group::start(group, &settings).await.expect("the vgroup starts");
-        let replica = Replica::new(group, shard, Arc::new(SystemClock), Arc::new(Uids::new(number)));
-        let voter = Arc::new(Self { number, wal, mnode, catalog, replica, world, votes_asked: AtomicU64::new(0) });
+        let replica = Replica::new(group, shard, Arc::new(SystemClock), Arc::new(UidGenerator::new(number)));
+        let voter = Arc::new(Self { number, wal, mnode, catalog, replica, world, vote_requests: AtomicU64::new(0) });
         let service: Arc<dyn Service> = voter.clone();
         let service: Weak<dyn Service> = Arc::downgrade(&service);
         voter.world.network.serve(&endpoint(number), service);
@@ -130,8 +130,8 @@ impl Voter {
     }
 
     /// Makes one recovery attempt for an unsynced replica, as a dnode does periodically.
-    async fn end_doubt(&self, loss_accepted: bool) {
-        self.replica.group.end_doubt(&self.world.network, BTreeMap::new, loss_accepted).await;
+    async fn recover_unsynced(&self, loss_accepted: bool) {
+        self.replica.group.recover_unsynced(&self.world.network, BTreeMap::new, loss_accepted).await;
     }
 
     async fn stop(self: Arc<Self>) {
@@ -186,9 +186,10 @@ fn relation() -> Arc<Relation> {
 }
 
 /// Builds an entry batch with one row for each of three tables, and the sequence number `seq`.
-fn part(seq: u64) -> Part {
+fn make_batch(seq: u64) -> EntryBatch {
     let names: Vec<Name> = (0..3).map(|table| format!("t{table}").into()).collect();
-    let create = |name: &Name| Target::Create(Creation { name: name.to_string(), uid: 0, tags: Vec::new() }.into());
+    let create =
+        |name: &Name| Target::Create(TableCreation { name: name.to_string(), uid: 0, tags: Vec::new() }.into());
     let chunk = Chunk {
         suid: Suid(1),
         version: 1,
@@ -203,8 +204,8 @@ fn part(seq: u64) -> Part {
         }],
     };
     let stamp = Stamp { hlc: 0, origin: 0, writer: 7, seq };
-    let steps = vec![Step::new(Operation::Write(chunk), names)];
-    Part { stamp, database: DATABASE, epoch: 1, steps }
+    let steps = vec![BatchStep::new(Operation::Write(chunk), names)];
+    EntryBatch { stamp, database: DATABASE, epoch: 1, steps }
 }
 
 /// Three voters on one network.
@@ -218,11 +219,11 @@ struct Cluster {
 
 impl Cluster {
     /// Starts a cluster in which all replicas have a few writes.
-    async fn written() -> Self {
+    async fn start_with_writes() -> Self {
         let mut cluster = Self::start().await;
         cluster.define("found", &[]).await;
         cluster.write(5, &[]).await;
-        cluster.all_equal().await;
+        cluster.assert_converged().await;
         cluster
     }
 
@@ -235,7 +236,7 @@ impl Cluster {
             let own = directory.path().join(number.to_string());
             std::fs::create_dir_all(&own).expect("made");
             let files = SimulatedFiles::new;
-            let disk = Disk { directory: own, wal: files(), catalog: files(), marks: files() };
+            let disk = Disk { directory: own, wal: files(), catalog: files(), markers: files() };
             voters.insert(number, Voter::start(number, &disk, &network, false).await);
             disks.push(disk);
         }
@@ -253,14 +254,14 @@ impl Cluster {
         let look = async {
             loop {
                 for voter in self.voters.values().filter(|voter| !without.contains(&voter.number)) {
-                    if voter.replica.group.barrier().await.is_ok() {
+                    if voter.replica.group.read_barrier().await.is_ok() {
                         return voter.clone();
                     }
                 }
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, look).await.expect("a leader is elected")
+        tokio::time::timeout(TIMEOUT, look).await.expect("a leader is elected")
     }
 
     /// Writes `count` times three rows through the leader.
@@ -271,16 +272,16 @@ impl Cluster {
             let write = async {
                 loop {
                     let leader = self.leader(without).await;
-                    let Ok(pending) = leader.replica.propose(&part(self.seq), Default::default()).await else {
+                    let Ok(pending) = leader.replica.propose(&make_batch(self.seq), Default::default()).await else {
                         continue;
                     };
-                    if let Ok((_, answer)) = pending.answer().await {
-                        return replica::applied(answer).expect("of a vgroup");
+                    if let Ok((_, answer)) = pending.wait().await {
+                        return replica::into_applied(answer).expect("of a vgroup");
                     }
                 }
             };
-            let applied = tokio::time::timeout(PATIENCE, write).await.expect("a leader applies it");
-            assert!(matches!(applied, Applied::Done(Effect { written: 3, .. })), "{applied:?}");
+            let applied = tokio::time::timeout(TIMEOUT, write).await.expect("a leader applies it");
+            assert!(matches!(applied, ApplyOutcome::Done(Effect { written: 3, .. })), "{applied:?}");
         }
     }
 
@@ -296,25 +297,27 @@ impl Cluster {
         let define = async {
             loop {
                 for voter in self.voters.values().filter(|voter| !without.contains(&voter.number)) {
-                    let Ok(pending) = voter.mnode.propose(context::proposal(change.clone(), 1)).await else { continue };
-                    if let Ok((_, answer)) = pending.answer().await {
-                        context::defined(answer).expect("defined");
+                    let Ok(pending) = voter.mnode.propose(context::encode_proposal(change.clone(), 1)).await else {
+                        continue;
+                    };
+                    if let Ok((_, answer)) = pending.wait().await {
+                        context::catalog_result(answer).expect("defined");
                         return;
                     }
                 }
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, define).await.expect("a leader is elected");
+        tokio::time::timeout(TIMEOUT, define).await.expect("a leader is elected");
     }
 
     /// Waits until all replicas have applied the same entries, and compares their contents.
-    async fn all_equal(&self) {
+    async fn assert_converged(&self) {
         let indexes = |voter: &Arc<Voter>| (voter.replica.group.applied_index(), voter.mnode.applied_index());
         let settled = async {
             loop {
                 let all: Vec<(u64, u64)> = self.voters.values().map(indexes).collect();
-                let last = |voter: &Arc<Voter>| voter.replica.group.last().map_or(0, |last| last.index);
+                let last = |voter: &Arc<Voter>| voter.replica.group.last_position().map_or(0, |last| last.index);
                 let lasts: Vec<u64> = self.voters.values().map(last).collect();
                 if all.windows(2).all(|pair| pair[0] == pair[1]) && lasts.iter().all(|last| *last == all[0].0) {
                     return;
@@ -322,7 +325,7 @@ impl Cluster {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, settled).await.expect("the replicas catch up");
+        tokio::time::timeout(TIMEOUT, settled).await.expect("the replicas catch up");
         let first = self.voters[&1].rows();
         assert_eq!(first.len() as u64, self.seq * 3);
         for voter in self.voters.values() {
@@ -344,41 +347,41 @@ async fn a_follower_that_missed_the_log_gets_a_snapshot() {
     cluster.define("found", &[]).await;
     cluster.define("one", &[]).await;
     cluster.write(20, &[]).await;
-    cluster.all_equal().await;
+    cluster.assert_converged().await;
 
     // Partition one follower. The others continue and purge the entries that it misses.
     let away = (1..=3).find(|n| !cluster.voters[n].replica.group.is_leader()).expect("two do not lead");
-    cluster.network.cut(&endpoint(away));
+    cluster.network.partition(&endpoint(away));
     cluster.write(20, &[away]).await;
     cluster.define("two", &[away]).await;
     let leader = cluster.leader(&[away]).await;
-    let missed = cluster.voters[&away].replica.group.last().expect("has a log").index;
+    let missed = cluster.voters[&away].replica.group.last_position().expect("has a log").index;
     for voter in cluster.voters.values().filter(|voter| voter.number != away) {
         voter.replica.flush().await.expect("flushed");
-        voter.replica.group.flushed().await.expect("told");
-        voter.mnode.flushed().await.expect("told");
+        voter.replica.group.notify_flushed().await.expect("told");
+        voter.mnode.notify_flushed().await.expect("told");
     }
-    until("the leader purges its log", async || {
-        leader.replica.group.purged().is_some_and(|purged| purged.index > missed)
+    wait_until("the leader purges its log", async || {
+        leader.replica.group.last_purged().is_some_and(|purged| purged.index > missed)
     })
     .await;
     cluster.network.heal(&endpoint(away));
     drop(leader);
     cluster.write(5, &[away]).await;
-    cluster.all_equal().await;
+    cluster.assert_converged().await;
 
     // The installed snapshot survives a restart, and the replica can become the leader.
     cluster.restart(away, false).await;
-    cluster.all_equal().await;
+    cluster.assert_converged().await;
     let lead = async {
         while !cluster.voters[&away].replica.group.is_leader() {
-            cluster.leader(&[]).await.replica.group.transfer(away).await.expect("asked");
+            cluster.leader(&[]).await.replica.group.start_transfer(away).await.expect("asked");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, lead).await.expect("the leadership is handed over");
+    tokio::time::timeout(TIMEOUT, lead).await.expect("the leadership is handed over");
     cluster.write(5, &[]).await;
-    cluster.all_equal().await;
+    cluster.assert_converged().await;
     cluster.stop().await;
 }
 
@@ -388,30 +391,30 @@ async fn a_lost_leader_is_replaced_and_its_unanswered_write_is_unknown() {
     cluster.define("found", &[]).await;
     cluster.write(5, &[]).await;
     let old = cluster.leader(&[]).await;
-    cluster.network.cut(&endpoint(old.number));
+    cluster.network.partition(&endpoint(old.number));
     // The old leader does not know yet that it is partitioned.
-    let pending = old.replica.propose(&part(1_000_000), Default::default()).await.expect("proposed");
-    let unanswered = tokio::spawn(pending.answer());
+    let pending = old.replica.propose(&make_batch(1_000_000), Default::default()).await.expect("proposed");
+    let unanswered = tokio::spawn(pending.wait());
     cluster.write(5, &[old.number]).await;
-    let lost = old.replica.group.barrier().await.expect_err("cut off, it must not read");
-    assert!(matches!(lost, Lost::NotLeader(_)), "{lost:?}");
+    let lost = old.replica.group.read_barrier().await.expect_err("cut off, it must not read");
+    assert!(matches!(lost, ProposeError::NotLeader(_)), "{lost:?}");
     cluster.network.heal(&endpoint(old.number));
-    let answer = tokio::time::timeout(PATIENCE, unanswered).await.expect("answered").expect("no panic");
-    assert!(matches!(answer, Err(Lost::Unknown(_))), "discarded, and only the new leader knows");
+    let answer = tokio::time::timeout(TIMEOUT, unanswered).await.expect("answered").expect("no panic");
+    assert!(matches!(answer, Err(ProposeError::Unknown(_))), "discarded, and only the new leader knows");
     drop(old);
 
     // The same (writer, seq) is applied only once, even under a new leader.
     let leader = cluster.leader(&[]).await;
-    let again = leader.replica.propose(&part(cluster.seq), Default::default()).await.expect("proposed");
-    again.answer().await.expect("answered");
+    let again = leader.replica.propose(&make_batch(cluster.seq), Default::default()).await.expect("proposed");
+    again.wait().await.expect("answered");
     drop(leader);
-    cluster.all_equal().await;
+    cluster.assert_converged().await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_suspect_decides_nothing_until_it_has_caught_up() {
-    let mut cluster = Cluster::written().await;
+async fn unsynced_replica_does_not_vote_until_caught_up() {
+    let mut cluster = Cluster::start_with_writes().await;
     let leader = cluster.leader(&[]).await.number;
     let suspect = leader % 3 + 1;
     let other = suspect % 3 + 1;
@@ -419,11 +422,11 @@ async fn a_suspect_decides_nothing_until_it_has_caught_up() {
     assert_eq!(cluster.voters[&suspect].replica.group.role(), "unsynced");
 
     // Without the leader, only a healthy and an unsynced replica remain, so no election can succeed.
-    cluster.network.cut(&endpoint(leader));
-    let votes_asked = || cluster.voters[&suspect].votes_asked.load(Ordering::Relaxed);
+    cluster.network.partition(&endpoint(leader));
+    let votes_asked = || cluster.voters[&suspect].vote_requests.load(Ordering::Relaxed);
     let before = votes_asked();
     // A successful election asks twice, for a pre-vote and for a vote.
-    until("the sound replica has lost elections", async || {
+    wait_until("the sound replica has lost elections", async || {
         for number in [suspect, other] {
             assert!(!cluster.voters[&number].replica.group.is_leader(), "voter {number} leads by a suspect's vote");
         }
@@ -440,24 +443,24 @@ async fn a_suspect_decides_nothing_until_it_has_caught_up() {
     let cleared = async {
         while cluster.voters[&suspect].replica.group.role() == "unsynced" {
             let voter = &cluster.voters[&suspect];
-            voter.end_doubt(false).await;
+            voter.recover_unsynced(false).await;
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, cleared).await.expect("the suspect is cleared");
-    cluster.network.cut(&endpoint(back));
+    tokio::time::timeout(TIMEOUT, cleared).await.expect("the suspect is cleared");
+    cluster.network.partition(&endpoint(back));
     cluster.write(5, &[back]).await;
     cluster.network.heal(&endpoint(back));
-    cluster.all_equal().await;
+    cluster.assert_converged().await;
     cluster.stop().await;
 }
 
 /// Regression test: after a power loss on all machines, a database with `WAL_LEVEL 1` never elected a leader again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn when_all_are_suspect_the_one_that_has_most_leads_once_all_are_there() {
-    let mut cluster = Cluster::written().await;
+async fn recovery_election_waits_for_all_and_elects_longest_log() {
+    let mut cluster = Cluster::start_with_writes().await;
     let behind = cluster.leader(&[]).await.number % 3 + 1;
-    cluster.network.cut(&endpoint(behind));
+    cluster.network.partition(&endpoint(behind));
     cluster.write(5, &[behind]).await;
     let others: Vec<u64> = (1..=3).filter(|number| *number != behind).collect();
     for number in 1..=3 {
@@ -465,56 +468,56 @@ async fn when_all_are_suspect_the_one_that_has_most_leads_once_all_are_there() {
     }
     // One of the complete replicas is partitioned, so the other two cannot know that they have all entries.
     let away = others[0];
-    cluster.network.cut(&endpoint(away));
+    cluster.network.partition(&endpoint(away));
     cluster.network.heal(&endpoint(behind));
     for _ in 0..10 {
         for number in [behind, others[1]] {
-            cluster.voters[&number].end_doubt(false).await;
+            cluster.voters[&number].recover_unsynced(false).await;
             assert!(!cluster.voters[&number].replica.group.is_leader(), "voter {number} leads without asking all");
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     cluster.network.heal(&endpoint(away));
     let cleared = async {
-        while cluster.voters.values().any(|voter| voter.replica.group.is_suspect()) {
+        while cluster.voters.values().any(|voter| voter.replica.group.is_unsynced()) {
             for voter in cluster.voters.values() {
-                voter.end_doubt(false).await;
+                voter.recover_unsynced(false).await;
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, cleared).await.expect("all are sound again");
+    tokio::time::timeout(TIMEOUT, cleared).await.expect("all are sound again");
     cluster.write(5, &[]).await;
-    cluster.all_equal().await;
+    cluster.assert_converged().await;
     cluster.stop().await;
 }
 
 /// Covers RESTORE VGROUP … ACCEPT DATA LOSS.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn when_all_are_suspect_and_one_is_gone_for_good_a_majority_goes_on_once_that_is_accepted() {
-    let mut cluster = Cluster::written().await;
+async fn recovery_election_needs_only_quorum_once_loss_is_accepted() {
+    let mut cluster = Cluster::start_with_writes().await;
     for number in 1..=3 {
         cluster.restart(number, true).await;
     }
-    cluster.network.cut(&endpoint(3));
+    cluster.network.partition(&endpoint(3));
     let suspects = [1, 2];
     let lead = |cluster: &Cluster| suspects.iter().any(|number| cluster.voters[number].replica.group.is_leader());
     for _ in 0..10 {
         for number in suspects {
-            cluster.voters[&number].end_doubt(false).await;
+            cluster.voters[&number].recover_unsynced(false).await;
         }
         assert!(!lead(&cluster), "nobody has accepted that rows are lost");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     let restored = async {
-        while suspects.iter().any(|number| cluster.voters[number].replica.group.is_suspect()) {
+        while suspects.iter().any(|number| cluster.voters[number].replica.group.is_unsynced()) {
             for number in suspects {
-                cluster.voters[&number].end_doubt(true).await;
+                cluster.voters[&number].recover_unsynced(true).await;
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, restored).await.expect("two of three are sound again");
+    tokio::time::timeout(TIMEOUT, restored).await.expect("two of three are sound again");
     cluster.write(5, &[3]).await;
     cluster.stop().await;
 }

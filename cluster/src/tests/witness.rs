@@ -10,9 +10,9 @@ use model::schema::{Relation, RelationKind};
 use model::{DatabaseId, DnodeId, SqlState, VgroupId};
 
 use super::cluster::Cluster;
-use super::dnode::{PATIENCE, create, create_database, read, rows, until, write};
-use super::moves::{Writers, by_hand};
-use super::rot::flip;
+use super::corruption::flip_bit;
+use super::dnode::{TIMEOUT, create, create_database, read, rows, wait_until, write};
+use super::moves::{Writers, no_balancing};
 use crate::Settings;
 use crate::node::StartError;
 use crate::peers::local::LocalNetwork;
@@ -35,7 +35,7 @@ fn with_arbitrator(settings: &mut Settings) {
 }
 
 /// A cluster with one vgroup of two replicas.
-struct Pair {
+struct WitnessCluster {
     cluster: Cluster,
     network: LocalNetwork,
     database: DatabaseId,
@@ -45,7 +45,7 @@ struct Pair {
     rows: i64,
 }
 
-impl Pair {
+impl WitnessCluster {
     async fn start() -> Self {
         let network = LocalNetwork::new();
         let cluster = Cluster::start_with(Some(network.clone()), with_arbitrator).await;
@@ -55,7 +55,7 @@ impl Pair {
         let vgroup = cluster.plane(0).catalog().database("d").expect("there").vgroups[0];
         let mut pair = Self { cluster, network, database, meters, vgroup, rows: 0 };
         pair.write(0).await;
-        pair.in_sync().await;
+        pair.wait_for_sync().await;
         pair
     }
 
@@ -73,20 +73,20 @@ impl Pair {
                     assert!(!known || away.contains(&error.state()), "{error}");
                 }
             }
-            assert!(begin.elapsed() < PATIENCE, "nobody takes a write");
+            assert!(begin.elapsed() < TIMEOUT, "nobody takes a write");
         }
         self.rows += 10;
         begin.elapsed()
     }
 
     /// Waits for a leader, and asserts that exactly the acknowledged rows exist.
-    async fn whole(&self, at: usize) {
+    async fn assert_all_rows(&self, at: usize) {
         let found = async {
             let plane = self.cluster.plane(at);
             while plane.lookup(self.database, &["a".to_owned()]).await.is_err() {}
             read(&*plane, &self.meters).await.len() as i64
         };
-        let found = tokio::time::timeout(PATIENCE, found).await.expect("somebody leads");
+        let found = tokio::time::timeout(TIMEOUT, found).await.expect("somebody leads");
         assert_eq!(found, self.rows, "through dnode {}", at + 1);
     }
 
@@ -96,7 +96,7 @@ impl Pair {
             let replica = self.cluster.nodes[at].as_ref().and_then(|node| node.replica(self.vgroup));
             async move {
                 match replica {
-                    Some(replica) => replica.group.barrier().await.is_ok(),
+                    Some(replica) => replica.group.read_barrier().await.is_ok(),
                     None => false,
                 }
             }
@@ -111,22 +111,22 @@ impl Pair {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, look).await.expect("one of them leads")
+        tokio::time::timeout(TIMEOUT, look).await.expect("one of them leads")
     }
 
     /// Waits until both replicas have the same log, and the witness is not ahead of them.
-    async fn in_sync(&self) {
-        let last = |at: usize| self.cluster.node(at).replica(self.vgroup).and_then(|own| own.group.last());
-        let told = || self.witness_has();
-        until("both have everything", async || {
+    async fn wait_for_sync(&self) {
+        let last = |at: usize| self.cluster.node(at).replica(self.vgroup).and_then(|own| own.group.last_position());
+        let told = || self.witness_last_index();
+        wait_until("both have everything", async || {
             last(0).is_some() && last(0) == last(1) && told() <= last(0).map(|last| last.index)
         })
         .await;
     }
 
     /// Returns the index of the witness's last entry, if the witness is running.
-    fn witness_has(&self) -> Option<u64> {
-        self.cluster.nodes[ARBITRATOR].as_ref().and_then(|node| node.vnodes.heard_by_witness(self.vgroup))
+    fn witness_last_index(&self) -> Option<u64> {
+        self.cluster.nodes[ARBITRATOR].as_ref().and_then(|node| node.vnodes.witness_last_index(self.vgroup))
     }
 
     fn role(&self, at: usize) -> Option<&'static str> {
@@ -135,8 +135,8 @@ impl Pair {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_arbitrator_may_fail_and_is_refused_without_its_votes() {
-    let mut pair = Pair::start().await;
+async fn arbitrator_may_fail_but_is_rejected_after_losing_its_state() {
+    let mut pair = WitnessCluster::start().await;
     let catalog = pair.cluster.plane(0).catalog();
     let replicas = &catalog.vgroups[&pair.vgroup].replicas;
     assert_eq!(replicas.iter().map(|of| (of.dnode.0, of.is_witness())).collect::<Vec<_>>()[2], (3, true));
@@ -148,110 +148,112 @@ async fn an_arbitrator_may_fail_and_is_refused_without_its_votes() {
     pair.cluster.kill(ARBITRATOR).await;
     for at in [0, 1] {
         pair.write(at).await;
-        pair.whole(at).await;
+        pair.assert_all_rows(at).await;
     }
-    pair.cluster.run(ARBITRATOR).await.expect("it knows the cluster now");
+    pair.cluster.start_dnode(ARBITRATOR).await.expect("it knows the cluster now");
     pair.write(0).await;
 
     // The arbitrator returns with an empty directory, so it has lost its votes.
     pair.cluster.kill(ARBITRATOR).await;
     std::fs::remove_dir_all(&pair.cluster.settings[ARBITRATOR].data_dir).expect("wiped");
-    let Err(StartError::NotJoined(why)) = pair.cluster.run(ARBITRATOR).await else { panic!("it was taken back") };
+    let Err(StartError::NotJoined(why)) = pair.cluster.start_dnode(ARBITRATOR).await else {
+        panic!("it was taken back")
+    };
     assert!(why.contains("already joined with a different data directory"), "{why}");
     pair.write(1).await;
-    pair.whole(0).await;
-    pair.cluster.end().await;
+    pair.assert_all_rows(0).await;
+    pair.cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn either_replica_may_fail_after_both_had_the_same() {
-    let mut pair = Pair::start().await;
+async fn either_in_sync_replica_may_fail() {
+    let mut pair = WitnessCluster::start().await;
     // Kill the follower first, and then the leader.
     for leader in [false, true] {
         let (leads, follows) = pair.roles().await;
-        pair.in_sync().await;
+        pair.wait_for_sync().await;
         let (away, stays) = if leader { (leads, follows) } else { (follows, leads) };
         pair.cluster.kill(away).await;
         let took = pair.write(stays).await;
         println!("{} died: the next write took {took:?}", if leader { "the leader" } else { "the other replica" });
         pair.write(stays).await;
-        pair.whole(stays).await;
-        pair.cluster.run(away).await.expect("starts again");
-        pair.in_sync().await;
+        pair.assert_all_rows(stays).await;
+        pair.cluster.start_dnode(away).await.expect("starts again");
+        pair.wait_for_sync().await;
         pair.write(away).await;
-        pair.whole(away).await;
+        pair.assert_all_rows(away).await;
     }
     // Kill both. The one that returns has all rows.
-    pair.in_sync().await;
+    pair.wait_for_sync().await;
     pair.cluster.kill(0).await;
     pair.cluster.kill(1).await;
-    pair.cluster.run(1).await.expect("starts again");
-    pair.whole(1).await;
+    pair.cluster.start_dnode(1).await.expect("starts again");
+    pair.assert_all_rows(1).await;
     pair.write(1).await;
-    pair.cluster.run(0).await.expect("starts again");
-    pair.whole(0).await;
-    pair.cluster.end().await;
+    pair.cluster.start_dnode(0).await.expect("starts again");
+    pair.assert_all_rows(0).await;
+    pair.cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_whose_heir_does_not_lead_goes_on() {
-    let mut pair = Pair::start().await;
+async fn leader_continues_after_failed_transfer() {
+    let mut pair = WitnessCluster::start().await;
     let (leads, follows) = pair.roles().await;
     let of = |at: usize| pair.cluster.node(at).replica(pair.vgroup).expect("open").group.clone();
     let (leader, heir) = (of(leads), of(follows).replica);
-    pair.network.cut(&pair.cluster.settings[follows].endpoint);
-    let late = leader.lead_instead(heir).await.expect_err("it cannot be asked");
+    pair.network.partition(&pair.cluster.settings[follows].endpoint);
+    let late = leader.transfer_leadership(heir).await.expect_err("it cannot be asked");
     assert!(late.to_string().contains("timed out"), "{late}");
     pair.write(leads).await;
     pair.network.heal(&pair.cluster.settings[follows].endpoint);
-    pair.in_sync().await;
+    pair.wait_for_sync().await;
     // A second leader transfer succeeds.
-    leader.lead_instead(heir).await.expect("it leads");
+    leader.transfer_leadership(heir).await.expect("it leads");
     drop(leader);
     pair.write(follows).await;
-    pair.whole(leads).await;
-    pair.cluster.end().await;
+    pair.assert_all_rows(leads).await;
+    pair.cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_that_lacks_rows_never_leads() {
-    let mut pair = Pair::start().await;
+    let mut pair = WitnessCluster::start().await;
     let (leads, follows) = pair.roles().await;
     pair.cluster.kill(follows).await;
     pair.write(leads).await;
     // Only the leader has these rows. Kill it, and restart the other replica.
     pair.cluster.kill(leads).await;
     pair.cluster.settings[follows].leader_wait_ms = 3_000;
-    pair.cluster.run(follows).await.expect("starts again");
+    pair.cluster.start_dnode(follows).await.expect("starts again");
     let plane = pair.cluster.plane(follows);
     let refused = write(&*plane, pair.database, rows(&pair.meters, &["a"], pair.rows, 10)).await;
     assert_eq!(refused.expect_err("rows are missing").state(), SqlState::CannotConnectNow);
     assert_ne!(pair.role(follows), Some("leader"));
-    pair.cluster.run(leads).await.expect("starts again");
-    pair.whole(follows).await;
+    pair.cluster.start_dnode(leads).await.expect("starts again");
+    pair.assert_all_rows(follows).await;
     pair.write(follows).await;
-    pair.whole(leads).await;
-    pair.cluster.end().await;
+    pair.assert_all_rows(leads).await;
+    pair.cluster.shutdown().await;
 }
 
 /// Writes a row while the follower responds but receives no entries, and then kills the leader. Returns whether the row
 /// was acknowledged, and whether the follower became the leader.
-async fn lose_the_leader_of_a_slow_replica(gate: bool) -> (bool, bool) {
-    let mut pair = Pair::start().await;
+async fn kill_leader_of_slow_replica(gate: bool) -> (bool, bool) {
+    let mut pair = WitnessCluster::start().await;
     let (leads, follows) = pair.roles().await;
     if !gate {
-        pair.cluster.node(leads).replica(pair.vgroup).expect("open").group.remove_gate();
+        pair.cluster.node(leads).replica(pair.vgroup).expect("open").group.disable_witness_gate();
     }
     let slow = pair.cluster.settings[follows].endpoint.clone();
-    pair.network.starve(&slow, true);
+    pair.network.set_starved(&slow, true);
     let (plane, change) = (pair.cluster.plane(leads), rows(&pair.meters, &["a"], pair.rows, 10));
     let database = pair.database;
     let writing = tokio::spawn(async move { write(&*plane, database, change).await.is_ok() });
-    let patience = if gate { Duration::from_millis(500) } else { PATIENCE };
+    let patience = if gate { Duration::from_millis(500) } else { TIMEOUT };
     let acknowledged = tokio::time::timeout(patience, writing).await.is_ok_and(|written| written.expect("no panic"));
     pair.cluster.kill(leads).await;
-    pair.network.starve(&slow, false);
-    let patience = if gate { PATIENCE } else { Duration::from_secs(8) };
+    pair.network.set_starved(&slow, false);
+    let patience = if gate { TIMEOUT } else { Duration::from_secs(8) };
     let led = async {
         while pair.role(follows) != Some("leader") {
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -259,23 +261,23 @@ async fn lose_the_leader_of_a_slow_replica(gate: bool) -> (bool, bool) {
     };
     let led = tokio::time::timeout(patience, led).await.is_ok();
     if led {
-        pair.whole(follows).await;
+        pair.assert_all_rows(follows).await;
         pair.write(follows).await;
     }
-    pair.cluster.end().await;
+    pair.cluster.shutdown().await;
     (acknowledged, led)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_gate_keeps_a_single_failure_from_taking_rows() {
-    assert_eq!(lose_the_leader_of_a_slow_replica(true).await, (false, true));
+async fn witness_gate_prevents_data_loss_on_single_failure() {
+    assert_eq!(kill_leader_of_slow_replica(true).await, (false, true));
     // Without the gate, the witness acknowledges a row that only the lost leader has.
-    assert_eq!(lose_the_leader_of_a_slow_replica(false).await, (true, false));
+    assert_eq!(kill_leader_of_slow_replica(false).await, (true, false));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_witness_that_was_away_hears_what_is_gone_from_the_log() {
-    let mut pair = Pair::start().await;
+async fn returning_witness_catches_up_past_purged_log() {
+    let mut pair = WitnessCluster::start().await;
     pair.cluster.kill(ARBITRATOR).await;
     let (leads, follows) = pair.roles().await;
     for _ in 0..3 {
@@ -285,46 +287,46 @@ async fn a_witness_that_was_away_hears_what_is_gone_from_the_log() {
     }
     let leader = pair.cluster.node(leads).replica(pair.vgroup).expect("open");
     let purged = async {
-        while leader.group.purged().is_none() {
-            leader.group.flushed().await.expect("told");
+        while leader.group.last_purged().is_none() {
+            leader.group.notify_flushed().await.expect("told");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, purged).await.expect("a witness that is away pins no log");
+    tokio::time::timeout(TIMEOUT, purged).await.expect("a witness that is away pins no log");
     drop(leader);
-    pair.cluster.run(ARBITRATOR).await.expect("starts again");
-    pair.in_sync().await;
+    pair.cluster.start_dnode(ARBITRATOR).await.expect("starts again");
+    pair.wait_for_sync().await;
     pair.cluster.kill(follows).await;
     pair.write(leads).await;
-    pair.whole(leads).await;
+    pair.assert_all_rows(leads).await;
     // The witness keeps its position across a restart.
-    let heard = pair.witness_has();
+    let heard = pair.witness_last_index();
     pair.cluster.restart(ARBITRATOR).await;
-    assert!(pair.witness_has() >= heard);
+    assert!(pair.witness_last_index() >= heard);
     pair.write(leads).await;
-    pair.cluster.run(follows).await.expect("starts again");
-    pair.in_sync().await;
-    pair.whole(follows).await;
+    pair.cluster.start_dnode(follows).await.expect("starts again");
+    pair.wait_for_sync().await;
+    pair.assert_all_rows(follows).await;
     // If its state file is corrupt, the witness is rebuilt and votes again.
-    pair.cluster.halt(ARBITRATOR).await;
+    pair.cluster.stop_dnode(ARBITRATOR).await;
     let state = pair.cluster.settings[ARBITRATOR].data_dir.join("boot").join(format!("witness-{}", pair.vgroup.0));
-    flip(&state, 9, 3);
-    pair.cluster.run(ARBITRATOR).await.expect("starts again");
-    until("the witness is made anew", async || {
-        pair.cluster.node(ARBITRATOR).status.own_status().vnodes.iter().any(|own| own.role == "arb")
+    flip_bit(&state, 9, 3);
+    pair.cluster.start_dnode(ARBITRATOR).await.expect("starts again");
+    wait_until("the witness is made anew", async || {
+        pair.cluster.node(ARBITRATOR).status.local_status().vnodes.iter().any(|own| own.role == "arb")
     })
     .await;
     pair.cluster.kill(leads).await;
     pair.write(follows).await;
-    pair.whole(follows).await;
-    pair.cluster.run(leads).await.expect("starts again");
-    pair.cluster.end().await;
+    pair.assert_all_rows(follows).await;
+    pair.cluster.start_dnode(leads).await.expect("starts again");
+    pair.cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn replicas_are_any_number_from_one_to_five() {
-    let mut cluster = Cluster::start_with(Some(LocalNetwork::new()), by_hand).await;
-    let (database, meters) = cluster.database(2, 1).await;
+async fn replica_counts_from_one_to_five_work() {
+    let mut cluster = Cluster::start_with(Some(LocalNetwork::new()), no_balancing).await;
+    let (database, meters) = cluster.create_database(2, 1).await;
     let writers = Writers::start(cluster.planes(), database, &meters, 0);
     let witnesses = |cluster: &Cluster| {
         let catalog = cluster.plane(0).catalog();
@@ -337,13 +339,13 @@ async fn replicas_are_any_number_from_one_to_five() {
     };
     // With three dnodes, all of them are needed, so a vnode must replace a witness and vice versa.
     for (replica, expected) in [(2, 2), (3, 0), (2, 2)] {
-        cluster.alter(1, "d", replica).await.expect("begun");
-        cluster.at_rest(2).await;
+        cluster.set_replicas(1, "d", replica).await.expect("begun");
+        cluster.wait_for_moves(2).await;
         assert_eq!(witnesses(&cluster), expected, "REPLICA {replica}");
     }
-    let refused = cluster.alter(1, "d", 4).await.expect_err("three dnodes");
+    let refused = cluster.set_replicas(1, "d", 4).await.expect_err("three dnodes");
     assert!(refused.to_string().contains("more dnodes are needed"), "{refused}");
-    cluster.add(by_hand).await;
+    cluster.add_dnode(no_balancing).await;
     // A replica can move to the dnode that hosts the witness.
     let catalog = cluster.plane(0).refresh().await.expect("led");
     let of = catalog.vgroups.values().filter(|vgroup| vgroup.database == database);
@@ -354,12 +356,12 @@ async fn replicas_are_any_number_from_one_to_five() {
     rows_on[0] = host;
     let redistribute = CatalogChange::Redistribute { vgroup, dnodes: rows_on };
     cluster.define(3, redistribute).await.expect("the witness makes room");
-    cluster.at_rest(3).await;
+    cluster.wait_for_moves(3).await;
     assert_eq!(witnesses(&cluster), 2);
-    cluster.add(by_hand).await;
+    cluster.add_dnode(no_balancing).await;
     for (replica, expected) in [(4, 2), (5, 0), (4, 2), (1, 0)] {
-        cluster.alter(1, "d", replica).await.expect("begun");
-        cluster.at_rest(2).await;
+        cluster.set_replicas(1, "d", replica).await.expect("begun");
+        cluster.wait_for_moves(2).await;
         assert_eq!(witnesses(&cluster), expected, "REPLICA {replica}");
     }
     let (written, longest) = writers.stop().await;
@@ -367,5 +369,5 @@ async fn replicas_are_any_number_from_one_to_five() {
     for at in 0..5 {
         assert_eq!(read(&*cluster.plane(at), &meters).await.len(), written, "through gateway {at}");
     }
-    cluster.end().await;
+    cluster.shutdown().await;
 }

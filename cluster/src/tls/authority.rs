@@ -13,16 +13,16 @@ use rcgen::{
     KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, date_time_ymd,
 };
 
-use super::{CA_CERTIFICATE, CERTIFICATE, KEY, damaged, name, peer_parts};
+use super::{CA_CERTIFICATE, CERTIFICATE, KEY, build_peer_state, invalid_file_error, parse_server_name};
 
 /// The file in a CA's directory with its private key.
 pub const CA_KEY: &str = "ca.key";
 /// A certificate is backdated by this much, to tolerate clock skew.
-const CLOCKS_DIFFER: Duration = Duration::from_secs(3600);
+const CLOCK_SKEW_MARGIN: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// The file modes for private keys (owner only) and for certificates (readable by all).
-const SECRET: u32 = 0o600;
-const PUBLIC: u32 = 0o644;
+const KEY_FILE_MODE: u32 = 0o600;
+const CERTIFICATE_FILE_MODE: u32 = 0o644;
 
 /// The start and end of a certificate's validity period.
 type Validity = (SystemTime, SystemTime);
@@ -33,17 +33,17 @@ type Validity = (SystemTime, SystemTime);
 ///
 /// `AlreadyExists` if there is already a CA, because replacing it would make it impossible to issue certificates that
 /// existing dnodes trust. Otherwise, any I/O error.
-pub fn found(folder: &Path, days: u32) -> io::Result<()> {
+pub fn create_ca(folder: &Path, days: u32) -> io::Result<()> {
     let (secret, public) = (folder.join(CA_KEY), folder.join(CA_CERTIFICATE));
-    refuse_to_replace(&[&secret, &public])?;
+    check_files_absent(&[&secret, &public])?;
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(io::Error::other)?;
-    let mut own = called(&name_of(&key), for_days(days));
+    let mut own = certificate_params(&ca_name(&key), validity_for_days(days));
     own.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     own.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let certificate = own.self_signed(&key).map_err(io::Error::other)?;
     fs::create_dir_all(folder)?;
-    write(&secret, &key.serialize_pem(), SECRET)?;
-    write(&public, &certificate.pem(), PUBLIC)
+    write_atomically(&secret, &key.serialize_pem(), KEY_FILE_MODE)?;
+    write_atomically(&public, &certificate.pem(), CERTIFICATE_FILE_MODE)
 }
 
 /// Issues a key and a certificate for a dnode with the names and addresses in `hosts`, and writes them to `folder` for
@@ -54,32 +54,32 @@ pub fn found(folder: &Path, days: u32) -> io::Result<()> {
 ///
 /// `AlreadyExists` if a key or certificate exists and `renew` is false. Also fails on an invalid host name or an I/O
 /// error.
-pub fn certify(authority: &Path, hosts: &[String], days: u32, folder: &Path, renew: bool) -> io::Result<()> {
+pub fn issue_certificate(authority: &Path, hosts: &[String], days: u32, folder: &Path, renew: bool) -> io::Result<()> {
     let (secret, public) = (folder.join(KEY), folder.join(CERTIFICATE));
     if !renew {
-        refuse_to_replace(&[&secret, &public])?;
+        check_files_absent(&[&secret, &public])?;
     }
-    let names = hosts.iter().map(|host| name(host)).collect::<io::Result<Vec<_>>>()?;
+    let names = hosts.iter().map(|host| parse_server_name(host)).collect::<io::Result<Vec<_>>>()?;
     let ca_key = authority.join(CA_KEY);
     let (ca, signing) = (read(&authority.join(CA_CERTIFICATE))?, read(&ca_key)?);
-    let signing = KeyPair::from_pem(&signing).map_err(|fault| damaged(&ca_key, fault))?;
-    let (key, certificate) = sign(signing, hosts, for_days(days))?;
+    let signing = KeyPair::from_pem(&signing).map_err(|fault| invalid_file_error(&ca_key, fault))?;
+    let (key, certificate) = sign(signing, hosts, validity_for_days(days))?;
 
     // Verify before writing, so that no unusable certificate is left, such as one signed by a key that does not match
     // `ca.crt`.
     let made = [&ca, &certificate, &key].map(|pem| pem.as_bytes().to_vec());
     for name in &names {
-        peer_parts(&[CA_CERTIFICATE, CERTIFICATE, KEY].map(PathBuf::from), &made, name)?;
+        build_peer_state(&[CA_CERTIFICATE, CERTIFICATE, KEY].map(PathBuf::from), &made, name)?;
     }
 
     fs::create_dir_all(folder)?;
     let trusted = folder.join(CA_CERTIFICATE);
     let known = if trusted.exists() { read(&trusted)? } else { String::new() };
     if !known.contains(ca.trim()) {
-        write(&trusted, &(known + &ca), PUBLIC)?;
+        write_atomically(&trusted, &(known + &ca), CERTIFICATE_FILE_MODE)?;
     }
-    write(&secret, &key, SECRET)?;
-    write(&public, &certificate, PUBLIC)
+    write_atomically(&secret, &key, KEY_FILE_MODE)?;
+    write_atomically(&public, &certificate, CERTIFICATE_FILE_MODE)
 }
 
 /// Generates a key and a certificate that is signed by `authority`. Returns both in PEM format.
@@ -87,8 +87,8 @@ pub(super) fn sign(authority: KeyPair, hosts: &[String], valid: Validity) -> io:
     let first = hosts
         .first()
         .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "a certificate needs at least one host name"))?;
-    let issuer = Issuer::new(called(&name_of(&authority), valid), authority);
-    let mut own = called(first, valid);
+    let issuer = Issuer::new(certificate_params(&ca_name(&authority), valid), authority);
+    let mut own = certificate_params(first, valid);
     own.subject_alt_names = CertificateParams::new(hosts).map_err(io::Error::other)?.subject_alt_names;
     own.use_authority_key_identifier_extension = true;
     own.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -100,13 +100,13 @@ pub(super) fn sign(authority: KeyPair, hosts: &[String], valid: Validity) -> io:
 }
 
 /// Returns the name of a CA, which includes part of its key id so that different CAs have different names.
-fn name_of(authority: &KeyPair) -> String {
+fn ca_name(authority: &KeyPair) -> String {
     let id = CertificateParams::default().key_identifier(authority);
     let id: String = id.iter().take(4).map(|byte| format!("{byte:02x}")).collect();
     format!("Marigraph CA {id}")
 }
 
-fn called(name: &str, (from, until): Validity) -> CertificateParams {
+fn certificate_params(name: &str, (from, until): Validity) -> CertificateParams {
     let mut own = CertificateParams::default();
     own.distinguished_name = DistinguishedName::new();
     own.distinguished_name.push(DnType::CommonName, name);
@@ -115,12 +115,12 @@ fn called(name: &str, (from, until): Validity) -> CertificateParams {
     own
 }
 
-fn for_days(days: u32) -> Validity {
+fn validity_for_days(days: u32) -> Validity {
     let now = SystemTime::now();
-    (now - CLOCKS_DIFFER, now + DAY * days)
+    (now - CLOCK_SKEW_MARGIN, now + DAY * days)
 }
 
-fn refuse_to_replace(files: &[&Path]) -> io::Result<()> {
+fn check_files_absent(files: &[&Path]) -> io::Result<()> {
     match files.iter().find(|file| file.exists()) {
         Some(there) => Err(io::Error::new(io::ErrorKind::AlreadyExists, format!("{} already exists", there.display()))),
         None => Ok(()),
@@ -132,7 +132,7 @@ fn read(file: &Path) -> io::Result<String> {
 }
 
 /// Writes a file atomically, because a dnode may be reading it.
-fn write(file: &Path, text: &str, mode: u32) -> io::Result<()> {
+fn write_atomically(file: &Path, text: &str, mode: u32) -> io::Result<()> {
     let fresh = file.with_added_extension("new");
     match fs::remove_file(&fresh) {
         Err(fault) if fault.kind() != io::ErrorKind::NotFound => return Err(fault),

@@ -6,7 +6,7 @@
 
 pub mod authority;
 pub mod outbound;
-mod renewed;
+mod reload;
 #[cfg(test)]
 mod tests;
 
@@ -27,7 +27,7 @@ use tokio_rustls::rustls::version::TLS13;
 use tokio_rustls::rustls::{self, CertificateError, ClientConfig, RootCertStore, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector, client};
 
-use renewed::Renewed;
+use reload::Reloadable;
 
 pub use tokio_rustls::server::TlsStream;
 
@@ -39,26 +39,26 @@ pub const CERTIFICATE: &str = "tls.crt";
 pub const KEY: &str = "tls.key";
 
 /// The timeout for connecting to a peer.
-const CONNECT_MAX: Duration = Duration::from_millis(500);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// The timeout for a TLS handshake.
-const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A dnode starts to warn this long before its certificate expires.
-const WARN_BEFORE: Duration = Duration::from_secs(30 * 24 * 3600);
+const EXPIRY_WARNING_PERIOD: Duration = Duration::from_secs(30 * 24 * 3600);
 /// The date 9999-12-31, by which every certificate has expired.
 const END_OF_TIME: Duration = Duration::from_secs(253_402_300_799);
 
 /// The TLS configuration for connections between dnodes: TLS 1.3, in which both sides present a certificate from the
 /// cluster's CA.
 pub struct PeerTls {
-    parts: Renewed<PeerParts>,
+    state: Reloadable<PeerTlsState>,
 }
 
 /// The acceptor and connector that are built from a dnode's certificate files.
-struct PeerParts {
-    accept: TlsAcceptor,
-    connect: TlsConnector,
+struct PeerTlsState {
+    acceptor: TlsAcceptor,
+    connector: TlsConnector,
     /// The expiry time of this dnode's certificate.
-    ends: UnixTime,
+    expires_at: UnixTime,
 }
 
 impl PeerTls {
@@ -70,30 +70,30 @@ impl PeerTls {
     /// If a file is missing or corrupt, or the certificate is invalid. The message gives the file and the reason.
     pub fn open(folder: &Path, endpoint: &str) -> io::Result<Arc<Self>> {
         let files = [CA_CERTIFICATE, CERTIFICATE, KEY].map(|name| folder.join(name)).to_vec();
-        let own = host(endpoint)?;
-        let parts = Renewed::open(files, move |files, contents| peer_parts(files, contents, &own))?;
-        let tls = Self { parts };
-        tls.warn_of_end();
+        let own = endpoint_server_name(endpoint)?;
+        let parts = Reloadable::open(files, move |files, contents| build_peer_state(files, contents, &own))?;
+        let tls = Self { state: parts };
+        tls.warn_if_expiring();
         Ok(Arc::new(tls))
     }
 
     /// Performs the server side of a handshake. Fails unless the peer presents a certificate from a trusted CA.
     pub(crate) async fn accept(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
-        within(HANDSHAKE_MAX, self.parts.current().accept.accept(stream)).await
+        with_timeout(HANDSHAKE_TIMEOUT, self.state.current().acceptor.accept(stream)).await
     }
 
     /// Connects to the dnode at `endpoint`, whose certificate must be valid for that host.
     pub(crate) async fn connect(&self, endpoint: &str) -> io::Result<client::TlsStream<TcpStream>> {
-        let name = host(endpoint)?;
-        let stream = within(CONNECT_MAX, TcpStream::connect(endpoint)).await?;
+        let name = endpoint_server_name(endpoint)?;
+        let stream = with_timeout(CONNECT_TIMEOUT, TcpStream::connect(endpoint)).await?;
         stream.set_nodelay(true)?;
-        within(HANDSHAKE_MAX, self.parts.current().connect.connect(name, stream)).await
+        with_timeout(HANDSHAKE_TIMEOUT, self.state.current().connector.connect(name, stream)).await
     }
 
     /// Logs a warning if this dnode's certificate expires soon. Other dnodes reject an expired certificate.
-    pub(crate) fn warn_of_end(&self) {
-        let left = self.parts.current().ends.as_secs().saturating_sub(UnixTime::now().as_secs());
-        if left < WARN_BEFORE.as_secs() {
+    pub(crate) fn warn_if_expiring(&self) {
+        let left = self.state.current().expires_at.as_secs().saturating_sub(UnixTime::now().as_secs());
+        if left < EXPIRY_WARNING_PERIOD.as_secs() {
             let days = left / (24 * 3600);
             tracing::warn!(days, "this dnode's peer certificate expires soon: renew it with `marigraph cert dnode`");
         }
@@ -102,12 +102,12 @@ impl PeerTls {
 
 /// The TLS configuration for client connections: TLS 1.2 or 1.3, in which only the server presents a certificate.
 pub struct ServerTls {
-    parts: Renewed<ServerParts>,
+    state: Reloadable<ServerTlsState>,
 }
 
 /// The acceptor that is built from the server's certificate files, and the certificates in PEM format.
-struct ServerParts {
-    accept: TlsAcceptor,
+struct ServerTlsState {
+    acceptor: TlsAcceptor,
     certificates: Arc<[u8]>,
 }
 
@@ -119,16 +119,19 @@ impl ServerTls {
     /// If a file is missing or corrupt, or the key does not match the certificate.
     pub fn open(certificate: PathBuf, key: PathBuf, protocol: &'static str) -> io::Result<Self> {
         let files = vec![certificate, key];
-        let parts = Renewed::open(files, move |files, contents| {
+        let parts = Reloadable::open(files, move |files, contents| {
             let builder = ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
             let builder = builder.map_err(io::Error::other)?.with_no_client_auth();
-            let chain = certificates(&files[0], &contents[0])?;
-            let config = builder.with_single_cert(chain, secret(&files[1], &contents[1])?);
-            let mut config = config.map_err(|fault| damaged(&files[1], fault))?;
+            let chain = parse_certificates(&files[0], &contents[0])?;
+            let config = builder.with_single_cert(chain, parse_private_key(&files[1], &contents[1])?);
+            let mut config = config.map_err(|fault| invalid_file_error(&files[1], fault))?;
             config.alpn_protocols = vec![protocol.as_bytes().to_vec()];
-            Ok(ServerParts { accept: TlsAcceptor::from(Arc::new(config)), certificates: contents[0].as_slice().into() })
+            Ok(ServerTlsState {
+                acceptor: TlsAcceptor::from(Arc::new(config)),
+                certificates: contents[0].as_slice().into(),
+            })
         })?;
-        Ok(Self { parts })
+        Ok(Self { state: parts })
     }
 
     /// Performs the server side of a handshake. Also returns the certificates that were presented to the client, in PEM
@@ -138,26 +141,26 @@ impl ServerTls {
     ///
     /// If the handshake fails or times out.
     pub async fn accept(&self, stream: TcpStream) -> io::Result<(TlsStream<TcpStream>, Arc<[u8]>)> {
-        let parts = self.parts.current();
-        Ok((within(HANDSHAKE_MAX, parts.accept.accept(stream)).await?, Arc::clone(&parts.certificates)))
+        let parts = self.state.current();
+        Ok((with_timeout(HANDSHAKE_TIMEOUT, parts.acceptor.accept(stream)).await?, Arc::clone(&parts.certificates)))
     }
 }
 
-fn peer_parts(files: &[PathBuf], contents: &[Vec<u8>], own: &ServerName<'static>) -> io::Result<PeerParts> {
+fn build_peer_state(files: &[PathBuf], contents: &[Vec<u8>], own: &ServerName<'static>) -> io::Result<PeerTlsState> {
     let (provider, other) = (provider(), io::Error::other::<Box<dyn std::error::Error + Send + Sync>>);
     let mut roots = RootCertStore::empty();
-    for authority in certificates(&files[0], &contents[0])? {
-        roots.add(authority).map_err(|fault| damaged(&files[0], fault))?;
+    for authority in parse_certificates(&files[0], &contents[0])? {
+        roots.add(authority).map_err(|fault| invalid_file_error(&files[0], fault))?;
     }
     let roots = Arc::new(roots);
-    let (chain, key) = (certificates(&files[1], &contents[1])?, secret(&files[2], &contents[2])?);
+    let (chain, key) = (parse_certificates(&files[1], &contents[1])?, parse_private_key(&files[2], &contents[2])?);
     let callers = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider)).build();
     let callers = callers.map_err(|fault| other(fault.into()))?;
     let called = WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(&provider)).build();
     let called = called.map_err(|fault| other(fault.into()))?;
 
     // Verify the certificate as peers will, because a dnode that all peers would reject should not start.
-    let refused = |fault| damaged(&files[1], why(&io::Error::other(fault)));
+    let refused = |fault| invalid_file_error(&files[1], describe_failure(&io::Error::other(fault)));
     called.verify_server_cert(&chain[0], &chain[1..], own, &[], UnixTime::now()).map_err(refused)?;
     callers.verify_client_cert(&chain[0], &chain[1..], UnixTime::now()).map_err(refused)?;
     // The verifier reports the expiry time only in its error for an expired certificate.
@@ -171,57 +174,60 @@ fn peer_parts(files: &[PathBuf], contents: &[Vec<u8>], own: &ServerName<'static>
     let accept = ServerConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(&[&TLS13]);
     let accept = accept.map_err(io::Error::other)?.with_client_cert_verifier(callers);
     let accept = accept.with_single_cert(chain.clone(), key.clone_key());
-    let mut accept = accept.map_err(|fault| damaged(&files[2], fault))?;
+    let mut accept = accept.map_err(|fault| invalid_file_error(&files[2], fault))?;
     accept.send_tls13_tickets = 0;
     accept.alpn_protocols = vec![b"h2".to_vec()];
     let connect = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]);
     let connect = connect.map_err(io::Error::other)?.with_webpki_verifier(called).with_client_auth_cert(chain, key);
-    let mut connect = connect.map_err(|fault| damaged(&files[2], fault))?;
+    let mut connect = connect.map_err(|fault| invalid_file_error(&files[2], fault))?;
     connect.resumption = Resumption::disabled();
     connect.alpn_protocols = vec![b"h2".to_vec()];
-    Ok(PeerParts { accept: Arc::new(accept).into(), connect: Arc::new(connect).into(), ends })
+    Ok(PeerTlsState { acceptor: Arc::new(accept).into(), connector: Arc::new(connect).into(), expires_at: ends })
 }
 
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-fn damaged(file: &Path, fault: impl Display) -> io::Error {
+fn invalid_file_error(file: &Path, fault: impl Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("{}: {fault}", file.display()))
 }
 
 /// Parses the certificates in a PEM file. Fails if there are none.
-fn certificates(file: &Path, pem: &[u8]) -> io::Result<Vec<CertificateDer<'static>>> {
+fn parse_certificates(file: &Path, pem: &[u8]) -> io::Result<Vec<CertificateDer<'static>>> {
     let all = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
-    let all = all.map_err(|fault| damaged(file, fault))?;
-    if all.is_empty() { Err(damaged(file, "the file contains no certificate")) } else { Ok(all) }
+    let all = all.map_err(|fault| invalid_file_error(file, fault))?;
+    if all.is_empty() { Err(invalid_file_error(file, "the file contains no certificate")) } else { Ok(all) }
 }
 
-fn secret(file: &Path, pem: &[u8]) -> io::Result<PrivateKeyDer<'static>> {
-    PrivateKeyDer::from_pem_slice(pem).map_err(|fault| damaged(file, fault))
+fn parse_private_key(file: &Path, pem: &[u8]) -> io::Result<PrivateKeyDer<'static>> {
+    PrivateKeyDer::from_pem_slice(pem).map_err(|fault| invalid_file_error(file, fault))
 }
 
 /// Converts a host name or IP address to the form that certificates use.
-fn name(host: &str) -> io::Result<ServerName<'static>> {
+fn parse_server_name(host: &str) -> io::Result<ServerName<'static>> {
     let wrong =
         |_| io::Error::new(io::ErrorKind::InvalidInput, format!("{host:?} is not a valid host name or IP address"));
     ServerName::try_from(host.to_owned()).map_err(wrong)
 }
 
 /// Returns the host part of `host:port` as a server name.
-fn host(endpoint: &str) -> io::Result<ServerName<'static>> {
+fn endpoint_server_name(endpoint: &str) -> io::Result<ServerName<'static>> {
     let host = endpoint.rsplit_once(':').map_or(endpoint, |(host, _)| host);
-    name(host.trim_start_matches('[').trim_end_matches(']'))
+    parse_server_name(host.trim_start_matches('[').trim_end_matches(']'))
 }
 
-async fn within<T>(longest: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+async fn with_timeout<T>(longest: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     let late =
         |_| io::Error::new(io::ErrorKind::TimedOut, format!("connection timed out after {} ms", longest.as_millis()));
-    tokio::time::timeout(longest, work).await.map_err(late)?.map_err(|fault| io::Error::new(fault.kind(), why(&fault)))
+    tokio::time::timeout(longest, work)
+        .await
+        .map_err(late)?
+        .map_err(|fault| io::Error::new(fault.kind(), describe_failure(&fault)))
 }
 
 /// Describes a TLS failure in terms of certificates, for an operator who does not know rustls.
-fn why(fault: &io::Error) -> String {
+fn describe_failure(fault: &io::Error) -> String {
     let Some(error) = fault.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) else {
         return fault.to_string();
     };

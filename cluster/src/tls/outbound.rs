@@ -11,7 +11,7 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::ParsedCertificate;
 use tokio_rustls::rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
-use super::{certificates, damaged, provider};
+use super::{invalid_file_error, parse_certificates, provider};
 
 /// Returns a client configuration that trusts the CAs in the file `authorities`. Without that file, it trusts any
 /// certificate. With `check_name`, the certificate must also name the host.
@@ -29,10 +29,10 @@ pub fn client_config(authorities: Option<&Path>, check_name: bool) -> io::Result
 }
 
 fn read_roots(file: &Path) -> io::Result<RootCertStore> {
-    let pem = std::fs::read(file).map_err(|fault| damaged(file, fault))?;
+    let pem = std::fs::read(file).map_err(|fault| invalid_file_error(file, fault))?;
     let mut roots = RootCertStore::empty();
-    for authority in certificates(file, &pem)? {
-        roots.add(authority).map_err(|fault| damaged(file, fault))?;
+    for authority in parse_certificates(file, &pem)? {
+        roots.add(authority).map_err(|fault| invalid_file_error(file, fault))?;
     }
     Ok(roots)
 }

@@ -8,70 +8,70 @@ use model::command::Operation;
 
 use super::Shard;
 use crate::codec::encode;
-use crate::raft::machine::{Described, StateMachine};
+use crate::raft::machine::{SnapshotWithMeta, StateMachine};
 use crate::raft::network::Snapshot;
-use crate::raft::types::{Answer, LogId, Payload, SnapshotMeta, StoredMembership, log_id, position};
-use crate::world::blocking;
+use crate::raft::types::{ApplyResult, LogId, Payload, SnapshotMeta, StoredMembership, log_id, position};
+use crate::world::run_blocking;
 
 /// Applies the log of one vgroup to one vnode.
 #[derive(Clone)]
-pub(crate) struct Machine {
+pub(crate) struct VnodeMachine {
     shard: Arc<Shard>,
 }
 
-impl Machine {
+impl VnodeMachine {
     pub(crate) fn new(shard: Arc<Shard>) -> Self {
         Self { shard }
     }
 }
 
 #[async_trait]
-impl StateMachine for Machine {
+impl StateMachine for VnodeMachine {
     fn applied(&self) -> io::Result<(Option<LogId>, StoredMembership)> {
         let vnode = self.shard.vnode()?;
         Ok((vnode.applied().map(log_id), Shard::membership(&vnode)?))
     }
 
-    fn has_room(&self) -> io::Result<bool> {
-        Ok(self.shard.vnode()?.has_room()?)
+    fn has_capacity(&self) -> io::Result<bool> {
+        Ok(self.shard.vnode()?.can_apply()?)
     }
 
-    fn apply(&self, id: LogId, payload: Payload) -> io::Result<Answer> {
+    fn apply(&self, id: LogId, payload: Payload) -> io::Result<ApplyResult> {
         let (vnode, at) = (self.shard.vnode()?, position(&id));
         match payload {
             Payload::Blank => {
                 vnode.apply_blank(at)?;
-                Ok(Answer::Nothing)
+                Ok(ApplyResult::Nothing)
             }
             Payload::Membership(membership) => {
                 vnode.apply_membership(at, encode(&membership))?;
-                Ok(Answer::Nothing)
+                Ok(ApplyResult::Nothing)
             }
             Payload::Normal(command) => {
                 let entry = storage::entry::decode(command.0).map_err(io::Error::other)?;
                 let applied = vnode.apply(at, &entry)?;
-                self.shard.stamped(entry.stamp.hlc);
+                self.shard.record_applied_hlc(entry.stamp.hlc);
                 if entry.operations.iter().any(Operation::is_bookmark) {
-                    self.shard.heard(&vnode);
+                    self.shard.update_reader_watermark(&vnode);
                 }
-                Ok(Answer::Applied(applied))
+                Ok(ApplyResult::Applied(applied))
             }
         }
     }
 
     /// Describes the state on disk. The snapshot's files are only created when it is sent.
-    fn snapshot(&self) -> io::Result<Option<Described>> {
-        let meta = Shard::meta(self.shard.vnode()?.on_disk())?;
-        Ok(meta.last_log_id.is_some().then(|| Described { meta, snapshot: Snapshot::Vnode(self.shard.clone()) }))
+    fn snapshot(&self) -> io::Result<Option<SnapshotWithMeta>> {
+        let meta = Shard::snapshot_meta(self.shard.vnode()?.durable_snapshot())?;
+        Ok(meta.last_log_id.is_some().then(|| SnapshotWithMeta { meta, snapshot: Snapshot::Vnode(self.shard.clone()) }))
     }
 
-    async fn make_snapshot(&self) -> io::Result<Described> {
+    async fn make_snapshot(&self) -> io::Result<SnapshotWithMeta> {
         if let Some(snapshot) = self.snapshot()? {
             return Ok(snapshot);
         }
         // openraft needs a snapshot, but nothing has been flushed yet.
         let flushing = self.clone();
-        blocking(move || flushing.shard.vnode()?.flush()).await.map_err(io::Error::other)??;
+        run_blocking(move || flushing.shard.vnode()?.flush()).await.map_err(io::Error::other)??;
         self.snapshot()?.ok_or_else(|| io::Error::other("cannot create a snapshot: no log entry has been applied"))
     }
 
@@ -79,7 +79,7 @@ impl StateMachine for Machine {
         let Snapshot::Received(received) = snapshot else {
             return Err(io::Error::other("a vnode can only install a snapshot that consists of received files"));
         };
-        let directory = received.directory().await?;
+        let directory = received.sync_and_take_directory().await?;
         Arc::clone(&self.shard).install(directory).await
     }
 }

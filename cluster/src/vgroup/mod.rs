@@ -1,19 +1,19 @@
 //! A vgroup's replica on this dnode: a Raft group whose state machine is a [`storage::vnode::Vnode`].
 //!
-//! A write arrives as entry batches ([`part`]). [`Replica`] proposes writes and serves reads, [`resolve`] translates
-//! table names to series ids (sids), and [`Machine`] applies committed entries. [`Shard`] holds the vnode and lets a
-//! snapshot replace it. [`removals`] keeps an UPDATE from recreating rows that are being deleted. [`witness`] is the
-//! state machine of a replica that only votes.
+//! A write arrives as entry batches ([`entry_batch`]). [`Replica`] proposes writes and serves reads, [`resolve`]
+//! translates table names to series ids (sids), and [`VnodeMachine`] applies committed entries. [`Shard`] holds the
+//! vnode and lets a snapshot replace it. [`pending_deletes`] keeps an UPDATE from recreating rows that are being
+//! deleted. [`witness`] is the state machine of a replica that only votes.
 
+pub(crate) mod entry_batch;
 mod machine;
-pub(crate) mod part;
-mod removals;
+mod pending_deletes;
 pub(crate) mod replica;
 mod resolve;
 mod shard;
 pub(crate) mod witness;
 
-pub(crate) use machine::Machine;
+pub(crate) use machine::VnodeMachine;
 pub(crate) use replica::Replica;
-pub(crate) use resolve::failed;
+pub(crate) use resolve::halt_to_error;
 pub(crate) use shard::Shard;

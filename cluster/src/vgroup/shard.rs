@@ -14,10 +14,10 @@ use tokio::time::Instant;
 use crate::codec::decode;
 use crate::raft::network::Checkpoint;
 use crate::raft::types::{Membership, SnapshotMeta, StoredMembership, log_id};
-use crate::world::blocking;
+use crate::world::run_blocking;
 
 /// The time that a snapshot installation waits for scans of the old state to end.
-const SCANS_WAIT: Duration = Duration::from_secs(60);
+const SCAN_DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The vnode of one replica, behind a pointer that installing a snapshot replaces.
 pub(crate) struct Shard {
@@ -28,7 +28,7 @@ pub(crate) struct Shard {
     /// An upper bound on the timestamps of all applied entries.
     hlc: AtomicU64,
     /// The index of the last entry that all readers of the log have consumed.
-    floor: Arc<AtomicU64>,
+    reader_watermark: Arc<AtomicU64>,
 }
 
 impl Shard {
@@ -37,8 +37,8 @@ impl Shard {
         let vnode = Vnode::open(&directory, options.clone(), env.clone())?;
         // Flushed entries are not applied again, so only the vnode knows their timestamps.
         let hlc = AtomicU64::new(vnode.clock());
-        let floor = Arc::new(AtomicU64::new(vnode.bookmarks().floor()));
-        Ok(Arc::new(Self { directory, options, env, vnode: RwLock::new(Some(vnode)), hlc, floor }))
+        let floor = Arc::new(AtomicU64::new(vnode.bookmarks().min_acked_index()));
+        Ok(Arc::new(Self { directory, options, env, vnode: RwLock::new(Some(vnode)), hlc, reader_watermark: floor }))
     }
 
     /// Returns the current vnode, or `Halt::Closed` if it is closed or being replaced.
@@ -52,42 +52,42 @@ impl Shard {
     }
 
     /// Records that an entry with this timestamp was applied.
-    pub(crate) fn stamped(&self, hlc: u64) {
+    pub(crate) fn record_applied_hlc(&self, hlc: u64) {
         self.hlc.fetch_max(hlc, Ordering::AcqRel);
     }
 
     /// Returns the shared, continuously updated index of the last entry that all readers of the log have consumed.
-    pub(crate) fn floor(&self) -> Arc<AtomicU64> {
-        Arc::clone(&self.floor)
+    pub(crate) fn reader_watermark(&self) -> Arc<AtomicU64> {
+        Arc::clone(&self.reader_watermark)
     }
 
     /// Updates the readers' index from the bookmarks of `vnode`, which must be this shard's vnode.
-    pub(crate) fn heard(&self, vnode: &Vnode) {
-        self.floor.store(vnode.bookmarks().floor(), Ordering::Release);
+    pub(crate) fn update_reader_watermark(&self, vnode: &Vnode) {
+        self.reader_watermark.store(vnode.bookmarks().min_acked_index(), Ordering::Release);
     }
 
     /// Closes the vnode without flushing it, and aborts any running compaction.
     pub(crate) fn close(&self) {
         if let Some(vnode) = self.vnode.write().take() {
-            vnode.leave();
+            vnode.begin_close();
         }
     }
 
     /// Returns the per-column storage options, which can be changed while the vnode is open.
-    pub(crate) fn columns(&self) -> &ColumnOptions {
+    pub(crate) fn column_options(&self) -> &ColumnOptions {
         &self.options.columns
     }
 
     /// Returns the vnode's membership in openraft's form.
     pub(crate) fn membership(vnode: &Vnode) -> io::Result<StoredMembership> {
-        stored(vnode.membership())
+        decode_membership(vnode.membership())
     }
 
     /// Converts a vnode snapshot's description to openraft's metadata. The membership is the one as of the snapshot's
     /// last entry.
-    pub(crate) fn meta(snapshot: storage::vnode::Snapshot) -> io::Result<SnapshotMeta> {
+    pub(crate) fn snapshot_meta(snapshot: storage::vnode::Snapshot) -> io::Result<SnapshotMeta> {
         let last_log_id = snapshot.position.map(log_id);
-        Ok(SnapshotMeta { last_log_id, last_membership: stored(snapshot.membership)? })
+        Ok(SnapshotMeta { last_log_id, last_membership: decode_membership(snapshot.membership)? })
     }
 
     /// Replaces the vnode with the snapshot in `from`. Readers get `Halt::Closed` in the meantime.
@@ -95,8 +95,8 @@ impl Shard {
         let old = self.vnode.write().take();
         if let Some(vnode) = old {
             let closed = Arc::downgrade(&vnode);
-            blocking(move || drop(vnode)).await.map_err(io::Error::other)?;
-            let deadline = Instant::now() + SCANS_WAIT;
+            run_blocking(move || drop(vnode)).await.map_err(io::Error::other)?;
+            let deadline = Instant::now() + SCAN_DRAIN_TIMEOUT;
             while closed.strong_count() > 0 {
                 if Instant::now() > deadline {
                     *self.vnode.write() = closed.upgrade();
@@ -106,7 +106,7 @@ impl Shard {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         }
-        Ok(blocking(move || self.replace_files(&from)).await.map_err(io::Error::other)??)
+        Ok(run_blocking(move || self.replace_files(&from)).await.map_err(io::Error::other)??)
     }
 
     /// Replaces the files of the closed vnode with those in `from`, and opens it again. Blocks.
@@ -115,25 +115,25 @@ impl Shard {
         // The log state recorded at startup does not apply to a snapshot from a peer.
         let options = VnodeOptions { log: None, ..self.options.clone() };
         let vnode = Vnode::open(&self.directory, options, self.env.clone())?;
-        self.stamped(vnode.clock());
-        self.heard(&vnode);
+        self.record_applied_hlc(vnode.clock());
+        self.update_reader_watermark(&vnode);
         *self.vnode.write() = Some(vnode);
         installed
     }
 }
 
 /// Decodes the membership that a vnode stores into openraft's form.
-fn stored(kept: Option<(storage::wal::Position, bytes::Bytes)>) -> io::Result<StoredMembership> {
+fn decode_membership(kept: Option<(storage::wal::Position, bytes::Bytes)>) -> io::Result<StoredMembership> {
     let Some((position, bytes)) = kept else { return Ok(StoredMembership::default()) };
     let membership: Membership = decode(&bytes)?;
     Ok(StoredMembership::new(Some(log_id(position)), membership))
 }
 
 impl Checkpoint for Shard {
-    fn make(&self, transfer: u64) -> io::Result<(PathBuf, SnapshotMeta)> {
+    fn write_checkpoint(&self, transfer: u64) -> io::Result<(PathBuf, SnapshotMeta)> {
         let directory = self.directory.with_extension(format!("outgoing-{transfer:016x}"));
         let vnode = self.vnode()?;
         let made = vnode.checkpoint(&directory)?;
-        Ok((directory, Self::meta(made)?))
+        Ok((directory, Self::snapshot_meta(made)?))
     }
 }

@@ -11,16 +11,16 @@ use storage::files::{LogFiles, read_small, write_durably};
 
 use crate::codec::{decode, encode};
 use crate::raft::log_store::LogStore;
-use crate::raft::machine::{Described, StateMachine};
+use crate::raft::machine::{SnapshotWithMeta, StateMachine};
 use crate::raft::network::Snapshot;
-use crate::raft::types::{Answer, LogId, Payload, SnapshotMeta, StoredMembership, position};
-use crate::world::blocking;
+use crate::raft::types::{ApplyResult, LogId, Payload, SnapshotMeta, StoredMembership, position};
+use crate::world::run_blocking;
 
 /// The Raft state machine of a witness. Clones share the same state.
 #[derive(Clone)]
-pub(crate) struct Machine(Arc<Shared>);
+pub(crate) struct WitnessMachine(Arc<Shared>);
 
-/// The state that all clones of a witness's [`Machine`] share.
+/// The state that all clones of a witness's [`WitnessMachine`] share.
 struct Shared {
     files: Arc<dyn LogFiles>,
     name: String,
@@ -29,10 +29,10 @@ struct Shared {
     /// The state that is saved in the file.
     stored: Mutex<Option<SnapshotMeta>>,
     /// Held while the file is written, so that an older state cannot overwrite a newer one.
-    writing: tokio::sync::Mutex<()>,
+    write_lock: tokio::sync::Mutex<()>,
 }
 
-impl Machine {
+impl WitnessMachine {
     /// Loads the state from the file `name`. Fails if there is a gap between the file and the log, which means that the
     /// witness has lost state.
     pub(crate) fn open(files: Arc<dyn LogFiles>, name: String, log: LogStore) -> io::Result<Self> {
@@ -48,58 +48,58 @@ impl Machine {
             }
         };
         let known = stored.as_ref().and_then(|stored| stored.last_log_id.as_ref()).map(position);
-        if let Some(gap) = log.log().state().gap(known) {
+        if let Some(gap) = log.log().state().describe_gap(known) {
             return Err(damaged(&format!(": {gap}")));
         }
         let applied = Mutex::new(stored.clone().unwrap_or_default());
         let writing = tokio::sync::Mutex::default();
-        Ok(Self(Arc::new(Shared { files, name, log, applied, stored: Mutex::new(stored), writing })))
+        Ok(Self(Arc::new(Shared { files, name, log, applied, stored: Mutex::new(stored), write_lock: writing })))
     }
 
     /// Returns the number of entries applied since the file was last written.
-    pub(crate) fn unstored(&self) -> u64 {
+    pub(crate) fn unsaved_entries(&self) -> u64 {
         let index = |meta: &SnapshotMeta| meta.last_log_id.as_ref().map_or(0, |last| last.index);
         let stored = self.0.stored.lock().as_ref().map_or(0, index);
         index(&self.0.applied.lock()).saturating_sub(stored)
     }
 
-    async fn store(&self, meta: SnapshotMeta) -> io::Result<Described> {
-        let _writing = self.0.writing.lock().await;
+    async fn store(&self, meta: SnapshotMeta) -> io::Result<SnapshotWithMeta> {
+        let _writing = self.0.write_lock.lock().await;
         let known = self.0.stored.lock().clone().filter(|known| known.last_log_id >= meta.last_log_id);
         if let Some(meta) = known {
-            return Ok(Described { meta, snapshot: Snapshot::Ids });
+            return Ok(SnapshotWithMeta { meta, snapshot: Snapshot::MetadataOnly });
         }
         let (own, body) = (self.clone(), encode(&meta));
         let bytes = [&crc32c::crc32c(&body).to_le_bytes()[..], &body].concat();
-        let written = blocking(move || write_durably(own.0.files.as_ref(), &own.0.name, &bytes)).await;
+        let written = run_blocking(move || write_durably(own.0.files.as_ref(), &own.0.name, &bytes)).await;
         written.map_err(io::Error::other)??;
         *self.0.stored.lock() = Some(meta.clone());
-        Ok(Described { meta, snapshot: Snapshot::Ids })
+        Ok(SnapshotWithMeta { meta, snapshot: Snapshot::MetadataOnly })
     }
 }
 
 #[async_trait]
-impl StateMachine for Machine {
+impl StateMachine for WitnessMachine {
     fn applied(&self) -> io::Result<(Option<LogId>, StoredMembership)> {
         let applied = self.0.applied.lock();
         Ok((applied.last_log_id, applied.last_membership.clone()))
     }
 
-    fn apply(&self, id: LogId, payload: Payload) -> io::Result<Answer> {
+    fn apply(&self, id: LogId, payload: Payload) -> io::Result<ApplyResult> {
         let mut applied = self.0.applied.lock();
         applied.last_log_id = Some(id);
         if let Payload::Membership(membership) = payload {
             applied.last_membership = StoredMembership::new(Some(id), membership);
         }
-        Ok(Answer::Nothing)
+        Ok(ApplyResult::Nothing)
     }
 
-    fn snapshot(&self) -> io::Result<Option<Described>> {
+    fn snapshot(&self) -> io::Result<Option<SnapshotWithMeta>> {
         let stored = self.0.stored.lock().clone();
-        Ok(stored.map(|meta| Described { meta, snapshot: Snapshot::Ids }))
+        Ok(stored.map(|meta| SnapshotWithMeta { meta, snapshot: Snapshot::MetadataOnly }))
     }
 
-    async fn make_snapshot(&self) -> io::Result<Described> {
+    async fn make_snapshot(&self) -> io::Result<SnapshotWithMeta> {
         let applied = self.0.applied.lock().clone();
         self.store(applied).await
     }
@@ -125,19 +125,19 @@ mod tests {
     use crate::raft::types::log_id;
 
     #[tokio::test]
-    async fn a_witness_that_has_lost_what_it_heard_does_not_open() {
+    async fn witness_with_lost_state_fails_to_open() {
         let (wal, _) = Wal::open(Arc::new(SimulatedFiles::new()), WalSettings::default()).expect("the log opens");
         let log = LogStore::open(&wal, VgroupId(7), FsyncPolicy::Always).expect("a new group");
         let files = SimulatedFiles::new();
-        let open = |name: &str| Machine::open(Arc::new(files.clone()), name.to_owned(), log.clone());
+        let open = |name: &str| WitnessMachine::open(Arc::new(files.clone()), name.to_owned(), log.clone());
         let at = Position { term: 2, node: 1, index: 5 };
         let meta = SnapshotMeta { last_log_id: Some(log_id(at)), ..SnapshotMeta::default() };
         let witness = open("a").expect("it knows nothing");
-        witness.install(&meta, Snapshot::Ids).await.expect("written");
+        witness.install(&meta, Snapshot::MetadataOnly).await.expect("written");
         log.log().purge(at).expect("purged");
         let again = open("a").expect("it is all there");
         assert_eq!(again.applied().expect("known").0, Some(log_id(at)));
-        assert_eq!(again.unstored(), 0);
+        assert_eq!(again.unsaved_entries(), 0);
         let lost = open("b").map(drop).expect_err("another file");
         assert!(lost.to_string().contains("not kept"), "{lost}");
     }

@@ -17,45 +17,45 @@ const IDS_PER_DNODE: u64 = 1_000_000;
 
 /// The COMPACT statements that this dnode takes part in, with one entry for each vgroup.
 #[derive(Default)]
-pub(crate) struct Compacts {
-    given: AtomicU64,
-    running: Mutex<BTreeMap<(u64, VgroupId), Running>>,
+pub(crate) struct CompactionRegistry {
+    ids_assigned: AtomicU64,
+    running: Mutex<BTreeMap<(u64, VgroupId), RunningCompaction>>,
 }
 
 /// The state of one COMPACT statement on one vgroup.
-struct Running {
+struct RunningCompaction {
     database: DatabaseId,
     start_ms: i64,
     started: bool,
     compaction: Arc<Compaction>,
     /// The number of guards that keep this entry registered.
-    holds: usize,
+    guards: usize,
 }
 
 /// Keeps the compaction of one vgroup registered. Dropping the last guard stops the compaction, because no session is
 /// waiting for it.
-pub(crate) struct Hold<'a> {
-    compacts: &'a Compacts,
+pub(crate) struct CompactionGuard<'a> {
+    registry: &'a CompactionRegistry,
     key: (u64, VgroupId),
     compaction: Arc<Compaction>,
 }
 
-impl Drop for Hold<'_> {
+impl Drop for CompactionGuard<'_> {
     fn drop(&mut self) {
-        let mut running = self.compacts.running.lock();
+        let mut running = self.registry.running.lock();
         let Some(own) = running.get_mut(&self.key) else { return };
-        own.holds -= 1;
-        if own.holds == 0 {
+        own.guards -= 1;
+        if own.guards == 0 {
             running.remove(&self.key);
             self.compaction.stop();
         }
     }
 }
 
-impl Compacts {
+impl CompactionRegistry {
     /// Assigns an id to a COMPACT statement that this dnode coordinates.
     pub(crate) fn next_id(&self, dnode: DnodeId) -> u64 {
-        let given = self.given.fetch_add(1, Ordering::Relaxed) % (IDS_PER_DNODE - 1) + 1;
+        let given = self.ids_assigned.fetch_add(1, Ordering::Relaxed) % (IDS_PER_DNODE - 1) + 1;
         u64::from(dnode.0).saturating_sub(1) * IDS_PER_DNODE + given
     }
 
@@ -64,44 +64,44 @@ impl Compacts {
     /// # Errors
     ///
     /// 55006 while another COMPACT is running on the same vgroup.
-    pub(crate) fn hold(
+    pub(crate) fn register(
         &self,
         (id, vgroup): (u64, VgroupId),
         database: DatabaseId,
         range: TimeRange,
         start_ms: i64,
-    ) -> Result<Hold<'_>> {
+    ) -> Result<CompactionGuard<'_>> {
         let mut running = self.running.lock();
         if let Some((other, _)) = running.keys().find(|(other, of)| *of == vgroup && *other != id) {
-            return Err(busy(*other));
+            return Err(already_compacting(*other));
         }
-        let own = running.entry((id, vgroup)).or_insert_with(|| Running {
+        let own = running.entry((id, vgroup)).or_insert_with(|| RunningCompaction {
             database,
             start_ms,
             started: false,
             compaction: Arc::new(Compaction::new(range)),
-            holds: 0,
+            guards: 0,
         });
-        own.holds += 1;
-        Ok(Hold { compacts: self, key: (id, vgroup), compaction: Arc::clone(&own.compaction) })
+        own.guards += 1;
+        Ok(CompactionGuard { registry: self, key: (id, vgroup), compaction: Arc::clone(&own.compaction) })
     }
 
     /// Signals this dnode's compactions for COMPACT `id` to stop.
     pub(crate) fn kill(&self, id: u64) {
-        self.stop(|(other, _)| *other == id);
+        self.stop_matching(|(other, _)| *other == id);
     }
 
     /// Signals any compaction of `vgroup` to stop.
-    pub(crate) fn leave(&self, vgroup: VgroupId) {
-        self.stop(|(_, of)| *of == vgroup);
+    pub(crate) fn stop_vgroup(&self, vgroup: VgroupId) {
+        self.stop_matching(|(_, of)| *of == vgroup);
     }
 
     /// Signals all compactions to stop, for shutdown.
-    pub(crate) fn end(&self) {
-        self.stop(|_| true);
+    pub(crate) fn stop_all(&self) {
+        self.stop_matching(|_| true);
     }
 
-    fn stop(&self, which: impl Fn(&(u64, VgroupId)) -> bool) {
+    fn stop_matching(&self, which: impl Fn(&(u64, VgroupId)) -> bool) {
         let running = self.running.lock();
         running.iter().filter(|(key, _)| which(key)).for_each(|(_, own)| own.compaction.stop());
     }
@@ -109,7 +109,7 @@ impl Compacts {
     /// Returns this dnode's rows for SHOW COMPACTS.
     pub(crate) fn status(&self, dnode: DnodeId) -> Vec<CompactStatus> {
         let running = self.running.lock();
-        let status = |((id, vgroup), own): (&(u64, VgroupId), &Running)| {
+        let status = |((id, vgroup), own): (&(u64, VgroupId), &RunningCompaction)| {
             let progress = own.compaction.progress();
             CompactStatus {
                 id: *id,
@@ -129,7 +129,7 @@ impl Compacts {
 }
 
 /// Returns the 55006 error which reports that COMPACT `id` is already running.
-pub(crate) fn busy(id: u64) -> model::Error {
+pub(crate) fn already_compacting(id: u64) -> model::Error {
     error!(ObjectInUse, "the database is already being compacted")
         .with_detail(format!("The running compaction has id {id}"))
         .with_hint(format!("Check its progress with SHOW COMPACTS, or cancel it with KILL COMPACT {id}"))
@@ -140,8 +140,8 @@ impl VnodeManager {
     pub(crate) async fn compact(&self, id: u64, vgroup: VgroupId, range: TimeRange) -> Result<()> {
         let catalog = self.context.catalog();
         let (Some(replica), Some(own)) = (self.replica(vgroup), catalog.vgroups.get(&vgroup)) else { return Ok(()) };
-        let hold = self.compacts.hold((id, vgroup), own.database, range, self.context.world.clock.now_ms())?;
-        if let Some(running) = self.compacts.running.lock().get_mut(&(id, vgroup)) {
+        let hold = self.compactions.register((id, vgroup), own.database, range, self.context.world.clock.now_ms())?;
+        if let Some(running) = self.compactions.running.lock().get_mut(&(id, vgroup)) {
             running.started = true;
         }
         let compaction = Arc::clone(&hold.compaction);
@@ -159,13 +159,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_compact_at_a_time_and_none_without_a_holder() {
-        let compacts = Compacts::default();
+    fn compaction_is_exclusive_and_stops_with_its_last_guard() {
+        let compacts = CompactionRegistry::default();
         let (a, b) = (VgroupId(2), VgroupId(3));
         let first = compacts.next_id(DnodeId(1));
         let other = compacts.next_id(DnodeId(2));
         assert_eq!((first, other), (1, 1_000_002));
-        let hold = |id, vgroup| compacts.hold((id, vgroup), DatabaseId(1), TimeRange::ALL, 5);
+        let hold = |id, vgroup| compacts.register((id, vgroup), DatabaseId(1), TimeRange::ALL, 5);
         let coordinator = hold(first, a).expect("free");
         let worker = hold(first, a).expect("the same");
         assert!(Arc::ptr_eq(&coordinator.compaction, &worker.compaction));

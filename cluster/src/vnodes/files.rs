@@ -15,34 +15,34 @@ use storage::wal::Position;
 
 use super::VnodeManager;
 use super::replica_config::vnode_options;
-use super::replica_manifest::Occupant;
-use super::replica_rebuild::DAMAGED;
-use super::witnesses::witnessed;
-use crate::context::member;
+use super::replica_manifest::ManifestEntry;
+use super::replica_rebuild::DAMAGED_EXTENSION;
+use super::witnesses::witness_vgroup;
+use crate::context::raft_member;
 use crate::raft::log_store::LogStore;
-use crate::raft::types::founding;
-use crate::vgroup::{Replica, failed};
-use crate::world::blocking;
+use crate::raft::types::encode_initial_membership;
+use crate::vgroup::{Replica, halt_to_error};
+use crate::world::run_blocking;
 
 /// The number of attempts to remove a dropped vnode's directory while its files are still being closed.
-const REMOVALS_MAX: usize = 100;
+const REMOVE_ATTEMPTS_MAX: usize = 100;
 
 /// The position at which the log of a new vgroup starts. It precedes every entry that its leaders write.
-pub(crate) const BEGIN: Position = Position { term: 0, node: 0, index: 1 };
+pub(crate) const INITIAL_POSITION: Position = Position { term: 0, node: 0, index: 1 };
 
 /// The extension of the temporary copy of a vnode from which a new vnode is built.
-const COPY: &str = "copy";
+const COPY_EXTENSION: &str = "copy";
 
 impl VnodeManager {
     /// Removes the files and the log of a vnode that is not open.
-    pub(super) async fn erase(&self, vgroup: VgroupId) -> io::Result<()> {
+    pub(super) async fn erase_vnode(&self, vgroup: VgroupId) -> io::Result<()> {
         let directory = self.vnode_directory(vgroup);
-        let all = [directory.with_extension(COPY), directory.with_extension(DAMAGED), directory];
-        let removed = blocking(move || all.iter().try_for_each(|directory| remove(directory)));
+        let all = [directory.with_extension(COPY_EXTENSION), directory.with_extension(DAMAGED_EXTENSION), directory];
+        let removed = run_blocking(move || all.iter().try_for_each(|directory| remove_directory(directory)));
         removed.await.map_err(io::Error::other)??;
-        self.renewing.lock().remove(&vgroup);
+        self.rebuilding.lock().remove(&vgroup);
         self.drop_log(vgroup).await?;
-        self.occupants.remove(vgroup)
+        self.manifest.remove(vgroup)
     }
 
     /// Drops the WAL records of a group that is not open.
@@ -54,13 +54,13 @@ impl VnodeManager {
 
     /// Removes orphaned vnode files and logs, such as those left by a crash during a drop. The catalog must be up to
     /// date.
-    pub(crate) async fn clear_leftovers(&self) -> io::Result<()> {
+    pub(crate) async fn remove_orphan_files(&self) -> io::Result<()> {
         let catalog = self.context.catalog();
         let directory = self.context.settings.data_dir.join("vnode");
         std::fs::create_dir_all(&directory)?;
-        let wanted = |id: &VgroupId| match witnessed(*id) {
-            Some(vgroup) => self.wanted_witness(&catalog, vgroup).is_some(),
-            None => self.keeps(&catalog, *id),
+        let wanted = |id: &VgroupId| match witness_vgroup(*id) {
+            Some(vgroup) => self.assigned_witness(&catalog, vgroup).is_some(),
+            None => self.needs_files(&catalog, *id),
         };
         let mut gone: Vec<VgroupId> = self.storage.wal.groups();
         for entry in std::fs::read_dir(&directory)? {
@@ -74,7 +74,7 @@ impl VnodeManager {
                     // Remove the directories left by snapshots, such as `2.incoming` and `2.outgoing-…`. Keep a state
                     // that a snapshot was about to replace: it may be the only one, and opening the vnode restores it.
                     // For the same reason, keep a damaged state that a rebuild is to replace.
-                    if ![storage::vnode::REPLACED, DAMAGED].contains(&what) || !wanted(&VgroupId(id)) {
+                    if ![storage::vnode::REPLACED, DAMAGED_EXTENSION].contains(&what) || !wanted(&VgroupId(id)) {
                         std::fs::remove_dir_all(&path)?;
                     }
                 }
@@ -85,9 +85,9 @@ impl VnodeManager {
         gone.dedup();
         for vgroup in gone {
             tracing::info!(%vgroup, "deleting the orphaned files of a dropped vnode");
-            let erased = match witnessed(vgroup) {
+            let erased = match witness_vgroup(vgroup) {
                 Some(vgroup) => self.erase_witness(vgroup).await,
-                None => self.erase(vgroup).await,
+                None => self.erase_vnode(vgroup).await,
             };
             erased?;
         }
@@ -100,9 +100,9 @@ impl VnodeManager {
     }
 
     /// Builds this dnode's vnodes of the new vgroups, unless they already exist or the split was cancelled.
-    pub(crate) async fn make_parts(&self, whole: &Replica, split: &Split) -> io::Result<()> {
+    pub(crate) async fn build_split_vnodes(&self, whole: &Replica, split: &Split) -> io::Result<()> {
         // Keep the vnodes from being opened or deleted in the meantime.
-        let _changing = self.changing.lock().await;
+        let _changing = self.change_lock.lock().await;
         let catalog = self.context.catalog();
         if catalog.split_of(split.vgroup).is_none_or(|(_, now)| now.parts != split.parts) {
             return Ok(());
@@ -113,12 +113,12 @@ impl VnodeManager {
             let (vnode, options, env) =
                 (whole.shard.vnode()?, vnode_options(&self.context.settings, database, part), self.storage.env.clone());
             let make = move |directory: &Path, begin| {
-                let copy = directory.with_extension(COPY);
+                let copy = directory.with_extension(COPY_EXTENSION);
                 vnode.flush()?;
                 vnode.checkpoint(&copy)?;
                 Vnode::split_off(&copy, directory, &options, begin, &env)
             };
-            self.make_part((&catalog, database, part), make).await
+            self.build_seeded_vnode((&catalog, database, part), make).await
         });
         // Let both finish, even if one of them fails.
         futures::future::join_all(parts).await.into_iter().collect()
@@ -127,40 +127,42 @@ impl VnodeManager {
     /// Builds this dnode's replica of a vgroup that starts with existing rows, unless it already exists. `make`
     /// receives the vnode's directory and the first log entry, and may block. The caller must hold the lock for opening
     /// and closing vnodes.
-    pub(crate) async fn make_part(
+    pub(crate) async fn build_seeded_vnode(
         &self,
         (catalog, database, part): (&Catalog, &Database, &Vgroup),
         make: impl FnOnce(&Path, (Position, Bytes)) -> Result<(), Halt> + Send + 'static,
     ) -> io::Result<()> {
         let place = part.vnodes().find(|place| place.dnode == self.context.dnode());
-        let occupant = place.map(|place| Occupant { replica: place.id, founder: true });
-        let Some(occupant) = occupant.filter(|wanted| self.occupants.get(part.id) != Some(*wanted)) else {
+        let occupant = place.map(|place| ManifestEntry { replica: place.id, founder: true });
+        let Some(occupant) = occupant.filter(|wanted| self.manifest.get(part.id) != Some(*wanted)) else {
             return Ok(());
         };
-        self.storage.has_space_for_vnodes(1).map_err(io::Error::other)?;
+        self.storage.check_vnode_capacity(1).map_err(io::Error::other)?;
         // Remove any files left by a crash.
-        self.erase(part.id).await?;
+        self.erase_vnode(part.id).await?;
         // Record the files under replica 0 until they are complete, so that cleanup finds them if the work is
         // cancelled.
-        self.occupants.put(part.id, Occupant { replica: 0, founder: false })?;
-        let members: BTreeMap<_, _> = part.replicas.iter().filter_map(|place| member(catalog, place)).collect();
+        self.manifest.put(part.id, ManifestEntry { replica: 0, founder: false })?;
+        let members: BTreeMap<_, _> = part.replicas.iter().filter_map(|place| raft_member(catalog, place)).collect();
         let directory = self.vnode_directory(part.id);
-        blocking(move || make(&directory, (BEGIN, founding(members)))).await.map_err(io::Error::other)??;
+        run_blocking(move || make(&directory, (INITIAL_POSITION, encode_initial_membership(members))))
+            .await
+            .map_err(io::Error::other)??;
         let log = LogStore::open(&self.storage.wal, part.id, database.options.fsync_policy())?;
-        log.log().purge(BEGIN)?;
+        log.log().purge(INITIAL_POSITION)?;
         log.sync().await?;
-        self.occupants.put(part.id, occupant)
+        self.manifest.put(part.id, occupant)
     }
 
     /// Deletes the vnodes that were built for splits or restores that were aborted. The caller must hold the lock for
     /// opening and closing vnodes.
-    pub(super) async fn erase_parts(&self, catalog: &Catalog) {
-        let open = |id: &VgroupId| self.replicas.read().contains_key(id) || self.leaving.lock().contains(id);
-        for id in self.occupants.all() {
-            if witnessed(id).is_none()
-                && !self.keeps(catalog, id)
+    pub(super) async fn erase_abandoned_vnodes(&self, catalog: &Catalog) {
+        let open = |id: &VgroupId| self.replicas.read().contains_key(id) || self.closing.lock().contains(id);
+        for id in self.manifest.vgroups() {
+            if witness_vgroup(id).is_none()
+                && !self.needs_files(catalog, id)
                 && !open(&id)
-                && let Err(error) = self.erase(id).await
+                && let Err(error) = self.erase_vnode(id).await
             {
                 tracing::warn!(vgroup = %id, %error, "could not delete an unused vnode; will retry at startup");
             }
@@ -169,8 +171,8 @@ impl VnodeManager {
 }
 
 /// Removes a directory if it exists. Retries while the last user of its vnode may still be closing files.
-pub(super) fn remove(directory: &Path) -> io::Result<()> {
-    for _ in 0..REMOVALS_MAX {
+pub(super) fn remove_directory(directory: &Path) -> io::Result<()> {
+    for _ in 0..REMOVE_ATTEMPTS_MAX {
         match std::fs::remove_dir_all(directory) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {
@@ -183,6 +185,8 @@ pub(super) fn remove(directory: &Path) -> io::Result<()> {
 }
 
 /// Runs blocking disk work on a separate thread, and converts its failure into a SQL error.
-pub(crate) async fn on_disk<T: Send + 'static>(work: impl FnOnce() -> Result<T, Halt> + Send + 'static) -> Result<T> {
-    blocking(work).await.map_err(Error::internal)?.map_err(failed)
+pub(crate) async fn run_disk_io<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Halt> + Send + 'static,
+) -> Result<T> {
+    run_blocking(work).await.map_err(Error::internal)?.map_err(halt_to_error)
 }

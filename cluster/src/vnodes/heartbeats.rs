@@ -4,19 +4,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use model::{VgroupId, level};
+use model::{VgroupId, feature_level};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::VnodeManager;
-use crate::peers::{Network, QuietHeartbeat, Request, Response};
+use crate::peers::{Network, QuiescentHeartbeat, Request, Response};
 use crate::raft::group::Group;
-use crate::raft::quiet::Quiescence;
+use crate::raft::quiescence::Quiescence;
 
 /// The heartbeats of quiescent groups that go to one dnode.
 #[derive(Default)]
 struct HeartbeatBatch {
-    heartbeats: Vec<QuietHeartbeat>,
+    heartbeats: Vec<QuiescentHeartbeat>,
     /// The sender of each heartbeat.
     leaders: Vec<Arc<Quiescence>>,
 }
@@ -58,16 +58,17 @@ impl VnodeManager {
         requests.shutdown().await;
     }
 
-    /// Polls every replica of this dnode. Returns the heartbeats of its quiescent leaders, grouped by destination endpoint.
+    /// Polls every replica of this dnode. Returns the heartbeats of its quiescent leaders, grouped by destination
+    /// endpoint.
     fn poll_groups(&self) -> BTreeMap<String, HeartbeatBatch> {
-        let (now, supported) = (Instant::now(), self.context.catalog().level >= level::QUIET_GROUPS);
+        let (now, supported) = (Instant::now(), self.context.catalog().level >= feature_level::QUIESCENT_GROUPS);
         let mut batches: BTreeMap<String, HeartbeatBatch> = BTreeMap::new();
         let mut poll = |group: &Group| {
             // The mnode group never becomes quiescent, because its heartbeats show which dnodes are online.
             let allowed = supported && group.id != VgroupId::MNODE;
             group.quiescence.poll(now, allowed, |replica, member, last| {
                 let batch = batches.entry(member.endpoint.clone()).or_default();
-                batch.heartbeats.push(QuietHeartbeat { group: group.id, replica, last });
+                batch.heartbeats.push(QuiescentHeartbeat { group: group.id, replica, last });
                 batch.leaders.push(Arc::clone(&group.quiescence));
             });
         };
@@ -78,11 +79,11 @@ impl VnodeManager {
     }
 
     /// Responds to another dnode's heartbeats for quiescent groups, reporting for each whether it was accepted.
-    pub(crate) fn answer_heartbeats(&self, heartbeats: &[QuietHeartbeat]) -> Response {
-        let answer = |heartbeat: &QuietHeartbeat| {
+    pub(crate) fn handle_heartbeats(&self, heartbeats: &[QuiescentHeartbeat]) -> Response {
+        let answer = |heartbeat: &QuiescentHeartbeat| {
             let accepts = |group: &Group| {
                 group.replica == heartbeat.replica
-                    && !group.is_suspect()
+                    && !group.is_unsynced()
                     && group.quiescence.accept_heartbeat(heartbeat.last)
             };
             self.replica(heartbeat.group).is_some_and(|replica| accepts(&replica.group))

@@ -22,9 +22,9 @@ use crate::context::DnodeContext;
 use crate::local_storage::LocalStorage;
 use crate::raft::types::Member;
 use crate::vgroup::Replica;
-use compaction::Compacts;
-use replica_manifest::Occupants;
-use replica_rebuild::Fault;
+use compaction::CompactionRegistry;
+use replica_manifest::ReplicaManifest;
+use replica_rebuild::VnodeFault;
 use witnesses::Witness;
 
 /// The number of WAL segments that a vgroup may keep from being reused before it is flushed.
@@ -35,21 +35,21 @@ pub(crate) struct VnodeManager {
     replicas: RwLock<BTreeMap<VgroupId, Arc<Replica>>>,
     witnesses: RwLock<BTreeMap<VgroupId, Arc<Witness>>>,
     /// The replica manifest, which records the replica that each vnode's files belong to.
-    occupants: Occupants,
+    manifest: ReplicaManifest,
     /// Vnodes that are being closed or deleted. Their scans may keep them open for a long time.
-    leaving: Mutex<BTreeSet<VgroupId>>,
+    closing: Mutex<BTreeSet<VgroupId>>,
     /// Notified when the deletion of a vnode has finished.
-    left: tokio::sync::Notify,
+    deletion_finished: tokio::sync::Notify,
     /// The reason why each vnode that should be on this dnode is not open.
-    broken: Mutex<BTreeMap<VgroupId, Fault>>,
+    broken: Mutex<BTreeMap<VgroupId, VnodeFault>>,
     /// Vnodes that are being rebuilt from their peers, with the reason.
-    renewing: Mutex<BTreeMap<VgroupId, String>>,
+    rebuilding: Mutex<BTreeMap<VgroupId, String>>,
     /// Vgroups whose local replica is waiting for other replicas after a power loss, with the replicas that it waits
     /// for.
     awaited: Mutex<BTreeMap<VgroupId, Vec<Member>>>,
-    pub(crate) compacts: Compacts,
+    pub(crate) compactions: CompactionRegistry,
     /// Held while vnodes are opened and closed.
-    changing: tokio::sync::Mutex<()>,
+    change_lock: tokio::sync::Mutex<()>,
     clock: Arc<ClusterClock>,
     storage: Arc<LocalStorage>,
     context: Arc<DnodeContext>,
@@ -60,19 +60,19 @@ impl VnodeManager {
         context: &Arc<DnodeContext>,
         storage: &Arc<LocalStorage>,
         clock: &Arc<ClusterClock>,
-        occupants: Occupants,
+        occupants: ReplicaManifest,
     ) -> Arc<Self> {
         Arc::new(Self {
             replicas: RwLock::default(),
             witnesses: RwLock::default(),
-            occupants,
-            leaving: Mutex::default(),
-            left: tokio::sync::Notify::default(),
+            manifest: occupants,
+            closing: Mutex::default(),
+            deletion_finished: tokio::sync::Notify::default(),
             broken: Mutex::default(),
-            renewing: Mutex::default(),
+            rebuilding: Mutex::default(),
             awaited: Mutex::default(),
-            compacts: Compacts::default(),
-            changing: tokio::sync::Mutex::default(),
+            compactions: CompactionRegistry::default(),
+            change_lock: tokio::sync::Mutex::default(),
             clock: Arc::clone(clock),
             storage: Arc::clone(storage),
             context: Arc::clone(context),
@@ -85,7 +85,7 @@ impl VnodeManager {
     }
 
     /// Returns this dnode's replica of a vgroup. Fails with 57P03 if it has no open one.
-    pub(crate) fn own(&self, vgroup: VgroupId) -> Result<Arc<Replica>> {
+    pub(crate) fn require_replica(&self, vgroup: VgroupId) -> Result<Arc<Replica>> {
         self.replica(vgroup).ok_or_else(|| {
             error!(CannotConnectNow, "vgroup {} is not open on dnode {}", vgroup.0, self.context.dnode().0)
         })
@@ -113,6 +113,6 @@ impl VnodeManager {
 
     /// Keeps vnodes from being opened or closed until the guard is dropped.
     pub(crate) async fn lock_changes(&self) -> tokio::sync::MutexGuard<'_, ()> {
-        self.changing.lock().await
+        self.change_lock.lock().await
     }
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use model::catalog::{Catalog, Database, Replica as Place, Vgroup, outlives};
+use model::catalog::{Catalog, Database, Replica as Place, Vgroup, is_recovered_from};
 use model::options::FsyncPolicy;
 use model::{DatabaseId, VgroupId};
 use storage::Halt;
@@ -14,70 +14,71 @@ use storage::vnode::{Vnode, VnodeOptions};
 
 use super::VnodeManager;
 use super::replica_config::{column_options, vnode_options};
-use super::replica_manifest::Occupant;
-use super::replica_rebuild::Fault;
-use super::witnesses::witnessed;
+use super::replica_manifest::ManifestEntry;
+use super::replica_rebuild::VnodeFault;
+use super::witnesses::witness_vgroup;
 use crate::clock::stamp_clock::StampClock;
-use crate::context::member;
-use crate::raft::group::{Group, Parts};
-use crate::raft::inbox::Inbox;
+use crate::context::raft_member;
+use crate::raft::group::{Group, GroupParts};
 use crate::raft::log_store::LogStore;
+use crate::raft::snapshot_inbox::SnapshotInbox;
 use crate::raft::types::Member;
-use crate::suspect::Suspicion;
-use crate::vgroup::{Machine, Replica, Shard};
-use crate::world::blocking;
+use crate::unsynced_marker::UnsyncedMarker;
+use crate::vgroup::{Replica, Shard, VnodeMachine};
+use crate::world::run_blocking;
 
 /// The time for which scans may keep a closed vnode in use before a warning is logged.
-const SCANS_WAIT: Duration = Duration::from_secs(60);
+const SCAN_WARNING_DELAY: Duration = Duration::from_secs(60);
 
 /// The timeout for a halted vnode's leader transfer to another voter.
-const HAND_OVER_MAX: Duration = Duration::from_secs(1);
+const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl VnodeManager {
     /// Opens and deletes vnodes and witnesses until those on this dnode match the catalog.
     pub(crate) async fn reconcile(self: &Arc<Self>) {
-        let _changing = self.changing.lock().await;
+        let _changing = self.change_lock.lock().await;
         let catalog = self.context.catalog();
         let open = self.replicas();
         for replica in open {
             let own = catalog.vgroups.get(&replica.id());
-            let kept = own.filter(|of| self.wanted(&catalog, of).is_some_and(|own| own.id == replica.group.replica));
+            let kept =
+                own.filter(|of| self.assigned_replica(&catalog, of).is_some_and(|own| own.id == replica.group.replica));
             match kept {
                 Some(vgroup) => {
-                    replica.follow_epoch(vgroup.epoch);
-                    self.follow_options(&catalog, vgroup, &replica);
+                    replica.set_epoch(vgroup.epoch);
+                    self.apply_fsync_policy(&catalog, vgroup, &replica);
                 }
                 // Forced quorum recovery: reopen the same files under a new replica id.
-                None if own.is_some_and(|of| self.outlives(&catalog, of, replica.group.replica)) => {
-                    self.revive(replica, None)
+                None if own.is_some_and(|of| self.has_forced_successor(&catalog, of, replica.group.replica)) => {
+                    self.reopen_replica(replica, None)
                 }
-                None => self.delete(replica),
+                None => self.delete_replica(replica),
             }
         }
-        let here = |id| self.replicas.read().contains_key(id) || self.leaving.lock().contains(id);
+        let here = |id| self.replicas.read().contains_key(id) || self.closing.lock().contains(id);
         let missing = catalog.vgroups.values().filter(|vgroup| !here(&vgroup.id));
         let opening = missing.filter_map(|vgroup| {
-            let own = self.wanted(&catalog, vgroup)?;
+            let own = self.assigned_replica(&catalog, vgroup)?;
             let database = catalog.database_by_id(vgroup.database)?;
-            Some(self.open_or_note(&catalog, database, vgroup, own.id))
+            Some(self.open_or_record_fault(&catalog, database, vgroup, own.id))
         });
         futures::future::join_all(opening.collect::<Vec<_>>()).await;
-        self.forget_broken(&catalog).await;
-        self.erase_parts(&catalog).await;
+        self.erase_unassigned_broken(&catalog).await;
+        self.erase_abandoned_vnodes(&catalog).await;
         self.reconcile_witnesses(&catalog).await;
     }
 
     /// Removes the files of vnodes that could not be opened and are no longer assigned to this dnode.
-    async fn forget_broken(&self, catalog: &Catalog) {
-        let wanted = |id: &VgroupId| match witnessed(*id) {
-            Some(vgroup) => self.wanted_witness(catalog, vgroup).is_some(),
-            None => self.keeps(catalog, *id) || self.leaving.lock().contains(id),
+    async fn erase_unassigned_broken(&self, catalog: &Catalog) {
+        let wanted = |id: &VgroupId| match witness_vgroup(*id) {
+            Some(vgroup) => self.assigned_witness(catalog, vgroup).is_some(),
+            None => self.needs_files(catalog, *id) || self.closing.lock().contains(id),
         };
         let gone: Vec<VgroupId> = self.broken.lock().keys().filter(|id| !wanted(id)).copied().collect();
         for vgroup in gone {
-            let erased = match witnessed(vgroup) {
+            let erased = match witness_vgroup(vgroup) {
                 Some(vgroup) => self.erase_witness(vgroup).await,
-                None => self.erase(vgroup).await,
+                None => self.erase_vnode(vgroup).await,
             };
             match erased {
                 Ok(()) => drop(self.broken.lock().remove(&vgroup)),
@@ -89,89 +90,95 @@ impl VnodeManager {
     }
 
     /// Returns the replica of `vgroup` that the catalog assigns to this dnode, if any.
-    pub(super) fn wanted(&self, catalog: &Catalog, vgroup: &Vgroup) -> Option<Place> {
+    pub(super) fn assigned_replica(&self, catalog: &Catalog, vgroup: &Vgroup) -> Option<Place> {
         catalog.replica_at(vgroup, self.context.dnode())
     }
 
     /// Returns whether the replica assigned to this dnode succeeds replica `before` after a forced quorum recovery.
-    fn outlives(&self, catalog: &Catalog, vgroup: &Vgroup, before: u64) -> bool {
-        self.wanted(catalog, vgroup).is_some_and(|own| outlives(own.id, before))
+    fn has_forced_successor(&self, catalog: &Catalog, vgroup: &Vgroup, before: u64) -> bool {
+        self.assigned_replica(catalog, vgroup).is_some_and(|own| is_recovered_from(own.id, before))
     }
 
     /// Returns whether this dnode must keep the files of a vgroup, which either exists or is being created by a split.
-    pub(super) fn keeps(&self, catalog: &Catalog, id: VgroupId) -> bool {
-        let parts = catalog.parts().filter(|part| part.id == id);
-        catalog.vgroups.get(&id).into_iter().chain(parts).any(|vgroup| self.wanted(catalog, vgroup).is_some())
+    pub(super) fn needs_files(&self, catalog: &Catalog, id: VgroupId) -> bool {
+        let parts = catalog.pending_vgroups().filter(|part| part.id == id);
+        catalog.vgroups.get(&id).into_iter().chain(parts).any(|vgroup| self.assigned_replica(catalog, vgroup).is_some())
     }
 
     /// Returns whether an operator has accepted data loss in a vgroup since this dnode started. An acceptance from
     /// before the last power loss does not count.
-    pub(crate) fn accepts_loss(&self, vgroup: VgroupId) -> bool {
-        let began = self.context.began.load(Ordering::Acquire);
+    pub(crate) fn is_loss_accepted(&self, vgroup: VgroupId) -> bool {
+        let began = self.context.startup_index.load(Ordering::Acquire);
         self.context.catalog().work.accepted_losses.get(&vgroup).is_some_and(|said| *said >= began)
     }
 
     /// Ensures that the local files of a vgroup belong to `replica`, and deletes those of any other replica. Returns
     /// whether the replica may write the first log entry of its group.
-    async fn settle_in(&self, vgroup: &Vgroup, replica: u64) -> io::Result<bool> {
+    async fn claim_directory(&self, vgroup: &Vgroup, replica: u64) -> io::Result<bool> {
         // A vgroup created by a split has no founders. Its rows are already here or come from the other replicas.
         let founder = vgroup.epoch == 1 && vgroup.replicas.iter().any(|own| own.id == replica);
-        match self.occupants.get(vgroup.id) {
+        match self.manifest.get(vgroup.id) {
             Some(own) if own.replica == replica => return Ok(own.founder),
             // The files are taken over in a forced quorum recovery, when the vnode is opened.
-            Some(own) if outlives(replica, own.replica) => return Ok(false),
-            Some(_) => self.erase(vgroup.id).await?,
+            Some(own) if is_recovered_from(replica, own.replica) => return Ok(false),
+            Some(_) => self.erase_vnode(vgroup.id).await?,
             // The vnode is new, or from a version that had no replica manifest and never moved replicas.
             None if founder => {}
             None if storage::vnode::exists(&self.vnode_directory(vgroup.id)) => {
                 let place = self.vnode_directory(vgroup.id);
                 return Err(Halt::corrupt(format!("{}: not listed in the replica manifest", place.display())).into());
             }
-            None => self.erase(vgroup.id).await?,
+            None => self.erase_vnode(vgroup.id).await?,
         }
-        self.occupants.put(vgroup.id, Occupant { replica, founder })?;
+        self.manifest.put(vgroup.id, ManifestEntry { replica, founder })?;
         Ok(founder)
     }
 
     /// Completes a forced quorum recovery: takes over the files of the predecessor of `replica`, and makes `replica`
     /// the only member of its group. Returns whether there was a predecessor.
-    async fn go_on_alone(&self, vgroup: VgroupId, replica: u64, store: &LogStore, shard: &Shard) -> io::Result<bool> {
-        if !self.occupants.get(vgroup).is_some_and(|own| outlives(replica, own.replica)) {
+    async fn finish_quorum_recovery(
+        &self,
+        vgroup: VgroupId,
+        replica: u64,
+        store: &LogStore,
+        shard: &Shard,
+    ) -> io::Result<bool> {
+        if !self.manifest.get(vgroup).is_some_and(|own| is_recovered_from(replica, own.replica)) {
             return Ok(false);
         }
         let own = Member { dnode: self.context.dnode(), endpoint: self.context.settings.endpoint.clone() };
-        store.leave_to(replica, own, shard.vnode()?.applied()).await?;
-        self.occupants.put(vgroup, Occupant { replica, founder: false })?;
+        store.force_single_voter(replica, own, shard.vnode()?.applied()).await?;
+        self.manifest.put(vgroup, ManifestEntry { replica, founder: false })?;
         tracing::warn!(%vgroup, "forced quorum recovery: this replica is now the only voter");
         Ok(true)
     }
 
     /// Applies the database's fsync policy to a replica, because ALTER DATABASE may have changed it.
-    fn follow_options(&self, catalog: &Catalog, vgroup: &Vgroup, replica: &Replica) {
+    fn apply_fsync_policy(&self, catalog: &Catalog, vgroup: &Vgroup, replica: &Replica) {
         if let Some(database) = catalog.database_by_id(vgroup.database) {
             let policy = database.options.fsync_policy();
-            match self.storage.boot.note(policy) {
+            match self.storage.boot.record_policy(policy) {
                 Ok(()) => replica.group.store.set_policy(policy),
                 Err(error) => tracing::error!(vgroup = %vgroup.id, %error, "could not apply the new WAL_LEVEL"),
             }
         }
     }
 
-    async fn open_or_note(&self, catalog: &Catalog, database: &Database, vgroup: &Vgroup, replica: u64) {
-        match self.open(catalog, database, vgroup, replica).await {
+    async fn open_or_record_fault(&self, catalog: &Catalog, database: &Database, vgroup: &Vgroup, replica: u64) {
+        match self.open_replica(catalog, database, vgroup, replica).await {
             Ok(opened) => {
                 self.broken.lock().remove(&vgroup.id);
                 self.replicas.write().insert(vgroup.id, opened.clone());
                 // The catalog may have changed while the vnode was being opened.
                 if let Some(database) = self.context.catalog().database_by_id(vgroup.database) {
-                    opened.shard.columns().set(column_options(database));
+                    opened.shard.column_options().set(column_options(database));
                 }
                 self.watch_flushes(&opened);
             }
             Err(error) => {
-                let fault = Fault::from(&error);
+                let fault = VnodeFault::from(&error);
                 let known = self.broken.lock().insert(vgroup.id, fault.clone());
-                if known.is_none_or(|known| known.why != fault.why) {
+                if known.is_none_or(|known| known.reason != fault.reason) {
                     tracing::error!(vgroup = %vgroup.id, database = database.name, %error, "could not open a vnode");
                 }
             }
@@ -179,7 +186,7 @@ impl VnodeManager {
     }
 
     /// Opens the vnode and starts its Raft replica.
-    async fn open(
+    async fn open_replica(
         &self,
         catalog: &Catalog,
         database: &Database,
@@ -188,7 +195,7 @@ impl VnodeManager {
     ) -> io::Result<Arc<Replica>> {
         let directory = self.vnode_directory(vgroup.id);
         let policy = database.options.fsync_policy();
-        let founder = self.settle_in(vgroup, replica).await?;
+        let founder = self.claim_directory(vgroup, replica).await?;
         let store = LogStore::open(&self.storage.wal, vgroup.id, policy)?;
         if let Some(purged) = store.log().state().purged
             && !storage::vnode::exists(&directory)
@@ -197,86 +204,86 @@ impl VnodeManager {
             return Err(Halt::corrupt(place).into());
         }
         self.restore_vote(replica, &store).await?;
-        self.remember_renewal(vgroup.id);
+        self.resume_rebuild(vgroup.id);
         let log = Some(store.log().state());
         let options = VnodeOptions { log, ..vnode_options(&self.context.settings, database, vgroup) };
         let (path, env) = (directory.clone(), self.storage.env.clone());
-        let opened = blocking(move || Shard::open(path, options, env)).await;
+        let opened = run_blocking(move || Shard::open(path, options, env)).await;
         let shard = opened.map_err(io::Error::other)??;
-        let doubtful = self.storage.boot.doubtful(vgroup.id, policy, store.log())?;
-        let alone = self.go_on_alone(vgroup.id, replica, &store, &shard).await?;
-        let parts = Parts {
+        let doubtful = self.storage.boot.check_unsynced(vgroup.id, policy, store.log())?;
+        let alone = self.finish_quorum_recovery(vgroup.id, replica, &store, &shard).await?;
+        let parts = GroupParts {
             id: vgroup.id,
             replica,
-            store: store.keeping(shard.floor()),
-            machine: Arc::new(Machine::new(shard.clone())),
+            store: store.with_reader_watermark(shard.reader_watermark()),
+            machine: Arc::new(VnodeMachine::new(shard.clone())),
             network: self.context.world.network.clone(),
             // After a forced quorum recovery there is no other replica from which to recover unsynced entries.
-            suspicion: Suspicion::load(self.storage.marks.clone(), replica, doubtful && !alone)?,
-            inbox: Inbox::new(directory.with_extension("incoming"))?,
+            unsynced: UnsyncedMarker::load(self.storage.boot_files.clone(), replica, doubtful && !alone)?,
+            inbox: SnapshotInbox::new(directory.with_extension("incoming"))?,
         };
         let group = Group::start(parts, &self.context.settings).await?;
         if founder {
-            let members = vgroup.replicas.iter().filter_map(|place| member(catalog, place));
+            let members = vgroup.replicas.iter().filter_map(|place| raft_member(catalog, place));
             let before = vgroup.vnodes().filter(|other| other.id > replica).count();
-            group.found(members.collect::<BTreeMap<_, _>>(), before as u32).await?;
+            group.bootstrap(members.collect::<BTreeMap<_, _>>(), before as u32).await?;
         }
         let clock = Arc::new(StampClock::new(&self.clock, database.id));
         let replica = Replica::new(group, shard, clock, self.context.uids.read().clone());
-        replica.follow_epoch(vgroup.epoch);
+        replica.set_epoch(vgroup.epoch);
         Ok(replica)
     }
 
     /// Stops and deletes a vnode that is no longer assigned to this dnode. Does not wait, because scans may still be
     /// using it.
-    fn delete(self: &Arc<Self>, replica: Arc<Replica>) {
+    fn delete_replica(self: &Arc<Self>, replica: Arc<Replica>) {
         let vgroup = replica.id();
-        self.leaving.lock().insert(vgroup);
+        self.closing.lock().insert(vgroup);
         self.replicas.write().remove(&vgroup);
-        self.compacts.leave(vgroup);
+        self.compactions.stop_vgroup(vgroup);
         let manager = self.clone();
         self.context.spawn(async move {
-            let vnode = close(&replica).await;
+            let vnode = close_replica(&replica).await;
             drop(replica);
             // Drop the log now, even if scans are still reading the files, so that it does not pin WAL segments.
             if let Err(error) = manager.drop_log(vgroup).await {
                 tracing::warn!(%vgroup, %error, "could not delete the WAL of a dropped vnode; will retry at startup");
             }
-            if !manager.released(vgroup, &vnode).await {
+            if !manager.wait_until_released(vgroup, &vnode).await {
                 // The dnode is shutting down. The next start removes the files.
                 return;
             }
-            if let Err(error) = manager.erase(vgroup).await {
+            if let Err(error) = manager.erase_vnode(vgroup).await {
                 tracing::warn!(%vgroup, %error, "could not delete a dropped vnode; will retry at startup");
             }
-            manager.leaving.lock().remove(&vgroup);
+            manager.closing.lock().remove(&vgroup);
             // The vgroup may have been assigned to this dnode again in the meantime.
-            manager.left.notify_one();
+            manager.deletion_finished.notify_one();
         });
     }
 
     /// Closes a halted replica and reopens it in the background, so that it recovers from its log as after a restart.
     /// If `lost` gives a permanent reason, the replica stays closed until it is rebuilt from its peers.
-    pub(crate) fn revive(self: &Arc<Self>, replica: Arc<Replica>, lost: Option<String>) {
+    pub(crate) fn reopen_replica(self: &Arc<Self>, replica: Arc<Replica>, lost: Option<String>) {
         let vgroup = replica.id();
-        if !self.leaving.lock().insert(vgroup) {
+        if !self.closing.lock().insert(vgroup) {
             return;
         }
         let manager = self.clone();
         self.context.spawn(async move {
             tracing::warn!(%vgroup, "closing and reopening a vnode");
-            replica.group.hand_over(HAND_OVER_MAX).await;
-            if manager.take_out(&replica).await {
-                let vnode = close(&replica).await;
+            replica.group.transfer_before_stop(LEADER_TRANSFER_TIMEOUT).await;
+            if manager.unregister_replica(&replica).await {
+                let vnode = close_replica(&replica).await;
                 drop(replica);
-                if !manager.released(vgroup, &vnode).await {
+                if !manager.wait_until_released(vgroup, &vnode).await {
                     return;
                 }
             }
             if let (Some(why), Some(fault)) = (&lost, manager.broken.lock().get_mut(&vgroup)) {
-                *fault = Fault::lost(why.clone());
+                *fault = VnodeFault::permanent(why.clone());
             }
-            manager.leaving.lock().remove(&vgroup);
+            manager.closing.lock().remove(&vgroup);
             if lost.is_none() && !manager.context.stopping.load(Ordering::Acquire) {
                 manager.reconcile().await;
             }
@@ -284,27 +291,27 @@ impl VnodeManager {
     }
 
     /// Removes a halted replica from the open replicas. Returns `false` if it was already removed or replaced.
-    async fn take_out(&self, replica: &Arc<Replica>) -> bool {
-        let _changing = self.changing.lock().await;
+    async fn unregister_replica(&self, replica: &Arc<Replica>) -> bool {
+        let _changing = self.change_lock.lock().await;
         let mut replicas = self.replicas.write();
         let vgroup = replica.id();
         if replicas.get(&vgroup).is_none_or(|current| !Arc::ptr_eq(current, replica)) {
             return false;
         }
         replicas.remove(&vgroup);
-        self.broken.lock().insert(vgroup, Fault::passing("the vnode halted and is reopening".to_owned()));
+        self.broken.lock().insert(vgroup, VnodeFault::transient("the vnode halted and is reopening".to_owned()));
         true
     }
 
     /// Waits until the last reference to a closed vnode is dropped. Returns `false` if the dnode shuts down first.
-    async fn released(&self, vgroup: VgroupId, vnode: &Weak<Vnode>) -> bool {
+    async fn wait_until_released(&self, vgroup: VgroupId, vnode: &Weak<Vnode>) -> bool {
         let mut stop = self.context.stop.subscribe();
         let released = async {
             let begun = tokio::time::Instant::now();
             let mut told = false;
             while vnode.strong_count() > 0 {
                 tokio::time::sleep(Duration::from_millis(5)).await;
-                if !told && begun.elapsed() > SCANS_WAIT {
+                if !told && begun.elapsed() > SCAN_WARNING_DELAY {
                     told = true;
                     tracing::warn!(%vgroup, "still waiting for the scans of a closed vnode to finish");
                 }
@@ -324,23 +331,23 @@ impl VnodeManager {
         let (mut vgroups, mut level) = (None, None);
         let mut seen: BTreeMap<DatabaseId, Arc<Database>> = BTreeMap::new();
         loop {
-            let now: (Vec<Wanted>, Vec<FsyncPolicy>) = {
+            let now: (Vec<VgroupAssignment>, Vec<FsyncPolicy>) = {
                 let catalog = catalog.borrow_and_update();
                 if level.replace(catalog.level) != Some(catalog.level) {
-                    self.context.introduce();
+                    self.context.update_caller();
                 }
                 let policies = catalog.databases.values().map(|database| database.options.fsync_policy());
-                let both = |of: &Vgroup| [self.wanted(&catalog, of), self.wanted_witness(&catalog, of.id)];
+                let both = |of: &Vgroup| [self.assigned_replica(&catalog, of), self.assigned_witness(&catalog, of.id)];
                 let wanted = catalog.vgroups.values().map(|vgroup| (vgroup.id, vgroup.epoch, both(vgroup)));
-                let parts = catalog.parts().map(|part| (part.id, part.epoch, [None; 2]));
+                let parts = catalog.pending_vgroups().map(|part| (part.id, part.epoch, [None; 2]));
                 (wanted.chain(parts).collect(), policies.collect())
             };
             if vgroups.as_ref() != Some(&now) {
                 self.reconcile().await;
                 vgroups = Some(now);
             }
-            self.follow_columns(&mut seen);
-            if let Some(why) = self.context.dropped() {
+            self.apply_column_options(&mut seen);
+            if let Some(why) = self.context.removal_reason() {
                 tracing::error!(why, "stopping this dnode");
                 self.context.failure.send_replace(Some(why));
             }
@@ -348,13 +355,13 @@ impl VnodeManager {
                 biased;
                 _ = stop.wait_for(|stop| *stop) => return,
                 changed = catalog.changed() => if changed.is_err() { return },
-                () = self.left.notified() => vgroups = None,
+                () = self.deletion_finished.notified() => vgroups = None,
             }
         }
     }
 
     /// Passes the column encoding options of each changed database to its vnodes.
-    fn follow_columns(&self, seen: &mut BTreeMap<DatabaseId, Arc<Database>>) {
+    fn apply_column_options(&self, seen: &mut BTreeMap<DatabaseId, Arc<Database>>) {
         let catalog = self.context.catalog();
         for database in catalog.databases.values() {
             if seen.get(&database.id).is_some_and(|known| Arc::ptr_eq(known, database)) {
@@ -362,45 +369,45 @@ impl VnodeManager {
             }
             let options = column_options(database);
             for replica in database.vgroups.iter().filter_map(|vgroup| self.replica(*vgroup)) {
-                replica.shard.columns().set(options.clone());
+                replica.shard.column_options().set(options.clone());
             }
         }
         *seen = catalog.databases.values().map(|database| (database.id, Arc::clone(database))).collect();
     }
 
-    /// Subscribes to the role changes and flushes of a replica. After every flush, openraft is notified so that it purges
-    /// the log.
+    /// Subscribes to the role changes and flushes of a replica. After every flush, openraft is notified so that it
+    /// purges the log.
     fn watch_flushes(&self, replica: &Arc<Replica>) {
         let (weak, clock) = (Arc::downgrade(replica), self.context.world.clock.clone());
         replica.group.on_role_change(move || {
             let (weak, now) = (weak.clone(), clock.now_ms());
             async move {
                 if let Some(replica) = weak.upgrade() {
-                    replica.group.role_changed(now);
+                    replica.group.record_role_change(now);
                 }
             }
         });
-        tokio::spawn(follow_flushes(Arc::downgrade(replica)));
+        tokio::spawn(forward_flushes(Arc::downgrade(replica)));
     }
 }
 
 /// Stops a replica and closes its vnode. Returns a weak reference to the vnode, which scans may still be using.
-async fn close(replica: &Replica) -> Weak<Vnode> {
+async fn close_replica(replica: &Replica) -> Weak<Vnode> {
     let vnode = replica.shard.vnode().map_or_else(|_| Weak::new(), |vnode| Arc::downgrade(&vnode));
     replica.stop().await;
     vnode
 }
 
 /// This dnode's assignment for one vgroup: the vgroup id, its epoch, and the vnode and the witness to host, if any.
-type Wanted = (VgroupId, u64, [Option<Place>; 2]);
+type VgroupAssignment = (VgroupId, u64, [Option<Place>; 2]);
 
 /// Notifies the Raft group of each flush until the replica is gone. Subscribes again when a snapshot replaces the
 /// vnode.
-async fn follow_flushes(replica: Weak<Replica>) {
+async fn forward_flushes(replica: Weak<Replica>) {
     loop {
         let mut durable = {
             let Some(replica) = replica.upgrade() else { return };
-            if !replica.group.running() {
+            if !replica.group.is_running() {
                 return;
             }
             replica.shard.vnode().ok().map(|vnode| vnode.watch_durable())
@@ -409,7 +416,7 @@ async fn follow_flushes(replica: Weak<Replica>) {
             Some(durable) => {
                 while durable.changed().await.is_ok() {
                     let Some(replica) = replica.upgrade() else { return };
-                    if replica.group.flushed().await.is_err() {
+                    if replica.group.notify_flushed().await.is_err() {
                         return;
                     }
                 }

@@ -10,66 +10,66 @@ use std::sync::Arc;
 use model::VgroupId;
 use parking_lot::Mutex;
 use storage::Halt;
-use storage::files::{LogFiles, read_twice, summed, unsummed, write_twice};
+use storage::files::{LogFiles, append_checksum, read_mirrored, strip_checksum, write_mirrored};
 
 /// The name of the manifest file, which is rewritten in full on every change.
-const NAME: &str = "replicas";
+const FILE_NAME: &str = "replicas";
 
-const TITLE: &str = "marigraph replicas 1";
+const HEADER: &str = "marigraph replicas 1";
 
 /// The replica manifest: maps each vgroup that has files on this dnode to the replica that owns them.
-pub(crate) struct Occupants {
+pub(crate) struct ReplicaManifest {
     files: Arc<dyn LogFiles>,
-    known: Mutex<BTreeMap<VgroupId, Occupant>>,
+    entries: Mutex<BTreeMap<VgroupId, ManifestEntry>>,
 }
 
 /// The entry of one vgroup in the replica manifest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Occupant {
+pub(super) struct ManifestEntry {
     pub(super) replica: u64,
     /// Whether the replica was created together with its vgroup and not by a move. Only such a replica may write the
     /// first log entry of the group.
     pub(super) founder: bool,
 }
 
-impl Occupants {
+impl ReplicaManifest {
     /// Loads the manifest. It is empty if the file does not exist, as in a data directory of an older version.
     pub(crate) fn load(files: Arc<dyn LogFiles>) -> io::Result<Self> {
-        let parse = |bytes: &[u8]| parse(bytes).ok_or_else(|| Halt::corrupt(format!("the file {NAME:?}")));
-        let (known, summed) = read_twice(files.as_ref(), NAME, parse)?.unwrap_or((BTreeMap::new(), true));
-        let own = Self { files, known: Mutex::new(known) };
+        let parse = |bytes: &[u8]| parse(bytes).ok_or_else(|| Halt::corrupt(format!("the file {FILE_NAME:?}")));
+        let (known, summed) = read_mirrored(files.as_ref(), FILE_NAME, parse)?.unwrap_or((BTreeMap::new(), true));
+        let own = Self { files, entries: Mutex::new(known) };
         if !summed {
             // Rewrite the file with a checksum. An undetected bit flip in it would cause healthy vnode files to be
             // deleted.
-            own.store(&own.known.lock())?;
+            own.store(&own.entries.lock())?;
         }
         Ok(own)
     }
 
     /// Returns the manifest entry of a vgroup, if it has one.
-    pub(super) fn get(&self, vgroup: VgroupId) -> Option<Occupant> {
-        self.known.lock().get(&vgroup).copied()
+    pub(super) fn get(&self, vgroup: VgroupId) -> Option<ManifestEntry> {
+        self.entries.lock().get(&vgroup).copied()
     }
 
     /// Returns all vgroups that have files on this dnode.
-    pub(super) fn all(&self) -> Vec<VgroupId> {
-        self.known.lock().keys().copied().collect()
+    pub(super) fn vgroups(&self) -> Vec<VgroupId> {
+        self.entries.lock().keys().copied().collect()
     }
 
     /// Sets the manifest entry of a vgroup. The change is durable on return.
-    pub(super) fn put(&self, vgroup: VgroupId, occupant: Occupant) -> io::Result<()> {
-        self.change(|known| known.insert(vgroup, occupant) != Some(occupant))
+    pub(super) fn put(&self, vgroup: VgroupId, occupant: ManifestEntry) -> io::Result<()> {
+        self.update(|known| known.insert(vgroup, occupant) != Some(occupant))
     }
 
     /// Removes the manifest entry of a vgroup. The change is durable on return.
     pub(super) fn remove(&self, vgroup: VgroupId) -> io::Result<()> {
-        self.change(|known| known.remove(&vgroup).is_some())
+        self.update(|known| known.remove(&vgroup).is_some())
     }
 
     /// Applies `change` to a copy of the entries and stores it if `change` returns `true`. The cached entries are
     /// updated only after the write has succeeded.
-    fn change(&self, change: impl FnOnce(&mut BTreeMap<VgroupId, Occupant>) -> bool) -> io::Result<()> {
-        let mut known = self.known.lock();
+    fn update(&self, change: impl FnOnce(&mut BTreeMap<VgroupId, ManifestEntry>) -> bool) -> io::Result<()> {
+        let mut known = self.entries.lock();
         let mut next = known.clone();
         if change(&mut next) {
             self.store(&next)?;
@@ -78,22 +78,22 @@ impl Occupants {
         Ok(())
     }
 
-    fn store(&self, known: &BTreeMap<VgroupId, Occupant>) -> io::Result<()> {
-        let mut text = format!("{TITLE}\n");
+    fn store(&self, known: &BTreeMap<VgroupId, ManifestEntry>) -> io::Result<()> {
+        let mut text = format!("{HEADER}\n");
         for (vgroup, occupant) in known {
             let how = if occupant.founder { "founds" } else { "follows" };
             text.push_str(&format!("{} {} {how}\n", vgroup.0, occupant.replica));
         }
         text.push_str("end\n");
-        write_twice(self.files.as_ref(), NAME, summed(text).as_bytes())
+        write_mirrored(self.files.as_ref(), FILE_NAME, append_checksum(text).as_bytes())
     }
 }
 
 /// Parses the manifest file. Returns its entries and whether it has a checksum.
-fn parse(bytes: &[u8]) -> Option<(BTreeMap<VgroupId, Occupant>, bool)> {
-    let (text, summed) = unsummed(bytes)?;
+fn parse(bytes: &[u8]) -> Option<(BTreeMap<VgroupId, ManifestEntry>, bool)> {
+    let (text, summed) = strip_checksum(bytes)?;
     let mut lines = text.lines();
-    if lines.next()? != TITLE {
+    if lines.next()? != HEADER {
         return None;
     }
     let mut known = BTreeMap::new();
@@ -110,7 +110,7 @@ fn parse(bytes: &[u8]) -> Option<(BTreeMap<VgroupId, Occupant>, bool)> {
             "follows" => false,
             _ => return None,
         };
-        known.insert(vgroup, Occupant { replica, founder });
+        known.insert(vgroup, ManifestEntry { replica, founder });
     }
 }
 
@@ -121,12 +121,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_put_is_there_after_a_crash() {
+    fn entries_survive_a_reload() {
         let files = SimulatedFiles::new();
-        let load = || Occupants::load(Arc::new(files.clone())).expect("reads");
+        let load = || ReplicaManifest::load(Arc::new(files.clone())).expect("reads");
         let occupants = load();
         assert_eq!(occupants.get(VgroupId(2)), None);
-        let (first, second) = (Occupant { replica: 5, founder: true }, Occupant { replica: 1 << 40, founder: false });
+        let (first, second) =
+            (ManifestEntry { replica: 5, founder: true }, ManifestEntry { replica: 1 << 40, founder: false });
         occupants.put(VgroupId(2), first).expect("written");
         occupants.put(VgroupId(3), second).expect("written");
         occupants.remove(VgroupId(4)).expect("nothing to do");
@@ -140,12 +141,12 @@ mod tests {
     }
 
     #[test]
-    fn a_flipped_bit_is_noticed() {
+    fn bit_flip_is_detected() {
         let files = SimulatedFiles::new();
-        let occupants = Occupants::load(Arc::new(files.clone())).expect("reads");
-        occupants.put(VgroupId(2), Occupant { replica: 5, founder: true }).expect("written");
-        let known = occupants.known.lock().clone();
-        let bytes = read_small(&files, NAME).expect("reads").expect("there");
+        let occupants = ReplicaManifest::load(Arc::new(files.clone())).expect("reads");
+        occupants.put(VgroupId(2), ManifestEntry { replica: 5, founder: true }).expect("written");
+        let known = occupants.entries.lock().clone();
+        let bytes = read_small(&files, FILE_NAME).expect("reads").expect("there");
         for bit in 0..bytes.len() * 8 {
             let mut damaged = bytes.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);
@@ -154,11 +155,11 @@ mod tests {
     }
 
     #[test]
-    fn what_could_not_be_stored_is_not_known() {
+    fn failed_manifest_write_leaves_cache_unchanged() {
         let files = SimulatedFiles::new();
-        let occupants = Occupants::load(Arc::new(files.clone())).expect("reads");
+        let occupants = ReplicaManifest::load(Arc::new(files.clone())).expect("reads");
         files.fail_write_after(0);
-        occupants.put(VgroupId(2), Occupant { replica: 5, founder: true }).expect_err("the disk fails");
+        occupants.put(VgroupId(2), ManifestEntry { replica: 5, founder: true }).expect_err("the disk fails");
         assert_eq!(occupants.get(VgroupId(2)), None, "otherwise a retry would skip the write");
     }
 }

@@ -20,54 +20,54 @@ use storage::Halt;
 use storage::files::{read_small, write_durably};
 use tokio::time::Instant;
 
-use super::replica_manifest::Occupant;
-use super::witnesses::{named, witnessed};
+use super::replica_manifest::ManifestEntry;
+use super::witnesses::{vgroup_of_log, witness_vgroup};
 use super::{VnodeManager, files};
 use crate::peers::{Request, Response};
 use crate::raft::log_store::LogStore;
-use crate::raft::parley::{Heir, heir};
-use crate::suspect::Suspicion;
-use crate::world::blocking;
+use crate::raft::recovery_election::{RebuildSource, find_rebuild_source};
+use crate::unsynced_marker::UnsyncedMarker;
+use crate::world::run_blocking;
 
 /// The extension of a damaged vnode's directory while the replica is being rebuilt.
-pub(super) const DAMAGED: &str = "damaged";
+pub(super) const DAMAGED_EXTENSION: &str = "damaged";
 
 /// The interval between checks for rebuilds that can start or have finished.
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The interval between attempts to open a vnode that failed to open. Its disk may have been freed or repaired since.
-const OPEN_AGAIN: Duration = Duration::from_secs(30);
+const REOPEN_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The reason why a vnode that is assigned to this dnode is unavailable.
 #[derive(Clone, Debug)]
-pub(crate) struct Fault {
-    pub(crate) why: String,
+pub(crate) struct VnodeFault {
+    pub(crate) reason: String,
     /// A hint for the operator: how the dnode will recover automatically, or what to do.
-    pub(crate) way_out: String,
+    pub(crate) hint: String,
     /// Whether the files are damaged or missing, so that reopening cannot succeed.
-    pub(super) lost: bool,
+    pub(super) is_permanent: bool,
 }
 
-impl Fault {
+impl VnodeFault {
     /// Creates a transient fault, which a retry may resolve.
-    pub(super) fn passing(why: String) -> Self {
-        Self { why, way_out: "The dnode retries automatically".to_owned(), lost: false }
+    pub(super) fn transient(why: String) -> Self {
+        Self { reason: why, hint: "The dnode retries automatically".to_owned(), is_permanent: false }
     }
 
     /// Creates a permanent fault, which only a rebuild from other replicas can resolve.
-    pub(super) fn lost(why: String) -> Self {
+    pub(super) fn permanent(why: String) -> Self {
         Self {
-            why,
-            way_out: "The replica will be rebuilt from the other replicas, if there are any".to_owned(),
-            lost: true,
+            reason: why,
+            hint: "The replica will be rebuilt from the other replicas, if there are any".to_owned(),
+            is_permanent: true,
         }
     }
 }
 
-impl From<&io::Error> for Fault {
+impl From<&io::Error> for VnodeFault {
     fn from(error: &io::Error) -> Self {
         let halt = error.get_ref().and_then(|inner| inner.downcast_ref::<Halt>());
-        let fault = if matches!(halt, Some(Halt::Corrupt { .. })) { Self::lost } else { Self::passing };
+        let fault = if matches!(halt, Some(Halt::Corrupt { .. })) { Self::permanent } else { Self::transient };
         fault(error.to_string())
     }
 }
@@ -79,23 +79,23 @@ impl VnodeManager {
         let mut opened = Instant::now();
         loop {
             let look = async {
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(CHECK_INTERVAL).await;
                 let lost: Vec<VgroupId> = {
                     let broken = self.broken.lock();
-                    broken.iter().filter(|(_, fault)| fault.lost).map(|(vgroup, _)| *vgroup).collect()
+                    broken.iter().filter(|(_, fault)| fault.is_permanent).map(|(vgroup, _)| *vgroup).collect()
                 };
                 let mut renewed = false;
                 for vgroup in lost {
-                    match self.renew(vgroup).await {
+                    match self.try_start_rebuild(vgroup).await {
                         Ok(begun) => renewed |= begun,
                         Err(error) => tracing::warn!(%vgroup, %error, "could not start rebuilding a lost replica"),
                     }
                 }
-                if renewed || (opened.elapsed() > OPEN_AGAIN && !self.broken.lock().is_empty()) {
+                if renewed || (opened.elapsed() > REOPEN_INTERVAL && !self.broken.lock().is_empty()) {
                     self.reconcile().await;
                     opened = Instant::now();
                 }
-                self.end_renewals().await;
+                self.finish_rebuilds().await;
             };
             tokio::select! {
                 biased;
@@ -106,36 +106,37 @@ impl VnodeManager {
     }
 
     /// Returns the reason why this dnode's replica of a vgroup is unavailable, if it is.
-    pub(crate) fn broken(&self, vgroup: VgroupId) -> Option<Fault> {
+    pub(crate) fn vnode_fault(&self, vgroup: VgroupId) -> Option<VnodeFault> {
         self.broken.lock().get(&vgroup).cloned()
     }
 
     /// Records what the rebuild of a lost replica is waiting for, and logs it if it has changed.
-    fn say(&self, vgroup: VgroupId, way_out: String) {
+    fn set_fault_hint(&self, vgroup: VgroupId, way_out: String) {
         if let Some(fault) = self.broken.lock().get_mut(&vgroup) {
-            if fault.way_out != way_out {
+            if fault.hint != way_out {
                 tracing::info!(%vgroup, hint = way_out, "a lost replica cannot be rebuilt yet");
             }
-            fault.way_out = way_out;
+            fault.hint = way_out;
         }
     }
 
     /// Resets a lost replica or witness so that it opens empty, provided that another replica has everything it had.
     /// Returns whether it was reset.
-    async fn renew(&self, id: VgroupId) -> io::Result<bool> {
+    async fn try_start_rebuild(&self, id: VgroupId) -> io::Result<bool> {
         #[cfg(test)]
-        if crate::tests::simulation::rules::Rule::LostReplicasBeginAnew.is_broken() {
+        if crate::tests::simulation::rules::SafetyRule::LostReplicasAreRebuilt.is_broken() {
             return Ok(false);
         }
-        let (catalog, vgroup) = (self.context.catalog(), named(id));
+        let (catalog, vgroup) = (self.context.catalog(), vgroup_of_log(id));
         let Some(of) = catalog.vgroups.get(&vgroup) else { return Ok(false) };
-        let wanted = if id == vgroup { self.wanted(&catalog, of) } else { self.wanted_witness(&catalog, vgroup) };
+        let wanted =
+            if id == vgroup { self.assigned_replica(&catalog, of) } else { self.assigned_witness(&catalog, vgroup) };
         let Some(own) = wanted else { return Ok(false) };
-        let mut others = self.context.carriers(vgroup);
+        let mut others = self.context.replica_hosts(vgroup);
         others.remove(&own.id);
         if others.keys().all(|replica| is_witness(*replica)) {
             let directory = self.vnode_directory(vgroup);
-            self.say(
+            self.set_fault_hint(
                 id,
                 format!(
                     "No other replica has this vgroup's rows, so its files are left in place. Restore a copy of the \
@@ -147,26 +148,29 @@ impl VnodeManager {
             return Ok(false);
         }
         let log = self.storage.wal.group(id).ok().map(|log| log.state());
-        let Some(heir) = heir(&self.context.world.network, vgroup, (own.id, log), &others).await? else {
-            self.say(id, "The replica will be rebuilt once the vgroup has a leader with all its rows".to_owned());
+        let Some(heir) = find_rebuild_source(&self.context.world.network, vgroup, (own.id, log), &others).await? else {
+            self.set_fault_hint(
+                id,
+                "The replica will be rebuilt once the vgroup has a leader with all its rows".to_owned(),
+            );
             return Ok(false);
         };
-        if !is_witness(own.id) && !self.has_room(&heir, vgroup).await? {
+        if !is_witness(own.id) && !self.has_space_for_rebuild(&heir, vgroup).await? {
             return Ok(false);
         }
-        let _changing = self.changing.lock().await;
-        let still = self.broken(id).filter(|fault| fault.lost);
-        let Some(fault) = still.filter(|_| !self.leaving.lock().contains(&id)) else { return Ok(false) };
-        tracing::warn!(%vgroup, leader = heir.endpoint, why = fault.why, "rebuilding a lost replica");
-        self.begin_anew(id, own.id, &heir).await?;
+        let _changing = self.change_lock.lock().await;
+        let still = self.vnode_fault(id).filter(|fault| fault.is_permanent);
+        let Some(fault) = still.filter(|_| !self.closing.lock().contains(&id)) else { return Ok(false) };
+        tracing::warn!(%vgroup, leader = heir.endpoint, why = fault.reason, "rebuilding a lost replica");
+        self.reset_replica(id, own.id, &heir).await?;
         if !is_witness(own.id) {
-            self.renewing.lock().insert(id, fault.why);
+            self.rebuilding.lock().insert(id, fault.reason);
         }
         Ok(true)
     }
 
     /// Returns whether the disk has space for a new copy next to the damaged files.
-    async fn has_room(&self, heir: &Heir, vgroup: VgroupId) -> io::Result<bool> {
+    async fn has_space_for_rebuild(&self, heir: &RebuildSource, vgroup: VgroupId) -> io::Result<bool> {
         let needed = match self.context.world.network.call(&heir.endpoint, Request::Status).await {
             Ok(Response::Status(said)) => {
                 let own = said.vnodes.iter().filter(|vnode| vnode.vgroup == vgroup);
@@ -177,7 +181,7 @@ impl VnodeManager {
         let free = self.context.world.disk.free_bytes(&self.context.settings.data_dir)?;
         if needed > free {
             let (needed, free, directory) = (needed >> 20, free >> 20, self.vnode_directory(vgroup));
-            self.say(
+            self.set_fault_hint(
                 vgroup,
                 format!(
                     "Rebuilding the replica needs {needed} MiB of disk space, but only {free} MiB are free. Free some \
@@ -191,48 +195,48 @@ impl VnodeManager {
 
     /// Marks a replica as unsynced, saves its vote, moves its files aside and drops its log. A crash at any point
     /// leaves a replica that cannot be opened, so the reset is repeated.
-    async fn begin_anew(&self, id: VgroupId, replica: u64, heir: &Heir) -> io::Result<()> {
-        Suspicion::load(self.storage.marks.clone(), replica, true)?;
+    async fn reset_replica(&self, id: VgroupId, replica: u64, heir: &RebuildSource) -> io::Result<()> {
+        UnsyncedMarker::load(self.storage.boot_files.clone(), replica, true)?;
         if let Some(vote) = &heir.vote {
             let bytes = [&crc32c::crc32c(vote).to_le_bytes()[..], vote].concat();
-            write_durably(self.storage.marks.as_ref(), &vote_of(replica), &bytes)?;
+            write_durably(self.storage.boot_files.as_ref(), &vote_file_name(replica), &bytes)?;
         }
-        if let Some(vgroup) = witnessed(id) {
-            return self.forget_witness(vgroup).await;
+        if let Some(vgroup) = witness_vgroup(id) {
+            return self.reset_witness(vgroup).await;
         }
         // The rebuilt replica must get its first entries from the leader, so it is not a founder.
-        self.occupants.put(id, Occupant { replica, founder: false })?;
+        self.manifest.put(id, ManifestEntry { replica, founder: false })?;
         let directory = self.vnode_directory(id);
-        blocking(move || set_aside(&directory)).await.map_err(io::Error::other)??;
+        run_blocking(move || quarantine_directory(&directory)).await.map_err(io::Error::other)??;
         self.drop_log(id).await
     }
 
     /// Restores the saved vote of a replica into its log after the log was reset.
     pub(super) async fn restore_vote(&self, replica: u64, store: &LogStore) -> io::Result<()> {
-        let name = vote_of(replica);
-        let Some(bytes) = read_small(self.storage.marks.as_ref(), &name)? else { return Ok(()) };
+        let name = vote_file_name(replica);
+        let Some(bytes) = read_small(self.storage.boot_files.as_ref(), &name)? else { return Ok(()) };
         if store.log().state().vote.is_none() {
             let kept =
                 bytes.split_first_chunk::<4>().filter(|(sum, vote)| u32::from_le_bytes(**sum) == crc32c::crc32c(vote));
             let (_, vote) = kept.ok_or_else(|| Halt::corrupt(format!("the file {name:?}")))?;
-            store.put_vote(vote.to_vec().into()).await?;
+            store.save_encoded_vote(vote.to_vec().into()).await?;
         }
-        self.storage.marks.remove(&name)
+        self.storage.boot_files.remove(&name)
     }
 
     /// Finishes the rebuilds of replicas that have caught up, by deleting their damaged files.
-    async fn end_renewals(&self) {
-        let renewing: Vec<VgroupId> = self.renewing.lock().keys().copied().collect();
+    async fn finish_rebuilds(&self) {
+        let renewing: Vec<VgroupId> = self.rebuilding.lock().keys().copied().collect();
         for vgroup in renewing {
-            let Some(replica) = self.replica(vgroup).filter(|own| own.group.running() && !own.group.is_suspect())
+            let Some(replica) = self.replica(vgroup).filter(|own| own.group.is_running() && !own.group.is_unsynced())
             else {
                 continue;
             };
-            let aside = self.vnode_directory(vgroup).with_extension(DAMAGED);
-            let removed = blocking(move || files::remove(&aside)).await;
+            let aside = self.vnode_directory(vgroup).with_extension(DAMAGED_EXTENSION);
+            let removed = run_blocking(move || files::remove_directory(&aside)).await;
             match removed.map_err(io::Error::other).flatten() {
                 Ok(()) => {
-                    self.renewing.lock().remove(&vgroup);
+                    self.rebuilding.lock().remove(&vgroup);
                     tracing::info!(%vgroup, replica = replica.group.replica, "finished rebuilding a replica");
                 }
                 Err(error) => tracing::warn!(%vgroup, %error, "could not delete a rebuilt replica's damaged files"),
@@ -241,37 +245,37 @@ impl VnodeManager {
     }
 
     /// Resumes tracking a rebuild that an earlier run of this dnode started, if its damaged files still exist.
-    pub(super) fn remember_renewal(&self, vgroup: VgroupId) {
-        let aside = self.vnode_directory(vgroup).with_extension(DAMAGED);
+    pub(super) fn resume_rebuild(&self, vgroup: VgroupId) {
+        let aside = self.vnode_directory(vgroup).with_extension(DAMAGED_EXTENSION);
         if aside.exists() {
             let why = format!("its damaged files were moved to {}", aside.display());
-            self.renewing.lock().entry(vgroup).or_insert(why);
+            self.rebuilding.lock().entry(vgroup).or_insert(why);
         }
     }
 
     /// Returns all unhealthy vnodes of this dnode, each with the reason.
-    pub(crate) fn faults(&self) -> BTreeMap<VgroupId, String> {
+    pub(crate) fn vnode_faults(&self) -> BTreeMap<VgroupId, String> {
         let anew = |why: &String| format!("the replica is being rebuilt from the other replicas: {why}");
-        let mut faults: BTreeMap<_, _> = self.renewing.lock().iter().map(|(id, why)| (*id, anew(why))).collect();
-        let stopped = |own: &Arc<crate::vgroup::Replica>| Some((own.id(), own.stopped()?));
+        let mut faults: BTreeMap<_, _> = self.rebuilding.lock().iter().map(|(id, why)| (*id, anew(why))).collect();
+        let stopped = |own: &Arc<crate::vgroup::Replica>| Some((own.id(), own.stop_reason()?));
         faults.extend(self.replicas.read().values().filter_map(stopped));
-        let broken = |(id, fault): (&VgroupId, &Fault)| (*id, format!("{}. {}", fault.why, fault.way_out));
+        let broken = |(id, fault): (&VgroupId, &VnodeFault)| (*id, format!("{}. {}", fault.reason, fault.hint));
         faults.extend(self.broken.lock().iter().map(broken));
         faults
     }
 }
 
 /// Returns the name of the file that preserves a replica's vote while its log is reset.
-fn vote_of(replica: u64) -> String {
+fn vote_file_name(replica: u64) -> String {
     format!("vote-{replica}")
 }
 
 /// Moves the files of a lost replica aside. If older damaged files are already there, deletes the incomplete new copy
 /// instead.
-fn set_aside(directory: &Path) -> io::Result<()> {
-    let aside: PathBuf = directory.with_extension(DAMAGED);
+fn quarantine_directory(directory: &Path) -> io::Result<()> {
+    let aside: PathBuf = directory.with_extension(DAMAGED_EXTENSION);
     if aside.exists() {
-        files::remove(directory)?;
+        files::remove_directory(directory)?;
     } else if directory.exists() {
         std::fs::rename(directory, &aside)?;
     }

@@ -1,7 +1,7 @@
 //! Runs the witnesses on this dnode. A witness is a replica of a vgroup that votes but stores no rows.
 //!
 //! During a move, a dnode may have both a vnode and the witness of the same vgroup. A witness therefore has its own
-//! group id in the WAL and in the replica manifest: see [`log_of`].
+//! group id in the WAL and in the replica manifest: see [`witness_log_id`].
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,50 +12,50 @@ use model::catalog::{Catalog, Replica as Place};
 use model::options::FsyncPolicy;
 use model::plane::VnodeStatus;
 
-use super::replica_manifest::Occupant;
-use super::replica_rebuild::Fault;
+use super::replica_manifest::ManifestEntry;
+use super::replica_rebuild::VnodeFault;
 use super::{PINNED_SEGMENTS_MAX, VnodeManager};
-use crate::raft::group::{Group, Parts};
-use crate::raft::inbox::Inbox;
+use crate::raft::group::{Group, GroupParts};
 use crate::raft::log_store::LogStore;
-use crate::suspect::Suspicion;
-use crate::vgroup::witness::Machine;
+use crate::raft::snapshot_inbox::SnapshotInbox;
+use crate::unsynced_marker::UnsyncedMarker;
+use crate::vgroup::witness::WitnessMachine;
 
 /// The number of entries that a witness applies before it writes its state file and purges its log.
-const ENTRIES: u64 = 4096;
+const FLUSH_ENTRIES: u64 = 4096;
 
 /// The bit that is set in a vgroup id to form the WAL group id of its witness.
-const BIT: u32 = 1 << 31;
+const WITNESS_BIT: u32 = 1 << 31;
 
 /// A running witness: its Raft group and its state machine.
 pub(crate) struct Witness {
     pub(crate) group: Arc<Group>,
-    machine: Machine,
+    machine: WitnessMachine,
     start_ms: i64,
 }
 
 /// Returns the WAL group id of a vgroup's witness.
-fn log_of(vgroup: VgroupId) -> VgroupId {
-    VgroupId(vgroup.0 | BIT)
+fn witness_log_id(vgroup: VgroupId) -> VgroupId {
+    VgroupId(vgroup.0 | WITNESS_BIT)
 }
 
 /// Returns the vgroup of a witness, or `None` if `id` is not the WAL group id of a witness.
-pub(super) fn witnessed(id: VgroupId) -> Option<VgroupId> {
-    (id.0 & BIT != 0).then_some(VgroupId(id.0 & !BIT))
+pub(super) fn witness_vgroup(id: VgroupId) -> Option<VgroupId> {
+    (id.0 & WITNESS_BIT != 0).then_some(VgroupId(id.0 & !WITNESS_BIT))
 }
 
 /// Returns the vgroup that a WAL group id belongs to, whether the id is that of a vnode or of a witness.
-pub(crate) fn named(id: VgroupId) -> VgroupId {
-    witnessed(id).unwrap_or(id)
+pub(crate) fn vgroup_of_log(id: VgroupId) -> VgroupId {
+    witness_vgroup(id).unwrap_or(id)
 }
 
-fn state_of(vgroup: VgroupId) -> String {
+fn state_file_name(vgroup: VgroupId) -> String {
     format!("witness-{}", vgroup.0)
 }
 
 impl VnodeManager {
     /// Returns the witness of `vgroup` that the catalog assigns to this dnode, if any.
-    pub(super) fn wanted_witness(&self, catalog: &Catalog, vgroup: VgroupId) -> Option<Place> {
+    pub(super) fn assigned_witness(&self, catalog: &Catalog, vgroup: VgroupId) -> Option<Place> {
         catalog.vgroups.get(&vgroup).and_then(|of| catalog.witness_at(of, self.context.dnode()))
     }
 
@@ -64,8 +64,8 @@ impl VnodeManager {
         let open: Vec<(VgroupId, Arc<Witness>)> =
             self.witnesses.read().iter().map(|(vgroup, own)| (*vgroup, own.clone())).collect();
         for (vgroup, own) in open {
-            let wanted = self.wanted_witness(catalog, vgroup).is_some_and(|place| place.id == own.group.replica);
-            if wanted && own.group.running() {
+            let wanted = self.assigned_witness(catalog, vgroup).is_some_and(|place| place.id == own.group.replica);
+            if wanted && own.group.is_running() {
                 continue;
             }
             self.witnesses.write().remove(&vgroup);
@@ -74,18 +74,18 @@ impl VnodeManager {
                 tracing::warn!(%vgroup, %error, "could not delete a removed witness; will retry at startup");
             }
         }
-        let wanted = catalog.vgroups.keys().filter_map(|id| Some((*id, self.wanted_witness(catalog, *id)?)));
+        let wanted = catalog.vgroups.keys().filter_map(|id| Some((*id, self.assigned_witness(catalog, *id)?)));
         for (vgroup, place) in wanted {
             if self.witnesses.read().contains_key(&vgroup) {
                 continue;
             }
             match self.open_witness(vgroup, place.id).await {
                 Ok(own) => {
-                    self.broken.lock().remove(&log_of(vgroup));
+                    self.broken.lock().remove(&witness_log_id(vgroup));
                     self.witnesses.write().insert(vgroup, Arc::new(own));
                 }
                 Err(error) => {
-                    let known = self.broken.lock().insert(log_of(vgroup), Fault::from(&error));
+                    let known = self.broken.lock().insert(witness_log_id(vgroup), VnodeFault::from(&error));
                     if known.is_none() {
                         tracing::error!(%vgroup, %error, "could not open a witness");
                     }
@@ -95,12 +95,12 @@ impl VnodeManager {
     }
 
     async fn open_witness(&self, vgroup: VgroupId, replica: u64) -> io::Result<Witness> {
-        let id = log_of(vgroup);
-        match self.occupants.get(id) {
+        let id = witness_log_id(vgroup);
+        match self.manifest.get(id) {
             Some(own) if own.replica == replica => {}
             _ => {
                 self.erase_witness(vgroup).await?;
-                self.occupants.put(id, Occupant { replica, founder: false })?;
+                self.manifest.put(id, ManifestEntry { replica, founder: false })?;
             }
         }
         // Always sync, whatever the database's policy is. A witness's vote depends on its log, and it receives few
@@ -108,33 +108,35 @@ impl VnodeManager {
         let policy = FsyncPolicy::Always;
         let store = LogStore::open(&self.storage.wal, id, policy)?;
         self.restore_vote(replica, &store).await?;
-        let machine = Machine::open(self.storage.marks.clone(), state_of(vgroup), store.clone())?;
-        let doubtful = self.storage.boot.doubtful(id, policy, store.log())?;
-        let parts = Parts {
+        let machine = WitnessMachine::open(self.storage.boot_files.clone(), state_file_name(vgroup), store.clone())?;
+        let doubtful = self.storage.boot.check_unsynced(id, policy, store.log())?;
+        let parts = GroupParts {
             id: vgroup,
             replica,
             store,
             machine: Arc::new(machine.clone()),
             network: self.context.world.network.clone(),
-            suspicion: Suspicion::load(self.storage.marks.clone(), replica, doubtful)?,
-            inbox: Inbox::new(self.context.settings.data_dir.join("vnode").join(format!("{}.witness", vgroup.0)))?,
+            unsynced: UnsyncedMarker::load(self.storage.boot_files.clone(), replica, doubtful)?,
+            inbox: SnapshotInbox::new(
+                self.context.settings.data_dir.join("vnode").join(format!("{}.witness", vgroup.0)),
+            )?,
         };
         let group = Group::start(parts, &self.context.settings).await?;
         let start_ms = self.context.world.clock.now_ms();
-        group.role_changed(start_ms);
+        group.record_role_change(start_ms);
         Ok(Witness { group, machine, start_ms })
     }
 
     /// Deletes a witness that is not open, including its entry in the replica manifest.
     pub(super) async fn erase_witness(&self, vgroup: VgroupId) -> io::Result<()> {
-        self.forget_witness(vgroup).await?;
-        self.occupants.remove(log_of(vgroup))
+        self.reset_witness(vgroup).await?;
+        self.manifest.remove(witness_log_id(vgroup))
     }
 
     /// Deletes the log and the state file of a witness that is not open.
-    pub(super) async fn forget_witness(&self, vgroup: VgroupId) -> io::Result<()> {
-        self.drop_log(log_of(vgroup)).await?;
-        match self.storage.marks.remove(&state_of(vgroup)) {
+    pub(super) async fn reset_witness(&self, vgroup: VgroupId) -> io::Result<()> {
+        self.drop_log(witness_log_id(vgroup)).await?;
+        match self.storage.boot_files.remove(&state_file_name(vgroup)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
         }
@@ -147,39 +149,41 @@ impl VnodeManager {
 
     /// Returns the index of the last entry in the log of this dnode's witness of a vgroup.
     #[cfg(test)]
-    pub(crate) fn heard_by_witness(&self, vgroup: VgroupId) -> Option<u64> {
-        self.witness(vgroup).and_then(|own| own.group.last()).map(|last| last.index)
+    pub(crate) fn witness_last_index(&self, vgroup: VgroupId) -> Option<u64> {
+        self.witness(vgroup).and_then(|own| own.group.last_position()).map(|last| last.index)
     }
 
     /// Runs the periodic maintenance of witnesses. Reopens those that have stopped, purges logs that are long or pin
     /// WAL segments, and recovers witnesses that may have lost unsynced entries.
-    pub(crate) async fn tend_witnesses(&self, pinning: &BTreeMap<VgroupId, u64>) {
+    pub(crate) async fn maintain_witnesses(&self, pinning: &BTreeMap<VgroupId, u64>) {
         let all: Vec<Arc<Witness>> = self.witnesses.read().values().cloned().collect();
-        if all.iter().any(|own| !own.group.running()) {
-            let _changing = self.changing.lock().await;
+        if all.iter().any(|own| !own.group.is_running()) {
+            let _changing = self.change_lock.lock().await;
             self.reconcile_witnesses(&self.context.catalog()).await;
         }
         for own in all {
             let vgroup = own.group.id;
-            let unstored = own.machine.unstored();
-            let pins = pinning.get(&log_of(vgroup)).is_some_and(|segments| *segments > PINNED_SEGMENTS_MAX);
-            if (unstored >= ENTRIES || (unstored > 0 && pins))
-                && let Err(error) = own.group.flushed().await
+            let unstored = own.machine.unsaved_entries();
+            let pins = pinning.get(&witness_log_id(vgroup)).is_some_and(|segments| *segments > PINNED_SEGMENTS_MAX);
+            if (unstored >= FLUSH_ENTRIES || (unstored > 0 && pins))
+                && let Err(error) = own.group.notify_flushed().await
             {
                 tracing::warn!(%vgroup, %error, "could not purge the WAL of a witness");
             }
-            let accepted = self.accepts_loss(vgroup);
-            own.group.end_doubt(&self.context.world.network, || self.context.carriers(vgroup), accepted).await;
+            let accepted = self.is_loss_accepted(vgroup);
+            own.group
+                .recover_unsynced(&self.context.world.network, || self.context.replica_hosts(vgroup), accepted)
+                .await;
         }
     }
 
     /// Stops all witnesses and returns the last position of each log.
-    pub(crate) async fn stop_witnesses(&self) -> storage::files::boot::Lasts {
+    pub(crate) async fn stop_witnesses(&self) -> storage::files::boot::LastPositions {
         let all = std::mem::take(&mut *self.witnesses.write());
-        let mut lasts = storage::files::boot::Lasts::new();
+        let mut lasts = storage::files::boot::LastPositions::new();
         for (vgroup, own) in all {
             own.group.stop().await;
-            lasts.insert(log_of(vgroup), own.group.last());
+            lasts.insert(witness_log_id(vgroup), own.group.last_position());
         }
         lasts
     }
@@ -196,7 +200,7 @@ impl VnodeManager {
             tables: 0,
             memtable_rows: 0,
             disk_bytes: 0,
-            applied: own.group.last().map_or(0, |last| last.index),
+            applied: own.group.last_position().map_or(0, |last| last.index),
             fault: None,
         };
         self.witnesses.read().values().map(status).collect()

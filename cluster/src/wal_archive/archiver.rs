@@ -9,51 +9,53 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use archive::{Archive, Cut, Stretch, backup_id};
+use archive::{Archive, ArchiveSegment, LogRange, backup_id};
 use futures::future::{join_all, try_join_all};
 use model::backup::BackupOptions;
 use model::catalog::{User, Vgroup};
-use model::command::{Heard, Position, Reader};
-use model::recovery::{Archived, Archiving, Backup, Health, RecoveryChange};
+use model::command::{LogConsumer, Position, ReaderAck};
+use model::recovery::{ArchiveEvent, ArchiveHealth, ArchiveState, Backup, RecoveryChange};
 use model::{Catalog, DatabaseId, Error, Result, SqlState, VgroupId};
 use tokio::time::{Instant, timeout};
 
 use super::WalArchiver;
 use super::remote::RemoteWal;
 use crate::catalog::recovery::{BACKUPS_MAX, backups};
-use crate::catalog::split::gone;
+use crate::catalog::split::vgroup_gone_error;
 use crate::object_stores::is_same_failure;
-use crate::peers::recovery::{Reach, Report, Task};
-use crate::tasks::consistent_point::Glance;
-use crate::tasks::{is_away, unexpected};
-use crate::vnodes::files::BEGIN;
+use crate::peers::recovery::{LogBound, RecoveryTask, TaskResponse};
+use crate::tasks::consistent_point::LogPositions;
+use crate::tasks::{is_unavailable, unexpected_report};
+use crate::vnodes::files::INITIAL_POSITION;
 
 /// The interval between two base backups, in milliseconds.
-pub(crate) const BASE_MS: i64 = 86_400_000;
+pub(crate) const BASE_BACKUP_INTERVAL_MS: i64 = 86_400_000;
 
 /// The delay before a failed base backup is retried.
-const BASE_AGAIN: Duration = Duration::from_secs(60);
+const BASE_BACKUP_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// The maximum time that a statement waits for a base backup.
-const BASE_WAIT: Duration = Duration::from_secs(5);
+const BASE_BACKUP_WAIT: Duration = Duration::from_secs(5);
 
 /// The last archive segment that this process has seen for a database, with its timeline id. It is kept in a mutex,
 /// which a task must hold to write the next segment.
-pub(super) type Last = Option<(u64, Cut)>;
+pub(super) type CachedSegment = Option<(u64, ArchiveSegment)>;
 
 /// A base backup that was started, with the state of its timeline at that time.
-pub(super) struct BaseBegun {
+pub(super) struct BaseBackupAttempt {
     transaction: u64,
     timeline: u64,
     bases_ms: Option<(i64, i64)>,
-    at: Instant,
+    started_at: Instant,
 }
 
-impl BaseBegun {
+impl BaseBackupAttempt {
     /// Returns the error of this base backup if it failed, the archive has no other base backup, and it is too early to
     /// retry.
-    fn failure(&self, catalog: &Catalog, own: &Archiving) -> Option<Error> {
-        let is_awaited = self.timeline == own.timeline && own.bases_ms.is_none() && self.at.elapsed() < BASE_AGAIN;
+    fn failure(&self, catalog: &Catalog, own: &ArchiveState) -> Option<Error> {
+        let is_awaited = self.timeline == own.timeline
+            && own.bases_ms.is_none()
+            && self.started_at.elapsed() < BASE_BACKUP_RETRY_DELAY;
         let error = catalog.recovery.outcome(self.transaction).filter(|_| is_awaited)?.err()?;
         Some(Error::new(error.state(), format!("the base backup failed: {error}")))
     }
@@ -61,28 +63,28 @@ impl BaseBegun {
 
 /// The condition under which a round writes a segment.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum When {
+pub(super) enum SegmentTrigger {
     /// Write a segment only if the unarchived WAL is growing large, or for the first change after an idle period.
-    Pressed,
+    Backlog,
     /// A caller is waiting, so write a segment if there are any changes.
-    Asked,
+    Request,
     /// The archive interval has passed. Write a segment if there are changes, and otherwise record that the database is
     /// idle.
-    Written,
+    Interval,
     /// Write a segment even if nothing has changed.
-    Always,
+    Forced,
 }
 
 /// The reason why an archiving round did not complete.
-enum Setback {
+enum RoundError {
     Failed(Error),
     /// The catalog has changed, so a new round may succeed.
-    Again,
+    Retry,
     /// The timeline cannot be continued, for the given reason.
     Gap(String),
 }
 
-impl From<Error> for Setback {
+impl From<Error> for RoundError {
     fn from(error: Error) -> Self {
         Self::Failed(error)
     }
@@ -90,63 +92,67 @@ impl From<Error> for Setback {
 
 impl WalArchiver {
     /// Archives a database periodically and takes its base backups, until archiving is turned off for it.
-    pub(crate) async fn keep_archiving(&self, database: DatabaseId, remote_wal: &RemoteWal) {
-        self.await_own_options(database).await;
+    pub(crate) async fn run_archiver(&self, database: DatabaseId, remote_wal: &RemoteWal) {
+        self.await_archive_options(database).await;
         let (mut made, mut based) = (None::<Instant>, None);
         loop {
-            remote_wal.keep_remote(database).await;
+            remote_wal.run_group_commit(database).await;
             let (begun, catalog) = (Instant::now(), self.context.catalog());
             let Some(own) = catalog.recovery.archives.get(&database) else { return };
             let due = made.is_none_or(|made| made.elapsed() >= Duration::from_secs(own.interval_s.into()));
-            let when = if due { When::Written } else { When::Pressed };
-            if let Some(error) = based.as_ref().and_then(|base: &BaseBegun| base.failure(&catalog, own)) {
-                self.say_failing(own, &error).await;
-            } else if self.watched(own, self.archive_log(database, when)).await.is_ok() {
+            let when = if due { SegmentTrigger::Interval } else { SegmentTrigger::Backlog };
+            if let Some(error) = based.as_ref().and_then(|base: &BaseBackupAttempt| base.failure(&catalog, own)) {
+                self.record_archive_failure(own, &error).await;
+            } else if self.monitor_round(own, self.archive_wal(database, when)).await.is_ok() {
                 made = if due { Some(begun) } else { made };
-                self.begin_base(database, &mut based).await;
+                self.start_base_backup_if_due(database, &mut based).await;
             }
-            tokio::time::sleep_until(begun + self.context.tick()).await;
+            tokio::time::sleep_until(begun + self.context.job_interval()).await;
         }
     }
 
     /// Delays archiving a new database to the cluster's default object store, until its CREATE DATABASE has requested a
     /// segment or chosen another object store.
-    async fn await_own_options(&self, database: DatabaseId) {
+    async fn await_archive_options(&self, database: DatabaseId) {
         let is_decided = |catalog: &Catalog| {
             let own = catalog.recovery.archives.get(&database).zip(catalog.database_by_id(database));
             let cluster_url = catalog.archival.cluster.as_ref().map(|setting| &setting.url);
-            own.is_none_or(|(own, of)| own.cuts > 0 || own.until_ms != of.created_ms || Some(&own.url) != cluster_url)
+            own.is_none_or(|(own, of)| {
+                own.segments > 0 || own.until_ms != of.created_ms || Some(&own.url) != cluster_url
+            })
         };
-        let _ = timeout(BASE_WAIT, self.context.catalog_when(is_decided)).await;
+        let _ = timeout(BASE_BACKUP_WAIT, self.context.await_catalog(is_decided)).await;
     }
 
     /// Writes a segment that contains every write acknowledged before the call.
-    pub(crate) async fn cut_now(&self, database: DatabaseId) -> Result<()> {
-        self.archive_log(database, When::Always).await
+    pub(crate) async fn force_segment(&self, database: DatabaseId) -> Result<()> {
+        self.archive_wal(database, SegmentTrigger::Forced).await
     }
 
     /// Runs archiving rounds for a database until one completes or fails. `when` decides whether a segment is written.
     /// If the timeline cannot be continued, records a gap and starts a new one.
-    pub(super) async fn archive_log(&self, database: DatabaseId, when: When) -> Result<()> {
-        let last = Arc::clone(self.archivers.lock().entry(database).or_default());
+    pub(super) async fn archive_wal(&self, database: DatabaseId, when: SegmentTrigger) -> Result<()> {
+        let last = Arc::clone(self.last_segments.lock().entry(database).or_default());
         let mut last = last.lock().await;
         loop {
-            let began_ms = self.context.time_ms() - 1;
+            let began_ms = self.context.wall_clock_ms() - 1;
             let catalog = self.router.refresh().await?;
             let Some(own) = catalog.recovery.archives.get(&database) else { return Ok(()) };
-            let round = Round { archiver: self, catalog: &catalog, database, own, began_ms };
+            let round = ArchiveRound { archiver: self, catalog: &catalog, database, archiving: own, began_ms };
             match round.run(&mut last, when).await {
                 Ok(()) => return Ok(()),
-                Err(Setback::Again) => {}
+                Err(RoundError::Retry) => {}
                 // A vgroup was split during the round.
-                Err(Setback::Failed(error)) if error.state() == SqlState::SerializationFailure => {}
-                Err(Setback::Gap(reason)) => {
-                    self.refuse_older_copy(database, own, &reason).await?;
+                Err(RoundError::Failed(error)) if error.state() == SqlState::SerializationFailure => {}
+                Err(RoundError::Gap(reason)) => {
+                    self.reject_older_copy(database, own, &reason).await?;
                     tracing::error!(%database, reason, "the WAL archive has a gap; starting a new timeline");
-                    round.say(Archived::Gap { reason, timeline: self.context.world.randomness.id() }).await?;
+                    round
+                        .record_event(ArchiveEvent::Gap { reason, timeline: self.context.world.randomness.id() })
+                        .await?;
                 }
-                Err(Setback::Failed(error)) => {
-                    round.report(Health::Failing(error.to_string())).await?;
+                Err(RoundError::Failed(error)) => {
+                    round.record_health(ArchiveHealth::Failing(error.to_string())).await?;
                     return Err(error);
                 }
             }
@@ -154,19 +160,21 @@ impl WalArchiver {
     }
 
     /// Starts a base backup if one is due. `last` tracks the previous attempt.
-    pub(super) async fn begin_base(&self, database: DatabaseId, last: &mut Option<BaseBegun>) {
-        let (catalog, now_ms) = (self.context.catalog(), self.context.time_ms());
+    pub(super) async fn start_base_backup_if_due(&self, database: DatabaseId, last: &mut Option<BaseBackupAttempt>) {
+        let (catalog, now_ms) = (self.context.catalog(), self.context.wall_clock_ms());
         let Some(own) = catalog.recovery.archives.get(&database) else { return };
         // A remote WAL has many more segments to replay, so it needs base backups more often.
-        let remote = catalog.remote_logs.contains_key(&database);
+        let remote = catalog.remote_wals.contains_key(&database);
         let is_long = |ms: i64| {
             remote && u64::try_from(ms / 1_000).is_ok_and(|s| s >= self.context.settings.remote_base_s.max(1))
         };
-        let is_old =
-            |(_, newest_ms): (i64, i64)| (now_ms - newest_ms).abs() >= BASE_MS || is_long(own.until_ms - newest_ms);
-        let due = own.cuts > 0 && own.bases_ms.is_none_or(is_old);
+        let is_old = |(_, newest_ms): (i64, i64)| {
+            (now_ms - newest_ms).abs() >= BASE_BACKUP_INTERVAL_MS || is_long(own.until_ms - newest_ms)
+        };
+        let due = own.segments > 0 && own.bases_ms.is_none_or(is_old);
         let tried = last.as_ref().is_some_and(|of| {
-            (of.timeline, of.bases_ms) == (own.timeline, own.bases_ms) && of.at.elapsed() < BASE_AGAIN
+            (of.timeline, of.bases_ms) == (own.timeline, own.bases_ms)
+                && of.started_at.elapsed() < BASE_BACKUP_RETRY_DELAY
         });
         let under_way = backups(&catalog).any(|(_, of)| of.options.url == own.url && of.databases.contains(&database));
         // Leave most of the backup slots to BACKUP statements.
@@ -177,30 +185,35 @@ impl WalArchiver {
         let base =
             Backup { id: backup_id(now_ms, self.context.world.randomness.id()), databases: vec![database], options };
         if let Ok(transaction) = self.router.begin_transaction(RecoveryChange::BackUp(base)).await {
-            *last = Some(BaseBegun { transaction, timeline: own.timeline, bases_ms: own.bases_ms, at: Instant::now() });
+            *last = Some(BaseBackupAttempt {
+                transaction,
+                timeline: own.timeline,
+                bases_ms: own.bases_ms,
+                started_at: Instant::now(),
+            });
         }
     }
 
     /// Waits briefly for a database's WAL archive to have a base backup. Returns `false` if it still lacks one.
-    pub(super) async fn await_base(&self, database: DatabaseId) -> bool {
+    pub(super) async fn await_base_backup(&self, database: DatabaseId) -> bool {
         let has = |catalog: &Catalog| catalog.recovery.archives.get(&database).is_none_or(|own| own.bases_ms.is_some());
-        timeout(BASE_WAIT, self.context.catalog_when(has)).await.is_ok()
+        timeout(BASE_BACKUP_WAIT, self.context.await_catalog(has)).await.is_ok()
     }
 
     /// Asks the mnode leader to write a segment, if the database is archived. Any dnode may call this.
-    pub(crate) async fn ask_for_cut(&self, database: DatabaseId) -> Result<()> {
+    pub(crate) async fn request_segment(&self, database: DatabaseId) -> Result<()> {
         if self.context.catalog().recovery.archives.contains_key(&database) {
-            self.tasks.assign_to_leader(VgroupId::MNODE, Task::Cut(database)).await?;
+            self.tasks.run_on_leader(VgroupId::MNODE, RecoveryTask::WriteSegment(database)).await?;
         }
         Ok(())
     }
 
     /// Tries to archive the log of a vgroup that is about to be split or moved. Gives up after the timeout `patience`.
-    pub(crate) async fn cut_before_leaving(&self, vgroup: VgroupId, patience: Duration) {
+    pub(crate) async fn archive_before_move(&self, vgroup: VgroupId, patience: Duration) {
         let Some(database) = self.context.catalog().vgroups.get(&vgroup).map(|own| own.database) else { return };
         let made = async {
-            while self.ask_for_cut(database).await.is_err() {
-                tokio::time::sleep(self.context.tick() / 4).await;
+            while self.request_segment(database).await.is_err() {
+                tokio::time::sleep(self.context.job_interval() / 4).await;
             }
         };
         if timeout(patience, made).await.is_err() {
@@ -210,155 +223,176 @@ impl WalArchiver {
 }
 
 /// One attempt to write the next archive segment.
-struct Round<'a> {
+struct ArchiveRound<'a> {
     archiver: &'a WalArchiver,
     catalog: &'a Catalog,
     database: DatabaseId,
-    own: &'a Archiving,
+    archiving: &'a ArchiveState,
     /// A time from just before `catalog` was read.
     began_ms: i64,
 }
 
 /// Returns the position of a vgroup's last archived entry, or the reason why the timeline cannot continue its log.
-pub(super) fn start(last: &Cut, vgroup: &Vgroup) -> Result<Position, String> {
-    match last.following(VgroupId::MNODE, vgroup.hash_begin) {
+pub(super) fn archived_position(last: &ArchiveSegment, vgroup: &Vgroup) -> Result<Position, String> {
+    match last.range_continuing(VgroupId::MNODE, vgroup.hash_begin) {
         Some(before) if before.vgroup.id == vgroup.id => Ok(before.end),
-        Some(before) if before.heirs.contains(&vgroup.id) => Ok(BEGIN),
+        Some(before) if before.heirs.contains(&vgroup.id) => Ok(INITIAL_POSITION),
         _ => Err(format!("vgroup {} was split from a vgroup whose WAL was not archived in time", vgroup.id.0)),
     }
 }
 
 /// Returns a segment that has only the metadata of an archived database filled in.
-pub(super) fn metadata(archive: &Archive, catalog: &Catalog, database: DatabaseId) -> Cut {
+pub(super) fn metadata_segment(archive: &Archive, catalog: &Catalog, database: DatabaseId) -> ArchiveSegment {
     let own = &catalog.recovery.archives[&database];
-    Cut {
+    ArchiveSegment {
         edits: own.edits.clone(),
         erasures: crate::catalog::recovery::erasures::pending(catalog, database),
         edited: own.edited,
-        numbers: catalog.database_by_id(database).map(|database| catalog.numbers(database)).unwrap_or_default(),
-        users: users(archive, catalog),
-        presets: catalog.presets.saved(database, archive.is_encrypted()),
-        linger_ms: catalog.remote_logs.get(&database).copied(),
+        numbers: catalog.database_by_id(database).map(|database| catalog.id_counters(database)).unwrap_or_default(),
+        users: archived_users(archive, catalog),
+        presets: catalog.presets.for_backup(database, archive.is_encrypted()),
+        linger_ms: catalog.remote_wals.get(&database).copied(),
         interval_s: own.interval_s,
         catalog_index: catalog.index,
-        ..Cut::default()
+        ..ArchiveSegment::default()
     }
 }
 
 /// Returns whether the metadata of an archived database has changed since the segment `last`.
-pub(super) fn has_new_metadata(archive: &Archive, catalog: &Catalog, database: DatabaseId, last: &Cut) -> bool {
+pub(super) fn has_new_metadata(
+    archive: &Archive,
+    catalog: &Catalog,
+    database: DatabaseId,
+    last: &ArchiveSegment,
+) -> bool {
     let own = &catalog.recovery.archives[&database];
     (last.edited, last.interval_s) != (own.edited, own.interval_s)
-        || last.linger_ms.as_ref() != catalog.remote_logs.get(&database)
-        || last.users != users(archive, catalog)
-        || last.presets != catalog.presets.saved(database, archive.is_encrypted())
+        || last.linger_ms.as_ref() != catalog.remote_wals.get(&database)
+        || last.users != archived_users(archive, catalog)
+        || last.presets != catalog.presets.for_backup(database, archive.is_encrypted())
 }
 
-fn users(archive: &Archive, catalog: &Catalog) -> Option<Vec<User>> {
+fn archived_users(archive: &Archive, catalog: &Catalog) -> Option<Vec<User>> {
     archive.is_encrypted().then(|| catalog.users.values().cloned().collect())
 }
 
-impl Round<'_> {
-    async fn say(&self, news: Archived) -> Result<()> {
-        self.archiver.router.record(RecoveryChange::Archived(self.own.timeline, news)).await.map(drop)
+impl ArchiveRound<'_> {
+    async fn record_event(&self, news: ArchiveEvent) -> Result<()> {
+        self.archiver
+            .router
+            .apply_recovery_change(RecoveryChange::Archived(self.archiving.timeline, news))
+            .await
+            .map(drop)
     }
 
     /// Records the archive's health in the catalog if it has changed. Failures that differ only in times and numbers
     /// count as unchanged.
-    async fn report(&self, health: Health) -> Result<()> {
-        let known = match (&health, &self.own.health) {
-            (Health::Failing(new), Health::Failing(old)) => is_same_failure(new, old),
+    async fn record_health(&self, health: ArchiveHealth) -> Result<()> {
+        let known = match (&health, &self.archiving.health) {
+            (ArchiveHealth::Failing(new), ArchiveHealth::Failing(old)) => is_same_failure(new, old),
             (new, old) => std::mem::discriminant(new) == std::mem::discriminant(old),
         };
-        if known { Ok(()) } else { self.say(Archived::Health(health)).await }
+        if known { Ok(()) } else { self.record_event(ArchiveEvent::Health(health)).await }
     }
 
-    async fn hear(&self, vgroup: VgroupId, index: u64) -> Result<Report> {
-        let heard = Heard { reader: Reader::Archive(self.own.number), index, mark: 0 };
-        self.archiver.tasks.assign_to_leader(vgroup, Task::Hear(vgroup, heard)).await
+    async fn ack_archived(&self, vgroup: VgroupId, index: u64) -> Result<TaskResponse> {
+        let heard = ReaderAck { reader: LogConsumer::Archive(self.archiving.number), index, mark: 0 };
+        self.archiver.tasks.run_on_leader(vgroup, RecoveryTask::AckReader(vgroup, heard)).await
     }
 
-    async fn run(&self, known: &mut Last, when: When) -> Result<(), Setback> {
-        let Self { archiver, catalog, own, .. } = *self;
-        let archive = archiver.stores.writable_store(&own.url).await?;
-        let last = self.last(&archive, known).await?;
+    async fn run(&self, known: &mut CachedSegment, when: SegmentTrigger) -> Result<(), RoundError> {
+        let Self { archiver, catalog, archiving: own, .. } = *self;
+        let archive = archiver.stores.open_writable_store(&own.url).await?;
+        let last = self.load_last_segment(&archive, known).await?;
         let mut starts = Vec::new();
-        for vgroup in &catalog.database_by_id(self.database).ok_or(Setback::Again)?.vgroups {
-            let after = last.map(|last| start(last, &catalog.vgroups[vgroup])).transpose();
-            starts.push((*vgroup, after.map_err(Setback::Gap)?));
+        for vgroup in &catalog.database_by_id(self.database).ok_or(RoundError::Retry)?.vgroups {
+            let after = last.map(|last| archived_position(last, &catalog.vgroups[vgroup])).transpose();
+            starts.push((*vgroup, after.map_err(RoundError::Gap)?));
         }
         if last.is_none() {
-            try_join_all(starts.iter().map(|(vgroup, _)| self.hear(*vgroup, 0))).await?;
+            try_join_all(starts.iter().map(|(vgroup, _)| self.ack_archived(*vgroup, 0))).await?;
         }
-        let first = archiver.tasks.glance(starts.clone()).await?;
-        if let Some(last) = last.filter(|_| when != When::Always && first.seen.iter().all(|(_, of)| !of.pressing)) {
+        let first = archiver.tasks.collect_log_positions(starts.clone()).await?;
+        if let Some(last) =
+            last.filter(|_| when != SegmentTrigger::Forced && first.positions.iter().all(|(_, of)| !of.is_urgent))
+        {
             let defined = has_new_metadata(&archive, catalog, self.database, last);
-            if !defined && first.seen.iter().all(|(_, seen)| !seen.news) {
-                if when == When::Written {
-                    archive.note_idle(own.timeline, last.number, self.began_ms).await?;
-                    self.report(Health::Idle).await?;
+            if !defined && first.positions.iter().all(|(_, seen)| !seen.has_changes) {
+                if when == SegmentTrigger::Interval {
+                    archive.write_idle_note(own.timeline, last.number, self.began_ms).await?;
+                    self.record_health(ArchiveHealth::Idle).await?;
                 }
                 return Ok(());
             }
             // Archive the first write after an idle period at once, so that the idle period is not reported as lag.
-            if when == When::Pressed && own.health == Health::Busy {
+            if when == SegmentTrigger::Backlog && own.health == ArchiveHealth::Busy {
                 return Ok(());
             }
         }
         let author = *archiver.author.get_or_init(|| archiver.context.world.randomness.id());
         if !own.authors.contains(&author) {
-            self.say(Archived::Author(author)).await?;
-            return Err(Setback::Again);
+            self.record_event(ArchiveEvent::Author(author)).await?;
+            return Err(RoundError::Retry);
         }
-        let offered = Cut { author, ..self.gather(&archive, &first, &starts, last).await? };
-        let cut = archive.offer(own.timeline, offered.clone()).await?;
+        let offered = ArchiveSegment { author, ..self.build_segment(&archive, &first, &starts, last).await? };
+        let cut = archive.create_segment(own.timeline, offered.clone()).await?;
         #[cfg(test)]
-        let cut =
-            if crate::tests::simulation::rules::Rule::TheFirstCutCounts.is_broken() { offered.clone() } else { cut };
+        let cut = if crate::tests::simulation::rules::SafetyRule::FirstSegmentWins.is_broken() {
+            offered.clone()
+        } else {
+            cut
+        };
         self.commit(&cut, author).await?;
         // A segment that another writer stored first may end before this round began, so run another round.
         let is_own = cut == offered;
         *known = Some((own.timeline, cut));
-        if is_own { Ok(()) } else { Err(Setback::Again) }
+        if is_own { Ok(()) } else { Err(RoundError::Retry) }
     }
 
     /// Returns the last segment that the catalog records, reading it from the object store unless it is cached.
-    async fn last<'k>(&self, archive: &Archive, known: &'k mut Last) -> Result<Option<&'k Cut>, Setback> {
-        let (timeline, Some(number)) = (self.own.timeline, self.own.cuts.checked_sub(1)) else { return Ok(None) };
+    async fn load_last_segment<'k>(
+        &self,
+        archive: &Archive,
+        known: &'k mut CachedSegment,
+    ) -> Result<Option<&'k ArchiveSegment>, RoundError> {
+        let (timeline, Some(number)) = (self.archiving.timeline, self.archiving.segments.checked_sub(1)) else {
+            return Ok(None);
+        };
         // After a failure, the contents of the object store may differ from the cached segment.
-        let doubtful = matches!(self.own.health, Health::Failing(_));
+        let doubtful = matches!(self.archiving.health, ArchiveHealth::Failing(_));
         if doubtful || known.as_ref().is_none_or(|(of, cut)| (*of, cut.number) != (timeline, number)) {
-            *known = Some((timeline, archive.resume(timeline, number).await?.map_err(Setback::Gap)?));
+            *known = Some((timeline, archive.resume_timeline(timeline, number).await?.map_err(RoundError::Gap)?));
         }
         Ok(known.as_ref().map(|(_, cut)| cut))
     }
 
     /// Chooses a consistent point, uploads the entries up to it, and returns the segment that refers to them.
-    async fn gather(
+    async fn build_segment(
         &self,
         archive: &Archive,
-        first: &Glance,
+        first: &LogPositions,
         starts: &[(VgroupId, Option<Position>)],
-        last: Option<&Cut>,
-    ) -> Result<Cut, Setback> {
-        let fixed = self.archiver.tasks.fix(first).await?;
+        last: Option<&ArchiveSegment>,
+    ) -> Result<ArchiveSegment, RoundError> {
+        let fixed = self.archiver.tasks.choose_consistent_point(first).await?;
         let catalog = &fixed.catalog;
         let now = catalog.recovery.archives.get(&self.database);
-        let now =
-            now.filter(|now| (now.timeline, now.cuts) == (self.own.timeline, self.own.cuts)).ok_or(Setback::Again)?;
+        let now = now
+            .filter(|now| (now.timeline, now.segments) == (self.archiving.timeline, self.archiving.segments))
+            .ok_or(RoundError::Retry)?;
         if last.is_some_and(|last| last.edited + now.edits.len() as u64 != now.edited) {
-            return Err(Setback::Gap("too much DDL ran while the object store was unreachable".to_owned()));
+            return Err(RoundError::Gap("too much DDL ran while the object store was unreachable".to_owned()));
         }
         let stretch = |at: usize| {
-            let ((id, after), (_, seen), reach) = (starts[at], first.seen[at], fixed.reaches[at]);
+            let ((id, after), (_, seen), reach) = (starts[at], first.positions[at], fixed.bounds[at]);
             async move {
                 let (log, end) = match after {
-                    Some(after) if after != reach.most => self.ship(after, reach).await?,
+                    Some(after) if after != reach.upper => self.upload_range(after, reach).await?,
                     _ => (Vec::new(), after.unwrap_or(seen.position)),
                 };
                 let split = self.catalog.split_of(id).filter(|_| seen.epoch > self.catalog.vgroups[&id].epoch);
                 let heirs = split.iter().flat_map(|(_, split)| &split.parts).map(|part| part.id).collect();
-                Ok::<_, Setback>(Stretch {
+                Ok::<_, RoundError>(LogRange {
                     vgroup: Vgroup { replicas: Vec::new(), ..catalog.vgroups[&id] },
                     log,
                     end,
@@ -366,54 +400,67 @@ impl Round<'_> {
                 })
             }
         };
-        Ok(Cut {
-            number: now.cuts,
-            moment: fixed.moment,
+        Ok(ArchiveSegment {
+            number: now.segments,
+            moment: fixed.point,
             stretches: try_join_all((0..starts.len()).map(stretch)).await?,
-            ..metadata(archive, catalog, self.database)
+            ..metadata_segment(archive, catalog, self.database)
         })
     }
 
     /// Asks the replicas of a vgroup in turn to upload a range of entries. A leader that was built from a snapshot may
     /// not have them.
-    async fn ship(&self, after: Position, reach: Reach) -> Result<(Vec<archive::Piece>, Position), Setback> {
-        let Archiving { url, timeline, cuts, .. } = self.own;
-        let task = Task::Ship { url: url.clone(), timeline: *timeline, cut: *cuts, after, reach };
+    async fn upload_range(
+        &self,
+        after: Position,
+        reach: LogBound,
+    ) -> Result<(Vec<archive::Blob>, Position), RoundError> {
+        let ArchiveState { url, timeline, segments: cuts, .. } = self.archiving;
+        let task = RecoveryTask::UploadLog { url: url.clone(), timeline: *timeline, cut: *cuts, after, reach };
         let (mut lacks, mut awaited) = (None, None);
-        for dnode in self.archiver.tasks.holders(reach.vgroup) {
-            match self.archiver.tasks.assign(dnode, task.clone()).await {
-                Ok(Report::Shipped(log, end)) => return Ok((log, end)),
-                Ok(other) => return Err(unexpected(&other).into()),
+        for dnode in self.archiver.tasks.vnode_hosts(reach.vgroup) {
+            match self.archiver.tasks.run_on_dnode(dnode, task.clone()).await {
+                Ok(TaskResponse::Shipped(log, end)) => return Ok((log, end)),
+                Ok(other) => return Err(unexpected_report(&other).into()),
                 Err(error) if matches!(error.state(), SqlState::SerializationFailure | SqlState::DataCorrupted) => {
-                    lacks = Some(Setback::Gap(error.to_string()));
+                    lacks = Some(RoundError::Gap(error.to_string()));
                 }
                 // Accept a gap instead of waiting for a dnode that may never return.
-                Err(error) if is_away(&error) && lacks.is_some() && self.catalog.work.silent.contains_key(&dnode) => {}
-                Err(error) if is_away(&error) => awaited = Some(error.into()),
+                Err(error)
+                    if is_unavailable(&error)
+                        && lacks.is_some()
+                        && self.catalog.work.unreachable.contains_key(&dnode) => {}
+                Err(error) if is_unavailable(&error) => awaited = Some(error.into()),
                 Err(error) => return Err(error.into()),
             }
         }
-        Err(awaited.or(lacks).unwrap_or_else(|| gone(reach.vgroup).into()))
+        Err(awaited.or(lacks).unwrap_or_else(|| vgroup_gone_error(reach.vgroup).into()))
     }
 
     /// Records a stored segment in the catalog, and then notifies the vgroups.
-    async fn commit(&self, cut: &Cut, author: u64) -> Result<(), Setback> {
-        if !self.own.authors.contains(&cut.author)
+    async fn commit(&self, cut: &ArchiveSegment, author: u64) -> Result<(), RoundError> {
+        if !self.archiving.authors.contains(&cut.author)
             && !self.archiver.context.catalog().archival.is_stop_author(cut.author)
         {
             let catalog = self.archiver.router.refresh().await?;
             let now = catalog.recovery.archives.get(&self.database);
-            if now.is_none_or(|now| (now.cuts, &now.authors) != (self.own.cuts, &self.own.authors)) {
-                return Err(Setback::Again);
+            if now.is_none_or(|now| (now.segments, &now.authors) != (self.archiving.segments, &self.archiving.authors))
+            {
+                return Err(RoundError::Retry);
             }
             let why = "a copy of this cluster writes to the same WAL archive: stop one of them, \
                        then set WAL_ARCHIVE to '' and back";
             return Err(Error::new(SqlState::ObjectInUse, why).into());
         }
-        self.say(Archived::Cut { number: cut.number, until_ms: cut.moment.began_ms, edited: cut.edited, author })
-            .await?;
+        self.record_event(ArchiveEvent::Segment {
+            number: cut.number,
+            until_ms: cut.moment.began_ms,
+            edited: cut.edited,
+            author,
+        })
+        .await?;
         // A vgroup that misses this only retains more log than necessary until the next segment.
-        join_all(cut.stretches.iter().map(|stretch| self.hear(stretch.vgroup.id, stretch.end.index))).await;
+        join_all(cut.stretches.iter().map(|stretch| self.ack_archived(stretch.vgroup.id, stretch.end.index))).await;
         Ok(())
     }
 }

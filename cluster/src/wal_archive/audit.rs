@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use archive::{Archive, Manifest};
-use model::recovery::{Archived, Archiving, Health, RecoveryChange};
+use model::recovery::{ArchiveEvent, ArchiveHealth, ArchiveState, RecoveryChange};
 use model::{DatabaseId, Result, SqlState};
 use tokio::time::Instant;
 
@@ -14,23 +14,23 @@ use super::WalArchiver;
 
 /// The minimum and maximum seconds between two checks that an archive's base backup still exists. The check runs once
 /// per archive interval, clamped to this range.
-const LISTED_CHECK_S: (u32, u32) = (5, 60);
+const QUICK_CHECK_INTERVAL_S: (u32, u32) = (5, 60);
 
 /// The interval between checks of every blob and segment.
-const THOROUGH_CHECK: Duration = Duration::from_secs(3_600);
+const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
 
 /// The periodic check that one database's WAL archive can still be restored.
-pub(crate) struct BaseAudit<'a> {
+pub(crate) struct ArchiveAudit<'a> {
     archiver: &'a WalArchiver,
     database: DatabaseId,
     /// The timeline of the last check, and the id of the base backup that it found.
-    found: Option<(u64, String)>,
+    last_base_backup: Option<(u64, String)>,
 }
 
-impl<'a> BaseAudit<'a> {
+impl<'a> ArchiveAudit<'a> {
     /// Creates the audit of a database's WAL archive.
     pub(crate) const fn new(archiver: &'a WalArchiver, database: DatabaseId) -> Self {
-        Self { archiver, database, found: None }
+        Self { archiver, database, last_base_backup: None }
     }
 
     /// Checks the archive periodically for as long as the database is archived.
@@ -38,10 +38,14 @@ impl<'a> BaseAudit<'a> {
         let (archiver, database, mut checked) = (self.archiver, self.database, Instant::now());
         let archive = || archiver.context.catalog().recovery.archives.get(&database).cloned();
         while let Some(interval_s) = archive().map(|own| own.interval_s) {
-            tokio::time::sleep(Duration::from_secs(interval_s.clamp(LISTED_CHECK_S.0, LISTED_CHECK_S.1).into())).await;
-            let working = archive().filter(|own| own.bases_ms.is_some() && !matches!(own.health, Health::Failing(_)));
+            tokio::time::sleep(Duration::from_secs(
+                interval_s.clamp(QUICK_CHECK_INTERVAL_S.0, QUICK_CHECK_INTERVAL_S.1).into(),
+            ))
+            .await;
+            let working =
+                archive().filter(|own| own.bases_ms.is_some() && !matches!(own.health, ArchiveHealth::Failing(_)));
             let Some(own) = working else { continue };
-            let thorough = checked.elapsed() >= THOROUGH_CHECK;
+            let thorough = checked.elapsed() >= FULL_CHECK_INTERVAL;
             // Ignore errors, because the archiver reports a failing object store.
             if self.check(&own, thorough).await.is_ok() && thorough {
                 checked = Instant::now();
@@ -51,18 +55,19 @@ impl<'a> BaseAudit<'a> {
 
     /// Checks that the end of the archive can be restored. If not, starts a new timeline and returns the reason. Unless
     /// `thorough` is set, only looks for the manifest of a base backup.
-    pub(super) async fn check(&mut self, own: &Archiving, thorough: bool) -> Result<Option<String>> {
-        let archive = self.archiver.stores.archive(&own.url)?;
-        if let Some((_, id)) = self.found.as_ref().filter(|(timeline, _)| *timeline == own.timeline && !thorough)
+    pub(super) async fn check(&mut self, own: &ArchiveState, thorough: bool) -> Result<Option<String>> {
+        let archive = self.archiver.stores.open_store(&own.url)?;
+        if let Some((_, id)) =
+            self.last_base_backup.as_ref().filter(|(timeline, _)| *timeline == own.timeline && !thorough)
             && archive.has_manifest(id).await?
         {
             return Ok(None);
         }
         // An unmounted object store looks empty. Treat that as an error, not as a reason for a new base backup.
-        let last_cut = own.cuts.saturating_sub(1);
+        let last_cut = own.segments.saturating_sub(1);
         archive.join_timeline(own.timeline, last_cut).await?;
-        let base = newest_base(&archive, own.timeline).await?;
-        self.found = base.as_ref().map(|base| (own.timeline, base.id.clone()));
+        let base = newest_base_backup(&archive, own.timeline).await?;
+        self.last_base_backup = base.as_ref().map(|base| (own.timeline, base.id.clone()));
         let damage = match &base {
             None => Some(format!("{} no longer has a base backup for this WAL archive", own.url)),
             Some(base) if thorough => archive.verify(&[base], false, |_, _| ()).await?.into_iter().next(),
@@ -71,16 +76,16 @@ impl<'a> BaseAudit<'a> {
         let Some(reason) = damage else { return Ok(None) };
         archive.join_timeline(own.timeline, last_cut).await?;
         tracing::error!(database = %self.database, reason, "the WAL archive is damaged; taking a new base backup");
-        let gap = Archived::Gap { reason: reason.clone(), timeline: self.archiver.context.world.randomness.id() };
-        self.archiver.router.record(RecoveryChange::Archived(own.timeline, gap)).await?;
+        let gap = ArchiveEvent::Gap { reason: reason.clone(), timeline: self.archiver.context.world.randomness.id() };
+        self.archiver.router.apply_recovery_change(RecoveryChange::Archived(own.timeline, gap)).await?;
         Ok(Some(reason))
     }
 }
 
 /// Returns the manifest of a timeline's newest base backup, with all other databases removed from it.
-async fn newest_base(archive: &Archive, timeline: u64) -> Result<Option<Manifest>> {
+async fn newest_base_backup(archive: &Archive, timeline: u64) -> Result<Option<Manifest>> {
     let (mut bases, mut unreadable) = (Vec::new(), None);
-    for manifest in archive.backups(Vec::new()).await?.into_iter().filter_map(|found| found.manifest) {
+    for manifest in archive.list_backups(Vec::new()).await?.into_iter().filter_map(|found| found.manifest) {
         match manifest {
             Ok(mut manifest) => {
                 manifest.databases.retain(|saved| saved.link.is_some_and(|link| link.timeline == timeline));

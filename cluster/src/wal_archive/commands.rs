@@ -4,19 +4,19 @@
 //! An archive that is turned off first gets a last segment with the remaining writes, and then a closing segment that
 //! tells standbys that it has ended.
 
-use archive::Cut;
+use archive::ArchiveSegment;
 use futures::future::join_all;
 use model::archival::ArchivalChange;
-use model::recovery::{Archiving, RecoveryChange};
-use model::{Catalog, DatabaseId, Result, error, level};
+use model::recovery::{ArchiveState, RecoveryChange};
+use model::{Catalog, DatabaseId, Result, error, feature_level};
 use tokio::time::timeout;
 
 use super::WalArchiver;
-use crate::catalog::recovery::archival::{in_cluster_archive, unarchived};
+use crate::catalog::recovery::archival::{in_cluster_archive, list_unarchived};
 
 impl WalArchiver {
     /// Runs ALTER DATABASE … WAL_ARCHIVE. Returns the notices for the client.
-    pub(crate) async fn order_archive(
+    pub(crate) async fn set_database_archive(
         &self,
         database: DatabaseId,
         url: Option<String>,
@@ -25,26 +25,26 @@ impl WalArchiver {
         let (url, timeline) = (self.canonical_url(url)?, self.context.world.randomness.id());
         let change = RecoveryChange::Archive { database, url: url.clone(), interval_s, timeline };
         let mut notes = self.change_archives(&[database], url.as_deref(), change).await?;
-        notes.extend(self.await_bases(&[database]).await);
+        notes.extend(self.await_base_backups(&[database]).await);
         notes.extend(self.stores.warn_of_other_clusters(url.as_deref()).await);
         Ok(notes)
     }
 
     /// Runs ALTER CLUSTER WAL_ARCHIVE. Returns the notices for the client.
-    pub(crate) async fn order_cluster_archive(
+    pub(crate) async fn set_cluster_archive(
         &self,
         url: Option<String>,
         interval_s: Option<u32>,
     ) -> Result<Vec<String>> {
         let before = self.router.refresh().await?;
-        if before.level < level::FINAL_CUTS {
-            return Err(level::too_low("does not support a cluster-wide WAL archive"));
+        if before.level < feature_level::FINAL_SEGMENTS {
+            return Err(feature_level::upgrade_required("does not support a cluster-wide WAL archive"));
         }
         let (url, seed) = (self.canonical_url(url)?, self.context.world.randomness.id());
         let change = ArchivalChange::SetClusterArchive { url: url.clone(), interval_s, seed };
         let mut notes = self.change_archives(&in_cluster_archive(&before), url.as_deref(), change.into()).await?;
         let catalog = self.context.catalog();
-        notes.extend(self.await_bases(&in_cluster_archive(&catalog)).await);
+        notes.extend(self.await_base_backups(&in_cluster_archive(&catalog)).await);
         // A standby intentionally shares the object store with its source.
         if !catalog.is_standby() {
             notes.extend(self.stores.warn_of_other_clusters(url.as_deref()).await);
@@ -62,7 +62,7 @@ impl WalArchiver {
 
     fn canonical_url(&self, url: Option<String>) -> Result<Option<String>> {
         match url {
-            Some(url) if !url.is_empty() => Ok(Some(self.stores.archive(&url)?.url().to_owned())),
+            Some(url) if !url.is_empty() => Ok(Some(self.stores.open_store(&url)?.url().to_owned())),
             other => Ok(other),
         }
     }
@@ -77,17 +77,18 @@ impl WalArchiver {
         change: RecoveryChange,
     ) -> Result<Vec<String>> {
         let before = self.router.refresh().await?;
-        let ends = |own: &Archiving| url.is_some_and(|url| url != own.url);
+        let ends = |own: &ArchiveState| url.is_some_and(|url| url != own.url);
         // An archive that ends before its first segment leaves nothing in the object store.
-        let wants_cut = |id: &&DatabaseId| before.recovery.archives.get(id).is_some_and(|of| of.cuts > 0 || !ends(of));
+        let wants_cut =
+            |id: &&DatabaseId| before.recovery.archives.get(id).is_some_and(|of| of.segments > 0 || !ends(of));
         let databases: Vec<DatabaseId> = databases.iter().filter(wants_cut).copied().collect();
-        let cuts = join_all(databases.iter().map(|database| self.await_cut(*database))).await;
+        let cuts = join_all(databases.iter().map(|database| self.await_segment(*database))).await;
         let catalog = self.router.refresh().await?;
-        self.router.record(change).await?;
+        self.router.apply_recovery_change(change).await?;
         let mut notes = Vec::new();
         for (database, cut) in databases.into_iter().zip(cuts) {
             let Some(own) = catalog.recovery.archives.get(&database) else { continue };
-            let name = name_of(&catalog, database);
+            let name = database_name_of(&catalog, database);
             if let Err(error) = cut {
                 notes.push(format!("the archive of database \"{name}\" in {} lacks the last writes: {error}", own.url));
             } else if ends(own)
@@ -102,30 +103,33 @@ impl WalArchiver {
     }
 
     /// Requests an archive segment and waits for it, with a timeout in case the object store hangs.
-    pub(crate) async fn await_cut(&self, database: DatabaseId) -> Result<()> {
-        let limit = self.stores.store_patience();
-        timeout(limit, self.ask_for_cut(database))
+    pub(crate) async fn await_segment(&self, database: DatabaseId) -> Result<()> {
+        let limit = self.stores.store_timeout();
+        timeout(limit, self.request_segment(database))
             .await
             .map_err(|_| error!(IoError, "writing an archive segment timed out after {limit:?}"))?
     }
 
     /// Appends the closing segment of a timeline. It records that the database was `dropped`, or otherwise that
     /// archiving was turned off.
-    pub(super) async fn close_timeline(&self, own: &Archiving, dropped: bool) -> Result<()> {
-        let archive = self.stores.archive(&own.url)?;
-        let mut last = archive.cut(own.timeline, own.cuts.saturating_sub(1)).await?;
+    pub(super) async fn close_timeline(&self, own: &ArchiveState, dropped: bool) -> Result<()> {
+        let archive = self.stores.open_store(&own.url)?;
+        let mut last = archive.read_segment(own.timeline, own.segments.saturating_sub(1)).await?;
         while !last.dropped && !last.ended {
-            last = archive.offer(own.timeline, Cut { dropped, ended: !dropped, ..last.blank() }).await?;
+            last = archive
+                .create_segment(own.timeline, ArchiveSegment { dropped, ended: !dropped, ..last.empty_successor() })
+                .await?;
         }
         Ok(())
     }
 
     /// Waits briefly for the first base backup of each archived database. Returns a notice for each database that still
     /// has none.
-    async fn await_bases(&self, databases: &[DatabaseId]) -> Vec<String> {
-        let based = join_all(databases.iter().map(|database| self.await_base(*database))).await;
+    async fn await_base_backups(&self, databases: &[DatabaseId]) -> Vec<String> {
+        let based = join_all(databases.iter().map(|database| self.await_base_backup(*database))).await;
         let catalog = self.context.catalog();
-        let waiting = databases.iter().zip(based).filter(|(_, based)| !based).map(|(id, _)| name_of(&catalog, *id));
+        let waiting =
+            databases.iter().zip(based).filter(|(_, based)| !based).map(|(id, _)| database_name_of(&catalog, *id));
         waiting
             .map(|name| {
                 format!("database \"{name}\" cannot be restored until it has a base backup: see SHOW WAL ARCHIVE")
@@ -134,10 +138,10 @@ impl WalArchiver {
     }
 
     /// Returns a notice for each of these restored or promoted databases that is not yet protected by a WAL archive.
-    pub(crate) async fn protection_notes(&self, databases: &[DatabaseId]) -> Vec<String> {
-        let mut notes = self.await_bases(databases).await;
+    pub(crate) async fn protection_notices(&self, databases: &[DatabaseId]) -> Vec<String> {
+        let mut notes = self.await_base_backups(databases).await;
         let catalog = self.context.catalog();
-        notes.extend(unarchived(&catalog).filter(|database| databases.contains(&database.id)).map(|database| {
+        notes.extend(list_unarchived(&catalog).filter(|database| databases.contains(&database.id)).map(|database| {
             let name = &database.name;
             format!(
                 "database \"{name}\" is unprotected: it is not archived until WAL_ARCHIVE is set for it or the cluster"
@@ -147,6 +151,6 @@ impl WalArchiver {
     }
 }
 
-fn name_of(catalog: &Catalog, database: DatabaseId) -> &str {
+fn database_name_of(catalog: &Catalog, database: DatabaseId) -> &str {
     catalog.database_by_id(database).map_or("", |database| &database.name)
 }

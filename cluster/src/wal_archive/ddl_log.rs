@@ -12,7 +12,7 @@ impl WalArchiver {
     /// Lists the archived DDL in the object stores that `filter` selects, oldest first.
     pub(crate) async fn list_archived_ddl(&self, filter: &DdlFilter) -> Result<Vec<ArchivedDdl>> {
         let catalog = self.context.catalog();
-        let canonical = |url: &str| self.stores.archive(url).map(|archive| archive.url().to_owned());
+        let canonical = |url: &str| self.stores.open_store(url).map(|archive| archive.url().to_owned());
         let archives = &catalog.recovery.archives;
         let mut urls = BTreeSet::new();
         if let Some(url) = &filter.url {
@@ -25,17 +25,17 @@ impl WalArchiver {
                 folder => urls.extend(folder.ok()),
             }
         }
-        // Write a segment first, because the statement that the user is looking for may be newer than the last one. Ignore
-        // errors: a failing archive is reported elsewhere, and its older DDL is still listed.
+        // Write a segment first, because the statement that the user is looking for may be newer than the last one.
+        // Ignore errors: a failing archive is reported elsewhere, and its older DDL is still listed.
         let wanted =
             catalog.databases.values().filter(|of| filter.database.as_ref().is_none_or(|name| *name == of.name));
         let archived = wanted.map(|of| of.id).filter(|id| archives.get(id).is_some_and(|own| urls.contains(&own.url)));
-        let cuts: Vec<_> = archived.map(|database| self.await_cut(database)).collect();
+        let cuts: Vec<_> = archived.map(|database| self.await_segment(database)).collect();
         join_all(cuts).await;
         let mut rows = Vec::new();
         for url in &urls {
-            let archive = self.stores.archive(url)?;
-            rows.extend(archive.ddl_log(&archive.backups(Vec::new()).await?, filter).await?);
+            let archive = self.stores.open_store(url)?;
+            rows.extend(archive.ddl_log(&archive.list_backups(Vec::new()).await?, filter).await?);
         }
         rows.sort();
         Ok(rows)

@@ -13,19 +13,19 @@ use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
 use model::archival::{ArchivalChange, DropLock};
-use model::catalog::Defined;
-use model::recovery::Archiving;
-use model::{Catalog, DatabaseId, DnodeId, Error, Result, SqlState, VgroupId, error, fail, level};
+use model::catalog::CatalogOutcome;
+use model::recovery::ArchiveState;
+use model::{Catalog, DatabaseId, DnodeId, Error, Result, SqlState, VgroupId, error, fail, feature_level};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use super::WalArchiver;
-use super::audit::BaseAudit;
+use super::audit::ArchiveAudit;
 use crate::context::DnodeContext;
 use crate::object_stores::ObjectStores;
-use crate::peers::recovery::Task;
+use crate::peers::recovery::RecoveryTask;
 use crate::routing::Router;
-use crate::tasks::{TaskClient, not_leading};
+use crate::tasks::{TaskClient, not_leader_error};
 use crate::vnodes::VnodeManager;
 
 /// How long a follower may take to confirm that it has seen a lock.
@@ -53,7 +53,7 @@ impl<'a> DatabaseDrop<'a> {
         Self { coordinator, database, name, lock }
     }
 
-    fn refusal(&self, why: &Error) -> Error {
+    fn not_restorable_error(&self, why: &Error) -> Error {
         error!(
             ObjectNotInPrerequisiteState,
             "cannot drop database \"{}\" because it could not be restored from its WAL archive", self.name
@@ -65,32 +65,32 @@ impl<'a> DatabaseDrop<'a> {
     /// Verifies the archive and returns its timeline. This runs before writers are locked out, so that a failing object
     /// store does not block them and the last segment is small.
     async fn check_archive(&self) -> Result<u64> {
-        self.coordinator.archiver.await_cut(self.database).await?;
-        self.coordinator.archiver.await_base(self.database).await;
-        let own = self.archive().await?;
-        if let Some(damage) = BaseAudit::new(&self.coordinator.archiver, self.database).check(&own, true).await? {
+        self.coordinator.archiver.await_segment(self.database).await?;
+        self.coordinator.archiver.await_base_backup(self.database).await;
+        let own = self.archive_state().await?;
+        if let Some(damage) = ArchiveAudit::new(&self.coordinator.archiver, self.database).check(&own, true).await? {
             fail!(DataCorrupted, "{damage}. A new base backup is being taken.");
         }
         Ok(own.timeline)
     }
 
-    async fn archive(&self) -> Result<Archiving> {
+    async fn archive_state(&self) -> Result<ArchiveState> {
         let catalog = self.coordinator.router.refresh().await?;
         let own = catalog.recovery.archives.get(&self.database).filter(|own| own.bases_ms.is_some());
         own.cloned().ok_or_else(|| error!(ObjectNotInPrerequisiteState, "The WAL archive has no base backup yet."))
     }
 
     /// Writes the last segment, and returns the state of the archive once it holds every acknowledged write.
-    async fn make_last_cut(&self, timeline: u64) -> Result<Archiving> {
+    async fn write_last_segment(&self, timeline: u64) -> Result<ArchiveState> {
         let cut = async {
             self.announce_lock().await?;
-            self.coordinator.archiver.ask_for_cut(self.database).await
+            self.coordinator.archiver.request_segment(self.database).await
         };
         let limit = Duration::from_millis(self.coordinator.context.settings.leader_wait_ms);
         timeout(limit, cut)
             .await
             .map_err(|_| error!(IoError, "The last archive segment timed out after {limit:?}."))??;
-        let own = self.archive().await?;
+        let own = self.archive_state().await?;
         if own.timeline != timeline {
             fail!(ObjectNotInPrerequisiteState, "The WAL archive started a new timeline during the statement.");
         }
@@ -106,29 +106,38 @@ impl<'a> DatabaseDrop<'a> {
         }
         let vgroups = catalog.database_by_id(self.database).map(|own| own.vgroups.clone()).unwrap_or_default();
         let mut dnodes: BTreeSet<DnodeId> =
-            vgroups.iter().flat_map(|vgroup| coordinator.tasks.holders(*vgroup)).collect();
-        dnodes.retain(|dnode| !catalog.work.silent.contains_key(dnode));
+            vgroups.iter().flat_map(|vgroup| coordinator.tasks.vnode_hosts(*vgroup)).collect();
+        dnodes.retain(|dnode| !catalog.work.unreachable.contains_key(dnode));
         join_all(
-            dnodes.into_iter().map(|dnode| timeout(FOLLOWER_WAIT, coordinator.tasks.assign(dnode, Task::Refresh))),
+            dnodes
+                .into_iter()
+                .map(|dnode| timeout(FOLLOWER_WAIT, coordinator.tasks.run_on_dnode(dnode, RecoveryTask::Refresh))),
         )
         .await;
-        let leaders =
-            vgroups.into_iter().map(|vgroup| coordinator.tasks.assign_to_leader(vgroup, Task::RefreshLeader(vgroup)));
+        let leaders = vgroups
+            .into_iter()
+            .map(|vgroup| coordinator.tasks.run_on_leader(vgroup, RecoveryTask::RefreshLeader(vgroup)));
         try_join_all(leaders).await.map(drop)
     }
 
-    async fn run(&self, dropping: impl Future<Output = Result<Defined>>) -> Result<(Archiving, Defined)> {
-        let timeline = self.check_archive().await.map_err(|why| self.refusal(&why))?;
-        let can_lock = self.coordinator.context.catalog().level >= level::FINAL_CUTS;
+    async fn run(
+        &self,
+        dropping: impl Future<Output = Result<CatalogOutcome>>,
+    ) -> Result<(ArchiveState, CatalogOutcome)> {
+        let timeline = self.check_archive().await.map_err(|why| self.not_restorable_error(&why))?;
+        let can_lock = self.coordinator.context.catalog().level >= feature_level::FINAL_SEGMENTS;
         if can_lock {
-            self.coordinator.router.record(ArchivalChange::Lock(self.database, self.lock).into()).await?;
+            self.coordinator
+                .router
+                .apply_recovery_change(ArchivalChange::Lock(self.database, self.lock).into())
+                .await?;
         }
-        let dropped = match self.make_last_cut(timeline).await {
+        let dropped = match self.write_last_segment(timeline).await {
             Ok(own) => dropping.await.map(|dropped| (own, dropped)),
-            Err(why) => Err(self.refusal(&why)),
+            Err(why) => Err(self.not_restorable_error(&why)),
         };
         if can_lock && dropped.is_err() {
-            self.coordinator.unlock(self.database, self.lock).await;
+            self.coordinator.release_drop_lock(self.database, self.lock).await;
         }
         dropped
     }
@@ -168,20 +177,24 @@ impl DropCoordinator {
 
     /// Runs `dropping` once the database's WAL archive, if it has one, holds every acknowledged write. Then records the
     /// drop in the archive.
-    pub(crate) async fn archive_to_end(
+    pub(crate) async fn archive_and_drop(
         &self,
         database: DatabaseId,
-        dropping: impl Future<Output = Result<Defined>>,
-    ) -> Result<Defined> {
-        self.await_unlocked(database).await?;
+        dropping: impl Future<Output = Result<CatalogOutcome>>,
+    ) -> Result<CatalogOutcome> {
+        self.await_drop_unlocked(database).await?;
         let catalog = self.router.refresh().await?;
         let archived = catalog.database_by_id(database).filter(|_| catalog.recovery.archives.contains_key(&database));
         let Some(name) = archived.map(|own| own.name.as_str()) else { return dropping.await };
         let (own, dropped) = DatabaseDrop::begin(self, database, name).run(dropping).await?;
-        let remote = catalog.remote_logs.contains_key(&database);
+        let remote = catalog.remote_wals.contains_key(&database);
         let recorded = async {
             self.archiver.close_timeline(&own, true).await?;
-            if remote { self.stores.ownership(&self.stores.archive(&own.url)?).await.map(drop) } else { Ok(()) }
+            if remote {
+                self.stores.check_store_owner(&self.stores.open_store(&own.url)?).await.map(drop)
+            } else {
+                Ok(())
+            }
         };
         if let Err(error) = recorded.await {
             tracing::warn!(%database, %error, "could not record DROP DATABASE in the WAL archive");
@@ -194,10 +207,10 @@ impl DropCoordinator {
     }
 
     /// Waits until no DROP DATABASE holds a lock on the database.
-    pub(super) async fn await_unlocked(&self, database: DatabaseId) -> Result<()> {
+    pub(super) async fn await_drop_unlocked(&self, database: DatabaseId) -> Result<()> {
         let is_unlocked = |catalog: &Catalog| !catalog.archival.drop_locks.contains_key(&database);
         if is_unlocked(&self.context.catalog())
-            || timeout(self.stores.store_patience(), self.context.catalog_when(is_unlocked)).await.is_ok()
+            || timeout(self.stores.store_timeout(), self.context.await_catalog(is_unlocked)).await.is_ok()
         {
             return Ok(());
         }
@@ -208,7 +221,8 @@ impl DropCoordinator {
     /// Checks that an applied write may be acknowledged. Fails with 40003 if the database is being dropped and its last
     /// archive segment may lack the write.
     pub(crate) async fn confirm_not_dropped(&self, database: DatabaseId) -> Result<()> {
-        if self.await_unlocked(database).await.is_ok() && self.context.catalog().database_by_id(database).is_some() {
+        if self.await_drop_unlocked(database).await.is_ok() && self.context.catalog().database_by_id(database).is_some()
+        {
             return Ok(());
         }
         Err(error!(StatementCompletionUnknown, "the change was applied, but may be missing from the WAL archive")
@@ -218,16 +232,17 @@ impl DropCoordinator {
     /// Brings the catalog up to date, and fails unless this dnode leads the vgroup.
     pub(crate) async fn refresh_as_leader(&self, vgroup: VgroupId) -> Result<()> {
         self.router.refresh().await?;
-        self.vnodes.own(vgroup)?.group.barrier().await.map(drop).map_err(not_leading)
+        self.vnodes.require_replica(vgroup)?.group.read_barrier().await.map(drop).map_err(not_leader_error)
     }
 
     /// Returns the drop lock on a database if its statement can no longer release it and this dnode must do so.
-    pub(crate) fn abandoned_lock(&self, catalog: &Catalog, database: DatabaseId) -> Option<DropLock> {
+    pub(crate) fn abandoned_drop_lock(&self, catalog: &Catalog, database: DatabaseId) -> Option<DropLock> {
         let lock = *catalog.archival.drop_locks.get(&database)?;
         let is_abandoned = if lock.dnode == self.context.dnode() {
             !self.running.lock().contains(&lock.statement)
         } else {
-            let is_away = catalog.work.silent.contains_key(&lock.dnode) || !catalog.dnodes.contains_key(&lock.dnode);
+            let is_away =
+                catalog.work.unreachable.contains_key(&lock.dnode) || !catalog.dnodes.contains_key(&lock.dnode);
             is_away && self.context.mnode.is_leader()
         };
         is_abandoned.then_some(lock)
@@ -235,13 +250,13 @@ impl DropCoordinator {
 
     /// Releases the drop lock on a database if its statement has abandoned it.
     pub(crate) async fn release_abandoned_lock(&self, database: DatabaseId) {
-        if let Some(lock) = self.abandoned_lock(&self.context.catalog(), database) {
-            self.unlock(database, lock).await;
+        if let Some(lock) = self.abandoned_drop_lock(&self.context.catalog(), database) {
+            self.release_drop_lock(database, lock).await;
         }
     }
 
-    async fn unlock(&self, database: DatabaseId, lock: DropLock) {
-        if let Err(error) = self.router.record(ArchivalChange::Unlock(database, lock).into()).await {
+    async fn release_drop_lock(&self, database: DatabaseId, lock: DropLock) {
+        if let Err(error) = self.router.apply_recovery_change(ArchivalChange::Unlock(database, lock).into()).await {
             tracing::warn!(%database, %error, "could not release the lock of DROP DATABASE; retrying");
         }
     }

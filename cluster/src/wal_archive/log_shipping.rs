@@ -6,9 +6,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use archive::{PIECE_BYTES, Piece};
+use archive::{BLOB_BYTES, Blob};
 use bytes::{Buf, BufMut, Bytes};
-use model::command::{Entry, Heard, Position, Reader};
+use model::command::{Entry, LogConsumer, Position, ReaderAck};
 use model::{Error, Result, VgroupId, error};
 use storage::wal::Record;
 use storage::{Halt, entry};
@@ -16,28 +16,28 @@ use storage::{Halt, entry};
 use crate::context::DnodeContext;
 use crate::local_storage::LocalStorage;
 use crate::object_stores::ObjectStores;
-use crate::peers::recovery::{Reach, Report, Seen};
+use crate::peers::recovery::{LogBound, LogSummary, TaskResponse};
 use crate::raft::log_store::NORMAL;
-use crate::tasks::not_leading;
-use crate::vgroup::{Replica, failed};
+use crate::tasks::not_leader_error;
+use crate::vgroup::{Replica, halt_to_error};
 use crate::vnodes::VnodeManager;
-use crate::vnodes::files::on_disk;
+use crate::vnodes::files::run_disk_io;
 
 /// The maximum number of entries that a dnode retains for log readers. Each takes about 100 bytes of memory.
-const KEPT_ENTRIES_MAX: u64 = 1_000_000;
+const RETAINED_ENTRIES_MAX: u64 = 1_000_000;
 
-/// The maximum number of new log entries that [`has_news`] inspects. If there are more, it assumes that they change
-/// data.
-const QUIET_ENTRIES: u64 = 64;
+/// The maximum number of new log entries that [`has_data_changes`] inspects. If there are more, it assumes that they
+/// change data.
+const INSPECTED_ENTRIES_MAX: u64 = 64;
 
-/// The maximum bytes of new log entries that [`has_news`] inspects.
-const QUIET_BYTES: usize = 16 << 10;
+/// The maximum bytes of new log entries that [`has_data_changes`] inspects.
+const INSPECTED_BYTES_MAX: usize = 16 << 10;
 
 /// The end of the error message for a vgroup whose log is older than its WAL archive. The remote WAL matches on this
 /// text.
-pub(super) const LOST: &str = "has lost entries that the store has";
+pub(super) const LOST_ENTRIES_SUFFIX: &str = "has lost entries that the store has";
 
-fn pack(records: &[Record]) -> Vec<u8> {
+fn encode_log_blob(records: &[Record]) -> Vec<u8> {
     let mut piece = Vec::with_capacity(records.iter().map(|record| record.payload.len() + 40).sum());
     for Record { position, kind, payload } in records {
         let payload = if *kind == NORMAL { &payload[..] } else { &[] };
@@ -51,7 +51,7 @@ fn pack(records: &[Record]) -> Vec<u8> {
 }
 
 /// Decodes the entries of a log blob. Raft's internal entries are returned as `None`.
-pub(crate) fn unpack(mut piece: Bytes) -> impl Iterator<Item = Result<(Position, Option<Entry>), Halt>> {
+pub(crate) fn decode_log_blob(mut piece: Bytes) -> impl Iterator<Item = Result<(Position, Option<Entry>), Halt>> {
     let take = |piece: &mut Bytes| {
         let mut number = || piece.try_get_u64_le().ok();
         let position = Position { term: number()?, node: number()?, index: number()? };
@@ -67,31 +67,32 @@ pub(crate) fn unpack(mut piece: Bytes) -> impl Iterator<Item = Result<(Position,
     std::iter::from_fn(move || piece.has_remaining().then(|| next(&mut piece)))
 }
 
-fn is_within(record: &Record, reach: &Reach) -> bool {
+fn is_within_bound(record: &Record, reach: &LogBound) -> bool {
     let late = || record.kind == NORMAL && entry::stamp(&record.payload).is_some_and(|of| of.millis() > reach.time_ms);
-    record.position.index <= reach.least || !late()
+    record.position.index <= reach.lower || !late()
 }
 
 /// Returns the 40001 error for a replica whose log does not continue from the archived position `after`.
-fn lacks(replica: &Replica, after: Position) -> Error {
+fn missing_entries_error(replica: &Replica, after: Position) -> Error {
     let vgroup = replica.id().0;
     if replica.group.store.log().state().purged.is_some_and(|purged| purged.index > after.index) {
         error!(SerializationFailure, "the WAL of vgroup {vgroup} was purged before it was archived")
     } else {
-        error!(SerializationFailure, "vgroup {vgroup} {LOST}")
+        error!(SerializationFailure, "vgroup {vgroup} {LOST_ENTRIES_SUFFIX}")
     }
 }
 
 /// Returns whether the log entries after `after` and up to `until` may change data, and so need to be archived. Raft's
 /// internal entries and bookkeeping entries do not count.
-pub(super) async fn has_news(replica: &Replica, after: Position, until: Position) -> Result<bool> {
+pub(super) async fn has_data_changes(replica: &Replica, after: Position, until: Position) -> Result<bool> {
     let (log, new) = (replica.group.store.log().clone(), until.index.saturating_sub(after.index));
-    if new > QUIET_ENTRIES || log.position_at(after.index) != Some(after) {
+    if new > INSPECTED_ENTRIES_MAX || log.position_at(after.index) != Some(after) {
         return Ok(true);
     }
     let is_quiet = |record: &&Record| record.kind != NORMAL || entry::is_bookkeeping(&record.payload);
-    let quiet = move || Ok(log.read(after.index + 1..until.index + 1, QUIET_BYTES)?.iter().filter(is_quiet).count());
-    Ok(on_disk(quiet).await? as u64 != new)
+    let quiet =
+        move || Ok(log.read(after.index + 1..until.index + 1, INSPECTED_BYTES_MAX)?.iter().filter(is_quiet).count());
+    Ok(run_disk_io(quiet).await? as u64 != new)
 }
 
 /// Uploads the log entries of this dnode's replicas, for WAL archives and backups.
@@ -119,90 +120,100 @@ impl LogShipper {
 
     /// Reports the applied position of a vgroup that this dnode leads, and whether its entries after `after` need to be
     /// archived.
-    pub(crate) async fn look(&self, vgroup: VgroupId, after: Option<Position>) -> Result<Seen> {
-        let replica = self.vnodes.own(vgroup)?;
-        replica.group.barrier().await.map_err(not_leading)?;
-        let (epoch, position) = replica.shard.vnode().map(|vnode| (vnode.epoch(), vnode.applied())).map_err(failed)?;
-        let position = position.ok_or_else(|| not_leading(()))?;
+    pub(crate) async fn report_log_position(&self, vgroup: VgroupId, after: Option<Position>) -> Result<LogSummary> {
+        let replica = self.vnodes.require_replica(vgroup)?;
+        replica.group.read_barrier().await.map_err(not_leader_error)?;
+        let (epoch, position) =
+            replica.shard.vnode().map(|vnode| (vnode.epoch(), vnode.applied())).map_err(halt_to_error)?;
+        let position = position.ok_or_else(|| not_leader_error(()))?;
         let log = replica.group.store.log().clone();
         let Some(after) = after.filter(|after| log.position_at(after.index) == Some(*after)) else {
-            return Ok(Seen { position, epoch, news: true, pressing: false });
+            return Ok(LogSummary { position, epoch, has_changes: true, is_urgent: false });
         };
         let backlog = log.backlog(after.index);
-        let pressing = backlog.bytes > self.log_room() / 4 || backlog.entries > KEPT_ENTRIES_MAX / 16;
-        Ok(Seen { position, epoch, news: has_news(&replica, after, position).await?, pressing })
+        let pressing = backlog.bytes > self.log_retention_bytes() / 4 || backlog.entries > RETAINED_ENTRIES_MAX / 16;
+        Ok(LogSummary {
+            position,
+            epoch,
+            has_changes: has_data_changes(&replica, after, position).await?,
+            is_urgent: pressing,
+        })
     }
 
     /// Uploads a vgroup's entries after `after` and up to `reach`, for the given segment of a timeline.
-    pub(crate) async fn ship(
+    pub(crate) async fn upload_segment_entries(
         &self,
         url: &str,
         (timeline, cut): (u64, u64),
         after: Position,
-        reach: Reach,
-    ) -> Result<Report> {
-        let archive = self.stores.archive(url)?;
+        reach: LogBound,
+    ) -> Result<TaskResponse> {
+        let archive = self.stores.open_store(url)?;
         archive.join_timeline(timeline, cut.saturating_sub(1)).await?;
-        let (log, end) = self.store_log(after, reach, |piece| archive.put_entries(timeline, cut, piece)).await?;
-        Ok(Report::Shipped(log, end))
+        let (log, end) = self.upload_log(after, reach, |piece| archive.put_entries(timeline, cut, piece)).await?;
+        Ok(TaskResponse::Shipped(log, end))
     }
 
     /// Waits until the local replica has applied `reach`, then uploads its entries after `after` with `put`, one blob
     /// at a time. Returns the blobs and the position of their last entry.
-    pub(crate) async fn store_log<F: Future<Output = Result<Piece>>>(
+    pub(crate) async fn upload_log<F: Future<Output = Result<Blob>>>(
         &self,
         after: Position,
-        reach: Reach,
+        reach: LogBound,
         put: impl Fn(Vec<u8>) -> F,
-    ) -> Result<(Vec<Piece>, Position)> {
-        let replica = self.vnodes.own(reach.vgroup)?;
-        if !replica.group.applied(reach.most.index, Duration::from_millis(self.context.settings.leader_wait_ms)).await {
-            return Err(self.lags(reach.vgroup));
+    ) -> Result<(Vec<Blob>, Position)> {
+        let replica = self.vnodes.require_replica(reach.vgroup)?;
+        if !replica
+            .group
+            .wait_applied(reach.upper.index, Duration::from_millis(self.context.settings.leader_wait_ms))
+            .await
+        {
+            return Err(self.lagging_error(reach.vgroup));
         }
-        self.store_applied(&replica, after, reach, put).await
+        self.upload_applied_log(&replica, after, reach, put).await
     }
 
-    fn lags(&self, vgroup: VgroupId) -> Error {
+    fn lagging_error(&self, vgroup: VgroupId) -> Error {
         error!(CannotConnectNow, "vgroup {} lags on dnode {}", vgroup.0, self.context.dnode().0)
     }
 
     /// Uploads entries that the replica has already applied, so that its Raft group need not be running. Returns the
     /// blobs and the position of their last entry.
-    pub(super) async fn store_applied<F: Future<Output = Result<Piece>>>(
+    pub(super) async fn upload_applied_log<F: Future<Output = Result<Blob>>>(
         &self,
         replica: &Replica,
         mut after: Position,
-        reach: Reach,
+        reach: LogBound,
         put: impl Fn(Vec<u8>) -> F,
-    ) -> Result<(Vec<Piece>, Position)> {
+    ) -> Result<(Vec<Blob>, Position)> {
         let store = &replica.group.store;
         if store.log().position_at(after.index) != Some(after) {
-            return Err(lacks(replica, after));
+            return Err(missing_entries_error(replica, after));
         }
         // Sync first. Archiving entries that a power loss could still undo would break the timeline.
-        if store.log().synced() < Some(reach.most) {
-            store.sync().await.map_err(|_| self.lags(reach.vgroup))?;
+        if store.log().synced() < Some(reach.upper) {
+            store.sync().await.map_err(|_| self.lagging_error(reach.vgroup))?;
         }
         let (mut pieces, mut more) = (Vec::new(), true);
-        while more && after.index < reach.most.index {
+        while more && after.index < reach.upper.index {
             let (_slot, log) = (self.stores.shipping.acquire().await, store.log().clone());
-            let mut records = on_disk(move || log.read(after.index + 1..reach.most.index + 1, PIECE_BYTES)).await?;
+            let mut records = run_disk_io(move || log.read(after.index + 1..reach.upper.index + 1, BLOB_BYTES)).await?;
             if records.first().is_none_or(|first| first.position.index != after.index + 1) {
-                return Err(lacks(replica, after));
+                return Err(missing_entries_error(replica, after));
             }
-            let within = records.iter().take_while(|record| is_within(record, &reach)).count();
+            let within = records.iter().take_while(|record| is_within_bound(record, &reach)).count();
             more = within == records.len();
             records.truncate(within);
             let Some(last) = records.last() else { break };
             after = last.position;
-            pieces.push(put(on_disk(move || Ok(pack(&records))).await?).await?);
+            pieces.push(put(run_disk_io(move || Ok(encode_log_blob(&records))).await?).await?);
         }
         Ok((pieces, after))
     }
 
     /// Returns the bytes of log that may be retained for log readers. This never exceeds the free disk space.
-    fn log_room(&self) -> u64 {
-        self.context.settings.archive_log_bytes.min(self.storage.space.free().unwrap_or(u64::MAX))
+    fn log_retention_bytes(&self) -> u64 {
+        self.context.settings.archive_log_bytes.min(self.storage.space.free_bytes().unwrap_or(u64::MAX))
     }
 
     /// Purges the entries that log readers have consumed. Also stops retaining entries for readers that lag too far, so
@@ -216,24 +227,31 @@ impl LogShipper {
         for (entries, replica) in kept {
             all += entries;
             let store = &replica.group.store;
-            if (all > KEPT_ENTRIES_MAX || store.log().backlog(0).bytes > self.log_room()) && store.let_go().is_ok() {
+            if (all > RETAINED_ENTRIES_MAX || store.log().backlog(0).bytes > self.log_retention_bytes())
+                && store.purge_retained().is_ok()
+            {
                 tracing::warn!(vgroup = %replica.id(), entries, "WAL retention limit reached; purging unarchived WAL");
             }
         }
-        replicas.iter().filter(|replica| replica.group.is_leader()).for_each(|replica| self.forget_archives(replica));
+        replicas
+            .iter()
+            .filter(|replica| replica.group.is_leader())
+            .for_each(|replica| self.release_ended_archives(replica));
     }
 
     /// Stops retaining log entries for WAL archives that have ended.
-    fn forget_archives(&self, replica: &Arc<Replica>) {
+    fn release_ended_archives(&self, replica: &Arc<Replica>) {
         let (catalog, Ok(vnode)) = (self.context.catalog(), replica.shard.vnode()) else { return };
         let known = &catalog.recovery;
         let has_ended =
             |number| number <= known.last_archive && known.archives.values().all(|own| own.number != number);
-        for heard in vnode.bookmarks().heard.into_values() {
-            if matches!(heard.reader, Reader::Archive(number) if has_ended(number)) {
+        for heard in vnode.bookmarks().acks.into_values() {
+            if matches!(heard.reader, LogConsumer::Archive(number) if has_ended(number)) {
                 let (replica, deadline) = (Arc::clone(replica), self.context.deadline());
                 // If this fails, the next round retries it.
-                tokio::spawn(async move { replica.hear(Heard { index: Heard::ALL, ..heard }, deadline).await });
+                tokio::spawn(async move {
+                    replica.propose_reader_ack(ReaderAck { index: ReaderAck::ALL, ..heard }, deadline).await
+                });
             }
         }
     }

@@ -1,6 +1,6 @@
 //! Archives the WAL of databases in object stores, for point-in-time restore, standbys and the remote WAL.
 //!
-//! Start reading at [`WalArchiver::keep_archiving`].
+//! Start reading at [`WalArchiver::run_archiver`].
 
 pub(crate) mod archiver;
 pub(crate) mod audit;
@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 
-use model::recovery::{Archived, Archiving, Health, Link, RecoveryChange};
+use model::recovery::{ArchiveEvent, ArchiveHealth, ArchiveState, RecoveryChange, TimelinePosition};
 use model::{Catalog, DatabaseId, Error, Result, SqlState, error};
 use parking_lot::Mutex;
 use tokio::time::timeout;
@@ -25,11 +25,11 @@ use crate::object_stores::ObjectStores;
 use crate::routing::Router;
 use crate::tasks::TaskClient;
 use crate::vnodes::VnodeManager;
-use archiver::Last;
-use log_shipping::{LOST, LogShipper};
+use archiver::CachedSegment;
+use log_shipping::{LOST_ENTRIES_SUFFIX, LogShipper};
 
 /// The lag beyond its interval that an archive may have before it counts as late, in milliseconds.
-pub(crate) const LATE_MS: i64 = 60_000;
+pub(crate) const LAG_TOLERANCE_MS: i64 = 60_000;
 
 /// Writes the segments of the WAL archives and starts their base backups.
 pub(crate) struct WalArchiver {
@@ -37,7 +37,7 @@ pub(crate) struct WalArchiver {
     author: OnceLock<u64>,
     /// The author id that this process writes into its final segments at shutdown.
     stop_author: OnceLock<u64>,
-    archivers: Mutex<BTreeMap<DatabaseId, Arc<tokio::sync::Mutex<Last>>>>,
+    last_segments: Mutex<BTreeMap<DatabaseId, Arc<tokio::sync::Mutex<CachedSegment>>>>,
     shipper: Arc<LogShipper>,
     stores: Arc<ObjectStores>,
     tasks: Arc<TaskClient>,
@@ -58,7 +58,7 @@ impl WalArchiver {
         Arc::new(Self {
             author: OnceLock::default(),
             stop_author: OnceLock::default(),
-            archivers: Mutex::default(),
+            last_segments: Mutex::default(),
             shipper: Arc::clone(shipper),
             stores: Arc::clone(stores),
             tasks: Arc::clone(tasks),
@@ -69,20 +69,22 @@ impl WalArchiver {
     }
 
     /// Returns whether a database has a remote WAL.
-    pub(crate) fn is_remote(&self, database: DatabaseId) -> bool {
-        self.context.catalog().remote_logs.contains_key(&database)
+    pub(crate) fn has_remote_wal(&self, database: DatabaseId) -> bool {
+        self.context.catalog().remote_wals.contains_key(&database)
     }
 
     /// Refuses to start a new timeline for a remote WAL if the object store is ahead of this cluster. A new base backup
     /// would lack acknowledged rows.
-    async fn refuse_older_copy(&self, database: DatabaseId, own: &Archiving, gap: &str) -> Result<()> {
-        if !self.is_remote(database) {
+    async fn reject_older_copy(&self, database: DatabaseId, own: &ArchiveState, gap: &str) -> Result<()> {
+        if !self.has_remote_wal(database) {
             return Ok(());
         }
         // One unrecorded segment may be this cluster's own, and the first segment may refer to entries that were never
         // synced.
-        let next = Link { timeline: own.timeline, cut: own.cuts, edited: 0 };
-        if self.stores.archive(&own.url)?.behind(next).await?.is_empty() && !(gap.ends_with(LOST) && own.cuts > 1) {
+        let next = TimelinePosition { timeline: own.timeline, cut: own.segments, edited: 0 };
+        if self.stores.open_store(&own.url)?.segments_after(next).await?.is_empty()
+            && !(gap.ends_with(LOST_ENTRIES_SUFFIX) && own.segments > 1)
+        {
             return Ok(());
         }
         Err(error!(ObjectInUse, "{} is ahead of this cluster, which runs on an older copy of its data", own.url)
@@ -91,12 +93,12 @@ impl WalArchiver {
 
     /// Runs an archiving round, and records in the catalog if it fails or hangs. A slow round is not cancelled, because
     /// the next one would have even more to do.
-    async fn watched(&self, own: &Archiving, round: impl Future<Output = Result<()>>) -> Result<()> {
-        let (mut round, patience) = (pin!(round), self.stores.store_patience());
+    async fn monitor_round(&self, own: &ArchiveState, round: impl Future<Output = Result<()>>) -> Result<()> {
+        let (mut round, patience) = (pin!(round), self.stores.store_timeout());
         let made = match timeout(patience, &mut round).await {
             Ok(made) => made,
             Err(_) => {
-                self.say_failing(
+                self.record_archive_failure(
                     own,
                     &error!(IoError, "writing an archive segment is taking more than {} s", patience.as_secs()),
                 )
@@ -105,24 +107,27 @@ impl WalArchiver {
             }
         };
         if let Err(error) = &made {
-            self.say_failing(own, error).await;
+            self.record_archive_failure(own, error).await;
         }
         made
     }
 
     /// Records in the catalog that an archive is failing. The first error is kept, unless a later one reports that
     /// another cluster uses the object store.
-    async fn say_failing(&self, own: &Archiving, error: &Error) {
-        let health = Health::Failing(error.to_string());
+    async fn record_archive_failure(&self, own: &ArchiveState, error: &Error) {
+        let health = ArchiveHealth::Failing(error.to_string());
         let replaces = error.state() == SqlState::ObjectInUse && own.health != health;
-        if replaces || !matches!(own.health, Health::Failing(_)) {
+        if replaces || !matches!(own.health, ArchiveHealth::Failing(_)) {
             // If this fails, it is recorded after the next round.
-            let _ = self.router.record(RecoveryChange::Archived(own.timeline, Archived::Health(health))).await;
+            let _ = self
+                .router
+                .apply_recovery_change(RecoveryChange::Archived(own.timeline, ArchiveEvent::Health(health)))
+                .await;
         }
     }
 
     /// Discards the cached last segment of each database that is no longer archived.
     pub(crate) fn forget_ended(&self, catalog: &Catalog) {
-        self.archivers.lock().retain(|id, _| catalog.recovery.archives.contains_key(id));
+        self.last_segments.lock().retain(|id, _| catalog.recovery.archives.contains_key(id));
     }
 }

@@ -9,22 +9,22 @@
 
 use std::time::Duration;
 
-use archive::{Archive, Cut, Moment, Stretch};
+use archive::{Archive, ArchiveSegment, ConsistentPoint, LogRange};
 use futures::future::join_all;
 use model::archival::ArchivalChange;
 use model::catalog::Vgroup;
-use model::recovery::{Archiving, Health, Link};
-use model::{Catalog, DatabaseId, Error, Result, SqlState, fail, level};
+use model::recovery::{ArchiveHealth, ArchiveState, TimelinePosition};
+use model::{Catalog, DatabaseId, Error, Result, SqlState, fail, feature_level};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::WalArchiver;
-use super::archiver::{has_new_metadata, metadata, start};
-use super::log_shipping::has_news;
-use crate::peers::recovery::Reach;
-use crate::vgroup::failed;
+use super::archiver::{archived_position, has_new_metadata, metadata_segment};
+use super::log_shipping::has_data_changes;
+use crate::peers::recovery::LogBound;
+use crate::vgroup::halt_to_error;
 
 /// The maximum time that a shutdown waits for the mnode leader to write regular archive segments.
-const ORDINARY_CUTS_MAX: Duration = Duration::from_secs(3);
+const REGULAR_SEGMENTS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The maximum time that a shutdown waits for an up-to-date catalog.
 const CATALOG_WAIT: Duration = Duration::from_millis(500);
@@ -36,55 +36,57 @@ const RETRIES: u32 = 3;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Returns the WAL archives that may lack acknowledged writes, which excludes remote WALs.
-fn asynchronous(catalog: &Catalog) -> impl Iterator<Item = (DatabaseId, &Archiving)> {
+fn async_archives(catalog: &Catalog) -> impl Iterator<Item = (DatabaseId, &ArchiveState)> {
     let all = catalog.recovery.archives.iter().map(|(id, own)| (*id, own));
-    all.filter(|(id, _)| !catalog.remote_logs.contains_key(id))
+    all.filter(|(id, _)| !catalog.remote_wals.contains_key(id))
 }
 
 impl WalArchiver {
-    fn stop_author(&self) -> u64 {
+    fn shutdown_author(&self) -> u64 {
         *self.stop_author.get_or_init(|| self.context.world.randomness.id())
     }
 
     /// Returns whether this process may have to write final segments but its author id is not in the catalog yet.
-    pub(crate) fn must_register(&self, catalog: &Catalog) -> bool {
-        catalog.level >= level::FINAL_CUTS
-            && asynchronous(catalog).next().is_some()
-            && !catalog.archival.is_stop_author(self.stop_author())
+    pub(crate) fn needs_shutdown_author(&self, catalog: &Catalog) -> bool {
+        catalog.level >= feature_level::FINAL_SEGMENTS
+            && async_archives(catalog).next().is_some()
+            && !catalog.archival.is_stop_author(self.shutdown_author())
     }
 
     /// Registers the author id of this process, so that its final segments are not mistaken for those of a copy of the
     /// cluster.
-    pub(crate) async fn register_stop_author(&self) {
-        let change = ArchivalChange::RegisterStopAuthor(self.context.dnode(), self.stop_author());
-        while self.must_register(&self.context.catalog()) && self.router.record(change.clone().into()).await.is_err() {
-            tokio::time::sleep(self.context.tick()).await;
+    pub(crate) async fn register_shutdown_author(&self) {
+        let change = ArchivalChange::RegisterStopAuthor(self.context.dnode(), self.shutdown_author());
+        while self.needs_shutdown_author(&self.context.catalog())
+            && self.router.apply_recovery_change(change.clone().into()).await.is_err()
+        {
+            tokio::time::sleep(self.context.job_interval()).await;
         }
     }
 
     /// Requests ordinary segments while this dnode is still serving, using at most a third of the `whole` shutdown
     /// time. Unlike final segments, they make every time up to the shutdown restorable. If they fail, the final
     /// segments still archive the writes.
-    pub(crate) async fn cut_before_stop(&self, whole: Duration) {
+    pub(crate) async fn archive_before_shutdown(&self, whole: Duration) {
         let catalog = self.context.catalog();
-        if self.context.mnode.leader().is_none() || self.context.dropped().is_some() {
+        if self.context.mnode.leader().is_none() || self.context.removal_reason().is_some() {
             return;
         }
-        let working = asynchronous(&catalog).filter(|(_, own)| !matches!(own.health, Health::Failing(_)));
+        let working = async_archives(&catalog).filter(|(_, own)| !matches!(own.health, ArchiveHealth::Failing(_)));
         let cuts = working.map(async |(database, _)| {
-            if self.ask_for_cut(database).await.is_ok() {
-                self.await_base(database).await;
+            if self.request_segment(database).await.is_ok() {
+                self.await_base_backup(database).await;
             }
         });
-        let _ = timeout(ORDINARY_CUTS_MAX.min(whole / 3), join_all(cuts.collect::<Vec<_>>())).await;
+        let _ = timeout(REGULAR_SEGMENTS_TIMEOUT.min(whole / 3), join_all(cuts.collect::<Vec<_>>())).await;
     }
 
     /// Stops the Raft groups of the vnodes and writes a final segment for each archived database. Logs each archive
     /// that may be incomplete.
-    pub(crate) async fn make_stop_cuts(&self, deadline: Instant) {
+    pub(crate) async fn write_final_segments(&self, deadline: Instant) {
         let catalog = self.context.catalog();
         let has_vnodes = catalog.dnodes.get(&self.context.dnode()).is_some_and(|own| !own.is_arbitrator());
-        if !has_vnodes || asynchronous(&catalog).next().is_none() {
+        if !has_vnodes || async_archives(&catalog).next().is_none() {
             return;
         }
         let replicas = self.vnodes.replicas();
@@ -93,21 +95,21 @@ impl WalArchiver {
         // out.
         let _ = timeout(CATALOG_WAIT, self.router.sync_catalog()).await;
         let catalog = self.context.catalog();
-        let cuts =
-            asynchronous(&catalog).map(|(database, own)| StopCut { archiver: self, database }.make(own, deadline));
+        let cuts = async_archives(&catalog)
+            .map(|(database, own)| FinalSegmentWriter { archiver: self, database }.write(own, deadline));
         join_all(cuts.collect::<Vec<_>>()).await;
     }
 }
 
 /// The writer of one database's final archive segment at shutdown.
-struct StopCut<'a> {
+struct FinalSegmentWriter<'a> {
     archiver: &'a WalArchiver,
     database: DatabaseId,
 }
 
-impl StopCut<'_> {
-    async fn make(self, own: &Archiving, deadline: Instant) {
-        let reason = match timeout_at(deadline, self.retry()).await {
+impl FinalSegmentWriter<'_> {
+    async fn write(self, own: &ArchiveState, deadline: Instant) {
+        let reason = match timeout_at(deadline, self.write_with_retries()).await {
             Ok(Ok(())) => return,
             Ok(Err(error)) => error.to_string(),
             Err(_) => "the object store did not respond in time".to_owned(),
@@ -121,10 +123,10 @@ impl StopCut<'_> {
         );
     }
 
-    async fn retry(&self) -> Result<()> {
+    async fn write_with_retries(&self) -> Result<()> {
         let mut failures = 0;
         loop {
-            match self.attempt().await {
+            match self.try_write().await {
                 Ok(true) => return Ok(()),
                 Ok(false) => {}
                 Err(error) if failures == RETRIES => return Err(error),
@@ -138,19 +140,20 @@ impl StopCut<'_> {
 
     /// Tries to write the final segment. Returns `true` if everything is archived, or `false` if another dnode wrote
     /// the next segment first.
-    async fn attempt(&self) -> Result<bool> {
-        let (catalog, author) = (self.archiver.context.catalog(), self.archiver.stop_author());
+    async fn try_write(&self) -> Result<bool> {
+        let (catalog, author) = (self.archiver.context.catalog(), self.archiver.shutdown_author());
         let Some(own) = catalog.recovery.archives.get(&self.database) else { return Ok(true) };
-        let archive = self.archiver.stores.archive(&own.url)?;
-        let last = last_cut(&archive, &catalog, own).await?;
+        let archive = self.archiver.stores.open_store(&own.url)?;
+        let last = read_last_segment(&archive, &catalog, own).await?;
         if last.dropped || last.ended {
             return Ok(true);
         }
         let is_newer = catalog.index > last.catalog_index && own.edited >= last.edited;
         let mut next =
-            if is_newer { self.continue_with(&archive, &catalog, own, &last)? } else { last.clone().blank() };
+            if is_newer { self.next_segment(&archive, &catalog, own, &last)? } else { last.clone().empty_successor() };
         // A failure of one vgroup must not keep the others from being archived.
-        let shipped = join_all(next.stretches.iter_mut().map(|of| self.ship(&archive, own, last.number + 1, of))).await;
+        let shipped =
+            join_all(next.stretches.iter_mut().map(|of| self.upload_range(&archive, own, last.number + 1, of))).await;
         let complete = shipped.into_iter().collect::<Result<()>>().map(|()| true);
         let has_entries = next.stretches.iter().any(|stretch| !stretch.log.is_empty());
         if !(has_entries || is_newer && has_new_metadata(&archive, &catalog, self.database, &last)) {
@@ -162,13 +165,23 @@ impl StopCut<'_> {
         // Other dnodes may have acknowledged more writes, so do not advance the time up to which the archive is
         // complete.
         let began_ms = archive.idle_until(own.timeline, last.number).await?.unwrap_or(last.moment.began_ms);
-        let offered = Cut { author, moment: Moment { began_ms, ended_ms: self.archiver.context.time_ms() }, ..next };
-        if archive.offer(own.timeline, offered.clone()).await? == offered { complete } else { Ok(false) }
+        let offered = ArchiveSegment {
+            author,
+            moment: ConsistentPoint { began_ms, ended_ms: self.archiver.context.wall_clock_ms() },
+            ..next
+        };
+        if archive.create_segment(own.timeline, offered.clone()).await? == offered { complete } else { Ok(false) }
     }
 
     /// Returns the successor of the segment `last`, with the metadata of `catalog` and no entries yet.
-    fn continue_with(&self, archive: &Archive, catalog: &Catalog, own: &Archiving, last: &Cut) -> Result<Cut> {
-        let mut next = metadata(archive, catalog, self.database);
+    fn next_segment(
+        &self,
+        archive: &Archive,
+        catalog: &Catalog,
+        own: &ArchiveState,
+        last: &ArchiveSegment,
+    ) -> Result<ArchiveSegment> {
+        let mut next = metadata_segment(archive, catalog, self.database);
         next.number = last.number + 1;
         next.edits.retain(|edit| edit.number > last.edited);
         if last.edited + next.edits.len() as u64 != own.edited {
@@ -176,24 +189,32 @@ impl StopCut<'_> {
         }
         for id in catalog.database_by_id(self.database).iter().flat_map(|database| &database.vgroups) {
             let vgroup = Vgroup { replicas: Vec::new(), ..catalog.vgroups[id] };
-            let end = start(last, &vgroup).map_err(|gap| Error::new(SqlState::ObjectNotInPrerequisiteState, gap))?;
+            let end = archived_position(last, &vgroup)
+                .map_err(|gap| Error::new(SqlState::ObjectNotInPrerequisiteState, gap))?;
             let before = last.stretches.iter().find(|stretch| stretch.vgroup.id == *id);
             let heirs = before.map(|stretch| stretch.heirs.clone()).unwrap_or_default();
-            next.stretches.push(Stretch { vgroup, log: Vec::new(), end, heirs });
+            next.stretches.push(LogRange { vgroup, log: Vec::new(), end, heirs });
         }
         Ok(next)
     }
 
     /// Uploads the entries that the local replica of a vgroup has applied, if there is one, and adds them to its log
     /// range.
-    async fn ship(&self, archive: &Archive, own: &Archiving, cut: u64, stretch: &mut Stretch) -> Result<()> {
+    async fn upload_range(
+        &self,
+        archive: &Archive,
+        own: &ArchiveState,
+        cut: u64,
+        stretch: &mut LogRange,
+    ) -> Result<()> {
         let Some(replica) = self.archiver.vnodes.replica(stretch.vgroup.id) else { return Ok(()) };
-        let applied = replica.shard.vnode().map_err(failed)?.applied();
+        let applied = replica.shard.vnode().map_err(halt_to_error)?.applied();
         let Some(most) = applied.filter(|applied| applied.index > stretch.end.index) else { return Ok(()) };
-        if has_news(&replica, stretch.end, most).await? {
-            let reach = Reach { vgroup: stretch.vgroup.id, least: most.index, most, time_ms: i64::MAX };
+        if has_data_changes(&replica, stretch.end, most).await? {
+            let reach = LogBound { vgroup: stretch.vgroup.id, lower: most.index, upper: most, time_ms: i64::MAX };
             let put = |piece| archive.put_entries(own.timeline, cut, piece);
-            (stretch.log, stretch.end) = self.archiver.shipper.store_applied(&replica, stretch.end, reach, put).await?;
+            (stretch.log, stretch.end) =
+                self.archiver.shipper.upload_applied_log(&replica, stretch.end, reach, put).await?;
         }
         Ok(())
     }
@@ -201,14 +222,14 @@ impl StopCut<'_> {
 
 /// Returns the last segment in the object store, which may be newer than the catalog records. Fails if another cluster
 /// has continued the timeline.
-async fn last_cut(archive: &Archive, catalog: &Catalog, own: &Archiving) -> Result<Cut> {
-    let Some(known) = own.cuts.checked_sub(1).filter(|_| own.bases_ms.is_some()) else {
+async fn read_last_segment(archive: &Archive, catalog: &Catalog, own: &ArchiveState) -> Result<ArchiveSegment> {
+    let Some(known) = own.segments.checked_sub(1).filter(|_| own.bases_ms.is_some()) else {
         fail!(ObjectNotInPrerequisiteState, "the WAL archive has no base backup yet");
     };
     archive.join_timeline(own.timeline, known).await?;
-    let mut last = archive.cut(own.timeline, known).await?;
-    for number in archive.behind(Link { timeline: own.timeline, cut: known, edited: 0 }).await? {
-        last = archive.cut(own.timeline, number).await?;
+    let mut last = archive.read_segment(own.timeline, known).await?;
+    for number in archive.segments_after(TimelinePosition { timeline: own.timeline, cut: known, edited: 0 }).await? {
+        last = archive.read_segment(own.timeline, number).await?;
         if !own.authors.contains(&last.author) && !catalog.archival.is_stop_author(last.author) {
             fail!(ObjectInUse, "archive segment {number} was written by an unknown process");
         }

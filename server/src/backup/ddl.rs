@@ -1,6 +1,6 @@
 //! `marigraph backup ddl`: lists the archived DDL statements in an object store, without a server.
 
-use archive::time;
+use archive::format_time_ms;
 use clap::Args;
 use cluster::world::{Clock, SystemClock};
 use model::ddl_log::DdlFilter;
@@ -40,8 +40,8 @@ impl DdlArgs {
         let mut lines = vec![line(["time", "restore to", "cluster", "database", "statement"].map(str::to_owned))];
         for row in rows {
             let (restore_to, cluster) =
-                (row.restore_to_ms.map(time).unwrap_or_default(), format!("{:016x}", row.cluster));
-            lines.push(line([time(row.time_ms), restore_to, cluster, row.database, row.statement]));
+                (row.restore_to_ms.map(format_time_ms).unwrap_or_default(), format!("{:016x}", row.cluster));
+            lines.push(line([format_time_ms(row.time_ms), restore_to, cluster, row.database, row.statement]));
         }
         Ok(CommandOutput { lines, damaged: false })
     }

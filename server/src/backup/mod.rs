@@ -10,7 +10,7 @@ mod verify;
 use std::fmt::Write;
 use std::process::ExitCode;
 
-use archive::Kept;
+use archive::RetentionPolicy;
 use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use model::{Error, Result, SqlState};
@@ -161,7 +161,7 @@ impl BackupSubcommand {
             Self::Ddl(ddl) => ddl.list().await,
             Self::Verify { store, id, read } => store.verify(id.as_deref(), read).await,
             Self::Delete { store, keep, keep_days, dry_run } => {
-                store.delete(Kept { newest: keep as usize, days: keep_days }, dry_run).await
+                store.delete(RetentionPolicy { newest: keep as usize, days: keep_days }, dry_run).await
             }
             Self::Restore(restore) => restore.server.execute_with_progress(&restore.statement(), "restore").await,
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use archive::{Archive, Found, Kept, Key, time};
+use archive::{Archive, EncryptionKey, ListedBackup, RetentionPolicy, format_time_ms};
 use clap::Args;
 use cluster::world::{Clock, SystemClock};
 use model::{Error, Result, SqlState, fail};
@@ -30,10 +30,10 @@ fn format_megabytes(bytes: Option<u64>) -> String {
 impl StoreArgs {
     /// Opens the object store and lists its backups. A store without backups is an error, because its URL is most
     /// likely wrong.
-    pub(super) async fn open(&self) -> Result<(Archive, Vec<Found>)> {
-        let key = self.key_file.as_deref().map(Key::read).transpose()?;
+    pub(super) async fn open(&self) -> Result<(Archive, Vec<ListedBackup>)> {
+        let key = self.key_file.as_deref().map(EncryptionKey::read).transpose()?;
         let archive = Archive::open(&self.url, None, key.map(Arc::new))?;
-        let found = archive.backups(Vec::new()).await?;
+        let found = archive.list_backups(Vec::new()).await?;
         if found.is_empty() {
             fail!(UndefinedObject, "there is no backup in {}", archive.url());
         }
@@ -43,7 +43,8 @@ impl StoreArgs {
     /// Returns the backups in the object store, formatted as a table.
     pub(super) async fn list(&self) -> Result<CommandOutput> {
         let (archive, found) = self.open().await?;
-        let damaged = found.iter().filter_map(Found::fault).any(|error| error.state() == SqlState::DataCorrupted);
+        let damaged =
+            found.iter().filter_map(ListedBackup::error).any(|error| error.state() == SqlState::DataCorrupted);
         let line = |[id, time, until, all, new, what]: [String; 6]| {
             format!("{id:<25}{time:<28}{until:<26}{all:>10}{new:>10}  {what}")
         };
@@ -51,7 +52,7 @@ impl StoreArgs {
         let statuses = archive.statuses(found, None).await;
         let clusters: BTreeSet<u64> = statuses.iter().filter_map(|of| of.cluster).collect();
         for of in statuses {
-            let [time, until] = [of.time_ms, of.until_ms].map(|ms| ms.map(time).unwrap_or_default());
+            let [time, until] = [of.time_ms, of.until_ms].map(|ms| ms.map(format_time_ms).unwrap_or_default());
             lines.push(match of.bytes {
                 Some(_) => {
                     let mut databases = of.databases.join(", ");
@@ -77,11 +78,11 @@ impl StoreArgs {
         if found.is_empty() {
             fail!(UndefinedObject, "no matching complete backup found in {}", archive.url());
         }
-        let faults = || found.iter().filter_map(Found::fault);
+        let faults = || found.iter().filter_map(ListedBackup::error);
         if let Some(closed) = faults().find(|error| error.state() != SqlState::DataCorrupted) {
             return Err(closed.clone());
         }
-        let (complete, bar) = (found.iter().filter_map(Found::complete).collect::<Vec<_>>(), progress_bar());
+        let (complete, bar) = (found.iter().filter_map(ListedBackup::complete).collect::<Vec<_>>(), progress_bar());
         let progress = |done, all| {
             bar.set_length(all);
             bar.set_position(done);
@@ -94,7 +95,7 @@ impl StoreArgs {
     }
 
     /// Deletes the backups that the retention policy `kept` does not keep. With `dry_run`, only lists them.
-    pub(super) async fn delete(&self, kept: Kept, dry_run: bool) -> Result<CommandOutput> {
+    pub(super) async fn delete(&self, kept: RetentionPolicy, dry_run: bool) -> Result<CommandOutput> {
         let (archive, now_ms) = (self.open().await?.0, SystemClock.now_ms());
         let ((ids, bytes), deleted, freed) = if dry_run {
             (archive.preview_delete(kept, now_ms).await?, "would delete", "would be freed")

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Buf;
-use cluster::Waiting;
+use cluster::StartupStatus;
 use model::error;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -21,7 +21,7 @@ const REJECT_TIMEOUT: Duration = Duration::from_secs(2);
 const CONCURRENT_REJECTS_MAX: usize = 64;
 
 /// Refuses connections while startup waits for the cluster. Runs until the future is dropped.
-pub(crate) async fn reject_during_startup(listener: &TcpListener, waiting: &Waiting) -> ! {
+pub(crate) async fn reject_during_startup(listener: &TcpListener, waiting: &StartupStatus) -> ! {
     let mut told = JoinSet::new();
     loop {
         let Some(why) = waiting.reason() else {

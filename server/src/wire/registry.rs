@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use model::connection::{Connection, Connections, State, Stop};
+use model::connection::{CancelScope, Connection, Connections, State};
 use model::{DnodeId, Error, Result, error};
 use parking_lot::Mutex;
 use sql::catalogs::SessionObserver;
@@ -275,13 +275,13 @@ impl Connections for SessionRegistry {
         all
     }
 
-    fn stop(&self, backend: i32, what: Stop) -> bool {
+    fn stop(&self, backend: i32, what: CancelScope) -> bool {
         let entries = self.entries.lock();
         let Some(entry) = entries.get(&backend) else { return false };
         match what {
-            Stop::Session => entry.cancel.request(TERMINATE),
-            Stop::Running => entry.cancel.request(CANCEL),
-            Stop::Statement(number) => {
+            CancelScope::Session => entry.cancel.request(TERMINATE),
+            CancelScope::Running => entry.cancel.request(CANCEL),
+            CancelScope::Statement(number) => {
                 // Hold the lock so that the statement cannot end between the check and the request, which would then
                 // cancel the next statement.
                 let shown = entry.activity.0.lock();

@@ -122,7 +122,7 @@ pub(crate) fn check_result_types(told: &[OutputColumn], now: &[OutputColumn]) ->
     // pgjdbc recognizes this error by its routine, and prepares the statement again automatically.
     let subject = Subject { routine: Some("RevalidateCachedQuery"), ..Subject::default() };
     Err(error!(FeatureNotSupported, "cached plan must not change result type")
-        .about(subject)
+        .with_subject(subject)
         .with_hint("A table was altered after the statement was prepared: prepare it again."))
 }
 

@@ -7,9 +7,9 @@ use std::time::Duration;
 use datafusion::arrow::array::{
     ArrayRef, Float64Array, Int64Array, RecordBatch, StringArray, TimestampMillisecondArray,
 };
-use model::backup::{BackupStatus, Order};
+use model::backup::{BackupCommand, BackupStatus};
 use model::plane::{Command, Reply};
-use model::recovery::{Archiving, Health, Standby};
+use model::recovery::{ArchiveHealth, ArchiveState, Standby};
 use model::{DataPlane, DataType, Error, Precision, Result};
 use tokio::time::{Instant, timeout_at};
 
@@ -20,7 +20,7 @@ const OBJECT_STORE_TIMEOUT: Duration = Duration::from_secs(2);
 const BASE_BACKUPS_MISSING: &str = "the base backups are missing from the object store; a new one will be made";
 
 async fn list_backups(plane: &dyn DataPlane, url: &str) -> Result<Vec<BackupStatus>> {
-    match plane.admin(Command::Recovery(Order::List(url.to_owned()))).await? {
+    match plane.admin(Command::Recovery(BackupCommand::List(url.to_owned()))).await? {
         Reply::Backups(all) => Ok(all),
         other => Err(Error::internal(format!("unexpected reply to a request to list backups: {other:?}"))),
     }
@@ -63,7 +63,7 @@ pub(crate) async fn show_wal_archive(plane: &dyn DataPlane, now_ms: i64) -> Resu
         let Some(own) = catalog.recovery.archives.get(&database.id) else { continue };
         // Only the object store knows which base backups were deleted. If it is unreachable, only the newest is certain
         // to exist.
-        if !stores.contains_key(&own.url) && !matches!(own.health, Health::Failing(_)) {
+        if !stores.contains_key(&own.url) && !matches!(own.health, ArchiveHealth::Failing(_)) {
             let listed = timeout_at(deadline, list_backups(plane, &own.url)).await;
             stores.insert(&own.url, listed.ok().and_then(Result::ok));
         }
@@ -79,7 +79,7 @@ pub(crate) async fn show_wal_archive(plane: &dyn DataPlane, now_ms: i64) -> Resu
             *last =
                 ArchiveRow { state: "failing", since_ms: None, until_ms: None, reason: BASE_BACKUPS_MISSING, ..*last };
         }
-        if let Some(last) = all.last_mut().filter(|_| catalog.remote_logs.contains_key(&database.id)) {
+        if let Some(last) = all.last_mut().filter(|_| catalog.remote_wals.contains_key(&database.id)) {
             // With a remote WAL, every acknowledged write is already in the object store.
             last.lag_ms = Some(0);
             if last.state == "archiving" {
@@ -89,7 +89,7 @@ pub(crate) async fn show_wal_archive(plane: &dyn DataPlane, now_ms: i64) -> Resu
     }
     all.extend(catalog.recovery.standby.iter().flat_map(|standby| standby_rows(standby, now_ms)));
     // The mnode group cannot record in the catalog that it has no leader.
-    let leaderless = plane.leaderless().map(|why| why.to_string());
+    let leaderless = plane.no_leader_error().map(|why| why.to_string());
     if let Some(why) = &leaderless {
         all.iter_mut().filter(|of| of.state != "gap").for_each(|of| (of.state, of.reason) = ("failing", why));
     }
@@ -112,7 +112,12 @@ pub(crate) async fn show_wal_archive(plane: &dyn DataPlane, now_ms: i64) -> Resu
     ])
 }
 
-fn archive_rows<'a>(database: &'a str, own: &'a Archiving, since_ms: Option<i64>, now_ms: i64) -> Vec<ArchiveRow<'a>> {
+fn archive_rows<'a>(
+    database: &'a str,
+    own: &'a ArchiveState,
+    since_ms: Option<i64>,
+    now_ms: i64,
+) -> Vec<ArchiveRow<'a>> {
     let span = ArchiveRow { database, url: &own.url, state: "gap", ..ArchiveRow::default() };
     let gaps = own.gaps.iter().map(|gap| ArchiveRow {
         since_ms: Some(gap.from_ms),
@@ -121,7 +126,7 @@ fn archive_rows<'a>(database: &'a str, own: &'a Archiving, since_ms: Option<i64>
         ..span
     });
     let (state, reason) = match (&own.health, since_ms) {
-        (Health::Failing(why), _) => ("failing", why.as_str()),
+        (ArchiveHealth::Failing(why), _) => ("failing", why.as_str()),
         (_, None) => ("no base yet", "see SHOW TRANSACTIONS for the progress of the first base backup"),
         _ => ("archiving", ""),
     };
@@ -130,7 +135,7 @@ fn archive_rows<'a>(database: &'a str, own: &'a Archiving, since_ms: Option<i64>
 }
 
 fn standby_rows(standby: &Standby, now_ms: i64) -> impl Iterator<Item = ArchiveRow<'_>> {
-    let (state, reason) = standby.trouble.as_deref().map_or(("following", ""), |why| ("failing", why));
+    let (state, reason) = standby.error.as_deref().map_or(("following", ""), |why| ("failing", why));
     let span = ArchiveRow { url: &standby.options.url, state, reason, ..ArchiveRow::default() };
     let databases = standby.databases.iter().map(move |(database, own)| ArchiveRow {
         database,
@@ -139,7 +144,7 @@ fn standby_rows(standby: &Standby, now_ms: i64) -> impl Iterator<Item = ArchiveR
         ..span
     });
     // A standby may be stuck before it has any database.
-    databases.chain((standby.databases.is_empty() && standby.trouble.is_some()).then_some(span))
+    databases.chain((standby.databases.is_empty() && standby.error.is_some()).then_some(span))
 }
 
 /// Builds a text column with one value for each of `rows`.

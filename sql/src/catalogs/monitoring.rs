@@ -2,8 +2,8 @@
 //! `ins_versions`.
 
 use model::Result;
-use model::backup::{Order, Progress};
-use model::moves::{Purpose, Split, Transaction};
+use model::backup::{BackupCommand, BackupProgress};
+use model::moves::{Split, Transaction, TransactionKind};
 use model::plane::{Command, Reply, Status};
 
 use super::CatalogContext;
@@ -31,7 +31,7 @@ pub(super) async fn transactions(context: &CatalogContext, rows: &mut RowsBuilde
             (bytes, done, failures) = (bytes + of.bytes, done + of.done, failures + of.failures);
             stages.extend(of.failure.iter().map(|why| format!("retried after: {why}")));
         }
-        if let Purpose::Restore(restore) = &own.purpose {
+        if let TransactionKind::Restore(restore) = &own.purpose {
             stages.extend(context.catalog.restore_obstacle(&restore.slice).map(|why| format!("stalled: {why}")));
         }
         let percent = share.checked_div(u64::from(own.moves)).or((done * 99).checked_div(bytes)).unwrap_or(0);
@@ -56,48 +56,48 @@ pub(super) async fn transactions(context: &CatalogContext, rows: &mut RowsBuilde
 
 /// Fetches the progress of running backups and restores. If none is running, no request is sent, because older dnodes
 /// do not support the request.
-async fn fetch_backup_progress(context: &CatalogContext) -> Result<Vec<Progress>> {
+async fn fetch_backup_progress(context: &CatalogContext) -> Result<Vec<BackupProgress>> {
     let mut all = context.catalog.work.transactions.values();
-    if all.any(|own| matches!(own.purpose, Purpose::Backup(_) | Purpose::Restore(_)))
-        && let Reply::Progress(progress) = context.plane.admin(Command::Recovery(Order::Progress)).await?
+    if all.any(|own| matches!(own.purpose, TransactionKind::Backup(_) | TransactionKind::Restore(_)))
+        && let Reply::Progress(progress) = context.plane.admin(Command::Recovery(BackupCommand::Progress)).await?
     {
         return Ok(progress);
     }
     Ok(Vec::new())
 }
 
-fn operation_name(purpose: &Purpose) -> &'static str {
+fn operation_name(purpose: &TransactionKind) -> &'static str {
     match purpose {
-        Purpose::Redistribute(_) => "redistribute-vgroup",
-        Purpose::Balance => "balance-vgroup",
-        Purpose::Replica { .. } => "alter-db-replica",
-        Purpose::DropDnode { .. } => "drop-dnode",
-        Purpose::Split(_) => "split-vgroup",
-        Purpose::Backup(_) => "backup",
-        Purpose::Restore(_) => "restore",
+        TransactionKind::Redistribute(_) => "redistribute-vgroup",
+        TransactionKind::Balance => "balance-vgroup",
+        TransactionKind::Replica { .. } => "alter-db-replica",
+        TransactionKind::DropDnode { .. } => "drop-dnode",
+        TransactionKind::Split(_) => "split-vgroup",
+        TransactionKind::Backup(_) => "backup",
+        TransactionKind::Restore(_) => "restore",
     }
 }
 
 fn database_name(context: &CatalogContext, own: &Transaction) -> Option<String> {
     let id = match &own.purpose {
-        Purpose::Replica { database, .. } => *database,
-        Purpose::Redistribute(vgroup) | Purpose::Split(Split { vgroup, .. }) => {
+        TransactionKind::Replica { database, .. } => *database,
+        TransactionKind::Redistribute(vgroup) | TransactionKind::Split(Split { vgroup, .. }) => {
             context.catalog.vgroups.get(vgroup)?.database
         }
-        Purpose::Backup(backup) if backup.databases.len() == 1 => backup.databases[0],
-        Purpose::Restore(restore) => return Some(restore.slice.database.name.clone()),
-        Purpose::Backup(_) | Purpose::Balance | Purpose::DropDnode { .. } => return None,
+        TransactionKind::Backup(backup) if backup.databases.len() == 1 => backup.databases[0],
+        TransactionKind::Restore(restore) => return Some(restore.slice.database.name.clone()),
+        TransactionKind::Backup(_) | TransactionKind::Balance | TransactionKind::DropDnode { .. } => return None,
     };
     context.catalog.database_by_id(id).map(|of| of.name.clone())
 }
 
 fn describe_transaction(own: &Transaction, stages: &[String]) -> String {
     let mut parts = match &own.purpose {
-        Purpose::DropDnode { dnode, force, .. } => {
+        TransactionKind::DropDnode { dnode, force, .. } => {
             vec![format!("dnode {}{}", dnode.0, if *force { ", by force" } else { "" })]
         }
-        Purpose::Backup(backup) => vec![format!("backup {}", backup.id)],
-        Purpose::Restore(restore) => vec![format!("from backup {}", restore.point.backup)],
+        TransactionKind::Backup(backup) => vec![format!("backup {}", backup.id)],
+        TransactionKind::Restore(restore) => vec![format!("from backup {}", restore.point.backup)],
         _ => Vec::new(),
     };
     parts.extend_from_slice(stages);

@@ -1,7 +1,7 @@
 //! SHOW ARCHIVED DDL and SHOW BACKUP SCHEDULES.
 
 use datafusion::arrow::array::RecordBatch;
-use model::backup::Order;
+use model::backup::BackupCommand;
 use model::ddl_log::{ArchivedDdl, DdlFilter};
 use model::plane::{Command, Reply};
 use model::schedule::Schedule;
@@ -11,7 +11,7 @@ use super::backups::{bigint_column, build_batch, text_column, timestamp_column};
 
 /// Returns the result of SHOW ARCHIVED DDL, which is read from the object stores.
 pub(crate) async fn show_archived_ddl(plane: &dyn DataPlane, filter: DdlFilter) -> Result<RecordBatch> {
-    match plane.admin(Command::Recovery(Order::ListDdl(filter))).await? {
+    match plane.admin(Command::Recovery(BackupCommand::ListDdl(filter))).await? {
         Reply::ArchivedDdl(rows) => ddl_batch(&rows),
         other => Err(Error::internal(format!("unexpected reply to SHOW ARCHIVED DDL: {other:?}"))),
     }

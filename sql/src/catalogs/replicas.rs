@@ -20,7 +20,7 @@ pub(super) fn add_link_rows(context: &CatalogContext, rows: &mut RowsBuilder) {
         for (database, inbound) in &own {
             let note = match inbound.stopped {
                 true => replica.note.clone().filter(|_| replica.stopped),
-                false => catalog.interruption(database.id),
+                false => catalog.divergence_reason(database.id),
             };
             let task = [("task", database.id.0.into()), ("db_name", (&database.name).into())];
             rows.add(inbound_link_cells(name, replica, inbound.stopped, note.as_ref()).into_iter().chain(task));

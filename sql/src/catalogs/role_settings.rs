@@ -1,7 +1,7 @@
 //! Exposes the default settings of users and databases in the catalogs where PostgreSQL has them, which psql's `\drds`
 //! reads.
 
-use model::presets::Values;
+use model::presets::SettingValues;
 
 use super::rows::{Cell, RowsBuilder};
 use super::{CatalogContext, names};
@@ -21,6 +21,6 @@ pub(super) fn user_config(context: &CatalogContext, name: &str) -> Cell {
     context.catalog.presets.users.get(name).map_or(Cell::Null, config_cell)
 }
 
-fn config_cell(values: &Values) -> Cell {
+fn config_cell(values: &SettingValues) -> Cell {
     Cell::Texts(values.iter().map(|(name, value)| format!("{name}={value}")).collect())
 }

@@ -92,7 +92,7 @@ impl DefinitionWriter {
             let _ = write!(text, " LEADER_ZONE {}", quote_literal(zone));
         }
         if let Some(own) = catalog.recovery.archives.get(&database.id) {
-            let _ = match catalog.remote_logs.get(&database.id) {
+            let _ = match catalog.remote_wals.get(&database.id) {
                 Some(linger_ms) => write!(text, " WAL_REMOTE {} LINGER {linger_ms}", quote_literal(&own.url)),
                 None => write!(text, " WAL_ARCHIVE {} ARCHIVE_INTERVAL {}", quote_literal(&own.url), own.interval_s),
             };

@@ -11,7 +11,7 @@ use datafusion::datasource::empty::EmptyTable;
 use datafusion::execution::{FunctionRegistry, SessionStateBuilder};
 use datafusion::prelude::{SessionConfig, SessionContext};
 use datafusion::sql::parser::Statement as DfStatement;
-use model::catalog::{CatalogChange, Database, Defined, Dnode, Mnode, Replica, User, Vgroup, View};
+use model::catalog::{CatalogChange, CatalogOutcome, Database, Dnode, Mnode, Replica, User, Vgroup, View};
 use model::options::DatabaseOptions;
 use model::plane::{Command, DnodeStatus, Reply, Status, VnodeStatus};
 use model::scan::{RowStream, ScanRequest, Series};
@@ -167,7 +167,7 @@ impl DataPlane for FixturePlane {
         Ok(self.0.clone())
     }
 
-    async fn define(&self, _: CatalogChange) -> Result<Defined> {
+    async fn change_catalog(&self, _: CatalogChange) -> Result<CatalogOutcome> {
         model::fail!(FeatureNotSupported, "tests define nothing")
     }
 

@@ -52,7 +52,7 @@ impl CopyRows {
     /// Adds a hint if an integer is written with a decimal point or an exponent, as spreadsheets do.
     pub(super) fn add_value_hint(&self, error: Error, slot: Slot, value: &str) -> Error {
         if error.state() == SqlState::InvalidTextRepresentation
-            && self.stage.data_type(&self.target, slot).is_some_and(DataType::is_whole)
+            && self.stage.data_type(&self.target, slot).is_some_and(DataType::is_integer)
             && value.trim().parse::<f64>().is_ok_and(f64::is_finite)
         {
             return error.with_hint(

@@ -543,7 +543,7 @@ mod tests {
             let max = min + 400 * 86_400_000;
             if let Some(grid) = windows.storage_windows(TimeRange { min, max }) {
                 for tick in days.into_iter().map(|day| min + day * 86_400_000) {
-                    let (start, last) = grid.around(tick);
+                    let (start, last) = grid.bounds_of(tick);
                     prop_assert_eq!(Some(start), windows.floor(tick));
                     prop_assert!(last == i64::MAX || Some(last + 1) == windows.next(start));
                 }

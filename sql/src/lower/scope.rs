@@ -244,7 +244,7 @@ impl Scope {
     }
 
     /// Checks a qualified column reference. Fails with 42702 if the table has two columns of that name, and as
-    /// [`check_open`](Self::check_visible) does if its columns are hidden.
+    /// [`check_visible`](Self::check_visible) does if its columns are hidden.
     pub(super) fn check_qualified(&self, table: &str, name: &str, at: &Expr) -> Result<()> {
         self.check_visible(table).map_err(|error| super::expressions::at_expr(error, at))?;
         let twins =

@@ -228,7 +228,7 @@ async fn find_lookback_start(scan: &VgroupScanExec, until: i64) -> Result<i64> {
             statistics: true,
             last_cache: false,
         };
-        let times = request.places()[0];
+        let times = request.state_offsets()[0];
         let mut batches = scan.plane().scan(*vgroup, ScanRequest::Aggregate(request)).await.map_err(to_datafusion)?;
         while let Some(batch) = batches.try_next().await.map_err(to_datafusion)? {
             oldest = to_numbers::<Int64Type>(batch.column(times))?.iter().flatten().fold(oldest, i64::min);

@@ -64,7 +64,7 @@ impl Planner {
             }
             rows = Some(count);
         }
-        let near = planned.context.lookup_plane(self.plane.as_ref()).answered_near();
+        let near = planned.context.lookup_plane(self.plane.as_ref()).follower_read_dnodes();
         let leaders = if options.analyze { Some(self.read_sources(&near).await?) } else { None };
         let lines = if options.json {
             let tree = serde_json::json!([{ "Plan": plan_to_json(&plan, leaders.as_ref()) }]);

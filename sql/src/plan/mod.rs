@@ -274,7 +274,7 @@ impl Planner {
     /// During a vgroup split, and if a hash join may run out of memory, this waits for the first batch. The query can
     /// then be retried after a failure, because the client has not seen any rows yet.
     async fn start_query(&self, planned: &PlannedQuery, values: Vec<ScalarValue>) -> Result<(SchemaRef, RowStream)> {
-        let splitting = self.plane.catalog().parts().next().is_some();
+        let splitting = self.plane.catalog().pending_vgroups().next().is_some();
         let (state, plan) = self.build_physical(planned, values.clone(), true).await?;
         let schema = plan.schema();
         let joins = rules::spills::has_hash_join(&plan);

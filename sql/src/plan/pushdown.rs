@@ -23,7 +23,7 @@ use datafusion::physical_plan::filter::FilterExec;
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::{ExecutionPlan, replace_children_if_necessary};
-use model::aggregate::{Aggregate, AggregateRequest, Function, SeriesKey, Windows, is_exact};
+use model::aggregate::{Aggregate, AggregateRequest, Function, SeriesKey, Windows, supports_exact_filter};
 use model::scan::{ColumnFilter, Output, RowsRequest, ScanRequest};
 use model::{ColumnId, DataType, TimeRange, Value};
 
@@ -224,7 +224,7 @@ impl PartialAggregate<'_> {
             last_cache: session.pushdown.last_cache,
         };
         let request = requests_of(rows);
-        let places = ResponseLayout { series: request.series.len(), states: request.places() };
+        let places = ResponseLayout { series: request.series.len(), states: request.state_offsets() };
         let mut parts: Vec<StateColumn> = keys.iter().map(|key| places.key_column(*key)).collect();
         parts.extend(wanted.into_iter().flatten().map(|state| places.state_column(state)));
         if parts.len() != self.schema.fields().len() {
@@ -264,7 +264,8 @@ fn to_column_filter(scan: &VgroupScanExec, expr: &Arc<dyn PhysicalExpr>) -> Opti
     let Output::Column(id) = scan.output(column.index())? else { return None };
     let (_, ScanRequest::Rows(rows)) = scan.requests().first()? else { return None };
     let data_type = rows.relation.columns.iter().find(|column| column.id == id)?.data_type;
-    let value = to_storage_value(literal.value()).filter(|_| is_exact(data_type) && id != ColumnId::KEY)?;
+    let value =
+        to_storage_value(literal.value()).filter(|_| supports_exact_filter(data_type) && id != ColumnId::KEY)?;
     let (min, max) = inclusive_bounds(op, value)?;
     Some(ColumnFilter { column: id, min, max })
 }
@@ -407,7 +408,7 @@ impl RequestBuilder<'_> {
         let column = self.rows.relation.columns.iter().find(|column| column.id == id);
         let data_type = column.map_or(DataType::BigInt, |column| column.data_type);
         let floats = data_type.is_float();
-        let takes = |function: Function| function.takes(data_type);
+        let takes = |function: Function| function.supports(data_type);
         Some(match name {
             "count" if args.len() == 1 => vec![StateSource::Unchanged(self.add_aggregate(Function::Count, id), 0)],
             "min" if takes(Function::Min) => vec![StateSource::Unchanged(self.add_aggregate(Function::Min, id), 0)],

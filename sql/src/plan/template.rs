@@ -285,7 +285,7 @@ impl Planner {
         context: &PlanContext,
     ) -> Result<Option<(SchemaRef, RowStream)>> {
         // During a vgroup split a query may need to restart, which only `Planner::execute` supports.
-        let splitting = context.catalog.parts().next().is_some();
+        let splitting = context.catalog.pending_vgroups().next().is_some();
         if splitting || !template.is_valid_for(context) {
             return Ok(None);
         }

@@ -312,7 +312,7 @@ async fn catalogs_do_not_wait_for_vgroups_without_a_leader() {
     for (name, table) in [("of_all", "meters"), ("of_one", "d1")] {
         let query = format!("SELECT ts FROM {table}");
         let create = CatalogChange::CreateView { database, name: name.to_owned(), query, or_replace: false };
-        plane.define(create).await.expect("created");
+        plane.change_catalog(create).await.expect("created");
     }
     let f = Fixture::with_plane(Arc::clone(&plane), "d");
     let listed = "SELECT table_name FROM information_schema.columns WHERE table_name LIKE 'of%' ORDER BY 1";

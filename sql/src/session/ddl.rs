@@ -7,11 +7,11 @@ mod rename;
 mod tags;
 mod views;
 
-use model::catalog::{CatalogChange, Database, Defined, RelationChange};
+use model::catalog::{CatalogChange, CatalogOutcome, Database, RelationChange};
 use model::options::DatabaseOptions;
 use model::schema::{ChildTable, Column, Relation, RelationKind, Table};
 use model::write::{Change, NewTable, TableRef, WriteBatch};
-use model::{DataType, Precision, Result, SqlState, error, fail, level};
+use model::{DataType, Precision, Result, SqlState, error, fail, feature_level};
 
 use super::resolve::{self, ResolvedObject, TableOrView};
 use super::{Notice, Session};
@@ -32,12 +32,12 @@ impl Session {
         self.check_remote_wal(given, &options, None).await?;
         self.check_archive(given, self.plane().catalog().archival.cluster.is_some()).await?;
         let change = CatalogChange::CreateDatabase { name: name.to_owned(), options, if_not_exists };
-        let defined = self.engine.plane.define(change).await?;
-        if let Defined::NotReady(reason) = &defined {
+        let defined = self.engine.plane.change_catalog(change).await?;
+        if let CatalogOutcome::NotReady(reason) = &defined {
             let message = format!("database \"{name}\" was created, but is not ready yet: {reason}");
             self.notices.push(Notice { severity: "WARNING", code: "01000", message });
         }
-        if defined == Defined::Existed {
+        if defined == CatalogOutcome::Existed {
             self.notice("42P04", format!("database \"{name}\" already exists, skipping"));
         } else {
             self.set_leader_zone(name, given).await?;
@@ -73,7 +73,7 @@ impl Session {
         self.check_remote_wal(given, &options, Some(database.id)).await?;
         self.check_archive(given, self.plane().catalog().recovery.archives.contains_key(&database.id)).await?;
         if !super::admin::remote_wal::sets_only_remote_wal(given) {
-            self.engine.plane.define(CatalogChange::AlterDatabase { database: database.id, options }).await?;
+            self.engine.plane.change_catalog(CatalogChange::AlterDatabase { database: database.id, options }).await?;
         }
         self.set_leader_zone(name, given).await?;
         self.set_archive(name, given).await?;
@@ -93,7 +93,7 @@ impl Session {
     async fn set_leader_zone(&self, name: &str, given: &[DatabaseOption]) -> Result<()> {
         let Some(zone) = leader_zone(given).cloned() else { return Ok(()) };
         let database = resolve::database(self.plane(), name).await?.id;
-        self.engine.plane.define(CatalogChange::LeaderZone { database, zone }).await.map(drop)
+        self.engine.plane.change_catalog(CatalogChange::LeaderZone { database, zone }).await.map(drop)
     }
 
     fn apply_options(&mut self, options: &mut DatabaseOptions, given: &[DatabaseOption]) {
@@ -119,16 +119,16 @@ impl Session {
             }
             Err(error) => return Err(error),
         };
-        self.engine.plane.define(CatalogChange::DropDatabase { database: database.id }).await?;
+        self.engine.plane.change_catalog(CatalogChange::DropDatabase { database: database.id }).await?;
         Ok(done)
     }
 
     /// Replaces column types that were added in a later release with the types that earlier releases used for them. The
     /// newer types are kept only in a plain table, and only if the cluster's feature level supports them.
     fn downgrade_types<'a>(&self, kind: RelationKind, columns: impl IntoIterator<Item = &'a mut Column>) {
-        let all = kind == RelationKind::Plain && self.plane().catalog().level >= level::TEXTS;
+        let all = kind == RelationKind::Plain && self.plane().catalog().level >= feature_level::TEXTS;
         for column in columns.into_iter().filter(|_| !all) {
-            column.data_type = column.data_type.as_before();
+            column.data_type = column.data_type.fallback_type();
         }
     }
 
@@ -173,9 +173,9 @@ impl Session {
             comment: create.comment,
             if_not_exists: create.if_not_exists,
         };
-        let defined = self.engine.plane.define(change).await?;
+        let defined = self.engine.plane.change_catalog(change).await?;
         match defined {
-            Defined::Relation(suid) if kind != RelationKind::Super => {
+            CatalogOutcome::Relation(suid) if kind != RelationKind::Super => {
                 let tables = vec![NewTable { name, tags: Vec::new() }];
                 let change = Change::CreateTables { suid, tables, if_not_exists: false };
                 let batch = WriteBatch { database: database.id, changes: vec![change] };
@@ -183,14 +183,14 @@ impl Session {
                 if let Err(error) = written {
                     // A child table has taken the name in the meantime. Do not leave the relation behind without its
                     // series.
-                    self.engine.plane.define(CatalogChange::DropRelation { suid }).await?;
+                    self.engine.plane.change_catalog(CatalogChange::DropRelation { suid }).await?;
                     return Err(error);
                 }
             }
-            Defined::Existed => self.notice("42P07", format!("relation \"{name}\" already exists, skipping")),
+            CatalogOutcome::Existed => self.notice("42P07", format!("relation \"{name}\" already exists, skipping")),
             _ => {}
         }
-        if let Defined::Relation(suid) = defined {
+        if let CatalogOutcome::Relation(suid) = defined {
             for expiry in create.expiries {
                 self.set_lifetime(&database, suid, kind, expiry).await?;
             }
@@ -374,7 +374,7 @@ impl Session {
         }
         let Some(change) = self.relation_change(&relation, change)? else { return Ok(()) };
         let change = CatalogChange::AlterRelation { suid: relation.suid, version: relation.version, change };
-        self.engine.plane.define(change).await?;
+        self.engine.plane.change_catalog(change).await?;
         Ok(())
     }
 
@@ -427,16 +427,16 @@ impl Session {
                     .column(&changed.name)
                     .ok_or_else(|| undefined_column(relation, "column", &changed.name))?;
                 changed.id = before.id;
-                if before.data_type == before.data_type.as_before() {
-                    changed.data_type = changed.data_type.as_before();
+                if before.data_type == before.data_type.fallback_type() {
+                    changed.data_type = changed.data_type.fallback_type();
                 }
-                changed.compression = changed.compression.over(&before.compression);
+                changed.compression = changed.compression.with_defaults(&before.compression);
                 RelationChange::ModifyColumn(changed)
             }
             AlterTable::ModifyCompression(name, compression) => {
                 let mut changed =
                     relation.column(&name).cloned().ok_or_else(|| undefined_column(relation, "column", &name))?;
-                changed.compression = compression.over(&changed.compression);
+                changed.compression = compression.with_defaults(&changed.compression);
                 changed.compression.check(&name, changed.data_type)?;
                 RelationChange::ModifyColumn(changed)
             }
@@ -498,7 +498,7 @@ impl Session {
                     self.engine.plane.write(batch).await?.total()?;
                 }
                 TableOrView::Table(Table::Relation(relation)) => {
-                    self.engine.plane.define(CatalogChange::DropRelation { suid: relation.suid }).await?;
+                    self.engine.plane.change_catalog(CatalogChange::DropRelation { suid: relation.suid }).await?;
                 }
                 TableOrView::View(_) => {}
             }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use datafusion::arrow::datatypes::{DataType, Field, Schema};
 use datafusion::common::ScalarValue;
-use model::backup::Order;
+use model::backup::BackupCommand;
 use model::catalog::CatalogChange;
 use model::{Result, error, fail};
 use sqlparser::ast;
@@ -344,11 +344,11 @@ impl Session {
             }
             Statement::CreateDnode { endpoint } => {
                 let support_vnodes = SUPPORT_VNODES;
-                self.engine.plane.define(CatalogChange::CreateDnode { endpoint, support_vnodes }).await?;
+                self.engine.plane.change_catalog(CatalogChange::CreateDnode { endpoint, support_vnodes }).await?;
                 Ok("CREATE DNODE".to_owned())
             }
             Statement::CreateMnode { dnode } => {
-                self.engine.plane.define(CatalogChange::CreateMnode { dnode: model::DnodeId(dnode) }).await?;
+                self.engine.plane.change_catalog(CatalogChange::CreateMnode { dnode: model::DnodeId(dnode) }).await?;
                 Ok("CREATE MNODE".to_owned())
             }
             Statement::DropView { view, if_exists } => self.drop_view(&view, if_exists).await,
@@ -366,7 +366,9 @@ impl Session {
             Statement::BackupSchedule(statement) => self.define_schedule(*statement).await,
             Statement::Restore(order, time) => self.restore_databases(*order, time).await,
             Statement::ArchiveCluster(options) => self.archive_cluster(&options).await,
-            Statement::Promote { force } => self.send_backup_command(Order::Promote { force }, "PROMOTE STANDBY").await,
+            Statement::Promote { force } => {
+                self.send_backup_command(BackupCommand::Promote { force }, "PROMOTE STANDBY").await
+            }
             Statement::Replica(order) => self.manage_replication(*order).await,
             Statement::KillCompact(id) => self.kill_compact(id).await,
             Statement::Cluster(statement) => self.change_cluster(&statement).await,

@@ -22,7 +22,7 @@ impl Session {
         // A transaction's buffered writes were computed from the newest rows, so they must be overlaid on those.
         if let Some(staleness) = self.settings.snapshot().max_staleness().filter(|_| !self.transaction.is_dirty()) {
             Arc::make_mut(&mut context).follower_read =
-                self.engine.plane.near(staleness).map(|plane| FollowerRead { staleness, plane });
+                self.engine.plane.with_follower_reads(staleness).map(|plane| FollowerRead { staleness, plane });
         }
         context
     }

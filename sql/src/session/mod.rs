@@ -152,7 +152,7 @@ impl Engine {
     pub async fn open_session(self: &Arc<Self>, login: Login) -> Result<Session> {
         let known = self.plane.catalog().users.get(&login.user).map(|user| (user.created_ms, user.superuser));
         let (role_created_ms, superuser) = known.ok_or_else(|| role::dropped_user_error(&login.user))?;
-        let leaderless = self.plane.leaderless();
+        let leaderless = self.plane.no_leader_error();
         let database = match &leaderless {
             None => self.database_at_login(&login).await?,
             Some(error) if superuser => self.cached_login_database(&login).ok_or_else(|| error.clone())?,

@@ -1,7 +1,7 @@
 //! Looks up the session's user in the catalog and checks the user's privileges.
 
 use model::catalog::User;
-use model::presets::Owner;
+use model::presets::PresetOwner;
 use model::{Catalog, Result, error, fail};
 
 use super::Session;
@@ -41,12 +41,12 @@ impl Session {
                 "to manage backups"
             }
             Statement::CreateDatabase { .. } if !user.createdb => "to create database",
-            Statement::Preset { owner: Some(Owner::User(name)), .. } if *name != self.login.user => {
+            Statement::Preset { owner: Some(PresetOwner::User(name)), .. } if *name != self.login.user => {
                 "to change this user"
             }
             Statement::AlterDatabase { .. }
             | Statement::RenameDatabase(..)
-            | Statement::Preset { owner: Some(Owner::Database(_)), .. }
+            | Statement::Preset { owner: Some(PresetOwner::Database(_)), .. }
             | Statement::DropDatabase { .. } => "to change or drop a database",
             // The owner of the target connection is checked later, once it is known.
             Statement::Cluster(ClusterStatement::Kill(_)) => return Ok(()),

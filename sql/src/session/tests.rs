@@ -1,6 +1,6 @@
 //! Session tests on an in-memory data plane, for states that a dnode of this version cannot produce.
 
-use model::{DataPlane, DataType, Precision, fail, level};
+use model::{DataPlane, DataType, Precision, fail, feature_level};
 
 use super::{Engine, Login};
 use crate::memory::PlannerSettings;
@@ -10,7 +10,9 @@ use crate::testing::FakePlane;
 #[tokio::test]
 async fn old_feature_level_downgrades_column_types() {
     let before = [DataType::Varchar(5), DataType::Json];
-    for (level, types) in [(level::TEXTS - 1, before), (level::TEXTS, [DataType::Char(5), DataType::Jsonb])] {
+    for (level, types) in
+        [(feature_level::TEXTS - 1, before), (feature_level::TEXTS, [DataType::Char(5), DataType::Jsonb])]
+    {
         let plane = FakePlane::with_database("house", Precision::Milli, 1);
         plane.update_catalog(|catalog| {
             catalog.level = level;

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::sync::LazyLock;
 
-use model::quick::QuickMap;
+use model::fast_hash::FastMap;
 
 use super::check::{Check, INT_MAX};
 
@@ -180,7 +180,7 @@ settings! {
 
 /// Looks up a setting by its case-insensitive name. Uses a map, because every statement looks up several.
 pub(super) fn find(name: &str) -> Option<&'static Setting> {
-    static BY_NAME: LazyLock<QuickMap<String, &'static Setting>> =
+    static BY_NAME: LazyLock<FastMap<String, &'static Setting>> =
         LazyLock::new(|| SETTINGS.iter().map(|setting| (setting.name.to_ascii_lowercase(), setting)).collect());
     BY_NAME.get(&*lowercase(name)).copied()
 }

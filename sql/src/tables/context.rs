@@ -23,7 +23,7 @@ use syntax::pgvalue::{DateOrder, IntervalStyle, TimeZone, ValueSettings};
 pub struct FollowerRead {
     /// The value of `max_staleness`.
     pub staleness: Duration,
-    /// The data plane that [`DataPlane::near`] returned for this staleness.
+    /// The data plane that [`DataPlane::with_follower_reads`] returned for this staleness.
     pub plane: Arc<dyn DataPlane>,
 }
 

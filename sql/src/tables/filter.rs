@@ -15,7 +15,7 @@ use datafusion::common::ScalarValue;
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::logical_expr::expr::InList;
 use datafusion::logical_expr::{Between, BinaryExpr, Expr, Operator};
-use model::aggregate::is_exact;
+use model::aggregate::supports_exact_filter;
 use model::scan::ColumnFilter;
 use model::schema::{Column, Relation, RelationKind};
 use model::{ColumnId, DataType, Precision, TimeRange, Value};
@@ -295,7 +295,7 @@ fn text_of(value: &ScalarValue) -> Option<String> {
 fn exact_bounds(filter: &Expr, relation: &Relation, precision: Precision) -> Option<ColumnFilter> {
     let exact = |name: &str| {
         let column = relation.column(name)?;
-        let counts = is_exact(column.data_type) || column.data_type == DataType::Timestamp;
+        let counts = supports_exact_filter(column.data_type) || column.data_type == DataType::Timestamp;
         (counts && column.id != ColumnId::KEY).then_some(column)
     };
     if let Expr::IsNotNull(operand) = filter {

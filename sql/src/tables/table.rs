@@ -433,8 +433,8 @@ impl RelationTable {
         if !self.relation.is_time_series() {
             return TimeRange::ALL;
         }
-        let now_ms = now_us.div_euclid(1000) - self.plane.ahead_ms();
-        TimeRange { min: self.catalog.keep_floor(&self.database, self.relation.suid, now_ms), max: i64::MAX }
+        let now_ms = now_us.div_euclid(1000) - self.plane.clock_lead_ms();
+        TimeRange { min: self.catalog.retention_cutoff(&self.database, self.relation.suid, now_ms), max: i64::MAX }
     }
 
     fn collect_restrictions(&self, filters: &[Expr], now_us: i64) -> ScanRestrictions {

@@ -30,7 +30,7 @@ pub(super) fn aggregate_groups(inner: &FakeState, vgroup: VgroupId, request: &Ag
         let ScalarValue::Int64(Some(key)) = tick else { panic!("a key is never NULL") };
         let mut of: Vec<ScalarValue> = (0..request.series.len()).map(|at| cell(1 + at, row)).collect();
         if let Some(windows) = &request.windows {
-            let start = ScalarValue::Int64(Some(windows.around(key).0));
+            let start = ScalarValue::Int64(Some(windows.bounds_of(key).0));
             of.push(start.cast_to(&DataType::Timestamp.arrow(rows.precision)).expect("ticks"));
         }
         let cells = (0..request.aggregates.len()).map(|at| cell(1 + request.series.len() + at, row)).collect();

@@ -1,7 +1,7 @@
 //! The identifiers that SHOW CONNECTIONS and SHOW QUERIES print and that KILL CONNECTION and KILL QUERY accept. This
 //! module also decides which users may kill a session or see its query text.
 
-use model::connection::{Connection, Stop};
+use model::connection::{CancelScope, Connection};
 use model::{Catalog, DnodeId, Result, error, fail};
 
 /// The target of a KILL statement: a session on a dnode, or one statement of that session.
@@ -12,7 +12,7 @@ pub struct Target {
     /// The session's backend process ID on that dnode.
     pub backend: i32,
     /// Whether to end the whole session or one statement.
-    pub what: Stop,
+    pub what: CancelScope,
 }
 
 impl Target {
@@ -24,7 +24,7 @@ impl Target {
     pub fn from_connection_id(id: i64) -> Result<Self> {
         match (u32::try_from(id >> 32), id as i32) {
             (Ok(dnode), backend) if dnode > 0 && backend > 0 => {
-                Ok(Self { dnode: DnodeId(dnode), backend, what: Stop::Session })
+                Ok(Self { dnode: DnodeId(dnode), backend, what: CancelScope::Session })
             }
             _ => Err(error!(InvalidParameterValue, "invalid connection ID {id}")
                 .with_hint("Use a conn_id from SHOW CONNECTIONS")),
@@ -42,7 +42,7 @@ impl Target {
         if let (Some(dnode), Some(backend), Some(statement), None) = parts
             && let (Ok(dnode), Ok(backend)) = (u32::try_from(dnode), i32::try_from(backend))
         {
-            return Ok(Self { dnode: DnodeId(dnode), backend, what: Stop::Statement(statement) });
+            return Ok(Self { dnode: DnodeId(dnode), backend, what: CancelScope::Statement(statement) });
         }
         Err(error!(InvalidParameterValue, "invalid query ID '{id}'").with_hint("Use a kill_id from SHOW QUERIES"))
     }
@@ -75,11 +75,11 @@ fn controls_sessions(catalog: &Catalog, user: &str, other: &str) -> bool {
 /// # Errors
 ///
 /// 42501 if the user lacks the privilege.
-pub fn check_privilege(catalog: &Catalog, user: &str, other: &str, what: Stop) -> Result<()> {
+pub fn check_privilege(catalog: &Catalog, user: &str, other: &str, what: CancelScope) -> Result<()> {
     if controls_sessions(catalog, user, other) {
         return Ok(());
     }
-    let (what, ended) = if what == Stop::Session { ("process", "terminated") } else { ("query", "canceled") };
+    let (what, ended) = if what == CancelScope::Session { ("process", "terminated") } else { ("query", "canceled") };
     fail!(InsufficientPrivilege, "must be a member of the role whose {what} is being {ended}")
 }
 
@@ -91,8 +91,8 @@ mod tests {
     fn displayed_ids_round_trip() {
         let of = Connection { dnode: DnodeId(3), backend: i32::MAX, statement: 17, ..Connection::default() };
         let target = |what| Target { dnode: of.dnode, backend: of.backend, what };
-        assert_eq!(Target::from_connection_id(connection_id(&of)), Ok(target(Stop::Session)));
-        assert_eq!(Target::from_query_id(&query_id(&of)), Ok(target(Stop::Statement(17))));
+        assert_eq!(Target::from_connection_id(connection_id(&of)), Ok(target(CancelScope::Session)));
+        assert_eq!(Target::from_query_id(&query_id(&of)), Ok(target(CancelScope::Statement(17))));
         for wrong in [0, 7, -1, 1 << 32, i64::MIN] {
             assert!(Target::from_connection_id(wrong).is_err(), "{wrong}");
         }

@@ -8,7 +8,7 @@ mod insert;
 mod options;
 mod recovery;
 
-use model::connection::Stop;
+use model::connection::CancelScope;
 use model::schema::Column;
 use sqlparser::ast;
 
@@ -298,7 +298,7 @@ pub enum Statement {
     /// ALTER USER or ALTER DATABASE with SET or RESET, which changes a setting's default for new sessions.
     Preset {
         /// The user or database whose sessions are affected, or `None` for CURRENT_USER.
-        owner: Option<model::presets::Owner>,
+        owner: Option<model::presets::PresetOwner>,
         /// The setting's name in lower case, or `None` for ALL.
         name: Option<String>,
         /// The new values, or `None` to reset the setting.
@@ -342,7 +342,7 @@ pub enum Statement {
     BackupSchedule(Box<BackupSchedule>),
     /// RESTORE of a table, a database or the cluster. The second field is the time given with TO TIMESTAMP, which the
     /// session parses.
-    Restore(Box<model::backup::RestoreOrder>, Option<TimeBound>),
+    Restore(Box<model::backup::RestoreCommand>, Option<TimeBound>),
     /// ALTER CLUSTER with WAL_ARCHIVE and ARCHIVE_INTERVAL.
     ArchiveCluster(Vec<DatabaseOption>),
     /// PROMOTE STANDBY.
@@ -351,7 +351,7 @@ pub enum Statement {
         force: bool,
     },
     /// CREATE, ALTER and DROP REPLICA, DROP SUBSCRIBER.
-    Replica(Box<model::replication::Order>),
+    Replica(Box<model::replication::ReplicationCommand>),
     /// `SUBSCRIBE $1`, which carries a replication request from another cluster.
     Subscribe,
     /// VERIFY REPLICA.
@@ -416,7 +416,7 @@ impl ClusterStatement {
             Self::BalanceLeaders { .. } => "BALANCE VGROUP LEADER",
             Self::Restore { .. } => "RESTORE VGROUP",
             Self::KillTransaction(_) => "KILL TRANSACTION",
-            Self::Kill(Target { what: Stop::Session, .. }) => "KILL CONNECTION",
+            Self::Kill(Target { what: CancelScope::Session, .. }) => "KILL CONNECTION",
             Self::Kill(_) => "KILL QUERY",
         }
     }

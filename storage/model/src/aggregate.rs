@@ -93,15 +93,15 @@ pub enum Function {
 
 /// Returns whether a vgroup can evaluate conditions on values of this type exactly.
 #[must_use]
-pub const fn is_exact(data_type: DataType) -> bool {
-    Function::Sum.takes(data_type)
+pub const fn supports_exact_filter(data_type: DataType) -> bool {
+    Function::Sum.supports(data_type)
 }
 
 impl Function {
     /// Returns whether the function can aggregate values of this type.
     #[must_use]
-    pub const fn takes(self, data_type: DataType) -> bool {
-        let number = data_type.is_whole() || data_type.is_float();
+    pub const fn supports(self, data_type: DataType) -> bool {
+        let number = data_type.is_integer() || data_type.is_float();
         match self {
             Self::Sum => number,
             Self::Min | Self::Max => number || matches!(data_type, DataType::Timestamp | DataType::Date),
@@ -114,7 +114,7 @@ impl Windows {
     /// Returns the first and the last tick of the window that contains `key`. A key before the first window counts as
     /// part of that window.
     #[must_use]
-    pub fn around(&self, key: i64) -> (i64, i64) {
+    pub fn bounds_of(&self, key: i64) -> (i64, i64) {
         match self {
             Self::Fixed { step, offset } => {
                 let start = key.saturating_sub(*offset).div_euclid(*step).saturating_mul(*step).saturating_add(*offset);
@@ -170,7 +170,7 @@ impl AggregateRequest {
                 fields.push(Field::new(format!("{name}{at}"), arrow, nullable));
             };
             let data_type = self.data_type(*aggregate);
-            assert!(aggregate.function.takes(data_type), "{aggregate:?} does not support type {data_type:?}");
+            assert!(aggregate.function.supports(data_type), "{aggregate:?} does not support type {data_type:?}");
             match aggregate.function {
                 Function::Rows | Function::Count => state("count", Arrow::Int64, false),
                 Function::Sum if data_type.is_float() => {
@@ -194,7 +194,7 @@ impl AggregateRequest {
     ///
     /// In the same cases as [`AggregateRequest::schema`].
     #[must_use]
-    pub fn places(&self) -> Vec<usize> {
+    pub fn state_offsets(&self) -> Vec<usize> {
         let mut next = self.series.len() + usize::from(self.windows.is_some());
         let place = |one: &Aggregate| {
             let place = next;

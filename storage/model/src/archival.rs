@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::id::{DatabaseId, DnodeId};
 use crate::recovery::RecoveryChange;
 
-/// The catalog state that all WAL archives share. Requires [`crate::level::FINAL_CUTS`].
+/// The catalog state that all WAL archives share. Requires [`crate::feature_level::FINAL_SEGMENTS`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Archival {
     /// The setting of ALTER CLUSTER WAL_ARCHIVE.
@@ -68,7 +68,7 @@ pub enum ArchivalChange {
     /// Registers the id that a process stores as the author of the archive segments that it writes at shutdown.
     RegisterStopAuthor(DnodeId, u64),
     /// Makes a standby follow the cluster that has taken over the remote WAL of its primary.
-    FollowHeir(u64),
+    FollowSuccessor(u64),
 }
 
 impl From<ArchivalChange> for RecoveryChange {

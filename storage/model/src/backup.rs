@@ -11,7 +11,7 @@ use crate::schedule::ScheduleChange;
 
 /// A command about backups, restores, WAL archives or a standby. An empty URL stands for the server's `backup_dir`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Order {
+pub enum BackupCommand {
     /// BACKUP.
     BackUp {
         /// The databases to back up. Empty means the whole cluster.
@@ -24,7 +24,7 @@ pub enum Order {
     /// SHOW BACKUPS for the object store at this URL.
     List(String),
     /// RESTORE DATABASE, RESTORE CLUSTER, RESTORE TABLE.
-    Restore(RestoreOrder),
+    Restore(RestoreCommand),
     /// SHOW ARCHIVED DDL.
     ListDdl(DdlFilter),
     /// ALTER DATABASE … RENAME TO. The rename must also be recorded in the database's object store.
@@ -82,7 +82,7 @@ pub struct BackupOptions {
 
 /// The arguments of a RESTORE statement.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct RestoreOrder {
+pub struct RestoreCommand {
     /// The source and the options of the restore.
     pub options: RestoreOptions,
     /// The database to restore, and its new name. `None` restores all databases under their own names.
@@ -177,7 +177,7 @@ pub struct BackupStatus {
 
 /// The progress of one dnode in a backup or a restore.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Progress {
+pub struct BackupProgress {
     /// The transaction of the backup or restore.
     pub transaction: u64,
     /// The total bytes that the dnode has to transfer.

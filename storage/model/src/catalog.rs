@@ -9,9 +9,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::archival::Archival;
-use crate::ddl_log::PendingErasure;
+use crate::ddl_log::PendingDestructiveDdl;
 use crate::id::{ColumnId, DatabaseId, DnodeId, Suid, VgroupId};
-use crate::moves::Work;
+use crate::moves::ClusterOperations;
 use crate::options::DatabaseOptions;
 use crate::presets::{PresetChange, Presets};
 use crate::recovery::{Recovery, RecoveryChange};
@@ -48,9 +48,9 @@ pub struct Catalog {
     /// The next value of each SERIAL column that has been used.
     pub serials: BTreeMap<(Suid, ColumnId), i64>,
     /// The cluster operations in progress, and the records of dropped dnodes.
-    pub work: Work,
-    /// The feature level that all dnodes support, see [`crate::level`]. New fields must be added after this one; see
-    /// the catalog file in `cluster`.
+    pub work: ClusterOperations,
+    /// The feature level that all dnodes support, see [`crate::feature_level`]. New fields must be added after this
+    /// one; see the catalog file in `cluster`.
     pub level: u32,
     /// The state of WAL archives and backups, and the cluster that a standby follows.
     pub recovery: Recovery,
@@ -59,7 +59,7 @@ pub struct Catalog {
     /// The replication links from and to other clusters.
     pub replication: Replication,
     /// The databases with a remote WAL, whose writes wait for the upload, each with its LINGER in milliseconds.
-    pub remote_logs: BTreeMap<DatabaseId, u32>,
+    pub remote_wals: BTreeMap<DatabaseId, u32>,
     /// The state that all WAL archives share.
     pub archival: Archival,
     /// The object stores that the cluster has written to.
@@ -73,7 +73,7 @@ pub struct Catalog {
     /// Backup schedules, by name.
     pub backup_schedules: BTreeMap<String, Schedule>,
     /// The child table drops and truncations that may not be in a database's WAL archive yet.
-    pub erasures: BTreeMap<DatabaseId, Vec<Arc<PendingErasure>>>,
+    pub erasures: BTreeMap<DatabaseId, Vec<Arc<PendingDestructiveDdl>>>,
 }
 
 /// The ids to assign to the next objects that are created.
@@ -165,7 +165,7 @@ impl Replica {
 
     /// The amount added to [`Replica::id`] in a forced quorum recovery, after the group has lost its other replicas
     /// permanently. The replica keeps its rows, but its former peers no longer recognize it.
-    pub const LIFE: u64 = 1 << 41;
+    pub const RECOVERY_STEP: u64 = 1 << 41;
 
     /// Returns whether the replica is a witness, which votes but holds no rows.
     #[must_use]
@@ -175,10 +175,10 @@ impl Replica {
 }
 
 /// Returns whether `replica` is the id that the replica `before` got in a later forced quorum recovery. See
-/// [`Replica::LIFE`].
+/// [`Replica::RECOVERY_STEP`].
 #[must_use]
-pub const fn outlives(replica: u64, before: u64) -> bool {
-    replica > before && replica % Replica::LIFE == before % Replica::LIFE
+pub const fn is_recovered_from(replica: u64, before: u64) -> bool {
+    replica > before && replica % Replica::RECOVERY_STEP == before % Replica::RECOVERY_STEP
 }
 
 /// Returns whether the replica with this id is a witness, which votes but holds no rows.
@@ -190,8 +190,8 @@ pub const fn is_witness(replica: u64) -> bool {
 impl Vgroup {
     /// Returns the range of table name hashes that the vgroup owns.
     #[must_use]
-    pub const fn hashes(&self) -> crate::pair::Hashes {
-        crate::pair::Hashes { first: self.hash_begin, last: self.hash_end }
+    pub const fn hashes(&self) -> crate::pair::HashRange {
+        crate::pair::HashRange { first: self.hash_begin, last: self.hash_end }
     }
 
     /// Returns the replicas that hold rows, that is, all but witnesses.
@@ -562,7 +562,7 @@ pub enum RelationChange {
 
 /// The result of applying a [`CatalogChange`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Defined {
+pub enum CatalogOutcome {
     /// The change was applied.
     Done,
     /// Nothing changed, because the object already existed (IF NOT EXISTS).

@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::id::{ColumnId, DatabaseId, Sid, Suid, VgroupId};
-use crate::pair::Pair;
+use crate::pair::ReplicationOp;
 use crate::time::TimeRange;
 use crate::types::Value;
 use crate::write::{Effect, Keys, WriteColumn};
@@ -80,7 +80,7 @@ pub enum Operation {
         /// The relation of the tables.
         suid: Suid,
         /// The tables to create, each with its uid.
-        tables: Vec<Creation>,
+        tables: Vec<TableCreation>,
         /// Whether to skip tables that already exist.
         if_not_exists: bool,
     },
@@ -128,17 +128,17 @@ pub enum Operation {
         counted: u64,
     },
     /// Records how far a reader has read the log. All replicas retain the later entries for that reader.
-    Heard(Heard),
+    ReaderAck(ReaderAck),
     /// The last operation of an entry that was copied from another log. The entry is applied only if this source
     /// position is new.
-    Arrived(Arrived),
+    SourcePosition(SourcePosition),
     /// Applies changes from the partner cluster, or records the state of a replication link.
-    Pair(Pair),
+    Replication(ReplicationOp),
 }
 
 /// A consumer of a vgroup's log, or a source of entries that are copied into it from another log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Reader {
+pub enum LogConsumer {
     /// A WAL archive, identified by its number in the catalog.
     Archive(u64),
     /// A standby, which copies every entry of the log that it follows.
@@ -151,25 +151,25 @@ pub enum Reader {
 
 /// A reader's acknowledgement of the log up to an index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Heard {
+pub struct ReaderAck {
     /// The reader that acknowledges.
-    pub reader: Reader,
-    /// The index of the last entry that the reader has, or [`Heard::ALL`].
+    pub reader: LogConsumer,
+    /// The index of the last entry that the reader has, or [`ReaderAck::ALL`].
     pub index: u64,
     /// A value that the reader stores with its position, such as the time up to which windows are closed.
     pub mark: i64,
 }
 
-impl Heard {
+impl ReaderAck {
     /// The index that unregisters a reader, which then needs no more entries.
     pub const ALL: u64 = u64::MAX;
 }
 
 /// The position of a copied entry in the log that it came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Arrived {
+pub struct SourcePosition {
     /// The reader that copied the entry.
-    pub source: Reader,
+    pub source: LogConsumer,
     /// The vgroup of the source log.
     pub vgroup: VgroupId,
     /// The index in the source log.
@@ -184,7 +184,7 @@ impl Operation {
     /// Returns whether the operation only records a position in a log.
     #[must_use]
     pub const fn is_bookmark(&self) -> bool {
-        matches!(self, Self::Heard(_) | Self::Arrived(_))
+        matches!(self, Self::ReaderAck(_) | Self::SourcePosition(_))
     }
 }
 
@@ -199,7 +199,7 @@ impl Entry {
 
 /// A table that is created when the entry is applied.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Creation {
+pub struct TableCreation {
     /// The table name.
     pub name: String,
     /// The table's cluster-wide unique id, assigned by the leader.
@@ -220,7 +220,7 @@ pub enum Target {
     },
     /// A table to create. If the relation has a table of this name by then, the rows go to that table. The variant is
     /// rare and every row may have its own target, so it is boxed to keep the enum small.
-    Create(Box<Creation>),
+    Create(Box<TableCreation>),
 }
 
 /// Rows of one relation, in columnar form.
@@ -242,7 +242,7 @@ pub struct Chunk {
 
 /// The result of applying an entry. It is deterministic, so every replica gets the same one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Applied {
+pub enum ApplyOutcome {
     /// The entry was applied.
     Done(Effect),
     /// The entry was invalid, and had no effect on any replica.

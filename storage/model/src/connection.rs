@@ -62,7 +62,7 @@ impl State {
 
 /// The target of a cancel request: a statement or the whole session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Stop {
+pub enum CancelScope {
     /// The statement that is currently running.
     Running,
     /// The statement with this number ([`Connection::statement`]), but no later one.
@@ -78,5 +78,5 @@ pub trait Connections: Send + Sync {
 
     /// Asks a session to cancel its statement or to terminate, without waiting. Returns false if there is no such
     /// session or statement.
-    fn stop(&self, backend: i32, what: Stop) -> bool;
+    fn stop(&self, backend: i32, what: CancelScope) -> bool;
 }

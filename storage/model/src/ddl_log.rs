@@ -1,13 +1,14 @@
 //! The log of archived DDL, in which an operator finds the point in time just before a mistake.
 //!
-//! Catalog changes are archived as [`crate::recovery::Edit`]s. DROP TABLE of a child table and TRUNCATE do not change
-//! the catalog, and a vgroup's log refers to their tables only by number, so they are recorded as [`Erasure`]s.
+//! Catalog changes are archived as [`crate::recovery::DdlEdit`]s. DROP TABLE of a child table and TRUNCATE do not
+//! change the catalog, and a vgroup's log refers to their tables only by number, so they are recorded as
+//! [`DestructiveDdl`]s.
 
 use serde::{Deserialize, Serialize};
 
 /// A statement that drops child tables or deletes all rows of tables.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Erasure {
+pub struct DestructiveDdl {
     /// The time in milliseconds since the epoch. The statement takes effect no earlier than this.
     pub time_ms: i64,
     /// The statement text, for display.
@@ -16,14 +17,14 @@ pub struct Erasure {
 
 /// A destructive statement that the catalog keeps until it is in an archive segment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PendingErasure {
+pub struct PendingDestructiveDdl {
     /// The timeline of the statement's database.
     pub timeline: u64,
     /// The number of the next archive segment when the statement was recorded. That segment may already have been in
     /// progress, but the one after it is certain to contain the statement.
     pub cut: u64,
     /// The statement and its time.
-    pub erasure: Erasure,
+    pub erasure: DestructiveDdl,
 }
 
 /// The clauses of SHOW ARCHIVED DDL.

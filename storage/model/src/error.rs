@@ -100,7 +100,7 @@ impl Error {
 
     /// Sets the table, column or constraint that the error is about.
     #[must_use]
-    pub fn about(mut self, subject: Subject) -> Self {
+    pub fn with_subject(mut self, subject: Subject) -> Self {
         self.0.subject = subject;
         self
     }

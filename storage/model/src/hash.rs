@@ -50,7 +50,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hash_is_the_one_of_the_library() {
+    fn hash_matches_murmur3_library() {
         let text = "Übergröße_of_a_name.with/all kinds of bytes €";
         for end in (0..=text.len()).filter(|end| text.is_char_boundary(*end)) {
             for start in (0..=end).filter(|start| text.is_char_boundary(*start)) {

@@ -17,7 +17,7 @@ use crate::recovery::{Backup, Restore};
 
 /// The cluster operations in progress, and the related state of dnodes: dropped, unreachable, new, and their zones.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Work {
+pub struct ClusterOperations {
     /// The replica moves in progress, at most one for each vgroup.
     pub moves: BTreeMap<VgroupId, Move>,
     /// The unfinished operations, by transaction id.
@@ -25,13 +25,13 @@ pub struct Work {
     /// The last transaction id that was assigned.
     pub last_transaction: u64,
     /// The dropped dnodes. They are kept forever, because a dropped dnode that returns must be rejected.
-    pub dropped: BTreeMap<DnodeId, Dropped>,
+    pub dropped: BTreeMap<DnodeId, DroppedDnode>,
     /// The dnodes that have joined and have not been included in a rebalance yet.
-    pub newcomers: BTreeSet<DnodeId>,
+    pub new_dnodes: BTreeSet<DnodeId>,
     /// The dnodes named in a DROP MNODE. They are not given an mnode automatically.
     pub without_mnode: BTreeSet<DnodeId>,
     /// The unreachable dnodes, each with the time of detection in milliseconds since the epoch.
-    pub silent: BTreeMap<DnodeId, i64>,
+    pub unreachable: BTreeMap<DnodeId, i64>,
     /// The alerts for the operator, oldest first. At most [`ALERTS_MAX`] are kept.
     pub alerts: Vec<Alert>,
     /// For each vgroup, the catalog index of its last RESTORE VGROUP … ACCEPT DATA LOSS. The statement applies to the
@@ -56,14 +56,14 @@ pub struct Move {
     pub target: Vec<Replica>,
     /// The replicas that were created for this move, whether or not they are still in `target`. Their dnodes keep them
     /// until the move is done.
-    pub made: Vec<Replica>,
+    pub created: Vec<Replica>,
 }
 
 /// A cluster operation that takes several steps, such as a rebalance or a backup. This is not an SQL transaction.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Transaction {
     /// The kind of operation.
-    pub purpose: Purpose,
+    pub purpose: TransactionKind,
     /// The start time, in milliseconds since the epoch.
     pub created_ms: i64,
     /// The number of moves that the transaction started with or has added since.
@@ -74,7 +74,7 @@ pub struct Transaction {
 
 /// The kind of operation that a [`Transaction`] performs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Purpose {
+pub enum TransactionKind {
     /// REDISTRIBUTE VGROUP.
     Redistribute(VgroupId),
     /// BALANCE VGROUP, or a rebalance after a dnode has joined or left.
@@ -117,7 +117,7 @@ pub struct Split {
 
 /// A dnode that was dropped.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Dropped {
+pub struct DroppedDnode {
     /// The `host:port` that the dnode had.
     pub endpoint: String,
     /// The UUID of the dnode's data directory, or 0 for the dnode that created the cluster.
@@ -139,12 +139,12 @@ pub struct Alert {
     pub message: String,
 }
 
-impl Work {
+impl ClusterOperations {
     /// Returns the id of the transaction that is dropping the dnode, if there is one.
     #[must_use]
-    pub fn draining(&self, of: DnodeId) -> Option<u64> {
+    pub fn drain_transaction(&self, of: DnodeId) -> Option<u64> {
         let drops = |transaction: &Transaction| match transaction.purpose {
-            Purpose::DropDnode { dnode, .. } => dnode == of && !transaction.killed,
+            TransactionKind::DropDnode { dnode, .. } => dnode == of && !transaction.killed,
             _ => false,
         };
         self.transactions.iter().find(|(_, transaction)| drops(transaction)).map(|(id, _)| *id)
@@ -156,19 +156,19 @@ impl Catalog {
     /// or one that an unfinished move no longer needs.
     #[must_use]
     pub fn replica_at(&self, vgroup: &Vgroup, dnode: DnodeId) -> Option<Replica> {
-        self.kept_at(vgroup, dnode).find(|replica| !replica.is_witness())
+        self.replicas_at(vgroup, dnode).find(|replica| !replica.is_witness())
     }
 
     /// Returns the witness of a vgroup that a dnode must keep. During a move, a dnode may have both a witness and a
     /// replica with rows.
     #[must_use]
     pub fn witness_at(&self, vgroup: &Vgroup, dnode: DnodeId) -> Option<Replica> {
-        self.kept_at(vgroup, dnode).find(Replica::is_witness)
+        self.replicas_at(vgroup, dnode).find(Replica::is_witness)
     }
 
     /// Returns all replicas of a vgroup that a dnode must keep, including witnesses.
-    pub fn kept_at<'a>(&'a self, vgroup: &'a Vgroup, dnode: DnodeId) -> impl Iterator<Item = Replica> + 'a {
-        let made = self.work.moves.get(&vgroup.id).map_or(&[][..], |under_way| &under_way.made);
+    pub fn replicas_at<'a>(&'a self, vgroup: &'a Vgroup, dnode: DnodeId) -> impl Iterator<Item = Replica> + 'a {
+        let made = self.work.moves.get(&vgroup.id).map_or(&[][..], |under_way| &under_way.created);
         vgroup.replicas.iter().chain(made).filter(move |replica| replica.dnode == dnode).copied()
     }
 
@@ -177,7 +177,7 @@ impl Catalog {
     pub fn split_of(&self, vgroup: VgroupId) -> Option<(u64, &Split)> {
         let transaction = self.work.moves.get(&vgroup)?.transaction;
         match &self.work.transactions.get(&transaction)?.purpose {
-            Purpose::Split(split) => Some((transaction, split)),
+            TransactionKind::Split(split) => Some((transaction, split)),
             _ => None,
         }
     }
@@ -197,23 +197,23 @@ impl Catalog {
 
     /// Returns whether the database has a LEADER_ZONE and the dnode is outside it.
     #[must_use]
-    pub fn leads_elsewhere(&self, database: DatabaseId, dnode: DnodeId) -> bool {
+    pub fn is_outside_leader_zone(&self, database: DatabaseId, dnode: DnodeId) -> bool {
         let zone = self.work.leader_zones.get(&database);
         zone.is_some_and(|zone| self.work.zones.get(&dnode) != Some(zone))
     }
 
     /// Returns the vgroups whose files are still being created, by a split or by a restore.
-    pub fn parts(&self) -> impl Iterator<Item = &Vgroup> {
+    pub fn pending_vgroups(&self) -> impl Iterator<Item = &Vgroup> {
         self.work.transactions.values().flat_map(|transaction| match &transaction.purpose {
-            Purpose::Split(split) => &split.parts[..],
-            Purpose::Restore(restore) => &restore.slice.vgroups,
+            TransactionKind::Split(split) => &split.parts[..],
+            TransactionKind::Restore(restore) => &restore.slice.vgroups,
             _ => &[],
         })
     }
 
     /// Returns the replicas that a vgroup will have once its current move, if any, is done.
     #[must_use]
-    pub fn target<'a>(&'a self, vgroup: &'a Vgroup) -> &'a [Replica] {
+    pub fn target_replicas<'a>(&'a self, vgroup: &'a Vgroup) -> &'a [Replica] {
         self.work.moves.get(&vgroup.id).map_or(&vgroup.replicas, |under_way| &under_way.target)
     }
 }

@@ -131,7 +131,7 @@ impl DatabaseOptions {
 
     /// Returns the retention cutoff: the oldest tick that KEEP retains at `now_ms` (milliseconds since the epoch).
     #[must_use]
-    pub fn keep_floor(&self, now_ms: i64) -> i64 {
+    pub fn retention_cutoff(&self, now_ms: i64) -> i64 {
         let floor_ms = now_ms.saturating_sub(i64::from(self.keep_minutes[2]) * 60_000);
         floor_ms.saturating_mul(self.precision.ticks_per_second() / 1000)
     }

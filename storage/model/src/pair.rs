@@ -33,13 +33,13 @@ pub enum Site {
 impl Site {
     /// Returns the site of cluster `own` when it is paired with cluster `other`.
     #[must_use]
-    pub const fn of(own: u64, other: u64) -> Self {
+    pub const fn from_cluster_ids(own: u64, other: u64) -> Self {
         if own < other { Self::Lower } else { Self::Higher }
     }
 
     /// Returns whether `version` belongs to a change that a client made at this site.
     #[must_use]
-    pub const fn made(self, version: u64) -> bool {
+    pub const fn originated(self, version: u64) -> bool {
         version & SITE_BITS == self as u64
     }
 }
@@ -56,17 +56,17 @@ pub enum Direction {
 /// An inclusive range of table name hashes. Replication uses such ranges because the two clusters may be sharded
 /// differently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Hashes {
+pub struct HashRange {
     /// The first hash in the range.
     pub first: u32,
     /// The last hash in the range.
     pub last: u32,
 }
 
-impl Hashes {
+impl HashRange {
     /// Returns whether the hash of this table name is in the range.
     #[must_use]
-    pub fn has(self, name: &str) -> bool {
+    pub fn contains_table(self, name: &str) -> bool {
         (self.first..=self.last).contains(&crate::hash::table_hash(name))
     }
 
@@ -86,7 +86,7 @@ impl Hashes {
 
 /// The position up to which a sink has applied the changes of its source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Mark {
+pub struct ReplicationPosition {
     /// The sink has all changes up to this version, and the source will assign only higher ones.
     pub version: u64,
     /// The index of the source's log that corresponds to `version`, for display.
@@ -95,7 +95,7 @@ pub struct Mark {
 
 /// A log operation that changes a vnode's replication state, or applies replicated changes.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Pair {
+pub enum ReplicationOp {
     /// Starts a link, unless one already exists in this direction.
     Begin {
         /// The direction of the link.
@@ -112,20 +112,20 @@ pub enum Pair {
         /// The id of the link.
         link: u64,
         /// The tables that the acknowledgement covers.
-        hashes: Hashes,
+        hashes: HashRange,
         /// The position up to which the sink has stored these tables on disk. `None` until its initial copy is
         /// complete.
-        mark: Option<Mark>,
+        mark: Option<ReplicationPosition>,
         /// The highest version that the sink knows. This vnode's later versions must be higher.
         above: u64,
     },
     /// Applies changes from the source. The rest of the entry holds their rows, addressed by table name and with a
     /// [`VERSIONS`] column.
-    Take(Box<Page>),
-    /// Applies changes from the source, with extra checks for dropped tables. Replaces [`Pair::Take`] from feature
-    /// level `PAIR_CHECKS` on. A DROP also discards the deletes that were made without knowledge of it, and a page is
-    /// rejected if it is older than the drops that the vnode remembers.
-    TakeChecked {
+    Apply(Box<Page>),
+    /// Applies changes from the source, with extra checks for dropped tables. Replaces [`ReplicationOp::Apply`] from
+    /// feature level `PAIR_CHECKS` on. A DROP also discards the deletes that were made without knowledge of it, and a
+    /// page is rejected if it is older than the drops that the vnode remembers.
+    ApplyChecked {
         /// The changes.
         page: Box<Page>,
         /// The normal and plain tables that the page concerns, in ascending order. The DROP of a child table with the
@@ -141,7 +141,7 @@ pub enum Pair {
         floor: u64,
     },
     /// Moves the vnode's clock to a version in the future that an operator has accepted.
-    AcceptLead(u64),
+    AcceptClockLead(u64),
 }
 
 /// One page of a replication *round*. A round transfers all changes between two replication positions.
@@ -150,9 +150,9 @@ pub struct Page {
     /// The id of the link.
     pub link: u64,
     /// The tables that the page covers.
-    pub hashes: Hashes,
+    pub hashes: HashRange,
     /// The position at which the round starts. The page is rejected if the sink is at another position.
-    pub after: Option<Mark>,
+    pub after: Option<ReplicationPosition>,
     /// The version up to which the source had received the sink's own changes.
     pub seen: u64,
     /// Tables that were created, changed or dropped.
@@ -162,15 +162,16 @@ pub struct Page {
     /// The plain tables among the relations of the page's rows.
     pub plain: Vec<Suid>,
     /// The position that the round has reached. Set only on its last page.
-    pub end: Option<Mark>,
+    pub end: Option<ReplicationPosition>,
 }
 
 impl Page {
     /// Returns the highest version in the page, not counting its rows.
     #[must_use]
-    pub fn latest(&self) -> u64 {
-        let living = self.tables.iter().flat_map(|table| &table.living);
-        let tags = living.flat_map(|table| table.set.iter().map(|(_, version)| *version).chain([table.created]));
+    pub fn max_version(&self) -> u64 {
+        let living = self.tables.iter().flat_map(|table| &table.live);
+        let tags =
+            living.flat_map(|table| table.tag_versions.iter().map(|(_, version)| *version).chain([table.created]));
         let drops = self.tables.iter().map(|table| table.dropped);
         let deletes = self.deletes.iter().map(|delete| delete.version);
         tags.chain(drops).chain(deletes).chain(self.end.map(|end| end.version)).max().unwrap_or(0)
@@ -186,12 +187,12 @@ pub struct TableState {
     /// time.
     pub dropped: u64,
     /// The table that has had the name since its last DROP. `None` does not imply that no such table exists.
-    pub living: Option<Living>,
+    pub live: Option<LiveTable>,
 }
 
 /// The replicated state of a table that exists.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Living {
+pub struct LiveTable {
     /// The table's relation.
     pub suid: Suid,
     /// The uid that the table gets if the sink has to create it. The sink's leader assigns it.
@@ -201,7 +202,7 @@ pub struct Living {
     /// Tags that are not NULL.
     pub tags: Vec<(ColumnId, Value)>,
     /// The versions of the tags that were set after creation.
-    pub set: Vec<(ColumnId, u64)>,
+    pub tag_versions: Vec<(ColumnId, u64)>,
 }
 
 /// A replicated range delete.

@@ -11,11 +11,11 @@ use serde::{Deserialize, Serialize};
 use crate::catalog::{Catalog, CatalogChange};
 use crate::id::{ColumnId, DatabaseId, Suid};
 use crate::pair::Site;
-use crate::presets::Values;
-use crate::replication::{Joined, Other, Outbound, ReplicationChange, UserState};
+use crate::presets::SettingValues;
+use crate::replication::{Outbound, RemoteDatabase, ReplicationChange, SourceSchemaChange, UserState};
 use crate::{Result, error};
 
-/// All partner records of a cluster. Empty below feature level [`crate::level::PARTNERS`].
+/// All partner records of a cluster. Empty below feature level [`crate::feature_level::PARTNERS`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Partners {
     /// The partner of each database that is or was paired.
@@ -24,22 +24,22 @@ pub struct Partners {
     pub dates: Arc<BTreeMap<Suid, Arc<RelationDates>>>,
     /// The most recent process starts of this cluster's dnodes, keyed by the writer id (incarnation) that each process
     /// allocated at startup.
-    pub starts: BTreeMap<u64, Start>,
+    pub starts: BTreeMap<u64, DnodeStart>,
     /// The time at which a user of each name was last dropped, in milliseconds since the epoch.
     pub users_dropped_ms: BTreeMap<String, i64>,
     /// For each replica that was created in both directions, the name of the reverse replica at its source.
-    pub opposites: BTreeMap<String, String>,
+    pub reverse_replicas: BTreeMap<String, String>,
 }
 
 /// The record about the partner of one database.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Partner {
     /// The partner's cluster id and database id.
-    pub other: Other,
+    pub other: RemoteDatabase,
     /// Whether there is or was an inbound link.
-    pub has_taken: bool,
+    pub had_inbound: bool,
     /// Whether there is or was an outbound link.
-    pub has_given: bool,
+    pub had_outbound: bool,
     /// Whether a forced takeover has suspended synchronous replication. Writes then do not wait for the subscriber
     /// until it has caught up.
     pub sync_suspended: bool,
@@ -68,7 +68,7 @@ pub enum ContentCheck {
 
 /// One start of a dnode. Partner clusters use it to detect a data directory that was replaced by an older copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Start {
+pub struct DnodeStart {
     /// The start time in milliseconds since the epoch. A data directory that was replaced by an older copy repeats
     /// writer incarnations, but not their times.
     pub time_ms: i64,
@@ -80,7 +80,7 @@ pub struct Start {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CatalogPosition {
     /// The latest dnode start, with its writer incarnation.
-    pub start: Option<(u64, Start)>,
+    pub start: Option<(u64, DnodeStart)>,
     /// The index of the catalog.
     pub index: u64,
 }
@@ -97,15 +97,15 @@ pub struct Ownership {
     /// cleared when an operator resolves those changes.
     pub inherited: Option<u64>,
     /// The state of the table in this cluster.
-    pub role: Role,
+    pub role: TableRole,
     /// The table's role in the partner cluster. Set only if this cluster is the writer and that role prevents the
     /// partner's table from converging with the local one.
-    pub dispute: Option<Role>,
+    pub dispute: Option<TableRole>,
 }
 
 /// The state of a plain table in one cluster of a pair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Role {
+pub enum TableRole {
     /// This cluster writes the table.
     Original,
     /// The table is a read-only copy of the partner's.
@@ -123,25 +123,25 @@ pub enum Role {
 impl Ownership {
     /// Returns the record of a table whose owner has never changed.
     #[must_use]
-    pub const fn new(writer: u64, role: Role) -> Self {
+    pub const fn new(writer: u64, role: TableRole) -> Self {
         Self { term: 0, writer, inherited: None, role, dispute: None }
     }
 
     /// Returns whether the rows that the partner sends for the table are applied.
     #[must_use]
-    pub const fn follows(&self) -> bool {
-        matches!(self.role, Role::Copy | Role::Offered)
+    pub const fn accepts_partner_rows(&self) -> bool {
+        matches!(self.role, TableRole::Copy | TableRole::Offered)
     }
 
     /// Describes the conflict, if any, that keeps the two tables different until an operator acts.
-    const fn problem(&self) -> Option<&'static str> {
+    const fn describe_conflict(&self) -> Option<&'static str> {
         Some(match (self.role, self.dispute) {
-            (Role::Diverged, _) => {
+            (TableRole::Diverged, _) => {
                 "has inserted or deleted rows here that never reached the original at the source. Save the \
                      table with CREATE TABLE … AS and TRUNCATE it here, or run TAKE OVER FORCE here to keep this \
                      version"
             }
-            (_, Some(Role::Original)) => {
+            (_, Some(TableRole::Original)) => {
                 "is written here, but the source still considers itself the owner. The source gives up \
                      ownership when it receives this cluster's changes"
             }
@@ -187,26 +187,26 @@ pub struct UserRecord {
     /// See [`Partners::users_dropped_ms`]; 0 means never.
     pub dropped_ms: i64,
     /// The user's session defaults (ALTER USER … SET).
-    pub settings: Values,
+    pub settings: SettingValues,
 }
 
-/// A catalog change of the partner records. Requires [`crate::level::PARTNERS`].
+/// A catalog change of the partner records. Requires [`crate::feature_level::PARTNERS`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum PartnerChange {
     /// Starts one or both links of a database.
-    Begin(Beginning),
+    Begin(LinkStart),
     /// Merges changes of the source's catalog that arrived over this link.
-    Join(u64, SchemaChanges),
+    MergeSchema(u64, SchemaChanges),
     /// Records the position up to which the partner's catalog has been seen.
     Seen(DatabaseId, CatalogPosition),
     /// Changes the ownership of plain tables of a database.
-    Transfer(DatabaseId, Vec<Transfer>),
+    Transfer(DatabaseId, Vec<OwnershipTransfer>),
     /// Sets [`Partner::sync_suspended`].
     SuspendSync(DatabaseId, bool),
     /// Applies the source's users that were changed later than their local counterparts. The site is this cluster's.
     Users(Vec<UserRecord>, Site),
-    /// Adds an entry to [`Partners::opposites`].
-    Opposite(String, String),
+    /// Adds an entry to [`Partners::reverse_replicas`].
+    ReverseReplica(String, String),
     /// Sets [`Partner::has_lost_rows`] for the source of this link.
     LostRows(u64),
     /// Records the outcome of a comparison over this link.
@@ -221,11 +221,11 @@ impl From<PartnerChange> for CatalogChange {
 
 /// The replication links that a database starts in one catalog change.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Beginning {
+pub struct LinkStart {
     /// The database.
     pub database: DatabaseId,
     /// The database's partner.
-    pub other: Other,
+    pub other: RemoteDatabase,
     /// The id of the inbound link, and the name of its replica.
     pub inbound: Option<(u64, String)>,
     /// The outbound link. It replaces an earlier one.
@@ -239,7 +239,7 @@ pub struct Beginning {
     /// Whether this cluster may keep rows that the partner has deleted: see [`ContentCheck`].
     pub needs_check: bool,
     /// The ownership changes for the plain tables that this cluster gives up.
-    pub transfers: Vec<Transfer>,
+    pub transfers: Vec<OwnershipTransfer>,
 }
 
 /// Changes of the source's catalog that the sink merges in one catalog change.
@@ -248,18 +248,18 @@ pub struct SchemaChanges {
     /// The position in the source's catalog that the changes reflect.
     pub position: CatalogPosition,
     /// The source's relations and views that are new, changed or dropped.
-    pub joined: Vec<Joined>,
+    pub joined: Vec<SourceSchemaChange>,
     /// The modification times of the relations in `joined`, by their suids at the source.
     pub dates: BTreeMap<Suid, Arc<RelationDates>>,
     /// The SERIAL counters that are ahead of the local ones, by local ids.
     pub serials: Vec<(Suid, ColumnId, i64)>,
     /// The resulting changes of ownership.
-    pub transfers: Vec<Transfer>,
+    pub transfers: Vec<OwnershipTransfer>,
 }
 
 /// A compare-and-set of a plain table's ownership record. It fails with 40001 if the record has changed meanwhile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Transfer {
+pub struct OwnershipTransfer {
     /// The table.
     pub suid: Suid,
     /// The expected current record.
@@ -284,7 +284,7 @@ impl Catalog {
     #[must_use]
     pub fn ownership(&self, database: DatabaseId, suid: Suid) -> Ownership {
         let record = self.partner(database).and_then(|partner| partner.tables.get(&suid));
-        record.copied().unwrap_or(Ownership::new(self.cluster_id, Role::Original))
+        record.copied().unwrap_or(Ownership::new(self.cluster_id, TableRole::Original))
     }
 
     /// Rejects a write to a plain table that the partner cluster owns.
@@ -295,8 +295,8 @@ impl Catalog {
     pub fn check_writable(&self, database: DatabaseId, suid: Suid) -> Result<()> {
         let Some(inbound) = self.inbound(database) else { return Ok(()) };
         let is_copy = match self.partner(database) {
-            Some(_) => self.ownership(database, suid).role != Role::Original,
-            None => inbound.twins.values().any(|twin| twin.copy && twin.own == suid),
+            Some(_) => self.ownership(database, suid).role != TableRole::Original,
+            None => inbound.mappings.values().any(|twin| twin.copy && twin.local == suid),
         };
         if !is_copy {
             return Ok(());
@@ -321,7 +321,7 @@ impl Catalog {
 
     /// Returns the reason why a database stays different from its source despite its inbound link, if there is one.
     #[must_use]
-    pub fn interruption(&self, database: DatabaseId) -> Option<String> {
+    pub fn divergence_reason(&self, database: DatabaseId) -> Option<String> {
         let replica = &self.inbound(database)?.replica;
         self.link_failure(database).or_else(|| match &self.partner(database)?.check {
             ContentCheck::Done | ContentCheck::Pending(None) => None,
@@ -348,7 +348,7 @@ impl Catalog {
     fn describe_disputes(&self, database: DatabaseId) -> Option<String> {
         let mut problems: BTreeMap<&str, Vec<String>> = BTreeMap::new();
         for (suid, record) in self.ownerships(database) {
-            if let Some(problem) = record.problem() {
+            if let Some(problem) = record.describe_conflict() {
                 problems.entry(problem).or_default().push(format!("\"{}\"", self.relation_name(suid)));
             }
         }

@@ -7,9 +7,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 
-use crate::backup::{BackupStatus, Order, Progress};
-use crate::catalog::{Catalog, CatalogChange, Defined};
-use crate::connection::{Connection, Stop};
+use crate::backup::{BackupCommand, BackupProgress, BackupStatus};
+use crate::catalog::{Catalog, CatalogChange, CatalogOutcome};
+use crate::connection::{CancelScope, Connection};
 use crate::error::{Error, Result};
 use crate::id::{DatabaseId, DnodeId, VgroupId};
 use crate::moves::Alert;
@@ -28,7 +28,7 @@ pub trait DataPlane: Send + Sync {
 
     /// Returns a `CannotConnectNow` error if the mnode group has had no leader for some seconds, so that the catalog
     /// may be stale.
-    fn leaderless(&self) -> Option<Error> {
+    fn no_leader_error(&self) -> Option<Error> {
         None
     }
 
@@ -54,7 +54,7 @@ pub trait DataPlane: Send + Sync {
     /// # Errors
     ///
     /// The catalog's error if it rejects the change, or `StatementCompletionUnknown` if the outcome is unknown.
-    async fn define(&self, change: CatalogChange) -> Result<Defined>;
+    async fn change_catalog(&self, change: CatalogChange) -> Result<CatalogOutcome>;
 
     /// Writes a batch, and returns the outcome for each vgroup that it affects.
     ///
@@ -73,19 +73,19 @@ pub trait DataPlane: Send + Sync {
     /// Returns a data plane that uses follower reads: nearby replicas answer [`DataPlane::scan`] and
     /// [`DataPlane::lookup`], and may miss writes that were acknowledged up to `staleness` before the call. Returns
     /// `None` if follower reads are not available.
-    fn near(&self, _staleness: Duration) -> Option<Arc<dyn DataPlane>> {
+    fn with_follower_reads(&self, _staleness: Duration) -> Option<Arc<dyn DataPlane>> {
         None
     }
 
     /// Returns, for each vgroup, the dnode of the nearby replica that served the last scan. Empty unless this data
     /// plane uses follower reads.
-    fn answered_near(&self) -> BTreeMap<VgroupId, DnodeId> {
+    fn follower_read_dnodes(&self) -> BTreeMap<VgroupId, DnodeId> {
         BTreeMap::new()
     }
 
     /// Returns how many milliseconds this machine's clock is ahead of the trusted cluster time, which retention (KEEP)
     /// is based on. Returns 0 while the clock is correct.
-    fn ahead_ms(&self) -> i64 {
+    fn clock_lead_ms(&self) -> i64 {
         0
     }
 
@@ -132,12 +132,12 @@ pub enum Command {
         /// The session's process id on that dnode.
         backend: i32,
         /// The statement or session to stop.
-        what: Stop,
+        what: CancelScope,
     },
     /// A statement about backups, WAL archives or a standby.
-    Recovery(Order),
+    Recovery(BackupCommand),
     /// A statement about replication from another cluster.
-    Replication(replication::Order),
+    Replication(replication::ReplicationCommand),
     /// Returns the progress of replication from other clusters.
     ReplicationProgress,
     /// SUBSCRIBE: an encoded request from a sink, which is opaque to the SQL layer.
@@ -159,19 +159,19 @@ pub enum Reply {
     Alerts(Vec<Alert>),
     /// The reply to [`Command::Connections`], for the reachable dnodes.
     Connections(Vec<Connection>),
-    /// The reply to [`Order::List`], oldest first.
+    /// The reply to [`BackupCommand::List`], oldest first.
     Backups(Vec<BackupStatus>),
-    /// The reply to [`Order::Progress`], for the reachable dnodes.
-    Progress(Vec<Progress>),
+    /// The reply to [`BackupCommand::Progress`], for the reachable dnodes.
+    Progress(Vec<BackupProgress>),
     /// The command succeeded, with these notices for the user.
-    Notes(Vec<String>),
+    Notices(Vec<String>),
     /// The reply to [`Command::ReplicationProgress`].
-    ReplicationProgress(Vec<replication::Progress>),
+    ReplicationProgress(Vec<replication::LinkProgress>),
     /// The reply to [`Command::Subscribe`].
     Subscribed(Vec<u8>),
     /// The reply to [`Command::VerifyReplica`].
     Findings(Vec<Finding>),
-    /// The reply to [`Order::ListDdl`], oldest first.
+    /// The reply to [`BackupCommand::ListDdl`], oldest first.
     ArchivedDdl(Vec<crate::ddl_log::ArchivedDdl>),
 }
 
@@ -279,7 +279,7 @@ pub struct DnodeVersion {
     pub dnode: DnodeId,
     /// The version of Marigraph that the dnode runs.
     pub version: String,
-    /// The newest feature level that the dnode supports, see [`crate::level`].
+    /// The newest feature level that the dnode supports, see [`crate::feature_level`].
     pub level: u32,
 }
 

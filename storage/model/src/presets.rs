@@ -15,13 +15,13 @@ const MINUTE_MS: i64 = 60_000;
 const DAY_MS: i64 = 1440 * MINUTE_MS;
 
 /// Setting values, by lower-case setting name.
-pub type Values = BTreeMap<String, String>;
+pub type SettingValues = BTreeMap<String, String>;
 
 /// All session defaults and table retention settings of a cluster. Users and databases without any have no entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Presets {
     /// The session defaults of each user (ALTER USER … SET).
-    pub users: BTreeMap<String, Values>,
+    pub users: BTreeMap<String, SettingValues>,
     /// The session defaults and table retention settings of each database.
     pub databases: BTreeMap<DatabaseId, DatabasePresets>,
     /// When a database was restored, in milliseconds since the epoch.
@@ -32,7 +32,7 @@ pub struct Presets {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DatabasePresets {
     /// The session defaults (ALTER DATABASE … SET).
-    pub settings: Values,
+    pub settings: SettingValues,
     /// The KEEP or TTL of each relation. A child table's TTL is stored with its tags instead.
     pub lifetimes: BTreeMap<Suid, Lifetime>,
 }
@@ -43,7 +43,7 @@ pub struct SavedPresets {
     /// The presets of the database.
     pub database: DatabasePresets,
     /// The session defaults of users, if users are saved.
-    pub users: BTreeMap<String, Values>,
+    pub users: BTreeMap<String, SettingValues>,
 }
 
 /// The retention setting of a relation: either its rows expire, or the table does.
@@ -89,7 +89,7 @@ impl Ttl {
     /// Returns whether a table that was created at `created_ms` has expired. The TTL counts from the later of the
     /// creation and the time when it was set, because a clock may have been slow.
     #[must_use]
-    pub fn has_ended(self, created_ms: i64, now_ms: i64) -> bool {
+    pub fn has_expired(self, created_ms: i64, now_ms: i64) -> bool {
         let since_ms = created_ms.max(i64::from(self.since_minute) * MINUTE_MS);
         now_ms.saturating_sub(since_ms) >= i64::from(self.days) * DAY_MS
     }
@@ -108,7 +108,7 @@ impl Ttl {
 
     /// Returns the TTL in a child table's tags, if it has one. The tags must be sorted by id.
     #[must_use]
-    pub fn among(tags: &[(ColumnId, Value)]) -> Option<Self> {
+    pub fn from_tags(tags: &[(ColumnId, Value)]) -> Option<Self> {
         match tags.last() {
             Some((Self::TAG, Value::UInt(bits))) => Some(Self::from_bits(*bits)),
             _ => None,
@@ -118,7 +118,7 @@ impl Ttl {
 
 /// The user or database, by name, that a session default belongs to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Owner {
+pub enum PresetOwner {
     /// The default applies to the sessions of this user.
     User(String),
     /// The default applies to sessions that start in this database.
@@ -129,9 +129,9 @@ pub enum Owner {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PresetChange {
     /// SET: the name of a setting and its validated value.
-    Set(Owner, String, String),
+    Set(PresetOwner, String, String),
     /// RESET of one setting. `None` means RESET ALL.
-    Reset(Owner, Option<String>),
+    Reset(PresetOwner, Option<String>),
     /// Sets the KEEP or TTL of a relation. `None` removes it.
     Lifetime(Suid, Option<Lifetime>),
 }
@@ -146,13 +146,13 @@ impl Presets {
     /// Returns whether a database was restored less than a day ago. TTL and per-table KEEP delete nothing during that
     /// day, because otherwise expired data could never be recovered.
     #[must_use]
-    pub fn spares(&self, database: DatabaseId, now_ms: i64) -> bool {
+    pub fn in_restore_grace_period(&self, database: DatabaseId, now_ms: i64) -> bool {
         self.restored_ms.get(&database).is_some_and(|restored_ms| now_ms.saturating_sub(*restored_ms) < DAY_MS)
     }
 
     /// Returns the session defaults and table retention settings to save to an object store together with a database.
     #[must_use]
-    pub fn saved(&self, database: DatabaseId, with_users: bool) -> SavedPresets {
+    pub fn for_backup(&self, database: DatabaseId, with_users: bool) -> SavedPresets {
         let users = if with_users { self.users.clone() } else { BTreeMap::new() };
         SavedPresets { database: self.databases.get(&database).cloned().unwrap_or_default(), users }
     }
@@ -162,8 +162,8 @@ impl Catalog {
     /// Returns the retention cutoff of a time series: the oldest tick that it keeps at `now_ms`. The shorter of its own
     /// KEEP and its database's applies.
     #[must_use]
-    pub fn keep_floor(&self, database: &Database, suid: Suid, now_ms: i64) -> i64 {
-        let floor = database.options.keep_floor(now_ms);
+    pub fn retention_cutoff(&self, database: &Database, suid: Suid, now_ms: i64) -> i64 {
+        let floor = database.options.retention_cutoff(now_ms);
         let Some(Lifetime::KeepMinutes(minutes)) = self.presets.lifetime(database.id, suid) else { return floor };
         let own_ms = now_ms.saturating_sub(i64::from(minutes) * MINUTE_MS);
         floor.max(own_ms.saturating_mul(database.options.precision.ticks_per_second() / 1000))

@@ -14,8 +14,8 @@ use crate::backup::{BackupOptions, DatabaseRename, RestoreOptions};
 use crate::catalog::{Catalog, CatalogChange, Database, User, Vgroup, View};
 use crate::id::{ColumnId, DatabaseId, DnodeId, Suid, VgroupId};
 use crate::options::DatabaseOptions;
-use crate::presets::{DatabasePresets, Values};
-use crate::refusal::Refusal;
+use crate::presets::{DatabasePresets, SettingValues};
+use crate::remote_error::RemoteError;
 use crate::schedule::ScheduleChange;
 use crate::schema::Relation;
 use crate::stores::MarkedStore;
@@ -25,7 +25,7 @@ pub const LINGER_MS_MAX: u32 = 10_000;
 
 /// Returns the error (0A000) for a database that would have both a remote WAL and more than one replica.
 #[must_use]
-pub fn one_replica() -> crate::Error {
+pub fn remote_wal_replica_error() -> crate::Error {
     crate::error!(FeatureNotSupported, "WAL_REMOTE is supported only for databases with REPLICA 1").with_hint(
         "Use WAL_ARCHIVE for a database with several replicas. To add replicas, first turn the remote WAL \
              off with WAL_REMOTE ''",
@@ -37,14 +37,14 @@ pub fn one_replica() -> crate::Error {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Recovery {
     /// The WAL archive of each database that has one.
-    pub archives: BTreeMap<DatabaseId, Archiving>,
+    pub archives: BTreeMap<DatabaseId, ArchiveState>,
     /// The last archive number that was assigned.
     pub last_archive: u64,
     /// The point in time of each database's newest backup, in milliseconds since the epoch.
     pub backed_up: BTreeMap<DatabaseId, i64>,
     /// The results of the latest backups and restores by transaction id, for sessions that wait for them. Each is a
     /// list of notices or an error.
-    pub outcomes: Vec<(u64, Result<Vec<String>, Refusal>)>,
+    pub outcomes: Vec<(u64, Result<Vec<String>, RemoteError>)>,
     /// The standby state, if this cluster follows another one.
     pub standby: Option<Standby>,
 }
@@ -60,7 +60,7 @@ impl Recovery {
 
 /// The state of one database's WAL archive.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Archiving {
+pub struct ArchiveState {
     /// The number that identifies the archive as a reader of the vgroups' logs. Never reused.
     pub number: u64,
     /// The URL of the object store.
@@ -70,7 +70,7 @@ pub struct Archiving {
     /// The random id of the current timeline in the object store.
     pub timeline: u64,
     /// The number of segments in the timeline.
-    pub cuts: u64,
+    pub segments: u64,
     /// The ids of this cluster's processes that may have written the next segment. A segment with any other author was
     /// written by a copy of this cluster.
     pub authors: BTreeSet<u64>,
@@ -79,27 +79,27 @@ pub struct Archiving {
     /// The points in time of the timeline's first and newest base backups.
     pub bases_ms: Option<(i64, i64)>,
     /// The result of the last archiving round.
-    pub health: Health,
+    pub health: ArchiveHealth,
     /// The DDL changes that are not in a segment yet. If there are too many, the oldest is discarded, which causes a
     /// gap.
-    pub edits: Vec<Arc<Edit>>,
+    pub edits: Vec<Arc<DdlEdit>>,
     /// The number of the last DDL change.
     pub edited: u64,
     /// The most recent time ranges that cannot be restored.
     pub gaps: Vec<Gap>,
 }
 
-impl Archiving {
+impl ArchiveState {
     /// Returns the archive lag: the maximum age of a write that is not in the object store yet.
     #[must_use]
     pub fn lag_ms(&self, now_ms: i64) -> i64 {
-        if self.health == Health::Idle { 0 } else { (now_ms - self.until_ms).max(0) }
+        if self.health == ArchiveHealth::Idle { 0 } else { (now_ms - self.until_ms).max(0) }
     }
 }
 
 /// The result of the last round of a WAL archive.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Health {
+pub enum ArchiveHealth {
     /// The round wrote a segment.
     #[default]
     Busy,
@@ -122,7 +122,7 @@ pub struct Gap {
 
 /// The effect of one DDL change on a database, as it is stored in the WAL archive.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Edit {
+pub struct DdlEdit {
     /// The sequence number, consecutive within the archive.
     pub number: u64,
     /// The time of the change, in milliseconds since the epoch.
@@ -135,7 +135,7 @@ pub struct Edit {
     pub views: Vec<(String, Option<Arc<View>>)>,
 }
 
-impl Edit {
+impl DdlEdit {
     /// Returns the change that turns `old` into `new`.
     #[must_use]
     pub fn between(old: &Database, new: &Database, number: u64, time_ms: i64) -> Self {
@@ -149,21 +149,21 @@ impl Edit {
         if let Some(options) = &self.options {
             database.options = options.clone();
         }
-        patch(&mut database.relations, &self.relations);
-        patch(&mut database.views, &self.views);
+        apply_differences(&mut database.relations, &self.relations);
+        apply_differences(&mut database.views, &self.views);
     }
 }
 
-type Named<T> = BTreeMap<String, Arc<T>>;
+type NameMap<T> = BTreeMap<String, Arc<T>>;
 
-fn differences<T: PartialEq>(old: &Named<T>, new: &Named<T>) -> Vec<(String, Option<Arc<T>>)> {
+fn differences<T: PartialEq>(old: &NameMap<T>, new: &NameMap<T>) -> Vec<(String, Option<Arc<T>>)> {
     let gone = old.keys().filter(|name| !new.contains_key(*name)).map(|name| (name.clone(), None));
     let stays = |name: &String, now: &Arc<T>| old.get(name).is_some_and(|was| Arc::ptr_eq(was, now) || was == now);
     let changed = new.iter().filter(|(name, now)| !stays(name, now));
     gone.chain(changed.map(|(name, now)| (name.clone(), Some(Arc::clone(now))))).collect()
 }
 
-fn patch<T>(named: &mut Named<T>, differences: &[(String, Option<Arc<T>>)]) {
+fn apply_differences<T>(named: &mut NameMap<T>, differences: &[(String, Option<Arc<T>>)]) {
     for (name, now) in differences {
         match now {
             Some(now) => named.insert(name.clone(), Arc::clone(now)),
@@ -174,18 +174,18 @@ fn patch<T>(named: &mut Named<T>, differences: &[(String, Option<Arc<T>>)]) {
 
 /// The part of a catalog that describes one database.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Slice {
+pub struct DatabaseMetadata {
     /// Options, tables and views.
     pub database: Database,
     /// The database's vgroups, ordered by hash range.
     pub vgroups: Vec<Vgroup>,
     /// The counters that keep ids and SERIAL values from being reused.
-    pub numbers: Numbers,
+    pub numbers: IdCounters,
 }
 
 /// The next relation id and the next SERIAL values of a database.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Numbers {
+pub struct IdCounters {
     /// The next relation id.
     pub suid: Suid,
     /// The next value of each SERIAL column of the database.
@@ -195,23 +195,23 @@ pub struct Numbers {
 impl Catalog {
     /// Returns the next relation id and the next SERIAL values of a database.
     #[must_use]
-    pub fn numbers(&self, database: &Database) -> Numbers {
+    pub fn id_counters(&self, database: &Database) -> IdCounters {
         let of = |suid| self.serials.range((suid, ColumnId(0))..=(suid, ColumnId(u16::MAX)));
         let serials = database.relations.values().flat_map(|relation| of(relation.suid));
-        Numbers { suid: self.next.suid, serials: serials.map(|((suid, id), next)| (*suid, *id, *next)).collect() }
+        IdCounters { suid: self.next.suid, serials: serials.map(|((suid, id), next)| (*suid, *id, *next)).collect() }
     }
 
     /// Returns the unreachable replica hosts of a vgroup if the reachable ones are not a quorum, and otherwise nothing.
     #[must_use]
     pub fn awaited_dnodes(&self, vgroup: &Vgroup) -> Vec<DnodeId> {
         let dnodes = vgroup.vnodes().map(|replica| replica.dnode);
-        let (silent, alive): (Vec<_>, Vec<_>) = dnodes.partition(|dnode| self.work.silent.contains_key(dnode));
+        let (silent, alive): (Vec<_>, Vec<_>) = dnodes.partition(|dnode| self.work.unreachable.contains_key(dnode));
         if alive.len() > silent.len() { Vec::new() } else { silent }
     }
 
     /// Describes the unreachable dnodes that keep the restore of a database from finishing, if there are any.
     #[must_use]
-    pub fn restore_obstacle(&self, slice: &Slice) -> Option<String> {
+    pub fn restore_obstacle(&self, slice: &DatabaseMetadata) -> Option<String> {
         let awaited: BTreeSet<DnodeId> = slice.vgroups.iter().flat_map(|vgroup| self.awaited_dnodes(vgroup)).collect();
         let dnodes = awaited.iter().filter_map(|id| self.dnodes.get(id));
         let reasons: Vec<_> = dnodes.map(|of| format!("dnode {} at {} is unreachable", of.id.0, of.endpoint)).collect();
@@ -239,7 +239,7 @@ pub struct Backup {
 /// Identifies one restorable state of one database in an object store. Every replica that restores it gets the same
 /// data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Point {
+pub struct RestorePoint {
     /// The id of the base backup.
     pub backup: String,
     /// The name of the database in the base backup.
@@ -256,13 +256,13 @@ pub struct Restore {
     /// The source and the options of the restore.
     pub options: RestoreOptions,
     /// The state to restore.
-    pub point: Point,
+    pub point: RestorePoint,
     /// The metadata of the restored database. It is proposed with the original ids, and the catalog assigns new ones.
-    pub slice: Slice,
+    pub slice: DatabaseMetadata,
     /// Maps the original suids of the relations to their new ones. A standby keeps the original suids.
     pub suids: BTreeMap<Suid, Suid>,
     /// For a standby, the position from which it continues after the restore.
-    pub follow: Option<Followed>,
+    pub follow: Option<ReplayState>,
     /// The replicas that have been built, each with the data that it lacks because of damage in the object store.
     pub built: BTreeMap<u64, Vec<String>>,
 }
@@ -275,28 +275,28 @@ pub struct Standby {
     /// The id of the followed cluster. An object store may hold the archives of several.
     pub cluster: u64,
     /// The replay state of each followed database, by name.
-    pub databases: BTreeMap<String, Followed>,
+    pub databases: BTreeMap<String, ReplayState>,
     /// The time as of which the standby has copied the primary's users, in milliseconds since the epoch.
     pub users_ms: i64,
     /// The error that keeps the standby from making progress.
-    pub trouble: Option<String>,
+    pub error: Option<String>,
 }
 
 /// The replay state of one database on a standby.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Followed {
+pub struct ReplayState {
     /// The backup that the database was restored from.
     pub backup: String,
     /// The position on the timeline. `None` if the database has no WAL archive, so that only a newer backup can update
     /// it.
-    pub link: Option<Link>,
+    pub link: Option<TimelinePosition>,
     /// The source vgroups whose entries are replayed, in the order of the standby's own vgroups.
     pub sources: Vec<VgroupId>,
     /// The standby has all writes that were acknowledged before this millisecond.
     pub until_ms: i64,
 }
 
-impl Followed {
+impl ReplayState {
     /// Returns the standby's lag: the maximum age of a write that it has not replayed yet.
     #[must_use]
     pub fn lag_ms(&self, now_ms: i64) -> i64 {
@@ -306,7 +306,7 @@ impl Followed {
 
 /// A position in a WAL archive from which replay continues. Base backups and standbys each record one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Link {
+pub struct TimelinePosition {
     /// The id of the timeline.
     pub timeline: u64,
     /// The last archive segment that need not be replayed. Replay starts with the next one.
@@ -343,10 +343,10 @@ pub enum RecoveryChange {
         damaged: Vec<String>,
     },
     /// Reports that a dnode has given up a backup or a restore with this error.
-    Failed(u64, DnodeId, Refusal),
+    Failed(u64, DnodeId, RemoteError),
     /// Copies the users of another cluster, as of a point in time.
     Users(Vec<User>, i64),
-    /// Sets WAL_ARCHIVE and ARCHIVE_INTERVAL, with the meanings of [`crate::backup::Order::Archive`].
+    /// Sets WAL_ARCHIVE and ARCHIVE_INTERVAL, with the meanings of [`crate::backup::BackupCommand::Archive`].
     Archive {
         /// The database whose log is archived.
         database: DatabaseId,
@@ -358,22 +358,22 @@ pub enum RecoveryChange {
         timeline: u64,
     },
     /// Records an event of the timeline with this id. Has no effect if the timeline has ended.
-    Archived(u64, Archived),
+    Archived(u64, ArchiveEvent),
     /// Makes this cluster a standby of the cluster with this id.
     Follow(RestoreOptions, u64),
     /// Makes a standby apply the metadata of some archive segments, before it replays their entries.
-    Redefine {
+    ReplayMetadata {
         /// The followed database.
         database: DatabaseId,
         /// The DDL change to apply, if any.
-        edit: Option<Arc<Edit>>,
+        edit: Option<Arc<DdlEdit>>,
         /// The next relation id and SERIAL values of the followed cluster.
-        numbers: Numbers,
+        numbers: IdCounters,
         /// The highest epoch among the followed vgroups.
         epoch: u64,
     },
     /// Records that a standby has replayed the entries of some archive segments.
-    Followed {
+    Replayed {
         /// The followed database.
         database: DatabaseId,
         /// The last replayed segment.
@@ -384,7 +384,7 @@ pub enum RecoveryChange {
         dropped: bool,
     },
     /// Sets or clears the error that keeps a standby from making progress.
-    Trouble(Option<String>),
+    StandbyError(Option<String>),
     /// Promotes the standby, which stops following and accepts writes.
     Promote,
     /// Starts the restore of a database that has presets.
@@ -392,7 +392,7 @@ pub enum RecoveryChange {
     /// Makes a standby apply the presets of a followed database.
     DatabasePresets(DatabaseId, DatabasePresets),
     /// Copies the session defaults of these users from another cluster.
-    UserPresets(BTreeMap<String, Values>),
+    UserPresets(BTreeMap<String, SettingValues>),
     /// Turns the remote WAL of a database on or off. While it is on, writes wait for the WAL archive.
     Remote {
         /// The database whose remote WAL is configured.
@@ -410,18 +410,18 @@ pub enum RecoveryChange {
     Schedule(ScheduleChange),
     /// Records a statement that is about to drop child tables or truncate tables of an archived database. If the
     /// statement comes from the partner cluster, its entry is stamped with the time that it had there.
-    Erasure(DatabaseId, String, Option<i64>),
+    DestructiveDdl(DatabaseId, String, Option<i64>),
     /// Sets or clears the reason why a dnode cannot use one of the cluster's object stores.
     StoreUnusable(DnodeId, Option<String>),
 }
 
 /// An event that the WAL archiver reports to the catalog.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Archived {
+pub enum ArchiveEvent {
     /// The process with this id is about to write archive segments.
     Author(u64),
     /// An archive segment has been written to the object store.
-    Cut {
+    Segment {
         /// The number of the segment.
         number: u64,
         /// The point in time up to which the segment has all acknowledged writes.
@@ -432,7 +432,7 @@ pub enum Archived {
         author: u64,
     },
     /// A round ended without writing a segment.
-    Health(Health),
+    Health(ArchiveHealth),
     /// The timeline cannot continue, and a new one starts.
     Gap {
         /// The cause of the gap.

@@ -21,9 +21,9 @@ pub struct Replication {
     /// The replicas (CREATE REPLICA) for which this cluster is the sink, by name.
     pub replicas: BTreeMap<String, Replica>,
     /// The databases that have an inbound or an outbound link.
-    pub pairs: BTreeMap<DatabaseId, Arc<Paired>>,
+    pub pairs: BTreeMap<DatabaseId, Arc<DatabaseLinks>>,
     /// The time at which each user was last changed or dropped, in milliseconds since the epoch. Below
-    /// [`crate::level::PARTNERS`] it is recorded only while a database is paired.
+    /// [`crate::feature_level::PARTNERS`] it is recorded only while a database is paired.
     pub users_ms: BTreeMap<String, i64>,
 }
 
@@ -55,7 +55,7 @@ pub struct Replica {
     /// Seconds between two checks for new databases at the source. 0 disables the checks.
     pub new_databases_s: u32,
     /// The source's databases that are excluded, and must not be picked up as new ones.
-    pub unwanted: BTreeSet<String>,
+    pub excluded: BTreeSet<String>,
     /// Whether the replication of users and the check for new databases are stopped.
     pub stopped: bool,
     /// The error that keeps users or new databases from being replicated.
@@ -91,7 +91,7 @@ impl Mode {
 
 /// Identifies a database of another cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Other {
+pub struct RemoteDatabase {
     /// The cluster id.
     pub cluster: u64,
     /// The database id in that cluster.
@@ -100,9 +100,9 @@ pub struct Other {
 
 /// The replication links of a database: inbound, outbound or both. Both connect it to the same remote database.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Paired {
+pub struct DatabaseLinks {
     /// The database in the partner cluster.
-    pub other: Other,
+    pub other: RemoteDatabase,
     /// The link over which the database receives changes.
     pub inbound: Option<Inbound>,
     /// The link over which the database sends changes.
@@ -123,14 +123,14 @@ pub struct Inbound {
     /// The newest index of the source's catalog from which a change was applied.
     pub index: u64,
     /// The local counterparts of the source's relations and views, by their suids at the source.
-    pub twins: BTreeMap<Suid, Twin>,
+    pub mappings: BTreeMap<Suid, RelationMapping>,
 }
 
 /// Maps a relation or view of the source to its local counterpart.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Twin {
+pub struct RelationMapping {
     /// The local suid. The relation may have been dropped since.
-    pub own: Suid,
+    pub local: Suid,
     /// The last version of the source's relation that was applied.
     pub version: u32,
     /// Whether this is a plain table that only the source may write, because both clusters would assign the same row
@@ -171,7 +171,7 @@ impl Catalog {
     /// Returns this cluster's site for a paired database, or `None` if the database is not paired.
     #[must_use]
     pub fn site(&self, database: DatabaseId) -> Option<Site> {
-        Some(Site::of(self.cluster_id, self.replication.pairs.get(&database)?.other.cluster))
+        Some(Site::from_cluster_ids(self.cluster_id, self.replication.pairs.get(&database)?.other.cluster))
     }
 }
 
@@ -185,9 +185,9 @@ pub enum ReplicationChange {
     /// Drops a replica that has no links left.
     Drop(String),
     /// Starts an inbound link of a database, for the replica with this name.
-    Link(DatabaseId, Other, u64, String),
+    Link(DatabaseId, RemoteDatabase, u64, String),
     /// Starts an outbound link of a database. It replaces an earlier link to the same sink.
-    Subscribe(DatabaseId, Other, Outbound),
+    Subscribe(DatabaseId, RemoteDatabase, Outbound),
     /// Sets the replication mode that the sink of this link has requested.
     Mode(u64, Mode),
     /// Ends a link, at either side.
@@ -197,7 +197,7 @@ pub enum ReplicationChange {
     /// Sets or clears the error that blocks a vgroup of a link.
     Note(u64, VgroupId, Option<String>),
     /// Merges one change of the source's schema, as of this index of the source's catalog.
-    Join(u64, u64, Joined),
+    MergeSchema(u64, u64, SourceSchemaChange),
     /// Applies the source's users that were changed later than their local counterparts. The site is this cluster's.
     Users(Vec<UserState>, Site),
     /// Applies the source's TTL and KEEP settings that were set later than the local ones. The suids are this
@@ -228,9 +228,9 @@ pub enum Alteration {
     Users(bool),
     /// Sets [`Replica::new_databases_s`].
     NewDatabases(u32),
-    /// Adds a database to [`Replica::unwanted`].
+    /// Adds a database to [`Replica::excluded`].
     Unwanted(String),
-    /// Sets [`Replica::stopped`].
+    /// Sets [`Replica::stop_reason`].
     Stopped(bool),
     /// Sets [`Replica::note`].
     Note(Option<String>),
@@ -241,14 +241,14 @@ pub enum Alteration {
 
 /// One change of the source's schema that the sink has not merged yet.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Joined {
+pub enum SourceSchemaChange {
     /// A new or changed relation. If the source replicated it from this cluster, the mapping to the local relation is
     /// included.
-    Relation(Arc<Relation>, Option<Twin>),
+    Relation(Arc<Relation>, Option<RelationMapping>),
     /// A new or changed view. If the source replicated it from this cluster, the local suid is included.
     View(Arc<View>, Option<Suid>),
     /// The source has dropped the relation or view with this suid.
-    Forget(Suid),
+    Drop(Suid),
 }
 
 /// The replicated state of a user name: the current user or its drop, and the time of that change.
@@ -264,7 +264,7 @@ pub struct UserState {
 
 /// A command about replication between clusters.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Order {
+pub enum ReplicationCommand {
     /// CREATE REPLICA.
     Create {
         /// The name of the replica. `None` selects the first unused letter.
@@ -319,7 +319,7 @@ pub enum Action {
 
 /// The replication progress of one vgroup of the sink relative to one vgroup of the source.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Progress {
+pub struct LinkProgress {
     /// The local database.
     pub database: DatabaseId,
     /// The local vgroup.

@@ -78,7 +78,7 @@ pub struct RowsRequest {
     /// Inexact filters: every row that satisfies all of them is returned, but other rows may be returned too.
     pub filters: Vec<ColumnFilter>,
     /// Exact filters: a row that fails one of them is not returned. They are allowed only on non-key columns whose type
-    /// passes [`crate::aggregate::is_exact`]. NaN is greater than every number.
+    /// passes [`crate::aggregate::supports_exact_filter`]. NaN is greater than every number.
     pub conditions: Vec<ColumnFilter>,
     /// The order in which rows must be returned.
     pub order: Order,

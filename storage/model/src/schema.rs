@@ -56,7 +56,7 @@ pub struct Compression {
 impl Compression {
     /// Returns these options, with unset ones taken from `before`.
     #[must_use]
-    pub fn over(self, before: &Self) -> Self {
+    pub fn with_defaults(self, before: &Self) -> Self {
         Self {
             encode: self.encode.or_else(|| before.encode.clone()),
             compress: self.compress.or_else(|| before.compress.clone()),

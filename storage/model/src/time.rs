@@ -82,7 +82,7 @@ impl TimeRange {
 
     /// Returns the smallest range that contains all of these ticks.
     #[must_use]
-    pub fn of(ticks: impl IntoIterator<Item = i64>) -> Self {
+    pub fn covering(ticks: impl IntoIterator<Item = i64>) -> Self {
         ticks.into_iter().fold(Self::NONE, |range, tick| range.hull(Self { min: tick, max: tick }))
     }
 

@@ -80,7 +80,7 @@ impl DataType {
     /// Returns the type to use instead of this one in a time series, or in a cluster whose feature level does not
     /// support it.
     #[must_use]
-    pub const fn as_before(self) -> Self {
+    pub const fn fallback_type(self) -> Self {
         match self {
             Self::Char(n) => Self::Varchar(n),
             Self::Jsonb => Self::Json,
@@ -170,7 +170,7 @@ impl DataType {
 
     /// Returns whether values are integers.
     #[must_use]
-    pub const fn is_whole(self) -> bool {
+    pub const fn is_integer(self) -> bool {
         matches!(
             self,
             Self::TinyInt

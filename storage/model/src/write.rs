@@ -144,7 +144,7 @@ pub struct RowBatch {
 
 /// The temporary row id of the first row that a transaction adds to a plain table. Further rows get consecutive ids. No
 /// stored row has such an id, and no change that is written may refer to one.
-pub const HELD_ROW_ID: i64 = 1 << 62;
+pub const UNCOMMITTED_ROW_ID: i64 = 1 << 62;
 
 /// The keys of a batch of rows: either explicit, or assigned by the vnode.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -226,12 +226,12 @@ impl WriteBatch {
 #[derive(Clone, Debug, Default)]
 pub struct Outcome {
     /// One outcome for each vgroup that received a part of the batch.
-    pub shares: Vec<Share>,
+    pub shards: Vec<ShardOutcome>,
 }
 
 /// The outcome of one vgroup's part of a [`WriteBatch`].
 #[derive(Clone, Debug)]
-pub struct Share {
+pub struct ShardOutcome {
     /// The vgroup.
     pub vgroup: VgroupId,
     /// The effect if the part was applied. An error means that none of it was applied, or, with SQLSTATE 40003, that
@@ -262,7 +262,7 @@ impl Outcome {
     pub fn total(&self) -> Result<Effect, Error> {
         let mut total = Effect::default();
         let mut applied = 0;
-        for share in &self.shares {
+        for share in &self.shards {
             if let Ok(effect) = &share.result {
                 total.written += effect.written;
                 total.deleted += effect.deleted;
@@ -271,12 +271,12 @@ impl Outcome {
                 applied += 1;
             }
         }
-        let failed = self.shares.iter().find_map(|share| share.result.as_ref().err().map(|e| (share.vgroup, e)));
+        let failed = self.shards.iter().find_map(|share| share.result.as_ref().err().map(|e| (share.vgroup, e)));
         match failed {
             None => Ok(total),
             Some((_, error)) if applied == 0 => Err(error.clone()),
             Some((vgroup, error)) => {
-                let of = self.shares.len();
+                let of = self.shards.len();
                 Err(error.clone().with_detail(format!(
                     "{applied} of {of} vgroups applied their part of the write ({} rows written), but vgroup \
                          {} did not: writes are atomic within a vgroup, not across vgroups",

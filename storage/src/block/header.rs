@@ -23,12 +23,12 @@ use model::{ColumnId, DataType, Precision, Sid, Suid, TimeRange, Value};
 use crate::Corrupt;
 use crate::block::{CompensatedSum, ROWS_MAX, Statistics, Sum};
 use crate::codec::bytes::{Reader, put_varint, put_zigzag};
-use crate::codec::{self, Keys, Number, Numbers, VECTOR_ROWS, int};
+use crate::codec::{self, Keys, Number, NumberBuffer, VECTOR_ROWS, int};
 
 /// The format version that is written. It is also the newest that can be read.
 const FORMAT: u8 = 1;
-const PLACE: &str = "block header";
-const CHUNK: &str = "block chunk";
+const ERROR_CONTEXT: &str = "block header";
+const CHUNK_ERROR_CONTEXT: &str = "block chunk";
 
 const HAS_NAN: u8 = 1;
 const HAS_RANGE: u8 = 2;
@@ -62,8 +62,8 @@ pub struct Header {
     pub chunks: u16,
     /// Columns in the order of the input, without the key.
     pub columns: Vec<ColumnMeta>,
-    pub(super) keys: Place,
-    pub(super) versions: Option<Place>,
+    pub(super) keys: ColumnLocation,
+    pub(super) versions: Option<ColumnLocation>,
 }
 
 /// The range of rows that one series occupies in a block.
@@ -86,23 +86,23 @@ pub struct ColumnMeta {
     pub data_type: DataType,
     /// The statistics of the column's cells.
     pub statistics: Statistics,
-    pub(super) place: Place,
+    pub(super) location: ColumnLocation,
 }
 
 /// The location of an encoded column within the chunks of a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct ColumnLocation {
     pub(super) chunk: u16,
     pub(super) offset: u32,
     pub(super) length: u32,
 }
 
-impl Place {
+impl ColumnLocation {
     /// Returns the bytes at this location, given the chunk that it refers to.
-    pub(super) fn of(self, chunk: &[u8]) -> Result<&[u8], Corrupt> {
+    pub(super) fn slice(self, chunk: &[u8]) -> Result<&[u8], Corrupt> {
         let (start, length) = (self.offset as usize, self.length as usize);
         let bytes = chunk.get(start..).and_then(|rest| rest.get(..length));
-        bytes.ok_or_else(|| Corrupt::damaged(CHUNK, "shorter than the length in the block header"))
+        bytes.ok_or_else(|| Corrupt::damaged(CHUNK_ERROR_CONTEXT, "shorter than the length in the block header"))
     }
 }
 
@@ -110,20 +110,20 @@ impl ColumnMeta {
     /// Returns the number of the chunk that contains the column.
     #[must_use]
     pub const fn chunk(&self) -> u16 {
-        self.place.chunk
+        self.location.chunk
     }
 
     /// Returns the size of the encoded column in bytes.
     #[must_use]
     pub const fn bytes(&self) -> u32 {
-        self.place.length
+        self.location.length
     }
 }
 
 impl Header {
     /// Returns the memory used by the header in bytes, excluding text values in its statistics.
     #[must_use]
-    pub(crate) fn memory(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         size_of::<Self>() + size_of_val(&*self.directory) + size_of_val(&*self.columns)
     }
 
@@ -138,10 +138,10 @@ impl Header {
 
     /// Decodes a header, keeping only the `wanted` columns, or all columns for `None`. `wanted` must be sorted.
     pub(crate) fn decode_columns(bytes: &[u8], wanted: Option<&[ColumnId]>) -> Result<Self, Corrupt> {
-        let mut reader = Reader::new(bytes, PLACE);
+        let mut reader = Reader::new(bytes, ERROR_CONTEXT);
         let format = reader.u8()?;
         if format != FORMAT {
-            return Err(Corrupt::Format { place: PLACE, found: format, known: FORMAT });
+            return Err(Corrupt::Format { place: ERROR_CONTEXT, found: format, known: FORMAT });
         }
         let precision = match reader.u8()? {
             0 => Precision::Milli,
@@ -160,8 +160,8 @@ impl Header {
             return Err(reader.damaged("key or version range overflows"));
         };
         let chunks = reader.varint_up_to(usize::from(u16::MAX))? as u16;
-        let keys = take_place(&mut reader, chunks)?;
-        let versions = if version_min < version_max { Some(take_place(&mut reader, chunks)?) } else { None };
+        let keys = take_location(&mut reader, chunks)?;
+        let versions = if version_min < version_max { Some(take_location(&mut reader, chunks)?) } else { None };
         let columns = take_columns(&mut reader, chunks, wanted)?;
         Ok(Self {
             suid,
@@ -190,15 +190,15 @@ impl Header {
         put_varint(&mut out, self.version_min);
         put_varint(&mut out, self.version_max - self.version_min);
         put_varint(&mut out, u64::from(self.chunks));
-        put_place(&mut out, self.keys);
+        put_location(&mut out, self.keys);
         if let Some(versions) = self.versions {
-            put_place(&mut out, versions);
+            put_location(&mut out, versions);
         }
         put_varint(&mut out, self.columns.len() as u64);
         for column in &self.columns {
             put_varint(&mut out, u64::from(column.id.0));
             put_type(&mut out, column.data_type);
-            put_place(&mut out, column.place);
+            put_location(&mut out, column.location);
             put_statistics(&mut out, &column.statistics);
         }
         out
@@ -280,7 +280,7 @@ impl Header {
     ///
     /// If `rows` extends past the end of the block.
     pub fn decode_keys(&self, chunk: &[u8], rows: Range<usize>) -> Result<Vec<i64>, Corrupt> {
-        codec::decode_longs(self.keys.of(chunk)?, self.rows, rows)
+        codec::decode_longs(self.keys.slice(chunk)?, self.rows, rows)
     }
 
     /// Decodes keys from the bytes of [`KEYS_CHUNK`]. Keys outside `range` may be left out.
@@ -292,7 +292,7 @@ impl Header {
         // Decoding only a range needs sorted keys, and only a single-series block is sorted by key throughout.
         let whole = range.min <= self.key_min && self.key_max <= range.max;
         let some = (self.is_single_series() && !whole).then_some(range.min..=range.max);
-        codec::decode_keys(self.keys.of(chunk)?, self.rows, some)
+        codec::decode_keys(self.keys.slice(chunk)?, self.rows, some)
     }
 
     /// Decodes `rows` of a numeric column into `numbers`. Unlike [`Header::decode_column`], it does not distinguish
@@ -310,10 +310,10 @@ impl Header {
         column: &ColumnMeta,
         chunk: &[u8],
         rows: Range<usize>,
-        numbers: &mut Numbers<T>,
+        numbers: &mut NumberBuffer<T>,
     ) -> Result<(), Corrupt> {
-        debug_assert!(T::holds(column.data_type));
-        codec::decode_numbers(column.place.of(chunk)?, self.rows, rows, numbers)
+        debug_assert!(T::supports(column.data_type));
+        codec::decode_numbers(column.location.slice(chunk)?, self.rows, rows, numbers)
     }
 
     /// Decodes the versions of `rows` from the bytes of [`Header::versions_chunk`]. If the block has no such chunk,
@@ -328,7 +328,7 @@ impl Header {
     /// If `rows` extends past the end of the block.
     pub fn decode_versions(&self, chunk: &[u8], rows: Range<usize>) -> Result<Vec<u64>, Corrupt> {
         let Some(place) = self.versions else { return Ok(vec![self.version_min; rows.len()]) };
-        codec::decode_versions(place.of(chunk)?, self.rows, rows)
+        codec::decode_versions(place.slice(chunk)?, self.rows, rows)
     }
 
     /// Decodes `rows` of one column from the bytes of chunk [`ColumnMeta::chunk`].
@@ -350,7 +350,7 @@ impl Header {
         chunk: &[u8],
         rows: Range<usize>,
     ) -> Result<(ArrayRef, Option<BooleanBuffer>), Corrupt> {
-        codec::decode_column(column.place.of(chunk)?, column.data_type, self.precision, self.rows, rows)
+        codec::decode_column(column.location.slice(chunk)?, column.data_type, self.precision, self.rows, rows)
     }
 }
 
@@ -364,13 +364,13 @@ fn take_columns(reader: &mut Reader<'_>, chunks: u16, wanted: Option<&[ColumnId]
         }
         let id = ColumnId(reader.varint_up_to(usize::from(u16::MAX))? as u16);
         let data_type = take_type(reader)?;
-        let place = take_place(reader, chunks)?;
+        let place = take_location(reader, chunks)?;
         let statistics = take_statistics(reader)?;
         if wanted.is_none_or(|wanted| wanted.binary_search(&id).is_ok()) {
-            columns.push(ColumnMeta { id, data_type, statistics, place });
+            columns.push(ColumnMeta { id, data_type, statistics, location: place });
         }
     }
-    reader.end()?;
+    reader.expect_end()?;
     Ok(columns)
 }
 
@@ -408,17 +408,17 @@ fn take_directory(reader: &mut Reader<'_>, rows: usize) -> Result<Vec<SidRun>, C
     Ok(directory)
 }
 
-fn put_place(out: &mut Vec<u8>, place: Place) {
+fn put_location(out: &mut Vec<u8>, place: ColumnLocation) {
     put_varint(out, u64::from(place.chunk));
     put_varint(out, u64::from(place.offset));
     put_varint(out, u64::from(place.length));
 }
 
-fn take_place(reader: &mut Reader<'_>, chunks: u16) -> Result<Place, Corrupt> {
+fn take_location(reader: &mut Reader<'_>, chunks: u16) -> Result<ColumnLocation, Corrupt> {
     let chunk = reader.varint_up_to(usize::from(chunks.saturating_sub(1)))? as u16;
     let offset = reader.varint_up_to(u32::MAX as usize)? as u32;
     let length = reader.varint_up_to(u32::MAX as usize)? as u32;
-    Ok(Place { chunk, offset, length })
+    Ok(ColumnLocation { chunk, offset, length })
 }
 
 fn put_type(out: &mut Vec<u8>, data_type: DataType) {

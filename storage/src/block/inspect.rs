@@ -32,7 +32,7 @@ pub fn inspect(header: &[u8], chunks: &[Vec<u8>]) -> Result<String, Corrupt> {
     let _ = writeln!(out, "header {bytes}B, chunks {}", header.chunks);
     let _ = write!(out, "keys {}..={} in chunk {KEYS_CHUNK}", header.key_min, header.key_max);
     if let Some(chunk) = chunks.first() {
-        let keys = header.keys.of(chunk)?;
+        let keys = header.keys.slice(chunk)?;
         let described = codec::describe_column(keys, model::DataType::BigInt, header.rows)?;
         let _ = write!(out, ": {}", described.join(", "));
     }
@@ -43,24 +43,24 @@ pub fn inspect(header: &[u8], chunks: &[Vec<u8>]) -> Result<String, Corrupt> {
         if let Some(chunk) = chunks.get(usize::from(column.chunk())) {
             let _ = write!(out, ": {}", describe(&header, column, chunk)?);
         }
-        let _ = writeln!(out, "\n   {}", statistics(&column.statistics));
+        let _ = writeln!(out, "\n   {}", format_statistics(&column.statistics));
     }
     Ok(out)
 }
 
 fn describe(header: &Header, column: &ColumnMeta, chunk: &[u8]) -> Result<String, Corrupt> {
-    let bytes = column.place.of(chunk)?;
+    let bytes = column.location.slice(chunk)?;
     Ok(codec::describe_column(bytes, column.data_type, header.rows)?.join(", "))
 }
 
-fn statistics(statistics: &Statistics) -> String {
+fn format_statistics(statistics: &Statistics) -> String {
     let mut out = format!("values {} nulls {} absent {}", statistics.count, statistics.nulls, statistics.absent);
     if statistics.nan {
         out.push_str(" NaN");
     }
     let mut field = |name: &str, value: &Option<Value>| {
         if let Some(value) = value {
-            let _ = write!(out, " {name} {}", show(value));
+            let _ = write!(out, " {name} {}", format_value(value));
         }
     };
     field("min", &statistics.min);
@@ -79,7 +79,7 @@ fn statistics(statistics: &Statistics) -> String {
     out
 }
 
-fn show(value: &Value) -> String {
+fn format_value(value: &Value) -> String {
     match value {
         Value::Null => "NULL".to_owned(),
         Value::Bool(value) => value.to_string(),

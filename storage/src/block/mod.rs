@@ -16,7 +16,7 @@ use model::{ColumnId, DataType, Precision, Sid, Suid};
 
 use crate::codec;
 pub use crate::codec::{Coding, Keys, ROWS_MAX};
-use header::Place;
+use header::ColumnLocation;
 pub use header::{ColumnMeta, Header, KEYS_CHUNK, SidRun};
 pub use inspect::inspect;
 pub use stats::{CompensatedSum, Statistics, Sum};
@@ -66,7 +66,7 @@ pub struct BlockColumn {
 
 /// An encoded block, ready to be stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Encoded {
+pub struct EncodedBlock {
     /// The encoded header, which [`Header::decode`] reads.
     pub header: Vec<u8>,
     /// The chunks, each with one or more encoded columns. Chunk [`KEYS_CHUNK`] starts with the keys.
@@ -81,30 +81,30 @@ pub struct Encoded {
 /// does not have its column's type, or a vector holds more than [`crate::codec::VECTOR_BYTES_MAX`] of text. Use
 /// [`rows_that_fit`] to split the rows into valid blocks.
 #[must_use]
-pub fn encode(input: &BlockInput<'_>) -> Encoded {
-    check(input);
-    let mut chunks = Chunks::default();
+pub fn encode(input: &BlockInput<'_>) -> EncodedBlock {
+    check_input(input);
+    let mut chunks = ChunkPacker::default();
     let mut bytes = Vec::new();
     codec::encode_longs_as(input.keys, input.coding, &mut bytes);
     let keys = chunks.add(&bytes);
-    let (version_min, version_max) = range(input.versions.iter().copied());
+    let (version_min, version_max) = min_max(input.versions.iter().copied());
     let versions = (version_min != version_max).then(|| {
         bytes.clear();
         codec::encode_versions(input.versions, &mut bytes);
         chunks.add(&bytes)
     });
-    let directory = directory(input.sids);
+    let directory = build_directory(input.sids);
     let single = directory.len() == 1;
     let mut columns = Vec::with_capacity(input.columns.len());
     for column in &input.columns {
         bytes.clear();
         let absent = column.absent.as_ref();
         codec::encode_column_as(&column.values, column.data_type, absent, column.coding, &mut bytes);
-        let statistics = stats::of(&column.values, column.data_type, absent, single);
+        let statistics = stats::compute(&column.values, column.data_type, absent, single);
         let place = chunks.add(&bytes);
-        columns.push(ColumnMeta { id: column.id, data_type: column.data_type, statistics, place });
+        columns.push(ColumnMeta { id: column.id, data_type: column.data_type, statistics, location: place });
     }
-    let (key_min, key_max) = range(input.keys.iter().copied());
+    let (key_min, key_max) = min_max(input.keys.iter().copied());
     let chunks = chunks.finish();
     let header = Header {
         suid: input.suid,
@@ -120,7 +120,7 @@ pub fn encode(input: &BlockInput<'_>) -> Encoded {
         keys,
         versions,
     };
-    Encoded { header: header.encode(), chunks }
+    EncodedBlock { header: header.encode(), chunks }
 }
 
 /// Returns how many rows, starting at row `from`, fit into one block. The limits are [`ROWS_MAX`] rows and
@@ -156,7 +156,7 @@ fn offsets(values: &ArrayRef) -> Option<&[i32]> {
     }
 }
 
-fn check(input: &BlockInput<'_>) {
+fn check_input(input: &BlockInput<'_>) {
     let rows = input.keys.len();
     assert!((1..=ROWS_MAX).contains(&rows), "invalid row count for a block: {rows}");
     assert!(input.sids.len() == rows && input.versions.len() == rows, "sids, keys and versions differ in length");
@@ -173,11 +173,11 @@ fn check(input: &BlockInput<'_>) {
     }
 }
 
-fn range<T: Copy + Ord + Default>(values: impl Iterator<Item = T> + Clone) -> (T, T) {
+fn min_max<T: Copy + Ord + Default>(values: impl Iterator<Item = T> + Clone) -> (T, T) {
     (values.clone().min().unwrap_or_default(), values.max().unwrap_or_default())
 }
 
-fn directory(sids: &[u32]) -> Vec<SidRun> {
+fn build_directory(sids: &[u32]) -> Vec<SidRun> {
     let mut start = 0;
     let runs = sids.chunk_by(|a, b| a == b);
     runs.map(|run| {
@@ -192,18 +192,18 @@ fn directory(sids: &[u32]) -> Vec<SidRun> {
 /// Packs encoded columns into chunks. A chunk is closed when it reaches [`CHUNK_BYTES_MIN`], or when the next column
 /// would make it exceed [`CHUNK_BYTES_MAX`].
 #[derive(Default)]
-struct Chunks {
+struct ChunkPacker {
     done: Vec<Vec<u8>>,
     open: Vec<u8>,
 }
 
-impl Chunks {
-    fn add(&mut self, column: &[u8]) -> Place {
+impl ChunkPacker {
+    fn add(&mut self, column: &[u8]) -> ColumnLocation {
         if !self.open.is_empty() && self.open.len() + column.len() > CHUNK_BYTES_MAX {
             self.done.push(std::mem::take(&mut self.open));
         }
         let chunk = self.done.len() as u16;
-        let place = Place { chunk, offset: self.open.len() as u32, length: column.len() as u32 };
+        let place = ColumnLocation { chunk, offset: self.open.len() as u32, length: column.len() as u32 };
         self.open.extend_from_slice(column);
         if self.open.len() >= CHUNK_BYTES_MIN {
             self.done.push(std::mem::take(&mut self.open));

@@ -7,7 +7,7 @@ use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::ArrowNativeType;
 use model::{DataType, Value, text_types};
 
-use crate::codec::{natives, valid_cells};
+use crate::codec::{native_values, valid_cells};
 
 /// The maximum length of a text or binary value that is stored in statistics.
 const TEXT_BYTES_MAX: usize = 32;
@@ -15,7 +15,7 @@ const TEXT_BYTES_MAX: usize = 32;
 /// The statistics of one column of a block.
 ///
 /// They describe only the rows of this block. Before answering a query from them, the caller must check that no
-/// tombstone, other run or memtable row affects these rows, and that [`Statistics::usable`] holds.
+/// tombstone, other run or memtable row affects these rows, and that [`Statistics::is_complete`] holds.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Statistics {
     /// Cells with a value.
@@ -43,7 +43,7 @@ pub struct Statistics {
 impl Statistics {
     /// Returns whether the statistics describe the column completely, which requires that no cell is absent.
     #[must_use]
-    pub const fn usable(&self) -> bool {
+    pub const fn is_complete(&self) -> bool {
         self.absent == 0
     }
 }
@@ -92,7 +92,12 @@ impl CompensatedSum {
 }
 
 /// Computes the statistics of one column. `single` is true if all rows belong to one series.
-pub(super) fn of(values: &ArrayRef, data_type: DataType, absent: Option<&BooleanBuffer>, single: bool) -> Statistics {
+pub(super) fn compute(
+    values: &ArrayRef,
+    data_type: DataType,
+    absent: Option<&BooleanBuffer>,
+    single: bool,
+) -> Statistics {
     let valid = valid_cells(values, absent);
     let rows = values.len();
     let count = valid.as_ref().map_or(rows, BooleanBuffer::count_set_bits);
@@ -103,45 +108,45 @@ pub(super) fn of(values: &ArrayRef, data_type: DataType, absent: Option<&Boolean
         absent: absent as u32,
         ..Statistics::default()
     };
-    let mut cells = Cells { values, valid, single, statistics: &mut statistics };
+    let mut cells = StatisticsCollector { values, valid, single, statistics: &mut statistics };
     match data_type {
-        DataType::Timestamp => cells.integers(false, |v: i64| Value::Int(v), i128::from),
-        DataType::Date => cells.integers(false, |v: i32| Value::Int(i64::from(v)), i128::from),
-        DataType::TinyInt => cells.integers(true, |v: i8| Value::Int(i64::from(v)), i128::from),
-        DataType::SmallInt => cells.integers(true, |v: i16| Value::Int(i64::from(v)), i128::from),
-        DataType::Int => cells.integers(true, |v: i32| Value::Int(i64::from(v)), i128::from),
-        DataType::BigInt => cells.integers(true, |v: i64| Value::Int(v), i128::from),
-        DataType::UTinyInt => cells.integers(true, |v: u8| Value::UInt(u64::from(v)), i128::from),
-        DataType::USmallInt => cells.integers(true, |v: u16| Value::UInt(u64::from(v)), i128::from),
-        DataType::UInt => cells.integers(true, |v: u32| Value::UInt(u64::from(v)), i128::from),
-        DataType::UBigInt => cells.integers(true, |v: u64| Value::UInt(v), i128::from),
-        DataType::Decimal(..) => cells.integers(true, Value::Decimal, |v: i128| v),
-        DataType::Float => cells.floats(|v: f32| f64::from(v)),
-        DataType::Double => cells.floats(|v: f64| v),
-        DataType::Bool => cells.bools(),
+        DataType::Timestamp => cells.add_integers(false, |v: i64| Value::Int(v), i128::from),
+        DataType::Date => cells.add_integers(false, |v: i32| Value::Int(i64::from(v)), i128::from),
+        DataType::TinyInt => cells.add_integers(true, |v: i8| Value::Int(i64::from(v)), i128::from),
+        DataType::SmallInt => cells.add_integers(true, |v: i16| Value::Int(i64::from(v)), i128::from),
+        DataType::Int => cells.add_integers(true, |v: i32| Value::Int(i64::from(v)), i128::from),
+        DataType::BigInt => cells.add_integers(true, |v: i64| Value::Int(v), i128::from),
+        DataType::UTinyInt => cells.add_integers(true, |v: u8| Value::UInt(u64::from(v)), i128::from),
+        DataType::USmallInt => cells.add_integers(true, |v: u16| Value::UInt(u64::from(v)), i128::from),
+        DataType::UInt => cells.add_integers(true, |v: u32| Value::UInt(u64::from(v)), i128::from),
+        DataType::UBigInt => cells.add_integers(true, |v: u64| Value::UInt(v), i128::from),
+        DataType::Decimal(..) => cells.add_integers(true, Value::Decimal, |v: i128| v),
+        DataType::Float => cells.add_floats(|v: f32| f64::from(v)),
+        DataType::Double => cells.add_floats(|v: f64| v),
+        DataType::Bool => cells.add_bools(),
         text_types!() => {
             let texts = values.as_string::<i32>();
-            cells.strings(|row| texts.value(row).as_bytes(), |row| Value::Text(texts.value(row).to_owned()));
+            cells.add_strings(|row| texts.value(row).as_bytes(), |row| Value::Text(texts.value(row).to_owned()));
         }
         DataType::Varbinary(_) | DataType::Geometry(_) => {
             let blobs = values.as_binary::<i32>();
-            cells.strings(|row| blobs.value(row), |row| Value::Bytes(blobs.value(row).to_vec()));
+            cells.add_strings(|row| blobs.value(row), |row| Value::Bytes(blobs.value(row).to_vec()));
         }
     }
     statistics
 }
 
 /// The cells of a column whose statistics are being computed.
-struct Cells<'a> {
+struct StatisticsCollector<'a> {
     values: &'a ArrayRef,
     valid: Option<BooleanBuffer>,
     single: bool,
     statistics: &'a mut Statistics,
 }
 
-impl Cells<'_> {
+impl StatisticsCollector<'_> {
     /// Calls `each` with every row that has a value, in order.
-    fn each(&self, mut each: impl FnMut(usize)) {
+    fn for_each_valid(&self, mut each: impl FnMut(usize)) {
         match &self.valid {
             None => (0..self.values.len()).for_each(each),
             Some(valid) => valid.set_indices().for_each(&mut each),
@@ -149,7 +154,7 @@ impl Cells<'_> {
     }
 
     /// Records the first and the last cell. `value` returns `None` for a value that is too long to store.
-    fn ends(&mut self, value: impl Fn(usize) -> Option<Value>) {
+    fn record_first_last(&mut self, value: impl Fn(usize) -> Option<Value>) {
         let rows = self.values.len();
         if !self.single || rows == 0 {
             return;
@@ -162,16 +167,16 @@ impl Cells<'_> {
         self.statistics.last = cell(rows - 1);
     }
 
-    fn integers<T: ArrowNativeType + Ord>(
+    fn add_integers<T: ArrowNativeType + Ord>(
         &mut self,
         summed: bool,
         value: impl Fn(T) -> Value,
         widen: impl Fn(T) -> i128,
     ) {
-        let all = natives::<T>(self.values);
+        let all = native_values::<T>(self.values);
         let mut range: Option<(T, T)> = None;
         let mut sum = Some(0_i128);
-        self.each(|row| {
+        self.for_each_valid(|row| {
             let value = all[row];
             range = Some(range.map_or((value, value), |(min, max)| (min.min(value), max.max(value))));
             sum = sum.and_then(|sum| sum.checked_add(widen(value)));
@@ -179,15 +184,15 @@ impl Cells<'_> {
         self.statistics.min = range.map(|(min, _)| value(min));
         self.statistics.max = range.map(|(_, max)| value(max));
         self.statistics.sum = sum.filter(|_| summed).map(Sum::Int);
-        self.ends(|row| Some(value(all[row])));
+        self.record_first_last(|row| Some(value(all[row])));
     }
 
-    fn floats<T: ArrowNativeType>(&mut self, widen: impl Fn(T) -> f64) {
-        let all = natives::<T>(self.values);
+    fn add_floats<T: ArrowNativeType>(&mut self, widen: impl Fn(T) -> f64) {
+        let all = native_values::<T>(self.values);
         let mut range: Option<(f64, f64)> = None;
         let mut sum = CompensatedSum::default();
         let mut nan = false;
-        self.each(|row| {
+        self.for_each_valid(|row| {
             let value = widen(all[row]);
             sum.add(value);
             if value.is_nan() {
@@ -203,24 +208,24 @@ impl Cells<'_> {
         self.statistics.min = range.map(|(min, _)| Value::Float(min));
         self.statistics.max = range.map(|(_, max)| Value::Float(max));
         self.statistics.sum = Some(Sum::Float(sum));
-        self.ends(|row| Some(Value::Float(widen(all[row]))));
+        self.record_first_last(|row| Some(Value::Float(widen(all[row]))));
     }
 
-    fn bools(&mut self) {
+    fn add_bools(&mut self) {
         let all = self.values.as_boolean().values();
         let mut trues = 0;
-        self.each(|row| trues += u32::from(all.value(row)));
+        self.for_each_valid(|row| trues += u32::from(all.value(row)));
         if self.statistics.count > 0 {
             self.statistics.min = Some(Value::Bool(trues == self.statistics.count));
             self.statistics.max = Some(Value::Bool(trues > 0));
         }
         self.statistics.sum = Some(Sum::Int(i128::from(trues)));
-        self.ends(|row| Some(Value::Bool(all.value(row))));
+        self.record_first_last(|row| Some(Value::Bool(all.value(row))));
     }
 
-    fn strings<'b>(&mut self, bytes: impl Fn(usize) -> &'b [u8], value: impl Fn(usize) -> Value) {
+    fn add_strings<'b>(&mut self, bytes: impl Fn(usize) -> &'b [u8], value: impl Fn(usize) -> Value) {
         let mut range: Option<(usize, usize)> = None;
-        self.each(|row| {
+        self.for_each_valid(|row| {
             let (mut min, mut max) = range.unwrap_or((row, row));
             if bytes(row) < bytes(min) {
                 min = row;
@@ -236,6 +241,6 @@ impl Cells<'_> {
         {
             (self.statistics.min, self.statistics.max) = (Some(min), Some(max));
         }
-        self.ends(kept);
+        self.record_first_last(kept);
     }
 }

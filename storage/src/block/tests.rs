@@ -46,7 +46,7 @@ fn rows(rows: usize, per_series: usize, same_version: bool, columns: Vec<BlockCo
     }
 }
 
-fn of(id: u16, data_type: DataType, values: ArrayRef) -> BlockColumn {
+fn block_column(id: u16, data_type: DataType, values: ArrayRef) -> BlockColumn {
     BlockColumn { id: ColumnId(id), data_type, values, absent: None, coding: Coding::default() }
 }
 
@@ -69,7 +69,7 @@ fn check_numbers(column: &BlockColumn, statistics: &Statistics, single: bool) {
     assert_eq!(statistics.count as usize, valid.len());
     assert_eq!(statistics.absent as usize, absent);
     assert_eq!(statistics.nulls as usize, cells.len() - valid.len() - absent);
-    assert_eq!(statistics.usable(), absent == 0);
+    assert_eq!(statistics.is_complete(), absent == 0);
     let value: fn(&[u8]) -> Value = match column.data_type {
         DataType::Int => |b| Value::Int(i64::from(i32::from_le_bytes(b.try_into().unwrap()))),
         DataType::Double => |b| Value::Float(f64::from_le_bytes(b.try_into().unwrap())),
@@ -101,7 +101,7 @@ proptest! {
 
     /// The header, sids, keys, versions and columns round-trip, in full and for a range of rows.
     #[test]
-    fn blocks_come_back(
+    fn blocks_round_trip(
         count in prop_oneof![1..20_usize, 1000..1100_usize, Just(4096)],
         per_series in prop_oneof![Just(1_usize), 2..40_usize, Just(9999)],
         same_version: bool, seed: u64,
@@ -188,7 +188,10 @@ fn meter(count: usize) -> Rows {
         count,
         count,
         true,
-        vec![of(1, DataType::Double, Arc::new(temperatures)), of(2, DataType::Int, Arc::new(states))],
+        vec![
+            block_column(1, DataType::Double, Arc::new(temperatures)),
+            block_column(2, DataType::Int, Arc::new(states)),
+        ],
     );
     meter.keys.iter_mut().for_each(|key| *key += random.random_range(0..20));
     meter
@@ -219,7 +222,7 @@ c3 VARCHAR(16) in chunk 0: dictionary 238B, dictionary 124B
 fn inspect_prints_a_block() {
     let mut rows = meter(1500);
     let names = StringArray::from_iter((0..1500).map(|row| (row % 3 > 0).then(|| format!("site {}", row % 3))));
-    rows.columns.push(of(3, DataType::Varchar(16), Arc::new(names)));
+    rows.columns.push(block_column(3, DataType::Varchar(16), Arc::new(names)));
     rows.columns[1].absent = Some((0..1500).map(|row| row < 5).collect());
     let encoded = encode(&rows.input());
     assert_eq!(inspect(&encoded.header, &encoded.chunks).unwrap(), METER);
@@ -228,8 +231,11 @@ fn inspect_prints_a_block() {
 #[test]
 fn columns_share_chunks_of_16_to_32_kilobytes() {
     let noise = |seed| column(DataType::BigInt, 8, 4096, None, seed);
-    let mut columns: Vec<BlockColumn> = (0..9).map(|id| of(id, DataType::BigInt, noise(u64::from(id)))).collect();
-    columns.extend((10..60).map(|id| of(id, DataType::TinyInt, column(DataType::TinyInt, 8, 4096, None, id.into()))));
+    let mut columns: Vec<BlockColumn> =
+        (0..9).map(|id| block_column(id, DataType::BigInt, noise(u64::from(id)))).collect();
+    columns.extend(
+        (10..60).map(|id| block_column(id, DataType::TinyInt, column(DataType::TinyInt, 8, 4096, None, id.into()))),
+    );
     let encoded = encode(&rows(4096, 4096, true, columns).input());
     let sizes: Vec<usize> = encoded.chunks.iter().map(Vec::len).collect();
     for (at, size) in sizes.iter().enumerate() {
@@ -242,7 +248,7 @@ fn columns_share_chunks_of_16_to_32_kilobytes() {
 }
 
 #[test]
-fn long_text_cuts_blocks() {
+fn long_text_splits_blocks() {
     let long = "x".repeat(1 << 16);
     let texts: ArrayRef = Arc::new(StringArray::from(vec![long.as_str(); 40]));
     assert_eq!(rows_that_fit(std::slice::from_ref(&texts), 40, 0), 16);
@@ -254,7 +260,7 @@ fn long_text_cuts_blocks() {
 }
 
 #[test]
-fn a_newer_header_is_refused_by_name() {
+fn newer_header_format_is_rejected() {
     let mut encoded = encode(&meter(3).input());
     encoded.header[0] = 2;
     let error = Header::decode(&encoded.header).unwrap_err();

@@ -83,7 +83,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Fails unless all bytes have been read.
-    pub(crate) const fn end(&self) -> Result<(), Corrupt> {
+    pub(crate) const fn expect_end(&self) -> Result<(), Corrupt> {
         if self.bytes.is_empty() { Ok(()) } else { Err(self.damaged("unexpected trailing bytes")) }
     }
 }

@@ -10,7 +10,7 @@ use model::schema::Compression;
 
 /// The lightweight encoding (first compression stage) for integers, timestamps, booleans and text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Light {
+pub(crate) enum LightEncoding {
     /// Stores values unencoded.
     Off,
     /// Uses the encoding with the smallest estimated size.
@@ -23,7 +23,7 @@ pub(crate) enum Light {
 
 /// The general-purpose compression (second stage) that is applied after the lightweight encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum General {
+pub(crate) enum GeneralCompression {
     /// No general-purpose compression.
     Off,
     /// Compresses only data for which lightweight encodings gain little: long text with zstd, and floats that are not
@@ -40,13 +40,13 @@ pub(crate) enum General {
 /// The compression settings for writing a column. Decoding does not depend on them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Coding {
-    pub(crate) light: Light,
-    pub(crate) general: General,
+    pub(crate) light: LightEncoding,
+    pub(crate) general: GeneralCompression,
 }
 
 impl Default for Coding {
     fn default() -> Self {
-        Self { light: Light::Any, general: General::Needed }
+        Self { light: LightEncoding::Any, general: GeneralCompression::Needed }
     }
 }
 
@@ -54,68 +54,68 @@ impl Coding {
     /// Returns the settings for a column with the options `wanted` in a database with `COMP comp`. `last` is true for
     /// the final compaction of a time bucket.
     #[must_use]
-    pub fn of(wanted: Option<&Compression>, data_type: DataType, comp: u8, last: bool) -> Self {
+    pub fn from_options(wanted: Option<&Compression>, data_type: DataType, comp: u8, last: bool) -> Self {
         let usual = match (comp, last) {
-            (0, _) => Self { light: Light::Off, general: General::Off },
+            (0, _) => Self { light: LightEncoding::Off, general: GeneralCompression::Off },
             (1, _) | (_, false) => Self::default(),
-            _ => Self { light: Light::Any, general: General::Best },
+            _ => Self { light: LightEncoding::Any, general: GeneralCompression::Best },
         };
         let Some(wanted) = wanted else { return usual };
         let light = match wanted.encode.as_deref() {
             None => usual.light,
-            Some("disabled") => Light::Off,
-            Some("simple8b") if is_integer(data_type) => Light::Frame,
-            Some("delta-i") if is_integer(data_type) => Light::Delta,
-            Some(_) => Light::Any,
+            Some("disabled") => LightEncoding::Off,
+            Some("simple8b") if is_integer(data_type) => LightEncoding::Frame,
+            Some("delta-i") if is_integer(data_type) => LightEncoding::Delta,
+            Some(_) => LightEncoding::Any,
         };
         let level = wanted.level.as_deref().filter(|level| *level != "disabled");
         let general = match (wanted.compress.as_deref(), level) {
             (None, None) => usual.general,
-            (Some("disabled"), _) => General::Off,
-            (Some("tsz"), _) => General::Pco,
-            (name, level) => General::Zstd(zstd_level(name.unwrap_or("lz4"), level.unwrap_or("medium"))),
+            (Some("disabled"), _) => GeneralCompression::Off,
+            (Some("tsz"), _) => GeneralCompression::Pco,
+            (name, level) => GeneralCompression::Zstd(zstd_level(name.unwrap_or("lz4"), level.unwrap_or("medium"))),
         };
         Self { light, general }
     }
 
     /// Returns the zstd level for numbers and booleans after the lightweight encoding, or `None` to skip zstd.
-    pub(crate) fn zstd(self) -> Option<i32> {
+    pub(crate) fn zstd_level(self) -> Option<i32> {
         match self.general {
-            General::Off | General::Needed | General::Pco => None,
-            General::Zstd(level) => Some(level),
-            General::Best => Some(3),
+            GeneralCompression::Off | GeneralCompression::Needed | GeneralCompression::Pco => None,
+            GeneralCompression::Zstd(level) => Some(level),
+            GeneralCompression::Best => Some(3),
         }
     }
 
     /// Returns the zstd level for text, or `None` to skip zstd.
-    pub(crate) fn text(self) -> Option<i32> {
+    pub(crate) fn text_zstd_level(self) -> Option<i32> {
         match self.general {
-            General::Off => None,
-            General::Needed | General::Pco => Some(1),
-            General::Zstd(level) => Some(level),
-            General::Best => Some(6),
+            GeneralCompression::Off => None,
+            GeneralCompression::Needed | GeneralCompression::Pco => Some(1),
+            GeneralCompression::Zstd(level) => Some(level),
+            GeneralCompression::Best => Some(6),
         }
     }
 
     /// Returns whether general-purpose compression to `packed` bytes is worthwhile, compared with `light` bytes without
     /// it. If the user requested a compressor by name, any saving is enough.
-    pub(crate) const fn pays(self, packed: usize, light: usize) -> bool {
+    pub(crate) const fn is_worthwhile(self, packed: usize, light: usize) -> bool {
         match self.general {
-            General::Best => packed * 4 <= light * 3,
+            GeneralCompression::Best => packed * 4 <= light * 3,
             _ => packed < light,
         }
     }
 
     /// Returns the pco level if pco is to be tried on all numbers, regardless of the result of the lightweight
     /// encoding.
-    pub(crate) fn pco(self) -> Option<usize> {
-        matches!(self.general, General::Pco | General::Best).then_some(8)
+    pub(crate) fn pco_level(self) -> Option<usize> {
+        matches!(self.general, GeneralCompression::Pco | GeneralCompression::Best).then_some(8)
     }
 }
 
 /// Returns whether values of this type are encoded as integers of up to 64 bits.
 fn is_integer(data_type: DataType) -> bool {
-    data_type.is_whole() || matches!(data_type, DataType::Timestamp | DataType::Date)
+    data_type.is_integer() || matches!(data_type, DataType::Timestamp | DataType::Date)
 }
 
 /// Returns the zstd level that takes about as long as the named compressor does at `level`.
@@ -143,23 +143,38 @@ mod tests {
     }
 
     #[test]
-    fn a_columns_wish_goes_before_its_databases() {
+    fn column_options_override_database_options() {
         let of = |encode, compress, level, comp, last| {
-            Coding::of(Some(&wanted(encode, compress, level)), DataType::Int, comp, last)
+            Coding::from_options(Some(&wanted(encode, compress, level)), DataType::Int, comp, last)
         };
-        let plain = Coding { light: Light::Off, general: General::Off };
-        assert_eq!(Coding::of(None, DataType::Int, 0, true), plain);
-        assert_eq!(Coding::of(None, DataType::Int, 1, true), Coding::default());
-        assert_eq!(Coding::of(None, DataType::Int, 2, false), Coding::default());
-        assert_eq!(Coding::of(None, DataType::Int, 2, true), Coding { light: Light::Any, general: General::Best });
-        assert_eq!(of("", "", "", 2, true), Coding { light: Light::Any, general: General::Best });
-        assert_eq!(of("simple8b", "", "", 0, false), Coding { light: Light::Frame, general: General::Off });
+        let plain = Coding { light: LightEncoding::Off, general: GeneralCompression::Off };
+        assert_eq!(Coding::from_options(None, DataType::Int, 0, true), plain);
+        assert_eq!(Coding::from_options(None, DataType::Int, 1, true), Coding::default());
+        assert_eq!(Coding::from_options(None, DataType::Int, 2, false), Coding::default());
+        assert_eq!(
+            Coding::from_options(None, DataType::Int, 2, true),
+            Coding { light: LightEncoding::Any, general: GeneralCompression::Best }
+        );
+        assert_eq!(of("", "", "", 2, true), Coding { light: LightEncoding::Any, general: GeneralCompression::Best });
+        assert_eq!(
+            of("simple8b", "", "", 0, false),
+            Coding { light: LightEncoding::Frame, general: GeneralCompression::Off }
+        );
         assert_eq!(of("disabled", "disabled", "", 2, true), plain);
-        assert_eq!(of("", "zstd", "high", 0, false), Coding { light: Light::Off, general: General::Zstd(9) });
-        assert_eq!(of("", "", "low", 2, true), Coding { light: Light::Any, general: General::Zstd(-5) });
+        assert_eq!(
+            of("", "zstd", "high", 0, false),
+            Coding { light: LightEncoding::Off, general: GeneralCompression::Zstd(9) }
+        );
+        assert_eq!(
+            of("", "", "low", 2, true),
+            Coding { light: LightEncoding::Any, general: GeneralCompression::Zstd(-5) }
+        );
         assert_eq!(of("", "", "disabled", 1, false), Coding::default());
-        assert_eq!(of("delta-i", "tsz", "low", 1, false), Coding { light: Light::Delta, general: General::Pco });
-        let float = Coding::of(Some(&wanted("delta-d", "", "")), DataType::Double, 1, false);
+        assert_eq!(
+            of("delta-i", "tsz", "low", 1, false),
+            Coding { light: LightEncoding::Delta, general: GeneralCompression::Pco }
+        );
+        let float = Coding::from_options(Some(&wanted("delta-d", "", "")), DataType::Double, 1, false);
         assert_eq!(float, Coding::default());
     }
 }

@@ -11,14 +11,14 @@ use arrow::datatypes::ArrowNativeType;
 use model::{DataType, Precision, text_types};
 
 use crate::codec::bytes::{Reader, put_varint};
-use crate::codec::coding::Light;
+use crate::codec::coding::LightEncoding;
 use crate::codec::{Coding, Corrupt, ROWS_MAX, VECTOR_ROWS, bitset, float, int, text, wide};
 
 /// The format of columns without general-purpose compression.
 const FORMAT: u8 = 1;
 /// The newest format, in which vectors may be compressed with zstd and integers with pco.
 const FORMAT_GENERAL: u8 = 2;
-pub(super) const PLACE: &str = "column";
+pub(super) const ERROR_CONTEXT: &str = "column";
 
 const HAS_NULLS: u8 = 1;
 const HAS_ABSENT: u8 = 2;
@@ -58,8 +58,8 @@ pub(crate) fn encode_column_as(
         let rows = Rows { start: rows.start, len: rows.len(), valid };
         let general = encode_values(values, data_type, &rows, coding, out);
         // The text encoding applies zstd itself.
-        let level = coding.zstd().filter(|_| !general && !is_text(data_type));
-        general | level.is_some_and(|level| squeeze(start, level, coding, out))
+        let level = coding.zstd_level().filter(|_| !general && !is_text(data_type));
+        general | level.is_some_and(|level| compress_vector(start, level, coding, out))
     });
 }
 
@@ -79,7 +79,8 @@ pub(crate) fn encode_longs_as(values: &[i64], coding: Coding, out: &mut Vec<u8>)
         let start = out.len();
         out.push(0);
         let general = int::encode_as(&values[rows], LONG, coding, out);
-        general | coding.zstd().filter(|_| !general).is_some_and(|level| squeeze(start, level, coding, out))
+        general
+            | coding.zstd_level().filter(|_| !general).is_some_and(|level| compress_vector(start, level, coding, out))
     });
 }
 
@@ -102,12 +103,12 @@ pub fn decode_column(
     total: usize,
     rows: Range<usize>,
 ) -> Result<(ArrayRef, Option<BooleanBuffer>), Corrupt> {
-    let bytes = plain(bytes, total, &rows)?;
+    let bytes = decompress_column(bytes, total, &rows)?;
     let vectors = vectors_of(&bytes, total, &rows)?;
-    let mut cells = Cells::default();
+    let mut cells = CellBitmaps::default();
     let values = decode_values(&vectors, data_type, &mut cells)?;
     let nulls = cells.valid().map(NullBuffer::new);
-    let array = build(values, nulls, data_type, precision)?;
+    let array = build_array(values, nulls, data_type, precision)?;
     let from = rows.start - vectors.first().map_or(rows.start, |vector| vector.rows.start);
     let absent = cells.absent().map(|absent| absent.slice(from, rows.len()));
     Ok((array.slice(from, rows.len()), absent.filter(|absent| absent.count_set_bits() > 0)))
@@ -123,12 +124,12 @@ pub fn decode_column(
 ///
 /// If `rows` extends past `total`, or `total` exceeds [`ROWS_MAX`].
 pub fn decode_longs(bytes: &[u8], total: usize, rows: Range<usize>) -> Result<Vec<i64>, Corrupt> {
-    let bytes = plain(bytes, total, &rows)?;
+    let bytes = decompress_column(bytes, total, &rows)?;
     let vectors = vectors_of(&bytes, total, &rows)?;
-    let mut cells = Cells::default();
+    let mut cells = CellBitmaps::default();
     let mut longs = decode_fixed(&vectors, &mut cells, int::decode_first)?;
     if cells.valid().is_some() {
-        return Err(Corrupt::damaged(PLACE, "a key is NULL"));
+        return Err(Corrupt::damaged(ERROR_CONTEXT, "a key is NULL"));
     }
     let from = rows.start - vectors.first().map_or(rows.start, |vector| vector.rows.start);
     longs.truncate(from + rows.len());
@@ -144,7 +145,7 @@ pub fn decode_longs(bytes: &[u8], total: usize, rows: Range<usize>) -> Result<Ve
 pub fn describe_column(bytes: &[u8], data_type: DataType, total: usize) -> Result<Vec<String>, Corrupt> {
     let mut described = Vec::new();
     let stored = vectors_of(bytes, total, &(0..total))?;
-    let bytes = plain(bytes, total, &(0..total))?;
+    let bytes = decompress_column(bytes, total, &(0..total))?;
     for (mut vector, stored) in vectors_of(&bytes, total, &(0..total))?.into_iter().zip(stored) {
         let stored = stored.reader.rest();
         let size = stored.len();
@@ -232,7 +233,7 @@ fn encode_cells(valid: Option<&BooleanBuffer>, absent: Option<&BooleanBuffer>, o
 }
 
 /// Returns the native value buffer of an array, including the slots of nulls.
-pub(crate) fn natives<T: ArrowNativeType>(values: &dyn Array) -> ScalarBuffer<T> {
+pub(crate) fn native_values<T: ArrowNativeType>(values: &dyn Array) -> ScalarBuffer<T> {
     let data = values.to_data();
     ScalarBuffer::new(data.buffers()[0].clone(), data.offset(), data.len())
 }
@@ -266,18 +267,20 @@ fn encode_values(values: &dyn Array, data_type: DataType, rows: &Rows, coding: C
     }
     let mut ints = |values: &[i64], width: Width| int::encode_as(values, width, coding, out);
     match data_type {
-        DataType::Timestamp | DataType::BigInt => return ints(&rows.pick(&natives::<i64>(values), |v| v), LONG),
-        DataType::TinyInt => return ints(&rows.pick(&natives::<i8>(values), i64::from), signed(8)),
-        DataType::SmallInt => return ints(&rows.pick(&natives::<i16>(values), i64::from), signed(16)),
-        DataType::Int | DataType::Date => return ints(&rows.pick(&natives::<i32>(values), i64::from), signed(32)),
-        DataType::UTinyInt => return ints(&rows.pick(&natives::<u8>(values), i64::from), unsigned(8)),
-        DataType::USmallInt => return ints(&rows.pick(&natives::<u16>(values), i64::from), unsigned(16)),
-        DataType::UInt => return ints(&rows.pick(&natives::<u32>(values), i64::from), unsigned(32)),
-        DataType::UBigInt => return ints(&rows.pick(&natives::<u64>(values), |v| v as i64), LONG),
-        DataType::Float => float::encode(&rows.pick(&natives::<f32>(values), |v| v), coding, out),
-        DataType::Double => float::encode(&rows.pick(&natives::<f64>(values), |v| v), coding, out),
+        DataType::Timestamp | DataType::BigInt => return ints(&rows.pick(&native_values::<i64>(values), |v| v), LONG),
+        DataType::TinyInt => return ints(&rows.pick(&native_values::<i8>(values), i64::from), signed(8)),
+        DataType::SmallInt => return ints(&rows.pick(&native_values::<i16>(values), i64::from), signed(16)),
+        DataType::Int | DataType::Date => {
+            return ints(&rows.pick(&native_values::<i32>(values), i64::from), signed(32));
+        }
+        DataType::UTinyInt => return ints(&rows.pick(&native_values::<u8>(values), i64::from), unsigned(8)),
+        DataType::USmallInt => return ints(&rows.pick(&native_values::<u16>(values), i64::from), unsigned(16)),
+        DataType::UInt => return ints(&rows.pick(&native_values::<u32>(values), i64::from), unsigned(32)),
+        DataType::UBigInt => return ints(&rows.pick(&native_values::<u64>(values), |v| v as i64), LONG),
+        DataType::Float => float::encode(&rows.pick(&native_values::<f32>(values), |v| v), coding, out),
+        DataType::Double => float::encode(&rows.pick(&native_values::<f64>(values), |v| v), coding, out),
         DataType::Decimal(..) => {
-            wide::encode(&rows.pick(&natives::<i128>(values), |v| v), coding.light == Light::Off, out);
+            wide::encode(&rows.pick(&native_values::<i128>(values), |v| v), coding.light == LightEncoding::Off, out);
         }
         DataType::Bool => {
             let bits = values.as_boolean().values().slice(rows.start, rows.len);
@@ -285,7 +288,11 @@ fn encode_values(values: &dyn Array, data_type: DataType, rows: &Rows, coding: C
                 None => bits,
                 Some(valid) => valid.set_indices().map(|row| bits.value(row)).collect(),
             };
-            if coding.light == Light::Off { bitset::encode_plain(&bits, out) } else { bitset::encode(&bits, out) }
+            if coding.light == LightEncoding::Off {
+                bitset::encode_plain(&bits, out)
+            } else {
+                bitset::encode(&bits, out)
+            }
         }
         text_types!() => {
             let texts = values.as_string::<i32>();
@@ -303,13 +310,13 @@ fn encode_values(values: &dyn Array, data_type: DataType, rows: &Rows, coding: C
 
 /// Compresses the vector at `start` with zstd, if that is worthwhile and saves at least a sixteenth. Returns whether it
 /// did.
-fn squeeze(start: usize, level: i32, coding: Coding, out: &mut Vec<u8>) -> bool {
+fn compress_vector(start: usize, level: i32, coding: Coding, out: &mut Vec<u8>) -> bool {
     let rest = &out[start + 1..];
     let length = rest.len();
     if !(ZSTD_BYTES_MIN..=PLAIN_BYTES_MAX).contains(&length) {
         return false;
     }
-    let pays = |packed: usize| packed < length - length / 16 && coding.pays(packed, length);
+    let pays = |packed: usize| packed < length - length / 16 && coding.is_worthwhile(packed, length);
     let Some(packed) = text::compress(rest, level).filter(|packed| pays(packed.len() + 3)) else {
         return false;
     };
@@ -322,7 +329,11 @@ fn squeeze(start: usize, level: i32, coding: Coding, out: &mut Vec<u8>) -> bool 
 
 /// Returns the column with zstd compression removed from the vectors that contain `rows`. Other vectors may be empty in
 /// the result.
-pub(super) fn plain<'a>(bytes: &'a [u8], total: usize, rows: &Range<usize>) -> Result<Cow<'a, [u8]>, Corrupt> {
+pub(super) fn decompress_column<'a>(
+    bytes: &'a [u8],
+    total: usize,
+    rows: &Range<usize>,
+) -> Result<Cow<'a, [u8]>, Corrupt> {
     if bytes.first() != Some(&FORMAT_GENERAL) {
         return Ok(Cow::Borrowed(bytes));
     }
@@ -331,7 +342,7 @@ pub(super) fn plain<'a>(bytes: &'a [u8], total: usize, rows: &Range<usize>) -> R
     let mut stored = vectors_of(bytes, total, rows)?.into_iter().peekable();
     for start in (0..total).step_by(VECTOR_ROWS) {
         if let Some(vector) = stored.next_if(|vector| vector.rows.start == start) {
-            unpack(vector.reader, &mut vectors)?;
+            decompress_vector(vector.reader, &mut vectors)?;
         }
         ends.push(vectors.len());
     }
@@ -345,8 +356,8 @@ pub(super) fn plain<'a>(bytes: &'a [u8], total: usize, rows: &Range<usize>) -> R
     Ok(Cow::Owned(out))
 }
 
-/// Appends a vector to `out`, undoing the compression of [`squeeze`] if it was applied.
-fn unpack(mut reader: Reader<'_>, out: &mut Vec<u8>) -> Result<(), Corrupt> {
+/// Appends a vector to `out`, undoing the compression of [`compress_vector`] if it was applied.
+fn decompress_vector(mut reader: Reader<'_>, out: &mut Vec<u8>) -> Result<(), Corrupt> {
     let all = reader.rest();
     let cells = reader.u8()?;
     if cells & ZSTD == 0 {
@@ -379,10 +390,10 @@ pub(super) fn vectors_of<'a>(bytes: &'a [u8], total: usize, rows: &Range<usize>)
         rows.start <= rows.end && rows.end <= total && total <= ROWS_MAX,
         "rows {rows:?} are invalid for a column of {total} rows"
     );
-    let mut reader = Reader::new(bytes, PLACE);
+    let mut reader = Reader::new(bytes, ERROR_CONTEXT);
     let format = reader.u8()?;
     if !(FORMAT..=FORMAT_GENERAL).contains(&format) {
-        return Err(Corrupt::Format { place: PLACE, found: format, known: FORMAT_GENERAL });
+        return Err(Corrupt::Format { place: ERROR_CONTEXT, found: format, known: FORMAT_GENERAL });
     }
     let starts = (0..total).step_by(VECTOR_ROWS);
     let mut lengths = [0; ROWS_MAX / VECTOR_ROWS];
@@ -397,13 +408,13 @@ pub(super) fn vectors_of<'a>(bytes: &'a [u8], total: usize, rows: &Range<usize>)
             vectors.push(Vector { rows: start..end, reader: Reader::new(vector, "vector") });
         }
     }
-    reader.end()?;
+    reader.expect_end()?;
     Ok(vectors)
 }
 
 /// The validity and absence bitmaps collected from the decoded vectors of a column.
 #[derive(Default)]
-pub(super) struct Cells {
+pub(super) struct CellBitmaps {
     /// The number of cells in the leading vectors that have no NULL or absent cell. Usually these are all vectors.
     plain: usize,
     /// The length, validity bitmap and absence bitmap of each remaining vector. A bitmap is `None` if it is not needed.
@@ -434,18 +445,22 @@ fn decode_cells(vector: &mut Vector<'_>) -> Result<(usize, Bits, Bits), Corrupt>
 }
 
 /// Decoded values, one for each cell. Cells without a value hold arbitrary data.
-enum Decoded {
+enum DecodedValues {
     Fixed(Buffer, usize),
     Bits(BooleanBuffer),
     Text(text::Values),
 }
 
-fn fixed<T: ArrowNativeType>(values: Vec<T>) -> Decoded {
+fn fixed<T: ArrowNativeType>(values: Vec<T>) -> DecodedValues {
     let count = values.len();
-    Decoded::Fixed(Buffer::from_vec(values), count)
+    DecodedValues::Fixed(Buffer::from_vec(values), count)
 }
 
-fn decode_values(vectors: &[Vector<'_>], data_type: DataType, cells: &mut Cells) -> Result<Decoded, Corrupt> {
+fn decode_values(
+    vectors: &[Vector<'_>],
+    data_type: DataType,
+    cells: &mut CellBitmaps,
+) -> Result<DecodedValues, Corrupt> {
     Ok(match data_type {
         DataType::Timestamp | DataType::BigInt => fixed(decode_fixed(vectors, cells, int::decode_first)?),
         DataType::TinyInt => fixed(decode_ints(vectors, cells, |value| value as i8)?),
@@ -458,16 +473,16 @@ fn decode_values(vectors: &[Vector<'_>], data_type: DataType, cells: &mut Cells)
         DataType::Float => fixed(decode_fixed(vectors, cells, float::decode::<f32>)?),
         DataType::Double => fixed(decode_fixed(vectors, cells, float::decode::<f64>)?),
         DataType::Decimal(..) => fixed(decode_fixed(vectors, cells, |reader, _, values| wide::decode(reader, values))?),
-        DataType::Bool => Decoded::Bits(decode_bools(vectors, cells)?),
-        text_types!() => Decoded::Text(decode_texts(vectors, cells)?),
-        DataType::Varbinary(_) | DataType::Geometry(_) => Decoded::Text(decode_texts(vectors, cells)?),
+        DataType::Bool => DecodedValues::Bits(decode_bools(vectors, cells)?),
+        text_types!() => DecodedValues::Text(decode_texts(vectors, cells)?),
+        DataType::Varbinary(_) | DataType::Geometry(_) => DecodedValues::Text(decode_texts(vectors, cells)?),
     })
 }
 
 /// Decodes vectors of fixed-size values. `decode` is called for each vector with the number of values stored in it.
 fn decode_fixed<T: Copy + Default>(
     vectors: &[Vector<'_>],
-    cells: &mut Cells,
+    cells: &mut CellBitmaps,
     decode: impl Fn(&mut Reader<'_>, usize, &mut [T]) -> Result<(), Corrupt>,
 ) -> Result<Vec<T>, Corrupt> {
     let rows = vectors.iter().map(|vector| vector.rows.len()).sum();
@@ -480,7 +495,7 @@ fn decode_fixed<T: Copy + Default>(
 /// undecoded.
 pub(super) fn fill_fixed<T: Copy + Default>(
     vectors: &[Vector<'_>],
-    cells: &mut Cells,
+    cells: &mut CellBitmaps,
     decode: impl Fn(&mut Reader<'_>, usize, &mut [T]) -> Result<(), Corrupt>,
     (all, end): (&mut [T], usize),
 ) -> Result<(), Corrupt> {
@@ -510,7 +525,7 @@ pub(super) fn fill_fixed<T: Copy + Default>(
 
 fn decode_ints<T: Copy + Default>(
     vectors: &[Vector<'_>],
-    cells: &mut Cells,
+    cells: &mut CellBitmaps,
     narrow: impl Fn(i64) -> T,
 ) -> Result<Vec<T>, Corrupt> {
     decode_fixed(vectors, cells, |reader, _, values: &mut [T]| {
@@ -522,7 +537,7 @@ fn decode_ints<T: Copy + Default>(
     })
 }
 
-fn decode_bools(vectors: &[Vector<'_>], cells: &mut Cells) -> Result<BooleanBuffer, Corrupt> {
+fn decode_bools(vectors: &[Vector<'_>], cells: &mut CellBitmaps) -> Result<BooleanBuffer, Corrupt> {
     let mut all = arrow::array::BooleanBufferBuilder::new(ROWS_MAX);
     for vector in vectors {
         let mut vector = Vector { rows: vector.rows.clone(), reader: vector.reader.clone() };
@@ -544,7 +559,7 @@ fn decode_bools(vectors: &[Vector<'_>], cells: &mut Cells) -> Result<BooleanBuff
     Ok(all.finish())
 }
 
-fn decode_texts(vectors: &[Vector<'_>], cells: &mut Cells) -> Result<text::Values, Corrupt> {
+fn decode_texts(vectors: &[Vector<'_>], cells: &mut CellBitmaps) -> Result<text::Values, Corrupt> {
     let mut all = text::Values::with_capacity(vectors.iter().map(|vector| vector.rows.len()).sum());
     for vector in vectors {
         let mut vector = Vector { rows: vector.rows.clone(), reader: vector.reader.clone() };
@@ -573,10 +588,10 @@ fn decode_texts(vectors: &[Vector<'_>], cells: &mut Cells) -> Result<text::Value
     Ok(all)
 }
 
-impl Cells {
+impl CellBitmaps {
     /// Records the bitmaps of a vector. Fails unless the vector has been read to its end.
     fn push(&mut self, vector: &Vector<'_>, valid: Bits, absent: Bits) -> Result<(), Corrupt> {
-        vector.reader.end()?;
+        vector.reader.expect_end()?;
         if self.rest.is_empty() && valid.is_none() && absent.is_none() {
             self.plain += vector.rows.len();
         } else {
@@ -613,21 +628,21 @@ impl Cells {
     }
 }
 
-fn build(
-    values: Decoded,
+fn build_array(
+    values: DecodedValues,
     nulls: Option<NullBuffer>,
     data_type: DataType,
     precision: Precision,
 ) -> Result<ArrayRef, Corrupt> {
-    let refused = |_| Corrupt::damaged(PLACE, "invalid text or binary values");
+    let refused = |_| Corrupt::damaged(ERROR_CONTEXT, "invalid text or binary values");
     Ok(match values {
-        Decoded::Fixed(buffer, count) => {
+        DecodedValues::Fixed(buffer, count) => {
             let arrow = data_type.arrow(precision);
             let data = ArrayData::builder(arrow).len(count).add_buffer(buffer).nulls(nulls).build();
-            make_array(data.map_err(|_| Corrupt::damaged(PLACE, "values do not form a valid Arrow array"))?)
+            make_array(data.map_err(|_| Corrupt::damaged(ERROR_CONTEXT, "values do not form a valid Arrow array"))?)
         }
-        Decoded::Bits(bits) => Arc::new(BooleanArray::new(bits, nulls)),
-        Decoded::Text(text) => {
+        DecodedValues::Bits(bits) => Arc::new(BooleanArray::new(bits, nulls)),
+        DecodedValues::Text(text) => {
             let offsets = OffsetBuffer::new(ScalarBuffer::from(text.offsets));
             let bytes = Buffer::from_vec(text.bytes);
             if matches!(data_type, DataType::Varbinary(_) | DataType::Geometry(_)) {

@@ -14,7 +14,7 @@ use pco::ChunkConfig;
 use pco::standalone::{simple_compress, simple_decompress_into};
 
 use crate::codec::bytes::{Reader, put_varint};
-use crate::codec::coding::{General, Light};
+use crate::codec::coding::{GeneralCompression, LightEncoding};
 use crate::codec::{Coding, Corrupt, VECTOR_ROWS, int};
 
 const CONSTANT: u8 = 0;
@@ -76,7 +76,7 @@ impl Float for f32 {
 pub(super) fn encode<T: Float>(values: &[T], coding: Coding, out: &mut Vec<u8>) {
     let start = out.len();
     let raw = values.len() * T::BYTES;
-    let light = coding.light != Light::Off;
+    let light = coding.light != LightEncoding::Off;
     if light
         && let Some(first) = values.first()
         && values.iter().all(|value| value.bits() == first.bits())
@@ -85,19 +85,19 @@ pub(super) fn encode<T: Float>(values: &[T], coding: Coding, out: &mut Vec<u8>) 
         put_bits(*first, out);
         return;
     }
-    let decimal = light && power(values).is_some_and(|power| encode_decimal(values, power, out));
+    let decimal = light && choose_power(values).is_some_and(|power| encode_decimal(values, power, out));
     // If the decimal encoding saves little, the values are noisy and pco may compress their bits better.
-    let level = coding.pco();
+    let level = coding.pco_level();
     if decimal && level.is_none() && out.len() - start <= raw / 2 {
         return;
     }
     let best = if decimal { out.len() - start } else { raw };
     let config = ChunkConfig::default().with_compression_level(level.unwrap_or(PCO_LEVEL));
     if values.len() >= 64
-        && coding.general != General::Off
+        && coding.general != GeneralCompression::Off
         && (light || level.is_some())
         && let Ok(file) = simple_compress(values, &config)
-        && (coding.pays(file.len() + 4, best) || best >= raw / 2 && file.len() + 4 < best)
+        && (coding.is_worthwhile(file.len() + 4, best) || best >= raw / 2 && file.len() + 4 < best)
     {
         out.truncate(start);
         out.push(PCO);
@@ -192,7 +192,7 @@ fn unscaled<T: Float>(digits: i64, scale: f64) -> T {
 
 /// Returns the power of ten with which the most values of a sample round-trip, or `None` if more than a quarter still
 /// do not.
-fn power<T: Float>(values: &[T]) -> Option<usize> {
+fn choose_power<T: Float>(values: &[T]) -> Option<usize> {
     let step = (values.len() / 32).max(1);
     let (mut best, mut fewest) = (0, usize::MAX);
     let sampled = values.len().div_ceil(step);

@@ -20,7 +20,7 @@ use pco::ChunkConfig;
 use pco::standalone::{simple_compress, simple_decompress_into};
 
 use crate::codec::bytes::{Reader, put_varint, put_zigzag, unzigzag, zigzag};
-use crate::codec::coding::Light;
+use crate::codec::coding::LightEncoding;
 use crate::codec::column::Width;
 use crate::codec::{Coding, Corrupt, VECTOR_ROWS, packing};
 
@@ -40,7 +40,7 @@ const PATCH_BITS: usize = 20;
 
 /// The chosen mode, base and bit width for packing a vector, with the estimated size in bits.
 #[derive(Clone, Copy)]
-struct Plan {
+struct PackingPlan {
     mode: u8,
     centred: bool,
     base: i64,
@@ -83,16 +83,16 @@ pub(super) fn encode_as(values: &[i64], width: Width, coding: Coding, out: &mut 
     let start = out.len();
     match coding.light {
         _ if values.is_empty() => {}
-        Light::Any => encode(values, out),
-        Light::Off => encode_as_they_are(values, width, out),
-        Light::Frame => encode_plan(values, plan_mode(values, FRAME, 0), out),
-        Light::Delta => encode_plan(values, plan_differences(values), out),
+        LightEncoding::Any => encode(values, out),
+        LightEncoding::Off => encode_full_width(values, width, out),
+        LightEncoding::Frame => encode_plan(values, plan_mode(values, FRAME, 0), out),
+        LightEncoding::Delta => encode_plan(values, plan_differences(values), out),
     }
     let light = out.len() - start;
-    let Some(level) = coding.pco().filter(|_| values.len() >= 64) else { return false };
+    let Some(level) = coding.pco_level().filter(|_| values.len() >= 64) else { return false };
     let config = ChunkConfig::default().with_compression_level(level);
     match simple_compress(values, &config) {
-        Ok(file) if coding.pays(file.len() + 4, light) => {
+        Ok(file) if coding.is_worthwhile(file.len() + 4, light) => {
             out.truncate(start);
             out.push(PCO);
             put_varint(out, file.len() as u64);
@@ -104,13 +104,13 @@ pub(super) fn encode_as(values: &[i64], width: Width, coding: Coding, out: &mut 
 }
 
 /// Stores every value with the full bit width of its type.
-fn encode_as_they_are(values: &[i64], width: Width, out: &mut Vec<u8>) {
+fn encode_full_width(values: &[i64], width: Width, out: &mut Vec<u8>) {
     let base = if width.signed && width.bits < 64 { -(1 << (width.bits - 1)) } else { 0 };
-    encode_plan(values, Plan { mode: FRAME, centred: false, base, width: width.bits, bits: 0 }, out);
+    encode_plan(values, PackingPlan { mode: FRAME, centred: false, base, width: width.bits, bits: 0 }, out);
 }
 
 /// Returns the plan for delta or delta-of-delta encoding, whichever is smaller.
-fn plan_differences(values: &[i64]) -> Plan {
+fn plan_differences(values: &[i64]) -> PackingPlan {
     let count = values.len();
     if count < 3 {
         return plan_mode(values, FRAME, 0);
@@ -173,7 +173,7 @@ pub(super) fn decode_first(reader: &mut Reader<'_>, total: usize, values: &mut [
 }
 
 /// Returns the first value and the step, if the encoding shows without decoding that the values are evenly spaced.
-pub(super) fn even(bytes: &[u8]) -> Option<(i64, i64)> {
+pub(super) fn even_spacing(bytes: &[u8]) -> Option<(i64, i64)> {
     let mut reader = Reader::new(bytes, "integer vector");
     match reader.u8().ok()? & !CENTRED {
         CONSTANT => Some((reader.zigzag().ok()?, 0)),
@@ -215,7 +215,7 @@ pub(super) fn describe(mode: u8) -> &'static str {
     }
 }
 
-fn bits_of(value: u64) -> u32 {
+fn bit_width(value: u64) -> u32 {
     64 - value.leading_zeros()
 }
 
@@ -228,7 +228,7 @@ fn differences(values: &[i64], out: &mut [i64]) {
 }
 
 /// Returns the plan for the smallest of the modes 1 to 3. Second differences are tried only if first differences help.
-fn plan(values: &[i64]) -> Plan {
+fn plan(values: &[i64]) -> PackingPlan {
     let mut best = plan_mode(values, FRAME, 0);
     let count = values.len();
     if count > 2 && best.width > 0 {
@@ -251,18 +251,18 @@ fn plan(values: &[i64]) -> Plan {
 
 /// Chooses the base and bit width for one mode. The base is the minimum of `values`, or their median if there are a few
 /// outliers.
-fn plan_mode(values: &[i64], mode: u8, extra: usize) -> Plan {
+fn plan_mode(values: &[i64], mode: u8, extra: usize) -> PackingPlan {
     let (mut min, mut max) = (i64::MAX, i64::MIN);
     for value in values {
         min = min.min(*value);
         max = max.max(*value);
     }
-    let spread = bits_of(max.wrapping_sub(min) as u64);
-    let (width, bits) = match whole_width(values, min, spread) {
+    let spread = bit_width(max.wrapping_sub(min) as u64);
+    let (width, bits) = match unpatched_bits(values, min, spread) {
         Some(bits) => (spread, bits),
         None => best_width(values.iter().map(|value| value.wrapping_sub(min) as u64), spread, values.len()),
     };
-    let mut plan = Plan { mode, centred: false, base: min, width, bits: bits + extra };
+    let mut plan = PackingPlan { mode, centred: false, base: min, width, bits: bits + extra };
     if width <= 3 {
         return plan;
     }
@@ -271,7 +271,7 @@ fn plan_mode(values: &[i64], mode: u8, extra: usize) -> Plan {
         let offsets = values.iter().map(|value| zigzag(value.wrapping_sub(middle)));
         let (width, bits) = best_width(offsets, 64, values.len());
         if bits + extra < plan.bits {
-            plan = Plan { mode, centred: true, base: middle, width, bits: bits + extra };
+            plan = PackingPlan { mode, centred: true, base: middle, width, bits: bits + extra };
         }
     }
     plan
@@ -280,7 +280,7 @@ fn plan_mode(values: &[i64], mode: u8, extra: usize) -> Plan {
 /// Returns the size in bits of all offsets from `min` at full width, if it is clear without a histogram that patches
 /// cannot help. That is the usual case: so many offsets have the highest bit set that patching them costs more than any
 /// smaller width saves.
-fn whole_width(values: &[i64], min: i64, spread: u32) -> Option<usize> {
+fn unpatched_bits(values: &[i64], min: i64, spread: u32) -> Option<usize> {
     let Some(highest) = spread.checked_sub(1) else { return Some(0) };
     let high: usize = values.iter().map(|value| (value.wrapping_sub(min) as u64 >> highest) as usize).sum();
     let width = spread as usize;
@@ -300,7 +300,7 @@ fn sample(values: &[i64]) -> (i64, u32) {
     some.sort_unstable();
     match some.len() {
         0 => (0, 64),
-        n => (some[n / 2], bits_of(some[n * 3 / 4].wrapping_sub(some[n / 4]) as u64)),
+        n => (some[n / 2], bit_width(some[n * 3 / 4].wrapping_sub(some[n / 4]) as u64)),
     }
 }
 
@@ -310,7 +310,7 @@ fn best_width(offsets: impl Iterator<Item = u64>, max: u32, count: usize) -> (u3
     // one counter would stall the processor.
     let mut counters = [[0_u16; 4]; 65];
     for (index, offset) in offsets.enumerate() {
-        counters[bits_of(offset) as usize][index % 4] += 1;
+        counters[bit_width(offset) as usize][index % 4] += 1;
     }
     let histogram = counters.map(|counters| counters.iter().map(|count| usize::from(*count)).sum::<usize>());
     let (mut best, mut best_bits) = (64, usize::MAX);
@@ -327,7 +327,7 @@ fn best_width(offsets: impl Iterator<Item = u64>, max: u32, count: usize) -> (u3
     (best, best_bits)
 }
 
-fn encode_plan(values: &[i64], plan: Plan, out: &mut Vec<u8>) {
+fn encode_plan(values: &[i64], plan: PackingPlan, out: &mut Vec<u8>) {
     let count = values.len();
     let (mut first, mut second) = ([0; VECTOR_ROWS], [0; VECTOR_ROWS]);
     out.push(if plan.centred { plan.mode | CENTRED } else { plan.mode });
@@ -390,17 +390,17 @@ fn decode_plain(reader: &mut Reader<'_>, total: usize, values: &mut [i64]) -> Re
             let (base, first) = (reader.zigzag()?, reader.zigzag()?);
             decode_packed(reader, (centred, base), total, values)?;
             values[0] = first;
-            accumulate(values);
+            prefix_sum(values);
         }
         DELTA2 => {
             let (base, first, step) = (reader.zigzag()?, reader.zigzag()?, reader.zigzag()?);
             decode_packed(reader, (centred, base), total, values)?;
             if values.len() > 1 {
                 values[1] = step;
-                accumulate(&mut values[1..]);
+                prefix_sum(&mut values[1..]);
             }
             values[0] = first;
-            accumulate(values);
+            prefix_sum(values);
         }
         _ => return Err(Corrupt::Encoding { place: "integer vector", found: mode }),
     }
@@ -408,7 +408,7 @@ fn decode_plain(reader: &mut Reader<'_>, total: usize, values: &mut [i64]) -> Re
 }
 
 /// Replaces each value with the prefix sum up to and including it.
-fn accumulate(values: &mut [i64]) {
+fn prefix_sum(values: &mut [i64]) {
     let mut sum = 0_i64;
     for value in values {
         sum = sum.wrapping_add(*value);
@@ -533,14 +533,14 @@ mod tests {
     proptest! {
         /// The shortcut that skips the histogram must choose the same width as the histogram.
         #[test]
-        fn the_whole_width_is_the_best_one(
+        fn shortcut_width_matches_histogram(
             values in prop::collection::vec(prop_oneof![0..200_i64, Just(0_i64), Just(1000), any::<i64>(), -3..3_i64], 1..300),
             shift in 0..60_u32,
         ) {
             let values: Vec<i64> = values.into_iter().map(|value| value >> shift).collect();
             let (min, max) = (values.iter().min().copied().unwrap_or(0), values.iter().max().copied().unwrap_or(0));
-            let spread = bits_of(max.wrapping_sub(min) as u64);
-            if let Some(bits) = whole_width(&values, min, spread) {
+            let spread = bit_width(max.wrapping_sub(min) as u64);
+            if let Some(bits) = unpatched_bits(&values, min, spread) {
                 let offsets = values.iter().map(|value| value.wrapping_sub(min) as u64);
                 prop_assert_eq!((spread, bits), best_width(offsets, spread, values.len()));
             }

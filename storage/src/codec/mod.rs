@@ -34,11 +34,11 @@ mod wide;
 pub use coding::Coding;
 pub use column::{decode_column, decode_longs, describe_column, encode_column, encode_longs};
 pub(crate) use column::{encode_column_as, encode_longs_as};
-pub(crate) use column::{natives, valid_cells};
+pub(crate) use column::{native_values, valid_cells};
 pub use corrupt::Corrupt;
 pub use keys::Keys;
 pub(crate) use keys::decode_keys;
-pub(crate) use numbers::{Number, Numbers, decode_numbers};
+pub(crate) use numbers::{Number, NumberBuffer, decode_numbers};
 pub(crate) use versions::{decode_versions, encode_versions};
 
 /// The number of values in a vector, which is the unit that is encoded and decoded independently.

@@ -1,7 +1,7 @@
 //! Decodes numeric columns directly into reusable buffers, for aggregation. No Arrow array is built, and integers of
 //! every width are returned as 64-bit values, as they are encoded.
 //!
-//! Start reading at [`Numbers`].
+//! Start reading at [`NumberBuffer`].
 
 use std::ops::Range;
 
@@ -9,12 +9,12 @@ use arrow::buffer::BooleanBuffer;
 use model::DataType;
 
 use crate::codec::bytes::Reader;
-use crate::codec::column::{Cells, fill_fixed, plain, vectors_of};
+use crate::codec::column::{CellBitmaps, decompress_column, fill_fixed, vectors_of};
 use crate::codec::{Corrupt, float, int};
 
 /// A reusable buffer with the decoded values of some rows of one column. Cells without a value hold arbitrary data.
 #[derive(Debug, Default)]
-pub(crate) struct Numbers<T> {
+pub(crate) struct NumberBuffer<T> {
     /// The decoded vectors, which may cover more than the requested rows.
     buffer: Vec<T>,
     /// The position of the requested rows in `buffer`.
@@ -22,7 +22,7 @@ pub(crate) struct Numbers<T> {
     valid: Option<BooleanBuffer>,
 }
 
-impl<T> Numbers<T> {
+impl<T> NumberBuffer<T> {
     /// Returns one value for each requested row.
     pub(crate) fn values(&self) -> &[T] {
         &self.buffer[self.rows.clone()]
@@ -37,15 +37,15 @@ impl<T> Numbers<T> {
 /// A numeric type that a column can be decoded to.
 pub(crate) trait Number: Copy + Default {
     /// Returns whether columns of `data_type` can be decoded to this type.
-    fn holds(data_type: DataType) -> bool;
+    fn supports(data_type: DataType) -> bool;
     /// Decodes the first `values.len()` of the `total` values in a vector.
     fn decode(reader: &mut Reader<'_>, total: usize, values: &mut [Self]) -> Result<(), Corrupt>;
 }
 
 /// Covers all integer types except BIGINT UNSIGNED, which does not fit.
 impl Number for i64 {
-    fn holds(data_type: DataType) -> bool {
-        data_type.is_whole() && data_type != DataType::UBigInt
+    fn supports(data_type: DataType) -> bool {
+        data_type.is_integer() && data_type != DataType::UBigInt
             || matches!(data_type, DataType::Timestamp | DataType::Date)
     }
     fn decode(reader: &mut Reader<'_>, total: usize, values: &mut [Self]) -> Result<(), Corrupt> {
@@ -54,7 +54,7 @@ impl Number for i64 {
 }
 
 impl Number for f32 {
-    fn holds(data_type: DataType) -> bool {
+    fn supports(data_type: DataType) -> bool {
         data_type == DataType::Float
     }
     fn decode(reader: &mut Reader<'_>, total: usize, values: &mut [Self]) -> Result<(), Corrupt> {
@@ -63,7 +63,7 @@ impl Number for f32 {
 }
 
 impl Number for f64 {
-    fn holds(data_type: DataType) -> bool {
+    fn supports(data_type: DataType) -> bool {
         data_type == DataType::Double
     }
     fn decode(reader: &mut Reader<'_>, total: usize, values: &mut [Self]) -> Result<(), Corrupt> {
@@ -84,15 +84,15 @@ pub(crate) fn decode_numbers<T: Number>(
     bytes: &[u8],
     total: usize,
     rows: Range<usize>,
-    numbers: &mut Numbers<T>,
+    numbers: &mut NumberBuffer<T>,
 ) -> Result<(), Corrupt> {
-    let bytes = plain(bytes, total, &rows)?;
+    let bytes = decompress_column(bytes, total, &rows)?;
     let vectors = vectors_of(&bytes, total, &rows)?;
     let many = vectors.iter().map(|vector| vector.rows.len()).sum();
     if numbers.buffer.len() < many {
         numbers.buffer.resize(many, T::default());
     }
-    let mut cells = Cells::default();
+    let mut cells = CellBitmaps::default();
     let from = rows.start - vectors.first().map_or(rows.start, |vector| vector.rows.start);
     fill_fixed(&vectors, &mut cells, T::decode, (&mut numbers.buffer[..many], from + rows.len()))?;
     numbers.rows = from..from + rows.len();
@@ -111,7 +111,7 @@ mod tests {
     use crate::codec::encode_column;
 
     /// Generates values that suit each integer mode: constant, runs, few distinct, clustered, increasing, and random.
-    fn shaped(shape: usize, row: usize, noise: i64) -> i64 {
+    fn generate_value(shape: usize, row: usize, noise: i64) -> i64 {
         let row = row as i64;
         match shape {
             0 => 7,
@@ -127,19 +127,19 @@ mod tests {
     proptest! {
         /// Decoding a range of rows returns the original values, even though vectors are decoded only in part.
         #[test]
-        fn some_numbers_are_those_of_all(
+        fn partial_decode_matches_original_values(
             shape in 0..7_usize, noise in prop::collection::vec(any::<i64>(), 1..2500), null in 0..3_usize,
             (from, to) in (0..2500_usize, 0..2500_usize), digits in prop::bool::ANY,
         ) {
             let total = noise.len();
             let rows = from.min(to).min(total - 1)..from.max(to).min(total - 1) + 1;
-            let longs: Vec<i64> = noise.iter().enumerate().map(|(row, noise)| shaped(shape, row, *noise)).collect();
+            let longs: Vec<i64> = noise.iter().enumerate().map(|(row, noise)| generate_value(shape, row, *noise)).collect();
             let has = |row: usize| null == 0 || !row.is_multiple_of(50);
             let some = |row: usize| has(row).then(|| longs[row]);
             let array: ArrayRef = Arc::new((0..total).map(some).collect::<Int64Array>());
             let mut bytes = Vec::new();
             encode_column(&array, DataType::BigInt, None, &mut bytes);
-            let mut numbers = Numbers::<i64>::default();
+            let mut numbers = NumberBuffer::<i64>::default();
             decode_numbers(&bytes, total, rows.clone(), &mut numbers).unwrap();
             for (row, found) in rows.clone().zip(numbers.values()) {
                 prop_assert!(!has(row) || *found == longs[row], "row {row} of {total}: {found}");
@@ -149,7 +149,7 @@ mod tests {
             let array: ArrayRef = Arc::new((0..total).map(|row| has(row).then(|| double(row))).collect::<Float64Array>());
             let mut bytes = Vec::new();
             encode_column(&array, DataType::Double, None, &mut bytes);
-            let mut numbers = Numbers::<f64>::default();
+            let mut numbers = NumberBuffer::<f64>::default();
             decode_numbers(&bytes, total, rows.clone(), &mut numbers).unwrap();
             for (row, found) in rows.zip(numbers.values()) {
                 prop_assert!(!has(row) || found.to_bits() == double(row).to_bits(), "row {row} of {total}: {found}");

@@ -188,7 +188,7 @@ proptest! {
 
     /// Every type round-trips bit for bit, in full and in ranges, also from a sliced array.
     #[test]
-    fn columns_come_back(
+    fn columns_round_trip(
         kind in 0..TYPES.len(), shape in 0..SHAPES,
         rows in prop_oneof![0..4_usize, 4..300_usize, Just(1024), Just(1040), Just(4096), 0..4097_usize],
         null in 0..4_u8, gone in 0..6_u8, skip in 0..9_usize, cut in any::<(u16, u16)>(), seed: u64,
@@ -215,7 +215,7 @@ proptest! {
 
     /// Every combination of COMP, ENCODE, COMPRESS and LEVEL round-trips bit for bit, in full and in ranges.
     #[test]
-    fn every_coding_comes_back(
+    fn every_coding_round_trips(
         kind in 0..TYPES.len(), shape in 0..SHAPES, comp in 0..3_u8, last: bool,
         rows in prop_oneof![0..4_usize, 4..300_usize, Just(1024), Just(1040), Just(4096)],
         (encode, compress, level) in (0..ENCODES.len(), 0..COMPRESSES.len(), 0..LEVELS.len()),
@@ -225,7 +225,7 @@ proptest! {
         let name = |name: &str| (!name.is_empty()).then(|| name.to_owned());
         let (encode, compress, level) = (name(ENCODES[encode]), name(COMPRESSES[compress]), name(LEVELS[level]));
         let wanted = model::schema::Compression { encode, compress, level };
-        let coding = Coding::of(Some(&wanted), data_type, comp, last);
+        let coding = Coding::from_options(Some(&wanted), data_type, comp, last);
         let nulls = (null > 0).then(|| NullBuffer::new(!&bits(rows, null, seed ^ 1)));
         let absent = (null > 1).then(|| bits(rows, null, seed ^ 2));
         let values = column(data_type, shape, rows, nulls, seed);
@@ -284,7 +284,7 @@ proptest! {
 
     /// Bit-packing round-trips for every width, with full and partial vectors.
     #[test]
-    fn packed_integers_come_back(width in 0..=64_u32, count in prop_oneof![0..80_usize, Just(1024)], seed: u64) {
+    fn packed_integers_round_trip(width in 0..=64_u32, count in prop_oneof![0..80_usize, Just(1024)], seed: u64) {
         let random = &mut StdRng::seed_from_u64(seed);
         let mask = u64::MAX.checked_shr(64 - width).unwrap_or(0);
         let values: Vec<u64> = (0..count).map(|_| random.random::<u64>() & mask).collect();
@@ -295,7 +295,7 @@ proptest! {
         let mut unpacked = vec![1; count];
         packing::unpack(&mut reader, width, unpacked.len(), &mut unpacked).unwrap();
         prop_assert_eq!(values, unpacked.iter().map(|value: &i64| *value as u64).collect::<Vec<_>>());
-        prop_assert!(reader.end().is_ok());
+        prop_assert!(reader.expect_end().is_ok());
     }
 }
 
@@ -310,7 +310,7 @@ fn size(values: &[i64]) -> (usize, String) {
 }
 
 #[test]
-fn each_shape_finds_its_mode() {
+fn each_distribution_selects_its_mode() {
     let random = &mut StdRng::seed_from_u64(7);
     let rows = 0..4096_i64;
     let regular: Vec<i64> = rows.clone().map(|row| 1_700_000_000_000 + row * 1000).collect();
@@ -338,7 +338,7 @@ fn each_shape_finds_its_mode() {
 }
 
 #[test]
-fn newer_formats_and_encodings_are_refused_by_name() {
+fn newer_formats_and_encodings_are_rejected() {
     let mut bytes = Vec::new();
     encode_longs(&[1, 2, 3], &mut bytes);
     bytes[0] = 9;
@@ -351,7 +351,7 @@ fn newer_formats_and_encodings_are_refused_by_name() {
 
 /// pco and zstd parse their own bytes. A flipped bit in them causes an error or wrong values, but no panic.
 #[test]
-fn damage_inside_foreign_formats_never_panics() {
+fn damage_in_pco_or_zstd_never_panics() {
     let random = &mut StdRng::seed_from_u64(3);
     let mut sizes = Vec::new();
     for (data_type, shape, described) in [
@@ -379,7 +379,7 @@ fn damage_inside_foreign_formats_never_panics() {
 
 /// A small input that would decode to gigabytes is rejected before that memory is allocated.
 #[test]
-fn small_bytes_do_not_become_large_text() {
+fn oversized_text_is_rejected_before_allocation() {
     let value = vec![b'x'; VECTOR_BYTES_MAX / 512];
     let mut constant = Vec::new();
     text::encode(&[&value, &value], Coding::default(), &mut constant);
@@ -407,7 +407,7 @@ fn small_bytes_do_not_become_large_text() {
 }
 
 /// Encodes a column of 4,096 rows, and returns the encoding of its first vector and its total size.
-fn coded(data_type: DataType, shape: u8, coding: Coding) -> (String, usize) {
+fn encoding_and_size(data_type: DataType, shape: u8, coding: Coding) -> (String, usize) {
     let values = column(data_type, shape, 4096, None, 5);
     let mut bytes = Vec::new();
     encode_column_as(&values, data_type, None, coding, &mut bytes);
@@ -417,7 +417,9 @@ fn coded(data_type: DataType, shape: u8, coding: Coding) -> (String, usize) {
 
 #[test]
 fn comp_is_respected() {
-    let of = |data_type, shape, comp, last| coded(data_type, shape, Coding::of(None, data_type, comp, last));
+    let of = |data_type, shape, comp, last| {
+        encoding_and_size(data_type, shape, Coding::from_options(None, data_type, comp, last))
+    };
     // COMP 0 stores the raw values plus a few bytes per vector, even if all values are equal.
     for (data_type, bytes) in
         [(DataType::Int, 4), (DataType::BigInt, 8), (DataType::UTinyInt, 1), (DataType::Double, 8)]
@@ -447,7 +449,7 @@ fn comp_is_respected() {
     let sizes = |values: Vec<i64>| {
         let size = |last| {
             let mut bytes = Vec::new();
-            encode_longs_as(&values, Coding::of(None, DataType::BigInt, 2, last), &mut bytes);
+            encode_longs_as(&values, Coding::from_options(None, DataType::BigInt, 2, last), &mut bytes);
             assert_eq!(decode_longs(&bytes, values.len(), 0..values.len()).unwrap(), values);
             bytes.len()
         };
@@ -466,11 +468,11 @@ fn comp_is_respected() {
 }
 
 #[test]
-fn columns_are_encoded_as_they_ask() {
+fn column_options_select_the_encoding() {
     let of = |data_type, shape, encode: &str, compress: &str, level: &str| {
         let some = |text: &str| (!text.is_empty()).then(|| text.to_owned());
         let wanted = model::schema::Compression { encode: some(encode), compress: some(compress), level: some(level) };
-        coded(data_type, shape, Coding::of(Some(&wanted), data_type, 2, false))
+        encoding_and_size(data_type, shape, Coding::from_options(Some(&wanted), data_type, 2, false))
     };
     assert!(of(DataType::BigInt, 2, "simple8b", "", "").0.starts_with("frame"));
     assert!(of(DataType::BigInt, 3, "delta-i", "", "").0.starts_with("delta"));

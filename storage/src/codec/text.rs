@@ -16,7 +16,7 @@ use std::hash::{BuildHasherDefault, Hasher};
 use zstd::bulk::{Compressor, Decompressor};
 
 use crate::codec::bytes::{Reader, put_varint};
-use crate::codec::coding::Light;
+use crate::codec::coding::LightEncoding;
 use crate::codec::{Coding, Corrupt, VECTOR_BYTES_MAX, VECTOR_ROWS, int};
 
 const CONSTANT: u8 = 0;
@@ -64,8 +64,8 @@ impl Values {
 pub(super) fn encode(values: &[&[u8]], coding: Coding, out: &mut Vec<u8>) {
     let total: usize = values.iter().map(|value| value.len()).sum();
     assert!(total <= VECTOR_BYTES_MAX, "a vector has {total} bytes of text: the block should have been split");
-    let level = coding.text();
-    if coding.light == Light::Off {
+    let level = coding.text_zstd_level();
+    if coding.light == LightEncoding::Off {
         out.push(PLAIN);
         return encode_list(values, level, out);
     }
@@ -77,7 +77,7 @@ pub(super) fn encode(values: &[&[u8]], coding: Coding, out: &mut Vec<u8>) {
         out.extend_from_slice(first);
         return;
     }
-    if let Some((entries, codes)) = dictionary(values) {
+    if let Some((entries, codes)) = build_dictionary(values) {
         let bytes: usize = entries.iter().map(|entry| entry.len() + 1).sum();
         if bytes + values.len() < total + values.len() / 2 {
             out.push(DICTIONARY);
@@ -140,9 +140,9 @@ pub(super) fn describe(bytes: &[u8]) -> String {
 /// A fast, non-cryptographic hasher. Deliberate collisions are harmless, because the table has at most
 /// [`DICTIONARY_MAX`] entries.
 #[derive(Default)]
-struct Fold(u64);
+struct FoldHasher(u64);
 
-impl Hasher for Fold {
+impl Hasher for FoldHasher {
     fn write(&mut self, bytes: &[u8]) {
         let (words, rest) = bytes.as_chunks::<8>();
         let mut last = [0; 8];
@@ -160,9 +160,9 @@ impl Hasher for Fold {
 
 /// Returns the distinct values in order of appearance and the code of each value, or `None` if there are too many
 /// distinct values.
-fn dictionary<'a>(values: &[&'a [u8]]) -> Option<(Vec<&'a [u8]>, Vec<i64>)> {
+fn build_dictionary<'a>(values: &[&'a [u8]]) -> Option<(Vec<&'a [u8]>, Vec<i64>)> {
     let most = DICTIONARY_MAX.min(values.len() / 2);
-    let mut index: HashMap<&[u8], i64, BuildHasherDefault<Fold>> = HashMap::default();
+    let mut index: HashMap<&[u8], i64, BuildHasherDefault<FoldHasher>> = HashMap::default();
     let (mut entries, mut codes) = (Vec::new(), Vec::with_capacity(values.len()));
     for value in values {
         let next = entries.len() as i64;
@@ -183,7 +183,7 @@ fn encode_list(values: &[&[u8]], level: Option<i32>, out: &mut Vec<u8>) {
     int::encode(&lengths, out);
     let blob = values.concat();
     if blob.len() >= ZSTD_BYTES_MIN
-        && let Some(packed) = level.and_then(|level| smallest(&blob, level))
+        && let Some(packed) = level.and_then(|level| compress_smallest(&blob, level))
         && packed.len() < blob.len() - blob.len() / 8
     {
         out.push(ZSTD);
@@ -230,7 +230,7 @@ fn decode_list(reader: &mut Reader<'_>, count: usize, values: &mut Values) -> Re
 
 /// Compresses `blob` at both `level` and level 1, and returns the smaller result. On text with little repetition, a
 /// higher level can produce more bytes.
-fn smallest(blob: &[u8], level: i32) -> Option<Vec<u8>> {
+fn compress_smallest(blob: &[u8], level: i32) -> Option<Vec<u8>> {
     let wanted = compress(blob, level)?;
     if level <= 1 {
         return Some(wanted);

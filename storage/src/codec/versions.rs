@@ -15,7 +15,7 @@ use crate::codec::bytes::{Reader, put_varint};
 use crate::codec::{Corrupt, decode_longs, encode_longs};
 
 const FORMAT_SPLIT: u8 = 3;
-const PLACE: &str = "versions";
+const ERROR_CONTEXT: &str = "versions";
 
 /// Encodes at most [`crate::codec::ROWS_MAX`] row versions and appends them to `out`.
 ///
@@ -49,7 +49,7 @@ pub(crate) fn decode_versions(bytes: &[u8], total: usize, rows: Range<usize>) ->
     if bytes.first() != Some(&FORMAT_SPLIT) {
         return Ok(decode_longs(bytes, total, rows)?.into_iter().map(|version| version as u64).collect());
     }
-    let mut reader = Reader::new(&bytes[1..], PLACE);
+    let mut reader = Reader::new(&bytes[1..], ERROR_CONTEXT);
     let length = reader.varint_up_to(bytes.len())?;
     let millis = decode_longs(reader.take(length)?, total, rows.clone())?;
     let counters = decode_longs(reader.rest(), total, rows)?;
@@ -65,7 +65,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn versions_come_back(
+        fn versions_round_trip(
             steps in prop::collection::vec(prop_oneof![Just(0_u64), Just(1), (0..9_u64).prop_map(|ms| ms << 16), any::<u64>()], 1..3000),
             cut in 0..3000_usize,
         ) {
@@ -89,7 +89,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_decoded_or_refused(mut bytes in prop::collection::vec(any::<u8>(), 0..60), total in 1..2000_usize) {
+        fn arbitrary_bytes_never_panic(mut bytes in prop::collection::vec(any::<u8>(), 0..60), total in 1..2000_usize) {
             let _ = decode_versions(&bytes, total, 0..total);
             bytes.insert(0, FORMAT_SPLIT);
             let _ = decode_versions(&bytes, total, 0..total);

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use model::write::WriteColumn;
 use model::{DataType, Precision};
 
-use super::PLACE;
+use super::ERROR_CONTEXT;
 use super::head::HeadColumn;
 use crate::Corrupt;
 
@@ -23,15 +23,15 @@ use crate::Corrupt;
 const ALIGN: usize = 8;
 
 /// Builds the head of a column, considering only the `picked` rows, or all rows for `None`.
-pub(super) fn head(column: &WriteColumn, picked: Option<&[u32]>) -> HeadColumn {
+pub(super) fn column_head(column: &WriteColumn, picked: Option<&[u32]>) -> HeadColumn {
     let values = &column.values;
     let precision = match values.data_type() {
         Arrow::Timestamp(TimeUnit::Microsecond, _) => Precision::Micro,
         Arrow::Timestamp(TimeUnit::Nanosecond, _) => Precision::Nano,
         _ => Precision::Milli,
     };
-    let own = own_width(values.data_type());
-    let fits = integers(column.data_type, precision, own).as_ref() == Some(values.data_type())
+    let own = native_width(values.data_type());
+    let fits = integer_type(column.data_type, precision, own).as_ref() == Some(values.data_type())
         || *values.data_type() == column.data_type.arrow(precision);
     assert!(fits, "column {} of type {} has an array of type {}", column.id, column.data_type, values.data_type());
     let some = |mut is: Box<dyn FnMut(usize) -> bool + '_>| match picked {
@@ -48,7 +48,7 @@ pub(super) fn head(column: &WriteColumn, picked: Option<&[u32]>) -> HeadColumn {
             .as_ref()
             .is_some_and(|absent| picked.is_none() || some(Box::new(|row| absent.value(row)))),
         bytes: text_bytes(values, picked) as u64,
-        width: match integers(column.data_type, precision, own) {
+        width: match integer_type(column.data_type, precision, own) {
             Some(_) => narrow_width(values, picked),
             None => own,
         },
@@ -59,7 +59,7 @@ pub(super) fn head(column: &WriteColumn, picked: Option<&[u32]>) -> HeadColumn {
 fn text_bytes(values: &ArrayRef, picked: Option<&[u32]>) -> usize {
     fn of<T: ByteArrayType<Offset = i32>>(values: &GenericByteArray<T>, picked: Option<&[u32]>) -> usize {
         match picked {
-            None => shown(values).1.len(),
+            None => value_bytes(values).1.len(),
             Some(rows) => rows.iter().map(|row| values.value_length(*row as usize) as usize).sum(),
         }
     }
@@ -71,14 +71,14 @@ fn text_bytes(values: &ArrayRef, picked: Option<&[u32]>) -> usize {
 }
 
 /// Returns the first offset of an array and the bytes of its values. This accounts for arrays that are slices.
-fn shown<T: ByteArrayType<Offset = i32>>(values: &GenericByteArray<T>) -> (i32, &[u8]) {
+fn value_bytes<T: ByteArrayType<Offset = i32>>(values: &GenericByteArray<T>) -> (i32, &[u8]) {
     let offsets = values.value_offsets();
     let (first, last) = (offsets[0], offsets[offsets.len() - 1]);
     (first, &values.value_data()[first as usize..last as usize])
 }
 
 /// Returns the byte width of a numeric type, or 0 for text, binary and boolean types.
-pub(super) fn own_width(arrow: &Arrow) -> u8 {
+pub(super) fn native_width(arrow: &Arrow) -> u8 {
     match arrow {
         Arrow::Boolean | Arrow::Utf8 | Arrow::Binary => 0,
         other => other.primitive_width().and_then(|width| u8::try_from(width).ok()).unwrap_or(0),
@@ -87,14 +87,14 @@ pub(super) fn own_width(arrow: &Arrow) -> u8 {
 
 /// Returns the Arrow integer type of `width` bytes in which an integer column can be stored. Returns `None` for other
 /// columns, or if `width` exceeds the width of the column's type.
-fn integers(data_type: DataType, precision: Precision, width: u8) -> Option<Arrow> {
+fn integer_type(data_type: DataType, precision: Precision, width: u8) -> Option<Arrow> {
     let own = data_type.arrow(precision);
     let signed = match own {
         Arrow::Int8 | Arrow::Int16 | Arrow::Int32 | Arrow::Int64 => true,
         Arrow::UInt8 | Arrow::UInt16 | Arrow::UInt32 | Arrow::UInt64 => false,
         _ => return None,
     };
-    if width > own_width(&own) {
+    if width > native_width(&own) {
         return None;
     }
     Some(match (width, signed) {
@@ -146,11 +146,11 @@ fn narrow_width(values: &ArrayRef, picked: Option<&[u32]>) -> u8 {
 
 /// Appends aligned buffers to an entry that is being encoded.
 #[derive(Debug)]
-pub(super) struct Target {
+pub(super) struct BufferWriter {
     out: Vec<u8>,
 }
 
-impl Target {
+impl BufferWriter {
     /// Creates a writer that appends to `out`, after padding it to the alignment.
     pub(super) fn new(out: Vec<u8>) -> Self {
         let mut target = Self { out };
@@ -173,7 +173,7 @@ impl Target {
     }
 
     /// Appends `distance` of each number, truncated to its low `bytes` bytes.
-    pub(super) fn put_distances<T>(&mut self, numbers: &[T], bytes: u8, distance: impl Fn(&T) -> u64) {
+    pub(super) fn put_deltas<T>(&mut self, numbers: &[T], bytes: u8, distance: impl Fn(&T) -> u64) {
         let low = |number: &T| distance(number).to_le_bytes();
         match bytes {
             1 => self.put_numbers(numbers, |number| [low(number)[0]]),
@@ -209,7 +209,7 @@ impl Target {
     }
 
     fn put_text<T: ByteArrayType<Offset = i32>>(&mut self, values: &GenericByteArray<T>, picked: Option<&[u32]>) {
-        let (first, bytes) = shown(values);
+        let (first, bytes) = value_bytes(values);
         let Some(rows) = picked else {
             self.put_numbers(values.value_offsets(), |offset| (offset - first).to_le_bytes());
             return self.put(bytes);
@@ -230,7 +230,7 @@ impl Target {
     }
 
     /// Appends `F`-byte numbers, truncated to their low `T` bytes.
-    fn put_low<const F: usize, const T: usize>(&mut self, numbers: &[u8], picked: Option<&[u32]>) {
+    fn put_truncated<const F: usize, const T: usize>(&mut self, numbers: &[u8], picked: Option<&[u32]>) {
         let numbers = numbers.as_chunks::<F>().0;
         let low =
             |number: &[u8; F]| *number.first_chunk::<T>().expect("the stored width never exceeds the original width");
@@ -241,7 +241,7 @@ impl Target {
         }
     }
 
-    /// Appends the buffers of one column, in the layout that [`Source::take_column`] reads.
+    /// Appends the buffers of one column, in the layout that [`BufferReader::take_column`] reads.
     pub(super) fn put_column(&mut self, column: &WriteColumn, head: &HeadColumn, picked: Option<&[u32]>) {
         let values = &column.values;
         if let Some(nulls) = values.nulls().filter(|_| head.nulls) {
@@ -256,22 +256,22 @@ impl Target {
             Arrow::Binary => self.put_text(values.as_binary::<i32>(), picked),
             Arrow::Boolean => self.put_bits(values.as_boolean().values(), picked),
             arrow => {
-                let own = own_width(arrow);
+                let own = native_width(arrow);
                 let (data, width) = (values.to_data(), usize::from(own));
                 let start = data.offset() * width;
                 let numbers = &data.buffers()[0].as_slice()[start..start + data.len() * width];
                 match (own, head.width) {
-                    (16, _) => self.put_low::<16, 16>(numbers, picked),
-                    (8, 8) => self.put_low::<8, 8>(numbers, picked),
-                    (8, 4) => self.put_low::<8, 4>(numbers, picked),
-                    (8, 2) => self.put_low::<8, 2>(numbers, picked),
-                    (8, _) => self.put_low::<8, 1>(numbers, picked),
-                    (4, 4) => self.put_low::<4, 4>(numbers, picked),
-                    (4, 2) => self.put_low::<4, 2>(numbers, picked),
-                    (4, _) => self.put_low::<4, 1>(numbers, picked),
-                    (2, 2) => self.put_low::<2, 2>(numbers, picked),
-                    (2, _) => self.put_low::<2, 1>(numbers, picked),
-                    _ => self.put_low::<1, 1>(numbers, picked),
+                    (16, _) => self.put_truncated::<16, 16>(numbers, picked),
+                    (8, 8) => self.put_truncated::<8, 8>(numbers, picked),
+                    (8, 4) => self.put_truncated::<8, 4>(numbers, picked),
+                    (8, 2) => self.put_truncated::<8, 2>(numbers, picked),
+                    (8, _) => self.put_truncated::<8, 1>(numbers, picked),
+                    (4, 4) => self.put_truncated::<4, 4>(numbers, picked),
+                    (4, 2) => self.put_truncated::<4, 2>(numbers, picked),
+                    (4, _) => self.put_truncated::<4, 1>(numbers, picked),
+                    (2, 2) => self.put_truncated::<2, 2>(numbers, picked),
+                    (2, _) => self.put_truncated::<2, 1>(numbers, picked),
+                    _ => self.put_truncated::<1, 1>(numbers, picked),
                 }
             }
         }
@@ -280,21 +280,21 @@ impl Target {
 
 /// Reads the aligned buffers of an encoded entry in sequence.
 #[derive(Debug)]
-pub(super) struct Source {
+pub(super) struct BufferReader {
     bytes: Buffer,
     at: usize,
 }
 
-impl Source {
+impl BufferReader {
     /// Creates a reader of the buffers that follow the first `head` bytes.
     pub(super) fn new(bytes: Bytes, head: usize) -> Self {
         Self { bytes: Buffer::from(bytes), at: head.next_multiple_of(ALIGN) }
     }
 
     /// Fails unless all bytes have been read.
-    pub(super) fn end(&self) -> Result<(), Corrupt> {
+    pub(super) fn expect_end(&self) -> Result<(), Corrupt> {
         let end = self.bytes.len().next_multiple_of(ALIGN);
-        if self.at == end { Ok(()) } else { Err(Corrupt::damaged(PLACE, "unexpected trailing bytes")) }
+        if self.at == end { Ok(()) } else { Err(Corrupt::damaged(ERROR_CONTEXT, "unexpected trailing bytes")) }
     }
 
     /// Returns the next `count * width` bytes without copying them.
@@ -306,7 +306,7 @@ impl Source {
                 self.at = end.next_multiple_of(ALIGN);
                 Ok(taken)
             }
-            _ => Err(Corrupt::damaged(PLACE, "unexpected end of data")),
+            _ => Err(Corrupt::damaged(ERROR_CONTEXT, "unexpected end of data")),
         }
     }
 
@@ -318,7 +318,7 @@ impl Source {
     }
 
     /// Reads `count` unsigned integers of `bytes` bytes each, and converts them with `number`.
-    pub(super) fn take_distances<T>(
+    pub(super) fn take_deltas<T>(
         &mut self,
         count: usize,
         bytes: u8,
@@ -329,7 +329,7 @@ impl Source {
             2 => self.take_numbers(count, |bytes| number(u16::from_le_bytes(bytes).into())),
             4 => self.take_numbers(count, |bytes| number(u32::from_le_bytes(bytes).into())),
             8 => self.take_numbers(count, |bytes| number(u64::from_le_bytes(bytes))),
-            _ => Err(Corrupt::damaged(PLACE, "invalid integer width")),
+            _ => Err(Corrupt::damaged(ERROR_CONTEXT, "invalid integer width")),
         }
     }
 
@@ -352,7 +352,7 @@ impl Source {
         let offsets = ScalarBuffer::<i32>::new(buffer, 0, rows + 1);
         let ascend = offsets.windows(2).all(|pair| pair[0] <= pair[1]);
         if !ascend || offsets[0] != 0 || offsets[rows] as usize != bytes {
-            return Err(Corrupt::damaged(PLACE, "text offsets are inconsistent"));
+            return Err(Corrupt::damaged(ERROR_CONTEXT, "text offsets are inconsistent"));
         }
         Ok(OffsetBuffer::new(offsets))
     }
@@ -363,7 +363,7 @@ impl Source {
         column: &HeadColumn,
         rows: usize,
     ) -> Result<(ArrayRef, Option<BooleanBuffer>), Corrupt> {
-        let refused = |_| Corrupt::damaged(PLACE, "text is not valid UTF-8");
+        let refused = |_| Corrupt::damaged(ERROR_CONTEXT, "text is not valid UTF-8");
         let nulls = if column.nulls { Some(NullBuffer::new(self.take_bits(rows)?)) } else { None };
         let absent = if column.absent { Some(self.take_bits(rows)?) } else { None };
         let arrow = column.data_type.arrow(column.precision);
@@ -380,14 +380,14 @@ impl Source {
             Arrow::Boolean => Arc::new(BooleanArray::new(self.take_bits(rows)?, nulls)),
             own => {
                 let arrow = match column.width {
-                    same if same == own_width(own) && same > 0 => own.clone(),
-                    other => integers(column.data_type, column.precision, other)
-                        .ok_or_else(|| Corrupt::damaged(PLACE, "invalid number width for the column type"))?,
+                    same if same == native_width(own) && same > 0 => own.clone(),
+                    other => integer_type(column.data_type, column.precision, other)
+                        .ok_or_else(|| Corrupt::damaged(ERROR_CONTEXT, "invalid number width for the column type"))?,
                 };
                 let width = usize::from(column.width);
                 let buffer = self.take_aligned(rows, width, width)?;
                 let data = ArrayData::builder(arrow).len(rows).add_buffer(buffer).nulls(nulls).build();
-                make_array(data.map_err(|_| Corrupt::damaged(PLACE, "values do not form a valid Arrow array"))?)
+                make_array(data.map_err(|_| Corrupt::damaged(ERROR_CONTEXT, "values do not form a valid Arrow array"))?)
             }
         };
         Ok((values, absent))

@@ -2,8 +2,8 @@
 
 use std::borrow::Cow;
 
-use model::command::{Arrived, Creation, Heard, Operation, Stamp, Target};
-use model::pair::Pair;
+use model::command::{Operation, ReaderAck, SourcePosition, Stamp, TableCreation, Target};
+use model::pair::ReplicationOp;
 use model::time::TimeRange;
 use model::write::Keys;
 use model::{ColumnId, DataType, DatabaseId, Precision, Sid, Suid, Value};
@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Rows;
 
-/// An [`Entry`](model::command::Entry) without its arrays. `C` is the representation of a [`Chunk`] in the entry's
-/// format version.
+/// An [`Entry`](model::command::Entry) without its arrays. `C` is the representation of a [`PendingBatch`] in the
+/// entry's format version.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Head<C> {
     pub(super) stamp: Stamp,
@@ -25,18 +25,18 @@ pub(super) struct Head<C> {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum HeadOperation<C> {
     Write(C),
-    CreateTables { suid: Suid, tables: Vec<Creation>, if_not_exists: bool },
+    CreateTables { suid: Suid, tables: Vec<TableCreation>, if_not_exists: bool },
     DropTables { suid: Suid, names: Vec<String> },
     DropRelation { suid: Suid },
     SetTags { suid: Suid, name: String, values: Vec<(ColumnId, Value)> },
     DeleteRange { suid: Suid, sids: Option<Vec<Sid>>, range: TimeRange, counted: u64 },
     DeleteKeys { suid: Suid, sids: Vec<Sid>, keys: Vec<i64>, counted: u64 },
-    Heard(Heard),
-    Arrived(Arrived),
-    Pair(Pair),
+    ReaderAck(ReaderAck),
+    SourcePosition(SourcePosition),
+    Replication(ReplicationOp),
 }
 
-/// A [`Chunk`](model::command::Chunk) without its arrays.
+/// A [`PendingBatch`](model::command::Chunk) without its arrays.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct HeadChunk<'a> {
     pub(super) suid: Suid,
@@ -53,16 +53,16 @@ pub(super) struct HeadChunk<'a> {
 pub(super) enum HeadTargets<'a> {
     Listed(Cow<'a, [Target]>),
     /// All tables already exist, which is the usual case. Their uids and sids follow in buffers.
-    Known {
+    Existing {
         count: u32,
-        uids: Distances<u64>,
-        sids: Distances<u32>,
+        uids: DeltaLayout<u64>,
+        sids: DeltaLayout<u32>,
     },
 }
 
 /// Describes a buffer of numbers that are stored as offsets from `base`, each `bytes` wide (1, 2, 4 or 8).
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) struct Distances<T> {
+pub(super) struct DeltaLayout<T> {
     pub(super) base: T,
     pub(super) bytes: u8,
 }
@@ -161,7 +161,7 @@ pub(super) mod first {
                 nulls: column.nulls,
                 absent: column.absent,
                 bytes: column.bytes,
-                width: crate::entry::buffers::own_width(&column.data_type.arrow(column.precision)),
+                width: crate::entry::buffers::native_width(&column.data_type.arrow(column.precision)),
             };
             Self {
                 suid: chunk.suid,
@@ -180,7 +180,7 @@ pub(super) mod first {
 
 impl<C> HeadOperation<C> {
     /// Builds the head of an operation. Returns `None` for a write, whose head is built separately.
-    pub(super) fn of(operation: &Operation) -> Option<Self> {
+    pub(super) fn from_operation(operation: &Operation) -> Option<Self> {
         // Return early to avoid cloning the rows, which make up most of an entry.
         if matches!(operation, Operation::Write(_)) {
             return None;
@@ -195,9 +195,9 @@ impl<C> HeadOperation<C> {
             Operation::SetTags { suid, name, values } => Self::SetTags { suid, name, values },
             Operation::DeleteRange { suid, sids, range, counted } => Self::DeleteRange { suid, sids, range, counted },
             Operation::DeleteKeys { suid, sids, keys, counted } => Self::DeleteKeys { suid, sids, keys, counted },
-            Operation::Heard(heard) => Self::Heard(heard),
-            Operation::Arrived(arrived) => Self::Arrived(arrived),
-            Operation::Pair(pair) => Self::Pair(pair),
+            Operation::ReaderAck(heard) => Self::ReaderAck(heard),
+            Operation::SourcePosition(arrived) => Self::SourcePosition(arrived),
+            Operation::Replication(pair) => Self::Replication(pair),
         })
     }
 
@@ -215,36 +215,36 @@ impl<C> HeadOperation<C> {
             Self::DeleteRange { suid, sids, range, counted } => Operation::DeleteRange { suid, sids, range, counted },
             Self::DeleteKeys { sids, keys, .. } if sids.len() != keys.len() => return None,
             Self::DeleteKeys { suid, sids, keys, counted } => Operation::DeleteKeys { suid, sids, keys, counted },
-            Self::Heard(heard) => Operation::Heard(heard),
-            Self::Arrived(arrived) => Operation::Arrived(arrived),
-            Self::Pair(pair) => Operation::Pair(pair),
+            Self::ReaderAck(heard) => Operation::ReaderAck(heard),
+            Self::SourcePosition(arrived) => Operation::SourcePosition(arrived),
+            Self::Replication(pair) => Operation::Replication(pair),
         })
     }
 }
 
 impl<'a> HeadChunk<'a> {
     /// Builds the head of the given rows, choosing the narrowest width for each buffer.
-    pub(super) fn of(rows: &Rows<'a>) -> Self {
+    pub(super) fn from_rows(rows: &Rows<'a>) -> Self {
         let chunk = rows.chunk;
         Self {
             suid: chunk.suid,
             version: chunk.version,
-            targets: HeadTargets::of(rows.targets),
+            targets: HeadTargets::from_targets(rows.targets),
             ordinals: match chunk.ordinals.len() {
                 0 => 0,
                 _ => bytes_for((rows.targets.len() as u64).saturating_sub(1)),
             },
             keys: match &chunk.keys {
-                Keys::Given(keys) => given(keys),
+                Keys::Given(keys) => explicit_keys_head(keys),
                 Keys::Assigned(rows) => HeadKeys::Assigned(*rows as u64),
             },
-            columns: chunk.columns.iter().map(|column| super::buffers::head(column, rows.picked)).collect(),
+            columns: chunk.columns.iter().map(|column| super::buffers::column_head(column, rows.picked)).collect(),
         }
     }
 }
 
 impl<'a> HeadTargets<'a> {
-    fn of(targets: &'a [Target]) -> Self {
+    fn from_targets(targets: &'a [Target]) -> Self {
         let (mut uids, mut sids) = ((u64::MAX, 0), (u32::MAX, 0));
         for target in targets {
             let Target::Existing { uid, sid } = target else { return Self::Listed(targets.into()) };
@@ -252,10 +252,10 @@ impl<'a> HeadTargets<'a> {
             sids = (sids.0.min(sid.0), sids.1.max(sid.0));
         }
         match u32::try_from(targets.len()) {
-            Ok(count @ 1..) => Self::Known {
+            Ok(count @ 1..) => Self::Existing {
                 count,
-                uids: Distances { base: uids.0, bytes: bytes_for(uids.1 - uids.0) },
-                sids: Distances { base: sids.0, bytes: bytes_for((sids.1 - sids.0).into()) },
+                uids: DeltaLayout { base: uids.0, bytes: bytes_for(uids.1 - uids.0) },
+                sids: DeltaLayout { base: sids.0, bytes: bytes_for((sids.1 - sids.0).into()) },
             },
             _ => Self::Listed(targets.into()),
         }
@@ -263,7 +263,7 @@ impl<'a> HeadTargets<'a> {
 }
 
 /// Builds the head for explicit keys, with the byte width that their range needs.
-fn given(keys: &[i64]) -> HeadKeys {
+fn explicit_keys_head(keys: &[i64]) -> HeadKeys {
     let (min, max) = keys.iter().fold((i64::MAX, i64::MIN), |(min, max), key| (min.min(*key), max.max(*key)));
     let base = if keys.is_empty() { 0 } else { min };
     HeadKeys::Given { rows: keys.len() as u64, base, bytes: bytes_for(max.wrapping_sub(min) as u64) }

@@ -22,27 +22,27 @@ mod tests;
 
 use bytes::Bytes;
 use model::command::{Chunk, Entry, Operation, Stamp, Target as Table};
-use model::pair::Pair;
+use model::pair::ReplicationOp;
 use model::write::{Keys, WriteColumn};
 use model::{DatabaseId, Sid};
 use serde::Deserialize;
 
 use crate::Corrupt;
-use buffers::{Source, Target};
+use buffers::{BufferReader, BufferWriter};
 use head::{Head, HeadChunk, HeadKeys, HeadOperation, HeadTargets, first, second};
 
-/// The newest format version, used for entries with `TakeChecked`, `RaiseFloor` or `AcceptLead`.
+/// The newest format version, used for entries with `ApplyChecked`, `RaiseFloor` or `AcceptClockLead`.
 const FORMAT: u8 = 6;
-/// The format version of other entries with a `Pair` operation.
-const PAIRED: u8 = 5;
-/// The format version of entries with `Heard` or `Arrived`.
-const BOOKMARKED: u8 = 4;
+/// The format version of other entries with a `ReplicationOp` operation.
+const FORMAT_PAIRED: u8 = 5;
+/// The format version of entries with `ReaderAck` or `SourcePosition`.
+const FORMAT_BOOKMARKED: u8 = 4;
 /// The format version of all other entries. Version 1 stores every number at the full width of its type, and versions 1
 /// and 2 list all tables in the head.
-const PLAIN: u8 = 3;
-const PLACE: &str = "log entry";
+const FORMAT_PLAIN: u8 = 3;
+const ERROR_CONTEXT: &str = "log entry";
 /// The size of the fixed prefix, which holds the format version and the length of the head.
-const FRONT: usize = 8;
+const PREFIX_BYTES: usize = 8;
 
 /// One operation to be encoded.
 #[derive(Clone, Copy, Debug)]
@@ -54,7 +54,7 @@ pub enum Item<'a> {
 }
 
 impl<'a> Item<'a> {
-    fn of(operation: &'a Operation) -> Self {
+    fn from_operation(operation: &'a Operation) -> Self {
         match operation {
             Operation::Write(chunk) => Self::Rows(Rows { chunk, targets: &chunk.targets, picked: None }),
             other => Self::Other(other),
@@ -64,19 +64,24 @@ impl<'a> Item<'a> {
     /// Returns the oldest format version that can represent this operation.
     fn format(&self) -> u8 {
         match self {
-            Self::Other(Operation::Pair(Pair::Begin { .. } | Pair::End(_) | Pair::Confirm { .. } | Pair::Take(_))) => {
-                PAIRED
-            }
-            Self::Other(Operation::Pair(_)) => FORMAT,
-            Self::Other(operation) if operation.is_bookmark() => BOOKMARKED,
-            _ => PLAIN,
+            Self::Other(Operation::Replication(
+                ReplicationOp::Begin { .. }
+                | ReplicationOp::End(_)
+                | ReplicationOp::Confirm { .. }
+                | ReplicationOp::Apply(_),
+            )) => FORMAT_PAIRED,
+            Self::Other(Operation::Replication(_)) => FORMAT,
+            Self::Other(operation) if operation.is_bookmark() => FORMAT_BOOKMARKED,
+            _ => FORMAT_PLAIN,
         }
     }
 
     fn head(&self) -> HeadOperation<HeadChunk<'a>> {
         match self {
-            Self::Rows(rows) => HeadOperation::Write(HeadChunk::of(rows)),
-            Self::Other(operation) => HeadOperation::of(operation).expect("a write must be passed as Item::Rows"),
+            Self::Rows(rows) => HeadOperation::Write(HeadChunk::from_rows(rows)),
+            Self::Other(operation) => {
+                HeadOperation::from_operation(operation).expect("a write must be passed as Item::Rows")
+            }
         }
     }
 }
@@ -100,7 +105,7 @@ pub struct Rows<'a> {
 /// In the same cases as [`encode_items`].
 #[must_use]
 pub fn encode(entry: &Entry) -> Bytes {
-    let items: Vec<Item<'_>> = entry.operations.iter().map(Item::of).collect();
+    let items: Vec<Item<'_>> = entry.operations.iter().map(Item::from_operation).collect();
     encode_items(entry.stamp, entry.database, entry.epoch, &items)
 }
 
@@ -114,12 +119,12 @@ pub fn encode(entry: &Entry) -> Bytes {
 pub fn encode_items(stamp: Stamp, database: DatabaseId, epoch: u64, items: &[Item<'_>]) -> Bytes {
     let head = Head { stamp, database, epoch, operations: items.iter().map(Item::head).collect() };
     let size: usize = head.operations.iter().map(size_of_operation).sum();
-    let mut out = Vec::with_capacity(FRONT + 1024 + size);
-    out.extend_from_slice(&[items.iter().map(Item::format).fold(PLAIN, u8::max), 0, 0, 0, 0, 0, 0, 0]);
+    let mut out = Vec::with_capacity(PREFIX_BYTES + 1024 + size);
+    out.extend_from_slice(&[items.iter().map(Item::format).fold(FORMAT_PLAIN, u8::max), 0, 0, 0, 0, 0, 0, 0]);
     let mut out = postcard::to_extend(&head, out).expect("an entry head is always serializable");
-    let length = u32::try_from(out.len() - FRONT).expect("an entry is at most 8 MiB");
-    out[4..FRONT].copy_from_slice(&length.to_le_bytes());
-    let mut target = Target::new(out);
+    let length = u32::try_from(out.len() - PREFIX_BYTES).expect("an entry is at most 8 MiB");
+    out[4..PREFIX_BYTES].copy_from_slice(&length.to_le_bytes());
+    let mut target = BufferWriter::new(out);
     for (item, operation) in items.iter().zip(&head.operations) {
         if let (Item::Rows(rows), HeadOperation::Write(head)) = (item, operation) {
             put_chunk(&mut target, rows, head);
@@ -138,27 +143,29 @@ pub fn encode_items(stamp: Stamp, database: DatabaseId, epoch: u64, items: &[Ite
 ///
 /// If the bytes are not an entry in a supported format.
 pub fn decode(bytes: Bytes) -> Result<Entry, Corrupt> {
-    let damaged = |what| Corrupt::damaged(PLACE, what);
-    let front = bytes.first_chunk::<FRONT>().ok_or_else(|| damaged("unexpected end of data"))?;
+    let damaged = |what| Corrupt::damaged(ERROR_CONTEXT, what);
+    let front = bytes.first_chunk::<PREFIX_BYTES>().ok_or_else(|| damaged("unexpected end of data"))?;
     if !(1..=FORMAT).contains(&front[0]) {
-        return Err(Corrupt::Format { place: PLACE, found: front[0], known: FORMAT });
+        return Err(Corrupt::Format { place: ERROR_CONTEXT, found: front[0], known: FORMAT });
     }
     let length = u32::from_le_bytes([front[4], front[5], front[6], front[7]]) as usize;
-    let head =
-        bytes.get(FRONT..).and_then(|rest| rest.get(..length)).ok_or_else(|| damaged("unexpected end of data"))?;
-    let buffers = FRONT + length;
+    let head = bytes
+        .get(PREFIX_BYTES..)
+        .and_then(|rest| rest.get(..length))
+        .ok_or_else(|| damaged("unexpected end of data"))?;
+    let buffers = PREFIX_BYTES + length;
     match front[0] {
         1 => {
             let head = take_head::<first::HeadChunk>(head)?;
-            take_entry(Source::new(bytes, buffers), head)
+            take_entry(BufferReader::new(bytes, buffers), head)
         }
         2 => {
             let head = take_head::<second::HeadChunk>(head)?;
-            take_entry(Source::new(bytes, buffers), head)
+            take_entry(BufferReader::new(bytes, buffers), head)
         }
         _ => {
             let head = take_head::<HeadChunk<'static>>(head)?;
-            take_entry(Source::new(bytes, buffers), head)
+            take_entry(BufferReader::new(bytes, buffers), head)
         }
     }
 }
@@ -166,24 +173,24 @@ pub fn decode(bytes: Bytes) -> Result<Entry, Corrupt> {
 /// Returns the stamp of an encoded entry without decoding the rest.
 #[must_use]
 pub fn stamp(bytes: &[u8]) -> Option<Stamp> {
-    postcard::from_bytes(bytes.get(FRONT..)?).ok()
+    postcard::from_bytes(bytes.get(PREFIX_BYTES..)?).ok()
 }
 
 /// Returns [`Entry::is_bookkeeping`] for an encoded entry. The entry is decoded only if its format version allows
 /// bookkeeping operations.
 #[must_use]
 pub fn is_bookkeeping(bytes: &Bytes) -> bool {
-    bytes.first() == Some(&BOOKMARKED) && decode(bytes.clone()).is_ok_and(|entry| entry.is_bookkeeping())
+    bytes.first() == Some(&FORMAT_BOOKMARKED) && decode(bytes.clone()).is_ok_and(|entry| entry.is_bookkeeping())
 }
 
 fn take_head<C: for<'de> Deserialize<'de>>(bytes: &[u8]) -> Result<Head<C>, Corrupt> {
-    let damaged = |what| Corrupt::damaged(PLACE, what);
+    let damaged = |what| Corrupt::damaged(ERROR_CONTEXT, what);
     let (head, rest) = postcard::take_from_bytes(bytes).map_err(|_| damaged("could not decode the entry header"))?;
     if rest.is_empty() { Ok(head) } else { Err(damaged("unexpected trailing bytes in the entry header")) }
 }
 
-fn take_entry<C: Into<HeadChunk<'static>>>(mut source: Source, head: Head<C>) -> Result<Entry, Corrupt> {
-    let damaged = |what| Corrupt::damaged(PLACE, what);
+fn take_entry<C: Into<HeadChunk<'static>>>(mut source: BufferReader, head: Head<C>) -> Result<Entry, Corrupt> {
+    let damaged = |what| Corrupt::damaged(ERROR_CONTEXT, what);
     let mut operations = Vec::with_capacity(head.operations.len());
     for operation in head.operations {
         operations.push(match operation {
@@ -193,7 +200,7 @@ fn take_entry<C: Into<HeadChunk<'static>>>(mut source: Source, head: Head<C>) ->
                 .ok_or_else(|| damaged("a delete has different numbers of keys and series ids"))?,
         });
     }
-    source.end()?;
+    source.expect_end()?;
     Ok(Entry { stamp: head.stamp, database: head.database, epoch: head.epoch, operations })
 }
 
@@ -206,7 +213,7 @@ fn size_of_operation(operation: &HeadOperation<HeadChunk<'_>>) -> usize {
     };
     let targets: usize = match &chunk.targets {
         HeadTargets::Listed(targets) => targets.iter().map(target).sum(),
-        HeadTargets::Known { count, uids, sids } => *count as usize * usize::from(uids.bytes + sids.bytes),
+        HeadTargets::Existing { count, uids, sids } => *count as usize * usize::from(uids.bytes + sids.bytes),
     };
     let (rows, key) = match chunk.keys {
         HeadKeys::Given { rows, bytes, .. } => (rows as usize, usize::from(bytes)),
@@ -221,22 +228,22 @@ fn size_of_operation(operation: &HeadOperation<HeadChunk<'_>>) -> usize {
     targets + rows * (key + usize::from(chunk.ordinals)) + chunk.columns.iter().map(column).sum::<usize>()
 }
 
-fn put_chunk(target: &mut Target, rows: &Rows<'_>, head: &HeadChunk<'_>) {
+fn put_chunk(target: &mut BufferWriter, rows: &Rows<'_>, head: &HeadChunk<'_>) {
     let Rows { chunk, picked, .. } = *rows;
     let count = chunk.keys.len();
     assert!(chunk.ordinals.is_empty() || chunk.ordinals.len() == count, "ordinals and keys differ in length");
     assert!(picked.is_none_or(|picked| picked.len() == count), "selected rows and keys differ in number");
-    if let HeadTargets::Known { uids, sids, .. } = head.targets {
+    if let HeadTargets::Existing { uids, sids, .. } = head.targets {
         let known = |table: &Table| match table {
             Table::Existing { uid, sid } => (*uid, sid.0),
             Table::Create(_) => unreachable!("targets that include a new table are listed in the head"),
         };
-        target.put_distances(rows.targets, uids.bytes, |table| known(table).0 - uids.base);
-        target.put_distances(rows.targets, sids.bytes, |table| (known(table).1 - sids.base).into());
+        target.put_deltas(rows.targets, uids.bytes, |table| known(table).0 - uids.base);
+        target.put_deltas(rows.targets, sids.bytes, |table| (known(table).1 - sids.base).into());
     }
-    target.put_distances(&chunk.ordinals, head.ordinals, |ordinal| u64::from(*ordinal));
+    target.put_deltas(&chunk.ordinals, head.ordinals, |ordinal| u64::from(*ordinal));
     if let (Keys::Given(keys), HeadKeys::Given { base, bytes, .. }) = (&chunk.keys, head.keys) {
-        target.put_distances(keys, bytes, |key| key.wrapping_sub(base) as u64);
+        target.put_deltas(keys, bytes, |key| key.wrapping_sub(base) as u64);
     }
     for (column, head) in chunk.columns.iter().zip(&head.columns) {
         let there = column.values.len();
@@ -245,8 +252,8 @@ fn put_chunk(target: &mut Target, rows: &Rows<'_>, head: &HeadChunk<'_>) {
     }
 }
 
-fn take_chunk(source: &mut Source, head: HeadChunk<'_>) -> Result<Chunk, Corrupt> {
-    let damaged = |what| Corrupt::damaged(PLACE, what);
+fn take_chunk(source: &mut BufferReader, head: HeadChunk<'_>) -> Result<Chunk, Corrupt> {
+    let damaged = |what| Corrupt::damaged(ERROR_CONTEXT, what);
     let rows = match head.keys {
         HeadKeys::Given { rows, .. } | HeadKeys::Assigned(rows) => {
             usize::try_from(rows).map_err(|_| damaged("row count is too large"))?
@@ -258,16 +265,16 @@ fn take_chunk(source: &mut Source, head: HeadChunk<'_>) -> Result<Chunk, Corrupt
     }
     let targets = match head.targets {
         HeadTargets::Listed(targets) => targets.into_owned(),
-        HeadTargets::Known { count, uids, sids } => {
+        HeadTargets::Existing { count, uids, sids } => {
             let count = count as usize;
-            let uids = source.take_distances(count, uids.bytes, |distance| uids.base.wrapping_add(distance))?;
-            let sids = source.take_distances(count, sids.bytes, |distance| sids.base.wrapping_add(distance as u32))?;
+            let uids = source.take_deltas(count, uids.bytes, |distance| uids.base.wrapping_add(distance))?;
+            let sids = source.take_deltas(count, sids.bytes, |distance| sids.base.wrapping_add(distance as u32))?;
             uids.into_iter().zip(sids).map(|(uid, sid)| Table::Existing { uid, sid: Sid(sid) }).collect()
         }
     };
     let ordinals: Vec<u32> = match head.ordinals {
         0 => Vec::new(),
-        bytes => source.take_distances(rows, bytes, |distance| distance as u32)?,
+        bytes => source.take_deltas(rows, bytes, |distance| distance as u32)?,
     };
     let most = ordinals.iter().copied().max().unwrap_or(0) as usize;
     if rows > 0 && most >= targets.len() {
@@ -275,7 +282,7 @@ fn take_chunk(source: &mut Source, head: HeadChunk<'_>) -> Result<Chunk, Corrupt
     }
     let keys = match head.keys {
         HeadKeys::Given { base, bytes, .. } => {
-            Keys::Given(source.take_distances(rows, bytes, |distance| base.wrapping_add(distance as i64))?)
+            Keys::Given(source.take_deltas(rows, bytes, |distance| base.wrapping_add(distance as i64))?)
         }
         HeadKeys::Assigned(_) => Keys::Assigned(rows),
     };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, Int64Array, UInt32Array, UInt64Array};
 use arrow::buffer::NullBuffer;
 use arrow::datatypes::{DataType as Arrow, TimeUnit};
-use model::command::{Creation, Stamp, Target as Table};
+use model::command::{Stamp, TableCreation, Target as Table};
 use model::time::TimeRange;
 use model::write::WriteColumn;
 use model::{ColumnId, DataType, DatabaseId, Precision, Sid, Suid, Value};
@@ -13,11 +13,11 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::codec::tests::{TYPES, bits, cells, column};
-use crate::vnode::{as_type, some_set};
+use crate::vnode::{as_type, if_any_set};
 
-fn creation(uid: u64) -> Creation {
+fn creation(uid: u64) -> TableCreation {
     let tags = vec![(ColumnId(1), Value::Text("Køge".to_owned())), (ColumnId(2), Value::Decimal(-5))];
-    Creation { name: format!("d{uid}"), uid, tags }
+    TableCreation { name: format!("d{uid}"), uid, tags }
 }
 
 /// Returns one of each operation that has no rows.
@@ -63,7 +63,7 @@ fn chunk(rows: usize, kinds: &[(usize, u8, u8, u8)], assigned: bool, skip: usize
 }
 
 /// Formats the whole contents of an entry as comparable lines.
-fn say(entry: &Entry) -> Vec<String> {
+fn format_entry(entry: &Entry) -> Vec<String> {
     let mut said = vec![format!("{:?} {} {}", entry.stamp, entry.database, entry.epoch)];
     for operation in &entry.operations {
         let Operation::Write(chunk) = operation else {
@@ -92,7 +92,7 @@ proptest! {
 
     /// Entries round-trip with any columns, sliced or not, and at any memory alignment.
     #[test]
-    fn entries_come_back(
+    fn entries_round_trip(
         rows in prop_oneof![0..20_usize, 1000..1030_usize], skip in 0..9_usize, assigned: bool, seed: u64,
         kinds in prop::collection::vec((0..TYPES.len(), 0..9_u8, 0..4_u8, 0..6_u8), 0..6), shift in 0..9_usize,
     ) {
@@ -103,13 +103,13 @@ proptest! {
         let bytes = encode(&entry);
         prop_assert_eq!(bytes.len() % 8, 0);
         let shifted = Bytes::from([vec![0; shift], bytes.to_vec()].concat()).slice(shift..);
-        prop_assert_eq!(say(&decode(shifted).unwrap()), say(&entry));
+        prop_assert_eq!(format_entry(&decode(shifted).unwrap()), format_entry(&entry));
         prop_assert_eq!(encode(&decode(bytes.clone()).unwrap()).len(), bytes.len());
     }
 
     /// Encoding selected rows gives the same entry as encoding a chunk with only those rows.
     #[test]
-    fn picked_rows_are_what_an_entry_of_them_holds(
+    fn selected_rows_encode_like_a_filtered_chunk(
         rows in 1..60_usize, skip in 0..9_usize, seed: u64, picks in prop::collection::vec(any::<prop::sample::Index>(), 0..50),
         kinds in prop::collection::vec((0..TYPES.len(), 0..9_u8, 0..4_u8, 0..6_u8), 0..6),
     ) {
@@ -120,13 +120,13 @@ proptest! {
             let values = arrow::compute::take(&column.values, &UInt32Array::from(picked.clone()), None).unwrap();
             let absent = column.absent.as_ref();
             let absent = absent.map(|absent| picked.iter().map(|row| absent.value(*row as usize)).collect());
-            WriteColumn { values, absent: absent.and_then(some_set), ..column.clone() }
+            WriteColumn { values, absent: absent.and_then(if_any_set), ..column.clone() }
         };
         let alone = Chunk { columns: all.columns.iter().map(column).collect(), ..few.clone() };
         let Entry { stamp, database, epoch, .. } = entry(Vec::new());
         let rows = Rows { chunk: &few, targets: &few.targets, picked: Some(&picked) };
         let bytes = encode_items(stamp, database, epoch, &[Item::Rows(rows)]);
-        prop_assert_eq!(say(&decode(bytes).unwrap()), say(&entry(vec![Operation::Write(alone)])));
+        prop_assert_eq!(format_entry(&decode(bytes).unwrap()), format_entry(&entry(vec![Operation::Write(alone)])));
     }
 
     /// Damage causes an error or a different entry, but no panic. Truncation is always detected.
@@ -146,7 +146,7 @@ proptest! {
             damaged[at] ^= mask;
         }
         if let Ok(entry) = decode(Bytes::from(damaged)) {
-            say(&entry);
+            format_entry(&entry);
         }
     }
 }
@@ -169,7 +169,7 @@ fn columns_are_slices_of_the_entry() {
 
 /// An integer column uses the narrowest width that holds its values, including at the boundaries.
 #[test]
-fn whole_numbers_take_the_bytes_that_they_need() {
+fn integers_use_the_narrowest_width() {
     let width = |data_type, values: ArrayRef| {
         let rows = values.len();
         let columns = vec![WriteColumn { id: ColumnId(1), data_type, values, absent: None }];
@@ -225,7 +225,7 @@ fn entries_of_the_first_format_are_read() {
     };
     let drop = Operation::DropTables { suid: Suid(4), names: vec!["a".to_owned()] };
     let expected = entry(vec![Operation::Write(chunk), drop]);
-    assert_eq!(say(&decode(Bytes::from(bytes)).unwrap()), say(&expected));
+    assert_eq!(format_entry(&decode(Bytes::from(bytes)).unwrap()), format_entry(&expected));
 }
 
 /// Builds an entry of format 2 by hand. Unlike format 3, it lists the tables in the head.
@@ -251,11 +251,11 @@ fn entries_of_the_second_format_are_read() {
     let keys = Keys::Given(vec![1000, 1005]);
     let chunk = Chunk { suid: Suid(8), version: 2, targets, ordinals: Vec::new(), keys, columns };
     let written = decode(encode(&entry(vec![Operation::Write(chunk)]))).unwrap();
-    assert_eq!(say(&decode(Bytes::from(bytes)).unwrap()), say(&written));
+    assert_eq!(format_entry(&decode(Bytes::from(bytes)).unwrap()), format_entry(&written));
 }
 
 #[test]
-fn a_newer_entry_is_refused_by_name() {
+fn newer_entry_format_is_rejected() {
     let mut bytes = encode(&entry(Vec::new())).to_vec();
     bytes[0] = 7;
     let error = decode(Bytes::from(bytes)).unwrap_err();

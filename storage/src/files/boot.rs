@@ -5,7 +5,7 @@
 //!
 //! `boot.json` records the machine boot that the last run belonged to, and the weakest sync policy in use. It is
 //! written first at every start. `clean.json` is written after the last sync of a clean shutdown, and removed at the
-//! next start. A detected machine crash stays recorded in `boot.json` until [`Boot::settle`], so that it is not
+//! next start. A detected machine crash stays recorded in `boot.json` until [`Boot::clear_crash`], so that it is not
 //! forgotten if the process restarts before acting on it.
 
 use std::collections::BTreeMap;
@@ -24,11 +24,11 @@ const CLEAN: &str = "clean.json";
 const FORMAT: u32 = 1;
 
 /// The position of the last log entry of every group at a clean shutdown.
-pub type Lasts = BTreeMap<VgroupId, Option<Position>>;
+pub type LastPositions = BTreeMap<VgroupId, Option<Position>>;
 
 /// The contents of `boot.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct BootMark {
+struct BootMarker {
     format: u32,
     boot_id: String,
     /// The number of starts so far.
@@ -40,9 +40,9 @@ struct BootMark {
     unsettled: bool,
 }
 
-impl BootMark {
+impl BootMarker {
     /// Returns the substitute for a damaged `boot.json`. It assumes that any acknowledged entry may have been lost.
-    fn worst() -> Self {
+    fn worst_case() -> Self {
         tracing::warn!("file {BOOT} is damaged: assuming that the machine lost power before this start");
         let (boot_id, weakest) = (String::new(), FsyncPolicy::Never);
         Self { format: FORMAT, boot_id, incarnation: 0, weakest, unsettled: true }
@@ -51,7 +51,7 @@ impl BootMark {
 
 /// The contents of `clean.json`, which marks a clean shutdown.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct CleanMark {
+struct CleanShutdownMarker {
     format: u32,
     boot_id: String,
     incarnation: u64,
@@ -59,7 +59,7 @@ struct CleanMark {
 }
 
 /// Encodes a marker file: a checksum line, followed by the marker as JSON.
-fn seal<T: Serialize>(mark: &T) -> Vec<u8> {
+fn encode_marker<T: Serialize>(mark: &T) -> Vec<u8> {
     let body = serde_json::to_vec_pretty(mark).expect("a boot marker is always serializable");
     let mut bytes = format!("{:08x}\n", crc32c::crc32c(&body)).into_bytes();
     bytes.extend_from_slice(&body);
@@ -67,7 +67,7 @@ fn seal<T: Serialize>(mark: &T) -> Vec<u8> {
 }
 
 /// Decodes a marker file. Returns `None` if it is damaged.
-fn unseal<T: for<'a> Deserialize<'a>>(name: &str, bytes: &[u8]) -> Result<Option<T>, Halt> {
+fn decode_marker<T: for<'a> Deserialize<'a>>(name: &str, bytes: &[u8]) -> Result<Option<T>, Halt> {
     /// The format version alone, which is read first to detect newer files.
     #[derive(Deserialize)]
     struct Format {
@@ -101,7 +101,7 @@ fn weaker(a: FsyncPolicy, b: FsyncPolicy) -> FsyncPolicy {
 #[derive(Debug)]
 pub struct Boot {
     files: Arc<dyn LogFiles>,
-    mark: BootMark,
+    mark: BootMarker,
     /// Whether the previous run shut down cleanly. True for the very first run.
     pub clean: bool,
     /// Whether the machine has stayed up since the previous run.
@@ -110,7 +110,7 @@ pub struct Boot {
     pub incarnation: u64,
     /// The end of each group's log at the clean shutdown, if there was one. A log that ends elsewhere comes from an
     /// older or newer copy of the disk, so its replica must always be treated as having lost entries.
-    pub lasts: Option<Lasts>,
+    pub last_positions: Option<LastPositions>,
 }
 
 impl Boot {
@@ -122,14 +122,14 @@ impl Boot {
     /// [`Halt::Disk`] if the disk fails, or [`Halt::Newer`] if a marker has a newer format.
     pub fn open(files: Arc<dyn LogFiles>, boot_id: &str) -> Result<Self, Halt> {
         let read = |name: &str| read_small(&*files, name).map_err(Halt::disk_at(format!("read {name}")));
-        let before: Option<BootMark> = match read(BOOT)? {
+        let before: Option<BootMarker> = match read(BOOT)? {
             None => None,
-            Some(bytes) => Some(unseal(BOOT, &bytes)?.unwrap_or_else(BootMark::worst)),
+            Some(bytes) => Some(decode_marker(BOOT, &bytes)?.unwrap_or_else(BootMarker::worst_case)),
         };
-        let marker: Option<CleanMark> = match read(CLEAN)? {
+        let marker: Option<CleanShutdownMarker> = match read(CLEAN)? {
             None => None,
             // Treat an unreadable marker as missing: the shutdown is then not known to have been clean.
-            Some(bytes) => unseal(CLEAN, &bytes)?,
+            Some(bytes) => decode_marker(CLEAN, &bytes)?,
         };
         let marker = marker.filter(|marker| {
             before.as_ref().is_some_and(|b| b.incarnation == marker.incarnation && b.boot_id == marker.boot_id)
@@ -138,7 +138,7 @@ impl Boot {
         let clean = first || marker.is_some();
         let same_machine_boot = before.as_ref().is_none_or(|before| before.boot_id == boot_id);
         let pending = before.as_ref().is_some_and(|before| before.unsettled);
-        let mark = BootMark {
+        let mark = BootMarker {
             format: FORMAT,
             boot_id: boot_id.to_owned(),
             incarnation: before.as_ref().map_or(0, |before| before.incarnation) + 1,
@@ -147,7 +147,7 @@ impl Boot {
         };
         let incarnation = mark.incarnation;
         let lasts = marker.map(|marker| marker.lasts.into_iter().collect());
-        let boot = Self { files, mark, clean, same_machine_boot, incarnation, lasts };
+        let boot = Self { files, mark, clean, same_machine_boot, incarnation, last_positions: lasts };
         boot.save()?;
         let disk = || Halt::disk_at(format!("remove {CLEAN}"));
         match boot.files.remove(CLEAN) {
@@ -161,23 +161,23 @@ impl Boot {
     }
 
     /// Returns whether a replica with the sync policy `policy` may have lost acknowledged entries. That is the case if
-    /// the policy acknowledges before syncing, and a machine crash was detected that [`Boot::settle`] has not cleared
-    /// yet.
+    /// the policy acknowledges before syncing, and a machine crash was detected that [`Boot::clear_crash`] has not
+    /// cleared yet.
     #[must_use]
-    pub fn suspects(&self, policy: FsyncPolicy) -> bool {
+    pub fn may_have_lost_entries(&self, policy: FsyncPolicy) -> bool {
         self.mark.unsettled && policy != FsyncPolicy::Always
     }
 
     /// Returns whether no replica can have lost entries, because there was no machine crash or every write was synced
     /// before it was acknowledged.
     #[must_use]
-    pub fn trusted(&self) -> bool {
-        !self.suspects(self.mark.weakest)
+    pub fn is_trusted(&self) -> bool {
+        !self.may_have_lost_entries(self.mark.weakest)
     }
 
-    /// Returns the weakest sync policy in use since the last call of [`Boot::settle`].
+    /// Returns the weakest sync policy in use since the last call of [`Boot::clear_crash`].
     #[must_use]
-    pub fn weakest(&self) -> FsyncPolicy {
+    pub fn weakest_policy(&self) -> FsyncPolicy {
         self.mark.weakest
     }
 
@@ -187,7 +187,7 @@ impl Boot {
     /// # Errors
     ///
     /// [`Halt::Disk`] if the disk fails.
-    pub fn note_policy(&mut self, policy: FsyncPolicy) -> Result<(), Halt> {
+    pub fn record_policy(&mut self, policy: FsyncPolicy) -> Result<(), Halt> {
         let weakest = weaker(self.mark.weakest, policy);
         if weakest != self.mark.weakest {
             self.mark.weakest = weakest;
@@ -202,7 +202,7 @@ impl Boot {
     /// # Errors
     ///
     /// [`Halt::Disk`] if the disk fails.
-    pub fn settle(&mut self, weakest: FsyncPolicy) -> Result<(), Halt> {
+    pub fn clear_crash(&mut self, weakest: FsyncPolicy) -> Result<(), Halt> {
         if self.mark.unsettled || self.mark.weakest != weakest {
             self.mark.unsettled = false;
             self.mark.weakest = weakest;
@@ -216,18 +216,18 @@ impl Boot {
     /// # Errors
     ///
     /// [`Halt::Disk`] if the disk fails.
-    pub fn mark_clean(&self, lasts: &Lasts) -> Result<(), Halt> {
-        let mark = CleanMark {
+    pub fn mark_clean(&self, lasts: &LastPositions) -> Result<(), Halt> {
+        let mark = CleanShutdownMarker {
             format: FORMAT,
             boot_id: self.mark.boot_id.clone(),
             incarnation: self.mark.incarnation,
             lasts: lasts.iter().map(|(group, last)| (*group, *last)).collect(),
         };
-        write_durably(&*self.files, CLEAN, &seal(&mark)).map_err(Halt::disk_at(format!("write {CLEAN}")))
+        write_durably(&*self.files, CLEAN, &encode_marker(&mark)).map_err(Halt::disk_at(format!("write {CLEAN}")))
     }
 
     fn save(&self) -> Result<(), Halt> {
-        write_durably(&*self.files, BOOT, &seal(&self.mark)).map_err(Halt::disk_at(format!("write {BOOT}")))
+        write_durably(&*self.files, BOOT, &encode_marker(&self.mark)).map_err(Halt::disk_at(format!("write {BOOT}")))
     }
 }
 
@@ -253,63 +253,67 @@ mod tests {
         Boot::open(Arc::new(files.clone()), boot_id).unwrap()
     }
 
-    fn lasts() -> Lasts {
+    fn lasts() -> LastPositions {
         BTreeMap::from([(VgroupId(1), Some(Position { term: 2, node: 3, index: 4 })), (VgroupId(2), None)])
     }
 
     #[test]
-    fn only_a_machine_that_went_down_in_disorder_makes_suspects() {
+    fn only_a_machine_crash_makes_replicas_unsynced() {
         let files = SimulatedFiles::new();
         let mut boot = open(&files, "a");
-        assert!(boot.clean && boot.same_machine_boot && boot.trusted() && boot.incarnation == 1);
-        boot.note_policy(PERIOD).unwrap();
+        assert!(boot.clean && boot.same_machine_boot && boot.is_trusted() && boot.incarnation == 1);
+        boot.record_policy(PERIOD).unwrap();
         files.crash_process();
 
         let boot = open(&files, "a");
-        assert!(!boot.clean && boot.same_machine_boot && boot.trusted() && boot.incarnation == 2);
-        assert!(!boot.suspects(PERIOD), "only the process died");
+        assert!(!boot.clean && boot.same_machine_boot && boot.is_trusted() && boot.incarnation == 2);
+        assert!(!boot.may_have_lost_entries(PERIOD), "only the process died");
         boot.mark_clean(&lasts()).unwrap();
         files.crash_machine_hard();
 
         let boot = open(&files, "b");
-        assert!(boot.clean && !boot.same_machine_boot && boot.trusted());
-        assert_eq!(boot.lasts, Some(lasts()));
+        assert!(boot.clean && !boot.same_machine_boot && boot.is_trusted());
+        assert_eq!(boot.last_positions, Some(lasts()));
         files.crash_machine_hard();
 
         let boot = open(&files, "c");
-        assert!(!boot.clean && !boot.same_machine_boot && !boot.trusted());
-        assert_eq!(boot.lasts, None, "the mark of the run before the last is gone");
-        assert!(boot.suspects(PERIOD) && boot.suspects(FsyncPolicy::Never) && !boot.suspects(FsyncPolicy::Always));
+        assert!(!boot.clean && !boot.same_machine_boot && !boot.is_trusted());
+        assert_eq!(boot.last_positions, None, "the mark of the run before the last is gone");
+        assert!(
+            boot.may_have_lost_entries(PERIOD)
+                && boot.may_have_lost_entries(FsyncPolicy::Never)
+                && !boot.may_have_lost_entries(FsyncPolicy::Always)
+        );
     }
 
     /// The process dies after detecting a machine crash, but before it has marked the affected replicas.
     #[test]
-    fn the_verdict_stays_until_it_is_settled() {
+    fn crash_stays_recorded_until_cleared() {
         let files = SimulatedFiles::new();
-        open(&files, "a").note_policy(FsyncPolicy::Never).unwrap();
+        open(&files, "a").record_policy(FsyncPolicy::Never).unwrap();
         files.crash_machine_hard();
-        assert!(!open(&files, "b").trusted());
+        assert!(!open(&files, "b").is_trusted());
         files.crash_process();
         let mut boot = open(&files, "b");
-        assert!(boot.same_machine_boot && !boot.trusted());
+        assert!(boot.same_machine_boot && !boot.is_trusted());
         boot.mark_clean(&lasts()).unwrap();
         files.crash_process();
         boot = open(&files, "b");
-        assert!(boot.clean && !boot.trusted(), "a stop in order does not bring back what was lost before");
-        boot.settle(PERIOD).unwrap();
-        assert!(boot.trusted());
+        assert!(boot.clean && !boot.is_trusted(), "a stop in order does not bring back what was lost before");
+        boot.clear_crash(PERIOD).unwrap();
+        assert!(boot.is_trusted());
         files.crash_process();
         let boot = open(&files, "b");
-        assert!(boot.trusted());
-        assert_eq!(boot.weakest(), PERIOD);
+        assert!(boot.is_trusted());
+        assert_eq!(boot.weakest_policy(), PERIOD);
     }
 
     #[test]
-    fn where_everything_was_synced_first_nothing_is_suspect() {
+    fn always_sync_policy_loses_nothing_in_a_crash() {
         let files = SimulatedFiles::new();
-        open(&files, "a").note_policy(FsyncPolicy::Always).unwrap();
+        open(&files, "a").record_policy(FsyncPolicy::Always).unwrap();
         files.crash_machine_hard();
-        assert!(open(&files, "b").trusted());
+        assert!(open(&files, "b").is_trusted());
     }
 
     #[test]
@@ -317,35 +321,35 @@ mod tests {
         let files = SimulatedFiles::new();
         let mut boot = open(&files, "a");
         for policy in [FsyncPolicy::Every { period_ms: 1 }, FsyncPolicy::Always, PERIOD] {
-            boot.note_policy(policy).unwrap();
+            boot.record_policy(policy).unwrap();
         }
-        assert_eq!(boot.weakest(), PERIOD);
-        boot.note_policy(FsyncPolicy::Never).unwrap();
-        boot.note_policy(PERIOD).unwrap();
-        assert_eq!(open(&files, "a").weakest(), FsyncPolicy::Never);
+        assert_eq!(boot.weakest_policy(), PERIOD);
+        boot.record_policy(FsyncPolicy::Never).unwrap();
+        boot.record_policy(PERIOD).unwrap();
+        assert_eq!(open(&files, "a").weakest_policy(), FsyncPolicy::Never);
     }
 
     /// Wherever a power failure interrupts a start or a shutdown, the next start still detects the machine crash.
     #[test]
-    fn a_power_cut_inside_a_start_or_a_stop_is_never_taken_for_order() {
+    fn power_failure_during_start_or_shutdown_is_detected() {
         for failing in 0..8 {
             for seed in 0..16 {
                 let files = SimulatedFiles::new();
                 let mut boot = open(&files, "a");
-                boot.note_policy(FsyncPolicy::Never).unwrap();
+                boot.record_policy(FsyncPolicy::Never).unwrap();
                 files.fail_sync_after(failing);
                 let stopped = boot.mark_clean(&lasts());
                 files.crash_machine(seed);
                 files.fail_sync_after(failing);
                 let first = Boot::open(Arc::new(files.clone()), "b");
-                let early = first.as_ref().ok().map(Boot::trusted);
+                let early = first.as_ref().ok().map(Boot::is_trusted);
                 files.crash_machine(seed);
                 let second = open(&files, "c");
                 if stopped.is_ok() {
                     assert_ne!(early, Some(false), "the stop was in order, and durable");
                 }
                 if first.is_ok() {
-                    assert!(!second.trusted(), "the second run ended in disorder");
+                    assert!(!second.is_trusted(), "the second run ended in disorder");
                 }
                 assert!(second.clean <= (first.is_err()), "no mark outlives a start");
             }
@@ -353,14 +357,19 @@ mod tests {
     }
 
     #[test]
-    fn newer_marks_are_refused_and_damaged_ones_tell_nothing() {
+    fn newer_markers_are_rejected_and_damaged_ones_are_not_trusted() {
         let files = SimulatedFiles::new();
         open(&files, "a").mark_clean(&lasts()).unwrap();
         files.damage(CLEAN, 20, 1);
         assert!(!open(&files, "a").clean);
-        let newer =
-            BootMark { format: 2, boot_id: "a".into(), incarnation: 7, weakest: FsyncPolicy::Always, unsettled: false };
-        write_durably(&files, BOOT, &seal(&newer)).unwrap();
+        let newer = BootMarker {
+            format: 2,
+            boot_id: "a".into(),
+            incarnation: 7,
+            weakest: FsyncPolicy::Always,
+            unsettled: false,
+        };
+        write_durably(&files, BOOT, &encode_marker(&newer)).unwrap();
         let refused = Boot::open(Arc::new(files.clone()), "a").unwrap_err();
         assert_eq!(
             refused.to_string(),
@@ -368,7 +377,7 @@ mod tests {
         );
         files.damage(BOOT, 20, 1);
         let boot = open(&files, "a");
-        assert!(!boot.clean && boot.suspects(PERIOD) && !boot.suspects(FsyncPolicy::Always));
+        assert!(!boot.clean && boot.may_have_lost_entries(PERIOD) && !boot.may_have_lost_entries(FsyncPolicy::Always));
         assert!(!machine_boot_id().unwrap().is_empty());
     }
 }

@@ -10,7 +10,7 @@ fn read(file: &dyn LogFile, offset: u64, bytes: usize) -> Vec<u8> {
     buffer
 }
 
-fn contract(files: &dyn LogFiles) {
+fn check_contract(files: &dyn LogFiles) {
     assert!(files.list().unwrap().is_empty());
     assert_eq!(files.open("a").unwrap_err().kind(), io::ErrorKind::NotFound);
     assert_eq!(files.remove("a").unwrap_err().kind(), io::ErrorKind::NotFound);
@@ -56,18 +56,18 @@ fn contract(files: &dyn LogFiles) {
 fn real_files_keep_the_contract() {
     let directory = tempfile::tempdir().unwrap();
     let nested = directory.path().join("one/two");
-    contract(&RealFiles::new(&nested).unwrap());
+    check_contract(&RealFiles::new(&nested).unwrap());
     std::fs::create_dir(nested.join("directory")).unwrap();
     assert_eq!(RealFiles::existing(&nested).list().unwrap(), ["small"], "only files are listed");
 }
 
 #[test]
 fn simulated_files_keep_the_contract() {
-    contract(&SimulatedFiles::new());
+    check_contract(&SimulatedFiles::new());
 }
 
 #[test]
-fn a_process_keeps_what_it_wrote_and_a_machine_what_it_synced() {
+fn unsynced_writes_survive_only_a_process_crash() {
     let files = SimulatedFiles::new();
     let file = files.create("a").unwrap();
     files.sync_directory().unwrap();
@@ -110,7 +110,7 @@ fn names_are_durable_after_a_sync_of_the_directory_only() {
 }
 
 #[test]
-fn a_failed_sync_forgets_what_it_should_have_written() {
+fn failed_sync_discards_dirty_state() {
     let files = SimulatedFiles::new();
     let file = files.create("a").unwrap();
     files.sync_directory().unwrap();

@@ -11,10 +11,10 @@
 //! - Renames, creations and removals are durable after [`LogFiles::sync_directory`].
 
 mod handles;
+mod mirrored;
 mod real;
 mod simulated;
 mod space;
-mod twice;
 
 pub mod boot;
 
@@ -22,10 +22,10 @@ use std::fmt::Debug;
 use std::io;
 
 pub use handles::open_files;
+pub use mirrored::{read_mirrored, write_mirrored};
 pub use real::RealFiles;
 pub use simulated::SimulatedFiles;
-pub use space::{Patient, Space};
-pub use twice::{read_twice, write_twice};
+pub use space::{DiskSpace, RetryOnDiskFull};
 
 /// The size of a sector, which the disk writes completely or not at all.
 pub const SECTOR_BYTES: usize = 512;
@@ -85,27 +85,27 @@ pub fn write_durably(files: &dyn LogFiles, name: &str, bytes: &[u8]) -> io::Resu
 
 /// Appends a checksum line to `text`, which consists of whole lines. Older readers stop before that line.
 #[must_use]
-pub fn summed(mut text: String) -> String {
+pub fn append_checksum(mut text: String) -> String {
     let sum = crc32c::crc32c(text.as_bytes());
-    text.push_str(&format!("{SUM}{sum:08x}\n"));
+    text.push_str(&format!("{CHECKSUM_PREFIX}{sum:08x}\n"));
     text
 }
 
-/// Verifies and removes the checksum line that [`summed`] appended. Returns the text and whether it had a checksum, or
-/// `None` if it is damaged. A text without a checksum is returned unchanged.
+/// Verifies and removes the checksum line that [`append_checksum`] appended. Returns the text and whether it had a
+/// checksum, or `None` if it is damaged. A text without a checksum is returned unchanged.
 #[must_use]
-pub fn unsummed(bytes: &[u8]) -> Option<(&str, bool)> {
+pub fn strip_checksum(bytes: &[u8]) -> Option<(&str, bool)> {
     let text = std::str::from_utf8(bytes).ok()?;
     let at = text.trim_end_matches('\n').rfind('\n').map_or(0, |end| end + 1);
     let (lines, last) = text.split_at(at);
-    match last.strip_prefix(SUM) {
+    match last.strip_prefix(CHECKSUM_PREFIX) {
         Some(sum) => (sum == format!("{:08x}\n", crc32c::crc32c(lines.as_bytes()))).then_some((lines, true)),
         None => Some((text, false)),
     }
 }
 
 /// The prefix of the checksum line.
-const SUM: &str = "sum ";
+const CHECKSUM_PREFIX: &str = "sum ";
 
 /// Reads the whole content of a small file. Returns `None` if the file does not exist.
 pub fn read_small(files: &dyn LogFiles, name: &str) -> io::Result<Option<Vec<u8>>> {

@@ -24,13 +24,13 @@ type Inode = u64;
 #[derive(Debug, Default)]
 struct Disk {
     /// The number of process crashes so far. Handles opened before the last crash are invalid.
-    life: u64,
+    generation: u64,
     next: Inode,
     contents: BTreeMap<Inode, Content>,
     names: BTreeMap<String, Inode>,
     names_durable: BTreeMap<String, Inode>,
     /// The directory changes since the last directory sync, in order.
-    names_pending: Vec<Change>,
+    names_pending: Vec<DirectoryChange>,
     fail_sync_after: Option<u64>,
     fail_write_after: Option<u64>,
     syncs: u64,
@@ -39,7 +39,7 @@ struct Disk {
 
 /// A change to the names in the directory.
 #[derive(Clone, Debug)]
-enum Change {
+enum DirectoryChange {
     Link(String, Inode),
     Unlink(String),
     Rename(String, String),
@@ -54,15 +54,15 @@ struct Content {
     dirty: BTreeSet<usize>,
 }
 
-fn apply(names: &mut BTreeMap<String, Inode>, change: &Change) {
+fn apply(names: &mut BTreeMap<String, Inode>, change: &DirectoryChange) {
     match change {
-        Change::Link(name, inode) => {
+        DirectoryChange::Link(name, inode) => {
             names.insert(name.clone(), *inode);
         }
-        Change::Unlink(name) => {
+        DirectoryChange::Unlink(name) => {
             names.remove(name);
         }
-        Change::Rename(from, to) => {
+        DirectoryChange::Rename(from, to) => {
             if let Some(inode) = names.remove(from) {
                 names.insert(to.clone(), inode);
             }
@@ -87,7 +87,7 @@ impl Content {
     }
 
     /// Makes one sector durable, up to the end of the file.
-    fn settle(&mut self, sector: usize) {
+    fn persist_sector(&mut self, sector: usize) {
         let start = sector * SECTOR_BYTES;
         let end = (start + SECTOR_BYTES).min(self.bytes.len());
         put(&mut self.durable, start, &self.bytes[start..end]);
@@ -99,14 +99,14 @@ impl Disk {
         self.names.get(name).copied().ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, name.to_owned()))
     }
 
-    fn change(&mut self, change: Change) {
+    fn change(&mut self, change: DirectoryChange) {
         apply(&mut self.names, &change);
         self.names_pending.push(change);
     }
 
     /// Decrements a failure countdown, and returns whether it had reached zero. It then stays at zero, like a broken
     /// disk.
-    fn fails(countdown: &mut Option<u64>) -> bool {
+    fn count_down_to_failure(countdown: &mut Option<u64>) -> bool {
         match countdown {
             Some(0) => true,
             Some(left) => {
@@ -119,10 +119,10 @@ impl Disk {
 
     /// Frees the files that have no name and cannot get one back after a power failure. Call it only after a crash,
     /// when no handles are open.
-    fn collect(&mut self) {
+    fn free_unlinked_files(&mut self) {
         let pending = self.names_pending.iter().filter_map(|change| match change {
-            Change::Link(_, inode) => Some(inode),
-            Change::Unlink(_) | Change::Rename(..) => None,
+            DirectoryChange::Link(_, inode) => Some(inode),
+            DirectoryChange::Unlink(_) | DirectoryChange::Rename(..) => None,
         });
         let used: BTreeSet<Inode> =
             self.names.values().chain(self.names_durable.values()).chain(pending).copied().collect();
@@ -140,10 +140,10 @@ impl SimulatedFiles {
     /// Simulates a process crash: written data is kept, open handles become invalid, and injected failures end.
     pub fn crash_process(&self) {
         let disk = &mut *self.0.lock();
-        disk.life += 1;
+        disk.generation += 1;
         disk.fail_sync_after = None;
         disk.fail_write_after = None;
-        disk.collect();
+        disk.free_unlinked_files();
     }
 
     /// Simulates a machine crash: a random subset of the unsynced sectors survives, and a random prefix of the unsynced
@@ -155,7 +155,7 @@ impl SimulatedFiles {
             for content in disk.contents.values_mut() {
                 for sector in std::mem::take(&mut content.dirty) {
                     if rng.random_bool(0.5) {
-                        content.settle(sector);
+                        content.persist_sector(sector);
                     }
                 }
                 content.bytes.clone_from(&content.durable);
@@ -227,7 +227,7 @@ impl SimulatedFiles {
     }
 
     fn handle(&self, life: u64, inode: Inode) -> Box<dyn LogFile> {
-        Box::new(SimulatedFile { files: self.clone(), life, inode })
+        Box::new(SimulatedFile { files: self.clone(), generation: life, inode })
     }
 }
 
@@ -244,34 +244,34 @@ impl LogFiles for SimulatedFiles {
         let inode = disk.next;
         disk.next += 1;
         disk.contents.insert(inode, Content::default());
-        disk.change(Change::Link(name.to_owned(), inode));
-        Ok(self.handle(disk.life, inode))
+        disk.change(DirectoryChange::Link(name.to_owned(), inode));
+        Ok(self.handle(disk.generation, inode))
     }
 
     fn open(&self, name: &str) -> io::Result<Box<dyn LogFile>> {
         let disk = self.0.lock();
         let inode = disk.inode(name)?;
-        Ok(self.handle(disk.life, inode))
+        Ok(self.handle(disk.generation, inode))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let disk = &mut *self.0.lock();
         disk.inode(from)?;
-        disk.change(Change::Rename(from.to_owned(), to.to_owned()));
+        disk.change(DirectoryChange::Rename(from.to_owned(), to.to_owned()));
         Ok(())
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
         let disk = &mut *self.0.lock();
         disk.inode(name)?;
-        disk.change(Change::Unlink(name.to_owned()));
+        disk.change(DirectoryChange::Unlink(name.to_owned()));
         Ok(())
     }
 
     fn sync_directory(&self) -> io::Result<()> {
         let disk = &mut *self.0.lock();
         disk.syncs += 1;
-        if Disk::fails(&mut disk.fail_sync_after) {
+        if Disk::count_down_to_failure(&mut disk.fail_sync_after) {
             return Err(io::Error::other("simulated failure of a sync"));
         }
         for change in std::mem::take(&mut disk.names_pending) {
@@ -285,7 +285,7 @@ impl LogFiles for SimulatedFiles {
 #[derive(Debug)]
 struct SimulatedFile {
     files: SimulatedFiles,
-    life: u64,
+    generation: u64,
     inode: Inode,
 }
 
@@ -293,7 +293,7 @@ impl SimulatedFile {
     /// Runs `action` on the disk and this file's content. Fails if the process has crashed since the file was opened.
     fn with<T>(&self, action: impl FnOnce(&mut Disk, &mut Content) -> io::Result<T>) -> io::Result<T> {
         let disk = &mut *self.files.0.lock();
-        if disk.life != self.life {
+        if disk.generation != self.generation {
             return Err(io::Error::new(io::ErrorKind::BrokenPipe, "this handle belongs to a process that has died"));
         }
         let mut content = disk.contents.remove(&self.inode).expect("a file exists as long as it has a valid handle");
@@ -308,7 +308,7 @@ impl LogFile for SimulatedFile {
         let offset = usize::try_from(offset).map_err(io::Error::other)?;
         self.with(|disk, content| {
             disk.writes += 1;
-            if Disk::fails(&mut disk.fail_write_after) {
+            if Disk::count_down_to_failure(&mut disk.fail_write_after) {
                 content.write(offset, &bytes[..bytes.len() / 2]);
                 return Err(io::Error::other("simulated failure of a write"));
             }
@@ -333,11 +333,11 @@ impl LogFile for SimulatedFile {
         self.with(|disk, content| {
             disk.syncs += 1;
             let dirty = std::mem::take(&mut content.dirty);
-            if Disk::fails(&mut disk.fail_sync_after) {
+            if Disk::count_down_to_failure(&mut disk.fail_sync_after) {
                 return Err(io::Error::other("simulated failure of a sync"));
             }
             for sector in dirty {
-                content.settle(sector);
+                content.persist_sector(sector);
             }
             Ok(())
         })
@@ -354,7 +354,7 @@ mod tests {
 
     /// A removed file reappears if the directory was not synced. The cluster simulation depends on this.
     #[test]
-    fn a_removed_file_comes_back_whole_after_a_kill_and_a_loss_of_power() {
+    fn unsynced_removal_is_undone_by_power_failure() {
         let files = SimulatedFiles::new();
         let file = files.create("a").expect("made");
         file.write_at(0, b"kept").expect("written");

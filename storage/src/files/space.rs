@@ -1,9 +1,9 @@
 //! Monitors free disk space, and keeps the dnode working when the disk is full.
 //!
-//! Some space is reserved in a file named `reserve`. When the disk is nearly full, [`Space::look`] deletes that file.
-//! Writes of rows are then rejected, while DROP, votes and flushes use the freed space. Once there is enough space
-//! again, the file is recreated and writes resume. Log writes that find no space [wait and retry](Patient) instead of
-//! failing.
+//! Some space is reserved in a file named `reserve`. When the disk is nearly full, [`DiskSpace::refresh`] deletes that
+//! file. Writes of rows are then rejected, while DROP, votes and flushes use the freed space. Once there is enough
+//! space again, the file is recreated and writes resume. Log writes that find no space [wait and retry](Patient)
+//! instead of failing.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -19,49 +19,52 @@ use crate::halt::Halt;
 
 /// The name of the file that reserves disk space.
 const RESERVE: &str = "reserve";
-/// The minimum size of the reserve. On a small disk it is the disk size divided by `RESERVE_PART` instead.
+/// The minimum size of the reserve. On a small disk it is the disk size divided by `RESERVE_DIVISOR` instead.
 const RESERVE_BYTES: u64 = 32 << 20;
-const RESERVE_PART: u64 = 32;
+const RESERVE_DIVISOR: u64 = 32;
 /// The reserve grows with the unflushed rows in steps of this size, because a DROP frees no space until they are
 /// flushed.
 const RESERVE_STEP: u64 = 8 << 20;
 /// Writes are rejected when less than this is free, not counting the reserve. On a small disk the limit is the disk
-/// size divided by `FREE_PART` instead.
+/// size divided by `FREE_DIVISOR` instead.
 const FREE_BYTES: u64 = 8 << 20;
-const FREE_PART: u64 = 64;
+const FREE_DIVISOR: u64 = 64;
 /// The estimated ratio between the size of rows in memory and their size on disk.
-const SMALLER: u64 = 4;
+const COMPRESSION_RATIO: u64 = 4;
 /// The delay before retrying a write that failed because the disk was full.
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Tracks the free space on the disk of one data directory, and manages its reserve file.
 #[derive(Debug, Default)]
-pub struct Space {
+pub struct DiskSpace {
     /// The data directory. `None` means that space is unlimited.
     directory: Option<PathBuf>,
     full: AtomicBool,
     /// Whether log writes wait and retry when the disk is full.
-    patient: AtomicBool,
+    retry_when_full: AtomicBool,
 }
 
-impl Space {
+impl DiskSpace {
     /// Starts tracking an existing data directory. If the disk is full, the reserve is released at once, so that the
     /// dnode can start.
     #[must_use]
-    pub fn of(directory: &Path) -> Arc<Self> {
+    pub fn new(directory: &Path) -> Arc<Self> {
         let space = Self { directory: Some(directory.to_owned()), ..Self::default() };
-        space.look(0);
+        space.refresh(0);
         Arc::new(space)
     }
 
     /// Checks the free space, and releases or restores the reserve accordingly. `unwritten` is the size of the rows in
-    /// memory that still have to be flushed. Returns whether [`Space::is_full`] changed.
-    pub fn look(&self, unwritten: u64) -> bool {
-        let Some((directory, (free, total))) = self.directory.as_ref().and_then(|of| Some((of, free(of)?))) else {
+    /// memory that still have to be flushed. Returns whether [`DiskSpace::is_full`] changed.
+    pub fn refresh(&self, unwritten: u64) -> bool {
+        let Some((directory, (free, total))) =
+            self.directory.as_ref().and_then(|of| Some((of, free_and_total_bytes(of)?)))
+        else {
             return false;
         };
-        let reserve = RESERVE_BYTES.min(total / RESERVE_PART) + unwritten / SMALLER / RESERVE_STEP * RESERVE_STEP;
-        let needed = FREE_BYTES.min(total / FREE_PART) + unwritten / SMALLER;
+        let reserve =
+            RESERVE_BYTES.min(total / RESERVE_DIVISOR) + unwritten / COMPRESSION_RATIO / RESERVE_STEP * RESERVE_STEP;
+        let needed = FREE_BYTES.min(total / FREE_DIVISOR) + unwritten / COMPRESSION_RATIO;
         let path = directory.join(RESERVE);
         if free < needed {
             for kept in [path.with_extension("new"), path] {
@@ -76,7 +79,7 @@ impl Space {
         let kept = match path.metadata().map(|file| file.len()) {
             Ok(bytes) if bytes != reserve && free + bytes > reserve + 2 * needed => resize(&path, reserve),
             Ok(_) => Ok(()),
-            Err(_) if free > reserve + 2 * needed => keep(&path, reserve),
+            Err(_) if free > reserve + 2 * needed => create_reserve(&path, reserve),
             Err(_) => return false,
         };
         if let Err(fault) = kept {
@@ -93,19 +96,19 @@ impl Space {
 
     /// Returns the free bytes on the disk, or `None` if space is unlimited or unknown.
     #[must_use]
-    pub fn free(&self) -> Option<u64> {
-        free(self.directory.as_ref()?).map(|(free, _)| free)
+    pub fn free_bytes(&self) -> Option<u64> {
+        free_and_total_bytes(self.directory.as_ref()?).map(|(free, _)| free)
     }
 
     /// Sets whether log writes on a full disk wait and retry (`true`) or fail (`false`).
-    pub fn wait(&self, patient: bool) {
-        self.patient.store(patient, Ordering::Release);
+    pub fn set_retry_when_full(&self, patient: bool) {
+        self.retry_when_full.store(patient, Ordering::Release);
     }
 
     /// Fails if the disk is unlikely to have enough space for flushing `bytes` of in-memory rows.
-    pub(crate) fn has_room_for(&self, bytes: u64) -> Result<(), Halt> {
-        match self.free() {
-            Some(free) if free < bytes / SMALLER => {
+    pub(crate) fn check_flush_space(&self, bytes: u64) -> Result<(), Halt> {
+        match self.free_bytes() {
+            Some(free) if free < bytes / COMPRESSION_RATIO => {
                 Err(Halt::disk(format!("write {bytes} bytes with {free} free"), ErrorKind::StorageFull.into()))
             }
             _ => Ok(()),
@@ -114,14 +117,14 @@ impl Space {
 }
 
 /// Returns the free and the total bytes of the disk that holds `directory`.
-fn free(directory: &Path) -> Option<(u64, u64)> {
+fn free_and_total_bytes(directory: &Path) -> Option<(u64, u64)> {
     let disk = statvfs(directory).ok()?;
     Some((disk.f_bavail.saturating_mul(disk.f_frsize), disk.f_blocks.saturating_mul(disk.f_frsize)))
 }
 
 /// Creates an empty file with `bytes` of allocated blocks. The file gets its final name only after the allocation, so
 /// that a crash cannot leave a reserve without blocks.
-fn keep(path: &Path, bytes: u64) -> io::Result<()> {
+fn create_reserve(path: &Path, bytes: u64) -> io::Result<()> {
     let unfinished = path.with_extension("new");
     File::create(&unfinished)?;
     match resize(&unfinished, bytes) {
@@ -138,58 +141,58 @@ fn resize(path: &Path, bytes: u64) -> io::Result<()> {
     file.set_len(bytes)
 }
 
-/// A [`LogFiles`] wrapper that retries writes while the disk is full, if [`Space::wait`] has enabled that. Retrying is
-/// safe because the write has not been acknowledged and repeats the same bytes at the same offset. Unlike after a
-/// failed sync, the disk contents are known.
+/// A [`LogFiles`] wrapper that retries writes while the disk is full, if [`DiskSpace::set_retry_when_full`] has enabled
+/// that. Retrying is safe because the write has not been acknowledged and repeats the same bytes at the same offset.
+/// Unlike after a failed sync, the disk contents are known.
 #[derive(Debug)]
-pub struct Patient {
+pub struct RetryOnDiskFull {
     files: Arc<dyn LogFiles>,
-    space: Arc<Space>,
+    space: Arc<DiskSpace>,
 }
 
-impl Patient {
+impl RetryOnDiskFull {
     /// Wraps `files`, which are on the disk that `space` tracks.
     #[must_use]
-    pub fn new(files: Arc<dyn LogFiles>, space: Arc<Space>) -> Self {
+    pub fn new(files: Arc<dyn LogFiles>, space: Arc<DiskSpace>) -> Self {
         Self { files, space }
     }
 
-    fn file(&self, file: Box<dyn LogFile>) -> Box<dyn LogFile> {
-        Box::new(PatientFile { file, space: Arc::clone(&self.space) })
+    fn wrap_file(&self, file: Box<dyn LogFile>) -> Box<dyn LogFile> {
+        Box::new(RetryingFile { file, space: Arc::clone(&self.space) })
     }
 }
 
 /// Repeats `work` until it no longer fails with a full disk, or waiting is disabled.
-fn patiently<T>(space: &Space, mut work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+fn retry_while_full<T>(space: &DiskSpace, mut work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     let mut told = false;
     loop {
         match work() {
-            Err(fault) if fault.kind() == ErrorKind::StorageFull && space.patient.load(Ordering::Acquire) => {
+            Err(fault) if fault.kind() == ErrorKind::StorageFull && space.retry_when_full.load(Ordering::Acquire) => {
                 if !std::mem::replace(&mut told, true) {
                     tracing::warn!("disk is full: the write-ahead log is waiting for free space");
                 }
-                std::thread::park_timeout(PAUSE);
+                std::thread::park_timeout(RETRY_DELAY);
             }
             done => return done,
         }
     }
 }
 
-impl LogFiles for Patient {
+impl LogFiles for RetryOnDiskFull {
     fn list(&self) -> io::Result<Vec<String>> {
         self.files.list()
     }
 
     fn create(&self, name: &str) -> io::Result<Box<dyn LogFile>> {
-        patiently(&self.space, || self.files.create(name)).map(|file| self.file(file))
+        retry_while_full(&self.space, || self.files.create(name)).map(|file| self.wrap_file(file))
     }
 
     fn open(&self, name: &str) -> io::Result<Box<dyn LogFile>> {
-        self.files.open(name).map(|file| self.file(file))
+        self.files.open(name).map(|file| self.wrap_file(file))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        patiently(&self.space, || self.files.rename(from, to))
+        retry_while_full(&self.space, || self.files.rename(from, to))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
@@ -203,14 +206,14 @@ impl LogFiles for Patient {
 
 /// An open file whose writes are retried while the disk is full.
 #[derive(Debug)]
-struct PatientFile {
+struct RetryingFile {
     file: Box<dyn LogFile>,
-    space: Arc<Space>,
+    space: Arc<DiskSpace>,
 }
 
-impl LogFile for PatientFile {
+impl LogFile for RetryingFile {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        patiently(&self.space, || self.file.write_at(offset, bytes))
+        retry_while_full(&self.space, || self.file.write_at(offset, bytes))
     }
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
@@ -233,34 +236,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn room_is_kept_aside_and_given_up_when_there_is_none() {
+    fn reserve_is_released_when_disk_is_full() {
         let folder = tempfile::tempdir().expect("a folder");
         let reserve = folder.path().join(RESERVE);
-        let space = Space::of(folder.path());
+        let space = DiskSpace::new(folder.path());
         assert!(!space.is_full());
         let kept = reserve.metadata().expect("it is kept").len();
         assert!(kept > 0 && kept <= RESERVE_BYTES, "{kept}");
         for steps in [2, 1, 0] {
-            assert!(!space.look(steps * RESERVE_STEP * SMALLER));
+            assert!(!space.refresh(steps * RESERVE_STEP * COMPRESSION_RATIO));
             assert_eq!(reserve.metadata().expect("it is kept").len(), kept + steps * RESERVE_STEP);
         }
         // Claim more unflushed data than any disk can hold.
-        assert!(space.look(u64::MAX) && space.is_full() && !reserve.exists());
-        assert!(!space.look(u64::MAX), "that is known");
-        assert!(space.has_room_for(u64::MAX).is_err());
-        assert!(space.look(0) && !space.is_full() && reserve.exists());
+        assert!(space.refresh(u64::MAX) && space.is_full() && !reserve.exists());
+        assert!(!space.refresh(u64::MAX), "that is known");
+        assert!(space.check_flush_space(u64::MAX).is_err());
+        assert!(space.refresh(0) && !space.is_full() && reserve.exists());
         // Simulate the file left by a process that crashed while creating the reserve.
         let unfinished = reserve.with_extension("new");
         std::fs::write(&unfinished, "part").expect("a file");
-        assert!(space.look(u64::MAX) && !reserve.exists() && !unfinished.exists());
-        assert!(!Space::default().look(u64::MAX) && Space::default().has_room_for(u64::MAX).is_ok());
+        assert!(space.refresh(u64::MAX) && !reserve.exists() && !unfinished.exists());
+        assert!(!DiskSpace::default().refresh(u64::MAX) && DiskSpace::default().check_flush_space(u64::MAX).is_ok());
     }
 
     /// A file whose first few writes fail with a full disk.
     #[derive(Debug)]
-    struct Tight(AtomicU32);
+    struct FullDiskFile(AtomicU32);
 
-    impl LogFile for Tight {
+    impl LogFile for FullDiskFile {
         fn write_at(&self, _: u64, _: &[u8]) -> io::Result<()> {
             let left = self.0.fetch_update(Ordering::AcqRel, Ordering::Acquire, |left| left.checked_sub(1));
             left.map_or(Ok(()), |_| Err(ErrorKind::StorageFull.into()))
@@ -280,11 +283,11 @@ mod tests {
     }
 
     #[test]
-    fn a_write_waits_for_room_if_somebody_makes_it() {
-        let space = Arc::new(Space::default());
-        let file = PatientFile { file: Box::new(Tight(AtomicU32::new(3))), space: Arc::clone(&space) };
+    fn write_retries_on_full_disk_if_enabled() {
+        let space = Arc::new(DiskSpace::default());
+        let file = RetryingFile { file: Box::new(FullDiskFile(AtomicU32::new(3))), space: Arc::clone(&space) };
         assert_eq!(file.write_at(0, b"x").expect_err("nobody waits").kind(), ErrorKind::StorageFull);
-        space.wait(true);
+        space.set_retry_when_full(true);
         file.write_at(0, b"x").expect("there is room by and by");
     }
 }

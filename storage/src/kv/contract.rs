@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::kv::{BlockStore, End, MemoryStores, MetaBatch, RocksShared, RocksStore};
+use crate::kv::{BlockStore, LogTail, MemoryStores, MetaBatch, RocksShared, RocksStore};
 
 type Open<'a> = dyn Fn(&Path) -> Arc<dyn BlockStore> + 'a;
 
@@ -29,7 +29,7 @@ fn meta(store: &dyn BlockStore) -> Vec<String> {
     all
 }
 
-fn write(store: &dyn BlockStore, name: &str, keys: &[&str]) -> crate::kv::Finished {
+fn write(store: &dyn BlockStore, name: &str, keys: &[&str]) -> crate::kv::FinishedFile {
     let mut writer = store.create(name).expect("create");
     for key in keys {
         writer.put(key.as_bytes(), name.as_bytes()).expect("put");
@@ -37,7 +37,7 @@ fn write(store: &dyn BlockStore, name: &str, keys: &[&str]) -> crate::kv::Finish
     writer.finish().expect("finish")
 }
 
-fn contract(open: &Open<'_>, root: &Path) {
+fn check_contract(open: &Open<'_>, root: &Path) {
     let dir = root.join("a");
     let store = open(&dir);
     assert!(data(&*store).is_empty() && meta(&*store).is_empty());
@@ -89,12 +89,12 @@ fn contract(open: &Open<'_>, root: &Path) {
 #[test]
 fn in_memory() {
     let stores = MemoryStores::default();
-    contract(&|dir| stores.open(dir).expect("open"), Path::new("memory"));
+    check_contract(&|dir| stores.open(dir).expect("open"), Path::new("memory"));
 }
 
 #[test]
 fn on_rocksdb() {
     let root = tempfile::tempdir().expect("a temporary directory");
     let shared = RocksShared::new(8 << 20).expect("shared");
-    contract(&|dir| Arc::new(RocksStore::open(dir, &shared, End::Whole).expect("open")), root.path());
+    check_contract(&|dir| Arc::new(RocksStore::open(dir, &shared, LogTail::Intact).expect("open")), root.path());
 }

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::halt::Halt;
-use crate::kv::{BlockStore, FileWriter, Finished, Linked, MetaBatch, Stored, Visit};
+use crate::kv::{BlockStore, FileWriter, FinishedFile, LinkedFile, MetaBatch, StoredValue, Visit};
 
 type Map = BTreeMap<Vec<u8>, Arc<[u8]>>;
 
@@ -20,7 +20,7 @@ type Map = BTreeMap<Vec<u8>, Arc<[u8]>>;
 pub struct MemoryStores {
     stores: Arc<Mutex<HashMap<PathBuf, Arc<Mutex<Content>>>>>,
     /// The number of changes left before an injected disk failure. After that, all changes fail until `heal` is called.
-    fuse: Arc<Mutex<Option<u32>>>,
+    changes_until_failure: Arc<Mutex<Option<u32>>>,
     /// Whether the simulated disk is too full for another file.
     full: Arc<AtomicBool>,
     /// Whether each store also has a directory in the real file system.
@@ -44,7 +44,7 @@ struct Content {
 
 /// A copy of the metadata of all in-memory stores at one point in time.
 #[derive(Clone, Default)]
-pub struct Metas(HashMap<PathBuf, Map>);
+pub struct MetaSnapshot(HashMap<PathBuf, Map>);
 
 /// The in-memory block store of one vnode.
 pub struct MemoryStore {
@@ -77,22 +77,22 @@ impl MemoryStores {
 
     /// Makes every change fail after `changes` more changes, as if the process had died.
     pub fn fail_after(&self, changes: u32) {
-        *self.fuse.lock() = Some(changes);
+        *self.changes_until_failure.lock() = Some(changes);
     }
 
     /// Ends the injected failure, so that changes succeed again.
     pub fn heal(&self) {
-        *self.fuse.lock() = None;
+        *self.changes_until_failure.lock() = None;
     }
 
     /// Sets whether the simulated disk is full. A full disk rejects new data files, and other operations still succeed.
-    pub fn fill(&self, full: bool) {
+    pub fn set_full(&self, full: bool) {
         self.full.store(full, Ordering::Release);
     }
 
     /// Counts a change, and fails if an injected failure is due.
-    fn change(&self) -> Result<(), Halt> {
-        match &mut *self.fuse.lock() {
+    fn count_change(&self) -> Result<(), Halt> {
+        match &mut *self.changes_until_failure.lock() {
             None => Ok(()),
             Some(0) => Err(Halt::disk("modify an in-memory store", std::io::Error::other("simulated disk failure"))),
             Some(left) => {
@@ -104,15 +104,15 @@ impl MemoryStores {
 
     /// Returns a copy of the current metadata of all stores.
     #[must_use]
-    pub fn metas(&self) -> Metas {
+    pub fn snapshot_meta(&self) -> MetaSnapshot {
         let stores = self.stores.lock();
-        Metas(stores.iter().map(|(dir, content)| (dir.clone(), content.lock().meta.clone())).collect())
+        MetaSnapshot(stores.iter().map(|(dir, content)| (dir.clone(), content.lock().meta.clone())).collect())
     }
 
     /// Resets the metadata of the store in `dir` to the copy in `then`, simulating a disk that lost synced data.
     /// Returns whether the store existed at both times.
     #[must_use]
-    pub fn forget(&self, dir: &Path, then: &Metas) -> bool {
+    pub fn roll_back_meta(&self, dir: &Path, then: &MetaSnapshot) -> bool {
         let stores = self.stores.lock();
         let (Some(content), Some(meta)) = (stores.get(dir), then.0.get(dir)) else { return false };
         content.lock().meta.clone_from(meta);
@@ -155,14 +155,14 @@ impl FileWriter for MemoryWriter<'_> {
         Ok(())
     }
 
-    fn finish(self: Box<Self>) -> Result<Finished, Halt> {
+    fn finish(self: Box<Self>) -> Result<FinishedFile, Halt> {
         if self.store.stores.full.load(Ordering::Acquire) {
             return Err(Halt::disk("write to an in-memory store", std::io::ErrorKind::StorageFull.into()));
         }
-        self.store.stores.change()?;
+        self.store.stores.count_change()?;
         let bytes = self.keys.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum();
         self.store.content.lock().pending.insert(self.name.clone(), Arc::new(self.keys));
-        Ok(Finished { name: self.name, bytes })
+        Ok(FinishedFile { name: self.name, bytes })
     }
 }
 
@@ -171,8 +171,8 @@ impl BlockStore for MemoryStore {
         Ok(Box::new(MemoryWriter { store: self, name: name.to_owned(), keys: Map::new() }))
     }
 
-    fn ingest(&self, files: &[Finished]) -> Result<(), Halt> {
-        self.stores.change()?;
+    fn ingest(&self, files: &[FinishedFile]) -> Result<(), Halt> {
+        self.stores.count_change()?;
         let mut content = self.content.lock();
         for file in files {
             let keys = content
@@ -186,13 +186,13 @@ impl BlockStore for MemoryStore {
         Ok(())
     }
 
-    fn discard(&self, files: &[Finished]) {
+    fn discard(&self, files: &[FinishedFile]) {
         let mut content = self.content.lock();
         files.iter().for_each(|file| drop(content.pending.remove(&file.name)));
     }
 
     fn remove(&self, from: &[u8], to: &[u8]) -> Result<(), Halt> {
-        self.stores.change()?;
+        self.stores.count_change()?;
         let mut content = self.content.lock();
         let inside = |keys: &Map| {
             let first = keys.first_key_value().is_some_and(|(key, _)| key.as_slice() >= from);
@@ -210,8 +210,8 @@ impl BlockStore for MemoryStore {
         Ok(())
     }
 
-    fn get(&self, key: &[u8]) -> Result<Option<Stored<'_>>, Halt> {
-        Ok(self.content.lock().data.get(key).map(|value| Stored::Shared(Arc::clone(value))))
+    fn get(&self, key: &[u8]) -> Result<Option<StoredValue<'_>>, Halt> {
+        Ok(self.content.lock().data.get(key).map(|value| StoredValue::Shared(Arc::clone(value))))
     }
 
     fn visit(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), Halt> {
@@ -245,7 +245,7 @@ impl BlockStore for MemoryStore {
     }
 
     fn write_meta(&self, batch: MetaBatch) -> Result<(), Halt> {
-        self.stores.change()?;
+        self.stores.count_change()?;
         let mut content = self.content.lock();
         for (key, value) in batch.changes {
             match value {
@@ -268,19 +268,19 @@ impl BlockStore for MemoryStore {
         Ok(())
     }
 
-    fn link(&self, dir: &Path, wanted: &dyn Fn(&[u8]) -> bool) -> Result<Vec<Linked>, Halt> {
+    fn link_files(&self, dir: &Path, wanted: &dyn Fn(&[u8]) -> bool) -> Result<Vec<LinkedFile>, Halt> {
         let mut linked = Vec::new();
         for (name, keys) in &self.content.lock().files {
             let Some(key) = keys.keys().next().filter(|key| wanted(key)) else { continue };
             let (path, bytes) =
                 (dir.join(name), postcard::to_stdvec(keys).expect("a map of bytes is always serializable"));
             fs::write(&path, bytes).map_err(Halt::disk_at(format!("write {}", path.display())))?;
-            linked.push(Linked { key: key.clone(), path, origin: None });
+            linked.push(LinkedFile { key: key.clone(), path, origin: None });
         }
         Ok(linked)
     }
 
-    fn take(&self, path: &Path, name: &str) -> Result<Finished, Halt> {
+    fn import_file(&self, path: &Path, name: &str) -> Result<FinishedFile, Halt> {
         let bytes = fs::read(path).and_then(|bytes| fs::remove_file(path).map(|()| bytes));
         let bytes = bytes.map_err(Halt::disk_at(format!("move {}", path.display())))?;
         let keys = postcard::from_bytes(&bytes).map_err(|_| Halt::corrupt(path.display().to_string()))?;

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::halt::Halt;
-pub use memory::{MemoryStore, MemoryStores, Metas};
+pub use memory::{MemoryStore, MemoryStores, MetaSnapshot};
 pub use rocks::{RocksShared, RocksStore};
 
 /// A callback that receives a key and its value, and returns whether to continue.
@@ -35,10 +35,10 @@ pub trait BlockStore: Send + Sync {
     /// # Errors
     ///
     /// If the disk fails. It is then unknown whether the files were added.
-    fn ingest(&self, files: &[Finished]) -> Result<(), Halt>;
+    fn ingest(&self, files: &[FinishedFile]) -> Result<(), Halt>;
 
     /// Deletes finished files that will not be ingested. This is best effort.
-    fn discard(&self, files: &[Finished]);
+    fn discard(&self, files: &[FinishedFile]);
 
     /// Removes the data files whose keys all lie in `from..to`. No file may overlap that range only partly.
     ///
@@ -52,7 +52,7 @@ pub trait BlockStore: Send + Sync {
     /// # Errors
     ///
     /// If the disk fails or the file is damaged.
-    fn get(&self, key: &[u8]) -> Result<Option<Stored<'_>>, Halt>;
+    fn get(&self, key: &[u8]) -> Result<Option<StoredValue<'_>>, Halt>;
 
     /// Calls `visit` for the data keys in `from..to` in ascending order, until it returns false.
     ///
@@ -88,15 +88,15 @@ pub trait BlockStore: Send + Sync {
     /// # Errors
     ///
     /// If the disk fails.
-    fn link(&self, dir: &Path, wanted: &dyn Fn(&[u8]) -> bool) -> Result<Vec<Linked>, Halt>;
+    fn link_files(&self, dir: &Path, wanted: &dyn Fn(&[u8]) -> bool) -> Result<Vec<LinkedFile>, Halt>;
 
-    /// Moves a file that [`BlockStore::link`] produced, for this or another store, into this store as a finished file
-    /// named `name`.
+    /// Moves a file that [`BlockStore::link_files`] produced, for this or another store, into this store as a finished
+    /// file named `name`.
     ///
     /// # Errors
     ///
     /// If the disk fails.
-    fn take(&self, path: &Path, name: &str) -> Result<Finished, Halt>;
+    fn import_file(&self, path: &Path, name: &str) -> Result<FinishedFile, Halt>;
 
     /// Returns the size of the store on disk in bytes.
     fn bytes(&self) -> u64;
@@ -104,15 +104,15 @@ pub trait BlockStore: Send + Sync {
 
 /// The expected state of the end of the metadata log when a store is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
+pub enum LogTail {
     /// The log is complete. An unreadable record is treated as damage.
-    Whole,
+    Intact,
     /// The last records are unreadable and may be dropped, because their changes can be recovered from elsewhere.
     Torn,
 }
 
 /// A value borrowed from the store without copying. It may pin a part of the block cache until it is dropped.
-pub enum Stored<'a> {
+pub enum StoredValue<'a> {
     /// A value pinned in RocksDB's block cache.
     Pinned(rocksdb::DBPinnableSlice<'a>),
     /// A value of the in-memory store.
@@ -121,7 +121,7 @@ pub enum Stored<'a> {
     Copied(&'a [u8]),
 }
 
-impl Deref for Stored<'_> {
+impl Deref for StoredValue<'_> {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
@@ -147,12 +147,12 @@ pub trait FileWriter {
     /// # Errors
     ///
     /// If the disk fails.
-    fn finish(self: Box<Self>) -> Result<Finished, Halt>;
+    fn finish(self: Box<Self>) -> Result<FinishedFile, Halt>;
 }
 
 /// A completely written data file that has not been ingested yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Finished {
+pub struct FinishedFile {
     /// The name of the file.
     pub name: String,
     /// The size of the file in bytes.
@@ -161,7 +161,7 @@ pub struct Finished {
 
 /// A data file that was hard-linked outside its store.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Linked {
+pub struct LinkedFile {
     /// The smallest key in the file.
     pub key: Vec<u8>,
     /// The path of the link.

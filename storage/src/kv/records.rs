@@ -21,7 +21,7 @@ const HEADER_BYTES: usize = 7;
 
 /// Returns the first log of the RocksDB in `db` that has an incomplete or damaged record. Returns `None` if there is no
 /// such log, or no RocksDB.
-pub(super) fn torn(db: &Path) -> io::Result<Option<PathBuf>> {
+pub(super) fn find_torn_log(db: &Path) -> io::Result<Option<PathBuf>> {
     let manifest = match std::fs::read_to_string(db.join("CURRENT")) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         // If CURRENT is unreadable, RocksDB reports that when it is opened.
@@ -37,21 +37,21 @@ pub(super) fn torn(db: &Path) -> io::Result<Option<PathBuf>> {
     }
     logs.sort();
     for log in logs {
-        if !is_whole(&log)? {
+        if !is_intact(&log)? {
             return Ok(Some(log));
         }
     }
     Ok(None)
 }
 
-fn is_whole(log: &Path) -> io::Result<bool> {
+fn is_intact(log: &Path) -> io::Result<bool> {
     let mut file = File::open(log)?;
     let (mut block, mut continues) = (Vec::new(), false);
     loop {
         block.clear();
         let read = (&mut file).take(BLOCK_BYTES).read_to_end(&mut block)?;
         let is_last = (read as u64) < BLOCK_BYTES;
-        match rest_of(&block, &mut continues) {
+        match verify_block(&block, &mut continues) {
             Some([]) => {}
             Some(rest) if !is_last && rest.iter().all(|byte| *byte == 0) => {}
             _ => return Ok(false),
@@ -64,7 +64,7 @@ fn is_whole(log: &Path) -> io::Result<bool> {
 
 /// Verifies the records of a block, and returns the trailing bytes that are too few for another record. Returns `None`
 /// if a record is incomplete or damaged. Sets `continues` to whether the last record has further parts.
-fn rest_of<'a>(mut block: &'a [u8], continues: &mut bool) -> Option<&'a [u8]> {
+fn verify_block<'a>(mut block: &'a [u8], continues: &mut bool) -> Option<&'a [u8]> {
     while let Some((header, behind)) = block.split_first_chunk::<HEADER_BYTES>() {
         let [a, b, c, d, low, high, kind] = *header;
         let (bytes, next) = behind.split_at_checked(usize::from(u16::from_le_bytes([low, high])))?;

@@ -19,7 +19,7 @@ use rocksdb::{
 use rustix::process::{Resource, getrlimit};
 
 use crate::halt::Halt;
-use crate::kv::{BlockStore, End, FileWriter, Finished, Linked, MetaBatch, Stored, Visit, records};
+use crate::kv::{BlockStore, FileWriter, FinishedFile, LinkedFile, LogTail, MetaBatch, StoredValue, Visit, records};
 
 const META: &str = "meta";
 /// The memory limit for all metadata memtables of a dnode. It is lowered to a quarter of the block cache if that is
@@ -32,7 +32,7 @@ const META_WRITE_BUFFER_BYTES: usize = 8 << 20;
 const META_BUFFER_BYTES_MIN: usize = 1 << 20;
 /// The disk space that RocksDB preallocates for its write-ahead log and its MANIFEST, which hold only a few KB. The
 /// default takes 13 MB per vnode, which prevents a start on a full disk.
-const AHEAD_BYTES: usize = 1 << 20;
+const PREALLOCATION_BYTES: usize = 1 << 20;
 /// The number of files that one vnode may keep open, whatever the limit of the process.
 const OPEN_FILES_MIN: u64 = 256;
 /// A vnode may keep as many files open as the process's open file limit divided by this, if that exceeds
@@ -98,7 +98,7 @@ impl RocksShared {
         let all = META_BUFFER_BYTES.min(cache_bytes / 4).max(META_BUFFER_BYTES_MIN);
         let write_buffer = META_WRITE_BUFFER_BYTES.min(all / 8).max(META_BUFFER_BYTES_MIN);
         let buffers = WriteBufferManager::new_write_buffer_manager_with_cache(all, false, cache.clone());
-        let env = Env::new().map_err(|error| halt("create the RocksDB environment", &error))?;
+        let env = Env::new().map_err(|error| to_halt("create the RocksDB environment", &error))?;
         Ok(Self { cache, buffers, write_buffer, env, open: Arc::default() })
     }
 
@@ -117,7 +117,7 @@ impl RocksShared {
         self.open.wait_closed(dir).map(drop)
     }
 
-    fn hold(&self, dir: &Path) -> Result<DirGuard, Halt> {
+    fn lock_dir(&self, dir: &Path) -> Result<DirGuard, Halt> {
         self.open.wait_closed(dir)?.insert(dir.to_path_buf());
         Ok(DirGuard { dir: dir.to_path_buf(), open: Arc::clone(&self.open) })
     }
@@ -129,11 +129,12 @@ impl RocksShared {
         options.set_env(&self.env);
         options.set_write_buffer_manager(&self.buffers);
         options.set_write_buffer_size(self.write_buffer);
-        options.set_manifest_preallocation_size(AHEAD_BYTES);
-        options.set_max_total_wal_size(AHEAD_BYTES as u64);
+        options.set_manifest_preallocation_size(PREALLOCATION_BYTES);
+        options.set_max_total_wal_size(PREALLOCATION_BYTES as u64);
         let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
         options.set_max_open_files((limit / OPEN_FILES_DIVISOR).clamp(OPEN_FILES_MIN, 1 << 16) as i32);
-        // Each shard has its own part of that limit. The default of 64 shards closes files long before the limit is reached.
+        // Each shard has its own part of that limit. The default of 64 shards closes files long before the limit is
+        // reached.
         options.set_table_cache_num_shard_bits(1);
         options.set_keep_log_file_num(2);
         options.set_stats_dump_period_sec(0);
@@ -171,22 +172,22 @@ pub struct RocksStore {
     incoming: PathBuf,
     options: Options,
     /// The options for point reads.
-    reading: ReadOptions,
+    read_options: ReadOptions,
     /// Declared after `db`, so that the directory is released only after the database is closed.
     _guard: DirGuard,
 }
 
 impl RocksStore {
-    /// Opens the store in `dir`, creating it if necessary. With `End::Torn`, all metadata changes from the first
+    /// Opens the store in `dir`, creating it if necessary. With `LogTail::Torn`, all metadata changes from the first
     /// unreadable record onwards are dropped.
     ///
     /// # Errors
     ///
     /// If the disk fails or the store is damaged.
-    pub fn open(dir: &Path, shared: &RocksShared, end: End) -> Result<Self, Halt> {
+    pub fn open(dir: &Path, shared: &RocksShared, end: LogTail) -> Result<Self, Halt> {
         let place = dir.display().to_string();
         let disk = |error| Halt::disk(format!("open {place}"), error);
-        let guard = shared.hold(dir)?;
+        let guard = shared.lock_dir(dir)?;
         let incoming = dir.join("incoming");
         std::fs::create_dir_all(dir).map_err(disk)?;
         if incoming.exists() {
@@ -202,13 +203,13 @@ impl RocksStore {
             ColumnFamilyDescriptor::new(META, shared.meta_options()),
         ];
         let mut options = shared.options();
-        if end == End::Torn {
+        if end == LogTail::Torn {
             options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
         }
         let path = dir.join("db");
-        check_beginning(&path)?;
-        let db = DB::open_cf_descriptors(&options, &path, families).map_err(|error| unopened(dir, &error))?;
-        Ok(Self::of(db, dir, shared, guard))
+        check_current_file(&path)?;
+        let db = DB::open_cf_descriptors(&options, &path, families).map_err(|error| open_error(dir, &error))?;
+        Ok(Self::from_db(db, dir, shared, guard))
     }
 
     /// Returns the RocksDB log in `dir` whose end cannot be read, if there is one. The cause is a power failure during
@@ -217,8 +218,9 @@ impl RocksStore {
     /// # Errors
     ///
     /// If the disk fails.
-    pub fn torn(dir: &Path) -> Result<Option<PathBuf>, Halt> {
-        records::torn(&dir.join("db")).map_err(Halt::disk_at(format!("check the RocksDB logs in {}", dir.display())))
+    pub fn find_torn_log(dir: &Path) -> Result<Option<PathBuf>, Halt> {
+        records::find_torn_log(&dir.join("db"))
+            .map_err(Halt::disk_at(format!("check the RocksDB logs in {}", dir.display())))
     }
 
     /// Opens the store in `dir` for inspection, with as much as can be read. Nothing is modified, and writes are not
@@ -237,18 +239,18 @@ impl RocksStore {
         options.create_missing_column_families(false);
         options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
         let db = DB::open_cf_descriptors_read_only(&options, dir.join("db"), families, false)
-            .map_err(|error| unopened(dir, &error))?;
-        let guard = shared.hold(dir)?;
-        Ok(Self::of(db, dir, shared, guard))
+            .map_err(|error| open_error(dir, &error))?;
+        let guard = shared.lock_dir(dir)?;
+        Ok(Self::from_db(db, dir, shared, guard))
     }
 
-    fn of(db: DB, dir: &Path, shared: &RocksShared, guard: DirGuard) -> Self {
+    fn from_db(db: DB, dir: &Path, shared: &RocksShared, guard: DirGuard) -> Self {
         Self {
             db,
             dir: dir.to_path_buf(),
             incoming: dir.join("incoming"),
             options: shared.data_options(),
-            reading: ReadOptions::default(),
+            read_options: ReadOptions::default(),
             _guard: guard,
         }
     }
@@ -257,13 +259,13 @@ impl RocksStore {
         self.db.cf_handle(META).expect("the store was opened with the meta column family")
     }
 
-    fn halt(&self, doing: &str, error: &rocksdb::Error) -> Halt {
-        halt(&format!("{doing} {}", self.dir.display()), error)
+    fn to_halt(&self, doing: &str, error: &rocksdb::Error) -> Halt {
+        to_halt(&format!("{doing} {}", self.dir.display()), error)
     }
 }
 
 /// Fails if the store has data files but no CURRENT file. RocksDB would create a new database and delete them.
-fn check_beginning(db: &Path) -> Result<(), Halt> {
+fn check_current_file(db: &Path) -> Result<(), Halt> {
     let current = db.join("CURRENT");
     let has_data = |entry: &std::fs::DirEntry| {
         let is = |wanted: &str| entry.path().extension().is_some_and(|extension| extension == wanted);
@@ -277,17 +279,17 @@ fn check_beginning(db: &Path) -> Result<(), Halt> {
 }
 
 /// Converts an error from opening a store. A missing or unreadable file counts as damage, because retrying cannot help.
-fn unopened(dir: &Path, error: &rocksdb::Error) -> Halt {
+fn open_error(dir: &Path, error: &rocksdb::Error) -> Halt {
     let place = format!("open {}", dir.display());
     let lost = ["No such file or directory", "Input/output error"];
     if lost.iter().any(|said| error.as_ref().contains(said)) {
         return Halt::corrupt(format!("{place}: {error}"));
     }
-    halt(&place, error)
+    to_halt(&place, error)
 }
 
 /// Converts a RocksDB error into a [`Halt`].
-fn halt(place: &str, error: &rocksdb::Error) -> Halt {
+fn to_halt(place: &str, error: &rocksdb::Error) -> Halt {
     match error.kind() {
         rocksdb::ErrorKind::Corruption => Halt::corrupt(format!("{place}: {error}")),
         // RocksDB reports a full disk only in the message text.
@@ -308,7 +310,7 @@ struct RocksWriter<'a> {
 
 impl RocksStore {
     /// Deletes a file that will not be ingested, so that it does not occupy disk space until the next start.
-    fn forget(&self, name: &str) {
+    fn delete_incoming(&self, name: &str) {
         let path = self.incoming.join(name);
         if let Err(error) = std::fs::remove_file(&path) {
             tracing::warn!(path = %path.display(), %error, "could not remove an unused run file");
@@ -319,20 +321,20 @@ impl RocksStore {
 impl Drop for RocksWriter<'_> {
     fn drop(&mut self) {
         if !self.finished {
-            self.store.forget(&self.name);
+            self.store.delete_incoming(&self.name);
         }
     }
 }
 
 impl FileWriter for RocksWriter<'_> {
     fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), Halt> {
-        self.writer.put(key, value).map_err(|error| self.store.halt("write a run of", &error))
+        self.writer.put(key, value).map_err(|error| self.store.to_halt("write a run of", &error))
     }
 
-    fn finish(mut self: Box<Self>) -> Result<Finished, Halt> {
-        self.writer.finish().map_err(|error| self.store.halt("finish a run of", &error))?;
+    fn finish(mut self: Box<Self>) -> Result<FinishedFile, Halt> {
+        self.writer.finish().map_err(|error| self.store.to_halt("finish a run of", &error))?;
         self.finished = true;
-        Ok(Finished { bytes: self.writer.file_size(), name: std::mem::take(&mut self.name) })
+        Ok(FinishedFile { bytes: self.writer.file_size(), name: std::mem::take(&mut self.name) })
     }
 }
 
@@ -343,27 +345,27 @@ impl BlockStore for RocksStore {
             std::fs::remove_file(&path).map_err(|error| Halt::disk(format!("remove {}", path.display()), error))?;
         }
         let writer = SstFileWriter::create(&self.options);
-        writer.open(&path).map_err(|error| self.halt("create a run in", &error))?;
+        writer.open(&path).map_err(|error| self.to_halt("create a run in", &error))?;
         Ok(Box::new(RocksWriter { writer, store: self, name: name.to_owned(), finished: false }))
     }
 
-    fn ingest(&self, files: &[Finished]) -> Result<(), Halt> {
+    fn ingest(&self, files: &[FinishedFile]) -> Result<(), Halt> {
         if files.is_empty() {
             return Ok(());
         }
         let mut options = IngestExternalFileOptions::default();
         options.set_move_files(true);
         let paths = files.iter().map(|file| self.incoming.join(&file.name)).collect();
-        self.db.ingest_external_file_opts(&options, paths).map_err(|error| self.halt("ingest into", &error))
+        self.db.ingest_external_file_opts(&options, paths).map_err(|error| self.to_halt("ingest into", &error))
     }
 
-    fn discard(&self, files: &[Finished]) {
-        files.iter().for_each(|file| self.forget(&file.name));
+    fn discard(&self, files: &[FinishedFile]) {
+        files.iter().for_each(|file| self.delete_incoming(&file.name));
     }
 
     fn remove(&self, from: &[u8], to: &[u8]) -> Result<(), Halt> {
         // RocksDB treats `to` as inclusive here. That is harmless: the bounds are prefixes, and all keys are longer.
-        self.db.delete_file_in_range(from, to).map_err(|error| self.halt("drop runs of", &error))?;
+        self.db.delete_file_in_range(from, to).map_err(|error| self.to_halt("drop runs of", &error))?;
         let mut left = false;
         self.visit(from, to, &mut |_, _| {
             left = true;
@@ -374,14 +376,14 @@ impl BlockStore for RocksStore {
             // is compacted away.
             let mut batch = WriteBatch::default();
             batch.delete_range(from, to);
-            self.db.write(batch).map_err(|error| self.halt("drop runs of", &error))?;
+            self.db.write(batch).map_err(|error| self.to_halt("drop runs of", &error))?;
         }
         Ok(())
     }
 
-    fn get(&self, key: &[u8]) -> Result<Option<Stored<'_>>, Halt> {
-        let value = self.db.get_pinned_opt(key, &self.reading).map_err(|error| self.halt("read", &error))?;
-        Ok(value.map(Stored::Pinned))
+    fn get(&self, key: &[u8]) -> Result<Option<StoredValue<'_>>, Halt> {
+        let value = self.db.get_pinned_opt(key, &self.read_options).map_err(|error| self.to_halt("read", &error))?;
+        Ok(value.map(StoredValue::Pinned))
     }
 
     fn visit(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), Halt> {
@@ -395,7 +397,7 @@ impl BlockStore for RocksStore {
             }
             iterator.next();
         }
-        iterator.status().map_err(|error| self.halt("read", &error))
+        iterator.status().map_err(|error| self.to_halt("read", &error))
     }
 
     fn visit_meta(&self, visit: &mut Visit<'_>) -> Result<(), Halt> {
@@ -407,7 +409,7 @@ impl BlockStore for RocksStore {
             }
             iterator.next();
         }
-        iterator.status().map_err(|error| self.halt("read", &error))
+        iterator.status().map_err(|error| self.to_halt("read", &error))
     }
 
     fn write_meta(&self, batch: MetaBatch) -> Result<(), Halt> {
@@ -422,21 +424,21 @@ impl BlockStore for RocksStore {
         // Sync RocksDB's write-ahead log, so that the batch is durable before its memtable is flushed.
         let mut options = WriteOptions::default();
         options.set_sync(true);
-        self.db.write_opt(rocks, &options).map_err(|error| self.halt("write the metadata of", &error))
+        self.db.write_opt(rocks, &options).map_err(|error| self.to_halt("write the metadata of", &error))
     }
 
     fn checkpoint(&self, dir: &Path) -> Result<(), Halt> {
         std::fs::create_dir_all(dir).map_err(|error| Halt::disk(format!("create {}", dir.display()), error))?;
         let mut flush = FlushOptions::default();
         flush.set_wait(true);
-        self.db.flush_cf_opt(self.meta(), &flush).map_err(|error| self.halt("flush", &error))?;
+        self.db.flush_cf_opt(self.meta(), &flush).map_err(|error| self.to_halt("flush", &error))?;
         rocksdb::checkpoint::Checkpoint::new(&self.db)
             .and_then(|checkpoint| checkpoint.create_checkpoint(dir.join("db")))
-            .map_err(|error| self.halt("checkpoint", &error))
+            .map_err(|error| self.to_halt("checkpoint", &error))
     }
 
-    fn link(&self, dir: &Path, wanted: &dyn Fn(&[u8]) -> bool) -> Result<Vec<Linked>, Halt> {
-        let files = self.db.live_files().map_err(|error| self.halt("list the files of", &error))?;
+    fn link_files(&self, dir: &Path, wanted: &dyn Fn(&[u8]) -> bool) -> Result<Vec<LinkedFile>, Halt> {
+        let files = self.db.live_files().map_err(|error| self.to_halt("list the files of", &error))?;
         let mut linked = Vec::new();
         for file in files.into_iter().filter(|file| file.column_family_name != META) {
             let Some(key) = file.start_key.filter(|key| wanted(key)) else { continue };
@@ -445,15 +447,18 @@ impl BlockStore for RocksStore {
             let made = std::fs::hard_link(self.dir.join("db").join(name), &path).and_then(|()| path.metadata());
             let made = made.map_err(Halt::disk_at(format!("link {}", path.display())))?;
             let origin = format!("{name} {} {} {}.{}", made.ino(), made.len(), made.mtime(), made.mtime_nsec());
-            linked.push(Linked { key, path, origin: Some(origin) });
+            linked.push(LinkedFile { key, path, origin: Some(origin) });
         }
         Ok(linked)
     }
 
-    fn take(&self, path: &Path, name: &str) -> Result<Finished, Halt> {
+    fn import_file(&self, path: &Path, name: &str) -> Result<FinishedFile, Halt> {
         let moved =
             path.metadata().and_then(|file| std::fs::rename(path, self.incoming.join(name)).map(|()| file.len()));
-        Ok(Finished { name: name.to_owned(), bytes: moved.map_err(Halt::disk_at(format!("move {}", path.display())))? })
+        Ok(FinishedFile {
+            name: name.to_owned(),
+            bytes: moved.map_err(Halt::disk_at(format!("move {}", path.display())))?,
+        })
     }
 
     fn bytes(&self) -> u64 {

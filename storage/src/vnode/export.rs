@@ -10,7 +10,7 @@ use std::sync::Arc;
 use model::{Suid, TimeRange};
 
 use crate::halt::Halt;
-use crate::kv::{BlockStore, End, Linked, MetaBatch};
+use crate::kv::{BlockStore, LinkedFile, LogTail, MetaBatch};
 use crate::vnode::aliases::Aliases;
 use crate::vnode::keys::{self, PLAIN_BUCKET};
 use crate::vnode::runs::run::Run;
@@ -18,7 +18,7 @@ use crate::vnode::{Bookmarks, StorageEnv, Vnode, VnodeOptions, meta, options};
 use crate::wal::Position;
 
 /// The number of metadata keys that an import writes in one batch.
-const BATCH: usize = 65_536;
+const IMPORT_BATCH_KEYS: usize = 65_536;
 
 /// The files that hold the exported state of a vnode.
 #[derive(Clone, Debug)]
@@ -35,7 +35,7 @@ pub struct Export {
 #[derive(Clone, Debug)]
 pub struct ExportedRun {
     /// The hard link to the run's file.
-    pub file: Linked,
+    pub file: LinkedFile,
     /// The number of rows in the run.
     pub rows: u64,
     /// The time range of the rows, in ticks. `None` for plain tables.
@@ -44,7 +44,7 @@ pub struct ExportedRun {
 
 /// The new relation ids and bookmarks for a vnode that is restored into another database.
 #[derive(Clone, Debug, Default)]
-pub struct Adoption {
+pub struct IdRemap {
     /// Maps the suid of each relation to keep to its new suid. `None` keeps all relations and suids, so that replay of
     /// the old log can continue.
     pub suids: Option<BTreeMap<Suid, Suid>>,
@@ -63,21 +63,21 @@ impl Vnode {
         self.flush()?;
         // Only a flush writes metadata. A compaction may continue, because it removes no run that is still referenced.
         let _paused = self.flushing.lock();
-        self.check()?;
+        self.check_running()?;
         let named = |run: &Arc<Run>| ((run.bucket, run.number), Arc::clone(run));
         let held: BTreeMap<_, _> = self.inner.read().runs.values().flatten().map(named).collect();
         let run_of = |key: &[u8]| held.get(&keys::parse_run(key)?);
-        let exported = |file: Linked| {
+        let exported = |file: LinkedFile| {
             let run = run_of(&file.key)?;
             let times = (run.bucket != PLAIN_BUCKET).then_some(run.header.key_range);
             Some(ExportedRun { file, rows: run.header.rows, times })
         };
         let runs: Vec<_> =
-            self.store.link(dir, &|key| run_of(key).is_some())?.into_iter().filter_map(exported).collect();
+            self.store.link_files(dir, &|key| run_of(key).is_some())?.into_iter().filter_map(exported).collect();
         if runs.len() != held.len() {
             return Err(Halt::corrupt(format!(
                 "{}: expected a file for each of {} runs, but found {} files",
-                self.place(),
+                self.display_name(),
                 held.len(),
                 runs.len()
             )));
@@ -99,12 +99,12 @@ impl Vnode {
         options: &VnodeOptions,
         env: &StorageEnv,
     ) -> Result<(), Halt> {
-        let store = env.open_store(dir, End::Whole)?;
-        let taken = runs.iter().enumerate().map(|(number, run)| store.take(run, &format!("taken-{number}")));
+        let store = env.open_store(dir, LogTail::Intact)?;
+        let taken = runs.iter().enumerate().map(|(number, run)| store.import_file(run, &format!("taken-{number}")));
         store.ingest(&taken.collect::<Result<Vec<_>, _>>()?)?;
         read_meta(&*store, meta)?;
         let mut batch = MetaBatch::default();
-        meta::mark(&mut batch, options, meta::is_paired(&*store)?);
+        meta::put_identity(&mut batch, options, meta::is_paired(&*store)?);
         store.write_meta(batch)
     }
 
@@ -113,11 +113,11 @@ impl Vnode {
     /// # Errors
     ///
     /// If the disk fails. The contents of `dir` are then unusable.
-    pub fn adopt(dir: &Path, options: &VnodeOptions, adoption: &Adoption, env: &StorageEnv) -> Result<(), Halt> {
-        let (store, place) = (env.open_store(dir, End::Whole)?, options::place(dir));
-        let runs = |aliases: &Aliases| Run::find_all(&store, env.headers(), (0, aliases), &place);
+    pub fn remap_ids(dir: &Path, options: &VnodeOptions, adoption: &IdRemap, env: &StorageEnv) -> Result<(), Halt> {
+        let (store, place) = (env.open_store(dir, LogTail::Intact)?, options::display_name(dir));
+        let runs = |aliases: &Aliases| Run::open_all(&store, env.headers(), (0, aliases), &place);
         let numbers: Vec<u32> = runs(&Aliases::default())?.iter().map(|run| run.number).collect();
-        let (batch, aliases) = meta::adopted(&*store, options, adoption, &numbers, &place)?;
+        let (batch, aliases) = meta::remap_batch(&*store, options, adoption, &numbers, &place)?;
         store.write_meta(batch)?;
         runs(&aliases)?.iter().filter(|run| run.header.relations.is_empty()).try_for_each(|run| run.remove())
     }
@@ -157,7 +157,7 @@ fn read_meta(store: &dyn BlockStore, path: &Path) -> Result<(), Halt> {
     while left > 0 {
         let key = next(&mut left)?;
         batch.put(key, next(&mut left)?);
-        if batch.changes.len() == BATCH || left == 0 {
+        if batch.changes.len() == IMPORT_BATCH_KEYS || left == 0 {
             store.write_meta(std::mem::take(&mut batch))?;
         }
     }

@@ -67,7 +67,7 @@ pub(crate) fn inspect_store(store: &Arc<dyn BlockStore>, out: &mut dyn Write) ->
             Precision::Milli
         }
     };
-    let runs = match runs(store) {
+    let runs = match open_runs(store) {
         Ok(runs) => runs,
         Err(halt) => {
             writeln!(out, "DAMAGED: {halt}")?;
@@ -76,13 +76,13 @@ pub(crate) fn inspect_store(store: &Arc<dyn BlockStore>, out: &mut dyn Write) ->
     };
     writeln!(out, "runs {}, {} bytes on disk in total", runs.len(), store.bytes())?;
     for run in &runs {
-        writeln!(out, "  {}", summary(run, precision))?;
+        writeln!(out, "  {}", format_run(run, precision))?;
     }
     Ok(damaged)
 }
 
-fn runs(store: &Arc<dyn BlockStore>) -> Result<Vec<Arc<Run>>, Halt> {
-    Run::find_all(store, &Arc::new(HeaderCache::new(CACHE_BYTES)), (0, &Default::default()), "the vnode")
+fn open_runs(store: &Arc<dyn BlockStore>) -> Result<Vec<Arc<Run>>, Halt> {
+    Run::open_all(store, &Arc::new(HeaderCache::new(CACHE_BYTES)), (0, &Default::default()), "the vnode")
 }
 
 fn print_state(identity: Option<&Identity>, state: &State, out: &mut dyn Write) -> io::Result<()> {
@@ -114,7 +114,7 @@ fn print_state(identity: Option<&Identity>, state: &State, out: &mut dyn Write) 
             state.inherited
         )?;
     }
-    writeln!(out, "series {}", state.tables())?;
+    writeln!(out, "series {}", state.table_count())?;
     for suid in state.relations() {
         for series in state.relation(suid).iter() {
             let tags = series.tags.iter().map(|(id, value)| format!("{id}={value:?}")).collect::<Vec<_>>().join(" ");
@@ -145,7 +145,7 @@ fn bucket_name(bucket: i32) -> String {
     if bucket == PLAIN_BUCKET { "of plain tables".to_owned() } else { bucket.to_string() }
 }
 
-fn summary(run: &Run, precision: Precision) -> String {
+fn format_run(run: &Run, precision: Precision) -> String {
     let of = &run.header;
     let bytes: u64 = of.relations.iter().map(|(.., bytes)| bytes).sum();
     let times = if run.bucket == PLAIN_BUCKET { "rows".to_owned() } else { format!("times in {}", precision.name()) };
@@ -160,8 +160,8 @@ fn summary(run: &Run, precision: Precision) -> String {
         of.version_min,
         of.version_max,
     );
-    if of.folded > 0 {
-        text.push_str(&format!(", deletes applied up to version {}", of.folded));
+    if of.deletes_applied > 0 {
+        text.push_str(&format!(", deletes applied up to version {}", of.deletes_applied));
     }
     if !of.replaces.is_empty() {
         let replaced = of.replaces.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
@@ -179,14 +179,14 @@ pub(crate) fn inspect_store_runs(
 ) -> io::Result<bool> {
     let identity = meta::read(&**store, "the vnode").ok().and_then(|(identity, _)| identity);
     let precision = identity.map_or(Precision::Milli, |identity| identity.precision);
-    let mut found = runs(store).map_err(io::Error::other)?;
+    let mut found = open_runs(store).map_err(io::Error::other)?;
     found.retain(|run| bucket.is_none_or(|of| of == run.bucket) && number.is_none_or(|of| of == run.number));
     if found.is_empty() && (bucket.is_some() || number.is_some()) {
         return Err(io::Error::new(io::ErrorKind::NotFound, "no such run: use `inspect vnode` to list the runs"));
     }
     let mut damaged = false;
     for run in &found {
-        writeln!(out, "{}", summary(run, precision))?;
+        writeln!(out, "{}", format_run(run, precision))?;
         let mut blocks: Vec<(keys::BlockId, Vec<u8>)> = Vec::new();
         let from = keys::kind_prefix(run.bucket, run.number, keys::KIND_HEADER);
         let to = keys::kind_prefix(run.bucket, run.number, keys::KIND_RUN);
@@ -196,7 +196,7 @@ pub(crate) fn inspect_store_runs(
             Ok(true)
         });
         for (id, header) in blocks {
-            match block(&**store, run, id, &header) {
+            match format_block(&**store, run, id, &header) {
                 Ok(text) => text.lines().try_for_each(|line| writeln!(out, "  {line}"))?,
                 Err(fault) => {
                     damaged = true;
@@ -217,7 +217,7 @@ pub(crate) fn inspect_store_runs(
 }
 
 /// Reads all chunks of a block, and returns a human-readable dump of it.
-fn block(store: &dyn BlockStore, run: &Run, id: keys::BlockId, header: &[u8]) -> Result<String, String> {
+fn format_block(store: &dyn BlockStore, run: &Run, id: keys::BlockId, header: &[u8]) -> Result<String, String> {
     let chunks = crate::block::Header::decode(header).map_err(|corrupt| corrupt.to_string())?.chunks;
     let chunk = |number| {
         let read = store.get(&keys::chunk_key(run.bucket, run.number, id, number)).map_err(|halt| halt.to_string())?;

@@ -25,7 +25,7 @@ pub(crate) const KIND_RUN: u8 = 2;
 pub(crate) const KIND_SERIES: u8 = 3;
 
 /// The length of the key prefix that holds bucket, run and kind.
-const PREFIX: usize = 9;
+const PREFIX_BYTES: usize = 9;
 
 /// Identifies a block within a run by the relation, series and key of its last row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -75,14 +75,14 @@ pub(crate) fn bucket_range(bucket: i32, duration_ticks: i64) -> TimeRange {
     }
 }
 
-fn flip(bucket: i32) -> [u8; 4] {
+fn encode_bucket(bucket: i32) -> [u8; 4] {
     ((bucket as u32) ^ (1 << 31)).to_be_bytes()
 }
 
 /// Returns the prefix shared by all keys of a run.
 pub(crate) fn run_prefix(bucket: i32, run: u32) -> Vec<u8> {
     let mut key = Vec::with_capacity(32);
-    key.extend_from_slice(&flip(bucket));
+    key.extend_from_slice(&encode_bucket(bucket));
     key.extend_from_slice(&run.to_be_bytes());
     key
 }
@@ -91,7 +91,7 @@ pub(crate) fn run_prefix(bucket: i32, run: u32) -> Vec<u8> {
 pub(crate) fn run_end(bucket: i32, run: u32) -> Vec<u8> {
     match run.checked_add(1) {
         Some(next) => run_prefix(bucket, next),
-        None => bucket.checked_add(1).map_or_else(|| vec![0xff; PREFIX], |next| run_prefix(next, 0)),
+        None => bucket.checked_add(1).map_or_else(|| vec![0xff; PREFIX_BYTES], |next| run_prefix(next, 0)),
     }
 }
 
@@ -139,7 +139,7 @@ pub(crate) fn parse_run(key: &[u8]) -> Option<(i32, u32)> {
 
 /// Extracts the block id from the key of a block header or a chunk.
 pub(crate) fn parse_block(key: &[u8]) -> Option<BlockId> {
-    let rest = key.get(PREFIX..)?;
+    let rest = key.get(PREFIX_BYTES..)?;
     let last = u64::from_be_bytes(rest.get(8..16)?.try_into().ok()?) ^ (1 << 63);
     Some(BlockId { suid: Suid(be32(rest)?), sid: be32(rest.get(4..)?)?, key: last as i64 })
 }

@@ -17,21 +17,21 @@ use crate::vnode::pair::histories::History;
 use crate::vnode::state::State;
 use crate::vnode::tombstones::Tombstones;
 use crate::vnode::write::registry::Series;
-use crate::vnode::write::retry::{Floor, Outcome, RetryChanges};
-use crate::vnode::{Adoption, Bookmarks, Pairing, VnodeOptions};
+use crate::vnode::write::retry::{LowWatermark, Outcome, RetryChanges};
+use crate::vnode::{Bookmarks, IdRemap, ReplicationState, VnodeOptions};
 use crate::wal::Position;
 
 /// The newest metadata format version, used by vnodes with active-active replication (keys `Y` and `V`).
 const FORMAT: u32 = 4;
 
 /// The format version of vnodes with bookmarks (key `L`), and of restored vnodes (key `N`).
-const BOOKMARKED: u32 = 3;
+const FORMAT_BOOKMARKED: u32 = 3;
 
 /// The format version of vnodes that were created by a split (key `K`).
-const SPLIT: u32 = 2;
+const FORMAT_SPLIT: u32 = 2;
 
 /// The format version of all other vnodes, which older releases can still read.
-const PLAIN: u32 = 1;
+const FORMAT_PLAIN: u32 = 1;
 
 /// The fixed properties that a vnode was created with. Opening it with different ones fails.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -44,7 +44,7 @@ pub(crate) struct Identity {
 
 impl Identity {
     /// Returns the identity of a vnode with these options.
-    pub(crate) fn of(options: &VnodeOptions) -> Self {
+    pub(crate) fn from_options(options: &VnodeOptions) -> Self {
         Self {
             vgroup: options.vgroup,
             database: options.database,
@@ -53,7 +53,7 @@ impl Identity {
         }
     }
 
-    fn record(&self, format: u32) -> Vec<u8> {
+    fn encode(&self, format: u32) -> Vec<u8> {
         let mut value = format.to_le_bytes().to_vec();
         value.extend(encode(self));
         value
@@ -94,7 +94,7 @@ pub(crate) struct Changes {
     retries: RetryChanges,
     bookmarks: Option<Bookmarks>,
     /// Whether the replication state has changed, and its current value.
-    pairing: (bool, Option<Pairing>),
+    pairing: (bool, Option<ReplicationState>),
     histories: Vec<(Arc<str>, Option<History>)>,
     counters: Counters,
 }
@@ -123,7 +123,7 @@ impl Changes {
     pub(crate) fn encode(self, options: &VnodeOptions, runs: &[(i32, u32)]) -> MetaBatch {
         let mut batch = MetaBatch::default();
         for (sid, series) in self.series {
-            set(&mut batch, b'S', &sid.to_be_bytes(), series.as_deref());
+            put_or_delete(&mut batch, b'S', &sid.to_be_bytes(), series.as_deref());
         }
         for suid in self.dropped {
             batch.put(keys::meta(b'D', &suid.0.to_be_bytes()), Vec::new());
@@ -132,24 +132,24 @@ impl Changes {
             batch.put(keys::meta(b'G', &suid.0.to_be_bytes()), Vec::new());
         }
         for (suid, tombstones) in self.tombstones {
-            set(&mut batch, b'T', &suid.0.to_be_bytes(), tombstones.as_deref());
+            put_or_delete(&mut batch, b'T', &suid.0.to_be_bytes(), tombstones.as_deref());
         }
         for (suid, next) in self.row_ids {
-            set(&mut batch, b'P', &suid.0.to_be_bytes(), next.as_ref());
+            put_or_delete(&mut batch, b'P', &suid.0.to_be_bytes(), next.as_ref());
         }
         put_retries(&mut batch, self.retries);
         let (changed, pairing) = self.pairing;
         if changed || self.bookmarks.is_some() {
-            mark(&mut batch, options, pairing.is_some());
+            put_identity(&mut batch, options, pairing.is_some());
         }
         if let Some(bookmarks) = &self.bookmarks {
-            set(&mut batch, b'L', &[], Some(bookmarks));
+            put_or_delete(&mut batch, b'L', &[], Some(bookmarks));
         }
         if changed {
-            set(&mut batch, b'Y', &[], pairing.as_ref());
+            put_or_delete(&mut batch, b'Y', &[], pairing.as_ref());
         }
         for (name, history) in self.histories {
-            set(&mut batch, b'V', name.as_bytes(), history.as_ref());
+            put_or_delete(&mut batch, b'V', name.as_bytes(), history.as_ref());
         }
         // The runs follow the counters, so that older releases can still read the counters.
         batch.put(keys::meta(b'A', &[]), [encode(&self.counters), encode(&runs)].concat());
@@ -159,8 +159,11 @@ impl Changes {
 
 /// Adds the vnode's identity to `batch`, with a format version that supports bookmarks and, if `paired`, active-active
 /// replication.
-pub(crate) fn mark(batch: &mut MetaBatch, options: &VnodeOptions, paired: bool) {
-    batch.put(keys::meta(b'F', &[]), Identity::of(options).record(if paired { FORMAT } else { BOOKMARKED }));
+pub(crate) fn put_identity(batch: &mut MetaBatch, options: &VnodeOptions, paired: bool) {
+    batch.put(
+        keys::meta(b'F', &[]),
+        Identity::from_options(options).encode(if paired { FORMAT } else { FORMAT_BOOKMARKED }),
+    );
 }
 
 /// Returns whether the store belongs to a vnode with active-active replication.
@@ -174,7 +177,7 @@ pub(crate) fn is_paired(store: &dyn BlockStore) -> Result<bool, Halt> {
 }
 
 /// Sets a metadata key, or deletes it if `value` is `None`.
-fn set<T: Serialize>(batch: &mut MetaBatch, letter: u8, rest: &[u8], value: Option<&T>) {
+fn put_or_delete<T: Serialize>(batch: &mut MetaBatch, letter: u8, rest: &[u8], value: Option<&T>) {
     let key = keys::meta(letter, rest);
     match value {
         Some(value) => batch.put(key, encode(value)),
@@ -186,10 +189,10 @@ fn put_retries(batch: &mut MetaBatch, changes: RetryChanges) {
     for ((writer, seq), outcome) in changes.outcomes {
         let mut request = writer.to_be_bytes().to_vec();
         request.extend_from_slice(&seq.to_be_bytes());
-        set(batch, b'R', &request, outcome.as_ref());
+        put_or_delete(batch, b'R', &request, outcome.as_ref());
     }
-    for (writer, floor) in changes.floors {
-        set(batch, b'W', &writer.to_be_bytes(), floor.as_ref());
+    for (writer, floor) in changes.watermarks {
+        put_or_delete(batch, b'W', &writer.to_be_bytes(), floor.as_ref());
     }
 }
 
@@ -210,7 +213,7 @@ pub(crate) fn read(store: &dyn BlockStore, place: &str) -> Result<(Option<Identi
     store.visit_meta(&mut |key, value| {
         match key.first() {
             Some(b'F') => identity = Some(read_identity(place, value)?),
-            Some(_) => take_up(&mut state, place, key, value)?,
+            Some(_) => load_record(&mut state, place, key, value)?,
             None => return Err(Halt::corrupt(format!("{place}: empty metadata key"))),
         }
         Ok(true)
@@ -221,17 +224,17 @@ pub(crate) fn read(store: &dyn BlockStore, place: &str) -> Result<(Option<Identi
 
 /// Writes the identity of `options` to a new store. If the store already has the identity `found`, fails unless the two
 /// are equal.
-pub(crate) fn claim(
+pub(crate) fn ensure_identity(
     store: &dyn BlockStore,
     found: Option<&Identity>,
     options: &VnodeOptions,
     place: &str,
 ) -> Result<(), Halt> {
-    let identity = Identity::of(options);
+    let identity = Identity::from_options(options);
     match found {
         None => {
             let mut batch = MetaBatch::default();
-            batch.put(keys::meta(b'F', &[]), identity.record(PLAIN));
+            batch.put(keys::meta(b'F', &[]), identity.encode(FORMAT_PLAIN));
             store.write_meta(batch)
         }
         Some(found) if *found != identity => {
@@ -244,16 +247,16 @@ pub(crate) fn claim(
 /// Returns the batch that turns a copy of another vnode's store into the split-off vnode that `options` describes. That
 /// vnode keeps only the tables in its hash range, and has applied only the given membership entry. Runs numbered below
 /// `inherited` come from the original vnode.
-pub(crate) fn part(
+pub(crate) fn split_batch(
     store: &dyn BlockStore,
     options: &VnodeOptions,
     (position, membership): (Position, Bytes),
     inherited: u32,
     place: &str,
 ) -> Result<MetaBatch, Halt> {
-    let own = Identity::of(options);
+    let own = Identity::from_options(options);
     let (mut batch, mut found, mut gaps) = (MetaBatch::default(), None, BTreeSet::new());
-    let mut format = SPLIT;
+    let mut format = FORMAT_SPLIT;
     // Edit the records directly. Loading the state of all tables would be slow, and writers are waiting.
     store.visit_meta(&mut |key, value| {
         match key.first() {
@@ -261,14 +264,19 @@ pub(crate) fn part(
             Some(b'A') => {
                 let counters: Counters = decode(place, key, value)?;
                 let membership = Some((position, membership.to_vec()));
-                set(&mut batch, b'A', &[], Some(&Counters { applied: Some(position), membership, ..counters }));
+                put_or_delete(
+                    &mut batch,
+                    b'A',
+                    &[],
+                    Some(&Counters { applied: Some(position), membership, ..counters }),
+                );
             }
             Some(b'L') => {
                 // Readers continue from the start of the new log.
                 let mut bookmarks: Bookmarks = decode(place, key, value)?;
-                bookmarks.heard.values_mut().for_each(|heard| heard.index = position.index);
-                set(&mut batch, b'L', &[], Some(&bookmarks));
-                format = format.max(BOOKMARKED);
+                bookmarks.acks.values_mut().for_each(|heard| heard.index = position.index);
+                put_or_delete(&mut batch, b'L', &[], Some(&bookmarks));
+                format = format.max(FORMAT_BOOKMARKED);
             }
             Some(b'Y') => format = FORMAT,
             Some(b'S') => {
@@ -289,35 +297,35 @@ pub(crate) fn part(
     for suid in gaps {
         batch.put(keys::meta(b'G', &suid.0.to_be_bytes()), Vec::new());
     }
-    batch.put(keys::meta(b'F', &[]), own.record(format));
-    set(&mut batch, b'K', &[], Some(&inherited));
+    batch.put(keys::meta(b'F', &[]), own.encode(format));
+    put_or_delete(&mut batch, b'K', &[], Some(&inherited));
     Ok(batch)
 }
 
 /// Returns the batch that reassigns a store to another database, and the resulting suid mappings. `runs` are the
 /// numbers of the store's runs.
-pub(crate) fn adopted(
+pub(crate) fn remap_batch(
     store: &dyn BlockStore,
     options: &VnodeOptions,
-    adoption: &Adoption,
+    adoption: &IdRemap,
     runs: &[u32],
     place: &str,
 ) -> Result<(MetaBatch, Aliases), Halt> {
     let (mut batch, mut aliases) = (MetaBatch::default(), Aliases::default());
     if let Some(suids) = &adoption.suids {
-        let before = rename(store, suids, &mut batch, place)?;
+        let before = remap_suids(store, suids, &mut batch, place)?;
         let next = runs.iter().max().map_or(0, |last| last + 1);
-        aliases = before.renamed(suids, runs.iter().copied(), next);
-        set(&mut batch, b'N', &[], Some(&aliases));
+        aliases = before.after_restore(suids, runs.iter().copied(), next);
+        put_or_delete(&mut batch, b'N', &[], Some(&aliases));
     }
-    mark(&mut batch, options, is_paired(store)?);
-    set(&mut batch, b'L', &[], Some(&adoption.bookmarks));
+    put_identity(&mut batch, options, is_paired(store)?);
+    put_or_delete(&mut batch, b'L', &[], Some(&adoption.bookmarks));
     Ok((batch, aliases))
 }
 
 /// Gives relations their new `suids`, and deletes all other relations and the old database's outcomes for retries.
 /// Returns the previous suid mappings.
-fn rename(
+fn remap_suids(
     store: &dyn BlockStore,
     suids: &BTreeMap<Suid, Suid>,
     batch: &mut MetaBatch,
@@ -331,13 +339,18 @@ fn rename(
             Some((b'D' | b'R' | b'W', _)) => batch.delete(key.to_vec()),
             Some((letter @ (b'G' | b'P' | b'T'), suid)) => {
                 batch.delete(key.to_vec());
-                if let Some(new) = suids.get(&Suid(u32::from_be_bytes(number(place, suid)?))) {
+                if let Some(new) = suids.get(&Suid(u32::from_be_bytes(fixed_bytes(place, suid)?))) {
                     moved.put(keys::meta(*letter, &new.0.to_be_bytes()), value.to_vec());
                 }
             }
             Some((b'S', sid)) => {
                 let series: Series = decode(place, key, value)?;
-                set(batch, b'S', sid, suids.get(&series.suid).map(|new| Series { suid: *new, ..series }).as_ref());
+                put_or_delete(
+                    batch,
+                    b'S',
+                    sid,
+                    suids.get(&series.suid).map(|new| Series { suid: *new, ..series }).as_ref(),
+                );
             }
             _ => {}
         }
@@ -358,15 +371,15 @@ fn read_identity(place: &str, bytes: &[u8]) -> Result<Identity, Halt> {
     decode(place, b"F", rest)
 }
 
-fn number<const N: usize>(place: &str, bytes: &[u8]) -> Result<[u8; N], Halt> {
+fn fixed_bytes<const N: usize>(place: &str, bytes: &[u8]) -> Result<[u8; N], Halt> {
     bytes
         .try_into()
         .map_err(|_| Halt::corrupt(format!("{place}: metadata key has an invalid length of {} bytes", bytes.len())))
 }
 
-fn take_up(state: &mut State, place: &str, key: &[u8], value: &[u8]) -> Result<(), Halt> {
+fn load_record(state: &mut State, place: &str, key: &[u8], value: &[u8]) -> Result<(), Halt> {
     let rest = &key[1..];
-    let suid = || Ok::<_, Halt>(Suid(u32::from_be_bytes(number(place, rest)?)));
+    let suid = || Ok::<_, Halt>(Suid(u32::from_be_bytes(fixed_bytes(place, rest)?)));
     match key[0] {
         b'A' => {
             let failed = |error| Halt::corrupt(format!("{place}: could not decode metadata record A: {error}"));
@@ -387,7 +400,7 @@ fn take_up(state: &mut State, place: &str, key: &[u8], value: &[u8]) -> Result<(
         b'D' => {
             state.dropped.insert(suid()?);
         }
-        b'G' => state.load_gap(suid()?),
+        b'G' => state.load_table_drop(suid()?),
         b'K' => state.inherited = decode(place, key, value)?,
         b'L' => state.bookmarks = decode(place, key, value)?,
         b'N' => state.aliases = decode(place, key, value)?,
@@ -399,17 +412,18 @@ fn take_up(state: &mut State, place: &str, key: &[u8], value: &[u8]) -> Result<(
             state.load_tombstones(suid()?, tombstones);
         }
         b'R' => {
-            let rest: [u8; 24] = number(place, rest)?;
+            let rest: [u8; 24] = fixed_bytes(place, rest)?;
             let (writer, seq) = rest.split_at(16);
-            let request = (u128::from_be_bytes(number(place, writer)?), u64::from_be_bytes(number(place, seq)?));
+            let request =
+                (u128::from_be_bytes(fixed_bytes(place, writer)?), u64::from_be_bytes(fixed_bytes(place, seq)?));
             let outcome: Outcome = decode(place, key, value)?;
             state.retries.load(request, outcome);
         }
         b'V' => state.histories.load(String::from_utf8_lossy(rest).into(), decode(place, key, value)?),
         b'Y' => state.pairing = Some(decode(place, key, value)?),
         b'W' => {
-            let floor: Floor = decode(place, key, value)?;
-            state.retries.load_floor(u128::from_be_bytes(number(place, rest)?), floor);
+            let floor: LowWatermark = decode(place, key, value)?;
+            state.retries.load_watermark(u128::from_be_bytes(fixed_bytes(place, rest)?), floor);
         }
         other => return Err(Halt::corrupt(format!("{place}: metadata key has the unknown kind {other}"))),
     }

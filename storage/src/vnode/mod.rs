@@ -34,7 +34,7 @@ use std::sync::{Arc, Weak};
 
 use arrow::array::RecordBatch;
 use bytes::Bytes;
-use model::command::{Applied, Entry, Operation, Rejection};
+use model::command::{ApplyOutcome, Entry, Operation, Rejection};
 use model::presets::Ttl;
 use model::scan::ScanRequest;
 use model::types::Value;
@@ -43,30 +43,30 @@ use model::{ColumnId, Name, Sid, Suid};
 use crate::halt::Halt;
 use crate::kv::BlockStore;
 use crate::vnode::read::last_cache::LastCache;
-use crate::vnode::read::layers::Gaps;
+use crate::vnode::read::layers::VersionGaps;
 pub use crate::vnode::read::resolve::{ResolvedKeys, ResolvedRange};
 pub use crate::vnode::runs::compaction::{Compaction, Progress};
-use crate::vnode::runs::flush::Frozen;
+use crate::vnode::runs::flush::FrozenMemtable;
 use crate::vnode::runs::index::RunIndex;
-use crate::vnode::runs::report::Report;
-pub use crate::vnode::runs::report::Written;
 use crate::vnode::runs::run::Run;
-use crate::vnode::runs::scheduler::Work;
+use crate::vnode::runs::scheduler::BackgroundWork;
+use crate::vnode::runs::write_stats::WriteMetrics;
+pub use crate::vnode::runs::write_stats::WriteStats;
 use crate::vnode::state::State;
-use crate::vnode::write::apply::{self, Verdict};
+use crate::vnode::write::apply::{self, EntryDecision};
+use crate::vnode::write::budget::BudgetUsage;
 pub use crate::vnode::write::budget::MemtableBudget;
-use crate::vnode::write::budget::Share;
 use crate::vnode::write::memtable::Memtable;
 #[cfg(test)]
-pub(crate) use crate::vnode::write::memtable::{as_type, some_set};
+pub(crate) use crate::vnode::write::memtable::{as_type, if_any_set};
 use crate::vnode::write::registry::Series;
-use crate::vnode::write::retry::Known;
+use crate::vnode::write::retry::RetryLookup;
 use crate::wal::Position;
 pub use bookmarks::Bookmarks;
-pub use export::{Adoption, Export, ExportedRun};
+pub use export::{Export, ExportedRun, IdRemap};
 pub use inspect::{inspect, inspect_runs};
 pub use options::{ColumnOptions, EnvOptions, StorageEnv, VnodeOptions};
-pub use pair::{Cursor, Flow, Given, Pairing, Wish};
+pub use pair::{Cursor, ExportedPage, PullRequest, ReplicationState, VnodeLink};
 use parking_lot::{Condvar, Mutex, RwLock};
 pub use snapshot::{REPLACED, exists};
 use tokio::sync::watch;
@@ -112,22 +112,22 @@ pub struct Vnode {
     store: Arc<dyn BlockStore>,
     inner: RwLock<Inner>,
     /// The part of the dnode's memtable budget that this vnode uses.
-    share: Share,
+    budget_usage: BudgetUsage,
     /// Serializes flushes and checkpoints. Holds the frozen data of a flush that failed because the disk was full.
-    flushing: Mutex<Option<Frozen>>,
+    flushing: Mutex<Option<FrozenMemtable>>,
     /// Serializes compactions.
-    merging: Mutex<()>,
+    compacting: Mutex<()>,
     /// The number of flushes that are waiting for a compaction.
-    awaited: AtomicUsize,
+    waiting_flushes: AtomicUsize,
     /// The number of runs in the fullest bucket, as a percentage of the limit.
-    crowded: AtomicUsize,
-    report: Report,
+    run_limit_percent: AtomicUsize,
+    metrics: WriteMetrics,
     /// Wakes an apply that is stalled because the memtable is full.
-    room: Condvar,
+    memtable_freed: Condvar,
     halted: Mutex<Option<Halt>>,
     durable: watch::Sender<Option<Position>>,
     last_cache: LastCache,
-    me: Weak<Self>,
+    weak_self: Weak<Self>,
 }
 
 /// The mutable state of an open vnode.
@@ -138,7 +138,7 @@ struct Inner {
     /// The memtable that is being flushed.
     frozen: Option<Arc<Memtable>>,
     /// The tables that were dropped before the memtable was frozen, and whose drop is not on disk yet.
-    frozen_gone: BTreeMap<u32, Suid>,
+    frozen_drops: BTreeMap<u32, Suid>,
     /// The runs of each bucket, from oldest to newest.
     runs: BTreeMap<i32, Vec<Arc<Run>>>,
     /// A cache of the run index of each relation. It is cleared whenever `runs` changes.
@@ -147,8 +147,9 @@ struct Inner {
     retired: Vec<Arc<Run>>,
     next_run: u32,
     /// The bucket whose runs are being compacted.
-    merging: Option<i32>,
-    /// The number of calls of [`Vnode::tend`]. `touched` records the round in which each bucket last received rows.
+    compacting: Option<i32>,
+    /// The number of calls of [`Vnode::schedule_compactions`]. `touched` records the round in which each bucket last
+    /// received rows.
     rounds: u64,
     touched: BTreeMap<i32, u64>,
     /// The version of the last entry that is on disk.
@@ -206,7 +207,7 @@ impl Vnode {
 
     /// Returns the state of active-active replication with the partner cluster, if there is one.
     #[must_use]
-    pub fn pairing(&self) -> Option<Pairing> {
+    pub fn pairing(&self) -> Option<ReplicationState> {
         self.inner.read().state.pairing.clone()
     }
 
@@ -235,38 +236,38 @@ impl Vnode {
     /// # Errors
     ///
     /// If this replica cannot continue, including after an earlier failure in the background.
-    pub fn apply(&self, position: Position, entry: &Entry) -> Result<Applied, Halt> {
-        self.wait_for_room()?;
+    pub fn apply(&self, position: Position, entry: &Entry) -> Result<ApplyOutcome, Halt> {
+        self.wait_while_stalled()?;
         let verdict = {
             let inner = self.inner.read();
             if inner.state.applied.is_some_and(|applied| position.index <= applied.index) {
                 return Ok(inner.outcome_of(entry));
             }
-            inner.state.bookmarks.admit(entry).then(|| apply::plan(&inner.state, &self.options, entry))
+            inner.state.bookmarks.is_in_sequence(entry).then(|| apply::plan(&inner.state, &self.options, entry))
         };
         let mut inner = self.inner.write();
         for bookmark in entry.operations.iter().filter(|operation| verdict.is_some() && operation.is_bookmark()) {
-            inner.state.bookmarks.note(bookmark);
+            inner.state.bookmarks.update(bookmark);
             inner.state.dirty.bookmarks = true;
         }
         // Do not advance the clock: a standby has different bookmarks, but must assign the same versions.
         let Some(verdict) = verdict.filter(|_| !entry.is_bookkeeping()) else {
             inner.state.applied = Some(position);
-            return Ok(Applied::Done(model::write::Effect::default()));
+            return Ok(ApplyOutcome::Done(model::write::Effect::default()));
         };
         let version = apply::next_version(&inner.state, entry);
         let (applied, remember) = match verdict {
-            Verdict::Answer(applied) => (applied, false),
+            EntryDecision::Duplicate(applied) => (applied, false),
             // Record nothing but the position. A split uses a new epoch to freeze the vnode's state, so that each
             // replica can copy it at its own pace.
-            Verdict::Misled => {
+            EntryDecision::Misrouted => {
                 inner.state.applied = Some(position);
-                return Ok(Applied::Rejected(Rejection::WrongVgroup));
+                return Ok(ApplyOutcome::Rejected(Rejection::WrongVgroup));
             }
-            Verdict::Refused(applied) => (applied, true),
-            Verdict::Go(plan) => {
+            EntryDecision::Rejected(applied) => (applied, true),
+            EntryDecision::Execute(plan) => {
                 inner.state.epoch = inner.state.epoch.max(entry.epoch);
-                (inner.carry_out(plan, &self.options), true)
+                (inner.execute_plan(plan, &self.options), true)
             }
         };
         if remember && entry.stamp.writer != 0 {
@@ -275,8 +276,8 @@ impl Vnode {
         }
         inner.state.clock = inner.state.clock.max(version);
         inner.state.applied = Some(position);
-        let full = self.is_full(&inner.active);
-        self.share.note(inner.memtable_size().1);
+        let full = self.needs_flush(&inner.active);
+        self.budget_usage.set(inner.memtable_size().1);
         drop(inner);
         if full {
             self.env.scheduler().request_flush(self.work_handle());
@@ -290,7 +291,7 @@ impl Vnode {
     ///
     /// The same as for [`Vnode::apply`].
     pub fn apply_membership(&self, position: Position, membership: Bytes) -> Result<(), Halt> {
-        self.check()?;
+        self.check_running()?;
         let state = &mut self.inner.write().state;
         if state.applied.is_none_or(|applied| position.index > applied.index) {
             state.membership = Some((position, membership));
@@ -305,7 +306,7 @@ impl Vnode {
     ///
     /// The same as for [`Vnode::apply`].
     pub fn apply_blank(&self, position: Position) -> Result<(), Halt> {
-        self.check()?;
+        self.check_running()?;
         let state = &mut self.inner.write().state;
         if state.applied.is_none_or(|applied| position.index > applied.index) {
             state.applied = Some(position);
@@ -319,7 +320,7 @@ impl Vnode {
     ///
     /// If the disk fails. The vnode must then be reopened.
     pub fn flush(&self) -> Result<Option<Position>, Halt> {
-        self.flush_now()
+        self.flush_memtable()
     }
 
     /// Compacts the buckets that have too many runs, and deletes replaced runs that no scan reads any more. Returns the
@@ -328,18 +329,18 @@ impl Vnode {
     /// # Errors
     ///
     /// If the disk fails or a run is damaged.
-    pub fn merge(&self) -> Result<usize, Halt> {
-        self.merge_now(false)
+    pub fn run_due_compactions(&self) -> Result<usize, Halt> {
+        self.run_compactions(false)
     }
 
     /// Flushes, then compacts every bucket into one run, which frees the space of deleted rows. Blocks.
     ///
     /// # Errors
     ///
-    /// The same as for [`Vnode::merge`].
+    /// The same as for [`Vnode::run_due_compactions`].
     pub fn compact(&self) -> Result<(), Halt> {
-        self.flush_now()?;
-        self.merge_now(true).map(drop)
+        self.flush_memtable()?;
+        self.run_compactions(true).map(drop)
     }
 
     /// Runs [`Vnode::compact`] on the buckets that overlap the time range of `compaction`, which reports progress and
@@ -348,30 +349,30 @@ impl Vnode {
     ///
     /// # Errors
     ///
-    /// The same as for [`Vnode::merge`], or [`Halt::Closed`] if the compaction was cancelled.
-    pub fn compact_watched(&self, compaction: &Arc<Compaction>) -> Result<(), Halt> {
-        self.compact_now(compaction)
+    /// The same as for [`Vnode::run_due_compactions`], or [`Halt::Closed`] if the compaction was cancelled.
+    pub fn compact_with_progress(&self, compaction: &Arc<Compaction>) -> Result<(), Halt> {
+        self.run_compact_command(compaction)
     }
 
     /// Schedules background compactions that become due as time passes, such as the final compaction of a bucket that
     /// received no rows for [`VnodeOptions::cold_rounds`] calls. Call it about once a second.
-    pub fn tend(&self) {
-        self.tend_now();
+    pub fn schedule_compactions(&self) {
+        self.request_due_compaction();
     }
 
     /// Returns statistics of the flushes and compactions since the vnode was opened.
     #[must_use]
-    pub fn written(&self) -> Written {
-        self.report.written()
+    pub fn write_stats(&self) -> WriteStats {
+        self.metrics.totals()
     }
 
     /// Returns whether a drop or delete was applied but not flushed yet. The disk space of its rows cannot be freed
     /// before that flush.
     #[must_use]
-    pub fn holds_deletes(&self) -> bool {
+    pub fn has_unflushed_deletes(&self) -> bool {
         let inner = self.inner.read();
         let dirty = &inner.state.dirty;
-        let deletes = !(dirty.gone.is_empty() && dirty.dropped.is_empty() && dirty.tombstones.is_empty());
+        let deletes = !(dirty.dropped_tables.is_empty() && dirty.dropped.is_empty() && dirty.tombstones.is_empty());
         deletes && inner.state.applied != self.durable()
     }
 
@@ -379,18 +380,19 @@ impl Vnode {
     /// The caller must propose them through the log, so that all replicas delete the same rows regardless of their
     /// clocks. Plain tables never expire.
     #[must_use]
-    pub fn expired(&self, floor: i64) -> Vec<Operation> {
-        self.expired_now(floor)
+    pub fn retention_deletes(&self, floor: i64) -> Vec<Operation> {
+        self.plan_retention_deletes(floor)
     }
 
     /// Returns the names of the tables whose TTL has expired at `now_ms`. This visits every table.
     #[must_use]
-    pub fn ended(&self, now_ms: i64) -> Vec<String> {
+    pub fn ttl_expired_tables(&self, now_ms: i64) -> Vec<String> {
         let mut names = Vec::new();
         for suid in self.relations() {
             let tables = self.inner.read().state.relation(suid);
-            let ended =
-                tables.iter().filter(|of| Ttl::among(&of.tags).is_some_and(|ttl| ttl.has_ended(of.created_ms, now_ms)));
+            let ended = tables
+                .iter()
+                .filter(|of| Ttl::from_tags(&of.tags).is_some_and(|ttl| ttl.has_expired(of.created_ms, now_ms)));
             names.extend(ended.map(|series| series.name.to_string()));
         }
         names
@@ -402,8 +404,8 @@ impl Vnode {
     ///
     /// If the disk fails or a run is damaged. The iterator ends after its first error.
     pub fn scan(&self, request: ScanRequest) -> Result<Batches, Halt> {
-        self.check()?;
-        self.scan_now(request)
+        self.check_running()?;
+        self.start_scan(request)
     }
 
     /// Returns the description of the table with each name, or `None` for a name that does not exist.
@@ -416,7 +418,7 @@ impl Vnode {
     /// Returns the ids of the table with each name, or `None` for a name that does not exist. This is cheaper than
     /// [`Vnode::lookup`], because no tags are copied.
     #[must_use]
-    pub fn find(&self, names: &[Name]) -> Vec<Option<TableId>> {
+    pub fn find_ids(&self, names: &[Name]) -> Vec<Option<TableId>> {
         let inner = self.inner.read();
         let of = |series: &Series| TableId { suid: series.suid, uid: series.uid, sid: Sid(series.sid) };
         let mut found = Vec::with_capacity(names.len());
@@ -426,7 +428,7 @@ impl Vnode {
 
     /// Returns the log position and membership that a checkpoint taken now would have.
     #[must_use]
-    pub fn on_disk(&self) -> Snapshot {
+    pub fn durable_snapshot(&self) -> Snapshot {
         let inner = self.inner.read();
         Snapshot { position: self.durable(), membership: inner.durable_membership.clone() }
     }
@@ -440,9 +442,9 @@ impl Vnode {
     pub fn checkpoint(&self, dir: &Path) -> Result<Snapshot, Halt> {
         // A compaction may continue: opening the copy finds its output run and drops the runs that it replaces.
         let _paused = self.flushing.lock();
-        self.check()?;
+        self.check_running()?;
         self.store.checkpoint(dir)?;
-        Ok(self.on_disk())
+        Ok(self.durable_snapshot())
     }
 
     /// Replaces the vnode directory `to`, which must not be open, with the checkpoint in `from`. Syncs the files, moves
@@ -472,22 +474,22 @@ impl Vnode {
         env: &StorageEnv,
     ) -> Result<(), Halt> {
         env.install_store(from, to)?;
-        split::take_part(to, options, begin, env)
+        split::convert_to_split(to, options, begin, env)
     }
 
     /// Stops the vnode: waits for a running flush or compaction, and rejects all further operations. The files are
     /// released when the last reference to the vnode and its last scan are dropped. Unflushed entries must be replayed
     /// from the log.
     pub fn close(&self) {
-        self.leave();
-        drop((self.flushing.lock(), self.merging.lock()));
+        self.begin_close();
+        drop((self.flushing.lock(), self.compacting.lock()));
     }
 
     /// Stops the vnode like [`Vnode::close`], but does not wait. A running compaction is aborted, and a running flush
     /// completes.
-    pub fn leave(&self) {
+    pub fn begin_close(&self) {
         self.halted.lock().get_or_insert(Halt::Closed);
-        self.room.notify_all();
+        self.memtable_freed.notify_all();
     }
 
     /// Returns the size of the vnode on disk in bytes.
@@ -510,8 +512,8 @@ impl Vnode {
 
     /// Returns the number of tables in this vnode.
     #[must_use]
-    pub fn tables(&self) -> u64 {
-        self.inner.read().state.tables() as u64
+    pub fn table_count(&self) -> u64 {
+        self.inner.read().state.table_count() as u64
     }
 
     /// Returns the relations that have tables in this vnode, in ascending order.
@@ -528,8 +530,8 @@ impl Vnode {
 }
 
 impl Vnode {
-    fn place(&self) -> String {
-        options::place(&self.dir)
+    fn display_name(&self) -> String {
+        options::display_name(&self.dir)
     }
 
     /// Fails if the vnode has stopped.
@@ -537,32 +539,32 @@ impl Vnode {
     /// # Errors
     ///
     /// The failure that stopped the vnode, most often a disk error in the background.
-    pub fn check(&self) -> Result<(), Halt> {
+    pub fn check_running(&self) -> Result<(), Halt> {
         self.halted.lock().as_ref().map_or(Ok(()), |halt| Err(halt.clone()))
     }
 
     /// Stops the vnode permanently, because after a failed flush the state on disk is unknown.
     fn halt(&self, halt: &Halt) {
-        tracing::error!(vnode = %self.place(), %halt, "vnode stopped after a storage failure");
+        tracing::error!(vnode = %self.display_name(), %halt, "vnode stopped after a storage failure");
         self.halted.lock().get_or_insert_with(|| halt.clone());
-        self.room.notify_all();
+        self.memtable_freed.notify_all();
     }
 
-    fn work_handle(&self) -> Weak<dyn Work> {
-        let me: Weak<Self> = self.me.clone();
+    fn work_handle(&self) -> Weak<dyn BackgroundWork> {
+        let me: Weak<Self> = self.weak_self.clone();
         me
     }
 }
 
-impl Work for Vnode {
+impl BackgroundWork for Vnode {
     fn flush_due(&self) {
-        let full = self.is_full(&self.inner.read().active) || self.is_overfull();
+        let full = self.needs_flush(&self.inner.read().active) || self.is_overfull();
         // A failure has already stopped the vnode and been logged.
-        let _ = full.then(|| self.flush_now());
+        let _ = full.then(|| self.flush_memtable());
     }
 
-    fn merge_due(&self) {
-        let _ = self.merge_in_background();
+    fn compact_due(&self) {
+        let _ = self.compact_in_background();
     }
 }
 
@@ -575,12 +577,12 @@ impl Inner {
             state,
             active: Memtable::default(),
             frozen: None,
-            frozen_gone: BTreeMap::new(),
+            frozen_drops: BTreeMap::new(),
             runs: BTreeMap::new(),
             run_indexes: Mutex::default(),
             retired: Vec::new(),
             next_run,
-            merging: None,
+            compacting: None,
             rounds: 0,
             touched: BTreeMap::new(),
         }
@@ -605,32 +607,32 @@ impl Inner {
     }
 
     /// Returns the outcome of an already applied entry, or an empty success if it is no longer remembered.
-    fn outcome_of(&self, entry: &Entry) -> Applied {
+    fn outcome_of(&self, entry: &Entry) -> ApplyOutcome {
         match self.state.retries.find((entry.stamp.writer, entry.stamp.seq)) {
-            Known::Outcome(applied) => applied,
-            _ => Applied::Done(model::write::Effect::default()),
+            RetryLookup::Outcome(applied) => applied,
+            _ => ApplyOutcome::Done(model::write::Effect::default()),
         }
     }
 
     /// Returns the version ranges in which a bucket may have rows outside the `merged` runs. For a flush, `merged` is
     /// empty.
-    fn gaps(&self, bucket: i32, merged: &[Arc<Run>], horizon: u64) -> Gaps {
+    fn version_gaps(&self, bucket: i32, merged: &[Arc<Run>], horizon: u64) -> VersionGaps {
         let runs = self.runs.get(&bucket).into_iter().flatten();
         let others = runs.filter(|run| !merged.iter().any(|own| Arc::ptr_eq(own, run)));
-        Gaps::above(horizon).and(others.map(|run| (run.header.version_min, run.header.version_max)))
+        VersionGaps::above(horizon).with_ranges(others.map(|run| (run.header.version_min, run.header.version_max)))
     }
 
     /// Drops the tombstones that no longer affect any run and that replication no longer needs.
-    fn drop_spent_tombstones(&mut self) {
+    fn drop_obsolete_tombstones(&mut self) {
         let horizon = self.durable_horizon;
         let spent: Vec<(Suid, tombstones::Tombstones)> = self
             .state
             .all_tombstones()
             .filter_map(|(suid, tombstones)| {
                 let runs: Vec<&Arc<Run>> =
-                    self.runs.values().flatten().chain(&self.retired).filter(|run| run.has(suid)).collect();
+                    self.runs.values().flatten().chain(&self.retired).filter(|run| run.has_relation(suid)).collect();
                 let mut rest = (**tombstones).clone();
-                rest.retain(|_, range, at| at > horizon || runs.iter().any(|run| run.awaits(range, at)));
+                rest.retain(|_, range, at| at > horizon || runs.iter().any(|run| run.needs_tombstone(range, at)));
                 (rest.len() < tombstones.len()).then_some((suid, rest))
             })
             .collect();
@@ -642,18 +644,22 @@ impl Inner {
     /// Returns whether a run may hold rows that are deleted or belong to dropped tables.
     fn has_dead_rows(&self, run: &Run) -> bool {
         let deleted = || {
-            let mut tombstones = self.state.all_tombstones().filter(|(suid, _)| run.has(*suid));
+            let mut tombstones = self.state.all_tombstones().filter(|(suid, _)| run.has_relation(*suid));
             tombstones.any(|(_, tombstones)| {
-                tombstones.touch((0, u32::MAX), run.header.key_range, run.header.version_min.max(run.header.folded))
+                tombstones.may_hide_any(
+                    (0, u32::MAX),
+                    run.header.key_range,
+                    run.header.version_min.max(run.header.deletes_applied),
+                )
             })
         };
-        let gaps = || run.header.relations.iter().any(|(suid, ..)| self.state.has_gaps(*suid));
-        run.header.folded < self.durable_clock && (gaps() || deleted())
+        let gaps = || run.header.relations.iter().any(|(suid, ..)| self.state.has_dropped_tables(*suid));
+        run.header.deletes_applied < self.durable_clock && (gaps() || deleted())
     }
 
     /// Returns the tables of a relation whose drop is not on disk yet. Their rows must stay on disk until it is.
-    fn undurable_gone(&self, suid: Suid) -> BTreeSet<u32> {
-        let gone = self.frozen_gone.iter().chain(&self.state.dirty.gone);
+    fn unflushed_drops(&self, suid: Suid) -> BTreeSet<u32> {
+        let gone = self.frozen_drops.iter().chain(&self.state.dirty.dropped_tables);
         gone.filter(|(_, of)| **of == suid).map(|(sid, _)| *sid).collect()
     }
 }

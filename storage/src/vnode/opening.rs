@@ -3,7 +3,7 @@
 //!
 //! After a crash, a vnode lacks at most its last flush, whose entries are still in the log. Older metadata means that
 //! the disk lost synced data, or that the directory was copied while in use. With such a stale watermark, valid runs
-//! would be mistaken for orphans and deleted, so [`Found::check`] runs before anything is written.
+//! would be mistaken for orphans and deleted, so [`StoreContents::check`] runs before anything is written.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -14,28 +14,28 @@ use parking_lot::{Condvar, Mutex, RwLock};
 use tokio::sync::watch;
 
 use crate::halt::Halt;
-use crate::kv::{BlockStore, End};
+use crate::kv::{BlockStore, LogTail};
 use crate::vnode::meta::Identity;
-use crate::vnode::options::Torn;
+use crate::vnode::options::TornStore;
 use crate::vnode::read::last_cache;
-use crate::vnode::runs::report;
 use crate::vnode::runs::run::Run;
+use crate::vnode::runs::write_stats;
 use crate::vnode::state::State;
-use crate::vnode::write::budget::Share;
+use crate::vnode::write::budget::BudgetUsage;
 use crate::vnode::{Inner, StorageEnv, Vnode, VnodeOptions, meta, options, snapshot};
 use crate::wal::{GroupState, Position};
 
 /// The identity, state and runs found in a store when it is opened.
-struct Found {
+struct StoreContents {
     identity: Option<Identity>,
     state: State,
     runs: Vec<Arc<Run>>,
 }
 
-impl Found {
+impl StoreContents {
     fn read(store: &Arc<dyn BlockStore>, env: &StorageEnv, place: &str) -> Result<Self, Halt> {
         let (identity, state) = meta::read(&**store, place)?;
-        let runs = Run::find_all(store, env.headers(), (state.inherited, &state.aliases), place)?;
+        let runs = Run::open_all(store, env.headers(), (state.inherited, &state.aliases), place)?;
         Ok(Self { identity, state, runs })
     }
 
@@ -44,7 +44,9 @@ impl Found {
     fn check(&self, log: Option<&GroupState>, place: &str) -> Result<(), Halt> {
         let watermark = self.state.applied;
         let newest = self.runs.iter().filter_map(|run| run.header.position).max();
-        if let Some(gap) = log.and_then(|log| log.gap(watermark).or_else(|| log.gap(watermark.or(newest)))) {
+        if let Some(gap) =
+            log.and_then(|log| log.describe_gap(watermark).or_else(|| log.describe_gap(watermark.or(newest))))
+        {
             return Err(Halt::corrupt(format!("{place}: {gap}")));
         }
         // Only the runs of one flush can be newer than the watermark, because the next flush or compaction waits for
@@ -81,14 +83,14 @@ impl Found {
 /// Opens the store of a vnode. If its newest metadata changes are unreadable, it is opened without them, provided that
 /// a crash can explain their loss.
 fn open_store(dir: &Path, options: &VnodeOptions, env: &StorageEnv, place: &str) -> Result<Arc<dyn BlockStore>, Halt> {
-    let Some(Torn { log, store }) = env.torn_store(dir)? else { return env.open_store(dir, End::Whole) };
-    let found = Found::read(&store, env, place)?;
+    let Some(TornStore { log, store }) = env.open_if_torn(dir)? else { return env.open_store(dir, LogTail::Intact) };
+    let found = StoreContents::read(&store, env, place)?;
     let whole = found.check(options.log.as_ref(), place).and_then(|()| found.check_last_flush(place));
     whole.map_err(|halt| Halt::corrupt(format!("{} cannot be read to its end, and {halt}", log.display())))?;
     drop((found, store));
     tracing::warn!(log = %log.display(), "the end of a RocksDB log is unreadable, probably after a power failure: the lost changes will be \
          replayed from the vnode's log");
-    env.open_store(dir, End::Torn)
+    env.open_store(dir, LogTail::Torn)
 }
 
 impl Vnode {
@@ -101,49 +103,49 @@ impl Vnode {
     pub fn open(dir: &Path, options: VnodeOptions, env: Arc<StorageEnv>) -> Result<Arc<Self>, Halt> {
         options.check();
         snapshot::recover(dir)?;
-        let place = options::place(dir);
+        let place = options::display_name(dir);
         let store = open_store(dir, &options, &env, &place)?;
-        let found = Found::read(&store, &env, &place)?;
+        let found = StoreContents::read(&store, &env, &place)?;
         found.check(options.log.as_ref(), &place)?;
-        let Found { identity, state, runs } = found;
-        meta::claim(&*store, identity.as_ref(), &options, &place)?;
+        let StoreContents { identity, state, runs } = found;
+        meta::ensure_identity(&*store, identity.as_ref(), &options, &place)?;
         let watermark = state.applied;
-        let next_run = next_run(&runs).max(state.inherited).max(state.aliases.end());
-        let share = Share::new(env.memtables());
+        let next_run = next_run(&runs).max(state.inherited).max(state.aliases.min_next_run());
+        let share = BudgetUsage::new(env.memtables());
         let vnode = Arc::new_cyclic(|me| Self {
             dir: dir.to_path_buf(),
-            report: report::Report::new(options.vgroup),
+            metrics: write_stats::WriteMetrics::new(options.vgroup),
             options,
-            share,
+            budget_usage: share,
             env,
             store,
             inner: RwLock::new(Inner::new(state, next_run)),
             flushing: Mutex::new(None),
-            merging: Mutex::new(()),
-            awaited: AtomicUsize::new(0),
-            crowded: AtomicUsize::new(0),
-            room: Condvar::new(),
+            compacting: Mutex::new(()),
+            waiting_flushes: AtomicUsize::new(0),
+            run_limit_percent: AtomicUsize::new(0),
+            memtable_freed: Condvar::new(),
             halted: Mutex::new(None),
             durable: watch::Sender::new(watermark),
             last_cache: last_cache::LastCache::default(),
-            me: me.clone(),
+            weak_self: me.clone(),
         });
-        let runs = vnode.sort_out_runs(runs, watermark)?;
+        let runs = vnode.remove_orphan_runs(runs, watermark)?;
         {
             let mut inner = vnode.inner.write();
             runs.into_iter().for_each(|run| inner.add_run(run));
-            vnode.count_runs(&inner);
+            vnode.update_run_counts(&inner);
         }
         Ok(vnode)
     }
 
     /// Removes the runs that a crash left behind: those newer than `watermark` (the last durable log position), and
     /// those that a compaction replaced. Returns the remaining runs.
-    fn sort_out_runs(&self, runs: Vec<Arc<Run>>, watermark: Option<Position>) -> Result<Vec<Arc<Run>>, Halt> {
+    fn remove_orphan_runs(&self, runs: Vec<Arc<Run>>, watermark: Option<Position>) -> Result<Vec<Arc<Run>>, Halt> {
         let uncovered = |run: &Run| run.header.position > watermark;
         let (gone, mut runs): (Vec<_>, Vec<_>) = runs.into_iter().partition(|run| uncovered(run));
         for run in &gone {
-            tracing::info!(vnode = %self.place(), bucket = run.bucket, run = run.number, "removing an orphaned run left by a crash");
+            tracing::info!(vnode = %self.display_name(), bucket = run.bucket, run = run.number, "removing an orphaned run left by a crash");
             run.remove()?;
         }
         let replaces = |run: &Arc<Run>| run.header.replaces.iter().map(|of| (run.bucket, *of)).collect::<Vec<_>>();

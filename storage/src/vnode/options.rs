@@ -8,11 +8,11 @@ use model::schema::Compression;
 use model::{ColumnId, DatabaseId, Precision, Suid, VgroupId};
 use parking_lot::RwLock;
 
-use crate::files::Space;
+use crate::files::DiskSpace;
 use crate::halt::Halt;
-use crate::kv::{BlockStore, End, MemoryStores, RocksShared, RocksStore};
+use crate::kv::{BlockStore, LogTail, MemoryStores, RocksShared, RocksStore};
 use crate::vnode::runs::header_cache::HeaderCache;
-use crate::vnode::runs::pace::Pace;
+use crate::vnode::runs::rate_limit::RateLimiter;
 use crate::vnode::runs::scheduler::Scheduler;
 use crate::vnode::write::budget::MemtableBudget;
 use crate::wal::GroupState;
@@ -52,7 +52,8 @@ pub struct VnodeOptions {
     pub columns: ColumnOptions,
     /// The state of the vnode's log, if it has one. It is used to detect lost data when the vnode is opened.
     pub log: Option<GroupState>,
-    /// The number of [`super::Vnode::tend`] calls without new rows after which a bucket gets its final compaction.
+    /// The number of [`super::Vnode::schedule_compactions`] calls without new rows after which a bucket gets its final
+    /// compaction.
     pub cold_rounds: u64,
 }
 
@@ -72,14 +73,14 @@ impl ColumnOptions {
     }
 
     /// Returns the current options.
-    pub(crate) fn now(&self) -> Columns {
+    pub(crate) fn current(&self) -> Columns {
         Arc::clone(&self.0.read())
     }
 }
 
 impl PartialEq for ColumnOptions {
     fn eq(&self, other: &Self) -> bool {
-        self.now() == other.now()
+        self.current() == other.current()
     }
 }
 
@@ -89,17 +90,17 @@ impl VnodeOptions {
     /// Returns whether a table of this name belongs to this vnode.
     #[must_use]
     pub fn owns(&self, name: &str) -> bool {
-        self.hashes().has(name)
+        self.hashes().contains_table(name)
     }
 
     /// Returns the range of table name hashes that belong to this vnode.
     #[must_use]
-    pub const fn hashes(&self) -> model::pair::Hashes {
-        model::pair::Hashes { first: self.hash_begin, last: self.hash_end }
+    pub const fn hashes(&self) -> model::pair::HashRange {
+        model::pair::HashRange { first: self.hash_begin, last: self.hash_end }
     }
 
     /// Returns whether the final compaction of a bucket uses stronger compression than earlier ones.
-    pub(crate) fn recodes(&self) -> bool {
+    pub(crate) fn recompresses_cold_buckets(&self) -> bool {
         self.comp >= 2
     }
 
@@ -139,17 +140,17 @@ impl VnodeOptions {
 /// The resources that all vnodes of a dnode share: RocksDB's block cache and threads, and the flush and compaction
 /// workers.
 pub struct StorageEnv {
-    stores: Stores,
+    stores: StoreBackend,
     scheduler: Scheduler,
-    pace: Pace,
+    rate_limiter: RateLimiter,
     headers: Arc<HeaderCache>,
     memtables: Arc<MemtableBudget>,
     /// The free space tracker of the disk. If it is unset, space is unlimited.
-    space: OnceLock<Arc<Space>>,
+    space: OnceLock<Arc<DiskSpace>>,
 }
 
 /// The backend of the block stores: RocksDB, or memory for tests.
-enum Stores {
+enum StoreBackend {
     Rocks(RocksShared),
     Memory(MemoryStores),
 }
@@ -186,7 +187,7 @@ impl Default for EnvOptions {
 }
 
 /// A store whose newest metadata changes are unreadable.
-pub(crate) struct Torn {
+pub(crate) struct TornStore {
     /// The RocksDB log with the unreadable tail.
     pub(crate) log: PathBuf,
     /// The store, opened read-only without the unreadable metadata changes.
@@ -201,9 +202,9 @@ impl StorageEnv {
     /// If RocksDB cannot start its threads.
     pub fn new(options: &EnvOptions) -> Result<Arc<Self>, Halt> {
         Ok(Arc::new(Self {
-            stores: Stores::Rocks(RocksShared::new(options.block_cache_bytes)?),
+            stores: StoreBackend::Rocks(RocksShared::new(options.block_cache_bytes)?),
             scheduler: Scheduler::start(options.workers, options.merge_workers),
-            pace: Pace::new(if options.workers == 0 { 0 } else { options.merge_bytes_per_second }),
+            rate_limiter: RateLimiter::new(if options.workers == 0 { 0 } else { options.merge_bytes_per_second }),
             headers: Arc::new(HeaderCache::new(options.header_bytes_max)),
             memtables: MemtableBudget::new(options.memtable_bytes_max),
             space: OnceLock::new(),
@@ -214,16 +215,16 @@ impl StorageEnv {
     /// environment, so they can be reopened. Nothing runs in the background.
     #[must_use]
     pub fn in_memory() -> Arc<Self> {
-        Self::over(MemoryStores::default())
+        Self::with_stores(MemoryStores::default())
     }
 
     /// Creates an in-memory environment on existing `stores`, which can outlive it as a disk outlives a process.
     #[must_use]
-    pub fn over(stores: MemoryStores) -> Arc<Self> {
+    pub fn with_stores(stores: MemoryStores) -> Arc<Self> {
         Arc::new(Self {
-            stores: Stores::Memory(stores),
+            stores: StoreBackend::Memory(stores),
             scheduler: Scheduler::start(0, 0),
-            pace: Pace::new(0),
+            rate_limiter: RateLimiter::new(0),
             headers: Arc::new(HeaderCache::new(64 << 20)),
             memtables: MemtableBudget::new(1 << 30),
             space: OnceLock::new(),
@@ -232,10 +233,10 @@ impl StorageEnv {
 
     /// Returns the in-memory stores, or `None` for an environment on disk.
     #[must_use]
-    pub fn memory(&self) -> Option<&MemoryStores> {
+    pub fn memory_stores(&self) -> Option<&MemoryStores> {
         match &self.stores {
-            Stores::Rocks(_) => None,
-            Stores::Memory(stores) => Some(stores),
+            StoreBackend::Rocks(_) => None,
+            StoreBackend::Memory(stores) => Some(stores),
         }
     }
 
@@ -246,45 +247,45 @@ impl StorageEnv {
     }
 
     /// Opens the block store in `dir`, creating it if necessary.
-    pub(crate) fn open_store(&self, dir: &Path, end: End) -> Result<Arc<dyn BlockStore>, Halt> {
+    pub(crate) fn open_store(&self, dir: &Path, end: LogTail) -> Result<Arc<dyn BlockStore>, Halt> {
         match &self.stores {
-            Stores::Rocks(shared) => Ok(Arc::new(RocksStore::open(dir, shared, end)?)),
-            Stores::Memory(stores) => stores.open(dir),
+            StoreBackend::Rocks(shared) => Ok(Arc::new(RocksStore::open(dir, shared, end)?)),
+            StoreBackend::Memory(stores) => stores.open(dir),
         }
     }
 
     /// Opens the store in `dir` read-only if its newest metadata changes are unreadable. Returns `None` if they are
     /// intact.
-    pub(crate) fn torn_store(&self, dir: &Path) -> Result<Option<Torn>, Halt> {
-        let Stores::Rocks(shared) = &self.stores else { return Ok(None) };
-        let Some(log) = RocksStore::torn(dir)? else { return Ok(None) };
-        Ok(Some(Torn { log, store: Arc::new(RocksStore::open_read_only(dir, shared)?) }))
+    pub(crate) fn open_if_torn(&self, dir: &Path) -> Result<Option<TornStore>, Halt> {
+        let StoreBackend::Rocks(shared) = &self.stores else { return Ok(None) };
+        let Some(log) = RocksStore::find_torn_log(dir)? else { return Ok(None) };
+        Ok(Some(TornStore { log, store: Arc::new(RocksStore::open_read_only(dir, shared)?) }))
     }
 
     /// Replaces the store in `to` with the checkpoint in `from`.
     pub(crate) fn install_store(&self, from: &Path, to: &Path) -> Result<(), Halt> {
         match &self.stores {
-            Stores::Rocks(shared) => {
+            StoreBackend::Rocks(shared) => {
                 shared.wait_closed(to)?;
                 crate::vnode::snapshot::install_files(from, to)
             }
-            Stores::Memory(stores) => stores.install(from, to),
+            StoreBackend::Memory(stores) => stores.install(from, to),
         }
     }
 
     /// Sets the free space tracker of the disk that holds the vnodes. Call it once, before the first vnode is opened.
-    pub fn lie_on(&self, space: Arc<Space>) {
+    pub fn set_disk_space(&self, space: Arc<DiskSpace>) {
         let _ = self.space.set(space);
     }
 
     /// Returns whether the disk is too full to accept more rows.
-    pub(crate) fn is_full(&self) -> bool {
+    pub(crate) fn is_disk_full(&self) -> bool {
         self.space.get().is_some_and(|space| space.is_full())
     }
 
     /// Fails if the disk is unlikely to have enough space for flushing `bytes` of in-memory rows.
-    pub(crate) fn has_room_for(&self, bytes: u64) -> Result<(), Halt> {
-        self.space.get().map_or(Ok(()), |space| space.has_room_for(bytes))
+    pub(crate) fn check_flush_space(&self, bytes: u64) -> Result<(), Halt> {
+        self.space.get().map_or(Ok(()), |space| space.check_flush_space(bytes))
     }
 
     /// Returns the scheduler of background flushes and compactions.
@@ -293,8 +294,8 @@ impl StorageEnv {
     }
 
     /// Returns the rate limiter of compactions.
-    pub(crate) fn pace(&self) -> &Pace {
-        &self.pace
+    pub(crate) fn rate_limiter(&self) -> &RateLimiter {
+        &self.rate_limiter
     }
 
     /// Returns the block header cache.
@@ -312,8 +313,8 @@ impl StorageEnv {
     #[must_use]
     pub fn block_cache_bytes(&self) -> u64 {
         match &self.stores {
-            Stores::Rocks(shared) => shared.cache_bytes(),
-            Stores::Memory(_) => 0,
+            StoreBackend::Rocks(shared) => shared.cache_bytes(),
+            StoreBackend::Memory(_) => 0,
         }
     }
 
@@ -325,6 +326,6 @@ impl StorageEnv {
 }
 
 /// Formats the directory of a vnode for use in messages.
-pub(crate) fn place(dir: &Path) -> String {
+pub(crate) fn display_name(dir: &Path) -> String {
     PathBuf::from(dir).display().to_string()
 }

@@ -5,25 +5,25 @@ use std::path::Path;
 
 use crate::halt::Halt;
 
-fn disk<'a>(doing: &'a str, path: &'a Path) -> impl Fn(std::io::Error) -> Halt + 'a {
+fn disk_error<'a>(doing: &'a str, path: &'a Path) -> impl Fn(std::io::Error) -> Halt + 'a {
     move |error| Halt::disk(format!("{doing} {}", path.display()), error)
 }
 
 /// Syncs a directory and everything in it.
 fn sync_all(path: &Path) -> Result<(), Halt> {
-    for entry in fs::read_dir(path).map_err(disk("list", path))? {
-        let entry = entry.map_err(disk("list", path))?.path();
+    for entry in fs::read_dir(path).map_err(disk_error("list", path))? {
+        let entry = entry.map_err(disk_error("list", path))?.path();
         if entry.is_dir() {
             sync_all(&entry)?;
         } else {
-            fs::File::open(&entry).and_then(|file| file.sync_all()).map_err(disk("sync", &entry))?;
+            fs::File::open(&entry).and_then(|file| file.sync_all()).map_err(disk_error("sync", &entry))?;
         }
     }
     sync_dir(path)
 }
 
 fn sync_dir(path: &Path) -> Result<(), Halt> {
-    fs::File::open(path).and_then(|dir| dir.sync_all()).map_err(disk("sync", path))
+    fs::File::open(path).and_then(|dir| dir.sync_all()).map_err(disk_error("sync", path))
 }
 
 /// The extension of a vnode's old directory while a snapshot replaces it. After a crash, that directory may be the only
@@ -31,7 +31,7 @@ fn sync_dir(path: &Path) -> Result<(), Halt> {
 pub const REPLACED: &str = "replaced";
 
 /// Returns the path to which the directory `to` is moved before it is replaced.
-fn aside(to: &Path) -> std::path::PathBuf {
+fn replaced_path(to: &Path) -> std::path::PathBuf {
     let mut name = to.file_name().unwrap_or_default().to_os_string();
     name.push(".");
     name.push(REPLACED);
@@ -42,21 +42,21 @@ fn aside(to: &Path) -> std::path::PathBuf {
 /// [`crate::vnode::Vnode::install`].
 #[must_use]
 pub fn exists(dir: &Path) -> bool {
-    dir.exists() || aside(dir).exists()
+    dir.exists() || replaced_path(dir).exists()
 }
 
 /// Moves the directory `from` to `to`. A crash leaves the old directory, the new one, or the old one under a temporary
 /// name; see [`recover`].
 pub(crate) fn install_files(from: &Path, to: &Path) -> Result<(), Halt> {
     sync_all(from)?;
-    let old = aside(to);
+    let old = replaced_path(to);
     if old.exists() {
-        fs::remove_dir_all(&old).map_err(disk("remove", &old))?;
+        fs::remove_dir_all(&old).map_err(disk_error("remove", &old))?;
     }
     if to.exists() {
-        fs::rename(to, &old).map_err(disk("move", to))?;
+        fs::rename(to, &old).map_err(disk_error("move", to))?;
     }
-    fs::rename(from, to).map_err(disk("move", from))?;
+    fs::rename(from, to).map_err(disk_error("move", from))?;
     if let Some(parent) = to.parent() {
         sync_dir(parent)?;
     }
@@ -64,7 +64,7 @@ pub(crate) fn install_files(from: &Path, to: &Path) -> Result<(), Halt> {
         sync_dir(parent)?;
     }
     if old.exists() {
-        fs::remove_dir_all(&old).map_err(disk("remove", &old))?;
+        fs::remove_dir_all(&old).map_err(disk_error("remove", &old))?;
     }
     Ok(())
 }
@@ -72,13 +72,13 @@ pub(crate) fn install_files(from: &Path, to: &Path) -> Result<(), Halt> {
 /// Cleans up after a crash during [`install_files`]. Restores the old directory, unless the new one is already in
 /// place.
 pub(crate) fn recover(dir: &Path) -> Result<(), Halt> {
-    let old = aside(dir);
+    let old = replaced_path(dir);
     if !old.exists() {
         return Ok(());
     }
     if dir.exists() {
-        fs::remove_dir_all(&old).map_err(disk("remove", &old))
+        fs::remove_dir_all(&old).map_err(disk_error("remove", &old))
     } else {
-        fs::rename(&old, dir).map_err(disk("move", &old))
+        fs::rename(&old, dir).map_err(disk_error("move", &old))
     }
 }

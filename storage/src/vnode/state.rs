@@ -8,13 +8,13 @@ use model::{Name, Suid, TimeRange};
 
 use crate::vnode::aliases::Aliases;
 use crate::vnode::bookmarks::Bookmarks;
-use crate::vnode::pair::Pairing;
-use crate::vnode::pair::gaps::SkippedMarks;
+use crate::vnode::pair::ReplicationState;
+use crate::vnode::pair::gaps::SkippedPositions;
 use crate::vnode::pair::histories::Histories;
 use crate::vnode::tombstones::Tombstones;
-use crate::vnode::write::names::Tables;
 use crate::vnode::write::registry::{Series, SeriesList};
-use crate::vnode::write::retry::Retries;
+use crate::vnode::write::retry::RetryTable;
+use crate::vnode::write::table_index::TableIndex;
 use crate::wal::Position;
 
 /// The row id of a plain table's first row.
@@ -35,9 +35,9 @@ pub(crate) struct State {
     pub(crate) inherited: u32,
     pub(crate) aliases: Aliases,
     pub(crate) bookmarks: Bookmarks,
-    pub(crate) pairing: Option<Pairing>,
+    pub(crate) pairing: Option<ReplicationState>,
     pub(crate) histories: Histories,
-    pub(crate) skipped_marks: SkippedMarks,
+    pub(crate) skipped_positions: SkippedPositions,
     /// The bucket and number of each run written by the last flush before the vnode was opened.
     pub(crate) flushed: Vec<(i32, u32)>,
     /// The sid of the next table.
@@ -46,10 +46,10 @@ pub(crate) struct State {
     pub(crate) dropped: BTreeSet<Suid>,
     /// Plain tables, with their next row id.
     pub(crate) row_ids: BTreeMap<Suid, i64>,
-    pub(crate) retries: Retries,
+    pub(crate) retries: RetryTable,
     /// The parts of the state that changed since the memtable was last frozen.
-    pub(crate) dirty: Dirty,
-    tables: Tables,
+    pub(crate) dirty: DirtyState,
+    tables: TableIndex,
     relations: HashMap<Suid, SeriesList>,
     tombstones: HashMap<Suid, Arc<Tombstones>>,
     /// The relations from which at least one table was dropped.
@@ -61,10 +61,10 @@ pub(crate) struct State {
 /// Tracks the parts of the state that the next flush must write. The retry table and the table histories track their
 /// own changes.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Dirty {
+pub(crate) struct DirtyState {
     pub(crate) sids: BTreeSet<u32>,
     /// The members of `sids` that were dropped, each with its relation.
-    pub(crate) gone: BTreeMap<u32, Suid>,
+    pub(crate) dropped_tables: BTreeMap<u32, Suid>,
     pub(crate) dropped: BTreeSet<Suid>,
     pub(crate) tombstones: BTreeSet<Suid>,
     pub(crate) row_ids: BTreeSet<Suid>,
@@ -103,17 +103,17 @@ impl State {
     }
 
     /// Returns the number of tables.
-    pub(crate) fn tables(&self) -> usize {
+    pub(crate) fn table_count(&self) -> usize {
         self.tables.len()
     }
 
     /// Returns whether any table of the relation was ever dropped, in which case stored rows may belong to no table.
-    pub(crate) fn has_gaps(&self, suid: Suid) -> bool {
+    pub(crate) fn has_dropped_tables(&self, suid: Suid) -> bool {
         self.gaps.contains(&suid)
     }
 
     /// Returns the number of deletes in this relation since the vnode was opened.
-    pub(crate) fn deletes(&self, suid: Suid) -> u64 {
+    pub(crate) fn delete_count(&self, suid: Suid) -> u64 {
         self.deletes.get(&suid).copied().unwrap_or(0)
     }
 
@@ -123,7 +123,7 @@ impl State {
     }
 
     /// Restores from stored metadata that a table of the relation was dropped.
-    pub(crate) fn load_gap(&mut self, suid: Suid) {
+    pub(crate) fn load_table_drop(&mut self, suid: Suid) {
         self.gaps.insert(suid);
     }
 
@@ -148,11 +148,11 @@ impl State {
             list.remove(sid);
         }
         self.dirty.sids.insert(sid);
-        self.dirty.gone.insert(sid, series.suid);
-        self.note_gap(series.suid);
+        self.dirty.dropped_tables.insert(sid, series.suid);
+        self.record_table_drop(series.suid);
     }
 
-    fn note_gap(&mut self, suid: Suid) {
+    fn record_table_drop(&mut self, suid: Suid) {
         if self.gaps.insert(suid) {
             self.dirty.gaps.insert(suid);
         }
@@ -163,7 +163,7 @@ impl State {
         let sids: Vec<u32> = self.relation(suid).iter().map(|series| series.sid).collect();
         sids.iter().for_each(|sid| self.remove_series(*sid));
         self.relations.remove(&suid);
-        self.note_gap(suid);
+        self.record_table_drop(suid);
         if self.dropped.insert(suid) {
             self.dirty.dropped.insert(suid);
         }
@@ -206,7 +206,7 @@ impl State {
     pub(crate) fn delete_range(&mut self, suid: Suid, sids: Option<&[u32]>, range: TimeRange, version: u64) {
         // A delete that is not replicated must not replace tombstones that the partner cluster has yet to receive.
         let replaces =
-            self.pairing.as_ref().filter(|_| !self.shares(version)).map_or(version, |pairing| pairing.horizon);
+            self.pairing.as_ref().filter(|_| !self.must_replicate(version)).map_or(version, |pairing| pairing.horizon);
         self.change_tombstones(suid, |tombstones| tombstones.delete_range(sids, range, version, replaces));
     }
 

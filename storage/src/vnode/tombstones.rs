@@ -61,7 +61,7 @@ impl Tombstones {
 
     /// Returns whether a tombstone may hide any row in `range` of the sids `first..=last`, given that no row is older
     /// than `version`.
-    pub(crate) fn touch(&self, (first, last): (u32, u32), range: TimeRange, version: u64) -> bool {
+    pub(crate) fn may_hide_any(&self, (first, last): (u32, u32), range: TimeRange, version: u64) -> bool {
         let hit = |list: &[(TimeRange, u64)]| list.iter().any(|(old, at)| version < *at && range.overlaps(*old));
         hit(&self.all)
             || self.series.range(first..=last).any(|(_, list)| hit(list))
@@ -73,7 +73,7 @@ impl Tombstones {
 
     /// Returns whether a single tombstone with a version of at most `until` hides all rows in `range` of the sids
     /// `first..=last`, given that no row is newer than `version`.
-    pub(crate) fn cover(&self, (first, last): (u32, u32), range: TimeRange, version: u64, until: u64) -> bool {
+    pub(crate) fn hides_all(&self, (first, last): (u32, u32), range: TimeRange, version: u64, until: u64) -> bool {
         let whole = |list: &[(TimeRange, u64)]| {
             let inside = |old: &TimeRange| old.min <= range.min && range.max <= old.max;
             list.iter().any(|(old, at)| version < *at && *at <= until && inside(old))
@@ -101,7 +101,7 @@ impl Tombstones {
     }
 
     /// Returns a copy with only the tombstones whose version is at most `clock`.
-    pub(crate) fn until(&self, clock: u64) -> Self {
+    pub(crate) fn up_to_version(&self, clock: u64) -> Self {
         let mut copy = self.clone();
         copy.retain(|_, _, at| at <= clock);
         copy
@@ -120,13 +120,13 @@ mod tests {
         assert!(tombstones.hides(3, 10, 4) && !tombstones.hides(3, 10, 5));
         assert!(!tombstones.hides(3, 21, 4) && !tombstones.hides(2, 10, 4));
         assert!(tombstones.hides(4, 7, 5) && !tombstones.hides(4, 8, 5));
-        assert!(tombstones.touch((0, 9), TimeRange { min: 20, max: 30 }, 1));
-        assert!(!tombstones.touch((0, 2), TimeRange::ALL, 1));
-        assert_eq!(tombstones.until(5).len(), 1);
+        assert!(tombstones.may_hide_any((0, 9), TimeRange { min: 20, max: 30 }, 1));
+        assert!(!tombstones.may_hide_any((0, 2), TimeRange::ALL, 1));
+        assert_eq!(tombstones.up_to_version(5).len(), 1);
         let inner = TimeRange { min: 11, max: 20 };
-        assert!(tombstones.cover((3, 3), inner, 4, 9) && !tombstones.cover((3, 4), inner, 4, 9));
-        assert!(!tombstones.cover((3, 3), inner, 5, 9) && !tombstones.cover((3, 3), inner, 4, 4));
-        assert!(!tombstones.cover((3, 3), TimeRange { min: 11, max: 21 }, 4, 9));
+        assert!(tombstones.hides_all((3, 3), inner, 4, 9) && !tombstones.hides_all((3, 4), inner, 4, 9));
+        assert!(!tombstones.hides_all((3, 3), inner, 5, 9) && !tombstones.hides_all((3, 3), inner, 4, 4));
+        assert!(!tombstones.hides_all((3, 3), TimeRange { min: 11, max: 21 }, 4, 9));
         tombstones.delete_range(None, TimeRange::ALL, 9, 9);
         tombstones.delete_range(None, TimeRange::ALL, 10, 10);
         assert_eq!(tombstones.len(), 3);

@@ -10,7 +10,7 @@ use arrow::datatypes::ArrowNativeType;
 use model::types::Value;
 use model::{DataType, Precision, text_types};
 
-use crate::codec::natives;
+use crate::codec::native_values;
 
 /// Builds an array of a column's type from `values`. A value that has the wrong kind or is out of range becomes null.
 /// That indicates a bug, because values are validated before they enter the log.
@@ -49,7 +49,7 @@ pub(crate) fn array_of<'a>(
 /// Returns the value in one row of an array.
 pub(crate) fn value_at(cells: &ArrayRef, row: usize, data_type: DataType) -> Value {
     fn native<T: ArrowNativeType>(cells: &ArrayRef, row: usize) -> T {
-        natives::<T>(cells)[row]
+        native_values::<T>(cells)[row]
     }
     if cells.is_null(row) {
         return Value::Null;

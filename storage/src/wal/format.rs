@@ -29,7 +29,7 @@ pub(crate) const SEGMENT_HEADER_BYTES: usize = SECTOR_BYTES;
 /// The size of a record header in bytes.
 pub(crate) const RECORD_HEADER_BYTES: usize = 56;
 /// The offset of the kind byte in a record header. That byte is never 0.
-pub(crate) const KIND_AT: usize = 12;
+pub(crate) const KIND_OFFSET: usize = 12;
 /// The maximum number of groups that a `Batch` record lists. A batch with more groups lists none, which is always
 /// valid.
 pub(crate) const BATCH_GROUPS_MAX: usize = 1024;
@@ -37,7 +37,7 @@ pub(crate) const BATCH_GROUPS_MAX: usize = 1024;
 const MAGIC: [u8; 8] = *b"marilog\n";
 /// The offset of the second copy of the segment header, which the whole log depends on. Release 0.1.0 wrote zeros
 /// there.
-const COPY_AT: usize = SEGMENT_HEADER_BYTES / 2;
+const HEADER_COPY_OFFSET: usize = SEGMENT_HEADER_BYTES / 2;
 /// Fills an unused group slot in a `Batch` record.
 const NO_GROUP: u32 = u32::MAX;
 
@@ -72,7 +72,7 @@ impl SegmentHeader {
         bytes[40..44].copy_from_slice(&self.groups.to_le_bytes());
         let crc = crc32c(&bytes[..44]);
         bytes[44..48].copy_from_slice(&crc.to_le_bytes());
-        bytes.copy_within(..COPY_AT, COPY_AT);
+        bytes.copy_within(..HEADER_COPY_OFFSET, HEADER_COPY_OFFSET);
         bytes
     }
 
@@ -81,7 +81,8 @@ impl SegmentHeader {
         if bytes.len() < SEGMENT_HEADER_BYTES {
             return Err(Halt::corrupt(format!("header of segment {name}")));
         }
-        Self::decode_one(name, bytes).or_else(|halt| Self::decode_one(name, &bytes[COPY_AT..]).map_err(|_| halt))
+        Self::decode_one(name, bytes)
+            .or_else(|halt| Self::decode_one(name, &bytes[HEADER_COPY_OFFSET..]).map_err(|_| halt))
     }
 
     fn decode_one(name: &str, bytes: &[u8]) -> Result<Self, Halt> {
@@ -121,10 +122,10 @@ pub(crate) fn segment_sequence(name: &str) -> Option<u64> {
 /// The type of a log record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub(crate) enum Kind {
-    /// Starts a batch; see [`Batch`].
+pub(crate) enum RecordKind {
+    /// Starts a batch; see [`BatchRecord`].
     Batch = 1,
-    /// A group's state apart from its entries, stored in an opening; see [`State`].
+    /// A group's state apart from its entries, stored in an opening; see [`StateRecord`].
     State = 2,
     /// A log entry at `position`. The caller defines `tag` and the payload.
     Entry = 3,
@@ -138,7 +139,7 @@ pub(crate) enum Kind {
     Drop = 7,
 }
 
-impl Kind {
+impl RecordKind {
     fn from_byte(byte: u8) -> Option<Self> {
         Some(match byte {
             1 => Self::Batch,
@@ -169,7 +170,7 @@ impl Kind {
 /// The header of a log record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RecordHeader {
-    pub(crate) kind: Kind,
+    pub(crate) kind: RecordKind,
     pub(crate) tag: u8,
     pub(crate) group: VgroupId,
     /// The number of the record within its group, so that a missing record is detected. Numbers are not reused if a
@@ -183,28 +184,28 @@ pub(crate) struct RecordHeader {
     payload_crc: u32,
 }
 
-const NOWHERE: Position = Position { term: 0, node: 0, index: 0 };
+const ZERO_POSITION: Position = Position { term: 0, node: 0, index: 0 };
 
 impl RecordHeader {
     /// Creates a header with a zero position and tag.
-    pub(crate) fn new(kind: Kind, group: VgroupId, serial: u64) -> Self {
-        Self { kind, tag: 0, group, serial, first: false, position: NOWHERE, length: 0, payload_crc: 0 }
+    pub(crate) fn new(kind: RecordKind, group: VgroupId, serial: u64) -> Self {
+        Self { kind, tag: 0, group, serial, first: false, position: ZERO_POSITION, length: 0, payload_crc: 0 }
     }
 
     /// Sets the log position.
-    pub(crate) fn at(mut self, position: Position) -> Self {
+    pub(crate) fn with_position(mut self, position: Position) -> Self {
         self.position = position;
         self
     }
 
     /// Sets the tag.
-    pub(crate) fn tagged(mut self, tag: u8) -> Self {
+    pub(crate) fn with_tag(mut self, tag: u8) -> Self {
         self.tag = tag;
         self
     }
 
     /// Sets whether this is the first record of its group.
-    pub(crate) fn first(mut self, first: bool) -> Self {
+    pub(crate) fn with_first(mut self, first: bool) -> Self {
         self.first = first;
         self
     }
@@ -213,7 +214,7 @@ impl RecordHeader {
     pub(crate) fn decode(seed: u32, bytes: &[u8]) -> Option<Self> {
         let bytes = bytes.get(..RECORD_HEADER_BYTES)?;
         // Do the cheap checks first, because a search for the next record calls this at every eighth byte.
-        let kind = Kind::from_byte(bytes[KIND_AT])?;
+        let kind = RecordKind::from_byte(bytes[KIND_OFFSET])?;
         let length = u32_at(bytes, 8) as usize;
         if bytes[14] > 1 || bytes[15] != 0 || bytes[20..24] != [0; 4] || length > payload_bytes_max() {
             return None;
@@ -263,7 +264,7 @@ pub(crate) fn put_record(buffer: &mut Vec<u8>, seed: u32, header: RecordHeader, 
     let bytes = &mut buffer[start..];
     bytes[4..8].copy_from_slice(&crc32c_append(seed, payload).to_le_bytes());
     bytes[8..12].copy_from_slice(&length.to_le_bytes());
-    bytes[KIND_AT] = header.kind as u8;
+    bytes[KIND_OFFSET] = header.kind as u8;
     bytes[13] = header.tag;
     bytes[14] = u8::from(header.first);
     bytes[16..20].copy_from_slice(&header.group.0.to_le_bytes());
@@ -279,7 +280,7 @@ pub(crate) fn put_record(buffer: &mut Vec<u8>, seed: u32, header: RecordHeader, 
 
 /// The first record of every batch, and of the opening.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Batch {
+pub(crate) struct BatchRecord {
     /// The offset up to which the segment was synced before this batch was written.
     pub(crate) synced: u64,
     /// The size of the batch in bytes, including this record.
@@ -288,7 +289,7 @@ pub(crate) struct Batch {
     pub(crate) groups: Option<Vec<VgroupId>>,
 }
 
-impl Batch {
+impl BatchRecord {
     /// Returns the size of a `Batch` record with slots for `groups` groups.
     pub(crate) fn record_bytes(groups: usize) -> usize {
         record_bytes(16 + 4 * groups)
@@ -305,7 +306,7 @@ impl Batch {
             payload.extend_from_slice(&group.to_le_bytes());
         }
         let mut buffer = Vec::new();
-        let header = RecordHeader::new(Kind::Batch, VgroupId(NO_GROUP), 0).tagged(u8::from(named.is_none()));
+        let header = RecordHeader::new(RecordKind::Batch, VgroupId(NO_GROUP), 0).with_tag(u8::from(named.is_none()));
         put_record(&mut buffer, seed, header, &payload);
         buffer
     }
@@ -323,14 +324,14 @@ impl Batch {
 
 /// The state of a group apart from its entries, as stored in the opening of each segment.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub(crate) struct State {
+pub(crate) struct StateRecord {
     pub(crate) vote: Option<Vec<u8>>,
     pub(crate) purged: Option<Position>,
     /// The location of the damage, if the group's log was found damaged.
     pub(crate) damaged: Option<String>,
 }
 
-impl State {
+impl StateRecord {
     /// Encodes the payload of a `State` record.
     pub(crate) fn encode(&self) -> Vec<u8> {
         postcard::to_stdvec(self).expect("a group state is always serializable")

@@ -17,12 +17,12 @@ use crate::halt::Halt;
 #[derive(Debug)]
 pub(crate) struct Group {
     pub(crate) id: VgroupId,
-    pub(crate) core: Mutex<Core>,
+    pub(crate) core: Mutex<GroupCore>,
 }
 
 /// The in-memory state of a group's log, including queued changes.
 #[derive(Debug, Default)]
-pub(crate) struct Core {
+pub(crate) struct GroupCore {
     /// The serial number of the last record, queued or written. For a new group, its first record gets the next number.
     serial: u64,
     /// Whether the group has ever had a record.
@@ -49,17 +49,17 @@ pub(crate) struct Slot {
     /// The payload, until it is evicted from the writer's cache. It is always present while `place` is `None`.
     pub(crate) payload: Option<Bytes>,
     /// The location on disk, once the entry is written.
-    pub(crate) place: Option<Place>,
+    pub(crate) location: Option<RecordLocation>,
 }
 
 /// The location of a record: its segment and its offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct RecordLocation {
     pub(crate) sequence: u64,
     pub(crate) offset: u64,
 }
 
-impl Core {
+impl GroupCore {
     /// Creates an empty group whose first record gets the serial number after `serial`.
     pub(crate) fn new(serial: u64) -> Self {
         Self { serial, ..Self::default() }
@@ -109,7 +109,7 @@ impl Core {
                 kind: record.kind,
                 length: u32::try_from(record.payload.len()).expect("the caller has checked the payload"),
                 payload: Some(record.payload.clone()),
-                place: None,
+                location: None,
             });
         }
         first
@@ -137,13 +137,13 @@ impl Core {
     }
 
     /// Returns the first entry after `index`.
-    pub(crate) fn slot_behind(&self, index: u64) -> Option<&Slot> {
+    pub(crate) fn slot_after(&self, index: u64) -> Option<&Slot> {
         self.slots.get(self.slots.partition_point(|slot| slot.position.index <= index))
     }
 
     /// Returns the position of the entry at `index`, if that entry exists or is the last purged one.
     pub(crate) fn position_at(&self, index: u64) -> Option<Position> {
-        self.before(index.saturating_add(1)).filter(|position| position.index == index)
+        self.position_before(index.saturating_add(1)).filter(|position| position.index == index)
     }
 
     /// Returns the entry at `index`, unless it was removed or replaced since it got `serial`.
@@ -154,22 +154,22 @@ impl Core {
     }
 
     /// Records where the writer has written an entry. Returns false if the entry was removed meanwhile.
-    pub(crate) fn written_at(&mut self, index: u64, serial: u64, place: Place) -> bool {
+    pub(crate) fn mark_written(&mut self, index: u64, serial: u64, place: RecordLocation) -> bool {
         let Some(slot) = self.slot_mut(index, serial) else { return false };
-        slot.place = Some(place);
+        slot.location = Some(place);
         self.written_end = index + 1;
         true
     }
 
     /// Marks all written entries as synced.
-    pub(crate) fn all_written_is_synced(&mut self) {
+    pub(crate) fn mark_synced(&mut self) {
         self.synced_end = self.written_end;
     }
 
     /// Evicts the payload of a written entry from memory.
-    pub(crate) fn forget_payload(&mut self, index: u64, serial: u64) {
+    pub(crate) fn evict_payload(&mut self, index: u64, serial: u64) {
         if let Some(slot) = self.slot_mut(index, serial)
-            && slot.place.is_some()
+            && slot.location.is_some()
         {
             slot.payload = None;
         }
@@ -177,16 +177,16 @@ impl Core {
 
     /// Returns the position of the last written entry, or else of the last purged one.
     pub(crate) fn written(&self) -> Option<Position> {
-        self.before(self.written_end)
+        self.position_before(self.written_end)
     }
 
     /// Returns the position of the last synced entry, or else of the last purged one.
     pub(crate) fn synced(&self) -> Option<Position> {
-        self.before(self.synced_end)
+        self.position_before(self.synced_end)
     }
 
     /// Returns the position of the entry just before index `end`, or else of the last purged one.
-    fn before(&self, end: u64) -> Option<Position> {
+    fn position_before(&self, end: u64) -> Option<Position> {
         let index = end.checked_sub(1);
         let found = index.and_then(|index| {
             let first = self.slots.front()?.position.index;

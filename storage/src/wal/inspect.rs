@@ -4,10 +4,11 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use super::format::{
-    Batch, Kind, RecordHeader, SEGMENT_HEADER_BYTES, SegmentHeader, State, segment_name, segment_sequence,
+    BatchRecord, RecordHeader, RecordKind, SEGMENT_HEADER_BYTES, SegmentHeader, StateRecord, segment_name,
+    segment_sequence,
 };
 use super::queue::RUN_SHIFT;
-use super::scan::{Found, Scan, marks};
+use super::scan::{Scan, ScanItem, find_synced_and_valid_ends};
 use crate::files::{LogFiles, RealFiles};
 use crate::halt::Halt;
 
@@ -25,12 +26,12 @@ pub fn inspect(path: &Path, out: &mut dyn Write) -> io::Result<bool> {
     let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     let files = RealFiles::existing(parent);
     if name.ends_with(".free") {
-        free(&files, name, out)?;
+        print_free_file(&files, name, out)?;
         return Ok(false);
     }
     // The end of a segment is recorded in the header of the next one.
-    let next = segment_sequence(name).and_then(|sequence| header(&files, &segment_name(sequence + 1)).ok());
-    segment(&files, name, next.map(|next| next.previous_end), out)
+    let next = segment_sequence(name).and_then(|sequence| read_header(&files, &segment_name(sequence + 1)).ok());
+    print_segment(&files, name, next.map(|next| next.previous_end), out)
 }
 
 /// Prints every record of the log in `files`. Returns whether damage was found.
@@ -43,21 +44,21 @@ pub fn inspect_files(files: &dyn LogFiles, out: &mut dyn Write) -> io::Result<bo
     let names: Vec<&String> = all.iter().filter(|name| segment_sequence(name).is_some()).collect();
     let mut damaged = false;
     for (place, name) in names.iter().enumerate() {
-        let end = names.get(place + 1).and_then(|next| header(files, next).ok()).map(|next| next.previous_end);
-        damaged |= segment(files, name, end, out)?;
+        let end = names.get(place + 1).and_then(|next| read_header(files, next).ok()).map(|next| next.previous_end);
+        damaged |= print_segment(files, name, end, out)?;
     }
     for name in all.iter().filter(|name| name.ends_with(".free")) {
-        free(files, name, out)?;
+        print_free_file(files, name, out)?;
     }
     Ok(damaged)
 }
 
 /// Prints a free segment file, whose old contents are ignored.
-fn free(files: &dyn LogFiles, name: &str, out: &mut dyn Write) -> io::Result<()> {
+fn print_free_file(files: &dyn LogFiles, name: &str, out: &mut dyn Write) -> io::Result<()> {
     writeln!(out, "free {name}: {} bytes, kept for reuse", files.open(name)?.length()?)
 }
 
-fn header(files: &dyn LogFiles, name: &str) -> Result<SegmentHeader, Halt> {
+fn read_header(files: &dyn LogFiles, name: &str) -> Result<SegmentHeader, Halt> {
     let disk = || Halt::disk_at(format!("read {name}"));
     let file = files.open(name).map_err(disk())?;
     let length = usize::try_from(file.length().map_err(disk())?).unwrap_or(usize::MAX);
@@ -67,8 +68,8 @@ fn header(files: &dyn LogFiles, name: &str) -> Result<SegmentHeader, Halt> {
 }
 
 /// Prints a segment, and returns whether damage was found.
-fn segment(files: &dyn LogFiles, name: &str, end: Option<u64>, out: &mut dyn Write) -> io::Result<bool> {
-    let header = match header(files, name) {
+fn print_segment(files: &dyn LogFiles, name: &str, end: Option<u64>, out: &mut dyn Write) -> io::Result<bool> {
+    let header = match read_header(files, name) {
         Ok(header) => header,
         Err(halt @ Halt::Corrupt { .. }) => {
             writeln!(out, "segment {name}: {halt}")?;
@@ -81,7 +82,7 @@ fn segment(files: &dyn LogFiles, name: &str, end: Option<u64>, out: &mut dyn Wri
     let file = files.open(name)?;
     let mut bytes = vec![0; usize::try_from(file.length()?).map_err(io::Error::other)?];
     file.read_at(0, &mut bytes)?;
-    let synced = end.unwrap_or_else(|| marks(&bytes, header.seed(), header.opening_end).0);
+    let synced = end.unwrap_or_else(|| find_synced_and_valid_ends(&bytes, header.seed(), header.opening_end).0);
     writeln!(
         out,
         "segment {name}: {} bytes, {} synced up to {synced}, previous segment ends at {}",
@@ -91,54 +92,60 @@ fn segment(files: &dyn LogFiles, name: &str, end: Option<u64>, out: &mut dyn Wri
     )?;
     for found in Scan::new(&bytes, header.seed(), end) {
         match found {
-            Found::Record { offset, header, payload } => {
-                let lost = || State::decode(payload).is_none_or(|state| state.damaged.is_some());
-                damaged |= header.kind == Kind::State && lost();
-                writeln!(out, "  {offset:>8} {}", record(&header, payload))?;
+            ScanItem::Record { offset, header, payload } => {
+                let lost = || StateRecord::decode(payload).is_none_or(|state| state.damaged.is_some());
+                damaged |= header.kind == RecordKind::State && lost();
+                writeln!(out, "  {offset:>8} {}", format_record(&header, payload))?;
             }
-            Found::Bad { range, header: Some(header) } => {
+            ScanItem::Invalid { range, header: Some(header) } => {
                 damaged |= range.start < synced;
-                let verdict = verdict(range.start, synced);
-                writeln!(out, "  {:>8} {verdict}, was {}", range.start, record(&header, &[]))?;
+                let verdict = classify_invalid_bytes(range.start, synced);
+                writeln!(out, "  {:>8} {verdict}, was {}", range.start, format_record(&header, &[]))?;
             }
-            Found::Bad { range, header: None } if range.start >= synced && range.end == bytes.len() as u64 => {
+            ScanItem::Invalid { range, header: None } if range.start >= synced && range.end == bytes.len() as u64 => {
                 writeln!(out, "  {:>8} free", range.start)?;
             }
-            Found::Bad { range, header: None } => {
+            ScanItem::Invalid { range, header: None } => {
                 damaged |= range.start < synced;
-                writeln!(out, "  {:>8} {}, up to {}", range.start, verdict(range.start, synced), range.end)?;
+                writeln!(
+                    out,
+                    "  {:>8} {}, up to {}",
+                    range.start,
+                    classify_invalid_bytes(range.start, synced),
+                    range.end
+                )?;
             }
         }
     }
     Ok(damaged)
 }
 
-fn verdict(offset: u64, synced: u64) -> &'static str {
+fn classify_invalid_bytes(offset: u64, synced: u64) -> &'static str {
     if offset < synced { "DAMAGED" } else { "torn" }
 }
 
 /// Formats a record as one line.
-fn record(header: &RecordHeader, payload: &[u8]) -> String {
+fn format_record(header: &RecordHeader, payload: &[u8]) -> String {
     let first = if header.first { "first " } else { "" };
     let serial = header.serial & ((1 << RUN_SHIFT) - 1);
     let start = format!("{first}{} {} #{serial}", header.kind.name(), header.group);
     match header.kind {
-        Kind::Batch => match Batch::decode(header, payload) {
+        RecordKind::Batch => match BatchRecord::decode(header, payload) {
             Some(batch) => format!("batch of {} bytes, previously synced up to {}", batch.bytes, batch.synced),
             None => "batch".to_owned(),
         },
-        Kind::State => {
-            let state = State::decode(payload).unwrap_or_default();
+        RecordKind::State => {
+            let state = StateRecord::decode(payload).unwrap_or_default();
             let vote = state.vote.map_or("no vote".to_owned(), |vote| format!("vote of {} bytes", vote.len()));
             let purged = state.purged.map_or(String::new(), |purged| format!(", purged {purged}"));
             let damaged = state.damaged.map_or(String::new(), |place| format!(", DAMAGED: {place}"));
             format!("{start} {vote}{purged}{damaged}")
         }
-        Kind::Entry => format!("{start} {} kind {} of {} bytes", header.position, header.tag, header.length),
-        Kind::Vote => format!("{start} of {} bytes", header.length),
-        Kind::Purge => format!("{start} up to {}", header.position),
-        Kind::Truncate if header.tag == 1 => format!("{start} everything"),
-        Kind::Truncate => format!("{start} after {}", header.position.index),
-        Kind::Drop => start,
+        RecordKind::Entry => format!("{start} {} kind {} of {} bytes", header.position, header.tag, header.length),
+        RecordKind::Vote => format!("{start} of {} bytes", header.length),
+        RecordKind::Purge => format!("{start} up to {}", header.position),
+        RecordKind::Truncate if header.tag == 1 => format!("{start} everything"),
+        RecordKind::Truncate => format!("{start} after {}", header.position.index),
+        RecordKind::Drop => start,
     }
 }

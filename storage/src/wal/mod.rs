@@ -17,9 +17,9 @@
 //! - Segments are reused oldest first, once no group has an entry in them. All other state of a group is copied into
 //!   the opening records of each new segment.
 
-mod carried;
 mod format;
 mod group;
+mod group_state;
 mod inspect;
 mod queue;
 mod recovery;
@@ -42,30 +42,30 @@ use tokio::sync::oneshot;
 
 pub use inspect::{inspect, inspect_files};
 pub use types::{
-    Backlog, Done, GroupRecovery, GroupState, Position, RECORD_PAYLOAD_BYTES_MAX, Record, Recovery, WalSettings,
+    Backlog, Completion, GroupRecovery, GroupState, Position, RECORD_PAYLOAD_BYTES_MAX, Record, Recovery, WalSettings,
 };
 pub use writer::Stepper;
 
 use crate::files::LogFiles;
 use crate::halt::Halt;
-use group::{Core, Group, Slot};
-use queue::{Op, Shared};
-use segment::Pool;
+use group::{Group, GroupCore, Slot};
+use queue::{Op, SharedState};
+use segment::SegmentPool;
 use writer::Writer;
 
 /// The write-ahead log of a dnode. It is cheap to clone. Dropping the last clone writes the queued records without
 /// syncing them, and joins the writer thread. Use [`Wal::close`] for a clean shutdown.
 #[derive(Clone, Debug)]
-pub struct Wal(Arc<Owner>);
+pub struct Wal(Arc<WriterThread>);
 
 /// Owns the writer thread, and stops it when the last [`Wal`] clone is dropped.
 #[derive(Debug)]
-struct Owner {
-    shared: Arc<Shared>,
+struct WriterThread {
+    shared: Arc<SharedState>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
-impl Drop for Owner {
+impl Drop for WriterThread {
     fn drop(&mut self) {
         // This fails if the log has halted, in which case the writer has already stopped.
         let _ = self.shared.push(Op::Stop { done: None });
@@ -73,7 +73,7 @@ impl Drop for Owner {
     }
 }
 
-impl Owner {
+impl WriterThread {
     fn join(&self) {
         if let Some(thread) = self.thread.lock().take()
             && thread.thread().id() != std::thread::current().id()
@@ -88,7 +88,7 @@ impl Owner {
 #[derive(Clone, Debug)]
 pub struct GroupLog {
     group: Arc<Group>,
-    shared: Arc<Shared>,
+    shared: Arc<SharedState>,
 }
 
 impl Wal {
@@ -106,7 +106,7 @@ impl Wal {
             .name("wal-writer".into())
             .spawn(move || writer::run(writer))
             .map_err(Halt::disk_at("start the write-ahead log writer thread"))?;
-        Ok((Self(Arc::new(Owner { shared, thread: Mutex::new(Some(thread)) })), recovery))
+        Ok((Self(Arc::new(WriterThread { shared, thread: Mutex::new(Some(thread)) })), recovery))
     }
 
     /// Opens the log without a writer thread, for simulations and tests. Nothing is written until the returned
@@ -117,7 +117,7 @@ impl Wal {
     /// The same as for [`Wal::open`].
     pub fn open_stepped(files: Arc<dyn LogFiles>, settings: WalSettings) -> Result<(Self, Recovery, Stepper), Halt> {
         let (shared, writer, recovery) = start(files, settings, false)?;
-        Ok((Self(Arc::new(Owner { shared, thread: Mutex::default() })), recovery, Stepper(writer)))
+        Ok((Self(Arc::new(WriterThread { shared, thread: Mutex::default() })), recovery, Stepper(writer)))
     }
 
     /// Returns the log of one group, which is empty if nothing was ever written to it.
@@ -128,9 +128,9 @@ impl Wal {
     /// created.
     pub fn group(&self, id: VgroupId) -> Result<GroupLog, Halt> {
         let mut groups = self.0.shared.groups.lock();
-        let group = groups
-            .entry(id)
-            .or_insert_with(|| Arc::new(Group { id, core: Mutex::new(Core::new(self.0.shared.serial_before(id))) }));
+        let group = groups.entry(id).or_insert_with(|| {
+            Arc::new(Group { id, core: Mutex::new(GroupCore::new(self.0.shared.serial_before(id))) })
+        });
         if let Some(halt) = &group.core.lock().halted {
             return Err(halt.clone());
         }
@@ -138,12 +138,12 @@ impl Wal {
     }
 
     /// Deletes the log of one group and closes its [`GroupLog`]s. `done` is called once the deletion is durable.
-    pub fn drop_group(&self, id: VgroupId, done: Done) {
+    pub fn drop_group(&self, id: VgroupId, done: Completion) {
         let shared = &self.0.shared;
         let mut groups = shared.groups.lock();
         let Some(group) = groups.remove(&id) else {
             drop(groups);
-            return self.queue(Op::Sync { done });
+            return self.enqueue(Op::Sync { done });
         };
         let pushed = {
             let mut core = group.core.lock();
@@ -154,7 +154,7 @@ impl Wal {
             shared.push(Op::Drop { group: Arc::clone(&group), serial, done })
         };
         drop(groups);
-        refuse(pushed);
+        fail_if_rejected(pushed);
     }
 
     /// Returns the groups that have records in the log, including damaged groups.
@@ -167,7 +167,7 @@ impl Wal {
     /// Returns the groups that prevent old segments from being reused, each with the number of such segments, largest
     /// first. The caller should flush and purge these groups. A damaged group is included until it is dropped.
     #[must_use]
-    pub fn pinning(&self) -> Vec<(VgroupId, u64)> {
+    pub fn pinning_groups(&self) -> Vec<(VgroupId, u64)> {
         let (oldest, active) = {
             let segments = self.0.shared.segments.lock();
             let ends = (segments.keys().next().copied(), segments.keys().next_back().copied());
@@ -178,7 +178,7 @@ impl Wal {
         let mut pinning: Vec<(VgroupId, u64)> = Vec::new();
         for group in groups {
             let core = group.core.lock();
-            let first = core.slots.front().and_then(|slot| slot.place).map(|place| place.sequence);
+            let first = core.slots.front().and_then(|slot| slot.location).map(|place| place.sequence);
             let needs = if core.halted.is_some() { Some(oldest) } else { first };
             pinning.extend(needs.filter(|needs| *needs < active).map(|needs| (group.id, active - needs)));
         }
@@ -189,7 +189,7 @@ impl Wal {
     /// Returns the payload bytes in memory: those queued for the writer, and the recently written ones in the cache.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
-        self.0.shared.memory() as u64
+        self.0.shared.memory_bytes() as u64
     }
 
     /// Returns the total size of the segment files in use.
@@ -210,7 +210,7 @@ impl Wal {
     ///
     /// The error that halted the log.
     pub async fn sync(&self) -> Result<(), Halt> {
-        self.ask(|done| Op::Sync { done }).await
+        self.submit_and_wait(|done| Op::Sync { done }).await
     }
 
     /// Writes and syncs all queued records, then stops the writer. Later calls fail with [`Halt::Closed`].
@@ -220,27 +220,27 @@ impl Wal {
     /// The error that halted the log. The caller must then assume that data is unsynced, and must not write the clean
     /// shutdown marker.
     pub async fn close(&self) -> Result<(), Halt> {
-        let closed = self.ask(|done| Op::Stop { done: Some(done) }).await;
+        let closed = self.submit_and_wait(|done| Op::Stop { done: Some(done) }).await;
         self.0.join();
         closed
     }
 
-    async fn ask(&self, op: impl FnOnce(Done) -> Op) -> Result<(), Halt> {
+    async fn submit_and_wait(&self, op: impl FnOnce(Completion) -> Op) -> Result<(), Halt> {
         let (sender, receiver) = oneshot::channel();
-        self.queue(op(Box::new(move |result| {
+        self.enqueue(op(Box::new(move |result| {
             // The caller may have stopped waiting.
             let _ = sender.send(result);
         })));
         receiver.await.unwrap_or(Err(Halt::Closed))
     }
 
-    fn queue(&self, op: Op) {
-        refuse(self.0.shared.push(op));
+    fn enqueue(&self, op: Op) {
+        fail_if_rejected(self.0.shared.push(op));
     }
 }
 
 /// Fails the callback of an operation that could not be queued. Must not be called with a lock held.
-fn refuse(pushed: Result<(), (Op, Halt)>) {
+fn fail_if_rejected(pushed: Result<(), (Op, Halt)>) {
     if let Err((op, halt)) = pushed {
         op.fail(&halt);
     }
@@ -250,10 +250,10 @@ fn start(
     files: Arc<dyn LogFiles>,
     settings: WalSettings,
     threads: bool,
-) -> Result<(Arc<Shared>, Writer, Recovery), Halt> {
+) -> Result<(Arc<SharedState>, Writer, Recovery), Halt> {
     let found = recovery::recover(&*files, settings.same_boot)?;
-    let pool = Arc::new(Pool::open(Arc::clone(&files), settings.segment_bytes, settings.pool_segments_max)?);
-    let shared = Arc::new(Shared::new(settings, found.last.0 + 1));
+    let pool = Arc::new(SegmentPool::open(Arc::clone(&files), settings.segment_bytes, settings.pool_segments_max)?);
+    let shared = Arc::new(SharedState::new(settings, found.last.0 + 1));
     *shared.segments.lock() = found.segments;
     let mut carried = std::collections::BTreeMap::new();
     for (id, (core, written)) in found.groups {
@@ -278,7 +278,7 @@ impl GroupLog {
     }
 
     /// Saves the Raft vote. `done` is called once it is synced, regardless of the group's sync policy.
-    pub fn save_vote(&self, vote: Bytes, done: Done) {
+    pub fn save_vote(&self, vote: Bytes, done: Completion) {
         let group = Arc::clone(&self.group);
         let pushed = {
             let mut core = self.group.core.lock();
@@ -290,7 +290,7 @@ impl GroupLog {
             let serial = core.next_serial();
             self.shared.push(Op::Vote { group, serial, vote, done })
         };
-        refuse(pushed);
+        fail_if_rejected(pushed);
     }
 
     /// Appends `records`. They are readable as soon as this returns, and `done` is called when `policy` allows them to
@@ -303,7 +303,7 @@ impl GroupLog {
     ///
     /// If the first record does not directly follow the last stored one, or a payload exceeds
     /// [`RECORD_PAYLOAD_BYTES_MAX`]. Both are bugs in the caller.
-    pub async fn append(&self, records: Vec<Record>, policy: FsyncPolicy, done: Done) {
+    pub async fn append(&self, records: Vec<Record>, policy: FsyncPolicy, done: Completion) {
         let mut bytes = 0_usize;
         for record in &records {
             let length = record.payload.len();
@@ -311,7 +311,7 @@ impl GroupLog {
             bytes += format::record_bytes(length);
         }
         let permits = self.shared.permits(bytes);
-        match self.shared.room.acquire_many(permits).await {
+        match self.shared.capacity.acquire_many(permits).await {
             Ok(acquired) => acquired.forget(),
             Err(_) => return done(Err(self.shared.halted().unwrap_or(Halt::Closed))),
         }
@@ -321,7 +321,7 @@ impl GroupLog {
                 Some(halt) => Some((done, halt)),
                 None if records.is_empty() => {
                     drop(core);
-                    self.shared.room.add_permits(permits as usize);
+                    self.shared.capacity.add_permits(permits as usize);
                     return done(self.shared.halted().map_or(Ok(()), Err));
                 }
                 None => {
@@ -329,13 +329,13 @@ impl GroupLog {
                     let group = Arc::clone(&self.group);
                     let pushed = self.shared.push(Op::Append { group, serial, records, policy, permits, done });
                     drop(core);
-                    refuse(pushed);
+                    fail_if_rejected(pushed);
                     None
                 }
             }
         };
         if let Some((done, halt)) = refused {
-            self.shared.room.add_permits(permits as usize);
+            self.shared.capacity.add_permits(permits as usize);
             done(Err(halt));
         }
     }
@@ -347,7 +347,7 @@ impl GroupLog {
     ///
     /// The error that halted the log.
     pub fn truncate_after(&self, index: Option<u64>) -> Result<(), Halt> {
-        self.mark(|core| core.truncate_after(index), |group, serial| Op::Truncate { group, serial, index })
+        self.apply_and_enqueue(|core| core.truncate_after(index), |group, serial| Op::Truncate { group, serial, index })
     }
 
     /// Removes all entries up to and including `position`, which may be beyond the last entry. Readers see the change
@@ -358,10 +358,14 @@ impl GroupLog {
     /// The error that halted the log.
     pub fn purge(&self, position: Position) -> Result<(), Halt> {
         fail::fail_point!("purge", |_| std::process::abort());
-        self.mark(|core| core.purge(position), |group, serial| Op::Purge { group, serial, position })
+        self.apply_and_enqueue(|core| core.purge(position), |group, serial| Op::Purge { group, serial, position })
     }
 
-    fn mark(&self, change: impl FnOnce(&mut Core), op: impl FnOnce(Arc<Group>, u64) -> Op) -> Result<(), Halt> {
+    fn apply_and_enqueue(
+        &self,
+        change: impl FnOnce(&mut GroupCore),
+        op: impl FnOnce(Arc<Group>, u64) -> Op,
+    ) -> Result<(), Halt> {
         let mut core = self.group.core.lock();
         if let Some(halt) = core.halted.clone().or_else(|| self.shared.halted()) {
             return Err(halt);
@@ -408,7 +412,7 @@ impl GroupLog {
     /// Reads the payload of an entry from disk. Returns `None` if its segment has been released, which means that the
     /// entry was removed.
     fn read_stored(&self, slot: &Slot) -> Result<Option<Bytes>, Halt> {
-        let place = slot.place.expect("a payload is only dropped after it was written");
+        let place = slot.location.expect("a payload is only dropped after it was written");
         let Some(segment) = self.shared.segments.lock().get(&place.sequence).cloned() else { return Ok(None) };
         let at = || format!("{} at {}, entry {} of {}", segment.name(), place.offset, slot.position, self.group.id);
         let mut bytes = vec![0; format::RECORD_HEADER_BYTES + slot.length as usize];
@@ -432,8 +436,8 @@ impl GroupLog {
     pub fn backlog(&self, index: u64) -> Backlog {
         let (entries, place) = {
             let core = self.group.core.lock();
-            let Some((first, last)) = core.slot_behind(index).zip(core.last()) else { return Backlog::default() };
-            (last.index - first.position.index + 1, first.place)
+            let Some((first, last)) = core.slot_after(index).zip(core.last()) else { return Backlog::default() };
+            (last.index - first.position.index + 1, first.location)
         };
         let all = self.shared.segments.lock();
         let full = all.range(place.map_or(u64::MAX, |place| place.sequence)..).rev().skip(1);

@@ -12,7 +12,7 @@ use tokio::sync::{Notify, Semaphore};
 
 use super::group::Group;
 use super::segment::Segment;
-use super::types::{Done, Position, Record, WalSettings};
+use super::types::{Completion, Position, Record, WalSettings};
 use crate::halt::Halt;
 
 /// An operation queued for the writer: a change to one group, or a request to sync or stop.
@@ -23,15 +23,15 @@ pub(crate) enum Op {
         serial: u64,
         records: Vec<Record>,
         policy: FsyncPolicy,
-        /// The permits of [`Shared::room`] to release once the records are written.
+        /// The permits of [`SharedState::capacity`] to release once the records are written.
         permits: u32,
-        done: Done,
+        done: Completion,
     },
     Vote {
         group: Arc<Group>,
         serial: u64,
         vote: bytes::Bytes,
-        done: Done,
+        done: Completion,
     },
     Purge {
         group: Arc<Group>,
@@ -46,15 +46,15 @@ pub(crate) enum Op {
     Drop {
         group: Arc<Group>,
         serial: u64,
-        done: Done,
+        done: Completion,
     },
     /// Syncs everything that was queued earlier.
     Sync {
-        done: Done,
+        done: Completion,
     },
     /// Stops the writer after everything that was queued earlier. It syncs first if `done` is set.
     Stop {
-        done: Option<Done>,
+        done: Option<Completion>,
     },
 }
 
@@ -95,13 +95,13 @@ struct Queue {
 }
 
 /// The state shared by the log's callers and its writer.
-pub(crate) struct Shared {
+pub(crate) struct SharedState {
     pub(crate) settings: WalSettings,
     queue: Mutex<Queue>,
     filled: Condvar,
     pub(crate) filled_async: Notify,
     /// Limits the size of the queue, with one permit per byte.
-    pub(crate) room: Semaphore,
+    pub(crate) capacity: Semaphore,
     pub(crate) groups: Mutex<BTreeMap<VgroupId, Arc<Group>>>,
     pub(crate) segments: Mutex<BTreeMap<u64, Arc<Segment>>>,
     /// The base for the serial numbers of groups created in this run of the process. It exceeds all numbers of earlier
@@ -113,13 +113,13 @@ pub(crate) struct Shared {
     pub(crate) cached: AtomicUsize,
 }
 
-impl std::fmt::Debug for Shared {
+impl std::fmt::Debug for SharedState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Shared").field("settings", &self.settings).finish_non_exhaustive()
     }
 }
 
-impl Shared {
+impl SharedState {
     /// Creates the shared state. `sequence` is the number of the first segment of this run.
     pub(crate) fn new(settings: WalSettings, sequence: u64) -> Self {
         let room = u32::try_from(settings.queue_bytes_max).unwrap_or(u32::MAX) as usize;
@@ -128,7 +128,7 @@ impl Shared {
             queue: Mutex::default(),
             filled: Condvar::new(),
             filled_async: Notify::new(),
-            room: Semaphore::new(room.min(Semaphore::MAX_PERMITS)),
+            capacity: Semaphore::new(room.min(Semaphore::MAX_PERMITS)),
             groups: Mutex::default(),
             segments: Mutex::default(),
             serial_base: sequence << RUN_SHIFT,
@@ -149,9 +149,9 @@ impl Shared {
     }
 
     /// Returns the payload bytes in memory, both queued and cached.
-    pub(crate) fn memory(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         let room = u32::try_from(self.settings.queue_bytes_max).unwrap_or(u32::MAX) as usize;
-        let waiting = room.min(Semaphore::MAX_PERMITS).saturating_sub(self.room.available_permits());
+        let waiting = room.min(Semaphore::MAX_PERMITS).saturating_sub(self.capacity.available_permits());
         waiting + self.cached.load(Ordering::Relaxed)
     }
 
@@ -197,7 +197,7 @@ impl Shared {
             queue.halted.get_or_insert(halt);
             std::mem::take(&mut queue.ops)
         };
-        self.room.close();
+        self.capacity.close();
         ops
     }
 

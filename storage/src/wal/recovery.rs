@@ -14,62 +14,63 @@ use std::sync::Arc;
 use bytes::Bytes;
 use model::VgroupId;
 
-use super::carried::Carried;
 use super::format::{
-    Batch, Kind, RecordHeader, SEGMENT_HEADER_BYTES, SegmentHeader, State, segment_name, segment_sequence,
+    BatchRecord, RecordHeader, RecordKind, SEGMENT_HEADER_BYTES, SegmentHeader, StateRecord, segment_name,
+    segment_sequence,
 };
-use super::group::{Core, Place, Slot};
-use super::scan::{Found, Scan, marks};
+use super::group::{GroupCore, RecordLocation, Slot};
+use super::group_state::WriterGroupState;
+use super::scan::{Scan, ScanItem, find_synced_and_valid_ends};
 use super::segment::Segment;
 use super::types::{GroupRecovery, Recovery};
 use crate::files::{LogFile, LogFiles};
 use crate::halt::Halt;
 
 /// The segments and group states that recovery has rebuilt.
-pub(crate) struct Recovered {
+pub(crate) struct RecoveredLog {
     pub(crate) recovery: Recovery,
     pub(crate) segments: BTreeMap<u64, Arc<Segment>>,
-    pub(crate) groups: BTreeMap<VgroupId, (Core, Carried)>,
+    pub(crate) groups: BTreeMap<VgroupId, (GroupCore, WriterGroupState)>,
     /// The sequence number and end offset of the last segment, or zeros if there is none.
     pub(crate) last: (u64, u64),
 }
 
 /// The state of one group during replay.
 #[derive(Default)]
-struct Replayed {
+struct GroupReplay {
     /// The serial number of the last record seen.
     serial: u64,
-    state: State,
+    state: StateRecord,
     slots: VecDeque<Slot>,
     /// The oldest segment that refers to the group.
     oldest: u64,
     /// The location at which the group may have lost a record.
-    doubt: Option<String>,
+    possible_loss: Option<String>,
     /// Whether a record of the group was seen. If not, the group is only known from a batch that listed it.
-    known: bool,
+    has_records: bool,
 }
 
-impl Replayed {
-    fn damage(&mut self, place: impl FnOnce() -> String) {
-        self.doubt = None;
+impl GroupReplay {
+    fn mark_damaged(&mut self, place: impl FnOnce() -> String) {
+        self.possible_loss = None;
         self.state.damaged.get_or_insert_with(place);
     }
 
     /// Checks the serial number `found` of a valid record against `expected`. A match proves that no record was lost,
     /// and a mismatch marks the group as damaged.
-    fn proves(&mut self, expected: Option<u64>, found: u64, place: impl FnOnce() -> String) {
+    fn check_serial(&mut self, expected: Option<u64>, found: u64, place: impl FnOnce() -> String) {
         if expected == Some(found) {
-            self.doubt = None;
+            self.possible_loss = None;
         } else {
-            let lost = self.doubt.take();
-            self.damage(|| lost.unwrap_or_else(place));
+            let lost = self.possible_loss.take();
+            self.mark_damaged(|| lost.unwrap_or_else(place));
         }
         self.serial = found;
     }
 
-    fn apply(&mut self, header: &RecordHeader, payload: &[u8], place: Place) -> Result<(), &'static str> {
+    fn apply(&mut self, header: &RecordHeader, payload: &[u8], place: RecordLocation) -> Result<(), &'static str> {
         match header.kind {
-            Kind::Entry => {
+            RecordKind::Entry => {
                 let last = self.slots.back().map(|slot| slot.position.index);
                 let purged = self.state.purged.map(|purged| purged.index);
                 if last.is_some_and(|last| header.position.index != last + 1)
@@ -83,11 +84,11 @@ impl Replayed {
                     kind: header.tag,
                     length: u32::try_from(payload.len()).map_err(|_| "an entry is too large")?,
                     payload: None,
-                    place: Some(place),
+                    location: Some(place),
                 });
             }
-            Kind::Vote => self.state.vote = Some(payload.to_vec()),
-            Kind::Purge => {
+            RecordKind::Vote => self.state.vote = Some(payload.to_vec()),
+            RecordKind::Purge => {
                 if self.state.purged.is_none_or(|purged| purged.index < header.position.index) {
                     self.state.purged = Some(header.position);
                 }
@@ -95,50 +96,50 @@ impl Replayed {
                     self.slots.pop_front();
                 }
             }
-            Kind::Truncate => {
+            RecordKind::Truncate => {
                 let end = if header.tag == 1 { 0 } else { header.position.index + 1 };
                 while self.slots.back().is_some_and(|slot| slot.position.index >= end) {
                     self.slots.pop_back();
                 }
             }
-            Kind::Batch | Kind::State | Kind::Drop => {}
+            RecordKind::Batch | RecordKind::State | RecordKind::Drop => {}
         }
         Ok(())
     }
 
     /// Builds the group's final state after the last segment was replayed.
-    fn finish(mut self) -> (Core, Carried) {
-        if let Some(place) = self.doubt.take() {
-            self.damage(|| place);
+    fn finish(mut self) -> (GroupCore, WriterGroupState) {
+        if let Some(place) = self.possible_loss.take() {
+            self.mark_damaged(|| place);
         }
         if let (Some(purged), Some(first)) = (self.state.purged, self.slots.front())
             && first.position.index != purged.index + 1
         {
             let (purged, first) = (purged.index, first.position.index);
-            self.damage(|| format!("entries between {purged} and {first} are missing"));
+            self.mark_damaged(|| format!("entries between {purged} and {first} are missing"));
         }
-        let mut carried = Carried { serial: self.serial, state: self.state, ..Carried::default() };
+        let mut carried = WriterGroupState { serial: self.serial, state: self.state, ..WriterGroupState::default() };
         for slot in &self.slots {
-            carried.entry(slot.place.map_or(0, |place| place.sequence), slot.position.index);
+            carried.record_entry(slot.location.map_or(0, |place| place.sequence), slot.position.index);
         }
         if carried.state.damaged.is_some() {
             carried.pinned = Some(self.oldest);
         }
         let vote = carried.state.vote.clone().map(Bytes::from);
-        let mut core = Core::recovered(self.serial, vote, carried.state.purged, self.slots);
+        let mut core = GroupCore::recovered(self.serial, vote, carried.state.purged, self.slots);
         core.halted = carried.state.damaged.clone().map(Halt::corrupt);
         (core, carried)
     }
 }
 
 /// The segment that is being replayed.
-struct Current<'a> {
+struct SegmentReplay<'a> {
     name: &'a str,
     header: SegmentHeader,
     /// Whether this is the oldest remaining segment, so that groups may have earlier records that were released.
     oldest: bool,
     /// Invalid bytes before this offset are damage, and after it they are a torn tail.
-    certain: u64,
+    intact_end: u64,
     /// The number of groups that are accounted for in the opening so far.
     opened: u32,
     /// The byte range of the current batch, and the groups that it lists.
@@ -148,33 +149,33 @@ struct Current<'a> {
 /// The state of a replay across all segments.
 #[derive(Default)]
 struct Replay {
-    groups: BTreeMap<VgroupId, Replayed>,
+    groups: BTreeMap<VgroupId, GroupReplay>,
     recovery: Recovery,
 }
 
 impl Replay {
     /// Replays one segment, and returns the offset at which it ends, excluding any torn tail.
-    fn segment(&mut self, current: &mut Current<'_>, bytes: &[u8], end: Option<u64>) -> u64 {
+    fn replay_segment(&mut self, current: &mut SegmentReplay<'_>, bytes: &[u8], end: Option<u64>) -> u64 {
         let mut valid_end = SEGMENT_HEADER_BYTES as u64;
         let mut scan = Scan::new(bytes, current.header.seed(), end);
         while let Some(found) = scan.next() {
             match found {
-                Found::Record { offset, header, payload } => {
+                ScanItem::Record { offset, header, payload } => {
                     self.recovery.records += 1;
                     valid_end = offset + header.record_bytes() as u64;
-                    self.record(current, offset, &header, payload);
+                    self.replay_record(current, offset, &header, payload);
                 }
-                Found::Bad { range, header } if range.start >= current.certain => {
+                ScanItem::Invalid { range, header } if range.start >= current.intact_end => {
                     let more = header.is_some() || scan.next().is_some();
                     if end.is_none() && more {
                         self.recovery.torn = Some((current.name.to_owned(), range.start..bytes.len() as u64));
                     }
                     return range.start;
                 }
-                Found::Bad { range, header } => {
-                    self.damaged(current, &range, header.as_ref());
-                    if range.end > current.certain {
-                        return current.certain;
+                ScanItem::Invalid { range, header } => {
+                    self.handle_invalid_bytes(current, &range, header.as_ref());
+                    if range.end > current.intact_end {
+                        return current.intact_end;
                     }
                     valid_end = range.end;
                 }
@@ -183,12 +184,12 @@ impl Replay {
         valid_end
     }
 
-    fn record(&mut self, current: &mut Current<'_>, offset: u64, header: &RecordHeader, payload: &[u8]) {
+    fn replay_record(&mut self, current: &mut SegmentReplay<'_>, offset: u64, header: &RecordHeader, payload: &[u8]) {
         let place = || format!("{} at {offset}", current.name);
         let sequence = current.header.sequence;
         match header.kind {
-            Kind::Batch => {
-                let batch = Batch::decode(header, payload);
+            RecordKind::Batch => {
+                let batch = BatchRecord::decode(header, payload);
                 if offset < current.header.opening_end {
                     current.opened = current.header.groups;
                 }
@@ -196,77 +197,85 @@ impl Replay {
                     batch.and_then(|batch| batch.groups.map(|groups| (offset..offset + batch.bytes, groups)));
                 return;
             }
-            Kind::State => {
-                let Some(state) = State::decode(payload) else {
-                    return self.lost(current, header, &place());
+            RecordKind::State => {
+                let Some(state) = StateRecord::decode(payload) else {
+                    return self.handle_damaged_payload(current, header, &place());
                 };
                 current.opened += 1;
-                if let Some(group) = self.groups.get_mut(&header.group).filter(|group| group.known) {
-                    group.proves(Some(group.serial), header.serial, || {
+                if let Some(group) = self.groups.get_mut(&header.group).filter(|group| group.has_records) {
+                    group.check_serial(Some(group.serial), header.serial, || {
                         format!("records are missing before {}", place())
                     });
                     if let Some(damaged) = state.damaged {
-                        group.damage(|| damaged);
+                        group.mark_damaged(|| damaged);
                     }
                 } else {
                     let serial = header.serial;
                     let group = self.groups.entry(header.group).or_default();
-                    *group = Replayed { serial, state, oldest: sequence, known: true, ..Replayed::default() };
+                    *group =
+                        GroupReplay { serial, state, oldest: sequence, has_records: true, ..GroupReplay::default() };
                     if !current.oldest {
-                        group.damage(|| format!("records are missing before {}", place()));
+                        group.mark_damaged(|| format!("records are missing before {}", place()));
                     }
                 }
                 return;
             }
             _ => {}
         }
-        let known = self.groups.get(&header.group).is_some_and(|group| group.known);
-        let group =
-            self.groups.entry(header.group).or_insert_with(|| Replayed { oldest: sequence, ..Replayed::default() });
+        let known = self.groups.get(&header.group).is_some_and(|group| group.has_records);
+        let group = self
+            .groups
+            .entry(header.group)
+            .or_insert_with(|| GroupReplay { oldest: sequence, ..GroupReplay::default() });
         let expected = match (known, header.first) {
             (false, true) => Some(header.serial),
             (true, false) => Some(group.serial + 1),
             // Either the group's first record is missing, or the drop of its predecessor is.
             (false, false) | (true, true) => None,
         };
-        group.known = true;
-        group.proves(expected, header.serial, || format!("records are missing before {}", place()));
-        if header.kind == Kind::Drop {
+        group.has_records = true;
+        group.check_serial(expected, header.serial, || format!("records are missing before {}", place()));
+        if header.kind == RecordKind::Drop {
             self.groups.remove(&header.group);
-        } else if let Err(what) = group.apply(header, payload, Place { sequence, offset }) {
-            group.damage(|| format!("{}: {what}", place()));
+        } else if let Err(what) = group.apply(header, payload, RecordLocation { sequence, offset }) {
+            group.mark_damaged(|| format!("{}: {what}", place()));
         }
     }
 
     /// Handles a record whose header is valid but whose payload is damaged.
-    fn lost(&mut self, current: &mut Current<'_>, header: &RecordHeader, place: &str) {
-        current.opened += u32::from(header.kind == Kind::State);
+    fn handle_damaged_payload(&mut self, current: &mut SegmentReplay<'_>, header: &RecordHeader, place: &str) {
+        current.opened += u32::from(header.kind == RecordKind::State);
         match header.kind {
-            Kind::Batch => self.recovery.elsewhere.push(place.to_owned()),
+            RecordKind::Batch => self.recovery.unattributed_damage.push(place.to_owned()),
             // Nothing is lost if the same state is known from the earlier segments.
-            Kind::State if self.groups.get(&header.group).is_some_and(|group| group.serial == header.serial) => {
-                self.recovery.elsewhere.push(place.to_owned());
+            RecordKind::State if self.groups.get(&header.group).is_some_and(|group| group.serial == header.serial) => {
+                self.recovery.unattributed_damage.push(place.to_owned());
             }
             _ => {
                 let group = self.groups.entry(header.group).or_default();
                 if group.oldest == 0 {
                     group.oldest = current.header.sequence;
                 }
-                group.known = true;
+                group.has_records = true;
                 group.serial = header.serial;
-                group.damage(|| place.to_owned());
+                group.mark_damaged(|| place.to_owned());
             }
         }
     }
 
     /// Handles synced bytes that are not a valid record.
-    fn damaged(&mut self, current: &mut Current<'_>, range: &Range<u64>, header: Option<&RecordHeader>) {
+    fn handle_invalid_bytes(
+        &mut self,
+        current: &mut SegmentReplay<'_>,
+        range: &Range<u64>,
+        header: Option<&RecordHeader>,
+    ) {
         let place = format!("{} at {}..{}", current.name, range.start, range.end);
         if let Some(header) = header {
-            if header.kind == Kind::Batch {
+            if header.kind == RecordKind::Batch {
                 current.batch = None;
             }
-            return self.lost(current, header, &place);
+            return self.handle_damaged_payload(current, header, &place);
         }
         let batch = current.batch.take();
         let named = batch.as_ref().is_some_and(|(bytes, _)| bytes.start <= range.start && range.end <= bytes.end);
@@ -276,21 +285,21 @@ impl Replay {
         } else {
             // The damage extends beyond the batch, or the batch lists no groups, so any group may be affected.
             doubted.extend(self.groups.keys());
-            self.recovery.elsewhere.push(place.clone());
+            self.recovery.unattributed_damage.push(place.clone());
         }
         for id in doubted {
             let group = self.groups.entry(id).or_default();
             if group.oldest == 0 {
                 group.oldest = current.header.sequence;
             }
-            group.doubt.get_or_insert_with(|| place.clone());
+            group.possible_loss.get_or_insert_with(|| place.clone());
         }
     }
 }
 
 /// Reads and replays all segments. The valid part of the last segment is synced when this returns. `same_boot` has the
 /// same meaning as in [`WalSettings`](super::WalSettings).
-pub(crate) fn recover(files: &dyn LogFiles, same_boot: bool) -> Result<Recovered, Halt> {
+pub(crate) fn recover(files: &dyn LogFiles, same_boot: bool) -> Result<RecoveredLog, Halt> {
     let mut open = open_segments(files)?;
     let mut replay = Replay::default();
     let mut segments = BTreeMap::new();
@@ -303,15 +312,17 @@ pub(crate) fn recover(files: &dyn LogFiles, same_boot: bool) -> Result<Recovered
             vec![0; usize::try_from(length).map_err(|_| Halt::corrupt(format!("segment {name} is too large")))?];
         file.read_at(0, &mut bytes).map_err(Halt::disk_at(format!("read {name}")))?;
         let seed = header.seed();
-        let (synced, written) = end.map_or_else(|| marks(&bytes, seed, header.opening_end), |end| (end, end));
+        let (synced, written) =
+            end.map_or_else(|| find_synced_and_valid_ends(&bytes, seed, header.opening_end), |end| (end, end));
         let certain = if same_boot { written } else { synced };
-        let mut current = Current { name: &name, header, oldest: place == 0, certain, opened: 0, batch: None };
-        let valid_end = replay.segment(&mut current, &bytes, end);
+        let mut current =
+            SegmentReplay { name: &name, header, oldest: place == 0, intact_end: certain, opened: 0, batch: None };
+        let valid_end = replay.replay_segment(&mut current, &bytes, end);
         if place == 0 && current.opened < header.groups {
             return Err(Halt::corrupt(format!("group states at the start of segment {name}")));
         }
         if end.is_none() {
-            settle_tail(&*file, &name, &bytes, synced, valid_end)?;
+            persist_tail(&*file, &name, &bytes, synced, valid_end)?;
         }
         replay.recovery.bytes += valid_end;
         last = (header.sequence, end.unwrap_or(valid_end));
@@ -326,14 +337,14 @@ pub(crate) fn recover(files: &dyn LogFiles, same_boot: bool) -> Result<Recovered
         };
         recovery.groups.insert(*id, found);
     }
-    Ok(Recovered { recovery, segments, groups, last })
+    Ok(RecoveredLog { recovery, segments, groups, last })
 }
 
-type Opened = (SegmentHeader, Box<dyn LogFile>, u64);
+type OpenSegment = (SegmentHeader, Box<dyn LogFile>, u64);
 
 /// Opens all segments, oldest first. Fails if a header is damaged or a segment in between is missing.
-fn open_segments(files: &dyn LogFiles) -> Result<Vec<Opened>, Halt> {
-    let mut open: Vec<Opened> = Vec::new();
+fn open_segments(files: &dyn LogFiles) -> Result<Vec<OpenSegment>, Halt> {
+    let mut open: Vec<OpenSegment> = Vec::new();
     for name in files.list().map_err(Halt::disk_at("list the log directory"))? {
         let Some(sequence) = segment_sequence(&name) else { continue };
         let disk = || Halt::disk_at(format!("open {name}"));
@@ -354,7 +365,7 @@ fn open_segments(files: &dyn LogFiles) -> Result<Vec<Opened>, Halt> {
 
 /// Makes the recovered tail durable. The tail is rewritten first, because after a failed sync the page cache may show
 /// bytes that the kernel will no longer write.
-fn settle_tail(file: &dyn LogFile, name: &str, bytes: &[u8], synced: u64, end: u64) -> Result<(), Halt> {
+fn persist_tail(file: &dyn LogFile, name: &str, bytes: &[u8], synced: u64, end: u64) -> Result<(), Halt> {
     let disk = || Halt::disk_at(format!("sync the recovered tail of {name}"));
     if synced < end {
         let range = usize::try_from(synced).unwrap_or(0)..usize::try_from(end).unwrap_or(bytes.len());

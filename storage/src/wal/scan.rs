@@ -2,11 +2,11 @@
 
 use std::ops::Range;
 
-use super::format::{Batch, KIND_AT, Kind, RECORD_HEADER_BYTES, RecordHeader, SEGMENT_HEADER_BYTES};
+use super::format::{BatchRecord, KIND_OFFSET, RECORD_HEADER_BYTES, RecordHeader, RecordKind, SEGMENT_HEADER_BYTES};
 
 /// One item found in a segment: a valid record, or a range of invalid bytes.
 #[derive(Debug)]
-pub(crate) enum Found<'a> {
+pub(crate) enum ScanItem<'a> {
     /// A valid record.
     Record {
         /// The offset of the record in the segment.
@@ -15,7 +15,7 @@ pub(crate) enum Found<'a> {
         payload: &'a [u8],
     },
     /// Invalid bytes, up to the next record or the end.
-    Bad {
+    Invalid {
         range: Range<u64>,
         /// The header of the damaged record, if it is still readable.
         header: Option<RecordHeader>,
@@ -47,7 +47,7 @@ impl<'a> Scan<'a> {
         let mut at = self.at + 8;
         while at + RECORD_HEADER_BYTES <= self.bytes.len() {
             // Most of the searched bytes are zeros, which the kind byte alone rules out.
-            if self.bytes[at + KIND_AT] != 0 && self.header(at).is_some() {
+            if self.bytes[at + KIND_OFFSET] != 0 && self.header(at).is_some() {
                 return at;
             }
             at += 8;
@@ -57,9 +57,9 @@ impl<'a> Scan<'a> {
 }
 
 impl<'a> Iterator for Scan<'a> {
-    type Item = Found<'a>;
+    type Item = ScanItem<'a>;
 
-    fn next(&mut self) -> Option<Found<'a>> {
+    fn next(&mut self) -> Option<ScanItem<'a>> {
         if self.at >= self.bytes.len() {
             return None;
         }
@@ -67,27 +67,27 @@ impl<'a> Iterator for Scan<'a> {
         let offset = start as u64;
         let Some(header) = self.header(start) else {
             self.at = self.resynchronise();
-            return Some(Found::Bad { range: offset..self.at as u64, header: None });
+            return Some(ScanItem::Invalid { range: offset..self.at as u64, header: None });
         };
         self.at += header.record_bytes();
         let payload = &self.bytes[start + RECORD_HEADER_BYTES..][..header.length];
         if header.matches(self.seed, payload) {
-            Some(Found::Record { offset, header, payload })
+            Some(ScanItem::Record { offset, header, payload })
         } else {
-            Some(Found::Bad { range: offset..self.at as u64, header: Some(header) })
+            Some(ScanItem::Invalid { range: offset..self.at as u64, header: Some(header) })
         }
     }
 }
 
 /// Returns the offset up to which the last segment is known to be synced, according to its opening and its `Batch`
 /// records. Also returns the end of its last valid record.
-pub(crate) fn marks(bytes: &[u8], seed: u32, opening_end: u64) -> (u64, u64) {
+pub(crate) fn find_synced_and_valid_ends(bytes: &[u8], seed: u32, opening_end: u64) -> (u64, u64) {
     let (mut synced, mut written) = (opening_end, opening_end);
     for found in Scan::new(bytes, seed, None) {
-        let Found::Record { offset, header, payload } = found else { continue };
+        let ScanItem::Record { offset, header, payload } = found else { continue };
         written = written.max(offset + header.record_bytes() as u64);
-        if header.kind == Kind::Batch
-            && let Some(batch) = Batch::decode(&header, payload)
+        if header.kind == RecordKind::Batch
+            && let Some(batch) = BatchRecord::decode(&header, payload)
         {
             synced = synced.max(batch.synced);
         }

@@ -35,7 +35,7 @@ impl Segment {
 
 /// A free file that is ready to become a segment.
 #[derive(Debug)]
-pub(crate) struct Free {
+pub(crate) struct FreeFile {
     pub(crate) name: String,
     pub(crate) file: Box<dyn LogFile>,
     pub(crate) length: u64,
@@ -45,16 +45,16 @@ pub(crate) struct Free {
 
 /// The pool of free segment files.
 #[derive(Debug)]
-pub(crate) struct Pool {
+pub(crate) struct SegmentPool {
     files: Arc<dyn LogFiles>,
     segment_bytes: u64,
     free_max: usize,
-    free: Mutex<Vec<Free>>,
+    free: Mutex<Vec<FreeFile>>,
     next: AtomicU64,
     preparing: AtomicBool,
 }
 
-impl Pool {
+impl SegmentPool {
     /// Opens the pool with the free files left by an earlier run. Files of a different size, and those beyond the
     /// maximum number, are removed.
     pub(crate) fn open(files: Arc<dyn LogFiles>, segment_bytes: u64, free_max: usize) -> Result<Self, Halt> {
@@ -74,18 +74,18 @@ impl Pool {
             }
             let file = pool.files.open(&name).map_err(disk(&name))?;
             let length = file.length().map_err(disk(&name))?;
-            pool.give_back(Free { name, file, length, allocated: 0 })?;
+            pool.recycle(FreeFile { name, file, length, allocated: 0 })?;
         }
         Ok(pool)
     }
 
     /// Takes a free file of the standard size from the pool, if there is one.
-    pub(crate) fn take(&self) -> Option<Free> {
+    pub(crate) fn take(&self) -> Option<FreeFile> {
         self.free.lock().pop()
     }
 
     /// Keeps a free file for reuse, or removes it.
-    pub(crate) fn give_back(&self, file: Free) -> Result<(), Halt> {
+    pub(crate) fn recycle(&self, file: FreeFile) -> Result<(), Halt> {
         {
             let mut free = self.free.lock();
             if file.length == self.segment_bytes && free.len() < self.free_max {
@@ -102,7 +102,7 @@ impl Pool {
     }
 
     /// Creates and syncs a free file of `length` zero bytes.
-    pub(crate) fn create(&self, length: u64) -> Result<Free, Halt> {
+    pub(crate) fn create(&self, length: u64) -> Result<FreeFile, Halt> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let name = format!("p{number:016x}.free");
         let disk = || Halt::disk_at(format!("prepare {name}"));
@@ -111,7 +111,7 @@ impl Pool {
             file.write_at(last, &[0]).map_err(disk())?;
         }
         file.sync().map_err(disk())?;
-        Ok(Free { name, file, length, allocated: 0 })
+        Ok(FreeFile { name, file, length, allocated: 0 })
     }
 
     /// Creates a free file on a background thread if the pool is empty, so that the writer need not wait when its
@@ -122,7 +122,7 @@ impl Pool {
         }
         let pool = Arc::clone(self);
         let prepare = move || {
-            if let Err(halt) = pool.create(pool.segment_bytes).and_then(|file| pool.give_back(file)) {
+            if let Err(halt) = pool.create(pool.segment_bytes).and_then(|file| pool.recycle(file)) {
                 tracing::warn!(%halt, "could not create a write-ahead log segment in advance");
             }
             pool.preparing.store(false, Ordering::Release);

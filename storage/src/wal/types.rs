@@ -50,7 +50,7 @@ impl GroupState {
     /// Describes the gap, if there is one, between this log and a state that has applied entries up to `applied`. A
     /// crash never leaves a gap, so a gap means that the state or the log has lost data or is an old copy.
     #[must_use]
-    pub fn gap(&self, applied: Option<Position>) -> Option<String> {
+    pub fn describe_gap(&self, applied: Option<Position>) -> Option<String> {
         let has = applied.map_or("no entries".to_owned(), |applied| format!("entries up to {applied}"));
         match self.purged {
             Some(purged) if applied.is_none_or(|applied| applied.index < purged.index) => {
@@ -67,7 +67,7 @@ impl GroupState {
 
 /// A completion callback, which the writer calls exactly once: with success when the operation may be acknowledged, or
 /// with the error that prevents this. It must not block.
-pub type Done = Box<dyn FnOnce(Result<(), Halt>) + Send>;
+pub type Completion = Box<dyn FnOnce(Result<(), Halt>) + Send>;
 
 /// The disk and memory settings of the write-ahead log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -103,7 +103,7 @@ impl WalSettings {
     /// Returns settings that use about `memory` bytes, half for the queue and half for the cache. The queue always has
     /// space for the largest record.
     #[must_use]
-    pub fn within(memory: u64) -> Self {
+    pub fn for_memory(memory: u64) -> Self {
         let half = usize::try_from(memory / 2).unwrap_or(usize::MAX);
         Self { queue_bytes_max: half.max(RECORD_PAYLOAD_BYTES_MAX), cache_bytes_max: half, ..Self::default() }
     }
@@ -123,7 +123,7 @@ pub struct Recovery {
     pub torn: Option<(String, Range<u64>)>,
     /// The locations of damage that cannot be attributed to one group: in the log's own records, or so extensive that
     /// any group may be affected. Every group that may have lost a record is then reported as damaged.
-    pub elsewhere: Vec<String>,
+    pub unattributed_damage: Vec<String>,
 }
 
 /// The result of recovering one group's log.

@@ -1,9 +1,9 @@
 //! The log writer. It takes the queued operations, writes them in batches, syncs when required, and returns unused
 //! segments to the pool.
 //!
-//! It is a state machine without its own thread or clock. Its owner calls [`Writer::turn`] with the current time
+//! It is a state machine without its own thread or clock. Its owner calls [`Writer::step`] with the current time
 //! whenever there is work or a sync is due. The owner is [`run`] on a dedicated thread in production, and a [`Stepper`]
-//! in simulations. Start reading at [`Writer::work`].
+//! in simulations. Start reading at [`Writer::process_queue`].
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -13,27 +13,27 @@ use std::time::{Duration, Instant};
 use model::VgroupId;
 use model::options::FsyncPolicy;
 
-use super::carried::{Carried, opening};
 use super::format::{
-    BATCH_GROUPS_MAX, Batch, Kind, RecordHeader, SEGMENT_HEADER_BYTES, SegmentHeader, put_record, record_bytes,
-    segment_name,
+    BATCH_GROUPS_MAX, BatchRecord, RecordHeader, RecordKind, SEGMENT_HEADER_BYTES, SegmentHeader, put_record,
+    record_bytes, segment_name,
 };
-use super::group::{Group, Place};
-use super::queue::{Op, Shared};
-use super::segment::{Free, Pool, Segment};
-use super::types::{Done, Record};
+use super::group::{Group, RecordLocation};
+use super::group_state::{WriterGroupState, encode_opening};
+use super::queue::{Op, SharedState};
+use super::segment::{FreeFile, Segment, SegmentPool};
+use super::types::{Completion, Record};
 use crate::files::LogFiles;
 use crate::halt::Halt;
 
 /// The event after which an operation may be acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum After {
+enum AckAfter {
     Write,
     Sync,
 }
 
 /// An entry in the batch that is being built.
-struct Note {
+struct BatchEntry {
     group: Arc<Group>,
     index: u64,
     serial: u64,
@@ -44,13 +44,13 @@ struct Note {
 
 /// The batch that is being built.
 #[derive(Default)]
-struct Chunk {
+struct PendingBatch {
     bytes: Vec<u8>,
     /// The number of group slots in the batch's first record.
-    groups_room: usize,
+    group_slots: usize,
     groups: BTreeSet<VgroupId>,
-    notes: Vec<Note>,
-    dones: Vec<(After, Done)>,
+    entries: Vec<BatchEntry>,
+    completions: Vec<(AckAfter, Completion)>,
     permits: u32,
 }
 
@@ -58,7 +58,7 @@ struct Chunk {
 const ZEROS_AHEAD: usize = 1 << 20;
 
 /// The segment being written.
-struct Active {
+struct ActiveSegment {
     segment: Arc<Segment>,
     /// The offset of the next batch.
     end: u64,
@@ -69,7 +69,7 @@ struct Active {
 }
 
 /// A cached payload, which is evicted when newer ones need the memory.
-struct Cached {
+struct CachedPayload {
     group: Arc<Group>,
     index: u64,
     serial: u64,
@@ -78,25 +78,25 @@ struct Cached {
 
 /// The state machine that writes queued operations to the active segment, syncs it, and rotates segments.
 pub(crate) struct Writer {
-    shared: Arc<Shared>,
+    shared: Arc<SharedState>,
     files: Arc<dyn LogFiles>,
-    pool: Arc<Pool>,
+    pool: Arc<SegmentPool>,
     /// Whether segment files may be created in advance on a background thread.
     threads: bool,
-    groups: BTreeMap<VgroupId, Carried>,
-    active: Active,
+    groups: BTreeMap<VgroupId, WriterGroupState>,
+    active: ActiveSegment,
     ops: VecDeque<Op>,
-    chunk: Chunk,
+    batch: PendingBatch,
     /// The groups that have written but unsynced records.
     unsynced: BTreeMap<VgroupId, Arc<Group>>,
     /// The callbacks to invoke after the next sync.
-    awaiting: Vec<Done>,
+    awaiting: Vec<Completion>,
     sync_wanted: bool,
     /// The earliest time at which a periodic sync is due for unsynced records.
     sync_due_ms: Option<u64>,
     release_wanted: bool,
     stopped: bool,
-    cache: VecDeque<Cached>,
+    cache: VecDeque<CachedPayload>,
     cache_bytes: usize,
 }
 
@@ -104,10 +104,10 @@ impl Writer {
     /// Creates a writer with a new segment. `previous` holds the sequence number and end offset of the last existing
     /// segment, which must be synced.
     pub(crate) fn start(
-        shared: Arc<Shared>,
+        shared: Arc<SharedState>,
         files: Arc<dyn LogFiles>,
-        pool: Arc<Pool>,
-        groups: BTreeMap<VgroupId, Carried>,
+        pool: Arc<SegmentPool>,
+        groups: BTreeMap<VgroupId, WriterGroupState>,
         previous: (u64, u64),
         threads: bool,
     ) -> Result<Self, Halt> {
@@ -121,7 +121,7 @@ impl Writer {
             groups,
             active,
             ops: VecDeque::new(),
-            chunk: Chunk::default(),
+            batch: PendingBatch::default(),
             unsynced: BTreeMap::new(),
             awaiting: Vec::new(),
             sync_wanted: false,
@@ -131,16 +131,16 @@ impl Writer {
             cache: VecDeque::new(),
             cache_bytes: 0,
         };
-        writer.release()?;
+        writer.release_segments()?;
         writer.prepare_ahead();
         Ok(writer)
     }
 
     /// Processes all queued operations and due syncs, and returns the time of the next due sync. `now_ms` must come
     /// from a monotonic clock. On an error, the log halts and all waiting callbacks fail.
-    pub(crate) fn turn(&mut self, now_ms: u64) -> Option<u64> {
+    pub(crate) fn step(&mut self, now_ms: u64) -> Option<u64> {
         self.ops.append(&mut self.shared.take());
-        if let Err(halt) = self.work(now_ms) {
+        if let Err(halt) = self.process_queue(now_ms) {
             tracing::error!(%halt, "write-ahead log halted: every vnode of this dnode must be reopened");
             self.fail(&halt);
         }
@@ -148,11 +148,11 @@ impl Writer {
     }
 
     /// Returns whether the writer has stopped permanently.
-    pub(crate) fn stopped(&self) -> bool {
+    pub(crate) fn is_stopped(&self) -> bool {
         self.stopped
     }
 
-    fn work(&mut self, now_ms: u64) -> Result<(), Halt> {
+    fn process_queue(&mut self, now_ms: u64) -> Result<(), Halt> {
         while let Some(op) = self.ops.pop_front() {
             self.encode(op, now_ms)?;
         }
@@ -161,7 +161,7 @@ impl Writer {
             self.sync()?;
         }
         if self.release_wanted {
-            self.release()?;
+            self.release_segments()?;
         }
         Ok(())
     }
@@ -170,45 +170,46 @@ impl Writer {
     fn encode(&mut self, op: Op, now_ms: u64) -> Result<(), Halt> {
         match op {
             Op::Append { group, serial, records, policy, permits, done } => {
-                self.chunk.permits += permits;
+                self.batch.permits += permits;
                 for (serial, record) in (serial..).zip(&records) {
                     if let Err(halt) = self.encode_entry(&group, serial, record) {
                         done(Err(halt.clone()));
                         return Err(halt);
                     }
                 }
-                let after = if policy == FsyncPolicy::Always { After::Sync } else { After::Write };
+                let after = if policy == FsyncPolicy::Always { AckAfter::Sync } else { AckAfter::Write };
                 self.sync_wanted |= policy == FsyncPolicy::Always;
                 if let FsyncPolicy::Every { period_ms } = policy {
                     let due = now_ms.saturating_add(u64::from(period_ms));
                     self.sync_due_ms = Some(self.sync_due_ms.map_or(due, |earlier| earlier.min(due)));
                 }
-                self.chunk.dones.push((after, done));
+                self.batch.completions.push((after, done));
             }
             Op::Vote { group, serial, vote, done } => {
-                let header = RecordHeader::new(Kind::Vote, group.id, serial);
-                self.encode_mark(&group, header, &vote, Some(done))?.state.vote = Some(vote.to_vec());
+                let header = RecordHeader::new(RecordKind::Vote, group.id, serial);
+                self.encode_control_record(&group, header, &vote, Some(done))?.state.vote = Some(vote.to_vec());
             }
             Op::Purge { group, serial, position } => {
-                let header = RecordHeader::new(Kind::Purge, group.id, serial).at(position);
-                self.encode_mark(&group, header, &[], None)?.purge(position);
+                let header = RecordHeader::new(RecordKind::Purge, group.id, serial).with_position(position);
+                self.encode_control_record(&group, header, &[], None)?.purge(position);
                 self.release_wanted = true;
             }
             Op::Truncate { group, serial, index } => {
-                let mut header = RecordHeader::new(Kind::Truncate, group.id, serial).tagged(u8::from(index.is_none()));
+                let mut header =
+                    RecordHeader::new(RecordKind::Truncate, group.id, serial).with_tag(u8::from(index.is_none()));
                 header.position.index = index.unwrap_or(0);
-                self.encode_mark(&group, header, &[], None)?.truncate_after(index);
+                self.encode_control_record(&group, header, &[], None)?.truncate_after(index);
                 self.release_wanted = true;
             }
             Op::Drop { group, serial, done } => {
-                let header = RecordHeader::new(Kind::Drop, group.id, serial);
-                self.encode_mark(&group, header, &[], Some(done))?;
+                let header = RecordHeader::new(RecordKind::Drop, group.id, serial);
+                self.encode_control_record(&group, header, &[], Some(done))?;
                 self.groups.remove(&group.id);
                 self.release_wanted = true;
             }
             Op::Sync { done } => {
                 self.sync_wanted = true;
-                self.chunk.dones.push((After::Sync, done));
+                self.batch.completions.push((AckAfter::Sync, done));
             }
             Op::Stop { done } => self.stop(done)?,
         }
@@ -216,41 +217,41 @@ impl Writer {
     }
 
     fn encode_entry(&mut self, group: &Arc<Group>, serial: u64, record: &Record) -> Result<(), Halt> {
-        self.make_room(group.id, record_bytes(record.payload.len()))?;
+        self.reserve_batch_space(group.id, record_bytes(record.payload.len()))?;
         let first = !self.groups.contains_key(&group.id);
-        let header = RecordHeader::new(Kind::Entry, group.id, serial).first(first);
-        let header = header.at(record.position).tagged(record.kind);
-        let (at, length, index) = (self.chunk.bytes.len(), record.payload.len(), record.position.index);
-        put_record(&mut self.chunk.bytes, self.active.segment.seed, header, &record.payload);
-        self.chunk.notes.push(Note { group: Arc::clone(group), index, serial, length, at });
-        self.chunk.groups.insert(group.id);
+        let header = RecordHeader::new(RecordKind::Entry, group.id, serial).with_first(first);
+        let header = header.with_position(record.position).with_tag(record.kind);
+        let (at, length, index) = (self.batch.bytes.len(), record.payload.len(), record.position.index);
+        put_record(&mut self.batch.bytes, self.active.segment.seed, header, &record.payload);
+        self.batch.entries.push(BatchEntry { group: Arc::clone(group), index, serial, length, at });
+        self.batch.groups.insert(group.id);
         let carried = self.groups.entry(group.id).or_default();
         carried.serial = serial;
-        carried.entry(self.active.segment.sequence, index);
+        carried.record_entry(self.active.segment.sequence, index);
         Ok(())
     }
 
     /// Adds a record other than an entry to the batch. `done` is called after it is synced.
-    fn encode_mark(
+    fn encode_control_record(
         &mut self,
         group: &Arc<Group>,
         header: RecordHeader,
         payload: &[u8],
-        done: Option<Done>,
-    ) -> Result<&mut Carried, Halt> {
-        if let Err(halt) = self.make_room(group.id, record_bytes(payload.len())) {
+        done: Option<Completion>,
+    ) -> Result<&mut WriterGroupState, Halt> {
+        if let Err(halt) = self.reserve_batch_space(group.id, record_bytes(payload.len())) {
             if let Some(done) = done {
                 done(Err(halt.clone()));
             }
             return Err(halt);
         }
-        let header = header.first(!self.groups.contains_key(&group.id));
-        put_record(&mut self.chunk.bytes, self.active.segment.seed, header, payload);
-        self.chunk.groups.insert(group.id);
+        let header = header.with_first(!self.groups.contains_key(&group.id));
+        put_record(&mut self.batch.bytes, self.active.segment.seed, header, payload);
+        self.batch.groups.insert(group.id);
         self.unsynced.entry(group.id).or_insert_with(|| Arc::clone(group));
         if let Some(done) = done {
             self.sync_wanted = true;
-            self.chunk.dones.push((After::Sync, done));
+            self.batch.completions.push((AckAfter::Sync, done));
         }
         let carried = self.groups.entry(group.id).or_default();
         carried.serial = header.serial;
@@ -259,27 +260,27 @@ impl Writer {
 
     /// Ensures that a record of `group` with `bytes` bytes fits into the current batch. Writes the batch and starts a
     /// new segment if necessary.
-    fn make_room(&mut self, group: VgroupId, bytes: usize) -> Result<(), Halt> {
-        if !self.chunk.bytes.is_empty() {
-            let batch = self.chunk.bytes.len() + bytes;
+    fn reserve_batch_space(&mut self, group: VgroupId, bytes: usize) -> Result<(), Halt> {
+        if !self.batch.bytes.is_empty() {
+            let batch = self.batch.bytes.len() + bytes;
             let full = self.active.end + batch as u64 > self.active.segment.length;
             if !full && batch <= self.shared.settings.batch_bytes_max {
                 return Ok(());
             }
             self.flush()?;
         }
-        let groups = self.groups_ahead(group);
-        let needed = Batch::record_bytes(groups) + bytes;
+        let groups = self.count_queued_groups(group);
+        let needed = BatchRecord::record_bytes(groups) + bytes;
         if self.active.end + needed as u64 > self.active.segment.length {
             self.rotate(needed)?;
         }
-        self.chunk.groups_room = groups;
-        self.chunk.bytes.resize(Batch::record_bytes(groups), 0);
+        self.batch.group_slots = groups;
+        self.batch.bytes.resize(BatchRecord::record_bytes(groups), 0);
         Ok(())
     }
 
     /// Returns how many groups a new batch may have to list: `group` and the groups of the queued operations.
-    fn groups_ahead(&self, group: VgroupId) -> usize {
+    fn count_queued_groups(&self, group: VgroupId) -> usize {
         let mut ahead: BTreeSet<VgroupId> = self.ops.iter().filter_map(Op::group).take(BATCH_GROUPS_MAX - 1).collect();
         ahead.insert(group);
         ahead.len()
@@ -287,55 +288,55 @@ impl Writer {
 
     /// Writes the batch, and acknowledges the operations that need no sync.
     fn flush(&mut self) -> Result<(), Halt> {
-        if !self.chunk.bytes.is_empty() {
-            self.write_chunk()?;
+        if !self.batch.bytes.is_empty() {
+            self.write_batch()?;
         }
-        for (after, done) in std::mem::take(&mut self.chunk.dones) {
+        for (after, done) in std::mem::take(&mut self.batch.completions) {
             match after {
-                After::Write => done(Ok(())),
-                After::Sync => self.awaiting.push(done),
+                AckAfter::Write => done(Ok(())),
+                AckAfter::Sync => self.awaiting.push(done),
             }
         }
-        self.shared.room.add_permits(std::mem::take(&mut self.chunk.permits) as usize);
+        self.shared.capacity.add_permits(std::mem::take(&mut self.batch.permits) as usize);
         Ok(())
     }
 
-    fn write_chunk(&mut self) -> Result<(), Halt> {
+    fn write_batch(&mut self) -> Result<(), Halt> {
         let segment = Arc::clone(&self.active.segment);
-        let groups = std::mem::take(&mut self.chunk.groups);
-        let batch = Batch {
+        let groups = std::mem::take(&mut self.batch.groups);
+        let batch = BatchRecord {
             synced: self.active.synced,
-            bytes: self.chunk.bytes.len() as u64,
+            bytes: self.batch.bytes.len() as u64,
             groups: Some(groups.iter().copied().collect()),
         };
-        let head = batch.encode(segment.seed, self.chunk.groups_room);
-        self.chunk.bytes[..head.len()].copy_from_slice(&head);
-        let written = segment.file.write_at(self.active.end, &self.chunk.bytes);
+        let head = batch.encode(segment.seed, self.batch.group_slots);
+        self.batch.bytes[..head.len()].copy_from_slice(&head);
+        let written = segment.file.write_at(self.active.end, &self.batch.bytes);
         written.map_err(Halt::disk_at(format!("write {}", segment.name())))?;
-        metrics::counter!("wal_written_bytes").increment(self.chunk.bytes.len() as u64);
+        metrics::counter!("wal_written_bytes").increment(self.batch.bytes.len() as u64);
         metrics::counter!("wal_writes").increment(1);
         let start = self.active.end;
-        self.active.end += self.chunk.bytes.len() as u64;
-        self.chunk.bytes.clear();
+        self.active.end += self.batch.bytes.len() as u64;
+        self.batch.bytes.clear();
         // Do not keep the buffer of a huge record forever.
-        self.chunk.bytes.shrink_to(2 * self.shared.settings.batch_bytes_max);
-        self.settle(start, segment.sequence);
+        self.batch.bytes.shrink_to(2 * self.shared.settings.batch_bytes_max);
+        self.record_locations(start, segment.sequence);
         Ok(())
     }
 
     /// Records the disk locations of the written entries in their groups, and evicts payloads that exceed the cache
     /// limit.
-    fn settle(&mut self, start: u64, sequence: u64) {
-        let notes = std::mem::take(&mut self.chunk.notes);
+    fn record_locations(&mut self, start: u64, sequence: u64) {
+        let notes = std::mem::take(&mut self.batch.entries);
         for same in notes.chunk_by(|a, b| Arc::ptr_eq(&a.group, &b.group)) {
             let group = &same[0].group;
             let mut core = group.core.lock();
             for note in same {
-                let place = Place { sequence, offset: start + note.at as u64 };
-                if core.written_at(note.index, note.serial, place) {
+                let place = RecordLocation { sequence, offset: start + note.at as u64 };
+                if core.mark_written(note.index, note.serial, place) {
                     let (index, serial, length) = (note.index, note.serial, record_bytes(note.length));
                     self.cache_bytes += length;
-                    self.cache.push_back(Cached { group: Arc::clone(group), index, serial, length });
+                    self.cache.push_back(CachedPayload { group: Arc::clone(group), index, serial, length });
                 }
             }
             drop(core);
@@ -344,7 +345,7 @@ impl Writer {
         while self.cache_bytes > self.shared.settings.cache_bytes_max {
             let Some(oldest) = self.cache.pop_front() else { break };
             self.cache_bytes -= oldest.length;
-            oldest.group.core.lock().forget_payload(oldest.index, oldest.serial);
+            oldest.group.core.lock().evict_payload(oldest.index, oldest.serial);
         }
         self.shared.cached.store(self.cache_bytes, Ordering::Relaxed);
     }
@@ -360,7 +361,7 @@ impl Writer {
             self.active.synced = self.active.end;
         }
         for group in std::mem::take(&mut self.unsynced).into_values() {
-            group.core.lock().all_written_is_synced();
+            group.core.lock().mark_synced();
         }
         self.sync_wanted = false;
         self.sync_due_ms = None;
@@ -372,7 +373,7 @@ impl Writer {
 
     /// Writes zeros ahead of the end if this sync must allocate blocks anyway, so that the following syncs need not.
     fn allocate_ahead(&mut self) -> Result<(), Halt> {
-        let Active { segment, end, allocated, .. } = &mut self.active;
+        let ActiveSegment { segment, end, allocated, .. } = &mut self.active;
         let ahead = ZEROS_AHEAD.min(usize::try_from(segment.length.saturating_sub(*end)).unwrap_or(ZEROS_AHEAD));
         if *allocated < *end && ahead > 0 {
             let written = segment.file.write_at(*end, &vec![0; ahead]);
@@ -403,10 +404,10 @@ impl Writer {
     }
 
     /// Returns the oldest segments to the pool, up to the first one that a group still needs.
-    fn release(&mut self) -> Result<(), Halt> {
+    fn release_segments(&mut self) -> Result<(), Halt> {
         self.release_wanted = false;
         let active = self.active.segment.sequence;
-        let needed = self.groups.values().filter_map(Carried::needs).fold(active, u64::min);
+        let needed = self.groups.values().filter_map(WriterGroupState::oldest_needed_segment).fold(active, u64::min);
         let old: Vec<u64> = self.shared.segments.lock().range(..needed).map(|(sequence, _)| *sequence).collect();
         if !old.is_empty() {
             // The records that made these segments obsolete must be durable before the segments are removed.
@@ -422,7 +423,7 @@ impl Writer {
                     let free = format!("{sequence:016x}.free");
                     self.files.rename(&name, &free).map_err(disk())?;
                     let Segment { file, length, .. } = segment;
-                    self.pool.give_back(Free { name: free, file, length, allocated: length })?;
+                    self.pool.recycle(FreeFile { name: free, file, length, allocated: length })?;
                 }
                 // A reader still uses the segment. Its handle stays valid, but the file must not be reused.
                 Err(_) => self.files.remove(&name).map_err(disk())?,
@@ -437,7 +438,7 @@ impl Writer {
 
     /// Stops the writer permanently. It syncs first if `done` is set. Otherwise it stops without a sync, like a process
     /// that dies.
-    fn stop(&mut self, done: Option<Done>) -> Result<(), Halt> {
+    fn stop(&mut self, done: Option<Completion>) -> Result<(), Halt> {
         let synced = self.flush().and_then(|()| if done.is_some() { self.sync() } else { Ok(()) });
         if synced.is_ok() {
             self.fail(&Halt::Closed);
@@ -451,7 +452,7 @@ impl Writer {
     /// Fails all waiting operations with `halt`, and stops the writer.
     fn fail(&mut self, halt: &Halt) {
         let queued = self.shared.halt(halt.clone());
-        for (_, done) in std::mem::take(&mut self.chunk).dones {
+        for (_, done) in std::mem::take(&mut self.batch).completions {
             done(Err(halt.clone()));
         }
         for done in std::mem::take(&mut self.awaiting) {
@@ -480,12 +481,12 @@ impl Drop for Writer {
 /// and end offset of its predecessor.
 fn new_segment(
     files: &dyn LogFiles,
-    pool: &Pool,
-    groups: &BTreeMap<VgroupId, Carried>,
+    pool: &SegmentPool,
+    groups: &BTreeMap<VgroupId, WriterGroupState>,
     previous: (u64, u64),
     bytes: usize,
     settings: &super::WalSettings,
-) -> Result<Active, Halt> {
+) -> Result<ActiveSegment, Halt> {
     let sequence = previous.0 + 1;
     let mut header = SegmentHeader {
         sequence,
@@ -495,7 +496,7 @@ fn new_segment(
         groups: u32::try_from(groups.len()).expect("group ids have 32 bits"),
     };
     let seed = header.seed();
-    let opening = opening(groups, seed);
+    let opening = encode_opening(groups, seed);
     header.opening_end += opening.len() as u64;
     let mut start = header.encode().to_vec();
     start.extend_from_slice(&opening);
@@ -503,7 +504,7 @@ fn new_segment(
     let free = match pool.take() {
         Some(free) if needed <= free.length => free,
         other => {
-            other.map_or(Ok(()), |unfit| pool.give_back(unfit))?;
+            other.map_or(Ok(()), |unfit| pool.recycle(unfit))?;
             pool.create(needed.max(settings.segment_bytes))?
         }
     };
@@ -515,7 +516,7 @@ fn new_segment(
     files.sync_directory().map_err(disk())?;
     let segment = Segment { sequence, seed, file: free.file, length: free.length };
     let end = header.opening_end;
-    Ok(Active { segment: Arc::new(segment), end, synced: end, allocated: free.allocated })
+    Ok(ActiveSegment { segment: Arc::new(segment), end, synced: end, allocated: free.allocated })
 }
 
 /// Runs `writer` until it stops. This is the body of the writer thread.
@@ -523,8 +524,8 @@ pub(crate) fn run(mut writer: Writer) {
     let started = Instant::now();
     let now_ms = || u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
     loop {
-        let due = writer.turn(now_ms());
-        if writer.stopped() {
+        let due = writer.step(now_ms());
+        if writer.is_stopped() {
             return;
         }
         let shared = Arc::clone(&writer.shared);
@@ -532,7 +533,7 @@ pub(crate) fn run(mut writer: Writer) {
     }
 }
 
-/// Drives the log writer manually, for simulations and tests. Nothing is written unless [`Stepper::turn`] is called.
+/// Drives the log writer manually, for simulations and tests. Nothing is written unless [`Stepper::step`] is called.
 pub struct Stepper(pub(crate) Writer);
 
 impl std::fmt::Debug for Stepper {
@@ -544,12 +545,12 @@ impl std::fmt::Debug for Stepper {
 impl Stepper {
     /// Processes all queued operations, and the syncs that are due at `now_ms` on any monotonic clock. Returns the time
     /// at which the next sync is due.
-    pub fn turn(&mut self, now_ms: u64) -> Option<u64> {
-        self.0.turn(now_ms)
+    pub fn step(&mut self, now_ms: u64) -> Option<u64> {
+        self.0.step(now_ms)
     }
 
-    /// Waits until an operation may have been queued since the last call of [`Stepper::turn`].
-    pub async fn filled(&mut self) {
+    /// Waits until an operation may have been queued since the last call of [`Stepper::step`].
+    pub async fn wait_for_work(&mut self) {
         self.0.shared.filled_async.notified().await;
     }
 }

@@ -2,10 +2,10 @@
 
 use model::archival::{ArchivalChange, ClusterArchive};
 use model::catalog::{CatalogChange, Database};
-use model::{Catalog, DatabaseId, Result, error, fail, level};
+use model::{Catalog, DatabaseId, Result, error, fail, feature_level};
 
-use super::archive::{self, INTERVAL_S};
-use super::{is_untouched, standby};
+use super::archive::{self, DEFAULT_ARCHIVE_INTERVAL_S};
+use super::{is_empty_initial_database, standby};
 use crate::catalog::database;
 
 /// The number of a dnode's past processes whose final archive segments, written at shutdown, are still accepted.
@@ -33,17 +33,17 @@ pub(super) fn apply(catalog: &mut Catalog, change: &ArchivalChange, stamp_ms: i6
             authors.push(*author);
             authors.drain(..authors.len().saturating_sub(STOP_AUTHORS_MAX));
         }
-        ArchivalChange::FollowHeir(cluster) => standby::follow_heir(catalog, *cluster)?,
+        ArchivalChange::FollowSuccessor(cluster) => standby::switch_source(catalog, *cluster)?,
     }
     Ok(())
 }
 
 /// Rejects dropping an archived database unless its writers are locked out. Otherwise writes could be acknowledged
 /// after the last archive segment.
-pub(in crate::catalog) fn admit(catalog: &Catalog, change: &CatalogChange) -> Result<()> {
+pub(in crate::catalog) fn check_drop_lock(catalog: &Catalog, change: &CatalogChange) -> Result<()> {
     let CatalogChange::DropDatabase { database: id } = change else { return Ok(()) };
     let is_locked = catalog.archival.drop_locks.contains_key(id);
-    if catalog.level < level::FINAL_CUTS || is_locked || !catalog.recovery.archives.contains_key(id) {
+    if catalog.level < feature_level::FINAL_SEGMENTS || is_locked || !catalog.recovery.archives.contains_key(id) {
         return Ok(());
     }
     let name = &database(catalog, *id)?.name;
@@ -59,13 +59,13 @@ pub(crate) fn in_cluster_archive(catalog: &Catalog) -> Vec<DatabaseId> {
     let url = catalog.archival.cluster.as_ref().map(|setting| &setting.url);
     let archives = catalog.recovery.archives.iter();
     archives
-        .filter(|(id, own)| Some(&own.url) == url && !catalog.remote_logs.contains_key(id))
+        .filter(|(id, own)| Some(&own.url) == url && !catalog.remote_wals.contains_key(id))
         .map(|(id, _)| *id)
         .collect()
 }
 
 /// Returns the databases that need an archive and have none.
-pub(crate) fn unarchived(catalog: &Catalog) -> impl Iterator<Item = &Database> {
+pub(crate) fn list_unarchived(catalog: &Catalog) -> impl Iterator<Item = &Database> {
     let all = catalog.databases.values().map(|database| &**database);
     all.filter(|database| needs_archive(catalog, database) && !catalog.recovery.archives.contains_key(&database.id))
 }
@@ -73,7 +73,7 @@ pub(crate) fn unarchived(catalog: &Catalog) -> impl Iterator<Item = &Database> {
 /// Returns whether a database should be archived. An empty `postgres` database is not, because its base backup would
 /// become the newest backup in an object store that a new cluster is about to restore from.
 fn needs_archive(catalog: &Catalog, database: &Database) -> bool {
-    !catalog.is_standby() && !is_untouched(database)
+    !catalog.is_standby() && !is_empty_initial_database(database)
 }
 
 fn set_cluster_archive(
@@ -85,10 +85,10 @@ fn set_cluster_archive(
 ) -> Result<()> {
     let mut databases = in_cluster_archive(catalog);
     let old = catalog.archival.cluster.take();
-    let interval_s = interval_s.or(old.as_ref().map(|old| old.interval_s)).unwrap_or(INTERVAL_S);
+    let interval_s = interval_s.or(old.as_ref().map(|old| old.interval_s)).unwrap_or(DEFAULT_ARCHIVE_INTERVAL_S);
     let new_url = match (url, old) {
         (Some(""), _) => {
-            return databases.iter().try_for_each(|id| archive::set(catalog, *id, (url, None), 0, stamp_ms));
+            return databases.iter().try_for_each(|id| archive::configure(catalog, *id, (url, None), 0, stamp_ms));
         }
         (Some(url), _) => url.to_owned(),
         (None, Some(old)) => old.url,
@@ -100,26 +100,26 @@ fn set_cluster_archive(
     catalog.archival.cluster = Some(ClusterArchive { url: new_url, interval_s, seed });
     databases.extend(in_cluster_archive(catalog));
     if url.is_some() {
-        databases.extend(unarchived(catalog).map(|database| database.id));
+        databases.extend(list_unarchived(catalog).map(|database| database.id));
     }
-    databases.into_iter().try_for_each(|id| give_cluster_archive(catalog, id, stamp_ms))
+    databases.into_iter().try_for_each(|id| enable_cluster_archive(catalog, id, stamp_ms))
 }
 
-fn give_cluster_archive(catalog: &mut Catalog, database: DatabaseId, stamp_ms: i64) -> Result<()> {
+fn enable_cluster_archive(catalog: &mut Catalog, database: DatabaseId, stamp_ms: i64) -> Result<()> {
     let Some(ClusterArchive { url, interval_s, seed }) = catalog.archival.cluster.clone() else { return Ok(()) };
     // The timestamp distinguishes two copies of a cluster, which have the same seed and counter.
     let timeline = seed ^ catalog.recovery.last_archive.rotate_right(20) ^ stamp_ms.cast_unsigned();
-    archive::set(catalog, database, (Some(&url), Some(interval_s)), timeline, stamp_ms)
+    archive::configure(catalog, database, (Some(&url), Some(interval_s)), timeline, stamp_ms)
 }
 
 /// Starts archiving the databases that need an archive in `catalog` but did not in `old`: new, restored and promoted
 /// databases.
-pub(super) fn follow(old: &Catalog, catalog: &mut Catalog, stamp_ms: i64) {
+pub(super) fn archive_new_databases(old: &Catalog, catalog: &mut Catalog, stamp_ms: i64) {
     if catalog.archival.cluster.is_none() {
         return;
     }
     let is_new = |id: &DatabaseId| old.database_by_id(*id).is_none_or(|before| !needs_archive(old, before));
-    for id in unarchived(catalog).map(|database| database.id).filter(is_new).collect::<Vec<_>>() {
-        give_cluster_archive(catalog, id, stamp_ms).expect("the database exists and the setting has a URL");
+    for id in list_unarchived(catalog).map(|database| database.id).filter(is_new).collect::<Vec<_>>() {
+        enable_cluster_archive(catalog, id, stamp_ms).expect("the database exists and the setting has a URL");
     }
 }

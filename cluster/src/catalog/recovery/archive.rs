@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use model::recovery::{Archived, Archiving, Edit, Gap, Health};
+use model::recovery::{ArchiveEvent, ArchiveHealth, ArchiveState, DdlEdit, Gap};
 use model::{Catalog, DatabaseId, Result, error};
 
 /// The default ARCHIVE_INTERVAL, in seconds.
-pub(crate) const INTERVAL_S: u32 = 10;
+pub(crate) const DEFAULT_ARCHIVE_INTERVAL_S: u32 = 10;
 
 /// The maximum number of DDL changes that are kept while the object store is unreachable.
 const EDITS_MAX: usize = 10_000;
@@ -15,7 +15,7 @@ const EDITS_MAX: usize = 10_000;
 const GAPS_MAX: usize = 20;
 
 /// Sets the archive URL or interval of a database. An empty URL disables archiving, and a new URL starts `timeline`.
-pub(super) fn set(
+pub(super) fn configure(
     catalog: &mut Catalog,
     database: DatabaseId,
     (url, interval_s): (Option<&str>, Option<u32>),
@@ -25,53 +25,54 @@ pub(super) fn set(
     let name = crate::catalog::database(catalog, database)?.name.clone();
     let recovery = &mut catalog.recovery;
     let before = recovery.archives.remove(&database);
-    let interval_s = interval_s.or(before.as_ref().map(|own| own.interval_s)).unwrap_or(INTERVAL_S);
+    let interval_s = interval_s.or(before.as_ref().map(|own| own.interval_s)).unwrap_or(DEFAULT_ARCHIVE_INTERVAL_S);
     let own = match (url, before) {
         (Some(""), _) => return Ok(()),
         (url, Some(before)) if url.is_none_or(|url| url == before.url) => before,
         (Some(url), _) => {
             recovery.last_archive += 1;
             let (number, url) = (recovery.last_archive, url.to_owned());
-            Archiving { number, url, timeline, until_ms: stamp_ms, ..Archiving::default() }
+            ArchiveState { number, url, timeline, until_ms: stamp_ms, ..ArchiveState::default() }
         }
         (None, _) => {
             return Err(error!(ObjectNotInPrerequisiteState, "database \"{name}\" has no WAL archive")
                 .with_hint("Specify WAL_ARCHIVE 'url' together with ARCHIVE_INTERVAL"));
         }
     };
-    recovery.archives.insert(database, Archiving { interval_s, ..own });
+    recovery.archives.insert(database, ArchiveState { interval_s, ..own });
     Ok(())
 }
 
 /// Records a report from the archiver of `timeline`: a new author, a written segment, its health or a gap.
-pub(super) fn hear(catalog: &mut Catalog, timeline: u64, news: &Archived) {
+pub(super) fn record_report(catalog: &mut Catalog, timeline: u64, news: &ArchiveEvent) {
     let Some(own) = catalog.recovery.archives.values_mut().find(|own| own.timeline == timeline) else { return };
     match news {
-        Archived::Author(author) => drop(own.authors.insert(*author)),
-        Archived::Cut { number, until_ms, edited, author } if *number == own.cuts => {
-            (own.cuts, own.until_ms, own.health, own.authors) = (number + 1, *until_ms, Health::Busy, [*author].into());
+        ArchiveEvent::Author(author) => drop(own.authors.insert(*author)),
+        ArchiveEvent::Segment { number, until_ms, edited, author } if *number == own.segments => {
+            (own.segments, own.until_ms, own.health, own.authors) =
+                (number + 1, *until_ms, ArchiveHealth::Busy, [*author].into());
             own.edits.retain(|edit| edit.number > *edited);
         }
-        Archived::Cut { .. } => {}
-        Archived::Health(health) => own.health = health.clone(),
-        Archived::Gap { reason, timeline } => {
+        ArchiveEvent::Segment { .. } => {}
+        ArchiveEvent::Health(health) => own.health = health.clone(),
+        ArchiveEvent::Gap { reason, timeline } => {
             // Without a base backup, nothing in this timeline could be restored, so the previous gap simply continues.
             if let Some((_, newest_ms)) = own.bases_ms.take() {
                 own.gaps.push(Gap { from_ms: own.until_ms.max(newest_ms), to_ms: None, reason: reason.clone() });
                 own.gaps.drain(..own.gaps.len().saturating_sub(GAPS_MAX));
             }
-            (own.timeline, own.cuts) = (*timeline, 0);
+            (own.timeline, own.segments) = (*timeline, 0);
         }
     }
 }
 
 /// Records the schema changes of archived databases, so that a restore can find the schema as of any millisecond.
-pub(super) fn note_edits(old: &Catalog, catalog: &mut Catalog, stamp_ms: i64) {
+pub(super) fn record_schema_changes(old: &Catalog, catalog: &mut Catalog, stamp_ms: i64) {
     for (name, now) in &catalog.databases {
         let Some(own) = catalog.recovery.archives.get_mut(&now.id) else { continue };
         if let Some(before) = old.database(name).filter(|before| !Arc::ptr_eq(before, now) && *before != now) {
             own.edited += 1;
-            own.edits.push(Arc::new(Edit::between(before, now, own.edited, stamp_ms)));
+            own.edits.push(Arc::new(DdlEdit::between(before, now, own.edited, stamp_ms)));
             own.edits.drain(..own.edits.len().saturating_sub(EDITS_MAX));
         }
     }

@@ -1,8 +1,8 @@
-//! Keeps the [`Erasure`]s of archived databases until they are written to an archive segment.
+//! Keeps the [`DestructiveDdl`]s of archived databases until they are written to an archive segment.
 
 use std::sync::Arc;
 
-use model::ddl_log::{Erasure, PendingErasure};
+use model::ddl_log::{DestructiveDdl, PendingDestructiveDdl};
 use model::{Catalog, DatabaseId};
 
 /// The maximum number of erasures per database that wait for the next archive segment.
@@ -20,20 +20,20 @@ pub(super) fn record(catalog: &mut Catalog, database: DatabaseId, statement: &st
         }
         _ => statement.to_owned(),
     };
-    let erasure = Erasure { time_ms: stamp_ms + 1, statement };
-    pending.push(Arc::new(PendingErasure { timeline: archiving.timeline, cut: archiving.cuts, erasure }));
+    let erasure = DestructiveDdl { time_ms: stamp_ms + 1, statement };
+    pending.push(Arc::new(PendingDestructiveDdl { timeline: archiving.timeline, cut: archiving.segments, erasure }));
 }
 
 /// Removes the erasures that are already archived, and those whose timeline has ended.
 pub(super) fn prune(catalog: &mut Catalog) {
     catalog.erasures.retain(|database, pending| {
         let Some(archiving) = catalog.recovery.archives.get(database) else { return false };
-        pending.retain(|of| of.timeline == archiving.timeline && of.cut + 1 >= archiving.cuts);
+        pending.retain(|of| of.timeline == archiving.timeline && of.cut + 1 >= archiving.segments);
         !pending.is_empty()
     });
 }
 
 /// Returns the erasures to include in the next archive segment of a database.
-pub(crate) fn pending(catalog: &Catalog, database: DatabaseId) -> Vec<Erasure> {
+pub(crate) fn pending(catalog: &Catalog, database: DatabaseId) -> Vec<DestructiveDdl> {
     catalog.erasures.get(&database).into_iter().flatten().map(|of| of.erasure.clone()).collect()
 }

@@ -6,16 +6,16 @@
 use std::sync::Arc;
 
 use model::backup::{BackupOptions, DatabaseRename};
-use model::catalog::{Database, Defined};
+use model::catalog::{CatalogOutcome, Database};
 use model::recovery::Backup;
 use model::{Catalog, DatabaseId, Result, error, fail};
 
-use super::{back_up, backups, standby};
-use crate::catalog::{FIRST_DATABASE, database, free_name};
+use super::{backups, begin_backup, standby};
+use crate::catalog::{FIRST_DATABASE, check_database_name, database};
 
 /// Returns the transaction of a running backup that includes the database. If that backup ended after the new base
 /// backup, the old name would appear to be the newest.
-pub(crate) fn backup_under_way(catalog: &Catalog, id: DatabaseId) -> Option<u64> {
+pub(crate) fn running_backup(catalog: &Catalog, id: DatabaseId) -> Option<u64> {
     let includes = |backup: &Backup| backup.databases.is_empty() || backup.databases.contains(&id);
     backups(catalog).find(|(_, backup)| includes(backup)).map(|(transaction, _)| transaction)
 }
@@ -23,7 +23,7 @@ pub(crate) fn backup_under_way(catalog: &Catalog, id: DatabaseId) -> Option<u64>
 /// Checks a rename for the errors that waiting would not resolve.
 pub(crate) fn check(catalog: &Catalog, rename: &DatabaseRename) -> Result<()> {
     if catalog.is_standby() {
-        return Err(standby::read_only());
+        return Err(standby::read_only_error());
     }
     let name = &database(catalog, rename.database)?.name;
     if name == FIRST_DATABASE {
@@ -36,16 +36,21 @@ pub(crate) fn check(catalog: &Catalog, rename: &DatabaseRename) -> Result<()> {
         )
         .with_hint("Remove it from the replicas of both clusters, rename it in both, and add it again"));
     }
-    free_name(catalog, &rename.name, false)
+    check_database_name(catalog, &rename.name, false)
 }
 
 /// Renames a database. If it has a WAL archive, also starts a base backup with the id `base` and returns its
 /// transaction.
-pub(super) fn apply(catalog: &mut Catalog, rename: &DatabaseRename, base: &str, stamp_ms: i64) -> Result<Defined> {
+pub(super) fn apply(
+    catalog: &mut Catalog,
+    rename: &DatabaseRename,
+    base: &str,
+    stamp_ms: i64,
+) -> Result<CatalogOutcome> {
     check(catalog, rename)?;
     let mut renamed = Database::clone(database(catalog, rename.database)?);
     let old = std::mem::replace(&mut renamed.name, rename.name.clone());
-    if let Some(transaction) = backup_under_way(catalog, rename.database) {
+    if let Some(transaction) = running_backup(catalog, rename.database) {
         return Err(error!(ObjectInUse, "database \"{old}\" cannot be renamed while it is being backed up")
             .with_hint(format!("Try again when transaction {transaction} has ended: see SHOW TRANSACTIONS")));
     }
@@ -61,7 +66,7 @@ pub(super) fn apply(catalog: &mut Catalog, rename: &DatabaseRename, base: &str, 
     }
     catalog.databases.remove(&old);
     catalog.databases.insert(rename.name.clone(), Arc::new(renamed));
-    let Some(archiving) = catalog.recovery.archives.get(&rename.database) else { return Ok(Defined::Done) };
+    let Some(archiving) = catalog.recovery.archives.get(&rename.database) else { return Ok(CatalogOutcome::Done) };
     let options = BackupOptions { url: archiving.url.clone(), ..BackupOptions::default() };
-    back_up(catalog, &Backup { id: base.to_owned(), databases: vec![rename.database], options }, stamp_ms)
+    begin_backup(catalog, &Backup { id: base.to_owned(), databases: vec![rename.database], options }, stamp_ms)
 }

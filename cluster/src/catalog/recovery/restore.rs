@@ -4,27 +4,27 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use model::catalog::{Database, Defined, Replica, Vgroup};
-use model::moves::Purpose;
+use model::catalog::{CatalogOutcome, Database, Replica, Vgroup};
+use model::moves::TransactionKind;
 use model::presets::DatabasePresets;
-use model::recovery::{Numbers, Restore, Slice};
-use model::{Catalog, Error, Result, Suid, error, fail, level};
+use model::recovery::{DatabaseMetadata, IdCounters, Restore};
+use model::{Catalog, Error, Result, Suid, error, fail, feature_level};
 
-use super::{end, restores, standby};
+use super::{finish_job, restores, standby};
 use crate::catalog::split::EPOCHS;
-use crate::catalog::{FIRST_DATABASE, drop_database, free_name, limits, moves, placement};
+use crate::catalog::{FIRST_DATABASE, check_database_name, drop_database, limits, moves, placement};
 
 /// Returns whether a database is the initial `postgres` database and is still empty.
-pub(crate) fn is_untouched(database: &Database) -> bool {
+pub(crate) fn is_empty_initial_database(database: &Database) -> bool {
     database.name == FIRST_DATABASE && database.relations.is_empty() && database.views.is_empty()
 }
 
 /// Returns whether a restored database may take this name, replacing any database that has it.
-fn gives_way(catalog: &Catalog, name: &str) -> bool {
-    catalog.is_standby() || catalog.database(name).is_none_or(|database| is_untouched(database))
+fn can_take_name(catalog: &Catalog, name: &str) -> bool {
+    catalog.is_standby() || catalog.database(name).is_none_or(|database| is_empty_initial_database(database))
 }
 
-fn hint(hint: &str) -> impl Fn(Error) -> Error {
+fn add_hint(hint: &str) -> impl Fn(Error) -> Error {
     move |error| error.with_hint(hint)
 }
 
@@ -34,52 +34,61 @@ pub(super) fn begin(
     mut restore: Restore,
     presets: Option<&DatabasePresets>,
     stamp_ms: i64,
-) -> Result<Defined> {
+) -> Result<CatalogOutcome> {
     let name = &restore.slice.database.name;
-    if !gives_way(catalog, name) {
-        free_name(catalog, name, false).map_err(hint("Use RESTORE DATABASE … AS to restore it under another name"))?;
+    if !can_take_name(catalog, name) {
+        check_database_name(catalog, name, false)
+            .map_err(add_hint("Use RESTORE DATABASE … AS to restore it under another name"))?;
     }
-    free_name(catalog, name, true)?;
+    check_database_name(catalog, name, true)?;
     match restore.follow {
-        Some(_) => standby::of(catalog).map(|_| ())?,
-        None if catalog.is_standby() => return Err(standby::read_only()),
-        None => rename(catalog, &mut restore),
+        Some(_) => standby::standby_mut(catalog).map(|_| ())?,
+        None if catalog.is_standby() => return Err(standby::read_only_error()),
+        None => reassign_suids(catalog, &mut restore),
     }
     let (database, vgroups) = (&mut restore.slice.database, &mut restore.slice.vgroups);
     let options = &mut database.options;
     options.replica = restore.options.replica.unwrap_or(options.replica);
     options.keep_minutes = restore.options.keep_minutes.unwrap_or(options.keep_minutes);
     options.vgroups = u32::try_from(vgroups.len()).unwrap_or(u32::MAX);
-    limits::options(options)?;
+    limits::check_options(options)?;
     database.id = catalog.next.database;
     catalog.next.database = database.id.next();
     // The epoch must exceed all that the vnodes have seen. It must not be 1, which would initialize an empty group.
     vgroups.iter_mut().for_each(|vgroup| vgroup.epoch += EPOCHS);
     let id = database.id;
-    place(catalog, &mut restore.slice, |_, _| true)
-        .map_err(hint("Start more dnodes, or request fewer replicas: WITH (REPLICA = 1)"))?;
+    place_vgroups(catalog, &mut restore.slice, |_, _| true)
+        .map_err(add_hint("Start more dnodes, or request fewer replicas: WITH (REPLICA = 1)"))?;
     if let Some(DatabasePresets { settings, lifetimes }) = presets.cloned() {
         let renamed = |suid| if restore.follow.is_some() { Some(suid) } else { restore.suids.get(&suid).copied() };
         let lifetimes = lifetimes.into_iter().filter_map(|(suid, own)| Some((renamed(suid)?, own))).collect();
         catalog.presets.databases.insert(id, DatabasePresets { settings, lifetimes });
     }
-    Ok(Defined::Transaction(moves::begin(catalog, Purpose::Restore(Arc::new(restore)), stamp_ms)))
+    Ok(CatalogOutcome::Transaction(moves::begin_transaction(
+        catalog,
+        TransactionKind::Restore(Arc::new(restore)),
+        stamp_ms,
+    )))
 }
 
 /// Assigns new ids and replicas to the chosen vgroups of a restore. Leaves the catalog unchanged on failure.
-fn place(catalog: &mut Catalog, slice: &mut Slice, is_chosen: impl Fn(&Catalog, &Vgroup) -> bool) -> Result<()> {
+fn place_vgroups(
+    catalog: &mut Catalog,
+    slice: &mut DatabaseMetadata,
+    is_chosen: impl Fn(&Catalog, &Vgroup) -> bool,
+) -> Result<()> {
     // Placement counts only visible vgroups, so add the pending ones to a copy of the catalog.
     let mut shown = catalog.clone();
-    shown.vgroups.extend(catalog.parts().map(|part| (part.id, part.clone())));
+    shown.vgroups.extend(catalog.pending_vgroups().map(|part| (part.id, part.clone())));
     for vgroup in slice.vgroups.iter_mut().filter(|vgroup| is_chosen(catalog, vgroup)) {
-        let replicas = placement::place(&mut shown, slice.database.options.replica)?;
+        let replicas = placement::place_vgroup(&mut shown, slice.database.options.replica)?;
         let id = shown.next.vgroup;
         *vgroup = Vgroup { id, database: slice.database.id, replicas, ..*vgroup };
         shown.next.vgroup = id.next();
         shown.vgroups.insert(id, vgroup.clone());
     }
     slice.database.vgroups = slice.vgroups.iter().map(|vgroup| vgroup.id).collect();
-    if let Some(why) = catalog.restore_obstacle(slice).filter(|_| catalog.level >= level::RESTORES) {
+    if let Some(why) = catalog.restore_obstacle(slice).filter(|_| catalog.level >= feature_level::RESTORES) {
         fail!(CannotConnectNow, "database \"{}\" cannot be restored now: {why}", slice.database.name);
     }
     catalog.next = shown.next;
@@ -88,21 +97,21 @@ fn place(catalog: &mut Catalog, slice: &mut Slice, is_chosen: impl Fn(&Catalog, 
 
 /// Moves the vgroups of a restore that are waiting for a dnode to other dnodes, if possible. Their replicas are then
 /// built from scratch.
-fn relocate(catalog: &mut Catalog, transaction: u64, restore: &Restore) {
+fn relocate_waiting_vgroups(catalog: &mut Catalog, transaction: u64, restore: &Restore) {
     let mut moved = restore.clone();
-    if place(catalog, &mut moved.slice, |catalog, vgroup| !catalog.awaited_dnodes(vgroup).is_empty()).is_err() {
+    if place_vgroups(catalog, &mut moved.slice, |catalog, vgroup| !catalog.awaited_dnodes(vgroup).is_empty()).is_err() {
         return;
     }
     let replicas: BTreeSet<u64> =
         moved.slice.vgroups.iter().flat_map(Vgroup::vnodes).map(|replica| replica.id).collect();
     moved.built.retain(|replica, _| replicas.contains(replica));
     if let Some(own) = catalog.work.transactions.get_mut(&transaction) {
-        own.purpose = Purpose::Restore(Arc::new(moved));
+        own.purpose = TransactionKind::Restore(Arc::new(moved));
     }
 }
 
 /// Assigns new suids to the restored relations and views, because the old ones may be in use in this cluster.
-fn rename(catalog: &mut Catalog, restore: &mut Restore) {
+fn reassign_suids(catalog: &mut Catalog, restore: &mut Restore) {
     let Restore { slice, suids, .. } = restore;
     let mut renew = |suid: &mut Suid| {
         suids.insert(std::mem::replace(suid, catalog.next.suid), catalog.next.suid);
@@ -112,29 +121,32 @@ fn rename(catalog: &mut Catalog, restore: &mut Restore) {
     slice.database.views.values_mut().for_each(|view| renew(&mut Arc::make_mut(view).suid));
     let serials =
         slice.numbers.serials.iter().filter_map(|(suid, column, next)| Some((*suids.get(suid)?, *column, *next)));
-    slice.numbers = Numbers { suid: catalog.next.suid, serials: serials.collect() };
+    slice.numbers = IdCounters { suid: catalog.next.suid, serials: serials.collect() };
 }
 
 /// Records that a replica of a restore has been built, and which damaged data it found.
-pub(super) fn built(catalog: &mut Catalog, transaction: u64, replica: u64, damaged: &[String]) {
-    if let Some(Purpose::Restore(restore)) = catalog.work.transactions.get_mut(&transaction).map(|own| &mut own.purpose)
+pub(super) fn record_built_replica(catalog: &mut Catalog, transaction: u64, replica: u64, damaged: &[String]) {
+    if let Some(TransactionKind::Restore(restore)) =
+        catalog.work.transactions.get_mut(&transaction).map(|own| &mut own.purpose)
     {
         Arc::make_mut(restore).built.entry(replica).or_insert_with(|| damaged.to_vec());
     }
 }
 
 /// Ends the restores that have finished or can no longer succeed.
-pub(super) fn settle(catalog: &mut Catalog) {
+pub(super) fn finish_restores(catalog: &mut Catalog) {
     let all: Vec<_> = restores(catalog).map(|(id, restore)| (id, Arc::clone(restore))).collect();
     for (id, restore) in all {
         match check(catalog, &restore) {
-            Ok(()) if catalog.level >= level::RESTORES && catalog.restore_obstacle(&restore.slice).is_some() => {
-                relocate(catalog, id, &restore);
+            Ok(())
+                if catalog.level >= feature_level::RESTORES && catalog.restore_obstacle(&restore.slice).is_some() =>
+            {
+                relocate_waiting_vgroups(catalog, id, &restore);
             }
             Ok(()) if !restore.slice.vgroups.iter().all(|vgroup| is_built(catalog, &restore, vgroup)) => {}
             checked => {
-                let outcome = checked.and_then(|()| show(catalog, &restore));
-                end(catalog, id, outcome);
+                let outcome = checked.and_then(|()| publish_database(catalog, &restore));
+                finish_job(catalog, id, outcome);
             }
         }
     }
@@ -144,13 +156,15 @@ pub(super) fn settle(catalog: &mut Catalog) {
 /// the majority later.
 fn is_built(catalog: &Catalog, restore: &Restore, vgroup: &Vgroup) -> bool {
     let (built, rest): (Vec<&Replica>, Vec<_>) = vgroup.vnodes().partition(|of| restore.built.contains_key(&of.id));
-    built.len() > rest.len() && rest.iter().all(|replica| catalog.work.silent.contains_key(&replica.dnode))
+    built.len() > rest.len() && rest.iter().all(|replica| catalog.work.unreachable.contains_key(&replica.dnode))
 }
 
 fn check(catalog: &Catalog, restore: &Restore) -> Result<()> {
     let name = &restore.slice.database.name;
     for vgroup in &restore.slice.vgroups {
-        if let Some(leaves) = vgroup.replicas.iter().find(|replica| catalog.work.draining(replica.dnode).is_some()) {
+        if let Some(leaves) =
+            vgroup.replicas.iter().find(|replica| catalog.work.drain_transaction(replica.dnode).is_some())
+        {
             return Err(error!(
                 SerializationFailure,
                 "dnode {} was dropped while database \"{name}\" was being restored", leaves.dnode.0
@@ -165,21 +179,21 @@ fn check(catalog: &Catalog, restore: &Restore) -> Result<()> {
             );
         }
     }
-    if !gives_way(catalog, name) {
+    if !can_take_name(catalog, name) {
         fail!(DuplicateDatabase, "tables were created in database \"{name}\" while it was being restored");
     }
     Ok(())
 }
 
 /// Makes a restored database visible in the catalog. Returns descriptions of the damaged data that the restore found.
-fn show(catalog: &mut Catalog, restore: &Restore) -> Result<Vec<String>> {
+fn publish_database(catalog: &mut Catalog, restore: &Restore) -> Result<Vec<String>> {
     let database = &restore.slice.database;
     if let Some(old) = catalog.database(&database.name).map(|old| old.id) {
         drop_database(catalog, old)?;
     }
     catalog.databases.insert(database.name.clone(), Arc::new(database.clone()));
     catalog.vgroups.extend(restore.slice.vgroups.iter().map(|vgroup| (vgroup.id, vgroup.clone())));
-    take_numbers(catalog, &restore.slice.numbers);
+    advance_counters(catalog, &restore.slice.numbers);
     if let Some((standby, followed)) = catalog.recovery.standby.as_mut().zip(restore.follow.clone()) {
         standby.databases.insert(database.name.clone(), followed);
     }
@@ -187,7 +201,7 @@ fn show(catalog: &mut Catalog, restore: &Restore) -> Result<Vec<String>> {
 }
 
 /// Advances the suid and SERIAL counters to at least `numbers`, so that lower values are never allocated again.
-pub(super) fn take_numbers(catalog: &mut Catalog, numbers: &Numbers) {
+pub(super) fn advance_counters(catalog: &mut Catalog, numbers: &IdCounters) {
     catalog.next.suid = catalog.next.suid.max(numbers.suid);
     for (suid, column, next) in &numbers.serials {
         catalog.serials.entry((*suid, *column)).and_modify(|known| *known = (*known).max(*next)).or_insert(*next);

@@ -1,25 +1,25 @@
 //! Backup schedules and the state of their runs. The leader of the mnode group runs them (`backup/schedule.rs`).
 
-use model::catalog::Defined;
+use model::catalog::CatalogOutcome;
 use model::schedule::{Schedule, ScheduleChange};
 use model::{Catalog, Result, error, fail};
 
-use super::back_up;
+use super::begin_backup;
 use crate::catalog::limits;
 
 /// The maximum number of backup schedules in a cluster.
 const SCHEDULES_MAX: usize = 64;
 
 /// Creates or drops a backup schedule, or advances its status and optionally starts its backup.
-pub(super) fn apply(catalog: &mut Catalog, change: &ScheduleChange, stamp_ms: i64) -> Result<Defined> {
+pub(super) fn apply(catalog: &mut Catalog, change: &ScheduleChange, stamp_ms: i64) -> Result<CatalogOutcome> {
     match change {
         ScheduleChange::Create { name, if_not_exists: true, .. } if catalog.backup_schedules.contains_key(name) => {
-            return Ok(Defined::Existed);
+            return Ok(CatalogOutcome::Existed);
         }
         ScheduleChange::Create { name, schedule, .. } => create(catalog, name, schedule)?,
         ScheduleChange::Drop { name, if_exists } => match catalog.backup_schedules.remove(name) {
             Some(_) => {}
-            None if *if_exists => return Ok(Defined::Existed),
+            None if *if_exists => return Ok(CatalogOutcome::Existed),
             None => {
                 return Err(error!(UndefinedObject, "backup schedule \"{name}\" does not exist")
                     .with_hint("Use SHOW BACKUP SCHEDULES to list the schedules"));
@@ -28,11 +28,11 @@ pub(super) fn apply(catalog: &mut Catalog, change: &ScheduleChange, stamp_ms: i6
         ScheduleChange::Advance { id, from, to, backup } => {
             let is_unchanged = |schedule: &Schedule| schedule.id == *id && schedule.status == *from;
             if !catalog.backup_schedules.values().any(is_unchanged) {
-                return Ok(Defined::Existed);
+                return Ok(CatalogOutcome::Existed);
             }
             let mut status = to.clone();
             if let Some(backup) = backup {
-                back_up(catalog, backup, stamp_ms)?;
+                begin_backup(catalog, backup, stamp_ms)?;
                 status.transaction = Some(catalog.work.last_transaction);
             }
             if let Some(schedule) = catalog.backup_schedules.values_mut().find(|schedule| schedule.id == *id) {
@@ -40,11 +40,11 @@ pub(super) fn apply(catalog: &mut Catalog, change: &ScheduleChange, stamp_ms: i6
             }
         }
     }
-    Ok(Defined::Done)
+    Ok(CatalogOutcome::Done)
 }
 
 fn create(catalog: &mut Catalog, name: &str, schedule: &Schedule) -> Result<()> {
-    limits::name("backup schedule", name, limits::DATABASE_NAME_BYTES)?;
+    limits::check_name("backup schedule", name, limits::DATABASE_NAME_BYTES)?;
     let schedules = &mut catalog.backup_schedules;
     if schedules.contains_key(name) {
         fail!(DuplicateObject, "backup schedule \"{name}\" already exists");

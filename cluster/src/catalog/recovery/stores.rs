@@ -1,8 +1,8 @@
 //! Records the object stores that this cluster has written to.
 
-use model::recovery::Health;
+use model::recovery::ArchiveHealth;
 use model::stores::MarkedStore;
-use model::{Catalog, level};
+use model::{Catalog, feature_level};
 
 /// The number of object stores that are remembered. A job that backs up to a new prefix every day must not grow the
 /// catalog without bound.
@@ -10,7 +10,7 @@ const STORES_MAX: usize = 256;
 
 /// Records that an object store contains this cluster's marker. Above the limit, forgets the oldest store that no
 /// archive uses.
-pub(super) fn mark(catalog: &mut Catalog, store: &MarkedStore) {
+pub(super) fn record_marker(catalog: &mut Catalog, store: &MarkedStore) {
     let (stores, archives) = (&mut catalog.stores, &catalog.recovery.archives);
     stores.abandoned.remove(&store.url);
     stores.marked.retain(|known| known.url != store.url);
@@ -25,14 +25,16 @@ pub(super) fn mark(catalog: &mut Catalog, store: &MarkedStore) {
 
 /// Records an object store as abandoned if a change has disabled its failing archive. A later archive segment shows
 /// that the store works again, and clears the record.
-pub(super) fn note_abandoned(old: &Catalog, catalog: &mut Catalog) {
-    if catalog.level < level::STORE_MARKS {
+pub(super) fn record_abandoned(old: &Catalog, catalog: &mut Catalog) {
+    if catalog.level < feature_level::STORE_MARKERS {
         return;
     }
     for (database, before) in &old.recovery.archives {
         match catalog.recovery.archives.get(database) {
-            None if matches!(before.health, Health::Failing(_)) => catalog.stores.abandoned.insert(before.url.clone()),
-            Some(now) if now.cuts > before.cuts => catalog.stores.abandoned.remove(&now.url),
+            None if matches!(before.health, ArchiveHealth::Failing(_)) => {
+                catalog.stores.abandoned.insert(before.url.clone())
+            }
+            Some(now) if now.segments > before.segments => catalog.stores.abandoned.remove(&now.url),
             _ => continue,
         };
     }

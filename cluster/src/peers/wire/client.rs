@@ -21,34 +21,34 @@ use tonic::codegen::{BoxFuture, Service};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, ConnectError, Status};
 
-use super::frames::{self, Frame, Frames};
-use super::{CALL, MESSAGE_BYTES_MAX, Raw, SCAN, SCAN_NEAR, WireNetwork, unreachable};
+use super::frames::{self, Frame, FrameDecoder};
+use super::{BytesCodec, CALL_PATH, FOLLOWER_SCAN_PATH, MESSAGE_BYTES_MAX, SCAN_PATH, WireNetwork, unreachable_error};
 use crate::codec::{decode, encode};
-use crate::peers::lanes::{Carrier, Lane, while_it_answers};
-use crate::peers::{Reached, Request, Response, Unreachable};
+use crate::peers::lanes::{Lane, Transport, await_while_alive};
+use crate::peers::{FollowerReadTarget, Request, Response, Unreachable};
 use crate::tls::PeerTls;
 
 /// The timeout for connecting to a peer.
-const CONNECT_MAX: Duration = Duration::from_millis(500);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// The keep-alive interval of an idle connection, and the timeout of each ping. A hung peer is detected after the sum
 /// of both.
-const PROBE: Duration = Duration::from_secs(2);
+const KEEP_ALIVE: Duration = Duration::from_secs(2);
 /// The keep-alive timeout on lanes with bulk data, where a ping may be queued for seconds in the buffers of a slow
 /// link.
-const PROBE_BEHIND_BULK: Duration = Duration::from_secs(30);
+const BULK_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The flow control windows for each call, each scan and a whole connection. The connection window is effectively
 /// unlimited, because otherwise a few stalled scans would block all others.
-const CALL_AHEAD_BYTES: u32 = 8 << 20;
-const SCAN_AHEAD_BYTES: u32 = 1 << 20;
-const CONNECTION_AHEAD_BYTES: u32 = (1 << 31) - 1;
+const CALL_WINDOW_BYTES: u32 = 8 << 20;
+const SCAN_WINDOW_BYTES: u32 = 1 << 20;
+const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 
 /// Opens the TLS connections of a gRPC channel.
-struct Encrypted {
+struct PeerConnector {
     endpoint: String,
     tls: Arc<PeerTls>,
 }
 
-impl Service<Uri> for Encrypted {
+impl Service<Uri> for PeerConnector {
     type Response = TokioIo<TlsStream<TcpStream>>;
     type Error = io::Error;
     type Future = BoxFuture<Self::Response, io::Error>;
@@ -64,16 +64,21 @@ impl Service<Uri> for Encrypted {
 }
 
 #[async_trait]
-impl Carrier for WireNetwork {
-    async fn carry(&self, endpoint: &str, lane: Lane, request: Request) -> std::result::Result<Response, Unreachable> {
+impl Transport for WireNetwork {
+    async fn send_request(
+        &self,
+        endpoint: &str,
+        lane: Lane,
+        request: Request,
+    ) -> std::result::Result<Response, Unreachable> {
         let message = encode(&self.envelope(request));
         let mut grpc = self.client(endpoint, lane).await?;
-        let answer = grpc.unary(tonic::Request::new(message), PathAndQuery::from_static(CALL), Raw).await;
-        let answer = answer.map_err(|status| lost(endpoint, &status))?.into_inner();
-        decode(&answer).map_err(|error| unreachable(endpoint, error, true))
+        let answer = grpc.unary(tonic::Request::new(message), PathAndQuery::from_static(CALL_PATH), BytesCodec).await;
+        let answer = answer.map_err(|status| status_to_unreachable(endpoint, &status))?.into_inner();
+        decode(&answer).map_err(|error| unreachable_error(endpoint, error, true))
     }
 
-    fn give_up(&self, endpoint: &str) {
+    fn disconnect(&self, endpoint: &str) {
         self.channels.lock().retain(|(to, lane), _| to != endpoint || *lane == Lane::Calls);
     }
 }
@@ -86,23 +91,23 @@ impl WireNetwork {
             return Ok(channel.clone());
         }
         let to = Endpoint::from_shared(format!("http://{endpoint}"));
-        let to = to.map_err(|error| unreachable(endpoint, format!("invalid address: {error}"), false))?;
+        let to = to.map_err(|error| unreachable_error(endpoint, format!("invalid address: {error}"), false))?;
         let to = to
-            .http2_keep_alive_interval(PROBE)
+            .http2_keep_alive_interval(KEEP_ALIVE)
             .keep_alive_timeout(match lane {
-                Lane::Calls => PROBE,
-                Lane::Log | Lane::Bulk | Lane::Scans => PROBE_BEHIND_BULK,
+                Lane::Calls => KEEP_ALIVE,
+                Lane::Log | Lane::Bulk | Lane::Scans => BULK_KEEP_ALIVE_TIMEOUT,
             })
             .keep_alive_while_idle(true)
             .initial_stream_window_size(match lane {
-                Lane::Calls | Lane::Log | Lane::Bulk => CALL_AHEAD_BYTES,
-                Lane::Scans => SCAN_AHEAD_BYTES,
+                Lane::Calls | Lane::Log | Lane::Bulk => CALL_WINDOW_BYTES,
+                Lane::Scans => SCAN_WINDOW_BYTES,
             })
-            .initial_connection_window_size(CONNECTION_AHEAD_BYTES);
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
         let channel = match &self.tls {
-            None => to.connect_timeout(CONNECT_MAX).tcp_nodelay(true).connect_lazy(),
+            None => to.connect_timeout(CONNECT_TIMEOUT).tcp_nodelay(true).connect_lazy(),
             Some(tls) => {
-                to.connect_with_connector_lazy(Encrypted { endpoint: endpoint.to_owned(), tls: Arc::clone(tls) })
+                to.connect_with_connector_lazy(PeerConnector { endpoint: endpoint.to_owned(), tls: Arc::clone(tls) })
             }
         };
         channels.insert(key, channel.clone());
@@ -112,49 +117,51 @@ impl WireNetwork {
     async fn client(&self, endpoint: &str, lane: Lane) -> std::result::Result<Grpc<Channel>, Unreachable> {
         let grpc = Grpc::new(self.channel(endpoint, lane)?);
         let mut grpc = grpc.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX);
-        grpc.ready().await.map_err(|error| unreachable(endpoint, error, false))?;
+        grpc.ready().await.map_err(|error| unreachable_error(endpoint, error, false))?;
         Ok(grpc)
     }
 
     /// Starts a scan on the dnode at `endpoint` and returns its rows. The outer error is a network failure, and the
     /// inner one comes from the dnode.
-    pub(super) async fn ask_rows(
+    pub(super) async fn start_scan(
         &self,
         endpoint: &str,
         vgroup: VgroupId,
-        reached: Option<Reached>,
+        reached: Option<FollowerReadTarget>,
         request: ScanRequest,
     ) -> std::result::Result<Result<RowStream>, Unreachable> {
-        let body = frames::pack(vgroup, request).map_err(|error| unreachable(endpoint, error, false))?;
+        let body = frames::pack(vgroup, request).map_err(|error| unreachable_error(endpoint, error, false))?;
         let (path, message) = match reached {
-            None => (SCAN, encode(&self.envelope(body))),
-            Some(reached) => (SCAN_NEAR, encode(&self.envelope((reached, body)))),
+            None => (SCAN_PATH, encode(&self.envelope(body))),
+            Some(reached) => (FOLLOWER_SCAN_PATH, encode(&self.envelope((reached, body)))),
         };
         let mut grpc = self.client(endpoint, Lane::Scans).await?;
         let path = PathAndQuery::from_static(path);
         let begun = async {
-            let answer = grpc.server_streaming(tonic::Request::new(message), path, Raw).await;
-            let stream = answer.map_err(|status| lost(endpoint, &status))?.into_inner();
-            let mut frames = Frames::new(stream.boxed());
+            let answer = grpc.server_streaming(tonic::Request::new(message), path, BytesCodec).await;
+            let stream = answer.map_err(|status| status_to_unreachable(endpoint, &status))?.into_inner();
+            let mut frames = FrameDecoder::new(stream.boxed());
             let first = frames.next().await;
             Ok((first, frames))
         };
-        let (first, frames) = while_it_answers(self, endpoint, begun).await?;
+        let (first, frames) = await_while_alive(self, endpoint, begun).await?;
         // The first frame reports whether the scan has started. An error before that is an error of the request.
         match first {
-            Some(Ok(Frame::Begun)) => Ok(Ok(rows(frames, endpoint.to_owned(), self.myself.clone()))),
+            Some(Ok(Frame::Started)) => Ok(Ok(into_row_stream(frames, endpoint.to_owned(), self.weak_self.clone()))),
             Some(Ok(Frame::Failed(error))) => Ok(Err(error)),
-            Some(Ok(Frame::Rows(_))) => Err(unreachable(endpoint, "received rows before the start of the scan", true)),
-            Some(Err(error)) => Err(unreachable(endpoint, error, true)),
-            None => Err(unreachable(endpoint, "the stream ended before the scan started", true)),
+            Some(Ok(Frame::Rows(_))) => {
+                Err(unreachable_error(endpoint, "received rows before the start of the scan", true))
+            }
+            Some(Err(error)) => Err(unreachable_error(endpoint, error, true)),
+            None => Err(unreachable_error(endpoint, "the stream ended before the scan started", true)),
         }
     }
 }
 
 /// Returns the batches of a started scan. An interrupted stream yields an error, so that it is never mistaken for the
 /// end.
-fn rows(
-    frames: Frames<BoxStream<'static, std::result::Result<Bytes, Status>>>,
+fn into_row_stream(
+    frames: FrameDecoder<BoxStream<'static, std::result::Result<Bytes, Status>>>,
     endpoint: String,
     network: Weak<WireNetwork>,
 ) -> RowStream {
@@ -167,14 +174,14 @@ fn rows(
         let (mut frames, endpoint, network) = state?;
         let next = async { Ok(frames.next().await) };
         let next = match network.upgrade() {
-            Some(network) => while_it_answers(&*network, &endpoint, next).await,
+            Some(network) => await_while_alive(&*network, &endpoint, next).await,
             None => next.await,
         };
         match next {
             Ok(None) => None,
             Ok(Some(Ok(Frame::Rows(batch)))) => Some((Ok(batch), Some((frames, endpoint, network)))),
             Ok(Some(Ok(Frame::Failed(error)))) => Some((Err(error), None)),
-            Ok(Some(Ok(Frame::Begun))) => {
+            Ok(Some(Ok(Frame::Started))) => {
                 Some((Err(broken(&endpoint, "received the start of the scan twice".to_owned())), None))
             }
             Ok(Some(Err(why))) => Some((Err(broken(&endpoint, why)), None)),
@@ -185,7 +192,7 @@ fn rows(
 
 /// Converts a gRPC failure to [`Unreachable`]. The request counts as not sent if no connection was made, or if the
 /// status shows that the peer rejected it.
-fn lost(endpoint: &str, status: &Status) -> Unreachable {
+fn status_to_unreachable(endpoint: &str, status: &Status) -> Unreachable {
     let mut cause: Option<&(dyn std::error::Error + 'static)> = std::error::Error::source(status);
     let mut connected = true;
     let mut why = status.message().to_owned();
@@ -197,5 +204,5 @@ fn lost(endpoint: &str, status: &Status) -> Unreachable {
     }
     let refused =
         matches!(status.code(), Code::Aborted | Code::InvalidArgument | Code::FailedPrecondition | Code::Unimplemented);
-    unreachable(endpoint, why, connected && !refused)
+    unreachable_error(endpoint, why, connected && !refused)
 }

@@ -2,7 +2,7 @@
 //!
 //! The rows are one Arrow IPC stream, split into frames at message boundaries. Each frame starts with a kind byte:
 //!
-//! - [`BEGUN`]: the scan has started.
+//! - [`STARTED`]: the scan has started.
 //! - [`ROWS`]: the IPC messages of one batch. The first such frame also has the schema.
 //! - [`FAILED`]: the scan has ended with an error.
 //! - [`DONE`]: the scan is complete.
@@ -24,16 +24,16 @@ use serde::{Deserialize, Serialize};
 use tonic::Status;
 
 use crate::codec::{decode, encode};
-use crate::peers::Refusal;
+use crate::peers::RemoteError;
 
-const BEGUN: u8 = 0;
+const STARTED: u8 = 0;
 const ROWS: u8 = 1;
 const FAILED: u8 = 2;
 const DONE: u8 = 3;
 
 /// A scan request in serializable form.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Packed {
+pub(super) struct PackedScan {
     vgroup: VgroupId,
     request: ScanRequest,
     overlay: Vec<PackedChange>,
@@ -55,12 +55,12 @@ enum PackedChange {
 /// follows that marks the absent values.
 #[derive(Serialize, Deserialize)]
 struct PackedColumns {
-    heads: Vec<(ColumnId, DataType, bool)>,
+    headers: Vec<(ColumnId, DataType, bool)>,
     arrays: Vec<u8>,
 }
 
 /// Returns the uncommitted changes (the overlay) that a scan must see, if this kind of request has them.
-fn overlay(request: &mut ScanRequest) -> Option<&mut Overlay> {
+fn overlay_mut(request: &mut ScanRequest) -> Option<&mut Overlay> {
     match request {
         ScanRequest::Rows(rows) => Some(&mut rows.overlay),
         ScanRequest::Aggregate(aggregate) => Some(&mut aggregate.rows.overlay),
@@ -69,17 +69,17 @@ fn overlay(request: &mut ScanRequest) -> Option<&mut Overlay> {
 }
 
 /// Converts a scan request to its serializable form.
-pub(super) fn pack(vgroup: VgroupId, mut request: ScanRequest) -> io::Result<Packed> {
-    let changes = overlay(&mut request).map(std::mem::take).unwrap_or_default();
+pub(super) fn pack(vgroup: VgroupId, mut request: ScanRequest) -> io::Result<PackedScan> {
+    let changes = overlay_mut(&mut request).map(std::mem::take).unwrap_or_default();
     let overlay = changes.iter().map(|change| pack_change(change)).collect::<io::Result<_>>()?;
-    Ok(Packed { vgroup, request, overlay })
+    Ok(PackedScan { vgroup, request, overlay })
 }
 
 /// Restores the scan request that [`pack`] converted.
-pub(super) fn unpack(packed: Packed) -> io::Result<(VgroupId, ScanRequest)> {
-    let Packed { vgroup, mut request, overlay: changes } = packed;
+pub(super) fn unpack(packed: PackedScan) -> io::Result<(VgroupId, ScanRequest)> {
+    let PackedScan { vgroup, mut request, overlay: changes } = packed;
     let changes = changes.into_iter().map(|change| unpack_change(change).map(Arc::new)).collect::<io::Result<_>>()?;
-    if let Some(overlay) = overlay(&mut request) {
+    if let Some(overlay) = overlay_mut(&mut request) {
         *overlay = changes;
     }
     Ok((vgroup, request))
@@ -134,30 +134,30 @@ fn pack_columns(rows: &RowBatch) -> io::Result<PackedColumns> {
         }
     }
     if arrays.is_empty() {
-        return Ok(PackedColumns { heads, arrays: Vec::new() });
+        return Ok(PackedColumns { headers: heads, arrays: Vec::new() });
     }
     let field = |(at, array): (usize, &ArrayRef)| Field::new(at.to_string(), array.data_type().clone(), true);
     let schema = Arc::new(Schema::new(arrays.iter().enumerate().map(field).collect::<Vec<_>>()));
     let batch = RecordBatch::try_new(schema, arrays).map_err(io::Error::other)?;
     let mut writer = StreamWriter::try_new(Vec::new(), &batch.schema()).map_err(io::Error::other)?;
     writer.write(&batch).map_err(io::Error::other)?;
-    Ok(PackedColumns { heads, arrays: writer.into_inner().map_err(io::Error::other)? })
+    Ok(PackedColumns { headers: heads, arrays: writer.into_inner().map_err(io::Error::other)? })
 }
 
 fn unpack_columns(packed: PackedColumns, rows: usize) -> io::Result<Vec<WriteColumn>> {
     let damaged = || io::Error::new(io::ErrorKind::InvalidData, "the uncommitted rows in a scan request are corrupt");
-    if packed.heads.is_empty() {
+    if packed.headers.is_empty() {
         return Ok(Vec::new());
     }
     let mut bytes = Buffer::from_vec(packed.arrays);
     let batch = StreamDecoder::new().decode(&mut bytes).map_err(io::Error::other)?.ok_or_else(damaged)?;
-    let wanted = packed.heads.iter().map(|(.., absent)| 1 + usize::from(*absent)).sum::<usize>();
+    let wanted = packed.headers.iter().map(|(.., absent)| 1 + usize::from(*absent)).sum::<usize>();
     if batch.num_columns() != wanted || batch.num_rows() != rows {
         return Err(damaged());
     }
     let mut arrays = batch.columns().iter();
-    let mut columns = Vec::with_capacity(packed.heads.len());
-    for (id, data_type, has_absent) in packed.heads {
+    let mut columns = Vec::with_capacity(packed.headers.len());
+    for (id, data_type, has_absent) in packed.headers {
         let values = arrays.next().ok_or_else(damaged)?.clone();
         let absent: Option<BooleanBuffer> = match has_absent {
             false => None,
@@ -171,31 +171,31 @@ fn unpack_columns(packed: PackedColumns, rows: usize) -> io::Result<Vec<WriteCol
     Ok(columns)
 }
 
-fn frame(kind: u8, body: &[u8]) -> Bytes {
+fn encode_frame(kind: u8, body: &[u8]) -> Bytes {
     let mut frame = BytesMut::with_capacity(1 + body.len());
     frame.put_u8(kind);
     frame.put_slice(body);
     frame.freeze()
 }
 
-fn failure(error: Error) -> Bytes {
-    frame(FAILED, &encode(&Refusal::from(error)))
+fn encode_error(error: Error) -> Bytes {
+    encode_frame(FAILED, &encode(&RemoteError::from(error)))
 }
 
 /// Encodes the result of a scan as a stream of frames, which are produced on demand.
-pub(super) fn send(rows: Result<RowStream>) -> impl Stream<Item = Bytes> + Send {
+pub(super) fn encode_stream(rows: Result<RowStream>) -> impl Stream<Item = Bytes> + Send {
     let (first, rows) = match rows {
-        Ok(rows) => (frame(BEGUN, &[]), Some((rows, None))),
-        Err(error) => (failure(error), None),
+        Ok(rows) => (encode_frame(STARTED, &[]), Some((rows, None))),
+        Err(error) => (encode_error(error), None),
     };
     let rest = stream::unfold(rows, |sending: Option<(RowStream, Option<StreamWriter<Vec<u8>>>)>| async move {
         let (mut rows, mut writer) = sending?;
         match rows.next().await {
-            None => Some((frame(DONE, &[]), None)),
-            Some(Err(error)) => Some((failure(error), None)),
-            Some(Ok(batch)) => match written(&batch, &mut writer) {
+            None => Some((encode_frame(DONE, &[]), None)),
+            Some(Err(error)) => Some((encode_error(error), None)),
+            Some(Ok(batch)) => match encode_batch(&batch, &mut writer) {
                 Ok(frame) => Some((frame, Some((rows, writer)))),
-                Err(error) => Some((failure(Error::internal(error)), None)),
+                Err(error) => Some((encode_error(Error::internal(error)), None)),
             },
         }
     });
@@ -203,7 +203,7 @@ pub(super) fn send(rows: Result<RowStream>) -> impl Stream<Item = Bytes> + Send 
 }
 
 /// Encodes a batch as the next frame of the IPC stream.
-fn written(
+fn encode_batch(
     batch: &RecordBatch,
     writer: &mut Option<StreamWriter<Vec<u8>>>,
 ) -> std::result::Result<Bytes, arrow::error::ArrowError> {
@@ -218,7 +218,7 @@ fn written(
 /// A decoded frame of a scan's result stream.
 pub(super) enum Frame {
     /// The scan has started.
-    Begun,
+    Started,
     /// A batch of rows.
     Rows(RecordBatch),
     /// The scan has ended with this error.
@@ -226,25 +226,25 @@ pub(super) enum Frame {
 }
 
 /// Decodes the frames of one scan.
-pub(super) struct Frames<S> {
+pub(super) struct FrameDecoder<S> {
     stream: S,
     decoder: StreamDecoder,
     /// The part of the last frame that is not decoded yet.
-    left: Buffer,
+    remaining: Buffer,
     done: bool,
 }
 
-impl<S: Stream<Item = std::result::Result<Bytes, Status>> + Unpin> Frames<S> {
+impl<S: Stream<Item = std::result::Result<Bytes, Status>> + Unpin> FrameDecoder<S> {
     pub(super) fn new(stream: S) -> Self {
-        Self { stream, decoder: StreamDecoder::new(), left: Buffer::from_vec(Vec::<u8>::new()), done: false }
+        Self { stream, decoder: StreamDecoder::new(), remaining: Buffer::from_vec(Vec::<u8>::new()), done: false }
     }
 
     /// Returns the next frame. Returns `None` only after the sender has marked the scan as complete; any other end of
     /// the stream is an error.
     pub(super) async fn next(&mut self) -> Option<std::result::Result<Frame, String>> {
         loop {
-            if !self.left.is_empty() {
-                match self.decoder.decode(&mut self.left) {
+            if !self.remaining.is_empty() {
+                match self.decoder.decode(&mut self.remaining) {
                     Ok(Some(batch)) => return Some(Ok(Frame::Rows(batch))),
                     Ok(None) => {}
                     Err(error) => return Some(Err(error.to_string())),
@@ -257,12 +257,12 @@ impl<S: Stream<Item = std::result::Result<Bytes, Status>> + Unpin> Frames<S> {
                 None => return Some(Err("the connection was closed".to_owned())),
             };
             match frame.first() {
-                Some(&BEGUN) => return Some(Ok(Frame::Begun)),
-                Some(&ROWS) => self.left = Buffer::from(frame.slice(1..)),
+                Some(&STARTED) => return Some(Ok(Frame::Started)),
+                Some(&ROWS) => self.remaining = Buffer::from(frame.slice(1..)),
                 Some(&DONE) => self.done = true,
                 Some(&FAILED) => {
                     self.done = true;
-                    let refusal: io::Result<Refusal> = decode(&frame[1..]);
+                    let refusal: io::Result<RemoteError> = decode(&frame[1..]);
                     return Some(
                         refusal.map(|refusal| Frame::Failed(refusal.into())).map_err(|error| error.to_string()),
                     );

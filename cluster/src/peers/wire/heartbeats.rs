@@ -8,25 +8,29 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use super::{WireNetwork, unreachable};
+use super::{WireNetwork, unreachable_error};
 use crate::peers::{Heartbeat, Network, Request, Response, Unreachable};
 
 /// The time that a heartbeat waits for others to the same dnode.
-const GATHER: Duration = Duration::from_millis(20);
+const BATCH_DELAY: Duration = Duration::from_millis(20);
 
 /// A queued heartbeat and the channel for its response.
-pub(super) struct Waiting {
+pub(super) struct QueuedHeartbeat {
     heartbeat: Heartbeat,
-    answer: oneshot::Sender<Result<Response, Unreachable>>,
+    reply: oneshot::Sender<Result<Response, Unreachable>>,
 }
 
 impl WireNetwork {
     /// Adds a heartbeat to the next batch for `endpoint`, and waits for its response.
-    pub(super) async fn gather(&self, endpoint: &str, heartbeat: Heartbeat) -> Result<Response, Unreachable> {
+    pub(super) async fn enqueue_heartbeat(
+        &self,
+        endpoint: &str,
+        heartbeat: Heartbeat,
+    ) -> Result<Response, Unreachable> {
         let (answer, answered) = oneshot::channel();
-        let waiting = Waiting { heartbeat, answer };
+        let waiting = QueuedHeartbeat { heartbeat, reply: answer };
         let first = {
-            let mut gathered = self.gathered.lock();
+            let mut gathered = self.queued_heartbeats.lock();
             match gathered.get_mut(endpoint) {
                 Some(others) => {
                     others.push(waiting);
@@ -38,16 +42,16 @@ impl WireNetwork {
                 }
             }
         };
-        if first && let Some(own) = self.myself.upgrade() {
-            tokio::spawn(own.send_gathered(endpoint.to_owned()));
+        if first && let Some(own) = self.weak_self.upgrade() {
+            tokio::spawn(own.send_heartbeat_batch(endpoint.to_owned()));
         }
-        answered.await.unwrap_or_else(|_| Err(unreachable(endpoint, "this dnode is shutting down", false)))
+        answered.await.unwrap_or_else(|_| Err(unreachable_error(endpoint, "this dnode is shutting down", false)))
     }
 
-    async fn send_gathered(self: Arc<Self>, endpoint: String) {
-        tokio::time::sleep(GATHER).await;
-        let waiting = self.gathered.lock().remove(&endpoint).unwrap_or_default();
-        let (heartbeats, askers): (Vec<_>, Vec<_>) = waiting.into_iter().map(|one| (one.heartbeat, one.answer)).unzip();
+    async fn send_heartbeat_batch(self: Arc<Self>, endpoint: String) {
+        tokio::time::sleep(BATCH_DELAY).await;
+        let waiting = self.queued_heartbeats.lock().remove(&endpoint).unwrap_or_default();
+        let (heartbeats, askers): (Vec<_>, Vec<_>) = waiting.into_iter().map(|one| (one.heartbeat, one.reply)).unzip();
         let answers = match self.call(&endpoint, Request::Heartbeats(heartbeats)).await {
             Ok(Response::Heartbeats(answers)) if answers.len() == askers.len() => answers.into_iter().map(Ok).collect(),
             // The dnode rejected the whole batch or is unreachable.

@@ -26,7 +26,7 @@ use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder
 use tonic::transport::Channel;
 
 use super::lanes::{Lane, Lanes};
-use super::{Caller, Heartbeat, Network, Reached, Request, Response, Service, Unreachable};
+use super::{Caller, FollowerReadTarget, Heartbeat, Network, Request, Response, Service, Unreachable};
 use crate::identity::Identity;
 use crate::tls::PeerTls;
 
@@ -34,17 +34,17 @@ pub use server::serve;
 
 /// The peer protocol version at feature level 0. Each level adds one. A dnode serves all requests up to the level that
 /// it supports.
-const PROTOCOL: u16 = 1;
+const BASE_PROTOCOL_VERSION: u16 = 1;
 
 /// The maximum size of a message. The largest messages are batches of log entries, each of at most 8 MiB.
 const MESSAGE_BYTES_MAX: usize = 1 << 30;
 
 /// The gRPC path for requests.
-const CALL: &str = "/marigraph.Peer/Call";
+const CALL_PATH: &str = "/marigraph.Peer/Call";
 /// The gRPC path for scans on a leader.
-const SCAN: &str = "/marigraph.Peer/Scan";
+const SCAN_PATH: &str = "/marigraph.Peer/Scan";
 /// The gRPC path for follower scans, which specify the index that the replica must have applied.
-const SCAN_NEAR: &str = "/marigraph.Peer/ScanNear";
+const FOLLOWER_SCAN_PATH: &str = "/marigraph.Peer/ScanNear";
 
 /// A request or scan together with the caller's identity.
 ///
@@ -57,20 +57,20 @@ struct Envelope<T> {
 }
 
 /// The reachability of a peer, used for logging.
-struct Heard {
-    last: Instant,
-    silent: bool,
+struct Reachability {
+    last_response: Instant,
+    is_unreachable: bool,
 }
 
 /// The time without a response after which a peer is logged as unreachable. One slow response must not be enough.
-const SILENCE: Duration = Duration::from_secs(3);
+const UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
 
 /// A dnode's gRPC connections to the other dnodes.
 pub struct WireNetwork {
     /// A handle to this network, for tasks that outlive a call.
-    myself: Weak<Self>,
+    weak_self: Weak<Self>,
     /// This dnode's endpoint. Requests to it bypass the network.
-    own: String,
+    own_endpoint: String,
     /// The TLS configuration, or `None` for unencrypted connections.
     tls: Option<Arc<PeerTls>>,
     caller: RwLock<Caller>,
@@ -78,9 +78,9 @@ pub struct WireNetwork {
     channels: Mutex<HashMap<(String, Lane), Channel>>,
     lanes: Lanes,
     /// For each peer, when it last responded and whether it has been logged as unreachable.
-    heard: Mutex<HashMap<String, Heard>>,
+    reachability: Mutex<HashMap<String, Reachability>>,
     /// The heartbeats that wait to be sent as a batch, by endpoint.
-    gathered: Mutex<HashMap<String, Vec<heartbeats::Waiting>>>,
+    queued_heartbeats: Mutex<HashMap<String, Vec<heartbeats::QueuedHeartbeat>>>,
 }
 
 impl WireNetwork {
@@ -88,35 +88,35 @@ impl WireNetwork {
     #[must_use]
     pub fn new(own: &str, tls: Option<Arc<PeerTls>>) -> Arc<Self> {
         Arc::new_cyclic(|myself| Self {
-            myself: myself.clone(),
-            own: own.to_owned(),
+            weak_self: myself.clone(),
+            own_endpoint: own.to_owned(),
             tls,
             caller: RwLock::default(),
             service: RwLock::new(None),
             channels: Mutex::new(HashMap::new()),
             lanes: Lanes::default(),
-            heard: Mutex::new(HashMap::new()),
-            gathered: Mutex::new(HashMap::new()),
+            reachability: Mutex::new(HashMap::new()),
+            queued_heartbeats: Mutex::new(HashMap::new()),
         })
     }
 
     /// Records the outcome of a request. Logs once when a peer becomes unreachable, and once when it recovers.
-    fn heard(&self, endpoint: &str, answer: Result<(), &Unreachable>) {
-        let mut heard = self.heard.lock();
+    fn record_outcome(&self, endpoint: &str, answer: Result<(), &Unreachable>) {
+        let mut heard = self.reachability.lock();
         let Some(peer) = heard.get_mut(endpoint) else {
-            heard.insert(endpoint.to_owned(), Heard { last: Instant::now(), silent: false });
+            heard.insert(endpoint.to_owned(), Reachability { last_response: Instant::now(), is_unreachable: false });
             return;
         };
         match answer {
             Ok(()) => {
-                peer.last = Instant::now();
-                if std::mem::take(&mut peer.silent) {
+                peer.last_response = Instant::now();
+                if std::mem::take(&mut peer.is_unreachable) {
                     tracing::warn!(endpoint, "peer dnode is reachable again");
                 }
             }
             Err(unreachable) => {
-                if !peer.silent && peer.last.elapsed() > SILENCE {
-                    peer.silent = true;
+                if !peer.is_unreachable && peer.last_response.elapsed() > UNREACHABLE_AFTER {
+                    peer.is_unreachable = true;
                     tracing::warn!(endpoint, why = unreachable.why, "peer dnode is unreachable");
                 }
             }
@@ -128,8 +128,8 @@ impl WireNetwork {
     }
 
     fn envelope<T>(&self, body: T) -> (Envelope<T>, u32) {
-        let Caller { identity, knows, speaks } = *self.caller.read();
-        let protocol = PROTOCOL.saturating_add(u16::try_from(speaks).unwrap_or(u16::MAX));
+        let Caller { identity, supported_level: knows, cluster_level: speaks } = *self.caller.read();
+        let protocol = BASE_PROTOCOL_VERSION.saturating_add(u16::try_from(speaks).unwrap_or(u16::MAX));
         (Envelope { protocol, caller: identity, body }, knows)
     }
 }
@@ -137,57 +137,57 @@ impl WireNetwork {
 #[async_trait]
 impl Network for WireNetwork {
     async fn call(&self, endpoint: &str, request: Request) -> Result<Response, Unreachable> {
-        if endpoint == self.own {
+        if endpoint == self.own_endpoint {
             let caller = *self.caller.read();
             return match self.service() {
-                Some(service) => Ok(service.answer(&caller, request).await),
-                None => Err(unreachable(endpoint, "this dnode is not running", false)),
+                Some(service) => Ok(service.handle_request(&caller, request).await),
+                None => Err(unreachable_error(endpoint, "this dnode is not running", false)),
             };
         }
-        let answer = self.lanes.ask(self, endpoint, request).await;
-        self.heard(endpoint, answer.as_ref().map(|_| ()));
+        let answer = self.lanes.send(self, endpoint, request).await;
+        self.record_outcome(endpoint, answer.as_ref().map(|_| ()));
         answer
     }
 
-    async fn beat(&self, endpoint: &str, heartbeat: Heartbeat) -> Result<Response, Unreachable> {
-        self.gather(endpoint, heartbeat).await
+    async fn send_heartbeat(&self, endpoint: &str, heartbeat: Heartbeat) -> Result<Response, Unreachable> {
+        self.enqueue_heartbeat(endpoint, heartbeat).await
     }
 
     async fn scan(
         &self,
         endpoint: &str,
         vgroup: VgroupId,
-        reached: Option<Reached>,
+        reached: Option<FollowerReadTarget>,
         request: ScanRequest,
     ) -> Result<model::Result<RowStream>, Unreachable> {
-        if endpoint == self.own {
+        if endpoint == self.own_endpoint {
             let caller = *self.caller.read();
             return match self.service() {
                 Some(service) => Ok(service.scan(&caller, vgroup, reached, request).await),
-                None => Err(unreachable(endpoint, "this dnode is not running", false)),
+                None => Err(unreachable_error(endpoint, "this dnode is not running", false)),
             };
         }
-        self.ask_rows(endpoint, vgroup, reached, request).await
+        self.start_scan(endpoint, vgroup, reached, request).await
     }
 
     fn serve(&self, _endpoint: &str, service: Weak<dyn Service>) {
         *self.service.write() = Some(service);
     }
 
-    fn introduce(&self, caller: Caller) {
+    fn set_caller(&self, caller: Caller) {
         *self.caller.write() = caller;
     }
 }
 
-fn unreachable(endpoint: &str, why: impl std::fmt::Display, sent: bool) -> Unreachable {
+fn unreachable_error(endpoint: &str, why: impl std::fmt::Display, sent: bool) -> Unreachable {
     Unreachable { endpoint: endpoint.to_owned(), why: why.to_string(), sent }
 }
 
 /// A tonic codec that passes already encoded bytes through unchanged.
 #[derive(Clone, Copy, Default)]
-struct Raw;
+struct BytesCodec;
 
-impl Codec for Raw {
+impl Codec for BytesCodec {
     type Encode = Bytes;
     type Decode = Bytes;
     type Encoder = Self;
@@ -202,7 +202,7 @@ impl Codec for Raw {
     }
 }
 
-impl Encoder for Raw {
+impl Encoder for BytesCodec {
     type Item = Bytes;
     type Error = Status;
 
@@ -217,7 +217,7 @@ impl Encoder for Raw {
     }
 }
 
-impl Decoder for Raw {
+impl Decoder for BytesCodec {
     type Item = Bytes;
     type Error = Status;
 

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
-use model::level;
+use model::feature_level;
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 use tonic::body::Body;
@@ -24,25 +24,28 @@ use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status};
 
-use super::{CALL, Envelope, MESSAGE_BYTES_MAX, PROTOCOL, Raw, SCAN, SCAN_NEAR, WireNetwork, frames, local_user};
-use crate::codec::{decode, decode_first, encode};
+use super::{
+    BASE_PROTOCOL_VERSION, BytesCodec, CALL_PATH, Envelope, FOLLOWER_SCAN_PATH, MESSAGE_BYTES_MAX, SCAN_PATH,
+    WireNetwork, frames, local_user,
+};
+use crate::codec::{decode, decode_prefix, encode};
 use crate::peers::{Caller, Service};
 
 /// The keep-alive interval of an idle connection, and the timeout of each ping. The timeout is long because the reply
 /// may be queued after bulk data on a slow link.
-const PROBE: Duration = Duration::from_secs(5);
-const PROBE_BEHIND_BULK: Duration = Duration::from_secs(30);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
+const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The flow control windows for each request and for a whole connection.
-const AHEAD_BYTES: u32 = 8 << 20;
-const CONNECTION_AHEAD_BYTES: u32 = (1 << 31) - 1;
+const STREAM_WINDOW_BYTES: u32 = 8 << 20;
+const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 /// The maximum number of concurrent handshakes. Further connections wait.
 const HANDSHAKES_MAX: usize = 256;
 /// The interval after which the same refused connection is logged again, and the number of refusals that are remembered
 /// for this.
-const TELL_AGAIN: Duration = Duration::from_secs(60);
-const REFUSALS_MAX: usize = 256;
+const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(60);
+const REJECTIONS_MAX: usize = 256;
 /// The interval between checks of the expiry date of this dnode's certificate.
-const LOOK_AT_END: Duration = Duration::from_secs(24 * 3600);
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 /// Serves other dnodes on `listener` until `stop` completes. Requests that arrive before the dnode has started are
 /// rejected. Without certificates, `only_user` restricts connections to the processes of one operating-system user.
@@ -58,24 +61,24 @@ pub async fn serve(
 ) -> io::Result<()> {
     let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
     let server = Server::builder()
-        .initial_stream_window_size(AHEAD_BYTES)
-        .initial_connection_window_size(CONNECTION_AHEAD_BYTES)
-        .http2_keepalive_interval(Some(PROBE))
-        .http2_keepalive_timeout(Some(PROBE_BEHIND_BULK));
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .http2_keepalive_interval(Some(KEEP_ALIVE_INTERVAL))
+        .http2_keepalive_timeout(Some(KEEP_ALIVE_TIMEOUT));
     let Some(tls) = network.tls.clone() else {
-        let incoming = admit(incoming, move |stream| check_user(stream, only_user));
+        let incoming = filter_connections(incoming, move |stream| check_user(stream, only_user));
         return server.serve_with_incoming_shutdown(Routes(network), incoming, stop).await.map_err(io::Error::other);
     };
     let acceptor = Arc::clone(&tls);
-    let incoming = admit(incoming, move |stream| {
+    let incoming = filter_connections(incoming, move |stream| {
         let tls = Arc::clone(&acceptor);
         async move { tls.accept(stream).await }
     });
     let serving = server.serve_with_incoming_shutdown(Routes(network), incoming, stop);
     let looking = async {
         loop {
-            tokio::time::sleep(LOOK_AT_END).await;
-            tls.warn_of_end();
+            tokio::time::sleep(EXPIRY_CHECK_INTERVAL).await;
+            tls.warn_if_expiring();
         }
     };
     tokio::select! {
@@ -85,11 +88,11 @@ pub async fn serve(
 }
 
 /// Returns the connections that pass `check`. The others are logged and closed before any request is read.
-fn admit<T, F: Future<Output = io::Result<T>>>(
+fn filter_connections<T, F: Future<Output = io::Result<T>>>(
     incoming: TcpIncoming,
     check: impl Fn(TcpStream) -> F,
 ) -> impl Stream<Item = io::Result<T>> {
-    let refusals = Arc::new(Refusals::default());
+    let refusals = Arc::new(RejectionLog::default());
     let checks = incoming.map(move |accepted| {
         let refusals = Arc::clone(&refusals);
         let checking = accepted.map(|stream| (stream.peer_addr(), check(stream)));
@@ -101,7 +104,7 @@ fn admit<T, F: Future<Output = io::Result<T>>>(
             match (checking.await, peer) {
                 (Ok(stream), _) => Some(Ok(stream)),
                 (Err(fault), Ok(peer)) => {
-                    refusals.tell(peer.ip(), fault.to_string());
+                    refusals.record(peer.ip(), fault.to_string());
                     None
                 }
                 (Err(_), Err(_)) => None,
@@ -127,16 +130,16 @@ async fn check_user(stream: TcpStream, only_user: Option<u32>) -> io::Result<Tcp
 
 /// Rate-limits the logging of refused connections, because a refused peer retries immediately.
 #[derive(Default)]
-struct Refusals(Mutex<HashMap<(IpAddr, String), Instant>>);
+struct RejectionLog(Mutex<HashMap<(IpAddr, String), Instant>>);
 
-impl Refusals {
-    fn tell(&self, peer: IpAddr, why: String) {
+impl RejectionLog {
+    fn record(&self, peer: IpAddr, why: String) {
         let mut told = self.0.lock();
         let key = (peer, why);
-        if told.get(&key).is_some_and(|last| last.elapsed() < TELL_AGAIN) {
+        if told.get(&key).is_some_and(|last| last.elapsed() < REJECTION_LOG_INTERVAL) {
             return;
         }
-        if told.len() >= REFUSALS_MAX {
+        if told.len() >= REJECTIONS_MAX {
             told.clear();
         }
         tracing::warn!(%peer, why = key.1, "refused a connection to the peer port");
@@ -160,13 +163,13 @@ impl HttpService<http::Request<Body>> for Routes {
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let network = Arc::clone(&self.0);
         Box::pin(async move {
-            let mut grpc = Grpc::new(Raw)
+            let mut grpc = Grpc::new(BytesCodec)
                 .max_decoding_message_size(MESSAGE_BYTES_MAX)
                 .max_encoding_message_size(MESSAGE_BYTES_MAX);
             Ok(match request.uri().path() {
-                CALL => grpc.unary(Calls(network), request).await,
-                path @ (SCAN | SCAN_NEAR) => {
-                    let scans = Scans { network, near: path == SCAN_NEAR };
+                CALL_PATH => grpc.unary(CallHandler(network), request).await,
+                path @ (SCAN_PATH | FOLLOWER_SCAN_PATH) => {
+                    let scans = ScanHandler { network, is_follower_read: path == FOLLOWER_SCAN_PATH };
                     grpc.server_streaming(scans, request).await
                 }
                 other => Status::unimplemented(format!("unknown method {other}")).into_http(),
@@ -182,63 +185,65 @@ fn service(network: &WireNetwork) -> Result<Arc<dyn Service>, Status> {
 }
 
 /// Decodes an envelope into the caller and the request. Rejects a protocol version that is too new.
-fn open<T: for<'de> serde::Deserialize<'de>>(bytes: &[u8]) -> Result<(Caller, T), Status> {
+fn decode_envelope<T: for<'de> serde::Deserialize<'de>>(bytes: &[u8]) -> Result<(Caller, T), Status> {
     let damaged = |error: io::Error| Status::invalid_argument(error.to_string());
     // The version comes first, so that a newer message is reported as such and not as corrupt.
     let (protocol,): (u16,) = decode(bytes).map_err(damaged)?;
-    let speaks = u32::from(protocol.saturating_sub(PROTOCOL));
-    if speaks > level::NEWEST {
+    let speaks = u32::from(protocol.saturating_sub(BASE_PROTOCOL_VERSION));
+    if speaks > feature_level::NEWEST {
         return Err(Status::failed_precondition(format!(
             "the cluster is at feature level {speaks}, but this dnode supports only up to {}: install a \
                  newer marigraph on it",
-            level::NEWEST
+            feature_level::NEWEST
         )));
     }
-    let (Envelope { caller: identity, body, .. }, rest) = decode_first(bytes).map_err(damaged)?;
-    let knows = if rest.is_empty() { level::FIRST } else { decode(rest).map_err(damaged)? };
-    Ok((Caller { identity, knows, speaks }, body))
+    let (Envelope { caller: identity, body, .. }, rest) = decode_prefix(bytes).map_err(damaged)?;
+    let knows = if rest.is_empty() { feature_level::FIRST } else { decode(rest).map_err(damaged)? };
+    Ok((Caller { identity, supported_level: knows, cluster_level: speaks }, body))
 }
 
 /// The gRPC handler for requests with a single response.
-struct Calls(Arc<WireNetwork>);
+struct CallHandler(Arc<WireNetwork>);
 
-impl UnaryService<Bytes> for Calls {
+impl UnaryService<Bytes> for CallHandler {
     type Response = Bytes;
     type Future = Pin<Box<dyn Future<Output = Result<Response<Bytes>, Status>> + Send>>;
 
     fn call(&mut self, request: Request<Bytes>) -> Self::Future {
         let network = Arc::clone(&self.0);
         Box::pin(async move {
-            let (caller, body) = open::<crate::peers::Request>(request.get_ref())?;
-            let answer = service(&network)?.answer(&caller, body).await;
+            let (caller, body) = decode_envelope::<crate::peers::Request>(request.get_ref())?;
+            let answer = service(&network)?.handle_request(&caller, body).await;
             Ok(Response::new(encode(&answer)))
         })
     }
 }
 
 /// The gRPC handler for scans, which respond with a stream of frames.
-struct Scans {
+struct ScanHandler {
     network: Arc<WireNetwork>,
     /// Whether this is a follower scan, whose request starts with the index that the replica must have applied.
-    near: bool,
+    is_follower_read: bool,
 }
 
-impl ServerStreamingService<Bytes> for Scans {
+impl ServerStreamingService<Bytes> for ScanHandler {
     type Response = Bytes;
     type ResponseStream = BoxStream<'static, Result<Bytes, Status>>;
     type Future = Pin<Box<dyn Future<Output = Result<Response<Self::ResponseStream>, Status>> + Send>>;
 
     fn call(&mut self, request: Request<Bytes>) -> Self::Future {
-        let (network, near) = (Arc::clone(&self.network), self.near);
+        let (network, near) = (Arc::clone(&self.network), self.is_follower_read);
         Box::pin(async move {
             let (caller, reached, body) = match near {
-                true => open(request.get_ref()).map(|(caller, (reached, body))| (caller, Some(reached), body))?,
-                false => open(request.get_ref()).map(|(caller, body)| (caller, None, body))?,
+                true => {
+                    decode_envelope(request.get_ref()).map(|(caller, (reached, body))| (caller, Some(reached), body))?
+                }
+                false => decode_envelope(request.get_ref()).map(|(caller, body)| (caller, None, body))?,
             };
             let (vgroup, request) =
                 frames::unpack(body).map_err(|error| Status::invalid_argument(error.to_string()))?;
             let rows = service(&network)?.scan(&caller, vgroup, reached, request).await;
-            Ok(Response::new(frames::send(rows).map(Ok).boxed()))
+            Ok(Response::new(frames::encode_stream(rows).map(Ok).boxed()))
         })
     }
 }
@@ -251,23 +256,24 @@ mod tests {
 
     /// During an upgrade, new dnodes talk to dnodes of the first release, which send nothing after the envelope.
     #[test]
-    fn the_first_release_is_understood_and_understands_until_the_level_is_raised() {
+    fn first_release_interoperates_until_feature_level_is_raised() {
         let network = WireNetwork::new("a:1", None);
         let identity = Identity { cluster_id: 7, dnode: model::DnodeId(2), uuid: 9 };
         let first = encode(&Envelope { protocol: 1, caller: identity, body: Request::Status });
-        let (caller, body) = open::<Request>(&first).expect("is understood");
-        assert_eq!(caller, Caller { identity, knows: 0, speaks: 0 });
+        let (caller, body) = decode_envelope::<Request>(&first).expect("is understood");
+        assert_eq!(caller, Caller { identity, supported_level: 0, cluster_level: 0 });
         assert!(matches!(body, Request::Status), "{body:?}");
 
-        let mut own = Caller { identity, knows: level::NEWEST, speaks: 0 };
-        network.introduce(own);
+        let mut own = Caller { identity, supported_level: feature_level::NEWEST, cluster_level: 0 };
+        network.set_caller(own);
         let said = encode(&network.envelope(Request::Status));
         assert_eq!(said[..first.len()], first[..], "the first release reads so far");
-        assert_eq!(open::<Request>(&said).expect("is understood").0, own);
+        assert_eq!(decode_envelope::<Request>(&said).expect("is understood").0, own);
 
-        own.speaks = level::NEWEST + 1;
-        network.introduce(own);
-        let refused = open::<Request>(&encode(&network.envelope(Request::Status))).expect_err("needs a newer version");
+        own.cluster_level = feature_level::NEWEST + 1;
+        network.set_caller(own);
+        let refused =
+            decode_envelope::<Request>(&encode(&network.envelope(Request::Status))).expect_err("needs a newer version");
         assert_eq!(refused.code(), tonic::Code::FailedPrecondition);
         assert!(refused.message().contains("install a newer marigraph"), "{refused}");
     }

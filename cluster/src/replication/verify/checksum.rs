@@ -3,7 +3,7 @@
 //!
 //! Checksums depend only on names and values. They never depend on ids, versions or column order, which differ between
 //! the clusters. Both clusters must compute them in the same way, so the hash function is part of the protocol. Start
-//! reading at [`Contents::scan`].
+//! reading at [`ChecksumReader::scan`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,13 +12,13 @@ use arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
 use arrow::datatypes::DataType as Arrow;
 use futures::TryStreamExt;
 use model::catalog::Database;
-use model::pair::Hashes;
+use model::pair::HashRange;
 use model::scan::{Order, Output, RowsRequest, ScanRequest, Series, TagsRequest, cell_bytes};
 use model::schema::{ChildTable, Column, Relation};
 use model::{Catalog, ColumnId, DatabaseId, Result, TimeRange, VgroupId, error};
 use serde::{Deserialize, Serialize};
 
-use crate::catalog::pairs::ended;
+use crate::catalog::replication::link_ended_error;
 use crate::replication::links::LinkManager;
 
 /// A scan of rows stops and responds after this many bytes of cells, so that no request takes long.
@@ -35,7 +35,7 @@ pub(super) struct Checksum {
 }
 
 impl Checksum {
-    const fn of_one(hash: u64) -> Self {
+    const fn from_row_hash(hash: u64) -> Self {
         Self { rows: 1, sum: hash }
     }
 
@@ -47,10 +47,10 @@ impl Checksum {
 
 /// The key of one checksum: a name and, for rows, the number of a key range. That number is the row key divided by
 /// [`RowProbe::width`].
-pub(super) type Bucket = (String, i64);
+pub(super) type ChecksumBucket = (String, i64);
 
 /// The checksums of all non-empty buckets.
-pub(crate) type Checksums = BTreeMap<Bucket, Checksum>;
+pub(super) type Checksums = BTreeMap<ChecksumBucket, Checksum>;
 
 /// The name of a relation, with the checksum that its definition is expected to have.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -61,11 +61,11 @@ pub(crate) struct RelationShape {
 
 /// A request for checksums.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Probe {
+pub(crate) enum ChecksumProbe {
     /// Requests one checksum for the definition of each relation and view.
     Definitions,
     /// Requests one checksum for the tags and TTL of each child table in this hash range.
-    Children(RelationShape, Hashes),
+    Children(RelationShape, HashRange),
     /// Requests one checksum for each bucket of rows.
     Rows(RowProbe),
 }
@@ -80,9 +80,9 @@ pub(crate) struct RowProbe {
     pub(super) width: i64,
 }
 
-/// The checksums that answer a [`Probe`].
+/// The checksums that answer a [`ChecksumProbe`].
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Scanned {
+pub(crate) struct ChecksumPage {
     pub(super) checksums: Checksums,
     /// The table and key of the last row read, if the scan stopped early. All other tables that have checksums were
     /// read completely.
@@ -90,17 +90,17 @@ pub(crate) struct Scanned {
 }
 
 /// A reader that computes checksums of one local database, using one version of the catalog.
-pub(crate) struct Contents<'a> {
+pub(crate) struct ChecksumReader<'a> {
     pub(super) manager: &'a LinkManager,
     pub(crate) catalog: Arc<Catalog>,
     pub(crate) database: Arc<Database>,
 }
 
-impl<'a> Contents<'a> {
+impl<'a> ChecksumReader<'a> {
     /// Creates a reader for a database with the current catalog. Fails if the database was dropped.
     pub(crate) fn new(manager: &'a LinkManager, id: DatabaseId) -> Result<Self> {
         let catalog = manager.context.catalog();
-        let database = Arc::clone(catalog.database_by_id(id).ok_or_else(ended)?);
+        let database = Arc::clone(catalog.database_by_id(id).ok_or_else(link_ended_error)?);
         Ok(Self { manager, catalog, database })
     }
 
@@ -115,29 +115,29 @@ impl<'a> Contents<'a> {
     pub(crate) fn keep_floor(&self, shape: &RelationShape, now_ms: i64) -> Result<i64> {
         let relation = self.relation(shape)?;
         Ok(if relation.is_time_series() {
-            self.catalog.keep_floor(&self.database, relation.suid, now_ms)
+            self.catalog.retention_cutoff(&self.database, relation.suid, now_ms)
         } else {
             i64::MIN
         })
     }
 
     /// Computes the checksums that `probe` requests. A scan of rows may stop early.
-    pub(crate) async fn scan(&self, probe: &Probe) -> Result<Scanned> {
+    pub(crate) async fn scan(&self, probe: &ChecksumProbe) -> Result<ChecksumPage> {
         let checksums = match probe {
-            Probe::Definitions => self.scan_definitions(),
-            Probe::Children(shape, hashes) => self.scan_children(self.relation(shape)?, *hashes).await?,
-            Probe::Rows(probe) => return self.scan_rows(probe).await,
+            ChecksumProbe::Definitions => self.scan_definitions(),
+            ChecksumProbe::Children(shape, hashes) => self.scan_children(self.relation(shape)?, *hashes).await?,
+            ChecksumProbe::Rows(probe) => return self.scan_rows(probe).await,
         };
-        Ok(Scanned { checksums, stopped_at: None })
+        Ok(ChecksumPage { checksums, stopped_at: None })
     }
 
     fn scan_definitions(&self) -> Checksums {
         let relations = self.database.relations.iter().map(|(name, relation)| (name, hash_definition(relation)));
         let views = self.database.views.iter().map(|(name, view)| (name, hash_bytes(0, view.query.as_bytes())));
-        relations.chain(views).map(|(name, hash)| ((name.clone(), 0), Checksum::of_one(hash))).collect()
+        relations.chain(views).map(|(name, hash)| ((name.clone(), 0), Checksum::from_row_hash(hash))).collect()
     }
 
-    async fn scan_children(&self, relation: &Relation, hashes: Hashes) -> Result<Checksums> {
+    async fn scan_children(&self, relation: &Relation, hashes: HashRange) -> Result<Checksums> {
         let mut relation = relation.clone();
         relation.tags.extend(ChildTable::hidden_tags());
         let tags = relation.tags.iter().map(|tag| tag.id).collect();
@@ -151,8 +151,8 @@ impl<'a> Contents<'a> {
             let mut batches = self.manager.router.scan(*vgroup, ScanRequest::Tags(request.clone())).await?;
             while let Some(batch) = batches.try_next().await? {
                 let children = batch.column(1).as_string::<i32>().iter().flatten().zip(hash_rows(&batch, TAGS_START));
-                let children = children.filter(|(name, _)| hashes.has(name));
-                checksums.extend(children.map(|(name, hash)| ((name.to_owned(), 0), Checksum::of_one(hash))));
+                let children = children.filter(|(name, _)| hashes.contains_table(name));
+                checksums.extend(children.map(|(name, hash)| ((name.to_owned(), 0), Checksum::from_row_hash(hash))));
             }
         }
         Ok(checksums)
@@ -189,7 +189,7 @@ impl<'a> Contents<'a> {
         by_vgroup.into_iter().map(|(vgroup, names)| (vgroup, ScanRequest::Rows(request(names)))).collect()
     }
 
-    async fn scan_rows(&self, probe: &RowProbe) -> Result<Scanned> {
+    async fn scan_rows(&self, probe: &RowProbe) -> Result<ChecksumPage> {
         let (mut checksums, mut bytes, width) = (Checksums::new(), 0, probe.width.max(1));
         for (vgroup, request) in self.row_scans(self.relation(&probe.relation)?, &probe.tables, probe.range) {
             let mut batches = self.manager.router.scan(vgroup, request).await?;
@@ -199,16 +199,16 @@ impl<'a> Contents<'a> {
                 for run in rows.chunk_by(|(a, _), (b, _)| a.0 == b.0 && bucket(a.1) == bucket(b.1)) {
                     let ((table, key), _) = run[0];
                     let checksum = checksums.entry((table.to_owned(), bucket(key))).or_default();
-                    run.iter().for_each(|(_, hash)| checksum.add(Checksum::of_one(*hash)));
+                    run.iter().for_each(|(_, hash)| checksum.add(Checksum::from_row_hash(*hash)));
                 }
                 bytes += cell_bytes(&batch);
                 if let Some(((table, key), _)) = rows.last().filter(|_| bytes > SCAN_BYTES_MAX) {
-                    return Ok(Scanned { checksums, stopped_at: Some(((*table).to_owned(), *key)) });
+                    return Ok(ChecksumPage { checksums, stopped_at: Some(((*table).to_owned(), *key)) });
                 }
                 tokio::task::yield_now().await;
             }
         }
-        Ok(Scanned { checksums, stopped_at: None })
+        Ok(ChecksumPage { checksums, stopped_at: None })
     }
 }
 
@@ -217,7 +217,7 @@ pub(super) fn value_columns(relation: &Relation) -> impl Iterator<Item = &Column
     relation.columns.iter().filter(|column| column.id != ColumnId::KEY)
 }
 
-/// Returns the table name and key of each row in a batch from one of the [`Contents::row_scans`].
+/// Returns the table name and key of each row in a batch from one of the [`ChecksumReader::row_scans`].
 pub(super) fn row_keys(batch: &RecordBatch) -> impl Iterator<Item = (&str, i64)> {
     let keys = batch.column(1).to_data().buffer::<i64>(0)[..batch.num_rows()].to_vec();
     batch.column(0).as_string::<i32>().iter().flatten().zip(keys)

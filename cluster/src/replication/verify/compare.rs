@@ -10,8 +10,8 @@ use std::time::Duration;
 use futures::future::try_join;
 use model::{Result, TimeRange};
 
-use super::checksum::{Bucket, Checksum, Checksums, Probe, RowProbe, Scanned};
-use crate::replication::link_requests::{Inquiry, Party};
+use super::checksum::{Checksum, ChecksumBucket, ChecksumPage, ChecksumProbe, Checksums, RowProbe};
+use crate::replication::link_requests::{ClusterHandle, DatabaseRequest};
 
 /// The approximate maximum number of rows whose individual checksums are compared at once.
 const ROWS_MAX: u64 = 50_000;
@@ -23,49 +23,58 @@ const FAN_OUT: i64 = 64;
 const CONFIRMATIONS: usize = 2;
 
 /// The maximum number of rechecks of a candidate difference.
-const ATTEMPTS: usize = 5;
+const RECHECKS_MAX: usize = 5;
 
 /// The time allowed for a schema change to replicate before each confirmation.
 const SCHEMA_WAIT: Duration = Duration::from_millis(2_500);
 
 /// The buckets that differ, each with its local checksum and that of the source. `None` means that the cluster has no
 /// data in the bucket.
-pub(super) type Differences = BTreeMap<Bucket, [Option<Checksum>; 2]>;
+pub(super) type BucketDifferences = BTreeMap<ChecksumBucket, [Option<Checksum>; 2]>;
 
 /// The candidate differences that were not explained by replication lag.
 #[derive(Default)]
-pub(super) struct Confirmed {
-    pub(super) different: Differences,
+pub(super) struct ConfirmedDifferences {
+    pub(super) different: BucketDifferences,
     /// The buckets that kept being written to, so that they could not be confirmed.
-    pub(super) changing: Differences,
+    pub(super) changing: BucketDifferences,
 }
 
 /// A comparison between this cluster and its source, in that order.
-pub(super) struct Comparison<'a>(pub(super) [Party<'a>; 2]);
+pub(super) struct ClusterComparison<'a>(pub(super) [ClusterHandle<'a>; 2]);
 
-impl Comparison<'_> {
+impl ClusterComparison<'_> {
     /// Returns the checksums of this cluster and of the source for one probe.
-    pub(super) async fn read(&self, probe: &Probe) -> Result<[Checksums; 2]> {
-        Ok(try_join(read_all(&self.0[0], probe), read_all(&self.0[1], probe)).await?.into())
+    pub(super) async fn read_checksums(&self, probe: &ChecksumProbe) -> Result<[Checksums; 2]> {
+        Ok(try_join(read_all_checksums(&self.0[0], probe), read_all_checksums(&self.0[1], probe)).await?.into())
     }
 
     /// Waits for both links to catch up, and returns the candidates that still differ.
-    pub(super) async fn recheck(&self, probe: &Probe, suspects: &Differences) -> Result<Differences> {
-        let ([here, source], is_schema) = (&self.0, matches!(probe, Probe::Definitions));
+    pub(super) async fn recheck(
+        &self,
+        probe: &ChecksumProbe,
+        suspects: &BucketDifferences,
+    ) -> Result<BucketDifferences> {
+        let ([here, source], is_schema) = (&self.0, matches!(probe, ChecksumProbe::Definitions));
         here.catch_up(source, is_schema).await?;
         source.catch_up(here, is_schema).await?;
         if is_schema {
             tokio::time::sleep(SCHEMA_WAIT).await;
         }
-        let mut now = differences(&self.read(&narrow_to(probe, suspects)).await?);
+        let mut now = diff_checksums(&self.read_checksums(&narrow_probe(probe, suspects)).await?);
         now.retain(|bucket, _| suspects.contains_key(bucket));
         Ok(now)
     }
 
     /// Rechecks candidate differences repeatedly to separate real differences from replication lag.
-    pub(super) async fn confirm(&self, probe: &Probe, mut suspects: Differences) -> Result<Confirmed> {
-        let mut unchanged: BTreeMap<Bucket, usize> = suspects.keys().map(|bucket| (bucket.clone(), 0)).collect();
-        for _ in 0..ATTEMPTS {
+    pub(super) async fn confirm(
+        &self,
+        probe: &ChecksumProbe,
+        mut suspects: BucketDifferences,
+    ) -> Result<ConfirmedDifferences> {
+        let mut unchanged: BTreeMap<ChecksumBucket, usize> =
+            suspects.keys().map(|bucket| (bucket.clone(), 0)).collect();
+        for _ in 0..RECHECKS_MAX {
             if unchanged.values().all(|times| *times >= CONFIRMATIONS) {
                 break;
             }
@@ -77,22 +86,22 @@ impl Comparison<'_> {
             suspects = now;
         }
         let (different, changing) = suspects.into_iter().partition(|(bucket, _)| unchanged[bucket] >= CONFIRMATIONS);
-        Ok(Confirmed { different, changing })
+        Ok(ConfirmedDifferences { different, changing })
     }
 }
 
 /// Collects all checksums of a probe from one cluster, with further requests whenever a scan stops early.
-async fn read_all(party: &Party<'_>, probe: &Probe) -> Result<Checksums> {
+async fn read_all_checksums(party: &ClusterHandle<'_>, probe: &ChecksumProbe) -> Result<Checksums> {
     let (mut all, mut pending) = (Checksums::new(), vec![probe.clone()]);
     while let Some(probe) = pending.pop() {
-        let Scanned { checksums, stopped_at } = party.ask(Inquiry::Checksums(probe.clone())).await?;
-        if let (Probe::Rows(probe), Some((table, key))) = (probe, stopped_at) {
+        let ChecksumPage { checksums, stopped_at } = party.request(DatabaseRequest::Checksums(probe.clone())).await?;
+        if let (ChecksumProbe::Rows(probe), Some((table, key))) = (probe, stopped_at) {
             let begun: BTreeSet<&String> = checksums.keys().map(|(table, _)| table).collect();
             let tables = probe.tables.iter().filter(|table| !begun.contains(table)).cloned().collect();
-            pending.push(Probe::Rows(RowProbe { tables, ..probe.clone() }));
+            pending.push(ChecksumProbe::Rows(RowProbe { tables, ..probe.clone() }));
             if key < probe.range.max {
                 let range = TimeRange { min: key + 1, ..probe.range };
-                pending.push(Probe::Rows(RowProbe { tables: vec![table], range, ..probe }));
+                pending.push(ChecksumProbe::Rows(RowProbe { tables: vec![table], range, ..probe }));
             }
         }
         checksums.into_iter().for_each(|(bucket, checksum)| all.entry(bucket).or_default().add(checksum));
@@ -101,29 +110,29 @@ async fn read_all(party: &Party<'_>, probe: &Probe) -> Result<Checksums> {
 }
 
 /// Returns the buckets whose checksums differ.
-pub(super) fn differences([here, source]: &[Checksums; 2]) -> Differences {
-    let both = |bucket: &Bucket| [here.get(bucket).copied(), source.get(bucket).copied()];
+pub(super) fn diff_checksums([here, source]: &[Checksums; 2]) -> BucketDifferences {
+    let both = |bucket: &ChecksumBucket| [here.get(bucket).copied(), source.get(bucket).copied()];
     let buckets = here.keys().chain(source.keys()).filter(|bucket| here.get(*bucket) != source.get(*bucket));
     buckets.map(|bucket| (bucket.clone(), both(bucket))).collect()
 }
 
-fn tables_of(differences: &Differences) -> Vec<String> {
+fn tables_of(differences: &BucketDifferences) -> Vec<String> {
     let mut tables: Vec<&String> = differences.keys().map(|(table, _)| table).collect();
     tables.dedup();
     tables.into_iter().cloned().collect()
 }
 
 /// Returns a probe that reads little more than the given candidates. For rows, each candidate must be a single row.
-fn narrow_to(probe: &Probe, suspects: &Differences) -> Probe {
-    let Probe::Rows(rows) = probe else { return probe.clone() };
-    let range = TimeRange::of(suspects.keys().map(|(_, key)| *key));
-    Probe::Rows(RowProbe { relation: rows.relation.clone(), tables: tables_of(suspects), range, width: 1 })
+fn narrow_probe(probe: &ChecksumProbe, suspects: &BucketDifferences) -> ChecksumProbe {
+    let ChecksumProbe::Rows(rows) = probe else { return probe.clone() };
+    let range = TimeRange::covering(suspects.keys().map(|(_, key)| *key));
+    ChecksumProbe::Rows(RowProbe { relation: rows.relation.clone(), tables: tables_of(suspects), range, width: 1 })
 }
 
 /// Returns narrower probes for the buckets that differ, in key order. Adjacent buckets with few rows share one probe of
 /// single rows.
-pub(super) fn refine(probe: &RowProbe, checksums: &[Checksums; 2]) -> Vec<RowProbe> {
-    let differing = differences(checksums);
+pub(super) fn refine_probe(probe: &RowProbe, checksums: &[Checksums; 2]) -> Vec<RowProbe> {
+    let differing = diff_checksums(checksums);
     let (tables, numbers): (_, BTreeSet<i64>) = (tables_of(&differing), differing.keys().map(|of| of.1).collect());
     let mut rows: BTreeMap<i64, u64> = BTreeMap::new();
     for ((_, number), checksum) in checksums.iter().flatten().filter(|(of, _)| tables.binary_search(&of.0).is_ok()) {

@@ -6,17 +6,17 @@ use model::TimeRange;
 use model::verification::{Finding, FindingStatus};
 
 use super::checksum::Checksum;
-use super::compare::Differences;
+use super::compare::BucketDifferences;
 
 /// The maximum number of findings listed per database and status. Further ones are only counted.
 const LISTED_MAX: u64 = 1_000;
 
 /// The descriptions of the ways in which two clusters can differ, indexed by [`difference_kind`].
-const ROW_KINDS: [&str; 3] = ["only here", "only at the source", "with other values"];
+const DIFFERENCE_KINDS: [&str; 3] = ["only here", "only at the source", "with other values"];
 
 /// The kind of object that was compared.
 #[derive(Clone, Copy)]
-pub(super) enum Subject {
+pub(super) enum FindingSubject {
     Definitions,
     Children,
     /// Rows. The value is the length of a key's tick in nanoseconds, or `None` if the keys are row ids.
@@ -71,22 +71,24 @@ impl Findings {
     }
 
     /// Adds one finding for each table that appears in `differences`.
-    pub(super) fn add_all(&mut self, subject: Subject, status: FindingStatus, differences: &Differences) {
+    pub(super) fn add_all(&mut self, subject: FindingSubject, status: FindingStatus, differences: &BucketDifferences) {
         let all: Vec<(&str, i64, usize)> =
             differences.iter().map(|((table, key), both)| (table.as_str(), *key, difference_kind(both))).collect();
         for of_table in all.chunk_by(|a, b| a.0 == b.0) {
             let (table, _, kind) = of_table[0];
             let detail = match (subject, kind) {
-                (Subject::Rows(tick_ns), _) => {
+                (FindingSubject::Rows(tick_ns), _) => {
                     let count = |kind| of_table.iter().filter(|row| row.2 == kind).count();
-                    let counts = (0..ROW_KINDS.len()).map(|kind| (count(kind), ROW_KINDS[kind])).filter(|of| of.0 > 0);
+                    let counts = (0..DIFFERENCE_KINDS.len())
+                        .map(|kind| (count(kind), DIFFERENCE_KINDS[kind]))
+                        .filter(|of| of.0 > 0);
                     let counts: Vec<String> = counts.map(|(count, kind)| format!("{count} {kind}")).collect();
-                    let TimeRange { min, max } = TimeRange::of(of_table.iter().map(|row| row.1));
+                    let TimeRange { min, max } = TimeRange::covering(of_table.iter().map(|row| row.1));
                     format!("rows from {} to {}: {}", key_text(min, tick_ns), key_text(max, tick_ns), counts.join(", "))
                 }
-                (Subject::Definitions, 2) => "its definition differs".to_owned(),
-                (Subject::Children, 2) => "its comment, its tags or its TTL differ".to_owned(),
-                (_, kind) => format!("it exists {}", ROW_KINDS[kind]),
+                (FindingSubject::Definitions, 2) => "its definition differs".to_owned(),
+                (FindingSubject::Children, 2) => "its comment, its tags or its TTL differ".to_owned(),
+                (_, kind) => format!("it exists {}", DIFFERENCE_KINDS[kind]),
             };
             self.add(Some(table), status, detail);
         }

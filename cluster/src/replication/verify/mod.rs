@@ -1,7 +1,7 @@
 //! Runs VERIFY REPLICA on the sink's dnode that received it. Compares definitions, then child tables, then rows, and
 //! repairs the differences if requested.
 //!
-//! Start reading at [`Verifier::verify_database`].
+//! Start reading at [`ReplicaVerifier::verify_database`].
 
 pub(super) mod checksum;
 mod compare;
@@ -13,37 +13,37 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use model::catalog::Database;
-use model::replication::{Joined, ReplicationChange};
+use model::replication::{ReplicationChange, SourceSchemaChange};
 use model::schema::{Relation, RelationKind};
 use model::verification::{Finding, FindingStatus, Verification};
 use model::{Catalog, Result, Suid, TimeRange, error};
 
-use super::link_requests::{Inquiry, LinkState, Party};
-use super::{ReplicationService, note_of};
-use crate::catalog::pairs::{ended, no_replica};
-use checksum::{Bucket, Probe, RelationShape, RowProbe};
-use compare::{Comparison, Confirmed, Differences, differences, refine};
-use findings::{Findings, Subject};
-use repair::Repair;
+use super::link_requests::{ClusterHandle, DatabaseRequest, LinkState};
+use super::{ReplicationService, format_error_line};
+use crate::catalog::replication::{link_ended_error, unknown_replica_error};
+use checksum::{ChecksumBucket, ChecksumProbe, RelationShape, RowProbe};
+use compare::{BucketDifferences, ClusterComparison, ConfirmedDifferences, diff_checksums, refine_probe};
+use findings::{FindingSubject, Findings};
+use repair::RepairWrite;
 
 /// The number of tables whose rows are compared together.
-const TABLES_AT_ONCE: usize = 256;
+const TABLES_PER_BATCH: usize = 256;
 
 /// The time range, in seconds, that one checksum covers in the first pass over a time-series table.
-const DAY_S: i64 = 86_400;
+const BUCKET_WIDTH_S: i64 = 86_400;
 
 /// The number of row ids that one checksum covers in the first pass over a plain table.
-const ROW_IDS: i64 = 1 << 14;
+const BUCKET_WIDTH_ROW_IDS: i64 = 1 << 14;
 
-/// The indexes of the two clusters in a [`Comparison`].
-const HERE: usize = 0;
+/// The indexes of the two clusters in a [`ClusterComparison`].
+const LOCAL: usize = 0;
 
 const SOURCE: usize = 1;
 
 /// Returns the databases that a VERIFY REPLICA statement selects.
-fn chosen_databases(catalog: &Catalog, request: &Verification) -> Result<Vec<Arc<Database>>> {
+fn select_databases(catalog: &Catalog, request: &Verification) -> Result<Vec<Arc<Database>>> {
     if let Some(name) = request.replica.as_ref().filter(|name| !catalog.replication.replicas.contains_key(*name)) {
-        return Err(no_replica(name));
+        return Err(unknown_replica_error(name));
     }
     let is_chosen = |database: &&Arc<Database>| {
         let replica = catalog.inbound(database.id).map(|inbound| &inbound.replica);
@@ -62,20 +62,20 @@ fn chosen_databases(catalog: &Catalog, request: &Verification) -> Result<Vec<Arc
 impl ReplicationService {
     /// Runs VERIFY REPLICA and returns its result rows. An error in one database is reported as a finding.
     pub(crate) async fn verify_replica(&self, request: Verification) -> Result<Vec<Finding>> {
-        self.may_pair()?;
+        self.check_can_replicate()?;
         let (catalog, mut result) = (self.router.refresh().await?, Vec::new());
-        for database in chosen_databases(&catalog, &request)? {
+        for database in select_databases(&catalog, &request)? {
             let mut findings = Findings::new(&database.name);
             let verify = async {
-                let comparison = Comparison(Party::both(&self.links, database.id).await?);
-                let two_way = comparison.0[SOURCE].ask::<LinkState>(Inquiry::Links).await?.is_sink;
+                let comparison = ClusterComparison(ClusterHandle::local_and_source(&self.links, database.id).await?);
+                let two_way = comparison.0[SOURCE].request::<LinkState>(DatabaseRequest::Links).await?.is_sink;
                 let (findings, repair) = (&mut findings, request.repair);
-                Verifier { service: self, database: &database, comparison, two_way, repair, findings }
+                ReplicaVerifier { service: self, database: &database, comparison, two_way, repair, findings }
                     .verify_database()
                     .await
             };
             if let Err(error) = verify.await {
-                findings.add(None, FindingStatus::Unknown, note_of(&error));
+                findings.add(None, FindingStatus::Unknown, format_error_line(&error));
             }
             let findings = findings.finish();
             self.record_check(&catalog, database.id, &findings).await?;
@@ -86,24 +86,25 @@ impl ReplicationService {
 }
 
 /// Compares one database with its source, and optionally repairs it.
-struct Verifier<'a> {
+struct ReplicaVerifier<'a> {
     service: &'a ReplicationService,
     database: &'a Database,
-    comparison: Comparison<'a>,
+    comparison: ClusterComparison<'a>,
     /// Whether the source also replicates this cluster's changes.
     two_way: bool,
     repair: bool,
     findings: &'a mut Findings,
 }
 
-impl Verifier<'_> {
+impl ReplicaVerifier<'_> {
     async fn verify_database(&mut self) -> Result<()> {
-        let suspects = differences(&self.comparison.read(&Probe::Definitions).await?);
-        let confirmed = self.comparison.confirm(&Probe::Definitions, suspects).await?;
-        let reported = self.conclude(&Probe::Definitions, Subject::Definitions, confirmed).await?;
-        let [here, source] = self.comparison.read(&Probe::Definitions).await?;
+        let suspects = diff_checksums(&self.comparison.read_checksums(&ChecksumProbe::Definitions).await?);
+        let confirmed = self.comparison.confirm(&ChecksumProbe::Definitions, suspects).await?;
+        let reported =
+            self.repair_and_report(&ChecksumProbe::Definitions, FindingSubject::Definitions, confirmed).await?;
+        let [here, source] = self.comparison.read_checksums(&ChecksumProbe::Definitions).await?;
         let catalog = self.service.context.catalog();
-        let database = catalog.database_by_id(self.database.id).ok_or_else(ended)?;
+        let database = catalog.database_by_id(self.database.id).ok_or_else(link_ended_error)?;
         for (name, relation) in database.relations.iter() {
             let bucket = (name.clone(), 0);
             match here.get(&bucket).filter(|own| source.get(&bucket) == Some(*own)) {
@@ -126,16 +127,18 @@ impl Verifier<'_> {
             if vgroup.database != self.database.id {
                 continue;
             }
-            let probe = Probe::Children(shape.clone(), vgroup.hashes());
-            let children = self.comparison.read(&probe).await?;
-            let confirmed = self.comparison.confirm(&probe, differences(&children)).await?;
-            let left = self.conclude(&probe, Subject::Children, confirmed).await?;
+            let probe = ChecksumProbe::Children(shape.clone(), vgroup.hashes());
+            let children = self.comparison.read_checksums(&probe).await?;
+            let confirmed = self.comparison.confirm(&probe, diff_checksums(&children)).await?;
+            let left = self.repair_and_report(&probe, FindingSubject::Children, confirmed).await?;
             // The rows of a table that exists on only one side need no separate finding.
-            let is_on_both = |child: &Bucket| left.get(child).is_none_or(|both| both.iter().all(Option::is_some));
+            let is_on_both =
+                |child: &ChecksumBucket| left.get(child).is_none_or(|both| both.iter().all(Option::is_some));
             let [here, source] = children;
-            let names: BTreeSet<Bucket> = here.into_keys().chain(source.into_keys()).filter(is_on_both).collect();
+            let names: BTreeSet<ChecksumBucket> =
+                here.into_keys().chain(source.into_keys()).filter(is_on_both).collect();
             let names: Vec<String> = names.into_iter().map(|child| child.0).collect();
-            for tables in names.chunks(TABLES_AT_ONCE) {
+            for tables in names.chunks(TABLES_PER_BATCH) {
                 self.verify_rows(relation, shape, tables.to_vec()).await?;
             }
         }
@@ -145,47 +148,56 @@ impl Verifier<'_> {
     /// Returns the later of the two clusters' retention cutoffs for a relation.
     async fn keep_floor(&self, shape: &RelationShape) -> Result<i64> {
         let [here, source] = &self.comparison.0;
-        let own: i64 = here.ask(Inquiry::KeepFloor(shape.clone())).await?;
-        Ok(own.max(source.ask(Inquiry::KeepFloor(shape.clone())).await?))
+        let own: i64 = here.request(DatabaseRequest::KeepFloor(shape.clone())).await?;
+        Ok(own.max(source.request(DatabaseRequest::KeepFloor(shape.clone())).await?))
     }
 
     async fn verify_rows(&mut self, relation: &Relation, shape: &RelationShape, tables: Vec<String>) -> Result<()> {
         let precision = self.database.options.precision;
-        let subject = Subject::Rows(relation.is_time_series().then_some(precision.nanos_per_tick()));
-        let width = if relation.is_time_series() { DAY_S * precision.ticks_per_second() } else { ROW_IDS };
+        let subject = FindingSubject::Rows(relation.is_time_series().then_some(precision.nanos_per_tick()));
+        let width = if relation.is_time_series() {
+            BUCKET_WIDTH_S * precision.ticks_per_second()
+        } else {
+            BUCKET_WIDTH_ROW_IDS
+        };
         let range = TimeRange { min: self.keep_floor(shape).await?, max: i64::MAX };
         self.findings.tables += tables.len() as u64;
         let mut pending = vec![RowProbe { relation: shape.clone(), tables, range, width }];
         while let Some(rows) = pending.pop() {
-            let probe = Probe::Rows(rows.clone());
-            let checksums = self.comparison.read(&probe).await?;
+            let probe = ChecksumProbe::Rows(rows.clone());
+            let checksums = self.comparison.read_checksums(&probe).await?;
             if rows.width == width {
-                self.findings.rows += checksums[HERE].values().map(|checksum| checksum.rows).sum::<u64>();
+                self.findings.rows += checksums[LOCAL].values().map(|checksum| checksum.rows).sum::<u64>();
             }
             if rows.width > 1 {
-                pending.extend(refine(&rows, &checksums).into_iter().rev());
+                pending.extend(refine_probe(&rows, &checksums).into_iter().rev());
                 continue;
             }
-            let mut confirmed = self.comparison.confirm(&probe, differences(&checksums)).await?;
+            let mut confirmed = self.comparison.confirm(&probe, diff_checksums(&checksums)).await?;
             if !confirmed.different.is_empty() {
                 // The retention cutoff may have advanced since the range was chosen.
                 let floor = self.keep_floor(shape).await?;
                 confirmed.different.retain(|(_, key), _| *key >= floor);
             }
-            self.conclude(&probe, subject, confirmed).await?;
+            self.repair_and_report(&probe, subject, confirmed).await?;
         }
         Ok(())
     }
 
     /// Repairs the differences if requested, and adds them to the findings. Returns those that remain.
-    async fn conclude(&mut self, probe: &Probe, subject: Subject, confirmed: Confirmed) -> Result<Differences> {
-        let Confirmed { mut different, changing } = confirmed;
+    async fn repair_and_report(
+        &mut self,
+        probe: &ChecksumProbe,
+        subject: FindingSubject,
+        confirmed: ConfirmedDifferences,
+    ) -> Result<BucketDifferences> {
+        let ConfirmedDifferences { mut different, changing } = confirmed;
         self.findings.add_all(subject, FindingStatus::Changing, &changing);
         let mut failure = Ok(());
         if self.repair && !different.is_empty() {
             match self.repair_differences(probe, &different).await {
                 Ok(left) => {
-                    let repaired: Differences;
+                    let repaired: BucketDifferences;
                     (different, repaired) = different.into_iter().partition(|(bucket, _)| left.contains_key(bucket));
                     self.findings.add_all(subject, FindingStatus::Repaired, &repaired);
                 }
@@ -197,12 +209,16 @@ impl Verifier<'_> {
     }
 
     /// Repairs the given differences, and returns those that remain after the repair has replicated.
-    async fn repair_differences(&self, probe: &Probe, different: &Differences) -> Result<Differences> {
+    async fn repair_differences(
+        &self,
+        probe: &ChecksumProbe,
+        different: &BucketDifferences,
+    ) -> Result<BucketDifferences> {
         match probe {
-            Probe::Definitions => self.take_definitions_again(different).await?,
-            Probe::Children(shape, _) | Probe::Rows(RowProbe { relation: shape, .. }) => {
-                for (party, repair) in self.plan_repairs(shape, different, matches!(probe, Probe::Rows(_)))? {
-                    self.comparison.0[party].ask::<()>(Inquiry::Repair(shape.clone(), repair)).await?;
+            ChecksumProbe::Definitions => self.repair_definitions(different).await?,
+            ChecksumProbe::Children(shape, _) | ChecksumProbe::Rows(RowProbe { relation: shape, .. }) => {
+                for (party, repair) in self.plan_repairs(shape, different, matches!(probe, ChecksumProbe::Rows(_)))? {
+                    self.comparison.0[party].request::<()>(DatabaseRequest::Repair(shape.clone(), repair)).await?;
                 }
             }
         }
@@ -215,25 +231,25 @@ impl Verifier<'_> {
     fn plan_repairs(
         &self,
         shape: &RelationShape,
-        different: &Differences,
+        different: &BucketDifferences,
         of_rows: bool,
-    ) -> Result<Vec<(usize, Repair)>> {
+    ) -> Result<Vec<(usize, RepairWrite)>> {
         let catalog = self.service.context.catalog();
         let relation = catalog.database_by_id(self.database.id).and_then(|own| own.relations.get(&shape.name));
-        let relation = relation.ok_or_else(ended)?;
+        let relation = relation.ok_or_else(link_ended_error)?;
         let is_plain = !relation.is_time_series();
         let is_owner = is_plain && self.two_way && catalog.check_writable(self.database.id, relation.suid).is_ok();
-        let (winner, loser) = if is_owner { (HERE, SOURCE) } else { (SOURCE, HERE) };
-        let (winning, extra): (Vec<Bucket>, Vec<Bucket>) =
+        let (winner, loser) = if is_owner { (LOCAL, SOURCE) } else { (SOURCE, LOCAL) };
+        let (winning, extra): (Vec<ChecksumBucket>, Vec<ChecksumBucket>) =
             different.keys().cloned().partition(|bucket| different[bucket][winner].is_some());
         let copies_extra = self.two_way && !is_plain;
-        let repair = |(party, buckets, keeps): (usize, Vec<Bucket>, bool)| {
+        let repair = |(party, buckets, keeps): (usize, Vec<ChecksumBucket>, bool)| {
             let names = || buckets.iter().map(|bucket| bucket.0.clone()).collect();
             let repair = match (of_rows, keeps) {
-                (false, true) => Repair::RewriteChildren(names()),
-                (false, false) => Repair::DropChildren(names()),
-                (true, true) => Repair::RewriteRows(buckets),
-                (true, false) => Repair::DeleteRows(buckets),
+                (false, true) => RepairWrite::RewriteChildren(names()),
+                (false, false) => RepairWrite::DropChildren(names()),
+                (true, true) => RepairWrite::RewriteRows(buckets),
+                (true, false) => RepairWrite::DeleteRows(buckets),
             };
             (party, repair)
         };
@@ -243,26 +259,30 @@ impl Verifier<'_> {
 
     /// Restores the source's tables, views and columns that were dropped at a one-way sink. In an active-active pair,
     /// definitions converge on their own or the link reports why not.
-    async fn take_definitions_again(&self, different: &Differences) -> Result<()> {
+    async fn repair_definitions(&self, different: &BucketDifferences) -> Result<()> {
         if self.two_way {
             return Ok(());
         }
         let (catalog, id) = (self.service.context.catalog(), self.database.id);
-        let (database, inbound) = catalog.database_by_id(id).zip(catalog.inbound(id)).ok_or_else(ended)?;
+        let (database, inbound) = catalog.database_by_id(id).zip(catalog.inbound(id)).ok_or_else(link_ended_error)?;
         let is_sound = |of: &&Arc<Relation>| !of.is_time_series() || !different.contains_key(&(of.name.clone(), 0));
         let relations = database.relations.values().filter(is_sound).map(|relation| relation.suid);
         let sound: BTreeSet<Suid> = relations.chain(database.views.values().map(|view| view.suid)).collect();
-        for (suid, twin) in &inbound.twins {
-            if !sound.contains(&twin.own) {
+        for (suid, twin) in &inbound.mappings {
+            if !sound.contains(&twin.local) {
                 self.service
                     .changes
-                    .change_pairs(ReplicationChange::Join(inbound.link, inbound.index, Joined::Forget(*suid)))
+                    .change_replication(ReplicationChange::MergeSchema(
+                        inbound.link,
+                        inbound.index,
+                        SourceSchemaChange::Drop(*suid),
+                    ))
                     .await?;
             }
         }
         self.service
             .schemas
-            .join_schema(&self.service.partner.talk_about(id).await?, id, inbound.link, 0)
+            .pull_schema(&self.service.partner.connect_source_of(id).await?, id, inbound.link, 0)
             .await
             .map(drop)
     }

@@ -8,18 +8,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use arrow::array::{BooleanArray, RecordBatch};
 use futures::TryStreamExt;
 use model::catalog::Database;
-use model::partner::Role;
+use model::partner::TableRole;
 use model::presets::Ttl;
 use model::schema::{ChildTable, Column, Relation, Table};
 use model::write::{Change, Keys, RowBatch, TableRef, WriteBatch, WriteColumn};
 use model::{Error, Result, TimeRange, Value, fail};
 use serde::{Deserialize, Serialize};
 
-use super::checksum::{Contents, RelationShape, row_keys, value_columns};
+use super::checksum::{ChecksumReader, RelationShape, row_keys, value_columns};
 
 /// One repair write to a relation. Rows are identified by table name and key.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Repair {
+pub(crate) enum RepairWrite {
     /// Rewrites the tags, TTL and comment of these child tables with their current values. Drops those whose name now
     /// belongs to a relation or a view.
     RewriteChildren(Vec<String>),
@@ -31,9 +31,9 @@ pub(crate) enum Repair {
     DeleteRows(Vec<(String, i64)>),
 }
 
-impl Repair {
+impl RepairWrite {
     /// Applies the repair to the local relation that `shape` describes.
-    pub(crate) async fn apply(self, contents: &Contents<'_>, shape: &RelationShape) -> Result<()> {
+    pub(crate) async fn apply(self, contents: &ChecksumReader<'_>, shape: &RelationShape) -> Result<()> {
         let relation = contents.relation(shape)?;
         let (suid, database) = (relation.suid, contents.database.id);
         match self {
@@ -48,10 +48,10 @@ impl Repair {
                 let Database { relations, views, .. } = &*contents.database;
                 let hidden = names.into_iter().filter(|name| relations.contains_key(name) || views.contains_key(name));
                 let drops = hidden.map(|name| Change::DropTables { suid, names: vec![name] });
-                write(contents, tables.filter_map(rewrite).chain(drops).collect()).await
+                write_changes(contents, tables.filter_map(rewrite).chain(drops).collect()).await
             }
             Self::RewriteRows(rows) => rewrite_rows(contents, shape, &rows).await,
-            Self::DropChildren(names) => write(contents, vec![Change::DropTables { suid, names }]).await,
+            Self::DropChildren(names) => write_changes(contents, vec![Change::DropTables { suid, names }]).await,
             Self::DeleteRows(rows) => {
                 if !relation.is_time_series() && contents.catalog.check_writable(database, suid).is_ok() {
                     fail!(
@@ -60,7 +60,8 @@ impl Repair {
                         shape.name
                     );
                 }
-                if matches!(contents.catalog.ownership(database, suid).role, Role::Unchecked | Role::Diverged) {
+                if matches!(contents.catalog.ownership(database, suid).role, TableRole::Unchecked | TableRole::Diverged)
+                {
                     fail!(
                         ObjectNotInPrerequisiteState,
                         "cannot repair plain table \"{}\": that would delete rows that a takeover missed; SHOW \
@@ -70,13 +71,13 @@ impl Repair {
                 }
                 let (names, ordinals, keys) = index_tables(rows.iter().map(|(table, key)| (table.as_str(), *key)));
                 let changes = vec![Change::DeleteKeys { suid, ordinals, names, keys }];
-                contents.manager.router.write_all(WriteBatch { database, changes }).await?.total().map(drop)
+                contents.manager.router.execute_write(WriteBatch { database, changes }).await?.total().map(drop)
             }
         }
     }
 }
 
-async fn write(contents: &Contents<'_>, changes: Vec<Change>) -> Result<()> {
+async fn write_changes(contents: &ChecksumReader<'_>, changes: Vec<Change>) -> Result<()> {
     contents.manager.write(WriteBatch { database: contents.database.id, changes }).await?.total().map(drop)
 }
 
@@ -101,18 +102,18 @@ fn index_tables<'a>(rows: impl Iterator<Item = (&'a str, i64)>) -> (Vec<String>,
     (names, ordinals, keys)
 }
 
-async fn rewrite_rows(contents: &Contents<'_>, shape: &RelationShape, rows: &[(String, i64)]) -> Result<()> {
+async fn rewrite_rows(contents: &ChecksumReader<'_>, shape: &RelationShape, rows: &[(String, i64)]) -> Result<()> {
     let relation = contents.relation(shape)?;
     let wanted: BTreeSet<(&str, i64)> = rows.iter().map(|(table, key)| (table.as_str(), *key)).collect();
     let (tables, _, keys) = index_tables(wanted.iter().copied());
-    for (vgroup, request) in contents.row_scans(relation, &tables, TimeRange::of(keys)) {
+    for (vgroup, request) in contents.row_scans(relation, &tables, TimeRange::covering(keys)) {
         let mut batches = contents.manager.router.scan(vgroup, request).await?;
         while let Some(batch) = batches.try_next().await? {
             let mask: Vec<bool> = row_keys(&batch).map(|row| wanted.contains(&row)).collect();
             let batch =
                 arrow::compute::filter_record_batch(&batch, &BooleanArray::from(mask)).map_err(Error::internal)?;
             if batch.num_rows() > 0 {
-                write(contents, vec![Change::Rows(row_batch(relation, &batch))]).await?;
+                write_changes(contents, vec![Change::Rows(row_batch(relation, &batch))]).await?;
             }
         }
     }

@@ -8,12 +8,12 @@ use model::verification::{Finding, FindingStatus, Verification};
 use model::{Catalog, DatabaseId, Result};
 use tokio::time::Instant;
 
-use crate::catalog::pairs::{ended, links};
-use crate::replication::link_requests::Party;
-use crate::replication::{AGAIN, ReplicationService, status};
+use crate::catalog::replication::{inbound_links, link_ended_error};
+use crate::replication::link_requests::ClusterHandle;
+use crate::replication::{LINK_RETRY_DELAY, ReplicationService, status};
 
 /// A failed comparison is retried after this multiple of the time that it took.
-const RETRY_PAUSE: u32 = 10;
+const RETRY_DELAY_FACTOR: u32 = 10;
 
 /// Returns whether a database still has to be compared with its source.
 pub(crate) fn is_check_pending(catalog: &Catalog, database: DatabaseId) -> bool {
@@ -24,15 +24,15 @@ impl ReplicationService {
     /// Compares the two sides once the initial copy is complete, and retries until the comparison has a result.
     pub(crate) async fn run_restart_check(&self, database: DatabaseId) {
         while is_check_pending(&self.context.catalog(), database) {
-            let mut pause = AGAIN;
+            let mut pause = LINK_RETRY_DELAY;
             // Ignore errors, because the status of the link shows why a copy fails.
-            if let Ok(Some(name)) = self.await_copy(database).await {
+            if let Ok(Some(name)) = self.await_initial_copy(database).await {
                 let (began, request) =
                     (Instant::now(), Verification { replica: None, databases: vec![name], repair: false });
                 if let Err(error) = Box::pin(self.verify_replica(request)).await {
                     tracing::warn!(%database, %error, "could not compare a database with its source");
                 }
-                pause += began.elapsed() * RETRY_PAUSE;
+                pause += began.elapsed() * RETRY_DELAY_FACTOR;
             }
             tokio::time::sleep(pause).await;
         }
@@ -40,16 +40,16 @@ impl ReplicationService {
 
     /// Waits for the initial copy. Returns the name of the database, or `None` while plain tables still have to be
     /// replaced.
-    async fn await_copy(&self, database: DatabaseId) -> Result<Option<String>> {
-        let [own, source] = Party::both(&self.links, database).await?;
+    async fn await_initial_copy(&self, database: DatabaseId) -> Result<Option<String>> {
+        let [own, source] = ClusterHandle::local_and_source(&self.links, database).await?;
         Box::pin(own.catch_up(&source, true)).await?;
         let catalog = self.context.catalog();
-        let name = catalog.database_by_id(database).ok_or_else(ended)?.name.clone();
-        Ok((!status::holds_table_back(&catalog, database)).then_some(name))
+        let name = catalog.database_by_id(database).ok_or_else(link_ended_error)?.name.clone();
+        Ok((!status::discards_table_changes(&catalog, database)).then_some(name))
     }
 
-    /// Records the result of a VERIFY REPLICA for a database whose content check is not done yet. `before` is the catalog
-    /// from before the comparison.
+    /// Records the result of a VERIFY REPLICA for a database whose content check is not done yet. `before` is the
+    /// catalog from before the comparison.
     pub(super) async fn record_check(
         &self,
         before: &Catalog,
@@ -77,7 +77,7 @@ impl ReplicationService {
     /// Runs ALTER REPLICA … ACCEPT DIFFERENCES.
     pub(crate) async fn accept_differences(&self, replica: &str) -> Result<()> {
         let catalog = self.context.catalog();
-        for (database, inbound) in links(&catalog, replica) {
+        for (database, inbound) in inbound_links(&catalog, replica) {
             if catalog.partner(database).is_some_and(|partner| partner.check != ContentCheck::Done) {
                 self.changes.define(PartnerChange::Checked(inbound.link, ContentCheck::Done).into()).await?;
             }

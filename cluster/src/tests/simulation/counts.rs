@@ -6,7 +6,7 @@ use std::fmt::Display;
 const SIMULATED_MS_MIN: u64 = 30_000;
 
 /// The minimum number of power losses in a history.
-pub(super) const LOSSES_MIN: u64 = 4;
+pub(super) const POWER_LOSSES_MIN: u64 = 4;
 
 /// The minimum number of acknowledged writes in a history.
 pub(super) const WRITES_MIN: u64 = 500;
@@ -16,21 +16,21 @@ const EPISODE_WRITES_MIN: u64 = 4;
 
 /// The event counts of one or more histories.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Counts {
+pub(super) struct EventCounts {
     pub(super) histories: u64,
     pub(super) simulated_ms: u64,
     pub(super) power_losses: u64,
     /// Power losses on all machines at once. These are not included in `power_losses`.
     pub(super) blackouts: u64,
     pub(super) kills: u64,
-    pub(super) cuts: u64,
+    pub(super) partitions: u64,
     pub(super) slow_links: u64,
     pub(super) moves: u64,
     pub(super) splits: u64,
     /// Faults that were injected while a vgroup was quiescent.
-    pub(super) quiet_faults: u64,
+    pub(super) quiescent_faults: u64,
     /// Disks that lost synced data of a vnode.
-    pub(super) rotten: u64,
+    pub(super) corruptions: u64,
     /// The restores that were compared, and the gaps in archives.
     pub(super) restores: u64,
     pub(super) gaps: u64,
@@ -38,31 +38,31 @@ pub(super) struct Counts {
     pub(super) episodes: u64,
     pub(super) stops: u64,
     pub(super) wrong_clocks: u64,
-    pub(super) older_copies: u64,
+    pub(super) rollbacks: u64,
     pub(super) acknowledged: u64,
     pub(super) compared_rows: u64,
 }
 
-impl Counts {
-    fn all(&mut self) -> [(&'static str, &mut u64); 19] {
+impl EventCounts {
+    fn fields_mut(&mut self) -> [(&'static str, &mut u64); 19] {
         [
             ("histories", &mut self.histories),
             ("simulated_ms", &mut self.simulated_ms),
             ("power_losses", &mut self.power_losses),
             ("blackouts", &mut self.blackouts),
             ("kills", &mut self.kills),
-            ("cuts", &mut self.cuts),
+            ("cuts", &mut self.partitions),
             ("slow_links", &mut self.slow_links),
             ("moves", &mut self.moves),
             ("splits", &mut self.splits),
-            ("quiet_faults", &mut self.quiet_faults),
-            ("rotten", &mut self.rotten),
+            ("quiet_faults", &mut self.quiescent_faults),
+            ("rotten", &mut self.corruptions),
             ("restores", &mut self.restores),
             ("gaps", &mut self.gaps),
             ("episodes", &mut self.episodes),
             ("stops", &mut self.stops),
             ("wrong_clocks", &mut self.wrong_clocks),
-            ("older_copies", &mut self.older_copies),
+            ("older_copies", &mut self.rollbacks),
             ("acknowledged", &mut self.acknowledged),
             ("compared_rows", &mut self.compared_rows),
         ]
@@ -71,7 +71,7 @@ impl Counts {
     /// Adds the counts of another history.
     pub(super) fn add(&mut self, other: &Self) {
         let mut other = *other;
-        for ((_, own), (_, other)) in self.all().into_iter().zip(other.all()) {
+        for ((_, own), (_, other)) in self.fields_mut().into_iter().zip(other.fields_mut()) {
             *own += *other;
         }
     }
@@ -82,16 +82,16 @@ impl Counts {
             return self.acknowledged >= self.episodes * EPISODE_WRITES_MIN;
         }
         self.simulated_ms >= SIMULATED_MS_MIN
-            && self.power_losses >= LOSSES_MIN
+            && self.power_losses >= POWER_LOSSES_MIN
             && self.moves > 0
-            && self.quiet_faults > 0
+            && self.quiescent_faults > 0
             && self.acknowledged >= WRITES_MIN
     }
 
     /// Parses the output of `Display`.
-    pub(super) fn read(text: &str) -> Self {
+    pub(super) fn parse(text: &str) -> Self {
         let mut counts = Self::default();
-        for ((name, own), word) in counts.all().into_iter().zip(text.split(' ')) {
+        for ((name, own), word) in counts.fields_mut().into_iter().zip(text.split(' ')) {
             let number = word.strip_prefix(name).and_then(|rest| rest.strip_prefix('='));
             *own = number.and_then(|number| number.parse().ok()).expect("counts are in one order");
         }
@@ -99,9 +99,9 @@ impl Counts {
     }
 }
 
-impl Display for Counts {
+impl Display for EventCounts {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let mut own = *self;
-        f.write_str(&own.all().map(|(name, number)| format!("{name}={number}")).join(" "))
+        f.write_str(&own.fields_mut().map(|(name, number)| format!("{name}={number}")).join(" "))
     }
 }

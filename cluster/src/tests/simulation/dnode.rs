@@ -11,26 +11,26 @@ use model::VgroupId;
 use parking_lot::Mutex;
 use storage::Halt;
 use storage::files::{LogFile, LogFiles, SimulatedFiles, read_small, write_durably};
-use storage::kv::{MemoryStores, Metas};
+use storage::kv::{MemoryStores, MetaSnapshot};
 use storage::vnode::StorageEnv;
 use storage::wal::{Recovery, Stepper, Wal, WalSettings};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 use tokio::time::{Duration, Instant, sleep, sleep_until};
 
-use super::rules::Rule;
-use super::store::Store;
+use super::rules::SafetyRule;
+use super::store::SimulatedStore;
 use super::system;
 use crate::node::StartError;
 use crate::peers::Network;
-use crate::world::{Clock, Disk, Randomness, Sources, SystemRandomness};
+use crate::world::{Clock, Disk, Randomness, SourceConnector, SystemRandomness};
 use crate::{Node, Settings, World};
 
 /// The size of a log segment. It is small, so that there are many segments.
 const SEGMENT_BYTES: u64 = 128 << 10;
 
 /// The simulated duration of a write and its sync.
-const WRITE: Duration = Duration::from_millis(1);
+const WRITE_LATENCY: Duration = Duration::from_millis(1);
 
 /// The number of times that a dnode runs its tasks in one step: once for messages, and once for expired timers.
 const TURNS: usize = 2;
@@ -43,15 +43,15 @@ struct SimulatedDisk {
     directories: Mutex<BTreeMap<PathBuf, SimulatedFiles>>,
     stores: MemoryStores,
     /// The metadata of the vnodes when the process last started.
-    past: Mutex<Metas>,
+    metas_at_start: Mutex<MetaSnapshot>,
     /// The number of power losses.
-    losses: AtomicU64,
+    power_losses: AtomicU64,
 }
 
 impl SimulatedDisk {
     fn new() -> Self {
         let (directories, past, losses) = (Mutex::default(), Mutex::default(), AtomicU64::new(0));
-        Self { directories, stores: MemoryStores::in_directories(), past, losses }
+        Self { directories, stores: MemoryStores::in_directories(), metas_at_start: past, power_losses: losses }
     }
 
     /// Simulates a process crash, or a power loss if `power` is a seed, which decides how much unsynced data survives.
@@ -62,31 +62,39 @@ impl SimulatedDisk {
                 Some(seed) => files.crash_machine(seed.wrapping_add(number as u64)),
             }
         }
-        self.losses.fetch_add(u64::from(power.is_some()), Ordering::Relaxed);
+        self.power_losses.fetch_add(u64::from(power.is_some()), Ordering::Relaxed);
     }
 }
 
 impl Disk for SimulatedDisk {
-    fn files(&self, directory: &Path) -> io::Result<Arc<dyn LogFiles>> {
+    fn open_directory(&self, directory: &Path) -> io::Result<Arc<dyn LogFiles>> {
         let files = self.directories.lock().entry(directory.to_owned()).or_default().clone();
-        Ok(if Rule::NamesAreSynced.is_broken() { Arc::new(Forgetful(files)) } else { Arc::new(files) })
+        Ok(if SafetyRule::DirectoriesAreSynced.is_broken() {
+            Arc::new(NoSyncDirectory(files))
+        } else {
+            Arc::new(files)
+        })
     }
 
-    fn log(&self, files: Arc<dyn LogFiles>, settings: WalSettings) -> Result<(Wal, Recovery), Halt> {
+    fn open_wal(&self, files: Arc<dyn LogFiles>, settings: WalSettings) -> Result<(Wal, Recovery), Halt> {
         let settings = WalSettings { segment_bytes: SEGMENT_BYTES, ..settings };
         let (wal, recovery, stepper) = Wal::open_stepped(files, settings)?;
-        tokio::spawn(write(stepper));
+        tokio::spawn(run_wal_writer(stepper));
         Ok((wal, recovery))
     }
 
-    fn vnodes(&self, _settings: &Settings) -> Result<Arc<StorageEnv>, Halt> {
-        Ok(StorageEnv::over(self.stores.clone()))
+    fn create_storage_env(&self, _settings: &Settings) -> Result<Arc<StorageEnv>, Halt> {
+        Ok(StorageEnv::with_stores(self.stores.clone()))
     }
 
     fn boot_id(&self) -> Result<String, Halt> {
-        let losses = self.losses.load(Ordering::Relaxed);
+        let losses = self.power_losses.load(Ordering::Relaxed);
         // With a constant boot id, power losses go unnoticed and no replica is marked unsynced.
-        Ok(if Rule::SuspectsDoNotVote.is_broken() { "always".to_owned() } else { format!("boot {losses}") })
+        Ok(if SafetyRule::UnsyncedReplicasDoNotVote.is_broken() {
+            "always".to_owned()
+        } else {
+            format!("boot {losses}")
+        })
     }
 
     fn free_bytes(&self, _directory: &Path) -> io::Result<u64> {
@@ -95,25 +103,25 @@ impl Disk for SimulatedDisk {
 }
 
 /// Does the work of the log's writer thread.
-async fn write(mut stepper: Stepper) {
+async fn run_wal_writer(mut stepper: Stepper) {
     let begun = Instant::now();
     loop {
-        let due = stepper.turn(begun.elapsed().as_millis() as u64);
+        let due = stepper.step(begun.elapsed().as_millis() as u64);
         let due = due.map(|due| begun + Duration::from_millis(due));
         tokio::select! {
             biased;
-            () = stepper.filled() => {}
+            () = stepper.wait_for_work() => {}
             () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
         }
-        sleep(WRITE).await;
+        sleep(WRITE_LATENCY).await;
     }
 }
 
 /// A directory that ignores requests to sync its entries.
 #[derive(Debug)]
-struct Forgetful(SimulatedFiles);
+struct NoSyncDirectory(SimulatedFiles);
 
-impl LogFiles for Forgetful {
+impl LogFiles for NoSyncDirectory {
     fn list(&self) -> io::Result<Vec<String>> {
         self.0.list()
     }
@@ -141,11 +149,11 @@ impl LogFiles for Forgetful {
 
 /// A clock that may be wrong.
 #[derive(Default)]
-struct Watch {
+struct SkewedClock {
     ahead_ms: AtomicI64,
 }
 
-impl Clock for Watch {
+impl Clock for SkewedClock {
     fn now_ms(&self) -> i64 {
         system::epoch_ms() + self.ahead_ms.load(Ordering::Relaxed)
     }
@@ -159,54 +167,59 @@ pub(super) struct DirectoryCopy {
 }
 
 /// The result of starting a dnode.
-type Started = Result<Arc<Node>, StartError>;
+type StartResult = Result<Arc<Node>, StartError>;
 
 /// A simulated dnode, which may be running or down.
 pub(super) struct Dnode {
     pub(super) number: usize,
     settings: Settings,
     disk: Arc<SimulatedDisk>,
-    watch: Arc<Watch>,
+    clock: Arc<SkewedClock>,
     network: Arc<dyn Network>,
-    store: Arc<Store>,
-    sources: Option<Arc<dyn Sources>>,
-    life: Option<Life>,
+    store: Arc<SimulatedStore>,
+    sources: Option<Arc<dyn SourceConnector>>,
+    process: Option<Process>,
 }
 
 /// The running process of a simulated dnode.
-struct Life {
+struct Process {
     /// Empty while the dnode is starting. Dropped before the runtime.
-    node: Arc<Mutex<Option<Started>>>,
+    node: Arc<Mutex<Option<StartResult>>>,
     runtime: Runtime,
 }
 
 impl Dnode {
-    pub(super) fn new(number: usize, settings: Settings, network: Arc<dyn Network>, store: Arc<Store>) -> Self {
+    pub(super) fn new(
+        number: usize,
+        settings: Settings,
+        network: Arc<dyn Network>,
+        store: Arc<SimulatedStore>,
+    ) -> Self {
         Self {
             number,
             settings,
             disk: Arc::new(SimulatedDisk::new()),
-            watch: Arc::default(),
+            clock: Arc::default(),
             network,
             store,
             sources: None,
-            life: None,
+            process: None,
         }
     }
 
     /// Sets the dnode's connector to other clusters.
-    pub(super) fn with_sources(self, sources: Arc<dyn Sources>) -> Self {
+    pub(super) fn with_sources(self, sources: Arc<dyn SourceConnector>) -> Self {
         Self { sources: Some(sources), ..self }
     }
 
     /// Starts the process, without waiting until it is ready.
     pub(super) fn start(&mut self) {
-        *self.disk.past.lock() = self.disk.stores.metas();
+        *self.disk.metas_at_start.lock() = self.disk.stores.snapshot_meta();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().event_interval(TASKS_MAX).build();
         let runtime = runtime.expect("a runtime without I/O needs nothing");
         let node = Arc::new(Mutex::new(None));
         let randomness: Arc<dyn Randomness> = Arc::new(SystemRandomness);
-        let (disk, network, clock) = (self.disk.clone(), self.network.clone(), self.watch.clone());
+        let (disk, network, clock) = (self.disk.clone(), self.network.clone(), self.clock.clone());
         let (world, settings) = (
             World {
                 disk,
@@ -215,7 +228,7 @@ impl Dnode {
                 randomness,
                 objects: Some(self.store.clone()),
                 sources: self.sources.clone(),
-                level: model::level::NEWEST,
+                feature_level: model::feature_level::NEWEST,
             },
             self.settings.clone(),
         );
@@ -224,13 +237,13 @@ impl Dnode {
             let outcome = Node::start(world, settings).await;
             *started.lock() = Some(outcome);
         });
-        self.life = Some(Life { node, runtime });
+        self.process = Some(Process { node, runtime });
     }
 
     /// Kills the process. If `power` is a seed, also simulates a power loss, and the seed decides how much unsynced
     /// data survives.
     pub(super) fn crash(&mut self, power: Option<u64>) {
-        if let Some(life) = self.life.take() {
+        if let Some(life) = self.process.take() {
             drop(life.node.lock().take());
             drop(life.runtime);
         }
@@ -239,15 +252,15 @@ impl Dnode {
 
     /// Makes the disk lose the metadata that a vnode has synced since the process started. The process must have ended.
     /// Returns whether anything was lost.
-    pub(super) fn forget(&self, vgroup: VgroupId) -> bool {
+    pub(super) fn lose_metadata(&self, vgroup: VgroupId) -> bool {
         let directory = self.settings.data_dir.join("vnode").join(vgroup.0.to_string());
-        self.disk.stores.forget(&directory, &self.disk.past.lock())
+        self.disk.stores.roll_back_meta(&directory, &self.disk.metas_at_start.lock())
     }
 
     /// Copies the data directory. The process must have ended.
     pub(super) fn copy_directory(&self) -> DirectoryCopy {
         let disk = SimulatedDisk::new();
-        disk.losses.store(self.disk.losses.load(Ordering::Relaxed), Ordering::Relaxed);
+        disk.power_losses.store(self.disk.power_losses.load(Ordering::Relaxed), Ordering::Relaxed);
         for (directory, files) in self.disk.directories.lock().iter() {
             let copy = SimulatedFiles::new();
             for name in files.list().expect("a directory in memory can be listed") {
@@ -268,35 +281,35 @@ impl Dnode {
     }
 
     /// Replaces the data directory with a copy. The process must have ended.
-    pub(super) fn put_back(&mut self, copy: DirectoryCopy) {
+    pub(super) fn restore_directory(&mut self, copy: DirectoryCopy) {
         fs::remove_dir_all(&self.settings.data_dir).expect("the data directory can be removed");
         copy.vnodes.iter().try_for_each(fs::create_dir_all).expect("directories can be created");
         self.disk = Arc::new(copy.disk);
     }
 
     /// Sets the dnode's clock `ahead_ms` ahead of the true time.
-    pub(super) fn misjudge(&self, ahead_ms: i64) {
-        self.watch.ahead_ms.store(ahead_ms, Ordering::Relaxed);
+    pub(super) fn set_clock_skew(&self, ahead_ms: i64) {
+        self.clock.ahead_ms.store(ahead_ms, Ordering::Relaxed);
     }
 
     /// Returns whether the process is running, even if it is not ready yet.
     pub(super) fn is_alive(&self) -> bool {
-        self.life.is_some()
+        self.process.is_some()
     }
 
     /// Returns the node, if it is ready.
     pub(super) fn node(&self) -> Option<Arc<Node>> {
-        self.life.as_ref()?.node.lock().as_ref()?.as_ref().ok().cloned()
+        self.process.as_ref()?.node.lock().as_ref()?.as_ref().ok().cloned()
     }
 
     /// Takes the error with which the start failed, if there is one.
-    pub(super) fn failure(&self) -> Option<StartError> {
-        self.life.as_ref()?.node.lock().take_if(|outcome| outcome.is_err())?.err()
+    pub(super) fn take_start_error(&self) -> Option<StartError> {
+        self.process.as_ref()?.node.lock().take_if(|outcome| outcome.is_err())?.err()
     }
 
     /// Runs all tasks that are ready at the current time.
-    pub(super) fn turn(&self) {
-        if let Some(life) = &self.life {
+    pub(super) fn run_ready_tasks(&self) {
+        if let Some(life) = &self.process {
             let _own = tracing::error_span!("dnode", number = self.number).entered();
             life.runtime.block_on(async {
                 for _ in 0..TURNS {
@@ -311,6 +324,6 @@ impl Dnode {
         &self,
         task: impl Future<Output = T> + Send + 'static,
     ) -> Option<JoinHandle<T>> {
-        self.life.as_ref().map(|life| life.runtime.spawn(task))
+        self.process.as_ref().map(|life| life.runtime.spawn(task))
     }
 }

@@ -77,7 +77,7 @@ impl Edit {
         };
         let (suid, name) = (relation.suid, table.to_owned());
         let range = |from: i64, count: i64| TimeRange { min: START + from * 1000, max: START + (from + count) * 1000 };
-        let ttl = |days| Ttl::new(days, node.context.world.clock.now_ms() - plane.ahead_ms());
+        let ttl = |days| Ttl::new(days, node.context.world.clock.now_ms() - plane.clock_lead_ms());
         let change = match self {
             Self::Write { from, count } => rows(&relation, &[table], from, count),
             Self::Delete { from, count } => {
@@ -95,11 +95,11 @@ impl Edit {
             }
             Self::SetTtl(days) => {
                 let change = PresetChange::Lifetime(suid, ttl(days).map(Lifetime::Ttl));
-                return plane.define(CatalogChange::Preset(change)).await.map(drop);
+                return plane.change_catalog(CatalogChange::Preset(change)).await.map(drop);
             }
             Self::Drop if is_child => Change::DropTables { suid, names: vec![name] },
             Self::Drop | Self::DropRelation => {
-                return plane.define(CatalogChange::DropRelation { suid }).await.map(drop);
+                return plane.change_catalog(CatalogChange::DropRelation { suid }).await.map(drop);
             }
         };
         write(&*plane, database, change).await.map(drop)
@@ -125,7 +125,7 @@ async fn find_or_create(node: &Arc<Node>, name: &str, kind: RelationKind) -> Res
             comment: None,
             if_not_exists: true,
         };
-        node.plane().define(create).await?;
+        node.plane().change_catalog(create).await?;
     }
     let (database, relation) = find()?;
     Ok((database, relation.ok_or_else(|| error!(UndefinedTable, "{name} was dropped again"))?))

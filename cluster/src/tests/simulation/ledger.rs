@@ -40,28 +40,28 @@ pub(super) type Row = (String, i64, f64);
 
 /// The outcome of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fate {
+enum WriteStatus {
     /// The write is in progress, the client got no answer, or it may have been unsynced when all machines lost power.
     Unknown,
     /// The client was told that the write succeeded.
     Acknowledged,
     /// The client was told that the write had no effect.
-    Refused,
+    Rejected,
 }
 
 /// One written row and the outcome of its write.
-struct Written {
+struct WriteRecord {
     value: f64,
-    fate: Fate,
+    status: WriteStatus,
     /// The dnode that received the write, and the times of the request and the response.
-    through: usize,
-    begun_ms: u64,
+    dnode: usize,
+    started_ms: u64,
     ended_ms: Option<u64>,
 }
 
-impl Display for Written {
+impl Display for WriteRecord {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { value, fate, through, begun_ms, ended_ms } = self;
+        let Self { value, status: fate, dnode: through, started_ms: begun_ms, ended_ms } = self;
         write!(f, "{value} through d{through} from {begun_ms} ms ")?;
         match ended_ms {
             Some(ended_ms) => write!(f, "to {ended_ms} ms, {fate:?}"),
@@ -72,17 +72,17 @@ impl Display for Written {
 
 /// The record of all writes in one simulation. Clones share the same record.
 #[derive(Clone, Default)]
-pub(super) struct Ledger(Arc<Mutex<Book>>);
+pub(super) struct Ledger(Arc<Mutex<LedgerState>>);
 
 /// The contents of a [`Ledger`].
 #[derive(Default)]
-struct Book {
-    rows: BTreeMap<(String, i64), Written>,
+struct LedgerState {
+    rows: BTreeMap<(String, i64), WriteRecord>,
     /// The number of started writes and of acknowledged writes, by dnode.
-    begun: BTreeMap<usize, i64>,
+    started: BTreeMap<usize, i64>,
     acknowledged: BTreeMap<usize, u64>,
     /// The rows of the write in progress, by dnode.
-    under_way: BTreeMap<usize, Vec<(String, i64)>>,
+    in_flight: BTreeMap<usize, Vec<(String, i64)>>,
     closed: bool,
     paused: bool,
     /// The checksums of all log entries that were sent between replicas.
@@ -94,7 +94,7 @@ struct Book {
 
 impl Ledger {
     /// Records a violated invariant. Only the first violation is kept.
-    pub(super) fn violate(&self, what: String) {
+    pub(super) fn record_violation(&self, what: String) {
         self.0.lock().violation.get_or_insert(what);
     }
 
@@ -104,7 +104,7 @@ impl Ledger {
     }
 
     /// Records that a move has started.
-    pub(super) fn moved(&self) {
+    pub(super) fn record_move(&self) {
         self.0.lock().moves += 1;
     }
 
@@ -122,7 +122,7 @@ impl Ledger {
     pub(super) fn close(&self) -> bool {
         let mut book = self.0.lock();
         book.closed = true;
-        book.under_way.is_empty()
+        book.in_flight.is_empty()
     }
 
     /// Pauses or resumes all sessions.
@@ -136,17 +136,17 @@ impl Ledger {
     }
 
     /// Records that a dnode's session has died with it. The outcome of its current write stays unknown.
-    pub(super) fn abandoned(&self, through: usize) {
-        self.0.lock().under_way.remove(&through);
+    pub(super) fn abandon_write(&self, through: usize) {
+        self.0.lock().in_flight.remove(&through);
     }
 
     /// Marks the writes acknowledged since `since_ms` as unknown, because a power loss on all machines may have removed
     /// them.
-    pub(super) fn forget(&self, since_ms: u64) {
+    pub(super) fn mark_unknown_since(&self, since_ms: u64) {
         let mut book = self.0.lock();
-        let late = |written: &&mut Written| written.ended_ms.is_some_and(|ended_ms| ended_ms >= since_ms);
-        let acknowledged = book.rows.values_mut().filter(|written| written.fate == Fate::Acknowledged);
-        acknowledged.filter(late).for_each(|written| written.fate = Fate::Unknown);
+        let late = |written: &&mut WriteRecord| written.ended_ms.is_some_and(|ended_ms| ended_ms >= since_ms);
+        let acknowledged = book.rows.values_mut().filter(|written| written.status == WriteStatus::Acknowledged);
+        acknowledged.filter(late).for_each(|written| written.status = WriteStatus::Unknown);
     }
 
     /// Runs a session that writes its own rows, one write after another, until the ledger is closed.
@@ -163,22 +163,24 @@ impl Ledger {
             let Some(number) = self.next_write(through) else { return };
             let table = format!("w{through}t{}", number % TABLES);
             let change = rows(relation, &[&table], number * ROWS, ROWS);
-            self.begin(through, &table, &change);
+            self.begin_write(through, &table, &change);
             let written = write(&*plane, database.id, change).await;
             let fate = match &written {
                 Ok(effect) => {
                     if effect.written != ROWS as u64 {
-                        self.violate(format!("{ROWS} new rows were written, and d{through} acknowledged {effect:?}"));
+                        self.record_violation(format!(
+                            "{ROWS} new rows were written, and d{through} acknowledged {effect:?}"
+                        ));
                     }
-                    Fate::Acknowledged
+                    WriteStatus::Acknowledged
                 }
-                Err(error) if error.state().retry() == Retry::Unknown => Fate::Unknown,
-                Err(_) => Fate::Refused,
+                Err(error) if error.state().retry() == Retry::Unknown => WriteStatus::Unknown,
+                Err(_) => WriteStatus::Rejected,
             };
             if let Err(error) = written {
                 trace.note(format!("d{through}"), format!("write {number}: {error}"));
             }
-            self.end(through, fate);
+            self.end_write(through, fate);
         }
     }
 
@@ -187,38 +189,44 @@ impl Ledger {
         if book.closed {
             return None;
         }
-        let next = book.begun.entry(through).or_default();
+        let next = book.started.entry(through).or_default();
         *next += 1;
         Some(*next)
     }
 
-    fn begin(&self, through: usize, table: &str, change: &Change) {
+    fn begin_write(&self, through: usize, table: &str, change: &Change) {
         let Change::Rows(batch) = change else { return };
         let Keys::Given(keys) = &batch.keys else { return };
         let values = batch.columns[0].values.as_primitive::<Float64Type>();
         let mut book = self.0.lock();
         let begun_ms = system::now_ms();
         for (key, value) in keys.iter().zip(values.values()) {
-            let written = Written { value: *value, fate: Fate::Unknown, through, begun_ms, ended_ms: None };
+            let written = WriteRecord {
+                value: *value,
+                status: WriteStatus::Unknown,
+                dnode: through,
+                started_ms: begun_ms,
+                ended_ms: None,
+            };
             book.rows.insert((table.to_owned(), *key), written);
         }
-        book.under_way.insert(through, keys.iter().map(|key| (table.to_owned(), *key)).collect());
+        book.in_flight.insert(through, keys.iter().map(|key| (table.to_owned(), *key)).collect());
     }
 
-    fn end(&self, through: usize, fate: Fate) {
+    fn end_write(&self, through: usize, fate: WriteStatus) {
         let book = &mut *self.0.lock();
-        for at in book.under_way.remove(&through).unwrap_or_default() {
+        for at in book.in_flight.remove(&through).unwrap_or_default() {
             if let Some(row) = book.rows.get_mut(&at) {
-                (row.fate, row.ended_ms) = (fate, Some(system::now_ms()));
+                (row.status, row.ended_ms) = (fate, Some(system::now_ms()));
             }
         }
-        if fate == Fate::Acknowledged {
+        if fate == WriteStatus::Acknowledged {
             *book.acknowledged.entry(through).or_default() += 1;
         }
     }
 
     /// Inspects the entries that one replica sends to another. The same log id must never have different contents.
-    pub(super) fn replicated(&self, group: VgroupId, message: &[u8]) {
+    pub(super) fn check_log_matching(&self, group: VgroupId, message: &[u8]) {
         let message: AppendEntriesRequest<Types> = decode(message).expect("what was encoded can be decoded");
         for entry in &message.entries {
             let sum = match &entry.payload {
@@ -229,7 +237,7 @@ impl Ledger {
             let at = position(&entry.log_id);
             let known = *self.0.lock().entries.entry((group, at)).or_insert(sum);
             if known != sum {
-                self.violate(format!("entry {at} of vgroup {} has two contents", group.0));
+                self.record_violation(format!("entry {at} of vgroup {} has two contents", group.0));
             }
         }
     }
@@ -251,14 +259,16 @@ impl Ledger {
         let found: BTreeMap<(String, i64), f64> =
             found.iter().map(|(table, key, value)| ((table.clone(), *key), *value)).collect();
         for (at, written) in &book.rows {
-            match (found.get(at), written.fate) {
-                (Some(_), _) if written.begun_ms > most_ms => {
+            match (found.get(at), written.status) {
+                (Some(_), _) if written.started_ms > most_ms => {
                     return Err(format!("{who} has a later row: {at:?}, {written}"));
                 }
-                (None, Fate::Acknowledged) if written.ended_ms <= Some(least_ms) => {
+                (None, WriteStatus::Acknowledged) if written.ended_ms <= Some(least_ms) => {
                     return Err(format!("{who} lacks an acknowledged row: {at:?}, {written}"));
                 }
-                (Some(_), Fate::Refused) => return Err(format!("{who} has a row that was refused: {at:?}, {written}")),
+                (Some(_), WriteStatus::Rejected) => {
+                    return Err(format!("{who} has a row that was refused: {at:?}, {written}"));
+                }
                 (Some(value), _) if *value != written.value => {
                     return Err(format!("{who} has {value} in a row: {at:?}, {written}"));
                 }

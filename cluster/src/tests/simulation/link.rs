@@ -11,10 +11,10 @@ use model::replication::Url;
 use model::{Error, Result, error};
 use parking_lot::Mutex;
 
-use super::network::{Post, number};
+use super::network::{SimulatedNetwork, dnode_number};
 use crate::Node;
 use crate::peers::lanes::Lane;
-use crate::world::{Source, Sources};
+use crate::world::{SourceConnection, SourceConnector};
 
 /// The dnodes that accept clients, by number. Clones share the same map.
 pub(super) type Listeners = Arc<Mutex<BTreeMap<usize, Weak<Node>>>>;
@@ -23,7 +23,7 @@ pub(super) type Listeners = Arc<Mutex<BTreeMap<usize, Weak<Node>>>>;
 #[derive(Clone)]
 pub(super) struct Dialer {
     pub(super) own: usize,
-    pub(super) post: Post,
+    pub(super) network: SimulatedNetwork,
     pub(super) listeners: Listeners,
 }
 
@@ -34,42 +34,42 @@ struct Connection {
     node: Weak<Node>,
 }
 
-fn no_answer(host: &str) -> Error {
+fn no_response_error(host: &str) -> Error {
     error!(CannotConnectNow, "{host} does not answer")
 }
 
 #[async_trait]
-impl Sources for Dialer {
+impl SourceConnector for Dialer {
     fn hosts(&self, url: &Url) -> Result<String> {
         Ok(url.0.clone())
     }
 
-    async fn connect(&self, url: &Url) -> Result<Box<dyn Source>> {
+    async fn connect(&self, url: &Url) -> Result<Box<dyn SourceConnection>> {
         for host in url.0.split(',') {
             let listeners = self.listeners.clone();
-            let server = number(host);
+            let server = dnode_number(host);
             let accept = move |_| async move { (listeners.lock().get(&server).cloned(), 0) }.boxed();
-            if let Ok(Some(node)) = self.post.ask(self.own, host, (Lane::Calls, 0), accept).await {
+            if let Ok(Some(node)) = self.network.call(self.own, host, (Lane::Calls, 0), accept).await {
                 return Ok(Box::new(Connection { dialer: self.clone(), host: host.to_owned(), node }));
             }
         }
-        Err(no_answer(&url.0))
+        Err(no_response_error(&url.0))
     }
 }
 
 #[async_trait]
-impl Source for Connection {
-    async fn ask(&self, question: Vec<u8>) -> Result<Vec<u8>> {
+impl SourceConnection for Connection {
+    async fn request(&self, question: Vec<u8>) -> Result<Vec<u8>> {
         let (node, host) = (self.node.clone(), self.host.clone());
         let subscribe = async move {
-            let node = node.upgrade().ok_or_else(|| no_answer(&host))?;
+            let node = node.upgrade().ok_or_else(|| no_response_error(&host))?;
             match node.plane().admin(Command::Subscribe(question)).await? {
                 Reply::Subscribed(answer) => Ok(answer),
                 other => Err(Error::internal(format!("SUBSCRIBE gave {other:?}"))),
             }
         };
         let work = move |_| subscribe.map(|answer| (answer, 0)).boxed();
-        let answer = self.dialer.post.ask(self.dialer.own, &self.host, (Lane::Calls, 0), work).await;
-        answer.map_err(|_| no_answer(&self.host))?
+        let answer = self.dialer.network.call(self.dialer.own, &self.host, (Lane::Calls, 0), work).await;
+        answer.map_err(|_| no_response_error(&self.host))?
     }
 }

@@ -16,7 +16,7 @@
 //! These are not simulated: RocksDB (blocks are in memory and survive a power loss), the files of a snapshot in transit
 //! (they survive too), gRPC, and threads (each dnode has one, so nothing within it runs in parallel).
 
-mod archived;
+mod archive_history;
 mod counts;
 mod dnode;
 mod driver;
@@ -24,7 +24,7 @@ mod editor;
 mod ledger;
 mod link;
 mod network;
-mod pair;
+mod pair_history;
 pub(crate) mod rules;
 mod run;
 mod sites;
@@ -44,24 +44,24 @@ use tracing::dispatcher::DefaultGuard;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime;
 
-use counts::Counts;
-use rules::Rule;
+use counts::EventCounts;
+use rules::SafetyRule;
 use trace::Trace;
 
 /// The number of seeds within which a broken rule must be detected.
-const NOTICED_WITHIN: u64 = 200;
+const DETECTION_SEEDS_MAX: u64 = 200;
 
 /// The real time after which a history is considered hung.
-const HANGS: Duration = Duration::from_secs(600);
+const HANG_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The environment variables that give a history's process its kind, its seed, and the rule to break.
-const KIND: &str = "SIMULATE_KIND";
-const SIMULATE: &str = "SIMULATE";
-const BREAK: &str = "SIMULATE_BROKEN";
+const KIND_VAR: &str = "SIMULATE_KIND";
+const SEED_VAR: &str = "SIMULATE";
+const BROKEN_RULE_VAR: &str = "SIMULATE_BROKEN";
 
 /// The prefixes of the output lines with the counts and with a violated invariant.
-const COUNTS: &str = "counts: ";
-const VIOLATION: &str = "violation: ";
+const COUNTS_PREFIX: &str = "counts: ";
+const VIOLATION_PREFIX: &str = "violation: ";
 
 /// The kinds of histories.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,15 +93,15 @@ impl Kind {
     fn run(self, seed: u64, directory: &Path) -> Outcome {
         match self {
             Self::Cluster => run::run(seed, directory),
-            Self::Pair => sites::run(seed, directory, pair::history),
-            Self::Store => sites::run(seed, directory, archived::history),
+            Self::Pair => sites::run(seed, directory, pair_history::run_history),
+            Self::Store => sites::run(seed, directory, archive_history::run_history),
         }
     }
 }
 
 /// The result of a history, as seen inside its process.
 struct Outcome {
-    counts: Counts,
+    counts: EventCounts,
     trace: Trace,
     /// The invariant that was violated.
     violation: Option<String>,
@@ -112,7 +112,7 @@ thread_local! {
 }
 
 /// Returns the panic of a simulated task, if there was one. The runtime would otherwise discard it.
-fn panicked() -> Option<String> {
+fn task_panic() -> Option<String> {
     PANIC.take()
 }
 
@@ -129,7 +129,7 @@ impl FormatTime for SimulatedTime {
 ///
 /// The subscriber is built on another thread, because the order of a hash map depends on how many maps its thread has
 /// created, and logging must not change the history.
-fn log() -> Option<DefaultGuard> {
+fn init_logging() -> Option<DefaultGuard> {
     let filter = std::env::var("LOG").ok()?;
     let log = move || {
         let log = tracing_subscriber::fmt().with_env_filter(filter).with_timer(SimulatedTime).with_ansi(false);
@@ -142,14 +142,15 @@ fn log() -> Option<DefaultGuard> {
 /// The entry point of a history's child process. Does nothing unless the environment specifies a seed.
 #[test]
 fn one_history() {
-    let Ok(seed) = std::env::var(SIMULATE) else { return };
+    let Ok(seed) = std::env::var(SEED_VAR) else { return };
     let seed = seed.parse().expect("a seed is a number");
-    let kind = Kind::ALL.into_iter().find(|kind| std::env::var(KIND) == Ok(kind.name())).expect("a kind of history");
-    let mut rules = Rule::ALL.into_iter().map(|(rule, ..)| rule);
-    let broken = rules.find(|rule| std::env::var(BREAK) == Ok(format!("{rule:?}")));
+    let kind =
+        Kind::ALL.into_iter().find(|kind| std::env::var(KIND_VAR) == Ok(kind.name())).expect("a kind of history");
+    let mut rules = SafetyRule::ALL.into_iter().map(|(rule, ..)| rule);
+    let broken = rules.find(|rule| std::env::var(BROKEN_RULE_VAR) == Ok(format!("{rule:?}")));
     std::thread::spawn(|| {
-        std::thread::park_timeout(HANGS);
-        println!("{VIOLATION}it hangs");
+        std::thread::park_timeout(HANG_TIMEOUT);
+        println!("{VIOLATION_PREFIX}it hangs");
         std::process::abort();
     });
     let report = std::panic::take_hook();
@@ -159,51 +160,51 @@ fn one_history() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().to_owned();
     let simulation = std::thread::spawn(move || {
-        let _log = log();
+        let _log = init_logging();
         rules::break_rule(broken);
         kind.run(seed, &path)
     });
     let Outcome { counts, trace, violation } = simulation.join().expect("a simulation reports its panics");
-    println!("{}\nsum: {:08x}\n{COUNTS}{counts}", trace.text(), trace.sum());
+    println!("{}\nsum: {:08x}\n{COUNTS_PREFIX}{counts}", trace.text(), trace.checksum());
     if let Some(violation) = violation {
-        println!("{VIOLATION}{violation}");
+        println!("{VIOLATION_PREFIX}{violation}");
     }
 }
 
 /// The output of a history's process.
-struct History {
+struct HistoryOutput {
     text: String,
     violation: Option<String>,
 }
 
 /// Runs one history in a process of its own.
-fn simulate(kind: Kind, seed: u64, broken: Option<Rule>) -> History {
+fn simulate(kind: Kind, seed: u64, broken: Option<SafetyRule>) -> HistoryOutput {
     // Run at low priority, because the other tests use real clocks.
     let mut process = Command::new("nice");
     process.arg("-n19").arg(std::env::current_exe().expect("this program has a path"));
     process.args(["--exact", "tests::simulation::one_history", "--nocapture", "--quiet"]);
-    process.env(KIND, kind.name()).env(SIMULATE, seed.to_string());
-    process.envs(broken.map(|rule| (BREAK, format!("{rule:?}"))));
+    process.env(KIND_VAR, kind.name()).env(SEED_VAR, seed.to_string());
+    process.envs(broken.map(|rule| (BROKEN_RULE_VAR, format!("{rule:?}"))));
     let output = process.output().expect("this program can be run");
     let text = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
     // Drop the test harness's summary, which includes the real time.
     let text = text.split("\ntest result").next().unwrap_or_default();
     // Also drop its warning about a slow test, which depends on machine load.
     let text = text.lines().filter(|line| !line.contains("has been running for over")).collect::<Vec<_>>().join("\n");
-    let violation = text.lines().find_map(|line| line.strip_prefix(VIOLATION).map(str::to_owned));
+    let violation = text.lines().find_map(|line| line.strip_prefix(VIOLATION_PREFIX).map(str::to_owned));
     let violation = violation.or_else(|| (!output.status.success()).then(|| output.status.to_string()));
-    History { text, violation }
+    HistoryOutput { text, violation }
 }
 
 /// Returns the time limit from `MINUTES=n`, after which no new history is started.
-fn minutes() -> Duration {
+fn time_limit() -> Duration {
     let minutes = std::env::var("MINUTES").ok();
     minutes
         .map_or(Duration::MAX, |minutes| Duration::from_secs(60 * minutes.parse::<u64>().expect("a number of minutes")))
 }
 
 /// Returns the seeds from `SEED=n` or `SEEDS=a..b`.
-fn asked() -> Option<Range<u64>> {
+fn requested_seeds() -> Option<Range<u64>> {
     let number = |text: &str| text.parse::<u64>().expect("a seed is a number");
     if let Ok(seed) = std::env::var("SEED") {
         return Some(number(&seed)..number(&seed) + 1);
@@ -215,8 +216,8 @@ fn asked() -> Option<Range<u64>> {
 
 /// Runs the histories of one kind, and fails with the first one that violates an invariant.
 fn simulate_all(kind: Kind) {
-    let (seeds, minutes) = (asked().unwrap_or(kind.seeds()), minutes());
-    let (next, total, failed) = (AtomicU64::new(seeds.start), Mutex::new(Counts::default()), Mutex::new(None));
+    let (seeds, minutes) = (requested_seeds().unwrap_or(kind.seeds()), time_limit());
+    let (next, total, failed) = (AtomicU64::new(seeds.start), Mutex::new(EventCounts::default()), Mutex::new(None));
     let begun = Instant::now();
     let work = || {
         while failed.lock().is_none() && begun.elapsed() < minutes {
@@ -232,8 +233,8 @@ fn simulate_all(kind: Kind) {
                 failed.lock().get_or_insert((seed, history));
                 return;
             }
-            let counts = history.text.lines().find_map(|line| line.strip_prefix(COUNTS)).expect("it counts");
-            let counts = Counts::read(counts);
+            let counts = history.text.lines().find_map(|line| line.strip_prefix(COUNTS_PREFIX)).expect("it counts");
+            let counts = EventCounts::parse(counts);
             assert!(counts.are_enough(), "seed {seed}: {counts}");
             total.lock().add(&counts);
         }
@@ -241,7 +242,7 @@ fn simulate_all(kind: Kind) {
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work))));
     println!("{} seeds {seeds:?} in {:?}: {}", kind.name(), begun.elapsed(), total.lock());
-    if let Some((seed, History { text, violation })) = failed.into_inner() {
+    if let Some((seed, HistoryOutput { text, violation })) = failed.into_inner() {
         panic!("{text}\n{}\nAgain: make simulate KIND={} SEED={seed}", violation.unwrap_or_default(), kind.name());
     }
 }
@@ -262,7 +263,7 @@ fn nothing_is_lost_in_a_store() {
 }
 
 #[test]
-fn one_seed_is_one_history() {
+fn same_seed_gives_same_history() {
     for kind in Kind::ALL {
         assert_eq!(simulate(kind, 1, None).text, simulate(kind, 1, None).text);
     }
@@ -270,9 +271,9 @@ fn one_seed_is_one_history() {
 
 #[test]
 fn every_broken_rule_is_noticed() {
-    let noticed = |(rule, kind, recorded): (Rule, Kind, u64)| {
+    let noticed = |(rule, kind, recorded): (SafetyRule, Kind, u64)| {
         let violated = |seed| simulate(kind, seed, Some(rule)).violation.map(|violation| (seed, violation));
-        let others = (0..NOTICED_WITHIN).filter(|seed| *seed != recorded && rule.suits(kind, *seed));
+        let others = (0..DETECTION_SEEDS_MAX).filter(|seed| *seed != recorded && rule.is_detectable_by(kind, *seed));
         let (seed, violation) = std::iter::once(recorded)
             .chain(others)
             .find_map(violated)
@@ -280,5 +281,5 @@ fn every_broken_rule_is_noticed() {
         let advice = if seed == recorded { "" } else { " (record it in rules.rs)" };
         println!("{rule:?}: seed {seed}{advice}: {violation}");
     };
-    std::thread::scope(|scope| Rule::ALL.map(|rule| drop(scope.spawn(move || noticed(rule)))));
+    std::thread::scope(|scope| SafetyRule::ALL.map(|rule| drop(scope.spawn(move || noticed(rule)))));
 }

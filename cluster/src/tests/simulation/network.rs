@@ -17,114 +17,121 @@ use tokio::sync::oneshot;
 
 use super::dnode::Dnode;
 use super::ledger::Ledger;
-use super::rules::Rule;
+use super::rules::SafetyRule;
 use super::system;
 use super::trace::Trace;
 use crate::codec::{decode, encode};
-use crate::peers::lanes::{Carrier, Lane, Lanes};
-use crate::peers::{Caller, Network, RaftCall, Reached, Request, Response, Service, Unreachable};
+use crate::peers::lanes::{Lane, Lanes, Transport};
+use crate::peers::{Caller, FollowerReadTarget, Network, RaftCall, Request, Response, Service, Unreachable};
 
 /// The maximum latency of a normal link, in milliseconds.
-const QUICK_MS: u64 = 12;
+const NORMAL_LATENCY_MS: u64 = 12;
 
 /// The maximum time until a lost message is noticed, in milliseconds.
-const LOSS_MS: u64 = 2_000;
+const LOSS_DETECTION_MS: u64 = 2_000;
 
 /// The work that a dnode does when it receives a request.
-type Work = Box<dyn FnOnce(Arc<dyn Service>) -> BoxFuture<'static, ()> + Send>;
+type RequestHandler = Box<dyn FnOnce(Arc<dyn Service>) -> BoxFuture<'static, ()> + Send>;
 
 /// A message on the simulated network.
-enum Parcel {
+enum Message {
     /// A request for the dnode with this number.
-    Request(usize, Work),
+    Request(usize, RequestHandler),
     /// A response, which wakes the caller.
-    Answer(Box<dyn FnOnce() + Send>),
+    Response(Box<dyn FnOnce() + Send>),
 }
 
 /// A message in flight.
-struct Sent {
-    parcel: Parcel,
+struct InFlightMessage {
+    message: Message,
     /// Whether the message is lost. The caller notices when the message is dropped.
     lost: bool,
 }
 
 /// The simulated network, which holds all messages in flight. Clones share the same network.
 #[derive(Clone)]
-pub(super) struct Post(Arc<Mutex<Office>>);
+pub(super) struct SimulatedNetwork(Arc<Mutex<NetworkState>>);
 
 /// The messages in flight and the state of every link.
-struct Office {
-    chance: StdRng,
+struct NetworkState {
+    rng: StdRng,
     /// The messages, ordered by delivery time and then by the order of sending.
-    parcels: BTreeMap<(u64, u64), Sent>,
+    in_flight: BTreeMap<(u64, u64), InFlightMessage>,
     sent: u64,
     /// The partitioned links, as (from, to).
-    cut: BTreeSet<(usize, usize)>,
+    partitioned: BTreeSet<(usize, usize)>,
     /// The maximum latency of each slow link, in milliseconds.
     slow: BTreeMap<(usize, usize), u64>,
     /// The bandwidth of each link in bytes per millisecond, if it is limited, and the time until which each link is
     /// busy. Short requests have their own queue.
-    width: Option<u64>,
-    busy: BTreeMap<(usize, usize, bool), u64>,
+    bandwidth: Option<u64>,
+    busy_until: BTreeMap<(usize, usize, bool), u64>,
     services: BTreeMap<usize, Weak<dyn Service>>,
 }
 
-impl Post {
+impl SimulatedNetwork {
     pub(super) fn new(seed: u64) -> Self {
-        Self(Arc::new(Mutex::new(Office {
-            chance: StdRng::seed_from_u64(seed),
-            parcels: BTreeMap::new(),
+        Self(Arc::new(Mutex::new(NetworkState {
+            rng: StdRng::seed_from_u64(seed),
+            in_flight: BTreeMap::new(),
             sent: 0,
-            cut: BTreeSet::new(),
+            partitioned: BTreeSet::new(),
             slow: BTreeMap::new(),
-            width: None,
-            busy: BTreeMap::new(),
+            bandwidth: None,
+            busy_until: BTreeMap::new(),
             services: BTreeMap::new(),
         })))
     }
 
     /// Returns the network interface for the dnode with this number.
-    pub(super) fn at(&self, own: usize, trace: &Trace, ledger: &Ledger) -> Arc<dyn Network> {
+    pub(super) fn interface(&self, own: usize, trace: &Trace, ledger: &Ledger) -> Arc<dyn Network> {
         let (caller, lanes) = (RwLock::default(), Lanes::default());
-        Arc::new(View { post: self.clone(), own, caller, lanes, trace: trace.clone(), ledger: ledger.clone() })
+        Arc::new(SimulatedInterface {
+            network: self.clone(),
+            own,
+            caller,
+            lanes,
+            trace: trace.clone(),
+            ledger: ledger.clone(),
+        })
     }
 
     /// Drops all later messages from one dnode to another.
-    pub(super) fn cut(&self, from: usize, to: usize) {
-        self.0.lock().cut.insert((from, to));
+    pub(super) fn partition(&self, from: usize, to: usize) {
+        self.0.lock().partitioned.insert((from, to));
     }
 
     /// Delays later messages from one dnode to another by up to `most_ms`.
-    pub(super) fn slow(&self, from: usize, to: usize, most_ms: u64) {
+    pub(super) fn set_latency(&self, from: usize, to: usize, most_ms: u64) {
         self.0.lock().slow.insert((from, to), most_ms);
     }
 
     /// Limits the bandwidth of every link. Messages above the limit are queued.
-    pub(super) fn narrow(&self, bytes_per_ms: u64) {
-        self.0.lock().width = Some(bytes_per_ms);
+    pub(super) fn limit_bandwidth(&self, bytes_per_ms: u64) {
+        self.0.lock().bandwidth = Some(bytes_per_ms);
     }
 
     /// Restores all links to normal.
     pub(super) fn heal(&self) {
         let mut office = self.0.lock();
-        office.cut.clear();
+        office.partitioned.clear();
         office.slow.clear();
-        office.width = None;
-        office.busy.clear();
+        office.bandwidth = None;
+        office.busy_until.clear();
     }
 
     /// Returns whether any link is partitioned or slow.
-    pub(super) fn is_disturbed(&self) -> bool {
+    pub(super) fn has_faults(&self) -> bool {
         let office = self.0.lock();
-        !(office.cut.is_empty() && office.slow.is_empty())
+        !(office.partitioned.is_empty() && office.slow.is_empty())
     }
 
     /// Delivers all messages that are due. `dnodes` must be ordered by number.
     pub(super) fn deliver(&self, dnodes: &[Dnode]) {
-        while let Some(parcel) = self.next() {
+        while let Some(parcel) = self.pop_due() {
             match parcel {
-                Parcel::Answer(wake) => wake(),
-                Parcel::Request(to, work) => {
+                Message::Response(wake) => wake(),
+                Message::Request(to, work) => {
                     if let Some(service) = self.service(to) {
                         dnodes[to - 1].spawn(work(service));
                     }
@@ -134,15 +141,15 @@ impl Post {
     }
 
     /// Takes the next message that is due.
-    fn next(&self) -> Option<Parcel> {
+    fn pop_due(&self) -> Option<Message> {
         loop {
             let sent = {
                 let mut office = self.0.lock();
-                let first = office.parcels.first_entry()?;
+                let first = office.in_flight.first_entry()?;
                 (first.key().0 <= system::now_ms()).then(|| first.remove())?
             };
             if !sent.lost {
-                return Some(sent.parcel);
+                return Some(sent.message);
             }
         }
     }
@@ -154,7 +161,7 @@ impl Post {
 
     /// Runs `work` on the dnode at `endpoint` and waits for its result. `work` also returns the size of the response in
     /// bytes.
-    pub(super) async fn ask<T: Send + 'static>(
+    pub(super) async fn call<T: Send + 'static>(
         &self,
         from: usize,
         endpoint: &str,
@@ -162,8 +169,8 @@ impl Post {
         work: impl FnOnce(Arc<dyn Service>) -> BoxFuture<'static, (T, usize)> + Send + 'static,
     ) -> Result<T, Unreachable> {
         let (answer, answered) = oneshot::channel();
-        let (post, to) = (self.clone(), number(endpoint));
-        let takes_long = post.0.lock().width.is_some();
+        let (post, to) = (self.clone(), dnode_number(endpoint));
+        let takes_long = post.0.lock().bandwidth.is_some();
         let request = move |service| {
             async move {
                 // A caller that cancels during the transfer does not send the rest of its message.
@@ -172,29 +179,29 @@ impl Post {
                 }
                 let (done, bytes) = work(service).await;
                 // The caller may have dropped its receiver.
-                post.send(to, from, (lane, bytes), Parcel::Answer(Box::new(move || drop(answer.send(done)))));
+                post.send(to, from, (lane, bytes), Message::Response(Box::new(move || drop(answer.send(done)))));
             }
             .boxed()
         };
-        self.send(from, to, (lane, bytes), Parcel::Request(to, Box::new(request)));
+        self.send(from, to, (lane, bytes), Message::Request(to, Box::new(request)));
         let lost = |_| Unreachable { endpoint: endpoint.to_owned(), why: "no answer came".to_owned(), sent: true };
         answered.await.map_err(lost)
     }
 
-    fn send(&self, from: usize, to: usize, (lane, bytes): (Lane, usize), parcel: Parcel) {
+    fn send(&self, from: usize, to: usize, (lane, bytes): (Lane, usize), parcel: Message) {
         let office = &mut *self.0.lock();
         let mut leaves = system::now_ms();
-        if let Some(width) = office.width {
-            let alone = lane == Lane::Calls && !Rule::CallsTravelAlone.is_broken();
-            let busy = office.busy.entry((from, to, alone)).or_default();
+        if let Some(width) = office.bandwidth {
+            let alone = lane == Lane::Calls && !SafetyRule::CallsHaveOwnLane.is_broken();
+            let busy = office.busy_until.entry((from, to, alone)).or_default();
             leaves = leaves.max(*busy) + bytes as u64 / width;
             *busy = leaves;
         }
-        let most = office.slow.get(&(from, to)).copied().unwrap_or(QUICK_MS);
-        let lost = office.cut.contains(&(from, to));
-        let takes = office.chance.random_range(1..=if lost { LOSS_MS } else { most });
+        let most = office.slow.get(&(from, to)).copied().unwrap_or(NORMAL_LATENCY_MS);
+        let lost = office.partitioned.contains(&(from, to));
+        let takes = office.rng.random_range(1..=if lost { LOSS_DETECTION_MS } else { most });
         office.sent += 1;
-        office.parcels.insert((leaves + takes, office.sent), Sent { parcel, lost });
+        office.in_flight.insert((leaves + takes, office.sent), InFlightMessage { message: parcel, lost });
     }
 }
 
@@ -204,14 +211,14 @@ pub(super) fn endpoint(number: usize) -> String {
 }
 
 /// Returns the number of the dnode at this endpoint.
-pub(super) fn number(endpoint: &str) -> usize {
+pub(super) fn dnode_number(endpoint: &str) -> usize {
     let number = endpoint.strip_prefix('d').and_then(|rest| rest.strip_suffix(":6030"));
     number.and_then(|number| number.parse().ok()).expect("an endpoint of this simulation")
 }
 
 /// One dnode's interface to the simulated network.
-struct View {
-    post: Post,
+struct SimulatedInterface {
+    network: SimulatedNetwork,
     own: usize,
     caller: RwLock<Caller>,
     lanes: Lanes,
@@ -220,48 +227,48 @@ struct View {
 }
 
 #[async_trait]
-impl Carrier for View {
-    async fn carry(&self, endpoint: &str, lane: Lane, request: Request) -> Result<Response, Unreachable> {
+impl Transport for SimulatedInterface {
+    async fn send_request(&self, endpoint: &str, lane: Lane, request: Request) -> Result<Response, Unreachable> {
         // Skip messages to witnesses, whose entries have no contents.
         if let Request::Raft { group, replica, call: RaftCall::Append(message) } = &request
             && !is_witness(*replica)
         {
-            self.ledger.replicated(*group, message);
+            self.ledger.check_log_matching(*group, message);
         }
         let caller = *self.caller.read();
         let request = encode(&request);
-        self.trace.count(&request);
-        let answer = self.post.ask(self.own, endpoint, (lane, request.len()), move |service| {
+        self.trace.add_to_checksum(&request);
+        let answer = self.network.call(self.own, endpoint, (lane, request.len()), move |service| {
             async move {
                 let request = decode(&request).expect("what was encoded can be decoded");
-                let answer = encode(&service.answer(&caller, request).await);
+                let answer = encode(&service.handle_request(&caller, request).await);
                 let bytes = answer.len();
                 (answer, bytes)
             }
             .boxed()
         });
         let answer = answer.await?;
-        self.trace.count(&answer);
+        self.trace.add_to_checksum(&answer);
         Ok(decode(&answer).expect("what was encoded can be decoded"))
     }
 }
 
 #[async_trait]
-impl Network for View {
+impl Network for SimulatedInterface {
     async fn call(&self, endpoint: &str, request: Request) -> Result<Response, Unreachable> {
-        self.lanes.ask(self, endpoint, request).await
+        self.lanes.send(self, endpoint, request).await
     }
 
     async fn scan(
         &self,
         endpoint: &str,
         vgroup: VgroupId,
-        reached: Option<Reached>,
+        reached: Option<FollowerReadTarget>,
         request: ScanRequest,
     ) -> Result<model::Result<RowStream>, Unreachable> {
         let caller = *self.caller.read();
         // Scans count as zero bytes, because no scenario reads over a narrow link.
-        let scanned = self.post.ask(self.own, endpoint, (Lane::Scans, 0), move |service| {
+        let scanned = self.network.call(self.own, endpoint, (Lane::Scans, 0), move |service| {
             async move {
                 let rows =
                     async { service.scan(&caller, vgroup, reached, request).await?.try_collect::<Vec<_>>().await };
@@ -274,10 +281,10 @@ impl Network for View {
     }
 
     fn serve(&self, endpoint: &str, service: Weak<dyn Service>) {
-        self.post.0.lock().services.insert(number(endpoint), service);
+        self.network.0.lock().services.insert(dnode_number(endpoint), service);
     }
 
-    fn introduce(&self, caller: Caller) {
+    fn set_caller(&self, caller: Caller) {
         *self.caller.write() = caller;
     }
 }

@@ -6,74 +6,76 @@ use std::cell::Cell;
 use super::Kind;
 
 thread_local! {
-    static BROKEN: Cell<Option<Rule>> = const { Cell::new(None) };
+    static BROKEN: Cell<Option<SafetyRule>> = const { Cell::new(None) };
 }
 
 /// A rule that protects acknowledged writes or the availability of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Rule {
+pub(crate) enum SafetyRule {
     /// A restarted leader starts as a follower, because it may have lost entries and would reuse their ids.
     LeadersStartAsFollowers,
-    /// A replica that may have lost acknowledged entries does not vote (`suspect.rs`).
-    SuspectsDoNotVote,
-    /// While both replicas are up, the witness receives no entry that one of them lacks (`raft/gate.rs`).
-    WitnessesAreKeptBehind,
+    /// A replica that may have lost acknowledged entries does not vote (`unsynced_marker.rs`).
+    UnsyncedReplicasDoNotVote,
+    /// While both replicas are up, the witness receives no entry that one of them lacks (`raft/witness_gate.rs`).
+    WitnessesAreGated,
     /// A directory is synced, so that a new file name survives a power loss.
-    NamesAreSynced,
+    DirectoriesAreSynced,
     /// Rows expire only when a majority of the dnodes' clocks agree (`clock/mod.rs`).
     ClocksAreCompared,
     /// A message that is delayed by a slow link is not treated as lost (`peers/lanes.rs`).
     SlowIsNotLost,
     /// Short requests do not queue after large transfers (`peers/lanes.rs`).
-    CallsTravelAlone,
-    /// A leader continues if the target of its leader transfer does not take over (`raft/heir.rs`).
-    HandOversEnd,
+    CallsHaveOwnLane,
+    /// A leader continues if the target of its leader transfer does not take over (`raft/leader_transfer.rs`).
+    FailedTransfersAbort,
     /// A replica whose disk has lost data is rebuilt (`vnodes/replica_rebuild.rs`).
-    LostReplicasBeginAnew,
-    /// A follower that accepts quiescent heartbeats is not considered dead when its leader wakes (`raft/quiet.rs`).
-    QuietFollowersCountAsHeard,
+    LostReplicasAreRebuilt,
+    /// A follower that accepts quiescent heartbeats is not considered dead when its leader wakes
+    /// (`raft/quiescence.rs`).
+    QuiescentFollowersAreAlive,
     /// Entries are not purged before they are archived (`raft/log_store.rs`).
     LogIsKeptForReaders,
     /// An archiver that finds its segment number taken continues from the existing segment
     /// (`wal_archive/archiver.rs`).
-    TheFirstCutCounts,
+    FirstSegmentWins,
     /// A backup includes the log from its files up to its consistent point (`backup/upload.rs`).
-    BackupsReachTheirMoment,
+    BackupsIncludeLog,
     /// A restore omits entries with a timestamp after its target time (`restore/vnode_builder.rs`).
-    RestoresEndInTime,
+    RestoresStopAtTarget,
     /// A standby restores a database again after its vgroups were split (`standby/mod.rs`).
-    StandbysOutliveSplits,
+    StandbysSurviveSplits,
     /// In `sync` mode a write is acknowledged only when the sink has it (`replication/source.rs`).
     SyncWritesAwaitTheSink,
-    /// With a remote WAL, a write is acknowledged only when the object store has it (`wal_archive/remote/commit_wait.rs`).
+    /// With a remote WAL, a write is acknowledged only when the object store has it
+    /// (`wal_archive/remote/commit_wait.rs`).
     RemoteWritesAwaitTheStore,
 }
 
-impl Rule {
+impl SafetyRule {
     /// Every rule, with a kind and seed whose history detects its violation. A change to the product may change what a
     /// seed does. The test then searches for another seed and prints it, to be recorded here.
     pub(super) const ALL: [(Self, Kind, u64); 17] = [
         (Self::LeadersStartAsFollowers, Kind::Cluster, 0),
-        (Self::SuspectsDoNotVote, Kind::Cluster, 0),
-        (Self::WitnessesAreKeptBehind, Kind::Cluster, 2),
-        (Self::NamesAreSynced, Kind::Cluster, 2),
+        (Self::UnsyncedReplicasDoNotVote, Kind::Cluster, 0),
+        (Self::WitnessesAreGated, Kind::Cluster, 2),
+        (Self::DirectoriesAreSynced, Kind::Cluster, 2),
         (Self::ClocksAreCompared, Kind::Cluster, 2),
         (Self::SlowIsNotLost, Kind::Cluster, 16),
-        (Self::CallsTravelAlone, Kind::Cluster, 13),
-        (Self::HandOversEnd, Kind::Cluster, 26),
-        (Self::LostReplicasBeginAnew, Kind::Cluster, 3),
-        (Self::QuietFollowersCountAsHeard, Kind::Cluster, 5),
+        (Self::CallsHaveOwnLane, Kind::Cluster, 13),
+        (Self::FailedTransfersAbort, Kind::Cluster, 26),
+        (Self::LostReplicasAreRebuilt, Kind::Cluster, 3),
+        (Self::QuiescentFollowersAreAlive, Kind::Cluster, 5),
         (Self::LogIsKeptForReaders, Kind::Cluster, 1),
-        (Self::TheFirstCutCounts, Kind::Cluster, 7),
-        (Self::BackupsReachTheirMoment, Kind::Cluster, 7),
-        (Self::RestoresEndInTime, Kind::Cluster, 13),
-        (Self::StandbysOutliveSplits, Kind::Cluster, 10),
+        (Self::FirstSegmentWins, Kind::Cluster, 7),
+        (Self::BackupsIncludeLog, Kind::Cluster, 7),
+        (Self::RestoresStopAtTarget, Kind::Cluster, 13),
+        (Self::StandbysSurviveSplits, Kind::Cluster, 10),
         (Self::SyncWritesAwaitTheSink, Kind::Pair, 0),
         (Self::RemoteWritesAwaitTheStore, Kind::Store, 0),
     ];
 
     /// Returns whether the history of a seed has the features needed to detect a violation of this rule.
-    pub(super) fn suits(self, kind: Kind, seed: u64) -> bool {
+    pub(super) fn is_detectable_by(self, kind: Kind, seed: u64) -> bool {
         kind != Kind::Cluster || super::run::has_store(seed) == (self >= Self::LogIsKeptForReaders)
     }
 
@@ -84,6 +86,6 @@ impl Rule {
 }
 
 /// Disables a rule in this thread's simulation.
-pub(super) fn break_rule(rule: Option<Rule>) {
+pub(super) fn break_rule(rule: Option<SafetyRule>) {
     BROKEN.set(rule);
 }

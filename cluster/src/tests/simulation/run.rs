@@ -2,13 +2,13 @@
 //! dnode, lets the cluster recover, and checks its contents against the ledger. Start reading at [`run`].
 
 mod clocks;
-mod disturb;
+mod corruption;
+mod faults;
 mod idle;
-mod judge;
-mod narrow;
-mod recover;
-mod rot;
-mod tempt;
+mod invariants;
+mod low_bandwidth;
+mod recovery;
+mod scenarios;
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -23,12 +23,12 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
 use super::Outcome;
-use super::counts::Counts;
+use super::counts::EventCounts;
 use super::dnode::Dnode;
-use super::driver::{Checked, Driver, PATIENCE_MS, STEP_MS};
+use super::driver::{Driver, STEP_MS, SimResult, TIMEOUT_MS};
 use super::ledger::{DATABASE, Ledger, METERS};
-use super::network::{Post, endpoint};
-use super::store::Store;
+use super::network::{SimulatedNetwork, endpoint};
+use super::store::SimulatedStore;
 use super::system;
 use super::trace::Trace;
 use crate::Settings;
@@ -49,24 +49,24 @@ const KEEP_DAYS: u32 = 10;
 
 /// The state of one history of a single cluster.
 struct Simulation {
-    chance: StdRng,
+    rng: StdRng,
     replicas: u8,
     policy: FsyncPolicy,
-    post: Post,
+    network: SimulatedNetwork,
     trace: Trace,
     ledger: Ledger,
     dnodes: Vec<Dnode>,
     /// The restart time of each dnode that is down.
     restarts: BTreeMap<usize, u64>,
-    counts: Counts,
-    protection: Option<recover::Protection>,
+    counts: EventCounts,
+    recovery: Option<recovery::RecoverySetup>,
 }
 
 /// Runs the simulation of this seed. The process must have run nothing else, and this thread must be new.
 pub(super) fn run(seed: u64, directory: &Path) -> Outcome {
     system::enter(seed);
     let mut simulation = Simulation::new(seed, directory);
-    let violation = simulation.live().err();
+    let violation = simulation.run_phases().err();
     simulation.counts.histories = 1;
     simulation.counts.simulated_ms = system::now_ms();
     simulation.counts.acknowledged = simulation.ledger.acknowledged().values().sum();
@@ -95,17 +95,17 @@ pub(super) fn settings(directory: &Path, number: usize) -> Settings {
 }
 
 impl Driver for Simulation {
-    fn step(&mut self) -> Checked {
+    fn step(&mut self) -> SimResult {
         system::advance(STEP_MS);
-        self.post.deliver(&self.dnodes);
-        self.dnodes.iter().chain(self.protection.as_ref().map(|of| &of.standby)).for_each(Dnode::turn);
-        self.start_again()?;
-        self.ledger.violation().or_else(super::panicked).map_or(Ok(()), Err)
+        self.network.deliver(&self.dnodes);
+        self.dnodes.iter().chain(self.recovery.as_ref().map(|of| &of.standby)).for_each(Dnode::run_ready_tasks);
+        self.restart_due_dnodes()?;
+        self.ledger.violation().or_else(super::task_panic).map_or(Ok(()), Err)
     }
 
     /// Returns the dnode with this index. The standby's index follows those of the cluster's dnodes.
     fn dnode(&self, at: usize) -> &Dnode {
-        self.dnodes.get(at).or(self.protection.as_ref().map(|of| &of.standby)).expect("there is one")
+        self.dnodes.get(at).or(self.recovery.as_ref().map(|of| &of.standby)).expect("there is one")
     }
 }
 
@@ -117,45 +117,46 @@ impl Simulation {
         let policies = [FsyncPolicy::Always, FsyncPolicy::Every { period_ms: 500 }, FsyncPolicy::Never];
         let policies = if replicas == 2 { &policies[..1] } else { &policies };
         let policy = *policies.choose(&mut chance).expect("some");
-        let (post, trace, ledger) = (Post::new(chance.random()), Trace::default(), Ledger::default());
-        let store = Arc::new(Store::default());
-        let dnode =
-            |number| Dnode::new(number, settings(directory, number), post.at(number, &trace, &ledger), store.clone());
+        let (post, trace, ledger) = (SimulatedNetwork::new(chance.random()), Trace::default(), Ledger::default());
+        let store = Arc::new(SimulatedStore::default());
+        let dnode = |number| {
+            Dnode::new(number, settings(directory, number), post.interface(number, &trace, &ledger), store.clone())
+        };
         let dnodes = (1..=DNODES).map(dnode).collect();
         trace.note("seed", format!("{seed}, {replicas} replicas, {policy:?}"));
         Self {
-            chance,
+            rng: chance,
             replicas,
             policy,
-            post,
+            network: post,
             trace,
             ledger,
             dnodes,
             restarts: BTreeMap::new(),
-            counts: Counts::default(),
-            protection: has_store(seed).then(|| recover::Protection::new(directory, store, seed % 2 == 1)),
+            counts: EventCounts::default(),
+            recovery: has_store(seed).then(|| recovery::RecoverySetup::new(directory, store, seed % 2 == 1)),
         }
     }
 
-    fn live(&mut self) -> Checked {
-        self.found()?;
-        self.test_quiet_vgroup()?;
-        self.protect()?;
-        self.disturb()?;
-        self.disturb_while_idle()?;
-        self.settle()?;
-        self.judge()?;
-        self.recover()
+    fn run_phases(&mut self) -> SimResult {
+        self.create_cluster()?;
+        self.test_quiescent_vgroup()?;
+        self.start_archive_and_standby()?;
+        self.inject_faults()?;
+        self.inject_idle_faults()?;
+        self.heal_and_wait()?;
+        self.check_invariants()?;
+        self.check_restores()
     }
 
     /// Creates the cluster, with a database and a super table.
-    fn found(&mut self) -> Checked {
+    fn create_cluster(&mut self) -> SimResult {
         for at in 0..DNODES {
             self.dnodes[at].start();
-            self.until("a dnode is ready", |own| own.dnodes[at].node().is_some())?;
+            self.run_until("a dnode is ready", |own| own.dnodes[at].node().is_some())?;
         }
         let voters = |own: &Self| own.dnodes[0].node().is_some_and(|node| node.mnode().voters().len() == 3);
-        self.until("three dnodes carry three mnodes", voters)?;
+        self.run_until("three dnodes carry three mnodes", voters)?;
         let (wal_level, wal_fsync_period_ms) = match self.policy {
             FsyncPolicy::Always => (2, 0),
             FsyncPolicy::Every { period_ms } => (2, period_ms),
@@ -170,30 +171,30 @@ impl Simulation {
             keep_minutes: [KEEP_DAYS * 24 * 60; 3],
             ..DatabaseOptions::default()
         };
-        self.ask(0, "a database is made", |node| async move {
+        self.run_on(0, "a database is made", |node| async move {
             let plane = node.plane();
             let database = crate::tests::dnode::create_database(&*plane, DATABASE, options).await;
             create(&*plane, database, METERS, RelationKind::Super).await;
         })?;
-        (0..DNODES).for_each(|at| self.write_through(at));
-        self.go_on(1_000)
+        (0..DNODES).for_each(|at| self.start_writer(at));
+        self.run_for(1_000)
     }
 
     /// Starts a writing session on a dnode that is ready.
-    fn write_through(&self, at: usize) {
+    fn start_writer(&self, at: usize) {
         let dnode = &self.dnodes[at];
         let Some(node) = dnode.node() else { return };
         let (ledger, trace, number) = (self.ledger.clone(), self.trace.clone(), dnode.number);
         let failing = (node.clone(), ledger.clone());
         dnode.spawn(ledger.keep_writing(number, node, trace));
         dnode.spawn(async move {
-            let why = failing.0.failed().await;
-            failing.1.violate(format!("dnode {number} cannot go on: {why}"));
+            let why = failing.0.wait_until_failed().await;
+            failing.1.record_violation(format!("dnode {number} cannot go on: {why}"));
         });
     }
 
     /// Restarts the dnodes that are due, and starts a session on those that have become ready.
-    fn start_again(&mut self) -> Checked {
+    fn restart_due_dnodes(&mut self) -> SimResult {
         let now = system::now_ms();
         for at in 0..DNODES {
             let Some(due) = self.restarts.get(&at).copied() else { continue };
@@ -204,8 +205,8 @@ impl Simulation {
             } else if self.dnodes[at].node().is_some() {
                 self.restarts.remove(&at);
                 self.note(at, "is ready");
-                self.write_through(at);
-            } else if let Some(failure) = self.dnodes[at].failure() {
+                self.start_writer(at);
+            } else if let Some(failure) = self.dnodes[at].take_start_error() {
                 if !matches!(failure, crate::node::StartError::NoLeader(_)) {
                     return Err(format!("dnode {} does not start: {failure}", at + 1));
                 }
@@ -222,34 +223,34 @@ impl Simulation {
     }
 
     /// Ends all faults, and waits until all dnodes are back, moves have ended and writes succeed.
-    fn settle(&mut self) -> Checked {
+    fn heal_and_wait(&mut self) -> SimResult {
         self.trace.note("network", "is left in peace");
-        self.post.heal();
-        self.dnodes.iter().for_each(|dnode| dnode.misjudge(0));
-        self.until("all dnodes are back", |own| own.restarts.is_empty())?;
+        self.network.heal();
+        self.dnodes.iter().for_each(|dnode| dnode.set_clock_skew(0));
+        self.run_until("all dnodes are back", |own| own.restarts.is_empty())?;
         let before = self.ledger.acknowledged();
         let gets_on = |own: &Self| {
             let now = own.ledger.acknowledged();
             (1..=DNODES).all(|number| now.get(&number) > before.get(&number))
         };
-        self.until("writes are acknowledged through every dnode again", gets_on)?;
+        self.run_until("writes are acknowledged through every dnode again", gets_on)?;
         if self.ledger.moves() == 0 {
             // The dnode that receives the request must know about a split that has just ended.
             let can_begin = |own: &Self| {
-                let (newest, first) = (own.newest(), own.dnodes[0].node());
+                let (newest, first) = (own.newest_catalog(), own.dnodes[0].node());
                 newest.work.transactions.is_empty() && first.is_some_and(|node| node.catalog().index == newest.index)
             };
-            self.until("moves can begin", can_begin)?;
+            self.run_until("moves can begin", can_begin)?;
             self.begin_move(0);
-            self.until("one has begun", |own| own.ledger.moves() > 0)?;
+            self.run_until("one has begun", |own| own.ledger.moves() > 0)?;
         }
-        self.until("moves have ended", |own| own.newest().work.transactions.is_empty())?;
-        self.until("every write has ended", |own| own.ledger.close())?;
-        self.until("all replicas have applied the same", Self::agree)
+        self.run_until("moves have ended", |own| own.newest_catalog().work.transactions.is_empty())?;
+        self.run_until("every write has ended", |own| own.ledger.close())?;
+        self.run_until("all replicas have applied the same", Self::has_converged)
     }
 
     /// Returns the newest catalog that any dnode has.
-    fn newest(&self) -> Arc<Catalog> {
+    fn newest_catalog(&self) -> Arc<Catalog> {
         let catalogs = self.dnodes.iter().filter_map(|dnode| dnode.node()).map(|node| node.catalog());
         catalogs.max_by_key(|catalog| catalog.index).unwrap_or_default()
     }
@@ -257,7 +258,7 @@ impl Simulation {
     /// Returns the vgroups of the database, each with the indexes of the dnodes that hold its data. Witnesses are
     /// excluded.
     fn vgroups(&self) -> BTreeMap<VgroupId, Vec<usize>> {
-        let catalog = self.newest();
+        let catalog = self.newest_catalog();
         let Some(database) = catalog.database(DATABASE) else { return BTreeMap::new() };
         let places = |vgroup: &VgroupId| {
             let vnodes = catalog.vgroups[vgroup].vnodes();

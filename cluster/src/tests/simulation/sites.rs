@@ -1,8 +1,8 @@
 //! Simulates several clusters (*sites*) that share a network and an object store, and the operator actions and failures
 //! that affect a whole cluster.
 //!
-//! The histories of `pair.rs` and `archived.rs` are sequences of episodes on these sites. Clients work while an episode
-//! disturbs the sites; then they pause, and the episode checks its invariants.
+//! The histories of `pair_history.rs` and `archive_history.rs` are sequences of episodes on these sites. Clients work
+//! while an episode disturbs the sites; then they pause, and the episode checks its invariants.
 
 use std::collections::BTreeMap;
 use std::fmt::{Debug, Display};
@@ -23,14 +23,14 @@ use rand::{Rng, SeedableRng};
 use tokio::task::JoinHandle;
 
 use super::Outcome;
-use super::counts::Counts;
+use super::counts::EventCounts;
 use super::dnode::{DirectoryCopy, Dnode};
-use super::driver::{Checked, Driver, PATIENCE_MS, STEP_MS};
+use super::driver::{Driver, STEP_MS, SimResult, TIMEOUT_MS};
 use super::editor::{Contents, keep_editing};
 use super::ledger::{DATABASE, Ledger, METERS, Row};
 use super::link::{Dialer, Listeners};
-use super::network::{Post, endpoint};
-use super::store::Store;
+use super::network::{SimulatedNetwork, endpoint};
+use super::store::SimulatedStore;
 use super::system;
 use super::trace::Trace;
 use crate::node::StartError;
@@ -40,16 +40,17 @@ use crate::{Node, Settings};
 const DAY_MS: i64 = 86_400_000;
 
 /// The largest clock error, in days.
-pub(super) const LEAP_DAYS: i64 = 30;
+pub(super) const CLOCK_JUMP_DAYS: i64 = 30;
 
 /// The errors that a wrong clock can have. Positive values are ahead.
-const CLOCK_ERRORS_MS: [i64; 4] = [LEAP_DAYS * DAY_MS, LEAP_DAYS * DAY_MS, -LEAP_DAYS * DAY_MS, 20_000];
+const CLOCK_ERRORS_MS: [i64; 4] =
+    [CLOCK_JUMP_DAYS * DAY_MS, CLOCK_JUMP_DAYS * DAY_MS, -CLOCK_JUMP_DAYS * DAY_MS, 20_000];
 
 /// The time for which a clock must run without a jump before a dnode trusts it. Injected clock faults are shorter.
 const CLOCK_PROVEN_S: u64 = 8;
 
 /// The timeout for a clean shutdown, as in the server.
-const SHUTDOWN_MAX: Duration = Duration::from_secs(25);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// The maximum latency of a slow link, in milliseconds.
 const SLOW_MS: u64 = 500;
@@ -94,12 +95,12 @@ struct Clients {
 
 /// All clusters of one history.
 pub(super) struct Sites {
-    pub(super) chance: StdRng,
-    pub(super) post: Post,
-    pub(super) store: Arc<Store>,
+    pub(super) rng: StdRng,
+    pub(super) network: SimulatedNetwork,
+    pub(super) store: Arc<SimulatedStore>,
     pub(super) trace: Trace,
     pub(super) ledger: Ledger,
-    pub(super) counts: Counts,
+    pub(super) counts: EventCounts,
     directory: PathBuf,
     dnodes: Vec<Dnode>,
     listeners: Listeners,
@@ -110,11 +111,11 @@ pub(super) struct Sites {
 }
 
 impl Driver for Sites {
-    fn step(&mut self) -> Checked {
+    fn step(&mut self) -> SimResult {
         system::advance(STEP_MS);
-        self.post.deliver(&self.dnodes);
-        self.dnodes.iter().for_each(Dnode::turn);
-        self.ledger.violation().or_else(super::panicked).map_or(Ok(()), Err)
+        self.network.deliver(&self.dnodes);
+        self.dnodes.iter().for_each(Dnode::run_ready_tasks);
+        self.ledger.violation().or_else(super::task_panic).map_or(Ok(()), Err)
     }
 
     fn dnode(&self, at: usize) -> &Dnode {
@@ -123,16 +124,16 @@ impl Driver for Sites {
 }
 
 /// Runs the history of a seed. The process must have run nothing else, and this thread must be new.
-pub(super) fn run(seed: u64, directory: &Path, history: fn(&mut Sites) -> Checked) -> Outcome {
+pub(super) fn run(seed: u64, directory: &Path, history: fn(&mut Sites) -> SimResult) -> Outcome {
     system::enter(seed);
     let mut chance = StdRng::seed_from_u64(seed);
     let mut sites = Sites {
-        post: Post::new(chance.random()),
-        chance,
+        network: SimulatedNetwork::new(chance.random()),
+        rng: chance,
         store: Arc::default(),
         trace: Trace::default(),
         ledger: Ledger::default(),
-        counts: Counts { histories: 1, ..Counts::default() },
+        counts: EventCounts { histories: 1, ..EventCounts::default() },
         directory: directory.to_owned(),
         dnodes: Vec::new(),
         listeners: Listeners::default(),
@@ -150,7 +151,7 @@ pub(super) fn run(seed: u64, directory: &Path, history: fn(&mut Sites) -> Checke
 impl Sites {
     /// Returns the size of a new cluster: mostly one dnode, since three take much longer to simulate.
     pub(super) fn random_size(&mut self) -> usize {
-        if self.chance.random_ratio(1, 5) { 3 } else { 1 }
+        if self.rng.random_ratio(1, 5) { 3 } else { 1 }
     }
 
     /// Returns the episodes of a history in random order, or only the one that `EPISODE=name` selects.
@@ -159,12 +160,12 @@ impl Sites {
         let is_asked = |episode: &E| asked.as_ref().is_none_or(|name| *name == format!("{episode:?}"));
         let mut chosen: Vec<E> = episodes.iter().copied().filter(is_asked).collect();
         assert!(!chosen.is_empty(), "EPISODE must be one of {episodes:?}");
-        chosen.shuffle(&mut self.chance);
+        chosen.shuffle(&mut self.rng);
         chosen
     }
 
     /// Creates a cluster. Its first dnode takes over the remote WALs in `recover_from`, unless that is empty.
-    pub(super) fn found(&mut self, size: usize, recover_from: &str) -> Checked<Site> {
+    pub(super) fn create_cluster(&mut self, size: usize, recover_from: &str) -> SimResult<Site> {
         let site = Site { first: self.dnodes.len(), size };
         self.trace.note(site, format!("is founded with {size} dnodes"));
         for at in site.dnodes() {
@@ -177,22 +178,22 @@ impl Sites {
                 ..super::run::settings(&self.directory, number)
             };
             // Different clusters use the same log ids, so the history's ledger must not compare their entries.
-            let network = self.post.at(number, &self.trace, &Ledger::default());
-            let dialer = Dialer { own: number, post: self.post.clone(), listeners: self.listeners.clone() };
+            let network = self.network.interface(number, &self.trace, &Ledger::default());
+            let dialer = Dialer { own: number, network: self.network.clone(), listeners: self.listeners.clone() };
             self.dnodes.push(Dnode::new(number, settings, network, self.store.clone()).with_sources(Arc::new(dialer)));
             self.set_clock(at, 0);
             self.start(at..at + 1)?;
         }
         let has_voters = |own: &Self| own.dnodes[site.first].node().is_some_and(|of| of.mnode().voters().len() == size);
-        self.until("every dnode carries an mnode", has_voters).map(|()| site)
+        self.run_until("every dnode carries an mnode", has_voters).map(|()| site)
     }
 
     /// Starts dnodes that are down, and waits until they accept clients.
-    pub(super) fn start(&mut self, dnodes: Range<usize>) -> Checked {
-        let end = system::now_ms() + PATIENCE_MS;
+    pub(super) fn start(&mut self, dnodes: Range<usize>) -> SimResult {
+        let end = system::now_ms() + TIMEOUT_MS;
         while let Some(late) = dnodes.clone().find(|at| self.dnodes[*at].node().is_none()) {
             for dnode in &mut self.dnodes[dnodes.clone()] {
-                match dnode.failure() {
+                match dnode.take_start_error() {
                     Some(StartError::NoLeader(_)) => dnode.crash(None),
                     Some(failure) => return Err(format!("d{} does not start: {failure}", dnode.number)),
                     None if !dnode.is_alive() => dnode.start(),
@@ -201,7 +202,7 @@ impl Sites {
             }
             self.step()?;
             if system::now_ms() > end {
-                return Err(format!("{PATIENCE_MS} ms are not enough until d{} is ready", late + 1));
+                return Err(format!("{TIMEOUT_MS} ms are not enough until d{} is ready", late + 1));
             }
         }
         for at in dnodes {
@@ -213,28 +214,29 @@ impl Sites {
 
     /// Kills the processes of some dnodes, or cuts their power.
     pub(super) fn crash(&mut self, dnodes: Range<usize>) {
-        let power = self.chance.random_bool(0.5);
+        let power = self.rng.random_bool(0.5);
         for at in dnodes {
             self.trace.note(format!("d{}", at + 1), if power { "loses its power" } else { "is killed" });
             self.counts.power_losses += u64::from(power);
             self.counts.kills += u64::from(!power);
             self.disconnect(at);
-            self.dnodes[at].crash(power.then(|| self.chance.random()));
+            self.dnodes[at].crash(power.then(|| self.rng.random()));
         }
     }
 
     /// Stops all dnodes of a site as the server does on SIGTERM: each closes its connections, then shuts down.
-    pub(super) fn stop(&mut self, site: Site) -> Checked {
+    pub(super) fn stop(&mut self, site: Site) -> SimResult {
         self.trace.note(site, "is stopped in order");
         self.counts.stops += 1;
         let mut stops = BTreeMap::new();
         for at in site.dnodes() {
             self.disconnect(at);
             let Some(node) = self.dnodes[at].node() else { continue };
-            stops.extend(self.dnodes[at].spawn(async move { node.shutdown(SHUTDOWN_MAX).await }).map(|of| (at, of)));
+            stops
+                .extend(self.dnodes[at].spawn(async move { node.shutdown(SHUTDOWN_TIMEOUT).await }).map(|of| (at, of)));
         }
         while !stops.is_empty() {
-            self.until("a dnode has stopped", |_| stops.values().any(JoinHandle::is_finished))?;
+            self.run_until("a dnode has stopped", |_| stops.values().any(JoinHandle::is_finished))?;
             let stopped: Vec<usize> = stops.iter().filter(|(_, stop)| stop.is_finished()).map(|(at, _)| *at).collect();
             for at in stopped {
                 match stops.remove(&at).and_then(FutureExt::now_or_never) {
@@ -253,11 +255,11 @@ impl Sites {
             writer.abort();
             editor.abort();
         }
-        self.ledger.abandoned(at + 1);
+        self.ledger.abandon_write(at + 1);
     }
 
     /// Stops a site, copies its data directories, and starts it again.
-    pub(super) fn copy_directories(&mut self, site: Site) -> Checked<Vec<DirectoryCopy>> {
+    pub(super) fn copy_directories(&mut self, site: Site) -> SimResult<Vec<DirectoryCopy>> {
         self.stop(site)?;
         self.trace.note(site, "has its data directories copied");
         let copies = site.dnodes().map(|at| self.dnodes[at].copy_directory()).collect();
@@ -265,28 +267,28 @@ impl Sites {
     }
 
     /// Stops a site, and starts it on older copies of its data directories.
-    pub(super) fn put_back(&mut self, site: Site, copies: Vec<DirectoryCopy>) -> Checked {
+    pub(super) fn restore_directories(&mut self, site: Site, copies: Vec<DirectoryCopy>) -> SimResult {
         self.stop(site)?;
         self.trace.note(site, "gets its older data directories back");
-        self.counts.older_copies += 1;
-        site.dnodes().zip(copies).for_each(|(at, copy)| self.dnodes[at].put_back(copy));
+        self.counts.rollbacks += 1;
+        site.dnodes().zip(copies).for_each(|(at, copy)| self.dnodes[at].restore_directory(copy));
         self.start(site.dnodes())
     }
 
     /// Sets the clock of a dnode `ahead_ms` ahead. 0 corrects it.
     pub(super) fn set_clock(&self, at: usize, ahead_ms: i64) {
-        self.dnodes[at].misjudge(self.skipped_ms + ahead_ms);
+        self.dnodes[at].set_clock_skew(self.skipped_ms + ahead_ms);
     }
 
     /// Makes the clock of one dnode of a site wrong, either while it runs or across a restart. Returns the dnode's
     /// index.
-    pub(super) fn upset_clock(&mut self, site: Site) -> Checked<usize> {
-        let at = self.chance.random_range(site.dnodes());
-        let ahead_ms = *CLOCK_ERRORS_MS.choose(&mut self.chance).expect("there are some");
+    pub(super) fn skew_clock(&mut self, site: Site) -> SimResult<usize> {
+        let at = self.rng.random_range(site.dnodes());
+        let ahead_ms = *CLOCK_ERRORS_MS.choose(&mut self.rng).expect("there are some");
         self.trace.note(format!("d{}", at + 1), format!("has a clock that is {ahead_ms} ms ahead"));
         self.counts.wrong_clocks += 1;
         self.set_clock(at, ahead_ms);
-        if self.chance.random_bool(0.5) {
+        if self.rng.random_bool(0.5) {
             self.crash(at..at + 1);
             self.start(at..at + 1)?;
         }
@@ -294,11 +296,11 @@ impl Sites {
     }
 
     /// Advances all clocks by some days and an hour, and waits until the dnodes trust them.
-    pub(super) fn skip_days(&mut self, days: i64) -> Checked {
+    pub(super) fn skip_days(&mut self, days: i64) -> SimResult {
         self.trace.note("clocks", format!("skip {days} days"));
         self.skipped_ms += days * DAY_MS + DAY_MS / 24;
         (0..self.dnodes.len()).for_each(|at| self.set_clock(at, 0));
-        self.go_on(CLOCK_PROVEN_S * 1000 + 3_000)
+        self.run_for(CLOCK_PROVEN_S * 1000 + 3_000)
     }
 
     /// Returns the true time, in milliseconds since the epoch.
@@ -307,34 +309,34 @@ impl Sites {
     }
 
     /// Partitions two sites from each other.
-    pub(super) fn cut(&mut self, one: Site, other: Site) {
+    pub(super) fn partition(&mut self, one: Site, other: Site) {
         self.trace.note(one, format!("is cut off from {other}"));
-        self.counts.cuts += 1;
-        one.links(other).for_each(|(from, to)| self.post.cut(from, to));
+        self.counts.partitions += 1;
+        one.links(other).for_each(|(from, to)| self.network.partition(from, to));
     }
 
     /// Makes messages between two sites take up to [`SLOW_MS`].
-    pub(super) fn slow(&mut self, one: Site, other: Site) {
+    pub(super) fn slow_down(&mut self, one: Site, other: Site) {
         self.trace.note(one, format!("has a slow link to {other}"));
         self.counts.slow_links += 1;
-        one.links(other).for_each(|(from, to)| self.post.slow(from, to, SLOW_MS));
+        one.links(other).for_each(|(from, to)| self.network.set_latency(from, to, SLOW_MS));
     }
 
     pub(super) fn heal(&self) {
         self.trace.note("network", "is healed");
-        self.post.heal();
+        self.network.heal();
     }
 }
 
 /// Clients and statements.
 impl Sites {
     /// Creates the database, with the super table that the ledger tracks.
-    pub(super) fn create_database(&mut self, site: Site, options: DatabaseOptions) -> Checked {
+    pub(super) fn create_database(&mut self, site: Site, options: DatabaseOptions) -> SimResult {
         self.trace.note(
             site,
             format!("creates a database with {} vgroups, WAL_LEVEL {}", options.vgroups, options.wal_level),
         );
-        self.ask(site.first, "a database is created", |node| async move {
+        self.run_on(site.first, "a database is created", |node| async move {
             let database = create_database(&*node.plane(), DATABASE, options).await;
             create(&*node.plane(), database, METERS, RelationKind::Super).await;
         })
@@ -365,22 +367,22 @@ impl Sites {
     }
 
     /// Lets the clients work for a random time up to `most_ms`.
-    pub(super) fn work(&mut self, most_ms: u64) -> Checked {
-        let ms = self.chance.random_range(most_ms / 3..most_ms);
-        self.go_on(ms)
+    pub(super) fn run_clients(&mut self, most_ms: u64) -> SimResult {
+        let ms = self.rng.random_range(most_ms / 3..most_ms);
+        self.run_for(ms)
     }
 
     /// Stops the editors and waits for them. The writers continue.
-    pub(super) fn stop_editors(&mut self) -> Checked {
+    pub(super) fn stop_editors(&mut self) -> SimResult {
         self.editing.store(false, Ordering::Relaxed);
-        self.until("the editors have ended", |own| own.clients.values().all(|clients| clients.editor.is_finished()))
+        self.run_until("the editors have ended", |own| own.clients.values().all(|clients| clients.editor.is_finished()))
     }
 
     /// Waits until all clients have received their last response, and disconnects them.
-    pub(super) fn stop_clients(&mut self) -> Checked {
+    pub(super) fn stop_clients(&mut self) -> SimResult {
         self.ledger.close();
         self.stop_editors()?;
-        self.until("every write has ended", |own| own.ledger.close())?;
+        self.run_until("every write has ended", |own| own.ledger.close())?;
         std::mem::take(&mut self.clients).into_values().for_each(|clients| clients.writer.abort());
         Ok(())
     }
@@ -391,9 +393,9 @@ impl Sites {
     }
 
     /// Waits until a write that started after this call is acknowledged.
-    pub(super) fn await_write(&mut self) -> Checked {
+    pub(super) fn await_write(&mut self) -> SimResult {
         let enough = self.acknowledged() + self.clients.len() as u64 + 1;
-        self.until("writes are acknowledged", |own| own.acknowledged() >= enough)
+        self.run_until("writes are acknowledged", |own| own.acknowledged() >= enough)
     }
 
     /// Returns the newest catalog of a site.
@@ -403,29 +405,29 @@ impl Sites {
     }
 
     /// Returns the id of a database at a site.
-    pub(super) fn database(&self, site: Site, name: &str) -> Checked<DatabaseId> {
+    pub(super) fn database(&self, site: Site, name: &str) -> SimResult<DatabaseId> {
         self.catalog(site).database(name).map(|own| own.id).ok_or_else(|| format!("{site} has no database {name}"))
     }
 
-    /// Retries a statement at a site until it succeeds. Fails after [`PATIENCE_MS`].
-    pub(super) fn retry<T, F>(&mut self, site: Site, what: &str, statement: impl Fn(Arc<Node>) -> F) -> Checked<T>
+    /// Retries a statement at a site until it succeeds. Fails after [`TIMEOUT_MS`].
+    pub(super) fn retry<T, F>(&mut self, site: Site, what: &str, statement: impl Fn(Arc<Node>) -> F) -> SimResult<T>
     where
         T: Send + 'static,
         F: Future<Output = model::Result<T>> + Send + 'static,
     {
-        let end = system::now_ms() + PATIENCE_MS;
+        let end = system::now_ms() + TIMEOUT_MS;
         loop {
-            match self.ask(site.first, what, &statement)? {
+            match self.run_on(site.first, what, &statement)? {
                 Ok(value) => return Ok(value),
                 Err(error) if system::now_ms() > end => return Err(format!("{site} keeps failing: {what}: {error:?}")),
                 Err(error) => self.trace.note(site, format!("{what}: {error}")),
             }
-            self.go_on(RETRY_MS)?;
+            self.run_for(RETRY_MS)?;
         }
     }
 
     /// Retries a command until it succeeds.
-    pub(super) fn command(&mut self, site: Site, command: &Command) -> Checked {
+    pub(super) fn run_command(&mut self, site: Site, command: &Command) -> SimResult {
         let what = format!("{command:?}");
         self.trace.note(site, &what);
         let admin = |node: Arc<Node>| {
@@ -436,12 +438,12 @@ impl Sites {
     }
 
     /// Reads the edited tables of a database.
-    pub(super) fn contents(&mut self, site: Site, database: &'static str) -> Checked<Contents> {
+    pub(super) fn contents(&mut self, site: Site, database: &'static str) -> SimResult<Contents> {
         self.retry(site, "the edited tables are read", |node| Contents::read(node, database))
     }
 
     /// Reads the rows of the table that the ledger tracks.
-    pub(super) fn rows(&mut self, site: Site, database: &'static str) -> Checked<Vec<Row>> {
+    pub(super) fn rows(&mut self, site: Site, database: &'static str) -> SimResult<Vec<Row>> {
         let rows = self.retry(site, "all rows are read", |node| async move {
             let catalog = node.plane().refresh().await?;
             let meters = catalog.database(database).and_then(|database| database.relations.get(METERS));

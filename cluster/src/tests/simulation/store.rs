@@ -4,7 +4,7 @@ use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use archive::{Memory, Objects};
+use archive::{MemoryObjectStore, ObjectStorage};
 use async_trait::async_trait;
 use bytes::Bytes;
 
@@ -12,18 +12,18 @@ use super::system;
 
 /// An in-memory object store with injected latency and failures.
 #[derive(Default)]
-pub(super) struct Store {
-    objects: Memory,
-    moody: AtomicBool,
+pub(super) struct SimulatedStore {
+    objects: MemoryObjectStore,
+    flaky: AtomicBool,
     /// All requests fail with 503 until this time.
-    away_until_ms: AtomicU64,
+    outage_until_ms: AtomicU64,
     latency_ms: AtomicU64,
 }
 
-impl Store {
+impl SimulatedStore {
     /// Enables or disables random failures of individual requests.
-    pub(super) fn set_moody(&self, moody: bool) {
-        self.moody.store(moody, Ordering::Relaxed);
+    pub(super) fn set_flaky(&self, moody: bool) {
+        self.flaky.store(moody, Ordering::Relaxed);
     }
 
     /// Delays each request and each response by `ms` milliseconds.
@@ -32,35 +32,35 @@ impl Store {
     }
 
     /// Makes all requests fail for the next `ms` milliseconds.
-    pub(super) fn go_away(&self, ms: u64) {
-        self.away_until_ms.store(system::now_ms() + ms, Ordering::Relaxed);
+    pub(super) fn start_outage(&self, ms: u64) {
+        self.outage_until_ms.store(system::now_ms() + ms, Ordering::Relaxed);
     }
 
     fn once_in(&self, times: u32) -> bool {
-        self.moody.load(Ordering::Relaxed) && rand::random_ratio(1, times)
+        self.flaky.load(Ordering::Relaxed) && rand::random_ratio(1, times)
     }
 
     /// Simulates the latency and failures of one direction of a request.
-    async fn travel(&self) -> io::Result<()> {
+    async fn simulate_transit(&self) -> io::Result<()> {
         if let latency_ms @ 1.. = self.latency_ms.load(Ordering::Relaxed) {
             tokio::time::sleep(Duration::from_millis(latency_ms)).await;
         }
         if self.once_in(4) {
             tokio::time::sleep(Duration::from_millis(if self.once_in(50) { 2_000 } else { 20 })).await;
         }
-        let away = system::now_ms() < self.away_until_ms.load(Ordering::Relaxed);
+        let away = system::now_ms() < self.outage_until_ms.load(Ordering::Relaxed);
         if away || self.once_in(200) { Err(io::Error::other("503")) } else { Ok(()) }
     }
 
     async fn serve<T>(&self, request: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-        self.travel().await?;
+        self.simulate_transit().await?;
         let answer = request.await;
-        self.travel().await.and(answer)
+        self.simulate_transit().await.and(answer)
     }
 }
 
 #[async_trait]
-impl Objects for Store {
+impl ObjectStorage for SimulatedStore {
     async fn put(&self, name: &str, bytes: Bytes) -> io::Result<()> {
         self.serve(self.objects.put(name, bytes)).await
     }

@@ -8,7 +8,7 @@ use std::cell::Cell;
 use std::ffi::{c_int, c_uint, c_void};
 
 /// The start time of a simulation, in seconds since the epoch. It is recent, so that KEEP does not delete its rows.
-const BEGIN_S: u64 = 1_767_225_600;
+const START_EPOCH_S: u64 = 1_767_225_600;
 
 thread_local! {
     /// Milliseconds since the simulation of this thread began.
@@ -35,7 +35,7 @@ pub(super) fn now_ms() -> u64 {
 
 /// Returns the simulated time, in milliseconds since the epoch.
 pub(super) fn epoch_ms() -> i64 {
-    (BEGIN_S * 1000 + now_ms()) as i64
+    (START_EPOCH_S * 1000 + now_ms()) as i64
 }
 
 /// Advances the simulated time.
@@ -44,7 +44,7 @@ pub(super) fn advance(ms: u64) {
 }
 
 /// Returns the next pseudo-random number (SplitMix64).
-fn next() -> u64 {
+fn next_random() -> u64 {
     let state = CHANCE.get().wrapping_add(0x9e37_79b9_7f4a_7c15);
     CHANCE.set(state);
     let mixed = (state ^ (state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -62,7 +62,7 @@ unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::time
         return unsafe { libc::syscall(libc::SYS_clock_gettime, clock, time) } as c_int;
     };
     let nanoseconds = (now_ms % 1000) * 1_000_000;
-    let now = libc::timespec { tv_sec: (BEGIN_S + now_ms / 1000) as i64, tv_nsec: nanoseconds as i64 };
+    let now = libc::timespec { tv_sec: (START_EPOCH_S + now_ms / 1000) as i64, tv_nsec: nanoseconds as i64 };
     // SAFETY: the caller guarantees that `time` is valid for writes.
     unsafe { time.write(now) };
     0
@@ -79,7 +79,7 @@ unsafe extern "C" fn getrandom(buffer: *mut c_void, length: usize, flags: c_uint
     }
     for at in 0..length {
         // SAFETY: the caller guarantees that `length` bytes are valid for writes.
-        unsafe { buffer.cast::<u8>().add(at).write(next() as u8) };
+        unsafe { buffer.cast::<u8>().add(at).write(next_random() as u8) };
     }
     length as isize
 }

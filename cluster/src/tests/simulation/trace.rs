@@ -9,13 +9,13 @@ use super::system;
 
 /// The trace of one simulation. Clones share the same trace.
 #[derive(Clone, Default)]
-pub(super) struct Trace(Arc<Mutex<Written>>);
+pub(super) struct Trace(Arc<Mutex<TraceState>>);
 
 /// The contents of a [`Trace`].
 #[derive(Default)]
-struct Written {
+struct TraceState {
     lines: Vec<String>,
-    sum: u32,
+    checksum: u32,
 }
 
 impl Trace {
@@ -24,20 +24,20 @@ impl Trace {
         let now = system::now_ms();
         let line = format!("{:>3}.{:03}  {who:<8} {what}", now / 1000, now % 1000);
         tracing::info!(target: "simulation", "{who} {what}");
-        self.count(line.as_bytes());
+        self.add_to_checksum(line.as_bytes());
         self.0.lock().lines.push(line);
     }
 
     /// Adds an event to the checksum without adding a line.
-    pub(super) fn count(&self, what: &[u8]) {
+    pub(super) fn add_to_checksum(&self, what: &[u8]) {
         let mut written = self.0.lock();
-        let sum = crc32c::crc32c_append(written.sum, &system::now_ms().to_le_bytes());
-        written.sum = crc32c::crc32c_append(sum, what);
+        let sum = crc32c::crc32c_append(written.checksum, &system::now_ms().to_le_bytes());
+        written.checksum = crc32c::crc32c_append(sum, what);
     }
 
     /// Returns the checksum, which is equal for two simulations with the same events at the same times.
-    pub(super) fn sum(&self) -> u32 {
-        self.0.lock().sum
+    pub(super) fn checksum(&self) -> u32 {
+        self.0.lock().checksum
     }
 
     /// Returns all lines.

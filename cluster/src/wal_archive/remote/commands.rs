@@ -3,34 +3,34 @@
 //! A remote WAL starts as a WAL archive, and writers wait for it only once it has a base backup. Writes therefore
 //! continue while a large database is being uploaded.
 
-use archive::{Archive, Owner};
+use archive::{Archive, OwnerRecord};
 use futures::future::join_all;
-use model::recovery::{Health, RecoveryChange};
-use model::{DatabaseId, Result, error, fail, level};
+use model::recovery::{ArchiveHealth, RecoveryChange};
+use model::{DatabaseId, Result, error, fail, feature_level};
 use tokio::time::{Instant, timeout_at};
 
 use super::RemoteWal;
 use crate::catalog::recovery::archival::in_cluster_archive;
 use crate::catalog::recovery::{backups, standby};
-use crate::peers::recovery::Task;
+use crate::peers::recovery::RecoveryTask;
 
 /// The default LINGER, in milliseconds.
-const LINGER_MS: u32 = 250;
+const DEFAULT_LINGER_MS: u32 = 250;
 
 impl RemoteWal {
     /// Checks that the object store at `url` can hold a remote WAL of this cluster. Returns the store and whether it
     /// already has an owner.
-    pub(crate) async fn probe_remote(&self, url: &str) -> Result<(Archive, bool)> {
+    pub(crate) async fn probe_remote_wal(&self, url: &str) -> Result<(Archive, bool)> {
         let catalog = self.context.catalog();
-        if catalog.level < level::REMOTE_LOG {
-            return Err(level::too_low("does not support a remote WAL"));
+        if catalog.level < feature_level::REMOTE_WAL {
+            return Err(feature_level::upgrade_required("does not support a remote WAL"));
         }
         if catalog.is_standby() {
-            return Err(standby::read_only());
+            return Err(standby::read_only_error());
         }
-        let archive = self.stores.store_for_archive(url).await?;
+        let archive = self.stores.open_archive_store(url).await?;
         archive.probe(self.context.world.randomness.id()).await?;
-        match archive.owners().await?.pop() {
+        match archive.list_owners().await?.pop() {
             Some(other) if other.cluster != catalog.cluster_id => {
                 Err(error!(ObjectInUse, "{} holds the remote WAL of cluster {:016x}", archive.url(), other.cluster)
                     .with_hint(
@@ -42,53 +42,53 @@ impl RemoteWal {
     }
 
     /// Starts, changes or, for an empty `url`, ends the remote WAL of a database. Returns the notices for the client.
-    pub(crate) async fn order_remote(
+    pub(crate) async fn set_remote_wal(
         &self,
         database: DatabaseId,
         url: Option<String>,
         linger_ms: Option<u32>,
     ) -> Result<Vec<String>> {
-        let before = self.router.refresh().await?.remote_logs.get(&database).copied();
+        let before = self.router.refresh().await?.remote_wals.get(&database).copied();
         match (url.as_deref(), before) {
             (Some(""), None) => return Ok(Vec::new()),
-            (Some(""), Some(_)) => return self.end_remote(database).await,
-            (Some(url), _) => self.archive_with_base(database, url).await?,
+            (Some(""), Some(_)) => return self.disable_remote_wal(database).await,
+            (Some(url), _) => self.prepare_remote_wal(database, url).await?,
             (None, None) => fail!(ObjectNotInPrerequisiteState, "the remote WAL was turned off by another statement"),
             (None, Some(_)) => {}
         }
-        let linger_ms = linger_ms.or(before).or(Some(LINGER_MS));
-        self.router.record(RecoveryChange::Remote { database, linger_ms }).await?;
-        let notes = self.tell_all().await;
-        self.stored(database).await.map(|()| notes)
+        let linger_ms = linger_ms.or(before).or(Some(DEFAULT_LINGER_MS));
+        self.router.apply_recovery_change(RecoveryChange::Remote { database, linger_ms }).await?;
+        let notes = self.announce_remote_wal().await;
+        self.await_remote_commit(database).await.map(|()| notes)
     }
 
     /// Claims the object store for this cluster, starts archiving a database to it, and waits for the first base
     /// backup.
-    async fn archive_with_base(&self, database: DatabaseId, url: &str) -> Result<()> {
-        let (archive, is_owned) = self.probe_remote(url).await?;
+    async fn prepare_remote_wal(&self, database: DatabaseId, url: &str) -> Result<()> {
+        let (archive, is_owned) = self.probe_remote_wal(url).await?;
         let (catalog, url) = (self.context.catalog(), archive.url());
         let is_own_choice = !in_cluster_archive(&catalog).contains(&database);
         if let Some(other) = catalog.recovery.archives.get(&database).filter(|own| own.url != url && is_own_choice) {
-            let option = if self.archiver.is_remote(database) { "WAL_REMOTE" } else { "WAL_ARCHIVE" };
+            let option = if self.archiver.has_remote_wal(database) { "WAL_REMOTE" } else { "WAL_ARCHIVE" };
             return Err(error!(ObjectNotInPrerequisiteState, "the database is already archived to {}", other.url)
                 .with_hint(format!("A database has one object store. Use that URL, or first set {option} ''")));
         }
         if !is_owned {
-            let owner = Owner { number: 0, cluster: catalog.cluster_id, source: catalog.cluster_id };
-            self.stores.writable_store(url).await?.claim(owner).await?;
+            let owner = OwnerRecord { number: 0, cluster: catalog.cluster_id, source: catalog.cluster_id };
+            self.stores.open_writable_store(url).await?.claim_ownership(owner).await?;
         }
         let timeline = self.context.world.randomness.id();
         let change = RecoveryChange::Archive { database, url: Some(url.to_owned()), interval_s: None, timeline };
         // A failing object store is reported below, or by the first round.
         self.archiver.change_archives(&[database], Some(url), change).await?;
-        let mut deadline = Instant::now() + self.stores.store_patience();
-        while !self.archiver.await_base(database).await {
+        let mut deadline = Instant::now() + self.stores.store_timeout();
+        while !self.archiver.await_base_backup(database).await {
             let catalog = self.router.refresh().await?;
             if backups(&catalog).any(|(_, base)| base.databases.contains(&database)) {
-                deadline = Instant::now() + self.stores.store_patience();
+                deadline = Instant::now() + self.stores.store_timeout();
             } else if Instant::now() > deadline {
                 let why = match catalog.recovery.archives.get(&database).map(|own| &own.health) {
-                    Some(Health::Failing(why)) => why.clone(),
+                    Some(ArchiveHealth::Failing(why)) => why.clone(),
                     _ => "See SHOW ALERTS for the reason".to_owned(),
                 };
                 return Err(error!(
@@ -104,10 +104,11 @@ impl RemoteWal {
 
     /// Asks all dnodes to refresh their catalogs, because each one delays the writes of its own clients. Returns a
     /// notice for each dnode that did not confirm.
-    async fn tell_all(&self) -> Vec<String> {
+    async fn announce_remote_wal(&self) -> Vec<String> {
         let (catalog, deadline) = (self.context.catalog(), self.context.deadline());
         let tell = |dnode| async move {
-            let told = matches!(timeout_at(deadline, self.tasks.assign(dnode, Task::Refresh)).await, Ok(Ok(_)));
+            let told =
+                matches!(timeout_at(deadline, self.tasks.run_on_dnode(dnode, RecoveryTask::Refresh)).await, Ok(Ok(_)));
             (!told).then(|| {
                 format!(
                     "dnode {} is unreachable: its writes do not wait for the remote WAL until it reconnects",
@@ -120,8 +121,8 @@ impl RemoteWal {
 
     /// Turns off a remote WAL even if its object store is failing, which is the remedy for a lost store. The cluster's
     /// WAL archive, if any, replaces it.
-    async fn end_remote(&self, database: DatabaseId) -> Result<Vec<String>> {
-        self.router.record(RecoveryChange::Remote { database, linger_ms: None }).await?;
+    async fn disable_remote_wal(&self, database: DatabaseId) -> Result<Vec<String>> {
+        self.router.apply_recovery_change(RecoveryChange::Remote { database, linger_ms: None }).await?;
         let (url, interval_s) =
             self.context.catalog().archival.cluster.clone().map(|of| (of.url, of.interval_s)).unzip();
         let (url, timeline) = (url.unwrap_or_default(), self.context.world.randomness.id());

@@ -4,17 +4,17 @@
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use model::catalog::Defined;
-use model::recovery::Health;
+use model::catalog::CatalogOutcome;
+use model::recovery::ArchiveHealth;
 use model::{DatabaseId, Error, Result, SqlState, VgroupId, error};
 use tokio::time::{Instant, timeout};
 
-use super::{PAUSE, RemoteWal};
-use crate::catalog::recovery::remote::Concern;
-use crate::peers::recovery::Task;
+use super::{RemoteWal, STORE_RETRY_DELAY};
+use crate::catalog::recovery::remote_wal::AffectedArchives;
+use crate::peers::recovery::RecoveryTask;
 
 /// Adds the reason why the remote WAL failed to `error`, as its detail and hint.
-fn because(error: Error, why: &Error) -> Error {
+fn with_cause(error: Error, why: &Error) -> Error {
     let hint = why.fields().hint.clone().unwrap_or_else(|| "See SHOW WAL ARCHIVE".into());
     error.with_detail(why.to_string()).with_hint(hint)
 }
@@ -23,7 +23,7 @@ impl RemoteWal {
     /// Runs `work` on a database, and returns once its remote WAL, if it has one, holds the changes. For an archived
     /// database, also waits for a running DROP DATABASE. `waits` returns `false` for a result in which nothing was
     /// changed.
-    pub(crate) async fn once_stored<T>(
+    pub(crate) async fn write_with_commit_wait<T>(
         &self,
         database: DatabaseId,
         work: impl Future<Output = Result<T>>,
@@ -33,15 +33,15 @@ impl RemoteWal {
         let was_archived = is_archived();
         // Box these futures, because every write passes through here and few of them wait.
         if was_archived {
-            Box::pin(self.drops.await_unlocked(database)).await?;
+            Box::pin(self.drops.await_drop_unlocked(database)).await?;
         }
-        if self.archiver.is_remote(database) {
-            Box::pin(self.refuse_if_failing(database)).await?;
+        if self.archiver.has_remote_wal(database) {
+            Box::pin(self.reject_if_remote_failing(database)).await?;
         }
         let done = work.await?;
         if (was_archived || is_archived()) && waits(&done) {
-            match self.archiver.is_remote(database) {
-                true => Box::pin(self.stored(database)).await?,
+            match self.archiver.has_remote_wal(database) {
+                true => Box::pin(self.await_remote_commit(database)).await?,
                 false => Box::pin(self.drops.confirm_not_dropped(database)).await?,
             }
         }
@@ -49,71 +49,74 @@ impl RemoteWal {
     }
 
     /// Runs a DDL change, and returns once the remote WALs that it affects hold it.
-    pub(crate) async fn once_defined(
+    pub(crate) async fn define_with_commit_wait(
         &self,
-        concern: Concern,
-        work: impl Future<Output = Result<Defined>>,
-    ) -> Result<Defined> {
+        concern: AffectedArchives,
+        work: impl Future<Output = Result<CatalogOutcome>>,
+    ) -> Result<CatalogOutcome> {
         match concern {
-            Concern::Database(database) => self.once_stored(database, work, |_| true).await,
+            AffectedArchives::Database(database) => self.write_with_commit_wait(database, work, |_| true).await,
             // Never reject this up front. Locking a user out must work even if an object store is failing.
-            Concern::Users if self.stores.has_key() => {
+            AffectedArchives::Users if self.stores.has_key() => {
                 let defined = work.await?;
                 let stored = |database| async move {
-                    let stored = self.stored(database).await;
-                    if self.check_exists(database).is_ok() { stored } else { Ok(()) }
+                    let stored = self.await_remote_commit(database).await;
+                    if self.check_database_exists(database).is_ok() { stored } else { Ok(()) }
                 };
-                try_join_all(self.context.catalog().remote_logs.keys().copied().map(stored)).await?;
+                try_join_all(self.context.catalog().remote_wals.keys().copied().map(stored)).await?;
                 Ok(defined)
             }
-            Concern::Users | Concern::Nobody => work.await,
+            AffectedArchives::Users | AffectedArchives::None => work.await,
         }
     }
 
     /// Rejects a write while the remote WAL is failing, so that the unstored changes do not grow. Tries one more round
     /// first, so that the first write after a recovery succeeds.
-    async fn refuse_if_failing(&self, database: DatabaseId) -> Result<()> {
+    async fn reject_if_remote_failing(&self, database: DatabaseId) -> Result<()> {
         let catalog = self.context.catalog();
         let own = catalog.recovery.archives.get(&database);
-        if own.is_none_or(|own| own.bases_ms.is_some() && !matches!(own.health, Health::Failing(_))) {
+        if own.is_none_or(|own| own.bases_ms.is_some() && !matches!(own.health, ArchiveHealth::Failing(_))) {
             return Ok(());
         }
-        self.ask_for_round(database, Duration::from_millis(self.context.settings.leader_wait_ms)).await.map_err(|why| {
-            let known = Some(why.state()).filter(|state| *state != SqlState::StatementCompletionUnknown);
-            let state = known.unwrap_or(SqlState::CannotConnectNow);
-            because(Error::new(state, "nothing was changed because the remote WAL is unavailable"), &why)
-        })
+        self.request_commit_round(database, Duration::from_millis(self.context.settings.leader_wait_ms)).await.map_err(
+            |why| {
+                let known = Some(why.state()).filter(|state| *state != SqlState::StatementCompletionUnknown);
+                let state = known.unwrap_or(SqlState::CannotConnectNow);
+                with_cause(Error::new(state, "nothing was changed because the remote WAL is unavailable"), &why)
+            },
+        )
     }
 
     /// Waits until the remote WAL has every change that was applied before the call. Fails with 40003 on a timeout,
     /// because the changes may still be stored later.
-    pub(super) async fn stored(&self, database: DatabaseId) -> Result<()> {
+    pub(super) async fn await_remote_commit(&self, database: DatabaseId) -> Result<()> {
         #[cfg(test)]
-        if crate::tests::simulation::rules::Rule::RemoteWritesAwaitTheStore.is_broken() {
+        if crate::tests::simulation::rules::SafetyRule::RemoteWritesAwaitTheStore.is_broken() {
             return Ok(());
         }
         let deadline = self.context.deadline();
-        while let Err(why) = self.ask_for_round(database, self.stores.store_patience()).await {
+        while let Err(why) = self.request_commit_round(database, self.stores.store_timeout()).await {
             let is_final =
                 Instant::now() > deadline || matches!(why.state(), SqlState::ObjectInUse | SqlState::AdminShutdown);
             if !is_final {
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(STORE_RETRY_DELAY).await;
             }
             // If the remote WAL was turned off in the meantime, the failed round still counts as a failure.
-            if is_final || !self.archiver.is_remote(database) {
+            if is_final || !self.archiver.has_remote_wal(database) {
                 let unknown = "the change was applied, but may be missing from the remote WAL";
-                return Err(because(Error::new(SqlState::StatementCompletionUnknown, unknown), &why));
+                return Err(with_cause(Error::new(SqlState::StatementCompletionUnknown, unknown), &why));
             }
         }
         Ok(())
     }
 
-    async fn ask_for_round(&self, database: DatabaseId, patience: Duration) -> Result<()> {
-        let Some(linger_ms) = self.context.catalog().remote_logs.get(&database).copied() else {
-            return self.check_exists(database);
+    async fn request_commit_round(&self, database: DatabaseId, patience: Duration) -> Result<()> {
+        let Some(linger_ms) = self.context.catalog().remote_wals.get(&database).copied() else {
+            return self.check_database_exists(database);
         };
         let patience = patience + Duration::from_millis(linger_ms.into());
-        let asked = timeout(patience, self.tasks.assign_to_leader(VgroupId::MNODE, Task::Store(database))).await;
+        let asked =
+            timeout(patience, self.tasks.run_on_leader(VgroupId::MNODE, RecoveryTask::AwaitRemoteWal(database))).await;
         asked.map_err(|_| error!(IoError, "remote WAL upload timed out after {} s", patience.as_secs()))?.map(drop)
     }
 }

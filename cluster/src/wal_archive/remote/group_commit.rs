@@ -5,49 +5,55 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use archive::Owner;
-use model::recovery::{Archiving, Health, LINGER_MS_MAX};
+use archive::OwnerRecord;
+use model::recovery::{ArchiveHealth, ArchiveState, LINGER_MS_MAX};
 use model::{DatabaseId, Result, error};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
-use super::{PAUSE, RemoteWal, dropped};
-use crate::tasks::not_leading;
-use crate::wal_archive::archiver::When;
+use super::{RemoteWal, STORE_RETRY_DELAY, database_dropped_error};
+use crate::tasks::not_leader_error;
+use crate::wal_archive::archiver::SegmentTrigger;
 
 /// The state of the commit rounds of one database in this process.
-pub(super) struct Rounds {
+pub(super) struct GroupCommit {
     /// The number of rounds that have started.
-    begun: AtomicU64,
+    started: AtomicU64,
     /// Notified when a writer waits for a round that has not started yet.
-    wanted: Notify,
+    requested: Notify,
     /// The number and the result of the last finished round.
-    ended: watch::Sender<(u64, Result<()>)>,
+    finished: watch::Sender<(u64, Result<()>)>,
 }
 
 impl RemoteWal {
-    fn rounds(&self, database: DatabaseId) -> Arc<Rounds> {
-        let new = || Rounds { begun: AtomicU64::new(0), wanted: Notify::new(), ended: watch::Sender::new((0, Ok(()))) };
+    fn group_commit(&self, database: DatabaseId) -> Arc<GroupCommit> {
+        let new = || GroupCommit {
+            started: AtomicU64::new(0),
+            requested: Notify::new(),
+            finished: watch::Sender::new((0, Ok(()))),
+        };
         Arc::clone(self.rounds.lock().entry(database).or_insert_with(|| Arc::new(new())))
     }
 
     /// Waits for a commit round that starts after this call, and returns its result.
-    pub(crate) async fn await_round(&self, database: DatabaseId) -> Result<()> {
-        let (rounds, asked) = (self.rounds(database), Instant::now());
-        let (next, mut ended) = (rounds.begun.load(Ordering::Acquire) + 1, rounds.ended.subscribe());
-        rounds.wanted.notify_one();
+    pub(crate) async fn await_commit_round(&self, database: DatabaseId) -> Result<()> {
+        let (rounds, asked) = (self.group_commit(database), Instant::now());
+        let (next, mut ended) = (rounds.started.load(Ordering::Acquire) + 1, rounds.finished.subscribe());
+        rounds.requested.notify_one();
         loop {
-            if let Ok(Ok(last)) = timeout(PAUSE, ended.wait_for(|(number, _)| *number >= next)).await {
-                return last.1.clone().and_then(|()| self.check_exists(database));
+            if let Ok(Ok(last)) = timeout(STORE_RETRY_DELAY, ended.wait_for(|(number, _)| *number >= next)).await {
+                return last.1.clone().and_then(|()| self.check_database_exists(database));
             }
             if !self.context.mnode.is_leader() {
-                return Err(not_leading(()));
+                return Err(not_leader_error(()));
             }
-            if !self.archiver.is_remote(database) && !self.router.refresh().await?.remote_logs.contains_key(&database) {
-                return self.check_exists(database);
+            if !self.archiver.has_remote_wal(database)
+                && !self.router.refresh().await?.remote_wals.contains_key(&database)
+            {
+                return self.check_database_exists(database);
             }
             // The requester has timed out by now.
-            if asked.elapsed() > self.stores.store_patience() + Duration::from_millis(LINGER_MS_MAX.into()) {
+            if asked.elapsed() > self.stores.store_timeout() + Duration::from_millis(LINGER_MS_MAX.into()) {
                 return Err(error!(IoError, "the object store is not responding"));
             }
         }
@@ -55,32 +61,41 @@ impl RemoteWal {
 
     /// Fails if the database was dropped. A round then has nothing to do, which does not mean that the remote WAL has
     /// everything.
-    pub(super) fn check_exists(&self, database: DatabaseId) -> Result<()> {
-        self.context.catalog().database_by_id(database).map(drop).ok_or_else(dropped)
+    pub(super) fn check_database_exists(&self, database: DatabaseId) -> Result<()> {
+        self.context.catalog().database_by_id(database).map(drop).ok_or_else(database_dropped_error)
     }
 
     /// Runs commit rounds for as long as a database has a remote WAL.
-    pub(crate) async fn keep_remote(&self, database: DatabaseId) {
-        let (rounds, mut owner, mut based) = (self.rounds(database), None, None);
+    pub(crate) async fn run_group_commit(&self, database: DatabaseId) {
+        let (rounds, mut owner, mut based) = (self.group_commit(database), None, None);
         // Periodic rounds also run without a waiting writer. They store changes that no client made, or write an idle
         // note.
         let mut due = Instant::now();
-        while self.archiver.is_remote(database) {
-            let asked = timeout_at(due, rounds.wanted.notified()).await.is_ok();
-            let (number, begun) = (rounds.begun.fetch_add(1, Ordering::AcqRel) + 1, Instant::now());
+        while self.archiver.has_remote_wal(database) {
+            let asked = timeout_at(due, rounds.requested.notified()).await.is_ok();
+            let (number, begun) = (rounds.started.fetch_add(1, Ordering::AcqRel) + 1, Instant::now());
             let catalog = self.context.catalog();
             let Some(own) = catalog.recovery.archives.get(&database) else { return };
-            let rested = asked && !matches!(own.health, Health::Failing(_));
-            let round = self.remote_round(database, own, &mut owner, if rested { When::Asked } else { When::Written });
-            let made = self.archiver.watched(own, round).await;
-            let outcome = made.clone().and_then(|()| self.leads_on(database, own));
-            let linger = Duration::from_millis(catalog.remote_logs.get(&database).copied().unwrap_or(0).into());
-            due =
-                begun + if outcome.is_ok() { Duration::from_secs(own.interval_s.into()) } else { self.context.tick() };
-            let pause = if outcome.is_ok() { linger } else { linger.max(PAUSE) };
-            rounds.ended.send_modify(|last| *last = (number, outcome));
+            let rested = asked && !matches!(own.health, ArchiveHealth::Failing(_));
+            let round = self.run_commit_round(
+                database,
+                own,
+                &mut owner,
+                if rested { SegmentTrigger::Request } else { SegmentTrigger::Interval },
+            );
+            let made = self.archiver.monitor_round(own, round).await;
+            let outcome = made.clone().and_then(|()| self.check_restorable(database, own));
+            let linger = Duration::from_millis(catalog.remote_wals.get(&database).copied().unwrap_or(0).into());
+            due = begun
+                + if outcome.is_ok() {
+                    Duration::from_secs(own.interval_s.into())
+                } else {
+                    self.context.job_interval()
+                };
+            let pause = if outcome.is_ok() { linger } else { linger.max(STORE_RETRY_DELAY) };
+            rounds.finished.send_modify(|last| *last = (number, outcome));
             if made.is_ok() {
-                self.archiver.begin_base(database, &mut based).await;
+                self.archiver.start_base_backup_if_due(database, &mut based).await;
             }
             sleep_until(begun + pause).await;
         }
@@ -88,26 +103,26 @@ impl RemoteWal {
 
     /// Writes a segment and checks that this cluster still owns the object store. `known` caches its owner record, and
     /// is cleared by a failed round.
-    async fn remote_round(
+    async fn run_commit_round(
         &self,
         database: DatabaseId,
-        own: &Archiving,
-        known: &mut Option<Owner>,
-        when: When,
+        own: &ArchiveState,
+        known: &mut Option<OwnerRecord>,
+        when: SegmentTrigger,
     ) -> Result<()> {
-        let archive = self.stores.archive(&own.url)?;
+        let archive = self.stores.open_store(&own.url)?;
         let owner = match known.take() {
             Some(owner) => owner,
-            None => self.stores.ownership(&archive).await?,
+            None => self.stores.check_store_owner(&archive).await?,
         };
-        let (is_last, cut) = tokio::join!(archive.is_last(owner), self.archiver.archive_log(database, when));
+        let (is_last, cut) = tokio::join!(archive.is_current_owner(owner), self.archiver.archive_wal(database, when));
         // A new owner writes its record before it fences the timeline, so check for one and prefer that error.
-        let owner = if is_last? && cut.is_ok() { owner } else { self.stores.ownership(&archive).await? };
+        let owner = if is_last? && cut.is_ok() { owner } else { self.stores.check_store_owner(&archive).await? };
         cut.map(|()| *known = Some(owner))
     }
 
     /// Fails unless the round's segment can be restored from a base backup that already existed `before` the round.
-    fn leads_on(&self, database: DatabaseId, before: &Archiving) -> Result<()> {
+    fn check_restorable(&self, database: DatabaseId, before: &ArchiveState) -> Result<()> {
         let catalog = self.context.catalog();
         let now = catalog.recovery.archives.get(&database);
         if before.bases_ms.is_some() && now.is_none_or(|now| now.timeline == before.timeline) {

@@ -20,19 +20,19 @@ use crate::context::DnodeContext;
 use crate::object_stores::ObjectStores;
 use crate::routing::Router;
 use crate::tasks::TaskClient;
-use group_commit::Rounds;
+use group_commit::GroupCommit;
 
 /// The delay between two attempts on a failing object store.
-const PAUSE: Duration = Duration::from_millis(250);
+const STORE_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// Returns the 3D000 error for a dropped database, for which no round can store anything.
-fn dropped() -> Error {
+fn database_dropped_error() -> Error {
     error!(InvalidCatalogName, "the database was dropped")
 }
 
 /// Makes the writers of a WAL_REMOTE database wait until the object store has their changes.
 pub(crate) struct RemoteWal {
-    rounds: Mutex<BTreeMap<DatabaseId, Arc<Rounds>>>,
+    rounds: Mutex<BTreeMap<DatabaseId, Arc<GroupCommit>>>,
     drops: Arc<DropCoordinator>,
     archiver: Arc<WalArchiver>,
     stores: Arc<ObjectStores>,

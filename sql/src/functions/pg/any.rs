@@ -18,7 +18,7 @@ use datafusion::logical_expr::simplify::{ExprSimplifyResult, SimplifyContext};
 use datafusion::logical_expr::{
     ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
-use model::quick::QuickMap;
+use model::fast_hash::FastMap;
 
 use super::arrays::parse_array;
 use super::scalar::{Call, session};
@@ -31,7 +31,7 @@ struct ValueSet {
     state: RandomState,
     /// Collision chains. `first` maps each hash to the index of its first value. `next` holds the index of the next
     /// value with the same hash, or the value's own index at the end of a chain.
-    first: QuickMap<u64, u32>,
+    first: FastMap<u64, u32>,
     next: Vec<u32>,
     /// A fingerprint of all hashes. Equal lists have equal fingerprints.
     fingerprint: u64,
@@ -42,7 +42,7 @@ struct ValueSet {
 impl ValueSet {
     fn new(values: ArrayRef) -> Result<Self> {
         let state = RandomState::default();
-        let (mut first, mut next) = (QuickMap::default(), (0..values.len() as u32).collect::<Vec<_>>());
+        let (mut first, mut next) = (FastMap::default(), (0..values.len() as u32).collect::<Vec<_>>());
         let valid = || (0..values.len()).filter(|at| values.is_valid(*at));
         let mark = with_hashes([values.as_ref()], &state, |hashes| {
             for at in valid() {

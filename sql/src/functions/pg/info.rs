@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use datafusion::common::Result;
 use datafusion::logical_expr::ScalarUDF;
-use model::connection::Stop;
+use model::connection::CancelScope;
 use model::schema::Relation;
 
 use super::scalar::{Call, Cell, RowFunction, bool, int, oid, text};
@@ -84,7 +84,7 @@ fn signal_backend(call: &Call<'_>, args: &[Cell], terminate: bool) -> Result<Cel
     let backend = i32::try_from(int(&args[0])?).unwrap_or(0);
     let sessions = observer.connections();
     let Some(other) = sessions.iter().find(|of| of.backend == backend) else { return Ok(false.into()) };
-    let what = if terminate { Stop::Session } else { Stop::Running };
+    let what = if terminate { CancelScope::Session } else { CancelScope::Running };
     syntax::kill::check_privilege(&context.catalog, &context.user, &other.user, what).map_err(to_datafusion)?;
     Ok(observer.stop(backend, what).into())
 }

@@ -80,7 +80,9 @@ impl Planner {
         context: &PlanContext,
     ) -> Result<Option<FastPathPlan>> {
         // The fast path can neither read a transaction's uncommitted rows nor restart a query during a vgroup split.
-        let plain = !context.tdengine_results && context.overlay.is_empty() && context.catalog.parts().next().is_none();
+        let plain = !context.tdengine_results
+            && context.overlay.is_empty()
+            && context.catalog.pending_vgroups().next().is_none();
         let Some(shape) = QueryShape::from_query(query).filter(|_| plain) else { return Ok(None) };
         let making = async {
             let found = names::resolve_table(self.plane.as_ref(), shape.table, context).await?;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use model::backup::{BackupOptions, Order, RestoreOrder, ViewRewriter};
+use model::backup::{BackupCommand, BackupOptions, RestoreCommand, ViewRewriter};
 use model::plane::{Command, Reply};
 use model::schedule::ScheduleChange;
 use model::{Precision, Result, error};
@@ -21,13 +21,13 @@ pub(in crate::session) fn archive_options(given: &[DatabaseOption]) -> (Option<S
 
 impl Session {
     /// Sends a backup or recovery command to the cluster and returns `tag` as the command tag.
-    pub(in crate::session) async fn send_backup_command(&mut self, order: Order, tag: &str) -> Result<String> {
+    pub(in crate::session) async fn send_backup_command(&mut self, order: BackupCommand, tag: &str) -> Result<String> {
         self.send_admin_command(Command::Recovery(order), tag).await
     }
 
     /// Sends an admin command to the cluster, forwards its notes to the client as notices, and returns `tag`.
     pub(in crate::session) async fn send_admin_command(&mut self, command: Command, tag: &str) -> Result<String> {
-        if let Reply::Notes(notes) = self.engine.plane.admin(command).await? {
+        if let Reply::Notices(notes) = self.engine.plane.admin(command).await? {
             notes.into_iter().for_each(|note| self.notice("00000", note));
         }
         Ok(tag.to_owned())
@@ -45,15 +45,19 @@ impl Session {
             databases.insert(resolve::database(self.plane(), name).await?.id);
         }
         if new_store {
-            self.send_backup_command(Order::NewStore(options.url.clone()), "").await?;
+            self.send_backup_command(BackupCommand::NewStore(options.url.clone()), "").await?;
         }
-        self.send_backup_command(Order::BackUp { databases: databases.into_iter().collect(), options }, "BACKUP").await
+        self.send_backup_command(
+            BackupCommand::BackUp { databases: databases.into_iter().collect(), options },
+            "BACKUP",
+        )
+        .await
     }
 
     /// Runs RESTORE, to the point in time `time` if one is given.
     pub(in crate::session) async fn restore_databases(
         &mut self,
-        mut order: RestoreOrder,
+        mut order: RestoreCommand,
         time: Option<TimeBound>,
     ) -> Result<String> {
         order.time_ms = self.parse_time_ms(time.as_ref())?;
@@ -62,7 +66,7 @@ impl Session {
         if let Some((from, into)) = &mut order.database {
             [from, into].into_iter().filter(|name| name.is_empty()).for_each(|name| name.clone_from(&self.database));
         }
-        self.send_backup_command(Order::Restore(order), "RESTORE").await
+        self.send_backup_command(BackupCommand::Restore(order), "RESTORE").await
     }
 
     /// Runs CREATE BACKUP SCHEDULE or DROP BACKUP SCHEDULE.
@@ -76,7 +80,7 @@ impl Session {
             }
         }
         let tag = statement.command_tag();
-        self.send_backup_command(Order::Schedule(statement.change), tag).await
+        self.send_backup_command(BackupCommand::Schedule(statement.change), tag).await
     }
 
     /// Parses a time in the session's time zone into milliseconds since the epoch, rounding down.
@@ -88,7 +92,9 @@ impl Session {
     /// archive.
     pub(in crate::session) async fn check_archive(&mut self, given: &[DatabaseOption], archived: bool) -> Result<()> {
         match archive_options(given) {
-            (Some(url), _) if !url.is_empty() => self.send_backup_command(Order::Probe(url), "").await.map(drop),
+            (Some(url), _) if !url.is_empty() => {
+                self.send_backup_command(BackupCommand::Probe(url), "").await.map(drop)
+            }
             (None, Some(_)) if !archived => {
                 Err(error!(InvalidParameterValue, "ARCHIVE_INTERVAL requires a WAL archive")
                     .with_hint("Specify WAL_ARCHIVE 'url' as well"))
@@ -101,7 +107,7 @@ impl Session {
     pub(in crate::session) async fn archive_cluster(&mut self, given: &[DatabaseOption]) -> Result<String> {
         self.check_archive(given, self.plane().catalog().archival.cluster.is_some()).await?;
         let (url, interval_s) = archive_options(given);
-        self.send_backup_command(Order::ArchiveCluster { url, interval_s }, "ALTER CLUSTER").await
+        self.send_backup_command(BackupCommand::ArchiveCluster { url, interval_s }, "ALTER CLUSTER").await
     }
 
     /// Waits for the first base backup of a new database if it inherits the cluster-wide WAL archive. A database
@@ -113,10 +119,10 @@ impl Session {
     ) -> Result<()> {
         let catalog = self.plane().catalog();
         let archived = catalog.database(name).map(|own| own.id).filter(|id| catalog.recovery.archives.contains_key(id));
-        if let Some(database) = archived.filter(|id| !catalog.remote_logs.contains_key(id))
+        if let Some(database) = archived.filter(|id| !catalog.remote_wals.contains_key(id))
             && archive_options(given) == (None, None)
         {
-            self.send_backup_command(Order::Archive { database, url: None, interval_s: None }, "").await?;
+            self.send_backup_command(BackupCommand::Archive { database, url: None, interval_s: None }, "").await?;
         }
         Ok(())
     }
@@ -126,7 +132,7 @@ impl Session {
         let (url, interval_s) = archive_options(given);
         if url.is_some() || interval_s.is_some() {
             let database = resolve::database(self.plane(), name).await?.id;
-            self.send_backup_command(Order::Archive { database, url, interval_s }, "").await?;
+            self.send_backup_command(BackupCommand::Archive { database, url, interval_s }, "").await?;
         }
         Ok(())
     }

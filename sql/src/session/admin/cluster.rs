@@ -47,7 +47,7 @@ impl Session {
                 return Ok(statement.command_tag().to_owned());
             }
         };
-        self.engine.plane.define(change).await?;
+        self.engine.plane.change_catalog(change).await?;
         Ok(statement.command_tag().to_owned())
     }
 
@@ -55,7 +55,7 @@ impl Session {
     /// been lost. An error for one vgroup does not stop the others.
     async fn force_quorum_recovery(&mut self, vgroups: &[u32]) -> Result<()> {
         let plane = Arc::clone(&self.engine.plane);
-        let changes = vgroups.iter().map(|vgroup| plane.define(CatalogChange::AcceptLoss(VgroupId(*vgroup))));
+        let changes = vgroups.iter().map(|vgroup| plane.change_catalog(CatalogChange::AcceptLoss(VgroupId(*vgroup))));
         let restored = join_all(changes).await;
         let catalog = plane.catalog();
         for (vgroup, restored) in vgroups.iter().zip(&restored) {

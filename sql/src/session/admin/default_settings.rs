@@ -1,7 +1,7 @@
 //! ALTER USER … SET and ALTER DATABASE … SET, which store the settings that new sessions start with.
 
 use model::catalog::CatalogChange;
-use model::presets::{Owner, PresetChange};
+use model::presets::{PresetChange, PresetOwner};
 use model::{Catalog, Result};
 
 use crate::session::{Login, Session};
@@ -25,20 +25,20 @@ pub(in crate::session) fn apply_at_login(
 }
 
 /// Returns the command tag for changing the settings of `owner`.
-pub(in crate::session) fn command_tag(owner: Option<&Owner>) -> &'static str {
-    if matches!(owner, Some(Owner::Database(_))) { "ALTER DATABASE" } else { "ALTER ROLE" }
+pub(in crate::session) fn command_tag(owner: Option<&PresetOwner>) -> &'static str {
+    if matches!(owner, Some(PresetOwner::Database(_))) { "ALTER DATABASE" } else { "ALTER ROLE" }
 }
 
 impl Session {
     /// Runs ALTER USER or ALTER DATABASE with SET or RESET. An `owner` of `None` means the current user.
     pub(in crate::session) async fn set_default_setting(
         &self,
-        owner: Option<Owner>,
+        owner: Option<PresetOwner>,
         name: Option<String>,
         values: Option<Vec<String>>,
     ) -> Result<String> {
         let tag = command_tag(owner.as_ref());
-        let owner = owner.unwrap_or_else(|| Owner::User(self.login.user.clone()));
+        let owner = owner.unwrap_or_else(|| PresetOwner::User(self.login.user.clone()));
         let change = match (name, values) {
             (Some(name), Some(values)) => {
                 PresetChange::Set(owner, name.clone(), Settings::validate_default(&name, &values)?)
@@ -48,7 +48,7 @@ impl Session {
                 PresetChange::Reset(owner, name)
             }
         };
-        self.plane().define(CatalogChange::Preset(change)).await?;
+        self.plane().change_catalog(CatalogChange::Preset(change)).await?;
         Ok(tag.to_owned())
     }
 }

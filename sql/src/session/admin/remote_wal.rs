@@ -1,9 +1,9 @@
 //! The WAL_REMOTE and LINGER options. Invalid combinations are rejected before anything is changed, and statements that
 //! change nothing still wait for the remote WAL.
 
-use model::backup::Order;
+use model::backup::BackupCommand;
 use model::options::DatabaseOptions;
-use model::recovery::one_replica;
+use model::recovery::remote_wal_replica_error;
 use model::write::WriteBatch;
 use model::{DatabaseId, Result, error};
 
@@ -36,7 +36,7 @@ impl Session {
         database: Option<DatabaseId>,
     ) -> Result<()> {
         let (url, linger_ms) = remote_wal_options(given);
-        let was_remote = database.is_some_and(|id| self.plane().catalog().remote_logs.contains_key(&id));
+        let was_remote = database.is_some_and(|id| self.plane().catalog().remote_wals.contains_key(&id));
         let is_remote = url.as_ref().map_or(was_remote, |url| !url.is_empty());
         if linger_ms.is_some() && !is_remote {
             return Err(error!(InvalidParameterValue, "LINGER requires a remote WAL")
@@ -46,7 +46,7 @@ impl Session {
             return Ok(());
         }
         if options.replica != 1 {
-            return Err(one_replica());
+            return Err(remote_wal_replica_error());
         }
         if archive_options(given) != (None, None) {
             return Err(error!(
@@ -56,7 +56,7 @@ impl Session {
             .with_hint("A remote WAL also serves as an archive for RESTORE and standbys. WAL_REMOTE '' disables it"));
         }
         match url.filter(|_| is_remote) {
-            Some(url) => self.send_backup_command(Order::ProbeRemote(url), "").await.map(drop),
+            Some(url) => self.send_backup_command(BackupCommand::ProbeRemote(url), "").await.map(drop),
             None => Ok(()),
         }
     }
@@ -66,12 +66,12 @@ impl Session {
     /// attempt's changes are durable.
     pub(in crate::session) async fn await_remote_wal(&self, table: &TableName) -> Result<()> {
         let catalog = self.plane().catalog();
-        if catalog.remote_logs.is_empty() || self.transaction.is_open() {
+        if catalog.remote_wals.is_empty() || self.transaction.is_open() {
             return Ok(());
         }
         // If the database does not exist, there is no remote WAL to wait for.
         match resolve::database_of(self.plane(), &self.database, table).await {
-            Ok(own) if catalog.remote_logs.contains_key(&own.id) => {
+            Ok(own) if catalog.remote_wals.contains_key(&own.id) => {
                 self.plane().write(WriteBatch { database: own.id, changes: Vec::new() }).await.map(drop)
             }
             _ => Ok(()),
@@ -83,7 +83,7 @@ impl Session {
         let (url, linger_ms) = remote_wal_options(given);
         if url.is_some() || linger_ms.is_some() {
             let database = resolve::database(self.plane(), name).await?.id;
-            self.send_backup_command(Order::Remote { database, url, linger_ms }, "").await?;
+            self.send_backup_command(BackupCommand::Remote { database, url, linger_ms }, "").await?;
         }
         Ok(())
     }

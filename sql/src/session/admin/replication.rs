@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use datafusion::arrow::array::{ArrayRef, BinaryArray, RecordBatch};
 use model::plane::{Command, Reply};
-use model::replication::{Action, Order};
+use model::replication::{Action, ReplicationCommand};
 use model::{Error, Result, fail};
 
 use crate::session::execute::text_columns;
@@ -14,13 +14,13 @@ use syntax::pgtype::{OutputColumn, PgType};
 use syntax::statement::Statement;
 
 /// Returns the command tag of a replication statement.
-pub(in crate::session) const fn command_tag(order: &Order) -> &'static str {
+pub(in crate::session) const fn command_tag(order: &ReplicationCommand) -> &'static str {
     match order {
-        Order::Create { .. } => "CREATE REPLICA",
-        Order::Change(_, Action::Drop { .. }) => "DROP REPLICA",
-        Order::Change(..) => "ALTER REPLICA",
-        Order::DropSubscriber(_) => "DROP SUBSCRIBER",
-        Order::TakeOver { .. } => "TAKE OVER",
+        ReplicationCommand::Create { .. } => "CREATE REPLICA",
+        ReplicationCommand::Change(_, Action::Drop { .. }) => "DROP REPLICA",
+        ReplicationCommand::Change(..) => "ALTER REPLICA",
+        ReplicationCommand::DropSubscriber(_) => "DROP SUBSCRIBER",
+        ReplicationCommand::TakeOver { .. } => "TAKE OVER",
     }
 }
 
@@ -31,7 +31,7 @@ pub(in crate::session) fn subscribe_columns() -> Arc<[OutputColumn]> {
 
 impl Session {
     /// Runs a statement that manages a replication link, and returns its command tag.
-    pub(in crate::session) async fn manage_replication(&mut self, order: Order) -> Result<String> {
+    pub(in crate::session) async fn manage_replication(&mut self, order: ReplicationCommand) -> Result<String> {
         let tag = command_tag(&order);
         self.send_admin_command(Command::Replication(order), tag).await
     }

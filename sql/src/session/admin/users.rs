@@ -2,7 +2,7 @@
 
 use model::catalog::{CatalogChange, User};
 use model::user::UserFields;
-use model::{Result, error, fail, level};
+use model::{Result, error, fail, feature_level};
 
 use crate::session::Session;
 use syntax::statement::UserOptions;
@@ -30,7 +30,7 @@ impl Session {
             created_ms: 0,
         };
         let user = self.user_fields(options)?.apply_to(fresh);
-        self.engine.plane.define(CatalogChange::PutUser { user, create: true }).await?;
+        self.engine.plane.change_catalog(CatalogChange::PutUser { user, create: true }).await?;
         Ok("CREATE ROLE".to_owned())
     }
 
@@ -41,12 +41,12 @@ impl Session {
         self.role(&catalog)?;
         let user = catalog.users.get(name).ok_or_else(|| error!(UndefinedObject, "role \"{name}\" does not exist"))?;
         let fields = self.user_fields(options)?;
-        let change = if catalog.level >= level::ALTER_USER {
+        let change = if catalog.level >= feature_level::ALTER_USER {
             CatalogChange::AlterUser { name: name.to_owned(), created_ms: user.created_ms, fields }
         } else {
             CatalogChange::PutUser { user: fields.apply_to(user.clone()), create: false }
         };
-        self.engine.plane.define(change).await?;
+        self.engine.plane.change_catalog(change).await?;
         Ok("ALTER ROLE".to_owned())
     }
 
@@ -60,7 +60,7 @@ impl Session {
         if name == self.login.user {
             fail!(ObjectInUse, "current user cannot be dropped");
         }
-        self.engine.plane.define(CatalogChange::DropUser { name: name.to_owned() }).await?;
+        self.engine.plane.change_catalog(CatalogChange::DropUser { name: name.to_owned() }).await?;
         Ok("DROP ROLE".to_owned())
     }
 

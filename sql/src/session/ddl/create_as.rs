@@ -53,7 +53,7 @@ impl Session {
         let relation = found.relation()?;
         whole.assign_relation(relation.suid, relation.version)?;
         if let Err(error) = self.write_staged(whole, false).await {
-            self.engine.plane.define(CatalogChange::DropRelation { suid: relation.suid }).await?;
+            self.engine.plane.change_catalog(CatalogChange::DropRelation { suid: relation.suid }).await?;
             return Err(error);
         }
         Ok(format!("SELECT {count}"))

@@ -3,7 +3,7 @@
 use model::catalog::{CatalogChange, Database};
 use model::presets::{Lifetime, PresetChange, Ttl};
 use model::schema::RelationKind;
-use model::{ColumnId, Result, Suid, Value, level};
+use model::{ColumnId, Result, Suid, Value, feature_level};
 
 use crate::session::Session;
 use syntax::statement::Expiry;
@@ -32,7 +32,7 @@ impl Session {
                 (minutes > 0).then_some(Lifetime::KeepMinutes(minutes))
             }
         };
-        self.plane().define(CatalogChange::Preset(PresetChange::Lifetime(suid, lifetime))).await.map(drop)
+        self.plane().change_catalog(CatalogChange::Preset(PresetChange::Lifetime(suid, lifetime))).await.map(drop)
     }
 
     /// Returns the hidden tag that stores the TTL of a child table, or `None` if the option has no effect.
@@ -44,7 +44,7 @@ impl Session {
     }
 
     fn ttl(&self, days: u32) -> Option<Ttl> {
-        Ttl::new(days, crate::session::wall_clock_us() / 1000 - self.plane().ahead_ms())
+        Ttl::new(days, crate::session::wall_clock_us() / 1000 - self.plane().clock_lead_ms())
     }
 
     /// Returns whether the option has an effect on this kind of table. If not, sends a NOTICE instead of failing,
@@ -55,7 +55,7 @@ impl Session {
             Expiry::KeepMinutes(_) if !stable => {
                 "KEEP is accepted but has no effect: it applies only to super tables and databases"
             }
-            _ if self.plane().catalog().level >= level::PRESETS => return true,
+            _ if self.plane().catalog().level >= feature_level::PRESETS => return true,
             _ => "TTL and KEEP are accepted but have no effect: set them again after all dnodes are upgraded",
         };
         self.notice("00000", why.to_owned());

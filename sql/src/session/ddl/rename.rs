@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use model::backup::{DatabaseRename, Order};
+use model::backup::{BackupCommand, DatabaseRename};
 use model::connection::State;
 use model::plane::{Command, Reply};
 use model::{Catalog, Result, error};
@@ -21,7 +21,7 @@ impl Session {
             views.insert(view.suid, requalify(&view.query, old, &new)?);
         }
         let rename = DatabaseRename { database: database.id, name: new.clone(), views };
-        let tag = self.send_backup_command(Order::Rename(rename), "ALTER DATABASE").await?;
+        let tag = self.send_backup_command(BackupCommand::Rename(rename), "ALTER DATABASE").await?;
         for view in foreign_views(&catalog, old, &new) {
             self.notice("00000", format!("view {view} still refers to the old database name \"{old}\""));
         }

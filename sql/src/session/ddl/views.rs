@@ -26,7 +26,7 @@ impl Session {
         }
         let database = resolve::database_of(self.plane(), &self.database, view).await?;
         let change = CatalogChange::CreateView { database: database.id, name: view.name.clone(), query, or_replace };
-        self.engine.plane.define(change).await?;
+        self.engine.plane.change_catalog(change).await?;
         Ok("CREATE VIEW".to_owned())
     }
 
@@ -39,7 +39,7 @@ impl Session {
         } else {
             self.engine
                 .plane
-                .define(CatalogChange::DropView { database: database.id, name: view.name.clone() })
+                .change_catalog(CatalogChange::DropView { database: database.id, name: view.name.clone() })
                 .await?;
         }
         Ok("DROP VIEW".to_owned())

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use datafusion::common::ScalarValue;
-use model::quick::QuickMap;
+use model::fast_hash::FastMap;
 use model::{DataType, Precision, Result, Value, error, fail};
 use sqlparser::ast::{self, Expr};
 
@@ -24,7 +24,7 @@ use syntax::statement::{Insert, InsertSource, InsertTarget, Statement, TableName
 
 /// The resolved tables of an INSERT, indexed by name and then by qualifier.
 #[derive(Default)]
-pub(in crate::session) struct InsertTables(QuickMap<String, Vec<(Vec<String>, ResolvedTable)>>);
+pub(in crate::session) struct InsertTables(FastMap<String, Vec<(Vec<String>, ResolvedTable)>>);
 
 impl InsertTables {
     /// Creates a set with one table.
@@ -289,7 +289,11 @@ impl Session {
             model::schema::Table::Relation(relation) => relation.suid,
             model::schema::Table::Child(child) => child.parent.suid,
         };
-        let floor = self.plane().catalog().keep_floor(database, suid, self.now_us() / 1000 - self.plane().ahead_ms());
+        let floor = self.plane().catalog().retention_cutoff(
+            database,
+            suid,
+            self.now_us() / 1000 - self.plane().clock_lead_ms(),
+        );
         let keep = model::TimeRange { min: floor, max: options.precision.max_ticks() };
         ResolvedTable { database: database.id, precision: options.precision, keep, rules: self.literal_rules(), table }
     }

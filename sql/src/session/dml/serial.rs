@@ -11,8 +11,8 @@ use std::ops::Range;
 use datafusion::arrow::array::AsArray;
 use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::{DataType, Int64Type};
-use model::catalog::{CatalogChange, Defined};
-use model::partner::Role;
+use model::catalog::{CatalogChange, CatalogOutcome};
+use model::partner::TableRole;
 use model::schema::{Column, Relation, Table};
 use model::{ColumnId, Result, SqlState, Suid, error};
 use sqlparser::ast::{self, Expr};
@@ -88,7 +88,7 @@ impl Session {
         let id = catalog.database(database).map(|database| database.id).unwrap_or_default();
         catalog.check_writable(id, relation.suid)?;
         let ownership = catalog.ownership(id, relation.suid);
-        let term = (ownership.role == Role::Original).then_some(ownership.term);
+        let term = (ownership.role == TableRole::Original).then_some(ownership.term);
         let mut serials = self.engine.serials.0.lock().await;
         let key = (relation.suid, column.id);
         let wanted = i64::try_from(count).unwrap_or(i64::MAX);
@@ -115,8 +115,8 @@ impl Session {
         let mut asked = 0;
         loop {
             asked += 1;
-            match self.engine.plane.define(CatalogChange::TakeSerials { suid, column, floor, count }).await {
-                Ok(Defined::Serial(first)) => return Ok(first),
+            match self.engine.plane.change_catalog(CatalogChange::TakeSerials { suid, column, floor, count }).await {
+                Ok(CatalogOutcome::Serial(first)) => return Ok(first),
                 Ok(other) => {
                     return Err(error!(InternalError, "unexpected reply to a request for SERIAL values: {other:?}"));
                 }

@@ -243,7 +243,7 @@ impl NewKeys {
         let table = &self.relation.name;
         let constraint = format!("{table}_pkey");
         let error = error!(UniqueViolation, "duplicate key value violates unique constraint \"{constraint}\"");
-        error.about(Subject { table: Some(table.clone()), constraint: Some(constraint), ..Subject::default() })
+        error.with_subject(Subject { table: Some(table.clone()), constraint: Some(constraint), ..Subject::default() })
     }
 
     /// Formats the detail `Key (id)=(1) already exists.` for a row returned by [`Self::conflict_query`].

@@ -18,7 +18,7 @@ pub(in crate::session) fn read_only_reason(plane: &dyn DataPlane, began_leaderle
     if plane.catalog().is_standby() {
         return Some(ReadOnlyReason::Standby);
     }
-    (began_leaderless && plane.leaderless().is_some()).then_some(ReadOnlyReason::Leaderless)
+    (began_leaderless && plane.no_leader_error().is_some()).then_some(ReadOnlyReason::Leaderless)
 }
 
 impl Session {
@@ -43,7 +43,7 @@ impl Session {
             Some(ReadOnlyReason::Standby) => {
                 Err(error.with_hint("This cluster is a standby; PROMOTE STANDBY makes it writable"))
             }
-            Some(ReadOnlyReason::Leaderless) => Err(self.plane().leaderless().unwrap_or(error)),
+            Some(ReadOnlyReason::Leaderless) => Err(self.plane().no_leader_error().unwrap_or(error)),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! UPDATE and DELETE of rows that the same transaction has inserted into a plain table.
 //!
 //! Such a row has no id until it is applied at COMMIT. Until then, the n-th row that the transaction inserts into a
-//! relation has the temporary id [`HELD_ROW_ID`] + n, which its reads return and its changes refer to.
+//! relation has the temporary id [`UNCOMMITTED_ROW_ID`] + n, which its reads return and its changes refer to.
 //! [`merge_changes`] applies those changes to the buffered rows before they are proposed, so that proposed changes
 //! refer only to stored rows.
 
@@ -10,7 +10,7 @@ use std::collections::HashMap;
 use datafusion::arrow::array::{ArrayRef, BooleanArray, new_null_array};
 use datafusion::arrow::buffer::BooleanBuffer;
 use datafusion::arrow::compute::{filter, interleave};
-use model::write::{Change, HELD_ROW_ID, Keys, RowBatch, WriteColumn};
+use model::write::{Change, Keys, RowBatch, UNCOMMITTED_ROW_ID, WriteColumn};
 use model::{Result, Suid, error};
 
 /// The rows that one change of the transaction inserts.
@@ -46,21 +46,21 @@ pub(in crate::session) fn merge_changes(changes: Vec<Change>) -> Result<Vec<Chan
                     own.add(rows.suid, folded.len(), *count);
                     folded.push(Change::Rows(rows));
                 }
-                Keys::Given(keys) if keys.iter().any(|key| *key >= HELD_ROW_ID) => {
+                Keys::Given(keys) if keys.iter().any(|key| *key >= UNCOMMITTED_ROW_ID) => {
                     own.update(&rows, keys, &mut folded)?;
-                    let stored = filter_rows(&rows, |row| keys[row] < HELD_ROW_ID)?;
+                    let stored = filter_rows(&rows, |row| keys[row] < UNCOMMITTED_ROW_ID)?;
                     folded.extend(stored.map(Change::Rows));
                 }
                 Keys::Given(_) => folded.push(Change::Rows(rows)),
             },
             Change::DeleteKeys { suid, mut ordinals, names, mut keys } => {
-                for key in keys.iter().filter(|key| **key >= HELD_ROW_ID) {
+                for key in keys.iter().filter(|key| **key >= UNCOMMITTED_ROW_ID) {
                     own.delete(suid, *key);
                 }
-                let stored: Vec<bool> = keys.iter().map(|key| *key < HELD_ROW_ID).collect();
+                let stored: Vec<bool> = keys.iter().map(|key| *key < UNCOMMITTED_ROW_ID).collect();
                 let mut at = stored.iter();
                 ordinals.retain(|_| at.next().is_none_or(|stored| *stored));
-                keys.retain(|key| *key < HELD_ROW_ID);
+                keys.retain(|key| *key < UNCOMMITTED_ROW_ID);
                 if !keys.is_empty() {
                     folded.push(Change::DeleteKeys { suid, ordinals, names, keys });
                 }
@@ -75,7 +75,7 @@ pub(in crate::session) fn merge_changes(changes: Vec<Change>) -> Result<Vec<Chan
 fn targets_uncommitted_rows(change: &Change) -> bool {
     match change {
         Change::Rows(RowBatch { keys: Keys::Given(keys), .. }) | Change::DeleteKeys { keys, .. } => {
-            keys.iter().any(|key| *key >= HELD_ROW_ID)
+            keys.iter().any(|key| *key >= UNCOMMITTED_ROW_ID)
         }
         _ => false,
     }
@@ -86,7 +86,7 @@ impl UncommittedRows {
         let of = self.0.entry(suid).or_default();
         // A scan's overlay numbers rows in the same way: consecutively over all rows that the transaction inserts into
         // the relation.
-        let first = of.last().map_or(HELD_ROW_ID, |last| last.first_id + last.deleted.len() as i64);
+        let first = of.last().map_or(UNCOMMITTED_ROW_ID, |last| last.first_id + last.deleted.len() as i64);
         of.push(InsertedRows { change_index: at, first_id: first, deleted: vec![false; count] });
     }
 
@@ -107,7 +107,7 @@ impl UncommittedRows {
     /// Copies the cells of `new`, whose rows have the ids `keys`, into the inserted rows.
     fn update(&mut self, new: &RowBatch, keys: &[i64], folded: &mut [Change]) -> Result<()> {
         let mut pairs: HashMap<usize, Vec<(usize, usize)>> = HashMap::new();
-        for (from, key) in keys.iter().enumerate().filter(|(_, key)| **key >= HELD_ROW_ID) {
+        for (from, key) in keys.iter().enumerate().filter(|(_, key)| **key >= UNCOMMITTED_ROW_ID) {
             if let Some((added, to)) = self.find(new.suid, *key) {
                 pairs.entry(added.change_index).or_default().push((to, from));
             }

@@ -9,7 +9,7 @@ use std::hash::BuildHasher;
 use std::sync::Arc;
 
 use model::error::Subject;
-use model::quick::{QuickMap, QuickState};
+use model::fast_hash::{FastHashState, FastMap};
 use model::schema::{Column, Relation, RelationKind, Table};
 use model::write::{Keys, RowBatch, TableRef, WriteColumn};
 use model::{ColumnId, DataType, DatabaseId, Precision, Result, Suid, TimeRange, Value, error};
@@ -57,7 +57,7 @@ pub struct RowTarget {
 pub struct RowStage {
     relations: Vec<StagedRows>,
     /// The position of each relation in `relations`.
-    positions: QuickMap<Suid, usize>,
+    positions: FastMap<Suid, usize>,
     /// The context in which literals are read.
     pub context: LiteralContext,
 }
@@ -112,7 +112,7 @@ struct TableNameIndex {
     slots: Vec<u32>,
     /// The hash of each table's name.
     hashes: Vec<u32>,
-    state: QuickState,
+    state: FastHashState,
 }
 
 impl TableNameIndex {
@@ -315,7 +315,7 @@ impl RowStage {
     /// Creates an empty stage.
     #[must_use]
     pub fn new(reading: LiteralContext) -> Self {
-        Self { relations: Vec::new(), positions: QuickMap::default(), context: reading }
+        Self { relations: Vec::new(), positions: FastMap::default(), context: reading }
     }
 
     /// Creates the target for rows of `resolved`. If `child` is given, `resolved` is a super table, and the rows go to
@@ -667,7 +667,11 @@ pub fn not_null_violation(column: &str, relation: &str) -> model::Error {
         NotNullViolation,
         "null value in column \"{column}\" of relation \"{relation}\" violates not-null constraint"
     )
-    .about(Subject { table: Some(relation.to_owned()), column: Some(column.to_owned()), ..Subject::default() })
+    .with_subject(Subject {
+        table: Some(relation.to_owned()),
+        column: Some(column.to_owned()),
+        ..Subject::default()
+    })
 }
 
 fn table_name<'a>(literal: Literal<'a>, relation: &str) -> Result<&'a str> {

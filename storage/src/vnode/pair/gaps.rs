@@ -14,12 +14,12 @@ const GAPS_MAX: usize = 16;
 
 /// The widest ranges of replication positions that a vnode has skipped since it was opened.
 #[derive(Default)]
-pub(crate) struct SkippedMarks {
+pub(crate) struct SkippedPositions {
     /// The skipped ranges, widest first.
     gaps: Vec<Range<u64>>,
 }
 
-impl SkippedMarks {
+impl SkippedPositions {
     /// Records that the latest version jumped from `from` to `to`.
     pub(super) fn advance(&mut self, from: u64, to: u64) {
         let gap = (from | SITE_BITS) + 1..to | SITE_BITS;
@@ -46,9 +46,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wide_gap_outlasts_many_narrow_ones_and_holds_no_mark_that_was_given() {
+    fn widest_gaps_are_kept_and_exclude_exported_positions() {
         let versions: Vec<u64> = [1].into_iter().chain((1_001..2_000).step_by(20)).collect();
-        let mut skipped = SkippedMarks::default();
+        let mut skipped = SkippedPositions::default();
         versions.windows(2).for_each(|step| skipped.advance(step[0], step[1]));
         assert!(skipped.contains(503) && skipped.gaps.len() == GAPS_MAX);
         assert!(!versions.iter().any(|version| skipped.contains(version | SITE_BITS)));

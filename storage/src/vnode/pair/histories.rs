@@ -6,7 +6,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use model::command::COUNTER_BITS;
-use model::pair::{Living, TableState};
+use model::pair::{LiveTable, TableState};
 use model::{ColumnId, Value};
 use serde::{Deserialize, Serialize};
 
@@ -25,19 +25,19 @@ pub(crate) struct History {
     /// The version of the last DROP, or 0 if there was none.
     pub(super) dropped: u64,
     /// The versions of the tags that were set after the creation.
-    pub(super) set: BTreeMap<ColumnId, u64>,
+    pub(super) tag_versions: BTreeMap<ColumnId, u64>,
     /// The version of the last change made by a client of this cluster.
     pub(super) written: u64,
 }
 
 impl History {
-    fn last(&self) -> u64 {
-        self.set.values().fold(self.created.max(self.dropped), |last, version| last.max(*version))
+    fn last_version(&self) -> u64 {
+        self.tag_versions.values().fold(self.created.max(self.dropped), |last, version| last.max(*version))
     }
 }
 
 /// The sort key of a history: the version of its last change, and the table name.
-pub(super) type Age = (u64, String);
+pub(super) type HistoryKey = (u64, String);
 
 /// The histories of a vnode's tables, indexed by name and by last change.
 #[derive(Default)]
@@ -50,27 +50,27 @@ pub(crate) struct Histories {
 
 impl Histories {
     /// Returns the history of a table name, which is empty if none is kept.
-    pub(super) fn of(&self, name: &str) -> History {
+    pub(super) fn get(&self, name: &str) -> History {
         self.by_name.get(name).cloned().unwrap_or_default()
     }
 
     /// Returns the version of the last DROP of a table name, or 0 if none is remembered.
-    pub(super) fn dropped(&self, name: &str) -> u64 {
+    pub(super) fn drop_version(&self, name: &str) -> u64 {
         self.by_name.get(name).map_or(0, |history| history.dropped)
     }
 
     /// Inserts a history without marking it for the next flush.
     pub(crate) fn load(&mut self, name: Arc<str>, history: History) {
-        let last = history.last();
+        let last = history.last_version();
         if let Some(before) = self.by_name.insert(Arc::clone(&name), history) {
-            self.by_age.remove(&(before.last(), Arc::clone(&name)));
+            self.by_age.remove(&(before.last_version(), Arc::clone(&name)));
         }
         self.by_age.insert((last, name));
     }
 
     /// Stores a history. A new one is discarded if all its changes are at or below `horizon`.
     pub(super) fn put(&mut self, name: &str, history: History, horizon: u64) {
-        if history.last() > horizon || self.by_name.contains_key(name) {
+        if history.last_version() > horizon || self.by_name.contains_key(name) {
             let name: Arc<str> = name.into();
             self.dirty.insert(Arc::clone(&name));
             self.load(name, history);
@@ -78,14 +78,14 @@ impl Histories {
     }
 
     /// Returns the histories after the given sort key, in the order of their last changes.
-    pub(super) fn behind(&self, (version, name): &Age) -> impl Iterator<Item = (u64, &str, &History)> {
+    pub(super) fn iter_after(&self, (version, name): &HistoryKey) -> impl Iterator<Item = (u64, &str, &History)> {
         let from = Bound::Excluded((*version, Arc::from(name.as_str())));
         self.by_age.range((from, Bound::Unbounded)).map(|(last, name)| (*last, &**name, &self.by_name[name]))
     }
 
     /// Returns the number of drops that are newer than `version`.
     pub(super) fn drops_above(&self, version: u64) -> usize {
-        self.behind(&(version, String::new())).filter(|(_, _, history)| history.dropped > version).count()
+        self.iter_after(&(version, String::new())).filter(|(_, _, history)| history.dropped > version).count()
     }
 
     /// Returns the number of histories.
@@ -111,37 +111,43 @@ impl Histories {
 }
 
 /// A change that a client makes to a table.
-pub(crate) enum Event<'a> {
+pub(crate) enum TableEvent<'a> {
     Created,
     Dropped,
-    Set(&'a [(ColumnId, Value)]),
+    TagsSet(&'a [(ColumnId, Value)]),
 }
 
 impl State {
     /// Records a local change in a table's history, if the change is replicated to the partner cluster.
-    pub(crate) fn note_table(&mut self, name: &str, event: Event<'_>, version: u64) {
-        if !self.shares(version) {
+    pub(crate) fn record_table_event(&mut self, name: &str, event: TableEvent<'_>, version: u64) {
+        if !self.must_replicate(version) {
             return;
         }
-        let mut history = History { written: version, ..self.histories.of(name) };
+        let mut history = History { written: version, ..self.histories.get(name) };
         match event {
-            Event::Created => (history.created, history.set) = (version, BTreeMap::new()),
-            Event::Dropped => history = History { dropped: version, written: version, ..History::default() },
-            Event::Set(tags) => history.set.extend(tags.iter().map(|(tag, _)| (*tag, version))),
+            TableEvent::Created => (history.created, history.tag_versions) = (version, BTreeMap::new()),
+            TableEvent::Dropped => history = History { dropped: version, written: version, ..History::default() },
+            TableEvent::TagsSet(tags) => history.tag_versions.extend(tags.iter().map(|(tag, _)| (*tag, version))),
         }
         self.histories.put(name, history, self.horizon());
     }
 
     /// Returns the description of an existing table, with the versions of its creation and its tags.
-    pub(super) fn living(&self, series: &Series) -> Living {
-        let History { created, set, .. } = self.histories.of(&series.name);
+    pub(super) fn live_table(&self, series: &Series) -> LiveTable {
+        let History { created, tag_versions: set, .. } = self.histories.get(&series.name);
         let created = if created > 0 { created } else { series.created_ms.unsigned_abs() << COUNTER_BITS };
-        Living { suid: series.suid, uid: 0, created, tags: series.tags.clone(), set: set.into_iter().collect() }
+        LiveTable {
+            suid: series.suid,
+            uid: 0,
+            created,
+            tags: series.tags.clone(),
+            tag_versions: set.into_iter().collect(),
+        }
     }
 
     /// Returns the replicated state of a table name: its last DROP, and the table if it exists.
     pub(super) fn table_state(&self, name: &str) -> TableState {
-        let living = self.by_name(name).map(|series| self.living(series));
-        TableState { name: name.to_owned(), dropped: self.histories.dropped(name), living }
+        let living = self.by_name(name).map(|series| self.live_table(series));
+        TableState { name: name.to_owned(), dropped: self.histories.drop_version(name), live: living }
     }
 }

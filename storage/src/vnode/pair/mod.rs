@@ -1,33 +1,33 @@
 //! Active-active replication in a vnode. The database is paired with a database in a partner cluster (see
 //! [`model::pair`]), so versions can arrive out of order.
 //!
-//! Start reading at [`Pairing::horizon`]. Above the horizon, every version of a cell and every tombstone is kept
-//! separately, because the partner may still send a version in between, or may not have received it yet. The source
-//! therefore finds what the sink lacks by comparing versions, however long the sink was unreachable, and the sink can
-//! apply those changes in any order.
+//! Start reading at [`ReplicationState::horizon`]. Above the horizon, every version of a cell and every tombstone is
+//! kept separately, because the partner may still send a version in between, or may not have received it yet. The
+//! source therefore finds what the sink lacks by comparing versions, however long the sink was unreachable, and the
+//! sink can apply those changes in any order.
 
+pub(super) mod apply;
+mod export;
 pub(super) mod gaps;
-mod give;
 pub(super) mod histories;
-mod sift;
-pub(super) mod take;
+mod initial_merge;
 
 use std::collections::BTreeMap;
 
-use model::pair::{Direction, Hashes, Mark, Pair, SITE_BITS, Site};
+use model::pair::{Direction, HashRange, ReplicationOp, ReplicationPosition, SITE_BITS, Site};
 use serde::{Deserialize, Serialize};
 
 use crate::vnode::Vnode;
 use crate::vnode::state::State;
-pub use give::{Cursor, Given, Wish};
+pub use export::{Cursor, ExportedPage, PullRequest};
 
 /// The active-active replication state of a vnode.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pairing {
+pub struct ReplicationState {
     /// Identifies this cluster within the pair.
     pub site: Site,
     /// The version at which the vnode was paired. Greater versions encode the cluster that created them.
-    pub born: u64,
+    pub paired_at: u64,
     /// The version up to which both clusters have all changes, so that no more can arrive. It never decreases.
     pub horizon: u64,
     /// The greatest version that either cluster is known to have assigned to a change.
@@ -37,58 +37,58 @@ pub struct Pairing {
     /// The version of the last delete made by a client of this cluster.
     deleted: u64,
     /// The link over which this vnode receives changes.
-    pub inbound: Option<Flow>,
+    pub inbound: Option<VnodeLink>,
     /// The link over which this vnode sends changes.
-    pub outbound: Option<Flow>,
+    pub outbound: Option<VnodeLink>,
 }
 
 /// A vnode's state for one replication link.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Flow {
+pub struct VnodeLink {
     /// The id of the link.
     pub link: u64,
-    /// The link's starting version: the value of [`Pairing::horizon`] when the link was created. Older data is
+    /// The link's starting version: the value of [`ReplicationState::horizon`] when the link was created. Older data is
     /// transferred as whole rows, in the initial copy.
     pub floor: u64,
     /// The number of rows received over the link.
     pub rows: u64,
     /// The sink's replication position for each hash range. A range starts at its key and ends before the next key.
-    marks: BTreeMap<u32, Option<Mark>>,
+    positions: BTreeMap<u32, Option<ReplicationPosition>>,
 }
 
-impl Flow {
+impl VnodeLink {
     /// Returns the sink's lowest replication position for the tables in `hashes`, or `None` until their initial copy is
     /// complete.
     #[must_use]
-    pub fn mark(&self, hashes: Hashes) -> Option<Mark> {
-        let first = self.marks.range(..=hashes.first).next_back();
-        first.into_iter().chain(self.marks.range(hashes.first..=hashes.last)).map(|(_, mark)| *mark).min().flatten()
+    pub fn position(&self, hashes: HashRange) -> Option<ReplicationPosition> {
+        let first = self.positions.range(..=hashes.first).next_back();
+        first.into_iter().chain(self.positions.range(hashes.first..=hashes.last)).map(|(_, mark)| *mark).min().flatten()
     }
 
     /// Returns the version up to which the sink needs no more changes to the tables in `hashes`.
     #[must_use]
-    pub fn reached(&self, hashes: Hashes) -> u64 {
-        self.mark(hashes).map_or(self.floor, |mark| mark.version)
+    pub fn reached_version(&self, hashes: HashRange) -> u64 {
+        self.position(hashes).map_or(self.floor, |mark| mark.version)
     }
 
     /// Returns the version that rows of the initial copy get at the sink. It is just above the link's floor, and so
     /// below every later change.
-    const fn copied(&self) -> u64 {
+    const fn initial_copy_version(&self) -> u64 {
         self.floor + 1
     }
 
-    fn advance(&mut self, hashes: Hashes, mark: Option<Mark>) {
+    fn advance(&mut self, hashes: HashRange, mark: Option<ReplicationPosition>) {
         for edge in [Some(hashes.first), hashes.last.checked_add(1)].into_iter().flatten() {
-            self.marks.insert(edge, self.mark(Hashes { first: edge, last: edge }));
+            self.positions.insert(edge, self.position(HashRange { first: edge, last: edge }));
         }
-        self.marks.range_mut(hashes.first..=hashes.last).for_each(|(_, known)| *known = mark.max(*known));
+        self.positions.range_mut(hashes.first..=hashes.last).for_each(|(_, known)| *known = mark.max(*known));
     }
 }
 
-impl Pairing {
+impl ReplicationState {
     /// Returns the link in the given direction, if there is one.
     #[must_use]
-    pub const fn flow(&self, direction: Direction) -> Option<&Flow> {
+    pub const fn link(&self, direction: Direction) -> Option<&VnodeLink> {
         match direction {
             Direction::In => self.inbound.as_ref(),
             Direction::Out => self.outbound.as_ref(),
@@ -99,21 +99,22 @@ impl Pairing {
     /// link was created when the vnode was paired, and that nothing has arrived over it.
     #[must_use]
     pub fn may_raise_floor(&self) -> bool {
-        let is_new =
-            |flow: &Flow| flow.floor == self.born && flow.rows == 0 && flow.marks.values().all(Option::is_none);
+        let is_new = |flow: &VnodeLink| {
+            flow.floor == self.paired_at && flow.rows == 0 && flow.positions.values().all(Option::is_none)
+        };
         self.inbound.as_ref().is_some_and(is_new)
     }
 
     /// Returns whether every row came from the partner cluster: the vnode was empty when it was paired, and no client
     /// has written to it.
-    const fn is_mere_copy(&self) -> bool {
-        self.born == SITE_BITS && self.written == 0
+    const fn has_only_partner_rows(&self) -> bool {
+        self.paired_at == SITE_BITS && self.written == 0
     }
 
     /// Returns whether the partner's value wins over a local value of the same version. Such ties occur only for
     /// changes from before the pairing. The cluster that was a source first wins. If both are sources, the higher site
     /// wins.
-    fn yields(&self) -> bool {
+    fn partner_wins_ties(&self) -> bool {
         self.outbound.is_none() || self.site == Site::Lower
     }
 }
@@ -135,15 +136,15 @@ impl State {
     }
 
     /// Returns whether the change with this version must be replicated to the partner cluster.
-    pub(crate) fn shares(&self, version: u64) -> bool {
-        self.pairing.as_ref().is_some_and(|pairing| pairing.site.made(version))
+    pub(crate) fn must_replicate(&self, version: u64) -> bool {
+        self.pairing.as_ref().is_some_and(|pairing| pairing.site.originated(version))
     }
 
     /// Records a local change in the replication state. `deletes` is true if the change deletes rows.
-    pub(crate) fn note_change(&mut self, version: u64, deletes: bool) {
+    pub(crate) fn record_local_change(&mut self, version: u64, deletes: bool) {
         let Some(pairing) = &mut self.pairing else { return };
-        self.skipped_marks.advance(std::mem::replace(&mut pairing.latest, version), version);
-        if pairing.site.made(version) {
+        self.skipped_positions.advance(std::mem::replace(&mut pairing.latest, version), version);
+        if pairing.site.originated(version) {
             pairing.written = version;
             pairing.deleted = if deletes { version } else { pairing.deleted };
         }
@@ -152,66 +153,75 @@ impl State {
 
     /// Applies a control operation that starts, ends or confirms a replication link. `own` is the hash range of this
     /// vnode.
-    pub(crate) fn pair(&mut self, change: &Pair, own: Hashes) {
+    pub(crate) fn apply_link_op(&mut self, change: &ReplicationOp, own: HashRange) {
         match *change {
-            Pair::Begin { direction, link, site } => self.begin(direction, link, site),
-            Pair::End(link) => {
+            ReplicationOp::Begin { direction, link, site } => self.start_link(direction, link, site),
+            ReplicationOp::End(link) => {
                 let Some(pairing) = &mut self.pairing else { return };
                 for flow in [&mut pairing.inbound, &mut pairing.outbound] {
                     flow.take_if(|flow| flow.link == link);
                 }
             }
-            Pair::Confirm { link, hashes, mark, above } => {
+            ReplicationOp::Confirm { link, hashes, mark, above } => {
                 let Some(pairing) = &mut self.pairing else { return };
                 if let Some(flow) = pairing.outbound.as_mut().filter(|flow| flow.link == link) {
                     flow.advance(hashes, mark);
-                    self.skipped_marks.forget_before(flow.reached(own));
-                    self.observe(above);
+                    self.skipped_positions.forget_before(flow.reached_version(own));
+                    self.observe_version(above);
                 }
             }
-            Pair::RaiseFloor { link, floor } => self.raise_floor(link, floor),
-            Pair::AcceptLead(version) => self.observe(version),
-            Pair::Take(_) | Pair::TakeChecked { .. } => {}
+            ReplicationOp::RaiseFloor { link, floor } => self.raise_floor(link, floor),
+            ReplicationOp::AcceptClockLead(version) => self.observe_version(version),
+            ReplicationOp::Apply(_) | ReplicationOp::ApplyChecked { .. } => {}
         }
-        self.settle(own);
+        self.advance_horizon(own);
     }
 
-    fn begin(&mut self, direction: Direction, link: u64, site: Site) {
+    fn start_link(&mut self, direction: Direction, link: u64, site: Site) {
         let horizon = self.clock | SITE_BITS;
         let (inbound, outbound) = (None, None);
-        let new = Pairing { site, born: horizon, horizon, latest: 0, written: 0, deleted: 0, inbound, outbound };
+        let new = ReplicationState {
+            site,
+            paired_at: horizon,
+            horizon,
+            latest: 0,
+            written: 0,
+            deleted: 0,
+            inbound,
+            outbound,
+        };
         let pairing = self.pairing.get_or_insert(new);
-        let flow = Flow { link, floor: pairing.horizon, rows: 0, marks: BTreeMap::from([(0, None)]) };
-        let copied = flow.copied();
+        let flow = VnodeLink { link, floor: pairing.horizon, rows: 0, positions: BTreeMap::from([(0, None)]) };
+        let copied = flow.initial_copy_version();
         match direction {
             Direction::In => pairing.inbound.get_or_insert(flow),
             Direction::Out => pairing.outbound.get_or_insert(flow),
         };
-        self.observe(copied);
+        self.observe_version(copied);
     }
 
     fn raise_floor(&mut self, link: u64, floor: u64) {
         let Some(pairing) = self.pairing.as_mut().filter(|pairing| pairing.may_raise_floor()) else { return };
         let Some(flow) = pairing.inbound.as_mut().filter(|flow| flow.link == link) else { return };
         flow.floor = flow.floor.max(floor | SITE_BITS);
-        let copied = flow.copied();
-        self.observe(copied);
+        let copied = flow.initial_copy_version();
+        self.observe_version(copied);
     }
 
     /// Advances the clock past a version that the partner cluster has reached.
-    fn observe(&mut self, version: u64) {
+    fn observe_version(&mut self, version: u64) {
         self.clock = self.clock.max(version | SITE_BITS);
         if let Some(pairing) = self.pairing.as_mut().filter(|pairing| pairing.latest < version) {
-            self.skipped_marks.advance(std::mem::replace(&mut pairing.latest, version), version);
+            self.skipped_positions.advance(std::mem::replace(&mut pairing.latest, version), version);
         }
     }
 
-    /// Advances [`Pairing::horizon`] as far as the replication positions of the links allow. Ends the pairing if no
-    /// link is left.
-    fn settle(&mut self, own: Hashes) {
+    /// Advances [`ReplicationState::horizon`] as far as the replication positions of the links allow. Ends the pairing
+    /// if no link is left.
+    fn advance_horizon(&mut self, own: HashRange) {
         let Some(pairing) = &mut self.pairing else { return };
         self.dirty.pairing = true;
-        match pairing.inbound.iter().chain(&pairing.outbound).map(|flow| flow.reached(own)).min() {
+        match pairing.inbound.iter().chain(&pairing.outbound).map(|flow| flow.reached_version(own)).min() {
             Some(reached) => {
                 pairing.horizon = pairing.horizon.max(reached);
                 self.histories.forget_before(pairing.horizon);
@@ -228,10 +238,10 @@ impl Vnode {
     /// Returns whether this vnode, in its current state, certainly never sent the replication position `mark` to its
     /// sink. A sink with such a position has changes that the source has lost.
     #[must_use]
-    pub fn has_never_given(&self, mark: Mark) -> bool {
+    pub fn never_exported(&self, mark: ReplicationPosition) -> bool {
         let state = &self.inner.read().state;
-        let is_ahead = |pairing: &Pairing| mark.version > pairing.latest | SITE_BITS;
-        state.pairing.as_ref().is_some_and(is_ahead) || state.skipped_marks.contains(mark.version)
+        let is_ahead = |pairing: &ReplicationState| mark.version > pairing.latest | SITE_BITS;
+        state.pairing.as_ref().is_some_and(is_ahead) || state.skipped_positions.contains(mark.version)
     }
 
     /// Returns whether more than `limit` deletes and drops are kept in memory only because the partner cluster has not
@@ -253,17 +263,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn marks_are_kept_by_hash_and_never_go_back() {
-        let (hashes, mark) = (|first, last| Hashes { first, last }, |version| Some(Mark { version, index: 0 }));
-        let mut flow = Flow { link: 1, floor: 3, rows: 0, marks: BTreeMap::from([(0, None)]) };
+    fn positions_are_per_hash_range_and_monotonic() {
+        let (hashes, mark) =
+            (|first, last| HashRange { first, last }, |version| Some(ReplicationPosition { version, index: 0 }));
+        let mut flow = VnodeLink { link: 1, floor: 3, rows: 0, positions: BTreeMap::from([(0, None)]) };
         flow.advance(hashes(10, 19), mark(7));
         assert_eq!(
-            (flow.mark(hashes(10, 19)), flow.mark(hashes(9, 10)), flow.reached(hashes(19, 20))),
+            (flow.position(hashes(10, 19)), flow.position(hashes(9, 10)), flow.reached_version(hashes(19, 20))),
             (mark(7), None, 3)
         );
         flow.advance(hashes(15, u32::MAX), mark(11));
         flow.advance(hashes(0, 16), mark(9));
-        let reached = [(0, 14), (15, 15), (15, u32::MAX), (0, u32::MAX)].map(|(a, b)| flow.reached(hashes(a, b)));
+        let reached =
+            [(0, 14), (15, 15), (15, u32::MAX), (0, u32::MAX)].map(|(a, b)| flow.reached_version(hashes(a, b)));
         assert_eq!(reached, [9, 11, 11, 9]);
     }
 }

@@ -7,16 +7,16 @@ use arrow::array::{Array, ArrayRef, AsArray, StringArray, new_null_array};
 use arrow::buffer::{BooleanBuffer, Buffer, OffsetBuffer, ScalarBuffer};
 use arrow::datatypes::DataType as Arrow;
 
-use crate::vnode::read::merge::{Item, Picks};
-use crate::vnode::read::segment::{Cells, Segment, WantedColumn};
-use crate::vnode::write::memtable::{as_type, some_set};
+use crate::vnode::read::merge::{Item, MergedRows};
+use crate::vnode::read::segment::{Cells, ScanColumn, Segment};
+use crate::vnode::write::memtable::{as_type, if_any_set};
 
 /// If spans are shorter than this on average, rows are copied one by one instead of as slices.
 const SPAN_ROWS_MIN: usize = 8;
 
-impl Picks {
+impl MergedRows {
     /// Calls `visit` for each range of consecutive rows in a segment. Only the newest version of each row is visited.
-    fn each_stretch(&self, mut visit: impl FnMut(&Segment, Range<usize>)) {
+    fn for_each_span(&self, mut visit: impl FnMut(&Segment, Range<usize>)) {
         for item in &self.items {
             match *item {
                 Item::Span { segment, start, len } => {
@@ -33,34 +33,34 @@ impl Picks {
     /// Returns the series id of each row.
     pub(crate) fn sids(&self) -> Vec<u32> {
         let mut sids = Vec::with_capacity(self.rows);
-        self.each_stretch(|segment, rows| sids.extend_from_slice(&segment.sids[rows]));
+        self.for_each_span(|segment, rows| sids.extend_from_slice(&segment.sids[rows]));
         sids
     }
 
     /// Returns the key of each row.
     pub(crate) fn keys(&self) -> Vec<i64> {
         let mut keys = Vec::with_capacity(self.rows);
-        self.each_stretch(|segment, rows| keys.extend_from_slice(&segment.keys[rows]));
+        self.for_each_span(|segment, rows| keys.extend_from_slice(&segment.keys[rows]));
         keys
     }
 
     /// Returns the newest version of each row.
     pub(crate) fn versions(&self) -> Vec<u64> {
         let mut versions = Vec::with_capacity(self.rows);
-        self.each_stretch(|segment, rows| versions.extend(rows.map(|row| segment.versions.get(row))));
+        self.for_each_span(|segment, rows| versions.extend(rows.map(|row| segment.versions.get(row))));
         versions
     }
 
     /// Builds the requested column with index `at`. Absent cells are null in the values, and marked in the absence
     /// bitmap.
-    pub(crate) fn column(&self, at: usize, wanted: &WantedColumn) -> Cells {
+    pub(crate) fn column(&self, at: usize, wanted: &ScanColumn) -> Cells {
         if let [Item::Span { segment, start, len }] = self.items[..] {
             let segment = &self.segments[segment as usize];
             let (start, len) = (start as usize, len as usize);
             match &segment.columns[at] {
                 None => return all_absent(wanted, len),
-                Some(cells) if segment.is_direct() => {
-                    let absent = cells.absent.as_ref().and_then(|absent| some_set(absent.slice(start, len)));
+                Some(cells) if segment.is_in_row_order() => {
+                    let absent = cells.absent.as_ref().and_then(|absent| if_any_set(absent.slice(start, len)));
                     return Cells { values: as_type(&cells.values.slice(start, len), &wanted.arrow), absent };
                 }
                 Some(_) => {}
@@ -70,14 +70,14 @@ impl Picks {
         if self.rows == 0 || columns.iter().all(Option::is_none) {
             return all_absent(wanted, self.rows);
         }
-        if let Some(parts) = self.parts(at, wanted) {
+        if let Some(parts) = self.column_slices(at, wanted) {
             let parts: Vec<&dyn Array> = parts.iter().map(|part| &**part).collect();
             let values = arrow::compute::concat(&parts).expect("all segments have the requested type");
             return Cells { values, absent: None };
         }
         if self.segments.iter().all(|segment| segment.complete) {
             let arrays: Vec<&dyn Array> = columns.iter().flatten().map(|cells| &*cells.values).collect();
-            let indices = self.complete_cells.get_or_init(|| self.cells(&columns));
+            let indices = self.complete_cells.get_or_init(|| self.cell_positions(&columns));
             return Cells { values: interleave_as(&arrays, indices, &wanted.arrow), absent: None };
         }
         let stored_type = columns.iter().flatten().next().map_or(&wanted.arrow, |cells| cells.values.data_type());
@@ -85,21 +85,22 @@ impl Picks {
         let mut arrays: Vec<&dyn Array> =
             columns.iter().map(|cells| cells.map_or(&*nowhere, |cells| &*cells.values)).collect();
         arrays.push(&*nowhere);
-        let indices = self.cells(&columns);
+        let indices = self.cell_positions(&columns);
         let values = interleave_as(&arrays, &indices, &wanted.arrow);
         let absent: BooleanBuffer = indices.iter().map(|(array, _)| *array == self.segments.len()).collect();
-        Cells { values, absent: some_set(absent) }
+        Cells { values, absent: if_any_set(absent) }
     }
 
     /// Returns a column as slices of the segments, or `None` if the slices would be too short or a cell is absent.
-    fn parts(&self, at: usize, wanted: &WantedColumn) -> Option<Vec<ArrayRef>> {
+    fn column_slices(&self, at: usize, wanted: &ScanColumn) -> Option<Vec<ArrayRef>> {
         if self.items.len() * SPAN_ROWS_MIN > self.rows {
             return None;
         }
         let part = |item: &Item| {
             let Item::Span { segment, start, len } = *item else { return None };
             let segment = &self.segments[segment as usize];
-            let cells = segment.columns[at].as_ref().filter(|cells| cells.absent.is_none() && segment.is_direct())?;
+            let cells =
+                segment.columns[at].as_ref().filter(|cells| cells.absent.is_none() && segment.is_in_row_order())?;
             Some(as_type(&cells.values.slice(start as usize, len as usize), &wanted.arrow))
         };
         self.items.iter().map(part).collect()
@@ -107,7 +108,7 @@ impl Picks {
 
     /// Returns the segment and the position of each row's cell. An absent cell gets the segment index one past the last
     /// segment.
-    fn cells(&self, columns: &[Option<&Cells>]) -> Vec<(usize, usize)> {
+    fn cell_positions(&self, columns: &[Option<&Cells>]) -> Vec<(usize, usize)> {
         let find = |segment: u32, row: usize| {
             let cells = columns[segment as usize]?;
             let cell = self.segments[segment as usize].cell(row);
@@ -158,7 +159,7 @@ fn interleave_as(arrays: &[&dyn Array], indices: &[(usize, usize)], wanted: &Arr
     interleave_as(&[&*parts[0], &*parts[1]], &order, wanted)
 }
 
-fn all_absent(wanted: &WantedColumn, rows: usize) -> Cells {
+fn all_absent(wanted: &ScanColumn, rows: usize) -> Cells {
     Cells { values: new_null_array(&wanted.arrow, rows), absent: Some(BooleanBuffer::new_set(rows)) }
 }
 
@@ -172,7 +173,7 @@ pub(crate) fn per_series(sids: &[u32], values: impl FnOnce(&[u32]) -> ArrayRef) 
         return values;
     }
     if *values.data_type() == Arrow::Utf8
-        && let Some(repeated) = repeat(values.as_string(), runs().map(<[u32]>::len), sids.len())
+        && let Some(repeated) = repeat_texts(values.as_string(), runs().map(<[u32]>::len), sids.len())
     {
         return Arc::new(repeated);
     }
@@ -186,7 +187,7 @@ pub(crate) fn per_series(sids: &[u32], values: impl FnOnce(&[u32]) -> ArrayRef) 
 
 /// Repeats each text as often as its count says, giving `rows` values in total. Returns `None` if a text is NULL, or
 /// the result is too large for one array.
-fn repeat(texts: &StringArray, counts: impl Iterator<Item = usize> + Clone, rows: usize) -> Option<StringArray> {
+fn repeat_texts(texts: &StringArray, counts: impl Iterator<Item = usize> + Clone, rows: usize) -> Option<StringArray> {
     if texts.null_count() > 0 {
         return None;
     }

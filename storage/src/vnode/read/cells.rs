@@ -1,7 +1,7 @@
 //! Holds a block's decoded columns while its rows are aggregated or filtered. Numbers are kept in buffers that the next
 //! block reuses, and other types in Arrow arrays.
 //!
-//! Start reading at [`Cells::read`] and [`Column`].
+//! Start reading at [`CellBuffer::read`] and [`ColumnView`].
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -14,27 +14,27 @@ use model::{DataType, Value};
 
 use crate::Corrupt;
 use crate::block::{ColumnMeta, Header};
-use crate::codec::{Number, Numbers};
+use crate::codec::{Number, NumberBuffer};
 use crate::vnode::read::filter;
-use crate::vnode::read::segment::WantedColumn;
+use crate::vnode::read::segment::ScanColumn;
 use crate::vnode::values::value_at;
 use crate::vnode::write::memtable::as_type;
 
 /// A reusable buffer with the most recently decoded cells of one column.
 #[derive(Default)]
-pub(crate) struct Cells {
+pub(crate) struct CellBuffer {
     kind: Kind,
-    longs: Numbers<i64>,
-    singles: Numbers<f32>,
-    doubles: Numbers<f64>,
+    longs: NumberBuffer<i64>,
+    singles: NumberBuffer<f32>,
+    doubles: NumberBuffer<f64>,
 }
 
-/// Indicates where a [`Cells`] buffer currently holds its values.
+/// Indicates where a [`CellBuffer`] buffer currently holds its values.
 #[derive(Default)]
 enum Kind {
     /// All cells are NULL.
     #[default]
-    Nothing,
+    AllNull,
     Longs,
     Singles,
     Doubles,
@@ -43,9 +43,9 @@ enum Kind {
 
 /// A borrowed view of the cells of one column. The number in a cell without a value is arbitrary.
 #[derive(Clone, Copy)]
-pub(crate) enum Column<'a> {
+pub(crate) enum ColumnView<'a> {
     /// All cells are NULL.
-    Nothing,
+    AllNull,
     /// Integers that fit in an `i64`, timestamps or dates, with their validity bitmap (`None` if all are valid).
     Longs(&'a [i64], Option<&'a BooleanBuffer>),
     Singles(&'a [f32], Option<&'a BooleanBuffer>),
@@ -53,10 +53,10 @@ pub(crate) enum Column<'a> {
     Array(&'a ArrayRef),
 }
 
-impl Cells {
+impl CellBuffer {
     /// Marks all cells as NULL, for a block that lacks the column.
     pub(crate) fn clear(&mut self) {
-        self.kind = Kind::Nothing;
+        self.kind = Kind::AllNull;
     }
 
     /// Decodes `rows` of a stored column from the bytes of its chunk.
@@ -64,19 +64,19 @@ impl Cells {
         &mut self,
         header: &Header,
         column: &ColumnMeta,
-        wanted: &WantedColumn,
+        wanted: &ScanColumn,
         chunk: &[u8],
         rows: Range<usize>,
     ) -> Result<(), Corrupt> {
         let (stored, now) = (column.data_type, wanted.data_type);
         // The column may have been altered to a wider integer type since the block was written.
-        if <i64 as Number>::holds(now) && (stored == now || <i64 as Number>::holds(stored) && now.is_whole()) {
+        if <i64 as Number>::supports(now) && (stored == now || <i64 as Number>::supports(stored) && now.is_integer()) {
             header.decode_numbers(column, chunk, rows, &mut self.longs)?;
             self.kind = Kind::Longs;
-        } else if stored == now && <f32 as Number>::holds(now) {
+        } else if stored == now && <f32 as Number>::supports(now) {
             header.decode_numbers(column, chunk, rows, &mut self.singles)?;
             self.kind = Kind::Singles;
-        } else if stored == now && <f64 as Number>::holds(now) {
+        } else if stored == now && <f64 as Number>::supports(now) {
             header.decode_numbers(column, chunk, rows, &mut self.doubles)?;
             self.kind = Kind::Doubles;
         } else {
@@ -87,26 +87,26 @@ impl Cells {
     }
 
     /// Returns a view of the decoded cells.
-    pub(crate) fn column(&self) -> Column<'_> {
+    pub(crate) fn column(&self) -> ColumnView<'_> {
         match &self.kind {
-            Kind::Nothing => Column::Nothing,
-            Kind::Longs => Column::Longs(self.longs.values(), self.longs.valid()),
-            Kind::Singles => Column::Singles(self.singles.values(), self.singles.valid()),
-            Kind::Doubles => Column::Doubles(self.doubles.values(), self.doubles.valid()),
-            Kind::Array(array) => Column::of(array),
+            Kind::AllNull => ColumnView::AllNull,
+            Kind::Longs => ColumnView::Longs(self.longs.values(), self.longs.valid()),
+            Kind::Singles => ColumnView::Singles(self.singles.values(), self.singles.valid()),
+            Kind::Doubles => ColumnView::Doubles(self.doubles.values(), self.doubles.valid()),
+            Kind::Array(array) => ColumnView::from_array(array),
         }
     }
 }
 
-/// Widens integers, timestamps and dates to `Int64`, so that [`Column::of`] treats them as numbers. Other arrays are
-/// returned unchanged.
-pub(crate) fn wide(values: &ArrayRef, data_type: DataType) -> ArrayRef {
-    if <i64 as Number>::holds(data_type) { as_type(values, &Arrow::Int64) } else { Arc::clone(values) }
+/// Widens integers, timestamps and dates to `Int64`, so that [`ColumnView::from_array`] treats them as numbers. Other
+/// arrays are returned unchanged.
+pub(crate) fn widen_to_i64(values: &ArrayRef, data_type: DataType) -> ArrayRef {
+    if <i64 as Number>::supports(data_type) { as_type(values, &Arrow::Int64) } else { Arc::clone(values) }
 }
 
-impl<'a> Column<'a> {
+impl<'a> ColumnView<'a> {
     /// Returns a view of an array. `Int64` and float arrays are exposed as slices of numbers.
-    pub(crate) fn of(array: &'a ArrayRef) -> Self {
+    pub(crate) fn from_array(array: &'a ArrayRef) -> Self {
         let valid = array.nulls().filter(|nulls| nulls.null_count() > 0).map(NullBuffer::inner);
         match array.data_type() {
             Arrow::Int64 => Self::Longs(array.as_primitive::<Int64Type>().values(), valid),
@@ -117,27 +117,27 @@ impl<'a> Column<'a> {
     }
 
     /// Returns the validity bitmap, or `None` if all cells have a value. It also returns `None` for
-    /// [`Column::Nothing`], which the caller must handle separately.
+    /// [`ColumnView::AllNull`], which the caller must handle separately.
     pub(crate) fn valid(self) -> Option<&'a BooleanBuffer> {
         match self {
-            Self::Nothing => None,
+            Self::AllNull => None,
             Self::Longs(_, valid) | Self::Singles(_, valid) | Self::Doubles(_, valid) => valid,
             Self::Array(array) => array.nulls().filter(|nulls| nulls.null_count() > 0).map(|nulls| nulls.inner()),
         }
     }
 
     /// Returns whether the cell in `row` has a value.
-    pub(crate) fn has(self, row: usize) -> bool {
-        !matches!(self, Self::Nothing) && self.valid().is_none_or(|valid| valid.value(row))
+    pub(crate) fn is_valid(self, row: usize) -> bool {
+        !matches!(self, Self::AllNull) && self.valid().is_none_or(|valid| valid.value(row))
     }
 
     /// Returns a bitmap of the cells that satisfy a condition, or `None` if the whole column is NULL.
     pub(crate) fn mask(self, condition: &ColumnFilter, data_type: DataType) -> Option<BooleanBuffer> {
         let found = match self {
-            Self::Nothing => return None,
-            Self::Longs(longs, _) => filter::longs(condition, longs),
-            Self::Singles(singles, _) => filter::floats(condition, singles),
-            Self::Doubles(doubles, _) => filter::floats(condition, doubles),
+            Self::AllNull => return None,
+            Self::Longs(longs, _) => filter::mask_signed(condition, longs),
+            Self::Singles(singles, _) => filter::mask_floats(condition, singles),
+            Self::Doubles(doubles, _) => filter::mask_floats(condition, doubles),
             Self::Array(array) => return Some(filter::mask(condition, array, data_type)),
         };
         Some(match self.valid() {
@@ -148,12 +148,12 @@ impl<'a> Column<'a> {
 
     /// Returns the cell in `row` as a value of `data_type`.
     pub(crate) fn value(self, row: usize, data_type: DataType) -> Value {
-        if !self.has(row) {
+        if !self.is_valid(row) {
             return Value::Null;
         }
         match self {
-            Self::Nothing => Value::Null,
-            Self::Longs(longs, _) => whole(longs[row], data_type),
+            Self::AllNull => Value::Null,
+            Self::Longs(longs, _) => integer_value(longs[row], data_type),
             Self::Singles(singles, _) => Value::Float(f64::from(singles[row])),
             Self::Doubles(doubles, _) => Value::Float(doubles[row]),
             Self::Array(array) => value_at(array, row, data_type),
@@ -162,7 +162,7 @@ impl<'a> Column<'a> {
 }
 
 /// Converts a decoded integer to a signed or unsigned value, as `data_type` requires.
-pub(crate) fn whole(value: i64, data_type: DataType) -> Value {
+pub(crate) fn integer_value(value: i64, data_type: DataType) -> Value {
     match data_type {
         DataType::UTinyInt | DataType::USmallInt | DataType::UInt => Value::UInt(value as u64),
         _ => Value::Int(value),

@@ -8,39 +8,39 @@ use model::scan::ColumnFilter;
 use model::{DataType, Value};
 
 use crate::block::Statistics;
-use crate::codec::natives;
-use crate::vnode::read::view::less;
+use crate::codec::native_values;
+use crate::vnode::read::view::is_less;
 
 /// Whether none, some or all rows of a block satisfy a condition. `Some` means that the rows must be checked
 /// individually.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum BlockMatch {
     None,
     Some,
     All,
 }
 
 /// Evaluates a condition against a block's statistics. `statistics` is `None` if every cell is NULL.
-pub(crate) fn verdict(filter: &ColumnFilter, statistics: Option<&Statistics>, rows: usize) -> Verdict {
-    let Some(statistics) = statistics else { return Verdict::None };
-    if !statistics.usable() || statistics.nan {
-        return Verdict::Some;
+pub(crate) fn match_statistics(filter: &ColumnFilter, statistics: Option<&Statistics>, rows: usize) -> BlockMatch {
+    let Some(statistics) = statistics else { return BlockMatch::None };
+    if !statistics.is_complete() || statistics.nan {
+        return BlockMatch::Some;
     }
     let (Some(least), Some(most)) = (&statistics.min, &statistics.max) else {
-        return if statistics.count == 0 { Verdict::None } else { Verdict::Some };
+        return if statistics.count == 0 { BlockMatch::None } else { BlockMatch::Some };
     };
     let known = |bound: &Option<Value>| bound.as_ref().is_none_or(|bound| same_kind(bound, least));
     if !known(&filter.min) || !known(&filter.max) {
-        return Verdict::Some;
+        return BlockMatch::Some;
     }
-    let below = |value: &Value| filter.min.as_ref().is_some_and(|min| less(value, min));
-    let above = |value: &Value| filter.max.as_ref().is_some_and(|max| less(max, value));
+    let below = |value: &Value| filter.min.as_ref().is_some_and(|min| is_less(value, min));
+    let above = |value: &Value| filter.max.as_ref().is_some_and(|max| is_less(max, value));
     if below(most) || above(least) {
-        Verdict::None
+        BlockMatch::None
     } else if statistics.count as usize == rows && !below(least) && !above(most) {
-        Verdict::All
+        BlockMatch::All
     } else {
-        Verdict::Some
+        BlockMatch::Some
     }
 }
 
@@ -51,16 +51,16 @@ fn same_kind(a: &Value, b: &Value) -> bool {
 /// Returns a bitmap of the cells that satisfy a condition. NULL never does, and NaN is greater than every number.
 pub(crate) fn mask(filter: &ColumnFilter, cells: &ArrayRef, data_type: DataType) -> BooleanBuffer {
     let found = match data_type {
-        DataType::TinyInt => longs(filter, &natives::<i8>(cells)),
-        DataType::SmallInt => longs(filter, &natives::<i16>(cells)),
-        DataType::Int => longs(filter, &natives::<i32>(cells)),
-        DataType::UTinyInt => longs(filter, &natives::<u8>(cells)),
-        DataType::USmallInt => longs(filter, &natives::<u16>(cells)),
-        DataType::UInt => longs(filter, &natives::<u32>(cells)),
-        DataType::UBigInt => counts(filter, &natives::<u64>(cells)),
-        DataType::Float => floats(filter, &natives::<f32>(cells)),
-        DataType::Double => floats(filter, &natives::<f64>(cells)),
-        _ => longs(filter, &natives::<i64>(cells)),
+        DataType::TinyInt => mask_signed(filter, &native_values::<i8>(cells)),
+        DataType::SmallInt => mask_signed(filter, &native_values::<i16>(cells)),
+        DataType::Int => mask_signed(filter, &native_values::<i32>(cells)),
+        DataType::UTinyInt => mask_signed(filter, &native_values::<u8>(cells)),
+        DataType::USmallInt => mask_signed(filter, &native_values::<u16>(cells)),
+        DataType::UInt => mask_signed(filter, &native_values::<u32>(cells)),
+        DataType::UBigInt => mask_unsigned(filter, &native_values::<u64>(cells)),
+        DataType::Float => mask_floats(filter, &native_values::<f32>(cells)),
+        DataType::Double => mask_floats(filter, &native_values::<f64>(cells)),
+        _ => mask_signed(filter, &native_values::<i64>(cells)),
     };
     match cells.nulls() {
         Some(nulls) => &found & nulls.inner(),
@@ -69,7 +69,7 @@ pub(crate) fn mask(filter: &ColumnFilter, cells: &ArrayRef, data_type: DataType)
 }
 
 /// Returns a bitmap of the integers that satisfy a condition. Unlike [`mask`], it does not handle NULLs.
-pub(crate) fn longs<T: Copy + Into<i64>>(filter: &ColumnFilter, all: &[T]) -> BooleanBuffer {
+pub(crate) fn mask_signed<T: Copy + Into<i64>>(filter: &ColumnFilter, all: &[T]) -> BooleanBuffer {
     let bound = |bound: &Option<Value>, open: i64| match bound {
         Some(Value::Int(bound)) => *bound,
         // The column is an unsigned type of at most 32 bits, so a bound that exceeds `i64` is above all its values.
@@ -80,7 +80,7 @@ pub(crate) fn longs<T: Copy + Into<i64>>(filter: &ColumnFilter, all: &[T]) -> Bo
     BooleanBuffer::collect_bool(all.len(), |row| (min..=max).contains(&all[row].into()))
 }
 
-fn counts(filter: &ColumnFilter, all: &[u64]) -> BooleanBuffer {
+fn mask_unsigned(filter: &ColumnFilter, all: &[u64]) -> BooleanBuffer {
     let bound = |bound: &Option<Value>, open: u64| match bound {
         Some(Value::UInt(bound)) => *bound,
         _ => open,
@@ -90,7 +90,7 @@ fn counts(filter: &ColumnFilter, all: &[u64]) -> BooleanBuffer {
 }
 
 /// Returns a bitmap of the floats that satisfy a condition. Unlike [`mask`], it does not handle NULLs.
-pub(crate) fn floats<T: Copy + Into<f64>>(filter: &ColumnFilter, all: &[T]) -> BooleanBuffer {
+pub(crate) fn mask_floats<T: Copy + Into<f64>>(filter: &ColumnFilter, all: &[T]) -> BooleanBuffer {
     let bound = |bound: &Option<Value>, open: f64| match bound {
         Some(Value::Float(bound)) => *bound,
         _ => open,
@@ -105,7 +105,11 @@ pub(crate) fn floats<T: Copy + Into<f64>>(filter: &ColumnFilter, all: &[T]) -> B
 
 /// Narrows the row ranges of each series to the rows that are set in `mask`. The first bit of `mask` is for row
 /// `offset`.
-pub(crate) fn keep(rows: Vec<(u32, Range<usize>)>, mask: &BooleanBuffer, offset: usize) -> Vec<(u32, Range<usize>)> {
+pub(crate) fn apply_mask(
+    rows: Vec<(u32, Range<usize>)>,
+    mask: &BooleanBuffer,
+    offset: usize,
+) -> Vec<(u32, Range<usize>)> {
     let parts = |(sid, rows): (u32, Range<usize>)| {
         let slices: Vec<(usize, usize)> = mask.slice(rows.start - offset, rows.len()).set_slices().collect();
         slices.into_iter().map(move |(start, end)| (sid, rows.start + start..rows.start + end))

@@ -5,7 +5,7 @@
 //! the rows written since. If all new rows of a table come after its newest cached row, the cache is updated from them.
 //! If older times were written, the table is read again, and after a delete the whole relation is. The cache is
 //! therefore exact. It is empty after a restart, and results that do not fit in memory are not cached. Start reading at
-//! [`Vnode::kept_last`].
+//! [`Vnode::query_last_cache`].
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -22,36 +22,36 @@ use parking_lot::Mutex;
 use crate::halt::Halt;
 use crate::vnode::Vnode;
 use crate::vnode::read::aggregate::Aggregation;
-use crate::vnode::read::overlay::Overlaid;
-use crate::vnode::read::scan::{Prepared, batch};
+use crate::vnode::read::overlay::OverlayData;
+use crate::vnode::read::scan::{ScanInput, batch};
 use crate::vnode::read::segment::SeriesFilter;
 use crate::vnode::read::view::View;
-use crate::vnode::runs::header_cache::Reservation;
+use crate::vnode::runs::header_cache::CacheReservation;
 use crate::vnode::write::memtable::as_type;
 
 /// The aggregate that finds the key of a table's newest row. It is always cached.
 const NEWEST: Aggregate = Aggregate { function: Function::LastRow, column: ColumnId::KEY };
 /// The array index that marks a table without a cached cell.
-const NOWHERE: u32 = u32::MAX;
+const NO_CELL: u32 = u32::MAX;
 /// The number of arrays that a cached column may hold before they are compacted into one.
 const ARRAYS_MAX: usize = if cfg!(test) { 3 } else { 256 };
 
 /// The arrays of a column are also compacted once they hold this many cells, plus two for each table.
-const LOOSE_ROWS_MAX: usize = 65_536;
+const EXCESS_CELLS_MAX: usize = 65_536;
 
 /// The last-value cache of a vnode, with one entry for each relation.
 #[derive(Default)]
 pub(crate) struct LastCache {
-    relations: Mutex<HashMap<Suid, Arc<Mutex<Option<Kept>>>>>,
+    relations: Mutex<HashMap<Suid, Arc<Mutex<Option<CacheEntry>>>>>,
 }
 
 impl LastCache {
-    fn of(&self, suid: Suid) -> Arc<Mutex<Option<Kept>>> {
+    fn entry(&self, suid: Suid) -> Arc<Mutex<Option<CacheEntry>>> {
         Arc::clone(self.relations.lock().entry(suid).or_default())
     }
 
     /// Removes the entry of a relation.
-    fn forget(&self, suid: Suid) {
+    fn remove(&self, suid: Suid) {
         self.relations.lock().remove(&suid);
     }
 
@@ -62,48 +62,48 @@ impl LastCache {
 }
 
 /// The cached newest rows and values of one relation, as of one view.
-struct Kept {
+struct CacheEntry {
     clock: u64,
     horizon: u64,
     deletes: u64,
     /// The cached aggregates. The first is [`NEWEST`].
-    columns: Vec<Column>,
-    memory: Reservation,
+    columns: Vec<CachedColumn>,
+    memory: CacheReservation,
 }
 
 /// The cached results of one aggregate, indexed by sid.
-struct Column {
-    of: Aggregate,
+struct CachedColumn {
+    aggregate: Aggregate,
     /// The key of each table's row. It is meaningless for a table without a cell.
     keys: Vec<i64>,
     /// The array index and row of each table's cell.
-    places: Vec<(u32, u32)>,
+    locations: Vec<(u32, u32)>,
     arrays: Vec<ArrayRef>,
 }
 
-impl Column {
+impl CachedColumn {
     fn new(of: Aggregate) -> Self {
-        Self { of, keys: Vec::new(), places: Vec::new(), arrays: Vec::new() }
+        Self { aggregate: of, keys: Vec::new(), locations: Vec::new(), arrays: Vec::new() }
     }
 
     /// Returns whether the relation still has this column, with the same type.
     fn is_current(&self, rows: &RowsRequest) -> bool {
-        let column = rows.relation.columns.iter().find(|column| column.id == self.of.column);
+        let column = rows.relation.columns.iter().find(|column| column.id == self.aggregate.column);
         let same = |column: &model::schema::Column| {
             let wanted = column.data_type.arrow(rows.precision);
             self.arrays.first().is_none_or(|array| *array.data_type() == wanted)
         };
-        column.map_or(self.of.column == ColumnId::KEY, same)
+        column.map_or(self.aggregate.column == ColumnId::KEY, same)
     }
 
     /// Returns the key of a table's cached row, if it has one.
     fn key(&self, sid: u32) -> Option<i64> {
-        let place = self.places.get(sid as usize)?;
-        (place.0 != NOWHERE).then(|| self.keys[sid as usize])
+        let place = self.locations.get(sid as usize)?;
+        (place.0 != NO_CELL).then(|| self.keys[sid as usize])
     }
 
     /// Updates the cell of each table for which the given row is newer than the cached one.
-    fn take(&mut self, sids: &[u32], keys: &Int64Array, cells: &ArrayRef) {
+    fn update(&mut self, sids: &[u32], keys: &Int64Array, cells: &ArrayRef) {
         let array = self.arrays.len() as u32;
         for (row, sid) in sids.iter().enumerate().filter(|(row, _)| keys.is_valid(*row)) {
             let key = keys.value(row);
@@ -111,18 +111,18 @@ impl Column {
                 continue;
             }
             let at = *sid as usize;
-            if at >= self.places.len() {
-                self.places.resize(at + 1, (NOWHERE, 0));
+            if at >= self.locations.len() {
+                self.locations.resize(at + 1, (NO_CELL, 0));
                 self.keys.resize(at + 1, 0);
             }
-            (self.keys[at], self.places[at]) = (key, (array, row as u32));
+            (self.keys[at], self.locations[at]) = (key, (array, row as u32));
         }
         self.arrays.push(Arc::clone(cells));
         let held: usize = self.arrays.iter().map(|array| array.len()).sum();
-        if self.arrays.len() > ARRAYS_MAX || held > 2 * self.places.len() + LOOSE_ROWS_MAX {
-            let all: Vec<u32> = (0..self.places.len() as u32).collect();
+        if self.arrays.len() > ARRAYS_MAX || held > 2 * self.locations.len() + EXCESS_CELLS_MAX {
+            let all: Vec<u32> = (0..self.locations.len() as u32).collect();
             self.arrays = vec![self.cells(&all, i64::MIN)];
-            for (at, place) in self.places.iter_mut().enumerate().filter(|(_, place)| place.0 != NOWHERE) {
+            for (at, place) in self.locations.iter_mut().enumerate().filter(|(_, place)| place.0 != NO_CELL) {
                 *place = (0, at as u32);
             }
         }
@@ -130,12 +130,12 @@ impl Column {
 
     fn bytes(&self) -> usize {
         let cells: usize = self.arrays.iter().map(|array| array.get_array_memory_size()).sum();
-        cells + self.keys.capacity() * size_of::<i64>() + self.places.capacity() * size_of::<(u32, u32)>()
+        cells + self.keys.capacity() * size_of::<i64>() + self.locations.capacity() * size_of::<(u32, u32)>()
     }
 
-    fn forget(&mut self, sid: u32) {
-        if let Some(place) = self.places.get_mut(sid as usize) {
-            *place = (NOWHERE, 0);
+    fn remove(&mut self, sid: u32) {
+        if let Some(place) = self.locations.get_mut(sid as usize) {
+            *place = (NO_CELL, 0);
         }
     }
 
@@ -153,7 +153,7 @@ impl Column {
         let nowhere = (self.arrays.len(), 0);
         let of = |sid: &u32| match self.key(*sid) {
             Some(key) if key >= min => {
-                let (array, row) = self.places[*sid as usize];
+                let (array, row) = self.locations[*sid as usize];
                 (array as usize, row as usize)
             }
             _ => nowhere,
@@ -164,7 +164,7 @@ impl Column {
 
 /// Returns whether the cache can answer a request, which must ask only for the newest rows or values that its
 /// CACHEMODEL covers.
-fn qualifies(request: &AggregateRequest) -> bool {
+fn is_cacheable(request: &AggregateRequest) -> bool {
     let rows = &request.rows;
     let known = |one: &Aggregate| match (one.function, rows.cachemodel) {
         (Function::LastRow, model) => matches!(model, CacheModel::LastRow | CacheModel::Both),
@@ -182,24 +182,24 @@ fn qualifies(request: &AggregateRequest) -> bool {
 impl Vnode {
     /// Answers an aggregate request from the last-value cache, after bringing the cache up to date. Returns `None` if
     /// the cache cannot answer it.
-    pub(crate) fn kept_last(
+    pub(crate) fn query_last_cache(
         &self,
-        prepared: &Prepared,
+        prepared: &ScanInput,
         request: &AggregateRequest,
     ) -> Result<Option<RecordBatch>, Halt> {
         let view = &prepared.view;
         if request.rows.cachemodel == CacheModel::None {
-            self.last_cache.forget(view.suid);
+            self.last_cache.remove(view.suid);
         }
         // For a few tables, reading their rows is faster than updating the cache for all tables.
         let few = prepared.series.few().is_some() && !cfg!(test);
-        if few || !qualifies(request) {
+        if few || !is_cacheable(request) {
             return Ok(None);
         }
-        let slot = self.last_cache.of(view.suid);
+        let slot = self.last_cache.entry(view.suid);
         let mut slot = slot.lock();
         let mut kept = match slot.take() {
-            Some(mut kept) if kept.deletes == view.deletes && kept.knows(request) => {
+            Some(mut kept) if kept.deletes == view.deletes && kept.covers(request) => {
                 if kept.clock < view.clock {
                     kept.catch_up(view, request)?;
                 }
@@ -208,20 +208,20 @@ impl Vnode {
             outdated => {
                 let live = self.inner.read().state.relations();
                 self.last_cache.retain(|suid| suid == view.suid || live.contains(&suid));
-                Kept::build(view, request, outdated, Reservation::new(self.env.headers()))?
+                CacheEntry::build(view, request, outdated, CacheReservation::new(self.env.headers()))?
             }
         };
-        let answer = kept.answer(prepared, request);
-        let bytes = kept.columns.iter().map(Column::bytes).sum();
+        let answer = kept.build_result(prepared, request);
+        let bytes = kept.columns.iter().map(CachedColumn::bytes).sum();
         *slot = kept.memory.resize(bytes).then_some(kept);
         Ok(answer)
     }
 }
 
-impl Kept {
+impl CacheEntry {
     /// Returns whether all requested aggregates are cached, and every cached column still exists with the same type.
-    fn knows(&self, request: &AggregateRequest) -> bool {
-        let has = |one: &Aggregate| self.columns.iter().any(|column| column.of == *one);
+    fn covers(&self, request: &AggregateRequest) -> bool {
+        let has = |one: &Aggregate| self.columns.iter().any(|column| column.aggregate == *one);
         self.columns.iter().all(|column| column.is_current(&request.rows)) && request.aggregates.iter().all(has)
     }
 
@@ -230,14 +230,14 @@ impl Kept {
         view: &View,
         request: &AggregateRequest,
         outdated: Option<Self>,
-        memory: Reservation,
+        memory: CacheReservation,
     ) -> Result<Self, Halt> {
         let before = outdated.into_iter().flat_map(|kept| kept.columns);
-        let before = before.filter(|column| column.is_current(&request.rows)).map(|column| column.of);
-        let mut columns = vec![Column::new(NEWEST)];
+        let before = before.filter(|column| column.is_current(&request.rows)).map(|column| column.aggregate);
+        let mut columns = vec![CachedColumn::new(NEWEST)];
         for one in before.chain(request.aggregates.iter().copied()) {
-            if columns.iter().all(|column| column.of != one) {
-                columns.push(Column::new(one));
+            if columns.iter().all(|column| column.aggregate != one) {
+                columns.push(CachedColumn::new(one));
             }
         }
         let mut kept = Self { clock: view.clock, horizon: view.horizon, deletes: view.deletes, columns, memory };
@@ -253,18 +253,18 @@ impl Kept {
         series: SeriesFilter,
         range: TimeRange,
     ) -> Result<(), Halt> {
-        let prepared = Prepared { view: view.clone(), overlaid: Overlaid::default(), series };
+        let prepared = ScanInput { view: view.clone(), overlay: OverlayData::default(), series };
         let rows = RowsRequest { series: Series::All, range, ..request.rows.clone() };
         let request = AggregateRequest {
             rows,
             series: vec![SeriesKey::TableName],
-            aggregates: self.columns.iter().map(|column| column.of).collect(),
+            aggregates: self.columns.iter().map(|column| column.aggregate).collect(),
             ..request.clone()
         };
         let mut aggregation = Aggregation::start(prepared, request)?;
         while let Some((sids, states)) = aggregation.next_states()? {
             for (column, state) in self.columns.iter_mut().zip(states.chunks(2)) {
-                column.take(&sids, state[0].as_primitive::<Int64Type>(), &state[1]);
+                column.update(&sids, state[0].as_primitive::<Int64Type>(), &state[1]);
             }
         }
         Ok(())
@@ -273,11 +273,11 @@ impl Kept {
     /// Updates the cache with the rows written between its previous view and `view`. No delete may have happened in
     /// between.
     fn catch_up(&mut self, view: &View, request: &AggregateRequest) -> Result<(), Halt> {
-        let mut changed = Changed::default();
+        let mut changed = ChangedTables::default();
         for chunk in view.chunks.iter().filter(|chunk| chunk.version_max > self.horizon) {
             for row in (0..chunk.rows()).filter(|row| chunk.versions.get(*row) > self.horizon) {
                 let sid = chunk.sids[row];
-                changed.note(sid, self.columns[0].key(sid), chunk.keys[row]);
+                changed.record(sid, self.columns[0].key(sid), chunk.keys[row]);
             }
         }
         for run in view.runs.iter().filter(|run| run.header.version_max > self.horizon) {
@@ -288,7 +288,7 @@ impl Kept {
                 }
                 let first = if header.is_single_series() { header.key_min } else { i64::MIN };
                 for series in &header.directory {
-                    changed.note(series.sid.0, self.columns[0].key(series.sid.0), first);
+                    changed.record(series.sid.0, self.columns[0].key(series.sid.0), first);
                 }
             })?;
         }
@@ -300,7 +300,7 @@ impl Kept {
                     from = from.min(newest.saturating_add(1));
                 }
                 None => {
-                    self.columns.iter_mut().for_each(|column| column.forget(sid));
+                    self.columns.iter_mut().for_each(|column| column.remove(sid));
                     whole.push(sid);
                 }
             }
@@ -316,7 +316,7 @@ impl Kept {
 
     /// Builds the result from the cache. Returns `None` if a table's newest row is after the requested range, because
     /// older rows are needed then.
-    fn answer(&self, prepared: &Prepared, request: &AggregateRequest) -> Option<RecordBatch> {
+    fn build_result(&self, prepared: &ScanInput, request: &AggregateRequest) -> Option<RecordBatch> {
         let TimeRange { min, max } = request.rows.range;
         let newest = &self.columns[0];
         let sids: Vec<u32> =
@@ -338,7 +338,7 @@ impl Kept {
         }
         let mut rows = sids.len();
         for one in &request.aggregates {
-            let column = self.columns.iter().find(|column| column.of == *one)?;
+            let column = self.columns.iter().find(|column| column.aggregate == *one)?;
             let mut sids = &sids[..];
             let newest;
             if request.series.is_empty() {
@@ -359,13 +359,13 @@ impl Kept {
 /// The tables written since the cache was updated. A table maps to its newest cached key if all its new rows come after
 /// that key, and to `None` otherwise.
 #[derive(Default)]
-struct Changed {
+struct ChangedTables {
     tables: BTreeMap<u32, Option<i64>>,
 }
 
-impl Changed {
+impl ChangedTables {
     /// Records new rows of a table, none of which is before `key`. `newest` is the table's newest cached key.
-    fn note(&mut self, sid: u32, newest: Option<i64>, key: i64) {
+    fn record(&mut self, sid: u32, newest: Option<i64>, key: i64) {
         let append = newest.filter(|newest| key > *newest);
         let known = self.tables.entry(sid).or_insert(append);
         if append.is_none() {

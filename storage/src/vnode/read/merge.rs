@@ -1,7 +1,7 @@
 //! Merges sorted sources of rows. For each cell, the newest version wins.
 //!
 //! A [`Source`] yields [`Segment`]s in ascending order of (sid, key). [`SeriesMerge`] keeps that order, while the
-//! `time_merge` module orders by key across all series. Both return [`Picks`], which refer to rows of the segments
+//! `time_merge` module orders by key across all series. Both return [`MergedRows`], which refer to rows of the segments
 //! without copying them.
 
 use std::cell::OnceCell;
@@ -12,7 +12,7 @@ use std::sync::Arc;
 use arrow::buffer::BooleanBuffer;
 
 use crate::halt::Halt;
-use crate::vnode::read::layers::Gaps;
+use crate::vnode::read::layers::VersionGaps;
 use crate::vnode::read::segment::Segment;
 
 /// The approximate size of a batch in bytes. A batch of wide rows has fewer rows, but at least one.
@@ -20,7 +20,7 @@ pub(crate) const BATCH_BYTES: usize = 1 << 20;
 /// A span of at least this many rows becomes a batch of its own.
 const SLICE_ROWS_MIN: usize = 1024;
 /// The number of empty reads after which a merge pauses, so that the caller can cancel the scan.
-const IDLE_MAX: usize = if cfg!(test) { 3 } else { 16 };
+const EMPTY_READS_MAX: usize = if cfg!(test) { 3 } else { 16 };
 
 /// A sorted input of a merge. It yields segments in ascending order of (sid, key).
 pub(crate) trait Source: Send {
@@ -34,11 +34,11 @@ pub(crate) trait Source: Send {
 }
 
 /// A source that yields a single segment.
-pub(crate) struct Once(pub(crate) Option<Arc<Segment>>);
+pub(crate) struct SingleSegment(pub(crate) Option<Arc<Segment>>);
 
-impl Source for Once {
+impl Source for SingleSegment {
     fn bound(&self) -> Option<(u32, i64)> {
-        self.0.as_ref().map(|segment| segment.place(0))
+        self.0.as_ref().map(|segment| segment.row_key(0))
     }
 
     fn next(&mut self) -> Result<Option<Arc<Segment>>, Halt> {
@@ -48,7 +48,7 @@ impl Source for Once {
 
 /// The output of a merge: an ordered list of rows, given as references into segments.
 #[derive(Default)]
-pub(crate) struct Picks {
+pub(crate) struct MergedRows {
     pub(crate) segments: Vec<Arc<Segment>>,
     pub(crate) items: Vec<Item>,
     /// The segment and row of each version of the merged items, newest first.
@@ -64,7 +64,7 @@ pub(crate) struct Picks {
     pub(super) complete_cells: OnceCell<Vec<(usize, usize)>>,
 }
 
-/// An entry of [`Picks`], which stands for one or more rows.
+/// An entry of [`MergedRows`], which stands for one or more rows.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Item {
     /// Consecutive rows of a segment.
@@ -78,16 +78,16 @@ pub(crate) enum Item {
     },
     /// One row merged from several versions. Each cell comes from the newest version in which it is not absent.
     Merged {
-        /// The index of the row's first version in [`Picks::merged`].
+        /// The index of the row's first version in [`MergedRows::merged`].
         start: u32,
         /// The number of versions.
         len: u32,
     },
 }
 
-impl Picks {
+impl MergedRows {
     /// Returns the index in this batch of the current segment of cursor `slot`, adding the segment if it is new.
-    fn number(&mut self, slot: usize, segment: &Arc<Segment>) -> u32 {
+    fn segment_index(&mut self, slot: usize, segment: &Arc<Segment>) -> u32 {
         let address = Arc::as_ptr(segment) as usize;
         if slot >= self.slots.len() {
             self.slots.resize(slot + 1, (0, 0));
@@ -101,8 +101,8 @@ impl Picks {
         *number
     }
 
-    fn span(&mut self, slot: usize, segment: &Arc<Segment>, start: usize, len: usize) {
-        let number = self.number(slot, segment);
+    fn push_span(&mut self, slot: usize, segment: &Arc<Segment>, start: usize, len: usize) {
+        let number = self.segment_index(slot, segment);
         self.rows += len;
         self.bytes += len * segment.width;
         let (start, len) = (start as u32, len as u32);
@@ -117,7 +117,7 @@ impl Picks {
     }
 
     /// Returns whether another row fits within the limits of `rows` rows and about `bytes` bytes.
-    pub(crate) fn has_room(&self, rows: usize, bytes: usize) -> bool {
+    pub(crate) fn has_capacity(&self, rows: usize, bytes: usize) -> bool {
         self.rows < rows && self.bytes < bytes
     }
 
@@ -149,16 +149,16 @@ impl Picks {
     }
 
     /// Adds one row, given all its versions.
-    pub(crate) fn row(&mut self, versions: &mut [Version]) {
-        versions.sort_unstable_by_key(|version| Reverse(version.age()));
+    pub(crate) fn push_row(&mut self, versions: &mut [RowVersion]) {
+        versions.sort_unstable_by_key(|version| Reverse(version.sort_key()));
         let Some(newest) = versions.first() else { return };
         if versions.len() == 1 || newest.segment.complete {
-            self.span(newest.slot, &newest.segment, newest.row, 1);
+            self.push_span(newest.slot, &newest.segment, newest.row, 1);
             return;
         }
         let start = self.merged.len() as u32;
         for version in versions.iter() {
-            let number = self.number(version.slot, &version.segment);
+            let number = self.segment_index(version.slot, &version.segment);
             self.merged.push((number, version.row as u32));
         }
         self.rows += 1;
@@ -168,7 +168,7 @@ impl Picks {
 }
 
 /// One version of a row.
-pub(crate) struct Version {
+pub(crate) struct RowVersion {
     pub(crate) segment: Arc<Segment>,
     pub(crate) row: usize,
     /// The index of the source. If versions are equal, the later source counts as newer.
@@ -177,9 +177,9 @@ pub(crate) struct Version {
     pub(crate) slot: usize,
 }
 
-impl Version {
+impl RowVersion {
     /// Returns a key that sorts the versions of a row from oldest to newest.
-    pub(super) fn age(&self) -> (u64, usize, usize) {
+    pub(super) fn sort_key(&self) -> (u64, usize, usize) {
         (self.segment.versions.get(self.row), self.source, self.row)
     }
 }
@@ -203,7 +203,7 @@ pub(crate) struct SeriesMerge {
     /// The size in bytes at which [`SeriesMerge::next`] ends a batch.
     bytes_max: usize,
     /// Versions of a row are not merged across these gaps.
-    gaps: Option<Gaps>,
+    gaps: Option<VersionGaps>,
 }
 
 impl SeriesMerge {
@@ -224,22 +224,22 @@ impl SeriesMerge {
     }
 
     /// Sets the approximate batch size in bytes, which defaults to [`BATCH_BYTES`].
-    pub(crate) fn in_pieces_of(self, bytes_max: usize) -> Self {
+    pub(crate) fn with_batch_bytes(self, bytes_max: usize) -> Self {
         Self { bytes_max: bytes_max.max(1), ..self }
     }
 
     /// Makes the merge return two versions of a row as separate rows (layers) if one of `gaps` lies between them. A
     /// batch never ends between the layers of a row, so it may have more rows than requested.
-    pub(crate) fn in_layers(self, gaps: Gaps) -> Self {
+    pub(crate) fn with_layers(self, gaps: VersionGaps) -> Self {
         Self { gaps: Some(gaps), ..self }
     }
 
     /// Returns the next rows, at most `rows` of them. An empty result means the end, unless it is marked as paused.
-    pub(crate) fn next(&mut self, rows: usize) -> Result<Picks, Halt> {
-        let mut picks = Picks::default();
+    pub(crate) fn next(&mut self, rows: usize) -> Result<MergedRows, Halt> {
+        let mut picks = MergedRows::default();
         let mut versions = Vec::new();
-        while picks.has_room(rows, self.bytes_max) {
-            if self.idle >= IDLE_MAX {
+        while picks.has_capacity(rows, self.bytes_max) {
+            if self.idle >= EMPTY_READS_MAX {
                 self.idle = 0;
                 picks.paused = true;
                 break;
@@ -252,11 +252,11 @@ impl SeriesMerge {
             self.heads.pop();
             self.load_until(place)?;
             let next = self.heads.peek().map(|Reverse((place, _))| *place);
-            if next == Some(place) || self.repeats(at) {
+            if next == Some(place) || self.has_next_version(at) {
                 self.take_row(place, at, &mut versions)?;
                 match &self.gaps {
-                    Some(gaps) => picks.layers(&mut versions, gaps),
-                    None => picks.row(&mut versions),
+                    Some(gaps) => picks.push_layers(&mut versions, gaps),
+                    None => picks.push_row(&mut versions),
                 }
                 versions.clear();
             } else {
@@ -280,7 +280,7 @@ impl SeriesMerge {
             let cursor = &mut self.cursors[at];
             match cursor.source.next()? {
                 Some(segment) => {
-                    self.heads.push(Reverse((segment.place(0), at)));
+                    self.heads.push(Reverse((segment.row_key(0), at)));
                     cursor.segment = Some(segment);
                     cursor.row = 0;
                 }
@@ -296,26 +296,26 @@ impl SeriesMerge {
     }
 
     /// Returns the current segment and row of a cursor.
-    fn here(&self, at: usize) -> (Arc<Segment>, usize) {
+    fn current_row(&self, at: usize) -> (Arc<Segment>, usize) {
         let cursor = &self.cursors[at];
         let segment = cursor.segment.as_ref().expect("a cursor that supplies rows has a segment");
         (Arc::clone(segment), cursor.row)
     }
 
     /// Returns whether a cursor's current row has the same sid and key as its next row.
-    fn repeats(&self, at: usize) -> bool {
+    fn has_next_version(&self, at: usize) -> bool {
         let cursor = &self.cursors[at];
         let repeats = cursor.segment.as_ref().map_or(&[][..], |segment| &segment.repeats);
         !repeats.is_empty() && repeats.binary_search(&(cursor.row as u32)).is_ok()
     }
 
     /// Collects all versions of the row at `place`, from cursor `at` and from any other cursor that is at the same row.
-    fn take_row(&mut self, place: (u32, i64), at: usize, versions: &mut Vec<Version>) -> Result<(), Halt> {
+    fn take_row(&mut self, place: (u32, i64), at: usize, versions: &mut Vec<RowVersion>) -> Result<(), Halt> {
         let mut at = at;
         loop {
-            let (segment, mut row) = self.here(at);
-            while row < segment.rows() && segment.place(row) == place {
-                versions.push(Version { segment: Arc::clone(&segment), row, source: at, slot: at });
+            let (segment, mut row) = self.current_row(at);
+            while row < segment.rows() && segment.row_key(row) == place {
+                versions.push(RowVersion { segment: Arc::clone(&segment), row, source: at, slot: at });
                 row += 1;
             }
             self.advance(at, row);
@@ -329,17 +329,17 @@ impl SeriesMerge {
     }
 
     /// Adds the rows of cursor `at` that come before `next`, the head of the next cursor.
-    fn take_span(&mut self, at: usize, next: Option<(u32, i64)>, rows: usize, picks: &mut Picks) {
-        let (segment, start) = self.here(at);
+    fn take_span(&mut self, at: usize, next: Option<(u32, i64)>, rows: usize, picks: &mut MergedRows) {
+        let (segment, start) = self.current_row(at);
         let rows = rows.min((self.bytes_max - picks.bytes).div_ceil(segment.width.max(1)));
         let repeat = segment.repeats.partition_point(|row| (*row as usize) < start);
         let stop = segment.repeats.get(repeat).map_or(segment.rows(), |row| *row as usize);
         let stop = stop.min(start + rows).max(start + 1);
         let end = match next {
             None => stop,
-            Some(next) => gallop(start + 1, stop, |row| segment.place(row) < next),
+            Some(next) => gallop(start + 1, stop, |row| segment.row_key(row) < next),
         };
-        picks.span(at, &segment, start, end - start);
+        picks.push_span(at, &segment, start, end - start);
         self.advance(at, end);
     }
 
@@ -348,7 +348,7 @@ impl SeriesMerge {
         let cursor = &mut self.cursors[at];
         cursor.row = row;
         let place = match &cursor.segment {
-            Some(segment) if row < segment.rows() => Some(segment.place(row)),
+            Some(segment) if row < segment.rows() => Some(segment.row_key(row)),
             _ => {
                 cursor.segment = None;
                 cursor.source.bound()

@@ -1,19 +1,19 @@
 //! The read path. It merges memtables and runs so that the newest version of each cell wins. Start reading at [`scan`].
 
 pub(crate) mod aggregate;
-pub(crate) mod ahead;
 pub(crate) mod assemble;
 pub(crate) mod cells;
-pub(crate) mod decide;
 pub(crate) mod filter;
 pub(crate) mod last_cache;
 pub(crate) mod layers;
 pub(crate) mod merge;
 pub(crate) mod overlay;
-pub(crate) mod picked;
+pub(crate) mod predicate_pushdown;
+pub(crate) mod readahead;
 pub(crate) mod resolve;
 pub(crate) mod scan;
 pub(crate) mod segment;
+pub(crate) mod selection;
 pub(crate) mod steps;
 pub(crate) mod time_merge;
 pub(crate) mod view;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use model::types::Value;
 use model::write::WriteColumn;
-use model::write::{Change, HELD_ROW_ID, Keys, Overlay, RowBatch, Tables};
+use model::write::{Change, Keys, Overlay, RowBatch, Tables, UNCOMMITTED_ROW_ID};
 
 use crate::vnode::read::view::View;
 use crate::vnode::tombstones::Tombstones;
@@ -15,7 +15,7 @@ use crate::vnode::write::registry::Series;
 
 /// A transaction's uncommitted changes, converted to memtable chunks and tombstones on top of a view.
 #[derive(Clone, Default)]
-pub(crate) struct Overlaid {
+pub(crate) struct OverlayData {
     /// The uncommitted rows, oldest first.
     pub(crate) chunks: Vec<Arc<MemChunk>>,
     pub(crate) tombstones: Tombstones,
@@ -50,7 +50,7 @@ struct Builder<'a> {
     is_ours: &'a dyn Fn(&str) -> bool,
     sids: HashMap<&'a str, u32>,
     next_row_id: i64,
-    out: Overlaid,
+    out: OverlayData,
 }
 
 /// Converts an overlay into chunks and tombstones. `named` holds the existing table for each of its [`names`]. A table
@@ -60,25 +60,25 @@ pub(crate) fn build(
     overlay: &Overlay,
     named: &[Option<Arc<Series>>],
     is_ours: &dyn Fn(&str) -> bool,
-) -> Overlaid {
+) -> OverlayData {
     let known = names(overlay, view.suid).into_iter().zip(named).filter_map(|(name, series)| {
         let series = series.as_ref().filter(|series| series.suid == view.suid)?;
         Some((name, series.sid))
     });
     let mut builder =
-        Builder { view, is_ours, sids: known.collect(), next_row_id: HELD_ROW_ID, out: Overlaid::default() };
+        Builder { view, is_ours, sids: known.collect(), next_row_id: UNCOMMITTED_ROW_ID, out: OverlayData::default() };
     let first = u64::MAX - overlay.len() as u64;
     for (change, version) in overlay.iter().zip(first..) {
-        builder.change(change, version);
+        builder.add_change(change, version);
     }
     builder.out
 }
 
 impl<'a> Builder<'a> {
-    fn change(&mut self, change: &'a Change, version: u64) {
+    fn add_change(&mut self, change: &'a Change, version: u64) {
         let suid = self.view.suid;
         match change {
-            Change::Rows(rows) if rows.suid == suid => self.rows(rows, version),
+            Change::Rows(rows) if rows.suid == suid => self.add_rows(rows, version),
             Change::DeleteRange { suid: of, tables, range, .. } if *of == suid => {
                 let sids: Option<Vec<u32>> = match tables {
                     Tables::All => None,
@@ -100,12 +100,12 @@ impl<'a> Builder<'a> {
         }
     }
 
-    fn rows(&mut self, rows: &'a RowBatch, version: u64) {
+    fn add_rows(&mut self, rows: &'a RowBatch, version: u64) {
         let mut sids = Vec::with_capacity(rows.tables.len());
         for table in &rows.tables {
             let sid = match (self.sids.get(table.name.as_str()), &table.create) {
                 (Some(sid), _) => Some(*sid),
-                (None, Some(tags)) if (self.is_ours)(&table.name) => Some(self.create(&table.name, tags)),
+                (None, Some(tags)) if (self.is_ours)(&table.name) => Some(self.create_table(&table.name, tags)),
                 (None, _) => None,
             };
             sids.push(sid);
@@ -137,7 +137,7 @@ impl<'a> Builder<'a> {
         self.out.chunks.extend(chunk.map(Arc::new));
     }
 
-    fn create(&mut self, name: &'a str, tags: &[(model::ColumnId, Value)]) -> u32 {
+    fn create_table(&mut self, name: &'a str, tags: &[(model::ColumnId, Value)]) -> u32 {
         let sid = self.view.next_sid + self.out.tables.len() as u32;
         let mut series =
             Series { sid, suid: self.view.suid, uid: 0, name: Arc::from(name), tags: Vec::new(), created_ms: 0 };

@@ -10,10 +10,10 @@ use model::write::Tables;
 use model::{Name, Sid, Suid, TimeRange};
 
 use crate::halt::Halt;
-use crate::vnode::read::merge::{Picks, SeriesMerge};
-use crate::vnode::read::overlay::Overlaid;
-use crate::vnode::read::scan::Prepared;
-use crate::vnode::read::segment::{SeriesFilter, Wanted, WantedColumn};
+use crate::vnode::read::merge::{MergedRows, SeriesMerge};
+use crate::vnode::read::overlay::OverlayData;
+use crate::vnode::read::scan::ScanInput;
+use crate::vnode::read::segment::{ScanColumn, ScanSpec, SeriesFilter};
 use crate::vnode::read::steps::ScanSteps;
 use crate::vnode::read::view::View;
 use crate::vnode::{BATCH_ROWS_MAX, Vnode};
@@ -40,7 +40,7 @@ pub struct ResolvedKeys {
 }
 
 /// The series id and key that identify a row.
-type Place = (u32, i64);
+type RowKey = (u32, i64);
 
 impl Vnode {
     /// Resolves the tables of a time range DELETE, and counts the rows that it would remove now. Names that are not
@@ -58,7 +58,7 @@ impl Vnode {
         let view = self.view(suid);
         let series = filter.unwrap_or_else(|| view.all_series());
         let mut counted = 0;
-        view.each_row(Vec::new(), series, range, |picks, _| counted += picks.rows as u64)?;
+        view.for_each_batch(Vec::new(), series, range, |picks, _| counted += picks.rows as u64)?;
         Ok(ResolvedRange { sids: sids.map(|sids| sids.into_iter().map(Sid).collect()), counted })
     }
 
@@ -84,11 +84,11 @@ impl Vnode {
             let ordinal = ordinals.get(row).map_or(0, |ordinal| *ordinal as usize);
             known.get(ordinal).copied().flatten()
         };
-        let mut rows: Vec<Place> =
+        let mut rows: Vec<RowKey> =
             keys.iter().enumerate().filter_map(|(row, key)| Some((sid_of(row)?, *key))).collect();
         rows.sort_unstable();
         rows.dedup();
-        let found = self.view(suid).find(&rows)?;
+        let found = self.view(suid).find_rows(&rows)?;
         let counted = found.iter().filter(|found| **found).count() as u64;
         let (sids, keys) = rows.into_iter().map(|(sid, key)| (Sid(sid), key)).unzip();
         Ok(ResolvedKeys { sids, keys, counted })
@@ -97,7 +97,7 @@ impl Vnode {
     /// Returns whether the vnode assigns the row ids of this relation, as it does for a plain table. Such ids are never
     /// reused.
     #[must_use]
-    pub fn gives_row_ids(&self, suid: Suid) -> bool {
+    pub fn assigns_row_ids(&self, suid: Suid) -> bool {
         self.inner.read().state.row_ids.contains_key(&suid)
     }
 
@@ -106,11 +106,11 @@ impl Vnode {
     /// # Errors
     ///
     /// The same as for [`Vnode::scan`].
-    pub fn existing(&self, suid: Suid, sid: Sid, keys: &[i64]) -> Result<Vec<bool>, Halt> {
-        let mut rows: Vec<Place> = keys.iter().map(|key| (sid.0, *key)).collect();
+    pub fn rows_exist(&self, suid: Suid, sid: Sid, keys: &[i64]) -> Result<Vec<bool>, Halt> {
+        let mut rows: Vec<RowKey> = keys.iter().map(|key| (sid.0, *key)).collect();
         rows.sort_unstable();
         rows.dedup();
-        let found = self.view(suid).find(&rows)?;
+        let found = self.view(suid).find_rows(&rows)?;
         let at = |key: &i64| rows.binary_search(&(sid.0, *key)).expect("every key was looked up");
         Ok(keys.iter().map(|key| found[at(key)]).collect())
     }
@@ -126,16 +126,16 @@ impl Vnode {
         let mut lacking = Vec::new();
         let mut range = TimeRange::NONE;
         for column in relation.columns.iter().filter(|column| !column.nullable) {
-            if let Some(keys) = view.lacks(column.id)? {
+            if let Some(keys) = view.null_key_range(column.id)? {
                 range = range.hull(keys);
-                lacking.push(WantedColumn::new(column.id, column.data_type, self.options.precision));
+                lacking.push(ScanColumn::new(column.id, column.data_type, self.options.precision));
             }
         }
         let mut torn = Vec::new();
         if lacking.is_empty() {
             return Ok(torn);
         }
-        view.each_row(lacking, view.all_series(), range, |picks, columns| {
+        view.for_each_batch(lacking, view.all_series(), range, |picks, columns| {
             let cells = columns.iter().enumerate().map(|(at, want)| picks.column(at, want).values);
             let nulls: Vec<_> = cells.filter_map(|cells| cells.logical_nulls()).collect();
             let is_torn = |row: usize| nulls.iter().any(|nulls| nulls.is_null(row));
@@ -155,17 +155,17 @@ impl Vnode {
 
 impl View {
     /// Calls `see` with all rows of `series` in `range`, one batch at a time.
-    fn each_row(
+    fn for_each_batch(
         &self,
-        columns: Vec<WantedColumn>,
+        columns: Vec<ScanColumn>,
         series: SeriesFilter,
         range: TimeRange,
-        mut see: impl FnMut(&Picks, &[WantedColumn]),
+        mut see: impl FnMut(&MergedRows, &[ScanColumn]),
     ) -> Result<(), Halt> {
-        let wanted = Wanted { columns, series, range, tombstones: self.tombstones.clone() };
+        let wanted = ScanSpec { columns, series, range, tombstones: self.tombstones.clone() };
         self.visit_steps(&wanted, |step| {
             let mut merge = SeriesMerge::new(self.sources(step)?);
-            while let picks @ Picks { rows: 1.., .. } = merge.next(BATCH_ROWS_MAX)? {
+            while let picks @ MergedRows { rows: 1.., .. } = merge.next(BATCH_ROWS_MAX)? {
                 see(&picks, &wanted.columns);
             }
             Ok(())
@@ -174,10 +174,10 @@ impl View {
 
     fn visit_steps(
         &self,
-        wanted: &Wanted,
-        mut visit: impl FnMut(&Arc<Wanted>) -> Result<(), Halt>,
+        wanted: &ScanSpec,
+        mut visit: impl FnMut(&Arc<ScanSpec>) -> Result<(), Halt>,
     ) -> Result<(), Halt> {
-        let prepared = Prepared { view: self.clone(), overlaid: Overlaid::default(), series: wanted.series.clone() };
+        let prepared = ScanInput { view: self.clone(), overlay: OverlayData::default(), series: wanted.series.clone() };
         let mut steps = ScanSteps::new(wanted.series.clone(), wanted.range, Order::Any);
         while let Some(step) = steps.next(&prepared, wanted)? {
             visit(&step)?;
@@ -187,12 +187,12 @@ impl View {
 
     /// Returns for each of `places` whether that row exists. `places` must be sorted and distinct. Blocks that contain
     /// none of them are not read.
-    fn find(&self, places: &[Place]) -> Result<Vec<bool>, Halt> {
+    fn find_rows(&self, places: &[RowKey]) -> Result<Vec<bool>, Halt> {
         let mut found = vec![false; places.len()];
         let mut sids: Vec<u32> = places.iter().map(|(sid, _)| *sid).collect();
         sids.dedup();
-        let range = TimeRange::of(places.iter().map(|(_, key)| *key));
-        let wanted = Wanted {
+        let range = TimeRange::covering(places.iter().map(|(_, key)| *key));
+        let wanted = ScanSpec {
             columns: Vec::new(),
             series: SeriesFilter::Set(sids.into()),
             range,
@@ -201,7 +201,7 @@ impl View {
         // A row exists if any version of it is newer than its deletes.
         for chunk in self.chunks.iter().filter(|chunk| wanted.overlaps(chunk.sid_range, chunk.key_range)) {
             let (sids, keys) = (chunk.sid_range, chunk.key_range);
-            for at in among(places, (sids.0, keys.min), (sids.1, keys.max)) {
+            for at in index_range(places, (sids.0, keys.min), (sids.1, keys.max)) {
                 let (sid, key) = places[at];
                 let lives = |row: usize| !wanted.hides(sid, key, chunk.versions.get(row));
                 found[at] = found[at] || chunk.rows_at(places[at]).any(lives);
@@ -212,24 +212,24 @@ impl View {
     }
 
     /// Sets `found` for each of `places` that has a visible row in a run.
-    fn find_in_runs(&self, places: &[Place], wanted: &Wanted, found: &mut [bool]) -> Result<(), Halt> {
+    fn find_in_runs(&self, places: &[RowKey], wanted: &ScanSpec, found: &mut [bool]) -> Result<(), Halt> {
         for (run, blocks) in self.blocks(wanted)? {
             for block in blocks {
-                let inside = among(places, block.first(), block.last());
+                let inside = index_range(places, block.first(), block.last());
                 if found[inside.clone()].iter().all(|found| *found) {
                     continue;
                 }
-                let wanted = Wanted {
-                    range: TimeRange::of(places[inside.clone()].iter().map(|(_, key)| *key)),
+                let wanted = ScanSpec {
+                    range: TimeRange::covering(places[inside.clone()].iter().map(|(_, key)| *key)),
                     ..wanted.clone()
                 };
                 let Some(segment) = run.read(&block, &wanted)? else { continue };
                 let mut row = 0;
                 for at in inside {
-                    while row < segment.rows() && segment.place(row) < places[at] {
+                    while row < segment.rows() && segment.row_key(row) < places[at] {
                         row += 1;
                     }
-                    found[at] = found[at] || (row < segment.rows() && segment.place(row) == places[at]);
+                    found[at] = found[at] || (row < segment.rows() && segment.row_key(row) == places[at]);
                 }
             }
         }
@@ -238,7 +238,7 @@ impl View {
 
     /// Returns a key range that covers all chunks and blocks in which a row has no value in column `id`, or `None` if
     /// there are none.
-    fn lacks(&self, id: model::ColumnId) -> Result<Option<TimeRange>, Halt> {
+    fn null_key_range(&self, id: model::ColumnId) -> Result<Option<TimeRange>, Halt> {
         let mut lacking: Vec<TimeRange> = Vec::new();
         for chunk in &self.chunks {
             let column = chunk.columns.iter().find(|column| column.id == id);
@@ -259,6 +259,6 @@ impl View {
 }
 
 /// Returns the index range of the sorted `places` that lie in `first..=last`.
-fn among(places: &[Place], first: Place, last: Place) -> Range<usize> {
+fn index_range(places: &[RowKey], first: RowKey, last: RowKey) -> Range<usize> {
     places.partition_point(|place| *place < first)..places.partition_point(|place| *place <= last)
 }

@@ -13,49 +13,49 @@ use model::{ColumnId, Precision};
 
 use crate::halt::Halt;
 use crate::vnode::read::assemble::per_series;
-use crate::vnode::read::decide::Conditions;
-use crate::vnode::read::merge::{BATCH_BYTES, Picks, SeriesMerge};
-use crate::vnode::read::overlay::{self, Overlaid};
-use crate::vnode::read::segment::{SeriesFilter, Wanted, WantedColumn};
+use crate::vnode::read::merge::{BATCH_BYTES, MergedRows, SeriesMerge};
+use crate::vnode::read::overlay::{self, OverlayData};
+use crate::vnode::read::predicate_pushdown::Conditions;
+use crate::vnode::read::segment::{ScanColumn, ScanSpec, SeriesFilter};
 use crate::vnode::read::steps::ScanSteps;
 use crate::vnode::read::time_merge::TimeMerge;
 use crate::vnode::read::view::View;
 use crate::vnode::tombstones::Tombstones;
 use crate::vnode::values::array_of;
-use crate::vnode::write::registry::{self, Known, Part, SeriesList};
+use crate::vnode::write::registry::{self, SeriesList, SeriesPart, TableAttribute};
 use crate::vnode::{BATCH_ROWS_MAX, Batches, Vnode};
 
 /// The minimum row limit of a batch, however wide its rows and tags are.
 const BATCH_ROWS_MIN: usize = 64;
 /// The maximum number of rows examined for one batch. A scan can be cancelled only between batches, so it must yield
 /// even if no row matches.
-const LOOK_ROWS: usize = if cfg!(test) { 50 } else { 1 << 18 };
+const YIELD_AFTER_ROWS: usize = if cfg!(test) { 50 } else { 1 << 18 };
 /// The number of blocks without a match after which a time-ordered scan yields, so that it can be cancelled.
-const LOOK_BLOCKS: usize = if cfg!(test) { 3 } else { 256 };
+const YIELD_AFTER_BLOCKS: usize = if cfg!(test) { 3 } else { 256 };
 /// The row limit of the first batch, before the width of rows and their tags is known.
 const FIRST_BATCH_ROWS: usize = 1024;
 
 impl Vnode {
     /// Starts the scan for a request. The returned iterator keeps the vnode alive.
-    pub(crate) fn scan_now(&self, request: ScanRequest) -> Result<Batches, Halt> {
+    pub(crate) fn start_scan(&self, request: ScanRequest) -> Result<Batches, Halt> {
         let batches: Batches = match request {
-            ScanRequest::Rows(request) => Box::new(RowsScan::new(self.prepare(&request), request)),
-            ScanRequest::Tags(request) => Box::new(self.tags(request)),
+            ScanRequest::Rows(request) => Box::new(RowsScan::new(self.prepare_scan(&request), request)),
+            ScanRequest::Tags(request) => Box::new(self.scan_tags(request)),
             ScanRequest::Statistics(request) => Box::new(std::iter::once(Ok(self.statistics(&request)))),
             ScanRequest::Aggregate(request) => self.aggregate(request)?,
         };
-        Ok(Box::new(Held { batches, _vnode: self.me.upgrade() }))
+        Ok(Box::new(PinnedScan { batches, _vnode: self.weak_self.upgrade() }))
     }
 
     /// Takes a view for a request, applies its overlay, and resolves the requested series.
-    pub(crate) fn prepare(&self, request: &RowsRequest) -> Prepared {
+    pub(crate) fn prepare_scan(&self, request: &RowsRequest) -> ScanInput {
         let suid = request.relation.suid;
         let mut names = overlay::names(&request.overlay, suid);
         let of_overlay = names.len();
         if let Series::Named(list) = &request.series {
             names.extend(list.iter().map(String::as_str));
         }
-        let (view, named) = self.view_and(suid, &names);
+        let (view, named) = self.view_with_tables(suid, &names);
         let is_ours = |name: &str| self.options.owns(name);
         let overlaid = overlay::build(&view, &request.overlay, &named[..of_overlay], &is_ours);
         let series = match &request.series {
@@ -67,7 +67,7 @@ impl Vnode {
                 all => all,
             },
             Series::Sids(sids) => {
-                let places = view.list.places(sids);
+                let places = view.list.locate(sids);
                 let known = places.flat_map(|(part, places)| places.into_iter().map(|at| part.sids()[at as usize]));
                 let known: Vec<u32> = known.collect();
                 let all = known.len() == view.list.len() && overlaid.tables.is_empty();
@@ -82,33 +82,35 @@ impl Vnode {
                 SeriesFilter::Set(sids.into())
             }
         };
-        Prepared { view, overlaid, series }
+        ScanInput { view, overlay: overlaid, series }
     }
 
-    fn tags(&self, request: TagsRequest) -> impl Iterator<Item = Result<RecordBatch, Halt>> + Send + use<> {
+    fn scan_tags(&self, request: TagsRequest) -> impl Iterator<Item = Result<RecordBatch, Halt>> + Send + use<> {
         let suid = request.relation.suid;
         let names: Vec<&str> = match &request.series {
             Series::Named(names) => names.iter().map(String::as_str).collect(),
             _ => Vec::new(),
         };
-        let (view, named) = self.view_and(suid, &names);
-        let mut pieces: Vec<TagsPiece> = match &request.series {
-            Series::All => view.list.parts().iter().cloned().map(TagsPiece::Whole).collect(),
-            Series::Sids(sids) => view.list.places(sids).map(|(part, places)| TagsPiece::some(part, places)).collect(),
+        let (view, named) = self.view_with_tables(suid, &names);
+        let mut pieces: Vec<TagsBatch> = match &request.series {
+            Series::All => view.list.parts().iter().cloned().map(TagsBatch::Whole).collect(),
+            Series::Sids(sids) => {
+                view.list.locate(sids).map(|(part, places)| TagsBatch::select(part, places)).collect()
+            }
             Series::Named(_) => {
                 let mut tables: Vec<_> = named.into_iter().flatten().filter(|series| series.suid == suid).collect();
                 tables.sort_by_key(|series| series.sid);
                 tables.dedup_by_key(|series| series.sid);
-                tables.chunks(BATCH_ROWS_MAX).map(|some| TagsPiece::Few(some.to_vec())).collect()
+                tables.chunks(BATCH_ROWS_MAX).map(|some| TagsBatch::Few(some.to_vec())).collect()
             }
         };
         let schema = request.schema();
-        let mut columns = vec![Known::Sid];
+        let mut columns = vec![TableAttribute::Sid];
         if !request.bare {
-            columns.extend([Known::Name, Known::Uid, Known::Created]);
+            columns.extend([TableAttribute::Name, TableAttribute::Uid, TableAttribute::Created]);
         }
         let tags = request.tags.iter().filter_map(|id| request.relation.tags.iter().find(|tag| tag.id == *id));
-        columns.extend(tags.map(|tag| Known::Tag(tag.id, tag.data_type, request.precision)));
+        columns.extend(tags.map(|tag| TableAttribute::Tag(tag.id, tag.data_type, request.precision)));
         pieces.reverse();
         std::iter::from_fn(move || {
             let piece = pieces.pop()?;
@@ -128,13 +130,13 @@ impl Vnode {
 }
 
 /// A scan that holds a reference to its vnode, so that waiting for the vnode's last reference also waits for the scan.
-struct Held {
+struct PinnedScan {
     batches: Batches,
     /// Declared after the batches, so that it is dropped after them.
     _vnode: Option<Arc<Vnode>>,
 }
 
-impl Iterator for Held {
+impl Iterator for PinnedScan {
     type Item = Result<RecordBatch, Halt>;
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -144,17 +146,17 @@ impl Iterator for Held {
 
 /// The inputs of a scan: a view, the transaction's uncommitted changes, and the requested series.
 #[derive(Clone)]
-pub(crate) struct Prepared {
+pub(crate) struct ScanInput {
     pub(crate) view: View,
-    pub(crate) overlaid: Overlaid,
+    pub(crate) overlay: OverlayData,
     pub(crate) series: SeriesFilter,
 }
 
-impl Prepared {
+impl ScanInput {
     /// Returns the number of series that a filter selects.
     pub(crate) fn count_series(&self, series: &SeriesFilter) -> usize {
         match series {
-            SeriesFilter::All => self.view.list.len() + self.overlaid.tables.len(),
+            SeriesFilter::All => self.view.list.len() + self.overlay.tables.len(),
             SeriesFilter::Set(sids) => sids.len(),
         }
     }
@@ -162,15 +164,15 @@ impl Prepared {
     /// Returns all tombstones, both stored and uncommitted.
     pub(crate) fn tombstones(&self) -> Vec<Arc<Tombstones>> {
         let mut tombstones = self.view.tombstones.clone();
-        if !self.overlaid.tombstones.is_empty() {
-            tombstones.push(Arc::new(self.overlaid.tombstones.clone()));
+        if !self.overlay.tombstones.is_empty() {
+            tombstones.push(Arc::new(self.overlay.tombstones.clone()));
         }
         tombstones
     }
 
     /// Returns all tables that rows may belong to, including uncommitted ones.
-    pub(crate) fn tables(&self) -> Tables {
-        Tables { stored: self.view.list.clone(), held: self.overlaid.tables.clone() }
+    pub(crate) fn tables(&self) -> TableLookup {
+        TableLookup { stored: self.view.list.clone(), uncommitted: self.overlay.tables.clone() }
     }
 
     /// Returns the sids of the requested series in ascending order.
@@ -183,7 +185,7 @@ impl Prepared {
         match series {
             SeriesFilter::All => {
                 let mut sids = self.view.list.sids();
-                sids.extend(self.overlaid.tables.iter().map(|series| series.sid));
+                sids.extend(self.overlay.tables.iter().map(|series| series.sid));
                 sids
             }
             SeriesFilter::Set(sids) => sids.to_vec(),
@@ -193,17 +195,17 @@ impl Prepared {
 
 /// A running scan that returns rows in batches.
 struct RowsScan {
-    prepared: Prepared,
+    prepared: ScanInput,
     steps: ScanSteps,
     order: Order,
     filters: Vec<ColumnFilter>,
     /// Merges the rows of the current step.
     merge: Option<Merge>,
     output: Vec<Output>,
-    wanted: Arc<Wanted>,
+    wanted: Arc<ScanSpec>,
     conditions: Arc<Conditions>,
     schema: SchemaRef,
-    tables: Tables,
+    tables: TableLookup,
     relation: Arc<model::schema::Relation>,
     precision: Precision,
     left: usize,
@@ -221,14 +223,14 @@ enum Merge {
 }
 
 /// Looks up the names and tags of the tables in a scan, both stored and uncommitted.
-pub(crate) struct Tables {
+pub(crate) struct TableLookup {
     stored: SeriesList,
-    held: Vec<Arc<registry::Series>>,
+    uncommitted: Vec<Arc<registry::Series>>,
 }
 
-impl Tables {
+impl TableLookup {
     fn get(&self, sid: u32) -> Option<&Arc<registry::Series>> {
-        self.stored.get(sid).or_else(|| self.held.iter().find(|series| series.sid == sid))
+        self.stored.get(sid).or_else(|| self.uncommitted.iter().find(|series| series.sid == sid))
     }
 
     /// Returns the value of tag `id` for each row, given the rows' sids.
@@ -252,20 +254,20 @@ impl Tables {
 }
 
 impl RowsScan {
-    fn new(prepared: Prepared, request: RowsRequest) -> Self {
-        let mut columns: Vec<WantedColumn> = Vec::new();
+    fn new(prepared: ScanInput, request: RowsRequest) -> Self {
+        let mut columns: Vec<ScanColumn> = Vec::new();
         for output in &request.output {
             if let Output::Column(id) = output
                 && *id != ColumnId::KEY
                 && let Some(column) = request.relation.columns.iter().find(|column| column.id == *id)
                 && !columns.iter().any(|want| want.id == *id)
             {
-                columns.push(WantedColumn::new(*id, column.data_type, request.precision));
+                columns.push(ScanColumn::new(*id, column.data_type, request.precision));
             }
         }
         let conditions = Arc::new(Conditions::new(&request, &mut columns));
         let (series, tombstones) = (prepared.series.clone(), prepared.tombstones());
-        let wanted = Arc::new(Wanted { columns, series, range: request.range, tombstones });
+        let wanted = Arc::new(ScanSpec { columns, series, range: request.range, tombstones });
         // A limit counts rows before the filters are applied, so filters must not skip blocks.
         let filters = if request.limit.is_some() { Vec::new() } else { request.filters.clone() };
         Self {
@@ -299,7 +301,7 @@ impl RowsScan {
             let mut picks = match &mut self.merge {
                 Some(Merge::Series(merge)) => merge.next(most)?,
                 Some(Merge::Time(merge)) => merge.next(most)?,
-                None => Picks::default(),
+                None => MergedRows::default(),
             };
             if picks.rows == 0 && !picks.paused {
                 let is_first = self.merge.take().is_none();
@@ -309,8 +311,8 @@ impl RowsScan {
                 picks.paused = !is_first && !self.conditions.is_empty();
             }
             looked += picks.rows;
-            self.decide(&mut picks);
-            if picks.rows > 0 || picks.paused || looked >= LOOK_ROWS {
+            self.apply_conditions(&mut picks);
+            if picks.rows > 0 || picks.paused || looked >= YIELD_AFTER_ROWS {
                 break picks;
             }
         };
@@ -330,8 +332,8 @@ impl RowsScan {
     }
 
     /// Removes the rows that fail a condition, unless they were already filtered when their blocks were read.
-    fn decide(&self, picks: &mut Picks) {
-        if self.conditions.is_empty() || picks.segments.iter().all(|segment| segment.decided) {
+    fn apply_conditions(&self, picks: &mut MergedRows) {
+        if self.conditions.is_empty() || picks.segments.iter().all(|segment| segment.filtered) {
             return;
         }
         let cells = |at: usize| picks.column(at, &self.wanted.columns[at]).values;
@@ -339,13 +341,13 @@ impl RowsScan {
         picks.retain(&mask);
     }
 
-    fn assemble(&self, picks: &Picks) -> RecordBatch {
+    fn assemble(&self, picks: &MergedRows) -> RecordBatch {
         let sids = picks.sids();
         let columns = self.output.iter().map(|output| self.column(*output, picks, &sids)).collect();
         batch(&self.schema, columns, picks.rows)
     }
 
-    fn column(&self, output: Output, picks: &Picks, sids: &[u32]) -> ArrayRef {
+    fn column(&self, output: Output, picks: &MergedRows, sids: &[u32]) -> ArrayRef {
         match output {
             Output::Column(ColumnId::KEY) => key_array(picks.keys(), &self.relation, self.precision),
             Output::Column(id) => match self.wanted.columns.iter().position(|want| want.id == id) {
@@ -373,13 +375,13 @@ impl Iterator for RowsScan {
 }
 
 fn start_merge(
-    prepared: &Prepared,
-    wanted: &Arc<Wanted>,
+    prepared: &ScanInput,
+    wanted: &Arc<ScanSpec>,
     filters: &[ColumnFilter],
     conditions: &Arc<Conditions>,
     order: Order,
 ) -> Result<Merge, Halt> {
-    let more = &prepared.overlaid.chunks;
+    let more = &prepared.overlay.chunks;
     let by_series = match order {
         Order::Any | Order::SeriesTime => true,
         // For a single series, ordering by series and ordering by time are the same.
@@ -387,13 +389,13 @@ fn start_merge(
         Order::TimeDescending => false,
     };
     if by_series {
-        let sources = prepared.view.deciding_sources(wanted, filters, conditions, more)?;
+        let sources = prepared.view.filtering_sources(wanted, filters, conditions, more)?;
         return Ok(Merge::Series(SeriesMerge::new(sources)));
     }
     let descending = order == Order::TimeDescending;
-    let pieces = prepared.view.pieces(wanted, filters, conditions, more, descending)?;
-    let pause = if conditions.is_empty() { 0 } else { LOOK_BLOCKS };
-    Ok(Merge::Time(TimeMerge::new(pieces, descending).pausing(pause)))
+    let pieces = prepared.view.lazy_segments(wanted, filters, conditions, more, descending)?;
+    let pause = if conditions.is_empty() { 0 } else { YIELD_AFTER_BLOCKS };
+    Ok(Merge::Time(TimeMerge::new(pieces, descending).with_pause_after(pause)))
 }
 
 /// Converts keys to an array: timestamps if the relation has a key column, and row ids otherwise.
@@ -413,17 +415,17 @@ pub(crate) fn batch(schema: &SchemaRef, columns: Vec<ArrayRef>, rows: usize) -> 
 }
 
 /// The tables that form one batch of a tag scan.
-enum TagsPiece {
-    Whole(Arc<Part>),
+enum TagsBatch {
+    Whole(Arc<SeriesPart>),
     /// The tables at the given indices of a part.
-    Some(Arc<Part>, UInt32Array),
+    Some(Arc<SeriesPart>, UInt32Array),
     Few(Vec<Arc<registry::Series>>),
 }
 
-impl TagsPiece {
+impl TagsBatch {
     /// Selects the tables at `places` in a part. Uses the part's cached columns unless only a few tables are selected,
     /// because those columns may have to be built first.
-    fn some(part: &Arc<Part>, places: Vec<u32>) -> Self {
+    fn select(part: &Arc<SeriesPart>, places: Vec<u32>) -> Self {
         if places.len() == part.sids().len() {
             Self::Whole(Arc::clone(part))
         } else if places.len() * 16 < part.sids().len() {
@@ -441,7 +443,7 @@ impl TagsPiece {
         }
     }
 
-    fn column(&self, known: &Known) -> ArrayRef {
+    fn column(&self, known: &TableAttribute) -> ArrayRef {
         match self {
             Self::Whole(part) => part.column(known),
             Self::Some(part, places) => {

@@ -13,20 +13,20 @@ use model::{ColumnId, DataType, Precision, TimeRange};
 
 use crate::block::{Header, KEYS_CHUNK, Keys};
 use crate::halt::Halt;
-use crate::kv::Stored;
+use crate::kv::StoredValue;
 use crate::vnode::tombstones::Tombstones;
-use crate::vnode::write::memtable::{MemChunk, Versions, as_type, some_set};
+use crate::vnode::write::memtable::{MemChunk, Versions, as_type, if_any_set};
 
 /// Up to this many series are looked up individually. For more, all rows are examined.
 const FEW_SERIES: usize = 16;
 
 /// If fewer than one in this many rows of a chunk are requested, they are copied out of the chunk.
-const FEW_ROWS_PART: usize = 8;
+const FEW_ROWS_DIVISOR: usize = 8;
 
 /// The columns, series and time range that a scan requests from each source, and the tombstones to apply.
 #[derive(Clone, Debug)]
-pub(crate) struct Wanted {
-    pub(crate) columns: Vec<WantedColumn>,
+pub(crate) struct ScanSpec {
+    pub(crate) columns: Vec<ScanColumn>,
     pub(crate) series: SeriesFilter,
     pub(crate) range: TimeRange,
     /// The tombstones that hide rows.
@@ -35,20 +35,20 @@ pub(crate) struct Wanted {
 
 /// A requested column, with the type in which it must be returned.
 #[derive(Clone, Debug)]
-pub(crate) struct WantedColumn {
+pub(crate) struct ScanColumn {
     pub(crate) id: ColumnId,
     pub(crate) data_type: DataType,
     pub(crate) arrow: Arrow,
 }
 
-impl WantedColumn {
+impl ScanColumn {
     /// Describes a column whose output type is the Arrow type of `data_type`.
     pub(crate) fn new(id: ColumnId, data_type: DataType, precision: Precision) -> Self {
         Self { id, data_type, arrow: data_type.arrow(precision) }
     }
 
     /// Returns each of `columns` once, ordered by id. If a column appears with several types, the last one is used.
-    pub(crate) fn all(columns: impl IntoIterator<Item = (ColumnId, DataType)>, precision: Precision) -> Vec<Self> {
+    pub(crate) fn distinct(columns: impl IntoIterator<Item = (ColumnId, DataType)>, precision: Precision) -> Vec<Self> {
         let mut types = BTreeMap::new();
         types.extend(columns);
         types.into_iter().map(|(id, data_type)| Self::new(id, data_type, precision)).collect()
@@ -104,7 +104,7 @@ impl SeriesFilter {
     }
 }
 
-impl Wanted {
+impl ScanSpec {
     /// Returns whether a source with these sid and key ranges can hold requested rows.
     pub(crate) fn overlaps(&self, sids: (u32, u32), keys: TimeRange) -> bool {
         self.range.overlaps(keys) && self.series.overlaps(sids.0, sids.1)
@@ -117,14 +117,14 @@ impl Wanted {
 
     /// Returns whether a single tombstone hides every row of a source with these ranges, whose newest version is
     /// `version_max`.
-    pub(crate) fn erases(&self, sids: (u32, u32), keys: TimeRange, version_max: u64) -> bool {
-        self.tombstones.iter().any(|tombstones| tombstones.cover(sids, keys, version_max, u64::MAX))
+    pub(crate) fn hides_all(&self, sids: (u32, u32), keys: TimeRange, version_max: u64) -> bool {
+        self.tombstones.iter().any(|tombstones| tombstones.hides_all(sids, keys, version_max, u64::MAX))
     }
 
     /// Returns whether a tombstone may hide any row of a source with these ranges, whose oldest version is
     /// `version_min`.
-    pub(crate) fn touched(&self, sids: (u32, u32), keys: TimeRange, version_min: u64) -> bool {
-        self.tombstones.iter().any(|tombstones| tombstones.touch(sids, keys, version_min))
+    pub(crate) fn may_hide_any(&self, sids: (u32, u32), keys: TimeRange, version_min: u64) -> bool {
+        self.tombstones.iter().any(|tombstones| tombstones.may_hide_any(sids, keys, version_min))
     }
 }
 
@@ -143,8 +143,8 @@ pub(crate) struct Segment {
     pub(crate) versions: Versions,
     /// The position of each row's cells in `columns`. `None` if the cells are in row order.
     index: Option<Vec<u32>>,
-    /// The columns, in the order of [`Wanted::columns`]. A column is `None` if it is absent in every row. Integers from
-    /// a memtable keep their narrow type, because widening all chunks at once would take up to eight times the
+    /// The columns, in the order of [`ScanSpec::columns`]. A column is `None` if it is absent in every row. Integers
+    /// from a memtable keep their narrow type, because widening all chunks at once would take up to eight times the
     /// memtable's memory.
     pub(crate) columns: Vec<Option<Cells>>,
     /// The rows that have the same sid and key as the next row.
@@ -154,7 +154,7 @@ pub(crate) struct Segment {
     /// Whether no cell is absent.
     pub(crate) complete: bool,
     /// Whether the scan's conditions have been applied, so that all rows match.
-    pub(crate) decided: bool,
+    pub(crate) filtered: bool,
 }
 
 impl Segment {
@@ -164,7 +164,7 @@ impl Segment {
     }
 
     /// Returns the sid and key of a row.
-    pub(crate) fn place(&self, row: usize) -> (u32, i64) {
+    pub(crate) fn row_key(&self, row: usize) -> (u32, i64) {
         (self.sids[row], self.keys[row])
     }
 
@@ -174,12 +174,12 @@ impl Segment {
     }
 
     /// Returns whether the cells are stored in row order.
-    pub(crate) fn is_direct(&self) -> bool {
+    pub(crate) fn is_in_row_order(&self) -> bool {
         self.index.is_none()
     }
 
     /// Builds a segment from the requested rows of a memtable chunk. Returns `None` if there are none.
-    pub(crate) fn of_chunk(chunk: &MemChunk, wanted: &Wanted) -> Option<Self> {
+    pub(crate) fn from_chunk(chunk: &MemChunk, wanted: &ScanSpec) -> Option<Self> {
         if !wanted.overlaps(chunk.sid_range, chunk.key_range) {
             return None;
         }
@@ -189,9 +189,9 @@ impl Segment {
         }
         let order = chunk.order();
         // If only a few rows are requested, copy just those rows of each column.
-        let few = rows.len() * FEW_ROWS_PART < chunk.rows();
+        let few = rows.len() * FEW_ROWS_DIVISOR < chunk.rows();
         let direct = few || (rows.len() == chunk.rows() && order.is_none());
-        let cells = |column: &WriteColumn, want: &WantedColumn| {
+        let cells = |column: &WriteColumn, want: &ScanColumn| {
             let (values, absent) = (&column.values, &column.absent);
             if !few {
                 let values =
@@ -202,9 +202,9 @@ impl Segment {
             let picked = picked.expect("rows are inside the chunk");
             let absent = absent.as_ref();
             let absent = absent.map(|absent| rows.iter().map(|row| absent.value(*row as usize)).collect());
-            Cells { values: as_type(&picked, &want.arrow), absent: absent.and_then(some_set) }
+            Cells { values: as_type(&picked, &want.arrow), absent: absent.and_then(if_any_set) }
         };
-        let column = |want: &WantedColumn| {
+        let column = |want: &ScanColumn| {
             let column = chunk.columns.iter().find(|column| column.id == want.id)?;
             Some(cells(column, want))
         };
@@ -215,15 +215,17 @@ impl Segment {
             Versions::One(version) => Versions::One(*version),
             Versions::Each(each) => Versions::Each(rows.iter().map(|row| each[*row as usize]).collect()),
         };
-        let width_of = |(cells, want): (&Option<Cells>, &WantedColumn)| {
-            cells.as_ref().map_or(0, |cells| want.arrow.primitive_width().unwrap_or_else(|| width(&cells.values)))
+        let width_of = |(cells, want): (&Option<Cells>, &ScanColumn)| {
+            cells
+                .as_ref()
+                .map_or(0, |cells| want.arrow.primitive_width().unwrap_or_else(|| average_cell_bytes(&cells.values)))
         };
         let width = columns.iter().zip(&wanted.columns).map(width_of).sum();
-        Some(Self { width, ..Self::of(sids, keys, versions, (!direct).then_some(rows), columns)? })
+        Some(Self { width, ..Self::from_rows(sids, keys, versions, (!direct).then_some(rows), columns)? })
     }
 
     /// Builds a segment from sorted rows. Returns `None` if there are no rows.
-    pub(crate) fn of(
+    pub(crate) fn from_rows(
         sids: Vec<u32>,
         keys: Vec<i64>,
         versions: Versions,
@@ -239,21 +241,21 @@ impl Segment {
         };
         let repeats = (0..keys.len() as u32 - 1).filter(same).collect();
         let complete = columns.iter().all(|column| column.as_ref().is_some_and(|cells| cells.absent.is_none()));
-        let width = columns.iter().flatten().map(|cells| width(&cells.values)).sum();
-        Some(Self { sids, keys, versions, index, columns, repeats, width, complete, decided: false })
+        let width = columns.iter().flatten().map(|cells| average_cell_bytes(&cells.values)).sum();
+        Some(Self { sids, keys, versions, index, columns, repeats, width, complete, filtered: false })
     }
 
     /// Marks the segment as already filtered by the scan's conditions.
-    pub(crate) fn decided(self) -> Self {
-        Self { decided: true, ..self }
+    pub(crate) fn mark_filtered(self) -> Self {
+        Self { filtered: true, ..self }
     }
 
     /// Decodes the requested rows of a block, fetching its chunks with `read`. Returns `None` if there are no such
     /// rows.
-    pub(crate) fn of_block<'a>(
+    pub(crate) fn from_block<'a>(
         header: &Header,
-        wanted: &Wanted,
-        mut read: impl FnMut(u16) -> Result<Stored<'a>, Halt>,
+        wanted: &ScanSpec,
+        mut read: impl FnMut(u16) -> Result<StoredValue<'a>, Halt>,
         corrupt: impl Fn(crate::Corrupt) -> Halt,
     ) -> Result<Option<Self>, Halt> {
         let mut chunks = ChunkCache::default();
@@ -266,13 +268,13 @@ impl Segment {
         let mut span = first.start..last.end;
         let versions_chunk = chunks.get(header.versions_chunk().unwrap_or(KEYS_CHUNK), &mut read)?;
         let mut versions = header.decode_versions(versions_chunk, span.clone()).map_err(&corrupt)?;
-        if wanted.touched(bounds, key_range, header.version_min) {
+        if wanted.may_hide_any(bounds, key_range, header.version_min) {
             let sids = header.sids(span.clone());
             let alive = |row: &usize| {
                 let at = row - span.start;
                 !wanted.hides(sids[at], keys.at(*row), versions[at])
             };
-            ranges = runs_of(ranges.into_iter().flatten().filter(alive));
+            ranges = consecutive_ranges(ranges.into_iter().flatten().filter(alive));
             let (Some(first), Some(last)) = (ranges.first(), ranges.last()) else { return Ok(None) };
             let narrow = first.start..last.end;
             versions = versions[narrow.start - span.start..narrow.end - span.start].to_vec();
@@ -289,13 +291,13 @@ impl Segment {
             columns.push(Some(Cells { values: as_type(&values, &want.arrow), absent }));
         }
         let sids = header.sids(span.clone());
-        let keys = keys.of(span.clone()).into_owned();
+        let keys = keys.slice(span.clone()).into_owned();
         if ranges.len() == 1 {
-            return Ok(Self::of(sids, keys, Versions::Each(versions), None, columns));
+            return Ok(Self::from_rows(sids, keys, Versions::Each(versions), None, columns));
         }
         let index: Vec<u32> = ranges.into_iter().flatten().map(|row| (row - span.start) as u32).collect();
         let pick = |row: &u32| *row as usize;
-        Ok(Self::of(
+        Ok(Self::from_rows(
             index.iter().map(|row| sids[pick(row)]).collect(),
             index.iter().map(|row| keys[pick(row)]).collect(),
             Versions::Each(index.iter().map(|row| versions[pick(row)]).collect()),
@@ -306,21 +308,21 @@ impl Segment {
 }
 
 /// Returns the average size of a cell in bytes.
-fn width(values: &ArrayRef) -> usize {
+fn average_cell_bytes(values: &ArrayRef) -> usize {
     let fixed = values.data_type().primitive_width();
     fixed.unwrap_or_else(|| column_bytes(values).checked_div(values.len()).unwrap_or(0))
 }
 
 /// Caches the chunks of one block that have been read.
 #[derive(Default)]
-pub(crate) struct ChunkCache<'a>(Vec<(u16, Stored<'a>)>);
+pub(crate) struct ChunkCache<'a>(Vec<(u16, StoredValue<'a>)>);
 
 impl<'a> ChunkCache<'a> {
     /// Returns the bytes of a chunk, calling `read` if it is not cached yet.
     pub(crate) fn get(
         &mut self,
         chunk: u16,
-        read: &mut impl FnMut(u16) -> Result<Stored<'a>, Halt>,
+        read: &mut impl FnMut(u16) -> Result<StoredValue<'a>, Halt>,
     ) -> Result<&[u8], Halt> {
         let at = match self.0.iter().position(|(number, _)| *number == chunk) {
             Some(at) => at,
@@ -335,20 +337,20 @@ impl<'a> ChunkCache<'a> {
 }
 
 /// Returns the indices of the requested rows of a memtable chunk, sorted by (sid, key).
-fn chunk_rows(chunk: &MemChunk, wanted: &Wanted) -> Vec<u32> {
+fn chunk_rows(chunk: &MemChunk, wanted: &ScanSpec) -> Vec<u32> {
     let order = chunk.order();
     let row_at = |at: usize| order.map_or(at as u32, |order| order[at]);
     let place = |at: usize| {
         let row = row_at(at) as usize;
         (chunk.sids[row], chunk.keys[row])
     };
-    let touched = wanted.touched(chunk.sid_range, chunk.key_range, 0);
+    let touched = wanted.may_hide_any(chunk.sid_range, chunk.key_range, 0);
     let alive = |row: &u32| {
         let at = *row as usize;
         !touched || !wanted.hides(chunk.sids[at], chunk.keys[at], chunk.versions.get(at))
     };
     let find = |wanted: (u32, i64), after: bool| {
-        partition(chunk.rows(), |at| if after { place(at) <= wanted } else { place(at) < wanted })
+        partition_point(chunk.rows(), |at| if after { place(at) <= wanted } else { place(at) < wanted })
     };
     if let Some(sids) = wanted.series.few() {
         let ranges = sids.iter().map(|sid| find((*sid, wanted.range.min), false)..find((*sid, wanted.range.max), true));
@@ -367,7 +369,7 @@ fn chunk_rows(chunk: &MemChunk, wanted: &Wanted) -> Vec<u32> {
 }
 
 /// Returns the first index in `0..len` for which `before` is false.
-fn partition(len: usize, before: impl Fn(usize) -> bool) -> usize {
+fn partition_point(len: usize, before: impl Fn(usize) -> bool) -> usize {
     let (mut low, mut high) = (0, len);
     while low < high {
         let middle = low + (high - low) / 2;
@@ -381,22 +383,22 @@ fn partition(len: usize, before: impl Fn(usize) -> bool) -> usize {
 pub(crate) fn wanted_series<'a>(
     header: &'a Header,
     keys: Option<&'a Keys>,
-    wanted: &'a Wanted,
+    wanted: &'a ScanSpec,
 ) -> impl Iterator<Item = (u32, Range<usize>)> + 'a {
     let whole = wanted.range.min <= header.key_min && header.key_max <= wanted.range.max;
     let keys = keys.filter(|_| !whole);
     header.directory.iter().filter(|run| wanted.series.contains(run.sid.0)).filter_map(move |run| {
         let mut rows = run.start as usize..run.end as usize;
         if let Some(keys) = keys {
-            rows.start = keys.partition(rows.clone(), |key| key < wanted.range.min);
-            rows.end = keys.partition(rows.clone(), |key| key <= wanted.range.max);
+            rows.start = keys.partition_point(rows.clone(), |key| key < wanted.range.min);
+            rows.end = keys.partition_point(rows.clone(), |key| key <= wanted.range.max);
         }
         (!rows.is_empty()).then_some((run.sid.0, rows))
     })
 }
 
 /// Returns the row ranges of [`wanted_series`] without their sids, joining adjacent ranges.
-pub(crate) fn wanted_ranges(header: &Header, keys: Option<&Keys>, wanted: &Wanted) -> Vec<Range<usize>> {
+pub(crate) fn wanted_ranges(header: &Header, keys: Option<&Keys>, wanted: &ScanSpec) -> Vec<Range<usize>> {
     let mut ranges: Vec<Range<usize>> = Vec::new();
     for (_, range) in wanted_series(header, keys, wanted) {
         match ranges.last_mut() {
@@ -408,7 +410,7 @@ pub(crate) fn wanted_ranges(header: &Header, keys: Option<&Keys>, wanted: &Wante
 }
 
 /// Groups ascending row numbers into ranges of consecutive rows.
-fn runs_of(rows: impl Iterator<Item = usize>) -> Vec<Range<usize>> {
+fn consecutive_ranges(rows: impl Iterator<Item = usize>) -> Vec<Range<usize>> {
     let mut ranges: Vec<Range<usize>> = Vec::new();
     for row in rows {
         match ranges.last_mut() {

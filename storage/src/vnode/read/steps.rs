@@ -7,8 +7,8 @@ use model::TimeRange;
 use model::scan::Order;
 
 use crate::halt::Halt;
-use crate::vnode::read::scan::Prepared;
-use crate::vnode::read::segment::{SeriesFilter, Wanted};
+use crate::vnode::read::scan::ScanInput;
+use crate::vnode::read::segment::{ScanSpec, SeriesFilter};
 
 /// The maximum number of time slices in a step.
 const STEP_SLICES: usize = if cfg!(test) { 2 } else { 16 };
@@ -30,7 +30,7 @@ impl ScanSteps {
     }
 
     /// Returns `wanted` with the series and the range of the next step, or `None` at the end.
-    pub(crate) fn next(&mut self, prepared: &Prepared, wanted: &Wanted) -> Result<Option<Arc<Wanted>>, Halt> {
+    pub(crate) fn next(&mut self, prepared: &ScanInput, wanted: &ScanSpec) -> Result<Option<Arc<ScanSpec>>, Halt> {
         let Some((mut series, mut range)) = self.pending.pop() else { return Ok(None) };
         if self.order == Order::SeriesTime {
             series = self.split_series(prepared, series, range);
@@ -45,7 +45,7 @@ impl ScanSteps {
             series = self.split_series(prepared, series, range);
         }
         let (columns, tombstones) = (wanted.columns.clone(), wanted.tombstones.clone());
-        Ok(Some(Arc::new(Wanted { columns, series, range, tombstones })))
+        Ok(Some(Arc::new(ScanSpec { columns, series, range, tombstones })))
     }
 
     /// Returns a range that covers the steps that are left.
@@ -54,7 +54,7 @@ impl ScanSteps {
     }
 
     /// Returns as many series as fill a step, and leaves the others for the following steps.
-    fn split_series(&mut self, prepared: &Prepared, series: SeriesFilter, range: TimeRange) -> SeriesFilter {
+    fn split_series(&mut self, prepared: &ScanInput, series: SeriesFilter, range: TimeRange) -> SeriesFilter {
         let count = prepared.count_series(&series);
         if count == 1 {
             return series;
@@ -75,7 +75,7 @@ impl ScanSteps {
 /// Splits a range after the first `count` time slices that may have rows of `series`. Returns that part and the
 /// remaining range, if there is one.
 pub(crate) fn split_range(
-    prepared: &Prepared,
+    prepared: &ScanInput,
     series: &SeriesFilter,
     range: TimeRange,
     mut count: usize,

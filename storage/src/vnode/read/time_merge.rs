@@ -5,22 +5,22 @@ use std::collections::BinaryHeap;
 use std::sync::Arc;
 
 use crate::halt::Halt;
-use crate::vnode::read::merge::{BATCH_BYTES, Picks, Version};
+use crate::vnode::read::merge::{BATCH_BYTES, MergedRows, RowVersion};
 use crate::vnode::read::segment::Segment;
 
 /// A callback that reads a segment when the merge reaches it.
-pub(crate) type Load = Box<dyn FnOnce() -> Result<Option<Arc<Segment>>, Halt> + Send>;
+pub(crate) type SegmentLoader = Box<dyn FnOnce() -> Result<Option<Arc<Segment>>, Halt> + Send>;
 
 /// A segment that has not been read yet, with bounds on its first row.
-pub(crate) struct Piece {
+pub(crate) struct LazySegment {
     /// A bound on the segment's keys. None of them comes before it in the merge order.
-    pub(crate) due: i64,
+    pub(crate) key_bound: i64,
     /// The segment's smallest sid. Devices often report at the same times, and a LIMIT must not load a block for each
     /// of them.
     pub(crate) first_sid: u32,
     /// The index of the source. If versions are equal, the later source counts as newer.
     pub(crate) source: usize,
-    pub(crate) load: Load,
+    pub(crate) load: SegmentLoader,
 }
 
 /// The read position of the merge in one loaded segment.
@@ -46,7 +46,7 @@ impl Cursor {
 /// Merges lazily loaded segments in the order of (key, sid).
 pub(crate) struct TimeMerge {
     /// The segments that are not loaded yet, with the next one last.
-    pieces: Vec<Piece>,
+    unloaded: Vec<LazySegment>,
     cursors: Vec<Option<Cursor>>,
     free: Vec<usize>,
     /// The next row of each cursor, in a max-heap.
@@ -64,37 +64,37 @@ fn rank(key: i64, descending: bool) -> i64 {
 
 impl TimeMerge {
     /// Creates a merge of `pieces` in ascending or descending key order.
-    pub(crate) fn new(mut pieces: Vec<Piece>, descending: bool) -> Self {
-        pieces.sort_by_key(|piece| (rank(piece.due, descending), !piece.first_sid));
+    pub(crate) fn new(mut pieces: Vec<LazySegment>, descending: bool) -> Self {
+        pieces.sort_by_key(|piece| (rank(piece.key_bound, descending), !piece.first_sid));
         let (cursors, free, heads) = (Vec::new(), Vec::new(), BinaryHeap::new());
-        Self { pieces, cursors, free, heads, descending, idle_max: 0, idle: 0 }
+        Self { unloaded: pieces, cursors, free, heads, descending, idle_max: 0, idle: 0 }
     }
 
     /// Makes the merge pause after `idle_max` segments without matching rows, so that the scan can be cancelled.
-    pub(crate) fn pausing(self, idle_max: usize) -> Self {
+    pub(crate) fn with_pause_after(self, idle_max: usize) -> Self {
         Self { idle_max, ..self }
     }
 
     /// Returns the next rows, at most `rows` of them and about [`BATCH_BYTES`]. An empty result means the end, unless
     /// it is marked as paused.
-    pub(crate) fn next(&mut self, rows: usize) -> Result<Picks, Halt> {
-        let mut picks = Picks::default();
+    pub(crate) fn next(&mut self, rows: usize) -> Result<MergedRows, Halt> {
+        let mut picks = MergedRows::default();
         let mut versions = Vec::new();
-        while picks.has_room(rows, BATCH_BYTES) {
+        while picks.has_capacity(rows, BATCH_BYTES) {
             if !self.load_due()? {
                 picks.paused = true;
                 break;
             }
             let Some((key, sid, at)) = self.heads.pop() else { break };
-            self.take(at, &mut versions);
+            self.take_row(at, &mut versions);
             while let Some((other, series, next)) = self.heads.peek().copied() {
                 if (other, series) != (key, sid) {
                     break;
                 }
                 self.heads.pop();
-                self.take(next, &mut versions);
+                self.take_row(next, &mut versions);
             }
-            picks.row(&mut versions);
+            picks.push_row(&mut versions);
             versions.clear();
         }
         Ok(picks)
@@ -102,12 +102,12 @@ impl TimeMerge {
 
     /// Loads every segment that may hold the next row. Returns false if the merge pauses before that is done.
     fn load_due(&mut self) -> Result<bool, Halt> {
-        while let Some(piece) = self.pieces.last() {
-            let due = rank(piece.due, self.descending);
+        while let Some(piece) = self.unloaded.last() {
+            let due = rank(piece.key_bound, self.descending);
             if self.heads.peek().is_some_and(|(key, sid, _)| (*key, *sid) > (due, !piece.first_sid)) {
                 return Ok(true);
             }
-            let Some(piece) = self.pieces.pop() else { return Ok(true) };
+            let Some(piece) = self.unloaded.pop() else { return Ok(true) };
             let Some(segment) = (piece.load)()? else {
                 self.idle += 1;
                 if self.idle == self.idle_max {
@@ -140,22 +140,22 @@ impl TimeMerge {
             self.free.push(at);
             return;
         }
-        let (sid, key) = cursor.segment.place(cursor.row(self.descending));
+        let (sid, key) = cursor.segment.row_key(cursor.row(self.descending));
         // For equal keys, the lower sid comes first in both directions.
         self.heads.push((rank(key, self.descending), !sid, at));
     }
 
     /// Collects all versions of the current row of cursor `at`.
-    fn take(&mut self, at: usize, versions: &mut Vec<Version>) {
+    fn take_row(&mut self, at: usize, versions: &mut Vec<RowVersion>) {
         let descending = self.descending;
         let Some(cursor) = &mut self.cursors[at] else { return };
-        let place = cursor.segment.place(cursor.row(descending));
+        let place = cursor.segment.row_key(cursor.row(descending));
         while cursor.at < cursor.segment.rows() {
             let row = cursor.row(descending);
-            if cursor.segment.place(row) != place {
+            if cursor.segment.row_key(row) != place {
                 break;
             }
-            versions.push(Version { segment: Arc::clone(&cursor.segment), row, source: cursor.source, slot: at });
+            versions.push(RowVersion { segment: Arc::clone(&cursor.segment), row, source: cursor.source, slot: at });
             cursor.at += 1;
         }
         self.push(at);
@@ -167,26 +167,26 @@ mod tests {
     use model::TimeRange;
 
     use super::*;
-    use crate::vnode::read::segment::{SeriesFilter, Wanted};
+    use crate::vnode::read::segment::{ScanSpec, SeriesFilter};
     use crate::vnode::write::memtable::MemChunk;
 
     #[test]
     fn series_with_equal_times_are_loaded_as_they_are_needed() {
         for (descending, due) in [(false, 10), (true, 20)] {
             let piece = |sid| {
-                let chunk = Arc::new(MemChunk::of_versions(vec![sid; 2], vec![10, 20], vec![1; 2], Vec::new()));
-                let wanted = Wanted {
+                let chunk = Arc::new(MemChunk::with_versions(vec![sid; 2], vec![10, 20], vec![1; 2], Vec::new()));
+                let wanted = ScanSpec {
                     columns: Vec::new(),
                     series: SeriesFilter::All,
                     range: TimeRange::ALL,
                     tombstones: Vec::new(),
                 };
-                let load = Box::new(move || Ok(Segment::of_chunk(&chunk, &wanted).map(Arc::new)));
-                Piece { due, first_sid: sid, source: 0, load }
+                let load = Box::new(move || Ok(Segment::from_chunk(&chunk, &wanted).map(Arc::new)));
+                LazySegment { key_bound: due, first_sid: sid, source: 0, load }
             };
             let mut merge = TimeMerge::new((1..=100).map(piece).collect(), descending);
             assert_eq!(merge.next(3).expect("rows").sids(), [1, 2, 3]);
-            assert_eq!(merge.pieces.len(), 97);
+            assert_eq!(merge.unloaded.len(), 97);
             assert_eq!(merge.next(1000).expect("rows").sids(), (4..=100).chain(1..=100).collect::<Vec<_>>());
         }
     }

@@ -8,10 +8,10 @@ use model::{ColumnId, Suid, TimeRange};
 
 use crate::halt::Halt;
 use crate::vnode::Vnode;
-use crate::vnode::read::decide::{self, Conditions, DecidingSource};
 use crate::vnode::read::merge::Source;
-use crate::vnode::read::segment::{Segment, SeriesFilter, Wanted};
-use crate::vnode::read::time_merge::Piece;
+use crate::vnode::read::predicate_pushdown::{self, Conditions, FilteringSource};
+use crate::vnode::read::segment::{ScanSpec, Segment, SeriesFilter};
+use crate::vnode::read::time_merge::LazySegment;
 use crate::vnode::runs::flush::chunk_sources;
 use crate::vnode::runs::headers::HeaderReader;
 use crate::vnode::runs::index::{RunIndex, TimeSlice};
@@ -39,17 +39,17 @@ pub(crate) struct View {
     /// The number of deletes in this relation since the vnode was opened.
     pub(crate) deletes: u64,
     /// Whether stored rows may belong to dropped tables.
-    gaps: bool,
+    has_dropped_tables: bool,
 }
 
 impl Vnode {
     /// Takes a snapshot of a relation.
     pub(crate) fn view(&self, suid: Suid) -> View {
-        self.view_and(suid, &[]).0
+        self.view_with_tables(suid, &[]).0
     }
 
     /// Takes a snapshot of a relation, and looks up the tables with the given `names` at the same instant.
-    pub(crate) fn view_and(&self, suid: Suid, names: &[&str]) -> (View, Vec<Option<Arc<Series>>>) {
+    pub(crate) fn view_with_tables(&self, suid: Suid, names: &[&str]) -> (View, Vec<Option<Arc<Series>>>) {
         let inner = self.inner.read();
         let frozen = inner.frozen.iter().flat_map(|frozen| frozen.chunks(suid));
         let chunks = frozen.chain(inner.active.chunks(suid)).cloned().collect();
@@ -64,8 +64,8 @@ impl Vnode {
             next_sid: inner.state.next_sid,
             clock: inner.state.clock,
             horizon: inner.state.horizon(),
-            deletes: inner.state.deletes(suid),
-            gaps: inner.state.has_gaps(suid),
+            deletes: inner.state.delete_count(suid),
+            has_dropped_tables: inner.state.has_dropped_tables(suid),
         };
         let named = names.iter().map(|name| inner.state.by_name(name).cloned()).collect();
         (view, named)
@@ -81,7 +81,7 @@ pub(crate) type RunBlocks = (Arc<Run>, Vec<Arc<Block>>);
 impl View {
     /// Returns a filter that selects every existing table of the relation.
     pub(crate) fn all_series(&self) -> SeriesFilter {
-        if self.gaps { SeriesFilter::Set(self.list.sids().into()) } else { SeriesFilter::All }
+        if self.has_dropped_tables { SeriesFilter::Set(self.list.sids().into()) } else { SeriesFilter::All }
     }
 
     /// Estimates the number of rows that the runs hold in `range`.
@@ -104,12 +104,12 @@ impl View {
 
     /// Removes from this view the runs whose rows are all in the requested range, visible, and stored nowhere else.
     /// Returns the number of those rows.
-    pub(crate) fn remove_whole_runs(&mut self, wanted: &Wanted, more: &[Arc<MemChunk>]) -> u64 {
+    pub(crate) fn remove_whole_runs(&mut self, wanted: &ScanSpec, more: &[Arc<MemChunk>]) -> u64 {
         let is_whole = |slice: &&TimeSlice| {
             let [run] = self.runs.runs_of(slice) else { return false };
             !run.header.layered
                 && slice.keys.intersect(wanted.range) == slice.keys
-                && !wanted.touched((0, u32::MAX), slice.keys, run.header.version_min)
+                && !wanted.may_hide_any((0, u32::MAX), slice.keys, run.header.version_min)
                 && !self.chunks.iter().chain(more).any(|chunk| chunk.key_range.overlaps(slice.keys))
         };
         let (whole, rest): (Vec<_>, Vec<_>) = self.runs.slices(wanted.range).iter().partition(is_whole);
@@ -120,7 +120,7 @@ impl View {
 
     /// Returns the sources of the requested rows, each sorted by (sid, key). If two sources overlap, the older comes
     /// first.
-    pub(crate) fn sources(&self, wanted: &Arc<Wanted>) -> Result<Vec<Box<dyn Source>>, Halt> {
+    pub(crate) fn sources(&self, wanted: &Arc<ScanSpec>) -> Result<Vec<Box<dyn Source>>, Halt> {
         Ok(self.sources_of(self.blocks(wanted)?, wanted, &[]))
     }
 
@@ -128,7 +128,7 @@ impl View {
     pub(crate) fn sources_of(
         &self,
         blocks: Vec<RunBlocks>,
-        wanted: &Arc<Wanted>,
+        wanted: &Arc<ScanSpec>,
         more: &[Arc<MemChunk>],
     ) -> Vec<Box<dyn Source>> {
         let mut sources: Vec<Box<dyn Source>> = Vec::new();
@@ -142,16 +142,16 @@ impl View {
     }
 
     /// Returns sources like [`View::sources`] does, but applies the conditions to disjoint blocks while they are read.
-    pub(crate) fn deciding_sources(
+    pub(crate) fn filtering_sources(
         &self,
-        wanted: &Arc<Wanted>,
+        wanted: &Arc<ScanSpec>,
         filters: &[ColumnFilter],
         conditions: &Arc<Conditions>,
         more: &[Arc<MemChunk>],
     ) -> Result<Vec<Box<dyn Source>>, Halt> {
         let mut sources: Vec<Box<dyn Source>> = Vec::new();
-        for (run, blocks) in self.marked(wanted, filters, conditions, more)? {
-            sources.push(Box::new(DecidingSource::new(run, blocks, wanted, conditions)));
+        for (run, blocks) in self.prune_blocks(wanted, filters, conditions, more)? {
+            sources.push(Box::new(FilteringSource::new(run, blocks, wanted, conditions)));
         }
         sources.extend(chunk_sources(&self.chunks, wanted));
         sources.extend(chunk_sources(more, wanted));
@@ -160,9 +160,9 @@ impl View {
 
     /// Returns the blocks that can hold requested rows. A disjoint block is skipped if its statistics prove that no row
     /// matches.
-    fn marked(
+    fn prune_blocks(
         &self,
-        wanted: &Wanted,
+        wanted: &ScanSpec,
         filters: &[ColumnFilter],
         conditions: &Conditions,
         more: &[Arc<MemChunk>],
@@ -173,7 +173,7 @@ impl View {
         }
         let mut all = self.marked_blocks(wanted, filters, more)?;
         let is_excluded = |block: &Block| {
-            conditions.exclude(&block.header) || filters.iter().any(|filter| fails(block, wanted, filter))
+            conditions.exclude(&block.header) || filters.iter().any(|filter| statistics_exclude(block, wanted, filter))
         };
         for (_, blocks) in &mut all {
             blocks.retain(|(block, is_alone)| !(*is_alone && is_excluded(block)));
@@ -184,41 +184,41 @@ impl View {
 
     /// Returns the blocks and chunks of this view, plus the chunks `more`, as unread segments for a merge by time. The
     /// conditions are applied to disjoint blocks while they are read.
-    pub(crate) fn pieces(
+    pub(crate) fn lazy_segments(
         &self,
-        wanted: &Arc<Wanted>,
+        wanted: &Arc<ScanSpec>,
         filters: &[ColumnFilter],
         conditions: &Arc<Conditions>,
         more: &[Arc<MemChunk>],
         descending: bool,
-    ) -> Result<Vec<Piece>, Halt> {
+    ) -> Result<Vec<LazySegment>, Halt> {
         let due = |keys: TimeRange| {
             let keys = keys.intersect(wanted.range);
             if descending { keys.max } else { keys.min }
         };
         let mut pieces = Vec::new();
         let mut source = 0;
-        for (run, blocks) in self.marked(wanted, filters, conditions, more)? {
+        for (run, blocks) in self.prune_blocks(wanted, filters, conditions, more)? {
             source += 1;
             for (block, alone) in blocks {
                 let (run, wanted, conditions) = (Arc::clone(&run), Arc::clone(wanted), Arc::clone(conditions));
                 let (due, first_sid) = (due(block.keys()), block.sids().0);
-                let load = Box::new(move || decide::read(&run, &block, alone, &wanted, &conditions));
-                pieces.push(Piece { due, first_sid, source, load });
+                let load = Box::new(move || predicate_pushdown::read_block(&run, &block, alone, &wanted, &conditions));
+                pieces.push(LazySegment { key_bound: due, first_sid, source, load });
             }
         }
         for chunk in self.chunks.iter().chain(more).filter(|chunk| wanted.overlaps(chunk.sid_range, chunk.key_range)) {
             source += 1;
             let (chunk, wanted) = (Arc::clone(chunk), Arc::clone(wanted));
             let (due, first_sid) = (due(chunk.key_range), chunk.sid_range.0);
-            let load = Box::new(move || Ok(Segment::of_chunk(&chunk, &wanted).map(Arc::new)));
-            pieces.push(Piece { due, first_sid, source, load });
+            let load = Box::new(move || Ok(Segment::from_chunk(&chunk, &wanted).map(Arc::new)));
+            pieces.push(LazySegment { key_bound: due, first_sid, source, load });
         }
         Ok(pieces)
     }
 
     /// Returns the blocks that can hold requested rows.
-    pub(crate) fn blocks(&self, wanted: &Wanted) -> Result<Vec<RunBlocks>, Halt> {
+    pub(crate) fn blocks(&self, wanted: &ScanSpec) -> Result<Vec<RunBlocks>, Halt> {
         let mut all = Vec::new();
         for slice in self.runs.slices(wanted.range) {
             all.extend(self.slice_blocks(slice, wanted, &[])?);
@@ -229,7 +229,7 @@ impl View {
     /// Returns the blocks that can hold requested rows, each with whether it is disjoint and unaffected by tombstones.
     pub(crate) fn marked_blocks(
         &self,
-        wanted: &Wanted,
+        wanted: &ScanSpec,
         filters: &[ColumnFilter],
         more: &[Arc<MemChunk>],
     ) -> Result<Vec<MarkedBlocks>, Halt> {
@@ -240,11 +240,11 @@ impl View {
                 continue;
             }
             let chunks = self.chunks.iter().chain(more).filter(|chunk| chunk.key_range.overlaps(slice.keys));
-            let mut neighbours = Neighbours::new(&all, chunks);
+            let mut neighbours = OverlapChecker::new(&all, chunks);
             for (at, (run, blocks)) in all.iter().enumerate() {
                 let mark = |block: &Arc<Block>| {
-                    let is_touched = wanted.touched(block.sids(), block.keys(), block.header.version_min);
-                    (Arc::clone(block), !is_touched && neighbours.is_alone(at, block))
+                    let is_touched = wanted.may_hide_any(block.sids(), block.keys(), block.header.version_min);
+                    (Arc::clone(block), !is_touched && neighbours.is_disjoint(at, block))
                 };
                 marked.push((Arc::clone(run), blocks.iter().map(mark).collect()));
             }
@@ -257,7 +257,7 @@ impl View {
     fn slice_blocks(
         &self,
         slice: &TimeSlice,
-        wanted: &Wanted,
+        wanted: &ScanSpec,
         filters: &[ColumnFilter],
     ) -> Result<Vec<RunBlocks>, Halt> {
         let mut all = Vec::new();
@@ -281,7 +281,7 @@ impl View {
 /// Determines which blocks are *disjoint*: no other source has rows that overlap theirs, and none of their own rows is
 /// stored as several unmerged versions. Only such a block can be answered from its statistics or read without a merge.
 /// The blocks of a run must be checked in order.
-struct Neighbours<'a> {
+struct OverlapChecker<'a> {
     all: &'a [RunBlocks],
     chunks: Vec<&'a Arc<MemChunk>>,
     /// The run of the block that was checked last.
@@ -290,13 +290,13 @@ struct Neighbours<'a> {
     next: Vec<usize>,
 }
 
-impl<'a> Neighbours<'a> {
+impl<'a> OverlapChecker<'a> {
     fn new(all: &'a [RunBlocks], chunks: impl Iterator<Item = &'a Arc<MemChunk>>) -> Self {
         Self { all, chunks: chunks.collect(), run: 0, next: vec![0; all.len()] }
     }
 
     /// Returns whether a block of run `at` is disjoint.
-    fn is_alone(&mut self, at: usize, block: &Block) -> bool {
+    fn is_disjoint(&mut self, at: usize, block: &Block) -> bool {
         let run = &self.all[at].0.header;
         if run.layered && block.header.version_min < block.header.version_max {
             return false;
@@ -326,7 +326,7 @@ impl<'a> Neighbours<'a> {
 }
 
 /// Returns whether the block's statistics prove that none of its values satisfies the filter.
-fn fails(block: &Block, wanted: &Wanted, filter: &ColumnFilter) -> bool {
+fn statistics_exclude(block: &Block, wanted: &ScanSpec, filter: &ColumnFilter) -> bool {
     let Some(column) = block.header.column(filter.column) else {
         // The column is absent in all rows, and NULL satisfies no filter. The key is not a stored column; the time
         // range covers it.
@@ -336,21 +336,21 @@ fn fails(block: &Block, wanted: &Wanted, filter: &ColumnFilter) -> bool {
     let same = now
         .is_none_or(|now| now.data_type == column.data_type || (now.data_type.is_text() && column.data_type.is_text()));
     let statistics = &column.statistics;
-    if !same || !statistics.usable() || statistics.nan {
+    if !same || !statistics.is_complete() || statistics.nan {
         return false;
     }
     if statistics.count == 0 {
         return true;
     }
     let below = |least: &Option<Value>, most: &Option<Value>| match (least, most) {
-        (Some(least), Some(most)) => less(most, least),
+        (Some(least), Some(most)) => is_less(most, least),
         _ => false,
     };
     below(&filter.min, &statistics.max) || below(&statistics.min, &filter.max)
 }
 
 /// Returns whether `a < b`. Values of different kinds give false.
-pub(crate) fn less(a: &Value, b: &Value) -> bool {
+pub(crate) fn is_less(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Bool(a), Value::Bool(b)) => a < b,
         (Value::Int(a), Value::Int(b)) => a < b,

@@ -80,19 +80,19 @@ impl Compaction {
     }
 
     /// Sets the total number of buckets and bytes to compact.
-    pub(crate) fn plan(&self, buckets: u64, bytes: u64) {
+    pub(crate) fn set_totals(&self, buckets: u64, bytes: u64) {
         self.buckets.store(buckets, Ordering::Relaxed);
         self.bytes.store(bytes, Ordering::Relaxed);
     }
 
     /// Records that `bytes` more bytes were read.
-    pub(crate) fn read(&self, bytes: u64) {
+    pub(crate) fn record_read(&self, bytes: u64) {
         self.done.fetch_add(bytes, Ordering::Relaxed);
     }
 
     /// Records that a bucket is finished. `rest` is the number of its bytes that did not have to be read.
-    pub(crate) fn finish(&self, rest: u64) {
-        self.read(rest);
+    pub(crate) fn finish_bucket(&self, rest: u64) {
+        self.record_read(rest);
         self.finished.fetch_add(1, Ordering::Relaxed);
     }
 }

@@ -15,10 +15,10 @@ use bytes::Bytes;
 use model::Suid;
 
 use crate::halt::Halt;
-use crate::kv::Finished;
+use crate::kv::FinishedFile;
 use crate::vnode::keys::{PLAIN_BUCKET, bucket_of, bucket_range};
-use crate::vnode::read::merge::{Once, SeriesMerge, Source};
-use crate::vnode::read::segment::{Segment, SeriesFilter, Wanted, WantedColumn};
+use crate::vnode::read::merge::{SeriesMerge, SingleSegment, Source};
+use crate::vnode::read::segment::{ScanColumn, ScanSpec, Segment, SeriesFilter};
 use crate::vnode::runs::headers::preload_headers;
 use crate::vnode::runs::run::{Run, RunHeader};
 use crate::vnode::runs::run_writer::RunWriter;
@@ -28,7 +28,7 @@ use crate::vnode::{Vnode, meta};
 use crate::wal::Position;
 
 /// A memtable that is being flushed, together with the vnode's state at the time it was frozen.
-pub(crate) struct Frozen {
+pub(crate) struct FrozenMemtable {
     memtable: Arc<Memtable>,
     changes: meta::Changes,
     position: Option<Position>,
@@ -49,35 +49,39 @@ struct FrozenRelation {
 
 impl Vnode {
     /// Flushes the memtable and returns the new durable position. Any error except a full disk stops the vnode.
-    pub(crate) fn flush_now(&self) -> Result<Option<Position>, Halt> {
+    pub(crate) fn flush_memtable(&self) -> Result<Option<Position>, Halt> {
         let mut stalled = self.flushing.lock();
         // Check only after taking the lock. After a failed flush, its rows exist only in the log, and another flush
         // would move the watermark past them and lose them.
-        self.check()?;
+        self.check_running()?;
         let result = self.flush_locked(&mut stalled);
         if let Err(halt) = &result
-            && !halt.is_full()
+            && !halt.is_disk_full()
         {
             self.halt(halt);
         }
-        self.room.notify_all();
+        self.memtable_freed.notify_all();
         result
     }
 
-    fn flush_locked(&self, stalled: &mut Option<Frozen>) -> Result<Option<Position>, Halt> {
-        let _flushing = self.env.scheduler().flushing();
-        self.make_room()?;
+    fn flush_locked(&self, stalled: &mut Option<FrozenMemtable>) -> Result<Option<Position>, Halt> {
+        let _flushing = self.env.scheduler().track_flush();
+        self.enforce_run_limit()?;
         if let Some(late) = stalled.take() {
-            self.bring_to_disk(late, stalled)?;
+            self.write_frozen(late, stalled)?;
         }
         match self.freeze() {
-            Some(frozen) => self.bring_to_disk(frozen, stalled),
+            Some(frozen) => self.write_frozen(frozen, stalled),
             None => Ok(self.durable()),
         }
     }
 
     /// Writes a frozen memtable to disk. If its runs cannot be written, it is kept in `stalled` for the next attempt.
-    fn bring_to_disk(&self, frozen: Frozen, stalled: &mut Option<Frozen>) -> Result<Option<Position>, Halt> {
+    fn write_frozen(
+        &self,
+        frozen: FrozenMemtable,
+        stalled: &mut Option<FrozenMemtable>,
+    ) -> Result<Option<Position>, Halt> {
         let started = Instant::now();
         fail::fail_point!("flush.start", |_| std::process::abort());
         let (mut files, mut runs) = (Vec::new(), Vec::new());
@@ -88,19 +92,19 @@ impl Vnode {
         }
         fail::fail_point!("flush.sst_written", |_| std::process::abort());
         // From here on, any failure leaves the store in an unknown state.
-        self.or_halt(self.store.ingest(&files))?;
+        self.halt_on_error(self.store.ingest(&files))?;
         fail::fail_point!("flush.ingested", |_| std::process::abort());
-        self.or_halt(runs.iter().try_for_each(|run| preload_headers(run)))?;
+        self.halt_on_error(runs.iter().try_for_each(|run| preload_headers(run)))?;
         let written: Vec<(i32, u32)> = runs.iter().map(|run| (run.bucket, run.number)).collect();
-        self.or_halt(self.store.write_meta(frozen.changes.encode(&self.options, &written)))?;
+        self.halt_on_error(self.store.write_meta(frozen.changes.encode(&self.options, &written)))?;
         fail::fail_point!("flush.meta_written", |_| std::process::abort());
         let bytes: u64 = files.iter().map(|file| file.bytes).sum();
         let memory = frozen.memtable.bytes as u64;
-        self.report.flushed(memory, frozen.memtable.rows as u64, bytes, started.elapsed().as_secs_f64());
+        self.metrics.record_flush(memory, frozen.memtable.rows as u64, bytes, started.elapsed().as_secs_f64());
         {
             let mut inner = self.inner.write();
             inner.frozen = None;
-            inner.frozen_gone.clear();
+            inner.frozen_drops.clear();
             (inner.durable_clock, inner.durable_horizon) = (frozen.clock, frozen.horizon);
             inner.durable_membership = frozen.membership;
             let inner = &mut *inner;
@@ -108,25 +112,25 @@ impl Vnode {
                 inner.touched.insert(run.bucket, inner.rounds);
                 inner.add_run(run);
             }
-            inner.drop_spent_tombstones();
-            self.share.note(inner.memtable_size().1);
-            self.count_runs(inner);
+            inner.drop_obsolete_tombstones();
+            self.budget_usage.set(inner.memtable_size().1);
+            self.update_run_counts(inner);
             // Publish this under the lock, so that readers see the position and the membership of the same flush.
             self.durable.send_replace(frozen.position);
         }
-        self.env.scheduler().request_merge(self.work_handle());
+        self.env.scheduler().request_compaction(self.work_handle());
         Ok(frozen.position)
     }
 
     /// Makes the memtable read-only and starts a new one. Returns `None` if there is nothing to flush.
-    fn freeze(&self) -> Option<Frozen> {
+    fn freeze(&self) -> Option<FrozenMemtable> {
         let mut inner = self.inner.write();
         if inner.state.applied == self.durable() {
             return None;
         }
         let memtable = Arc::new(std::mem::take(&mut inner.active));
         inner.frozen = Some(Arc::clone(&memtable));
-        inner.frozen_gone = std::mem::take(&mut inner.state.dirty.gone);
+        inner.frozen_drops = std::mem::take(&mut inner.state.dirty.dropped_tables);
         let number = inner.next_run;
         inner.next_run += 1;
         let state = &mut inner.state;
@@ -134,7 +138,7 @@ impl Vnode {
             let sids = || state.relation(*suid).sids().into();
             let relation = FrozenRelation {
                 plain: state.row_ids.contains_key(suid),
-                series: if state.has_gaps(*suid) { SeriesFilter::Set(sids()) } else { SeriesFilter::All },
+                series: if state.has_dropped_tables(*suid) { SeriesFilter::Set(sids()) } else { SeriesFilter::All },
                 tombstones: state.tombstones(*suid).into_iter().collect(),
             };
             (*suid, relation)
@@ -142,11 +146,20 @@ impl Vnode {
         let relations = memtable.relations.keys().map(relation).collect();
         let changes = meta::take_changes(state);
         let (position, membership, clock) = (state.applied, state.membership.clone(), state.clock);
-        Some(Frozen { memtable, changes, position, membership, clock, horizon: state.horizon(), number, relations })
+        Some(FrozenMemtable {
+            memtable,
+            changes,
+            position,
+            membership,
+            clock,
+            horizon: state.horizon(),
+            number,
+            relations,
+        })
     }
 
     /// Returns the relations that have rows in each bucket.
-    fn buckets(&self, frozen: &Frozen) -> BTreeMap<i32, Vec<Suid>> {
+    fn relations_by_bucket(&self, frozen: &FrozenMemtable) -> BTreeMap<i32, Vec<Suid>> {
         let duration = self.options.duration_ticks;
         let mut buckets: BTreeMap<i32, Vec<Suid>> = BTreeMap::new();
         for (suid, relation) in &frozen.relations {
@@ -172,9 +185,14 @@ impl Vnode {
         buckets
     }
 
-    fn write_buckets(&self, frozen: &Frozen, files: &mut Vec<Finished>, runs: &mut Vec<Arc<Run>>) -> Result<(), Halt> {
-        self.env.has_room_for(frozen.memtable.bytes as u64)?;
-        for (bucket, suids) in self.buckets(frozen) {
+    fn write_buckets(
+        &self,
+        frozen: &FrozenMemtable,
+        files: &mut Vec<FinishedFile>,
+        runs: &mut Vec<Arc<Run>>,
+    ) -> Result<(), Halt> {
+        self.env.check_flush_space(frozen.memtable.bytes as u64)?;
+        for (bucket, suids) in self.relations_by_bucket(frozen) {
             if let Some((file, run)) = self.write_bucket(frozen, bucket, &suids)? {
                 files.push(file);
                 runs.push(run);
@@ -183,36 +201,41 @@ impl Vnode {
         Ok(())
     }
 
-    fn write_bucket(&self, frozen: &Frozen, bucket: i32, suids: &[Suid]) -> Result<Option<(Finished, Arc<Run>)>, Halt> {
-        let header = RunHeader::start(frozen.position, frozen.horizon, 0, Vec::new());
+    fn write_bucket(
+        &self,
+        frozen: &FrozenMemtable,
+        bucket: i32,
+        suids: &[Suid],
+    ) -> Result<Option<(FinishedFile, Arc<Run>)>, Halt> {
+        let header = RunHeader::new(frozen.position, frozen.horizon, 0, Vec::new());
         let place = (bucket, frozen.number);
-        let gaps = self.inner.read().gaps(bucket, &[], frozen.horizon);
+        let gaps = self.inner.read().version_gaps(bucket, &[], frozen.horizon);
         let mut writer = RunWriter::new(&*self.store, place, &self.options, header, gaps);
-        writer.within(self.share.budget());
+        writer.limit_memory(self.budget_usage.budget());
         for suid in suids {
             let relation = &frozen.relations[suid];
             let chunks = frozen.memtable.chunks(*suid);
-            let wanted = Wanted {
+            let wanted = ScanSpec {
                 columns: columns_of(chunks, self.options.precision),
                 series: relation.series.clone(),
                 range: bucket_range(bucket, self.options.duration_ticks),
                 tombstones: relation.tombstones.clone(),
             };
             let sources = chunk_sources(chunks, &wanted);
-            writer.relation(*suid, &wanted.columns, SeriesMerge::new(sources))?;
+            writer.write_relation(*suid, &wanted.columns, SeriesMerge::new(sources))?;
         }
         let Some((file, header)) = writer.finish()? else { return Ok(None) };
-        Ok(Some((file, Run::new(place, header, &self.store, self.env.headers(), &self.place()))))
+        Ok(Some((file, Run::new(place, header, &self.store, self.env.headers(), &self.display_name()))))
     }
 }
 
 impl RunHeader {
     /// Creates the header of a run that has no rows yet.
-    pub(crate) fn start(position: Option<Position>, folded: u64, level: u8, replaces: Vec<u32>) -> Self {
+    pub(crate) fn new(position: Option<Position>, folded: u64, level: u8, replaces: Vec<u32>) -> Self {
         let key_range = model::TimeRange::NONE;
         Self {
             position,
-            folded,
+            deletes_applied: folded,
             level,
             rows: 0,
             key_range,
@@ -220,23 +243,23 @@ impl RunHeader {
             version_max: 0,
             relations: Vec::new(),
             replaces,
-            last: false,
+            is_final: false,
             layered: false,
         }
     }
 }
 
 /// Returns all columns of `chunks`. If a column has several types, the newest is used.
-fn columns_of(chunks: &[Arc<MemChunk>], precision: model::Precision) -> Vec<WantedColumn> {
+fn columns_of(chunks: &[Arc<MemChunk>], precision: model::Precision) -> Vec<ScanColumn> {
     let columns = chunks.iter().flat_map(|chunk| &chunk.columns);
-    WantedColumn::all(columns.map(|column| (column.id, column.data_type)), precision)
+    ScanColumn::distinct(columns.map(|column| (column.id, column.data_type)), precision)
 }
 
 /// Returns a merge source for each chunk that has requested rows, oldest first.
-pub(crate) fn chunk_sources(chunks: &[Arc<MemChunk>], wanted: &Wanted) -> Vec<Box<dyn Source>> {
+pub(crate) fn chunk_sources(chunks: &[Arc<MemChunk>], wanted: &ScanSpec) -> Vec<Box<dyn Source>> {
     let source = |chunk: &Arc<MemChunk>| {
-        let segment = Segment::of_chunk(chunk, wanted)?;
-        Some(Box::new(Once(Some(Arc::new(segment)))) as Box<dyn Source>)
+        let segment = Segment::from_chunk(chunk, wanted)?;
+        Some(Box::new(SingleSegment(Some(Arc::new(segment)))) as Box<dyn Source>)
     };
     chunks.iter().filter_map(source).collect()
 }

@@ -31,7 +31,7 @@ pub(crate) struct CacheId(u64);
 /// The key of a page: its run and its last block id.
 type PageKey = (CacheId, BlockId);
 
-/// A cache of block header pages with a memory budget. [`Reservation`]s may take up to half of the budget.
+/// A cache of block header pages with a memory budget. [`CacheReservation`]s may take up to half of the budget.
 pub(crate) struct HeaderCache {
     capacity: usize,
     next_id: AtomicU64,
@@ -136,12 +136,12 @@ impl Contents {
 }
 
 /// A part of the header cache's budget that is lent to other data until this is dropped.
-pub(crate) struct Reservation {
+pub(crate) struct CacheReservation {
     cache: Arc<HeaderCache>,
     bytes: usize,
 }
 
-impl Reservation {
+impl CacheReservation {
     /// Creates an empty reservation.
     pub(crate) fn new(cache: &Arc<HeaderCache>) -> Self {
         Self { cache: Arc::clone(cache), bytes: 0 }
@@ -161,7 +161,7 @@ impl Reservation {
     }
 }
 
-impl Drop for Reservation {
+impl Drop for CacheReservation {
     fn drop(&mut self) {
         self.cache.contents.lock().reserved_bytes -= self.bytes;
     }

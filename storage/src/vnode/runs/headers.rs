@@ -10,7 +10,7 @@ use model::{ColumnId, Suid};
 use crate::halt::Halt;
 use crate::vnode::keys::BlockId;
 use crate::vnode::read::merge::Source;
-use crate::vnode::read::segment::{Segment, SeriesFilter, Wanted};
+use crate::vnode::read::segment::{ScanSpec, Segment, SeriesFilter};
 use crate::vnode::runs::header_cache::HeaderPage;
 use crate::vnode::runs::run::{Block, Run};
 
@@ -37,7 +37,7 @@ impl HeaderReader {
         &self,
         run: &Run,
         suid: Suid,
-        wanted: &Wanted,
+        wanted: &ScanSpec,
         columns: &[ColumnId],
     ) -> Result<Vec<Arc<Block>>, Halt> {
         let mut found: Vec<Arc<Block>> = Vec::new();
@@ -145,7 +145,7 @@ pub(crate) type BlockFilter = Box<dyn Fn(&Run, &Block) -> Result<bool, Halt> + S
 /// the cache.
 pub(crate) struct BlockStream {
     run: Arc<Run>,
-    wanted: Arc<Wanted>,
+    wanted: Arc<ScanSpec>,
     filter: BlockFilter,
     blocks: VecDeque<Arc<Block>>,
     /// The start of the next page, or `None` at the end.
@@ -156,7 +156,7 @@ pub(crate) struct BlockStream {
 
 impl BlockStream {
     /// Creates a stream that skips the blocks ending before `key` of the first requested series.
-    pub(crate) fn new(run: &Arc<Run>, suid: Suid, wanted: &Arc<Wanted>, key: i64, filter: BlockFilter) -> Self {
+    pub(crate) fn new(run: &Arc<Run>, suid: Suid, wanted: &Arc<ScanSpec>, key: i64, filter: BlockFilter) -> Self {
         let next = run.stored_suid(suid).map(|suid| BlockId { suid, sid: wanted.series.bounds().0, key });
         Self { run: Arc::clone(run), wanted: Arc::clone(wanted), filter, blocks: VecDeque::new(), next, page_blocks: 2 }
     }

@@ -39,7 +39,7 @@ impl RunIndex {
     /// Builds the index of the `runs` that hold relation `suid`. If overlapping runs have the same newest version, the
     /// later one counts as newer.
     pub(crate) fn new<'a>(suid: Suid, runs: impl Iterator<Item = &'a Arc<Run>>) -> Self {
-        let mut runs: Vec<(usize, &Arc<Run>)> = runs.filter(|run| run.has(suid)).enumerate().collect();
+        let mut runs: Vec<(usize, &Arc<Run>)> = runs.filter(|run| run.has_relation(suid)).enumerate().collect();
         runs.sort_by_key(|(_, run)| run.header.key_range.min);
         let (mut slices, mut bytes) = (Vec::<TimeSlice>::new(), 0);
         for (at, (_, run)) in runs.iter().enumerate() {

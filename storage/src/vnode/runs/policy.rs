@@ -20,7 +20,7 @@ pub(crate) struct RunSize {
     pub(crate) tier: u8,
     pub(crate) bytes: u64,
     /// Whether the run was written by a final compaction.
-    pub(crate) last: bool,
+    pub(crate) is_final: bool,
 }
 
 /// Returns the tier of a flushed run of `bytes`.
@@ -40,30 +40,30 @@ pub(crate) fn runs_max(trigger: usize) -> usize {
 
 /// Returns the adjacent runs to compact and the tier of the result, or `None` if no compaction is due. `runs` are
 /// ordered from oldest to newest.
-pub(crate) fn due(runs: &[RunSize], trigger: usize) -> Option<(Range<usize>, u8)> {
+pub(crate) fn pick_runs(runs: &[RunSize], trigger: usize) -> Option<(Range<usize>, u8)> {
     let trigger = trigger.max(2);
-    if let Some(found) = equals(runs, trigger) {
+    if let Some(found) = find_same_tier_runs(runs, trigger) {
         return Some(found);
     }
     let most = runs_max(trigger);
     if runs.len() <= most / 2 {
         return None;
     }
-    (2..trigger).rev().find_map(|fewer| equals(runs, fewer)).or_else(|| {
+    (2..trigger).rev().find_map(|fewer| find_same_tier_runs(runs, fewer)).or_else(|| {
         // The sizes alternate, so that no two runs of one tier are adjacent. Take the cheapest adjacent runs regardless
         // of tier.
         let starts = 0..=runs.len().checked_sub(trigger)?;
         let window = |start: usize| start..start + trigger;
         let bytes = |start: &usize| runs[window(*start)].iter().map(|run| run.bytes).sum::<u64>();
         let start = starts.filter(|_| runs.len() >= most).min_by_key(bytes)?;
-        Some((window(start), highest(&runs[window(start)])))
+        Some((window(start), highest_tier(&runs[window(start)])))
     })
 }
 
 /// Finds `trigger` or more runs of one tier that are separated only by runs of lower tiers. The lowest tier and the
 /// newest runs are preferred.
-fn equals(runs: &[RunSize], trigger: usize) -> Option<(Range<usize>, u8)> {
-    for tier in 0..=highest(runs) {
+fn find_same_tier_runs(runs: &[RunSize], trigger: usize) -> Option<(Range<usize>, u8)> {
+    for tier in 0..=highest_tier(runs) {
         let mut end = runs.len();
         while end > 0 {
             let below = runs[..end].iter().rev().take_while(|run| run.tier <= tier).count();
@@ -80,14 +80,14 @@ fn equals(runs: &[RunSize], trigger: usize) -> Option<(Range<usize>, u8)> {
     None
 }
 
-fn highest(runs: &[RunSize]) -> u8 {
+fn highest_tier(runs: &[RunSize]) -> u8 {
     runs.iter().map(|run| run.tier).max().unwrap_or(0)
 }
 
 /// Returns whether a cold bucket should get a final compaction into one run. The runs added since a previous final
 /// compaction must be at least as large as its output, so that a few late rows do not cause repeated rewrites.
-pub(crate) fn last_is_due(runs: &[RunSize], recode: bool) -> bool {
-    let bytes = |last: bool| runs.iter().filter(|run| run.last == last).map(|run| run.bytes).sum::<u64>();
+pub(crate) fn is_final_compaction_due(runs: &[RunSize], recode: bool) -> bool {
+    let bytes = |last: bool| runs.iter().filter(|run| run.is_final == last).map(|run| run.bytes).sum::<u64>();
     let fresh = bytes(false);
     fresh > 0 && fresh >= bytes(true) && (recode || runs.len() > 1)
 }
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     /// Simulates buckets by their run sizes, and counts the flushed and compacted bytes.
-    struct Bench {
+    struct Simulation {
         trigger: usize,
         buckets: Vec<Vec<RunSize>>,
         flushed: u64,
@@ -106,7 +106,7 @@ mod tests {
         rewrites: u8,
     }
 
-    impl Bench {
+    impl Simulation {
         fn new(trigger: usize, buckets: usize) -> Self {
             Self { trigger, buckets: vec![Vec::new(); buckets], flushed: 0, merged: 0, most_runs: 0, rewrites: 0 }
         }
@@ -115,28 +115,28 @@ mod tests {
             if bytes == 0 {
                 return;
             }
-            self.buckets[bucket].push(RunSize { tier: tier_of(bytes, self.trigger), bytes, last: false });
+            self.buckets[bucket].push(RunSize { tier: tier_of(bytes, self.trigger), bytes, is_final: false });
             self.flushed += bytes;
             self.most_runs = self.most_runs.max(self.buckets[bucket].len());
-            while let Some((range, tier)) = due(&self.buckets[bucket], self.trigger) {
+            while let Some((range, tier)) = pick_runs(&self.buckets[bucket], self.trigger) {
                 assert!(range.len() > 1 && range.len() <= MERGE_RUNS_MAX);
                 let bytes = self.buckets[bucket][range.clone()].iter().map(|run| run.bytes).sum();
                 self.merged += bytes;
                 self.rewrites = self.rewrites.max(tier);
-                let merged = RunSize { tier, bytes, last: false };
+                let merged = RunSize { tier, bytes, is_final: false };
                 self.buckets[bucket].splice(range, [merged]);
             }
         }
 
         /// Runs the final compactions, as if no more rows arrived.
-        fn settle(&mut self) {
+        fn run_final_compactions(&mut self) {
             for runs in &mut self.buckets {
-                if last_is_due(runs, true) {
+                if is_final_compaction_due(runs, true) {
                     let bytes = runs.iter().map(|run| run.bytes).sum();
                     self.merged += bytes;
-                    *runs = vec![RunSize { tier: highest(runs), bytes, last: true }];
+                    *runs = vec![RunSize { tier: highest_tier(runs), bytes, is_final: true }];
                 }
-                assert!(!last_is_due(runs, true));
+                assert!(!is_final_compaction_due(runs, true));
             }
         }
 
@@ -151,9 +151,9 @@ mod tests {
     }
 
     /// Simulates 20,000 flushes of about 16 MiB over 40 buckets. `late` percent of the bytes go to random past buckets.
-    fn ingest(trigger: usize, late: u64) -> Bench {
+    fn ingest(trigger: usize, late: u64) -> Simulation {
         let (flushes, buckets) = (20_000, 40);
-        let mut bench = Bench::new(trigger, buckets);
+        let mut bench = Simulation::new(trigger, buckets);
         let mut seed = 1;
         for flush in 0..flushes {
             let now = flush * buckets / flushes;
@@ -165,12 +165,12 @@ mod tests {
                 bench.flush(bucket, tail / 4);
             }
         }
-        bench.settle();
+        bench.run_final_compactions();
         bench
     }
 
     #[test]
-    fn a_row_is_rewritten_as_often_as_tiers_grow() {
+    fn rewrites_are_bounded_by_tier_count() {
         for trigger in [2, 3, 4, 8, 16] {
             for late in [0, 30] {
                 let bench = ingest(trigger, late);
@@ -189,8 +189,8 @@ mod tests {
     }
 
     #[test]
-    fn sizes_that_rise_and_fall_do_not_pile_up() {
-        let mut bench = Bench::new(4, 1);
+    fn run_count_is_bounded_with_varying_sizes() {
+        let mut bench = Simulation::new(4, 1);
         let mut seed = 7;
         for flush in 0_u32..50_000 {
             // The ruler sequence, in which no two adjacent runs have the same tier.
@@ -206,15 +206,15 @@ mod tests {
 
     #[test]
     fn a_few_late_rows_do_not_rewrite_a_merged_bucket() {
-        let last = RunSize { tier: 5, bytes: 1 << 30, last: true };
-        let late = RunSize { tier: 0, bytes: 1 << 20, last: false };
-        assert!(!last_is_due(&[last], true));
-        assert!(!last_is_due(&[last, late, late], true));
-        assert!(last_is_due(&[last, RunSize { bytes: 1 << 30, ..late }], true));
-        assert!(last_is_due(&[late], true) && !last_is_due(&[late], false));
-        assert!(last_is_due(&[late, late], false));
-        assert_eq!(due(&[last, late, late], 4), None);
-        assert_eq!(due(&[last, late, late, late, late], 4), Some((1..5, 1)));
+        let last = RunSize { tier: 5, bytes: 1 << 30, is_final: true };
+        let late = RunSize { tier: 0, bytes: 1 << 20, is_final: false };
+        assert!(!is_final_compaction_due(&[last], true));
+        assert!(!is_final_compaction_due(&[last, late, late], true));
+        assert!(is_final_compaction_due(&[last, RunSize { bytes: 1 << 30, ..late }], true));
+        assert!(is_final_compaction_due(&[late], true) && !is_final_compaction_due(&[late], false));
+        assert!(is_final_compaction_due(&[late, late], false));
+        assert_eq!(pick_runs(&[last, late, late], 4), None);
+        assert_eq!(pick_runs(&[last, late, late, late, late], 4), Some((1..5, 1)));
         assert_eq!(tier_of(1, 4), 0);
         assert_eq!(tier_of(16 << 20, 4), 2);
     }

@@ -10,11 +10,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::block::Header;
 use crate::halt::Halt;
-use crate::kv::{BlockStore, Stored};
+use crate::kv::{BlockStore, StoredValue};
 use crate::vnode::aliases::{self, Aliases};
 use crate::vnode::keys::{self, BlockId};
-use crate::vnode::read::segment::{Segment, SeriesFilter, Wanted};
-use crate::vnode::runs::header_cache::{CacheId, HeaderCache, Reservation};
+use crate::vnode::read::segment::{ScanSpec, Segment, SeriesFilter};
+use crate::vnode::runs::header_cache::{CacheId, CacheReservation, HeaderCache};
 use crate::vnode::runs::series_set::SeriesSet;
 use crate::wal::Position;
 
@@ -24,7 +24,7 @@ pub(crate) struct RunHeader {
     /// The last log entry whose rows may be in the run.
     pub(crate) position: Option<Position>,
     /// All deletes up to this version have been applied to the run, and no more of them can arrive.
-    pub(crate) folded: u64,
+    pub(crate) deletes_applied: u64,
     /// The run's tier in the compaction policy.
     pub(crate) level: u8,
     pub(crate) rows: u64,
@@ -38,7 +38,7 @@ pub(crate) struct RunHeader {
     /// Whether the run was written by the final compaction of a cold bucket. Since format 2, this is stored after the
     /// other fields.
     #[serde(skip)]
-    pub(crate) last: bool,
+    pub(crate) is_final: bool,
     /// Whether some row is stored as several unmerged versions (layers). Only such a run uses format 3.
     #[serde(skip)]
     pub(crate) layered: bool,
@@ -49,14 +49,14 @@ pub(crate) struct RunHeader {
 const FORMAT: u32 = 3;
 
 /// The format version of all other runs.
-const PLAIN: u32 = 2;
+const FORMAT_PLAIN: u32 = 2;
 
 impl RunHeader {
     /// Encodes the header in the oldest format version that can represent it.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut bytes = if self.layered { FORMAT } else { PLAIN }.to_le_bytes().to_vec();
+        let mut bytes = if self.layered { FORMAT } else { FORMAT_PLAIN }.to_le_bytes().to_vec();
         bytes.extend(postcard::to_stdvec(self).expect("a run header is always serializable"));
-        bytes.push(u8::from(self.last));
+        bytes.push(u8::from(self.is_final));
         bytes
     }
 
@@ -72,7 +72,9 @@ impl RunHeader {
             postcard::take_from_bytes(rest).map_err(|error| Halt::corrupt(format!("{place}: {error}")))?;
         match (format, rest) {
             (1, []) => Ok(header),
-            (PLAIN | FORMAT, [last @ 0..=1]) => Ok(Self { last: *last == 1, layered: format == FORMAT, ..header }),
+            (FORMAT_PLAIN | FORMAT, [last @ 0..=1]) => {
+                Ok(Self { is_final: *last == 1, layered: format == FORMAT, ..header })
+            }
             _ => Err(Halt::corrupt(format!("{place}: invalid trailer of {} bytes", rest.len()))),
         }
     }
@@ -97,8 +99,9 @@ impl Block {
     }
 
     /// Returns whether the block can hold a requested row that is not deleted.
-    pub(crate) fn may_have(&self, wanted: &Wanted) -> bool {
-        wanted.overlaps(self.sids(), self.keys()) && !wanted.erases(self.sids(), self.keys(), self.header.version_max)
+    pub(crate) fn may_have(&self, wanted: &ScanSpec) -> bool {
+        wanted.overlaps(self.sids(), self.keys())
+            && !wanted.hides_all(self.sids(), self.keys(), self.header.version_max)
     }
 
     /// Returns a lower bound for the sid and key of the first row.
@@ -119,13 +122,13 @@ pub(crate) struct Run {
     pub(crate) number: u32,
     pub(crate) header: RunHeader,
     /// The suids that the run's blocks use, if it was restored. The header has the current suids.
-    stored: Option<aliases::Stored>,
+    stored_suids: Option<aliases::SuidMap>,
     store: Arc<dyn BlockStore>,
     pub(super) cache: Arc<HeaderCache>,
     pub(super) cache_id: CacheId,
     place: String,
     /// The series in the run, loaded at first use. `None` if the cache has no space for them.
-    series: OnceLock<Option<(SeriesSet, Reservation)>>,
+    series: OnceLock<Option<(SeriesSet, CacheReservation)>>,
     /// The last result of [`Run::columns`], which replication requests for every page.
     columns: Mutex<Option<(Suid, BTreeMap<ColumnId, DataType>)>>,
 }
@@ -148,12 +151,12 @@ impl Run {
         let place = format!("{place}: run {number} of bucket {bucket}");
         let (store, cache_id, cache) = (Arc::clone(store), cache.register_run(), Arc::clone(cache));
         let (series, columns) = (OnceLock::new(), Mutex::default());
-        Arc::new(Self { bucket, number, header, stored: None, store, cache, cache_id, place, series, columns })
+        Arc::new(Self { bucket, number, header, stored_suids: None, store, cache, cache_id, place, series, columns })
     }
 
     /// Opens all runs of a store, without reading their blocks. Runs numbered below `inherited` come from another
     /// vnode's log, so their log positions are cleared.
-    pub(crate) fn find_all(
+    pub(crate) fn open_all(
         store: &Arc<dyn BlockStore>,
         cache: &Arc<HeaderCache>,
         (inherited, aliases): (u32, &Aliases),
@@ -173,30 +176,30 @@ impl Run {
             let mut header = RunHeader::decode(&bytes, &what)?;
             if number < inherited {
                 // Allow another final compaction, which drops the rows of tables that now belong elsewhere.
-                (header.position, header.last) = (None, false);
+                (header.position, header.is_final) = (None, false);
             }
             let mut run = Self::new((bucket, number), header, store, cache, place);
-            if let Some(stored) = aliases.of(number) {
-                Arc::get_mut(&mut run).expect("a new run is not shared yet").rename(stored);
+            if let Some(stored) = aliases.for_run(number) {
+                Arc::get_mut(&mut run).expect("a new run is not shared yet").remap_suids(stored);
             }
             runs.push(run);
             from = keys::run_end(bucket, number);
         }
     }
 
-    fn rename(&mut self, stored: &aliases::Stored) {
+    fn remap_suids(&mut self, stored: &aliases::SuidMap) {
         let header = &mut self.header;
         let sizes: BTreeMap<_, _> =
             header.relations.iter().map(|(suid, rows, bytes)| (*suid, (*rows, *bytes))).collect();
         let today = stored.iter().filter_map(|(suid, old)| sizes.get(old).map(|(rows, bytes)| (*suid, *rows, *bytes)));
         header.relations = today.collect();
         header.rows = header.relations.iter().map(|(_, rows, _)| rows).sum();
-        self.stored = Some(Arc::clone(stored));
+        self.stored_suids = Some(Arc::clone(stored));
     }
 
     /// Returns whether the run may hold rows in `range` that a tombstone of version `at` hides.
-    pub(crate) fn awaits(&self, range: TimeRange, at: u64) -> bool {
-        self.header.version_min < at && self.header.folded < at && self.header.key_range.overlaps(range)
+    pub(crate) fn needs_tombstone(&self, range: TimeRange, at: u64) -> bool {
+        self.header.version_min < at && self.header.deletes_applied < at && self.header.key_range.overlaps(range)
     }
 
     /// Returns the total size of the run's blocks in bytes.
@@ -215,7 +218,7 @@ impl Run {
     }
 
     /// Returns whether the run has rows of a relation.
-    pub(crate) fn has(&self, suid: Suid) -> bool {
+    pub(crate) fn has_relation(&self, suid: Suid) -> bool {
         self.relation_size(suid).is_some()
     }
 
@@ -228,7 +231,10 @@ impl Run {
 
     /// Returns the id under which the run's blocks store a relation. A restore gives relations new ids.
     pub(super) fn stored_suid(&self, suid: Suid) -> Option<Suid> {
-        self.stored.as_ref().map_or(Some(suid), |stored| stored.get(&suid).copied()).filter(|_| self.has(suid))
+        self.stored_suids
+            .as_ref()
+            .map_or(Some(suid), |stored| stored.get(&suid).copied())
+            .filter(|_| self.has_relation(suid))
     }
 
     /// Returns whether the run may have rows of `series`. A false result is certain.
@@ -237,7 +243,7 @@ impl Run {
         let stored = match self.series.get() {
             Some(stored) => stored,
             None => {
-                let (stored, mut memory) = (self.read_series()?, Reservation::new(&self.cache));
+                let (stored, mut memory) = (self.read_series()?, CacheReservation::new(&self.cache));
                 self.series.get_or_init(|| memory.resize(stored.bytes()).then_some((stored, memory)))
             }
         };
@@ -308,7 +314,7 @@ impl Run {
                 keys::parse_block(key).ok_or_else(|| Halt::corrupt(format!("{}: invalid block key", self.place)))?;
             let header = Header::decode_columns(value, columns).map_err(|corrupt| self.corrupt(id, &corrupt))?;
             // The encoded size is an upper bound for the memory of the text values in the statistics.
-            let bytes = header.memory() + value.len();
+            let bytes = header.memory_bytes() + value.len();
             Ok(visit(Block { id, header }, bytes))
         })
     }
@@ -322,7 +328,7 @@ impl Run {
     }
 
     /// Reads a chunk of a block.
-    pub(crate) fn chunk(&self, block: &Block, chunk: u16) -> Result<Stored<'_>, Halt> {
+    pub(crate) fn chunk(&self, block: &Block, chunk: u16) -> Result<StoredValue<'_>, Halt> {
         let key = keys::chunk_key(self.bucket, self.number, block.id, chunk);
         let missing = || {
             Halt::corrupt(format!(
@@ -350,9 +356,9 @@ impl Run {
     }
 
     /// Reads the requested rows of a block. Returns `None` if it has none.
-    pub(crate) fn read(&self, block: &Block, wanted: &Wanted) -> Result<Option<Arc<Segment>>, Halt> {
+    pub(crate) fn read(&self, block: &Block, wanted: &ScanSpec) -> Result<Option<Arc<Segment>>, Halt> {
         let read = |chunk: u16| self.chunk(block, chunk);
-        let segment = Segment::of_block(&block.header, wanted, read, |corrupt| self.corrupt(block.id, &corrupt))?;
+        let segment = Segment::from_block(&block.header, wanted, read, |corrupt| self.corrupt(block.id, &corrupt))?;
         Ok(segment.map(Arc::new))
     }
 }
@@ -361,7 +367,7 @@ impl Run {
 pub(crate) struct RunSource {
     pub(crate) run: Arc<Run>,
     pub(crate) blocks: std::vec::IntoIter<Arc<Block>>,
-    pub(crate) wanted: Arc<Wanted>,
+    pub(crate) wanted: Arc<ScanSpec>,
 }
 
 impl crate::vnode::read::merge::Source for RunSource {
@@ -385,12 +391,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn headers_of_all_formats_are_read_and_newer_ones_refused() {
+    fn known_header_formats_are_read_and_newer_ones_rejected() {
         let header = RunHeader {
             rows: 3,
             relations: vec![(Suid(7), 3, 99)],
-            last: true,
-            ..RunHeader::start(None, 5, 2, vec![4])
+            is_final: true,
+            ..RunHeader::new(None, 5, 2, vec![4])
         };
         let bytes = header.encode();
         assert_eq!(RunHeader::decode(&bytes, "x").expect("format 2"), header);
@@ -399,7 +405,7 @@ mod tests {
         assert_eq!(RunHeader::decode(&layered.encode(), "x").expect("format 3"), layered);
         let mut old = bytes[..bytes.len() - 1].to_vec();
         old[0] = 1;
-        assert_eq!(RunHeader::decode(&old, "x").expect("format 1"), RunHeader { last: false, ..header });
+        assert_eq!(RunHeader::decode(&old, "x").expect("format 1"), RunHeader { is_final: false, ..header });
         let mut newer = bytes.clone();
         newer[0] = 4;
         assert!(matches!(RunHeader::decode(&newer, "x"), Err(Halt::Newer { found: 4, known: 3, .. })));

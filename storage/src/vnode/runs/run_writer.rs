@@ -11,17 +11,17 @@ use model::{ColumnId, DataType, Suid, TimeRange};
 
 use crate::block::{self, BlockColumn, BlockInput, Coding};
 use crate::halt::Halt;
-use crate::kv::{BlockStore, FileWriter, Finished};
+use crate::kv::{BlockStore, FileWriter, FinishedFile};
 use crate::vnode::VnodeOptions;
 use crate::vnode::keys::{self, BlockId};
-use crate::vnode::read::layers::Gaps;
+use crate::vnode::read::layers::VersionGaps;
 use crate::vnode::read::merge::SeriesMerge;
-use crate::vnode::read::segment::{Cells, WantedColumn};
+use crate::vnode::read::segment::{Cells, ScanColumn};
 use crate::vnode::runs::policy;
 use crate::vnode::runs::run::RunHeader;
 use crate::vnode::runs::series_set::SeriesSet;
 use crate::vnode::write::budget::MemtableBudget;
-use crate::vnode::write::memtable::some_set;
+use crate::vnode::write::memtable::if_any_set;
 
 /// A series with fewer rows than this shares a block with other series.
 const OWN_BLOCK_ROWS_MIN: usize = 128;
@@ -40,7 +40,7 @@ pub(crate) struct RunWriter<'a> {
     number: u32,
     options: &'a VnodeOptions,
     /// The compression options of individual columns.
-    wishes: Arc<BTreeMap<(Suid, ColumnId), Compression>>,
+    column_options: Arc<BTreeMap<(Suid, ColumnId), Compression>>,
     maxrows: usize,
     /// The block headers. They sort after all chunks in the file, so they are buffered until the end.
     headers: Vec<(BlockId, Vec<u8>)>,
@@ -48,12 +48,12 @@ pub(crate) struct RunWriter<'a> {
     sids: Vec<u32>,
     header: RunHeader,
     /// The version ranges in which the bucket may have rows that this writer does not see.
-    gaps: Gaps,
+    gaps: VersionGaps,
     step_bytes: usize,
 }
 
 /// Merged rows that have not been written to a block yet.
-struct Pending {
+struct PendingRows {
     sids: Vec<u32>,
     keys: Vec<i64>,
     versions: Vec<u64>,
@@ -67,7 +67,7 @@ impl<'a> RunWriter<'a> {
         (bucket, number): (i32, u32),
         options: &'a VnodeOptions,
         header: RunHeader,
-        gaps: Gaps,
+        gaps: VersionGaps,
     ) -> Self {
         let header = RunHeader {
             rows: 0,
@@ -78,7 +78,7 @@ impl<'a> RunWriter<'a> {
             ..header
         };
         let maxrows = options.maxrows.clamp(OWN_BLOCK_ROWS_MIN, block::ROWS_MAX);
-        let wishes = options.columns.now();
+        let wishes = options.columns.current();
         let (file, headers, step_bytes) = (None, Vec::new(), STEP_BYTES_MAX);
         Self {
             store,
@@ -86,7 +86,7 @@ impl<'a> RunWriter<'a> {
             bucket,
             number,
             options,
-            wishes,
+            column_options: wishes,
             maxrows,
             headers,
             sids: Vec::new(),
@@ -97,20 +97,20 @@ impl<'a> RunWriter<'a> {
     }
 
     /// Limits the size of a step to a sixteenth of the memtable budget, for dnodes with little memory.
-    pub(crate) fn within(&mut self, memtables: &MemtableBudget) {
+    pub(crate) fn limit_memory(&mut self, memtables: &MemtableBudget) {
         self.step_bytes = usize::try_from(memtables.limit() / 16).unwrap_or(usize::MAX).min(STEP_BYTES_MAX);
     }
 
     /// Writes the rows of a relation. Relations must be added in ascending order.
-    pub(crate) fn relation(&mut self, suid: Suid, columns: &[WantedColumn], rows: SeriesMerge) -> Result<(), Halt> {
-        let mut rows = rows.in_pieces_of(self.step_bytes).in_layers(self.gaps.clone());
-        let mut pending: Option<Pending> = None;
+    pub(crate) fn write_relation(&mut self, suid: Suid, columns: &[ScanColumn], rows: SeriesMerge) -> Result<(), Halt> {
+        let mut rows = rows.with_batch_bytes(self.step_bytes).with_layers(self.gaps.clone());
+        let mut pending: Option<PendingRows> = None;
         let mut step = FIRST_STEP_ROWS;
         loop {
             let picks = rows.next(step)?;
             let last = picks.rows == 0;
             if !last {
-                let more = Pending {
+                let more = PendingRows {
                     sids: picks.sids(),
                     keys: picks.keys(),
                     versions: picks.versions(),
@@ -125,11 +125,11 @@ impl<'a> RunWriter<'a> {
             let Some(rows) = pending.take() else { return Ok(()) };
             // Do not wait for a full block if the rows are so wide that it would far exceed a step.
             let closed = last || rows.bytes() >= 2 * self.step_bytes;
-            let (cuts, end) = cuts(&rows.sids, self.maxrows, closed);
+            let (cuts, end) = split_into_blocks(&rows.sids, self.maxrows, closed);
             for (low, high) in cuts {
-                self.blocks(suid, columns, &rows, rows.edge_from(low), rows.edge_from(high))?;
+                self.write_blocks(suid, columns, &rows, rows.next_boundary(low), rows.next_boundary(high))?;
             }
-            let end = rows.edge_from(end);
+            let end = rows.next_boundary(end);
             if last {
                 return Ok(());
             }
@@ -138,11 +138,11 @@ impl<'a> RunWriter<'a> {
     }
 
     /// Writes rows as one block, or as more if their text is too long for one.
-    fn blocks(
+    fn write_blocks(
         &mut self,
         suid: Suid,
-        columns: &[WantedColumn],
-        rows: &Pending,
+        columns: &[ScanColumn],
+        rows: &PendingRows,
         low: usize,
         high: usize,
     ) -> Result<(), Halt> {
@@ -150,27 +150,27 @@ impl<'a> RunWriter<'a> {
         let mut from = low;
         while from < high {
             let len = block::rows_that_fit(&arrays, high, from).clamp(1, high - from);
-            let edge = (from + 1..=from + len).rfind(|row| !rows.repeats(*row));
-            let to = edge.unwrap_or_else(|| rows.edge_from(from + 1));
-            self.block(suid, columns, rows, from, to)?;
+            let edge = (from + 1..=from + len).rfind(|row| !rows.is_extra_layer(*row));
+            let to = edge.unwrap_or_else(|| rows.next_boundary(from + 1));
+            self.write_block(suid, columns, rows, from, to)?;
             from = to;
         }
         Ok(())
     }
 
-    fn block(
+    fn write_block(
         &mut self,
         suid: Suid,
-        columns: &[WantedColumn],
-        rows: &Pending,
+        columns: &[ScanColumn],
+        rows: &PendingRows,
         low: usize,
         high: usize,
     ) -> Result<(), Halt> {
         // If the bucket has no older versions and none can arrive, absent cells are stored as NULL.
-        let settle = !self.gaps.between(0, rows.versions[low..high].iter().copied().max().unwrap_or(0));
-        self.header.layered |= !settle && (low + 1..high).any(|row| rows.repeats(row));
+        let settle = !self.gaps.has_gap_between(0, rows.versions[low..high].iter().copied().max().unwrap_or(0));
+        self.header.layered |= !settle && (low + 1..high).any(|row| rows.is_extra_layer(row));
         let present = columns.iter().zip(&rows.columns).filter_map(|(want, cells)| {
-            let absent = cells.absent.as_ref().and_then(|absent| some_set(absent.slice(low, high - low)));
+            let absent = cells.absent.as_ref().and_then(|absent| if_any_set(absent.slice(low, high - low)));
             if absent.as_ref().is_some_and(|absent| absent.count_set_bits() == high - low) {
                 return None;
             }
@@ -198,15 +198,15 @@ impl<'a> RunWriter<'a> {
         }
         self.headers.push((id, encoded.header));
         self.sids.extend(input.sids.chunk_by(|a, b| a == b).map(|rows| rows[0]));
-        self.count(suid, &input, bytes as u64);
+        self.update_header(suid, &input, bytes as u64);
         Ok(())
     }
 
     fn coding(&self, suid: Suid, id: ColumnId, data_type: DataType) -> Coding {
-        Coding::of(self.wishes.get(&(suid, id)), data_type, self.options.comp, self.header.last)
+        Coding::from_options(self.column_options.get(&(suid, id)), data_type, self.options.comp, self.header.is_final)
     }
 
-    fn count(&mut self, suid: Suid, input: &BlockInput<'_>, bytes: u64) {
+    fn update_header(&mut self, suid: Suid, input: &BlockInput<'_>, bytes: u64) {
         let rows = input.keys.len() as u64;
         let header = &mut self.header;
         header.rows += rows;
@@ -239,7 +239,7 @@ impl<'a> RunWriter<'a> {
     }
 
     /// Finishes the file, and returns it with the run's header. Returns `None` if no row was written.
-    pub(crate) fn finish(mut self) -> Result<Option<(Finished, RunHeader)>, Halt> {
+    pub(crate) fn finish(mut self) -> Result<Option<(FinishedFile, RunHeader)>, Halt> {
         if self.file.is_none() {
             return Ok(None);
         }
@@ -262,18 +262,18 @@ impl<'a> RunWriter<'a> {
     }
 }
 
-impl Pending {
+impl PendingRows {
     /// Returns whether a row is another unmerged version (layer) of the previous row. A block must not end between
     /// layers, because it is looked up by its last row.
-    fn repeats(&self, row: usize) -> bool {
+    fn is_extra_layer(&self, row: usize) -> bool {
         (1..self.keys.len()).contains(&row)
             && self.keys[row - 1] == self.keys[row]
             && self.sids[row - 1] == self.sids[row]
     }
 
     /// Returns the first position from `row` on at which a block may end.
-    fn edge_from(&self, row: usize) -> usize {
-        (row..self.keys.len()).find(|row| !self.repeats(*row)).unwrap_or(self.keys.len())
+    fn next_boundary(&self, row: usize) -> usize {
+        (row..self.keys.len()).find(|row| !self.is_extra_layer(*row)).unwrap_or(self.keys.len())
     }
 
     fn bytes(&self) -> usize {
@@ -290,8 +290,8 @@ impl Pending {
             let values = arrow::compute::concat(&parts).expect("both parts have the requested type");
             let absent = (old.absent.is_some() || new.absent.is_some()).then(|| {
                 let mut bits = BooleanBufferBuilder::new(before + after);
-                append(&mut bits, old.absent.as_ref(), before);
-                append(&mut bits, new.absent.as_ref(), after);
+                append_absent(&mut bits, old.absent.as_ref(), before);
+                append_absent(&mut bits, new.absent.as_ref(), after);
                 bits.finish()
             });
             Cells { values, absent }
@@ -314,7 +314,7 @@ impl Pending {
     }
 }
 
-fn append(bits: &mut BooleanBufferBuilder, absent: Option<&BooleanBuffer>, rows: usize) {
+fn append_absent(bits: &mut BooleanBufferBuilder, absent: Option<&BooleanBuffer>, rows: usize) {
     match absent {
         Some(absent) => bits.append_buffer(absent),
         None => bits.append_n(rows, false),
@@ -324,7 +324,7 @@ fn append(bits: &mut BooleanBufferBuilder, absent: Option<&BooleanBuffer>, rows:
 /// Splits sorted rows into block ranges. A series with enough rows gets its own blocks, and smaller series share one.
 /// Also returns the position of the first row that is not assigned yet: unless these are the `last` rows, a block that
 /// may still grow is held back.
-fn cuts(sids: &[u32], maxrows: usize, last: bool) -> (Vec<(usize, usize)>, usize) {
+fn split_into_blocks(sids: &[u32], maxrows: usize, last: bool) -> (Vec<(usize, usize)>, usize) {
     let mut cuts = Vec::new();
     // Leave at least this many rows of a series for its last block, because a tiny block costs nearly as much.
     let least = maxrows / 4;
@@ -379,20 +379,20 @@ mod tests {
         sids.extend(vec![2; 100]);
         sids.extend(vec![3; 1000]);
         sids.extend(vec![4; 10]);
-        let (all, end) = cuts(&sids, 512, true);
+        let (all, end) = split_into_blocks(&sids, 512, true);
         assert_eq!(all, [(0, 200), (200, 712), (712, 1200), (1200, 1210)]);
         assert_eq!(end, 1210);
-        let (some, end) = cuts(&sids, 512, false);
+        let (some, end) = split_into_blocks(&sids, 512, false);
         assert_eq!(some, [(0, 200), (200, 712), (712, 1200)]);
         assert_eq!(end, 1200);
-        let (none, end) = cuts(&sids[..150], 512, false);
+        let (none, end) = split_into_blocks(&sids[..150], 512, false);
         assert!(none.is_empty());
         assert_eq!(end, 0);
         let series = vec![1; 1050];
-        assert_eq!(cuts(&series, 512, true), (vec![(0, 512), (512, 896), (896, 1050)], 1050));
-        assert_eq!(cuts(&series, 512, false), (vec![(0, 512)], 512));
+        assert_eq!(split_into_blocks(&series, 512, true), (vec![(0, 512), (512, 896), (896, 1050)], 1050));
+        assert_eq!(split_into_blocks(&series, 512, false), (vec![(0, 512)], 512));
         let small: Vec<u32> = (0..1000).collect();
-        let (all, _) = cuts(&small, 300, true);
+        let (all, _) = split_into_blocks(&small, 300, true);
         assert!(all.iter().all(|(low, high)| high - low <= 300));
         assert_eq!(all.iter().map(|(low, high)| high - low).sum::<usize>(), 1000);
     }

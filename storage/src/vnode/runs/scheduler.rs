@@ -12,23 +12,23 @@ use parking_lot::{Condvar, Mutex};
 const IDLE: Duration = Duration::from_secs(5);
 
 /// The background work of a vnode, as the scheduler sees it.
-pub(crate) trait Work: Send + Sync {
+pub(crate) trait BackgroundWork: Send + Sync {
     /// Flushes if that is due. The implementation reports its own failures.
     fn flush_due(&self);
 
     /// Runs all compactions that are due. The implementation reports its own failures.
-    fn merge_due(&self);
+    fn compact_due(&self);
 }
 
 /// Runs the background work of all vnodes on a bounded number of threads. Each vnode is in each queue at most once.
 pub(crate) struct Scheduler {
-    shared: Arc<Shared>,
+    shared: Arc<SchedulerState>,
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
 
 /// The state that the scheduler shares with its threads.
 #[derive(Default)]
-struct Shared {
+struct SchedulerState {
     queue: Mutex<Queue>,
     flush: Condvar,
     merge: Condvar,
@@ -38,8 +38,8 @@ struct Shared {
 /// The queued requests, and the counts of running flushes and compactions.
 #[derive(Default)]
 struct Queue {
-    flushes: VecDeque<Weak<dyn Work>>,
-    merges: VecDeque<Weak<dyn Work>>,
+    flushes: VecDeque<Weak<dyn BackgroundWork>>,
+    merges: VecDeque<Weak<dyn BackgroundWork>>,
     /// The number of running flushes.
     flushing: usize,
     flushed: Option<Instant>,
@@ -52,9 +52,9 @@ struct Queue {
 }
 
 /// A permit to run one compaction. Dropping it releases the permit.
-pub(crate) struct MergeSlot<'a>(&'a Shared);
+pub(crate) struct CompactionPermit<'a>(&'a SchedulerState);
 
-impl Drop for MergeSlot<'_> {
+impl Drop for CompactionPermit<'_> {
     fn drop(&mut self) {
         self.0.queue.lock().merging -= 1;
         self.0.slot.notify_one();
@@ -64,9 +64,9 @@ impl Drop for MergeSlot<'_> {
 impl Scheduler {
     /// Starts the flush and compaction threads. With no flush threads, no threads are started and requests are ignored.
     pub(crate) fn start(flushers: usize, mergers: usize) -> Self {
-        let shared = Arc::new(Shared::default());
+        let shared = Arc::new(SchedulerState::default());
         let mut threads = Vec::new();
-        let mut spawn = |name: String, run: fn(&Shared)| {
+        let mut spawn = |name: String, run: fn(&SchedulerState)| {
             let shared = Arc::clone(&shared);
             match std::thread::Builder::new().name(name).spawn(move || run(&shared)) {
                 Ok(thread) => threads.push(thread),
@@ -74,8 +74,8 @@ impl Scheduler {
             }
         };
         let mergers = if flushers == 0 { 0 } else { mergers.max(1) };
-        (0..flushers).for_each(|number| spawn(format!("vnode-flush-{number}"), flush));
-        (0..mergers).for_each(|number| spawn(format!("vnode-merge-{number}"), merge));
+        (0..flushers).for_each(|number| spawn(format!("vnode-flush-{number}"), run_flush_worker));
+        (0..mergers).for_each(|number| spawn(format!("vnode-merge-{number}"), run_compaction_worker));
         {
             let mut queue = shared.queue.lock();
             queue.active = !threads.is_empty();
@@ -97,13 +97,13 @@ impl Scheduler {
 
     /// Waits for a compaction permit, since only a limited number may run at once. Returns `None` if `gives_up` returns
     /// true first.
-    pub(crate) fn merge_slot(&self, gives_up: impl Fn() -> bool) -> Option<MergeSlot<'_>> {
+    pub(crate) fn acquire_permit(&self, gives_up: impl Fn() -> bool) -> Option<CompactionPermit<'_>> {
         // Call `gives_up` without the lock, because it may need the lock itself.
         while !gives_up() {
             let mut queue = self.shared.queue.lock();
             if queue.merging < queue.merging_max {
                 queue.merging += 1;
-                return Some(MergeSlot(&self.shared));
+                return Some(CompactionPermit(&self.shared));
             }
             self.shared.slot.wait_for(&mut queue, Duration::from_millis(20));
         }
@@ -118,13 +118,13 @@ impl Scheduler {
     }
 
     /// Registers a running flush, in the background or not, until the returned guard is dropped.
-    pub(crate) fn flushing(&self) -> Flushing<'_> {
+    pub(crate) fn track_flush(&self) -> FlushGuard<'_> {
         self.shared.queue.lock().flushing += 1;
-        Flushing(&self.shared)
+        FlushGuard(&self.shared)
     }
 
     /// Queues a background flush, unless one is already queued for this vnode.
-    pub(crate) fn request_flush(&self, work: Weak<dyn Work>) {
+    pub(crate) fn request_flush(&self, work: Weak<dyn BackgroundWork>) {
         let mut queue = self.shared.queue.lock();
         if queue.active && !queue.stopped && !queue.flushes.iter().any(|other| other.ptr_eq(&work)) {
             queue.flushes.push_back(work);
@@ -133,7 +133,7 @@ impl Scheduler {
     }
 
     /// Queues background compaction, unless it is already queued for this vnode.
-    pub(crate) fn request_merge(&self, work: Weak<dyn Work>) {
+    pub(crate) fn request_compaction(&self, work: Weak<dyn BackgroundWork>) {
         let mut queue = self.shared.queue.lock();
         if queue.active && !queue.stopped && !queue.merges.iter().any(|other| other.ptr_eq(&work)) {
             queue.merges.push_back(work);
@@ -162,9 +162,9 @@ impl Scheduler {
 }
 
 /// A guard that counts a flush as running until it is dropped.
-pub(crate) struct Flushing<'a>(&'a Shared);
+pub(crate) struct FlushGuard<'a>(&'a SchedulerState);
 
-impl Drop for Flushing<'_> {
+impl Drop for FlushGuard<'_> {
     fn drop(&mut self) {
         let mut queue = self.0.queue.lock();
         queue.flushing -= 1;
@@ -178,29 +178,29 @@ impl Drop for Scheduler {
     }
 }
 
-fn flush(shared: &Shared) {
-    while let Some(work) = next(shared, &shared.flush, |queue| queue.flushes.pop_front()) {
+fn run_flush_worker(shared: &SchedulerState) {
+    while let Some(work) = next_work(shared, &shared.flush, |queue| queue.flushes.pop_front()) {
         if let Some(work) = work.upgrade() {
             work.flush_due();
         }
     }
 }
 
-fn merge(shared: &Shared) {
+fn run_compaction_worker(shared: &SchedulerState) {
     priority::lower();
-    while let Some(work) = next(shared, &shared.merge, |queue| queue.merges.pop_front()) {
+    while let Some(work) = next_work(shared, &shared.merge, |queue| queue.merges.pop_front()) {
         if let Some(work) = work.upgrade() {
-            work.merge_due();
+            work.compact_due();
         }
     }
 }
 
 /// Waits for the next queued work. Returns `None` once the scheduler is stopped.
-fn next(
-    shared: &Shared,
+fn next_work(
+    shared: &SchedulerState,
     wake: &Condvar,
-    take: impl Fn(&mut Queue) -> Option<Weak<dyn Work>>,
-) -> Option<Weak<dyn Work>> {
+    take: impl Fn(&mut Queue) -> Option<Weak<dyn BackgroundWork>>,
+) -> Option<Weak<dyn BackgroundWork>> {
     let mut queue = shared.queue.lock();
     loop {
         if queue.stopped {
@@ -242,13 +242,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_so_many_merge_at_a_time_and_the_others_can_give_up() {
+    fn compaction_permits_are_limited_and_waits_can_be_cancelled() {
         let scheduler = Scheduler::start(1, 2);
-        let first = scheduler.merge_slot(|| scheduler.is_stopped()).expect("free");
-        let _second = scheduler.merge_slot(|| scheduler.is_stopped()).expect("free");
+        let first = scheduler.acquire_permit(|| scheduler.is_stopped()).expect("free");
+        let _second = scheduler.acquire_permit(|| scheduler.is_stopped()).expect("free");
         let asked = AtomicUsize::new(0);
         // The cancellation check may itself use the scheduler.
-        let third = scheduler.merge_slot(|| scheduler.is_stopped() || asked.fetch_add(1, Ordering::Relaxed) > 1);
+        let third = scheduler.acquire_permit(|| scheduler.is_stopped() || asked.fetch_add(1, Ordering::Relaxed) > 1);
         assert!(third.is_none());
         let waits = AtomicBool::new(false);
         std::thread::scope(|scope| {
@@ -257,7 +257,7 @@ mod tests {
                     waits.store(true, Ordering::Release);
                     scheduler.is_stopped()
                 };
-                scheduler.merge_slot(look).is_some()
+                scheduler.acquire_permit(look).is_some()
             });
             while !waits.load(Ordering::Acquire) {
                 std::thread::yield_now();
@@ -266,6 +266,6 @@ mod tests {
             assert!(waiter.join().expect("no panic"));
         });
         scheduler.stop();
-        assert!(scheduler.merge_slot(|| scheduler.is_stopped()).is_none());
+        assert!(scheduler.acquire_permit(|| scheduler.is_stopped()).is_none());
     }
 }

@@ -13,13 +13,13 @@ use model::schema::RelationKind;
 use model::{ColumnId, Value};
 
 use crate::vnode::StorageEnv;
-use crate::vnode::tests::{Bench, Cell, chunk, creation, relation, request};
+use crate::vnode::tests::{Cell, TestVnode, chunk, creation, relation, request};
 
 /// Different rows are read from two blocks with equal keys, and a condition selects the row at the same index in both.
 #[test]
-fn equal_places_of_different_rows_are_told_apart() {
+fn different_rows_at_equal_indices_are_distinguished() {
     const TABLES: u32 = 256;
-    let mut bench = Bench::new(StorageEnv::in_memory(), Path::new("/memory/vnode"));
+    let mut bench = TestVnode::new(StorageEnv::in_memory(), Path::new("/memory/vnode"));
     let targets = (0..TABLES).map(|table| Target::Create(creation(&format!("t{table}"), 0).into())).collect();
     let value = |table: u32| if table % 128 == 60 { 1000 + table as i32 } else { 1 };
     let rows: Vec<[Cell; 3]> = (0..TABLES).map(|table| [Cell::Int(value(table)), Cell::Null, Cell::Null]).collect();
@@ -28,12 +28,12 @@ fn equal_places_of_different_rows_are_told_apart() {
     let mut rows = request(&relation(7, RelationKind::Super), Order::Any);
     rows.series = Series::Named((20..128).chain(168..TABLES).map(|table| format!("t{table}")).collect());
     rows.conditions = vec![ColumnFilter { column: A, min: Some(Value::Int(1000)), max: None }];
-    let (windows, aggregates) = (Some(Windows::Fixed { step: 10, offset: 0 }), vec![of(Function::Sum, A)]);
+    let (windows, aggregates) = (Some(Windows::Fixed { step: 10, offset: 0 }), vec![new_aggregate(Function::Sum, A)]);
     let (series, newest, statistics, last_cache) = (Vec::new(), None, true, false);
     let request = AggregateRequest { rows, series, windows, aggregates, newest, statistics, last_cache };
     let batches = bench.batches(ScanRequest::Aggregate(request));
     let sums: Vec<String> =
-        batches.iter().flat_map(|batch| (0..batch.num_rows()).map(|row| shown(batch.column(1), row))).collect();
+        batches.iter().flat_map(|batch| (0..batch.num_rows()).map(|row| format_cell(batch.column(1), row))).collect();
     assert_eq!(sums, ["2248"]);
 }
 
@@ -41,53 +41,57 @@ const A: ColumnId = ColumnId(1);
 const B: ColumnId = ColumnId(2);
 const C: ColumnId = ColumnId(3);
 
-const fn of(function: Function, column: ColumnId) -> Aggregate {
+const fn new_aggregate(function: Function, column: ColumnId) -> Aggregate {
     Aggregate { function, column }
 }
 
 /// Every aggregate function, on every column that supports it.
 pub(super) const ALL: [Aggregate; 22] = [
-    of(Function::Rows, ColumnId::KEY),
-    of(Function::Count, ColumnId::KEY),
-    of(Function::Count, A),
-    of(Function::Count, B),
-    of(Function::Count, C),
-    of(Function::Sum, A),
-    of(Function::Sum, C),
-    of(Function::Min, ColumnId::KEY),
-    of(Function::Min, A),
-    of(Function::Min, C),
-    of(Function::Max, ColumnId::KEY),
-    of(Function::Max, A),
-    of(Function::Max, C),
-    of(Function::First, ColumnId::KEY),
-    of(Function::First, A),
-    of(Function::First, B),
-    of(Function::First, C),
-    of(Function::Last, A),
-    of(Function::Last, B),
-    of(Function::Last, C),
-    of(Function::LastRow, ColumnId::KEY),
-    of(Function::LastRow, A),
+    new_aggregate(Function::Rows, ColumnId::KEY),
+    new_aggregate(Function::Count, ColumnId::KEY),
+    new_aggregate(Function::Count, A),
+    new_aggregate(Function::Count, B),
+    new_aggregate(Function::Count, C),
+    new_aggregate(Function::Sum, A),
+    new_aggregate(Function::Sum, C),
+    new_aggregate(Function::Min, ColumnId::KEY),
+    new_aggregate(Function::Min, A),
+    new_aggregate(Function::Min, C),
+    new_aggregate(Function::Max, ColumnId::KEY),
+    new_aggregate(Function::Max, A),
+    new_aggregate(Function::Max, C),
+    new_aggregate(Function::First, ColumnId::KEY),
+    new_aggregate(Function::First, A),
+    new_aggregate(Function::First, B),
+    new_aggregate(Function::First, C),
+    new_aggregate(Function::Last, A),
+    new_aggregate(Function::Last, B),
+    new_aggregate(Function::Last, C),
+    new_aggregate(Function::LastRow, ColumnId::KEY),
+    new_aggregate(Function::LastRow, A),
 ];
 
 const NULL: &str = "-";
 
 /// Aggregates that need only the newest rows.
 pub(super) const NEWEST: [Aggregate; 5] = [
-    of(Function::Last, A),
-    of(Function::LastRow, B),
-    of(Function::Last, B),
-    of(Function::Last, C),
-    of(Function::LastRow, ColumnId::KEY),
+    new_aggregate(Function::Last, A),
+    new_aggregate(Function::LastRow, B),
+    new_aggregate(Function::Last, B),
+    new_aggregate(Function::Last, C),
+    new_aggregate(Function::LastRow, ColumnId::KEY),
 ];
 
 /// Aggregates that are searched from both ends of the time range.
-pub(super) const BOTH_ENDS: [Aggregate; 4] =
-    [of(Function::Min, ColumnId::KEY), of(Function::First, C), of(Function::Max, ColumnId::KEY), of(Function::Last, A)];
+pub(super) const BOTH_ENDS: [Aggregate; 4] = [
+    new_aggregate(Function::Min, ColumnId::KEY),
+    new_aggregate(Function::First, C),
+    new_aggregate(Function::Max, ColumnId::KEY),
+    new_aggregate(Function::Last, A),
+];
 
 /// An aggregate that run headers can answer.
-pub(super) const COUNT: [Aggregate; 1] = [of(Function::Rows, ColumnId::KEY)];
+pub(super) const COUNT: [Aggregate; 1] = [new_aggregate(Function::Rows, ColumnId::KEY)];
 
 /// Computes the expected aggregates of a group's rows (name, key, a, b, c, tag). If several tables have a first or last
 /// row with the same key, all candidates are listed.
@@ -95,12 +99,12 @@ pub(super) fn expected(aggregates: &[Aggregate], lines: &[&Vec<String>]) -> Vec<
     aggregates.iter().map(|one| expected_of(*one, lines)).collect()
 }
 
-fn place(column: ColumnId) -> usize {
+fn column_index(column: ColumnId) -> usize {
     usize::from(column.0) + 1
 }
 
 fn expected_of(one: Aggregate, lines: &[&Vec<String>]) -> String {
-    let cell = |line: &&&Vec<String>| line[place(one.column)].clone();
+    let cell = |line: &&&Vec<String>| line[column_index(one.column)].clone();
     let key = |line: &&&Vec<String>| line[1].parse::<i64>().expect("a tick");
     let some: Vec<&&Vec<String>> = lines.iter().filter(|line| cell(line) != NULL).collect();
     let numbers = || some.iter().map(|line| cell(line).parse::<f64>().expect("a number"));
@@ -148,9 +152,9 @@ pub(super) fn check(
                 if matches!(array.data_type(), arrow::datatypes::DataType::Timestamp(..)) {
                     // Without the time zone database, Arrow cannot display a timestamp that has a zone.
                     let ticks = arrow::compute::cast(array, &arrow::datatypes::DataType::Int64).expect("ticks");
-                    return shown(&ticks, row);
+                    return format_cell(&ticks, row);
                 }
-                shown(array, row)
+                format_cell(array, row)
             };
             let group: Vec<String> = (0..groups).map(text).collect();
             assert!(in_batch.insert(group.clone()) || !once, "{group:?} comes twice in a batch; {what}");
@@ -191,7 +195,7 @@ fn width(one: Aggregate) -> usize {
     }
 }
 
-fn shown(array: &ArrayRef, row: usize) -> String {
+fn format_cell(array: &ArrayRef, row: usize) -> String {
     if array.is_null(row) { NULL.to_owned() } else { array_value_to_string(array, row).expect("text") }
 }
 

@@ -9,7 +9,7 @@ use model::options::CacheModel;
 use model::scan::{Order, ScanRequest};
 use model::schema::RelationKind;
 
-use crate::vnode::tests::busy::{entry, position};
+use crate::vnode::tests::concurrency::{entry, position};
 use crate::vnode::tests::{Cell, chunk, creation, lines, options, relation, request};
 use crate::vnode::{EnvOptions, StorageEnv, Vnode, VnodeOptions};
 
@@ -23,7 +23,7 @@ fn rows(number: u64) -> Vec<Operation> {
 }
 
 #[test]
-fn what_is_agreed_waits_for_a_flush_when_all_memtables_are_overfull() {
+fn committed_entries_stall_when_memtables_exceed_budget() {
     let root = tempfile::tempdir().expect("a temporary directory");
     let options_of_env = EnvOptions { workers: 2, memtable_bytes_max: LIMIT, ..EnvOptions::default() };
     let env = StorageEnv::new(&options_of_env).expect("environment");
@@ -32,34 +32,34 @@ fn what_is_agreed_waits_for_a_flush_when_all_memtables_are_overfull() {
         Vnode::open(&root.path().join(name), VnodeOptions { duration_ticks: 1_000_000, ..options() }, Arc::clone(&env))
     };
     let vnodes = [open("a").expect("open"), open("b").expect("open"), open("c").expect("open")];
-    let before = env.memtables().held();
+    let before = env.memtables().used_bytes();
     vnodes[0].apply(position(1), &entry(1, rows(1))).expect("apply");
-    let one = env.memtables().held() - before;
+    let one = env.memtables().used_bytes() - before;
     assert!(one > 10_000, "{one}");
     let mut most = 0;
     for number in 2..=150 {
         for vnode in &vnodes {
             vnode.apply(position(number), &entry(number, rows(number))).expect("apply");
-            most = most.max(env.memtables().held());
+            most = most.max(env.memtables().used_bytes());
         }
     }
     assert!(most > LIMIT, "{most}: nothing was held back");
     assert!(most <= LIMIT + LIMIT / 4 + 3 * one, "{most}");
     let held = |vnode: &Arc<Vnode>| vnode.memtable_bytes();
-    assert_eq!(env.memtables().held(), vnodes.iter().map(held).sum::<u64>());
+    assert_eq!(env.memtables().used_bytes(), vnodes.iter().map(held).sum::<u64>());
     for vnode in &vnodes {
         vnode.flush().expect("flush");
     }
-    assert_eq!(env.memtables().held(), 0);
+    assert_eq!(env.memtables().used_bytes(), 0);
     vnodes[1].apply(position(151), &entry(151, rows(151))).expect("apply");
-    assert_eq!(env.memtables().held(), held(&vnodes[1]));
+    assert_eq!(env.memtables().used_bytes(), held(&vnodes[1]));
     env.stop();
     drop(vnodes);
-    assert_eq!(env.memtables().held(), 0, "a vnode that goes gives its share back");
+    assert_eq!(env.memtables().used_bytes(), 0, "a vnode that goes gives its share back");
 }
 
 #[test]
-fn newest_values_are_kept_where_there_is_memory_for_them() {
+fn last_values_are_cached_if_memory_allows() {
     let root = tempfile::tempdir().expect("a temporary directory");
     // One table takes one cell per column, which is a few hundred bytes including the arrays.
     for (header_bytes_max, kept) in [(1 << 20, true), (64, false)] {

@@ -10,7 +10,7 @@ use model::Suid;
 use model::command::Operation;
 use model::scan::Order;
 
-use crate::vnode::tests::busy::{check, entry, history, position};
+use crate::vnode::tests::concurrency::{check, entry, history, position};
 use crate::vnode::tests::options;
 use crate::vnode::{EnvOptions, FAILPOINTS, StorageEnv, Vnode, VnodeOptions};
 
@@ -25,7 +25,7 @@ fn open(dir: &Path) -> Arc<Vnode> {
 }
 
 /// Applies the rest of the history, with periodic flushes and compactions.
-fn live(vnode: &Vnode) {
+fn apply_remaining_history(vnode: &Vnode) {
     let from = vnode.applied().map_or(0, |position| position.index);
     for number in from + 1..=ENTRIES {
         let mut operations = history(number);
@@ -35,7 +35,7 @@ fn live(vnode: &Vnode) {
         vnode.apply(position(number), &entry(number, operations)).expect("apply");
         if number.is_multiple_of(10) {
             vnode.flush().expect("flush");
-            vnode.merge().expect("merge");
+            vnode.run_due_compactions().expect("merge");
         }
     }
 }
@@ -45,12 +45,12 @@ fn live(vnode: &Vnode) {
 fn child() {
     let Some(dir) = std::env::var_os(DIRECTORY) else { return };
     let scenario = fail::FailScenario::setup();
-    live(&open(Path::new(&dir)));
+    apply_remaining_history(&open(Path::new(&dir)));
     scenario.teardown();
 }
 
 #[test]
-fn a_crash_anywhere_loses_nothing_that_the_log_has() {
+fn crash_at_any_failpoint_loses_no_logged_entry() {
     for failpoint in FAILPOINTS {
         // Also crash at a later hit of the failpoint, when there is data to lose.
         for after in [0, 2] {
@@ -69,7 +69,7 @@ fn a_crash_anywhere_loses_nothing_that_the_log_has() {
             assert!(rare || status.signal() == Some(SIGABRT), "{failpoint} was not hit: {status}");
             let vnode = open(&dir);
             assert!(rare || vnode.applied() < Some(position(ENTRIES)), "{failpoint}");
-            live(&vnode);
+            apply_remaining_history(&vnode);
             check(&vnode, &AtomicU64::new(ENTRIES), Order::SeriesTime);
         }
     }

@@ -10,15 +10,15 @@ use model::scan::{Order, RowsRequest, ScanRequest, Series};
 use model::schema::RelationKind;
 use model::{ColumnId, Suid, TimeRange};
 
-use crate::vnode::tests::{Bench, Cell, chunk, creation, relation, request};
+use crate::vnode::tests::{Cell, TestVnode, chunk, creation, relation, request};
 use crate::vnode::{EnvOptions, StorageEnv};
 
 const SUID: u32 = 7;
 
 /// Stores a row in each bucket for the tables `a` and `z`, and one in the first bucket for the table `silent`. Each
 /// value equals its key.
-fn store_history(env: Arc<StorageEnv>, dir: &Path, buckets: i64) -> Bench {
-    let mut bench = Bench::new(env, dir);
+fn store_history(env: Arc<StorageEnv>, dir: &Path, buckets: i64) -> TestVnode {
+    let mut bench = TestVnode::new(env, dir);
     for (name, buckets) in [("a", buckets), ("silent", 1), ("z", buckets)] {
         let keys: Vec<i64> = (0..buckets).map(|bucket| bucket * 100).collect();
         let rows: Vec<_> = keys.iter().map(|key| [Cell::Int(*key as i32), Cell::Null, Cell::Null]).collect();
@@ -107,7 +107,7 @@ fn an_unfinished_scan_holds_no_run_outside_its_range() {
     let row = [[Cell::Int(1), Cell::Null, Cell::Null]];
     bench.apply(vec![chunk(SUID, vec![Target::Create(creation("a", 0).into())], Vec::new(), vec![1901], &row)]);
     bench.vnode().flush().expect("flush");
-    bench.vnode().merge_now(true).expect("merge");
+    bench.vnode().run_compactions(true).expect("merge");
     assert_eq!(newest.strong_count(), 0, "the merged run is freed");
     assert_eq!(first + scan.sum::<usize>(), 10);
 }

@@ -3,11 +3,11 @@
 
 mod aggregates;
 mod budget;
-mod busy;
+mod compaction;
+mod concurrency;
 #[cfg(feature = "failpoints")]
 mod crash;
 mod history;
-mod merging;
 mod pairs;
 mod random;
 mod restoring;
@@ -21,7 +21,7 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Float64Array, Int32Array, RecordBatch, StringArray};
 use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::{Float64Type, Int32Type, Int64Type, TimestampMillisecondType, UInt32Type};
-use model::command::{Applied, Chunk, Creation, Entry, Operation, Stamp, Target};
+use model::command::{ApplyOutcome, Chunk, Entry, Operation, Stamp, TableCreation, Target};
 use model::scan::{Order, Output, RowsRequest, ScanRequest, Series};
 use model::schema::{Column, Relation, RelationKind};
 use model::types::Value;
@@ -79,9 +79,9 @@ fn options() -> VnodeOptions {
     }
 }
 
-fn creation(name: &str, tag: i64) -> Creation {
+fn creation(name: &str, tag: i64) -> TableCreation {
     let uid = u64::from(model::hash::table_hash(name));
-    Creation { name: name.to_owned(), uid, tags: vec![(ColumnId(9), Value::Int(tag))] }
+    TableCreation { name: name.to_owned(), uid, tags: vec![(ColumnId(9), Value::Int(tag))] }
 }
 
 /// Builds the columns `a`, `b` and `c` of `rows`. A column that is absent in every row is left out.
@@ -123,7 +123,7 @@ fn chunk(suid: u32, targets: Vec<Target>, ordinals: Vec<u32>, keys: Vec<i64>, ro
 }
 
 /// A test vnode, and the log entries that were applied to it.
-struct Bench {
+struct TestVnode {
     env: Arc<StorageEnv>,
     dir: std::path::PathBuf,
     vnode: Option<Arc<Vnode>>,
@@ -131,7 +131,7 @@ struct Bench {
     copies: usize,
 }
 
-impl Bench {
+impl TestVnode {
     fn new(env: Arc<StorageEnv>, dir: &Path) -> Self {
         let vnode = Vnode::open(dir, options(), Arc::clone(&env)).expect("open");
         Self { env, dir: dir.to_path_buf(), vnode: Some(vnode), log: Vec::new(), copies: 0 }
@@ -147,13 +147,13 @@ impl Bench {
         Entry { stamp, database: DatabaseId(1), epoch: 0, operations }
     }
 
-    fn apply(&mut self, operations: Vec<Operation>) -> Applied {
+    fn apply(&mut self, operations: Vec<Operation>) -> ApplyOutcome {
         let entry = self.entry(operations);
         self.apply_entry(entry)
     }
 
     /// Applies an entry after encoding and decoding it, as if it came from the log.
-    fn apply_entry(&mut self, entry: Entry) -> Applied {
+    fn apply_entry(&mut self, entry: Entry) -> ApplyOutcome {
         let entry = crate::entry::decode(crate::entry::encode(&entry)).expect("an entry");
         let position = Position { term: 1, node: 1, index: self.log.len() as u64 + 1 };
         let applied = self.vnode().apply(position, &entry).expect("apply");

@@ -7,8 +7,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use model::catalog::Database;
-use model::command::{Applied, Arrived, Entry, Operation, Reader, Rejection, Stamp, Target};
-use model::pair::{Direction, Hashes, Pair, Site};
+use model::command::{ApplyOutcome, Entry, LogConsumer, Operation, Rejection, SourcePosition, Stamp, Target};
+use model::pair::{Direction, HashRange, ReplicationOp, Site};
 use model::scan::{Order, ScanRequest};
 use model::schema::RelationKind;
 use model::write::Keys;
@@ -16,16 +16,16 @@ use model::{ColumnId, DatabaseId, Suid, TimeRange, Value, VgroupId};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::{Bench, Cell, chunk, creation, random, relation, request};
+use super::{Cell, TestVnode, chunk, creation, random, relation, request};
 use crate::entry::{self, Item, Rows};
-use crate::vnode::{Cursor, Given, StorageEnv, Wish};
+use crate::vnode::{Cursor, ExportedPage, PullRequest, StorageEnv};
 
 const SUID: u32 = 7;
 const TAG: ColumnId = ColumnId(9);
 
 /// Each side is pulled in two hash ranges, as by a cluster with more vgroups.
-const PARTS: [Hashes; 2] =
-    [Hashes { first: 0, last: u32::MAX / 2 }, Hashes { first: u32::MAX / 2 + 1, last: u32::MAX }];
+const PARTS: [HashRange; 2] =
+    [HashRange { first: 0, last: u32::MAX / 2 }, HashRange { first: u32::MAX / 2 + 1, last: u32::MAX }];
 
 /// The name of a table, and the version of the last DROP of that name that was known when the table was created.
 type Incarnation = (String, u64);
@@ -33,7 +33,7 @@ type Incarnation = (String, u64);
 /// The expected final state: for each cell and tag, the greatest version that no delete hides, in the last incarnation
 /// of each table.
 #[derive(Default)]
-struct Ledger {
+struct ExpectedState {
     rows: BTreeMap<(Incarnation, i64), BTreeMap<u64, [Cell; 3]>>,
     deletes: Vec<(Option<Incarnation>, TimeRange, u64)>,
     tags: BTreeMap<Incarnation, (u64, i64)>,
@@ -45,7 +45,7 @@ struct Ledger {
 struct Drops(BTreeMap<String, u64>);
 
 impl Drops {
-    fn note(&mut self, name: &str, version: u64) {
+    fn record(&mut self, name: &str, version: u64) {
         let known = self.0.entry(name.to_owned()).or_default();
         *known = version.max(*known);
     }
@@ -55,7 +55,7 @@ impl Drops {
     }
 }
 
-impl Ledger {
+impl ExpectedState {
     fn tag(&mut self, table: Incarnation, tag: i64, version: u64) {
         let known = self.tags.entry(table).or_default();
         *known = (version, tag).max(*known);
@@ -85,21 +85,21 @@ impl Ledger {
 
 /// One of the two clusters.
 struct Side {
-    bench: Bench,
+    bench: TestVnode,
     /// The cursor of the current round for each hash range.
     rounds: [Option<Cursor>; 2],
     /// For each hash range, a page that was read but has not arrived yet.
-    delayed: [Option<(Wish, Given)>; 2],
+    delayed: [Option<(PullRequest, ExportedPage)>; 2],
     /// The drops that this side knows of.
     drops: Drops,
 }
 
 /// Two paired clusters, and the expected result of their changes.
-struct Two {
+struct TestPair {
     sides: [Side; 2],
     random: StdRng,
     now_ms: u64,
-    ledger: Ledger,
+    ledger: ExpectedState,
 }
 
 /// Returns the id of the link over which a side receives changes.
@@ -107,15 +107,15 @@ const fn link(sink: usize) -> u64 {
     100 + sink as u64
 }
 
-impl Two {
+impl TestPair {
     fn new(seed: u64) -> Self {
         let side = || Side {
-            bench: Bench::new(StorageEnv::in_memory(), Path::new("/memory/vnode")),
+            bench: TestVnode::new(StorageEnv::in_memory(), Path::new("/memory/vnode")),
             rounds: [None, None],
             delayed: [None, None],
             drops: Drops::default(),
         };
-        let (random, ledger) = (StdRng::seed_from_u64(seed), Ledger::default());
+        let (random, ledger) = (StdRng::seed_from_u64(seed), ExpectedState::default());
         Self { sides: [side(), side()], random, now_ms: 1_000_000, ledger }
     }
 
@@ -131,17 +131,17 @@ impl Two {
         let entry =
             Entry { stamp: self.stamp(at, writer), database: DatabaseId(1), epoch: 0, operations: vec![operation] };
         let bench = &mut self.sides[at].bench;
-        matches!(bench.apply_entry(entry), Applied::Done(_)).then(|| bench.vnode().clock())
+        matches!(bench.apply_entry(entry), ApplyOutcome::Done(_)).then(|| bench.vnode().clock())
     }
 
     /// Starts the link towards the side `sink`.
-    fn begin(&mut self, sink: usize) {
+    fn start_link(&mut self, sink: usize) {
         for (at, direction) in [(1 - sink, Direction::Out), (sink, Direction::In)] {
             let site = [Site::Lower, Site::Higher][at];
-            self.apply(at, 0, Operation::Pair(Pair::Begin { direction, link: link(sink), site }));
+            self.apply(at, 0, Operation::Replication(ReplicationOp::Begin { direction, link: link(sink), site }));
         }
         let floor = self.sides[1 - sink].bench.vnode().pairing().and_then(|of| of.outbound).expect("linked").floor;
-        self.apply(sink, 0, Operation::Pair(Pair::RaiseFloor { link: link(sink), floor }));
+        self.apply(sink, 0, Operation::Replication(ReplicationOp::RaiseFloor { link: link(sink), floor }));
     }
 
     fn write(&mut self, at: usize) {
@@ -198,16 +198,17 @@ impl Two {
         match delete {
             Some((table, range)) => self.ledger.deletes.push((table, range, version)),
             None if is_drop => {
-                self.ledger.drops.note(&name, version);
-                self.sides[at].drops.note(&name, version);
+                self.ledger.drops.record(&name, version);
+                self.sides[at].drops.record(&name, version);
             }
             None => self.ledger.tag(incarnation, tag, version),
         }
     }
 
     /// Reads a page from the source of the side `sink`.
-    fn read(&self, sink: usize, wish: &Wish) -> Given {
-        let mut given = self.sides[1 - sink].bench.vnode().give(wish, &database()).expect("read").expect("linked");
+    fn read(&self, sink: usize, wish: &PullRequest) -> ExportedPage {
+        let mut given =
+            self.sides[1 - sink].bench.vnode().export_changes(wish, &database()).expect("read").expect("linked");
         given.page.seen = given.page.seen.max(self.sides[sink].bench.vnode().pairing().expect("paired").horizon);
         given
     }
@@ -217,12 +218,16 @@ impl Two {
         let (link, hashes) = (link(sink), PARTS[part]);
         let own = self.sides[sink].bench.vnode().pairing().expect("paired");
         let Some(flow) = own.inbound.filter(|_| self.sides[sink].delayed[part].is_none()) else { return };
-        let (after, cursor) = (flow.mark(hashes), self.sides[sink].rounds[part].take());
+        let (after, cursor) = (flow.position(hashes), self.sides[sink].rounds[part].take());
         if cursor.is_none() {
-            self.apply(1 - sink, 0, Operation::Pair(Pair::Confirm { link, hashes, mark: after, above: own.latest }));
+            self.apply(
+                1 - sink,
+                0,
+                Operation::Replication(ReplicationOp::Confirm { link, hashes, mark: after, above: own.latest }),
+            );
         }
         let (described, eager) = (self.random.random_bool(0.1), self.random.random_bool(0.3));
-        let wish = Wish { link, hashes, after, floor: flow.floor, cursor, described, eager };
+        let wish = PullRequest { link, hashes, after, floor: flow.floor, cursor, include_tables: described, eager };
         let given = self.read(sink, &wish);
         self.sides[sink].delayed[part] = Some((wish, given));
     }
@@ -234,19 +239,23 @@ impl Two {
         let Some((wish, mut given)) = self.sides[sink].delayed[part].take() else { return false };
         let (vnode, after) = (Arc::clone(self.sides[sink].bench.vnode()), wish.after);
         let is_missing =
-            |target: &Target| matches!(target, Target::Create(of) if vnode.find(&[(&of.name).into()])[0].is_none());
-        if !wish.described && given.rows.iter().flat_map(|chunk| &chunk.targets).any(is_missing) {
-            given = self.read(sink, &Wish { described: true, ..wish.clone() });
+            |target: &Target| matches!(target, Target::Create(of) if vnode.find_ids(&[(&of.name).into()])[0].is_none());
+        if !wish.include_tables && given.rows.iter().flat_map(|chunk| &chunk.targets).any(is_missing) {
+            given = self.read(sink, &PullRequest { include_tables: true, ..wish.clone() });
         }
         let is_news = given.page.end.is_none_or(|end| after.is_none_or(|after| end.version > after.version));
-        let picked: Vec<Option<Vec<u32>>> = given.rows.iter().map(|chunk| vnode.sift(chunk).expect("read")).collect();
+        let picked: Vec<Option<Vec<u32>>> =
+            given.rows.iter().map(|chunk| vnode.select_winning_rows(chunk).expect("read")).collect();
         for (chunk, picked) in given.rows.iter_mut().zip(&picked) {
             if let (Keys::Given(keys), Some(picked)) = (&mut chunk.keys, picked) {
                 (*keys, chunk.ordinals) =
                     picked.iter().map(|row| (keys[*row as usize], chunk.ordinals[*row as usize])).unzip();
             }
         }
-        let take = Operation::Pair(Pair::TakeChecked { page: given.page.clone().into(), standalone: Vec::new() });
+        let take = Operation::Replication(ReplicationOp::ApplyChecked {
+            page: given.page.clone().into(),
+            standalone: Vec::new(),
+        });
         let rows = given.rows.iter().zip(&picked);
         let rows =
             rows.map(|(chunk, picked)| Item::Rows(Rows { chunk, targets: &chunk.targets, picked: picked.as_deref() }));
@@ -255,12 +264,12 @@ impl Two {
             entry::decode(entry::encode_items(self.stamp(sink, 0), DatabaseId(1), 0, &items)).expect("an entry");
         let side = &mut self.sides[sink];
         match side.bench.apply_entry(entry) {
-            Applied::Done(_) => {
-                given.page.tables.iter().for_each(|table| side.drops.note(&table.name, table.dropped));
+            ApplyOutcome::Done(_) => {
+                given.page.tables.iter().for_each(|table| side.drops.record(&table.name, table.dropped));
                 side.rounds[part] = given.cursor;
             }
-            Applied::Rejected(Rejection::Stale) if was_delayed => side.rounds[part] = wish.cursor,
-            Applied::Rejected(why) => panic!("a page was refused: {why:?}"),
+            ApplyOutcome::Rejected(Rejection::Stale) if was_delayed => side.rounds[part] = wish.cursor,
+            ApplyOutcome::Rejected(why) => panic!("a page was refused: {why:?}"),
         }
         is_news || was_delayed
     }
@@ -270,7 +279,7 @@ impl Two {
         let (side, what) = (&mut self.sides[at], self.random.random_range(0..10));
         match what {
             0..5 => drop(side.bench.vnode().flush().expect("flush")),
-            5 | 6 => drop(side.bench.vnode().merge().expect("merge")),
+            5 | 6 => drop(side.bench.vnode().run_due_compactions().expect("merge")),
             7 => side.bench.vnode().compact().expect("compact"),
             8 => side.bench.move_to_snapshot(),
             _ => random::crash(&mut side.bench, self.random.random_range(0..6)),
@@ -309,7 +318,7 @@ impl Two {
     }
 
     /// Pulls pages until both sides have converged, which must happen, and returns their rows.
-    fn settle(&mut self) -> Vec<Vec<String>> {
+    fn converge(&mut self) -> Vec<Vec<String>> {
         let mut round = || (0..4).map(|of| self.pull(of / 2, of % 2)).fold(false, |any, one| any | one);
         assert!((0..5_000).any(|_| !round() && !round()), "changes go back and forth for ever");
         let [one, other] = self.sides.each_ref().map(|side| check_replica(&side.bench));
@@ -338,84 +347,90 @@ fn database() -> Database {
 
 /// Checks that every kind of scan returns the same rows as a standby that has everything in memory, and returns those
 /// rows.
-fn check_replica(bench: &Bench) -> Vec<Vec<String>> {
-    let mut replica = Bench::new(StorageEnv::in_memory(), Path::new("/memory/replica"));
+fn check_replica(bench: &TestVnode) -> Vec<Vec<String>> {
+    let mut replica = TestVnode::new(StorageEnv::in_memory(), Path::new("/memory/replica"));
     for (position, entry) in &bench.log {
-        let arrived = Arrived { source: Reader::Standby, vgroup: VgroupId(2), index: position.index, part: 0, hlc: 0 };
-        let operations = entry.operations.iter().cloned().chain([Operation::Arrived(arrived)]).collect();
+        let arrived = SourcePosition {
+            source: LogConsumer::Standby,
+            vgroup: VgroupId(2),
+            index: position.index,
+            part: 0,
+            hlc: 0,
+        };
+        let operations = entry.operations.iter().cloned().chain([Operation::SourcePosition(arrived)]).collect();
         replica.apply_entry(Entry { operations, ..*entry });
     }
     let mut all = replica.scan(ScanRequest::Rows(request(&relation(SUID, RelationKind::Super), Order::SeriesTime)));
     // Check the cache both before and after, because a scan without CACHEMODEL empties it.
-    random::check_kept(bench, TimeRange::ALL);
+    random::check_last_cache(bench, TimeRange::ALL);
     random::check_scans(bench, &all, (TimeRange { min: 97, max: 120 }, 7));
-    random::check_kept(bench, TimeRange::ALL);
+    random::check_last_cache(bench, TimeRange::ALL);
     all.sort();
     all
 }
 
 /// Runs `history` for each seed, and reports the seed that fails. Set `PAIRS=200` to run more seeds.
-fn histories(seeds: std::ops::Range<u64>, history: impl Fn(Two) + std::panic::RefUnwindSafe) {
+fn for_each_seed(seeds: std::ops::Range<u64>, history: impl Fn(TestPair) + std::panic::RefUnwindSafe) {
     let seeds = std::env::var("PAIRS").ok().and_then(|all| all.parse().ok()).map_or(seeds, |all| 0..all);
     for seed in seeds {
-        assert!(std::panic::catch_unwind(|| history(Two::new(seed))).is_ok(), "seed {seed}");
+        assert!(std::panic::catch_unwind(|| history(TestPair::new(seed))).is_ok(), "seed {seed}");
     }
 }
 
 #[test]
-fn of_each_cell_the_last_writer_wins_and_nothing_comes_back() {
-    histories(0..8, |mut two| {
-        two.begin(0);
-        two.begin(1);
-        two.settle();
+fn last_writer_wins_per_cell_and_deletes_persist() {
+    for_each_seed(0..8, |mut two| {
+        two.start_link(0);
+        two.start_link(1);
+        two.converge();
         two.run(200, false, false);
-        assert_eq!(two.settle(), two.ledger.lines());
+        assert_eq!(two.converge(), two.ledger.lines());
     });
 }
 
 #[test]
-fn a_drop_takes_all_that_was_done_without_knowing_of_it() {
-    histories(0..6, |mut two| {
-        two.begin(0);
-        two.begin(1);
-        two.settle();
+fn drop_discards_concurrent_changes() {
+    for_each_seed(0..6, |mut two| {
+        two.start_link(0);
+        two.start_link(1);
+        two.converge();
         two.run(200, true, false);
-        assert_eq!(two.settle(), two.ledger.lines());
+        assert_eq!(two.converge(), two.ledger.lines());
     });
 }
 
 #[test]
-fn tables_are_dropped_and_made_anew_and_rounds_begin_again() {
-    histories(0..8, |mut two| {
-        two.begin(0);
-        two.begin(1);
+fn converges_with_recreated_tables_and_restarted_rounds() {
+    for_each_seed(0..8, |mut two| {
+        two.start_link(0);
+        two.start_link(1);
         two.run(200, true, true);
-        two.settle();
+        two.converge();
     });
 }
 
 #[test]
-fn what_both_had_before_is_joined() {
-    histories(0..8, |mut two| {
+fn initial_copy_merges_existing_data() {
+    for_each_seed(0..8, |mut two| {
         two.run(80, true, true);
         let first = two.random.random_range(0..2);
-        two.begin(first);
+        two.start_link(first);
         (0..two.random.random_range(0..3) * 40).for_each(|page| _ = two.pull(first, page % 2));
-        two.begin(1 - first);
+        two.start_link(1 - first);
         two.run(100, true, true);
-        two.settle();
+        two.converge();
     });
 }
 
 #[test]
-fn a_row_travels_once_and_what_no_client_has_asked_for_stays() {
-    let mut two = Two::new(1);
-    two.begin(0);
-    two.begin(1);
-    two.settle();
+fn rows_are_sent_once_and_internal_changes_stay_local() {
+    let mut two = TestPair::new(1);
+    two.start_link(0);
+    two.start_link(1);
+    two.converge();
     let rows = vec![[Cell::Int(1), Cell::Null, Cell::Absent]; 50];
     two.apply(0, 7, chunk(SUID, vec![Target::Create(creation("t0", 0).into())], Vec::new(), (0..50).collect(), &rows));
-    assert_eq!(two.settle().len(), 50);
+    assert_eq!(two.converge().len(), 50);
     let taken =
         two.sides.each_ref().map(|side| side.bench.vnode().pairing().and_then(|of| of.inbound).map(|of| of.rows));
     assert_eq!(taken, [Some(0), Some(50)]);
@@ -429,7 +444,7 @@ fn a_row_travels_once_and_what_no_client_has_asked_for_stays() {
     assert_eq!(two.sides.each_ref().map(|side| check_replica(&side.bench).len()), [20, 40]);
 
     for (at, ended) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
-        two.apply(at, 0, Operation::Pair(Pair::End(link(ended))));
+        two.apply(at, 0, Operation::Replication(ReplicationOp::End(link(ended))));
     }
     for side in &mut two.sides {
         side.bench.vnode().compact().expect("compact");
@@ -440,17 +455,17 @@ fn a_row_travels_once_and_what_no_client_has_asked_for_stays() {
 }
 
 /// Writes one row of `t0`.
-fn put(two: &mut Two, at: usize, key: i64, cells: [Cell; 3]) {
+fn put(two: &mut TestPair, at: usize, key: i64, cells: [Cell; 3]) {
     two.now_ms += 10;
     two.apply(at, 7, chunk(SUID, vec![Target::Create(creation("t0", 0).into())], Vec::new(), vec![key], &[cells]));
 }
 
 #[test]
 fn layers_count_as_one_row_and_late_rows_reach_the_last_cache() {
-    let mut two = Two::new(1);
-    two.begin(0);
-    two.begin(1);
-    two.settle();
+    let mut two = TestPair::new(1);
+    two.start_link(0);
+    two.start_link(1);
+    two.converge();
     put(&mut two, 0, 101, [Cell::Int(10), Cell::Absent, Cell::Absent]);
     put(&mut two, 1, 101, [Cell::Int(15), Cell::Absent, Cell::Absent]);
     put(&mut two, 1, 102, [Cell::Int(16), Cell::Absent, Cell::Absent]);
@@ -458,33 +473,33 @@ fn layers_count_as_one_row_and_late_rows_reach_the_last_cache() {
     two.sides[0].bench.vnode().compact().expect("compact");
     assert!(two.sides[0].bench.vnode().inner.read().runs.values().flatten().all(|run| run.header.layered));
     assert_eq!(check_replica(&two.sides[0].bench), [["t0", "101", "10", "-", "20", "0"]]);
-    assert_eq!(two.settle(), [["t0", "101", "15", "-", "20", "0"], ["t0", "102", "16", "-", "-", "0"]]);
+    assert_eq!(two.converge(), [["t0", "101", "15", "-", "20", "0"], ["t0", "102", "16", "-", "-", "0"]]);
 }
 
 #[test]
-fn of_rows_that_both_had_before_the_later_one_stays_whole() {
-    let mut two = Two::new(1);
+fn initial_merge_keeps_the_newer_row_whole() {
+    let mut two = TestPair::new(1);
     for (at, key) in [(0, 1), (1, 1), (1, 2), (0, 2)] {
         let cells = [[Cell::Int(1), Cell::Absent, Cell::Absent], [Cell::Absent, Cell::Absent, Cell::Float(2.0)]];
         put(&mut two, at, key, cells[at].clone());
     }
     // Write another row, so that the rows above are below the floors of the links.
     (0..2).for_each(|at| put(&mut two, at, 3, [Cell::Null, Cell::Null, Cell::Null]));
-    two.begin(0);
-    two.begin(1);
-    assert_eq!(two.settle()[..2], [["t0", "1", "-", "-", "2", "0"], ["t0", "2", "1", "-", "-", "0"]]);
+    two.start_link(0);
+    two.start_link(1);
+    assert_eq!(two.converge()[..2], [["t0", "1", "-", "-", "2", "0"], ["t0", "2", "1", "-", "-", "0"]]);
 }
 
 const ROW: [Cell; 3] = [Cell::Int(1), Cell::Null, Cell::Null];
 
 /// Sets up two sides that both had `t0`. Side 0 has dropped it and written row 2 to a new `t0`, which side 1 does not
 /// know yet.
-fn with_unknown_drop() -> Two {
-    let mut two = Two::new(1);
-    two.begin(0);
-    two.begin(1);
+fn with_unknown_drop() -> TestPair {
+    let mut two = TestPair::new(1);
+    two.start_link(0);
+    two.start_link(1);
     put(&mut two, 0, 1, ROW);
-    two.settle();
+    two.converge();
     two.apply(0, 7, Operation::DropTables { suid: Suid(SUID), names: vec!["t0".to_owned()] });
     put(&mut two, 0, 2, ROW);
     two.now_ms += 10;
@@ -492,52 +507,52 @@ fn with_unknown_drop() -> Two {
 }
 
 #[test]
-fn a_delete_in_a_dropped_table_spares_its_successor() {
+fn delete_in_dropped_table_does_not_affect_recreated_table() {
     let mut two = with_unknown_drop();
-    let sids = Some(vec![two.sides[1].bench.vnode().find(&["t0".into()])[0].expect("there").sid]);
+    let sids = Some(vec![two.sides[1].bench.vnode().find_ids(&["t0".into()])[0].expect("there").sid]);
     two.apply(1, 7, Operation::DeleteRange { suid: Suid(SUID), sids, range: TimeRange::ALL, counted: 0 });
     (0..2).for_each(|part| two.request(0, part));
-    assert_eq!(two.settle(), [["t0", "2", "1", "-", "-", "0"]]);
+    assert_eq!(two.converge(), [["t0", "2", "1", "-", "-", "0"]]);
 }
 
 #[test]
-fn a_page_is_refused_when_the_drop_that_outlives_it_is_forgotten() {
+fn page_older_than_drop_history_is_rejected() {
     let mut two = with_unknown_drop();
-    let exchange = |two: &mut Two, sink| (0..20).for_each(|page| _ = two.pull(sink, page % 2));
+    let exchange = |two: &mut TestPair, sink| (0..20).for_each(|page| _ = two.pull(sink, page % 2));
     two.now_ms += 600_000;
     put(&mut two, 1, 3, ROW);
     exchange(&mut two, 0);
     put(&mut two, 1, 4, ROW);
     (0..2).for_each(|part| two.request(0, part));
     exchange(&mut two, 1);
-    assert_eq!(two.settle(), [["t0", "2", "1", "-", "-", "0"]]);
+    assert_eq!(two.converge(), [["t0", "2", "1", "-", "-", "0"]]);
 }
 
 #[test]
-fn the_second_link_does_not_return_what_the_first_has_brought() {
+fn reverse_link_does_not_echo_replicated_rows() {
     // Rows from before the first link are never sent back. Later rows are not sent back unless the sink has written
     // since.
     for sink_writes in [false, true] {
-        let mut two = Two::new(1);
+        let mut two = TestPair::new(1);
         put(&mut two, 0, 1, ROW);
-        two.begin(1);
+        two.start_link(1);
         (0..10).for_each(|page| _ = two.pull(1, page % 2));
         put(&mut two, usize::from(sink_writes), 2, ROW);
         (0..20).for_each(|page| _ = two.pull(1, page % 2));
-        two.begin(0);
-        let first = Wish {
+        two.start_link(0);
+        let first = PullRequest {
             link: link(0),
             hashes: PARTS[0],
             after: None,
             floor: 0,
             cursor: None,
-            described: false,
+            include_tables: false,
             eager: false,
         };
         let floor = two.sides[0].bench.vnode().pairing().and_then(|of| of.inbound).expect("linked").floor;
-        let pages = PARTS.map(|hashes| two.read(0, &Wish { hashes, floor, ..first.clone() }));
+        let pages = PARTS.map(|hashes| two.read(0, &PullRequest { hashes, floor, ..first.clone() }));
         let returned: usize = pages.iter().flat_map(|page| &page.rows).map(|chunk| chunk.keys.len()).sum();
         assert_eq!(returned, usize::from(sink_writes));
-        assert_eq!(two.settle().len(), 2);
+        assert_eq!(two.converge().len(), 2);
     }
 }

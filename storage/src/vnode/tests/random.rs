@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use model::aggregate::{Aggregate, AggregateRequest, Function, SeriesKey, Windows};
-use model::command::{Applied, Operation, Target};
+use model::command::{ApplyOutcome, Operation, Target};
 use model::options::CacheModel;
 use model::scan::{ColumnFilter, Order, Output, ScanRequest, Series};
 use model::schema::RelationKind;
@@ -14,7 +14,7 @@ use model::{ColumnId, Name, Suid, TimeRange};
 use proptest::prelude::*;
 
 use crate::vnode::tests::aggregates;
-use crate::vnode::tests::{Bench, Cell, chunk, columns, creation, lines, relation, request};
+use crate::vnode::tests::{Cell, TestVnode, chunk, columns, creation, lines, relation, request};
 use crate::vnode::{EnvOptions, StorageEnv};
 
 const TABLES: usize = 5;
@@ -158,7 +158,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 /// Builds a write operation as a leader does: existing tables are referenced by sid, and new ones by name.
-fn operation(bench: &Bench, rows: &[Row], fresh: bool) -> Operation {
+fn operation(bench: &TestVnode, rows: &[Row], fresh: bool) -> Operation {
     let mut targets = Vec::new();
     let mut seen: Vec<usize> = Vec::new();
     let mut ordinals = Vec::new();
@@ -180,11 +180,11 @@ fn operation(bench: &Bench, rows: &[Row], fresh: bool) -> Operation {
     chunk(SUID, targets, ordinals, keys, &cells)
 }
 
-fn run(bench: &mut Bench, model: &mut Model, step: &Step) {
+fn run(bench: &mut TestVnode, model: &mut Model, step: &Step) {
     match step {
         Step::Write(rows) => {
             let operation = operation(bench, rows, false);
-            let Applied::Done(effect) = bench.apply(vec![operation]) else { panic!("refused") };
+            let ApplyOutcome::Done(effect) = bench.apply(vec![operation]) else { panic!("refused") };
             model.write(rows);
             assert_eq!(effect.written, rows.len() as u64);
         }
@@ -199,7 +199,7 @@ fn run(bench: &mut Bench, model: &mut Model, step: &Step) {
             };
             let known = model.tables.contains(&name(*table));
             let operations = vec![operation(bench, before, false), delete, operation(bench, after, true)];
-            assert!(matches!(bench.apply(operations), Applied::Done(_)));
+            assert!(matches!(bench.apply(operations), ApplyOutcome::Done(_)));
             model.write(before);
             if known {
                 model.delete(Some(*table), *range);
@@ -228,7 +228,7 @@ fn run(bench: &mut Bench, model: &mut Model, step: &Step) {
         }
         Step::DropTable(table) => {
             let operation = Operation::DropTables { suid: Suid(SUID), names: vec![name(*table)] };
-            let done = matches!(bench.apply(vec![operation]), Applied::Done(_));
+            let done = matches!(bench.apply(vec![operation]), ApplyOutcome::Done(_));
             assert_eq!(done, model.drop_table(*table));
         }
         Step::SetTag(table, tag) => {
@@ -237,7 +237,7 @@ fn run(bench: &mut Bench, model: &mut Model, step: &Step) {
             model.tags.entry(name(*table)).and_modify(|old| *old = *tag);
         }
         Step::Flush => drop(bench.vnode().flush().expect("flush")),
-        Step::Merge => drop(bench.vnode().merge().expect("merge")),
+        Step::Merge => drop(bench.vnode().run_due_compactions().expect("merge")),
         Step::Compact => bench.vnode().compact().expect("compact"),
         Step::Reopen => bench.reopen(),
         Step::Snapshot => bench.move_to_snapshot(),
@@ -246,9 +246,9 @@ fn run(bench: &mut Bench, model: &mut Model, step: &Step) {
 }
 
 /// Makes the disk fail during a flush or compaction, then reopens the vnode and replays its log.
-pub(super) fn crash(bench: &mut Bench, changes: u32) {
+pub(super) fn crash(bench: &mut TestVnode, changes: u32) {
     let env = Arc::clone(&bench.env);
-    let Some(stores) = env.memory() else { return bench.reopen() };
+    let Some(stores) = env.memory_stores() else { return bench.reopen() };
     stores.fail_after(changes);
     let vnode = bench.vnode();
     let failed = vnode.flush().is_err() || vnode.compact().is_err();
@@ -258,7 +258,7 @@ pub(super) fn crash(bench: &mut Bench, changes: u32) {
 }
 
 /// Checks every kind of scan against `all`, the expected rows in series order.
-pub(super) fn check_scans(bench: &Bench, all: &[Vec<String>], probe: (TimeRange, usize)) {
+pub(super) fn check_scans(bench: &TestVnode, all: &[Vec<String>], probe: (TimeRange, usize)) {
     let relation = relation(SUID, RelationKind::Super);
     let rows = |request| bench.scan(ScanRequest::Rows(request));
     assert_eq!(rows(request(&relation, Order::SeriesTime)), all, "by series");
@@ -309,7 +309,7 @@ pub(super) fn check_scans(bench: &Bench, all: &[Vec<String>], probe: (TimeRange,
 /// Checks that conditions select exactly the matching rows: in every order, with and without a limit, and whether or
 /// not their columns are returned.
 fn check_conditions(
-    bench: &Bench,
+    bench: &TestVnode,
     all: &[Vec<String>],
     relation: &Arc<model::schema::Relation>,
     range: TimeRange,
@@ -380,7 +380,7 @@ fn satisfies(filters: &[ColumnFilter], line: &[String]) -> bool {
 
 /// Checks aggregates against groups computed from formatted rows (name, key, `a`, `b`, `c`, tag).
 fn check_groups(
-    bench: &Bench,
+    bench: &TestVnode,
     all: &[Vec<String>],
     relation: &Arc<model::schema::Relation>,
     range: TimeRange,
@@ -446,7 +446,7 @@ fn check_groups(
 }
 
 /// Checks that the last-value cache returns the same results as reading the rows.
-pub(super) fn check_kept(bench: &Bench, range: TimeRange) {
+pub(super) fn check_last_cache(bench: &TestVnode, range: TimeRange) {
     let relation = relation(SUID, RelationKind::Super);
     let of = |function: Function, column: u16| Aggregate { function, column: ColumnId(column) };
     let rows = [of(Function::LastRow, 0), of(Function::LastRow, 1), of(Function::LastRow, 2)];
@@ -469,7 +469,7 @@ pub(super) fn check_kept(bench: &Bench, range: TimeRange) {
 
 /// Returns the key and cell of every aggregate for each group. Without grouping, only the key is returned, because
 /// several tables may share it.
-fn newest_of(bench: &Bench, request: AggregateRequest) -> BTreeMap<Vec<String>, Vec<Option<(i64, String)>>> {
+fn newest_of(bench: &TestVnode, request: AggregateRequest) -> BTreeMap<Vec<String>, Vec<Option<(i64, String)>>> {
     let (groups, aggregates) = (request.series.len(), request.aggregates.len());
     let mut found: BTreeMap<Vec<String>, Vec<Option<(i64, String)>>> = BTreeMap::new();
     for line in bench.batches(ScanRequest::Aggregate(request)).iter().flat_map(lines) {
@@ -486,7 +486,7 @@ fn newest_of(bench: &Bench, request: AggregateRequest) -> BTreeMap<Vec<String>, 
 }
 
 /// Checks that a scan with an overlay returns the same rows as if the overlay had been written.
-fn check_overlay(bench: &Bench, model: &mut Model, held: &[Row], range: TimeRange) {
+fn check_overlay(bench: &TestVnode, model: &mut Model, held: &[Row], range: TimeRange) {
     let relation = relation(SUID, RelationKind::Super);
     let mut changes = vec![Arc::new(Change::DeleteRange { suid: Suid(SUID), tables: Tables::All, range })];
     model.delete(None, range);
@@ -516,17 +516,17 @@ fn check_overlay(bench: &Bench, model: &mut Model, held: &[Row], range: TimeRang
     }
 }
 
-fn history(bench: &mut Bench, steps: &[Step], probe: (TimeRange, usize), held: &[Row]) {
+fn run_history(bench: &mut TestVnode, steps: &[Step], probe: (TimeRange, usize), held: &[Row]) {
     let mut model = Model::default();
     for (number, step) in steps.iter().enumerate() {
         run(bench, &mut model, step);
-        check_kept(bench, probe.0);
+        check_last_cache(bench, probe.0);
         if number % 7 == 6 {
             check_scans(bench, &model.lines(), probe);
         }
     }
     check_scans(bench, &model.lines(), probe);
-    assert_eq!(bench.vnode().tables(), model.tables.len() as u64);
+    assert_eq!(bench.vnode().table_count(), model.tables.len() as u64);
     bench.reopen();
     check_scans(bench, &model.lines(), probe);
     check_overlay(bench, &mut model, held, probe.0);
@@ -541,8 +541,8 @@ proptest! {
         probe in (range(), 1..30usize),
         held in rows(),
     ) {
-        let mut bench = Bench::new(StorageEnv::in_memory(), std::path::Path::new("/memory/vnode"));
-        history(&mut bench, &steps, probe, &held);
+        let mut bench = TestVnode::new(StorageEnv::in_memory(), std::path::Path::new("/memory/vnode"));
+        run_history(&mut bench, &steps, probe, &held);
     }
 }
 
@@ -558,14 +558,14 @@ proptest! {
         let root = tempfile::tempdir().expect("a temporary directory");
         let options = EnvOptions { block_cache_bytes: 8 << 20, header_bytes_max: 1, workers: 0, ..EnvOptions::default() };
         let env = StorageEnv::new(&options).expect("environment");
-        let mut bench = Bench::new(env, &root.path().join("vnode"));
-        history(&mut bench, &steps, probe, &held);
+        let mut bench = TestVnode::new(env, &root.path().join("vnode"));
+        run_history(&mut bench, &steps, probe, &held);
     }
 }
 
 #[test]
-fn a_sid_is_never_given_out_twice() {
-    let mut bench = Bench::new(StorageEnv::in_memory(), std::path::Path::new("/memory/vnode"));
+fn sids_are_never_reused() {
+    let mut bench = TestVnode::new(StorageEnv::in_memory(), std::path::Path::new("/memory/vnode"));
     let rows = |table| [(table, 1, [Cell::Int(1), Cell::Null, Cell::Null])];
     let first = operation(&bench, &rows(0), false);
     bench.apply(vec![first]);
@@ -573,7 +573,7 @@ fn a_sid_is_never_given_out_twice() {
     bench.apply(vec![Operation::DropTables { suid: Suid(SUID), names: vec![name(0)] }]);
     let again = operation(&bench, &rows(0), false);
     bench.apply(vec![again]);
-    assert_eq!(bench.apply(vec![stale]), Applied::Rejected(model::command::Rejection::Stale));
+    assert_eq!(bench.apply(vec![stale]), ApplyOutcome::Rejected(model::command::Rejection::Stale));
     let relation = relation(SUID, RelationKind::Super);
     let mut request = request(&relation, Order::SeriesTime);
     request.output = vec![Output::Sid];
@@ -581,18 +581,18 @@ fn a_sid_is_never_given_out_twice() {
 }
 
 #[test]
-fn kept_rows_expire() {
-    let mut bench = Bench::new(StorageEnv::in_memory(), std::path::Path::new("/memory/vnode"));
+fn retention_removes_rows_from_last_cache() {
+    let mut bench = TestVnode::new(StorageEnv::in_memory(), std::path::Path::new("/memory/vnode"));
     for (table, key) in [(0, 5), (1, 5), (1, 250)] {
         let rows = operation(&bench, &[(table, key, [Cell::Int(1), Cell::Null, Cell::Null])], false);
         bench.apply(vec![rows]);
     }
     bench.vnode().flush().expect("flush");
     let range = TimeRange { min: 0, max: 1000 };
-    check_kept(&bench, range);
-    let expired = bench.vnode().expired(200);
+    check_last_cache(&bench, range);
+    let expired = bench.vnode().retention_deletes(200);
     assert_eq!(expired.len(), 1);
     bench.apply(expired);
     // Query without a retention cutoff, as after KEEP was increased. Expired rows must not reappear.
-    check_kept(&bench, range);
+    check_last_cache(&bench, range);
 }

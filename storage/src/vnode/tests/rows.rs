@@ -10,7 +10,7 @@ use model::{ColumnId, Name, Sid, Suid, TimeRange};
 
 use crate::vnode::StorageEnv;
 use crate::vnode::read::overlay;
-use crate::vnode::tests::{Bench, Cell, chunk, columns, creation, relation};
+use crate::vnode::tests::{Cell, TestVnode, chunk, columns, creation, relation};
 use crate::vnode::tombstones::Tombstones;
 
 const SUID: u32 = 5;
@@ -19,7 +19,7 @@ fn to_table() -> Vec<Target> {
     vec![Target::Create(creation("t", 0).into())]
 }
 
-fn insert(bench: &mut Bench, rows: i32) {
+fn insert(bench: &mut TestVnode, rows: i32) {
     let rows: Vec<[Cell; 3]> =
         (0..rows).map(|a| [Cell::Int(a), Cell::Text("x".to_owned()), Cell::Float(0.5)]).collect();
     let (keys, columns) = (Keys::Assigned(rows.len()), columns(&rows));
@@ -28,12 +28,12 @@ fn insert(bench: &mut Bench, rows: i32) {
 }
 
 /// Writes a new value of `c` to the rows with these keys.
-fn update(bench: &mut Bench, keys: &[i64]) {
+fn update(bench: &mut TestVnode, keys: &[i64]) {
     let rows = vec![[Cell::Absent, Cell::Absent, Cell::Float(2.0)]; keys.len()];
     bench.apply(vec![chunk(SUID, to_table(), Vec::new(), keys.to_vec(), &rows)]);
 }
 
-fn delete(bench: &mut Bench, keys: &[i64]) -> u64 {
+fn delete(bench: &mut TestVnode, keys: &[i64]) -> u64 {
     let found = bench.vnode().resolve_keys(Suid(SUID), &[Name::from("t")], &[], keys).expect("resolved");
     let counted = found.counted;
     bench.apply(vec![Operation::DeleteKeys { suid: Suid(SUID), sids: found.sids, keys: found.keys, counted }]);
@@ -41,12 +41,12 @@ fn delete(bench: &mut Bench, keys: &[i64]) -> u64 {
 }
 
 #[test]
-fn rows_that_are_gone_are_told_wherever_the_others_lie() {
-    let mut bench = Bench::new(StorageEnv::in_memory(), Path::new("/memory/vnode"));
-    let exist = |bench: &Bench, keys: &[i64]| bench.vnode().existing(Suid(SUID), Sid(0), keys).expect("found");
-    assert!(!bench.vnode().gives_row_ids(Suid(SUID)));
+fn deleted_rows_are_detected_in_memtables_and_runs() {
+    let mut bench = TestVnode::new(StorageEnv::in_memory(), Path::new("/memory/vnode"));
+    let exist = |bench: &TestVnode, keys: &[i64]| bench.vnode().rows_exist(Suid(SUID), Sid(0), keys).expect("found");
+    assert!(!bench.vnode().assigns_row_ids(Suid(SUID)));
     insert(&mut bench, 1000);
-    assert!(bench.vnode().gives_row_ids(Suid(SUID)));
+    assert!(bench.vnode().assigns_row_ids(Suid(SUID)));
     for round in 0..3_i64 {
         let first = 1 + 300 * round;
         update(&mut bench, &[first, first + 200]);
@@ -66,16 +66,16 @@ fn rows_that_are_gone_are_told_wherever_the_others_lie() {
 }
 
 #[test]
-fn an_update_behind_a_delete_leaves_a_torn_row() {
+fn update_after_delete_leaves_torn_row() {
     let strict =
         |columns: Vec<Column>| columns.into_iter().map(|column| Column { nullable: column.name != "a", ..column });
     let relation = relation(SUID, RelationKind::Plain).as_ref().clone();
     let relation = Arc::new(Relation { columns: strict(relation.columns.clone()).collect(), ..relation });
     assert_eq!(relation.columns[0].id, ColumnId(1));
-    let mut bench = Bench::new(StorageEnv::in_memory(), Path::new("/memory/vnode"));
+    let mut bench = TestVnode::new(StorageEnv::in_memory(), Path::new("/memory/vnode"));
     insert(&mut bench, 500);
     update(&mut bench, &[3, 4, 499]);
-    let torn = |bench: &Bench| bench.vnode().torn_rows(&relation).expect("read");
+    let torn = |bench: &TestVnode| bench.vnode().torn_rows(&relation).expect("read");
     assert!(torn(&bench).is_empty(), "these rows are whole");
     delete(&mut bench, &[4, 7, 499]);
     update(&mut bench, &[4, 5, 499]);
@@ -92,8 +92,8 @@ fn an_update_behind_a_delete_leaves_a_torn_row() {
 /// Uncommitted deletes must be indexed by row, because there may be one for every row, and each scanned row is checked
 /// against them.
 #[test]
-fn deletes_that_a_transaction_holds_are_found_by_their_rows() {
-    let mut bench = Bench::new(StorageEnv::in_memory(), Path::new("/memory/vnode"));
+fn uncommitted_deletes_are_indexed_by_row() {
+    let mut bench = TestVnode::new(StorageEnv::in_memory(), Path::new("/memory/vnode"));
     insert(&mut bench, 10);
     let (suid, names) = (Suid(SUID), vec!["t".to_owned()]);
     let held = [Arc::new(Change::DeleteKeys { suid, ordinals: vec![0; 3], names, keys: vec![3, 1, 7] })];

@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 use goldenscript::{ArgumentConsumer, Command, Context};
 use model::aggregate::{Aggregate, AggregateRequest, Function, SeriesKey};
-use model::command::{Applied, Chunk, Entry, Operation, Target};
+use model::command::{ApplyOutcome, Chunk, Entry, Operation, Target};
 use model::scan::{ColumnFilter, Order, RowsRequest, ScanRequest, Series, StatisticsRequest, TagsRequest};
 use model::schema::{Relation, RelationKind};
 use model::types::Value;
@@ -30,9 +30,9 @@ use model::{ColumnId, Name, Precision, Suid, TimeRange};
 
 use crate::vnode::StorageEnv;
 use crate::vnode::inspect::{inspect_store, inspect_store_runs};
-use crate::vnode::tests::{Bench, Cell, chunk, columns, creation, relation, request};
+use crate::vnode::tests::{Cell, TestVnode, chunk, columns, creation, relation, request};
 
-type Answer = Result<String, Box<dyn Error>>;
+type ScriptResult = Result<String, Box<dyn Error>>;
 
 /// Requests, for each table, the key of its newest row and `function` of each column, as a query does.
 fn latest_request(rows: RowsRequest, function: Function) -> ScanRequest {
@@ -63,15 +63,15 @@ const PLAIN: u32 = 8;
 
 /// Executes script commands against an in-memory vnode.
 struct Runner {
-    bench: Bench,
+    bench: TestVnode,
     /// The operations collected since `begin`.
-    held: Option<Vec<Operation>>,
+    pending: Option<Vec<Operation>>,
 }
 
 impl Default for Runner {
     fn default() -> Self {
-        let bench = Bench::new(StorageEnv::in_memory(), std::path::Path::new("/memory/vnode"));
-        Self { bench, held: None }
+        let bench = TestVnode::new(StorageEnv::in_memory(), std::path::Path::new("/memory/vnode"));
+        Self { bench, pending: None }
     }
 }
 
@@ -190,7 +190,7 @@ impl Runner {
 
     fn apply(&mut self, entry: Entry) -> String {
         match self.bench.apply_entry(entry) {
-            Applied::Done(effect) => {
+            ApplyOutcome::Done(effect) => {
                 let counts = [
                     ("written", effect.written),
                     ("deleted", effect.deleted),
@@ -202,11 +202,11 @@ impl Runner {
                 let counts = if counts.is_empty() { "nothing".to_owned() } else { counts.join(", ") };
                 format!("{}: {counts}\n", self.bench.log.len())
             }
-            Applied::Rejected(rejection) => format!("{}: rejected {rejection:?}\n", self.bench.log.len()),
+            ApplyOutcome::Rejected(rejection) => format!("{}: rejected {rejection:?}\n", self.bench.log.len()),
         }
     }
 
-    fn read(&self, name: &str, args: &mut ArgumentConsumer<'_>) -> Answer {
+    fn read(&self, name: &str, args: &mut ArgumentConsumer<'_>) -> ScriptResult {
         let relation = relation_of(args, 7)?;
         let suid = relation.suid;
         let precision = Precision::Milli;
@@ -253,7 +253,7 @@ impl Runner {
     }
 
     /// Returns the output of `marigraph inspect` for the vnode or its runs.
-    fn inspect(&self, args: &mut ArgumentConsumer<'_>) -> Answer {
+    fn inspect(&self, args: &mut ArgumentConsumer<'_>) -> ScriptResult {
         let store = &self.bench.vnode().store;
         let runs = args.next_pos().is_some();
         let (bucket, run) = (args.take_key("bucket"), args.take_key("run"));
@@ -267,7 +267,7 @@ impl Runner {
         Ok(if damaged { format!("{out}something is damaged\n") } else { out })
     }
 
-    fn runs(&self) -> Answer {
+    fn runs(&self) -> ScriptResult {
         let inner = self.bench.vnode().inner.read();
         let mut out = String::new();
         for (bucket, runs) in &inner.runs {
@@ -310,18 +310,18 @@ impl Runner {
             "applied {} durable {} tables {} memtable rows {}\n",
             index(vnode.applied()),
             index(vnode.durable()),
-            vnode.tables(),
+            vnode.table_count(),
             vnode.memtable_rows()
         )
     }
 
-    fn command(&mut self, command: &Command) -> Answer {
+    fn command(&mut self, command: &Command) -> ScriptResult {
         let mut args = command.consume_args();
         let vnode = Arc::clone(self.bench.vnode());
         match command.name.as_str() {
-            "begin" => self.held = Some(Vec::new()),
+            "begin" => self.pending = Some(Vec::new()),
             "commit" => {
-                let operations = self.held.take().ok_or("nothing was begun")?;
+                let operations = self.pending.take().ok_or("nothing was begun")?;
                 let entry = self.bench.entry(operations);
                 return Ok(self.apply(entry));
             }
@@ -331,11 +331,11 @@ impl Runner {
                 return Ok(self.apply(entry));
             }
             "flush" => drop(vnode.flush()?),
-            "merge" => return Ok(format!("merges {}\n", vnode.merge()?)),
+            "merge" => return Ok(format!("merges {}\n", vnode.run_due_compactions()?)),
             "compact" => vnode.compact()?,
             "expire" => {
                 let floor = args.next_pos().ok_or("below which tick?")?.parse()?;
-                let deletes = vnode.expired(floor);
+                let deletes = vnode.retention_deletes(floor);
                 if deletes.is_empty() {
                     return Ok("nothing\n".to_owned());
                 }
@@ -367,11 +367,11 @@ impl Runner {
 impl goldenscript::Runner for Runner {
     type Command = Command;
 
-    fn run(&mut self, command: &Command, _: &Context) -> Answer {
+    fn run(&mut self, command: &Command, _: &Context) -> ScriptResult {
         match self.operation(command)? {
             None => self.command(command),
             Some(operation) => {
-                if let Some(held) = &mut self.held {
+                if let Some(held) = &mut self.pending {
                     held.push(operation);
                     return Ok(String::new());
                 }

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use model::VgroupId;
-use model::command::{Applied, Entry, Operation, Rejection, Target};
+use model::command::{ApplyOutcome, Entry, Operation, Rejection, Target};
 use model::scan::{Order, ScanRequest};
 use model::schema::RelationKind;
 
-use crate::vnode::tests::busy::{entry, position};
+use crate::vnode::tests::concurrency::{entry, position};
 use crate::vnode::tests::{Cell, chunk, creation, lines, options, relation, request};
 use crate::vnode::{EnvOptions, StorageEnv, Vnode, VnodeOptions};
 use crate::wal::Position;
@@ -44,17 +44,17 @@ fn split(env: &Arc<StorageEnv>, root: &Path) {
     let whole = Vnode::open(&root.join("2"), options(), Arc::clone(env)).expect("open");
     let apply = |number: u64, entry: Entry| whole.apply(position(number), &entry).expect("apply");
     for number in 1..=60 {
-        assert!(matches!(apply(number, entry(number, rows(number))), Applied::Done(_)));
+        assert!(matches!(apply(number, entry(number, rows(number))), ApplyOutcome::Done(_)));
         if number.is_multiple_of(9) {
             whole.flush().expect("flush");
-            whole.merge().expect("merge");
+            whole.run_due_compactions().expect("merge");
         }
     }
     apply(61, entry(61, vec![Operation::DropTables { suid: model::Suid(SUID), names: vec!["t3".to_owned()] }]));
     apply(62, Entry { epoch: 1, ..entry(62, Vec::new()) });
     let expected = all(&whole);
     assert_eq!(expected.len(), 60 * (TABLES as usize - 1));
-    assert_eq!(apply(63, entry(63, rows(63))), Applied::Rejected(Rejection::WrongVgroup));
+    assert_eq!(apply(63, entry(63, rows(63))), ApplyOutcome::Rejected(Rejection::WrongVgroup));
     assert_eq!((whole.epoch(), whole.applied()), (1, Some(position(63))));
     whole.flush().expect("flush");
     let mut together = Vec::new();
@@ -74,12 +74,12 @@ fn split(env: &Arc<StorageEnv>, root: &Path) {
         // The new vnode remembers the original's requests, and its flushed and compacted data survives a crash.
         let next = |index| Position { term: 1, node: 9, index };
         let known = vnode.apply(next(2), &Entry { epoch: 1, ..entry(5, Vec::new()) }).expect("apply");
-        assert!(matches!(known, Applied::Done(of) if of.written == u64::from(TABLES)));
+        assert!(matches!(known, ApplyOutcome::Done(of) if of.written == u64::from(TABLES)));
         let name = expected[0][0].clone();
         let target = vec![Target::Create(creation(&name, 0).into())];
         let cells = [[Cell::Int(5), Cell::Absent, Cell::Absent]];
         let later = Entry { epoch: 1, ..entry(99, vec![chunk(SUID, target, Vec::new(), vec![1000], &cells)]) };
-        assert!(matches!(vnode.apply(next(3), &later).expect("apply"), Applied::Done(of) if of.written == 1));
+        assert!(matches!(vnode.apply(next(3), &later).expect("apply"), ApplyOutcome::Done(of) if of.written == 1));
         let after = all(&vnode);
         assert_eq!(after.len(), expected.len() + 1);
         vnode.compact().expect("compact");
@@ -94,7 +94,7 @@ fn split(env: &Arc<StorageEnv>, root: &Path) {
 }
 
 #[test]
-fn the_parts_have_what_the_whole_had() {
+fn split_preserves_all_data() {
     split(&StorageEnv::in_memory(), Path::new("/memory"));
     let root = tempfile::tempdir().expect("a temporary directory");
     let env = StorageEnv::new(&EnvOptions { workers: 0, ..EnvOptions::default() }).expect("environment");

@@ -4,18 +4,18 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use model::command::{Applied, Chunk, Creation, Entry, Operation, Rejection, Target};
-use model::pair::Pair;
+use model::command::{ApplyOutcome, Chunk, Entry, Operation, Rejection, TableCreation, Target};
+use model::pair::ReplicationOp;
 use model::types::Value;
 use model::write::{Effect, Keys};
 use model::{ColumnId, Sid, Suid, TimeRange};
 
-use crate::vnode::pair::histories::Event;
-use crate::vnode::pair::take::{self, Incoming};
+use crate::vnode::pair::apply::{self, IncomingPage};
+use crate::vnode::pair::histories::TableEvent;
 use crate::vnode::state::{FIRST_ROW_ID, State};
 use crate::vnode::write::memtable::{MemChunk, Memtable};
 use crate::vnode::write::registry::Series;
-use crate::vnode::write::retry::Known;
+use crate::vnode::write::retry::RetryLookup;
 use crate::vnode::{Inner, VnodeOptions};
 
 /// The validated changes that an entry will make.
@@ -35,8 +35,8 @@ enum Step {
     SetTags { sid: u32, values: Vec<(ColumnId, Value)> },
     DeleteRange { suid: Suid, sids: Option<Vec<u32>>, range: TimeRange },
     DeleteKeys { suid: Suid, sids: Vec<u32>, keys: Vec<i64> },
-    Pair(Pair),
-    Take(Incoming, Vec<Chunk>),
+    Replication(ReplicationOp),
+    ApplyPage(IncomingPage, Vec<Chunk>),
 }
 
 /// Validates the operations of an entry against the state as it will be after the steps planned so far.
@@ -63,38 +63,40 @@ struct Table {
 }
 
 /// The decision about a log entry.
-pub(crate) enum Verdict {
+pub(crate) enum EntryDecision {
     /// The entry is a retry. This is its original outcome, or a rejection if that is no longer known.
-    Answer(Applied),
+    Duplicate(ApplyOutcome),
     /// The entry was meant for another vnode, or for this one before its hash range changed.
-    Misled,
+    Misrouted,
     /// The entry is rejected, and this outcome is remembered for retries.
-    Refused(Applied),
-    Go(Plan),
+    Rejected(ApplyOutcome),
+    Execute(Plan),
 }
 
 /// Validates an entry and decides what it does, without changing the state.
-pub(crate) fn plan(state: &State, options: &VnodeOptions, entry: &Entry) -> Verdict {
+pub(crate) fn plan(state: &State, options: &VnodeOptions, entry: &Entry) -> EntryDecision {
     // Writer 0 marks an internal entry, which is never retried.
     if entry.stamp.writer != 0 {
         match state.retries.find((entry.stamp.writer, entry.stamp.seq)) {
-            Known::Outcome(applied) => return Verdict::Answer(applied),
-            Known::Forgotten => return Verdict::Answer(Applied::Rejected(Rejection::Forgotten)),
-            Known::New => {}
+            RetryLookup::Outcome(applied) => return EntryDecision::Duplicate(applied),
+            RetryLookup::Evicted => return EntryDecision::Duplicate(ApplyOutcome::Rejected(Rejection::Forgotten)),
+            RetryLookup::New => {}
         }
     }
     let version = next_version(state, entry);
     if entry.database != options.database || entry.epoch < state.epoch {
-        return Verdict::Misled;
+        return EntryDecision::Misrouted;
     }
-    if let [Operation::Pair(change), rows @ ..] = &entry.operations[..]
-        && let Some(incoming) = Incoming::of(change)
+    if let [Operation::Replication(change), rows @ ..] = &entry.operations[..]
+        && let Some(incoming) = IncomingPage::from_op(change)
     {
-        return match take::check(state, options, &incoming, rows) {
-            Ok(rows) => {
-                Verdict::Go(Plan { version, steps: vec![Step::Take(incoming, rows)], effect: Effect::default() })
-            }
-            Err(rejection) => Verdict::Refused(Applied::Rejected(rejection)),
+        return match apply::check_page(state, options, &incoming, rows) {
+            Ok(rows) => EntryDecision::Execute(Plan {
+                version,
+                steps: vec![Step::ApplyPage(incoming, rows)],
+                effect: Effect::default(),
+            }),
+            Err(rejection) => EntryDecision::Rejected(ApplyOutcome::Rejected(rejection)),
         };
     }
     let mut planner = Planner {
@@ -111,11 +113,11 @@ pub(crate) fn plan(state: &State, options: &VnodeOptions, entry: &Entry) -> Verd
         effect: Effect::default(),
     };
     for operation in &entry.operations {
-        if let Err(rejection) = planner.operation(operation) {
-            return Verdict::Refused(Applied::Rejected(rejection));
+        if let Err(rejection) = planner.plan_operation(operation) {
+            return EntryDecision::Rejected(ApplyOutcome::Rejected(rejection));
         }
     }
-    Verdict::Go(Plan { version, steps: planner.steps, effect: planner.effect })
+    EntryDecision::Execute(Plan { version, steps: planner.steps, effect: planner.effect })
 }
 
 /// Returns the version of an entry. It is based on the entry's HLC timestamp, but always exceeds the previous version,
@@ -125,17 +127,17 @@ pub(crate) fn next_version(state: &State, entry: &Entry) -> u64 {
 }
 
 impl Planner<'_> {
-    fn operation(&mut self, operation: &Operation) -> Result<(), Rejection> {
+    fn plan_operation(&mut self, operation: &Operation) -> Result<(), Rejection> {
         match operation {
             Operation::Write(chunk) => self.write(chunk),
             // Bookmarks are applied separately, even if the rest of the entry is rejected.
-            Operation::Heard(_) | Operation::Arrived(_) => Ok(()),
-            Operation::Pair(change) => {
-                self.steps.push(Step::Pair(change.clone()));
+            Operation::ReaderAck(_) | Operation::SourcePosition(_) => Ok(()),
+            Operation::Replication(change) => {
+                self.steps.push(Step::Replication(change.clone()));
                 Ok(())
             }
             Operation::CreateTables { suid, tables, if_not_exists } => {
-                self.usable(*suid)?;
+                self.check_not_dropped(*suid)?;
                 tables.iter().try_for_each(|table| self.create_table(*suid, table, *if_not_exists))
             }
             Operation::DropTables { suid, names } => names.iter().try_for_each(|name| self.drop_table(*suid, name)),
@@ -149,12 +151,12 @@ impl Planner<'_> {
                 Ok(())
             }
             Operation::DeleteRange { suid, sids, range, counted } => {
-                self.usable(*suid)?;
+                self.check_not_dropped(*suid)?;
                 let sids = match sids {
                     Some(sids) => Some(self.live_sids(*suid, sids)?),
                     None => None,
                 };
-                self.forget_rows(*suid, |sid, key| {
+                self.remove_planned_rows(*suid, |sid, key| {
                     range.contains(key) && sids.as_ref().is_none_or(|sids| sids.contains(&sid))
                 });
                 self.effect.deleted += counted;
@@ -162,10 +164,10 @@ impl Planner<'_> {
                 Ok(())
             }
             Operation::DeleteKeys { suid, sids, keys, counted } => {
-                self.usable(*suid)?;
+                self.check_not_dropped(*suid)?;
                 let sids = self.live_sids(*suid, sids)?;
                 let gone: BTreeSet<(u32, i64)> = sids.iter().copied().zip(keys.iter().copied()).collect();
-                self.forget_rows(*suid, |sid, key| gone.contains(&(sid, key)));
+                self.remove_planned_rows(*suid, |sid, key| gone.contains(&(sid, key)));
                 self.effect.deleted += counted;
                 self.steps.push(Step::DeleteKeys { suid: *suid, sids, keys: keys.clone() });
                 Ok(())
@@ -174,7 +176,7 @@ impl Planner<'_> {
     }
 
     /// Rejects an operation on a dropped relation.
-    fn usable(&self, suid: Suid) -> Result<(), Rejection> {
+    fn check_not_dropped(&self, suid: Suid) -> Result<(), Rejection> {
         let dropped = self.state.dropped.contains(&suid) || self.dropped.contains(&suid);
         if dropped { Err(Rejection::Stale) } else { Ok(()) }
     }
@@ -196,7 +198,7 @@ impl Planner<'_> {
 
     /// Returns the named table of a relation, or the rejection `NoTable`.
     fn table_of(&self, suid: Suid, name: &str) -> Result<Table, Rejection> {
-        self.usable(suid)?;
+        self.check_not_dropped(suid)?;
         let table = self.by_name(name).filter(|table| table.suid == suid);
         table.ok_or_else(|| Rejection::NoTable(name.to_owned()))
     }
@@ -210,7 +212,7 @@ impl Planner<'_> {
         sids.iter().map(live).collect()
     }
 
-    fn create_table(&mut self, suid: Suid, table: &Creation, if_not_exists: bool) -> Result<(), Rejection> {
+    fn create_table(&mut self, suid: Suid, table: &TableCreation, if_not_exists: bool) -> Result<(), Rejection> {
         match self.by_name(&table.name) {
             Some(known) if known.suid != suid => Err(Rejection::OtherRelation(table.name.clone())),
             Some(_) if if_not_exists => Ok(()),
@@ -219,7 +221,7 @@ impl Planner<'_> {
         }
     }
 
-    fn create(&mut self, suid: Suid, table: &Creation) -> Result<u32, Rejection> {
+    fn create(&mut self, suid: Suid, table: &TableCreation) -> Result<u32, Rejection> {
         if !self.options.owns(&table.name) {
             return Err(Rejection::WrongVgroup);
         }
@@ -268,7 +270,7 @@ impl Planner<'_> {
     }
 
     /// Removes deleted rows of the same entry from the plan, because a tombstone hides only older versions.
-    fn forget_rows(&mut self, suid: Suid, hit: impl Fn(u32, i64) -> bool) {
+    fn remove_planned_rows(&mut self, suid: Suid, hit: impl Fn(u32, i64) -> bool) {
         for step in &mut self.steps {
             if let Step::Rows { suid: of, chunk } = step
                 && *of == suid
@@ -283,10 +285,10 @@ impl Planner<'_> {
     }
 
     fn write(&mut self, chunk: &Chunk) -> Result<(), Rejection> {
-        self.usable(chunk.suid)?;
+        self.check_not_dropped(chunk.suid)?;
         let mut sids = Vec::with_capacity(chunk.targets.len());
         for target in &chunk.targets {
-            sids.push(self.target(chunk.suid, target)?);
+            sids.push(self.resolve_target(chunk.suid, target)?);
         }
         let rows = chunk.keys.len();
         let keys = match &chunk.keys {
@@ -314,7 +316,7 @@ impl Planner<'_> {
         Ok(())
     }
 
-    fn target(&mut self, suid: Suid, target: &Target) -> Result<u32, Rejection> {
+    fn resolve_target(&mut self, suid: Suid, target: &Target) -> Result<u32, Rejection> {
         match target {
             Target::Existing { uid, sid } => match self.by_sid(sid.0) {
                 Some(known) if known.uid == *uid && known.suid == suid => Ok(sid.0),
@@ -331,24 +333,24 @@ impl Planner<'_> {
 
 impl Inner {
     /// Executes a plan, and returns the outcome of its entry.
-    pub(crate) fn carry_out(&mut self, plan: Plan, options: &VnodeOptions) -> Applied {
+    pub(crate) fn execute_plan(&mut self, plan: Plan, options: &VnodeOptions) -> ApplyOutcome {
         let version = plan.version;
         for step in plan.steps {
-            self.step(step, version, options);
+            self.execute_step(step, version, options);
         }
-        Applied::Done(plan.effect)
+        ApplyOutcome::Done(plan.effect)
     }
 
-    fn step(&mut self, step: Step, version: u64, options: &VnodeOptions) {
+    fn execute_step(&mut self, step: Step, version: u64, options: &VnodeOptions) {
         let state = &mut self.state;
-        if !matches!(step, Step::Pair(_) | Step::Take(..)) {
-            state.note_change(version, matches!(step, Step::DeleteRange { .. } | Step::DeleteKeys { .. }));
+        if !matches!(step, Step::Replication(_) | Step::ApplyPage(..)) {
+            state.record_local_change(version, matches!(step, Step::DeleteRange { .. } | Step::DeleteKeys { .. }));
         }
         match step {
-            Step::Pair(change) => state.pair(&change, options.hashes()),
-            Step::Take(incoming, rows) => self.take(&incoming, rows, options),
+            Step::Replication(change) => state.apply_link_op(&change, options.hashes()),
+            Step::ApplyPage(incoming, rows) => self.apply_page(&incoming, rows, options),
             Step::Create(series) => {
-                state.note_table(&series.name, Event::Created, version);
+                state.record_table_event(&series.name, TableEvent::Created, version);
                 state.next_sid = state.next_sid.max(series.sid + 1);
                 state.put_series(series);
             }
@@ -363,7 +365,7 @@ impl Inner {
             }
             Step::DropTable(sid) => {
                 if let Some(series) = state.by_sid(sid).cloned() {
-                    state.note_table(&series.name, Event::Dropped, version);
+                    state.record_table_event(&series.name, TableEvent::Dropped, version);
                 }
                 state.remove_series(sid);
             }
@@ -375,7 +377,7 @@ impl Inner {
             Step::SetTags { sid, values } => {
                 if let Some(series) = state.by_sid(sid) {
                     let mut series = Series::clone(series);
-                    state.note_table(&series.name, Event::Set(&values), version);
+                    state.record_table_event(&series.name, TableEvent::TagsSet(&values), version);
                     values.into_iter().for_each(|(id, value)| series.set_tag(id, value));
                     state.put_series(series);
                 }

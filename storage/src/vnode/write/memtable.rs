@@ -80,17 +80,17 @@ impl Versions {
 impl MemChunk {
     /// Creates a chunk whose rows all have the same version. There must be at least one row.
     pub(crate) fn new(sids: Vec<u32>, keys: Vec<i64>, version: u64, columns: Vec<WriteColumn>) -> Self {
-        Self::with(sids, keys, Versions::One(version), columns, 0)
+        Self::from_parts(sids, keys, Versions::One(version), columns, 0)
     }
 
     /// Creates a chunk whose rows each have their own version.
-    pub(crate) fn of_versions(sids: Vec<u32>, keys: Vec<i64>, versions: Vec<u64>, columns: Vec<WriteColumn>) -> Self {
-        Self::with(sids, keys, Versions::Each(versions), columns, 0)
+    pub(crate) fn with_versions(sids: Vec<u32>, keys: Vec<i64>, versions: Vec<u64>, columns: Vec<WriteColumn>) -> Self {
+        Self::from_parts(sids, keys, Versions::Each(versions), columns, 0)
     }
 
-    fn with(sids: Vec<u32>, keys: Vec<i64>, versions: Versions, columns: Vec<WriteColumn>, level: u8) -> Self {
+    fn from_parts(sids: Vec<u32>, keys: Vec<i64>, versions: Versions, columns: Vec<WriteColumn>, level: u8) -> Self {
         let sid_range = sids.iter().fold((u32::MAX, 0), |(low, high), sid| (low.min(*sid), high.max(*sid)));
-        let key_range = TimeRange::of(keys.iter().copied());
+        let key_range = TimeRange::covering(keys.iter().copied());
         let cells: usize = columns.iter().map(|column| column_bytes(&column.values)).sum();
         let bytes = cells + keys.len() * 20 + 256;
         let version_max = versions.iter().copied().max().unwrap_or(0);
@@ -161,12 +161,12 @@ impl MemChunk {
 
     /// Returns whether the sid and key of any row lie in `first..=last`.
     pub(crate) fn has_between(&self, first: (u32, i64), last: (u32, i64)) -> bool {
-        self.rows_from(first).next().is_some_and(|row| self.place(row) <= last)
+        self.rows_from(first).next().is_some_and(|row| self.row_key(row) <= last)
     }
 
     /// Returns the indices of all versions of the row with this sid and key, oldest first.
     pub(crate) fn rows_at(&self, place: (u32, i64)) -> impl Iterator<Item = usize> {
-        self.rows_from(place).take_while(move |row| self.place(*row) == place)
+        self.rows_from(place).take_while(move |row| self.row_key(*row) == place)
     }
 
     /// Returns the indices of the rows at or after `place`, in sorted order.
@@ -176,12 +176,12 @@ impl MemChunk {
         let (mut low, mut high) = (0, self.rows());
         while low < high {
             let middle = low + (high - low) / 2;
-            if self.place(row_at(middle)) < place { low = middle + 1 } else { high = middle }
+            if self.row_key(row_at(middle)) < place { low = middle + 1 } else { high = middle }
         }
         (low..self.rows()).map(row_at)
     }
 
-    fn place(&self, row: usize) -> (u32, i64) {
+    fn row_key(&self, row: usize) -> (u32, i64) {
         (self.sids[row], self.keys[row])
     }
 
@@ -203,7 +203,7 @@ impl MemChunk {
         let sids = rows.iter().map(|row| self.sids[*row as usize]).collect();
         let keys = rows.iter().map(|row| self.keys[*row as usize]).collect();
         let versions = Versions::Each(rows.iter().map(|row| self.versions.get(*row as usize)).collect());
-        Some(Self::with(sids, keys, versions, columns, self.level))
+        Some(Self::from_parts(sids, keys, versions, columns, self.level))
     }
 
     /// Concatenates chunks, which are ordered oldest first.
@@ -223,7 +223,7 @@ impl MemChunk {
         }
         let columns = ids.into_iter().map(|(id, data_type)| concat_column(chunks, id, data_type, precision)).collect();
         let level = chunks.iter().map(|chunk| chunk.level).max().unwrap_or(0) + 1;
-        Self::with(sids, keys, Versions::Each(versions), columns, level)
+        Self::from_parts(sids, keys, Versions::Each(versions), columns, level)
     }
 }
 
@@ -289,7 +289,7 @@ fn concat_column(
     }
     let parts: Vec<&dyn Array> = parts.iter().map(|part| &**part).collect();
     let values = arrow::compute::concat(&parts).expect("all parts have one type");
-    WriteColumn { id, data_type, values, absent: some_set(absent.finish()) }
+    WriteColumn { id, data_type, values, absent: if_any_set(absent.finish()) }
 }
 
 /// Returns the widest integer type that a column has in `chunks`, which store integers in as few bytes as they need.
@@ -311,7 +311,7 @@ fn common_type(chunks: &[Arc<MemChunk>], id: ColumnId) -> Option<arrow::datatype
 }
 
 /// Returns `bits` if any bit is set, and `None` otherwise.
-pub(crate) fn some_set(bits: BooleanBuffer) -> Option<BooleanBuffer> {
+pub(crate) fn if_any_set(bits: BooleanBuffer) -> Option<BooleanBuffer> {
     (bits.count_set_bits() > 0).then_some(bits)
 }
 
@@ -320,7 +320,7 @@ pub(crate) fn as_type(values: &ArrayRef, wanted: &arrow::datatypes::DataType) ->
     if values.data_type() == wanted {
         return Arc::clone(values);
     }
-    if let Some(widened) = widened(values, wanted) {
+    if let Some(widened) = widen_integers(values, wanted) {
         return widened;
     }
     let options = arrow::compute::CastOptions { safe: false, ..Default::default() };
@@ -331,7 +331,7 @@ pub(crate) fn as_type(values: &ArrayRef, wanted: &arrow::datatypes::DataType) ->
 }
 
 /// Converts integers to a wider integer type without range checks. Returns `None` for any other pair of types.
-fn widened(values: &ArrayRef, wanted: &arrow::datatypes::DataType) -> Option<ArrayRef> {
+fn widen_integers(values: &ArrayRef, wanted: &arrow::datatypes::DataType) -> Option<ArrayRef> {
     macro_rules! from_to {
         ($($from:ident => $($to:ident),+;)+) => {
             match (values.data_type(), wanted) {
@@ -402,7 +402,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counting_sorts_as_comparing_does() {
+    fn counting_sort_matches_comparison_sort() {
         let mut seed = 7_u64;
         let mut random = move |below: u64| {
             seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -420,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn whole_numbers_widen_as_a_cast_would() {
+    fn integer_widening_matches_cast() {
         use arrow::datatypes::DataType::{Int8, Int16, Int32, Int64, UInt8, UInt16, UInt32, UInt64};
         let numbers: ArrayRef =
             Arc::new(arrow::array::Int64Array::from(vec![Some(0), None, Some(127), Some(-128), Some(255), Some(-1)]));
@@ -432,12 +432,12 @@ mod tests {
                 let narrow = cast(&numbers, from);
                 for to in &types {
                     let wide = types[at + 1..].contains(to);
-                    assert_eq!(widened(&narrow, to), wide.then(|| cast(&narrow, to)), "{from} to {to}");
+                    assert_eq!(widen_integers(&narrow, to), wide.then(|| cast(&narrow, to)), "{from} to {to}");
                     pairs += usize::from(wide);
                 }
             }
         }
         assert_eq!(pairs, 12);
-        assert!(widened(&cast(&numbers, &UInt8), &Int64).is_none(), "these are left to the cast");
+        assert!(widen_integers(&cast(&numbers, &UInt8), &Int64).is_none(), "these are left to the cast");
     }
 }

@@ -3,7 +3,7 @@
 pub(crate) mod apply;
 pub(crate) mod budget;
 pub(crate) mod memtable;
-pub(crate) mod names;
 pub(crate) mod registry;
 pub(crate) mod retry;
-pub(crate) mod room;
+pub(crate) mod table_index;
+pub(crate) mod write_stall;

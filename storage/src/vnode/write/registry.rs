@@ -63,24 +63,24 @@ impl Series {
 /// affected part.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SeriesList {
-    parts: Vec<Arc<Part>>,
+    parts: Vec<Arc<SeriesPart>>,
     len: usize,
 }
 
 /// A group of tables with adjacent sids, and lazily built Arrow columns of their metadata. Tag predicates are evaluated
 /// on these columns, because visiting a million tables one by one takes a tenth of a second.
 #[derive(Debug, Default)]
-pub(crate) struct Part {
+pub(crate) struct SeriesPart {
     /// The sids, in ascending order.
     sids: Vec<u32>,
     /// The table for each of `sids`.
     series: Vec<Arc<Series>>,
-    columns: Mutex<Vec<(Known, ArrayRef)>>,
+    columns: Mutex<Vec<(TableAttribute, ArrayRef)>>,
 }
 
 /// An attribute of tables that can be read as a column.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Known {
+pub(crate) enum TableAttribute {
     Sid,
     Name,
     Uid,
@@ -89,14 +89,14 @@ pub(crate) enum Known {
     Tag(ColumnId, DataType, Precision),
 }
 
-impl Clone for Part {
+impl Clone for SeriesPart {
     /// Copies the part without its cached columns, because the copy is about to be modified.
     fn clone(&self) -> Self {
         Self { sids: self.sids.clone(), series: self.series.clone(), columns: Mutex::default() }
     }
 }
 
-impl Part {
+impl SeriesPart {
     /// Returns the sids of the part in ascending order.
     pub(crate) fn sids(&self) -> &[u32] {
         &self.sids
@@ -108,7 +108,7 @@ impl Part {
     }
 
     /// Returns one attribute of all tables in the part, building and caching the column at first use.
-    pub(crate) fn column(&self, of: &Known) -> ArrayRef {
+    pub(crate) fn column(&self, of: &TableAttribute) -> ArrayRef {
         if let Some((_, column)) = self.columns.lock().iter().find(|(known, _)| known == of) {
             return Arc::clone(column);
         }
@@ -120,13 +120,13 @@ impl Part {
         column
     }
 
-    fn change(&mut self) -> (&mut Vec<u32>, &mut Vec<Arc<Series>>) {
+    fn contents_mut(&mut self) -> (&mut Vec<u32>, &mut Vec<Arc<Series>>) {
         self.columns.get_mut().clear();
         (&mut self.sids, &mut self.series)
     }
 }
 
-impl Known {
+impl TableAttribute {
     /// Builds an array with this attribute of each of `tables`.
     pub(crate) fn column(&self, tables: &[Arc<Series>]) -> ArrayRef {
         match self {
@@ -153,7 +153,7 @@ impl SeriesList {
     }
 
     /// Returns the parts in ascending order of sid.
-    pub(crate) fn parts(&self) -> &[Arc<Part>] {
+    pub(crate) fn parts(&self) -> &[Arc<SeriesPart>] {
         &self.parts
     }
 
@@ -165,7 +165,7 @@ impl SeriesList {
     }
 
     /// Returns each part that contains some of the sorted sids `wanted`, with their indices in that part.
-    pub(crate) fn places<'a>(&'a self, wanted: &'a [Sid]) -> impl Iterator<Item = (&'a Arc<Part>, Vec<u32>)> {
+    pub(crate) fn locate<'a>(&'a self, wanted: &'a [Sid]) -> impl Iterator<Item = (&'a Arc<SeriesPart>, Vec<u32>)> {
         let mut rest = wanted;
         self.parts.iter().filter_map(move |part| {
             let (first, last) = (*part.sids.first()?, *part.sids.last()?);
@@ -203,19 +203,19 @@ impl SeriesList {
     /// Adds a series, or replaces the one with the same sid. A new sid must be greater than all others.
     pub(crate) fn put(&mut self, series: Arc<Series>) {
         if let Some((part, at)) = self.find(series.sid) {
-            Arc::make_mut(&mut self.parts[part]).change().1[at] = series;
+            Arc::make_mut(&mut self.parts[part]).contents_mut().1[at] = series;
             return;
         }
         self.len += 1;
         match self.parts.last_mut() {
             Some(part) if part.sids.len() < PART_MAX => {
-                let (sids, all) = Arc::make_mut(part).change();
+                let (sids, all) = Arc::make_mut(part).contents_mut();
                 sids.push(series.sid);
                 all.push(series);
             }
             _ => {
                 let (sids, series) = (vec![series.sid], vec![series]);
-                self.parts.push(Arc::new(Part { sids, series, columns: Mutex::default() }));
+                self.parts.push(Arc::new(SeriesPart { sids, series, columns: Mutex::default() }));
             }
         }
     }
@@ -224,7 +224,7 @@ impl SeriesList {
     pub(crate) fn remove(&mut self, sid: u32) {
         if let Some((part, at)) = self.find(sid) {
             self.len -= 1;
-            let (sids, series) = Arc::make_mut(&mut self.parts[part]).change();
+            let (sids, series) = Arc::make_mut(&mut self.parts[part]).contents_mut();
             sids.remove(at);
             series.remove(at);
             if self.parts[part].sids.is_empty() {
@@ -271,10 +271,10 @@ mod tests {
             series.set_tag(ColumnId(9), Value::Int(tag));
             Arc::new(series)
         };
-        let known = Known::Tag(ColumnId(9), DataType::Int, Precision::Milli);
+        let known = TableAttribute::Tag(ColumnId(9), DataType::Int, Precision::Milli);
         let column = |list: &SeriesList| {
             let parts = list.parts().iter().map(|part| part.column(&known));
-            parts.flat_map(|part| crate::codec::natives::<i32>(&part).to_vec()).collect::<Vec<_>>()
+            parts.flat_map(|part| crate::codec::native_values::<i32>(&part).to_vec()).collect::<Vec<_>>()
         };
         let mut list = SeriesList::default();
         (0..150).for_each(|sid| list.put(tagged(sid, i64::from(sid))));
@@ -292,13 +292,13 @@ mod tests {
     }
 
     #[test]
-    fn places_of_sids() {
+    fn sids_are_located_in_their_parts() {
         let mut list = SeriesList::default();
         (0..300).for_each(|sid| list.put(series(sid)));
         (100..130).for_each(|sid| list.remove(sid));
         let wanted: Vec<Sid> = (0..400).filter(|sid| sid % 7 == 0 || sid % 7 == 1).map(Sid).collect();
         let found = list
-            .places(&wanted)
+            .locate(&wanted)
             .flat_map(|(part, places)| places.into_iter().map(|place| part.sids()[place as usize]).collect::<Vec<_>>());
         let expected = wanted.iter().map(|sid| sid.0).filter(|sid| list.get(*sid).is_some());
         assert_eq!(found.collect::<Vec<_>>(), expected.collect::<Vec<_>>());

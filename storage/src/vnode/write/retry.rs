@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use model::command::{Applied, Stamp};
+use model::command::{ApplyOutcome, Stamp};
 use serde::{Deserialize, Serialize};
 
 /// The maximum number of writers whose low watermark is remembered. The writers that have been idle longest are evicted
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 const WRITERS_MAX: usize = 4096;
 
 /// The id of a request: its writer and its sequence number.
-pub(crate) type Request = (u128, u64);
+pub(crate) type RequestId = (u128, u64);
 
 /// The remembered outcome of a request.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -18,61 +18,61 @@ pub(crate) struct Outcome {
     /// The version at which the request was applied.
     pub(crate) hlc: u64,
     /// The result that the request returned.
-    pub(crate) applied: Applied,
+    pub(crate) applied: ApplyOutcome,
 }
 
 /// The low watermark of a writer: its highest sequence number whose outcome was evicted, and when that request was
 /// applied.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Floor {
+pub(crate) struct LowWatermark {
     pub(crate) seq: u64,
     pub(crate) hlc: u64,
 }
 
 /// The result of looking up a request in the retry table.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Known {
+pub(crate) enum RetryLookup {
     /// The request has not been applied.
     New,
     /// The request was applied before, with this outcome.
-    Outcome(Applied),
+    Outcome(ApplyOutcome),
     /// The request may have been applied, but its outcome is no longer known.
-    Forgotten,
+    Evicted,
 }
 
 /// The retry table, which deduplicates requests. It is part of the replicated state.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Retries {
-    outcomes: HashMap<Request, Outcome>,
-    by_time: BTreeSet<(u64, Request)>,
-    floors: BTreeMap<u128, Floor>,
+pub(crate) struct RetryTable {
+    outcomes: HashMap<RequestId, Outcome>,
+    by_time: BTreeSet<(u64, RequestId)>,
+    watermarks: BTreeMap<u128, LowWatermark>,
     /// The outcomes that were added since the last flush.
-    dirty: BTreeSet<Request>,
+    dirty: BTreeSet<RequestId>,
     /// The stored outcomes that were evicted since the last flush.
-    gone: BTreeSet<Request>,
-    dirty_floors: BTreeSet<u128>,
+    evicted: BTreeSet<RequestId>,
+    dirty_watermarks: BTreeSet<u128>,
 }
 
 /// The changes to the retry table that a flush must write. `None` stands for a removed entry.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RetryChanges {
-    pub(crate) outcomes: Vec<(Request, Option<Outcome>)>,
-    pub(crate) floors: Vec<(u128, Option<Floor>)>,
+    pub(crate) outcomes: Vec<(RequestId, Option<Outcome>)>,
+    pub(crate) watermarks: Vec<(u128, Option<LowWatermark>)>,
 }
 
-impl Retries {
+impl RetryTable {
     /// Looks up whether a request was applied before, and with which outcome.
-    pub(crate) fn find(&self, request: Request) -> Known {
+    pub(crate) fn find(&self, request: RequestId) -> RetryLookup {
         match self.outcomes.get(&request) {
-            Some(outcome) => Known::Outcome(outcome.applied.clone()),
-            None if self.floors.get(&request.0).is_some_and(|floor| request.1 <= floor.seq) => Known::Forgotten,
-            None => Known::New,
+            Some(outcome) => RetryLookup::Outcome(outcome.applied.clone()),
+            None if self.watermarks.get(&request.0).is_some_and(|floor| request.1 <= floor.seq) => RetryLookup::Evicted,
+            None => RetryLookup::New,
         }
     }
 
     /// Records an outcome. Evicts the outcomes that are more than `window_ms` older, and the oldest ones beyond
     /// `outcomes_max`.
-    pub(crate) fn put(&mut self, stamp: Stamp, hlc: u64, applied: Applied, outcomes_max: usize, window_ms: i64) {
+    pub(crate) fn put(&mut self, stamp: Stamp, hlc: u64, applied: ApplyOutcome, outcomes_max: usize, window_ms: i64) {
         let request = (stamp.writer, stamp.seq);
         self.load(request, Outcome { hlc, applied });
         self.dirty.insert(request);
@@ -84,40 +84,40 @@ impl Retries {
             self.by_time.pop_first();
             self.outcomes.remove(&request);
             if !self.dirty.remove(&request) {
-                self.gone.insert(request);
+                self.evicted.insert(request);
             }
-            let floor = self.floors.entry(request.0).or_insert(Floor { seq: request.1, hlc: old });
-            *floor = Floor { seq: floor.seq.max(request.1), hlc: old };
-            self.dirty_floors.insert(request.0);
+            let floor = self.watermarks.entry(request.0).or_insert(LowWatermark { seq: request.1, hlc: old });
+            *floor = LowWatermark { seq: floor.seq.max(request.1), hlc: old };
+            self.dirty_watermarks.insert(request.0);
         }
-        while self.floors.len() > WRITERS_MAX {
+        while self.watermarks.len() > WRITERS_MAX {
             let quiet =
-                self.floors.iter().min_by_key(|(writer, floor)| (floor.hlc, **writer)).map(|(writer, _)| *writer);
+                self.watermarks.iter().min_by_key(|(writer, floor)| (floor.hlc, **writer)).map(|(writer, _)| *writer);
             let Some(writer) = quiet else { break };
-            self.floors.remove(&writer);
-            self.dirty_floors.insert(writer);
+            self.watermarks.remove(&writer);
+            self.dirty_watermarks.insert(writer);
         }
     }
 
     /// Inserts an outcome without marking it for the next flush.
-    pub(crate) fn load(&mut self, request: Request, outcome: Outcome) {
+    pub(crate) fn load(&mut self, request: RequestId, outcome: Outcome) {
         self.by_time.insert((outcome.hlc, request));
         self.outcomes.insert(request, outcome);
     }
 
     /// Restores a writer's low watermark from stored metadata.
-    pub(crate) fn load_floor(&mut self, writer: u128, floor: Floor) {
-        self.floors.insert(writer, floor);
+    pub(crate) fn load_watermark(&mut self, writer: u128, floor: LowWatermark) {
+        self.watermarks.insert(writer, floor);
     }
 
     /// Takes the changes since the previous call.
     pub(crate) fn take_changes(&mut self) -> RetryChanges {
-        let gone = std::mem::take(&mut self.gone).into_iter().map(|request| (request, None));
-        let outcome = |request: Request| (request, self.outcomes.get(&request).cloned());
-        let floor = |writer: u128| (writer, self.floors.get(&writer).copied());
+        let gone = std::mem::take(&mut self.evicted).into_iter().map(|request| (request, None));
+        let outcome = |request: RequestId| (request, self.outcomes.get(&request).cloned());
+        let floor = |writer: u128| (writer, self.watermarks.get(&writer).copied());
         RetryChanges {
             outcomes: gone.chain(std::mem::take(&mut self.dirty).into_iter().map(outcome)).collect(),
-            floors: std::mem::take(&mut self.dirty_floors).into_iter().map(floor).collect(),
+            watermarks: std::mem::take(&mut self.dirty_watermarks).into_iter().map(floor).collect(),
         }
     }
 }
@@ -133,22 +133,22 @@ mod tests {
 
     #[test]
     fn outcomes_are_bounded_and_old_requests_are_never_new_again() {
-        let mut retries = Retries::default();
-        let done = Applied::Done(Effect { written: 1, ..Effect::default() });
+        let mut retries = RetryTable::default();
+        let done = ApplyOutcome::Done(Effect { written: 1, ..Effect::default() });
         for seq in 1..=10 {
             let stamp = stamp(seq, seq);
             retries.put(stamp, stamp.hlc, done.clone(), 4, 1000);
         }
-        assert_eq!(retries.find((1, 6)), Known::Forgotten);
-        assert_eq!(retries.find((1, 7)), Known::Outcome(done.clone()));
-        assert_eq!(retries.find((1, 11)), Known::New);
-        assert_eq!(retries.find((2, 1)), Known::New);
+        assert_eq!(retries.find((1, 6)), RetryLookup::Evicted);
+        assert_eq!(retries.find((1, 7)), RetryLookup::Outcome(done.clone()));
+        assert_eq!(retries.find((1, 11)), RetryLookup::New);
+        assert_eq!(retries.find((2, 1)), RetryLookup::New);
         let late = stamp(5000, 11);
         retries.put(late, late.hlc, done.clone(), 4, 1000);
-        assert_eq!(retries.find((1, 10)), Known::Forgotten);
+        assert_eq!(retries.find((1, 10)), RetryLookup::Evicted);
         let changes = retries.take_changes();
         assert_eq!(changes.outcomes.len(), 1, "what was never stored needs no removal");
-        assert_eq!(changes.floors.len(), 1);
+        assert_eq!(changes.watermarks.len(), 1);
         let later = stamp(99_000, 12);
         retries.put(later, later.hlc, done, 4, 1000);
         let changes = retries.take_changes();

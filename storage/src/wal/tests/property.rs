@@ -17,7 +17,7 @@ use proptest::prelude::*;
 use crate::files::{LogFiles as _, SimulatedFiles};
 use crate::halt::Halt;
 use crate::wal::format::SEGMENT_HEADER_BYTES;
-use crate::wal::{Done, GroupRecovery, GroupState, Position, Record, Stepper, Wal, WalSettings};
+use crate::wal::{Completion, GroupRecovery, GroupState, Position, Record, Stepper, Wal, WalSettings};
 
 /// One step of a random history.
 #[derive(Clone, Debug)]
@@ -72,7 +72,7 @@ impl Model {
 
 /// The number of changes that are guaranteed to survive a process crash (`written`) and a machine crash (`synced`).
 #[derive(Debug, Default)]
-struct Promise {
+struct DurableCounts {
     written: usize,
     synced: usize,
 }
@@ -84,7 +84,7 @@ struct World {
     log: Option<(Wal, Stepper)>,
     /// The state of all groups after each change, in queue order.
     history: Vec<BTreeMap<u32, Model>>,
-    promise: Arc<Mutex<Promise>>,
+    promise: Arc<Mutex<DurableCounts>>,
     now_ms: u64,
     term: u64,
 }
@@ -109,7 +109,7 @@ impl World {
     fn open(&mut self) {
         let (wal, recovery, stepper) =
             Wal::open_stepped(Arc::new(self.files.clone()), self.settings.clone()).expect("nothing is damaged");
-        assert!(recovery.elsewhere.is_empty(), "nothing is damaged: {recovery:?}");
+        assert!(recovery.unattributed_damage.is_empty(), "nothing is damaged: {recovery:?}");
         self.log = Some((wal, stepper));
     }
 
@@ -118,7 +118,7 @@ impl World {
     }
 
     /// Reads the current contents of all groups from the log.
-    fn seen(&self) -> BTreeMap<u32, Model> {
+    fn read_groups(&self) -> BTreeMap<u32, Model> {
         let wal = self.wal();
         let of = |id: VgroupId| {
             let log = wal.group(id).expect("no group is damaged");
@@ -132,7 +132,7 @@ impl World {
     }
 
     /// Records a change in the model, and returns the callback for its acknowledgement.
-    fn change(&mut self, synced: bool, change: impl FnOnce(&mut BTreeMap<u32, Model>)) -> Done {
+    fn change(&mut self, synced: bool, change: impl FnOnce(&mut BTreeMap<u32, Model>)) -> Completion {
         let mut now = self.history.last().expect("there is a beginning").clone();
         change(&mut now);
         self.history.push(now);
@@ -161,7 +161,7 @@ impl World {
         let log = self.wal().group(VgroupId(id)).expect("no group is damaged");
         // A crash may keep only a prefix of the records, so model each as a separate change. Only the last one is
         // acknowledged.
-        let mut done: Done = Box::new(|_| ());
+        let mut done: Completion = Box::new(|_| ());
         for record in records.clone() {
             done = self.change(policy == FsyncPolicy::Always, |now| now.entry(id).or_default().entries.push(record));
         }
@@ -171,7 +171,7 @@ impl World {
     /// Checks after a crash that the recovered log equals a past state that includes the first `kept` changes.
     fn check(&mut self, kept: usize) {
         self.open();
-        let seen = self.seen();
+        let seen = self.read_groups();
         let found = self.history.iter().skip(kept).any(|state| {
             let mut state = state.clone();
             // A group that never wrote anything is not recovered.
@@ -183,7 +183,7 @@ impl World {
         let wanted = &self.history[kept];
         assert!(found, "after a crash: {seen:#?}\nis older than, or never was: {wanted:#?}");
         self.history = vec![seen];
-        *self.promise.lock() = Promise::default();
+        *self.promise.lock() = DurableCounts::default();
     }
 
     fn crash(&mut self, seed: Option<u64>) {
@@ -200,10 +200,10 @@ impl World {
         self.check(kept);
     }
 
-    fn turn(&mut self) {
+    fn run_writer(&mut self) {
         let now_ms = self.now_ms;
         let (wal, stepper) = self.log.as_mut().expect("the log is open");
-        stepper.turn(now_ms);
+        stepper.step(now_ms);
         if wal.halted().is_some() {
             // A sync failed, so the process reopens its log. Entries acknowledged as written may not be on disk, but
             // must still be visible to the process.
@@ -237,7 +237,7 @@ impl World {
             }
             Step::Turn { wait_ms } => {
                 self.now_ms += wait_ms;
-                self.turn();
+                self.run_writer();
             }
             Step::CrashProcess => self.crash(None),
             Step::CrashMachine { seed } => self.crash(Some(seed)),
@@ -248,7 +248,7 @@ impl World {
                 let mut closing = Box::pin(async move { wal.close().await });
                 assert!((&mut closing).now_or_never().is_none());
                 let (_, stepper) = self.log.as_mut().expect("the log is open");
-                stepper.turn(self.now_ms);
+                stepper.step(self.now_ms);
                 closing.now_or_never().expect("closed").expect("without failure");
                 self.log = None;
                 self.files.crash_machine_hard();
@@ -282,14 +282,14 @@ proptest! {
 
     /// After any crash, the log is in a past state that includes all acknowledged changes.
     #[test]
-    fn a_recovered_log_is_one_that_was(steps in prop::collection::vec(step(), 1..60)) {
+    fn recovered_log_equals_a_past_state(steps in prop::collection::vec(step(), 1..60)) {
         let mut world = World::new();
         for step in steps {
             world.step(step);
-            prop_assert_eq!(&world.seen(), &{
+            prop_assert_eq!(&world.read_groups(), &{
                 let mut now = world.history.last().expect("there is a beginning").clone();
                 // A group that was only opened has no record.
-                now.retain(|id, model| *model != Model::default() || world.seen().contains_key(id));
+                now.retain(|id, model| *model != Model::default() || world.read_groups().contains_key(id));
                 now
             });
         }
@@ -298,7 +298,7 @@ proptest! {
 }
 
 /// Generates a range of damaged bytes: the segment, the offset and the length.
-fn rot() -> impl Strategy<Value = (prop::sample::Index, prop::sample::Index, usize)> {
+fn damaged_range() -> impl Strategy<Value = (prop::sample::Index, prop::sample::Index, usize)> {
     (any::<prop::sample::Index>(), any::<prop::sample::Index>(), prop_oneof![Just(1), 1..64_usize, 64..1500_usize])
 }
 
@@ -308,16 +308,16 @@ proptest! {
     /// After any damage beyond the segment headers, every group is either intact or reported as damaged, or the log
     /// cannot be opened at all. The next start finds the same damage.
     #[test]
-    fn damage_is_never_silent(steps in prop::collection::vec(step(), 20..60), rot in rot()) {
+    fn damage_is_never_silent(steps in prop::collection::vec(step(), 20..60), rot in damaged_range()) {
         let mut world = World::new();
         for step in steps {
             if !matches!(step, Step::CrashMachine { .. } | Step::FailSync { .. }) {
                 world.step(step);
             }
         }
-        world.turn();
+        world.run_writer();
         world.step(Step::Close);
-        let expected = world.seen();
+        let expected = world.read_groups();
         world.log = None;
 
         let names: Vec<_> = world.files.list().unwrap().into_iter().filter(|name| name.ends_with(".wal")).collect();

@@ -30,9 +30,9 @@ use parking_lot::Mutex;
 
 use crate::files::{LogFiles as _, SimulatedFiles};
 use crate::halt::Halt;
-use crate::wal::{Done, GroupLog, GroupRecovery, Position, Record, Stepper, Wal, WalSettings, inspect_files};
+use crate::wal::{Completion, GroupLog, GroupRecovery, Position, Record, Stepper, Wal, WalSettings, inspect_files};
 
-type Answer = Result<String, Box<dyn Error>>;
+type ScriptResult = Result<String, Box<dyn Error>>;
 
 /// Executes script commands against a log on simulated files.
 #[derive(Default)]
@@ -42,9 +42,9 @@ struct Runner {
     log: Option<(Wal, Stepper)>,
     groups: BTreeMap<VgroupId, GroupLog>,
     progress: BTreeMap<VgroupId, (Option<u64>, Option<u64>)>,
-    told: Arc<Mutex<Vec<String>>>,
+    acks: Arc<Mutex<Vec<String>>>,
     now_ms: u64,
-    held: bool,
+    paused: bool,
     counts: (u64, u64),
 }
 
@@ -71,8 +71,8 @@ impl Runner {
         (group.written().map(|at| at.index), group.synced().map(|at| at.index))
     }
 
-    fn tell(&self, what: String) -> Done {
-        let told = Arc::clone(&self.told);
+    fn ack_callback(&self, what: String) -> Completion {
+        let told = Arc::clone(&self.acks);
         Box::new(move |result| {
             told.lock().push(match result {
                 Ok(()) => format!("ack {what}"),
@@ -82,12 +82,12 @@ impl Runner {
     }
 
     /// Runs the writer once, and returns the acknowledgements and the progress of the groups.
-    fn turn(&mut self) -> String {
+    fn run_writer(&mut self) -> String {
         let mut out = String::new();
         if let Some((_, stepper)) = &mut self.log {
-            stepper.turn(self.now_ms);
+            stepper.step(self.now_ms);
         }
-        for line in self.told.lock().drain(..) {
+        for line in self.acks.lock().drain(..) {
             writeln!(out, "{line}").unwrap();
         }
         for (id, group) in &self.groups {
@@ -104,7 +104,7 @@ impl Runner {
         out
     }
 
-    fn open(&mut self, args: &mut ArgumentConsumer<'_>) -> Answer {
+    fn open(&mut self, args: &mut ArgumentConsumer<'_>) -> ScriptResult {
         self.settings = WalSettings {
             segment_bytes: key(args, "segment", 4096)?,
             pool_segments_max: key(args, "pool", 2)?,
@@ -129,7 +129,7 @@ impl Runner {
         if let Some((name, range)) = recovery.torn {
             writeln!(out, "torn {name} from {}", range.start).unwrap();
         }
-        for place in recovery.elsewhere {
+        for place in recovery.unattributed_damage {
             writeln!(out, "damage elsewhere: {place}").unwrap();
         }
         Ok(out)
@@ -139,10 +139,10 @@ impl Runner {
         self.log = None;
         self.groups.clear();
         self.progress.clear();
-        self.held = false;
+        self.paused = false;
     }
 
-    fn append(&mut self, args: &mut ArgumentConsumer<'_>) -> Answer {
+    fn append(&mut self, args: &mut ArgumentConsumer<'_>) -> ScriptResult {
         let id = group_id(args)?;
         let policy = match (args.take_key("policy"), args.take_key("period")) {
             (Some("always") | None, None) => FsyncPolicy::Always,
@@ -163,15 +163,15 @@ impl Runner {
         };
         let records = (first..first + count).map(record).collect();
         let what = format!("{id} {first}..{}", first + count - 1);
-        let appended = group.append(records, policy, self.tell(what)).now_or_never();
+        let appended = group.append(records, policy, self.ack_callback(what)).now_or_never();
         Ok(if appended.is_none() { "no room in the queue\n".to_owned() } else { String::new() })
     }
 
-    fn mark(&mut self, name: &str, args: &mut ArgumentConsumer<'_>) -> Answer {
+    fn run_control_command(&mut self, name: &str, args: &mut ArgumentConsumer<'_>) -> ScriptResult {
         let id = group_id(args)?;
         if name == "drop" {
             self.groups.remove(&id);
-            let done = self.tell(format!("drop of {id}"));
+            let done = self.ack_callback(format!("drop of {id}"));
             self.wal()?.drop_group(id, done);
             return Ok(String::new());
         }
@@ -179,7 +179,7 @@ impl Runner {
         let term = key(args, "term", 1)?;
         let what = args.next_pos().ok_or("what?")?;
         match name {
-            "vote" => group.save_vote(Bytes::from(what.to_owned()), self.tell(format!("{id} vote {what}"))),
+            "vote" => group.save_vote(Bytes::from(what.to_owned()), self.ack_callback(format!("{id} vote {what}"))),
             "truncate" if what == "all" => group.truncate_after(None)?,
             "truncate" => group.truncate_after(Some(what.parse()?))?,
             _ => group.purge(Position { term, node: 1, index: what.parse()? })?,
@@ -187,7 +187,7 @@ impl Runner {
         Ok(String::new())
     }
 
-    fn look(&mut self, name: &str, args: &mut ArgumentConsumer<'_>) -> Answer {
+    fn run_read_command(&mut self, name: &str, args: &mut ArgumentConsumer<'_>) -> ScriptResult {
         let mut out = String::new();
         match name {
             "state" => {
@@ -205,7 +205,7 @@ impl Runner {
                 }
             }
             "pinning" => {
-                for (id, segments) in self.wal()?.pinning() {
+                for (id, segments) in self.wal()?.pinning_groups() {
                     writeln!(out, "{id} pins {segments}")?;
                 }
             }
@@ -227,7 +227,7 @@ impl Runner {
         Ok(out)
     }
 
-    fn disk(&mut self, name: &str, args: &mut ArgumentConsumer<'_>) -> Answer {
+    fn run_disk_command(&mut self, name: &str, args: &mut ArgumentConsumer<'_>) -> ScriptResult {
         let seed = key(args, "seed", 1)?;
         let what = args.next_pos().unwrap_or_default().to_owned();
         match (name, what.as_str()) {
@@ -280,21 +280,23 @@ fn state(group: &GroupLog) -> String {
 impl goldenscript::Runner for Runner {
     type Command = Command;
 
-    fn run(&mut self, command: &Command, _: &Context) -> Answer {
+    fn run(&mut self, command: &Command, _: &Context) -> ScriptResult {
         let mut args = command.consume_args();
         let mut waiting = None;
         let mut out = match command.name.as_str() {
             "open" => self.open(&mut args)?,
             "append" => self.append(&mut args)?,
-            name @ ("vote" | "truncate" | "purge" | "drop") => self.mark(name, &mut args)?,
-            name @ ("state" | "read" | "pinning" | "segments" | "counts" | "inspect") => self.look(name, &mut args)?,
-            name @ ("crash" | "damage" | "fail" | "heal") => self.disk(name, &mut args)?,
+            name @ ("vote" | "truncate" | "purge" | "drop") => self.run_control_command(name, &mut args)?,
+            name @ ("state" | "read" | "pinning" | "segments" | "counts" | "inspect") => {
+                self.run_read_command(name, &mut args)?
+            }
+            name @ ("crash" | "damage" | "fail" | "heal") => self.run_disk_command(name, &mut args)?,
             "hold" => {
-                self.held = true;
+                self.paused = true;
                 String::new()
             }
             "turn" => {
-                self.held = false;
+                self.paused = false;
                 String::new()
             }
             "wait" => {
@@ -312,8 +314,8 @@ impl goldenscript::Runner for Runner {
             other => return Err(format!("no command {other}").into()),
         };
         args.reject_next()?;
-        if !self.held {
-            out.push_str(&self.turn());
+        if !self.paused {
+            out.push_str(&self.run_writer());
         }
         if let Some(asked) = waiting
             && command.name == "close"

@@ -84,7 +84,7 @@ async fn an_entry_may_be_larger_than_a_segment() {
         append(&log, record(index, 200 << 10), FsyncPolicy::Always).await.unwrap();
     }
     assert_eq!(log.read(1..4, 250 << 10).unwrap(), [record(1, 200 << 10)], "as much as was asked for");
-    assert_eq!(wal.pinning(), [(VgroupId(1), 2)]);
+    assert_eq!(wal.pinning_groups(), [(VgroupId(1), 2)]);
     log.purge(record(3, 0).position).unwrap();
     append(&log, record(4, 10), FsyncPolicy::Always).await.unwrap();
     wal.sync().await.unwrap();
@@ -95,7 +95,7 @@ async fn an_entry_may_be_larger_than_a_segment() {
 
 #[tokio::test]
 #[should_panic(expected = "must have consecutive indices")]
-async fn a_gap_is_the_callers_defect() {
+async fn append_with_index_gap_panics() {
     let directory = tempfile::tempdir().unwrap();
     let (wal, _) = Wal::open(Arc::new(RealFiles::new(directory.path()).unwrap()), settings()).unwrap();
     let log = wal.group(VgroupId(1)).unwrap();
@@ -105,7 +105,7 @@ async fn a_gap_is_the_callers_defect() {
 
 /// If the writer thread panics, waiting callers get an error.
 #[tokio::test]
-async fn nobody_waits_for_a_dead_writer() {
+async fn writer_panic_fails_waiting_callers() {
     let directory = tempfile::tempdir().unwrap();
     let (wal, _) = Wal::open(Arc::new(RealFiles::new(directory.path()).unwrap()), settings()).unwrap();
     let log = wal.group(VgroupId(1)).unwrap();

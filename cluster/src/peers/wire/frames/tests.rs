@@ -40,7 +40,7 @@ fn request(overlay: Overlay) -> ScanRequest {
     })
 }
 
-fn held() -> Change {
+fn uncommitted_rows() -> Change {
     let column = |id, data_type, values: ArrayRef, absent: Option<BooleanBuffer>| WriteColumn {
         id: ColumnId(id),
         data_type,
@@ -66,10 +66,10 @@ fn held() -> Change {
 }
 
 #[test]
-fn a_request_comes_out_as_it_went_in() {
+fn scan_request_round_trips() {
     let range = TimeRange { min: 1, max: 2 };
     let delete = Change::DeleteRange { suid: Suid(3), tables: Tables::Named(vec!["a".to_owned()]), range };
-    let overlay: Overlay = vec![Arc::new(held()), Arc::new(delete)];
+    let overlay: Overlay = vec![Arc::new(uncommitted_rows()), Arc::new(delete)];
     let sent = request(overlay);
     let packed = pack(VgroupId(7), sent.clone()).expect("packs");
     let (vgroup, came) = unpack(decode(&encode(&packed)).expect("decodes")).expect("unpacks");
@@ -88,14 +88,14 @@ fn a_request_comes_out_as_it_went_in() {
 }
 
 #[test]
-fn held_rows_that_do_not_fit_are_refused() {
-    let packed = pack(VgroupId(7), request(vec![Arc::new(held())])).expect("packs");
+fn inconsistent_overlay_rows_are_rejected() {
+    let packed = pack(VgroupId(7), request(vec![Arc::new(uncommitted_rows())])).expect("packs");
     let damage = |change: &mut PackedChange| {
         if let PackedChange::Rows { keys, .. } = change {
             *keys = Keys::Given(vec![1]);
         }
     };
-    let mut damaged: Packed = decode(&encode(&packed)).expect("decodes");
+    let mut damaged: PackedScan = decode(&encode(&packed)).expect("decodes");
     damaged.overlay.iter_mut().for_each(damage);
     assert!(unpack(damaged).is_err());
 }
@@ -109,13 +109,13 @@ fn batch(from: i64) -> RecordBatch {
     RecordBatch::try_new(schema, vec![Arc::new(Int64Array::from(vec![from, from + 1])), Arc::new(texts)]).expect("fits")
 }
 
-async fn received(frames: Vec<std::result::Result<Bytes, Status>>) -> Vec<String> {
-    let mut frames = Frames::new(stream::iter(frames));
+async fn decode_frames(frames: Vec<std::result::Result<Bytes, Status>>) -> Vec<String> {
+    let mut frames = FrameDecoder::new(stream::iter(frames));
     let mut seen = Vec::new();
     while let Some(frame) = frames.next().await {
         let broken = frame.is_err();
         seen.push(match frame {
-            Ok(Frame::Begun) => "begun".to_owned(),
+            Ok(Frame::Started) => "begun".to_owned(),
             Ok(Frame::Rows(batch)) => format!("{:?}", batch.column(0)),
             Ok(Frame::Failed(error)) => format!("{} {error}", error.state().code()),
             Err(why) => format!("broken: {why}"),
@@ -128,20 +128,20 @@ async fn received(frames: Vec<std::result::Result<Bytes, Status>>) -> Vec<String
 }
 
 #[tokio::test]
-async fn rows_and_errors_arrive_in_order_and_a_broken_stream_is_no_end() {
+async fn frames_arrive_in_order_and_truncation_is_an_error() {
     let rows = || -> RowStream { Box::pin(stream::iter([Ok(batch(1)), Ok(batch(5))])) };
-    let whole: Vec<_> = send(Ok(rows())).map(Ok).collect().await;
-    let all = received(whole.clone()).await;
+    let whole: Vec<_> = encode_stream(Ok(rows())).map(Ok).collect().await;
+    let all = decode_frames(whole.clone()).await;
     assert_eq!(all.len(), 3, "{all:?}");
     assert!(all[0] == "begun" && all[1].contains('1') && all[2].contains('6'));
     // Without its last frame, the same stream is incomplete.
-    let cut = received(whole[..whole.len() - 1].to_vec()).await;
+    let cut = decode_frames(whole[..whole.len() - 1].to_vec()).await;
     assert_eq!(cut.last().map(String::as_str), Some("broken: the connection was closed"));
 
     let error = || model::error!(DiskFull, "no room").with_hint("make some");
     let failing: RowStream = Box::pin(stream::iter([Ok(batch(1)), Err(error())]));
-    let some = received(send(Ok(failing)).map(Ok).collect().await).await;
+    let some = decode_frames(encode_stream(Ok(failing)).map(Ok).collect().await).await;
     assert_eq!(some.last().map(String::as_str), Some("53100 no room"));
-    let none = received(send(Err(error())).map(Ok).collect().await).await;
+    let none = decode_frames(encode_stream(Err(error())).map(Ok).collect().await).await;
     assert_eq!(none[0], "53100 no room");
 }

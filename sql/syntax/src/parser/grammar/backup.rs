@@ -1,6 +1,6 @@
 //! Parses BACKUP, RESTORE, PROMOTE STANDBY, and the SHOW statements for backups and archives.
 
-use model::backup::{BackupOptions, RestoreOrder, TableRestore};
+use model::backup::{BackupOptions, RestoreCommand, TableRestore};
 use model::ddl_log::DdlFilter;
 use model::{Result, error};
 use sqlparser::tokenizer::Token;
@@ -70,7 +70,7 @@ fn qualified_table(cursor: &mut Cursor<'_>) -> Result<(String, String)> {
 }
 
 /// Parses `{ TABLE t | DATABASE d | CLUSTER } FROM 'url' [AS name]`.
-fn restore_target(cursor: &mut Cursor<'_>) -> Result<RestoreOrder> {
+fn restore_target(cursor: &mut Cursor<'_>) -> Result<RestoreCommand> {
     let (mut database, mut table) = (None, None);
     if cursor.eat_any(&["TABLE", "STABLE"]).is_some() {
         table = Some(qualified_table(cursor)?);
@@ -79,7 +79,7 @@ fn restore_target(cursor: &mut Cursor<'_>) -> Result<RestoreOrder> {
         database = Some(cursor.identifier()?);
     }
     cursor.expect("FROM")?;
-    let mut order = RestoreOrder::default();
+    let mut order = RestoreCommand::default();
     order.options.url = cursor.string()?;
     if let Some(name) = database {
         let new = if cursor.eat("AS") { cursor.identifier()? } else { name.clone() };
@@ -121,7 +121,7 @@ pub(super) fn restore(cursor: &mut Cursor<'_>) -> Result<Statement> {
 }
 
 /// Parses one option of RESTORE. REPLICA and KEEP have the same syntax as the database options.
-fn option(cursor: &mut Cursor<'_>, order: &mut RestoreOrder) -> Result<()> {
+fn option(cursor: &mut Cursor<'_>, order: &mut RestoreCommand) -> Result<()> {
     if cursor.eat("BACKUP") {
         cursor.eat_token(&Token::Eq);
         order.backup = Some(cursor.string()?);

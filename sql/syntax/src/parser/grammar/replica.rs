@@ -1,7 +1,7 @@
 //! Parses the statements that manage replication from another cluster: CREATE, ALTER, DROP and VERIFY REPLICA, TAKE
 //! OVER and SUBSCRIBE.
 
-use model::replication::{Action, Alteration, Mode, Order, Url};
+use model::replication::{Action, Alteration, Mode, ReplicationCommand, Url};
 use model::{Result, error};
 use sqlparser::tokenizer::Token;
 
@@ -24,7 +24,7 @@ pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
     if options.iter().filter(|option| matches!(option, Alteration::Reverse(_))).count() > 1 {
         return Err(error!(SyntaxError, "option REVERSE specified more than once"));
     }
-    Ok(Statement::Replica(Order::Create { name, url, databases, options }.into()))
+    Ok(Statement::Replica(ReplicationCommand::Create { name, url, databases, options }.into()))
 }
 
 /// Parses `REPLICA { name | ALL } { ADD … | DROP … | STOP … | RESTART … | SET (…) | ACCEPT … }` after ALTER.
@@ -54,7 +54,7 @@ pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
                 .with_hint("Valid actions for ALTER REPLICA are ADD, DROP, STOP, RESTART, SET and ACCEPT"));
         }
     };
-    Ok(Statement::Replica(Order::Change(name, action).into()))
+    Ok(Statement::Replica(ReplicationCommand::Change(name, action).into()))
 }
 
 /// Parses `REPLICA { name | ALL } [FORCE]` or `SUBSCRIBER OF DATABASE d` after DROP.
@@ -62,9 +62,9 @@ pub(super) fn drop(cursor: &mut Cursor<'_>) -> Result<Statement> {
     let order = if cursor.eat("SUBSCRIBER") {
         cursor.expect("OF")?;
         cursor.expect("DATABASE")?;
-        Order::DropSubscriber(cursor.identifier()?)
+        ReplicationCommand::DropSubscriber(cursor.identifier()?)
     } else {
-        Order::Change(replica_name(cursor)?, Action::Drop { force: cursor.eat("FORCE") })
+        ReplicationCommand::Change(replica_name(cursor)?, Action::Drop { force: cursor.eat("FORCE") })
     };
     Ok(Statement::Replica(order.into()))
 }
@@ -84,7 +84,7 @@ pub(super) fn take_over(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("TAKE")?;
     cursor.expect("OVER")?;
     let databases = if cursor.is(0, "DATABASE") { databases(cursor)? } else { Vec::new() };
-    Ok(Statement::Replica(Order::TakeOver { databases, force: cursor.eat("FORCE") }.into()))
+    Ok(Statement::Replica(ReplicationCommand::TakeOver { databases, force: cursor.eat("FORCE") }.into()))
 }
 
 /// Parses `SUBSCRIBE $1`.

@@ -9,13 +9,13 @@ use crate::block::Keys;
 
 /// Consecutive rows that belong to one group and one series.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Stretch {
+pub(super) struct GroupSpan {
     pub(super) group: u32,
     pub(super) start: u32,
     pub(super) end: u32,
 }
 
-impl Stretch {
+impl GroupSpan {
     /// Returns the rows as a range.
     pub(super) fn rows(self) -> Range<usize> {
         self.start as usize..self.end as usize
@@ -32,20 +32,20 @@ pub(super) struct Groups {
     /// The start of each group's window, if there are windows.
     pub(super) starts: Vec<i64>,
     /// Maps series and window start to the group. It is filled only when a lookup needs it.
-    known: HashMap<(u32, i64), u32>,
+    index: HashMap<(u32, i64), u32>,
     /// The greatest pair of series and window start so far.
     greatest: Option<(u32, i64)>,
     /// The group that was found last.
     last: usize,
     /// The keys, rows and row offset of the last split. Another series with the same values can reuse its result.
-    cut: Option<(Keys, Range<usize>, usize)>,
+    last_split: Option<(Keys, Range<usize>, usize)>,
 }
 
 impl Groups {
     /// Creates an empty set of groups.
     pub(super) fn new(by_series: bool, windows: Option<Windows>) -> Self {
         let (sids, starts) = (Vec::new(), Vec::new());
-        Self { by_series, windows, sids, starts, known: HashMap::new(), greatest: None, last: 0, cut: None }
+        Self { by_series, windows, sids, starts, index: HashMap::new(), greatest: None, last: 0, last_split: None }
     }
 
     /// Returns the number of groups.
@@ -73,21 +73,21 @@ impl Groups {
     pub(super) fn clear(&mut self) {
         self.sids.clear();
         self.starts.clear();
-        self.known.clear();
+        self.index.clear();
         self.greatest = None;
         self.last = 0;
-        self.cut = None;
+        self.last_split = None;
     }
 
     /// Returns the group of a series' rows with keys in `first..=last`, or `None` if they span several groups.
-    pub(super) fn of_range(&mut self, sid: u32, first: i64, last: i64) -> Option<u32> {
-        let Some(windows) = &self.windows else { return Some(self.group(sid, 0)) };
-        let (start, end) = windows.around(first);
-        (last <= end).then(|| self.group(sid, start))
+    pub(super) fn group_of_range(&mut self, sid: u32, first: i64, last: i64) -> Option<u32> {
+        let Some(windows) = &self.windows else { return Some(self.find_or_add(sid, 0)) };
+        let (start, end) = windows.bounds_of(first);
+        (last <= end).then(|| self.find_or_add(sid, start))
     }
 
     /// Returns the group that was found last, if rows of this series can belong to it.
-    pub(super) fn last_of(&self, sid: u32) -> Option<usize> {
+    pub(super) fn last_group_of(&self, sid: u32) -> Option<usize> {
         let known = self.sids.get(self.last)?;
         (!self.by_series || *known == sid).then_some(self.last)
     }
@@ -95,19 +95,19 @@ impl Groups {
     /// Returns whether these rows split into the same spans as those of the previous call, so that the spans can be
     /// reused. `offset` is the first decoded row. This is common, because devices that are polled together have the
     /// same keys.
-    pub(super) fn repeat(&mut self, rows: &[(u32, Range<usize>)], keys: &Keys, offset: usize) -> bool {
+    pub(super) fn can_reuse_split(&mut self, rows: &[(u32, Range<usize>)], keys: &Keys, offset: usize) -> bool {
         let cut = match (rows, keys) {
             ([(_, rows)], Keys::Even { .. }) if !self.by_series => Some((keys.clone(), rows.clone(), offset)),
             _ => None,
         };
-        let same = cut.is_some() && cut == self.cut;
-        self.cut = cut;
+        let same = cut.is_some() && cut == self.last_split;
+        self.last_split = cut;
         same
     }
 
     /// Splits `rows` of one series, whose keys ascend, into one span for each group. Without windows, the keys are not
     /// read.
-    pub(super) fn cut(&mut self, sid: u32, rows: Range<usize>, keys: &Keys, stretches: &mut Vec<Stretch>) {
+    pub(super) fn split_rows(&mut self, sid: u32, rows: Range<usize>, keys: &Keys, stretches: &mut Vec<GroupSpan>) {
         let mut at = rows.start;
         // The number of rows in each complete window, if that is constant.
         let usual = match (&self.windows, keys) {
@@ -132,28 +132,28 @@ impl Groups {
                         (Windows::Fixed { step, .. }, Some(before)) if key <= before.saturating_add(*step) => {
                             (before + 1, before.saturating_add(*step))
                         }
-                        _ => windows.around(key),
+                        _ => windows.bounds_of(key),
                     };
                     before = Some(last);
-                    (start, keys.after(at, rows.end, last))
+                    (start, keys.first_row_after(at, rows.end, last))
                 }
             };
-            let group = self.group(sid, start);
-            stretches.push(Stretch { group, start: at as u32, end: end as u32 });
+            let group = self.find_or_add(sid, start);
+            stretches.push(GroupSpan { group, start: at as u32, end: end as u32 });
             at = end;
         }
     }
 
     /// Returns the identity of a group: its series (0 unless grouping by series) and its window start.
-    fn place(&self, group: usize) -> Option<(u32, i64)> {
+    fn group_key(&self, group: usize) -> Option<(u32, i64)> {
         Some((if self.by_series { *self.sids.get(group)? } else { 0 }, *self.starts.get(group)?))
     }
 
-    fn group(&mut self, sid: u32, start: i64) -> u32 {
+    fn find_or_add(&mut self, sid: u32, start: i64) -> u32 {
         let place = (if self.by_series { sid } else { 0 }, start);
         // Groups usually recur in the same order, so try the last group and its successor first.
         for guess in [self.last, self.last + 1] {
-            if self.place(guess) == Some(place) {
+            if self.group_key(guess) == Some(place) {
                 self.last = guess;
                 return guess as u32;
             }
@@ -162,12 +162,12 @@ impl Groups {
         if self.greatest.is_none_or(|greatest| greatest < place) {
             self.greatest = Some(place);
         } else {
-            for group in self.known.len()..next {
-                if let Some(place) = self.place(group) {
-                    self.known.insert(place, group as u32);
+            for group in self.index.len()..next {
+                if let Some(place) = self.group_key(group) {
+                    self.index.insert(place, group as u32);
                 }
             }
-            if let Some(group) = self.known.get(&place) {
+            if let Some(group) = self.index.get(&place) {
                 self.last = *group as usize;
                 return *group;
             }
@@ -183,25 +183,25 @@ impl Groups {
 mod tests {
     use super::*;
 
-    fn shown(groups: &Groups, stretches: &[Stretch]) -> Vec<(i64, Range<usize>)> {
+    fn window_ranges(groups: &Groups, stretches: &[GroupSpan]) -> Vec<(i64, Range<usize>)> {
         stretches.iter().map(|s| (groups.starts[s.group as usize], s.rows())).collect()
     }
 
     /// Computing the windows of evenly spaced keys gives the same result as searching, for any key step and window
     /// size.
     #[test]
-    fn even_keys_are_cut_like_any() {
+    fn computed_keys_split_like_decoded_keys() {
         for (step, offset) in [(1, 0), (7, 3), (10, -4), (60, 0), (1000, 1), (i64::MAX, 0)] {
             let windows = Windows::Fixed { step, offset };
             for (first, every) in [(-500, 1), (0, 10), (3, 10), (-7, 60), (5, 7), (9, 0), (i64::MAX - 5000, 10)] {
                 let even = Keys::Even { first, step: every, rows: 300 };
-                let each = Keys::Each { start: 0, keys: even.of(0..300).into_owned() };
+                let each = Keys::Decoded { start: 0, keys: even.slice(0..300).into_owned() };
                 for rows in [0..300, 7..211, 299..300] {
                     let cut = |keys: &Keys| {
                         let mut groups = Groups::new(true, Some(windows.clone()));
                         let mut stretches = Vec::new();
-                        groups.cut(1, rows.clone(), keys, &mut stretches);
-                        shown(&groups, &stretches)
+                        groups.split_rows(1, rows.clone(), keys, &mut stretches);
+                        window_ranges(&groups, &stretches)
                     };
                     assert_eq!(cut(&even), cut(&each), "{windows:?} {first}+{every} {rows:?}");
                 }
@@ -211,34 +211,36 @@ mod tests {
 
     /// A split is reused for a series with the same keys and rows, but not when anything differs.
     #[test]
-    fn equal_rows_are_cut_once() {
+    fn split_is_reused_for_equal_rows() {
         let even = |first| Keys::Even { first, step: 10, rows: 100 };
         let mut groups = Groups::new(false, Some(Windows::Fixed { step: 60, offset: 0 }));
-        let asked = |groups: &mut Groups, sid, rows, keys| groups.repeat(&[(sid, rows)], &keys, 0);
+        let asked = |groups: &mut Groups, sid, rows, keys| groups.can_reuse_split(&[(sid, rows)], &keys, 0);
         assert!(!asked(&mut groups, 1, 0..100, even(0)));
         assert!(asked(&mut groups, 2, 0..100, even(0)));
         assert!(!asked(&mut groups, 3, 0..99, even(0)));
         assert!(!asked(&mut groups, 3, 0..99, even(10)));
         assert!(asked(&mut groups, 4, 0..99, even(10)));
-        assert!(!groups.repeat(&[(5, 7..9)], &even(10), 7) && !groups.repeat(&[(6, 7..9)], &even(10), 3));
+        assert!(
+            !groups.can_reuse_split(&[(5, 7..9)], &even(10), 7) && !groups.can_reuse_split(&[(6, 7..9)], &even(10), 3)
+        );
         assert!(!asked(&mut groups, 4, 0..99, even(10)) && asked(&mut groups, 5, 0..99, even(10)));
         groups.clear();
         assert!(!asked(&mut groups, 5, 0..99, even(10)));
-        let each = Keys::Each { start: 0, keys: (0..9).collect() };
+        let each = Keys::Decoded { start: 0, keys: (0..9).collect() };
         assert!(!asked(&mut groups, 5, 0..9, each.clone()) && !asked(&mut groups, 6, 0..9, each));
         let mut groups = Groups::new(true, Some(Windows::Fixed { step: 60, offset: 0 }));
         assert!(!asked(&mut groups, 1, 0..100, even(0)) && !asked(&mut groups, 2, 0..100, even(0)));
     }
 
     #[test]
-    fn groups_come_once() {
+    fn groups_are_not_duplicated() {
         for by_series in [false, true] {
             let mut groups = Groups::new(by_series, Some(Windows::Fixed { step: 10, offset: 0 }));
             let mut stretches = Vec::new();
             let keys = Keys::Even { first: 0, step: 5, rows: 8 };
             // First some rows of two series, then rows that fall before, between and after them.
             for (sid, rows) in [(2, 2..4), (4, 2..4), (4, 0..8), (2, 0..8), (1, 4..8), (3, 2..4), (4, 6..8)] {
-                groups.cut(sid, rows, &keys, &mut stretches);
+                groups.split_rows(sid, rows, &keys, &mut stretches);
             }
             let mut places: Vec<_> = groups.sids.iter().copied().zip(groups.starts.iter().copied()).collect();
             let expected = if by_series { 4 + 4 + 2 + 1 } else { 4 };
@@ -250,14 +252,14 @@ mod tests {
     }
 
     #[test]
-    fn stretches_end_with_windows() {
+    fn spans_end_at_window_boundaries() {
         let mut groups = Groups::new(false, Some(Windows::Fixed { step: 10, offset: 3 }));
-        let each = Keys::Each { start: 0, keys: (-20..30).collect() };
+        let each = Keys::Decoded { start: 0, keys: (-20..30).collect() };
         for keys in [each, Keys::Even { first: -20, step: 1, rows: 50 }] {
             let mut stretches = Vec::new();
-            groups.cut(1, 0..50, &keys, &mut stretches);
-            groups.cut(2, 0..3, &keys, &mut stretches);
-            let shown = shown(&groups, &stretches);
+            groups.split_rows(1, 0..50, &keys, &mut stretches);
+            groups.split_rows(2, 0..3, &keys, &mut stretches);
+            let shown = window_ranges(&groups, &stretches);
             let expected =
                 [(-27, 0..3), (-17, 3..13), (-7, 13..23), (3, 23..33), (13, 33..43), (23, 43..50), (-27, 0..3)];
             assert_eq!(shown, expected);

@@ -6,8 +6,8 @@
 //! decoded. All remaining rows go through the same merge as in a row scan.
 
 mod ends;
+mod extremes;
 mod groups;
-mod kept;
 mod states;
 
 use std::borrow::Cow;
@@ -24,14 +24,14 @@ use model::{ColumnId, DataType, TimeRange, Value};
 use crate::block::Keys;
 use crate::halt::Halt;
 use crate::vnode::read::aggregate::ends::EndSearch;
-use crate::vnode::read::aggregate::groups::{Groups, Stretch};
-use crate::vnode::read::aggregate::states::{End, Rows, States, Summary};
-use crate::vnode::read::ahead::Ahead;
-use crate::vnode::read::cells::{Cells, Column, wide};
-use crate::vnode::read::filter::{self, Verdict};
-use crate::vnode::read::merge::{Picks, SeriesMerge};
-use crate::vnode::read::scan::{Prepared, Tables, batch};
-use crate::vnode::read::segment::{ChunkCache, SeriesFilter, Wanted, WantedColumn, wanted_series};
+use crate::vnode::read::aggregate::groups::{GroupSpan, Groups};
+use crate::vnode::read::aggregate::states::{AggregateStates, BlockSummary, RangeEnd, Rows};
+use crate::vnode::read::cells::{CellBuffer, ColumnView, widen_to_i64};
+use crate::vnode::read::filter::{self, BlockMatch};
+use crate::vnode::read::merge::{MergedRows, SeriesMerge};
+use crate::vnode::read::readahead::ReadaheadBuffer;
+use crate::vnode::read::scan::{ScanInput, TableLookup, batch};
+use crate::vnode::read::segment::{ChunkCache, ScanColumn, ScanSpec, SeriesFilter, wanted_series};
 use crate::vnode::read::steps::{ScanSteps, split_range};
 use crate::vnode::runs::run::{Block, Run};
 use crate::vnode::{BATCH_ROWS_MAX, Batches, Vnode};
@@ -43,13 +43,13 @@ const STEP_ROWS: usize = 1 << 20;
 /// The work of reading a block header, counted in rows.
 const HEADER_COST: usize = 16;
 /// The factor by which the search range grows when too few of the newest windows have rows.
-const WIDEN: i64 = 8;
+const WIDEN_FACTOR: i64 = 8;
 
 impl Vnode {
     /// Starts an aggregate scan, or answers it from the last-value cache.
     pub(super) fn aggregate(&self, request: AggregateRequest) -> Result<Batches, Halt> {
-        let prepared = self.prepare(&request.rows);
-        if let Some(kept) = self.kept_last(&prepared, &request)? {
+        let prepared = self.prepare_scan(&request.rows);
+        if let Some(kept) = self.query_last_cache(&prepared, &request)? {
             return Ok(Box::new(std::iter::once(Ok(kept))));
         }
         Ok(Box::new(Aggregation::start(prepared, request)?))
@@ -59,38 +59,38 @@ impl Vnode {
 /// A running aggregate request. It yields batches of partial aggregate states.
 pub(super) struct Aggregation {
     request: AggregateRequest,
-    prepared: Prepared,
-    tables: Tables,
+    prepared: ScanInput,
+    tables: TableLookup,
     steps: ScanSteps,
     /// The searches that supply the steps if only first and last values are needed. The current one is last.
     searches: Vec<EndSearch>,
     /// The rows of the current step.
-    wanted: Arc<Wanted>,
+    wanted: Arc<ScanSpec>,
     groups: Groups,
-    states: Vec<States>,
+    states: Vec<AggregateStates>,
     /// For each aggregate, the index of its column in `wanted`. `None` if it reads the key or no column.
     columns: Vec<Option<usize>>,
     /// For each condition, the index of its column in `wanted`.
     filters: Vec<usize>,
     /// Whether an aggregate needs the individual keys, and not only their windows.
-    looks_at_keys: bool,
+    needs_keys: bool,
     /// Whether all aggregates need only the newest rows of each series.
     newest_only: bool,
     /// The decoded columns of the current block, in buffers that every block reuses. `stretches` is reused likewise.
-    cells: Vec<Cells>,
-    stretches: Vec<Stretch>,
-    alone: std::vec::IntoIter<(Arc<Run>, Arc<Block>)>,
-    ahead: Ahead,
+    cells: Vec<CellBuffer>,
+    spans: Vec<GroupSpan>,
+    disjoint_blocks: std::vec::IntoIter<(Arc<Run>, Arc<Block>)>,
+    readahead: ReadaheadBuffer,
     merge: SeriesMerge,
     /// The current pass, if only the newest windows are requested.
-    newest: Option<Newest>,
+    newest: Option<NewestWindowsPass>,
     done: bool,
     failed: bool,
 }
 
 /// A pass over the newest time windows, for a request that needs only a limited number of them.
 #[derive(Clone, Copy)]
-struct Newest {
+struct NewestWindowsPass {
     /// The number of windows that are needed.
     wanted: usize,
     /// The oldest stored key, beyond which no further pass needs to search.
@@ -105,21 +105,21 @@ struct Newest {
 pub(super) type TableStates = (Vec<u32>, Vec<ArrayRef>);
 
 /// The result of advancing an aggregation.
-enum Advance {
+enum StepOutcome {
     /// The groups collected so far are ready to be emitted. There may be none.
     Groups,
     /// Many rows were examined and more remain, but nothing is ready yet.
-    Nothing,
+    Pending,
     End,
 }
 
 impl Aggregation {
     /// Starts the aggregation of `request` over a prepared view.
-    pub(super) fn start(prepared: Prepared, request: AggregateRequest) -> Result<Self, Halt> {
-        let mut columns: Vec<WantedColumn> = Vec::new();
+    pub(super) fn start(prepared: ScanInput, request: AggregateRequest) -> Result<Self, Halt> {
+        let mut columns: Vec<ScanColumn> = Vec::new();
         let mut place = |id: ColumnId, data_type: DataType| {
             columns.iter().position(|column| column.id == id).unwrap_or_else(|| {
-                columns.push(WantedColumn::new(id, data_type, request.rows.precision));
+                columns.push(ScanColumn::new(id, data_type, request.rows.precision));
                 columns.len() - 1
             })
         };
@@ -133,26 +133,27 @@ impl Aggregation {
         let filters = conditions.iter().map(|filter| place(filter.column, request.data_type(of(filter)))).collect();
         let tombstones = prepared.tombstones();
         let range = request.rows.range;
-        let wanted = Wanted { columns, series: prepared.series.clone(), range, tombstones };
-        let states: Vec<States> =
-            request.aggregates.iter().map(|one| States::new(*one, request.data_type(*one))).collect();
-        let looks_at_keys = states.iter().any(States::needs_keys)
+        let wanted = ScanSpec { columns, series: prepared.series.clone(), range, tombstones };
+        let states: Vec<AggregateStates> =
+            request.aggregates.iter().map(|one| AggregateStates::new(*one, request.data_type(*one))).collect();
+        let looks_at_keys = states.iter().any(AggregateStates::needs_keys)
             || request.aggregates.iter().any(|one| one.column == ColumnId::KEY && one.function != Function::Rows);
         let mut aggregation = Self {
             groups: Groups::new(!request.series.is_empty(), request.windows.clone()),
             tables: prepared.tables(),
             steps: ScanSteps::new(prepared.series.clone(), range, Order::Any),
             searches: Vec::new(),
-            cells: wanted.columns.iter().map(|_| Cells::default()).collect(),
+            cells: wanted.columns.iter().map(|_| CellBuffer::default()).collect(),
             wanted: Arc::new(wanted),
-            looks_at_keys,
-            newest_only: request.windows.is_none() && states.iter().all(|states| states.end() == Some(End::Newest)),
-            stretches: Vec::new(),
+            needs_keys: looks_at_keys,
+            newest_only: request.windows.is_none()
+                && states.iter().all(|states| states.end() == Some(RangeEnd::Newest)),
+            spans: Vec::new(),
             states,
             columns: places,
             filters,
-            alone: Vec::new().into_iter(),
-            ahead: Ahead::default(),
+            disjoint_blocks: Vec::new().into_iter(),
+            readahead: ReadaheadBuffer::default(),
             merge: SeriesMerge::new(Vec::new()),
             newest: None,
             done: false,
@@ -160,19 +161,19 @@ impl Aggregation {
             prepared,
             request,
         };
-        aggregation.begin()?;
+        aggregation.plan_steps()?;
         Ok(aggregation)
     }
 
     /// Plans the steps of the scan, limited to the newest windows or the ends of the range if that is enough.
-    fn begin(&mut self) -> Result<(), Halt> {
+    fn plan_steps(&mut self) -> Result<(), Halt> {
         let nothing = matches!(&self.wanted.series, SeriesFilter::Set(sids) if sids.is_empty());
         if self.request.rows.range.is_empty() || nothing {
             self.done = true;
             return Ok(());
         }
         match (&self.request.windows, self.request.newest) {
-            (Some(Windows::Fixed { step, .. }), Some(wanted)) => self.newest = self.look_back(wanted, *step)?,
+            (Some(Windows::Fixed { step, .. }), Some(wanted)) => self.newest = self.start_newest_pass(wanted, *step)?,
             (Some(_), _) => {}
             (None, _) => {
                 self.count_whole_runs();
@@ -195,13 +196,13 @@ impl Aggregation {
         if !request.statistics || !counts_all {
             return;
         }
-        let rows = self.prepared.view.remove_whole_runs(wanted, &self.prepared.overlaid.chunks) as usize;
+        let rows = self.prepared.view.remove_whole_runs(wanted, &self.prepared.overlay.chunks) as usize;
         if rows > 0
-            && let Some(group) = self.groups.of_range(0, wanted.range.min, wanted.range.max)
+            && let Some(group) = self.groups.group_of_range(0, wanted.range.min, wanted.range.max)
         {
             for states in &mut self.states {
                 states.resize(self.groups.len());
-                states.summarize(group, &Summary { rows, ends: None, statistics: None });
+                states.summarize(group, &BlockSummary { rows, ends: None, statistics: None });
             }
         }
     }
@@ -225,7 +226,7 @@ impl Aggregation {
     }
 
     /// Starts a pass over the `wanted` newest windows. Returns `None` if these cover all stored rows anyway.
-    fn look_back(&mut self, wanted: usize, step: i64) -> Result<Option<Newest>, Halt> {
+    fn start_newest_pass(&mut self, wanted: usize, step: i64) -> Result<Option<NewestWindowsPass>, Halt> {
         let view = &self.prepared.view;
         let mut stored: Option<TimeRange> = None;
         let mut note = |range: TimeRange| {
@@ -240,31 +241,31 @@ impl Aggregation {
         for range in [self.wanted.range, newest] {
             view.runs.slices(range).iter().take(1).for_each(|slice| note(slice.keys));
         }
-        let chunks = view.chunks.iter().chain(&self.prepared.overlaid.chunks);
+        let chunks = view.chunks.iter().chain(&self.prepared.overlay.chunks);
         chunks.filter(|chunk| self.wanted.overlaps(chunk.sid_range, chunk.key_range)).for_each(|c| note(c.key_range));
         let (Some(stored), Some(windows)) = (stored, &self.request.windows) else { return Ok(None) };
         let count = i64::try_from(wanted).unwrap_or(i64::MAX).max(1);
-        let start = windows.around(stored.max).0.saturating_sub(step.saturating_mul(count - 1));
+        let start = windows.bounds_of(stored.max).0.saturating_sub(step.saturating_mul(count - 1));
         if start <= stored.min {
             return Ok(None);
         }
         self.restart_from(start);
-        Ok(Some(Newest { wanted, oldest: stored.min, start, windows: count }))
+        Ok(Some(NewestWindowsPass { wanted, oldest: stored.min, start, windows: count }))
     }
 
     /// Restarts with a longer range if the finished pass found too few windows. Returns whether it restarted.
-    fn widen(&mut self) -> Result<bool, Halt> {
+    fn widen_pass(&mut self) -> Result<bool, Halt> {
         let Some(newest) = self.newest else { return Ok(false) };
         let Some(Windows::Fixed { step, .. }) = self.request.windows else { return Ok(false) };
         if self.groups.count_windows() >= newest.wanted {
             return Ok(false);
         }
-        let windows = newest.windows.saturating_mul(WIDEN);
+        let windows = newest.windows.saturating_mul(WIDEN_FACTOR);
         let start = newest.start.saturating_sub(step.saturating_mul(windows - newest.windows));
         let all = start <= newest.oldest;
         let min = if all { self.request.rows.range.min } else { start };
         self.restart_from(min);
-        self.newest = (!all).then_some(Newest { start, windows, ..newest });
+        self.newest = (!all).then_some(NewestWindowsPass { start, windows, ..newest });
         self.groups.clear();
         for state in &mut self.states {
             state.emit(self.request.rows.precision);
@@ -273,8 +274,8 @@ impl Aggregation {
     }
 
     /// Finds the blocks of the current step.
-    fn open(&mut self) -> Result<(), Halt> {
-        let more = &self.prepared.overlaid.chunks;
+    fn open_step(&mut self) -> Result<(), Halt> {
+        let more = &self.prepared.overlay.chunks;
         let view = &self.prepared.view;
         let mut alone = Vec::new();
         let mut together = Vec::new();
@@ -299,7 +300,7 @@ impl Aggregation {
             // Sort the blocks so that the groups of each series are consecutive.
             alone.sort_by_key(|(_, block)| block.first());
         }
-        self.alone = alone.into_iter();
+        self.disjoint_blocks = alone.into_iter();
         self.merge = SeriesMerge::new(view.sources_of(together, &self.wanted, more));
         Ok(())
     }
@@ -307,9 +308,9 @@ impl Aggregation {
     /// Returns the next batch of groups, which may be empty, or `None` at the end.
     fn step(&mut self) -> Result<Option<arrow::array::RecordBatch>, Halt> {
         Ok(match self.advance()? {
-            Advance::End => None,
-            Advance::Nothing => Some(arrow::array::RecordBatch::new_empty(self.request.schema())),
-            Advance::Groups => Some(self.emit()),
+            StepOutcome::End => None,
+            StepOutcome::Pending => Some(arrow::array::RecordBatch::new_empty(self.request.schema())),
+            StepOutcome::Groups => Some(self.emit()),
         })
     }
 
@@ -317,9 +318,9 @@ impl Aggregation {
     pub(super) fn next_states(&mut self) -> Result<Option<TableStates>, Halt> {
         loop {
             match self.advance()? {
-                Advance::End => return Ok(None),
-                Advance::Nothing => {}
-                Advance::Groups => {
+                StepOutcome::End => return Ok(None),
+                StepOutcome::Pending => {}
+                StepOutcome::Groups => {
                     let states = self.emit_states();
                     let sids = std::mem::take(&mut self.groups.sids);
                     self.groups.clear();
@@ -330,66 +331,66 @@ impl Aggregation {
     }
 
     /// Aggregates rows until groups are ready to be emitted, or the row limit of a step is reached.
-    fn advance(&mut self) -> Result<Advance, Halt> {
+    fn advance(&mut self) -> Result<StepOutcome, Halt> {
         if self.done {
-            return Ok(Advance::End);
+            return Ok(StepOutcome::End);
         }
         let mut rows = 0;
         // A pass that may have to be repeated must not emit groups early.
         while rows < STEP_ROWS && (self.groups.len() < GROUPS_MAX || self.newest.is_some()) {
-            if let Some((run, block)) = self.alone.next() {
-                let mut ahead = std::mem::take(&mut self.ahead);
-                let looked = self.take_block(&run, &block, &mut ahead);
-                self.ahead = ahead;
+            if let Some((run, block)) = self.disjoint_blocks.next() {
+                let mut ahead = std::mem::take(&mut self.readahead);
+                let looked = self.aggregate_block(&run, &block, &mut ahead);
+                self.readahead = ahead;
                 rows += looked?;
                 continue;
             }
             let picks = self.merge.next(BATCH_ROWS_MAX)?;
             if picks.rows > 0 {
                 rows += picks.rows;
-                self.take_picks(&picks);
+                self.aggregate_merged(&picks);
             } else if let Some(wanted) = self.steps.next(&self.prepared, &self.wanted)? {
                 self.wanted = wanted;
-                self.open()?;
-                rows += self.alone.len() * HEADER_COST;
-            } else if !self.start_round()? && !self.widen()? {
+                self.open_step()?;
+                rows += self.disjoint_blocks.len() * HEADER_COST;
+            } else if !self.start_round()? && !self.widen_pass()? {
                 self.done = true;
-                return Ok(Advance::Groups);
+                return Ok(StepOutcome::Groups);
             }
         }
         let many = self.groups.len() >= GROUPS_MAX && self.newest.is_none();
-        Ok(if many { Advance::Groups } else { Advance::Nothing })
+        Ok(if many { StepOutcome::Groups } else { StepOutcome::Pending })
     }
 
     /// Aggregates a block that overlaps no other rows or tombstones. Returns the number of rows that were examined.
-    fn take_block(&mut self, run: &Arc<Run>, block: &Block, ahead: &mut Ahead) -> Result<usize, Halt> {
+    fn aggregate_block(&mut self, run: &Arc<Run>, block: &Block, ahead: &mut ReadaheadBuffer) -> Result<usize, Halt> {
         let header = &block.header;
         if self.newest_only && self.is_outdated(block) {
             return Ok(1);
         }
-        let verdicts: Vec<Verdict> = if self.request.statistics {
+        let verdicts: Vec<BlockMatch> = if self.request.statistics {
             self.filters
                 .iter()
                 .zip(&self.request.rows.conditions)
-                .map(|(at, filter)| self.verdict(block, *at, filter))
+                .map(|(at, filter)| self.match_statistics(block, *at, filter))
                 .collect()
         } else {
-            vec![Verdict::Some; self.filters.len()]
+            vec![BlockMatch::Some; self.filters.len()]
         };
-        if verdicts.contains(&Verdict::None) {
+        if verdicts.contains(&BlockMatch::None) {
             return Ok(1);
         }
-        let whole_block = verdicts.iter().all(|verdict| *verdict == Verdict::All);
-        if self.request.statistics && whole_block && self.summarize(block) {
+        let whole_block = verdicts.iter().all(|verdict| *verdict == BlockMatch::All);
+        if self.request.statistics && whole_block && self.aggregate_header(block) {
             return Ok(1);
         }
-        let next = self.alone.as_slice().iter().take_while(|(of, _)| Arc::ptr_eq(of, run));
-        ahead.prepare(run, block, next.map(|(_, block)| &**block))?;
+        let next = self.disjoint_blocks.as_slice().iter().take_while(|(of, _)| Arc::ptr_eq(of, run));
+        ahead.prefetch(run, block, next.map(|(_, block)| &**block))?;
         let corrupt = |corrupt: crate::Corrupt| run.corrupt(block.id, &corrupt);
         let mut read = |chunk: u16| ahead.chunk(run, block, chunk);
         let mut chunks = ChunkCache::default();
         let whole = self.wanted.range.min <= header.key_min && header.key_max <= self.wanted.range.max;
-        let keys = if whole && !self.groups.has_windows() && !self.looks_at_keys {
+        let keys = if whole && !self.groups.has_windows() && !self.needs_keys {
             Keys::default()
         } else {
             let chunk = chunks.get(crate::block::KEYS_CHUNK, &mut read)?;
@@ -408,52 +409,52 @@ impl Aggregation {
             let chunk = chunks.get(column.chunk(), &mut read)?;
             cells.read(header, column, want, chunk, span.clone()).map_err(corrupt)?;
         }
-        let columns: Vec<Column<'_>> = cells.iter().map(Cells::column).collect();
-        let rows = if whole_block { rows } else { self.filtered(rows, &columns, span.start) };
-        let mut stretches = std::mem::take(&mut self.stretches);
-        if !self.groups.repeat(&rows, &keys, span.start) {
+        let columns: Vec<ColumnView<'_>> = cells.iter().map(CellBuffer::column).collect();
+        let rows = if whole_block { rows } else { self.filter_rows(rows, &columns, span.start) };
+        let mut stretches = std::mem::take(&mut self.spans);
+        if !self.groups.can_reuse_split(&rows, &keys, span.start) {
             stretches.clear();
-            rows.into_iter().for_each(|(sid, rows)| self.groups.cut(sid, rows, &keys, &mut stretches));
+            rows.into_iter().for_each(|(sid, rows)| self.groups.split_rows(sid, rows, &keys, &mut stretches));
             for stretch in &mut stretches {
                 stretch.start -= span.start as u32;
                 stretch.end -= span.start as u32;
             }
         }
-        let keys = if self.looks_at_keys { keys.of(span.clone()) } else { Cow::default() };
-        self.take(&stretches, &keys, &columns);
-        (self.stretches, self.cells) = (stretches, cells);
+        let keys = if self.needs_keys { keys.slice(span.clone()) } else { Cow::default() };
+        self.update_states(&stretches, &keys, &columns);
+        (self.spans, self.cells) = (stretches, cells);
         Ok(span.len())
     }
 
     /// Returns whether the block can be skipped, because all aggregates already have newer values for its group.
     fn is_outdated(&self, block: &Block) -> bool {
-        let Some(group) = self.groups.last_of(block.header.sid_min().0) else { return false };
+        let Some(group) = self.groups.last_group_of(block.header.sid_min().0) else { return false };
         let of_one = self.request.series.is_empty() || block.header.is_single_series();
         of_one && self.states.iter().all(|states| states.chosen_key(group) > Some(block.keys().max))
     }
 
     /// Evaluates a condition on the requested column `at` against the block's statistics.
-    fn verdict(&self, block: &Block, at: usize, filter: &ColumnFilter) -> Verdict {
+    fn match_statistics(&self, block: &Block, at: usize, filter: &ColumnFilter) -> BlockMatch {
         let column = block.header.column(self.wanted.columns[at].id);
-        filter::verdict(filter, column.map(|column| &column.statistics), block.header.rows)
+        filter::match_statistics(filter, column.map(|column| &column.statistics), block.header.rows)
     }
 
     /// Returns the rows that satisfy every condition. `cells` start at row `offset`.
-    fn filtered(
+    fn filter_rows(
         &self,
         mut rows: Vec<(u32, Range<usize>)>,
-        cells: &[Column<'_>],
+        cells: &[ColumnView<'_>],
         offset: usize,
     ) -> Vec<(u32, Range<usize>)> {
         for (at, filter) in self.filters.iter().zip(&self.request.rows.conditions) {
             let Some(mask) = cells[*at].mask(filter, self.wanted.columns[*at].data_type) else { return Vec::new() };
-            rows = filter::keep(rows, &mask, offset);
+            rows = filter::apply_mask(rows, &mask, offset);
         }
         rows
     }
 
     /// Aggregates a block from its header alone, if that is possible. Returns whether it did.
-    fn summarize(&mut self, block: &Block) -> bool {
+    fn aggregate_header(&mut self, block: &Block) -> bool {
         let header = &block.header;
         let keys = block.keys();
         let range = self.wanted.range;
@@ -473,17 +474,18 @@ impl Aggregation {
                 None => key.as_ref(),
             };
             // For a block with several series, the header does not say which series has the first or last key.
-            (!of_key || single || aggregates[at].function == Function::Rows).then_some(Summary {
+            (!of_key || single || aggregates[at].function == Function::Rows).then_some(BlockSummary {
                 rows: header.rows,
                 ends,
                 statistics,
             })
         };
-        let can = |(at, states): (usize, &States)| summary(at).is_some_and(|summary| states.can_summarize(&summary));
+        let can =
+            |(at, states): (usize, &AggregateStates)| summary(at).is_some_and(|summary| states.can_summarize(&summary));
         if !self.states.iter().enumerate().all(can) {
             return false;
         }
-        let Some(group) = self.groups.of_range(header.sid_min().0, keys.min, keys.max) else { return false };
+        let Some(group) = self.groups.group_of_range(header.sid_min().0, keys.min, keys.max) else { return false };
         for (at, states) in self.states.iter_mut().enumerate() {
             states.resize(self.groups.len());
             if let Some(summary) = summary(at) {
@@ -494,10 +496,10 @@ impl Aggregation {
     }
 
     /// Aggregates rows that came from the merge.
-    fn take_picks(&mut self, picks: &Picks) {
-        let cells = |(at, want): (usize, &WantedColumn)| wide(&picks.column(at, want).values, want.data_type);
+    fn aggregate_merged(&mut self, picks: &MergedRows) {
+        let cells = |(at, want): (usize, &ScanColumn)| widen_to_i64(&picks.column(at, want).values, want.data_type);
         let cells: Vec<ArrayRef> = self.wanted.columns.iter().enumerate().map(cells).collect();
-        let cells: Vec<Column<'_>> = cells.iter().map(Column::of).collect();
+        let cells: Vec<ColumnView<'_>> = cells.iter().map(ColumnView::from_array).collect();
         let (sids, keys) = (picks.sids(), picks.keys());
         let mut rows = Vec::new();
         let mut start = 0;
@@ -507,25 +509,25 @@ impl Aggregation {
             rows.push((sids[start], start..end));
             start = end;
         }
-        let keys = Keys::Each { start: 0, keys };
+        let keys = Keys::Decoded { start: 0, keys };
         let mut stretches = Vec::new();
-        for (sid, rows) in self.filtered(rows, &cells, 0) {
-            self.groups.cut(sid, rows, &keys, &mut stretches);
+        for (sid, rows) in self.filter_rows(rows, &cells, 0) {
+            self.groups.split_rows(sid, rows, &keys, &mut stretches);
         }
-        self.take(&stretches, &keys.of(keys.rows()), &cells);
+        self.update_states(&stretches, &keys.slice(keys.rows()), &cells);
     }
 
     /// Adds rows to the states of all aggregates. `keys` may be empty if no aggregate needs them.
-    fn take(&mut self, stretches: &[Stretch], keys: &[i64], cells: &[Column<'_>]) {
+    fn update_states(&mut self, stretches: &[GroupSpan], keys: &[i64], cells: &[ColumnView<'_>]) {
         for (at, states) in self.states.iter_mut().enumerate() {
             states.resize(self.groups.len());
             let of_key = self.request.aggregates[at].column == ColumnId::KEY;
             let cells = match self.columns[at] {
                 Some(column) => cells[column],
-                None if of_key => Column::Longs(keys, None),
-                None => Column::Nothing,
+                None if of_key => ColumnView::Longs(keys, None),
+                None => ColumnView::AllNull,
             };
-            states.take(&Rows { stretches, keys, cells });
+            states.update(&Rows { spans: stretches, keys, cells });
         }
     }
 

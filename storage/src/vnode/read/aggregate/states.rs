@@ -1,6 +1,6 @@
-//! The partial states of aggregates. Each aggregate has one [`States`], which holds a state for every group.
+//! The partial states of aggregates. Each aggregate has one [`AggregateStates`], which holds a state for every group.
 //!
-//! Rows arrive in [`Stretch`]es that belong to one group, so the loops over values need no group lookup.
+//! Rows arrive in [`GroupSpan`]es that belong to one group, so the loops over values need no group lookup.
 
 use std::sync::Arc;
 
@@ -10,50 +10,50 @@ use model::aggregate::{Aggregate, Function, SUM_DIGITS};
 use model::{ColumnId, DataType, Precision, Value};
 
 use crate::block::{CompensatedSum, Statistics, Sum};
-use crate::codec::natives;
-use crate::vnode::read::aggregate::groups::Stretch;
-use crate::vnode::read::aggregate::kept::{Kept, Ordered, improve};
-use crate::vnode::read::cells::Column;
+use crate::codec::native_values;
+use crate::vnode::read::aggregate::extremes::{GroupValues, MinMax, update_extreme};
+use crate::vnode::read::aggregate::groups::GroupSpan;
+use crate::vnode::read::cells::ColumnView;
 
 /// The number of independent partial sums, which lets the processor overlap the additions.
 const LANES: usize = 8;
 
 /// An end of a time range.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum End {
+pub(super) enum RangeEnd {
     Oldest,
     Newest,
 }
 
 /// The partial states of one aggregate for all groups.
-pub(super) struct States {
+pub(super) struct AggregateStates {
     function: Function,
     column: ColumnId,
     data_type: DataType,
-    state: State,
+    state: Accumulators,
 }
 
 /// The per-group accumulators, in the form that the aggregate function needs.
-enum State {
+enum Accumulators {
     Count(Vec<i64>),
-    Whole(Vec<Option<i128>>),
-    Float(Vec<Option<CompensatedSum>>),
+    IntSum(Vec<Option<i128>>),
+    FloatSum(Vec<Option<CompensatedSum>>),
     /// The minimum or maximum of each group.
-    Best(Kept),
-    Pick(Picks),
+    Extreme(GroupValues),
+    FirstLast(FirstLastRows),
 }
 
 /// The first or last row found so far in each group.
-struct Picks {
+struct FirstLastRows {
     /// The key of each group's row, or `None` if there is no row yet.
     keys: Vec<Option<i64>>,
-    cells: Kept,
+    cells: GroupValues,
 }
 
-impl Picks {
+impl FirstLastRows {
     /// Records `key` if it is older (for `First`) or newer (otherwise) than the group's current key. Returns whether it
     /// did, in which case the caller must store the row's cell.
-    fn prefer(&mut self, group: usize, function: Function, key: i64) -> bool {
+    fn update_key(&mut self, group: usize, function: Function, key: i64) -> bool {
         let better = self.keys[group].is_none_or(|known| match function {
             Function::First => key < known,
             _ => key > known,
@@ -67,15 +67,15 @@ impl Picks {
 
 /// The input rows for one aggregate, divided into groups.
 pub(super) struct Rows<'a> {
-    pub(super) stretches: &'a [Stretch],
+    pub(super) spans: &'a [GroupSpan],
     /// The key of each row. It may be empty if no aggregate needs the oldest or newest row.
     pub(super) keys: &'a [i64],
     /// The cells of the aggregate's column.
-    pub(super) cells: Column<'a>,
+    pub(super) cells: ColumnView<'a>,
 }
 
 /// The header data of a block whose rows all belong to one group, for one column.
-pub(super) struct Summary<'a> {
+pub(super) struct BlockSummary<'a> {
     pub(super) rows: usize,
     /// The keys of the first and the last row, or `None` if the block has several series.
     pub(super) ends: Option<(i64, i64)>,
@@ -83,16 +83,16 @@ pub(super) struct Summary<'a> {
     pub(super) statistics: Option<&'a Statistics>,
 }
 
-impl States {
+impl AggregateStates {
     /// Creates the empty states of an aggregate over a column of `data_type`.
     pub(super) fn new(Aggregate { function, column }: Aggregate, data_type: DataType) -> Self {
         let state = match function {
-            Function::Rows | Function::Count => State::Count(Vec::new()),
-            Function::Sum if data_type.is_float() => State::Float(Vec::new()),
-            Function::Sum => State::Whole(Vec::new()),
-            Function::Min | Function::Max => State::Best(Kept::new(data_type)),
+            Function::Rows | Function::Count => Accumulators::Count(Vec::new()),
+            Function::Sum if data_type.is_float() => Accumulators::FloatSum(Vec::new()),
+            Function::Sum => Accumulators::IntSum(Vec::new()),
+            Function::Min | Function::Max => Accumulators::Extreme(GroupValues::new(data_type)),
             Function::First | Function::Last | Function::LastRow => {
-                State::Pick(Picks { keys: Vec::new(), cells: Kept::new(data_type) })
+                Accumulators::FirstLast(FirstLastRows { keys: Vec::new(), cells: GroupValues::new(data_type) })
             }
         };
         Self { function, column, data_type, state }
@@ -100,14 +100,14 @@ impl States {
 
     /// Returns whether the aggregate needs the keys of rows, to find the oldest or newest one.
     pub(super) fn needs_keys(&self) -> bool {
-        matches!(self.state, State::Pick(_))
+        matches!(self.state, Accumulators::FirstLast(_))
     }
 
     /// Returns the end of the time range that the result comes from, or `None` if every row contributes.
-    pub(super) fn end(&self) -> Option<End> {
+    pub(super) fn end(&self) -> Option<RangeEnd> {
         match (self.function, self.column) {
-            (Function::First, _) | (Function::Min, ColumnId::KEY) => Some(End::Oldest),
-            (Function::Last | Function::LastRow, _) | (Function::Max, ColumnId::KEY) => Some(End::Newest),
+            (Function::First, _) | (Function::Min, ColumnId::KEY) => Some(RangeEnd::Oldest),
+            (Function::Last | Function::LastRow, _) | (Function::Max, ColumnId::KEY) => Some(RangeEnd::Newest),
             _ => None,
         }
     }
@@ -115,8 +115,8 @@ impl States {
     /// Returns the key of the row that currently supplies a group's result.
     pub(super) fn chosen_key(&self, group: usize) -> Option<i64> {
         match &self.state {
-            State::Pick(picks) => *picks.keys.get(group)?,
-            State::Best(Kept::Longs(keys)) if self.column == ColumnId::KEY => *keys.get(group)?,
+            Accumulators::FirstLast(picks) => *picks.keys.get(group)?,
+            Accumulators::Extreme(GroupValues::Longs(keys)) if self.column == ColumnId::KEY => *keys.get(group)?,
             _ => None,
         }
     }
@@ -124,11 +124,11 @@ impl States {
     /// Sets the number of groups. New groups start with an empty state.
     pub(super) fn resize(&mut self, groups: usize) {
         match &mut self.state {
-            State::Count(counts) => counts.resize(groups, 0),
-            State::Whole(sums) => sums.resize(groups, None),
-            State::Float(sums) => sums.resize(groups, None),
-            State::Best(best) => best.resize(groups),
-            State::Pick(picks) => {
+            Accumulators::Count(counts) => counts.resize(groups, 0),
+            Accumulators::IntSum(sums) => sums.resize(groups, None),
+            Accumulators::FloatSum(sums) => sums.resize(groups, None),
+            Accumulators::Extreme(best) => best.resize(groups),
+            Accumulators::FirstLast(picks) => {
                 picks.keys.resize(groups, None);
                 picks.cells.resize(groups);
             }
@@ -136,20 +136,20 @@ impl States {
     }
 
     /// Adds rows to the states of their groups.
-    pub(super) fn take(&mut self, rows: &Rows<'_>) {
+    pub(super) fn update(&mut self, rows: &Rows<'_>) {
         let (function, data_type) = (self.function, self.data_type);
         match &mut self.state {
-            State::Count(counts) => count(counts, function, rows),
-            State::Pick(picks) => pick(picks, function, data_type, rows),
-            _ if matches!(rows.cells, Column::Nothing) => {}
-            State::Whole(sums) => sum_whole(sums, rows),
-            State::Float(sums) => sum_floats(sums, rows),
-            State::Best(best) => choose(best, function == Function::Max, rows),
+            Accumulators::Count(counts) => update_counts(counts, function, rows),
+            Accumulators::FirstLast(picks) => update_first_last(picks, function, data_type, rows),
+            _ if matches!(rows.cells, ColumnView::AllNull) => {}
+            Accumulators::IntSum(sums) => sum_integers(sums, rows),
+            Accumulators::FloatSum(sums) => sum_floats(sums, rows),
+            Accumulators::Extreme(best) => update_extremes(best, function == Function::Max, rows),
         }
     }
 
-    /// Returns whether [`States::summarize`] can aggregate this block from its header.
-    pub(super) fn can_summarize(&self, summary: &Summary<'_>) -> bool {
+    /// Returns whether [`AggregateStates::summarize`] can aggregate this block from its header.
+    pub(super) fn can_summarize(&self, summary: &BlockSummary<'_>) -> bool {
         let statistics = match (self.function, summary.statistics) {
             (Function::Rows, _) => return true,
             (Function::LastRow, None) => return summary.ends.is_some(),
@@ -157,28 +157,34 @@ impl States {
             (_, Some(statistics)) => statistics,
         };
         let empty = statistics.count == 0;
-        statistics.usable()
+        statistics.is_complete()
             && match self.function {
                 Function::Rows | Function::Count => true,
                 Function::Sum => match (&self.state, &statistics.sum) {
-                    (State::Whole(_), Some(Sum::Int(_))) | (State::Float(_), Some(Sum::Float(_))) => true,
+                    (Accumulators::IntSum(_), Some(Sum::Int(_))) | (Accumulators::FloatSum(_), Some(Sum::Float(_))) => {
+                        true
+                    }
                     _ => empty,
                 },
                 Function::Min | Function::Max => {
-                    !statistics.nan && (empty || statistics.min.as_ref().is_some_and(|min| self.fits(min)))
+                    !statistics.nan && (empty || statistics.min.as_ref().is_some_and(|min| self.matches_type(min)))
                 }
                 Function::First | Function::Last if empty => true,
-                Function::First => summary.ends.is_some() && cell(&statistics.first).is_some_and(|v| self.fits(v)),
-                Function::Last => summary.ends.is_some() && cell(&statistics.last).is_some_and(|v| self.fits(v)),
+                Function::First => {
+                    summary.ends.is_some() && cell(&statistics.first).is_some_and(|v| self.matches_type(v))
+                }
+                Function::Last => {
+                    summary.ends.is_some() && cell(&statistics.last).is_some_and(|v| self.matches_type(v))
+                }
                 Function::LastRow => {
-                    let known = |last: &Value| *last == Value::Null || self.fits(last);
+                    let known = |last: &Value| *last == Value::Null || self.matches_type(last);
                     summary.ends.is_some() && statistics.last.as_ref().is_some_and(known)
                 }
             }
     }
 
     /// Returns whether a value matches the column's current type, which may have changed since the block was written.
-    fn fits(&self, value: &Value) -> bool {
+    fn matches_type(&self, value: &Value) -> bool {
         match self.data_type {
             DataType::Bool => matches!(value, Value::Bool(_)),
             DataType::Float | DataType::Double => matches!(value, Value::Float(_)),
@@ -193,31 +199,31 @@ impl States {
     }
 
     /// Adds all rows of a block to a group, using only the block's header.
-    pub(super) fn summarize(&mut self, group: u32, summary: &Summary<'_>) {
+    pub(super) fn summarize(&mut self, group: u32, summary: &BlockSummary<'_>) {
         let group = group as usize;
         let function = self.function;
         let some = summary.statistics.filter(|statistics| statistics.count > 0);
         match &mut self.state {
-            State::Count(counts) if function == Function::Rows => counts[group] += summary.rows as i64,
-            State::Count(counts) => counts[group] += some.map_or(0, |statistics| i64::from(statistics.count)),
-            State::Whole(sums) => {
+            Accumulators::Count(counts) if function == Function::Rows => counts[group] += summary.rows as i64,
+            Accumulators::Count(counts) => counts[group] += some.map_or(0, |statistics| i64::from(statistics.count)),
+            Accumulators::IntSum(sums) => {
                 if let Some(Sum::Int(more)) = some.and_then(|statistics| statistics.sum) {
                     *sums[group].get_or_insert(0) += more;
                 }
             }
-            State::Float(sums) => {
+            Accumulators::FloatSum(sums) => {
                 if let Some(Sum::Float(more)) = some.and_then(|statistics| statistics.sum) {
                     sums[group].get_or_insert_default().merge(more);
                 }
             }
-            State::Best(best) => {
+            Accumulators::Extreme(best) => {
                 let max = function == Function::Max;
                 let of = some.and_then(|s| if max { s.max.as_ref() } else { s.min.as_ref() });
                 if let Some(value) = of {
-                    best.improve(group, value, max);
+                    best.update_extreme(group, value, max);
                 }
             }
-            State::Pick(picks) => {
+            Accumulators::FirstLast(picks) => {
                 let Some((first, last)) = summary.ends else { return };
                 let (key, value) = match (function, some) {
                     (Function::First, Some(statistics)) => (first, statistics.first.as_ref()),
@@ -227,7 +233,7 @@ impl States {
                     }
                     _ => return,
                 };
-                if picks.prefer(group, function, key) {
+                if picks.update_key(group, function, key) {
                     picks.cells.put_value(group, value.unwrap_or(&Value::Null));
                 }
             }
@@ -237,22 +243,22 @@ impl States {
     /// Returns the states of all groups as arrays, and clears them.
     pub(super) fn emit(&mut self, precision: Precision) -> Vec<ArrayRef> {
         match &mut self.state {
-            State::Count(counts) => vec![Arc::new(Int64Array::from(std::mem::take(counts)))],
-            State::Whole(sums) => {
+            Accumulators::Count(counts) => vec![Arc::new(Int64Array::from(std::mem::take(counts)))],
+            Accumulators::IntSum(sums) => {
                 let sums: Decimal128Array = std::mem::take(sums).into_iter().collect();
                 let sums =
                     sums.with_precision_and_scale(SUM_DIGITS, 0).expect("38 digits is a valid decimal precision");
                 vec![Arc::new(sums)]
             }
-            State::Float(sums) => {
+            Accumulators::FloatSum(sums) => {
                 let sums = std::mem::take(sums);
                 let part = |of: fn(CompensatedSum) -> f64| -> ArrayRef {
                     Arc::new(sums.iter().map(|sum| sum.map(of)).collect::<Float64Array>())
                 };
                 vec![part(|sum| sum.sum), part(|sum| sum.compensation)]
             }
-            State::Best(best) => vec![best.finish(self.data_type, precision)],
-            State::Pick(picks) => {
+            Accumulators::Extreme(best) => vec![best.finish(self.data_type, precision)],
+            Accumulators::FirstLast(picks) => {
                 let keys = Int64Array::from(std::mem::take(&mut picks.keys));
                 vec![Arc::new(keys), picks.cells.finish(self.data_type, precision)]
             }
@@ -265,29 +271,34 @@ fn cell(value: &Option<Value>) -> Option<&Value> {
     value.as_ref().filter(|value| **value != Value::Null)
 }
 
-fn count(counts: &mut [i64], function: Function, rows: &Rows<'_>) {
+fn update_counts(counts: &mut [i64], function: Function, rows: &Rows<'_>) {
     let nulls = match (function, rows.cells) {
         (Function::Rows, _) => None,
-        (_, Column::Nothing) => return,
+        (_, ColumnView::AllNull) => return,
         (_, cells) => cells.valid(),
     };
-    for stretch in rows.stretches {
+    for stretch in rows.spans {
         let rows = stretch.rows();
         let valid = nulls.map_or(rows.len(), |nulls| nulls.slice(rows.start, rows.len()).count_set_bits());
         counts[stretch.group as usize] += valid as i64;
     }
 }
 
-fn sum_whole(sums: &mut [Option<i128>], rows: &Rows<'_>) {
+fn sum_integers(sums: &mut [Option<i128>], rows: &Rows<'_>) {
     let valid = rows.cells.valid();
     match rows.cells {
-        Column::Longs(longs, _) => sum_whole_of(sums, longs, valid, rows.stretches),
-        Column::Array(cells) => sum_whole_of(sums, &natives::<u64>(cells), valid, rows.stretches),
+        ColumnView::Longs(longs, _) => sum_integers_of(sums, longs, valid, rows.spans),
+        ColumnView::Array(cells) => sum_integers_of(sums, &native_values::<u64>(cells), valid, rows.spans),
         _ => {}
     }
 }
 
-fn sum_whole_of<T: Total>(sums: &mut [Option<i128>], all: &[T], valid: Option<&BooleanBuffer>, stretches: &[Stretch]) {
+fn sum_integers_of<T: ExactSum>(
+    sums: &mut [Option<i128>],
+    all: &[T],
+    valid: Option<&BooleanBuffer>,
+    stretches: &[GroupSpan],
+) {
     for stretch in stretches {
         let sum = &mut sums[stretch.group as usize];
         match valid {
@@ -302,13 +313,13 @@ fn sum_whole_of<T: Total>(sums: &mut [Option<i128>], all: &[T], valid: Option<&B
 }
 
 /// Integers that can be summed exactly in 128 bits.
-trait Total: Sized {
+trait ExactSum: Sized {
     fn total(values: &[Self]) -> i128;
 }
 
 /// Sums the high and low halves separately, as offsets from `i64::MIN`, because unsigned 64-bit additions can be
 /// vectorised.
-impl Total for i64 {
+impl ExactSum for i64 {
     fn total(values: &[Self]) -> i128 {
         let (mut high, mut low) = (0_u64, 0_u64);
         for value in values {
@@ -320,7 +331,7 @@ impl Total for i64 {
     }
 }
 
-impl Total for u64 {
+impl ExactSum for u64 {
     fn total(values: &[Self]) -> i128 {
         values.iter().map(|value| i128::from(*value)).sum()
     }
@@ -328,8 +339,8 @@ impl Total for u64 {
 
 fn sum_floats(sums: &mut [Option<CompensatedSum>], rows: &Rows<'_>) {
     match rows.cells {
-        Column::Singles(singles, valid) => sum_floats_of(sums, singles, valid, rows.stretches),
-        Column::Doubles(doubles, valid) => sum_floats_of(sums, doubles, valid, rows.stretches),
+        ColumnView::Singles(singles, valid) => sum_floats_of(sums, singles, valid, rows.spans),
+        ColumnView::Doubles(doubles, valid) => sum_floats_of(sums, doubles, valid, rows.spans),
         _ => {}
     }
 }
@@ -338,7 +349,7 @@ fn sum_floats_of<T: Copy + Into<f64>>(
     sums: &mut [Option<CompensatedSum>],
     all: &[T],
     valid: Option<&BooleanBuffer>,
-    stretches: &[Stretch],
+    stretches: &[GroupSpan],
 ) {
     for stretch in stretches {
         let sum = &mut sums[stretch.group as usize];
@@ -383,31 +394,39 @@ fn float_total<T: Copy + Into<f64>>(values: &[T]) -> CompensatedSum {
     total
 }
 
-fn choose(best: &mut Kept, max: bool, rows: &Rows<'_>) {
-    let stretches = rows.stretches;
+fn update_extremes(best: &mut GroupValues, max: bool, rows: &Rows<'_>) {
+    let stretches = rows.spans;
     match (best, rows.cells) {
-        (Kept::Longs(best), Column::Longs(longs, valid)) => choose_of(best, max, longs, valid, stretches),
-        (Kept::Doubles(best), Column::Singles(singles, valid)) => choose_of(best, max, singles, valid, stretches),
-        (Kept::Doubles(best), Column::Doubles(doubles, valid)) => choose_of(best, max, doubles, valid, stretches),
+        (GroupValues::Longs(best), ColumnView::Longs(longs, valid)) => {
+            update_extremes_of(best, max, longs, valid, stretches)
+        }
+        (GroupValues::Doubles(best), ColumnView::Singles(singles, valid)) => {
+            update_extremes_of(best, max, singles, valid, stretches)
+        }
+        (GroupValues::Doubles(best), ColumnView::Doubles(doubles, valid)) => {
+            update_extremes_of(best, max, doubles, valid, stretches)
+        }
         // BIGINT UNSIGNED.
-        (best, Column::Array(cells)) => {
-            let counts = natives::<u64>(cells);
+        (best, ColumnView::Array(cells)) => {
+            let counts = native_values::<u64>(cells);
             for stretch in stretches {
-                let some = stretch.rows().filter(|row| rows.cells.has(*row)).map(|row| counts[row]);
+                let some = stretch.rows().filter(|row| rows.cells.is_valid(*row)).map(|row| counts[row]);
                 let found = if max { some.max() } else { some.min() };
-                found.into_iter().for_each(|found| best.improve(stretch.group as usize, &Value::UInt(found), max));
+                found
+                    .into_iter()
+                    .for_each(|found| best.update_extreme(stretch.group as usize, &Value::UInt(found), max));
             }
         }
         _ => {}
     }
 }
 
-fn choose_of<T: Extreme>(
+fn update_extremes_of<T: Extreme>(
     best: &mut [Option<T::Wide>],
     max: bool,
     all: &[T],
     valid: Option<&BooleanBuffer>,
-    stretches: &[Stretch],
+    stretches: &[GroupSpan],
 ) {
     for stretch in stretches {
         let found = match valid {
@@ -418,7 +437,7 @@ fn choose_of<T: Extreme>(
             }
         };
         if let Some(found) = found {
-            improve(&mut best[stretch.group as usize], found.into(), max);
+            update_extreme(&mut best[stretch.group as usize], found.into(), max);
         }
     }
 }
@@ -426,7 +445,7 @@ fn choose_of<T: Extreme>(
 /// Numbers whose minimum or maximum can be computed over a slice.
 trait Extreme: Copy + Into<Self::Wide> {
     /// The type in which the result is stored.
-    type Wide: Ordered;
+    type Wide: MinMax;
     fn extreme(values: &[Self], max: bool) -> Option<Self>;
 }
 
@@ -457,16 +476,16 @@ macro_rules! float_extreme {
 }
 float_extreme!(f32, f64);
 
-fn pick(picks: &mut Picks, function: Function, data_type: DataType, rows: &Rows<'_>) {
+fn update_first_last(picks: &mut FirstLastRows, function: Function, data_type: DataType, rows: &Rows<'_>) {
     let keeps_null = function == Function::LastRow;
-    let has = |row: &usize| keeps_null || rows.cells.has(*row);
-    for stretch in rows.stretches {
+    let has = |row: &usize| keeps_null || rows.cells.is_valid(*row);
+    for stretch in rows.spans {
         let found = match function {
             Function::First => stretch.rows().find(has),
             _ => stretch.rows().rev().find(has),
         };
         if let Some(row) = found
-            && picks.prefer(stretch.group as usize, function, rows.keys[row])
+            && picks.update_key(stretch.group as usize, function, rows.keys[row])
         {
             picks.cells.put(stretch.group as usize, rows.cells, row, data_type);
         }
@@ -478,7 +497,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sums_of_whole_numbers_do_not_wrap() {
+    fn integer_sums_do_not_overflow() {
         assert_eq!(i64::total(&[i64::MAX; 5]), 5 * i128::from(i64::MAX));
         assert_eq!(i64::total(&[i64::MIN; 5]), 5 * i128::from(i64::MIN));
         assert_eq!(i64::total(&[-1, 1, -7]), -7);
@@ -486,7 +505,7 @@ mod tests {
     }
 
     #[test]
-    fn lanes_lose_nothing() {
+    fn lane_sums_keep_precision() {
         let mut values: Vec<f64> = (0..1001).map(|n| f64::from(n) * 0.1).collect();
         values.extend([1e100, 1.0, -1e100]);
         let mut one_by_one = CompensatedSum::default();

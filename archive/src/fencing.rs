@@ -1,0 +1,73 @@
+//! Fencing for the remote WAL: records which cluster may acknowledge writes that it has stored in an object store.
+//!
+//! Owners have consecutive numbers. Each owner record is written once and never deleted.
+//!
+//! A cluster that takes over first writes the next owner record, then lists the base backups, and then writes the next
+//! segment of each timeline. An owner acknowledges writes on a timeline only if it has checked for a successor after
+//! that timeline got a base backup. So either the owner sees its successor, or the successor fences that timeline.
+
+use model::recovery::TimelinePosition;
+use model::{Result, error};
+use serde::{Deserialize, Serialize};
+
+use crate::{Archive, ArchiveSegment};
+
+/// A cluster's claim to own the remote WAL in an object store. No separate token is needed: a claim has succeeded if
+/// reading it back returns the same value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OwnerRecord {
+    /// The position of this claim in the sequence of owners.
+    pub number: u64,
+    /// The id of the cluster that made the claim.
+    pub cluster: u64,
+    /// The cluster whose base backups and segments are authoritative. This is the previous owner until the new one has
+    /// stored all the data that it took over.
+    pub source: u64,
+}
+
+fn owner_object_name(number: u64) -> String {
+    format!("owner/{number:08x}")
+}
+
+impl Archive {
+    /// Returns all owner records in order. Fails with XX001 if one is missing.
+    pub async fn list_owners(&self) -> Result<Vec<OwnerRecord>> {
+        let names = self.list("owner", "").await?;
+        let numbers = names.iter().filter_map(|(name, _)| u64::from_str_radix(name.strip_prefix("owner/")?, 16).ok());
+        let mut all = Vec::new();
+        for number in 0..numbers.max().map_or(0, |last| last.saturating_add(1)) {
+            let owner =
+                self.read::<OwnerRecord>(&owner_object_name(number)).await?.filter(|owner| owner.number == number);
+            all.push(owner.ok_or_else(|| self.corruption_error(&owner_object_name(number), "is missing"))?);
+        }
+        Ok(all)
+    }
+
+    /// Returns whether `owner` is still the current owner, that is, no later owner record exists.
+    pub async fn is_current_owner(&self, owner: OwnerRecord) -> Result<bool> {
+        Ok(self.get(&owner_object_name(owner.number + 1)).await?.is_none())
+    }
+
+    /// Writes the owner record `owner`. May be retried. Fails with 55006 if another claim already has its number.
+    pub async fn claim_ownership(&self, owner: OwnerRecord) -> Result<()> {
+        match self.write_once(&owner_object_name(owner.number), owner).await? {
+            first if first == owner => Ok(()),
+            first => Err(error!(
+                ObjectInUse,
+                "cluster {:016x} has just taken over the remote WAL in {}", first.cluster, self.url
+            )),
+        }
+    }
+
+    /// Fences a timeline against its other writers by appending an empty segment whose author is `cluster`. Returns the
+    /// last segment of the timeline.
+    pub async fn fence(&self, link: TimelinePosition, cluster: u64) -> Result<ArchiveSegment> {
+        let mut last = self.read_segment(link.timeline, *self.segments_after(link).await?.end()).await?;
+        while last.author != cluster && !last.dropped {
+            last = self
+                .create_segment(link.timeline, ArchiveSegment { author: cluster, ..last.empty_successor() })
+                .await?;
+        }
+        Ok(last)
+    }
+}

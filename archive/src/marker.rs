@@ -1,0 +1,123 @@
+//! Distinguishes an unavailable object store from a new one.
+//!
+//! An unmounted network share looks like an empty folder and accepts every write. A cluster therefore writes a marker
+//! object to each object store that it uses, and its later requests fail if the marker is missing.
+
+use std::sync::atomic::Ordering;
+
+use model::stores::KeyId;
+use model::{Error, Result, SqlState, error};
+
+use crate::Archive;
+
+const START_OVER_HINT: &str =
+    "To start over, set WAL_ARCHIVE or WAL_REMOTE to '' and then to the URL again, or use BACKUP … WITH (NEW_STORE)";
+
+/// Identifies the marker that an object store must contain, and the encryption key that writers must use.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ExpectedMarker {
+    cluster: u64,
+    key: Option<KeyId>,
+}
+
+fn marker_name(cluster: u64) -> String {
+    format!("cluster/{cluster:016x}")
+}
+
+impl Archive {
+    /// Writes the marker which records that `cluster` uses this object store.
+    pub async fn write_marker(&self, cluster: u64) -> Result<()> {
+        self.write(&marker_name(cluster), &cluster).await
+    }
+
+    /// Returns a handle that expects the marker of `cluster`. If `key` is given, writes must use that encryption key.
+    #[must_use]
+    pub fn expecting_marker(self, cluster: u64, key: Option<KeyId>) -> Self {
+        Self { marker: Some(ExpectedMarker { cluster, key }), ..self }
+    }
+
+    /// Returns a handle to the same object store that writes objects without encryption.
+    pub(crate) fn unencrypted(&self) -> Self {
+        Self { key: None, marker: self.marker.map(|mark| ExpectedMarker { key: None, ..mark }), ..self.clone() }
+    }
+
+    /// Returns whether the object store responds but lacks the expected marker.
+    pub async fn lacks_marker(&self) -> Result<bool> {
+        let Some(mark) = self.marker else { return Ok(false) };
+        let found = self.objects.get(&marker_name(mark.cluster)).await;
+        self.marker_seen.store(matches!(found, Ok(Some(_))), Ordering::Relaxed);
+        Ok(found.map_err(self.store_error("read from"))?.is_none())
+    }
+
+    /// Checks that this process may write to the object store.
+    ///
+    /// # Errors
+    ///
+    /// 55000 if the process lacks the key that the cluster has used there. 58030 if the object store lacks the
+    /// cluster's marker.
+    pub async fn check_writable(&self) -> Result<()> {
+        self.check_key()?;
+        if self.lacks_marker().await? { Err(self.missing_store_error("this cluster's marker")) } else { Ok(()) }
+    }
+
+    /// Checks, after an object was not found, that the object store as a whole is still present. A missing marker alone
+    /// is not an error, because backups must stay readable without it.
+    pub(crate) async fn check_present(&self) -> Result<()> {
+        if self.lacks_marker().await?
+            && self.objects.list("backup", "").await.map_err(self.store_error("list objects in"))?.is_empty()
+        {
+            return Err(self.missing_store_error("this cluster's marker"));
+        }
+        Ok(())
+    }
+
+    /// Performs `write` and fails if the object store lacks the cluster's marker. Clients may be waiting for the write,
+    /// so the check runs concurrently where that is safe.
+    pub(crate) async fn write_checked<T>(&self, write: impl Future<Output = std::io::Result<T>>) -> Result<T> {
+        let write = async { write.await.map_err(self.store_error("write to")) };
+        self.check_key()?;
+        // Checking concurrently saves a round trip. At worst it leaves one object in a bucket that was just emptied.
+        if !self.objects.is_file_system() && self.marker_seen.load(Ordering::Relaxed) {
+            return tokio::try_join!(biased; write, self.check_writable()).map(|(written, ())| written);
+        }
+        self.check_writable().await?;
+        let written = write.await?;
+        if self.objects.is_file_system() {
+            self.check_writable().await?;
+        }
+        Ok(written)
+    }
+
+    fn check_key(&self) -> Result<()> {
+        match self.marker.and_then(|mark| mark.key) {
+            Some(key) if self.key_id() != Some(key) => Err(self.missing_key_error()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Fails if the last backup in the object store is encrypted with a key that this process does not have.
+    pub async fn check_key_of_last_backup(&self) -> Result<()> {
+        let names = self.list("backup", "").await?;
+        let Some((last, _)) = names.iter().rfind(|(name, _)| name.ends_with("/manifest")) else { return Ok(()) };
+        match self.get(last).await?.map(|sealed| self.unseal(last, sealed)) {
+            Some(Err(error)) if error.state() == SqlState::ObjectNotInPrerequisiteState => {
+                Err(self.missing_key_error())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the 55000 error for an object store whose encryption key this process does not have.
+    pub(crate) fn missing_key_error(&self) -> Error {
+        let fault = if self.is_encrypted() { "holds a different key" } else { "is not set" };
+        error!(ObjectNotInPrerequisiteState, "{} is encrypted, but backup_key_file {fault}", self.url)
+            .with_hint(format!("Set backup_key_file to this object store's key on every dnode. {START_OVER_HINT}"))
+    }
+
+    /// Returns the 58030 error for an object store that has lost its contents. `object` describes the object that was
+    /// not found.
+    pub(crate) fn missing_store_error(&self, object: &str) -> Error {
+        error!(IoError, "object store {} is missing or was emptied: {object} was not found", self.url)
+            .with_hint(format!("Check that the object store is mounted on every dnode. {START_OVER_HINT}"))
+    }
+}

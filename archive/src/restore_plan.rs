@@ -1,0 +1,286 @@
+//! Plans the restore of a database: chooses the base backup and the archive segments to replay, and computes the
+//! resulting metadata.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::{StreamExt, TryStreamExt};
+use model::catalog::{User, Vgroup};
+use model::presets::SavedPresets;
+use model::recovery::{DatabaseMetadata, ReplayState, RestorePoint, TimelinePosition};
+use model::{Error, Result, SqlState, error};
+
+use crate::manifest::sort_newest_first;
+use crate::{
+    Archive, ArchiveSegment, Blob, ConsistentPoint, DatabaseBackup, ListedBackup, Manifest, VgroupBackup,
+    format_time_ms,
+};
+
+/// The criteria for choosing base backups.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct BackupCriteria<'a> {
+    /// The name of the database. `None` means all databases of one cluster.
+    pub database: Option<&'a str>,
+    /// The id of the backup to use, if a specific one is requested.
+    pub backup: Option<&'a str>,
+    /// The id of the cluster. `None` means the cluster of the newest backup.
+    pub cluster: Option<u64>,
+    /// Backups that are newer than this time are ignored.
+    pub time_ms: Option<i64>,
+}
+
+/// Returns the newest base backup of each database that matches `choice`.
+///
+/// # Errors
+///
+/// 42704 if there is none. If a backup that may be newer is unreadable, returns the error from reading it.
+pub fn choose_base_backups<'a>(
+    all: &'a [ListedBackup],
+    choice: BackupCriteria<'_>,
+) -> Result<Vec<(&'a Manifest, &'a DatabaseBackup)>> {
+    let named = || all.iter().filter(|found| choice.backup.is_none_or(|id| found.id == id));
+    let wanted = |saved: &&DatabaseBackup| choice.database.is_none_or(|name| saved.name() == name);
+    let early = |manifest: &&Manifest| choice.time_ms.is_none_or(|time| manifest.moment.ended_ms <= time);
+    let mut usable: Vec<&Manifest> = named().filter_map(ListedBackup::complete).filter(early).collect();
+    sort_newest_first(&mut usable);
+    let (mut chosen, mut cluster) = (BTreeMap::new(), choice.cluster);
+    // A database that was renamed counts once, under its newest name.
+    let mut seen = BTreeSet::new();
+    for manifest in usable {
+        for saved in &manifest.databases {
+            if !wanted(&saved) {
+                // With a target time, the name must be the one in use at that time. Do not choose an older backup of
+                // this database by a former name.
+                seen.extend(choice.time_ms.map(|_| manifest.database_key(saved)));
+                continue;
+            }
+            if *cluster.get_or_insert(manifest.cluster) == manifest.cluster && seen.insert(manifest.database_key(saved))
+            {
+                chosen.entry(saved.name()).or_insert((manifest, saved));
+            }
+        }
+        // This backup covers the whole cluster, so databases found only in older backups had been dropped by then.
+        if manifest.whole && cluster == Some(manifest.cluster) && choice.database.is_none() {
+            break;
+        }
+    }
+    let oldest = chosen.values().map(|(manifest, _)| &manifest.id).min();
+    if let Some(error) = named().filter(|of| Some(&of.id) > oldest).find_map(ListedBackup::error) {
+        return Err(error.clone().with_detail(
+            "This unreadable backup may be the newest match. Use WITH (BACKUP = 'id') to choose another.",
+        ));
+    }
+    if chosen.is_empty() {
+        let id = choice.backup.map(|id| format!(" {id}")).unwrap_or_default();
+        let of = choice.database.map(|name| format!(" of database \"{name}\"")).unwrap_or_default();
+        let before = choice.time_ms.map(|ms| format!(" from before {}", format_time_ms(ms))).unwrap_or_default();
+        let is_former_name = |manifest: &Manifest| {
+            manifest.databases.iter().any(|saved| wanted(&saved) && seen.contains(&manifest.database_key(saved)))
+        };
+        let was_renamed = named().filter_map(ListedBackup::complete).filter(early).any(is_former_name);
+        let why = if was_renamed { ": the database with this name was renamed before that time" } else { "" };
+        return Err(error!(UndefinedObject, "the object store has no complete backup{id}{of}{before}{why}")
+            .with_hint("Run SHOW BACKUPS FROM 'url' to list the available backups"));
+    }
+    Ok(chosen.into_values().collect())
+}
+
+/// The plan for restoring one database: a base backup and the archive segments to replay after it.
+#[derive(Clone, Debug)]
+pub struct RestorePlan {
+    backup: String,
+    moment: ConsistentPoint,
+    users: Option<Vec<User>>,
+    base: DatabaseBackup,
+    segments: Vec<ArchiveSegment>,
+    time_ms: Option<i64>,
+    /// The time until which the database is known to have had no writes after the last segment.
+    idle_ms: Option<i64>,
+    /// The error for the missing or damaged segment that ends the plan early, if there is one.
+    pub damage: Option<Error>,
+}
+
+/// A range of one vgroup's log entries that a restore replays.
+#[derive(Clone, Copy, Debug)]
+pub struct ReplayRange<'a> {
+    /// The vgroup that logged the entries. If the previous range is from another vgroup, this one was split from it.
+    pub vgroup: &'a Vgroup,
+    /// The blobs that hold the entries. The first entries may already have been applied.
+    pub log: &'a [Blob],
+    /// Replay stops before the first entry whose timestamp is after this millisecond.
+    pub time_ms: Option<i64>,
+    /// All writes acknowledged up to this millisecond precede this range.
+    pub since_ms: i64,
+}
+
+impl RestorePlan {
+    /// Creates a plan that restores only the base backup. [`Archive::extend_plan`] adds the archive segments.
+    #[must_use]
+    pub fn new(manifest: &Manifest, base: &DatabaseBackup, time_ms: Option<i64>) -> Self {
+        let (backup, moment, users) = (manifest.id.clone(), manifest.moment, manifest.users.clone());
+        Self { backup, moment, users, base: base.clone(), segments: Vec::new(), time_ms, idle_ms: None, damage: None }
+    }
+
+    /// Returns the restore point from which other dnodes can load the same plan.
+    #[must_use]
+    pub fn point(&self) -> RestorePoint {
+        let (database, cut) = (self.base.name().to_owned(), self.segments.last().map(|cut| cut.number));
+        RestorePoint { backup: self.backup.clone(), database, cut, time_ms: self.time_ms }
+    }
+
+    /// Returns the time that the plan restores to. It is earlier than the requested time if the WAL archive ends before
+    /// that.
+    #[must_use]
+    pub fn reached_ms(&self) -> i64 {
+        let end = self
+            .segments
+            .last()
+            .map(|cut| cut.moment.began_ms)
+            .max(self.idle_ms)
+            .unwrap_or(0)
+            .max(self.moment.ended_ms);
+        self.time_ms.map_or(end, |time| time.min(end))
+    }
+
+    /// Returns whether the plan ends with the database being dropped.
+    #[must_use]
+    pub fn is_dropped(&self) -> bool {
+        self.segments.last().is_some_and(|cut| cut.dropped)
+    }
+
+    /// Returns whether archiving was off at the end of the plan, because the backup has no WAL archive or archiving was
+    /// stopped.
+    #[must_use]
+    pub fn is_unarchived(&self) -> bool {
+        self.base.link.is_none() || self.segments.last().is_some_and(|cut| cut.ended)
+    }
+
+    /// Returns the most recent list of users in the plan, if it has one.
+    #[must_use]
+    pub fn users(&self) -> Option<&Vec<User>> {
+        self.last_full_segment().and_then(|cut| cut.users.as_ref()).or(self.users.as_ref())
+    }
+
+    /// Returns the most recent stored settings and table lifetimes in the plan.
+    #[must_use]
+    pub fn presets(&self) -> SavedPresets {
+        let of = |cut: Option<&ArchiveSegment>| cut.map_or(&self.base.presets, |cut| &cut.presets).clone();
+        SavedPresets {
+            users: of(self.last_full_segment().filter(|cut| cut.users.is_some())).users,
+            ..of(self.last_full_segment())
+        }
+    }
+
+    /// Returns the last segment that is newer than the base backup and is replayed in full.
+    fn last_full_segment(&self) -> Option<&ArchiveSegment> {
+        self.segments.iter().rfind(|cut| self.is_fully_replayed(cut) && cut.moment.ended_ms > self.moment.ended_ms)
+    }
+
+    /// Returns the oldest timestamp, in ticks, that rows are known to have after the restore. Rows that are only in the
+    /// log are assumed to be no older than the base backup.
+    #[must_use]
+    pub fn oldest_tick(&self) -> i64 {
+        let options = self.metadata().database.options;
+        let times = self.base.parts.iter().flat_map(|part| &part.runs).filter_map(|run| run.times);
+        let base = self.moment.began_ms.saturating_mul(options.precision.ticks_per_second() / 1_000);
+        times.map(|times| times.min).fold(base, i64::min).max(options.retention_cutoff(self.reached_ms()))
+    }
+
+    /// Returns whether `cut` ended by the target time and is therefore replayed in full. The timestamps of its entries
+    /// are then ignored, because a clock that was once ahead keeps them ahead for a long time.
+    fn is_fully_replayed(&self, cut: &ArchiveSegment) -> bool {
+        self.time_ms.is_none_or(|time| cut.moment.ended_ms <= time)
+    }
+
+    /// Returns the catalog entries of the database at the end of the plan.
+    #[must_use]
+    pub fn metadata(&self) -> DatabaseMetadata {
+        let mut slice = self.base.slice.clone();
+        let edited = self.base.link.map_or(0, |link| link.edited);
+        let edits = self.segments.iter().flat_map(|cut| cut.edits.iter().map(move |edit| (cut, edit)));
+        let due = edits.take_while(|(cut, edit)| self.is_fully_replayed(cut) || Some(edit.time_ms) <= self.time_ms);
+        due.filter(|(_, edit)| edit.number > edited).for_each(|(_, edit)| edit.apply(&mut slice.database));
+        if let Some(last) = self.segments.last() {
+            // The last segment may be older than the base backup.
+            if last.stretches.len() >= slice.vgroups.len() {
+                slice.vgroups = last.stretches.iter().map(|stretch| stretch.vgroup.clone()).collect();
+            }
+            slice.numbers.suid = slice.numbers.suid.max(last.numbers.suid);
+            slice.numbers.serials.extend(&last.numbers.serials);
+        }
+        let epoch = slice.vgroups.iter().chain(&self.base.slice.vgroups).map(|vgroup| vgroup.epoch).max();
+        slice.vgroups.iter_mut().for_each(|vgroup| vgroup.epoch = epoch.unwrap_or(vgroup.epoch));
+        slice
+    }
+
+    /// Returns the position from which a standby continues after it has restored this plan.
+    #[must_use]
+    pub fn replay_state(&self) -> ReplayState {
+        let on = |link: TimelinePosition| match self.segments.last() {
+            Some(last) => TimelinePosition { cut: last.number, edited: last.edited.max(link.edited), ..link },
+            None => link,
+        };
+        let sources = self.metadata().vgroups.iter().map(|vgroup| vgroup.id).collect();
+        ReplayState { backup: self.backup.clone(), link: self.base.link.map(on), sources, until_ms: self.reached_ms() }
+    }
+
+    /// Returns the inputs for rebuilding the vgroup that finally owns `hash`: a vgroup of the base backup and at least
+    /// one range of log entries.
+    ///
+    /// # Errors
+    ///
+    /// XX001 if no vgroup of the base backup covers the hash.
+    pub fn replay_ranges(&self, hash: u32) -> Result<(&VgroupBackup, Vec<ReplayRange<'_>>)> {
+        let mut parts = self.base.slice.vgroups.iter().zip(&self.base.parts);
+        let found = parts.find(|(vgroup, _)| hash <= vgroup.hash_end);
+        let (vgroup, part) =
+            found.ok_or_else(|| error!(DataCorrupted, "a vgroup is missing from backup {}", self.backup))?;
+        let mut since_ms = self.moment.began_ms;
+        let mut legs = vec![ReplayRange { vgroup, log: &part.log, time_ms: None, since_ms }];
+        for cut in &self.segments {
+            let time_ms = self.time_ms.filter(|_| !self.is_fully_replayed(cut));
+            let stretch = cut.range_continuing(vgroup.id, hash);
+            legs.extend(stretch.map(|of| ReplayRange { vgroup: &of.vgroup, log: &of.log, time_ms, since_ms }));
+            since_ms = since_ms.max(cut.moment.began_ms);
+        }
+        Ok((part, legs))
+    }
+}
+
+impl Archive {
+    /// Adds archive segments to a restore plan. Stops at the plan's target time, at the end of the WAL archive, or at a
+    /// damaged segment.
+    pub async fn extend_plan(&self, route: &mut RestorePlan) -> Result<()> {
+        let Some(link) = route.base.link else { return Ok(()) };
+        let mut cuts = match self.segments_after_base(link).await {
+            Err(error) if error.state() == SqlState::DataCorrupted => {
+                route.damage = Some(error).filter(|_| route.time_ms != Some(route.reached_ms()));
+                return Ok(());
+            }
+            numbers => self.read_segments(link.timeline, numbers?),
+        };
+        while route.time_ms != Some(route.reached_ms()) && route.damage.is_none() {
+            match cuts.next().await {
+                None => break,
+                Some(Err(error)) if error.state() == SqlState::DataCorrupted => route.damage = Some(error),
+                Some(cut) => route.segments.push(cut?),
+            }
+        }
+        route.idle_ms =
+            self.idle_until(link.timeline, route.segments.last().map_or(link.cut, |cut| cut.number)).await?;
+        Ok(())
+    }
+
+    /// Loads the restore plan that `point` identifies, as another dnode computed it.
+    pub async fn load_plan(&self, point: &RestorePoint) -> Result<RestorePlan> {
+        let gone = || self.corruption_error(&crate::manifest::manifest_name(&point.backup), "is missing");
+        let manifest = self.read_manifest(&point.backup).await?.ok_or_else(gone)?;
+        let base = manifest.databases.iter().find(|saved| saved.name() == point.database).ok_or_else(gone)?;
+        let mut route = RestorePlan::new(&manifest, base, point.time_ms);
+        if let Some(last) = point.cut {
+            let deleted = || error!(DataCorrupted, "the WAL archived after backup {} has been deleted", point.backup);
+            let link = base.link.ok_or_else(deleted)?;
+            route.segments = self.read_segments(link.timeline, link.cut + 1..=last).try_collect().await?;
+        }
+        Ok(route)
+    }
+}

@@ -1,0 +1,112 @@
+//! Forced quorum recovery: RESTORE VGROUP … ACCEPT DATA LOSS for a vgroup that has permanently lost its quorum. One
+//! surviving replica becomes the only voter, and the other replicas are rebuilt from it.
+//!
+//! The survivor gets a new replica id (see [`Replica::RECOVERY_STEP`]), so messages from members of the old group are
+//! ignored. If one of their dnodes returns, it finds that its replica is no longer in the catalog.
+
+use std::collections::BTreeSet;
+
+use model::catalog::{CatalogOutcome, Replica, Vgroup};
+use model::moves::TransactionKind;
+use model::{Catalog, DnodeId, Result, VgroupId, error};
+
+use super::{moves, placement, split};
+
+/// Formats a dnode for messages, as in `dnode 3 (db3:6030)`.
+pub(crate) fn format_dnode(catalog: &Catalog, id: DnodeId) -> String {
+    match catalog.dnodes.get(&id) {
+        Some(dnode) => format!("dnode {} ({})", id.0, dnode.endpoint),
+        None => format!("dnode {}", id.0),
+    }
+}
+
+/// Formats several dnodes for messages, separated by commas.
+pub(crate) fn format_dnodes(catalog: &Catalog, ids: impl IntoIterator<Item = DnodeId>) -> String {
+    ids.into_iter().map(|id| format_dnode(catalog, id)).collect::<Vec<_>>().join(", ")
+}
+
+/// Returns all replicas that may hold votes or rows of a vgroup, including those created by a move in progress.
+pub(crate) fn all_replicas(catalog: &Catalog, own: &Vgroup) -> Vec<Replica> {
+    let made = catalog.work.moves.get(&own.id).map_or(&[][..], |under_way| &under_way.created);
+    own.replicas.iter().chain(made).copied().collect()
+}
+
+/// Returns the vgroup's dnodes for which `gone` is true, if they may hold writes that the other replicas lack. That is
+/// the case if they have at least half of the votes or half of the data replicas. Otherwise returns `None`.
+///
+/// Data replicas are counted separately because a witness does not vote for a replica that lacks entries.
+pub(crate) fn missing_quorum_dnodes(
+    catalog: &Catalog,
+    own: &Vgroup,
+    gone: impl Fn(DnodeId) -> bool,
+) -> Option<BTreeSet<DnodeId>> {
+    let half = |replicas: &[&Replica]| {
+        let missing = replicas.iter().filter(|replica| gone(replica.dnode)).count();
+        missing > 0 && missing * 2 >= replicas.len()
+    };
+    let lost = |of: &[Replica]| {
+        half(&of.iter().collect::<Vec<_>>())
+            || half(&of.iter().filter(|replica| !replica.is_witness()).collect::<Vec<_>>())
+    };
+    let missing = all_replicas(catalog, own).into_iter().map(|replica| replica.dnode).filter(|dnode| gone(*dnode));
+    (lost(&own.replicas) || lost(catalog.target_replicas(own))).then(|| missing.collect())
+}
+
+/// Makes `replica` the only replica of a vgroup that has lost its quorum, and starts rebuilding the others.
+pub(super) fn begin(catalog: &mut Catalog, id: VgroupId, replica: u64, stamp_ms: i64) -> Result<CatalogOutcome> {
+    let own = super::vgroup(catalog, id)?.clone();
+    let changed = |why: &str| {
+        error!(ObjectNotInPrerequisiteState, "cannot restore vgroup {}: {why}", id.0).with_hint(
+            "Use SHOW VNODES to see which replicas are reachable, and run the statement again if the vgroup \
+                 still has no leader",
+        )
+    };
+    let gone = missing_quorum_dnodes(catalog, &own, |dnode| catalog.work.unreachable.contains_key(&dnode));
+    let Some(missing) = gone else { return Err(changed("a quorum of its replicas is reachable")) };
+    let heir =
+        all_replicas(catalog, &own).into_iter().find(|place| place.id == replica && !missing.contains(&place.dnode));
+    let Some(heir) = heir else { return Err(changed("the replica chosen to survive is unreachable")) };
+    split::abort(catalog, id);
+    let before = catalog.work.moves.remove(&id).map(|under_way| under_way.transaction);
+    if let Some(vgroup) = catalog.vgroups.get_mut(&id) {
+        vgroup.replicas = vec![Replica { id: heir.id + Replica::RECOVERY_STEP, ..heir }];
+        // A new epoch rejects requests meant for the old group, and prevents the group from being initialized again.
+        vgroup.epoch += split::EPOCHS;
+    }
+    let message = format!(
+        "vgroup {} continues with the data of {}; rows that were acknowledged only by {} are lost",
+        id.0,
+        format_dnode(catalog, heir.dnode),
+        format_dnodes(catalog, missing.iter().copied())
+    );
+    moves::record_alert(catalog, heir.dnode, "restored", message, stamp_ms);
+    replenish_replicas(catalog, id, stamp_ms);
+    if let Some(before) = before {
+        moves::end_transaction_if_done(catalog, before);
+    }
+    Ok(CatalogOutcome::Done)
+}
+
+/// Starts a move that adds replicas on reachable dnodes, up to the database's REPLICA option.
+fn replenish_replicas(catalog: &mut Catalog, id: VgroupId, stamp_ms: i64) {
+    let Some(own) = catalog.vgroups.get(&id).cloned() else { return };
+    let wanted = catalog.database_by_id(own.database).map_or(1, |of| usize::from(of.options.replica));
+    let mut dnodes: Vec<DnodeId> = own.vnodes().map(|replica| replica.dnode).collect();
+    while dnodes.len() < wanted
+        && let Some(other) = placement::choose_new_host(catalog, &own, &dnodes)
+    {
+        dnodes.push(other);
+    }
+    if dnodes.len() == 1 {
+        return;
+    }
+    let transaction = moves::begin_transaction(catalog, TransactionKind::Balance, stamp_ms);
+    moves::set_target_replicas(catalog, transaction, id, &dnodes);
+    // Leave out an unreachable witness, because the move would wait for it.
+    let answers = |replica: &Replica| !catalog.work.unreachable.contains_key(&replica.dnode);
+    let Some(under_way) = catalog.work.moves.get(&id) else { return };
+    let mut under_way = under_way.clone();
+    under_way.target.retain(answers);
+    under_way.created.retain(answers);
+    catalog.work.moves.insert(id, under_way);
+}

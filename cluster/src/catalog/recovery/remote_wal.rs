@@ -1,0 +1,77 @@
+//! The catalog state of WAL_REMOTE. A remote WAL is a WAL archive that writers wait for before they are acknowledged.
+
+use model::catalog::CatalogChange;
+use model::presets::{PresetChange, PresetOwner};
+use model::recovery::remote_wal_replica_error;
+use model::{Catalog, DatabaseId, Result, error};
+
+use super::standby;
+use crate::catalog::database;
+
+/// Enables the remote WAL of a database with the given linger time, or disables it if `linger_ms` is `None`.
+pub(super) fn configure(catalog: &mut Catalog, id: DatabaseId, linger_ms: Option<u32>) -> Result<()> {
+    database(catalog, id)?;
+    match linger_ms {
+        Some(_) if catalog.is_standby() => return Err(standby::read_only_error()),
+        Some(linger_ms) => catalog.remote_wals.insert(id, linger_ms),
+        None => catalog.remote_wals.remove(&id),
+    };
+    Ok(())
+}
+
+/// Rejects a change from `old` to `catalog` that would break a remote WAL, by adding replicas or by replacing its
+/// archive.
+pub(in crate::catalog) fn check(old: &Catalog, catalog: &Catalog) -> Result<()> {
+    for id in catalog.remote_wals.keys() {
+        let own = database(catalog, *id)?;
+        if own.options.replica != 1 {
+            return Err(remote_wal_replica_error());
+        }
+        let number = |of: &Catalog| of.recovery.archives.get(id).map(|archive| archive.number);
+        if number(catalog).is_none() || number(catalog) != number(old) {
+            let name = &own.name;
+            return Err(error!(
+                ObjectInUse,
+                "cannot change the WAL archive of database \"{name}\": its remote WAL depends on it"
+            )
+            .with_hint("Another session changed the archive concurrently; see SHOW WAL ARCHIVE"));
+        }
+    }
+    Ok(())
+}
+
+/// Identifies the WAL archives that must record a catalog change.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum AffectedArchives {
+    /// The archive of one database.
+    Database(DatabaseId),
+    /// All encrypted archives, which also record the users.
+    Users,
+    /// No archive, or the operation archives the change itself.
+    None,
+}
+
+impl AffectedArchives {
+    /// Returns the archives that `change` affects. `catalog` is the state before the change.
+    pub(crate) fn for_change(catalog: &Catalog, change: &CatalogChange) -> Self {
+        use CatalogChange::{
+            AlterDatabase, AlterRelation, CreateRelation, CreateView, DropRelation, DropUser, DropView, Preset, PutUser,
+        };
+        let database = match change {
+            AlterDatabase { database, .. }
+            | CreateRelation { database, .. }
+            | CreateView { database, .. }
+            | DropView { database, .. } => Some(*database),
+            AlterRelation { suid, .. } | DropRelation { suid } | Preset(PresetChange::Lifetime(suid, _)) => {
+                catalog.relation(*suid).map(|(database, _)| database.id)
+            }
+            Preset(
+                PresetChange::Set(PresetOwner::Database(name), ..)
+                | PresetChange::Reset(PresetOwner::Database(name), _),
+            ) => catalog.database(name).map(|database| database.id),
+            PutUser { .. } | CatalogChange::AlterUser { .. } | DropUser { .. } | Preset(_) => return Self::Users,
+            _ => None,
+        };
+        database.map_or(Self::None, Self::Database)
+    }
+}

@@ -1,0 +1,185 @@
+//! The description of a database that a replication source sends, and the catalog changes that the sink derives from
+//! it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use model::catalog::{CatalogChange, Database};
+use model::partner::{Ownership, OwnershipTransfer, RelationDates, SchemaChanges, TableRole};
+use model::replication::{RelationMapping, RemoteDatabase, SourceSchemaChange};
+use model::schema::Relation;
+use model::{Catalog, ColumnId, DatabaseId, Error, Suid};
+use serde::{Deserialize, Serialize};
+
+use super::lineage::Lineage;
+use super::ownership::reconcile;
+use super::schema_mapping::{SourceSchema, conflict_error, diff_schemas};
+
+/// The number of columns after which a batch of schema changes is split, because each batch is one log entry.
+const BATCH_COLUMNS_MAX: usize = 20_000;
+
+/// The definition of a database, as the replication source sends it. All ids are the source's.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct SourceDefinitions {
+    pub(crate) schema: SourceSchema,
+    pub(crate) lineage: Lineage,
+    /// Whether the source replicates this database to the sink, or has done so before.
+    pub(crate) has_replicated: bool,
+    dates: BTreeMap<Suid, Arc<RelationDates>>,
+    owners: BTreeMap<Suid, Ownership>,
+    serials: Vec<(Suid, ColumnId, i64)>,
+}
+
+/// A plain table that both clusters have.
+pub(crate) struct SharedTable<'a> {
+    pub(crate) own: &'a Arc<Relation>,
+    pub(crate) theirs: &'a Relation,
+    /// The source's ownership record.
+    pub(crate) record: Ownership,
+}
+
+/// The changes that bring a sink's schema up to date, and the conflicts that block some of them.
+pub(crate) struct SchemaDiff {
+    pub(crate) drops: Vec<(String, CatalogChange)>,
+    pub(crate) merges: Vec<SourceSchemaChange>,
+    pub(crate) conflicts: Vec<Error>,
+}
+
+impl SourceDefinitions {
+    /// Describes a database for `sink`, its current or future replication sink.
+    pub(crate) fn for_sink(catalog: &Catalog, database: &Arc<Database>, sink: RemoteDatabase) -> Self {
+        let partner = catalog.partner(database.id).filter(|partner| partner.other == sink);
+        let dated =
+            |relation: &Arc<Relation>| Some((relation.suid, Arc::clone(catalog.partners.dates.get(&relation.suid)?)));
+        Self {
+            schema: SourceSchema::for_sink(catalog, database, sink),
+            lineage: Lineage::for_sink(catalog, database.id, sink),
+            has_replicated: partner.is_some_and(|partner| partner.had_outbound),
+            dates: database.relations.values().filter_map(dated).collect(),
+            owners: partner.map(|partner| partner.tables.clone()).unwrap_or_default(),
+            serials: catalog.id_counters(database).serials,
+        }
+    }
+
+    /// Returns the objects to drop and to merge, as [`diff_schemas`] does, and the conflicts that block some of the
+    /// drops.
+    ///
+    /// The source may have dropped a plain table that this cluster took over by force. That DROP must not delete the
+    /// rows written here since the takeover.
+    pub(crate) fn diff(
+        &self,
+        catalog: &Catalog,
+        own: &Database,
+        twins: &BTreeMap<Suid, RelationMapping>,
+    ) -> SchemaDiff {
+        let (drops, mut joined) = diff_schemas(own, twins, &self.schema);
+        let is_taken_over = |suid: Suid| catalog.ownership(own.id, suid).dispute.is_some();
+        let (kept, drops): (Vec<_>, Vec<_>) = drops
+            .into_iter()
+            .partition(|(_, drop)| matches!(drop, CatalogChange::DropRelation { suid } if is_taken_over(*suid)));
+        joined.retain(|joined| match joined {
+            SourceSchemaChange::Drop(suid) => !twins.get(suid).is_some_and(|twin| is_taken_over(twin.local)),
+            _ => true,
+        });
+        let describe = |(name, _): (String, _)| {
+            conflict_error(
+                &name,
+                "the source has dropped this plain table, but has not received the changes made here since the \
+                 takeover",
+            )
+            .with_hint("If you still need the table, copy it on this cluster with CREATE TABLE … AS. Then drop it")
+        };
+        SchemaDiff { drops, merges: joined, conflicts: kept.into_iter().map(describe).collect() }
+    }
+
+    /// Splits schema changes into batches of one log entry each. All renames are in the first batch, and relations
+    /// without a local counterpart come last.
+    pub(crate) fn split_into_batches(
+        &self,
+        own: &Database,
+        twins: &BTreeMap<Suid, RelationMapping>,
+        mut joined: Vec<SourceSchemaChange>,
+    ) -> Vec<SchemaChanges> {
+        let turn = |joined: &SourceSchemaChange| match joined {
+            SourceSchemaChange::Drop(_) => 0,
+            SourceSchemaChange::Relation(theirs, taken) => match twins.get(&theirs.suid).or(taken.as_ref()) {
+                Some(twin) => u8::from(own.relations.get_by_suid(twin.local).is_none_or(|own| own.name == theirs.name)),
+                None => 2,
+            },
+            SourceSchemaChange::View(..) => 3,
+        };
+        joined.sort_by_key(turn);
+        let (mut steps, mut step, mut columns) = (Vec::new(), self.empty_batch(), 0);
+        for joined in joined {
+            if columns > BATCH_COLUMNS_MAX && turn(&joined) > 0 {
+                steps.push(std::mem::replace(&mut step, self.empty_batch()));
+                columns = 0;
+            }
+            match &joined {
+                SourceSchemaChange::Relation(theirs, _) => {
+                    columns += theirs.columns.len() + theirs.tags.len();
+                    step.dates.extend(self.dates.get(&theirs.suid).map(|dates| (theirs.suid, Arc::clone(dates))));
+                }
+                SourceSchemaChange::View(view, _) => columns += view.query.len() / 64 + 1,
+                SourceSchemaChange::Drop(_) => {}
+            }
+            step.joined.push(joined);
+        }
+        steps.extend(Some(step).filter(|step| !step.joined.is_empty()));
+        steps
+    }
+
+    fn empty_batch(&self) -> SchemaChanges {
+        SchemaChanges { position: self.lineage.position(), ..SchemaChanges::default() }
+    }
+
+    /// Returns the plain tables that exist in both clusters. `catalog` must already have merged this schema.
+    pub(crate) fn shared_tables<'a>(&'a self, catalog: &'a Catalog, id: DatabaseId) -> Vec<SharedTable<'a>> {
+        let Some((database, inbound)) = catalog.database_by_id(id).zip(catalog.inbound(id)) else { return Vec::new() };
+        let plain = self.schema.database.relations.values().filter(|theirs| !theirs.is_time_series());
+        let shared = plain.filter_map(|theirs| {
+            // Plain tables are never renamed.
+            let twin = inbound.mappings.get(&theirs.suid)?;
+            let own = database.relations.get(&theirs.name).filter(|own| own.suid == twin.local)?;
+            let record = self.owners.get(&theirs.suid).copied();
+            Some(SharedTable {
+                own,
+                theirs,
+                record: record.unwrap_or(Ownership::new(self.schema.cluster, TableRole::Original)),
+            })
+        });
+        shared.collect()
+    }
+
+    /// Returns the changes that update plain table ownership and SERIAL counters, or `None` if they are up to date.
+    /// `catalog` must already have merged this schema.
+    pub(crate) fn plain_table_changes(&self, catalog: &Catalog, id: DatabaseId) -> Option<SchemaChanges> {
+        let (cluster, shared, mut step) = (catalog.cluster_id, self.shared_tables(catalog, id), self.empty_batch());
+        for SharedTable { own, theirs, record } in &shared {
+            // In an active-active pair both clusters decide, and they must agree: the older table remains the original.
+            let is_younger = (own.created_ms, cluster) > (theirs.created_ms, self.schema.cluster);
+            let from = catalog.ownership(id, own.suid);
+            let to = reconcile(cluster, from, *record, is_younger || catalog.outbound(id).is_none());
+            step.transfers.extend((to != from).then_some(OwnershipTransfer { suid: own.suid, from, to }));
+        }
+        let twins = &catalog.inbound(id)?.mappings;
+        let paired: BTreeSet<Suid> = twins.values().map(|twin| twin.local).collect();
+        // A table that the source no longer has belongs to this cluster alone, unless its DROP is disputed.
+        let shared: BTreeSet<Suid> = shared.iter().map(|table| table.own.suid).collect();
+        for (suid, from) in catalog.ownerships(id).filter(|(suid, _)| !paired.contains(suid)) {
+            let term = from.term + u64::from(from.role != TableRole::Original);
+            let to = Ownership { term, ..Ownership::new(cluster, TableRole::Original) };
+            let is_gone = |(_, own): (_, &Arc<Relation>)| !self.schema.database.relations.contains_key(&own.name);
+            if to != from && catalog.relation(suid).is_some_and(is_gone) {
+                step.transfers.push(OwnershipTransfer { suid, from, to });
+            }
+        }
+        let counters = self.serials.iter().filter_map(|(suid, column, next)| {
+            let twin = twins.get(suid).filter(|twin| shared.contains(&twin.local))?;
+            let key = (twin.local, *twin.columns.get(column)?);
+            catalog.serials.get(&key).is_none_or(|own| own < next).then_some((key.0, key.1, *next))
+        });
+        step.serials = counters.collect();
+        (!step.transfers.is_empty() || !step.serials.is_empty()).then_some(step)
+    }
+}

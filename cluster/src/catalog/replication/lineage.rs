@@ -1,0 +1,109 @@
+//! Detects that a cluster's data directory was replaced by an older copy.
+//!
+//! Such a cluster lacks changes that its partner has seen, and would reuse their suids and row ids. Each catalog
+//! therefore lists the starts of its dnodes, and a sink remembers the latest start that it has seen. After a rollback,
+//! the list no longer contains that start. A snapshot that lacks only rows is detected by the source's vnodes
+//! (`gaps.rs` in `storage`).
+
+use std::collections::BTreeMap;
+
+use model::partner::{CatalogPosition, DnodeStart, Partner};
+use model::replication::RemoteDatabase;
+use model::{Catalog, DatabaseId, Result, error};
+use serde::{Deserialize, Serialize};
+
+/// The number of dnode starts that the catalog remembers.
+const STARTS_MAX: usize = 64;
+
+/// The history of a source's catalog, as it is sent to a sink.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Lineage {
+    starts: BTreeMap<u64, DnodeStart>,
+    index: u64,
+    /// The latest position of the sink's catalog that the source has seen.
+    seen: Option<CatalogPosition>,
+}
+
+/// Records the start of a dnode, which is recognized by the allocation of a writer id.
+pub(super) fn record_start(old: &Catalog, catalog: &mut Catalog, stamp_ms: i64) {
+    if catalog.next.writer != old.next.writer {
+        let starts = &mut catalog.partners.starts;
+        starts.insert(old.next.writer, DnodeStart { time_ms: stamp_ms, index: old.index });
+        if starts.len() > STARTS_MAX {
+            starts.pop_first();
+        }
+    }
+}
+
+/// Records a position of the partner's catalog, unless a later one is known.
+pub(super) fn record_position(partner: &mut Partner, position: CatalogPosition) {
+    partner.seen = partner.seen.filter(|seen| seen.index > position.index).or(Some(position));
+}
+
+/// Returns whether `position` is part of the history of a catalog that lists these dnode `starts`. Also returns true if
+/// the position is older than all listed starts, because it can no longer be checked.
+fn has_passed(starts: &BTreeMap<u64, DnodeStart>, position: CatalogPosition) -> bool {
+    let is_forgotten = |number| starts.len() == STARTS_MAX && starts.range(..=number).next().is_none();
+    let number = position.start.map_or(0, |(number, _)| number);
+    let has_start = position.start.is_none_or(|(_, start)| starts.get(&number) == Some(&start));
+    // A snapshot of a running dnode has the same start, but ends before the position.
+    let has_index = starts.range(number + 1..).next().is_none_or(|(_, next)| next.index >= position.index);
+    is_forgotten(number) || (has_start && has_index)
+}
+
+fn last_seen_position(catalog: &Catalog, database: DatabaseId, other: RemoteDatabase) -> Option<CatalogPosition> {
+    catalog.partner(database).filter(|partner| partner.other == other)?.seen
+}
+
+impl Lineage {
+    /// Returns the history of this cluster's catalog, to be sent to the `sink` of a database.
+    pub(crate) fn for_sink(catalog: &Catalog, database: DatabaseId, sink: RemoteDatabase) -> Self {
+        Self {
+            starts: catalog.partners.starts.clone(),
+            index: catalog.index,
+            seen: last_seen_position(catalog, database, sink),
+        }
+    }
+
+    /// Returns the latest position in this history.
+    pub(crate) fn position(&self) -> CatalogPosition {
+        let start = self.starts.last_key_value().map(|(number, start)| (*number, *start));
+        CatalogPosition { start, index: self.index }
+    }
+
+    /// Returns whether the source has lost changes that the sink has seen. `before` is the sink's catalog from before
+    /// it sent the request.
+    pub(crate) fn source_has_lost(&self, before: &Catalog, database: DatabaseId, source: RemoteDatabase) -> bool {
+        before.partner(database).is_some_and(|partner| partner.other == source && partner.has_lost_rows)
+            || last_seen_position(before, database, source).is_some_and(|position| !has_passed(&self.starts, position))
+    }
+
+    /// Returns whether the sink has lost changes that the source has seen. `after` is the sink's catalog from after it
+    /// received the response.
+    pub(crate) fn sink_has_lost(&self, after: &Catalog) -> bool {
+        self.seen.is_some_and(|position| !has_passed(&after.partners.starts, position))
+    }
+
+    /// Returns an error if either side of a replication link has lost changes.
+    pub(crate) fn check(&self, before: &Catalog, after: &Catalog, database: DatabaseId) -> Result<()> {
+        let (Some(partner), Some(inbound), Some(own)) =
+            (after.partner(database), after.inbound(database), after.database_by_id(database))
+        else {
+            return Err(super::link_ended_error());
+        };
+        let side = match (self.source_has_lost(before, database, partner.other), self.sink_has_lost(after)) {
+            (true, _) => "the source",
+            (_, true) => "this cluster",
+            _ => return Ok(()),
+        };
+        let (replica, name) = (&inbound.replica, &own.name);
+        Err(error!(
+            ObjectNotInPrerequisiteState,
+            "{side} has lost changes: its data directory was replaced by an older copy"
+        )
+        .with_hint(format!(
+            "Run ALTER REPLICA {replica} DROP DATABASE {name} and then ADD DATABASE {name} to resynchronize \
+                 the two clusters"
+        )))
+    }
+}

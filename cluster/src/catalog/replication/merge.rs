@@ -1,0 +1,207 @@
+//! Merges the source's schema changes in one step, so that relations can swap names or take over each other's names.
+//!
+//! Relations that already have a local counterpart are merged and renamed first. Each remaining relation is then mapped
+//! to the unmapped local relation of the same name, or is created. A conflicting relation is skipped and reported, and
+//! does not block the others.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use model::partner::{Ownership, RelationDates, SchemaChanges, TableRole};
+use model::replication::{RelationMapping, SourceSchemaChange};
+use model::schema::{Relation, RelationKind};
+use model::{Catalog, DatabaseId, Error, Result, Suid};
+
+use super::modification_times::{self, RelationVersion};
+use super::partners::partner_mut;
+use super::schema_mapping::{self, conflict_error};
+use super::{database_of_link, inbound_mut, lineage, link_ended_error, ownership};
+use crate::catalog::{database, database_mut, relation};
+
+/// A merged relation that is ready to be stored in the catalog.
+struct MergedRelation {
+    /// The relation's suid on the source.
+    source: Suid,
+    mapping: RelationMapping,
+    /// The relation's local name before the merge.
+    old_name: String,
+    relation: Relation,
+    dates: RelationDates,
+}
+
+/// The state of one schema merge in progress.
+struct SchemaMerger<'a> {
+    catalog: &'a mut Catalog,
+    changes: &'a SchemaChanges,
+    database: DatabaseId,
+    /// The id of the source cluster.
+    source: u64,
+    mappings: BTreeMap<Suid, RelationMapping>,
+    conflicts: Vec<Error>,
+}
+
+/// Applies the source's schema changes. Returns the conflicts that caused some of them to be skipped.
+pub(crate) fn apply(catalog: &mut Catalog, link: u64, changes: &SchemaChanges, stamp_ms: i64) -> Result<Vec<Error>> {
+    let (database, known) =
+        (database_of_link(catalog, link).ok_or_else(link_ended_error)?, inbound_mut(catalog, link)?);
+    schema_mapping::check_schema_order(changes.position.index, known)?;
+    known.index = changes.position.index;
+    let (twins, partner) = (std::mem::take(&mut known.mappings), partner_mut(catalog, database)?);
+    lineage::record_position(partner, changes.position);
+    let source = partner.other.cluster;
+    let mut merger =
+        SchemaMerger { catalog: &mut *catalog, changes, database, source, mappings: twins, conflicts: Vec::new() };
+    let newcomers = merger.merge_mapped()?;
+    merger.add_relations(&newcomers, stamp_ms)?;
+    merger.add_views();
+    let SchemaMerger { mappings: twins, conflicts, .. } = merger;
+    inbound_mut(catalog, link)?.mappings = twins;
+    for (suid, column, next) in &changes.serials {
+        let counter = catalog.serials.entry((*suid, *column)).or_insert(*next);
+        *counter = (*counter).max(*next);
+    }
+    ownership::apply(catalog, database, &changes.transfers)?;
+    Ok(conflicts)
+}
+
+impl<'a> SchemaMerger<'a> {
+    /// Merges the relations that have a local counterpart, and returns the others.
+    fn merge_mapped(&mut self) -> Result<Vec<&'a Relation>> {
+        let (own, changes) = (Arc::clone(database(self.catalog, self.database)?), self.changes);
+        let (mut merged, mut newcomers) = (Vec::new(), Vec::new());
+        for joined in &changes.joined {
+            let (theirs, taken) = match joined {
+                SourceSchemaChange::Relation(theirs, taken) => (&**theirs, taken),
+                SourceSchemaChange::Drop(suid) => {
+                    self.mappings.remove(suid);
+                    continue;
+                }
+                SourceSchemaChange::View(..) => continue,
+            };
+            let Some(twin) = schema_mapping::combine_mappings(self.mappings.get(&theirs.suid), taken.as_ref()) else {
+                newcomers.push(theirs);
+                continue;
+            };
+            // A locally dropped relation stays dropped. A conflicting one keeps its old version, so that it is retried.
+            let own = own.relations.get_by_suid(twin.local);
+            let version = if own.is_some() { twin.version } else { theirs.version };
+            self.mappings.insert(theirs.suid, RelationMapping { version, ..twin.clone() });
+            match own.map(|own| self.merge(own, theirs, twin)).transpose() {
+                Ok(one) => merged.extend(one),
+                Err(conflict) => self.conflicts.push(conflict),
+            }
+        }
+        while let Some(at) = blocked_rename(&own, &merged) {
+            self.conflicts.push(name_in_use_error(&merged.swap_remove(at).relation.name));
+        }
+        for one in &merged {
+            database_mut(self.catalog, self.database)?.relations.remove(&one.old_name);
+        }
+        merged.into_iter().try_for_each(|one| self.store(one))?;
+        Ok(newcomers)
+    }
+
+    fn add_relations(&mut self, newcomers: &[&Relation], stamp_ms: i64) -> Result<()> {
+        let paired: BTreeSet<Suid> = self.mappings.values().map(|twin| twin.local).collect();
+        for theirs in newcomers {
+            let owner = database(self.catalog, self.database)?;
+            let merged = match owner.relations.get(&theirs.name) {
+                Some(own) if paired.contains(&own.suid) => Err(name_in_use_error(&own.name)),
+                Some(own) => map_by_name(own, theirs).and_then(|twin| self.merge(own, theirs, twin)),
+                None if owner.views.contains_key(&theirs.name) => Err(name_in_use_error(&theirs.name)),
+                None => self.create(theirs, stamp_ms),
+            };
+            match merged {
+                Ok(merged) => self.store(merged)?,
+                Err(conflict) => self.conflicts.push(conflict),
+            }
+        }
+        Ok(())
+    }
+
+    fn add_views(&mut self) {
+        for joined in &self.changes.joined {
+            let SourceSchemaChange::View(view, taken) = joined else { continue };
+            let own = self.mappings.get(&view.suid).map(|twin| twin.local).or(*taken);
+            match own.map_or_else(|| schema_mapping::merge_view(self.catalog, self.database, view), Ok) {
+                Ok(own) => {
+                    drop(self.mappings.insert(view.suid, RelationMapping { local: own, ..RelationMapping::default() }))
+                }
+                Err(conflict) => self.conflicts.push(conflict),
+            }
+        }
+    }
+
+    fn source_times(&self, theirs: &Relation) -> RelationDates {
+        modification_times::with_defaults(theirs, self.changes.dates.get(&theirs.suid), self.source)
+    }
+
+    fn merge(&self, own: &Relation, theirs: &Relation, mut twin: RelationMapping) -> Result<MergedRelation> {
+        // The time of the last ALTER is only a fallback for changes without their own modification time, such as those
+        // made by an older version.
+        let is_later = schema_mapping::is_later(self.catalog, self.database, theirs.altered_ms, own.altered_ms);
+        let mut merged = schema_mapping::merge_relation(own, theirs, &mut twin.columns, is_later)?;
+        let (here, there) = (modification_times::for_relation(self.catalog, own), self.source_times(theirs));
+        let (here, there) =
+            (RelationVersion { relation: own, dates: &here }, RelationVersion { relation: theirs, dates: &there });
+        let dates = modification_times::resolve(&mut merged, here, there, &twin.columns);
+        relation::check_definition(merged.kind, &merged.columns, &merged.tags)
+            .map_err(|error| conflict_error(&theirs.name, error))?;
+        let is_changed = Relation { version: own.version, altered_ms: own.altered_ms, ..merged.clone() } != *own;
+        merged.version = own.version + u32::from(is_changed);
+        twin.version = theirs.version;
+        Ok(MergedRelation { source: theirs.suid, mapping: twin, old_name: own.name.clone(), relation: merged, dates })
+    }
+
+    fn create(&mut self, theirs: &Relation, stamp_ms: i64) -> Result<MergedRelation> {
+        relation::check_definition(theirs.kind, &theirs.columns, &theirs.tags)
+            .map_err(|error| conflict_error(&theirs.name, error))?;
+        let (relation, twin) =
+            schema_mapping::copy_relation(theirs, schema_mapping::allocate_suid(self.catalog), stamp_ms);
+        if twin.copy {
+            let record = Ownership::new(self.source, TableRole::Copy);
+            partner_mut(self.catalog, self.database)?.tables.insert(relation.suid, record);
+        }
+        let (twin, old_name) = (RelationMapping { version: theirs.version, ..twin }, theirs.name.clone());
+        Ok(MergedRelation { source: theirs.suid, mapping: twin, old_name, relation, dates: self.source_times(theirs) })
+    }
+
+    fn store(&mut self, MergedRelation { source, mapping: twin, relation, dates, .. }: MergedRelation) -> Result<()> {
+        modification_times::store(self.catalog, relation.suid, dates);
+        database_mut(self.catalog, self.database)?.relations.insert(relation.name.clone(), Arc::new(relation));
+        self.mappings.insert(source, twin);
+        Ok(())
+    }
+}
+
+/// Returns the index of a relation whose new name would still be in use after all renames in `merged`.
+fn blocked_rename(own: &model::catalog::Database, merged: &[MergedRelation]) -> Option<usize> {
+    let vacated: BTreeSet<&String> = merged.iter().map(|one| &one.old_name).collect();
+    let kept = merged.iter().filter(|one| one.relation.name == one.old_name);
+    let mut claimed: BTreeSet<&String> = kept.map(|one| &one.old_name).collect();
+    merged.iter().position(|MergedRelation { old_name, relation: Relation { name, .. }, .. }| {
+        let is_in_use = own.views.contains_key(name) || (own.relations.contains_key(name) && !vacated.contains(name));
+        name != old_name && (is_in_use || !claimed.insert(name))
+    })
+}
+
+fn name_in_use_error(name: &str) -> Error {
+    conflict_error(name, "another object on this cluster has this name")
+}
+
+/// Maps two relations that were created independently under the same name to each other. Fails if they are
+/// incompatible.
+fn map_by_name(own: &Relation, theirs: &Relation) -> Result<RelationMapping> {
+    if own.kind != RelationKind::Plain || theirs.kind != RelationKind::Plain {
+        return schema_mapping::map_by_name(own, theirs);
+    }
+    let constraints = |relation: &Relation| -> BTreeSet<_> {
+        let columns = relation.columns.iter().filter(|column| !column.nullable || column.default.is_some());
+        let is_key = |id| relation.primary_key.contains(id);
+        columns.map(|of| (of.name.clone(), of.nullable, of.default.clone(), is_key(&of.id))).collect()
+    };
+    if constraints(own) != constraints(theirs) {
+        return Err(conflict_error(&own.name, "it has a different PRIMARY KEY, NOT NULL or DEFAULT on the source"));
+    }
+    Ok(RelationMapping { local: own.suid, ..RelationMapping::default() })
+}

@@ -1,0 +1,148 @@
+//! Tracks separate modification times for the name, the comment and each column of a relation. When two clusters merge
+//! their schemas, a later change to one of these then does not undo an earlier change to another.
+
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use model::catalog::CatalogChange;
+use model::partner::{ColumnDates, RelationDates};
+use model::schema::{Column, Relation};
+use model::{Catalog, ColumnId, Suid};
+
+fn all_columns(relation: &Relation) -> impl Iterator<Item = &Column> {
+    relation.columns.iter().chain(&relation.tags)
+}
+
+/// Returns the modification times of a relation that belongs to `cluster`, with an entry for every column and tag.
+/// Entries missing from `stored` get defaults.
+pub(super) fn with_defaults(relation: &Relation, stored: Option<&Arc<RelationDates>>, cluster: u64) -> RelationDates {
+    let stored = stored.map(|dates| RelationDates::clone(dates)).unwrap_or_default();
+    let column = |column: &Column| {
+        let original = ColumnDates { rank: (relation.created_ms, cluster, column.id), name_ms: 0, compression_ms: 0 };
+        (column.id, stored.columns.get(&column.id).copied().unwrap_or(original))
+    };
+    RelationDates { columns: all_columns(relation).map(column).collect(), ..stored }
+}
+
+/// Returns the modification times of one of this cluster's relations.
+pub(super) fn for_relation(catalog: &Catalog, relation: &Relation) -> RelationDates {
+    with_defaults(relation, catalog.partners.dates.get(&relation.suid), catalog.cluster_id)
+}
+
+/// Stores the modification times of a relation in the catalog.
+pub(super) fn store(catalog: &mut Catalog, suid: Suid, dates: RelationDates) {
+    Arc::make_mut(&mut catalog.partners.dates).insert(suid, Arc::new(dates));
+}
+
+/// Records the modification times after an ALTER, and removes those of dropped relations.
+pub(super) fn after_change(old: &Catalog, catalog: &mut Catalog, change: &CatalogChange, stamp_ms: i64) {
+    let mut dropped: Vec<Suid> = Vec::new();
+    match change {
+        CatalogChange::AlterRelation { suid, .. } => {
+            if let Some(((_, before), (_, after))) = old.relation(*suid).zip(catalog.relation(*suid)) {
+                let dates = times_after_alter(before, after, for_relation(old, before), (stamp_ms, catalog.cluster_id));
+                store(catalog, *suid, dates);
+            }
+        }
+        CatalogChange::DropRelation { suid } => dropped.push(*suid),
+        CatalogChange::DropDatabase { database } => {
+            let relations = old.database_by_id(*database).into_iter().flat_map(|database| database.relations.values());
+            dropped.extend(relations.map(|relation| relation.suid));
+        }
+        _ => {}
+    }
+    for suid in dropped {
+        if catalog.partners.dates.contains_key(&suid) {
+            Arc::make_mut(&mut catalog.partners.dates).remove(&suid);
+        }
+    }
+}
+
+fn times_after_alter(
+    before: &Relation,
+    after: &Relation,
+    dates: RelationDates,
+    (now_ms, cluster): (i64, u64),
+) -> RelationDates {
+    // The other cluster's clock may be ahead, and a later change must win there too.
+    let date = |is_changed: bool, last_ms: i64| if is_changed { now_ms.max(last_ms + 1) } else { last_ms };
+    let newest_ms = dates.columns.values().map(|column| column.rank.0).max().unwrap_or(0);
+    let earlier: BTreeMap<ColumnId, &Column> = all_columns(before).map(|column| (column.id, column)).collect();
+    let column = |column: &Column| match earlier.get(&column.id).zip(dates.columns.get(&column.id)) {
+        Some((earlier, dates)) => ColumnDates {
+            rank: dates.rank,
+            name_ms: date(earlier.name != column.name, dates.name_ms),
+            compression_ms: date(earlier.compression != column.compression, dates.compression_ms),
+        },
+        None => ColumnDates { rank: (date(true, newest_ms), cluster, column.id), name_ms: 0, compression_ms: 0 },
+    };
+    RelationDates {
+        name_ms: date(before.name != after.name, dates.name_ms),
+        comment_ms: date(before.comment != after.comment, dates.comment_ms),
+        columns: all_columns(after).map(|own| (own.id, column(own))).collect(),
+    }
+}
+
+/// One cluster's version of a relation, with all of its modification times.
+#[derive(Clone, Copy)]
+pub(super) struct RelationVersion<'a> {
+    pub(super) relation: &'a Relation,
+    pub(super) dates: &'a RelationDates,
+}
+
+/// Sets `merged` to the more recently modified of two values, and returns that time. Leaves `merged` unchanged if the
+/// times are equal.
+fn keep_later<T: Clone>(merged: &mut T, (own, own_ms): (&T, i64), (theirs, their_ms): (&T, i64)) -> i64 {
+    match own_ms.cmp(&their_ms) {
+        Ordering::Greater => merged.clone_from(own),
+        Ordering::Less => merged.clone_from(theirs),
+        Ordering::Equal => {}
+    }
+    own_ms.max(their_ms)
+}
+
+/// Resolves each name and comment of a merged relation by last-writer-wins, and sorts its columns by creation time.
+/// Returns the merged modification times. `twins` maps the source's column ids to the local ones.
+pub(super) fn resolve(
+    merged: &mut Relation,
+    own: RelationVersion<'_>,
+    theirs: RelationVersion<'_>,
+    twins: &BTreeMap<ColumnId, ColumnId>,
+) -> RelationDates {
+    let here: BTreeMap<ColumnId, (&Column, ColumnDates)> =
+        all_columns(own.relation).map(|column| (column.id, (column, own.dates.columns[&column.id]))).collect();
+    let there: BTreeMap<ColumnId, (&Column, ColumnDates)> = all_columns(theirs.relation)
+        .filter_map(|column| Some((*twins.get(&column.id)?, (column, theirs.dates.columns[&column.id]))))
+        .collect();
+    let mut columns = BTreeMap::new();
+    for column in merged.columns.iter_mut().chain(&mut merged.tags) {
+        let dates = match (here.get(&column.id), there.get(&column.id)) {
+            (Some((own, here)), Some((theirs, there))) => ColumnDates {
+                rank: here.rank.min(there.rank),
+                name_ms: keep_later(&mut column.name, (&own.name, here.name_ms), (&theirs.name, there.name_ms)),
+                compression_ms: keep_later(
+                    &mut column.compression,
+                    (&own.compression, here.compression_ms),
+                    (&theirs.compression, there.compression_ms),
+                ),
+            },
+            (Some((_, dates)), None) | (None, Some((_, dates))) => *dates,
+            (None, None) => continue,
+        };
+        columns.insert(column.id, dates);
+    }
+    for list in [&mut merged.columns, &mut merged.tags] {
+        list.sort_by_key(|column| (column.id != ColumnId::KEY, columns.get(&column.id).map(|dates| dates.rank)));
+    }
+    let (here, there) = (own.relation, theirs.relation);
+    RelationDates {
+        name_ms: keep_later(&mut merged.name, (&here.name, own.dates.name_ms), (&there.name, theirs.dates.name_ms)),
+        comment_ms: keep_later(
+            &mut merged.comment,
+            (&here.comment, own.dates.comment_ms),
+            (&there.comment, theirs.dates.comment_ms),
+        ),
+        columns,
+    }
+}

@@ -1,0 +1,139 @@
+//! Decides which cluster may write a plain table. Each cluster has its own ownership record for the table, and adopts
+//! the partner's record if that has a higher term.
+//!
+//! ```text
+//! Original --transfers ownership--> Copy         Copy --receives ownership--> Offered --has all rows--> Original
+//! Original --is overruled--> Unchecked --would lose no rows--> Stale --rows are replaced--> Copy
+//!                            Unchecked --has local changes--> Diverged --is emptied--> Stale
+//! ```
+//!
+//! A forced takeover makes a table the original in a new term, whatever its role. So does the first write after its
+//! replica was removed.
+
+use std::sync::Arc;
+
+use model::partner::{Ownership, OwnershipTransfer, TableRole};
+use model::{Catalog, DatabaseId, Result, Suid, fail};
+
+use super::partners::partner_mut;
+
+/// Replaces ownership records, and updates the database's relation mappings so that only copies receive rows.
+pub(super) fn apply(catalog: &mut Catalog, database: DatabaseId, transfers: &[OwnershipTransfer]) -> Result<()> {
+    for OwnershipTransfer { suid, from, to } in transfers {
+        let Some(name) = catalog.relation(*suid).map(|(_, relation)| relation.name.clone()) else { continue };
+        if ![from, to].contains(&&catalog.ownership(database, *suid)) {
+            fail!(SerializationFailure, "ownership of plain table \"{name}\" changed concurrently");
+        }
+        partner_mut(catalog, database)?.tables.insert(*suid, *to);
+    }
+    let (Some(partner), Some(paired)) =
+        (catalog.partners.databases.get(&database), catalog.replication.pairs.get_mut(&database))
+    else {
+        return Ok(());
+    };
+    for twin in Arc::make_mut(paired).inbound.iter_mut().flat_map(|inbound| inbound.mappings.values_mut()) {
+        twin.copy = partner.tables.get(&twin.local).is_some_and(Ownership::accepts_partner_rows);
+    }
+    Ok(())
+}
+
+/// Raises the ownership term of the plain tables that this cluster created, after a forced takeover. This cluster then
+/// remains their writer if the lost cluster returns with tables of the same names.
+pub(super) fn raise_local_table_terms(catalog: &mut Catalog, database: DatabaseId) {
+    let relations = catalog.database_by_id(database).into_iter().flat_map(|own| own.relations.values());
+    let plain: Vec<Suid> = relations.filter(|own| !own.is_time_series()).map(|own| own.suid).collect();
+    let first = Ownership { term: 1, ..Ownership::new(catalog.cluster_id, TableRole::Original) };
+    let Ok(partner) = partner_mut(catalog, database) else { return };
+    for suid in plain {
+        partner.tables.entry(suid).or_insert(first);
+    }
+}
+
+/// Returns this cluster's ownership record for a table, updated with the source's record. If both clusters claim to be
+/// the table's writer in the same term, this cluster gives up its claim only if `yields` is true.
+pub(super) fn reconcile(cluster: u64, own: Ownership, theirs: Ownership, yields: bool) -> Ownership {
+    if own.writer == theirs.writer {
+        let dispute = match (own.role, theirs.role) {
+            (TableRole::Original, TableRole::Diverged) => Some(TableRole::Diverged),
+            // The source still claims the table until it has compared its rows.
+            (TableRole::Original, TableRole::Unchecked) => Some(TableRole::Original),
+            _ => None,
+        };
+        let inherited = if theirs.term > own.term { theirs.inherited } else { own.inherited };
+        return Ownership { term: own.term.max(theirs.term), inherited, dispute, ..own };
+    }
+    let both_write = own.role == TableRole::Original && theirs.role == TableRole::Original;
+    let wins_a_tie = if both_write { yields } else { theirs.writer > own.writer };
+    if (theirs.term, wins_a_tie) <= (own.term, false) {
+        return Ownership { dispute: both_write.then_some(TableRole::Original), ..own };
+    }
+    let role = match own.role {
+        _ if theirs.writer == cluster => TableRole::Offered,
+        TableRole::Original => TableRole::Unchecked,
+        _ => TableRole::Stale(0),
+    };
+    Ownership { role, dispute: None, ..theirs }
+}
+
+/// Returns whether this cluster writes a plain table whose changes the partner cluster discards, because the partner
+/// keeps its own rows.
+pub(crate) fn is_disputed(catalog: &Catalog, database: DatabaseId, suid: Suid) -> bool {
+    // Only an inbound link keeps the records up to date.
+    catalog.inbound(database).is_some() && catalog.ownership(database, suid).dispute.is_some()
+}
+
+/// Returns the ownership record for a table that this cluster takes over by force. `checksum` is the checksum of its
+/// rows.
+pub(crate) fn claim(cluster: u64, own: Ownership, checksum: u64) -> Ownership {
+    // By keeping a diverged table, the operator has chosen to ignore the other cluster's deletes.
+    let inherited = (own.role != TableRole::Diverged).then_some(checksum);
+    Ownership {
+        term: own.term + 1,
+        writer: cluster,
+        inherited,
+        role: TableRole::Original,
+        dispute: Some(TableRole::Original),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Lets clusters 1 and 2 read each other's record at the same moment, until neither changes.
+    fn exchange(mut records: [Ownership; 2]) -> [Ownership; 2] {
+        for _ in 0..4 {
+            let [one, two] = records;
+            records = [reconcile(1, one, two, false), reconcile(2, two, one, true)];
+        }
+        records
+    }
+
+    #[test]
+    fn any_two_records_converge_to_one_writer() {
+        let records = |own: u64| {
+            let roles = [
+                (own, TableRole::Original),
+                (own, TableRole::Offered),
+                (3 - own, TableRole::Copy),
+                (3 - own, TableRole::Diverged),
+            ];
+            roles
+                .into_iter()
+                .flat_map(|(writer, role)| (0..2).map(move |term| Ownership { term, ..Ownership::new(writer, role) }))
+        };
+        for before in records(1).flat_map(|one| records(2).map(move |two| [one, two])) {
+            let after = exchange(before);
+            assert_eq!((after[0].writer, after[0].term), (after[1].writer, after[1].term), "{before:?}");
+            for ((cluster, before), after) in [1, 2].into_iter().zip(before).zip(after) {
+                assert_eq!(
+                    matches!(after.role, TableRole::Original | TableRole::Offered),
+                    after.writer == cluster,
+                    "{before:?}"
+                );
+                let is_overruled = before.role == TableRole::Original && after.writer != cluster;
+                assert!(!is_overruled || after.role == TableRole::Unchecked, "its rows are compared first: {before:?}");
+            }
+        }
+    }
+}

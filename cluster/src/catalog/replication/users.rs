@@ -1,0 +1,133 @@
+//! Replicates users between two clusters. For each user name, the latest change wins.
+
+use std::collections::BTreeSet;
+
+use model::Catalog;
+use model::catalog::{CatalogChange, User};
+use model::pair::Site;
+use model::partner::UserRecord;
+use model::replication::UserState;
+
+use crate::catalog::ROOT;
+
+/// The number of dropped user names that are remembered, so that the partner cluster does not recreate them.
+const DROPPED_MAX: usize = 4096;
+
+/// Records the modification time of every user that `change` has created, altered or dropped, even if the cluster has
+/// no partner yet.
+pub(super) fn after_change(old: &Catalog, catalog: &mut Catalog, change: &CatalogChange, stamp_ms: i64) {
+    // Users from the partner cluster come with their own times, and users from a backup are not new changes.
+    let is_imported = matches!(change, CatalogChange::Replication(_) | CatalogChange::Recovery(_));
+    if is_imported || (old.users == catalog.users && old.presets.users == catalog.presets.users) {
+        return;
+    }
+    let differs = |name: &&String| {
+        old.users.get(*name) != catalog.users.get(*name)
+            || old.presets.users.get(*name) != catalog.presets.users.get(*name)
+    };
+    let changed: BTreeSet<String> = old.users.keys().chain(catalog.users.keys()).filter(differs).cloned().collect();
+    for name in changed {
+        // The user may come from a cluster whose clock is ahead.
+        let time_ms = record_change(catalog, &name, stamp_ms.max(user_state(old, &name).time_ms + 1));
+        if !catalog.users.contains_key(&name) {
+            catalog.partners.users_dropped_ms.insert(name, time_ms);
+        }
+    }
+    if catalog.replication.users_ms.len() > catalog.users.len() + DROPPED_MAX {
+        let dropped = catalog.replication.users_ms.iter().filter(|(name, _)| !catalog.users.contains_key(*name));
+        if let Some(oldest) = dropped.min_by_key(|(_, time_ms)| **time_ms).map(|(name, _)| name.clone()) {
+            catalog.replication.users_ms.remove(&oldest);
+            catalog.partners.users_dropped_ms.remove(&oldest);
+        }
+    }
+}
+
+/// Records that a user was changed, and returns the modification time.
+pub(super) fn record_change(catalog: &mut Catalog, name: &str, stamp_ms: i64) -> i64 {
+    let time_ms = catalog.replication.users_ms.entry(name.to_owned()).or_default();
+    *time_ms = stamp_ms.max(*time_ms + 1);
+    *time_ms
+}
+
+/// Returns the state of every current or dropped user except `root`, which is not replicated.
+pub(crate) fn user_states(catalog: &Catalog) -> Vec<UserState> {
+    let names: BTreeSet<&String> = catalog.users.keys().chain(catalog.replication.users_ms.keys()).collect();
+    names.into_iter().filter(|name| *name != ROOT).map(|name| user_state(catalog, name)).collect()
+}
+
+fn user_state(catalog: &Catalog, name: &str) -> UserState {
+    let user = catalog.users.get(name).cloned();
+    let time_ms = catalog.replication.users_ms.get(name).copied().or(user.as_ref().map(|user| user.created_ms));
+    UserState { name: name.to_owned(), time_ms: time_ms.unwrap_or(0), user }
+}
+
+/// Returns the state of a user together with the user's settings.
+pub(crate) fn user_record(catalog: &Catalog, name: &str) -> UserRecord {
+    UserRecord {
+        state: user_state(catalog, name),
+        is_dated: catalog.replication.users_ms.contains_key(name),
+        dropped_ms: catalog.partners.users_dropped_ms.get(name).copied().unwrap_or(0),
+        settings: catalog.presets.users.get(name).cloned().unwrap_or_default(),
+    }
+}
+
+fn comparable_user(state: &UserState) -> Option<User> {
+    state.user.clone().map(|user| User { created_ms: 0, ..user })
+}
+
+/// Returns whether two user records differ in anything but their times.
+pub(crate) fn records_differ(one: &UserRecord, other: &UserRecord) -> bool {
+    comparable_user(&one.state) != comparable_user(&other.state) || one.settings != other.settings
+}
+
+/// Returns whether the source's state of a user is newer than the local one. `site` is this cluster's site, which
+/// breaks a tie.
+pub(crate) fn is_later(catalog: &Catalog, theirs: &UserState, site: Site) -> bool {
+    let own = user_state(catalog, &theirs.name);
+    let wins_a_tie = site == Site::Lower && comparable_user(theirs) != comparable_user(&own);
+    theirs.name != ROOT && (theirs.time_ms, wins_a_tie) > (own.time_ms, false)
+}
+
+/// Returns whether the source's user record is newer than the local one. Older versions did not send settings, so in a
+/// tie the record with settings wins.
+pub(crate) fn is_later_record(catalog: &Catalog, theirs: &UserRecord, site: Site) -> bool {
+    let own = user_record(catalog, &theirs.state.name);
+    let wins_a_tie = site == Site::Lower && records_differ(theirs, &own);
+    let age = |record: &UserRecord| (record.state.time_ms, !record.settings.is_empty());
+    theirs.state.name != ROOT && (age(theirs), wins_a_tie) > (age(&own), false)
+}
+
+/// Applies a user from a source that sends no settings, if it is newer than the local one.
+pub(super) fn merge_state(catalog: &mut Catalog, theirs: &UserState, site: Site) {
+    if is_later(catalog, theirs, site) {
+        replace_user(catalog, theirs, false);
+    }
+}
+
+/// Applies a user and its settings from the source, if they are newer than the local ones.
+pub(super) fn merge_record(catalog: &mut Catalog, theirs: &UserRecord, site: Site) {
+    if !is_later_record(catalog, theirs, site) {
+        return;
+    }
+    let name = &theirs.state.name;
+    let was_dropped = theirs.dropped_ms > user_record(catalog, name).dropped_ms;
+    if was_dropped {
+        catalog.partners.users_dropped_ms.insert(name.clone(), theirs.dropped_ms);
+    }
+    replace_user(catalog, &theirs.state, was_dropped);
+    catalog.presets.users.insert(name.clone(), theirs.settings.clone());
+}
+
+/// Replaces the local user with the source's. Sessions identify their user by its creation time, so that time changes
+/// only if the user `was_dropped` in between, which ends those sessions.
+fn replace_user(catalog: &mut Catalog, theirs: &UserState, was_dropped: bool) {
+    let own_ms = catalog.users.remove(&theirs.name).map(|own| own.created_ms);
+    if let Some(user) = &theirs.user {
+        let created_ms = match own_ms {
+            Some(own_ms) if was_dropped => user.created_ms.max(own_ms + 1),
+            own_ms => own_ms.unwrap_or(user.created_ms),
+        };
+        catalog.users.insert(theirs.name.clone(), User { created_ms, ..user.clone() });
+    }
+    catalog.replication.users_ms.insert(theirs.name.clone(), theirs.time_ms);
+}

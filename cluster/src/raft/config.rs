@@ -1,0 +1,38 @@
+//! Derives openraft's configuration from the settings of a dnode.
+
+use std::sync::Arc;
+
+use model::catalog::is_witness;
+use openraft::{Config, SnapshotPolicy};
+
+use crate::Settings;
+
+/// Builds the openraft configuration for a replica. A witness never campaigns, because it has no data to serve.
+pub(super) fn build_config(settings: &Settings, replica: u64) -> Result<Arc<Config>, String> {
+    let config = Config {
+        cluster_name: "marigraph".to_owned(),
+        heartbeat_interval: settings.heartbeat_ms,
+        election_timeout_min: settings.election_min_ms,
+        election_timeout_max: settings.election_max_ms,
+        install_snapshot_timeout: 600_000,
+        snapshot_policy: SnapshotPolicy::Never,
+        max_in_snapshot_log_to_keep: 0,
+        purge_batch_size: 1,
+        max_payload_entries: 64,
+        enable_elect: !is_witness(replica),
+        enable_pre_vote: Some(true),
+        enable_leader_restore: Some(restores_leaders()),
+        allow_log_reversion: Some(true),
+        ..Config::default()
+    };
+    config.validate().map(Arc::new).map_err(|error| error.to_string())
+}
+
+/// Returns whether a restarted leader resumes leading without an election. This is always false outside of tests: after
+/// a power loss, the leader would reuse the ids of lost entries, and the replicas would silently diverge.
+fn restores_leaders() -> bool {
+    #[cfg(test)]
+    return crate::tests::simulation::rules::SafetyRule::LeadersStartAsFollowers.is_broken();
+    #[cfg(not(test))]
+    false
+}

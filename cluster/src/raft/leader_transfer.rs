@@ -1,0 +1,80 @@
+//! Transfers leadership to another replica, either before this replica stops or on request.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use model::catalog::is_witness;
+use openraft::raft::VoteRequest;
+
+use super::group::Group;
+use super::types::{Types, Vote, log_id};
+
+/// The maximum lag, in entries, of a voter that may receive the leadership.
+const LAG_ENTRIES_MAX: u64 = 64;
+
+/// The interval between attempts to step down.
+const STEP_DOWN_RETRY_INTERVAL: Duration = Duration::from_millis(50);
+
+impl Group {
+    /// Transfers leadership to a caught-up voter before this replica stops, so that the group does not wait for an
+    /// election. Gives up after `limit`, in which case the group elects a leader as usual.
+    pub(crate) async fn transfer_before_stop(&self, limit: Duration) {
+        if self.is_sole_voter() || !self.is_leader() {
+            return;
+        }
+        let ready = self.caught_up_replicas(LAG_ENTRIES_MAX);
+        let able = |voter: &u64| *voter != self.replica && !is_witness(*voter) && ready.contains(voter);
+        let Some(heir) = self.voters().into_iter().find(able) else { return };
+        if self.start_transfer(heir).await.is_ok() {
+            let follows = |metrics: &openraft::RaftMetrics<Types>| metrics.current_leader != Some(self.replica);
+            let _ = self.raft.wait(Some(limit)).metrics(follows, "leader transfer").await;
+        }
+    }
+
+    /// Starts a leader transfer to replica `to`. From then on, this replica rejects all requests.
+    pub(crate) async fn start_transfer(&self, to: u64) -> io::Result<()> {
+        self.quiescence.wake_leader();
+        self.raft.trigger().transfer_leader(to).await.map_err(io::Error::other)
+    }
+
+    /// Transfers leadership to replica `heir`, which must stay in the group, and waits for it to take over.
+    ///
+    /// Fails if that takes longer than a lease. The transfer is then aborted, and all replicas including this one may
+    /// campaign. This continues even if the caller stops waiting.
+    pub(crate) async fn transfer_leadership(self: &Arc<Self>, heir: u64) -> io::Result<()> {
+        let Some(term) = self.leading_term() else { return Err(io::Error::other("this replica is not the leader")) };
+        let group = Arc::clone(self);
+        let handing_over = tokio::spawn(async move {
+            group.start_transfer(heir).await?;
+            let leads = |metrics: &openraft::RaftMetrics<Types>| metrics.current_leader == Some(heir);
+            if group.raft.wait(Some(group.lease)).metrics(leads, "leader transfer").await.is_ok() {
+                return Ok(());
+            }
+            group.abort_transfer(term, heir).await?;
+            let what = format!("leader transfer to replica {heir} of {} timed out", group.id);
+            Err(io::Error::new(io::ErrorKind::TimedOut, what))
+        });
+        handing_over.await.map_err(io::Error::other)?
+    }
+
+    /// Aborts a leader transfer that has failed.
+    ///
+    /// In openraft, a transferring leader does nothing else until it is deposed, and a leader never campaigns. So this
+    /// replica votes for the transfer target as if it had been asked, which deposes it, and then campaigns like any
+    /// follower. If the target was in fact elected, the campaign fails, as it must.
+    async fn abort_transfer(&self, term: u64, heir: u64) -> io::Result<()> {
+        #[cfg(test)]
+        if crate::tests::simulation::rules::SafetyRule::FailedTransfersAbort.is_broken() {
+            return Ok(());
+        }
+        while self.leading_term() == Some(term) {
+            let last_log_id = self.last_position().map(log_id);
+            let asked = VoteRequest { vote: Vote::new(term + 1, heir), last_log_id, leadership_transfer: true };
+            self.raft.vote(asked).await.map_err(io::Error::other)?;
+            self.campaign().await?;
+            tokio::time::sleep(STEP_DOWN_RETRY_INTERVAL).await;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,220 @@
+//! The recovery election: finds a leader when too many replicas are marked unsynced for a normal election, as after a
+//! power loss on all machines.
+//!
+//! A replica with the unsynced marker (`crate::unsynced_marker`) does not vote, because its log may have lost
+//! acknowledged entries that a candidate lacks too. If those entries still exist, they are in another replica's log. So
+//! each unsynced replica asks **all** replicas where their logs end.
+//!
+//! By Raft's election rule, the log with the greatest end has every committed entry that is in any of the logs. A
+//! candidate whose log reaches that end therefore has all surviving entries that the unsynced replica had acknowledged,
+//! and gets its vote. The replica with the greatest end campaigns. The others catch up from it as from any leader, and
+//! then clear their markers.
+//!
+//! The group waits for any replica that does not respond, because it may be the one that has the rows. If it never
+//! returns, an operator can run RESTORE VGROUP … ACCEPT DATA LOSS. Entries that are in no log any more are lost, as the
+//! database's WAL_LEVEL permits. Witnesses must respond too, but their log ends are ignored, because they store the ids
+//! of entries whose rows may no longer exist.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use model::VgroupId;
+use model::catalog::is_witness;
+use openraft::raft::{VoteRequest, VoteResponse};
+use storage::wal::{GroupState, Position};
+
+use super::group::Group;
+use super::types::{LogId, Member, Types, Vote, log_id};
+use crate::codec::{decode, encode};
+use crate::peers::{Network, RaftCall, Request, Response};
+
+/// A replica's report of whether it is the leader and where its log ends.
+type LogStatus = (bool, Option<LogId>);
+
+/// Extracts the end of a replica's log from its encoded response to [`RaftCall::Standing`].
+pub(crate) fn decode_log_end(standing: &[u8]) -> io::Result<Option<LogId>> {
+    decode::<LogStatus>(standing).map(|(_, end)| end)
+}
+
+impl Group {
+    /// Returns this replica's encoded response to [`RaftCall::Standing`].
+    pub(super) fn encode_log_status(&self) -> Vec<u8> {
+        let standing: LogStatus = (self.is_leader(), self.last_position().map(log_id));
+        encode(&standing).to_vec()
+    }
+
+    /// Makes one attempt to recover a replica that is marked unsynced: catches up with the leader if there is one, and
+    /// otherwise runs a recovery election. `carriers` returns the replicas that the catalog lists.
+    ///
+    /// Returns the unreachable replicas that the recovery is waiting for. The caller retries by calling again.
+    pub(crate) async fn recover_unsynced(
+        &self,
+        network: &Arc<dyn Network>,
+        carriers: impl FnOnce() -> BTreeMap<u64, Member> + Send,
+        loss_accepted: bool,
+    ) -> Vec<Member> {
+        if !self.is_unsynced() {
+            return Vec::new();
+        }
+        let ended = match self.catch_up_with_leader(network).await {
+            Ok(false) => self.run_recovery_election(network, carriers(), loss_accepted).await,
+            other => other.map(|_| Vec::new()),
+        };
+        ended.unwrap_or_else(|error| {
+            tracing::warn!(group = %self.id, %error, "could not yet recover a replica that may have lost unsynced entries");
+            Vec::new()
+        })
+    }
+
+    /// Clears the unsynced marker once the synced log reaches the leader's log end as of this call. Returns `false` if
+    /// there is no leader.
+    async fn catch_up_with_leader(&self, network: &Arc<dyn Network>) -> io::Result<bool> {
+        if !self.unsynced.is_set() {
+            return Ok(true);
+        }
+        if self.is_leader() {
+            // A leader that a quorum follows has all surviving entries.
+            if self.read_barrier().await.is_ok() {
+                self.store.sync().await?;
+                self.clear_unsynced_marker()?;
+            }
+            return Ok(true);
+        }
+        let Some((leader, member)) = self.leader_id() else { return Ok(false) };
+        let request = Request::Raft { group: self.id, replica: leader, call: RaftCall::LastLogId };
+        let Ok(Response::Raft(bytes)) = network.call(&member.endpoint, request).await else {
+            return Ok(false);
+        };
+        let Some(barrier) = decode::<Option<Position>>(&bytes)? else { return Ok(false) };
+        if self.applied_index() == 0 {
+            // The replica is being rebuilt. Do not wait here for the leader's snapshot.
+            return Ok(true);
+        }
+        let limit = self.lease * 10;
+        if self.wait_applied(barrier.index, limit).await {
+            self.store.sync_until(barrier).await?;
+            self.clear_unsynced_marker()?;
+        }
+        Ok(true)
+    }
+
+    fn clear_unsynced_marker(&self) -> io::Result<()> {
+        self.unsynced.clear()?;
+        self.allow_campaigns();
+        Ok(())
+    }
+
+    /// Polls all replicas in the membership and in `carriers` for their log ends, and campaigns if this replica has the
+    /// greatest.
+    ///
+    /// If some replicas do not respond, returns them and does nothing else. With `loss_accepted` they are ignored
+    /// instead, and a quorum is enough.
+    async fn run_recovery_election(
+        &self,
+        network: &Arc<dyn Network>,
+        carriers: BTreeMap<u64, Member>,
+        loss_accepted: bool,
+    ) -> io::Result<Vec<Member>> {
+        let mut others = carriers;
+        others.extend(self.members());
+        others.remove(&self.replica);
+        let mut ends = BTreeMap::from([(self.replica, self.last_position().map(log_id))]);
+        let mut missing = Vec::new();
+        for (replica, member) in others {
+            let (leads, end): LogStatus =
+                match call_replica(network, self.id, (replica, &member), RaftCall::Standing).await? {
+                    Some(standing) => standing,
+                    None if loss_accepted => continue,
+                    None => {
+                        missing.push(member);
+                        continue;
+                    }
+                };
+            if leads {
+                return Ok(Vec::new());
+            }
+            ends.insert(replica, end);
+        }
+        if !missing.is_empty() {
+            return Ok(missing);
+        }
+        ends.retain(|replica, _| !is_witness(*replica));
+        let greatest = ends.values().max().copied().flatten();
+        self.set_vote_floor(greatest);
+        let first = ends.iter().find(|(_, end)| **end == greatest).map(|(replica, _)| *replica);
+        if first == Some(self.replica) {
+            tracing::info!(group = %self.id, end = ?greatest, loss_accepted, "recovery election: no reachable replica has a longer log, campaigning");
+            self.campaign().await?;
+        }
+        Ok(Vec::new())
+    }
+}
+
+/// Sends a Raft call to a replica and decodes the response. Returns `None` if the replica does not respond.
+async fn call_replica<T: for<'de> serde::Deserialize<'de>>(
+    network: &Arc<dyn Network>,
+    group: VgroupId,
+    (replica, member): (u64, &Member),
+    call: RaftCall,
+) -> io::Result<Option<T>> {
+    match network.call(&member.endpoint, Request::Raft { group, replica, call }).await {
+        Ok(Response::Raft(bytes)) => decode(&bytes).map(Some),
+        _ => Ok(None),
+    }
+}
+
+/// The leader from which a replica that has lost its state can be rebuilt.
+pub(crate) struct RebuildSource {
+    /// The leader's endpoint.
+    pub(crate) endpoint: String,
+    /// The vote that the rebuilt replica must start with. The replica has never voted in a later term.
+    pub(crate) vote: Option<Bytes>,
+}
+
+/// Finds the leader among `others` from which replica `lost` can be rebuilt. The leader must have every entry that
+/// `lost` has acknowledged.
+///
+/// The replica's log shows what it had and how it voted. If the log is lost too, all other replicas must respond. Every
+/// entry committed with its help is then in one of their logs, and any candidate that it voted for has stored that
+/// vote.
+pub(crate) async fn find_rebuild_source(
+    network: &Arc<dyn Network>,
+    group: VgroupId,
+    (lost, log): (u64, Option<GroupState>),
+    others: &BTreeMap<u64, Member>,
+) -> io::Result<Option<RebuildSource>> {
+    let mut had = log.as_ref().and_then(|log| log.last).map(log_id);
+    let mut vote = log.as_ref().and_then(|log| log.vote.clone());
+    let (mut leader, mut greatest): (Option<(Option<LogId>, &Member)>, Option<Vote>) = (None, None);
+    for (replica, member) in others {
+        let Some((leads, end)) =
+            call_replica::<LogStatus>(network, group, (*replica, member), RaftCall::Standing).await?
+        else {
+            if log.is_none() {
+                return Ok(None);
+            }
+            continue;
+        };
+        // A deposed leader may not know that yet, so prefer the one with the longer log.
+        if leads && leader.is_none_or(|(other, _)| other < end) {
+            leader = Some((end, member));
+        }
+        if log.is_none() {
+            had = had.max(end);
+            let nobody = VoteRequest::<Types>::new(Vote::new(0, lost), None);
+            let asked = RaftCall::PreVote(encode(&nobody).to_vec());
+            let Some(said) = call_replica::<VoteResponse<Types>>(network, group, (*replica, member), asked).await?
+            else {
+                return Ok(None);
+            };
+            if greatest.as_ref().is_none_or(|other| *other < said.vote) {
+                greatest = Some(said.vote);
+            }
+        }
+    }
+    vote = vote.or_else(|| greatest.as_ref().map(encode));
+    let leader = leader.filter(|(end, _)| *end >= had);
+    Ok(leader.map(|(_, member)| RebuildSource { endpoint: member.endpoint.clone(), vote }))
+}

@@ -1,0 +1,276 @@
+//! Limits the entries that a vgroup's leader sends to the witness, so that two replicas and a witness are as safe as
+//! three replicas.
+//!
+//! A witness is an ordinary voter, except that it stores only the ids of entries and not their contents. Raft's
+//! guarantee therefore always holds: no replica is elected that lacks an entry which the witness has acknowledged. But
+//! that alone could lose rows in a single failure. Suppose that A is the leader, B a follower and W the witness, and
+//! that W receives every entry immediately. Then A and W can commit a write that the slower B does not have yet. If A's
+//! disk fails now, the row is lost, and W can never vote for B because B lacks the entry.
+//!
+//! So the leader delays the witness. **While the replicas that keep up form a quorum without the witness, the witness
+//! receives no entry that one of them lacks.** This has two consequences:
+//! 1. W receives each entry last, so it never decides a commit. With two replicas, both have every acknowledged write.
+//! 2. Each of these replicas has every entry that W has. Whichever survives has a log that is at least as long as W's,
+//!    and gets W's vote.
+//!
+//! When a replica is down, W receives all entries, so that A and W form a quorum and writes continue. From then on only
+//! A has the new rows. If A fails too, W refuses to vote for B, and the vgroup waits for A. When B is back and has
+//! nearly caught up, the gate closes again. The next acknowledged write is then on both A and B, as are all entries
+//! before it.
+//!
+//! While the gate is closed, W periodically receives the entries that all replicas have. Otherwise it would be so far
+//! behind when it is needed that writes would wait for it, and the leader could not purge its log.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use model::catalog::is_witness;
+use openraft::{RaftMetrics, ServerState};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::quiescence::Quiescence;
+use super::types::Types;
+
+/// The interval between checks of whether entries may be sent to a witness.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The interval between batches of entries for a witness while the gate is closed.
+const CATCH_UP_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The maximum lag, in entries, at which a recovering replica counts as keeping up again. Writes wait while it receives
+/// those entries.
+const LAG_ENTRIES_MAX: u64 = 1024;
+
+/// The leader's view of the replication progress of its group.
+#[derive(Clone, Debug, Default)]
+pub(super) struct LeaderView {
+    pub(super) term: u64,
+    /// The index of the last log entry.
+    pub(super) last: u64,
+    /// The voter sets. There are two during a membership change.
+    pub(super) configs: Vec<BTreeSet<u64>>,
+    /// The last log index that each replica is known to have.
+    pub(super) matched: BTreeMap<u64, u64>,
+    /// The time since each replica last responded in this term.
+    pub(super) contact_ages: BTreeMap<u64, Duration>,
+}
+
+impl LeaderView {
+    /// Builds the view from openraft's metrics. Returns `None` if this replica is not the leader.
+    pub(super) fn from_metrics(metrics: &RaftMetrics<Types>, quiescence: &Quiescence) -> Option<Self> {
+        let matched = metrics.replication.iter().flatten();
+        (metrics.state == ServerState::Leader).then(|| Self {
+            term: metrics.current_term,
+            last: metrics.last_log_index.unwrap_or(0),
+            configs: metrics.membership_config.membership().get_joint_config().clone(),
+            matched: matched.filter_map(|(replica, id)| Some((*replica, id.as_ref()?.index))).collect(),
+            contact_ages: quiescence.contact_ages(metrics),
+        })
+    }
+}
+
+/// A function that returns the current [`LeaderView`], or `None` if this replica is not the leader.
+pub(super) type ViewSource = Box<dyn Fn() -> Option<LeaderView> + Send + Sync>;
+
+/// The timeouts after which the leader stops waiting for a replica and relies on the witness instead.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct GateTimeouts {
+    /// The timeout for a replica's first response in a new term.
+    pub(super) first_response: Duration,
+    /// The timeout for a replica that stops responding.
+    pub(super) no_response: Duration,
+    /// The timeout for a replica that responds but makes no progress.
+    pub(super) no_progress: Duration,
+}
+
+/// Decides when entries may be sent to the witness of one group. It has an effect only on the leader.
+pub(super) struct WitnessGate {
+    own_replica: u64,
+    timeouts: GateTimeouts,
+    view_source: std::sync::OnceLock<ViewSource>,
+    tracker: Mutex<Option<ProgressWatch>>,
+    /// Disables the gate, so that tests can show why it is needed.
+    #[cfg(test)]
+    pub(super) disabled: std::sync::atomic::AtomicBool,
+}
+
+/// The replica progress that a leader tracks during one term.
+#[derive(Debug)]
+struct ProgressWatch {
+    term: u64,
+    since: Instant,
+    replicas: BTreeMap<u64, ReplicaProgress>,
+}
+
+/// The progress of one replica, as the gate tracks it.
+#[derive(Clone, Copy, Debug)]
+struct ReplicaProgress {
+    keeps_up: bool,
+    /// The log index that the replica has been expected to reach since `since`.
+    target_index: u64,
+    since: Instant,
+}
+
+/// The entries that may be sent to a witness.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SendLimit {
+    Unlimited,
+    /// Only entries up to this index, which all replicas that keep up have.
+    UpTo(u64),
+}
+
+impl WitnessGate {
+    /// Creates the gate for the replica with the id `own`.
+    pub(super) fn new(own: u64, patience: GateTimeouts) -> Self {
+        Self {
+            own_replica: own,
+            timeouts: patience,
+            view_source: std::sync::OnceLock::new(),
+            tracker: Mutex::new(None),
+            #[cfg(test)]
+            disabled: std::sync::atomic::AtomicBool::new(false),
+        }
+    }
+
+    /// Sets the function through which the gate observes the group. Until then, no entries pass.
+    pub(super) fn set_view_source(&self, look: ViewSource) {
+        // A group is started only once, so this cannot fail.
+        let _ = self.view_source.set(look);
+    }
+
+    /// Waits until the entries up to `last` may be sent to a witness. `told` is the last time at which the witness had
+    /// all entries that it was allowed to have.
+    ///
+    /// Never returns if this replica is no longer the leader; openraft then drops the call.
+    pub(super) async fn wait_until_sendable(&self, last: u64, told: &mut Option<Instant>) {
+        loop {
+            #[cfg(test)]
+            if self.disabled.load(std::sync::atomic::Ordering::Acquire)
+                || crate::tests::simulation::rules::SafetyRule::WitnessesAreGated.is_broken()
+            {
+                return;
+            }
+            let due = told.is_none_or(|told| told.elapsed() >= CATCH_UP_INTERVAL);
+            match self.view_source.get().and_then(|look| look()).map(|view| self.compute_limit(&view, Instant::now())) {
+                Some(SendLimit::Unlimited) => return,
+                Some(SendLimit::UpTo(limit)) if due && last <= limit => return,
+                Some(SendLimit::UpTo(_)) if due => *told = Some(Instant::now()),
+                _ => {}
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn compute_limit(&self, view: &LeaderView, now: Instant) -> SendLimit {
+        let mut watch = self.tracker.lock();
+        let watch = match &mut *watch {
+            Some(watch) if watch.term == view.term => watch,
+            other => other.insert(ProgressWatch { term: view.term, since: now, replicas: BTreeMap::new() }),
+        };
+        watch.compute_limit(view, self.own_replica, self.timeouts, now)
+    }
+}
+
+impl ProgressWatch {
+    fn compute_limit(&mut self, view: &LeaderView, own: u64, patience: GateTimeouts, now: Instant) -> SendLimit {
+        let young = now.duration_since(self.since) < patience.first_response;
+        let voters: BTreeSet<u64> = view.configs.iter().flatten().copied().collect();
+        self.replicas.retain(|replica, _| voters.contains(replica));
+        let mut limit = view.last;
+        let mut keep_up = BTreeSet::from([own]);
+        for replica in voters.into_iter().filter(|replica| *replica != own && !is_witness(*replica)) {
+            let matched = view.matched.get(&replica).copied().unwrap_or(0);
+            let heard = view.contact_ages.get(&replica).is_some_and(|ago| *ago < patience.no_response);
+            let new = ReplicaProgress { keeps_up: false, target_index: view.last, since: now };
+            let known = self.replicas.entry(replica).or_insert(new);
+            if matched >= known.target_index {
+                (known.target_index, known.since) = (view.last, now);
+            }
+            let keeps_up = match known.keeps_up {
+                true => heard && now.duration_since(known.since) < patience.no_progress,
+                false => heard && matched + LAG_ENTRIES_MAX >= view.last,
+            };
+            if keeps_up && !known.keeps_up {
+                (known.target_index, known.since) = (view.last, now);
+            }
+            known.keeps_up = keeps_up;
+            if keeps_up || young {
+                keep_up.insert(replica);
+                limit = limit.min(matched);
+            }
+        }
+        let enough = |config: &BTreeSet<u64>| config.intersection(&keep_up).count() > config.len() / 2;
+        if view.configs.iter().all(enough) { SendLimit::UpTo(limit) } else { SendLimit::Unlimited }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use model::catalog::Replica;
+
+    use super::*;
+
+    const W: u64 = Replica::WITNESS | 9;
+    const TIMEOUTS: GateTimeouts = GateTimeouts {
+        first_response: Duration::from_millis(150),
+        no_response: Duration::from_millis(720),
+        no_progress: Duration::from_secs(5),
+    };
+
+    /// Builds a view in which replica 1 leads. Each other replica is given as its id, its last entry and the
+    /// milliseconds since it responded.
+    fn view(last: u64, others: &[(u64, u64, u64)]) -> LeaderView {
+        let voters = others.iter().map(|other| other.0).chain([1, W]).collect();
+        LeaderView {
+            term: 1,
+            last,
+            configs: vec![voters],
+            matched: others.iter().map(|other| (other.0, other.1)).collect(),
+            contact_ages: others.iter().map(|other| (other.0, Duration::from_millis(other.2))).collect(),
+        }
+    }
+
+    #[test]
+    fn witness_receives_all_entries_only_while_replica_is_down() {
+        let gate = WitnessGate::new(1, TIMEOUTS);
+        let begin = Instant::now();
+        let at = |ms: u64, view: &LeaderView| gate.compute_limit(view, begin + Duration::from_millis(ms));
+        // No replica has responded yet, which is normal at the start of a term.
+        assert_eq!(at(0, &LeaderView { contact_ages: BTreeMap::new(), ..view(10, &[(2, 0, 0)]) }), SendLimit::UpTo(0));
+        assert_eq!(at(200, &view(10, &[(2, 10, 5)])), SendLimit::UpTo(10));
+        // The follower lags, as it always does under load. The size of the lag does not matter.
+        assert_eq!(at(300, &view(5_000, &[(2, 12, 5)])), SendLimit::UpTo(12));
+        // The follower is unreachable, so writes need the witness.
+        assert_eq!(at(1_000, &view(5_000, &[(2, 12, 800)])), SendLimit::Unlimited);
+        // The follower returns, makes progress and finally nearly catches up.
+        assert_eq!(at(1_100, &view(6_000, &[(2, 4_000, 5)])), SendLimit::Unlimited);
+        assert_eq!(at(1_200, &view(7_000, &[(2, 6_500, 5)])), SendLimit::UpTo(6_500));
+        // The follower responds but makes no progress.
+        assert_eq!(at(6_100, &view(7_001, &[(2, 6_500, 5)])), SendLimit::UpTo(6_500));
+        assert_eq!(at(6_300, &view(7_001, &[(2, 6_500, 5)])), SendLimit::Unlimited);
+        // An idle group does not count as stalled.
+        assert_eq!(at(6_400, &view(7_001, &[(2, 7_001, 5)])), SendLimit::UpTo(7_001));
+        assert_eq!(at(900_000, &view(7_002, &[(2, 7_001, 5)])), SendLimit::UpTo(7_001));
+        // A new term resets the tracking.
+        let next = |view: LeaderView| LeaderView { term: 2, ..view };
+        assert_eq!(at(900_100, &next(view(7_003, &[(2, 0, 10_000)]))), SendLimit::UpTo(0));
+        assert_eq!(at(900_300, &next(view(7_003, &[(2, 0, 10_000)]))), SendLimit::Unlimited);
+    }
+
+    #[test]
+    fn four_replicas_need_the_witness_when_two_are_down() {
+        let gate = WitnessGate::new(1, TIMEOUTS);
+        let begin = Instant::now();
+        let at = |ms: u64, view: &LeaderView| gate.compute_limit(view, begin + Duration::from_millis(ms));
+        assert_eq!(at(0, &view(10, &[(2, 9, 5), (3, 10, 5), (4, 8, 5)])), SendLimit::UpTo(8));
+        assert_eq!(at(900, &view(20, &[(2, 19, 5), (3, 20, 5), (4, 8, 900)])), SendLimit::UpTo(19));
+        assert_eq!(at(1_800, &view(30, &[(2, 29, 5), (3, 20, 900), (4, 8, 900)])), SendLimit::Unlimited);
+        // During a membership change, each voter set needs its own quorum.
+        let joint = LeaderView {
+            configs: vec![BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 3, W])],
+            ..view(30, &[(2, 30, 5), (3, 30, 900)])
+        };
+        assert_eq!(at(1_900, &joint), SendLimit::Unlimited);
+    }
+}

@@ -1,0 +1,197 @@
+//! Tests clusters with dnodes of two versions, and the errors that an old dnode gets after the feature level is raised.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use model::catalog::CatalogChange;
+use model::options::DatabaseOptions;
+use model::{SqlState, feature_level};
+
+use super::dnode::{create_database, settings, stop, wait_until};
+use super::quiescence::{create_vgroup, is_quiescent};
+use crate::mnode::CatalogFile;
+use crate::node::StartError;
+use crate::peers::local::LocalNetwork;
+use crate::peers::{Caller, Request, Response};
+use crate::{Node, Settings, World};
+
+/// A test cluster in which each dnode can start as a different version.
+struct MixedCluster {
+    network: LocalNetwork,
+    directory: tempfile::TempDir,
+}
+
+impl MixedCluster {
+    fn new() -> Self {
+        Self { network: LocalNetwork::new(), directory: tempfile::tempdir().expect("a directory") }
+    }
+
+    fn settings(&self, number: u32) -> Settings {
+        let first_ep = if number == 1 { String::new() } else { "d1:6030".to_owned() };
+        let own = settings(&self.directory.path().join(number.to_string()));
+        Settings { endpoint: format!("d{number}:6030"), first_ep, background_ms: 40, num_of_mnodes: 1, ..own }
+    }
+
+    async fn start(&self, number: u32, level: u32) -> Result<Arc<Node>, StartError> {
+        let settings = self.settings(number);
+        let world = World { feature_level: level, ..self.network.world(&settings) };
+        loop {
+            match Node::start(world.clone(), settings.clone()).await {
+                // A peer request in progress keeps a stopped dnode alive a little longer.
+                Err(StartError::InUse(_)) => tokio::time::sleep(Duration::from_millis(5)).await,
+                started => return started,
+            }
+        }
+    }
+}
+
+async fn wait_for_level(node: &Node, level: u32) {
+    wait_until("the level is reached", async || node.catalog().level == level).await;
+}
+
+/// Returns the format version of a dnode's catalog file.
+fn catalog_format(data: &Path) -> u16 {
+    let bytes = std::fs::read(data.join("mnode").join(CatalogFile::NAME)).expect("is there");
+    u16::from_le_bytes([bytes[6], bytes[7]])
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn level_rises_after_last_upgrade_and_then_rejects_old_dnodes() {
+    let versions = MixedCluster::new();
+    let one = versions.start(1, feature_level::FIRST).await.expect("founds");
+    let two = versions.start(2, feature_level::FIRST).await.expect("joins");
+    stop(one).await;
+    assert_eq!(catalog_format(&versions.settings(1).data_dir), 5, "one may go back to the first release");
+
+    let one = versions.start(1, feature_level::NEWEST).await.expect("runs beside an older one");
+    let held_up = async {
+        loop {
+            match &one.status.alerts()[..] {
+                // The other dnode's version is unknown until it has been polled.
+                [alert] if !alert.message.contains("is unreachable") => return alert.message.clone(),
+                _ => tokio::time::sleep(Duration::from_millis(5)).await,
+            }
+        }
+    };
+    let message = held_up.await;
+    assert!(message.starts_with("dnode 2 at d2:6030 runs marigraph"), "{message}");
+    assert_eq!(one.catalog().level, 0);
+    let reset = model::presets::PresetChange::Reset(model::presets::PresetOwner::User("root".to_owned()), None);
+    let refused =
+        one.plane().change_catalog(model::catalog::CatalogChange::Preset(reset)).await.expect_err("dnode 2 would halt");
+    assert_eq!(refused.state().code(), "55000");
+    let backup = model::backup::BackupCommand::BackUp { databases: Vec::new(), options: Default::default() };
+    assert!(
+        one.jobs
+            .execute_backup_command(backup)
+            .await
+            .is_err_and(|refused| refused.to_string().contains("older version"))
+    );
+
+    stop(two).await;
+    let two = versions.start(2, feature_level::NEWEST).await.expect("is upgraded");
+    wait_for_level(&one, feature_level::NEWEST).await;
+    wait_for_level(&two, feature_level::NEWEST).await;
+
+    let Err(refused) = versions.start(3, feature_level::FIRST).await else { panic!("an older dnode has joined") };
+    let refused = refused.to_string();
+    assert!(refused.contains("runs marigraph 0.1.0, which is too old"), "{refused}");
+    assert!(refused.contains("Install marigraph 0.3.0 or newer"), "{refused}");
+
+    // Send a request as an old version that does not know the new level yet.
+    let caller = Caller {
+        identity: two.context.identity(),
+        supported_level: feature_level::FIRST,
+        cluster_level: feature_level::FIRST,
+    };
+    let older = versions.network.interface("d2:6030");
+    older.set_caller(caller);
+    let answer = older.call("d1:6030", Request::Status).await.expect("answers");
+    let Response::Failed(refusal) = answer else { panic!("{answer:?}") };
+    assert_eq!(model::Error::from(refusal).state(), SqlState::InsufficientPrivilege);
+
+    stop(two).await;
+    let Err(refused) = versions.start(2, feature_level::FIRST).await else { panic!("an older dnode opens newer data") };
+    // The start is rejected by the catalog file, or by the other dnode if the file was not written before the stop.
+    let by_file = matches!(refused, StartError::NewerFormat(_));
+    assert!(by_file || refused.to_string().contains("which is too old"), "{refused}");
+    stop(one).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lost_old_dnodes_do_not_block_quorum_recovery() {
+    let versions = MixedCluster::new();
+    let one = versions.start(1, feature_level::FIRST).await.expect("founds");
+    let two = versions.start(2, feature_level::FIRST).await.expect("joins");
+    let three = versions.start(3, feature_level::FIRST).await.expect("joins");
+    let options = DatabaseOptions { replica: 3, vgroups: 1, ..DatabaseOptions::default() };
+    create_database(&*one.plane(), "d", options).await;
+    for node in [three, two, one] {
+        stop(node).await;
+    }
+    let one = versions.start(1, feature_level::NEWEST).await.expect("is upgraded");
+    wait_until("both others count as silent", async || one.catalog().work.unreachable.len() >= 2).await;
+    let vgroup = one.catalog().database("d").expect("there").vgroups[0];
+    assert_eq!(one.catalog().level, feature_level::FIRST, "nobody knows what the others come back as");
+    one.plane().change_catalog(CatalogChange::AcceptLoss(vgroup)).await.expect("restored");
+    assert_eq!(one.catalog().level, feature_level::NEWEST);
+    let Err(refused) = versions.start(2, feature_level::FIRST).await else { panic!("an older dnode is back") };
+    assert!(refused.to_string().contains("too old"), "{refused}");
+    stop(one).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn single_dnode_reaches_newest_level_at_creation_and_after_upgrade() {
+    let versions = MixedCluster::new();
+    let node = versions.start(1, feature_level::NEWEST).await.expect("founds");
+    assert_eq!(node.catalog().level, feature_level::NEWEST);
+    stop(node).await;
+
+    let older = MixedCluster::new();
+    let node = older.start(1, feature_level::FIRST).await.expect("founds");
+    assert_eq!(node.catalog().level, feature_level::FIRST);
+    stop(node).await;
+    let node = older.start(1, feature_level::NEWEST).await.expect("is upgraded");
+    wait_for_level(&node, feature_level::NEWEST).await;
+    // The first release would treat the log as corrupt. It reads the catalog file first, and must reject that as too
+    // new.
+    wait_until("the file is in a newer format", async || catalog_format(&older.settings(1).data_dir) != 5).await;
+    stop(node).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn follower_reads_fall_back_to_leader_with_old_dnodes() {
+    let (versions, mut nodes) = (MixedCluster::new(), Vec::new());
+    for (number, level) in
+        [(1, feature_level::FOLLOWER_READS - 1), (2, feature_level::FOLLOWER_READS - 1), (3, feature_level::NEWEST)]
+    {
+        nodes.push(versions.start(number, level).await.expect("starts"));
+    }
+    let plane = nodes[2].plane();
+    let database = create_database(&*plane, "d", DatabaseOptions { replica: 3, ..DatabaseOptions::default() }).await;
+    let meters = super::dnode::create(&*plane, database, "s", model::schema::RelationKind::Super).await;
+    let near = plane.with_follower_reads(Duration::from_secs(3600)).expect("a cluster has replicas");
+    super::dnode::write(&*plane, database, super::dnode::rows(&meters, &["a", "b"], 0, 5)).await.expect("written");
+    assert_eq!(super::dnode::read(&*near, &meters).await.len(), 10);
+    assert_eq!(near.follower_read_dnodes().len(), 0);
+    for node in nodes {
+        stop(node).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replicated_vgroups_quiesce_only_after_last_upgrade() {
+    let versions = MixedCluster::new();
+    let old = versions.start(1, feature_level::QUIESCENT_GROUPS - 1).await.expect("founds");
+    let two = versions.start(2, feature_level::NEWEST).await.expect("joins");
+    let three = versions.start(3, feature_level::NEWEST).await.expect("joins");
+    let vgroup = create_vgroup(&old, 3).await;
+    tokio::time::sleep(Duration::from_millis(5 * old.context.settings.election_max_ms)).await;
+    assert!(![&old, &two, &three].iter().any(|node| is_quiescent(node, vgroup)));
+
+    stop(old).await;
+    let one = versions.start(1, feature_level::NEWEST).await.expect("starts again");
+    wait_until("the vgroup is quiet", async || [&one, &two, &three].iter().all(|node| is_quiescent(node, vgroup)))
+        .await;
+}

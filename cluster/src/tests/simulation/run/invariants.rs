@@ -1,0 +1,87 @@
+//! Checks the invariants of a history: replicas must match each other and the ledger.
+
+use std::collections::BTreeMap;
+
+use model::VgroupId;
+use storage::wal::Position;
+
+use super::{DNODES, SimResult, Simulation};
+use crate::tests::dnode::read_vnode;
+use crate::tests::simulation::dnode::Dnode;
+use crate::tests::simulation::ledger::{DATABASE, METERS, Row};
+
+impl Simulation {
+    /// Returns whether exactly the catalog's replicas exist, and each has applied its leader's whole log. A leader is
+    /// required, because replicas without one may agree on an old state.
+    pub(super) fn has_converged(&self) -> bool {
+        let wanted: usize = self.newest_catalog().vgroups.values().map(|vgroup| vgroup.replicas.len()).sum();
+        let open = self.dnodes.iter().filter_map(Dnode::node).map(|node| node.status.local_status().vnodes.len());
+        open.sum::<usize>() == wanted
+            && self.vgroups().iter().all(|(vgroup, places)| {
+                let mut applied = places.iter().map(|at| self.last_applied(*at, *vgroup));
+                let first = applied.next().flatten();
+                first.is_some() && applied.all(|other| other == first) && self.leader_log_end(*vgroup, places) == first
+            })
+    }
+
+    /// Returns the last log entry of a vgroup's leader.
+    fn leader_log_end(&self, vgroup: VgroupId, places: &[usize]) -> Option<Position> {
+        let leader = places.iter().find(|at| self.is_leader(**at, vgroup))?;
+        self.dnodes[*leader].node()?.replica(vgroup)?.group.last_position()
+    }
+
+    /// Returns the last entry that a dnode's replica has applied.
+    pub(super) fn last_applied(&self, at: usize, vgroup: VgroupId) -> Option<Position> {
+        self.dnodes[at].node()?.replica(vgroup)?.shard.vnode().ok()?.applied()
+    }
+
+    /// Checks that replicas which have applied the same entries hold the same rows.
+    pub(super) fn compare_replicas(&mut self) -> SimResult {
+        for (vgroup, places) in self.vgroups() {
+            let mut seen: BTreeMap<Position, (usize, Vec<Row>)> = BTreeMap::new();
+            for at in places {
+                let Some(applied) = self.last_applied(at, vgroup) else { continue };
+                let found = self.replica_rows(at, vgroup)?;
+                self.counts.compared_rows += found.len() as u64;
+                match seen.get(&applied) {
+                    Some((other, rows)) if *rows != found => {
+                        let (at, other) = (at + 1, other + 1);
+                        return Err(format!("vgroup {} differs between d{at} and d{other} at {applied}", vgroup.0));
+                    }
+                    Some(_) => {}
+                    None => drop(seen.insert(applied, (at, found))),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the rows of one replica.
+    fn replica_rows(&self, at: usize, vgroup: VgroupId) -> SimResult<Vec<Row>> {
+        let Some(node) = self.dnodes[at].node() else { return Ok(Vec::new()) };
+        let catalog = node.catalog();
+        let relation = catalog.database(DATABASE).and_then(|database| database.relations.get(METERS));
+        let (Some(relation), Some(replica)) = (relation, node.replica(vgroup)) else { return Ok(Vec::new()) };
+        let vnode = replica.shard.vnode().map_err(|halt| halt.to_string())?;
+        read_vnode(&vnode, relation)
+            .map_err(|halt| format!("vgroup {} on d{} cannot be read: {halt}", vgroup.0, at + 1))
+    }
+
+    /// Checks every replica, and reads through every dnode, against the ledger.
+    pub(super) fn check_invariants(&mut self) -> SimResult {
+        self.compare_replicas()?;
+        let vgroups = self.vgroups();
+        for copy in 0..usize::from(self.replicas) {
+            let mut found = Vec::new();
+            for (vgroup, places) in &vgroups {
+                found.extend(self.replica_rows(places[copy], *vgroup)?);
+            }
+            self.ledger.compare(&format!("replica {copy} of each vgroup"), &found)?;
+        }
+        for at in 0..DNODES {
+            let found = self.read_all(at, DATABASE)?;
+            self.ledger.compare(&format!("whoever asks d{}", at + 1), &found)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,337 @@
+//! Entry batches: log entries that still refer to their tables by name. This module encodes them for the leader, and
+//! splits a shard batch (one vgroup's portion of a write) into them.
+//!
+//! The leader translates the names to sids ([`super::resolve`]). Each entry batch becomes its own log entry, so a shard
+//! batch larger than [`ENTRY_BATCH_BYTES_MAX`] is not atomic.
+
+use std::collections::BTreeMap;
+
+use arrow::array::{Array, ArrayRef, AsArray};
+use arrow::datatypes::DataType as Arrow;
+use bytes::Bytes;
+use model::Name;
+use model::command::{Chunk, Operation, Stamp, TableCreation, Target};
+use model::write::{Keys, WriteColumn};
+use serde::{Deserialize, Serialize};
+use storage::entry::{Item, Rows, encode_items};
+
+/// The maximum estimated size of an entry batch. Its entry must stay below the log's limit of 8 MiB.
+pub(crate) const ENTRY_BATCH_BYTES_MAX: usize = 6 << 20;
+
+/// The contents of one log entry, before the leader has resolved its table names.
+#[derive(Clone, Debug)]
+pub(crate) struct EntryBatch {
+    pub(crate) stamp: Stamp,
+    pub(crate) database: model::DatabaseId,
+    pub(crate) epoch: u64,
+    pub(crate) steps: Vec<BatchStep>,
+}
+
+/// One operation of an entry batch, which still refers to its tables by name.
+///
+/// The meaning of `names` depends on the operation:
+/// - [`Operation::Write`]: the names of the targets, in order. A [`Target::Create`] may be created. A
+///   [`Target::Existing`] must exist, and its ids are not filled in yet.
+/// - [`Operation::DeleteRange`]: the tables to delete from. Empty means all tables.
+/// - [`Operation::DeleteKeys`]: the dictionary that its `sids` index into.
+#[derive(Clone, Debug)]
+pub(crate) struct BatchStep {
+    pub(crate) operation: Operation,
+    pub(crate) names: Vec<Name>,
+    /// For an [`Operation::Write`], the rows of its columns that belong to this step. `None` means all rows.
+    ///
+    /// The vgroups of a statement share its columns, and each entry copies out its own rows. The keys and ordinals
+    /// already contain only the selected rows.
+    pub(crate) selection: Option<Vec<u32>>,
+}
+
+impl BatchStep {
+    /// Creates a step that uses all rows of its columns, if it has any.
+    pub(crate) fn new(operation: Operation, names: Vec<Name>) -> Self {
+        Self { operation, names, selection: None }
+    }
+
+    /// Returns whether every row's table has a name. Otherwise the log would get an entry that no replica can read.
+    fn has_all_names(&self) -> bool {
+        match &self.operation {
+            Operation::Write(chunk) => chunk.targets.len() == self.names.len(),
+            Operation::DeleteKeys { sids, .. } => sids.iter().all(|sid| (sid.0 as usize) < self.names.len()),
+            _ => true,
+        }
+    }
+
+    /// Returns the item to encode for this step as it is, without resolving names.
+    fn item(&self) -> Item<'_> {
+        match &self.operation {
+            Operation::Write(chunk) => self.write_item(chunk, &chunk.targets),
+            other => Item::Other(other),
+        }
+    }
+
+    /// Returns the item that writes this step's rows of `chunk` to `targets`.
+    pub(crate) fn write_item<'a>(&'a self, chunk: &'a Chunk, targets: &'a [Target]) -> Item<'a> {
+        Item::Rows(Rows { chunk, targets, picked: self.selection.as_deref() })
+    }
+}
+
+/// The wire form of a [`EntryBatch`]: the table names of each step, and the encoded entry.
+#[derive(Serialize, Deserialize)]
+struct EncodedBatch {
+    names: Vec<Vec<Name>>,
+    entry: Vec<u8>,
+}
+
+impl EntryBatch {
+    /// Encodes the batch for sending to the leader.
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let items: Vec<Item<'_>> = self.steps.iter().map(BatchStep::item).collect();
+        let entry = encode_items(self.stamp, self.database, self.epoch, &items);
+        let names = self.steps.iter().map(|step| step.names.clone()).collect();
+        crate::codec::encode(&EncodedBatch { names, entry: entry.to_vec() }).to_vec()
+    }
+
+    /// Decodes a batch that [`EntryBatch::encode`] wrote, and checks that all of its tables have names.
+    pub(crate) fn decode(bytes: &[u8]) -> std::io::Result<Self> {
+        let EncodedBatch { names, entry } = crate::codec::decode(bytes)?;
+        let entry = storage::entry::decode(Bytes::from(entry)).map_err(std::io::Error::other)?;
+        if names.len() != entry.operations.len() {
+            return Err(std::io::Error::other(
+                "invalid write batch: the number of table name lists differs from the number of operations",
+            ));
+        }
+        let steps = names.into_iter().zip(entry.operations);
+        let steps: Vec<BatchStep> = steps.map(|(names, operation)| BatchStep::new(operation, names)).collect();
+        if !steps.iter().all(BatchStep::has_all_names) {
+            return Err(std::io::Error::other("invalid write batch: some rows have no table name"));
+        }
+        Ok(Self { stamp: entry.stamp, database: entry.database, epoch: entry.epoch, steps })
+    }
+}
+
+/// Splits the steps of a shard batch into groups of at most `bytes_max` estimated bytes, one for each log entry.
+pub(crate) fn split_into_entries(steps: Vec<BatchStep>, bytes_max: usize) -> Vec<Vec<BatchStep>> {
+    let mut parts = Vec::new();
+    let mut open = Vec::new();
+    let mut open_bytes = 0;
+    for step in steps.into_iter().flat_map(|step| split_step(step, bytes_max)) {
+        let bytes = step_bytes(&step);
+        if !open.is_empty() && open_bytes + bytes > bytes_max {
+            parts.push(std::mem::take(&mut open));
+            open_bytes = 0;
+        }
+        open_bytes += bytes;
+        open.push(step);
+    }
+    if !open.is_empty() {
+        parts.push(open);
+    }
+    parts
+}
+
+/// Halves a step repeatedly until each piece has at most `bytes_max` bytes. A step that cannot be halved is returned as
+/// it is.
+fn split_step(step: BatchStep, bytes_max: usize) -> Vec<BatchStep> {
+    if step_bytes(&step) <= bytes_max {
+        return vec![step];
+    }
+    let BatchStep { operation, names, selection: picked } = step;
+    let halves = match operation {
+        Operation::Write(chunk) if chunk.keys.len() > 1 => {
+            let (rows, middle) = (chunk.keys.len(), chunk.keys.len() / 2);
+            let part = |from, rows| slice_rows(&chunk, &names, picked.as_deref(), from, rows);
+            vec![part(0, middle), part(middle, rows - middle)]
+        }
+        Operation::CreateTables { suid, mut tables, if_not_exists } if tables.len() > 1 => {
+            let rest = tables.split_off(tables.len() / 2);
+            [tables, rest]
+                .map(|tables| BatchStep::new(Operation::CreateTables { suid, tables, if_not_exists }, vec![]))
+                .into()
+        }
+        Operation::DeleteKeys { suid, mut sids, mut keys, counted } if keys.len() > 1 => {
+            let middle = keys.len() / 2;
+            let (late_sids, late_keys) = (sids.split_off(middle), keys.split_off(middle));
+            [(sids, keys), (late_sids, late_keys)]
+                .map(|(sids, keys)| BatchStep::new(Operation::DeleteKeys { suid, sids, keys, counted }, names.clone()))
+                .into()
+        }
+        operation => return vec![BatchStep { operation, names, selection: picked }],
+    };
+    halves.into_iter().flat_map(|half| split_step(half, bytes_max)).collect()
+}
+
+/// Returns a step with `rows` rows of a chunk, starting at `from`, and with only the targets that they need.
+fn slice_rows(chunk: &Chunk, names: &[Name], picked: Option<&[u32]>, from: usize, rows: usize) -> BatchStep {
+    let mut used = BTreeMap::new();
+    let mut ordinals = Vec::new();
+    if chunk.ordinals.is_empty() {
+        used.insert(0, 0);
+    } else {
+        for ordinal in &chunk.ordinals[from..from + rows] {
+            let next = used.len() as u32;
+            ordinals.push(*used.entry(*ordinal).or_insert(next));
+        }
+    }
+    let mut order: Vec<(u32, u32)> = used.into_iter().map(|(old, new)| (new, old)).collect();
+    order.sort_unstable();
+    if order.len() == 1 {
+        ordinals.clear();
+    }
+    let targets = order.iter().map(|(_, old)| chunk.targets[*old as usize].clone()).collect();
+    let names = order.iter().map(|(_, old)| names[*old as usize].clone()).collect();
+    let keys = match &chunk.keys {
+        Keys::Given(keys) => Keys::Given(keys[from..from + rows].to_vec()),
+        Keys::Assigned(_) => Keys::Assigned(rows),
+    };
+    let column = |column: &WriteColumn| WriteColumn {
+        id: column.id,
+        data_type: column.data_type,
+        values: column.values.slice(from, rows),
+        absent: column.absent.as_ref().map(|absent| absent.slice(from, rows)),
+    };
+    // With a row selection, only the selection is sliced and the columns stay whole.
+    let columns = if picked.is_some() { chunk.columns.clone() } else { chunk.columns.iter().map(column).collect() };
+    let chunk = Chunk { suid: chunk.suid, version: chunk.version, targets, ordinals, keys, columns };
+    BatchStep {
+        operation: Operation::Write(chunk),
+        names,
+        selection: picked.map(|picked| picked[from..from + rows].to_vec()),
+    }
+}
+
+/// Estimates the encoded size of some steps, in bytes.
+pub(crate) fn estimate_bytes(steps: &[BatchStep]) -> u64 {
+    steps.iter().map(step_bytes).sum::<usize>() as u64
+}
+
+/// Estimates the encoded size of a step, in bytes.
+fn step_bytes(step: &BatchStep) -> usize {
+    let creation =
+        |creation: &TableCreation| 32 + creation.name.len() + model::schema::estimate_tag_bytes(&creation.tags);
+    match &step.operation {
+        Operation::Write(chunk) => {
+            let target = |target: &Target| match target {
+                Target::Existing { .. } => 16,
+                Target::Create(created) => creation(created),
+            };
+            let targets: usize = chunk.targets.iter().map(target).sum();
+            let picked = step.selection.as_deref();
+            let columns: usize = chunk.columns.iter().map(|column| array_bytes(&column.values, picked)).sum();
+            targets + columns + chunk.keys.len() * 8 + chunk.ordinals.len() * 4
+        }
+        Operation::CreateTables { tables, .. } => tables.iter().map(creation).sum(),
+        Operation::DropTables { names, .. } => names.iter().map(|name| name.len() + 8).sum(),
+        Operation::DeleteKeys { keys, .. } => keys.len() * 12,
+        Operation::DropRelation { .. } | Operation::SetTags { .. } | Operation::DeleteRange { .. } => 64,
+        Operation::ReaderAck(_) | Operation::SourcePosition(_) | Operation::Replication(_) => 64,
+    }
+}
+
+/// Estimates the size of the `picked` rows of an array, or of all rows, in bytes.
+fn array_bytes(array: &ArrayRef, picked: Option<&[u32]>) -> usize {
+    let Some(rows) = picked else {
+        return array.to_data().get_slice_memory_size().unwrap_or_else(|_| array.get_array_memory_size());
+    };
+    let text = match array.data_type() {
+        Arrow::Utf8 => rows.iter().map(|row| array.as_string::<i32>().value_length(*row as usize) as usize).sum(),
+        Arrow::Binary => rows.iter().map(|row| array.as_binary::<i32>().value_length(*row as usize) as usize).sum(),
+        _ => 0,
+    };
+    // Types without a fixed byte width count as four bytes, which is the size of a text offset.
+    let each = array.data_type().primitive_width().unwrap_or(4);
+    text + rows.len() * each + rows.len() / 8
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use std::sync::Arc;
+
+    use arrow::array::Int32Array;
+    use arrow::buffer::BooleanBuffer;
+    use arrow::datatypes::Int32Type;
+    use model::{ColumnId, DataType, Sid, Suid};
+
+    use super::*;
+
+    /// Builds a write of rows `0..rows` that cycles through tables t0, t1, …. The value of every third row is absent.
+    pub(crate) fn step(rows: i64, tables: u32) -> BatchStep {
+        let names: Vec<Name> = (0..tables).map(|table| format!("t{table}").into()).collect();
+        let absent = BooleanBuffer::from_iter((0..rows).map(|row| row % 3 == 0));
+        let chunk = Chunk {
+            suid: Suid(1),
+            version: 1,
+            targets: names.iter().map(|_| Target::Existing { uid: 0, sid: Sid(0) }).collect(),
+            ordinals: (0..rows).map(|row| row as u32 % tables).collect(),
+            keys: Keys::Given((0..rows).collect()),
+            columns: vec![WriteColumn {
+                id: ColumnId(1),
+                data_type: DataType::Int,
+                values: Arc::new(Int32Array::from_iter_values((0..rows).map(|row| row as i32))),
+                absent: Some(absent),
+            }],
+        };
+        BatchStep::new(Operation::Write(chunk), names)
+    }
+
+    /// Returns the table, key and value of every row in some entry batches.
+    pub(crate) fn rows(parts: &[Vec<BatchStep>]) -> Vec<(String, i64, Option<i32>)> {
+        let mut found = Vec::new();
+        for step in parts.iter().flatten() {
+            let Operation::Write(chunk) = &step.operation else { panic!("{step:?}") };
+            let Keys::Given(keys) = &chunk.keys else { panic!("{chunk:?}") };
+            // Encoding may have narrowed the integer type.
+            let values = arrow::compute::cast(&chunk.columns[0].values, &Arrow::Int32).expect("whole numbers");
+            let values = values.as_primitive::<Int32Type>();
+            let absent = chunk.columns[0].absent.as_ref().expect("some are absent");
+            for (row, key) in keys.iter().enumerate() {
+                let table = chunk.ordinals.get(row).map_or(0, |ordinal| *ordinal as usize);
+                let cell = step.selection.as_ref().map_or(row, |picked| picked[row] as usize);
+                let value = (!absent.value(cell)).then(|| values.value(cell));
+                found.push((step.names[table].to_string(), *key, value));
+            }
+        }
+        found
+    }
+
+    #[test]
+    fn splitting_preserves_rows_and_order() {
+        for tables in [1, 2, 7] {
+            let whole = rows(&[vec![step(1000, tables)]]);
+            for bytes_max in [1, 100, 5000, 1 << 20] {
+                let parts = split_into_entries(vec![step(600, tables), step(1000, tables)], bytes_max);
+                let mut all = rows(&parts);
+                let second = all.split_off(600);
+                assert_eq!(second, whole, "{tables} tables, {bytes_max} bytes");
+                assert_eq!(all, whole[..600], "{tables} tables, {bytes_max} bytes");
+                for part in &parts {
+                    let bytes: usize = part.iter().map(step_bytes).sum();
+                    let rows = |step: &BatchStep| match &step.operation {
+                        Operation::Write(chunk) => chunk.keys.len(),
+                        _ => 0,
+                    };
+                    let alone = part.len() == 1 && rows(&part[0]) == 1;
+                    assert!(bytes <= bytes_max || alone, "{bytes} bytes");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn entry_batch_round_trips() {
+        let delete = Operation::DeleteKeys { suid: Suid(1), sids: vec![Sid(1)], keys: vec![5], counted: 0 };
+        let names = vec!["a".into(), "b".into()];
+        let steps = vec![step(10, 3), BatchStep::new(delete, names)];
+        let stamp = Stamp { hlc: 0, origin: 0, writer: 1 << 70, seq: 9 };
+        let part = EntryBatch { stamp, database: model::DatabaseId(3), epoch: 4, steps };
+        let back = EntryBatch::decode(&part.encode()).expect("decodes");
+        assert_eq!((back.stamp, back.database, back.epoch), (part.stamp, part.database, part.epoch));
+        assert_eq!(rows(&[back.steps[..1].to_vec()]), rows(&[part.steps[..1].to_vec()]));
+        assert_eq!(back.steps[1].names, part.steps[1].names);
+        assert!(EntryBatch::decode(&part.encode()[..20]).is_err());
+        // Rows and deletes whose tables have no name are rejected.
+        for step in 0..2 {
+            let mut fewer = part.clone();
+            fewer.steps[step].names.pop();
+            EntryBatch::decode(&fewer.encode()).expect_err("a name is missing");
+        }
+    }
+}

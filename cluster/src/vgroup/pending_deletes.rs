@@ -1,0 +1,153 @@
+//! Tracks deletes from plain tables that are proposed but may not be applied yet.
+//!
+//! Applying an UPDATE writes its new cells unconditionally. If the row was deleted earlier, the cells would form a new
+//! row with NULL in all other columns. All writes of a vgroup go through its leader, so the leader omits deleted rows
+//! from an UPDATE. It finds applied deletes in its vnode ([`super::resolve`]). Deletes that were in the log but not
+//! applied at that time are remembered here, for as long as an UPDATE may have missed them.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use model::command::Operation;
+use model::{Suid, TimeRange};
+use parking_lot::Mutex;
+
+/// The recent deletes that a vgroup's leader has proposed.
+#[derive(Default)]
+pub(crate) struct PendingDeletes(Mutex<DeleteQueue>);
+
+/// The remembered deletes, and the UPDATEs that may still need them.
+#[derive(Default)]
+struct DeleteQueue {
+    /// The deletes, ordered by timestamp.
+    deletes: VecDeque<PendingDelete>,
+    /// The number of UPDATEs being resolved, by the timestamp that the vnode had applied when they started.
+    active_updates: BTreeMap<u64, usize>,
+}
+
+/// A proposed delete from a plain table.
+struct PendingDelete {
+    term: u64,
+    hlc: u64,
+    suid: Suid,
+    rows: DeletedRows,
+}
+
+/// The rows that a delete removes.
+enum DeletedRows {
+    /// Row ids in ascending order.
+    Ids(Vec<i64>),
+    Range(TimeRange),
+}
+
+/// Registers an UPDATE that is being resolved. Deletes that it may have missed are remembered until this guard is
+/// dropped.
+pub(crate) struct UpdateGuard<'a> {
+    pending: &'a PendingDeletes,
+    term: u64,
+    applied_hlc: u64,
+}
+
+impl PendingDeletes {
+    /// Registers an UPDATE that starts resolving in `term`. `applied` returns the timestamp up to which the vnode has
+    /// applied the log.
+    pub(crate) fn register_update(&self, term: u64, applied: impl FnOnce() -> u64) -> UpdateGuard<'_> {
+        let mut known = self.0.lock();
+        let seen = applied();
+        *known.active_updates.entry(seen).or_default() += 1;
+        UpdateGuard { pending: self, term, applied_hlc: seen }
+    }
+
+    /// Records a delete that is about to be proposed. Ignores other operations.
+    pub(crate) fn add(&self, term: u64, hlc: u64, operation: &Operation, applied: u64) {
+        let (suid, rows) = match operation {
+            Operation::DeleteKeys { suid, keys, .. } => (*suid, DeletedRows::Ids(keys.clone())),
+            Operation::DeleteRange { suid, range, .. } => (*suid, DeletedRows::Range(*range)),
+            _ => return,
+        };
+        let mut known = self.0.lock();
+        known.prune(applied);
+        known.deletes.push_back(PendingDelete { term, hlc, suid, rows });
+    }
+}
+
+impl DeleteQueue {
+    /// Removes the deletes that every current UPDATE already sees in the vnode.
+    fn prune(&mut self, applied: u64) {
+        let seen = self.active_updates.first_key_value().map_or(applied, |(seen, _)| applied.min(*seen));
+        while self.deletes.front().is_some_and(|delete| delete.hlc <= seen) {
+            self.deletes.pop_front();
+        }
+    }
+}
+
+impl UpdateGuard<'_> {
+    /// Returns the term in which the UPDATE started.
+    pub(crate) fn term(&self) -> u64 {
+        self.term
+    }
+
+    /// Returns, for each of `rows`, whether it was deleted since the UPDATE started, or `None` if none was. Deletes
+    /// from older terms are ignored, because they are either applied by now or never will be.
+    pub(crate) fn deleted_mask(&self, suid: Suid, rows: &[i64]) -> Option<Vec<bool>> {
+        let known = self.pending.0.lock();
+        let newer =
+            |delete: &&PendingDelete| delete.hlc > self.applied_hlc && delete.term == self.term && delete.suid == suid;
+        let deletes: Vec<&PendingDelete> = known.deletes.iter().filter(newer).collect();
+        let is_deleted = |row: &i64| {
+            deletes.iter().any(|delete| match &delete.rows {
+                DeletedRows::Ids(ids) => ids.binary_search(row).is_ok(),
+                DeletedRows::Range(range) => range.contains(*row),
+            })
+        };
+        let deleted: Vec<bool> = rows.iter().map(is_deleted).collect();
+        deleted.contains(&true).then_some(deleted)
+    }
+}
+
+impl Drop for UpdateGuard<'_> {
+    fn drop(&mut self) {
+        let mut known = self.pending.0.lock();
+        if let Some(count) = known.active_updates.get_mut(&self.applied_hlc) {
+            *count -= 1;
+            if *count == 0 {
+                known.active_updates.remove(&self.applied_hlc);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn delete(keys: &[i64]) -> Operation {
+        Operation::DeleteKeys { suid: Suid(7), sids: Vec::new(), keys: keys.to_vec(), counted: 0 }
+    }
+
+    #[test]
+    fn a_delete_is_remembered_while_an_update_may_have_missed_it() {
+        let removals = PendingDeletes::default();
+        removals.add(1, 10, &delete(&[1, 5]), 9);
+        let early = removals.register_update(1, || 9);
+        let late = removals.register_update(1, || 10);
+        // The first delete is applied by now, but was not when the early UPDATE started.
+        removals.add(1, 11, &delete(&[2]), 10);
+        assert_eq!(early.deleted_mask(Suid(7), &[5, 6, 2]), Some(vec![true, false, true]));
+        assert_eq!(late.deleted_mask(Suid(7), &[5, 6, 2]), Some(vec![false, false, true]));
+        assert_eq!(early.deleted_mask(Suid(8), &[5]), None);
+        let next_term = removals.register_update(2, || 9);
+        assert_eq!(next_term.deleted_mask(Suid(7), &[5]), None, "the barrier of the term has settled it");
+        drop((early, next_term));
+        removals.add(2, 12, &delete(&[3]), 11);
+        assert_eq!(removals.0.lock().deletes.len(), 2, "one still waits for the late one");
+        drop(late);
+        removals.add(
+            2,
+            13,
+            &Operation::DeleteRange { suid: Suid(7), sids: None, range: TimeRange::ALL, counted: 0 },
+            12,
+        );
+        assert_eq!(removals.0.lock().deletes.len(), 1);
+        assert_eq!(removals.register_update(2, || 12).deleted_mask(Suid(7), &[9]), Some(vec![true]));
+    }
+}

@@ -1,0 +1,80 @@
+//! Feature levels for rolling upgrades. [`Catalog::level`](crate::Catalog::level) is the level that all dnodes of a
+//! cluster support.
+//!
+//! During an upgrade the dnodes run two versions, and an older dnode stops at a log entry, catalog change or request
+//! that it does not know. So every new one gets a line in `levels!` below, and is used only where `catalog.level >=
+//! feature_level::ITS_NAME`. Below that level, the code keeps its old behaviour or rejects the request. The level rises
+//! automatically once the last dnode is upgraded (`cluster/src/peer_status.rs`). After that, no dnode can be
+//! downgraded.
+
+use crate::{Error, error};
+
+/// Defines the feature levels, numbered from 0. Each is listed with the first version that supports it.
+macro_rules! levels {
+    ($($(#[$brings:meta])* $name:ident $version:literal,)*) => {
+        #[allow(non_camel_case_types, clippy::upper_case_acronyms, reason = "named like the constants")]
+        enum Number { $($name,)* }
+        $($(#[$brings])* pub const $name: u32 = Number::$name as u32;)*
+        const VERSIONS: &[&str] = &[$($version),*];
+    };
+}
+
+// Add new lines at the end, with the version from `Cargo.toml`. Never change the lines of a released version.
+levels! {
+    /// The features of the first release.
+    FIRST "0.1.0",
+    /// Dnodes exchange their supported feature levels, and the catalog stores the cluster's level.
+    LEVELS "0.2.0",
+    /// Forced quorum recovery: a vgroup that has lost its quorum can continue with one replica.
+    QUORUM_RECOVERY "0.2.0",
+    /// The column types `character(n)` and `jsonb`.
+    TEXTS "0.2.0",
+    /// Backups, restores, WAL archives and standbys, with the operations `ReaderAck` and `SourcePosition` in vgroup
+    /// logs.
+    BACKUPS "0.2.0",
+    /// Session defaults of users and databases, TTL of tables, and KEEP of super tables.
+    PRESETS "0.2.0",
+    /// Replication between clusters, with the operation `ReplicationOp` in vgroup logs.
+    PAIRS "0.2.0",
+    /// The remote WAL (`WAL_REMOTE`): writes wait until they are in object storage.
+    REMOTE_WAL "0.2.0",
+    /// Follower reads (`max_staleness`).
+    FOLLOWER_READS "0.2.0",
+    /// Witnesses and mnodes are spread over zones.
+    ZONED_VOTES "0.2.0",
+    /// Final archive segments at shutdown, the locks of DROP DATABASE, `ALTER CLUSTER WAL_ARCHIVE`, and standbys that
+    /// follow a takeover of the remote WAL.
+    FINAL_SEGMENTS "0.3.0",
+    /// The catalog records the object stores that the cluster has written to.
+    STORE_MARKERS "0.3.0",
+    /// ALTER USER changes only the fields that the statement specifies.
+    ALTER_USER "0.3.0",
+    /// Extends replication links: incoming changes are checked against dropped tables, and TTL and KEEP are replicated.
+    /// A link can also be abandoned, accept a clock that is ahead, and verify its contents.
+    PAIR_CHECKS "0.3.0",
+    /// The catalog records the partners of databases: the owners of plain tables, the modification times of names and
+    /// users, and the starts of dnodes.
+    PARTNERS "0.3.0",
+    /// New vgroups avoid unreachable dnodes. Also adds RENAME of databases, backup schedules, and destructive
+    /// statements in the DDL log.
+    RESTORES "0.3.0",
+    /// Idle vgroups become quiescent: one request for each pair of dnodes replaces their individual heartbeats.
+    QUIESCENT_GROUPS "0.3.0",
+}
+
+/// The newest feature level that this version supports.
+pub const NEWEST: u32 = VERSIONS.len() as u32 - 1;
+
+/// Returns the first version that supports a feature level, or `None` if the level is newer than this program.
+#[must_use]
+pub fn version(level: u32) -> Option<&'static str> {
+    VERSIONS.get(level as usize).copied()
+}
+
+/// Returns the error for a feature that needs a higher feature level than the cluster has. `lack` describes what the
+/// older version is missing, such as "has no backups".
+#[must_use]
+pub fn upgrade_required(lack: &str) -> Error {
+    error!(ObjectNotInPrerequisiteState, "some dnodes run an older version, which {lack}")
+        .with_hint("Upgrade these dnodes first. SHOW VERSIONS lists them")
+}

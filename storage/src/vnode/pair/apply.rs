@@ -1,0 +1,255 @@
+//! Applies a page of changes from the partner cluster. For each tag, cell and delete the greater version wins, so
+//! applying a page twice changes nothing.
+//!
+//! A DROP removes a child table together with all changes that were made to it without knowledge of that DROP. Every
+//! item of a page therefore belongs to one *incarnation* of its table, identified by the last DROP that the source
+//! knew. See [`State::is_stale_incarnation`].
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use arrow::array::AsArray;
+use arrow::datatypes::{DataType as Arrow, UInt64Type};
+use model::command::{COUNTER_BITS, Chunk, Operation, Rejection, Target};
+use model::pair::{Delete, LiveTable, Page, ReplicationOp, TableState, VERSIONS};
+use model::write::Keys;
+use model::{ColumnId, Suid, Value};
+
+use crate::vnode::pair::ReplicationState;
+use crate::vnode::pair::histories::{History, MARGIN};
+use crate::vnode::state::{FIRST_ROW_ID, State};
+use crate::vnode::write::memtable::{MemChunk, as_type};
+use crate::vnode::write::registry::Series;
+use crate::vnode::{Inner, VnodeOptions};
+
+/// A page of changes from the source, as it is applied from the sink's log.
+pub(crate) struct IncomingPage {
+    page: Box<Page>,
+    /// Whether the rules of [`ReplicationOp::ApplyChecked`] apply. An entry written by an older release is applied by
+    /// that release's rules.
+    checked: bool,
+    /// The relations that are normal or plain tables, ascending.
+    standalone: Vec<Suid>,
+    /// For each table name in the page, the version of the last DROP that the source knew.
+    dropped: BTreeMap<String, u64>,
+}
+
+impl IncomingPage {
+    /// Returns the page contained in `change`, if there is one.
+    pub(crate) fn from_op(change: &ReplicationOp) -> Option<Self> {
+        let (page, checked, standalone) = match change {
+            ReplicationOp::Apply(page) => (page, false, Vec::new()),
+            ReplicationOp::ApplyChecked { page, standalone } => (page, true, standalone.clone()),
+            _ => return None,
+        };
+        let drops = page.tables.iter().filter(|table| table.dropped > 0);
+        let dropped = drops.map(|table| (table.name.clone(), table.dropped)).collect();
+        Some(Self { page: page.clone(), checked, standalone, dropped })
+    }
+
+    fn is_standalone(&self, suid: Suid) -> bool {
+        self.standalone.binary_search(&suid).is_ok()
+    }
+
+    /// Returns whether the page is so old that this vnode may have forgotten a DROP which the source did not know yet.
+    fn is_outdated(&self, pairing: &ReplicationState) -> bool {
+        self.checked && pairing.outbound.is_some() && self.page.seen.saturating_add(MARGIN) < pairing.horizon
+    }
+}
+
+/// Returns the versions of a received chunk's rows, or `None` if it has no version column.
+pub(super) fn row_versions(chunk: &Chunk) -> Option<Vec<u64>> {
+    let column = chunk.columns.iter().find(|column| column.id == VERSIONS)?;
+    Some(as_type(&column.values, &Arrow::UInt64).as_primitive::<UInt64Type>().values().to_vec())
+}
+
+/// Returns the names of the target tables of a received chunk.
+pub(super) fn table_names(chunk: &Chunk) -> impl Iterator<Item = &str> {
+    chunk.targets.iter().map(|target| match target {
+        Target::Create(table) => table.name.as_str(),
+        Target::Existing { .. } => "",
+    })
+}
+
+/// Checks that a page is next in sequence and can be applied completely, and returns its rows.
+pub(crate) fn check_page(
+    state: &State,
+    options: &VnodeOptions,
+    incoming: &IncomingPage,
+    rows: &[Operation],
+) -> Result<Vec<Chunk>, Rejection> {
+    let page = &*incoming.page;
+    if state.pairing.as_ref().is_some_and(|pairing| incoming.is_outdated(pairing)) {
+        return Err(Rejection::Stale);
+    }
+    let flow = state.pairing.as_ref().and_then(|pairing| pairing.inbound.as_ref());
+    if !flow.is_some_and(|flow| flow.link == page.link && flow.position(page.hashes) == page.after) {
+        return Err(Rejection::Stale);
+    }
+    if !options.hashes().covers(page.hashes) || page.tables.iter().any(|table| !page.hashes.contains_table(&table.name))
+    {
+        return Err(Rejection::WrongVgroup);
+    }
+    for table in &page.tables {
+        let Some((living, known)) = table.live.as_ref().zip(state.by_name(&table.name)) else { continue };
+        let is_removed = state.has_new_drop(page, table) && !incoming.is_standalone(known.suid);
+        if living.suid != known.suid && !is_removed && !state.is_stale_incarnation(incoming, living.suid, &table.name) {
+            return Err(Rejection::OtherRelation(table.name.clone()));
+        }
+    }
+    let chunk = |operation: &Operation| match operation {
+        Operation::Write(chunk) if matches!(chunk.keys, Keys::Given(_)) && row_versions(chunk).is_some() => {
+            Ok(chunk.clone())
+        }
+        _ => Err(Rejection::Stale),
+    };
+    // A standby's copy of the entry also has a bookmark with the entry's original position.
+    rows.iter().filter(|operation| !operation.is_bookmark()).map(chunk).collect()
+}
+
+impl State {
+    /// Returns whether the page reports a DROP of `table` that has not been applied here yet.
+    fn has_new_drop(&self, page: &Page, table: &TableState) -> bool {
+        let reached =
+            self.pairing.iter().flat_map(|pairing| &pairing.inbound).map(|flow| flow.reached_version(page.hashes));
+        table.dropped > reached.fold(self.histories.drop_version(&table.name), u64::max)
+            && !self.must_replicate(table.dropped)
+    }
+
+    /// Returns whether the table was dropped here, and the source did not know that when it read the page. The page
+    /// then refers to an earlier incarnation of the table.
+    fn is_stale_incarnation(&self, incoming: &IncomingPage, suid: Suid, name: &str) -> bool {
+        let own = self.histories.drop_version(name);
+        let known = || incoming.dropped.get(name).copied().unwrap_or(0).max(incoming.page.seen);
+        let outbound = self.pairing.as_ref().and_then(|pairing| pairing.outbound.as_ref());
+        self.must_replicate(own)
+            && !incoming.is_standalone(suid)
+            && outbound.is_some_and(|flow| own > known().max(flow.floor))
+    }
+
+    /// Returns the sid of the table that a page's rows or delete apply to, or `None` if it was dropped here.
+    fn target_sid(&self, incoming: &IncomingPage, suid: Suid, name: &str) -> Option<u32> {
+        let series = self.by_name(name).filter(|series| series.suid == suid)?;
+        (!self.is_stale_incarnation(incoming, suid, name)).then_some(series.sid)
+    }
+
+    fn apply_drop(&mut self, incoming: &IncomingPage, table: &TableState) {
+        let mut history = History::default();
+        match self.by_name(&table.name).map(|series| (series.suid, series.sid)) {
+            Some((suid, _)) if incoming.is_standalone(suid) => history = self.histories.get(&table.name),
+            Some((_, sid)) => self.remove_series(sid),
+            None => {}
+        }
+        self.histories.put(&table.name, History { dropped: table.dropped, ..history }, 0);
+    }
+
+    fn apply_table(&mut self, incoming: &IncomingPage, table: &TableState) {
+        if self.has_new_drop(&incoming.page, table) {
+            self.apply_drop(incoming, table);
+        }
+        let Some(theirs) = &table.live else { return };
+        if self.dropped.contains(&theirs.suid) || self.is_stale_incarnation(incoming, theirs.suid, &table.name) {
+            return;
+        }
+        let known = self.by_name(&table.name).cloned();
+        let yields = self.pairing.as_ref().is_some_and(ReplicationState::partner_wins_ties);
+        let joined = known
+            .as_ref()
+            .map_or_else(|| theirs.clone(), |known| merge_tables(&self.live_table(known), theirs, yields));
+        let (sid, uid) = known.as_ref().map_or((self.next_sid, theirs.uid), |known| (known.sid, known.uid));
+        let (name, created_ms) = (Arc::from(table.name.as_str()), (joined.created >> COUNTER_BITS) as i64);
+        let mut series = Series { sid, suid: theirs.suid, uid, name, tags: Vec::new(), created_ms };
+        joined.tags.into_iter().for_each(|(id, value)| series.set_tag(id, value));
+        if known.is_none_or(|known| *known != series) {
+            self.put_series(series);
+        }
+        let set = joined.tag_versions.into_iter().collect();
+        let history = History { created: joined.created, tag_versions: set, ..self.histories.get(&table.name) };
+        self.histories.put(&table.name, history, self.horizon());
+    }
+
+    fn apply_delete(&mut self, incoming: &IncomingPage, delete: &Delete, options: &VnodeOptions) {
+        let Delete { suid, range, version, .. } = *delete;
+        let page = &incoming.page;
+        let sids: Option<Vec<u32>> = match &delete.table {
+            Some(name) if incoming.checked => Some(self.target_sid(incoming, suid, name).into_iter().collect()),
+            Some(name) => Some(self.by_name(name).filter(|of| of.suid == suid).map(|of| of.sid).into_iter().collect()),
+            None if page.hashes.covers(options.hashes()) => None,
+            // Limit the delete to the page's hash range. The source's other vgroups send their own deletes, with
+            // different versions.
+            None => Some(
+                self.relation(suid).iter().filter(|of| page.hashes.contains_table(&of.name)).map(|of| of.sid).collect(),
+            ),
+        };
+        self.count_delete(suid);
+        self.change_tombstones(suid, |tombstones| match sids.as_deref() {
+            Some([sid]) if range.min == range.max => tombstones.delete_key(*sid, range.min, version),
+            sids => tombstones.delete_range(sids, range, version, version),
+        });
+    }
+}
+
+/// Merges the two clusters' descriptions of a table. Each tag gets the value that was set last.
+fn merge_tables(own: &LiveTable, theirs: &LiveTable, yields: bool) -> LiveTable {
+    let version = |of: &LiveTable, id: ColumnId| {
+        of.tag_versions.iter().find(|(tag, _)| *tag == id).map_or(of.created, |(_, version)| of.created.max(*version))
+    };
+    let wins = |id: ColumnId| (version(theirs, id), yields) > (version(own, id), false);
+    let tags = own.tags.iter().filter(|(id, _)| !wins(*id)).chain(theirs.tags.iter().filter(|(id, _)| wins(*id)));
+    let tags: Vec<(ColumnId, Value)> = tags.cloned().collect();
+    let set = own
+        .tag_versions
+        .iter()
+        .chain(&theirs.tag_versions)
+        .map(|(id, _)| (*id, version(own, *id).max(version(theirs, *id))));
+    LiveTable { created: own.created.max(theirs.created), tags, tag_versions: set.collect(), ..own.clone() }
+}
+
+impl Inner {
+    /// Applies a page that [`check_page`] has accepted.
+    pub(crate) fn apply_page(&mut self, incoming: &IncomingPage, rows: Vec<Chunk>, options: &VnodeOptions) {
+        let (state, page) = (&mut self.state, &incoming.page);
+        page.tables.iter().for_each(|table| state.apply_table(incoming, table));
+        let (mut taken, mut latest) = (0, page.max_version());
+        for chunk in rows {
+            let Some(rows) = state.build_mem_chunk(incoming, &chunk) else { continue };
+            if page.plain.contains(&chunk.suid) {
+                // Advance the next row id, because clients may write to the table after the link has ended.
+                let next = state.row_ids.get(&chunk.suid).copied().unwrap_or(FIRST_ROW_ID);
+                let more = rows.key_range.max.saturating_add(1).saturating_sub(next);
+                state.assign_row_ids(chunk.suid, usize::try_from(more).unwrap_or(0));
+            }
+            (taken, latest) = (taken + rows.rows() as u64, latest.max(rows.version_max));
+            self.active.push(chunk.suid, rows, options.precision);
+        }
+        for delete in &page.deletes {
+            if !state.dropped.contains(&delete.suid) {
+                state.apply_delete(incoming, delete, options);
+            }
+        }
+        if let Some(flow) = state.pairing.as_mut().and_then(|pairing| pairing.inbound.as_mut()) {
+            flow.rows += taken;
+            flow.advance(page.hashes, page.end);
+        }
+        state.observe_version(latest);
+        state.advance_horizon(options.hashes());
+    }
+}
+
+impl State {
+    /// Converts a received chunk to a memtable chunk, leaving out the rows of tables that do not exist here.
+    fn build_mem_chunk(&self, incoming: &IncomingPage, chunk: &Chunk) -> Option<MemChunk> {
+        const NOBODY: u32 = u32::MAX;
+        let (Keys::Given(keys), least) = (&chunk.keys, self.pairing.as_ref()?.inbound.as_ref()?.initial_copy_version())
+        else {
+            return None;
+        };
+        let sid = |name: &str| self.target_sid(incoming, chunk.suid, name).unwrap_or(NOBODY);
+        let tables: Vec<u32> = table_names(chunk).map(sid).collect();
+        let sids = (0..keys.len()).map(|row| tables[chunk.ordinals.get(row).map_or(0, |at| *at as usize)]).collect();
+        let versions = row_versions(chunk)?.into_iter().map(|version| version.max(least)).collect();
+        let columns = chunk.columns.iter().filter(|column| column.id != VERSIONS).cloned().collect();
+        let rows = MemChunk::with_versions(sids, keys.clone(), versions, columns);
+        if tables.contains(&NOBODY) || keys.is_empty() { rows.retain(|sid, _| sid != NOBODY) } else { Some(rows) }
+    }
+}

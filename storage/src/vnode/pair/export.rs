@@ -1,0 +1,458 @@
+//! Exports the changes that a sink lacks: those made by this cluster's clients after the sink's replication position. A
+//! new sink first receives an initial copy of all older data.
+//!
+//! A round goes through tables, rows and deletes, one page at a time. No state is kept between pages, and any replica
+//! can continue from a [`Cursor`], because changes made meanwhile have versions beyond the end of the round. Start
+//! reading at [`Vnode::export_changes`].
+
+use std::sync::Arc;
+
+use arrow::array::UInt64Array;
+use arrow::buffer::BooleanBuffer;
+use model::catalog::Database;
+use model::command::{Chunk, TableCreation, Target};
+use model::pair::{Delete, HashRange, Page, ReplicationPosition, SITE_BITS, Site, TableState, VERSIONS};
+use model::write::{Keys, WriteColumn};
+use model::{DataType, Suid, TimeRange};
+use serde::{Deserialize, Serialize};
+
+use super::histories::{HistoryKey, MARGIN};
+use crate::halt::Halt;
+use crate::vnode::read::layers::VersionGaps;
+use crate::vnode::read::merge::{BATCH_BYTES, MergedRows, SeriesMerge, Source};
+use crate::vnode::read::segment::{ScanColumn, ScanSpec, SeriesFilter};
+use crate::vnode::read::view::View;
+use crate::vnode::runs::flush::chunk_sources;
+use crate::vnode::runs::headers::BlockStream;
+use crate::vnode::runs::run::{Block, Run};
+use crate::vnode::state::State;
+use crate::vnode::write::memtable::if_any_set;
+use crate::vnode::write::registry::Series;
+use crate::vnode::{BATCH_ROWS_MAX, Vnode};
+
+/// The approximate size of a page. The sink splits a page that is too large for one entry of its log.
+const PAGE_BYTES: usize = if cfg!(test) { 600 } else { 2 << 20 };
+
+/// The size charged for a row or table that is examined and skipped. This bounds the time spent on a page, however few
+/// changes are found.
+const SKIPPED_ITEM_BYTES: usize = 1;
+
+/// The number of rows read at a time when each may have to include its table and tags.
+const DESCRIBED_ROWS_MAX: usize = 256;
+
+/// A sink's request for the next page of changes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PullRequest {
+    /// The id of the replication link.
+    pub link: u64,
+    /// The hash range of the requested tables.
+    pub hashes: HashRange,
+    /// The sink's replication position for these tables. `None` requests an initial copy.
+    pub after: Option<ReplicationPosition>,
+    /// The version at which the link started at the sink. Older data is transferred by the initial copy.
+    pub floor: u64,
+    /// The position from which to continue the round. `None` starts a new round.
+    pub cursor: Option<Cursor>,
+    /// Whether rows must come with the descriptions of their tables, because the sink lacks some of them.
+    pub include_tables: bool,
+    /// Whether to also send newer changes that superseded those of this round, instead of leaving them for the next
+    /// round. It is set when a writer is waiting for the sink's position.
+    pub eager: bool,
+}
+
+/// A position within a replication round, from which the next page continues.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cursor {
+    /// The replication position that the sink reaches at the end of the round.
+    end: ReplicationPosition,
+    next: RoundPhase,
+}
+
+/// The next phase of a round, with the position at which to resume it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum RoundPhase {
+    /// All tables from this sid on. This phase occurs only in an initial copy.
+    Tables(u32),
+    /// The changed tables after this position.
+    Histories(HistoryKey),
+    /// The rows of this relation after the given sid and key, and then the rows of the following relations.
+    Rows(Suid, Option<(u32, i64)>),
+    Deletes(Option<TombstoneKey>),
+    Done,
+}
+
+/// The sort key of a tombstone: relation, series, first key, last key and version.
+type TombstoneKey = (Suid, Option<u32>, i64, i64, u64);
+
+/// A page of changes exported by the source, which still uses the source's ids.
+#[derive(Clone, Debug)]
+pub struct ExportedPage {
+    /// The changes other than rows.
+    pub page: Page,
+    /// The changed rows.
+    pub rows: Vec<Chunk>,
+    /// The position from which the round continues, or `None` if this is its last page.
+    pub cursor: Option<Cursor>,
+}
+
+/// Selects the versions that a replication round exports.
+#[derive(Clone, Copy)]
+struct VersionFilter {
+    site: Site,
+    /// Changes made in this cluster are exported if their version is above this one.
+    after: u64,
+    /// The greatest version to export.
+    until: u64,
+    /// Whether this is an initial copy, which also exports all rows up to version `after` as whole rows.
+    first: bool,
+    /// The initial copy skips rows of this version, because they were copied from the sink.
+    copied: Option<u64>,
+    /// The initial copy skips rows up to this version, because all of them came from the sink.
+    returned: u64,
+}
+
+impl VersionFilter {
+    fn passes(self, version: u64) -> bool {
+        match version <= self.after {
+            true => self.first && version > self.returned && Some(version) != self.copied,
+            false => version <= self.until && self.site.originated(version),
+        }
+    }
+
+    /// Returns whether any version up to `version_max` can pass the filter.
+    const fn may_pass(self, version_max: u64) -> bool {
+        version_max > self.after || (self.first && version_max > self.returned)
+    }
+}
+
+/// Builds one page of exported changes.
+struct PageBuilder<'a> {
+    vnode: &'a Vnode,
+    request: &'a PullRequest,
+    database: &'a Database,
+    filter: VersionFilter,
+    output: ExportedPage,
+    bytes: usize,
+    /// The sids of the tables that the page refers to.
+    sids: Vec<u32>,
+}
+
+impl Vnode {
+    /// Returns the next page of changes for a sink, or `None` if the requested link is not this vnode's outbound link.
+    /// `database` supplies the columns that whole rows must have. Blocks.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`Vnode::scan`].
+    pub fn export_changes(&self, wish: &PullRequest, database: &Database) -> Result<Option<ExportedPage>, Halt> {
+        loop {
+            self.check_running()?;
+            let horizon = self.inner.read().state.horizon();
+            let Some((given, sids)) = self.fill_page(wish, database)? else { return Ok(None) };
+            // A page must refer to only one incarnation of each table. Read it again if a DROP happened meanwhile, or
+            // if one may already have been forgotten.
+            let state = &self.inner.read().state;
+            if sids.iter().all(|sid| state.by_sid(*sid).is_some()) && state.horizon() < horizon.saturating_add(MARGIN) {
+                return Ok(Some(given));
+            }
+        }
+    }
+
+    /// Reads a page while writes continue. Also returns the sids of the tables that the page refers to.
+    fn fill_page(&self, wish: &PullRequest, database: &Database) -> Result<Option<(ExportedPage, Vec<u32>)>, Halt> {
+        let (pairing, applied) = {
+            let state = &self.inner.read().state;
+            (state.pairing.clone(), state.applied)
+        };
+        let Some(pairing) = pairing else { return Ok(None) };
+        let Some(flow) = pairing.outbound.as_ref().filter(|flow| flow.link == wish.link) else { return Ok(None) };
+        let after = wish.after.map_or(flow.floor.max(wish.floor), |mark| mark.version);
+        let first = wish.after.is_none();
+        // If the sink's floor is above everything received from it, the sink was paired again and may have lost rows
+        // that it once sent.
+        let taken = pairing.inbound.as_ref().map(|flow| (flow.initial_copy_version(), flow.position(wish.hashes)));
+        let taken = taken.filter(|(_, mark)| mark.is_none_or(|mark| mark.version >= wish.floor));
+        let copied = taken.map(|(copied, _)| copied);
+        let returned = if pairing.has_only_partner_rows() && taken.is_some_and(|(_, mark)| mark.is_some()) {
+            wish.floor
+        } else {
+            0
+        };
+        let Cursor { end, mut next } = wish.cursor.clone().unwrap_or_else(|| Cursor {
+            end: ReplicationPosition {
+                version: pairing.latest | SITE_BITS,
+                index: applied.map_or(0, |applied| applied.index),
+            },
+            next: if first { RoundPhase::Tables(0) } else { RoundPhase::Histories((after, String::new())) },
+        });
+        let until = if wish.eager { u64::MAX } else { end.version };
+        let seen = pairing.inbound.as_ref().and_then(|flow| flow.position(wish.hashes)).map_or(0, |mark| mark.version);
+        let (tables, deletes, plain) = (Vec::new(), Vec::new(), Vec::new());
+        let page =
+            Page { link: wish.link, hashes: wish.hashes, after: wish.after, seen, tables, deletes, plain, end: None };
+        let (sieve, given) = (
+            VersionFilter { site: pairing.site, after, until, first, copied, returned },
+            ExportedPage { page, rows: Vec::new(), cursor: None },
+        );
+        let mut filling = PageBuilder {
+            vnode: self,
+            request: wish,
+            database,
+            filter: sieve,
+            output: given,
+            bytes: 0,
+            sids: Vec::new(),
+        };
+        while next != RoundPhase::Done && filling.has_capacity() {
+            next = match next {
+                _ if !first && pairing.written <= after => RoundPhase::Done,
+                RoundPhase::Tables(sid) => filling.export_tables(sid),
+                RoundPhase::Histories(age) => filling.export_histories(&age),
+                RoundPhase::Rows(suid, place) => filling.export_rows(suid, place)?,
+                RoundPhase::Deletes(place) => filling.export_deletes(place),
+                RoundPhase::Done => RoundPhase::Done,
+            };
+        }
+        match next {
+            RoundPhase::Done => filling.output.page.end = Some(end),
+            next => filling.output.cursor = Some(Cursor { end, next }),
+        }
+        Ok(Some((filling.output, filling.sids)))
+    }
+}
+
+impl PageBuilder<'_> {
+    const fn has_capacity(&self) -> bool {
+        self.bytes < PAGE_BYTES
+    }
+
+    fn add_table(&mut self, table: TableState) {
+        let tag_bytes = table.live.as_ref().map_or(0, |living| model::schema::estimate_tag_bytes(&living.tags));
+        self.bytes += 64 + table.name.len() + tag_bytes;
+        self.output.page.tables.push(table);
+    }
+
+    /// Returns the state of a table for the sink. A local DROP from before the link was created is left out.
+    fn describe_table(&mut self, state: &State, name: &str) -> TableState {
+        self.sids.extend(state.by_name(name).map(|series| series.sid));
+        let table = state.table_state(name);
+        let is_old =
+            self.filter.first && table.dropped <= self.filter.after && self.filter.site.originated(table.dropped);
+        TableState { dropped: if is_old { 0 } else { table.dropped }, ..table }
+    }
+
+    /// Records in the page which incarnation of a table the following rows or deletes belong to. A table that is
+    /// dropped and recreated under the same name is a new incarnation.
+    fn add_incarnation(&mut self, state: &State, series: &Series) {
+        if self.request.include_tables || state.histories.drop_version(&series.name) > 0 {
+            let table = self.describe_table(state, &series.name);
+            self.add_table(TableState { live: table.live.filter(|_| self.request.include_tables), ..table });
+        } else {
+            self.sids.push(series.sid);
+        }
+    }
+
+    fn export_tables(&mut self, from: u32) -> RoundPhase {
+        let state = &self.vnode.inner.read().state;
+        for sid in from..state.next_sid {
+            if !self.has_capacity() {
+                return RoundPhase::Tables(sid);
+            }
+            self.bytes += 16 * SKIPPED_ITEM_BYTES;
+            if let Some(series) = state.by_sid(sid).filter(|series| self.request.hashes.contains_table(&series.name)) {
+                let table = self.describe_table(state, &series.name);
+                self.add_table(table);
+            }
+        }
+        RoundPhase::Histories((self.filter.after, String::new()))
+    }
+
+    fn export_histories(&mut self, done: &HistoryKey) -> RoundPhase {
+        let state = &self.vnode.inner.read().state;
+        for (last, name, history) in state.histories.iter_after(done) {
+            self.bytes += 16 * SKIPPED_ITEM_BYTES;
+            if history.written > self.filter.after && self.request.hashes.contains_table(name) {
+                let table = self.describe_table(state, name);
+                self.add_table(table);
+            }
+            if !self.has_capacity() {
+                return RoundPhase::Histories((last, name.to_owned()));
+            }
+        }
+        RoundPhase::Rows(Suid(0), None)
+    }
+
+    fn export_rows(&mut self, from: Suid, mut done: Option<(u32, i64)>) -> Result<RoundPhase, Halt> {
+        for suid in self.vnode.relations_with_rows(from, |version_max| self.filter.may_pass(version_max)) {
+            let mut done = done.take().filter(|_| suid == from);
+            let (mut merge, columns) = self.start_merge(self.vnode.view(suid), done)?;
+            let width: usize = columns.iter().map(|column| column.arrow.primitive_width().unwrap_or(4)).sum();
+            let most = if self.request.include_tables { DESCRIBED_ROWS_MAX } else { BATCH_ROWS_MAX };
+            let step = (BATCH_BYTES.min(PAGE_BYTES) / (width + 16)).clamp(1, most);
+            loop {
+                let picks = merge.next(step)?;
+                if picks.rows == 0 && !picks.paused {
+                    break;
+                }
+                let last = picks.sids().pop().zip(picks.keys().pop());
+                self.add_rows(suid, picks, &columns, done);
+                // Rows before the cursor do not count as progress, because the next page would have to skip them again.
+                if last > done {
+                    done = last;
+                    if !self.has_capacity() {
+                        return Ok(RoundPhase::Rows(suid, done));
+                    }
+                }
+            }
+        }
+        Ok(RoundPhase::Deletes(None))
+    }
+
+    /// Starts a merge over the rows of a relation that may pass the filter, from approximately the position `done`.
+    /// Versions above the sink's position are kept separate. Also returns the columns of the rows.
+    fn start_merge(&self, mut view: View, done: Option<(u32, i64)>) -> Result<(SeriesMerge, Vec<ScanColumn>), Halt> {
+        let sieve = self.filter;
+        let mut runs: Vec<_> = view.runs.iter().filter(|run| sieve.may_pass(run.header.version_max)).collect();
+        runs.sort_by_key(|run| run.header.version_max);
+        view.chunks.retain(|chunk| {
+            sieve.first || (chunk.version_max > sieve.after && chunk.versions.iter().any(|of| sieve.passes(*of)))
+        });
+        let relation = self.database.relations.get_by_suid(view.suid).filter(|_| sieve.first);
+        let defined = relation.into_iter().flat_map(|relation| &relation.columns).map(|of| (of.id, of.data_type));
+        let stored = runs.iter().map(|run| run.columns(view.suid)).collect::<Result<Vec<_>, _>>()?;
+        let held = view.chunks.iter().flat_map(|chunk| &chunk.columns).map(|of| (of.id, of.data_type));
+        let all = stored.into_iter().flatten().chain(held).chain(defined).filter(|(id, _)| *id != VERSIONS);
+        let columns = ScanColumn::distinct(all, self.vnode.options.precision);
+        let [from_cursor, after_cursor] = [0, 1].map(|skip| {
+            let series = done.map_or(SeriesFilter::All, |(sid, _)| {
+                SeriesFilter::Set(view.list.sids().into_iter().filter(|other| *other >= sid + skip).collect())
+            });
+            Arc::new(ScanSpec {
+                columns: columns.clone(),
+                series,
+                range: TimeRange::ALL,
+                tombstones: view.tombstones.clone(),
+            })
+        });
+        // Streams are opened when the merge reaches them, so a page reads only the runs that its rows come from.
+        let stream = |run: &Arc<Run>| -> Box<dyn Source> {
+            let (wanted, key) = match done {
+                Some((_, key)) if run.header.key_range.max <= key => (&after_cursor, i64::MIN),
+                Some((sid, key)) if from_cursor.series.contains(sid) => (&from_cursor, key + 1),
+                _ => (&from_cursor, i64::MIN),
+            };
+            let may_pass = move |_: &Run, block: &Block| Ok(sieve.may_pass(block.header.version_max));
+            Box::new(BlockStream::new(run, view.suid, wanted, key, Box::new(may_pass)))
+        };
+        let sources = runs.into_iter().map(stream).chain(chunk_sources(&view.chunks, &from_cursor)).collect();
+        Ok((SeriesMerge::new(sources).with_layers(VersionGaps::above(sieve.after)), columns))
+    }
+
+    fn add_rows(&mut self, suid: Suid, mut picks: MergedRows, columns: &[ScanColumn], done: Option<(u32, i64)>) {
+        let (sids, keys, versions) = (picks.sids(), picks.keys(), picks.versions());
+        let (mut targets, mut ordinals, mut mask) = (Vec::new(), Vec::new(), vec![false; sids.len()]);
+        let (vnode, mut start) = (self.vnode, 0);
+        let inner = vnode.inner.read();
+        for of_series in sids.chunk_by(|a, b| a == b) {
+            let (sid, rows) = (of_series[0], start..start + of_series.len());
+            start = rows.end;
+            let mut passing =
+                rows.filter(|row| Some((sid, keys[*row])) > done && self.filter.passes(versions[*row])).peekable();
+            // Use the current state rather than the view: rows of a table that was dropped since must not be sent
+            // together with that DROP.
+            let series = passing.peek().and_then(|_| inner.state.by_sid(sid));
+            let Some(series) = series.filter(|series| self.request.hashes.contains_table(&series.name)) else {
+                continue;
+            };
+            for row in passing {
+                mask[row] = true;
+                ordinals.push(targets.len() as u32);
+            }
+            targets
+                .push(Target::Create(TableCreation { name: series.name.to_string(), uid: 0, tags: Vec::new() }.into()));
+            self.bytes += 16 + series.name.len();
+            self.add_incarnation(&inner.state, series);
+        }
+        drop(inner);
+        self.bytes += sids.len() * SKIPPED_ITEM_BYTES;
+        if !ordinals.is_empty() {
+            picks.retain(&mask.into_iter().collect());
+            let columns = self.build_columns(&picks, columns);
+            self.bytes +=
+                picks.rows * 16 + columns.iter().map(|of| model::scan::column_bytes(&of.values)).sum::<usize>();
+            self.output.rows.push(Chunk {
+                suid,
+                version: 0,
+                targets,
+                ordinals,
+                keys: Keys::Given(picks.keys()),
+                columns,
+            });
+        }
+    }
+
+    /// Builds the columns of the selected rows, plus a column with their versions. In whole rows of an initial copy,
+    /// absent cells become NULL.
+    fn build_columns(&self, picks: &MergedRows, wanted: &[ScanColumn]) -> Vec<WriteColumn> {
+        let versions = picks.versions();
+        let partial: BooleanBuffer = versions.iter().map(|version| *version > self.filter.after).collect();
+        let column = |(at, want): (usize, &ScanColumn)| {
+            let cells = picks.column(at, want);
+            let absent = cells.absent.and_then(|absent| if_any_set(&absent & &partial));
+            let is_there = absent.as_ref().is_none_or(|absent| absent.count_set_bits() < picks.rows);
+            is_there.then_some(WriteColumn { id: want.id, data_type: want.data_type, values: cells.values, absent })
+        };
+        let mut columns: Vec<WriteColumn> = wanted.iter().enumerate().filter_map(column).collect();
+        let values = Arc::new(UInt64Array::from(versions));
+        columns.push(WriteColumn { id: VERSIONS, data_type: DataType::UBigInt, values, absent: None });
+        columns
+    }
+
+    /// Adds deletes to the page. They come last in a round, so that the sink keeps no older version of a row that was
+    /// skipped because it had been deleted meanwhile.
+    fn export_deletes(&mut self, done: Option<TombstoneKey>) -> RoundPhase {
+        let (vnode, sieve) = (self.vnode, VersionFilter { first: false, ..self.filter });
+        let all: Vec<_> = {
+            let state = &vnode.inner.read().state;
+            let any = state.pairing.as_ref().is_some_and(|pairing| pairing.deleted > sieve.after);
+            state.all_tombstones().filter(|_| any).map(|(suid, tombstones)| (suid, Arc::clone(tombstones))).collect()
+        };
+        let listed = all.iter().flat_map(|(suid, tombstones)| {
+            tombstones.list().into_iter().map(|(sid, range, version)| (*suid, sid, range.min, range.max, version))
+        });
+        let mut places: Vec<TombstoneKey> =
+            listed.filter(|place| sieve.passes(place.4) && Some(*place) > done).collect();
+        places.sort_unstable();
+        let state = &vnode.inner.read().state;
+        for place @ (suid, sid, min, max, version) in places {
+            let series =
+                sid.map(|sid| state.by_sid(sid).filter(|series| self.request.hashes.contains_table(&series.name)));
+            if !matches!(series, Some(None)) {
+                if let Some(series) = series.flatten().filter(|series| self.sids.last() != Some(&series.sid)) {
+                    self.add_incarnation(state, series);
+                }
+                let table = series.flatten().map(|series| series.name.to_string());
+                self.bytes += 40 + table.as_ref().map_or(0, String::len);
+                self.output.page.deletes.push(Delete { suid, table, range: TimeRange { min, max }, version });
+            }
+            if !self.has_capacity() {
+                return RoundPhase::Deletes(Some(place));
+            }
+        }
+        RoundPhase::Done
+    }
+}
+
+impl Vnode {
+    /// Returns the relations from `from` on, in ascending order, that have rows in a memtable chunk or run whose
+    /// greatest version satisfies `matters`.
+    fn relations_with_rows(&self, from: Suid, matters: impl Fn(u64) -> bool) -> std::collections::BTreeSet<Suid> {
+        let inner = self.inner.read();
+        let held = inner.frozen.as_deref().into_iter().chain([&inner.active]).flat_map(|of| &of.relations);
+        let held =
+            held.filter(|(_, chunks)| chunks.iter().any(|chunk| matters(chunk.version_max))).map(|(suid, _)| *suid);
+        let runs = inner.runs.values().flatten().filter(|run| matters(run.header.version_max));
+        let stored = runs.flat_map(|run| run.header.relations.iter().map(|(suid, ..)| *suid));
+        held.chain(stored).filter(|suid| *suid >= from).collect()
+    }
+}

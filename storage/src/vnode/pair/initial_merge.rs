@@ -1,0 +1,73 @@
+//! The initial merge of rows that both clusters had before they were paired. The row that was written last wins as a
+//! whole.
+//!
+//! Below its horizon, a vnode has already merged cell versions and applied deletes, and each replica has done so at
+//! different times. Rows of an initial copy are therefore stored above the horizon, and the leader filters out those
+//! that must not win.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use model::TimeRange;
+use model::command::Chunk;
+use model::write::Keys;
+
+use super::apply::{row_versions, table_names};
+use crate::halt::Halt;
+use crate::vnode::Vnode;
+use crate::vnode::read::merge::Source;
+use crate::vnode::read::segment::{ScanSpec, SeriesFilter};
+
+impl Vnode {
+    /// Returns the indices of the rows in a received chunk that win over the local rows, or `None` if all rows are to
+    /// be applied.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`Vnode::scan`].
+    pub fn select_winning_rows(&self, chunk: &Chunk) -> Result<Option<Vec<u32>>, Halt> {
+        let (Some(pairing), Keys::Given(keys), Some(versions)) = (self.pairing(), &chunk.keys, row_versions(chunk))
+        else {
+            return Ok(None);
+        };
+        let floor = pairing.inbound.as_ref().map_or(0, |flow| flow.floor);
+        let (mut view, tables) = self.view_with_tables(chunk.suid, &table_names(chunk).collect::<Vec<_>>());
+        let place = |row: usize| {
+            let table = tables[chunk.ordinals.get(row).map_or(0, |at| *at as usize)].as_ref()?;
+            (versions[row] <= floor).then_some((table.sid, keys[row]))
+        };
+        let mut own: HashMap<(u32, i64), u64> = (0..keys.len()).filter_map(place).map(|place| (place, 0)).collect();
+        if own.is_empty() {
+            return Ok(None);
+        }
+        let mut sids: Vec<u32> = tables.iter().flatten().map(|series| series.sid).collect();
+        sids.sort_unstable();
+        sids.dedup();
+        let (series, range) = (SeriesFilter::Set(sids.into()), TimeRange::covering(keys.iter().copied()));
+        let wanted = Arc::new(ScanSpec { columns: Vec::new(), series, range, tombstones: view.tombstones.clone() });
+        view.retain_runs(|run| run.header.version_min <= floor);
+        view.chunks.retain(|chunk| chunk.versions.iter().any(|version| *version <= floor));
+        for mut source in view.sources(&wanted)? {
+            collect_versions(&mut *source, floor, &mut own)?;
+        }
+        // If equal versions identify their cluster, the source's row has all local cells, and perhaps older cells of
+        // its own.
+        let wins = |row: &usize| {
+            let (theirs, own) = (versions[*row], place(*row).map_or(0, |place| own[&place]));
+            theirs > own || (theirs == own && (own > pairing.paired_at || pairing.partner_wins_ties()))
+        };
+        let taken: Vec<u32> = (0..keys.len()).filter(wins).map(|row| row as u32).collect();
+        Ok((taken.len() < keys.len()).then_some(taken))
+    }
+}
+
+/// Raises the version of each row in `places` to the greatest version, up to `floor`, that `source` has for it.
+fn collect_versions(source: &mut dyn Source, floor: u64, places: &mut HashMap<(u32, i64), u64>) -> Result<(), Halt> {
+    while source.bound().is_some() {
+        let Some(segment) = source.next()? else { continue };
+        for row in (0..segment.rows()).filter(|row| segment.versions.get(*row) <= floor) {
+            places.entry(segment.row_key(row)).and_modify(|own| *own = segment.versions.get(row).max(*own));
+        }
+    }
+    Ok(())
+}

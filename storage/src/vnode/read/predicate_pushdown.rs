@@ -1,0 +1,359 @@
+//! Predicate pushdown: evaluates the conditions of a row scan before the rows are assembled.
+//!
+//! A block is *disjoint* if no other run, memtable row or tombstone overlaps its rows. Such a block is filtered while
+//! it is read: by the statistics in its header if they suffice, and otherwise by decoding the columns of the
+//! conditions. Of the other columns, only the vectors with matching rows are decoded. The matches of consecutive blocks
+//! are returned together. Rows that must be merged first are filtered after the merge.
+//!
+//! Start reading at [`MatchCollector::add_block`].
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, BooleanBufferBuilder};
+use arrow::buffer::BooleanBuffer;
+use model::TimeRange;
+use model::scan::{ColumnFilter, RowsRequest};
+
+use crate::block::{Header, KEYS_CHUNK, Keys};
+use crate::codec::VECTOR_ROWS;
+use crate::halt::Halt;
+use crate::vnode::read::cells::CellBuffer;
+use crate::vnode::read::filter::{self, BlockMatch};
+use crate::vnode::read::merge::{BATCH_BYTES, Source};
+use crate::vnode::read::readahead::ReadaheadBuffer;
+use crate::vnode::read::segment::{self, ChunkCache, ScanColumn, ScanSpec, Segment, wanted_ranges};
+use crate::vnode::read::selection::{RowSelection, SelectionBuilder};
+use crate::vnode::runs::run::{Block, Run};
+use crate::vnode::write::memtable::Versions;
+
+/// The maximum number of blocks that a source examines before it returns the rows found so far, if any.
+const BLOCKS_PER_STEP: usize = if cfg!(test) { 2 } else { 16 };
+/// A source stops examining blocks once it has this many matching rows.
+const ROWS_PER_STEP: usize = if cfg!(test) { 20 } else { 2048 };
+
+/// The conditions of a scan. A row must satisfy all of them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Conditions {
+    /// Each condition, with the index of its column among the requested columns.
+    list: Vec<(usize, ColumnFilter)>,
+}
+
+impl Conditions {
+    /// Collects the conditions of a request, and adds the columns that they need to `columns`. A column that the
+    /// relation lacks is NULL in every row.
+    pub(crate) fn new(request: &RowsRequest, columns: &mut Vec<ScanColumn>) -> Self {
+        let mut place = |filter: &ColumnFilter| {
+            columns.iter().position(|column| column.id == filter.column).unwrap_or_else(|| {
+                let column = request.relation.columns.iter().find(|column| column.id == filter.column);
+                let data_type = column.map_or(model::DataType::BigInt, |column| column.data_type);
+                columns.push(ScanColumn::new(filter.column, data_type, request.precision));
+                columns.len() - 1
+            })
+        };
+        Self { list: request.conditions.iter().map(|filter| (place(filter), filter.clone())).collect() }
+    }
+
+    /// Returns whether there are no conditions.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.list.is_empty()
+    }
+
+    /// Returns whether the header of a disjoint block proves that none of its rows match.
+    pub(crate) fn exclude(&self, header: &Header) -> bool {
+        self.list.iter().any(|(_, filter)| match_header(header, filter) == BlockMatch::None)
+    }
+
+    /// Returns a bitmap of the rows that satisfy all conditions. `cells` returns the values of the requested column
+    /// with a given index.
+    pub(crate) fn mask(&self, wanted: &ScanSpec, rows: usize, cells: impl Fn(usize) -> ArrayRef) -> BooleanBuffer {
+        let mut mask = BooleanBuffer::new_set(rows);
+        for (at, filter) in &self.list {
+            mask = &mask & &filter::mask(filter, &cells(*at), wanted.columns[*at].data_type);
+        }
+        mask
+    }
+}
+
+fn match_header(header: &Header, filter: &ColumnFilter) -> BlockMatch {
+    filter::match_statistics(filter, header.column(filter.column).map(|column| &column.statistics), header.rows)
+}
+
+/// A source that reads the blocks of one run in order, and applies the scan's conditions to the disjoint ones, which
+/// overlap no other rows or tombstones.
+pub(crate) struct FilteringSource {
+    run: Arc<Run>,
+    blocks: std::vec::IntoIter<(Arc<Block>, bool)>,
+    collector: MatchCollector,
+}
+
+impl FilteringSource {
+    /// Creates a source over `blocks`, each paired with whether it is disjoint.
+    pub(crate) fn new(
+        run: Arc<Run>,
+        blocks: Vec<(Arc<Block>, bool)>,
+        wanted: &Arc<ScanSpec>,
+        conditions: &Arc<Conditions>,
+    ) -> Self {
+        Self { run, blocks: blocks.into_iter(), collector: MatchCollector::new(wanted, conditions) }
+    }
+}
+
+impl Source for FilteringSource {
+    fn bound(&self) -> Option<(u32, i64)> {
+        let (sid, key) = self.blocks.as_slice().first()?.0.first();
+        Some((sid, key.max(self.collector.wanted.range.min)))
+    }
+
+    /// Returns the next segment. The matches of consecutive disjoint blocks are combined until there are enough rows.
+    fn next(&mut self) -> Result<Option<Arc<Segment>>, Halt> {
+        for _ in 0..BLOCKS_PER_STEP {
+            let Some((block, alone)) = self.blocks.as_slice().first().cloned() else { break };
+            if alone {
+                let next = self.blocks.as_slice()[1..].iter().map(|(block, _)| &**block);
+                self.collector.add_block(&self.run, &block, next)?;
+                self.blocks.next();
+                if self.collector.keys.len() >= ROWS_PER_STEP || self.collector.bytes() >= BATCH_BYTES {
+                    break;
+                }
+            } else if self.collector.keys.is_empty() {
+                self.blocks.next();
+                if let Some(segment) = self.run.read(&block, &self.collector.wanted)? {
+                    return Ok(Some(segment));
+                }
+            } else {
+                break;
+            }
+        }
+        Ok(self.collector.finish())
+    }
+}
+
+/// Reads the requested rows of a block. If the block is disjoint (`alone`), only the rows that satisfy the conditions
+/// are returned.
+pub(crate) fn read_block(
+    run: &Run,
+    block: &Block,
+    alone: bool,
+    wanted: &Arc<ScanSpec>,
+    conditions: &Arc<Conditions>,
+) -> Result<Option<Arc<Segment>>, Halt> {
+    if !alone {
+        return run.read(block, wanted);
+    }
+    let mut decider = MatchCollector::new(wanted, conditions);
+    decider.add_block(run, block, std::iter::empty())?;
+    Ok(decider.finish())
+}
+
+/// Accumulates the rows that satisfy a scan's conditions, from blocks that overlap no other rows or tombstones.
+struct MatchCollector {
+    wanted: Arc<ScanSpec>,
+    conditions: Arc<Conditions>,
+    ahead: ReadaheadBuffer,
+    /// The decoded columns of the current block, in buffers that the next block reuses.
+    cells: Vec<CellBuffer>,
+    /// The series ids of the accumulated rows. The following fields hold their keys, version and cells.
+    sids: Vec<u32>,
+    keys: Vec<i64>,
+    version: u64,
+    columns: Vec<SelectionBuilder>,
+}
+
+impl MatchCollector {
+    fn new(wanted: &Arc<ScanSpec>, conditions: &Arc<Conditions>) -> Self {
+        Self {
+            wanted: Arc::clone(wanted),
+            conditions: Arc::clone(conditions),
+            ahead: ReadaheadBuffer::default(),
+            cells: wanted.columns.iter().map(|_| CellBuffer::default()).collect(),
+            sids: Vec::new(),
+            keys: Vec::new(),
+            version: 0,
+            columns: wanted.columns.iter().map(|want| SelectionBuilder::new(want.arrow.clone())).collect(),
+        }
+    }
+
+    /// Adds the matching rows of a block, which must follow the previous blocks. `next` lists the blocks that will
+    /// probably follow, for readahead.
+    fn add_block<'a>(&mut self, run: &Run, block: &Block, next: impl Iterator<Item = &'a Block>) -> Result<(), Halt> {
+        let header = &block.header;
+        let verdicts: Vec<BlockMatch> =
+            self.conditions.list.iter().map(|(_, filter)| match_header(header, filter)).collect();
+        if verdicts.contains(&BlockMatch::None) {
+            return Ok(());
+        }
+        self.ahead.prefetch(run, block, next)?;
+        let mut reading = BlockReader { run, block, ahead: &self.ahead, chunks: ChunkCache::default() };
+        let wanted = &self.wanted;
+        let whole = wanted.range.min <= header.key_min && header.key_max <= wanted.range.max;
+        let keys = if whole { None } else { Some(reading.keys(wanted.range)?) };
+        let ranges = wanted_ranges(header, keys.as_ref(), wanted);
+        let (Some(first), Some(last)) = (ranges.first(), ranges.last()) else { return Ok(()) };
+        let span = first.start..last.end;
+        let mut mask = ranges_to_mask(&ranges, &span);
+        let mut decoded = vec![false; wanted.columns.len()];
+        for ((at, filter), verdict) in self.conditions.list.iter().zip(verdicts) {
+            if verdict == BlockMatch::All {
+                continue;
+            }
+            let (want, cells) = (&wanted.columns[*at], &mut self.cells[*at]);
+            if !std::mem::replace(&mut decoded[*at], true) {
+                reading.cells(want, span.clone(), cells)?;
+            }
+            let Some(found) = cells.column().mask(filter, want.data_type) else { return Ok(()) };
+            mask = &mask & &found;
+            if mask.count_set_bits() == 0 {
+                return Ok(());
+            }
+        }
+        let parts = selected_vectors(&mask, &span);
+        for (at, picked) in self.columns.iter_mut().enumerate() {
+            let cells = &mut self.cells[at];
+            for part in &parts {
+                let mut offset = span.start;
+                if !decoded[at] {
+                    reading.cells(&wanted.columns[at], part.rows.clone(), cells)?;
+                    offset = part.rows.start;
+                }
+                picked.append(cells.column(), offset, part);
+            }
+        }
+        let keys = match keys {
+            Some(keys) => keys,
+            None => reading.keys(wanted.range)?,
+        };
+        drop(reading);
+        self.append_row_keys(header, &parts, &keys);
+        Ok(())
+    }
+
+    /// Returns the size of the accumulated non-numeric values in bytes.
+    fn bytes(&self) -> usize {
+        self.columns.iter().map(SelectionBuilder::bytes).sum()
+    }
+
+    /// Appends the series ids and keys of the matching rows.
+    fn append_row_keys(&mut self, header: &Header, parts: &[RowSelection], keys: &Keys) {
+        if self.keys.is_empty() {
+            self.version = header.version_min;
+        }
+        for part in parts {
+            part.copy_selected(&keys.slice(part.rows.clone()), part.rows.start, &mut self.keys);
+            match &header.directory[..] {
+                [one] => self.sids.extend(std::iter::repeat_n(one.sid.0, part.count())),
+                _ => part.copy_selected(&header.sids(part.rows.clone()), part.rows.start, &mut self.sids),
+            }
+        }
+    }
+
+    /// Takes the accumulated rows as a segment. Returns `None` if there are none.
+    fn finish(&mut self) -> Option<Arc<Segment>> {
+        if self.keys.is_empty() {
+            return None;
+        }
+        let column = |picked: &mut SelectionBuilder| Some(segment::Cells { values: picked.finish(), absent: None });
+        let columns = self.columns.iter_mut().map(column).collect();
+        let (sids, keys) = (std::mem::take(&mut self.sids), std::mem::take(&mut self.keys));
+        // One version suffices: versions are compared only between rows with the same sid and key, and no other source
+        // has these rows.
+        let segment = Segment::from_rows(sids, keys, Versions::One(self.version), None, columns)?;
+        Some(Arc::new(segment.mark_filtered()))
+    }
+}
+
+/// Reads the keys and columns of one block, caching its chunks.
+struct BlockReader<'a> {
+    run: &'a Run,
+    block: &'a Block,
+    ahead: &'a ReadaheadBuffer,
+    chunks: ChunkCache<'a>,
+}
+
+impl BlockReader<'_> {
+    fn chunk(&mut self, chunk: u16) -> Result<&[u8], Halt> {
+        let (run, block, ahead) = (self.run, self.block, self.ahead);
+        self.chunks.get(chunk, &mut |chunk| ahead.chunk(run, block, chunk))
+    }
+
+    /// Decodes the keys of the block, or at least those in `range`.
+    fn keys(&mut self, range: TimeRange) -> Result<Keys, Halt> {
+        let (run, block) = (self.run, self.block);
+        let keys = block.header.keys(self.chunk(KEYS_CHUNK)?, range);
+        keys.map_err(|corrupt| run.corrupt(block.id, &corrupt))
+    }
+
+    /// Decodes `rows` of a column into `cells`.
+    fn cells(&mut self, want: &ScanColumn, rows: Range<usize>, cells: &mut CellBuffer) -> Result<(), Halt> {
+        let (run, block) = (self.run, self.block);
+        let Some(column) = block.header.column(want.id) else {
+            // A disjoint block has no older rows beneath it, so an absent cell is NULL.
+            cells.clear();
+            return Ok(());
+        };
+        let read = cells.read(&block.header, column, want, self.chunk(column.chunk())?, rows);
+        read.map_err(|corrupt| run.corrupt(block.id, &corrupt))
+    }
+}
+
+/// Returns a bitmap of the rows of `span` that lie in one of `ranges`. The ranges must ascend from the start of `span`
+/// to its end.
+fn ranges_to_mask(ranges: &[Range<usize>], span: &Range<usize>) -> BooleanBuffer {
+    if ranges.len() == 1 {
+        return BooleanBuffer::new_set(span.len());
+    }
+    let mut bits = BooleanBufferBuilder::new(span.len());
+    for range in ranges {
+        bits.append_n(range.start - span.start - bits.len(), false);
+        bits.append_n(range.len(), true);
+    }
+    bits.finish()
+}
+
+/// Returns the vectors of `span` in which `mask` selects a row. Adjacent vectors are joined into one part.
+fn selected_vectors(mask: &BooleanBuffer, span: &Range<usize>) -> Vec<RowSelection> {
+    let bits = |rows: &Range<usize>| mask.slice(rows.start - span.start, rows.len());
+    let mut parts: Vec<Range<usize>> = Vec::new();
+    let mut start = span.start;
+    while start < span.end {
+        let end = span.end.min((start / VECTOR_ROWS + 1) * VECTOR_ROWS);
+        if bits(&(start..end)).count_set_bits() > 0 {
+            match parts.last_mut() {
+                Some(last) if last.end == start => last.end = end,
+                _ => parts.push(start..end),
+            }
+        }
+        start = end;
+    }
+    let part = |rows: Range<usize>| {
+        let bits = bits(&rows);
+        let row = |place: usize| (rows.start + place) as u32;
+        let kept = (bits.count_set_bits() < rows.len()).then(|| bits.set_indices().map(row).collect());
+        RowSelection { rows, selected: kept }
+    };
+    parts.into_iter().map(part).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn vectors_without_a_row_are_left_out() {
+        let span = 1000..4000;
+        let left = |row: usize| (1500..1510).contains(&row) || row == 3999;
+        let mask: BooleanBuffer = span.clone().map(left).collect();
+        let parts = selected_vectors(&mask, &span);
+        let shown: Vec<(Range<usize>, usize)> = parts.iter().map(|part| (part.rows.clone(), part.count())).collect();
+        assert_eq!(shown, [(1024..2048, 10), (3072..4000, 1)]);
+        let all = selected_vectors(&BooleanBuffer::new_set(3000), &span);
+        assert_eq!((all.len(), all[0].rows.clone(), all[0].selected.is_none()), (1, 1000..4000, true));
+    }
+
+    #[test]
+    fn rows_between_ranges_are_excluded() {
+        let bits = ranges_to_mask(&[3..5, 6..7, 9..10], &(3..10));
+        assert_eq!(bits.iter().collect::<Vec<_>>(), [true, true, false, true, false, false, true]);
+        assert!(ranges_to_mask(std::slice::from_ref(&(3..10)), &(3..10)).iter().all(|bit| bit));
+    }
+}

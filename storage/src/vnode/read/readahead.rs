@@ -1,0 +1,99 @@
+//! Readahead for small blocks. Their chunks are read in one sequential pass over a run, because looking up each chunk
+//! would take longer than decoding it.
+
+use std::ops::Range;
+
+use crate::halt::Halt;
+use crate::kv::StoredValue;
+use crate::vnode::keys::BlockId;
+use crate::vnode::runs::run::{Block, Run};
+
+/// The maximum number of blocks that one pass reads.
+const BLOCKS_MAX: usize = if cfg!(test) { 3 } else { 64 };
+/// The minimum number of blocks for a pass. Fewer blocks are looked up individually.
+const BLOCKS_MIN: usize = if cfg!(test) { 2 } else { 4 };
+/// A pass ends after reading this many bytes.
+const BYTES_MAX: usize = 256 << 10;
+/// The number of unwanted chunks that a pass may skip. If there are more, the wanted blocks are too far apart for
+/// readahead.
+const SKIPPED_CHUNKS_MAX: usize = BLOCKS_MAX.div_ceil(4);
+
+/// A readahead buffer with the chunks that the last pass has read.
+#[derive(Default)]
+pub(crate) struct ReadaheadBuffer {
+    /// The bucket and number of the run that was read.
+    run: (i32, u32),
+    /// The blocks that were read, in ascending order, each with its range in `bytes`.
+    blocks: Vec<(BlockId, Range<usize>)>,
+    bytes: Vec<u8>,
+    /// Whether readahead is disabled, because individual lookups turned out to be cheaper.
+    disabled: bool,
+}
+
+impl ReadaheadBuffer {
+    /// Reads ahead the chunks of `block` and of the `next` blocks, for as long as these are small and in ascending
+    /// order.
+    pub(crate) fn prefetch<'a>(
+        &mut self,
+        run: &Run,
+        block: &Block,
+        next: impl Iterator<Item = &'a Block>,
+    ) -> Result<(), Halt> {
+        if self.disabled || !is_small(block) || self.find(run, block).is_some() {
+            return Ok(());
+        }
+        let mut wanted = vec![block.id];
+        for block in next.take(BLOCKS_MAX - 1) {
+            if !is_small(block) || wanted.last().is_some_and(|last| block.id <= *last) {
+                break;
+            }
+            wanted.push(block.id);
+        }
+        if wanted.len() < BLOCKS_MIN {
+            return Ok(());
+        }
+        self.run = (run.bucket, run.number);
+        self.blocks.clear();
+        self.bytes.clear();
+        let mut others = 0;
+        let mut left = &wanted[..];
+        run.visit_chunks(block.id, &mut |id, chunk| {
+            while left.first().is_some_and(|first| *first < id) {
+                // The chunk is missing. The later lookup reports the error.
+                left = &left[1..];
+            }
+            if left.first() == Some(&id) {
+                left = &left[1..];
+                let start = self.bytes.len();
+                self.bytes.extend_from_slice(chunk);
+                self.blocks.push((id, start..self.bytes.len()));
+            } else {
+                others += 1;
+            }
+            !left.is_empty() && self.bytes.len() < BYTES_MAX && others <= SKIPPED_CHUNKS_MAX
+        })?;
+        self.disabled = others > SKIPPED_CHUNKS_MAX;
+        Ok(())
+    }
+
+    fn find(&self, run: &Run, block: &Block) -> Option<&[u8]> {
+        if self.run != (run.bucket, run.number) || !is_small(block) {
+            return None;
+        }
+        let at = self.blocks.binary_search_by_key(&block.id, |(id, _)| *id).ok()?;
+        Some(&self.bytes[self.blocks[at].1.clone()])
+    }
+
+    /// Returns a chunk of a block, from the readahead buffer if possible, and otherwise from the store.
+    pub(crate) fn chunk<'a>(&'a self, run: &'a Run, block: &Block, chunk: u16) -> Result<StoredValue<'a>, Halt> {
+        match self.find(run, block) {
+            Some(bytes) if chunk == 0 => Ok(StoredValue::Copied(bytes)),
+            _ => run.chunk(block, chunk),
+        }
+    }
+}
+
+/// Returns whether a block is small enough to have only one chunk.
+const fn is_small(block: &Block) -> bool {
+    block.header.chunks == 1
+}

@@ -1,0 +1,61 @@
+//! Write stalls: decides when a vnode's memtable must be flushed, and when even committed entries must wait for that
+//! flush.
+
+use std::time::Duration;
+
+use crate::halt::Halt;
+use crate::vnode::Vnode;
+use crate::vnode::write::memtable::Memtable;
+
+/// While a flush is running, the memtable may grow to this multiple of its limit. Beyond that, apply waits.
+const MEMTABLE_EXCESS: usize = 3;
+
+impl Vnode {
+    /// Returns whether `memtable` has reached the row or byte limit that triggers a flush.
+    pub(crate) fn needs_flush(&self, memtable: &Memtable) -> bool {
+        memtable.rows >= self.options.flush_rows_max || memtable.bytes >= self.options.flush_bytes_max
+    }
+
+    /// Returns whether the dnode's memtables are far over their budget, and this vnode has rows that it could flush.
+    pub(crate) fn is_overfull(&self) -> bool {
+        self.budget_usage.budget().is_overfull() && self.inner.read().active.rows > 0
+    }
+
+    /// Returns whether [`Vnode::apply`] can proceed without waiting. It must wait while this memtable, or the dnode's
+    /// memtables together, are far over their limit and background flushes are enabled. In that case this requests a
+    /// flush. A caller that must not block should poll this before applying.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`Vnode::apply`].
+    pub fn can_apply(&self) -> Result<bool, Halt> {
+        self.check_running()?;
+        // A vnode with nothing to flush does not wait for the flushes of other vnodes.
+        let overfull = self.is_overfull();
+        let crowded = overfull || {
+            let inner = self.inner.read();
+            inner.active.rows >= MEMTABLE_EXCESS.saturating_mul(self.options.flush_rows_max)
+                || inner.active.bytes >= MEMTABLE_EXCESS.saturating_mul(self.options.flush_bytes_max)
+        };
+        if !crowded || !self.env.scheduler().is_active() {
+            return Ok(true);
+        }
+        if overfull {
+            self.budget_usage.budget().flush_largest();
+        }
+        self.env.scheduler().request_flush(self.work_handle());
+        Ok(false)
+    }
+
+    /// Blocks until the memtables have space for another entry.
+    pub(crate) fn wait_while_stalled(&self) -> Result<(), Halt> {
+        while !self.can_apply()? {
+            let mut halted = self.halted.lock();
+            if halted.is_none() {
+                // The timeout limits the cost of a missed wake-up.
+                self.memtable_freed.wait_for(&mut halted, Duration::from_millis(20));
+            }
+        }
+        Ok(())
+    }
+}
