@@ -30,8 +30,49 @@ const CRATE_DEPENDENCIES: [(&str, &[&str]); 10] = [
     ("benches", &["tests"]),
 ];
 
-/// The module layers of the SQL crates, from the lowest up. A module may depend only on those listed before it.
-const MODULE_LAYERS: [(&str, &[&str]); 2] = [
+/// The module layers of the large crates, from the lowest up. A module may depend only on those listed before it.
+const MODULE_LAYERS: [(&str, &[&str]); 3] = [
+    (
+        "cluster/src",
+        &[
+            "codec",
+            "settings",
+            "hlc",
+            "identity",
+            "unsynced_marker",
+            "tls",
+            "catalog",
+            "peers",
+            "world",
+            "raft",
+            "mnode",
+            "vgroup",
+            "context",
+            "local_storage",
+            "peer_status",
+            "clock",
+            "vnodes",
+            "routing",
+            "tasks",
+            "object_stores",
+            "wal_archive",
+            "changes",
+            "replication",
+            "backup",
+            "restore",
+            "standby",
+            "jobs",
+            "retention",
+            "moves",
+            "status",
+            "maintenance",
+            "membership",
+            "sessions",
+            "plane",
+            "peer_service",
+            "node",
+        ],
+    ),
     (
         "sql/syntax/src",
         &[
@@ -142,7 +183,7 @@ fn referenced_modules(text: &str) -> Vec<&str> {
 }
 
 #[test]
-fn sql_modules_depend_only_on_lower_layers() {
+fn modules_depend_only_on_lower_layers() {
     let mut wrong = Vec::new();
     for (top, layers) in MODULE_LAYERS {
         let top = root().join(top);
@@ -150,7 +191,9 @@ fn sql_modules_depend_only_on_lower_layers() {
         for path in sources_of(&top) {
             let relative = path.strip_prefix(&top).expect("it lies in there").with_extension("");
             let parts: Vec<&str> = relative.iter().filter_map(|part| part.to_str()).collect();
-            let is_test = parts.iter().any(|part| part.contains("test"));
+            let is_test = parts.iter().any(|part| part.contains("test"))
+                || parts == ["peers", "local"]
+                || parts == ["peers", "compatibility"];
             if is_test || parts == ["lib"] {
                 continue;
             }
@@ -329,4 +372,17 @@ fn documented_make_targets_exist() {
         }
     }
     assert!(found > 5, "{found} commands");
+}
+
+/// `Node` only starts and stops services, so no service may reach another one through it.
+#[test]
+fn cluster_services_do_not_use_node() {
+    let top = root().join("cluster/src");
+    let may_use_node = |path: &Path| ["node", "tests", "lib.rs"].iter().any(|name| path.starts_with(top.join(name)));
+    for path in sources_of(&top).into_iter().filter(|path| !may_use_node(path)) {
+        let text = read(&path);
+        let imports = text.lines().filter(|line| line.contains("crate::") && !line.trim_start().starts_with("//"));
+        let mut words = imports.flat_map(|line| line.split(|c: char| !c.is_alphanumeric()));
+        assert!(!words.any(|word| word == "Node"), "{} must use a service instead of Node", path.display());
+    }
 }
