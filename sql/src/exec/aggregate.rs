@@ -32,7 +32,7 @@ use crate::error::to_datafusion;
 /// Describes how one output column is computed from a column of the vgroups' response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StateColumn {
-    /// The column, unchanged.
+    /// The column at this index in the vgroup's response, passed on unchanged.
     Column(usize),
     /// An integer sum that must fit the output type. Overflow fails with 22003.
     CheckedSum(usize),
@@ -88,8 +88,9 @@ impl VgroupAggregateExec {
         self.requests.iter().map(|(vgroup, _)| *vgroup).collect()
     }
 
-    /// Returns a copy of this operator that reads the tables and time range in `places`. Returns `None` if the number
-    /// of partitions would change, or if the window boundaries depend on the time range.
+    /// Returns a copy of this operator that reads the tables and time range in `places`, for reusing a cached plan.
+    /// Returns `None` if the number of vgroups would change, or if the window boundaries were computed for the old time
+    /// range.
     pub(crate) fn with_targets(&self, places: &ScanTargets) -> Option<Self> {
         let of = |((_, request), (vgroup, series)): (&(VgroupId, AggregateRequest), &(VgroupId, Series))| {
             if matches!(request.windows, Some(Windows::Starts(_))) {

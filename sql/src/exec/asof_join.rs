@@ -34,8 +34,11 @@ use merge::MergeJoinStream;
 /// and the number of matches that it keeps.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MatchRange {
-    /// The minimum and maximum offset, in ticks, from a row's time to the time of a match. `None` means unbounded.
+    /// The minimum of a match's time minus the outer row's time, in the unit of the time column. `None` means
+    /// unbounded.
     pub(crate) from: Option<i64>,
+    /// The maximum of a match's time minus the outer row's time, in the unit of the time column. `None` means
+    /// unbounded.
     pub(crate) to: Option<i64>,
     /// The maximum number of matches per row.
     pub(crate) limit: usize,
@@ -75,8 +78,8 @@ impl JoinInput {
     }
 }
 
-/// The physical operator for ASOF and WINDOW joins. It outputs the columns of the preserved side, followed by those of
-/// the other side.
+/// The physical operator for ASOF and WINDOW joins. It outputs each row of the outer input with the columns of its
+/// matches from the other input, or with NULLs if it has none.
 #[derive(Debug)]
 pub(crate) struct NearestExec {
     sides: [JoinInput; 2],

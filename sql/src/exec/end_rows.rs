@@ -43,17 +43,18 @@ impl SeriesEnd {
     }
 }
 
-/// Restricts a scan to one row of each table.
+/// Restricts a scan to the newest or the oldest row of each table.
 #[derive(Clone, Debug)]
 pub(crate) struct EndRows {
     pub(crate) end: SeriesEnd,
-    /// The key under which several scans share one read of each vgroup. Scans with equal keys must have the same
-    /// columns and predicates.
+    /// If set, the scans of a query that have this same name share one read of each vgroup, and so see identical rows.
+    /// They must have the same columns and predicates.
     pub(crate) shared_as: Option<String>,
 }
 
 impl EndRows {
-    /// Converts `rows` into an aggregate request. Also returns the position of each output of `rows` in the response.
+    /// Converts the row scan `rows` into a request for the first or last value of each column per table. Also returns,
+    /// for each output of `rows`, the index of the response column that holds it.
     pub(crate) fn build_request(&self, rows: RowsRequest, pushdown: Pushdown) -> (AggregateRequest, Vec<usize>) {
         let function = if self.end == SeriesEnd::Newest { Function::LastRow } else { Function::First };
         let as_key = |output: &Output| match output {
@@ -85,8 +86,8 @@ impl EndRows {
         (AggregateRequest { rows, series, windows: None, aggregates, newest: None, statistics, last_cache }, positions)
     }
 
-    /// Converts a vgroup's response into rows. If another scan has already started the same read, `answer` is never
-    /// polled.
+    /// Converts `answer`, a vgroup's first or last values per table, into each table's oldest or newest row. If the
+    /// read is shared and another scan has already started it, uses that scan's result and never polls `answer`.
     pub(super) fn read_rows(
         &self,
         mut answer: Batches,
@@ -112,8 +113,8 @@ impl EndRows {
     }
 }
 
-/// Replaces values that do not belong to a table's first row with NULL. `first` skips NULLs, so a value with a later
-/// timestamp means that the column is NULL in the first row.
+/// Reconstructs each table's oldest row from the `first` value of each column. `first` skips NULLs, so a value with a
+/// later timestamp than the row is replaced with NULL. `keys` is the number of leading grouping columns.
 fn clear_later_values(batch: &RecordBatch, keys: usize) -> Result<RecordBatch> {
     let mut columns = batch.columns().to_vec();
     for time in (keys + 2..columns.len()).step_by(2) {

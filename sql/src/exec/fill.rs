@@ -41,7 +41,7 @@ use syntax::parser::markers::FillMode;
 /// The maximum number of windows that FILL produces for one partition.
 pub const FILLED_ROWS_MAX: usize = 10_000_000;
 
-/// The times at which a filled result has rows.
+/// Defines the regular sequence of timestamps for which gap filling produces a row, whether or not there is data.
 #[derive(Clone, Debug)]
 pub enum FillGrid {
     /// The windows of INTERVAL, or the points of INTERP.
@@ -53,28 +53,30 @@ pub enum FillGrid {
 /// The parameters of one FILL operation, resolved for execution.
 #[derive(Clone, Debug)]
 pub struct FillParams {
-    /// The times at which the result has rows.
+    /// The regular sequence of timestamps for which a row is produced, whether or not there is data.
     pub grid: FillGrid,
     /// The method that fills missing values.
     pub mode: FillMode,
-    /// The fill value of each filled column, in the column's type. The values are NULL unless VALUE or SURROUND is
-    /// used.
+    /// For each filled column, the constant that replaces a missing value, cast to the column's type. It is NULL unless
+    /// the query gives one with `FILL(VALUE, …)` or SURROUND.
     pub values: Vec<ScalarValue>,
     /// The time range of the query, inclusive at both ends.
     pub range: TimeRange,
     /// The number of partition columns, which follow the window start column.
     pub groups: usize,
-    /// The maximum distance, in ticks, at which PREV, NEXT and NEAR look for a value.
+    /// The SURROUND limit: how far from a gap FILL with PREV, NEXT or NEAR may look for a value, in the unit of the
+    /// time column. `None` means no limit.
     pub surround: Option<u64>,
-    /// Whether INTERP omits a point for which no source sample exists at all, instead of giving it the fill value of
-    /// SURROUND.
+    /// Decides what INTERP with SURROUND does at a time for which it finds no input row at any distance. If true, it
+    /// omits the output row. If false, it outputs the fill value.
     pub needs_sample: bool,
     /// Whether this operation implements INTERP, so that the grid holds interpolation points rather than window starts.
     pub is_interp: bool,
 }
 
 impl FillParams {
-    /// Returns whether a value at `time` is close enough to fill `point` under the SURROUND limit.
+    /// Returns whether a value observed at `time` is close enough to fill a gap at the time `point`. The SURROUND
+    /// clause, if any, sets the maximum distance.
     pub(super) fn is_within_surround(&self, point: i64, time: i64) -> bool {
         self.surround.is_none_or(|most| point.abs_diff(time) <= most)
     }
@@ -108,8 +110,8 @@ impl FillParams {
         self.is_interp || matches!(self.mode, FillMode::NullForced | FillMode::ValueForced)
     }
 
-    /// Returns one partition with a row for every window of the grid. `rows` holds the windows that have data, in
-    /// ascending order.
+    /// Fills the gaps of one PARTITION BY group. `rows` has its windows with data, in time order. The result also has a
+    /// row for each other window start in `grid`.
     fn fill_partition(&self, rows: &RecordBatch, grid: &[i64], schema: &SchemaRef) -> Result<RecordBatch> {
         if self.is_interp {
             return super::interp::interpolate_partition(self, rows, grid, schema);
@@ -117,7 +119,7 @@ impl FillParams {
         if rows.column(0).null_count() > 0 {
             return Err(to_datafusion(error!(
                 InvalidParameterValue,
-                "gaps cannot be filled between rows whose time is NULL"
+                "cannot fill gaps because the time column of an input row is NULL"
             )));
         }
         let starts = cast(rows.column(0), &DataType::Int64)?;
@@ -137,7 +139,8 @@ impl FillParams {
         Ok(RecordBatch::try_new(Arc::clone(schema), columns)?)
     }
 
-    /// Fills one column. `source` holds the input row of each window, or `None` if the window has no data.
+    /// Returns `column` with one value per output window, filling gaps by the FILL mode or with the constant `value`.
+    /// For each window, `source` has its row in `column`, if it has data, and `ticks` has its start time.
     fn fill_column(
         &self,
         column: &ArrayRef,
@@ -174,8 +177,8 @@ fn range_overflow_error() -> datafusion::error::DataFusionError {
     to_datafusion(error!(DatetimeFieldOverflow, "time range of FILL is outside the supported range of timestamps"))
 }
 
-/// Merges the grid with the window starts of the data. Returns all times in ascending order, and the input row for each
-/// time that has one.
+/// Merges two sorted lists of window start times: all expected windows (`grid`) and those that have data (`starts`).
+/// Returns the merged times, and for each its index in `starts`, or `None` for a gap.
 fn merge_grid(grid: &[i64], starts: &[i64]) -> (Vec<i64>, Vec<Option<u64>>) {
     let mut ticks = Vec::with_capacity(grid.len());
     let mut source = Vec::with_capacity(grid.len());
@@ -333,12 +336,14 @@ impl ExecutionPlan for FillExec {
 
 /// The execution state of one output partition of [`FillExec`].
 struct FillStream {
-    /// Memory for the buffered partition, the grid and the most recently filled partition.
+    /// The memory reservation for the buffered input rows, the list of window start times, and the latest filled
+    /// output.
     reserved: MemoryReservation,
     input: SendableRecordBatchStream,
     params: FillParams,
     grid: Option<Vec<i64>>,
-    /// The rest of the last input batch, split by partition, in reverse order.
+    /// The unprocessed rows of the last input batch, as one slice per PARTITION BY group. They are in reverse order, so
+    /// that `pop` yields the next.
     pending: Vec<RecordBatch>,
     /// The rows of the current partition, which may continue in the next batch.
     buffered: Vec<RecordBatch>,
@@ -377,7 +382,8 @@ impl FillStream {
         }
     }
 
-    /// Splits a sorted batch by partition. A partition is filled only after the previous one has been returned.
+    /// Splits a sorted input batch into one slice per PARTITION BY group and queues the slices, so that only one
+    /// group's filled output is in memory at a time.
     fn split_batch(&mut self, batch: &RecordBatch) -> Result<()> {
         if batch.num_rows() == 0 {
             return Ok(());
@@ -440,8 +446,8 @@ impl FillStream {
 pub struct FillSpec {
     /// The method that fills missing values.
     pub mode: FillMode,
-    /// The number of constants that follow the filled columns: the values of FILL, or the arguments of
-    /// `time_bucket_gapfill`.
+    /// The number of extra columns at the end of the input's select list that carry constant arguments: the values of
+    /// `FILL(VALUE, …)`, or the arguments of `time_bucket_gapfill`.
     pub constants: usize,
     /// The window width given in INTERVAL.
     pub width: String,
@@ -453,28 +459,31 @@ pub struct FillSpec {
     pub zone: String,
     /// The number of partition columns.
     pub groups: usize,
-    /// Whether INTERP omits points without any sample; see [`FillParams::needs_sample`].
+    /// Whether INTERP with SURROUND omits a time for which it finds no input row at any distance, instead of outputting
+    /// the fill value.
     pub needs_sample: bool,
-    /// For `time_bucket_gapfill`, the method of each filled column.
+    /// For `time_bucket_gapfill`, how the gaps in each value column are filled: with NULL, `locf` or `interpolate`.
+    /// `None` for a FILL clause.
     pub gap_fills: Option<Vec<GapFill>>,
     /// Whether the windows are aligned to the start of the query's time range.
     pub anchored: bool,
-    /// The duration given in SURROUND.
+    /// The duration given in SURROUND, which limits how far from a gap a value may be taken to fill it.
     pub surround: Option<String>,
-    /// The number of INTERP calls, or 0 for INTERVAL. Each call has four columns; see [`super::interp`].
+    /// The number of INTERP calls in the query, or 0 if it fills windows instead. Each call has four input columns: the
+    /// time and value of the first and of the last row between two output times.
     pub calls: usize,
 }
 
 impl FillSpec {
-    /// Parses the window definition for timestamps of precision `unit`. Anchored windows are aligned to the start of
-    /// `range`.
+    /// Parses the INTERVAL width, offset and SLIDING step for timestamps of precision `unit`. If `self.anchored` is
+    /// set, the windows are aligned to the start of `range`.
     pub(crate) fn parse_windows(&self, range: TimeRange, unit: TimeUnit) -> model::Result<IntervalWindows> {
         let windows = IntervalWindows::parse(&self.width, &self.offset, &self.sliding, &self.zone, unit)?;
         if self.anchored && !range.is_empty() { windows.align_to(range.min) } else { Ok(windows) }
     }
 
-    /// Resolves the clause for execution. Converts SURROUND to ticks, and the fill values in `given` to the types of
-    /// their columns.
+    /// Builds the execution parameters of this FILL clause. Converts the SURROUND duration to a count of `unit`, and
+    /// the fill values in `given` to the types of their columns.
     pub(crate) fn resolve(
         &self,
         grid: FillGrid,

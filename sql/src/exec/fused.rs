@@ -39,11 +39,12 @@ use super::scan::VgroupScanExec;
 
 type Plan = Arc<dyn ExecutionPlan>;
 
-/// The maximum number of rows that are processed directly. Larger inputs go to DataFusion's operators, which manage
-/// their memory.
+/// The maximum number of input rows that the fused operator processes itself, as one batch. Larger inputs go to
+/// DataFusion's operators, which manage their memory.
 const ROWS_MAX: usize = 8192;
 
-/// One operation on the rows of a leaf. Each step replaces one of DataFusion's operators.
+/// An aggregation, sort, limit or projection that [`ShortExec`] applies to the result of a scan, in place of a separate
+/// DataFusion operator.
 #[derive(Clone, Debug)]
 pub(crate) enum FusedStep {
     /// Computes final aggregate results from partial states.
@@ -69,7 +70,7 @@ pub(crate) enum FusedStep {
 pub(crate) struct FinalAggregate {
     pub(crate) groups: PhysicalGroupBy,
     pub(crate) functions: Arc<[Arc<AggregateFunctionExpr>]>,
-    /// The input schema of the partial phase.
+    /// The schema of the raw rows that are aggregated, before they are reduced to partial states.
     pub(crate) input_schema: SchemaRef,
     /// The output schema: the group columns and the aggregate results.
     pub(crate) schema: SchemaRef,
@@ -77,7 +78,8 @@ pub(crate) struct FinalAggregate {
     pub(crate) has_local_groups: bool,
 }
 
-/// A fused operator: a leaf with a single partition, and the steps that are applied to its rows.
+/// An operator that aggregates, sorts, limits and projects the result of a single-partition scan in one step. For a few
+/// rows, this is faster than starting a DataFusion operator for each.
 pub(crate) struct ShortExec {
     leaf: Plan,
     steps: Arc<[FusedStep]>,
@@ -171,8 +173,8 @@ impl FusedStep {
         }
     }
 
-    /// Returns whether [`FusedStep::apply`] supports this step. Not every aggregate function can finalize many groups
-    /// at once.
+    /// Returns whether the step can be applied directly to a batch, without a DataFusion operator. This is false only
+    /// for an aggregation with a function that has no `GroupsAccumulator`.
     fn is_fusable(&self) -> bool {
         let Self::Aggregate(finish) = self else { return true };
         finish.functions.iter().all(|function| function.groups_accumulator_supported())

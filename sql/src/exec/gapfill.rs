@@ -35,7 +35,8 @@ pub enum GapFill {
 }
 
 impl GapFill {
-    /// Fills a column. `source` holds the input row of each bucket, and `starts` holds its start time.
+    /// Returns `column` with one value per time bucket, filling the empty buckets by this method. For each bucket,
+    /// `source` has its row in `column`, if it has data, and `starts` has its start time.
     pub(super) fn apply(self, column: &ArrayRef, source: &[Option<u64>], starts: &[i64]) -> Result<ArrayRef> {
         let mut rows = source.to_vec();
         if let Self::Previous { skips_nulls } = self {
@@ -76,13 +77,15 @@ fn interpolate(values: &ArrayRef, source: &[Option<u64>], starts: &[i64]) -> Res
 /// query.
 #[derive(Clone, Debug)]
 pub struct Buckets {
-    /// The `time_bucket` call, which reads the only column of `schema`.
+    /// The `time_bucket` expression that maps a timestamp to the start of its bucket. It is evaluated on batches with a
+    /// single time column.
     pub(crate) call: Arc<dyn PhysicalExpr>,
     pub(crate) schema: SchemaRef,
     pub(crate) width: IntervalMonthDayNano,
     pub(crate) has_zone: bool,
     pub(crate) tick_nanos: i64,
-    /// The method of each filled column.
+    /// For each value column, how buckets without data are filled: with NULL, the previous value or an interpolated
+    /// one.
     pub(crate) methods: Vec<GapFill>,
 }
 

@@ -16,22 +16,27 @@ use super::fill::FillParams;
 use crate::functions::to_numbers;
 use syntax::parser::markers::FillMode;
 
-/// Indexes of the four arrays that supply result values: the first samples, the last samples, the fill value, and the
-/// linearly interpolated values.
+/// INTERP picks each result from one of four arrays. This is the index of the array with the first input value of each
+/// interval between output times.
 const FIRSTS: usize = 0;
+/// Among the arrays from which INTERP picks its results, the index of the one with the last input value of each
+/// interval between output times.
 const LASTS: usize = 1;
+/// Among the arrays from which INTERP picks its results, the index of the one with the FILL constant.
 const VALUE: usize = 2;
+/// Among the arrays from which INTERP picks its results, the index of the one with the linearly interpolated values.
 const LINES: usize = 3;
 
 /// The time of an input sample and the location of its value.
 #[derive(Clone, Copy)]
 struct Sample {
     time: i64,
-    /// The index of the array and the row in it.
+    /// Where the sample's value is stored: which array ([`FIRSTS`] or [`LASTS`]), and the row in it.
     location: (usize, usize),
 }
 
-/// The source of the value at one point: none, the fill value, a sample, or a line between two samples.
+/// How INTERP obtains its value for one output time: not at all, from the FILL constant, from one input row, or by
+/// linear interpolation between two.
 #[derive(Clone, Copy)]
 enum PointSource {
     Nothing,
@@ -40,7 +45,8 @@ enum PointSource {
     Line(Sample, Sample),
 }
 
-/// Computes the INTERP rows of one partition. Points at which no call has a value are omitted.
+/// Computes the INTERP rows of one PARTITION BY group, one for each time in `grid`. A time is omitted if none of the
+/// query's INTERP calls has a value for it.
 pub(super) fn interpolate_partition(
     filling: &FillParams,
     rows: &RecordBatch,
@@ -100,8 +106,8 @@ fn find_point_source(filling: &FillParams, point: i64, before: Option<Sample>, n
     }
 }
 
-/// Builds the result column of one call. `value` is the fill value. It is NULL in every mode in which a point can end
-/// up without a value.
+/// Builds the result column of one INTERP call, taking the value for each time in `grid` from its source in `found`.
+/// Times without a source get the fill constant `value`, which is NULL whenever such times can occur.
 fn build_value_column(
     found: &[PointSource],
     grid: &[i64],

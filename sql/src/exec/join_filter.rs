@@ -23,13 +23,14 @@ use model::{ColumnId, DataPlane, Sid, TimeRange, VgroupId};
 
 use crate::error::to_datafusion;
 
-/// Returns `filter` if it is a dynamic filter, whose value is known only after a join has read its other side.
+/// Returns `filter` if it is a dynamic filter, which a hash join fills in at run time after reading its build side.
 pub(super) fn as_dynamic_filter(filter: &Arc<dyn PhysicalExpr>) -> Option<Arc<dyn PhysicalExpr>> {
     filter.is::<DynamicFilterPhysicalExpr>().then(|| Arc::clone(filter))
 }
 
-/// Narrows a request to a vgroup by the current values of the dynamic filters in `awaited`. Returns `None` if no row of
-/// the vgroup can match. `outputs[n]` describes column `n` of the filters.
+/// Restricts the tables and time range of a scan request using `awaited`, the filters that hash joins derived from
+/// their build sides. `outputs` tells which stored column or tag each column index in those filters refers to. Returns
+/// `None` if no row of the vgroup can match.
 pub(super) async fn narrow_request(
     plane: &dyn DataPlane,
     vgroup: VgroupId,
@@ -164,8 +165,9 @@ fn reads_only_tags(expr: &Arc<dyn PhysicalExpr>, outputs: &[Output]) -> Result<b
 /// Rewrites a predicate so that it can be evaluated on the batches of a [`TagsRequest`]. Also returns the tags to
 /// request.
 fn rewrite_for_tags(expr: Arc<dyn PhysicalExpr>, outputs: &[Output]) -> Result<(Vec<ColumnId>, Arc<dyn PhysicalExpr>)> {
-    /// The positions of the table name and of the first tag in those batches.
+    /// The index of the table name column in the response to a [`TagsRequest`].
     const NAME: usize = 1;
+    /// The index of the first tag column in the response to a [`TagsRequest`].
     const TAGS: usize = 4;
     let mut tags: Vec<ColumnId> = Vec::new();
     let expr = expr.transform_up(|node| {
@@ -186,7 +188,7 @@ fn rewrite_for_tags(expr: Arc<dyn PhysicalExpr>, outputs: &[Output]) -> Result<(
     Ok((tags, expr))
 }
 
-/// Returns a time range that contains the keys of all rows that satisfy a predicate.
+/// Returns a time range that contains the timestamps of all rows that satisfy the predicate `expr`.
 fn extract_time_range(expr: &Arc<dyn PhysicalExpr>, outputs: &[Output]) -> TimeRange {
     let hull = |one: TimeRange, other: TimeRange| match (one.is_empty(), other.is_empty()) {
         (true, _) => other,

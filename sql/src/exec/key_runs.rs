@@ -9,7 +9,8 @@ use arrow::row::{RowConverter, SortField};
 use datafusion::common::Result;
 use datafusion::physical_expr::{PhysicalExpr, PhysicalSortExpr};
 
-/// The sort order that operators require of their keys. The encoded keys of runs compare in this order too.
+/// The sort order for join and partition keys: ascending, with NULLs last. It is used both to sort an operator's input
+/// and to encode keys as bytes, so that the two agree.
 const ASCENDING: SortOptions = SortOptions { descending: false, nulls_first: false };
 
 /// Adjacent rows of one batch that have the same key.

@@ -33,23 +33,26 @@ use super::aggregate::VgroupAggregateExec;
 
 /// Computes final aggregate results from the partial states of the vgroups, separately for each partition.
 pub(crate) struct WholeGroupsExec {
-    /// The final aggregation that this operator replaces. Its input is the leaf.
+    /// The DataFusion final aggregation that this operator replaces. Its input supplies the partial states from the
+    /// vgroups.
     aggregate: Arc<AggregateExec>,
     metrics: ExecutionPlanMetricsSet,
-    /// The fallback aggregations of partitions that had more than one batch. They are kept for their spill metrics.
+    /// The DataFusion aggregations that were started for partitions with several input batches, where a group may
+    /// repeat. They are kept to report their spill metrics.
     fallbacks: Arc<Mutex<Vec<Arc<dyn ExecutionPlan>>>>,
 }
 
 impl WholeGroupsExec {
-    /// Returns a replacement for `plan` if it is a final aggregation over a leaf whose groups are each local to one
-    /// vgroup.
+    /// Returns a replacement for `plan` that skips repartitioning, if `plan` merges partial aggregates from the vgroups
+    /// and no group spans several vgroups.
     pub(crate) fn try_from_plan(plan: &dyn ExecutionPlan) -> Option<Self> {
         let aggregate = plan.downcast_ref::<AggregateExec>()?;
         let whole = aggregate.input().downcast_ref::<VgroupAggregateExec>()?.has_local_groups();
         if whole { Self::try_from_aggregate(aggregate) } else { None }
     }
 
-    /// Returns a replacement for a final aggregation whose groups are already known to be local to one vgroup each.
+    /// Returns a replacement for a final aggregation that skips repartitioning. The caller must know that no group
+    /// spans several vgroups. Returns `None` if the aggregation has no GROUP BY or is not supported.
     pub(crate) fn try_from_aggregate(aggregate: &AggregateExec) -> Option<Self> {
         let fits = can_finalize(aggregate) && !aggregate.group_expr().is_empty();
         fits.then(|| Self::new(aggregate.clone()))
@@ -156,7 +159,7 @@ impl PartitionStream for OneShotPartition {
     fn execute(&self, _: Arc<TaskContext>) -> SendableRecordBatchStream {
         let rest = self.rest.lock().take();
         let rest = rest.unwrap_or_else(|| {
-            futures::stream::iter([internal_err!("a resumed stream cannot be executed more than once")]).boxed()
+            futures::stream::iter([internal_err!("cannot execute the operator again: its input was consumed")]).boxed()
         });
         Box::pin(RecordBatchStreamAdapter::new(Arc::clone(&self.schema), rest))
     }

@@ -27,7 +27,8 @@ use crate::exec::boilerplate::plan_methods;
 
 type Plan = Arc<dyn ExecutionPlan>;
 
-/// The rule that inserts [`RankExec`]. It must run after the rules that sort and partition the input.
+/// The rule that replaces DataFusion's window operator with the faster [`RankExec`] for `row_number`, `rank` and
+/// `dense_rank`. It must run after the rules that sort and partition the input.
 #[derive(Debug)]
 pub(crate) struct SortedRankRule;
 
@@ -72,7 +73,8 @@ pub(crate) struct RankExec {
 /// The ranking state that is carried from one batch to the next.
 #[derive(Default)]
 struct RankState {
-    /// The keys of the last batch that had rows.
+    /// The partition and sort key columns of the previous non-empty batch. Its last row is compared with the first row
+    /// of the next batch.
     keys: Vec<ArrayRef>,
     row_number: u64,
     rank: u64,

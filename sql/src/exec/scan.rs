@@ -39,17 +39,20 @@ pub struct VgroupScanExec {
     plane: Arc<dyn DataPlane>,
     table: String,
     requests: Vec<(VgroupId, ScanRequest)>,
-    /// The positions of the output columns in the request's schema.
+    /// For each output column, its index in the batches that the vgroups return.
     projection: Vec<usize>,
-    /// Dynamic filters on the output. Their values are known once a join above has read its other side.
+    /// Filters that a hash join above the scan fills in after reading its build side. They let the scan skip tables and
+    /// times that cannot match.
     dynamic_filters: Vec<Arc<dyn PhysicalExpr>>,
     /// Time bounds whose values are known once the plan's scalar subqueries have run.
     bounds: Vec<SubqueryBound>,
     /// The estimated number of rows, if the planner needs one.
     estimate: Option<usize>,
-    /// The number of the logical scan from which this operator was created.
+    /// The index of this scan among those of the logical plan. A cached plan uses it to give each scan its new tables
+    /// and time range.
     number: usize,
-    /// Set if the scan reads only one row of each table. It then sends aggregate requests.
+    /// Set if the scan reads only the newest or oldest row of each table, which it requests from the vgroups as first
+    /// or last values.
     end_rows: Option<EndRows>,
     properties: Arc<PlanProperties>,
     metrics: ExecutionPlanMetricsSet,
@@ -98,7 +101,7 @@ impl VgroupScanExec {
         Self { estimate: rows, ..self }
     }
 
-    /// Sets the number of the logical scan from which this operator was created.
+    /// Sets the index that identifies this scan among those of the logical plan.
     pub(crate) fn with_number(self, number: usize) -> Self {
         Self { number, ..self }
     }
@@ -108,7 +111,7 @@ impl VgroupScanExec {
         Self { end_rows, ..self }
     }
 
-    /// Returns the number of the logical scan from which this operator was created.
+    /// Returns the index that identifies this scan among those of the logical plan.
     pub(crate) fn number(&self) -> usize {
         self.number
     }
@@ -215,15 +218,16 @@ fn derive_ordering(
 pub(crate) struct ScanTargets {
     /// The vgroups to read, with the tables in each.
     pub(crate) targets: Vec<(VgroupId, Series)>,
-    /// The range of keys to read.
+    /// The range of timestamps to read.
     pub(crate) range: TimeRange,
-    /// Predicates that the rows must satisfy. Their number is the same in every execution of a plan.
+    /// Bounds on column values that the rows must satisfy. When a cached plan is reused, the bounds may change but the
+    /// length of this list does not.
     pub(crate) conditions: Vec<ColumnFilter>,
 }
 
 impl VgroupScanExec {
     /// Returns a copy of the scan that reads in time order, with at most `limit` rows from each vgroup. Returns `None`
-    /// if the scan does not read rows, or already has a limit or filters.
+    /// if the scan requests tags or aggregates instead of rows, or has a limit or inexact filters.
     pub(crate) fn with_time_order(&self, descending: bool, limit: Option<usize>) -> Option<Self> {
         let order = if descending { Order::TimeDescending } else { Order::TimeAscending };
         if self
@@ -236,8 +240,8 @@ impl VgroupScanExec {
         self.map_requests(|rows| (rows.order, rows.limit) = (order, limit))
     }
 
-    /// Returns a copy of the scan with `change` applied to each request. Returns `None` if the scan does not read rows,
-    /// or has a limit.
+    /// Returns a copy of the scan with `change` applied to its request to each vgroup. Returns `None` if the scan
+    /// requests tags or aggregates instead of rows, or has a limit.
     pub(crate) fn map_requests(&self, change: impl Fn(&mut RowsRequest)) -> Option<Self> {
         let mut requests = self.requests.clone();
         for (_, request) in &mut requests {
@@ -301,8 +305,9 @@ impl VgroupScanExec {
     }
 }
 
-/// Returns a copy of a request with the tables in `series`, and with the time range and predicates of `places`.
-/// Predicates that were added after the scan's own are kept. Returns `None` if the row order would change.
+/// Adapts a cached plan's request to a new execution: it reads the tables in `series`, with the time range and
+/// predicates of `places`. Predicates that aggregate pushdown appended to the request are kept. Returns `None` if the
+/// row order could change.
 pub(super) fn retarget_request(rows: &RowsRequest, series: &Series, places: &ScanTargets) -> Option<RowsRequest> {
     let alike = match (&rows.series, series) {
         (Series::All, Series::All) | (Series::Sids(_), Series::Sids(_)) => true,
@@ -423,7 +428,8 @@ impl ExecutionPlan for VgroupScanExec {
         apply_expression_roots(&self.dynamic_filters, f)
     }
 
-    /// Drops the dynamic filters, because the next execution belongs to a different instance of the join.
+    /// Prepares the scan to run again by dropping the filters that a hash join pushed into it, which are valid for only
+    /// one execution.
     fn reset_state(self: Arc<Self>) -> Result<Arc<dyn ExecutionPlan>> {
         Ok(if self.dynamic_filters.is_empty() { self } else { Arc::new(self.with_dynamic_filters(Vec::new())) })
     }
@@ -466,8 +472,8 @@ impl ExecutionPlan for VgroupScanExec {
         Ok(Arc::new(statistics))
     }
 
-    /// Accepts the dynamic filters of a join. The join still checks every row, so the filters are always reported as
-    /// unsupported.
+    /// Takes the filters that a hash join derives from its build side, and uses them to skip tables and time ranges.
+    /// Reports them to DataFusion as unsupported nonetheless, because the join must still check every row.
     fn handle_child_pushdown_result(
         &self,
         phase: FilterPushdownPhase,

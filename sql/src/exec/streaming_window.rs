@@ -39,7 +39,8 @@ pub(crate) enum InputOrder {
     Sorted,
     /// The vgroups return the rows table by table.
     ByTable,
-    /// Like `ByTable`, but the input is hidden from optimizer rules that would distribute its batches over threads.
+    /// The vgroups return the rows table by table, and the operator reports no children. This keeps optimizer rules
+    /// from repartitioning the input, which would destroy that order.
     ByTableHidden,
 }
 
@@ -168,8 +169,10 @@ struct FunctionState {
     arguments: Vec<Arc<dyn PhysicalExpr>>,
     factory: EvaluatorFactory,
     evaluator: Option<Box<dyn StreamingEvaluator>>,
-    /// The computed results for the oldest buffered rows, and their number.
+    /// The function's results that have not been output yet, in row order, starting with that of the oldest buffered
+    /// input row.
     results: VecDeque<ArrayRef>,
+    /// The total number of values in the arrays of `results`.
     result_count: usize,
 }
 

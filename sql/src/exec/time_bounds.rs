@@ -15,7 +15,8 @@ use syntax::pgvalue::{nullable_instant_nanos, unit_nanos};
 
 pub(crate) const EMPTY_RANGE: TimeRange = TimeRange { min: 1, max: 0 };
 
-/// Returns the range of ticks `t` for which `t op value` holds. `tick` is the length of one tick in nanoseconds.
+/// Returns the range of stored timestamps `t` for which `t op value` holds. `tick` is the unit of those timestamps in
+/// nanoseconds, such as 1,000,000 for milliseconds.
 ///
 /// Returns `None` if `value` is not a timestamp with time zone, or if `op` is not a comparison.
 #[must_use]
@@ -52,7 +53,8 @@ pub(super) struct SubqueryBound {
 }
 
 impl SubqueryBound {
-    /// Returns the subquery bounds that a predicate sets on the column at position `key`.
+    /// Returns the AND terms of `predicate` that compare the timestamp column, at index `key`, with a value computed
+    /// from a scalar subquery.
     pub(super) fn find_all(predicate: &Arc<dyn PhysicalExpr>, key: usize, precision: Precision) -> Vec<Self> {
         let find = |part: &Arc<dyn PhysicalExpr>| {
             let binary = part.downcast_ref::<BinaryExpr>()?;
@@ -68,8 +70,8 @@ impl SubqueryBound {
         split_conjunction(predicate).into_iter().filter_map(find).collect()
     }
 
-    /// Returns the range of keys that can satisfy the condition. Returns `None` if the value cannot be computed; the
-    /// filter then reports the error.
+    /// Evaluates the bound after its subquery has run, and returns the range of timestamps that can satisfy it. Returns
+    /// `None` if the value is NULL or its evaluation fails; the filter above the scan then reports any error.
     pub(super) fn evaluate(&self, precision: Precision) -> Option<TimeRange> {
         let options = RecordBatchOptions::new().with_row_count(Some(1));
         let row = RecordBatch::try_new_with_options(Arc::new(Schema::empty()), Vec::new(), &options).ok()?;
@@ -80,7 +82,7 @@ impl SubqueryBound {
     }
 }
 
-/// Returns whether the expression is the key column, or a lossless cast of it.
+/// Returns whether `expr` is the timestamp column at index `key`, or a lossless cast of it.
 fn is_key(expr: &Arc<dyn PhysicalExpr>, key: usize, precision: Precision) -> bool {
     match expr.downcast_ref::<CastExpr>() {
         Some(cast) => {

@@ -13,8 +13,9 @@ use model::{DataPlane, VgroupId};
 
 use crate::error::to_datafusion;
 
-/// The names of the operator metrics for the bytes read from a vgroup and the time spent waiting for it.
+/// The name of the operator metric for the bytes read from a vgroup.
 const BYTES_METRIC: &str = "bytes_read";
+/// The name of the operator metric for the time spent waiting for a vgroup.
 const WAIT_METRIC: &str = "waited";
 
 /// Streams the response of a vgroup as partition `partition` of a leaf operator. Records the bytes read and the time

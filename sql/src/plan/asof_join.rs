@@ -37,7 +37,8 @@ use crate::functions::grid::parse_duration_ticks;
 use crate::functions::to_numbers;
 use syntax::pgtype::PgType;
 
-/// Returns the arguments of `condition` if it is the marker call of an ASOF or WINDOW join.
+/// Returns the arguments of `condition` if it is the placeholder call that marks a join as ASOF or WINDOW. They are the
+/// time expressions of both sides, followed by `from`, `to`, `limit` and `newest` of a [`MatchRange`].
 fn marker_arguments(condition: &Expr) -> Option<&[Expr; 6]> {
     let Expr::ScalarFunction(call) = condition else { return None };
     call.args.as_slice().try_into().ok().filter(|_| call.name() == ASOF_MARKER)
@@ -180,7 +181,7 @@ fn parse_match_range([_, _, from, to, limit, newest]: &[Expr; 6], time: &DataTyp
             DataType::Timestamp(unit, _) => parse_duration_ticks(length, *unit),
             _ => length
                 .parse()
-                .map_err(|_| error!(DatatypeMismatch, "duration {length} requires a timestamp join column")),
+                .map_err(|_| error!(DatatypeMismatch, "join window bound {length} requires a timestamp join column")),
         };
         ticks.map(Some).map_err(to_datafusion)
     };
@@ -195,7 +196,8 @@ fn parse_match_range([_, _, from, to, limit, newest]: &[Expr; 6], time: &DataTyp
     Ok(MatchRange { from, to, limit, newest: newest.as_literal() == Some(&ScalarValue::from(true)) })
 }
 
-/// Returns the scan of the other side, restricted to the times that can match a row of the preserved side.
+/// Returns the scan below `other`, the input in which matches are looked up, restricted to the times that can match a
+/// row of the outer input `kept`. Returns `None` if the scan cannot be restricted.
 async fn narrow_other_scan(kept: &JoinInput, other: &JoinInput, reach: &MatchRange) -> Result<Option<VgroupScanExec>> {
     let [own, theirs] = [kept, other]
         .map(|side| trace_to_scan(&side.input, &side.time).filter(|time| time.output == Output::Column(ColumnId::KEY)));
@@ -209,8 +211,8 @@ async fn narrow_other_scan(kept: &JoinInput, other: &JoinInput, reach: &MatchRan
     Ok(theirs.scan.map_requests(|rows| rows.range = rows.range.intersect(range)))
 }
 
-/// Finds the newest row at or before `until` in each table, and returns the earliest of their times. The vgroups answer
-/// this from block headers.
+/// Returns how far back `scan` must read to include each table's newest row at or before the time `until`. The vgroups
+/// find those rows from block headers.
 async fn find_lookback_start(scan: &VgroupScanExec, until: i64) -> Result<i64> {
     let mut oldest = until;
     for (vgroup, request) in scan.requests() {

@@ -34,7 +34,8 @@ pub(super) fn to_positioned_error(fault: DataFusionError, query: &Query) -> Erro
     }
 }
 
-/// Returns the position of the offending expression, if the statement has exactly one construct of the reported kind.
+/// Returns the position in the SQL text of the expression that caused a type error in a construct such as CASE or
+/// UNION. Returns `None` unless the statement has exactly one construct of that kind.
 fn locate(spotted: &LocatedError, query: &Query) -> Option<u32> {
     let mut candidates = ConstructFinder { construct: &spotted.construct, found: Vec::new(), set_depth: 0 };
     let _ = query.visit(&mut candidates);
@@ -43,8 +44,8 @@ fn locate(spotted: &LocatedError, query: &Query) -> Option<u32> {
     row.get(spotted.column).copied()
 }
 
-/// A visitor that collects all constructs of one kind, such as CASE or UNION. For each, it records the position of
-/// every column in every row.
+/// A visitor that finds all constructs of one kind, such as CASE or UNION. It records where each of their result
+/// expressions starts in the SQL text, so that a type error can point at one.
 struct ConstructFinder<'a> {
     construct: &'a str,
     found: Vec<Vec<Vec<u32>>>,
@@ -267,7 +268,8 @@ fn at_literal(error: Error, query: &Query) -> Error {
     if literal.1 == 0 { error } else { error.at(literal.1) }
 }
 
-/// Positions an error at the only literal that is cast to bytea. These messages do not quote the literal.
+/// Makes an error about invalid bytea input point at the offending literal in the SQL text. The message does not quote
+/// the literal, so this works only if the query has a single cast to bytea.
 fn at_bytea(error: Error, query: &Query) -> Error {
     /// A visitor that collects the positions of literals that may be cast to bytea.
     struct Casts(Vec<u32>);

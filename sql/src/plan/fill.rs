@@ -41,7 +41,8 @@ struct FillNode {
     schema: DFSchemaRef,
     /// The bounds that WHERE sets on the time column.
     bounds: Vec<(Operator, Expr)>,
-    /// The constant arguments of the fill; see [`FillSpec::constants`].
+    /// Constant expressions that are evaluated during physical planning: the values of `FILL(VALUE, …)`, or the width,
+    /// zone, start and finish of `time_bucket_gapfill`.
     constants: Vec<Expr>,
 }
 

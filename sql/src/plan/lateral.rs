@@ -108,7 +108,8 @@ fn bind_outer_references(expr: Expr, outer: &[Column], kept: &[String]) -> Resul
     Ok(if made.transformed { made.data.alias_if_changed(name.1)? } else { made.data })
 }
 
-/// Restores the join's output columns, and applies its condition as filters.
+/// Finishes `plan`, which replaces a lateral join: gives its columns the names that the join's output had, and applies
+/// the join condition as filters.
 fn restore_join_output(
     join: &Join,
     alias: Option<&TableReference>,

@@ -49,7 +49,7 @@ impl LiteralType {
     }
 }
 
-/// Parses a timestamp literal. Returns `None` unless it is a whole number of ticks.
+/// Parses a timestamp literal. Returns `None` if it is invalid or cannot be represented exactly in `unit`.
 fn parse_timestamp(text: &str, unit: TimeUnit, zone: &Arc<str>, context: &PlanContext) -> Option<ScalarValue> {
     let nanos = parse_instant(text, context).ok()?;
     let tick = i128::from(unit_nanos(unit));

@@ -305,7 +305,8 @@ impl Planner {
         self.run_with_slot(plan, tasks, deadline, QuerySlot::default())
     }
 
-    /// Like `run`, but with the given admission control slot.
+    /// Runs a physical plan on the query thread pool. `slot` tracks the query in admission control, which decides when
+    /// it may use memory.
     fn run_with_slot(
         &self,
         plan: Arc<dyn ExecutionPlan>,

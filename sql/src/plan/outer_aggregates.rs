@@ -14,7 +14,8 @@ use model::error;
 use super::decorrelate::{as_subquery, has_subqueries, node_has_subqueries, outer_columns};
 use crate::error::to_datafusion;
 
-/// Moves each aggregate of outer columns into the query that it belongs to.
+/// Moves each aggregate that reads only columns of an enclosing query out of its subquery and into that query, as SQL
+/// requires for `SELECT (SELECT max(t.n)) FROM t`.
 pub(super) fn lift(plan: LogicalPlan) -> Result<LogicalPlan> {
     if !has_subqueries(&plan)? {
         return Ok(plan);
@@ -32,8 +33,8 @@ pub(super) fn lift(plan: LogicalPlan) -> Result<LogicalPlan> {
     Ok(plan)
 }
 
-/// Keeps the `array_agg` of an `ARRAY(SELECT …)` in its subquery, by giving it a local column to read. It belongs there
-/// even if it reads only outer columns.
+/// Prevents the `array_agg` that implements `ARRAY(SELECT …)` from being moved to the enclosing query, as other
+/// aggregates of only outer columns are. Its argument is turned into a column of the subquery.
 fn anchor_array(mut expr: Expr) -> Result<Transformed<Expr>> {
     if let Expr::ScalarFunction(array) = &mut expr
         && array.name() == "pg_array"
@@ -76,7 +77,8 @@ fn outer_references(expr: &Expr) -> Result<Vec<Column>> {
     Ok(columns)
 }
 
-/// Returns whether an aggregate call reads columns, but none of the query in which it is written.
+/// Returns whether an aggregate call in a subquery reads at least one column of an enclosing query, and no column of
+/// the subquery itself.
 fn is_outer(call: &Expr, node: &Aggregate) -> bool {
     let is_own = |column: &Column| node.input.schema().has_column(column);
     !call.any_column_refs() && outer_references(call).is_ok_and(|read| !read.is_empty() && !read.iter().any(is_own))
@@ -96,7 +98,8 @@ pub(super) fn find_aggregation(input: &LogicalPlan) -> Option<&Aggregate> {
     }
 }
 
-/// Moves the outer aggregates of a node's subqueries into the aggregation below that node.
+/// Finds aggregates in the subqueries of `node` that read only columns of `node`'s own SELECT, and moves them into the
+/// aggregation of that SELECT.
 fn lift_into(node: LogicalPlan, names: &AliasGenerator) -> Result<Transformed<LogicalPlan>> {
     let input = match &node {
         _ if !node_has_subqueries(&node)? => return Ok(Transformed::no(node)),
@@ -170,8 +173,8 @@ impl AggregateLifter<'_> {
         }))
     }
 
-    /// Returns a plan with the same columns as `groups`, in which the outer aggregates are references to the enclosing
-    /// query.
+    /// Removes the calls that read only outer columns from a subquery's aggregation, `groups`, and collects them for
+    /// the enclosing query to compute. Returns a replacement plan that reads their results through outer references.
     fn take_calls(&mut self, groups: &Aggregate) -> Result<LogicalPlan> {
         let mut columns: Vec<_> = groups.schema.columns().into_iter().map(Expr::Column).collect();
         let mut own = Vec::new();

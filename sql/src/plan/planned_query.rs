@@ -24,7 +24,7 @@ pub struct PlannedQuery {
     pub context: Arc<PlanContext>,
     /// The state that the query's system tables and session functions read.
     pub catalogs: Arc<CatalogContext>,
-    /// Whether the query is large enough that planning it takes long.
+    /// Whether the query is so large that it is planned on a separate thread pool, to avoid blocking other clients.
     pub(crate) large: bool,
     /// The table names that were looked up in vgroups, with the results.
     pub(crate) lookups: Arc<[TableLookup]>,

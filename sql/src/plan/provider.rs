@@ -25,7 +25,8 @@ use crate::tables::PlanContext;
 pub(super) struct StatementProvider<'a> {
     /// The query state, which has the functions and options.
     pub state: &'a QueryState,
-    /// The tables, by the unique names that lowering gave them.
+    /// The statement's tables, keyed by the unique names that replaced the original ones when it was rewritten to plain
+    /// SQL.
     pub tables: &'a HashMap<String, Arc<dyn TableProvider>>,
     /// The expression planners: ours first, then DataFusion's.
     pub expr_planners: Vec<Arc<dyn ExprPlanner>>,

@@ -52,7 +52,7 @@ impl ExtensionOptions for Pushdown {
     }
 
     fn set(&mut self, key: &str, _: &str) -> Result<()> {
-        datafusion::common::config_err!("option {key} can be set only through the session")
+        datafusion::common::config_err!("pushdown option {key} can be changed only as a session setting")
     }
 
     fn entries(&self) -> Vec<datafusion::config::ConfigEntry> {
@@ -157,7 +157,8 @@ fn push_down_sort(sort: &SortExec) -> Option<VgroupScanExec> {
     is_key.then(|| scan.with_time_order(by.options.descending, Some(limit)))?
 }
 
-/// Returns the leaf that replaces a partial aggregation, if the vgroups can compute all of it.
+/// Returns an operator that runs a partial aggregation inside the vgroups, or `None` if they do not support all its
+/// keys, functions and filters.
 fn push_down_aggregate(
     aggregate: &AggregateExec,
     greatest: Option<TopK>,
@@ -180,8 +181,8 @@ pub(super) struct PartialAggregate<'a> {
 }
 
 impl PartialAggregate<'_> {
-    /// Returns the leaf that replaces this aggregation over `input`, if `input` is a scan and the vgroups can compute
-    /// it.
+    /// Returns an operator that runs this aggregation inside the vgroups, replacing both it and `input`. Returns `None`
+    /// unless `input` is a possibly filtered scan and the vgroups support the aggregation.
     pub(super) fn push_down(
         self,
         input: &Arc<dyn ExecutionPlan>,
@@ -290,7 +291,7 @@ fn to_storage_value(literal: &ScalarValue) -> Option<Value> {
 /// One grouping key of an aggregation that is pushed down.
 #[derive(Clone, Copy)]
 enum GroupKey {
-    /// An index into [`AggregateRequest::series`].
+    /// Grouping by the tag or table name at this index in [`AggregateRequest::series`].
     Series(usize),
     Window,
 }
@@ -387,7 +388,9 @@ impl RequestBuilder<'_> {
         })
     }
 
-    /// Requests the aggregates that `function` needs, and returns its state columns in DataFusion's order.
+    /// Adds the storage-level aggregates that `function` needs to the request, such as a sum and a count for `avg`.
+    /// Returns how to derive each of DataFusion's partial state columns from them, or `None` if the vgroups cannot
+    /// compute the function.
     fn add_function(&mut self, function: &AggregateFunctionExpr) -> Option<Vec<StateSource>> {
         if function.is_distinct() || !function.order_bys().is_empty() || function.ignore_nulls() {
             return None;
@@ -455,10 +458,10 @@ impl RequestBuilder<'_> {
     }
 }
 
-/// The positions of the keys and states in the vgroups' response.
+/// The column indexes of the grouping keys and partial aggregate states in the batches that the vgroups return.
 struct ResponseLayout {
     series: usize,
-    /// The position of the first state column of each aggregate.
+    /// For each aggregate in the request, the index of the first response column that holds its partial state.
     states: Vec<usize>,
 }
 

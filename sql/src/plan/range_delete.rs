@@ -19,8 +19,8 @@ use crate::tables::filter::ScanPredicate;
 use crate::tables::table::RelationTable;
 
 impl Planner {
-    /// Returns the tables and the time range that a query over one relation selects. Returns `None` if they do not
-    /// fully express its condition.
+    /// Converts the condition of a DELETE, planned as a query, into the tables and the time range to delete, so that no
+    /// rows need to be read. Returns `None` if the condition involves more than a time range, tags and table names.
     pub(crate) async fn plan_range_delete(&self, planned: &PlannedQuery) -> Result<Option<(Tables, TimeRange)>> {
         let state = self.states.for_optimizing(&planned.plan, &planned.context, &planned.catalogs);
         let plan = state.optimize(&planned.plan).map_err(planning_error)?;

@@ -54,13 +54,13 @@ const MULTI_TABLE_PHYSICAL_RULES: [&str; 6] = [
     "SanityCheckPlan",
 ];
 
-/// A rule that is always disabled. It identifies columns by name, so if both sides of a join have the same name, it
-/// mistakes a predicate on both sides for a predicate on one. The logical rules have already pushed predicates down as
-/// far as possible.
+/// The name of DataFusion's physical filter pushdown rule, which is always disabled. If both sides of a join have a
+/// column with the same name, it mistakes a predicate on both sides for a predicate on one. The logical rules have
+/// already pushed predicates down as far as possible.
 const DISABLED_RULE: &str = "FilterPushdown";
 
-/// DataFusion's rules without which some plans cannot run. For example, `coalesce` is implemented only as a
-/// simplification, and a tags-only scan cannot return other columns.
+/// The DataFusion rules that run even with `optimizer = off`, because some plans cannot execute without them. For
+/// example, `coalesce` works only after simplification, and a scan that reads only tags needs the other columns pruned.
 const REQUIRED_RULES: [&str; 15] = [
     "rewrite_set_comparison",
     "simplify_expressions",
@@ -85,7 +85,7 @@ pub(super) enum RuleSet {
     All,
     /// Only the rules that affect a single-table query without subqueries or window functions.
     OneTable,
-    /// Only the rules without which some plans cannot run.
+    /// Only the rules that are needed to make a plan executable. Used with `optimizer = off`.
     Required,
 }
 

@@ -143,7 +143,8 @@ impl SharedStates {
     }
 }
 
-/// Tunes a query state for an optimized logical plan.
+/// Chooses the execution options in `state` that depend on the optimized plan: its parallelism, and whether scans
+/// estimate their row counts.
 ///
 /// A plan that reads only a few tables of one relation, or only one row of each table, gets a single partition. Passing
 /// its rows between threads would take longer than reading them. A plan with a join gets row estimates.
@@ -157,7 +158,8 @@ pub(super) fn tune_for_plan(state: &mut QueryState, plan: &LogicalPlan) {
     }
 }
 
-/// Returns whether an optimized logical plan reads only a few tables of one relation.
+/// Returns whether an optimized plan has a single scan, which reads so few tables that one thread is faster than
+/// several.
 pub(super) fn is_narrow(plan: &LogicalPlan) -> bool {
     let (mut scans, mut wide) = (0, false);
     let visited = plan.apply(|node| {

@@ -84,7 +84,8 @@ pub struct PlanTemplate {
 /// One table scan of a template, with its parameterized predicates.
 struct TemplateScan {
     table: RelationTable,
-    /// The predicates, each with the way in which the table evaluates it.
+    /// The scan's predicates, each with the kind of pushdown that was planned for it, such as a time range or a tag
+    /// filter. The template is usable only if new parameter values keep that kind.
     filters: Vec<(Expr, Discriminant<ScanPredicate>)>,
 }
 
@@ -122,10 +123,10 @@ struct PhysicalPlanCache {
 /// A cached physical plan, which is reused by replacing its leaves.
 struct CachedPhysicalPlan {
     root: Arc<dyn ExecutionPlan>,
-    /// Whether the plan was built for reading only a few tables.
+    /// Whether the plan was built to run on one thread, because its scan reads only a few tables.
     narrow: bool,
-    /// For each scan, whether it had nothing to read. The plan has no leaf for such a scan, so it cannot be reused to
-    /// read something there.
+    /// For each scan of the template, whether it was left out of this plan because it had nothing to read. The plan can
+    /// be reused only if the same scans are empty again.
     empty_scans: Vec<bool>,
     /// The indexes and values of the LIMIT and OFFSET parameters. These values are built into many operators of the
     /// plan.
@@ -169,7 +170,8 @@ impl PlanTemplate {
         self.scans.iter().map(|scan| scan.bind_filters(values)).collect()
     }
 
-    /// Instantiates the first of the cached plans in `frames` that suits these values. Returns `None` if none does.
+    /// Returns a runnable copy of the first cached physical plan in `frames` that suits the parameter `values`, with
+    /// its scans updated for `filters`. Returns `None` if none suits them.
     async fn instantiate_cached(
         &self,
         frames: &[Arc<CachedPhysicalPlan>],
@@ -354,8 +356,8 @@ impl Planner {
 }
 
 impl CachedPhysicalPlan {
-    /// Prepares a physical plan for caching. Returns `None` unless only its leaves depend on predicate parameters and
-    /// all its operators can run again.
+    /// Prepares a physical plan for caching. Returns `None` if an operator other than a scan depends on a parameter in
+    /// a predicate, or if an operator cannot be executed twice.
     fn new(
         template: &PlanTemplate,
         values: &[ScalarValue],
@@ -382,8 +384,8 @@ impl CachedPhysicalPlan {
     }
 }
 
-/// Returns a copy of a cached plan with new leaves and without state from earlier executions. `places` has one entry
-/// for each scan.
+/// Returns a fresh copy of a cached plan whose scans read the tables and time ranges in `places`, which has one entry
+/// per scan. Returns `None` if a scan cannot be adapted to its entry.
 fn rebuild_with_targets(
     plan: &Arc<dyn ExecutionPlan>,
     places: &[Option<ScanTargets>],
@@ -431,7 +433,7 @@ fn is_reusable(plan: &Arc<dyn ExecutionPlan>) -> bool {
     known && plan.children().into_iter().all(is_reusable)
 }
 
-/// Returns, for each scan of a template, whether the physical plan has no leaf for it.
+/// Returns, for each scan of a template, whether it is missing from the physical plan because it had nothing to read.
 fn find_empty_scans(plan: &Arc<dyn ExecutionPlan>, scans: usize) -> Vec<bool> {
     let reads = |node: &Arc<dyn ExecutionPlan>, number| {
         node.is::<VgroupAggregateExec>()

@@ -21,9 +21,10 @@ use syntax::pgvalue::{DateOrder, IntervalStyle, TimeZone, ValueSettings};
 /// The settings of a follower read, which may miss the most recent writes.
 #[derive(Clone)]
 pub struct FollowerRead {
-    /// The value of `max_staleness`.
+    /// How far a replica may lag behind its leader and still serve the read: the `max_staleness` setting.
     pub staleness: Duration,
-    /// The data plane that [`DataPlane::with_follower_reads`] returned for this staleness.
+    /// The handle for reading from replicas that lag by at most `staleness`. It comes from
+    /// [`DataPlane::with_follower_reads`].
     pub plane: Arc<dyn DataPlane>,
 }
 
@@ -46,10 +47,11 @@ pub struct PlanContext {
     pub catalog: Arc<Catalog>,
     /// The current database.
     pub database: String,
-    /// The precision of the tables that the statement reads, if they all share one that differs from the current
-    /// database's.
+    /// The timestamp precision of the tables that the statement reads, if they all share one that differs from the
+    /// current database's.
     pub(crate) table_precision: Option<Precision>,
-    /// The positions of the output columns that a write stores in integer columns, and therefore casts.
+    /// For a query that feeds a write, such as `INSERT … SELECT`, the indexes of the result columns that are stored in
+    /// integer columns. Averages in them are rounded as `numeric` values, as in PostgreSQL.
     pub(crate) integer_outputs: Vec<usize>,
     /// The value of `search_path`. `public` and `pg_catalog` are always searched.
     pub search_path: Vec<String>,
@@ -81,14 +83,14 @@ pub struct PlanContext {
     pub follower_read: Option<FollowerRead>,
     /// The transaction's uncommitted writes, which its own reads must see.
     pub overlay: HashMap<Suid, Overlay>,
-    /// Further state for system tables and session functions: settings, client address and observer. Its catalog is
-    /// replaced with the one against which the statement is planned. If `None`, it is built from this context.
+    /// The session state that system tables and session functions read, such as settings and the client address.
+    /// Planning uses a copy with the statement's catalog version. If `None`, a default is built from this context.
     pub catalogs: Option<Arc<CatalogContext>>,
     /// The time at which the statement is cancelled with 57014.
     pub deadline: Option<Instant>,
     /// The SQL text of the statement, for error positions. Empty if unknown.
     pub text: Arc<str>,
-    /// The cache of relation layouts, which is shared between statements.
+    /// The cache of the Arrow schemas of tables, which is shared between statements.
     pub layouts: Arc<LayoutCache>,
 }
 
@@ -122,7 +124,8 @@ impl PlanContext {
         }
     }
 
-    /// Returns the data plane for name lookups: the follower read plane if there is one, and `plane` otherwise.
+    /// Returns the handle through which table names are looked up in vgroups: one that may read from followers if the
+    /// session allows that, and `plane` otherwise.
     pub(crate) fn lookup_plane<'a>(&'a self, plane: &'a dyn DataPlane) -> &'a dyn DataPlane {
         self.follower_read.as_ref().map_or(plane, |near| near.plane.as_ref())
     }
@@ -173,7 +176,8 @@ impl PlanContext {
             .unwrap_or_default()
     }
 
-    /// Returns the context for a statement whose tables all have the given precision.
+    /// Returns this context with `precision`, the timestamp precision of the statement's tables, overriding that of the
+    /// current database. `None` changes nothing.
     pub(crate) fn with_precision(mut self: Arc<Self>, precision: Option<Precision>) -> Arc<Self> {
         if precision.is_some_and(|precision| precision != self.precision()) {
             Arc::make_mut(&mut self).table_precision = precision;
@@ -181,7 +185,8 @@ impl PlanContext {
         self
     }
 
-    /// Returns the context for a query whose output is stored in `columns`.
+    /// Returns this context for a query whose results are written to the table columns `columns`. Records which of them
+    /// are integers, so that averages stored there round as in PostgreSQL.
     pub(crate) fn with_target_columns<'c>(
         mut self: Arc<Self>,
         columns: impl Iterator<Item = Option<&'c Column>>,

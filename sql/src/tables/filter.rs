@@ -27,9 +27,9 @@ use syntax::pgvalue::unit_nanos;
 /// The way in which a scan can use one conjunct of WHERE.
 #[derive(Debug, Clone, PartialEq)]
 pub enum ScanPredicate {
-    /// The predicate selects exactly this range of keys.
+    /// The predicate selects exactly the rows whose timestamp is in this range.
     ExactRange(TimeRange),
-    /// Only rows in this range of keys can satisfy the predicate, but not all of them do.
+    /// Only rows whose timestamp is in this range can satisfy the predicate, but each must still be checked.
     InexactRange(TimeRange),
     /// The predicate selects exactly the tables with these names. The set is empty if no row can satisfy it.
     Names(BTreeSet<String>),
@@ -110,7 +110,7 @@ fn bind_sample_values(filter: &Expr) -> Option<Expr> {
             Some(Arrow::Date32) => ScalarValue::Date32(Some(0)),
             Some(Arrow::Boolean) => ScalarValue::from(true),
             Some(number) if number.is_integer() || number.is_floating() => ScalarValue::new_one(number)?,
-            _ => return datafusion::common::plan_err!("no sample value exists for the type of this parameter"),
+            _ => return datafusion::common::plan_err!("cannot push down a filter with a parameter of this type"),
         };
         Ok(Transformed::yes(Expr::Literal(sample, None)))
     });
@@ -136,8 +136,8 @@ fn has_runtime_value(filter: &Expr) -> bool {
     unknown
 }
 
-/// Returns the column name if `expr` is a column. If `tick`, the length of a tick in nanoseconds, is given, also looks
-/// through casts to a timestamp type that is at least as precise.
+/// Returns the column name if `expr` is a column. If `tick` gives the column's time unit in nanoseconds, `expr` may
+/// also be a cast of the column to a timestamp type that is at least as precise.
 fn column_under_cast(expr: &Expr, tick: Option<i64>) -> Option<&str> {
     match expr {
         Expr::Column(column) => Some(&column.name),
@@ -163,7 +163,8 @@ fn split_comparison(filter: &Expr, tick: Option<i64>) -> Option<(&str, Operator,
     None
 }
 
-/// Returns the range of keys that satisfy `filter`, if the filter is exactly equivalent to that range.
+/// Converts `filter` to a range of the timestamp column named `key`. Returns `None` unless the filter is exactly
+/// equivalent to such a range.
 #[must_use]
 pub fn key_range(filter: &Expr, key: &str, precision: Precision) -> Option<TimeRange> {
     if is_never_true(filter) {
@@ -191,8 +192,8 @@ fn in_list_range(filter: &Expr, key: &str, precision: Precision) -> Option<TimeR
     Some(low.intersect(comparison_to_range(Operator::LtEq, greatest, tick)?))
 }
 
-/// Returns a range that contains all keys that can satisfy a comparison of `key::date` with a date. It has a margin of
-/// one day at each end, to cover any time zone.
+/// Returns a time range that covers all rows that can satisfy a comparison such as `ts::date = '2024-05-01'`, where
+/// `key` names the timestamp column. It has a margin of one day at each end, to cover any time zone.
 fn date_range(filter: &Expr, key: &str, precision: Precision) -> Option<TimeRange> {
     const DAY_NANOS: i64 = 86_400_000_000_000;
     let Expr::BinaryExpr(BinaryExpr { left, op, right }) = filter else { return None };
@@ -214,8 +215,8 @@ fn date_range(filter: &Expr, key: &str, precision: Precision) -> Option<TimeRang
     }
 }
 
-/// Returns the operand of a conversion to a date in UTC or in a named time zone. A zone given by a numeric offset does
-/// not qualify, because it may be several days away from UTC.
+/// Returns `ts` if `expr` converts it to a date, as in `ts::date` or `(ts AT TIME ZONE 'Asia/Tokyo')::date`. Returns
+/// `None` for a zone given as a numeric offset, which could shift the date by more than one day.
 fn time_under_date(expr: &Expr) -> Option<&Expr> {
     let time = match expr {
         Expr::Cast(cast) if *cast.field.data_type() == Arrow::Date32 => &cast.expr,
@@ -358,11 +359,11 @@ fn decimal_comparison_bounds<'a>(filter: &Expr, exact: impl Fn(&str) -> Option<&
     Some(ColumnFilter { column: column.id, min: value(min)?, max: value(max)? })
 }
 
-/// Returns the inclusive bounds of the numbers `n` for which `n op value` holds. Returns `None` for other operators,
-/// and for a strict comparison with an infinity.
+/// Returns the inclusive bounds of the numbers `n` for which `n op value` holds: for integers, `n > 5` has the
+/// minimum 6. Returns `None` unless `op` is `=`, `<`, `<=`, `>` or `>=`, and for `<` or `>` with an infinity.
 ///
-/// Beyond the range of integers, the bounds are empty rather than `None`. The classification of a comparison therefore
-/// does not depend on its value.
+/// An impossible comparison such as `n > i64::MAX` yields empty bounds rather than `None`, so that an integer
+/// comparison can be pushed down whatever its value.
 #[must_use]
 pub fn inclusive_bounds(op: Operator, value: Value) -> Option<(Option<Value>, Option<Value>)> {
     match (op, &value) {

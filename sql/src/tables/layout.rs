@@ -27,7 +27,7 @@ const COLUMNS_MAX: usize = 16_384;
 #[derive(Debug)]
 pub(crate) struct TableLayout {
     pub(crate) schema: SchemaRef,
-    /// The output to request from a vgroup for each column of the schema.
+    /// For each field of the schema, what a vgroup must read for it: a data column, a tag or the table name.
     pub(crate) outputs: Vec<Output>,
 }
 
@@ -64,8 +64,8 @@ pub struct LayoutCache {
 /// A cached layout, with the version of the relation for which it is valid.
 #[derive(Debug)]
 struct CachedLayout {
-    /// The relation from which the layout was built. Every change creates a new relation object, and this weak
-    /// reference keeps its address from being reused.
+    /// The table definition from which the layout was built. It is compared by address to detect a stale entry, because
+    /// every change creates a new object. The weak reference keeps the address from being reused.
     relation: Weak<Relation>,
     layout: Arc<TableLayout>,
 }

@@ -31,8 +31,8 @@ pub enum ResolvedTable {
     System(String, String),
 }
 
-/// A table name as written: the database that is current at that point, and the parts of the name. Inside a view, the
-/// view's own database is current.
+/// A table name with the context needed to resolve it: `(default database, dot-separated parts of the name)`. Inside a
+/// view's definition, the default database is the view's own.
 pub(crate) type ScopedName = (String, Vec<String>);
 
 /// The resolved table names of a statement.
@@ -41,7 +41,8 @@ pub struct ResolvedNames {
     /// The catalog version in which the names were resolved.
     pub catalog: Arc<Catalog>,
     tables: HashMap<ScopedName, ResolvedTable>,
-    /// The lookups that were sent to vgroups.
+    /// The child table names that were looked up in vgroups, with the results. A cached plan repeats these lookups
+    /// before it is reused.
     pub(crate) lookups: Vec<TableLookup>,
     /// The size of the query with its views expanded.
     pub(crate) size: QuerySize,
@@ -79,7 +80,7 @@ impl TableLookup {
 }
 
 impl ResolvedNames {
-    /// Returns the precision of the tables, if they all have the same one.
+    /// Returns the timestamp precision of the statement's tables, if they all have the same one.
     pub(crate) fn common_precision(&self) -> Option<model::Precision> {
         let mut precisions = self.tables.values().filter_map(|found| match found {
             ResolvedTable::Relation(database, _) | ResolvedTable::Child(database, _) => {

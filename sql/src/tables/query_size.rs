@@ -21,7 +21,8 @@ pub(crate) const TABLES_MAX: u64 = 4096;
 /// The maximum nesting depth of queries, with views and CTEs expanded.
 const LEVELS_MAX: u64 = 1024;
 
-/// The number of times that a subquery is planned if its `IN` is used as a value; see [`crate::compat`].
+/// The factor by which `x IN (SELECT …)` in a select list counts towards the query's size. The rewrite that gives it
+/// correct NULL handling repeats the subquery this many times.
 const IN_SUBQUERY_COPIES: u64 = 3;
 
 /// The maximum number of elements in a CUBE, as in PostgreSQL. Each element doubles the number of grouping sets.
@@ -30,8 +31,9 @@ pub(crate) const CUBE_MAX: usize = 12;
 /// The number of expressions that take as long to plan as one table.
 const EXPRS_PER_TABLE: u64 = 16;
 
-/// The size from which a query is planned on the planner pool, in table references or the equivalent number of
-/// expressions. Planning then takes a hundred times longer than the handoff to another thread.
+/// The query size from which planning moves to a separate thread pool. It is measured in table references, with
+/// [`EXPRS_PER_TABLE`] expressions counting as one. Planning such a query takes a hundred times longer than the
+/// handoff.
 const LARGE_QUERY_TABLES: u64 = 16;
 
 /// The size of a query with its views and CTEs expanded, as a measure of the planning work.
@@ -68,7 +70,7 @@ impl QuerySize {
                 StatementTooComplex,
                 "subqueries, views and WITH queries are nested more than {LEVELS_MAX} levels deep"
             )
-            .with_hint("Store the results of some of them with CREATE TABLE … AS."));
+            .with_hint("Store the result of an inner query with CREATE TABLE … AS, and query that table."));
         }
         Ok(extent)
     }
@@ -88,7 +90,8 @@ impl QuerySize {
 /// Computes the size of a query by expanding its views recursively.
 struct ViewExpander<'a> {
     views: &'a HashMap<ScopedName, (String, ReferenceCounts)>,
-    /// The sizes of the views expanded so far. A view that is currently being expanded has size zero.
+    /// The sizes of the views measured so far. A view is entered with size zero while it is being measured, so that a
+    /// cycle of views cannot recurse forever.
     sizes: HashMap<ScopedName, QuerySize>,
 }
 
@@ -149,7 +152,8 @@ pub(crate) struct TableReferences {
     pub(crate) counts: ReferenceCounts,
     /// The queries that enclose the current node.
     enclosing: Vec<QueryFrame>,
-    /// The addresses of the `x IN (…)` subqueries in select lists. Each is planned [`IN_SUBQUERY_COPIES`] times.
+    /// The memory addresses of the syntax nodes of `x IN (SELECT …)` subqueries in select lists. Each counts
+    /// [`IN_SUBQUERY_COPIES`] times towards the query's size.
     in_subqueries: HashSet<usize>,
 }
 
@@ -157,9 +161,10 @@ pub(crate) struct TableReferences {
 #[derive(Default)]
 struct QueryFrame {
     counts: ReferenceCounts,
-    /// The CTEs that are still to be visited, in reverse order, and the counts of those already visited. CTEs are
-    /// visited before the query body.
+    /// The names of this query's CTEs that have not been measured yet, with the next one last. CTEs are visited before
+    /// the query body.
     pending_ctes: Vec<String>,
+    /// The table references and expressions counted in each CTE visited so far, by CTE name.
     ctes: HashMap<String, ReferenceCounts>,
 }
 
@@ -258,8 +263,8 @@ impl Visitor for InSubqueryFinder<'_> {
 }
 
 impl TableReferences {
-    /// Counts the parts of a query body that have no FROM item. `TABLE t` refers to a table, and VALUES or a SELECT
-    /// without FROM counts as one table.
+    /// Counts the row sources of a query body that are not in a FROM clause. `TABLE t` counts as a reference to `t`,
+    /// and VALUES or a SELECT without FROM counts as one table.
     fn count_body(&mut self, body: &SetExpr) {
         let mut open = vec![body];
         while let Some(body) = open.pop() {

@@ -24,8 +24,8 @@ pub fn table_provider(schema: &str, name: &str, catalogs: &Arc<CatalogContext>) 
         .ok_or_else(|| error!(UndefinedTable, "relation \"{schema}.{name}\" does not exist"))
 }
 
-/// Builds the state that system tables and session functions read. It is the session's own, but with `catalog`, the
-/// version in which the names were resolved.
+/// Builds the context that system tables and session functions read during one statement. It is a copy of the session's
+/// context, updated to `catalog`, the version in which the statement's table names were resolved.
 #[must_use]
 pub fn catalog_context(
     plane: &Arc<dyn DataPlane>,

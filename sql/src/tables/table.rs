@@ -36,7 +36,8 @@ use crate::settings::Pushdown;
 /// that a join holds in memory.
 pub(crate) struct EstimateRows;
 
-/// The maximum number of tables in a narrow scan, which is faster on one thread than on several.
+/// The maximum number of tables, selected by name, for which a scan runs on one thread. For so few tables, that is
+/// faster than using several.
 const NARROW_TABLES_MAX: usize = 16;
 
 /// The DataFusion table provider for one relation, or one of its child tables, within one statement.
@@ -56,11 +57,12 @@ pub struct RelationTable {
     /// The catalog, which lists the relation's vgroups and maps table names to them.
     catalog: Arc<Catalog>,
     database: Arc<Database>,
-    /// The current time for retention (KEEP), in microseconds since the epoch. It is used if a scan does not know when
-    /// its statement started.
+    /// The time of planning, in microseconds since the epoch. It determines which rows have expired under KEEP, unless
+    /// the scan is given its statement's start time.
     now_us: i64,
     overlay: Overlay,
-    /// Whether the vgroups evaluate predicates on numeric columns exactly.
+    /// Whether the vgroups apply predicates on numeric columns to every row, so that no filter is needed above the
+    /// scan.
     exact_filters: bool,
     layout: Arc<TableLayout>,
 }
@@ -83,7 +85,8 @@ pub struct RelationTableArgs<'a> {
     pub now_us: i64,
     /// The transaction's uncommitted writes to the relation.
     pub overlay: Overlay,
-    /// Whether the vgroups evaluate predicates on numeric columns exactly.
+    /// Whether the vgroups apply predicates on numeric columns to every row, so that no filter is needed above the
+    /// scan.
     pub exact_filters: bool,
 }
 
@@ -152,7 +155,7 @@ impl RelationTable {
             && self.single_table == other.single_table
     }
 
-    /// Returns the output to request from a vgroup for each column.
+    /// Returns, for each column of the schema, what a vgroup must read for it: a data column, a tag or the table name.
     pub(crate) fn outputs(&self) -> &[Output] {
         &self.layout.outputs
     }
@@ -193,7 +196,8 @@ impl RelationTable {
         classify(filter, &self.relation, self.precision)
     }
 
-    /// Returns the variant of [`Self::classify`]'s result, without its values.
+    /// Returns the kind of pushdown that `filter` gets, such as a time range or a tag filter, without the specific
+    /// bounds or names.
     pub(crate) fn predicate_kind(&self, filter: &Expr) -> Discriminant<ScanPredicate> {
         std::mem::discriminant(&self.classify(filter))
     }
@@ -203,13 +207,15 @@ impl RelationTable {
         self.single_table.as_deref()
     }
 
-    /// Returns whether the scan returns exactly the stored rows, rather than only tags or also uncommitted writes.
+    /// Returns whether the scan reads committed rows and nothing else. This is false if it reads only tags, or includes
+    /// the transaction's uncommitted writes.
     pub(crate) fn reads_stored_rows(&self) -> bool {
         !self.tags_only && self.overlay.is_empty()
     }
 
-    /// Returns the tables, time range and column predicates of a scan with `filters` that starts at `now_us`, and
-    /// whether that scan is narrow. Returns `None` if there is nothing to read.
+    /// Determines the tables, time range and column predicates of a scan with `filters`, applying retention as of
+    /// `now_us`. The flag tells whether it reads few enough tables to run on one thread. Returns `None` if there is
+    /// nothing to read.
     pub(crate) async fn scan_targets(
         &self,
         state: &dyn Session,
@@ -314,8 +320,9 @@ impl RelationTable {
         Schema::new(tags.fields().iter().map(of).collect::<Vec<_>>())
     }
 
-    /// Returns the positions and the schema of the projected columns. Both may be empty. The request to the vgroups
-    /// then still reads the cheapest column, because a row needs at least one column in transit.
+    /// Returns the indexes and the schema of the columns in `projection`, or of all columns if it is `None`. The result
+    /// may be empty, as for `count(*)`. The scan then still requests the key column, because vgroups cannot send rows
+    /// without columns.
     fn project_columns(&self, projection: Option<&Vec<usize>>) -> (Vec<usize>, SchemaRef) {
         let TableLayout { schema, outputs } = self.layout.as_ref();
         let all = || (0..outputs.len()).collect();

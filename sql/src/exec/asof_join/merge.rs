@@ -56,7 +56,8 @@ impl Cursor {
     }
 }
 
-/// The time and location of a matching row in the join's non-preserved input. Batch numbers start at 1.
+/// A row of the join's inner input that matches an outer row: its time, the 1-based number of its batch in that input,
+/// and its index in the batch.
 #[derive(Clone, Copy)]
 struct MatchedRow {
     time: i64,
@@ -64,7 +65,8 @@ struct MatchedRow {
     row: usize,
 }
 
-/// The reason why the merge has paused: it needs a batch from one of the sides, or its output batch is full.
+/// What the caller must do before the merge join can continue: read a batch from the outer (preserved) input, read one
+/// from the other input, or emit the full output batch.
 enum PauseReason {
     NeedsPreserved,
     NeedsOther,
@@ -76,18 +78,21 @@ pub(super) struct MergeJoinStream {
     preserved: Cursor,
     other: Cursor,
     match_range: MatchRange,
-    /// The key of the last preserved row, its matches in time order, and the number of matches already output for the
-    /// current row.
+    /// The encoded join key of the outer row that is being matched.
     key: Box<[u8]>,
+    /// The inner rows that match the current outer row, in time order.
     matches: VecDeque<MatchedRow>,
+    /// The number of the current outer row's matches that earlier output batches already included.
     emitted: usize,
-    /// The batches that contain the current matches, and the number of earlier batches that were released.
+    /// The batches of the join's inner input that may still contain matches, oldest first.
     buffered: VecDeque<RecordBatch>,
+    /// The number of batches of the inner input that have been released from the front of `buffered`.
     dropped: usize,
     reserved: MemoryReservation,
-    /// The next output batch: rows of the preserved batch, and the locations of their matches in `held`. Batch numbers
-    /// start at 1, and 0 means no match.
+    /// For each row of the output batch being built, the index of its outer row in the current input batch.
     rows: Vec<u32>,
+    /// For each row of the output batch being built, its matching inner row as `(batch, row)`. `batch` is a 1-based
+    /// index into `buffered`, or 0 if there is no match.
     match_locations: Vec<(usize, usize)>,
     rows_max: usize,
     schema: SchemaRef,
@@ -154,7 +159,9 @@ impl MergeJoinStream {
         PauseReason::NeedsPreserved
     }
 
-    /// Matches the preserved rows of one key. `rows` is advanced past the rows that are finished.
+    /// Joins `rows`, a range of outer rows with the same key, and advances it past those that are done. `null` is true
+    /// if the key has a NULL and so matches nothing. `Err` asks the caller to read input or emit output, and then call
+    /// again.
     fn match_run(&mut self, rows: &mut Range<usize>, null: bool) -> Result<(), PauseReason> {
         let mut found = !null && self.seek_key()?;
         while rows.start < rows.end {
@@ -180,7 +187,8 @@ impl MergeJoinStream {
         Ok(())
     }
 
-    /// Skips smaller keys on the other side. Returns whether its next row has the current key.
+    /// Advances the join's inner input past all keys smaller than the current outer row's, and returns whether it is
+    /// now at an equal key. Returns `Err` if another batch must be read first.
     fn seek_key(&mut self) -> Result<bool, PauseReason> {
         while let Some(run) = self.other.runs.front() {
             match run.key.cmp(&self.key) {
@@ -191,7 +199,8 @@ impl MergeJoinStream {
         if self.other.input.is_some() { Err(PauseReason::NeedsOther) } else { Ok(false) }
     }
 
-    /// Updates `matches` to the matches of a row at `time`. `found` is the latest result of [`Self::seek_key`].
+    /// Slides `self.matches` forward so that it holds the inner rows that match an outer row at `time`. `found` tracks
+    /// whether the inner input has more rows with the current key. Returns `Err` if another batch must be read first.
     fn update_matches(&mut self, time: i64, found: &mut bool) -> Result<(), PauseReason> {
         let (first, last, MatchRange { limit, newest, .. }) =
             (self.match_range.earliest_match(time), self.match_range.latest_match(time), self.match_range);
@@ -217,7 +226,8 @@ impl MergeJoinStream {
         Ok(())
     }
 
-    /// Retains the new batch of the other side, and releases the batches that no longer contain a match.
+    /// Buffers the batch just read from the join's inner input, and releases the older batches that no longer contain a
+    /// match.
     fn buffer_batch(&mut self) -> Result<()> {
         let bytes = |batch: &RecordBatch| cell_bytes(batch) + batch.num_rows() * size_of::<MatchedRow>();
         let unused = self.matches.front().map_or(self.buffered.len(), |oldest| oldest.batch - self.dropped - 1);

@@ -69,12 +69,12 @@ impl TimedBatch {
 /// A range of rows in one batch that have the same key and ascending times.
 struct SortedRange {
     key: Box<[u8]>,
-    /// The time of the first row.
+    /// The time of the range's first row, as `(is_null, time)` so that NULL sorts last.
     time: (bool, i64),
     source: Arc<TimedBatch>,
     rows: Range<usize>,
-    /// The index of the spill file reader to advance once this range is consumed. Set only on the last range of a batch
-    /// from that reader.
+    /// If this range is the last of a batch that was read from a spill file, the index of that file's reader. Its next
+    /// batch is loaded once the range is consumed.
     refill_reader: Option<usize>,
 }
 
@@ -101,11 +101,13 @@ impl Eq for SortedRange {}
 /// An external merge sort, which spills to temporary files when it runs out of memory.
 struct Sorter {
     side: JoinInput,
-    /// The current merge: the sorted ranges in memory, and the readers of the spill files that supply more.
+    /// The sorted ranges of rows that are being merged, with the smallest key and time on top.
     heap: BinaryHeap<Reverse<SortedRange>>,
+    /// The readers of the spill files that are being merged.
     readers: Vec<SendableRecordBatchStream>,
-    /// The spill files that wait to be merged, and the maximum number that are merged at once.
+    /// The sorted spill files that have yet to be merged.
     files: VecDeque<Arc<dyn SpillFile>>,
+    /// The maximum number of spill files that are merged at once.
     files_max: usize,
     spills: SpillManager,
     reserved: MemoryReservation,
@@ -113,7 +115,8 @@ struct Sorter {
 }
 
 impl Sorter {
-    /// Reads all rows, and merges spill files until one final merge yields the rows in order.
+    /// Consumes the input, spilling to files when memory runs out, and merges the files until one merge pass remains.
+    /// Returns the sorter, from which [`Self::next`] then reads the sorted rows.
     async fn sort(mut self, mut rows: SendableRecordBatchStream) -> Result<Self> {
         while let Some(batch) = rows.try_next().await? {
             let Some(width) = cell_bytes(&batch).checked_div(batch.num_rows()) else { continue };

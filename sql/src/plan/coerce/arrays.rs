@@ -76,8 +76,8 @@ impl Coercer<'_> {
         args.into_iter().zip(types).map(convert).collect()
     }
 
-    /// Wraps a number in an array when `||` appends it to an array and either side is a numeric. DataFusion can combine
-    /// numerics only in two arrays.
+    /// Wraps `operand` of `array || operand` in a one-element array, if it is a number and either side has the SQL type
+    /// `numeric`. For that type, DataFusion can only concatenate two arrays.
     pub(super) fn number_as_array(&self, operand: Expr, array: &Expr) -> Expr {
         let types = self.arrow_type(&operand).filter(DataType::is_numeric).zip(self.arrow_type(array));
         let has_numerics = types.is_some_and(|(number, array)| number.is_decimal() || base_type(&array).is_decimal());

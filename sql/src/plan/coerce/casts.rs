@@ -87,21 +87,24 @@ impl Coercer<'_> {
         Ok(self.cast_temporal(Cast { expr: cast.expr, field: cast.field }))
     }
 
-    /// Rewrites a cast of a constant text expression to numeric, so that it has a fixed type. `pg_numeric` would change
-    /// its type when the optimizer folds the text into a literal.
+    /// Gives a fixed result type to a cast of computed constant text, such as `('1' || '2')::numeric`. Otherwise the
+    /// type of this `pg_numeric` call would change when the optimizer folds the text into a literal. Returns `None` for
+    /// other calls.
     pub(super) fn cast_constant_numeric(&self, call: &ScalarFunction) -> Option<Expr> {
         let ("pg_numeric", [text]) = (call.name(), call.args.as_slice()) else { return None };
         let is_computed = text.as_literal().is_none() && !text.any_column_refs() && self.arrow_type(text)?.is_string();
         is_computed.then(|| conversion(text.clone(), PgType::NUMERIC, NumericShape::VARIABLE.arrow()))
     }
 
-    /// Converts a number of ticks in the database's precision to a timestamp.
+    /// Converts an integer expression to a timestamp. The integer counts the database's time units (ms, µs or ns) since
+    /// the epoch.
     pub(super) fn ticks_to_timestamp(&self, ticks: Expr) -> Expr {
         cast_to(cast_to(ticks, DataType::Int64), model::DataType::Timestamp.arrow(self.context.precision()))
     }
 
-    /// Converts an interval literal to ticks if the other operand, `beside`, is an integer. In TDengine a duration is a
-    /// number of ticks, so `now - ts > 1h` compares numbers.
+    /// Converts the interval literal `length` to a count of the database's time units (ms, µs or ns), if the other
+    /// operand's type, `beside`, is an integer. In TDengine's dialect a duration is such a count, so `now - ts > 1h`
+    /// compares numbers. Returns `None` if the conversion does not apply.
     pub(super) fn interval_to_ticks(&self, beside: &ExprType, length: &Expr) -> Option<Expr> {
         let ScalarValue::IntervalMonthDayNano(Some(length)) = length.as_literal()? else { return None };
         let nanos = i64::from(length.days).checked_mul(86_400_000_000_000)?.checked_add(length.nanoseconds)?;

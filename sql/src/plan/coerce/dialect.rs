@@ -46,8 +46,8 @@ impl Coercer<'_> {
         }
     }
 
-    /// Converts a value to a number: a boolean to 0 or 1, a timestamp to its ticks, and text to the number that it
-    /// starts with.
+    /// Converts a value to a number as TDengine does: a boolean to 0 or 1, a timestamp to its ms, µs or ns since the
+    /// epoch, and text to the number that it starts with.
     pub(super) fn to_number(&self, expr: Expr) -> Expr {
         match self.family(&expr) {
             TypeFamily::Boolean => cast_to(expr, DataType::Int32),
@@ -73,8 +73,8 @@ impl Coercer<'_> {
         }
     }
 
-    /// Returns the timestamp type in whose ticks `time` is counted. Only a column has its own precision; constants use
-    /// that of the database.
+    /// Returns the timestamp type whose unit (ms, µs or ns) applies when `time` is converted to or from an integer. An
+    /// expression that reads columns keeps its own unit. A constant uses the database's.
     fn time_type(&self, time: &Expr) -> DataType {
         match self.arrow_type(time).unwrap_or(DataType::Null) {
             DataType::Timestamp(_, zone) if !time.any_column_refs() => {
@@ -84,7 +84,8 @@ impl Coercer<'_> {
         }
     }
 
-    /// Adds a number of ticks to a timestamp, or subtracts it. Returns `None` for other operations.
+    /// Builds `timestamp + number` or `timestamp - number`, where the number counts the timestamp's units (ms, µs or
+    /// ns). Returns `None` if the expression is left to the general coercion rules.
     pub(super) fn shift_time(&self, left: &Expr, op: Operator, right: &Expr) -> Result<Option<Expr>> {
         use TypeFamily::{Boolean, Number, Time};
         let (time, ticks) = match (self.family(left), op, self.family(right)) {
@@ -135,7 +136,8 @@ impl Coercer<'_> {
     }
 
     /// Converts the operands of an expression such as `x + 5s`. If `x` is an integer literal, or text that is not a
-    /// duration, it becomes a timestamp. If it is any other integer, the duration becomes ticks.
+    /// duration, `x` becomes a timestamp. If it is any other integer, `5s` becomes an integer in the database's time
+    /// unit.
     fn convert_before_duration(
         &self,
         (left, of): (Expr, ExprType),
@@ -183,8 +185,8 @@ impl Coercer<'_> {
         (cast_to(left, wider), right)
     }
 
-    /// Converts a value to a condition that is true unless the value is zero. Returns `None` where PostgreSQL's rules
-    /// apply.
+    /// Converts a number, text or timestamp that is used as a condition to `value <> 0`, as TDengine does. Returns
+    /// `None` for booleans and other types, which PostgreSQL's rules handle.
     pub(super) fn to_condition(&self, expr: &Expr) -> Option<Result<Expr>> {
         let is_boolean =
             || self.convert(expr.clone(), &ExprType::unknown(), &ExprType::from_arrow(DataType::Boolean)).is_ok();

@@ -20,13 +20,15 @@ use syntax::pgtype::PgType;
 use syntax::pgvalue::json::Json;
 use syntax::pgvalue::numeric::NumericShape;
 
-/// Returns an ordering key for `value` that compares as values of the type `label` do.
+/// Wraps `value` in a call that computes its comparison key, so that `jsonb` compares by content and not as text.
+/// `label` tells which parts of the value are JSON.
 pub(super) fn build_ordering_key(value: Expr, label: &TypeLabel) -> Expr {
     call(ordering_key(), vec![attach_label(value, label.clone())])
 }
 
 impl Coercer<'_> {
-    /// Returns the type label of a value that is `jsonb` or contains `jsonb`.
+    /// Returns the annotation that tells which parts of `expr` are JSON, if `expr` is `jsonb` or an array or row that
+    /// contains `jsonb`.
     pub(super) fn jsonb_label(&self, expr: &Expr) -> Option<TypeLabel> {
         let label = match expr {
             Expr::Alias(alias) => return self.jsonb_label(&alias.expr),
@@ -36,8 +38,8 @@ impl Coercer<'_> {
         label.filter(TypeLabel::contains_jsonb)
     }
 
-    /// Rewrites a comparison of `jsonb` values into a comparison of their ordering keys. Other expressions are left
-    /// unchanged.
+    /// Makes a comparison of `jsonb` values compare their content rather than their text, by replacing each operand
+    /// with a derived sort key. Other expressions are left unchanged.
     pub(super) fn compare_jsonb(&self, mut expr: Expr) -> Result<Expr> {
         match &mut expr {
             Expr::BinaryExpr(binary) if is_comparison(binary.op) => return self.compare_operands(expr),
@@ -76,8 +78,8 @@ impl Coercer<'_> {
         Ok(expr)
     }
 
-    /// Replaces the `jsonb` operands of a comparison with ordering keys. If PostgreSQL would not treat every operand as
-    /// `jsonb`, `j->'key'` keeps the meaning that [`crate::lower`] gave it.
+    /// Replaces the operands of a comparison with keys that sort in `jsonb` order. If PostgreSQL would not treat every
+    /// operand as `jsonb`, as in `j->'key' = 5`, the comparison stays as [`crate::lower`] wrote it.
     fn compare_operands(&self, comparison: Expr) -> Result<Expr> {
         let mut operands = Vec::new();
         comparison.apply_children(|operand| {
@@ -119,7 +121,8 @@ impl Coercer<'_> {
         when(of_strings.clone().is_not_null(), of_strings).otherwise(comparison.map_children(key).data()?)
     }
 
-    /// Returns `left - right` as the `jsonb` operator if `left` is text, because it may later turn out to be `jsonb`.
+    /// Provisionally plans `left - right` as the deletion of a `jsonb` key if `left` is text, because `jsonb` cannot
+    /// yet be distinguished from text. A later pass resolves the call. Returns `None` for an ordinary subtraction.
     pub(super) fn defer_subtraction(&self, left: &Expr, right: &Expr) -> Option<Expr> {
         let is_text = self.expr_type(left)?.arrow.is_string();
         // TDengine converts text to a number if the other operand is a number.
@@ -131,7 +134,8 @@ impl Coercer<'_> {
         (is_text && !is_number()).then(|| call(without, vec![left.clone(), right.clone()]))
     }
 
-    /// Resolves the calls whose meaning depends on whether their first argument is JSON.
+    /// Rewrites a call whose meaning depends on whether its first argument is JSON, such as a cast to numeric. Returns
+    /// `None` if the call needs no rewriting.
     pub(super) fn coerce_json_call(&self, of: &ScalarFunction) -> Result<Option<Expr>> {
         Ok(match (of.name(), of.args.as_slice()) {
             ("pg_jsonb_without", [left, right]) if left.as_literal().is_none() => {
@@ -151,7 +155,7 @@ impl Coercer<'_> {
     }
 }
 
-/// Returns the arguments of `operand` if it is a `j->'key'` that was lowered for a comparison.
+/// Returns `j` and `'key'` if `operand` is one of the internal calls that stand for `j->'key'` inside a comparison.
 fn compared_field(operand: &Expr) -> Option<&[Expr]> {
     match operand {
         Expr::ScalarFunction(of) if matches!(of.name(), "__json_string" | "__json_operand") => Some(&of.args),

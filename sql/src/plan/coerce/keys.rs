@@ -30,7 +30,8 @@ impl Coercer<'_> {
         self.arrow_type(expr).as_ref().is_some_and(is_interval)
     }
 
-    /// Returns the key by which `expr` is sorted or grouped, which is identical for equal values.
+    /// Returns a normalized form of `expr` for sorting or grouping, in which values that SQL considers equal, such as
+    /// 24 hours and one day, are identical.
     pub(super) fn sort_key(&self, expr: Expr) -> Expr {
         match self.jsonb_label(&expr) {
             Some(label) => build_ordering_key(expr.unalias(), &label),
@@ -39,7 +40,8 @@ impl Coercer<'_> {
         }
     }
 
-    /// Replaces the keys of a sort, DISTINCT ON or join with keys that are identical for equal values.
+    /// Normalizes the keys of a sort, DISTINCT ON or join, so that values that SQL considers equal, such as 24 hours
+    /// and one day, have the same key.
     pub(super) fn replace_keys(&self, node: &mut LogicalPlan) {
         let keys: Vec<&mut Expr> = match node {
             LogicalPlan::Sort(sort) => sort.expr.iter_mut().map(|key| &mut key.expr).collect(),
@@ -102,7 +104,8 @@ impl Coercer<'_> {
         of
     }
 
-    /// Rewrites `greatest`, `least` and `nullif` over intervals or `jsonb`. Returns `None` for all other calls.
+    /// Makes `greatest`, `least` and `nullif` compare intervals and `jsonb` by value, so that 24 hours equal one day.
+    /// Returns `None` for other functions or types.
     pub(super) fn coerce_selection_call(&self, of: &ScalarFunction) -> Result<Option<Expr>> {
         if !matches!(of.name(), "greatest" | "least" | "nullif") {
             return Ok(None);

@@ -26,7 +26,7 @@ use crate::plan::decorrelate::is_lateral;
 use crate::plan::runtime::planner_pool::check_planning_cancelled;
 use syntax::pgtype::PgType;
 
-/// The type label of each column of a plan node, if it has one.
+/// For each output column of a plan node, the label that marks it as holding `json` or `jsonb`, or `None`.
 type Labels = Vec<Option<TypeLabel>>;
 
 /// Infers the JSON type labels in a plan and attaches them to its expressions. A plan without JSON is returned
@@ -64,22 +64,25 @@ struct LabelledInput {
     labels: Labels,
 }
 
-/// The state of label inference while it traverses a plan.
+/// The state of the plan traversal that infers which text values are really `json` or `jsonb`.
 #[derive(Default)]
 struct LabelInference {
-    /// The visible inputs. Those of the current node come last, after those that an outer reference can refer to.
+    /// The plan inputs whose columns are in scope, as a stack: first those of enclosing queries, then those of the
+    /// current node.
     inputs: Vec<LabelledInput>,
-    /// The recursive queries that enclose the current node, with the labels of their non-recursive terms.
+    /// The name of each recursive CTE that encloses the current node, with the JSON type labels of its columns. The
+    /// labels come from its non-recursive term.
     recursions: Vec<(String, Labels)>,
 }
 
-/// Describes the plan node whose expressions are being labelled.
+/// What JSON type inference needs to know about the plan node whose expressions it is visiting.
 struct NodeContext {
     schema: DFSchema,
-    /// The index of the node's first own input in the list of visible inputs.
+    /// The index in `LabelInference::inputs` at which this node's inputs start. Earlier entries belong to enclosing
+    /// queries.
     first_input: usize,
-    /// Whether the node reads only the tables of FROM. Their columns need no label, and must stay unwrapped to serve as
-    /// keys.
+    /// Whether the node is a join or an aggregate, which read only the tables of FROM. Their column references must not
+    /// be wrapped in a labelling call, so that they can still serve as join or grouping keys.
     reads_tables: bool,
 }
 
@@ -150,7 +153,8 @@ impl LabelInference {
         })
     }
 
-    /// Labels an expression whose subexpressions are already labelled.
+    /// Attaches a JSON type label to `expr` if its value holds JSON. Its subexpressions must have been processed
+    /// already.
     fn label_expr(&mut self, mut expr: Expr, site: &NodeContext) -> Result<Expr> {
         if let Some(label) = TypeLabel::from_expr(&expr).cloned()
             && let Expr::ScalarFunction(call) = &mut expr
@@ -221,7 +225,8 @@ impl LabelInference {
         }
     }
 
-    /// Returns the label that a function's result inherits from its arguments.
+    /// Returns the JSON type label that a function's result inherits from its arguments. For example, `coalesce` of
+    /// `jsonb` values is `jsonb`.
     fn call_label(&self, call: &ScalarFunction, site: &NodeContext) -> Option<TypeLabel> {
         let mut args = call.args.iter().map(|arg| self.existing_label(arg, site));
         match call.name() {
@@ -254,7 +259,8 @@ impl LabelInference {
         }
     }
 
-    /// Returns the label of a concatenation. `||` returns `jsonb` if all its operands are JSON values or literals.
+    /// Returns the `jsonb` type label if `||` on these operands concatenates JSON rather than text: at least one is
+    /// JSON, and the rest are JSON, untyped literals or parameters.
     fn concatenation_label<'a>(
         &self,
         operands: impl Iterator<Item = &'a Expr>,

@@ -23,9 +23,10 @@ use crate::functions::pg::{as_nullable, flatten_function, parse_array};
 use crate::plan::types::{ExprType, category, common_type};
 use syntax::pgtype::PgType;
 
-/// The maximum length of a list that keeps one expression per value.
+/// The maximum length of an IN list that is planned as one literal per value. Longer lists become a lookup in a set.
 const SHORT_LIST_MAX: usize = 32;
-/// The number of values of a long array that are converted to expressions at a time.
+/// The number of elements of a long `= ANY(array)` that are coerced at a time. It limits how many temporary literal
+/// expressions exist at once.
 const CHUNK_VALUES: usize = 1024;
 
 impl Coercer<'_> {
@@ -182,8 +183,8 @@ pub(super) fn varies_by_row(expr: &Expr) -> bool {
     expr.exists(is_read).unwrap_or(true)
 }
 
-/// Returns the list in a form that the optimizer does not merge with other lists. Merging would assume that different
-/// expressions have different values, and would treat NULL as a value.
+/// Rewrites an IN list so that the optimizer cannot merge it with another, as in `x IN (…) AND x IN (…)`. Merging would
+/// assume that different expressions have different values, and would treat NULL as an ordinary value.
 fn prevent_list_merge(mut list: InList) -> Expr {
     match list.list.as_mut_slice() {
         [only] => binary(*list.expr, if list.negated { Operator::NotEq } else { Operator::Eq }, std::mem::take(only)),

@@ -72,7 +72,8 @@ pub(super) fn binary(left: Expr, op: Operator, right: Expr) -> Expr {
     Expr::BinaryExpr(BinaryExpr { left: Box::new(left), op, right: Box::new(right) })
 }
 
-/// Builds `left op right` with the function that checks its result, if there is one for these types.
+/// Builds the arithmetic `left op right` as a call that reports errors such as overflow. Uses DataFusion's plain
+/// operator if there is no such function for the operand `types`.
 fn checked_binary(left: Expr, op: Operator, right: Expr, types: [&DataType; 2]) -> Expr {
     match checked(op, types) {
         Some(function) => call(function, vec![left, right]),
@@ -161,8 +162,8 @@ impl Coercer<'_> {
         }
     }
 
-    /// Resolves an operator on `json` or `jsonb`, or returns `None` for other operators. Comparisons use ordering keys,
-    /// which are identical for equal values.
+    /// Builds the expression that implements a comparison, `||`, `-`, `@>` or `<@` on `json` or `jsonb`. Comparisons
+    /// use normalized keys, so that `1` equals `1.0`. Returns `None` for other operators or types.
     fn coerce_json_operator(&self, left: (&Expr, &ExprType), op: Operator, right: (&Expr, &ExprType)) -> Option<Expr> {
         let json = |of: &ExprType| matches!(of.pg, PgType::JSON | PgType::JSONB);
         let both = (json(left.1) || left.1.is_unknown()) && (json(right.1) || right.1.is_unknown());
@@ -284,7 +285,8 @@ impl Coercer<'_> {
             || op == Operator::Divide && self.context.double_division
     }
 
-    /// Converts each bound in `__query_start(time, n, bound, …)` or `__query_end` as if it were compared with `time`.
+    /// Coerces `__query_start(time, n, bound, …)` or `__query_end`, the internal calls that compute the ends of the
+    /// query's time range. Each `bound` becomes a timestamp, as it would in a comparison with `time`.
     pub(super) fn coerce_range_bounds(&self, call: ScalarFunction) -> Result<Expr> {
         let ScalarFunction { func, args } = call;
         let Some(time) = args.first().cloned() else { return Ok(Expr::ScalarFunction(ScalarFunction { func, args })) };
@@ -447,7 +449,7 @@ impl Coercer<'_> {
         Ok(call(function, vec![integer_to_decimal(left), integer_to_decimal(right)]))
     }
 
-    /// Builds an expression such as `ts + 1000`, in which the number counts ticks of the timestamp's precision.
+    /// Builds an expression such as `ts + 1000`, which shifts a timestamp by `n` of its own units (ms, µs or ns).
     fn tick_arithmetic(&self, left: Expr, op: Operator, n: i64, unit: TimeUnit) -> Expr {
         let nanos = i64::try_from(i128::from(n) * i128::from(unit_nanos(unit))).unwrap_or(i64::MAX);
         let length = Expr::Literal(ScalarValue::new_interval_mdn(0, 0, nanos), None);

@@ -38,7 +38,8 @@ impl Coercer<'_> {
         (field.data_type().is_string() && PgType::from_field(&field) == PgType::BPCHAR).then_some(field)
     }
 
-    /// Returns a value without its padding, if it may have some.
+    /// Removes the trailing spaces of `value` if it is a CHAR(n) that may be padded. Returns other expressions
+    /// unchanged.
     pub(super) fn without_padding(&self, value: Expr) -> Expr {
         if self.char_field(&value).is_some_and(|field| is_padded(&field)) { unpad(value) } else { value }
     }

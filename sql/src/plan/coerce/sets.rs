@@ -64,7 +64,7 @@ struct UnionTypes<'a> {
     types: Vec<ExprType>,
     /// For each column, the precision and scale needed by its quoted literals, if they are parsed as numerics.
     literals: Vec<Option<NumericShape>>,
-    /// The number of SELECTs seen so far.
+    /// The number of SELECTs in the union inputs processed so far. It tells a type error which SELECT to point at.
     selects: usize,
 }
 
@@ -107,7 +107,7 @@ fn literal_shape(plan: &LogicalPlan, at: usize) -> Option<NumericShape> {
     Some(NumericShape::fixed(whole, scale))
 }
 
-/// Returns the number of SELECTs that a plan combines.
+/// Returns the number of SELECTs in a possibly nested UNION, or 1 for any other plan.
 fn count_selects(plan: &LogicalPlan) -> usize {
     match plan {
         LogicalPlan::Union(union) => union.inputs.iter().map(|input| count_selects(input)).sum(),
@@ -266,8 +266,8 @@ fn values_to_union(rows: Vec<Vec<Expr>>, fields: &[(Option<TableReference>, Fiel
     }
 }
 
-/// Recovers the original form of a VALUES expression by removing DataFusion's cast to its own common type. Explicit
-/// casts are protected by a marker call.
+/// Removes the cast that DataFusion adds to an item of VALUES, so that PostgreSQL's rules can choose the column's type.
+/// A cast written by the user survives, because it is inside a wrapper call, which is removed here too.
 fn strip_implicit_cast(expr: Expr) -> Expr {
     let expr = match expr {
         Expr::Cast(Cast { expr, .. }) => *expr,

@@ -27,8 +27,8 @@ pub(super) fn is_finer(expr: &Expr, arrow: &DataType) -> bool {
     }
 }
 
-/// Converts a literal to the precision of `arrow`, a timestamp type with time zone. Returns `None` if the literal falls
-/// between two ticks, and so equals no value of that type.
+/// Converts a timestamp literal to the precision of `arrow`, a timestamp type with time zone. Returns `None` if that
+/// would lose digits, in which case the literal equals no value of that type.
 pub(super) fn to_exact_ticks(literal: Expr, arrow: &DataType) -> Option<Expr> {
     let (Expr::Literal(value, metadata), DataType::Timestamp(unit, Some(zone))) = (&literal, arrow) else {
         return Some(literal);
@@ -39,8 +39,8 @@ pub(super) fn to_exact_ticks(literal: Expr, arrow: &DataType) -> Option<Expr> {
     Some(Expr::Literal(syntax::pgvalue::timestamp_scalar(*unit, ticks, Arc::clone(zone)), metadata.clone()))
 }
 
-/// Rewrites `expr op value` into an equivalent comparison in whole ticks of `unit`, the precision of `expr`. Returns
-/// `None` unless `value` has a finer precision.
+/// Rewrites the timestamp comparison `expr op value` so that the constant has `unit`, the precision of `expr`. With
+/// milliseconds, `ts >= 1.5 ms` becomes `ts > 1 ms`. Returns `None` unless `value` has a finer precision.
 ///
 /// Casting `value` would truncate it, and casting `expr` would hide the predicate from the scan.
 pub(super) fn compare_in_ticks(expr: &Expr, op: Operator, value: &ScalarValue, unit: TimeUnit) -> Option<Expr> {

@@ -20,7 +20,8 @@ use crate::plan::types::{ExprType, category, common_type};
 use syntax::pgtype::PgType;
 use syntax::pgvalue::numeric::{DisplayScale, NumericShape};
 
-/// The functions that accept numerics unchanged. The numeric arguments of all others are converted to doubles.
+/// The functions that accept arguments of the SQL type `numeric` as they are. For most other functions, such arguments
+/// are cast to double.
 const NUMERIC_FUNCTIONS: &[&str] = &[
     "sum",
     "avg",

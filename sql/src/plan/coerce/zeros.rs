@@ -28,13 +28,14 @@ impl Coercer<'_> {
         self.arrow_type(expr).is_some_and(|of| of.is_floating())
     }
 
-    /// Normalizes zeros in all sort keys but the last. Ties in the last key may come in any order, and leaving it a
-    /// plain column lets a scan provide the order.
+    /// Turns -0 into 0 in all sort keys but the last, so that they tie and the next key decides. Ties in the last key
+    /// may come in any order, and leaving it a plain column lets a scan provide the order.
     pub(super) fn normalize_sort_zeros(&self, order: &mut [Sort]) {
         order.iter_mut().rev().skip(1).for_each(|sort| self.normalize_zero(&mut sort.expr));
     }
 
-    /// Normalizes zeros in the sort keys of an aggregate, and also in its arguments if it has DISTINCT.
+    /// Turns -0 into 0 in the sort keys of an aggregate, and also in its arguments if it has DISTINCT, so that both
+    /// count as one value.
     pub(super) fn normalize_aggregate_zeros(&self, params: &mut AggregateFunctionParams) {
         if !params.distinct {
             return self.normalize_sort_zeros(&mut params.order_by);
@@ -43,14 +44,15 @@ impl Coercer<'_> {
         params.args.iter_mut().chain(keys).for_each(|expr| self.normalize_zero(expr));
     }
 
-    /// Normalizes zeros in every key of a window, including the last, because rows that tie are peers.
+    /// Turns -0 into 0 in all PARTITION BY and ORDER BY keys of a window function, so that rows with either value share
+    /// a partition and a rank.
     pub(super) fn normalize_window_zeros(&self, params: &mut WindowFunctionParams) {
         let keys = params.order_by.iter_mut().map(|sort| &mut sort.expr);
         params.partition_by.iter_mut().chain(keys).for_each(|expr| self.normalize_zero(expr));
     }
 
-    /// Normalizes zeros in an IN list of floats. A list that certainly has no zero or NaN is left unchanged, so that
-    /// scans can still evaluate it.
+    /// Turns -0 into 0 on both sides of `x IN (…)` over floats, so that they match. A list that certainly has no zero
+    /// or NaN is left unchanged, so that scans can still evaluate it.
     pub(super) fn normalize_list_zeros(&self, list: &mut InList) {
         if self.is_float(&list.expr) && !list.list.iter().all(|item| is_zero_or_nan(item) == Some(false)) {
             list.list.iter_mut().chain([list.expr.as_mut()]).for_each(|expr| self.normalize_zero(expr));

@@ -29,9 +29,10 @@ use crate::plan::runtime::planner_pool::check_planning_cancelled;
 
 /// The distinct values of the outer columns for which a subquery is computed.
 pub(super) struct OuterDomain<'a> {
-    /// The outer columns, under their names in the enclosing query.
+    /// The columns of the enclosing query that the subquery refers to.
     columns: Vec<Column>,
-    /// A plan that returns each combination of their values once, under generated names.
+    /// A plan that returns the distinct combinations of the outer query's values that the subquery refers to. Its
+    /// columns have generated names.
     rows: Arc<LogicalPlan>,
     names: &'a AliasGenerator,
 }
@@ -50,14 +51,16 @@ impl DecorrelatedPlan {
         Ok(Self { plan, keys })
     }
 
-    /// Returns the columns that hold the outer values, as expressions.
+    /// Returns references to the output columns that carry the enclosing query's values. They tell which outer rows a
+    /// subquery result belongs to.
     fn key_exprs(&self) -> Vec<Expr> {
         self.keys.iter().cloned().map(Expr::Column).collect()
     }
 }
 
 impl<'a> OuterDomain<'a> {
-    /// Finds the columns of `around` that `query` refers to, and builds the plan for their distinct values.
+    /// Finds the columns of the enclosing query's input, `around`, that the subquery `query` refers to, and builds a
+    /// plan for their distinct values.
     pub(super) fn new(query: &LogicalPlan, around: &Arc<LogicalPlan>, names: &'a AliasGenerator) -> Result<Self> {
         let mut columns = outer_columns(query)?;
         columns.retain(|column| around.schema().has_column(column));
@@ -93,7 +96,8 @@ impl<'a> OuterDomain<'a> {
         Ok(here.data)
     }
 
-    /// Replaces the outer references in `expr` and preserves its name.
+    /// Replaces references to the enclosing query in `expr` with the corresponding columns in `keys`. The expression
+    /// keeps its output column name.
     fn bind_named(&self, expr: &Expr, keys: &[Column]) -> Result<Expr> {
         let name = NamePreserver::new_for_projection().save(expr);
         Ok(name.restore(self.bind_expr(expr, keys)?))
@@ -107,7 +111,8 @@ impl<'a> OuterDomain<'a> {
         sorts.iter().map(|sort| Ok(sort.with_expr(self.bind_expr(&sort.expr, keys)?))).collect()
     }
 
-    /// Rewrites `plan` so that it is computed for all outer values at once.
+    /// Rewrites the correlated subquery `plan` to run once instead of once per outer row. Each result row gains columns
+    /// with the outer query's values for which it was computed.
     pub(super) fn decorrelate(&self, plan: &LogicalPlan) -> Result<DecorrelatedPlan> {
         check_planning_cancelled()?;
         if self.is_empty() {
@@ -282,7 +287,8 @@ impl<'a> OuterDomain<'a> {
         Ok(DecorrelatedPlan { plan, keys: below.keys })
     }
 
-    /// Rewrites LIMIT and OFFSET so that they apply separately to each outer value.
+    /// Rewrites LIMIT and OFFSET in a correlated subquery as a filter on `row_number()`, so that they apply separately
+    /// to each combination of the outer query's values.
     fn rewrite_limit(&self, of: &Limit) -> Result<DecorrelatedPlan> {
         if let LogicalPlan::Projection(above) = of.input.as_ref()
             && matches!(above.input.as_ref(), LogicalPlan::Sort(_))

@@ -366,8 +366,8 @@ impl<'a> SubqueryJoiner<'a> {
 
 /// Builds a join on key pairs in which NULL equals NULL.
 ///
-/// Each nullable pair becomes two pairs that are never NULL. DataFusion's own option applies to all keys of a join or
-/// to none, and its rules move predicates between joins.
+/// A nullable key is compared as `key IS NULL` and `coalesce(key, default)`. DataFusion's null-equality option is not
+/// used, because it would also apply to ordinary equalities that the optimizer moves into the join.
 fn null_safe_join(
     left: Arc<LogicalPlan>,
     right: Arc<LogicalPlan>,

@@ -81,7 +81,7 @@ fn binary(left: Expr, op: Operator, right: Expr) -> Expr {
     Expr::BinaryExpr(BinaryExpr { left: Box::new(left), op, right: Box::new(right) })
 }
 
-/// Returns the fields of a row constructor, such as `(a, b) IN (SELECT …)` has on both sides.
+/// Returns the fields of `expr` if it is a row constructor, such as the `(a, b)` in `(a, b) IN (SELECT …)`.
 fn row_fields(expr: &Expr) -> Option<&[Expr]> {
     match expr {
         Expr::Alias(alias) => row_fields(&alias.expr),
@@ -105,14 +105,14 @@ fn is_column(expr: &Expr) -> bool {
     }
 }
 
-/// Expands the subquery expressions of one plan node, whose input has the given schema.
+/// Rewrites the IN, ANY, ALL and EXISTS subqueries of one plan node into forms that handle NULL as PostgreSQL does.
 struct SubqueryRewriter {
     schema: DFSchema,
 }
 
 impl SubqueryRewriter {
-    /// Rewrites a filter condition, in which NULL and false are equivalent. `whole` is true if it is a top-level
-    /// conjunct.
+    /// Rewrites the subqueries in a filter condition, where NULL may be treated as false. `whole` is true if `expr` is
+    /// the entire condition or one of its AND terms, and false below an OR.
     fn rewrite_condition(&self, expr: Expr, whole: bool) -> Result<Expr> {
         match expr {
             Expr::BinaryExpr(BinaryExpr { left, op: op @ (Operator::And | Operator::Or), right }) => {
@@ -253,7 +253,8 @@ impl SubqueryRewriter {
         self.exists_where(expr, op, query, |condition| condition)
     }
 
-    /// Builds an EXISTS over the rows of `query` for which `holds`, applied to the comparison `x op value`, is true.
+    /// Builds `EXISTS (SELECT FROM query WHERE holds(expr op column))`, where `column` is the subquery's output.
+    /// `holds` can wrap the comparison, for example in IS NULL.
     fn exists_where(&self, expr: Expr, op: Operator, query: &Subquery, holds: fn(Expr) -> Expr) -> Result<Exists> {
         let outside = expr.transform_up(|expr| match expr {
             Expr::Column(column) => {

@@ -27,13 +27,13 @@ pub(super) enum BoundOutput {
     Column(usize),
     /// The start of the window.
     WindowStart,
-    /// An index into [`BoundQuery::aggregates`].
+    /// The result of the aggregate call at this index in [`BoundQuery::aggregates`].
     Aggregate(usize),
 }
 
 /// The way in which rows are grouped by time.
 pub(super) enum TimeGrouping {
-    /// INTERVAL with this width.
+    /// Grouping by an INTERVAL clause with this window width, such as `10m`.
     Interval(String),
     /// Grouping by `date_trunc` with this unit.
     DateTrunc(&'static str),
@@ -141,8 +141,8 @@ impl BoundAggregate {
     }
 }
 
-/// Returns the select list item that denotes the window start, if the query has windows. The outer `None` means that it
-/// groups by something other than time.
+/// Returns the expression that gives the start of each time window: `_wstart`, or the `date_trunc` call in GROUP BY.
+/// Returns `Some(None)` if the query has no grouping, and `None` if the fast path does not support its grouping.
 #[expect(clippy::option_option, reason = "the outer None means that the grouping is not supported")]
 fn find_window_start(shape: &QueryShape<'_>, table: &RelationTable) -> Option<Option<ShapeItem>> {
     let schema = table.schema();
@@ -167,8 +167,9 @@ fn find_output<'l, T>(list: &'l [(String, T)], name: &str) -> Option<&'l T> {
     named.next().filter(|_| named.next().is_none()).map(|(_, output)| output)
 }
 
-/// Returns whether the result is ordered by `time`, and if so whether descending. INTERVAL implies ascending order. The
-/// outer `None` means that ORDER BY has another key.
+/// Determines the order of the result: `Some(Some(descending))` if it is by the `time` column, `Some(None)` if any
+/// order will do, and `None` if ORDER BY has another key, which the fast path does not support. INTERVAL implies
+/// ascending order.
 #[expect(clippy::option_option, reason = "the outer None means that the order is not supported")]
 fn bind_order(
     shape: &QueryShape<'_>,

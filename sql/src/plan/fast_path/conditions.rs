@@ -15,7 +15,7 @@ use syntax::build::{fold_ident, fold_name_parts};
 use syntax::parser::markers::{Unit, as_duration};
 use syntax::pgvalue::TimeZone;
 
-/// Converts the WHERE conditions of one fast-path query.
+/// Converts the WHERE conditions of a fast-path query from syntax trees to predicates for the table scan.
 pub(super) struct PredicateBinder<'a> {
     pub(super) shape: &'a QueryShape<'a>,
     pub(super) schema: &'a Schema,
@@ -23,7 +23,8 @@ pub(super) struct PredicateBinder<'a> {
 }
 
 impl PredicateBinder<'_> {
-    /// Converts one conjunct. Returns `None` unless it compares a column with values that are known without planning.
+    /// Converts one AND term of WHERE to a scan predicate. Returns `None` unless it compares a column with literals or
+    /// with a time such as `now() - 1h`.
     pub(super) fn bind_conjunct(&self, conjunct: &ast::Expr) -> Option<Expr> {
         match conjunct {
             ast::Expr::BinaryOp { left, op, right } => {

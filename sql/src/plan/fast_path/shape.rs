@@ -289,7 +289,8 @@ fn match_table(factor: &TableFactor) -> Option<(&ObjectName, String)> {
     (with_hints.is_empty() && partitions.is_empty() && index_hints.is_empty()).then_some((name, qualifier))
 }
 
-/// Returns the INTERVAL width, if there is one. The outer `None` means that the query has other TDengine clauses.
+/// Returns the window width if INTERVAL is the query's only TDengine clause, and `Some(None)` if it has no such clause.
+/// Returns `None` for clauses that the fast path does not support, such as FILL.
 #[expect(clippy::option_option, reason = "the outer None means that there are unsupported clauses")]
 fn match_interval(windowing: &WindowClauses) -> Option<Option<Duration>> {
     let (interval, position) = (windowing.interval, windowing.position);

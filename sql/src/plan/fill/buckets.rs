@@ -13,8 +13,8 @@ use crate::exec::gapfill::{Buckets, GapFill};
 use crate::exec::time_bounds::comparison_to_range;
 use syntax::pgvalue::unit_nanos;
 
-/// Builds the buckets for the evaluated `arguments`. A start or finish argument replaces the corresponding end of
-/// `range`, which comes from WHERE.
+/// Defines the time buckets of a `time_bucket_gapfill` call from its evaluated `arguments`: width, zone, start and
+/// finish. `range` holds the time bounds from WHERE, and a non-NULL start or finish overwrites them.
 pub(super) fn plan_buckets(
     arguments: &[ScalarValue],
     methods: &[GapFill],

@@ -7,19 +7,22 @@ use model::scan::Output;
 use crate::functions::pg::is_conversion;
 use crate::plan::scans::table_of;
 
-/// An output column of the operator from which a traced value originates.
+/// The plan operator and output column that produce a value, found by following a column reference down through
+/// projections, filters and joins.
 #[derive(Clone)]
 pub(super) struct ColumnOrigin<'p> {
     pub(super) node: &'p LogicalPlan,
     pub(super) column: usize,
-    /// The index of the input taken at each step down to the operator. It distinguishes two uses of the same subplan.
+    /// The route down the plan tree to the operator that produces the column, as a child index per level. It
+    /// distinguishes two uses of the same subplan.
     pub(super) path: Vec<usize>,
-    /// Whether an outer join on the path may add rows in which the column is NULL.
+    /// Whether the column passes through an outer join that may add rows in which it is NULL.
     pub(super) is_nullable: bool,
 }
 
 impl<'p> ColumnOrigin<'p> {
-    /// Traces an expression of `node`, the operator at `path`, to the column that it reads.
+    /// Finds the operator and column that produce the value of `expr`, one of `node`'s own expressions. `path` locates
+    /// `node` in the plan tree. Returns `None` unless `expr` just passes on a column's value.
     pub(super) fn trace_expr(node: &'p LogicalPlan, expr: &'p Expr, path: &[usize]) -> Option<Self> {
         let mut sides =
             node.inputs().into_iter().enumerate().filter(|(_, input)| match expr.column_refs().iter().next() {
@@ -30,7 +33,8 @@ impl<'p> ColumnOrigin<'p> {
         sides.next().is_none().then(|| Self::trace_input(input, expr, &[path, &[side]].concat()))?
     }
 
-    /// Traces an expression over the output of `input`, the operator at `path`, to the column that it reads.
+    /// Finds the operator and column that produce the value of `expr`, which is evaluated on the output of `input`.
+    /// `path` locates `input` in the plan tree. Returns `None` unless `expr` just passes on a column's value.
     pub(super) fn trace_input(input: &'p LogicalPlan, expr: &'p Expr, path: &[usize]) -> Option<Self> {
         let operand = match expr {
             Expr::Column(column) => {
@@ -66,7 +70,8 @@ impl<'p> ColumnOrigin<'p> {
         below.unwrap_or_else(|| Self { node, column, path: path.to_vec(), is_nullable: false })
     }
 
-    /// Returns the scan that reads the column, and the column, tag or table name that it reads.
+    /// If the value originates in a time-series scan, returns that scan and what the value is: a data column, a tag or
+    /// the table name.
     pub(super) fn as_scan_output(&self) -> Option<(&'p TableScan, Output)> {
         let LogicalPlan::TableScan(scan) = self.node else { return None };
         Some((scan, *list_outputs(scan)?.get(self.column)?))

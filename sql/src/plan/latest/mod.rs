@@ -26,10 +26,11 @@ use super::scans::{all_tables, list_scans, number_scans, table_of, with_table};
 use super::shared_states::has_subquery;
 use crate::exec::end_rows::EndRows;
 
-/// The maximum number of nodes in a plan that is analyzed. The analysis takes more than linear time.
+/// The maximum number of nodes in a plan that is searched for scans that need only each table's newest or oldest row.
+/// The search takes more than linear time.
 const NODES_MAX: usize = 400;
 
-/// The plans that replace scans, by scan number.
+/// Maps the ID that [`number_scans`] gave a scan to its replacement, a plan that reads only the newest or oldest rows.
 type Replacements = HashMap<usize, LogicalPlan>;
 
 /// Restricts the scans of an optimized plan to the newest or oldest row of each table, wherever that does not change
@@ -65,12 +66,13 @@ pub(super) fn narrow_scans(plan: LogicalPlan, names: &AliasGenerator) -> Result<
     .data()
 }
 
-/// Returns whether [`narrow_scans`] has restricted a scan of the plan.
+/// Returns whether any scan in the plan reads only the newest or oldest row of each table.
 pub(super) fn has_narrowed_scan(plan: &LogicalPlan) -> bool {
     list_scans(plan).is_some_and(|scans| scans.iter().any(|(table, _)| table.reads_end_rows()))
 }
 
-/// Returns whether [`narrow_scans`] has restricted every time series scan of the plan, and there is at least one.
+/// Returns whether some scan in the plan reads only each table's newest or oldest row, and no scan reads a time series
+/// in full.
 pub(super) fn all_scans_narrowed(plan: &LogicalPlan) -> bool {
     all_tables(plan, |table| !table.reads_all_rows()) && has_narrowed_scan(plan)
 }

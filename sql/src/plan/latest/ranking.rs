@@ -13,7 +13,8 @@ use model::scan::Output;
 use super::lineage::{ColumnOrigin, as_aggregate, has_only_exact_filters, list_outputs, locate_column, strip_aliases};
 use crate::exec::end_rows::SeriesEnd;
 
-/// Classifies an expression by how it varies over one child table's rows, with the other side of each join held fixed.
+/// Whether an expression is the same for all rows of one child table (like a tag), is their timestamp, or varies in
+/// another way. Columns from the other side of a join count as constant.
 #[derive(Clone, Copy, PartialEq)]
 enum Variation {
     Constant,
@@ -22,8 +23,8 @@ enum Variation {
     Arbitrary,
 }
 
-/// A scan and an operator above it, with how each of that operator's columns varies within one child table. The
-/// operators in between treat all rows of a child table alike.
+/// A scan whose rows have been followed up the plan to `node`, through operators that keep or drop each child table as
+/// a whole. Records whether each column of `node` is constant per table, is the timestamp, or is neither.
 struct TracedScan<'p> {
     scan: &'p TableScan,
     node: &'p LogicalPlan,
@@ -54,7 +55,8 @@ pub(super) fn has_first_value(aggregate: &Aggregate) -> bool {
     aggregate.aggr_expr.iter().any(|expr| matches!(as_aggregate(expr), Some(("first_value", _))))
 }
 
-/// Recognizes `rank() OVER (…) <= 1` and `max(ts) OVER (…) = ts`.
+/// If `condition` keeps only the newest or oldest row of each window partition, as `rank() OVER (…) <= 1` or
+/// `max(ts) OVER (…) = ts` can, returns the scans that need to read only that row of each table.
 fn find_below_window<'p>(filter: &'p LogicalPlan, condition: &'p Expr) -> Option<Vec<(&'p TableScan, SeriesEnd)>> {
     let Expr::BinaryExpr(binary) = strip_aliases(condition) else { return None };
     let sides = [(&binary.left, binary.op, &binary.right), (&binary.right, binary.op.swap()?, &binary.left)];

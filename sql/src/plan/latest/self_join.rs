@@ -29,7 +29,8 @@ pub(super) struct ScanPair<'p> {
     outer: &'p TableScan,
     inner: &'p TableScan,
     end: SeriesEnd,
-    /// The nullable tags among the join keys. A table in which one of them is NULL must be read in full.
+    /// The tags on which a NOT EXISTS self-join matches rows. If one is NULL for a child table, nothing matches and all
+    /// its rows qualify, so that table must be read in full.
     nullable_keys: Vec<Expr>,
 }
 
@@ -37,12 +38,13 @@ pub(super) struct ScanPair<'p> {
 struct Equality<'p> {
     left: ColumnOrigin<'p>,
     right: ColumnOrigin<'p>,
-    /// For an outer join, the path to its nullable side, because the columns are equal only where that side has a row.
-    /// Empty for other conditions.
+    /// If the equality is an outer join's condition, the path of child indexes to the join's NULL-extended input. The
+    /// equality holds only for rows that found a match there. Empty if it holds for all rows.
     scope: Vec<usize>,
 }
 
-/// Returns the pairs of scans whose timestamps `node` compares.
+/// Finds self-joins in the condition of `node` that select the newest or oldest rows, such as
+/// `ts = (SELECT max(ts) …)`. Returns the two scans of each.
 pub(super) fn find_pairs(node: &LogicalPlan) -> Vec<ScanPair<'_>> {
     match node {
         LogicalPlan::Join(join) if join.join_type == JoinType::LeftAnti => {
@@ -121,7 +123,8 @@ fn as_table_key(origin: &ColumnOrigin<'_>) -> Option<Output> {
     origin.as_scan_output().map(|(_, output)| output).filter(|output| !matches!(output, Output::Column(_)))
 }
 
-/// Returns whether a plan returns all rows of one scan, and no column from any other.
+/// Returns whether a plan is one table scan, whose filters the vgroups evaluate exactly, with nothing above it but
+/// aliases and projections without subqueries.
 fn is_bare_scan(plan: &LogicalPlan) -> bool {
     match plan {
         LogicalPlan::TableScan(scan) => has_only_exact_filters(scan),
@@ -206,8 +209,9 @@ fn find_equal_columns<'p>(column: ColumnOrigin<'p>, equalities: &[Equality<'p>])
 }
 
 impl ScanPair<'_> {
-    /// Makes both scans share one read of the newest or oldest rows of `inner`, unless either has already been
-    /// replaced. The additional predicates of `outer` are applied to those rows.
+    /// Adds plans to `replacements` that make both scans of the self-join share one read of each table's newest or
+    /// oldest row. Predicates that only the outer scan has are applied after that read. Does nothing if either scan
+    /// already has a replacement.
     pub(super) fn replace_scans(&self, names: &AliasGenerator, replacements: &mut Replacements) -> Result<()> {
         let Some((outer, inner)) = table_of(self.outer).zip(table_of(self.inner)) else { return Ok(()) };
         let numbers = [outer.scan_number(), inner.scan_number()];
@@ -241,7 +245,8 @@ impl ScanPair<'_> {
         Ok(())
     }
 
-    /// Adds all rows of the tables that have a NULL in one of the keys.
+    /// Extends the plan `rows` with all rows of the child tables in which a tag used as a join key is NULL. Such rows
+    /// match nothing, so they all satisfy NOT EXISTS.
     fn add_null_keys(&self, rows: LogicalPlan) -> LogicalPlan {
         let Some(has_null) = disjunction(self.nullable_keys.iter().cloned().map(Expr::is_null)) else { return rows };
         let mut scan = self.outer.clone();

@@ -93,8 +93,8 @@ impl<E> BatchCoalescer<E> {
     }
 }
 
-/// The rule that coalesces the output of cross joins before it passes to another thread, where each batch would cost a
-/// wait.
+/// The rule that combines the many small output batches of a cross join into larger ones, because each batch that is
+/// passed to another thread has a synchronization cost.
 #[derive(Debug)]
 pub(super) struct CoalesceCrossJoinRule;
 

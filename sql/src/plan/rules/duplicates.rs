@@ -19,8 +19,9 @@ use crate::plan::shared_states::has_subquery;
 use syntax::build;
 use syntax::visit::visit_expressions_mut;
 
-/// Plans a query. If keys differ only in a cast, as in `GROUP BY ts::date, ts::time`, plans it again with the types
-/// included in their names.
+/// Plans `query` with the callback `plan`. DataFusion gives the same name to keys that differ only in a cast, as in
+/// `GROUP BY ts::date, ts::time`. If names may have collided, the query is planned again with the casts rewritten to
+/// have distinct names.
 pub(in crate::plan) fn plan_with_distinct_keys(
     query: &ast::Query,
     plan: impl Fn(ast::Query) -> Result<LogicalPlan>,
@@ -59,13 +60,14 @@ fn has_key_name_collision(plan: &LogicalPlan) -> Result<bool> {
     Ok(search == TreeNodeRecursion::Stop)
 }
 
-/// Gives distinct names to the distinct aggregates and window functions of one statement. It records the operands seen
-/// so far, by function and name.
+/// Keeps DataFusion from confusing aggregate or window calls that get the same generated name, such as `max(x)` and
+/// `max(x::date)`. Maps each such name to the distinct arguments seen with it in the statement.
 #[derive(Debug, Default)]
 pub(in crate::plan) struct DistinctNames(Mutex<HashMap<String, Vec<Expr>>>);
 
 impl DistinctNames {
-    /// Gives an alias to each operand that has the same name as a different, earlier operand.
+    /// Adds a numbered alias, such as `x#1`, to each operand of `function` whose generated name is already taken by a
+    /// different expression.
     fn rename<'a>(&self, function: &str, operands: impl Iterator<Item = &'a mut Expr>) {
         let mut seen = self.0.lock();
         for operand in operands {

@@ -16,7 +16,8 @@ use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec};
 use super::fence::{FenceExec, VisibleOrder};
 use super::rule_wrapper::{PhysicalRule, wrap_physical_rule};
 
-/// Wraps DataFusion's rule that inserts sorts, so that it does not see incorrect orders. Returns other rules unchanged.
+/// Wraps DataFusion's rule that inserts sorts, hiding the sort orders that joins and window operators wrongly claim to
+/// have. The rule would otherwise omit sorts that are needed. Returns other rules unchanged.
 pub(super) fn hide_false_orders(rule: PhysicalRule) -> PhysicalRule {
     wrap_physical_rule(rule, "EnsureRequirements", |rule, plan, config| {
         // The fences stay in the plan, because a sort checks the order of its input again when it runs.
@@ -47,7 +48,8 @@ fn find_true_order(node: &Arc<dyn ExecutionPlan>) -> Result<VisibleOrder> {
     Ok(if has_false_order { VisibleOrder::FirstChild } else { VisibleOrder::All })
 }
 
-/// Returns whether a plan may have an order after the sorts have been inserted.
+/// Returns whether the output of `plan` may end up sorted once DataFusion has added sorts, because one of its operators
+/// produces or requires a sort order.
 fn may_be_sorted(plan: &Arc<dyn ExecutionPlan>) -> Result<bool> {
     plan.exists(|node| {
         Ok(node.properties().output_ordering().is_some() || node.required_input_ordering().iter().any(Option::is_some))

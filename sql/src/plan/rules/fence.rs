@@ -13,7 +13,7 @@ use datafusion::physical_plan::{
 
 use crate::exec::boilerplate::plan_methods;
 
-/// Removes the temporary fences from a plan.
+/// Removes the optimization barriers ([`FenceExec`]) that were inserted only for the duration of one optimizer rule.
 pub(super) fn remove_fences(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
     let remove = |node: Arc<dyn ExecutionPlan>| match node.downcast_ref::<FenceExec>() {
         Some(fence) if !fence.is_permanent => Ok(Transformed::yes(Arc::clone(&fence.input))),
@@ -22,12 +22,12 @@ pub(super) fn remove_fences(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn Exec
     plan.transform_up(remove).data()
 }
 
-/// The sort orders of a fenced operator that the operators above the fence can see.
+/// Selects which sort orders of its input an optimization barrier ([`FenceExec`]) reports to the operators above it.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum VisibleOrder {
     All,
-    /// Only the orders of the fenced operator's first child are visible. That child's columns must come first in the
-    /// output.
+    /// Report only the sort orders that the wrapped operator inherits from its first input, such as the left side of a
+    /// join. That input's columns must come first in the output.
     FirstChild,
     None,
 }
@@ -42,12 +42,12 @@ pub(super) struct FenceExec {
 }
 
 impl FenceExec {
-    /// Wraps `input` in a fence that [`remove_fences`] removes again.
+    /// Wraps `input` in an optimization barrier that lasts until [`remove_fences`] is called.
     pub(super) fn temporary(input: Arc<dyn ExecutionPlan>, order: VisibleOrder) -> Arc<dyn ExecutionPlan> {
         Arc::new(Self::new(input, order, false))
     }
 
-    /// Wraps `input` in a fence that stays in the final plan.
+    /// Wraps `input` in an optimization barrier that stays in the final plan.
     pub(super) fn permanent(input: Arc<dyn ExecutionPlan>, order: VisibleOrder) -> Arc<dyn ExecutionPlan> {
         Arc::new(Self::new(input, order, true))
     }
@@ -67,8 +67,8 @@ impl FenceExec {
     }
 }
 
-/// Returns the orders of the fenced operator's first child. Skips the operators that later rules inserted between the
-/// fence and that operator.
+/// Returns the sort orders that a join or window operator inherits from its first input. `node` is that operator, or a
+/// pass-through operator that a later rule has put above it.
 fn first_child_orders(node: &Arc<dyn ExecutionPlan>) -> Vec<LexOrdering> {
     match node.children().as_slice() {
         _ if node.maintains_input_order().first() != Some(&true) => Vec::new(),

@@ -16,8 +16,8 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::filter::{FilterExec, FilterExecBuilder};
 use datafusion::physical_plan::projection::{ProjectionExec, ProjectionExpr};
 
-/// The rule that moves embedded projections out of filters. It runs directly before the second pushdown, which embeds
-/// them again.
+/// The rule that splits a filter with a built-in projection into two operators. It runs directly before DataFusion's
+/// second projection pushdown, which can confuse the columns of such a filter, and which merges the two again.
 #[derive(Debug)]
 pub(super) struct SplitFilterProjectionRule;
 

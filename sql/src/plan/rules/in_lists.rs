@@ -55,30 +55,34 @@ pub(super) fn rewrite_expressions(
     })
 }
 
-/// Describes the equality tests that a predicate applies to one operand.
+/// Summarizes the `=`, `<>` and IN tests that a predicate applies to one expression, to decide whether the optimizer
+/// could merge them incorrectly.
 #[derive(Clone, Copy)]
 struct EqualityTest {
     /// Whether the predicate has an IN list, or enough comparisons to form one.
     has_list: bool,
-    /// Whether the operand is compared only with constants, and only under AND and OR.
+    /// Whether all the tests are `=` or IN with constants, combined only by AND and OR. Such tests are safe to merge in
+    /// an OR or in a filter.
     plain: bool,
 }
 
-/// Identifies the operand of an IN list or equality by the first of its columns in sort order. That column stays the
-/// same when the optimizer removes a cast or swaps two terms.
+/// Identifies the `x` of `x IN (…)` or `x = 1` by the alphabetically first column that it reads, if any. Unlike the
+/// expression itself, that column stays the same when the optimizer removes a cast or swaps two terms.
 type Operand = Option<Column>;
 
 type EqualityTests = HashMap<Operand, EqualityTest>;
 
 /// The traversal state of an expression whose children are being visited.
 struct VisitFrame {
-    /// Whether NULL and FALSE are equivalent in a child, because both filter out the row.
+    /// Whether the children of this expression are used only as filter conditions, where NULL and FALSE both reject the
+    /// row.
     null_is_false: bool,
-    /// The equality tests of each child visited so far.
+    /// For each child expression visited so far, a summary of the `=`, `<>` and IN tests that it contains.
     children: Vec<EqualityTests>,
 }
 
-/// The rewriter that hides IN lists which must not be merged.
+/// Wraps IN lists in an identity function wherever the optimizer might otherwise merge two of them and get the wrong
+/// result for NULL.
 struct InListHider {
     /// The ancestors of the current expression, starting with the plan node that holds it.
     path: Vec<VisitFrame>,
@@ -97,7 +101,7 @@ impl TreeNodeRewriter for InListHider {
         let (Some(VisitFrame { null_is_false: filters, mut children }), Some(above)) =
             (self.path.pop(), self.path.last_mut())
         else {
-            return internal_err!("IN list rewriter left an expression that it had not entered");
+            return internal_err!("cannot rewrite IN lists: the stack of parent expressions is empty");
         };
         let mut hidden = EqualityTests::new();
         if let Expr::BinaryExpr(BinaryExpr { op: op @ (Operator::And | Operator::Or), right, .. }) = &mut expr
@@ -133,7 +137,8 @@ fn hide_tests(condition: Expr, lookups: &EqualityTests) -> Result<Expr> {
     condition.transform_down(each).data()
 }
 
-/// Computes the equality tests of an expression from those of its children.
+/// Summarizes the `=`, `<>` and IN tests in `expr` per tested operand, given the summaries of its `children`. `filters`
+/// is true if `expr` is a filter condition, where NULL acts as FALSE.
 fn collect_tests(expr: &Expr, mut children: Vec<EqualityTests>, filters: bool) -> EqualityTests {
     // `<>` joins a list only through a negation, and there is none above a filtering position.
     if is_hidden(expr) || filters && children.iter().all(EqualityTests::is_empty) && is_inequality(expr) {

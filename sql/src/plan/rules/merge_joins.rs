@@ -37,7 +37,8 @@ pub(super) fn keep_filters(rule: PhysicalRule) -> PhysicalRule {
     })
 }
 
-/// Gives the filter of a sort-merge join at least one column, and makes all its columns nullable.
+/// Gives the filter of a sort-merge join at least one column, because DataFusion ignores a filter without any. Also
+/// makes its columns nullable, because an outer join evaluates it on NULLs.
 fn complete_filter(node: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
     let Some(join @ SortMergeJoinExec { filter: Some(filter), .. }) = node.downcast_ref::<SortMergeJoinExec>() else {
         return Ok(Transformed::no(node));

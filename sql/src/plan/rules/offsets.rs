@@ -20,8 +20,8 @@ use datafusion::physical_plan::sorts::sort::SortExec;
 use super::fence::{FenceExec, VisibleOrder, remove_fences};
 use super::rule_wrapper::{PhysicalRule, wrap_physical_rule};
 
-/// Wraps DataFusion's rule that inserts sorts, so that offsets are fenced off while it runs. Returns other rules
-/// unchanged.
+/// Wraps DataFusion's rule that inserts sorts, so that it cannot push a sort below an OFFSET, where it would ignore the
+/// skipped rows. Returns other rules unchanged.
 pub(super) fn fence_offsets(rule: PhysicalRule) -> PhysicalRule {
     wrap_physical_rule(rule, "EnsureRequirements", |rule, plan, config| {
         let plan = plan.transform_down(push_limit_to_sort)?.data;
@@ -32,7 +32,8 @@ pub(super) fn fence_offsets(rule: PhysicalRule) -> PhysicalRule {
     })
 }
 
-/// Moves a limit below a projection that separates it from its sort.
+/// Reorders `limit(projection(sort))` to `projection(limit(sort))`. DataFusion would otherwise remove the sort if the
+/// projection drops its keys.
 fn push_limit_to_sort(node: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
     let input = node.downcast_ref::<GlobalLimitExec>().map(|limit| Arc::clone(limit.input()));
     let Some(projection) = input.filter(|input| input.is::<ProjectionExec>() && projects_sort(input)) else {
@@ -50,8 +51,8 @@ fn skips_rows(node: &Arc<dyn ExecutionPlan>) -> bool {
     node.downcast_ref::<GlobalLimitExec>().is_some_and(|limit| limit.skip() > 0)
 }
 
-/// Puts a temporary fence above each OFFSET that is below a sort. `is_sorted_above` is true if an operator above `node`
-/// sorts its input or requires sorted input.
+/// Puts a temporary optimization barrier above each OFFSET that is below a sort, so that the sort cannot be pushed past
+/// it. `is_sorted_above` is true if an operator above `node` sorts its input or requires sorted input.
 fn add_fences(node: Arc<dyn ExecutionPlan>, is_sorted_above: bool) -> Result<Arc<dyn ExecutionPlan>> {
     let sorts = node.downcast_ref::<SortExec>().is_some() || node.required_input_ordering().iter().any(Option::is_some);
     let children = node.children().into_iter().map(|child| add_fences(Arc::clone(child), is_sorted_above || sorts));

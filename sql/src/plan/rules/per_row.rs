@@ -53,7 +53,8 @@ fn wrap_members(mut expr: Expr) -> Transformed<Expr> {
     Transformed::yes(expr)
 }
 
-/// A function that returns its argument as an array, never as a scalar.
+/// An identity function that always returns one value per row, so that DataFusion cannot mistake a computed IN list
+/// member for a constant.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct PerRowUdf(Signature);
 

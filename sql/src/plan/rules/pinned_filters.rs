@@ -12,7 +12,8 @@ use datafusion::logical_expr::{Expr, Filter, LogicalPlan};
 
 use super::rule_wrapper::{Rule, wrap_rule};
 
-/// Wraps DataFusion's filter pushdown rule so that it leaves unsafe predicates in place. Returns other rules unchanged.
+/// Wraps DataFusion's filter pushdown rule so that it does not move predicates whose meaning would change, such as
+/// those that call `random()`. Returns other rules unchanged.
 pub(super) fn pin_conditions(rule: Rule) -> Rule {
     wrap_rule(rule, "push_down_filter", |rule, plan, config| {
         // The rule merges adjacent filters before it pushes them.

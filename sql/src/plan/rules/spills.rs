@@ -18,7 +18,8 @@ use datafusion::physical_plan::joins::HashJoinExec;
 use datafusion::physical_plan::limit::LocalLimitExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 
-/// The rows of one LIMIT may use at most the memory of all queries divided by this number.
+/// A sort with a LIMIT (top-k) may hold at most 1/N of the total query memory, where N is this value. A larger one is
+/// replaced with a full sort, which can spill.
 const LIMIT_MEMORY_DIVISOR: usize = 16;
 /// The assumed size in bytes of a variable-length value.
 const VALUE_BYTES: usize = 256;
@@ -27,7 +28,7 @@ const VALUE_BYTES: usize = 256;
 /// after all rules that look for a limit in a sort.
 #[derive(Debug)]
 pub(super) struct LargeLimitRule {
-    /// The maximum number of bytes that the rows of one LIMIT may use.
+    /// The maximum estimated size in bytes of the rows that a top-k sort may keep in memory.
     bytes_max: usize,
 }
 

@@ -19,7 +19,8 @@ use crate::exec::scan::VgroupScanExec;
 use crate::exec::streaming_window::{InputOrder, WalkExec};
 use crate::plan::origin::{replace_scan, trace_to_scan};
 
-/// The rule that inserts [`WalkExec`]. It runs before DataFusion's rules.
+/// The rule that replaces DataFusion's window operator with [`WalkExec`] for functions that can be computed batch by
+/// batch, without buffering a whole partition. It runs before DataFusion's rules.
 #[derive(Debug)]
 pub(super) struct StreamingWindowRule;
 
@@ -46,8 +47,9 @@ impl PhysicalOptimizerRule for StreamingWindowRule {
     }
 }
 
-/// The rule that finalizes operator inputs after DataFusion's rules have run. It exposes the hidden inputs of streaming
-/// window operators, and lets ASOF and WINDOW joins take over the sorts below them.
+/// The rule that finishes our operators after DataFusion's rules have run. A streaming window operator that hid its
+/// input from those rules reports it as a child again. ASOF and WINDOW joins replace the sorts below them with their
+/// own.
 #[derive(Debug)]
 pub(super) struct FinalizeInputsRule;
 
@@ -76,8 +78,8 @@ impl PhysicalOptimizerRule for FinalizeInputsRule {
     }
 }
 
-/// Returns a scan that yields the window partitions of `walk` one after another, each in time order, if its input
-/// allows that.
+/// Returns the scan below the window operator `walk`, changed to read table by table in time order, so that no sort is
+/// needed. Returns `None` unless the window is partitioned by table and ordered by ascending time.
 fn scan_in_table_order(walk: &WalkExec) -> Option<VgroupScanExec> {
     let by = walk.window().order_by().first().filter(|by| !by.options.descending)?;
     let time = trace_to_scan(&walk.input, &by.expr).filter(|time| time.output == Output::Column(ColumnId::KEY))?;

@@ -18,7 +18,8 @@ use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties};
 
 type Plan = Arc<dyn ExecutionPlan>;
 
-/// The rule that corrects top-k sorts whose partitions have different constant keys. It runs after DataFusion's rules.
+/// The rule that keeps a parallel top-k sort from losing rows when DataFusion has dropped a sort key that is constant
+/// within each partition but differs between them. It runs after DataFusion's rules.
 #[derive(Debug)]
 pub(super) struct PartitionedTopKRule;
 
@@ -36,8 +37,9 @@ impl PhysicalOptimizerRule for PartitionedTopKRule {
     }
 }
 
-/// Restores the omitted keys of a top-k sort from the merge above it. If there is no such merge, each partition is
-/// sorted in full and then limited.
+/// Repairs a top-k sort from which DataFusion may have dropped keys that are constant only within each partition. If
+/// `parent` merges the sorted partitions, its keys are used. Otherwise each partition is sorted in full and then
+/// limited.
 fn correct_sort(node: Plan, parent: &Plan) -> Transformed<Plan> {
     let Some((sort, limit)) = node.downcast_ref::<SortExec>().and_then(|sort| Some((sort, sort.fetch()?))) else {
         return Transformed::no(node);

@@ -74,7 +74,8 @@ impl QueryExecution {
         Ok(Self { rows, spill_guard: spilling, plan, tasks, pool, slot, memory: memory.clone() })
     }
 
-    /// Returns the stream of result rows. Execution is restarted as needed before the first batch.
+    /// Returns the stream of result rows. Until its first batch, the query may be restarted, to wait for admission or
+    /// to use smaller batches.
     pub(in crate::plan) fn into_stream(mut self) -> RowStream {
         let begun = async move {
             loop {

@@ -28,7 +28,8 @@ const LARGE_BATCH_BYTES: usize = 2 << 20;
 /// The size in bytes above which a queued batch counts against query memory. Twice its size is reserved, because it is
 /// also encoded into a message.
 const ACCOUNTED_BATCH_BYTES: usize = 64 << 10;
-/// The maximum time that a memory-intensive query waits for its reader before it releases its slot to another query.
+/// How long a memory-intensive query waits for its client to read results before it gives up its admission slot, so
+/// that a queued query can run.
 const READER_WAIT_MAX: Duration = Duration::from_secs(1);
 /// The maximum time that a result batch waits for query memory, which the unread results of other queries may occupy.
 const MEMORY_WAIT_MAX: Duration = Duration::from_secs(10);
@@ -65,7 +66,8 @@ impl QueuedBatch {
     }
 }
 
-/// Waits for the reader of a query. If that takes too long, releases the query's slot so that another query can run.
+/// Awaits `ready`, which completes when the client has read earlier results. If that takes too long, gives up the
+/// query's admission slot so that another query can run, and keeps waiting.
 async fn wait_for_reader<T>(ready: impl Future<Output = T>, slot: &QuerySlot) -> T {
     let mut ready = pin!(ready);
     match timeout(READER_WAIT_MAX, ready.as_mut()).await {

@@ -98,7 +98,8 @@ impl Coercer<'_> {
         Ok(if negated { of_texts.and(of_numbers) } else { of_texts.or(of_numbers) })
     }
 
-    /// Returns whether the values belong to several type families and have no common type in PostgreSQL.
+    /// Returns whether `values` need TDengine's implicit conversions: they mix kinds of types, such as text and
+    /// numbers, for which PostgreSQL finds no common type.
     fn is_mixed(&self, values: &[&mut Expr]) -> bool {
         let mut families = values.iter().map(|value| self.family(value)).filter(|family| *family != TypeFamily::Other);
         let differ = families.next().is_some_and(|first| families.any(|family| family != first));

@@ -59,8 +59,8 @@ impl Coercer<'_> {
         }
     }
 
-    /// Parses a string of digits as ticks, as INSERT does. Short numbers are rejected, because they are more likely
-    /// seconds or a mistyped date.
+    /// Parses a string of digits as a time since the epoch in `unit`, as INSERT does. Returns `None` for short numbers,
+    /// because they are more likely seconds or a mistyped date.
     fn parse_ticks(&self, digits: &str, unit: TimeUnit) -> Option<i64> {
         digits.parse::<i64>().ok()?;
         let precision = [Precision::Milli, Precision::Micro, Precision::Nano]

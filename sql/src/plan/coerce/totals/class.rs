@@ -15,11 +15,13 @@ use crate::plan::coerce::operators::operator_of;
 use crate::plan::coerce::{cast_to, fields, narrow_literal};
 use crate::tables::PlanContext;
 
-/// Classifies a number, or the elements of an array, by its type in PostgreSQL and in Marigraph. The two differ for
-/// sums and averages of integers. An operation on two classes yields the one that is declared later.
+/// The type that a number, or an array's elements, would have in PostgreSQL. It identifies sums and averages of
+/// integers, which can be `numeric` there but are bigint or double in Marigraph.
+///
+/// The variants are ordered: arithmetic on two classes yields the later one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum NumberClass {
-    /// A small integer, whose sum is an integer in PostgreSQL too, or an untyped literal.
+    /// An integer other than a bigint, or an untyped literal. Its sum is an integer in both PostgreSQL and Marigraph.
     Integer,
     Bigint,
     /// A sum of bigints: a numeric in PostgreSQL, but a bigint here.
@@ -34,7 +36,8 @@ pub(super) enum NumberClass {
 }
 
 impl NumberClass {
-    /// Returns the class of a plain value of `data_type`, or of its elements if it is an array.
+    /// Returns the number class that `data_type` alone implies, for a value that is not a sum or an average. An array
+    /// is classified by its elements.
     pub(super) fn from_type(data_type: &DataType) -> Self {
         match base_type(data_type) {
             DataType::Int64 => Self::Bigint,
@@ -44,12 +47,13 @@ impl NumberClass {
         }
     }
 
-    /// Returns the class that results from combining `classes`, which is the greatest of them.
+    /// Returns the number class of an expression whose operands have `classes`. It is the one declared last in the
+    /// enum: an integer plus a numeric is a numeric.
     pub(super) fn common<'a>(classes: impl IntoIterator<Item = &'a Self>) -> Self {
         classes.into_iter().copied().max().unwrap_or(Self::Other)
     }
 
-    /// Returns whether the class is a numeric in PostgreSQL but a double here.
+    /// Returns whether this is an average of integers, which has type `numeric` in PostgreSQL but double in Marigraph.
     pub(super) fn is_average(self) -> bool {
         matches!(self, Self::Average | Self::BigAverage)
     }
@@ -69,7 +73,8 @@ fn is_cast(call: &ScalarFunction) -> bool {
     matches!(call.name(), "pg_numeric" | "pg_text" | "pg_varchar" | "to_char")
 }
 
-/// Returns the operators between the arguments of `call`, if it implements one or more operators.
+/// Returns the binary operators that `call` applies to its arguments, such as `+` and `/` for a call that computes
+/// `(a + b) / c`. Returns `None` for an ordinary function.
 fn list_operators(call: &ScalarFunction) -> Option<Vec<Operator>> {
     match chain::steps_of(call) {
         Some(steps) => steps.iter().map(|step| operator_of(step)).collect(),
@@ -77,7 +82,8 @@ fn list_operators(call: &ScalarFunction) -> Option<Vec<Operator>> {
     }
 }
 
-/// Returns whether an expression is a division, a rounding or a cast, and so may need a numeric operand.
+/// Returns whether `expr` is a division, a rounding or a cast. In these, an integer sum or average may have to be
+/// converted to `numeric` to get PostgreSQL's result.
 pub(super) fn may_convert(expr: &Expr) -> bool {
     match expr {
         Expr::Cast(_) => true,
@@ -91,15 +97,16 @@ pub(super) fn may_convert(expr: &Expr) -> bool {
     }
 }
 
-/// Infers the number classes of the expressions in one plan node, and converts their operands.
+/// Tracks sums and averages of integers through the expressions of one plan node, and converts them to `numeric` where
+/// they are divided, rounded or cast.
 pub(super) struct Classifier<'a> {
     pub(super) schema: &'a DFSchema,
     pub(super) context: &'a PlanContext,
 }
 
 impl Classifier<'_> {
-    /// Converts the operands of `expr` where needed, and returns its class. `classes` has the class of each child, in
-    /// order.
+    /// Converts integer sums and averages among the operands of `expr` to `numeric`, where PostgreSQL's result depends
+    /// on that. Takes the [`NumberClass`] of each operand, in order, and returns that of `expr`.
     pub(super) fn convert(&self, expr: &mut Expr, classes: &[NumberClass]) -> NumberClass {
         let first = classes.first().copied().unwrap_or(NumberClass::Other);
         let is_total = (first.is_average() || first == NumberClass::Sum) && !self.context.tdengine_functions;
@@ -139,8 +146,8 @@ impl Classifier<'_> {
         self.classify(expr, first, classes)
     }
 
-    /// Returns the class of a chain of operators, applied from left to right. To make a division exact, it is enough to
-    /// convert one operand to a numeric.
+    /// Returns the [`NumberClass`] of an expression such as `a * b / c`, evaluated from left to right. If a division
+    /// involves a sum of bigints, also converts one of its operands to `numeric`, so that it does not truncate.
     fn classify_operators(
         &self,
         operators: &[Operator],
@@ -205,7 +212,8 @@ impl Classifier<'_> {
     }
 }
 
-/// Functions whose result has the class of their first argument.
+/// Functions whose result has the same [`NumberClass`] as their first argument. For example, `abs` of an average still
+/// counts as an average.
 const CLASS_PRESERVING_FUNCTIONS: &[&str] = &[
     "sum",
     "avg",

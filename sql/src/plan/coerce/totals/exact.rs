@@ -76,8 +76,8 @@ fn recover_exact_average(average: f64) -> Result<i256> {
     numeric::quotient((sum, INTEGER), (denominator, INTEGER), INTEGER.quotient(INTEGER))
 }
 
-/// Returns the first convergent of the continued fraction of `value` that is within `tolerance` of it. `value` must be
-/// less than 1.
+/// Approximates `value`, which must be less than 1, as `(numerator, denominator)`. Expands its continued fraction until
+/// the error is at most `tolerance`.
 fn find_fraction(value: f64, tolerance: f64) -> (i128, i128) {
     const ONE: i128 = 1 << 120;
     let (mut dividend, mut divisor) = (ONE, (value * ONE as f64) as i128);

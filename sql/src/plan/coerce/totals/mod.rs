@@ -53,7 +53,8 @@ fn has_expression(plan: &LogicalPlan, matches: fn(&Expr) -> bool) -> Result<bool
     Ok(plan.apply_with_subqueries(|node| node.apply_expressions(|expr| expr.apply(visit)))? == TreeNodeRecursion::Stop)
 }
 
-/// The columns of one input of a plan node, with their number classes.
+/// The schema of one input of a plan node, with each column's [`NumberClass`], which tells whether it holds a sum or
+/// average of integers.
 type Scope = (DFSchemaRef, Vec<NumberClass>);
 
 fn find_class(scopes: &[Scope], column: &Column) -> NumberClass {
@@ -61,15 +62,18 @@ fn find_class(scopes: &[Scope], column: &Column) -> NumberClass {
     scopes.iter().rev().find_map(find).unwrap_or(NumberClass::Other)
 }
 
-/// The state of the pass that infers number classes and converts totals.
+/// The state of the plan traversal that tracks sums and averages of integers, and converts them to `numeric` where they
+/// are divided, rounded or cast.
 struct ClassInference<'a> {
     context: &'a PlanContext,
-    /// The visible inputs. Those of the current node come last, after those that an outer reference can refer to.
+    /// The plan inputs whose columns are in scope, as a stack: first those of enclosing queries, then those of the
+    /// current node.
     scopes: Vec<Scope>,
 }
 
 impl ClassInference<'_> {
-    /// Rewrites a plan and returns it with the classes of its columns.
+    /// Converts the integer sums and averages in `plan` to `numeric` where needed. Returns the new plan and the
+    /// [`NumberClass`] of each output column.
     fn rewrite_plan(&mut self, plan: LogicalPlan) -> Result<(LogicalPlan, Vec<NumberClass>)> {
         check_planning_cancelled()?;
         let first = self.scopes.len();
@@ -103,8 +107,8 @@ impl ClassInference<'_> {
         Ok((plan, classes))
     }
 
-    /// Rewrites an expression and returns it with its class. `first` is the index of the first scope that belongs to
-    /// the expression's own node.
+    /// Converts the integer sums and averages in `expr` to `numeric` where needed, and returns it with its
+    /// [`NumberClass`]. Columns are looked up in `self.scopes[first..]`, and outer references in the earlier scopes.
     fn rewrite_expr(&mut self, expr: Expr, schema: &DFSchema, first: usize) -> Result<(Expr, NumberClass)> {
         let mut operands = Vec::new();
         let rewrite_operand = |operand| {
@@ -131,7 +135,8 @@ impl ClassInference<'_> {
     }
 }
 
-/// Returns the classes of a node's columns, given those of its expressions.
+/// Returns the [`NumberClass`] of each output column of a plan node, so that its parent can recognize integer sums and
+/// averages. `computed` has the class of each of the node's expressions.
 fn classify_columns(plan: &LogicalPlan, inputs: &[Scope], computed: Vec<NumberClass>) -> Result<Vec<NumberClass>> {
     let fields = plan.schema().fields();
     let of_inputs = |at: usize| NumberClass::common(inputs.iter().filter_map(|(_, classes)| classes.get(at)));
