@@ -10,11 +10,11 @@ use crate::functions::pg::ArrayLiteral;
 use syntax::build::{as_string_literal, call, cast, fold_ident, null, number, take, text};
 use syntax::visit::visit_expressions_mut;
 
-/// The maximum size, in bytes, of an array literal that is expanded into its elements here. A longer literal is parsed
-/// as a whole during planning.
+/// The maximum length in bytes of an array literal such as `'{1,2}'` that is rewritten to `ARRAY[1, 2]`. A longer
+/// literal stays a string, which the planner parses.
 const ARRAY_TEXT_MAX: usize = 1 << 10;
-/// The upper bound used for a slice that specifies none. It exceeds the length of any array, but is small enough that
-/// adding to it cannot overflow.
+/// The upper bound substituted in an open-ended slice such as `a[2:]`. It exceeds the length of any array, but is small
+/// enough that adding to it cannot overflow.
 const NO_BOUND: i64 = 1 << 40;
 
 /// Rewrites an array cast, a subscript or a field access. Must run before the subexpressions are rewritten.
@@ -72,8 +72,8 @@ fn literal_to_constructor(literal: ArrayLiteral) -> Option<Expr> {
     parts.pop()
 }
 
-/// Casts each element of an `ARRAY[…]` of constants. Returns false for any other expression, because elements that are
-/// not constants may be arrays themselves.
+/// Wraps each element of a constant `ARRAY[…]` in a cast to the type `element`, and returns true. Otherwise changes
+/// nothing and returns false: an element such as a column might be an array itself, for which that cast would be wrong.
 fn cast_elements(array: &mut Expr, element: &DataType) -> bool {
     if !matches!(array, Expr::Array(_)) || !is_constant(array) {
         return false;

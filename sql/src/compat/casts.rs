@@ -8,8 +8,9 @@ use sqlparser::ast::{ArrayElemTypeDef, CharacterLength, DataType, ExactNumberInf
 use super::system_name;
 use syntax::build::{as_string_literal, call, cast, is_placeholder, take};
 
-/// Rewrites the cast `inner::data_type`. Returns `None` if the expression remains a cast, whose `data_type` may have
-/// been changed.
+/// Returns a function call to replace the cast `inner::data_type`, such as `pg_regclass(x)` for `x::regclass`. Returns
+/// `None` if the cast should stay. In that case, `data_type` may have been changed in place to a type that DataFusion
+/// knows.
 pub(super) fn rewrite(inner: &mut Expr, data_type: &mut DataType) -> Option<Expr> {
     if let DataType::Array(ArrayElemTypeDef::SquareBracket(element, _)) = data_type {
         return rewrite_array_cast(inner, element);
@@ -74,7 +75,9 @@ fn take_time_precision(data_type: &mut DataType) -> Option<Expr> {
     digits.take().map(|digits| syntax::build::number(i64::try_from(digits).unwrap_or(i64::MAX)))
 }
 
-/// Returns the lower-case name of a type that has no length, without a `pg_catalog` prefix.
+/// Returns the normalized name of a cast's target type, such as `oid` for `pg_catalog.OID`. Handles text, varchar,
+/// regclass and the types that the parser treats as custom. Returns `None` for other types, and for a type with a
+/// length such as `varchar(10)`.
 fn type_name(data_type: &DataType) -> Option<String> {
     match data_type {
         DataType::Regclass => Some("regclass".into()),
@@ -112,8 +115,8 @@ fn rewrite_oid_cast(inner: &mut Expr, data_type: &mut DataType) -> Option<Expr> 
     Some(call("pg_oid", vec![take(inner)]))
 }
 
-/// Rewrites a cast to a text type into `pg_text`, which formats values as PostgreSQL does. A literal needs no
-/// formatting and keeps a plain cast. So does a parameter, whose type the cast determines.
+/// Rewrites `x::text` into `pg_text(x)`, which formats values as PostgreSQL does. Returns `None` to keep a plain cast
+/// in two cases: a string literal needs no formatting, and a parameter such as `$1` gets its type from the cast.
 fn rewrite_text_cast(inner: &mut Expr, data_type: &mut DataType) -> Option<Expr> {
     if is_placeholder(inner) || as_string_literal(inner).is_some() {
         *data_type = DataType::Text;
@@ -122,8 +125,9 @@ fn rewrite_text_cast(inner: &mut Expr, data_type: &mut DataType) -> Option<Expr>
     Some(call("pg_text", vec![take(inner)]))
 }
 
-/// Returns the cast function and the length for a type that is stored as text but has a length limit or its own format,
-/// such as `varchar(n)` or `json`.
+/// Returns the name of the function that casts to `data_type`, and the type's length limit: `("pg_varchar", Some(10))`
+/// for `varchar(10)`. Covers varchar, char, json, jsonb and uuid, which are all stored as text. Returns `None` for
+/// other types.
 pub(super) fn text_cast_function(data_type: &DataType) -> Option<(&'static str, Option<u64>)> {
     let length = |of: &Option<CharacterLength>| match of {
         Some(CharacterLength::IntegerLength { length, .. }) => Some(*length),

@@ -17,8 +17,9 @@ use syntax::pgvalue::{IntervalQualifier, IntervalStyle};
 
 const INTERVAL_TYPE: DataType = DataType::Interval { fields: None, precision: None };
 
-/// Rewrites `INTERVAL '1 02:03' DAY TO MINUTE`. Forms that PostgreSQL lacks, such as `INTERVAL 2 WEEK`, are left to
-/// DataFusion.
+/// Rewrites a PostgreSQL interval literal, such as `INTERVAL '1 02:03' DAY TO MINUTE`, into a form that DataFusion can
+/// evaluate. Returns `None` for forms that PostgreSQL lacks, such as `INTERVAL 2 WEEK`, which DataFusion handles
+/// itself.
 pub(super) fn rewrite_interval(of: &Interval) -> Option<Expr> {
     as_string_literal(&of.value)?;
     let (fields, digits) = match (&of.leading_field, &of.last_field) {
@@ -73,7 +74,8 @@ fn interval_literal(length: IntervalMonthDayNano) -> Interval {
     }
 }
 
-/// Rewrites a typed literal such as `TIMESTAMP '2017-03-01 12:00'`.
+/// Rewrites a literal such as `TIMESTAMP '2017-03-01 12:00'` so that it is parsed by PostgreSQL's rules instead of
+/// Arrow's. Returns `None` if it needs no rewrite.
 pub(super) fn rewrite_typed_literal(of: &TypedString) -> Option<Expr> {
     match &of.value.value {
         Value::SingleQuotedString(given) => rewrite_literal_cast(&text(given), &of.data_type),
@@ -81,8 +83,9 @@ pub(super) fn rewrite_typed_literal(of: &TypedString) -> Option<Expr> {
     }
 }
 
-/// Rewrites the cast of a literal, such as `'2017-03-01 12:00'::timestamp` or `'1 day 02:03:04'::interval`, and any
-/// cast to an interval type with a qualifier.
+/// Rewrites the cast of a date, timestamp or interval literal, such as `'1 day 02:03:04'::interval`, so that it is
+/// parsed by PostgreSQL's rules. Also rewrites any cast to a restricted interval type such as `interval day to minute`.
+/// Returns `None` if the cast needs no rewrite.
 pub(super) fn rewrite_literal_cast(inner: &Expr, data_type: &DataType) -> Option<Expr> {
     match data_type {
         DataType::Interval { fields, precision }
@@ -94,7 +97,8 @@ pub(super) fn rewrite_literal_cast(inner: &Expr, data_type: &DataType) -> Option
     }
 }
 
-/// Rewrites special input values such as `'now'` and `'today'`.
+/// Returns an expression of type `data_type` for one of PostgreSQL's special time strings: `now`, `today`, `tomorrow`,
+/// `yesterday` or `epoch`. Returns `None` for other strings.
 fn rewrite_special_value(given: &str, data_type: &DataType) -> Option<Expr> {
     let now = || call("now", Vec::new());
     let day = |by: i64| {

@@ -83,8 +83,8 @@ fn is_empty_catalog(table: &TableFactor) -> bool {
     }
 }
 
-/// Returns whether `expr` is one of the catalogs' array columns that are always NULL. No object here has its own
-/// options or privileges.
+/// Returns whether `expr` names a system catalog column such as `reloptions` or `relacl`. These arrays are always NULL,
+/// because this server has no PostgreSQL-style options or privileges on individual objects.
 fn is_always_null(expr: &Expr) -> bool {
     const UNSET: [&str; 9] =
         ["reloptions", "attoptions", "spcoptions", "relacl", "attacl", "nspacl", "datacl", "proacl", "rolconfig"];
@@ -105,10 +105,11 @@ fn is_empty_select(select: &Select) -> bool {
     !is_scalar_aggregate(select) && select.from.iter().any(joins_empty_catalog) || selects_absent_constraints(select)
 }
 
-/// Replaces a recursive CTE whose recursive term is always empty with its first term.
+/// Simplifies a recursive CTE `first UNION ALL recursive_part` to `first` if the recursive part can return no rows, for
+/// example because it joins an empty system catalog.
 ///
-/// If the query reads only that CTE, it is inlined as a subquery, because a named CTE could not refer to columns of the
-/// outer query.
+/// If the query reads only that CTE, the CTE is also inlined as a subquery, because a named CTE could not refer to
+/// columns of the outer query.
 pub(super) fn remove_empty_recursion(query: &mut Query) {
     let Some(with) = query.with.as_mut().filter(|with| with.recursive) else { return };
     let mut ended = false;
@@ -179,8 +180,8 @@ fn is_hard_to_plan(expr: &Expr) -> bool {
     expr.visit(&mut Hard).is_break()
 }
 
-/// Returns a placeholder for `expr` that has the same type and is cheap to plan. The type is text if it cannot be seen
-/// from the expression alone.
+/// Returns a stand-in for `expr` in a SELECT that returns no rows, where only the column's type matters. It is usually
+/// a NULL cast to the type of `expr`, or to text if the syntax does not reveal the type.
 fn typed_placeholder(expr: &Expr) -> Expr {
     match expr {
         Expr::Nested(inner) => typed_placeholder(inner),
@@ -202,8 +203,8 @@ fn typed_placeholder(expr: &Expr) -> Expr {
     }
 }
 
-/// Returns an empty query whose column has the same type as that of `query`. Returns `None` unless `query` selects a
-/// single table column.
+/// Reduces `query` to `SELECT column FROM tables WHERE false`, which has the same result type but is trivial to plan.
+/// Returns `None` unless `query` selects a single column from ordinary tables.
 pub(super) fn typed_empty_query(query: &Query) -> Option<Query> {
     fn is_column(expr: &Expr) -> bool {
         match expr {

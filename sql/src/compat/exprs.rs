@@ -13,7 +13,8 @@ use crate::functions::pg::{parse_number, values_marker};
 use syntax::build::{arguments, as_string_literal, call, cast, number, take, text};
 use syntax::parser::chains::build_balanced;
 
-/// Rewrites one expression. Its subexpressions must have been rewritten already.
+/// Rewrites one expression in place if it uses PostgreSQL syntax that DataFusion lacks or evaluates differently. Its
+/// subexpressions must have been rewritten already.
 pub(super) fn rewrite(expr: &mut Expr) {
     let new = match expr {
         Expr::BinaryOp { left, op, right } => {
@@ -283,7 +284,9 @@ fn expand_comparison(left: &Expr, op: &BinaryOperator, right: &Expr, joined: Bin
     all.reduce(join).map(|of| Expr::Nested(Box::new(of)))
 }
 
-/// Rewrites calls of PostgreSQL functions that DataFusion has under another name, or as a function that returns a list.
+/// Rewrites a call of a PostgreSQL function into its DataFusion equivalent: `variance` becomes `var_samp`, and
+/// `generate_series(…)` becomes `unnest(pg_series(…))`. Returns the replacement, or `None` if the call is unchanged or
+/// was modified in place.
 fn rewrite_function(function: &mut Function) -> Option<Expr> {
     let name = system_name(&function.name)?;
     if function.name.0.len() > 1 {
@@ -345,7 +348,8 @@ fn rewrite_function(function: &mut Function) -> Option<Expr> {
     }
 }
 
-/// Folds `to_number` of two literals into a numeric constant, which keeps its trailing zeros.
+/// Evaluates `to_number(text, pattern)` before planning if both arguments are literals. The constant keeps trailing
+/// zeros, as in 1.50, which evaluation at run time would drop. Returns `None` for other or invalid arguments.
 fn fold_to_number(args: &[Expr]) -> Option<Expr> {
     let [given, pattern] = args else { return None };
     let digits = parse_number(as_string_literal(given)?, as_string_literal(pattern)?).ok()??;
@@ -399,11 +403,12 @@ pub(super) fn deduplicate_names(items: &mut [SelectItem]) {
     }
 }
 
-/// Wraps the expressions of a VALUES list in a marker function. DataFusion casts each column to a common type, and the
-/// marker lets the planner find the original expressions and undo those casts.
+/// Wraps the expressions of a VALUES list in the identity function `pg_given`. DataFusion casts each column to a common
+/// type by its own rules. The wrapper lets our planner find the original expressions and apply PostgreSQL's rules
+/// instead.
 ///
-/// A column with only one kind of literal needs no marker. A column with several kinds stays untyped until the types of
-/// all its expressions are known.
+/// A column of simple literals of one kind, such as only strings, is left alone. In a column that mixes kinds, such as
+/// `(1), ('2')`, the wrapper also hides the types from DataFusion.
 pub(super) fn mark_values(values: &mut Values) {
     let kind = |expr: &Expr| match expr {
         Expr::Value(of) => match &of.value {

@@ -28,7 +28,7 @@ pub(super) fn reject_unsupported(expr: &Expr) -> Result<()> {
         Expr::Function(function) => {
             let name = system_name(&function.name).unwrap_or_default();
             if returns_records(&name) {
-                fail!(FeatureNotSupported, "{name} is supported in FROM only");
+                fail!(FeatureNotSupported, "function {name} can only be called in a FROM clause");
             }
             name.starts_with("jsonb_path_")
         }
@@ -57,8 +57,9 @@ pub(super) fn rewrite_call(name: &str, function: &mut Function) -> Option<Expr> 
     }
 }
 
-/// Returns the output columns of a set-returning JSON function. Each column is a list expression, with the column name
-/// if the function defines one.
+/// Describes the output of a set-returning JSON function such as `json_each`. For each column, returns its name (if the
+/// function defines one) and an expression that yields all its values as a list, to be unnested into rows. Returns
+/// `None` for other functions.
 pub(super) fn column_lists(function: &str, args: &[Expr]) -> Option<Vec<(Option<&'static str>, Expr)>> {
     let ((json_type, operation), [value]) = (split_name(function)?, args) else { return None };
     let list = |name, list: &str| (name, call(list, vec![cast_to_json(json_type, value)]));
@@ -77,7 +78,8 @@ pub(super) fn returns_records(function: &str) -> bool {
     matches!(split_name(function), Some((_, "to_record" | "to_recordset" | "populate_record" | "populate_recordset")))
 }
 
-/// Returns the table in `json_populate_record(NULL::table, …)`, as long as the call has no column definition list.
+/// If `factor` is a call such as `json_populate_record(NULL::t, …)`, returns the name of the table `t`, which defines
+/// the output columns. Returns `None` if the call already lists its columns, as in `AS r(a int)`.
 pub(crate) fn populated_table(factor: &TableFactor) -> Option<&ObjectName> {
     let (TableFactor::Table { name, args: Some(TableFunctionArgs { args, .. }), alias, .. }
     | TableFactor::Function { name, args, alias, .. }) = factor

@@ -99,8 +99,8 @@ fn zip_fields(left: &[&Expr], right: &[&Expr]) -> Result<impl DoubleEndedIterato
     Ok(cloned(left).into_iter().zip(cloned(right)))
 }
 
-/// Builds the comparison of two rows. The first pair of fields that differ determines the order. If an earlier pair has
-/// a NULL, the result is NULL.
+/// Expands a row comparison into comparisons of the fields: `(a, b) < (c, d)` becomes `a < c OR (a = c AND b < d)`. The
+/// result is therefore NULL if a NULL comes before the pair that decides the order.
 fn compare_rows(left: &[&Expr], op: &BinaryOperator, right: &[&Expr]) -> Result<Expr> {
     let strict = match op {
         BinaryOperator::Eq => return compare_pairwise(left, op, right, &BinaryOperator::And),

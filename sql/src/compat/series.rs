@@ -97,7 +97,8 @@ fn literal_times(args: &[Expr]) -> Option<[String; 4]> {
     Some([kind.to_owned(), first, last, step.to_owned()])
 }
 
-/// Moves the call of a `SELECT generate_series(…)` without FROM into FROM, where its values are streamed.
+/// Rewrites `SELECT generate_series(…)` with literal arguments and no FROM clause into
+/// `SELECT … FROM generate_series(…)`. That form streams the values instead of building one list in memory.
 pub(super) fn move_into_from(select: &mut Select) {
     let [SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. }] = select.projection.as_mut_slice()
     else {

@@ -69,7 +69,8 @@ pub(super) fn calls_common_aggregate(expr: &Expr) -> bool {
     expr.visit(&mut Aggregate(0)).is_break()
 }
 
-/// Rewrites `expr` if it is `ARRAY(SELECT …)` or a scalar subquery that is always empty.
+/// Rewrites `ARRAY(SELECT …)` into a subquery with `array_agg`. Also replaces a scalar subquery that can never return a
+/// row, such as one on an empty system catalog, with a simpler expression that yields NULL.
 pub(super) fn rewrite(expr: &mut Expr) {
     match expr {
         Expr::Function(function) if system_name(&function.name).as_deref() == Some("array") => {

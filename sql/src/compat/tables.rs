@@ -31,7 +31,8 @@ const PRIVILEGE_COLUMNS: [(&str, &str); 4] = [
     ("is_grantable", "pg_acl_grantable"),
 ];
 
-/// Rewrites one item of FROM.
+/// Rewrites a FROM item that DataFusion cannot plan. A function call such as `unnest(…)` becomes a subquery or a system
+/// table, and a parenthesized join with an alias becomes a subquery.
 pub(super) fn rewrite(table: &mut TableFactor) -> Result<()> {
     if json::populated_table(table).is_some() {
         // Lowering calls this again after it has added the columns of that table.
@@ -140,8 +141,9 @@ fn function_subquery(function: &str, args: Vec<Expr>, ordinality: bool, mut alia
     })
 }
 
-/// Returns the output columns of a set-returning function, or `None` for other functions. Each column is a list
-/// expression, with the column name if the function defines one.
+/// Describes the output of a set-returning function such as `regexp_matches`. For each column, returns its name (if the
+/// function defines one) and an expression that yields all its values as a list, to be unnested into rows. Returns
+/// `None` for other functions.
 fn column_lists(function: &str, args: &[Expr]) -> Option<Vec<(Option<&'static str>, Expr)>> {
     let list = match function {
         "unnest" if !args.is_empty() => return Some(args.iter().map(|array| (None, flatten(array))).collect()),
@@ -157,7 +159,8 @@ fn column_lists(function: &str, args: &[Expr]) -> Option<Vec<(Option<&'static st
     Some(vec![(None, call(list, args.to_vec()))])
 }
 
-/// Flattens an array to one dimension. Lists that our own functions return are left as they are.
+/// Wraps the argument of `unnest` in `pg_flatten`, because PostgreSQL unnests all dimensions of an array. Skips calls
+/// such as `pg_regexp_matches`, whose list already has one element per output row.
 fn flatten(array: &Expr) -> Expr {
     let name = if let Expr::Function(function) = array { system_name(&function.name) } else { None };
     match name.as_deref() {
@@ -166,7 +169,8 @@ fn flatten(array: &Expr) -> Expr {
     }
 }
 
-/// Rewrites a call of a set-returning function in a select list. Returns `None` for other functions.
+/// Rewrites a set-returning function in a select list, such as `regexp_matches(…)`, into `unnest` of a list of its
+/// results. Several output columns become one struct. Returns `None` for other functions.
 pub(super) fn rewrite_set_returning(function: &str, args: &[&Expr]) -> Option<Expr> {
     if !is_set_returning(function, args.len()) {
         return None;

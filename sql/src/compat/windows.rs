@@ -100,7 +100,8 @@ pub(super) fn reject_undefined_window(expr: &Expr) -> Result<()> {
     }
 }
 
-/// Merges a window specification with the named window that it builds on.
+/// Expands a window specification such as `(w ORDER BY x)` by copying in the clauses of the named window `w`, which is
+/// looked up in `known`.
 fn merge_with_base(mut spec: WindowSpec, known: &[(String, WindowSpec)]) -> Result<WindowSpec> {
     let Some(name) = spec.window_name.take() else { return Ok(spec) };
     let base = find_window(known, &name)?;

@@ -12,7 +12,8 @@ use crate::error::to_datafusion;
 
 pub(crate) const ASOF_MARKER: &str = "__nearest";
 
-/// Returns the marker function for ASOF and WINDOW joins.
+/// Returns `__nearest`, a placeholder function in a join condition that tells the planner to use the ASOF or WINDOW
+/// join operator.
 pub(crate) fn function() -> ScalarUDF {
     ScalarUDF::from(AsofMarker(Signature::user_defined(Volatility::Immutable)))
 }
@@ -21,12 +22,13 @@ pub(crate) fn function() -> ScalarUDF {
 pub(crate) fn unsupported() -> DataFusionError {
     let error = error!(FeatureNotSupported, "unsupported condition in ASOF or WINDOW join");
     to_datafusion(error.with_hint(
-        "ON supports equality of keys, one comparison of the timestamps, and conditions on the table being \
-         searched. Move other conditions to WHERE.",
+        "ON supports equality of keys, one comparison of the timestamps, and conditions on the table in which \
+         matching rows are looked up. Move other conditions to WHERE.",
     ))
 }
 
-/// The marker function `__nearest`. Evaluating it is an error.
+/// The placeholder function `__nearest`, whose call in a join condition identifies an ASOF or WINDOW join. The planner
+/// removes the call, so evaluating it is an error.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct AsofMarker(Signature);
 

@@ -24,12 +24,13 @@ pub(crate) use operators::operator_of;
 /// chains remain expression trees in the plan.
 const FLATTEN_THRESHOLD: usize = 32;
 
-/// A sequence of binary functions. Each is applied to the result of the previous one and to the next argument.
+/// One function call that stands for a long expression such as `a + b - c …`, which would be slow to plan as a tree.
+/// Each of `steps` is one operator, applied to the result so far and the next argument.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct OperatorChain {
     name: String,
     steps: Vec<Arc<ScalarUDF>>,
-    /// The result type of the last step.
+    /// The result type of the whole chain, which is that of its last operator.
     returns: DataType,
     signature: Signature,
 }
@@ -48,13 +49,15 @@ fn as_chain(call: &ScalarFunction) -> Option<&OperatorChain> {
     (call.func.inner().as_ref() as &dyn std::any::Any).downcast_ref()
 }
 
-/// Returns the result type of a flattened chain, or `None` if `call` is not a chain.
+/// Returns the result type of `call` if it is an [`OperatorChain`], the single call that replaces a long expression
+/// such as `a + b - c …`. Otherwise returns `None`.
 pub(crate) fn result_type(call: &ScalarFunction) -> Option<&DataType> {
     as_chain(call).map(|chain| &chain.returns)
 }
 
-/// Flattens `expr` and the operators on its left side into one call if there are many of them. Otherwise returns `expr`
-/// unchanged. `is_step` selects the binary functions that count as operators too.
+/// Replaces a long left-nested expression such as `a + b - c …` with one function call, which is faster to plan.
+/// Returns other expressions unchanged. `is_step` tells which two-argument functions, such as `checked_add`, are
+/// treated like operators.
 pub(crate) fn flatten_chain(
     expr: Expr,
     is_step: impl Fn(&ScalarUDF) -> bool,
@@ -93,8 +96,8 @@ pub(crate) fn flatten_chain(
     OperatorChain::call(steps, args, returns)
 }
 
-/// Returns whether `expr` has [`FLATTEN_THRESHOLD`] consecutive operators, or at least one operator applied to a
-/// flattened chain.
+/// Returns whether `expr` should be flattened into one function call. That is the case if following its left operands
+/// passes [`FLATTEN_THRESHOLD`] operators, or leads to a call that has been flattened already.
 fn is_long(expr: &Expr, is_operator: impl Fn(&Expr) -> bool) -> bool {
     let (mut at, mut operators) = (expr, 0);
     while operators < FLATTEN_THRESHOLD && is_operator(at) {
@@ -109,7 +112,8 @@ fn is_long(expr: &Expr, is_operator: impl Fn(&Expr) -> bool) -> bool {
         || operators > 0 && matches!(at, Expr::ScalarFunction(call) if as_chain(call).is_some())
 }
 
-/// Returns the functions of a flattened chain, or `None` if `call` is not a chain.
+/// If `call` is an [`OperatorChain`], which stands for `a + b - c …`, returns the function of each operator from left
+/// to right. Otherwise returns `None`.
 pub(crate) fn steps_of(call: &ScalarFunction) -> Option<Vec<Arc<ScalarUDF>>> {
     as_chain(call).map(|chain| chain.steps.clone())
 }
@@ -157,7 +161,8 @@ impl ScalarUDFImpl for OperatorChain {
     }
 }
 
-/// Returns the coerced argument fields and the result field of `step` for the given arguments.
+/// Resolves the types for `step`, one operator of a chain, whose operands have the fields `given`. Returns the fields
+/// to which the operands must be cast, and the field of the result.
 fn coerce_step_fields(step: &ScalarUDF, given: [FieldRef; 2]) -> Result<(Vec<FieldRef>, FieldRef)> {
     let taken = fields_with_udf(&given, step)?;
     let gives = step.return_field_from_args(ReturnFieldArgs { arg_fields: &taken, scalar_arguments: &[None, None] })?;

@@ -12,8 +12,9 @@ use datafusion::common::{Result, ScalarValue};
 
 use super::pg::numeric::to_unscaled;
 
-/// Returns whether Arrow's cast from a decimal type to a float type may miss the nearest float. Arrow divides the
-/// unscaled value by a power of ten, which is accurate if a float represents both numbers exactly.
+/// Returns whether Arrow's cast from the decimal type `from` to the float type `to` may be inexact, giving
+/// 6.300000000000001 for 6.3. Arrow converts the digits and a power of ten to floats and divides them, which gives the
+/// nearest float only as long as neither conversion rounds.
 pub(crate) fn rounds_twice(from: &DataType, to: &DataType) -> bool {
     match (from, to) {
         (DataType::Decimal128(..=15, 0..=22), DataType::Float64) => false,

@@ -23,22 +23,28 @@ pub const WINDOWS_PER_ROW_MAX: usize = 10_000;
 /// The maximum number of COUNT_WINDOW windows that one row may belong to.
 pub const COUNT_WINDOWS_PER_ROW_MAX: usize = 1_000;
 
-/// The maximum number of calendar windows whose starts are sent to storage.
+/// The maximum number of window start times listed for an aggregation that is pushed down to storage. A list is needed
+/// for windows of varying length, such as months or local days.
 const GRID_MAX: usize = 10_000;
 
 const SECOND: i128 = 1_000_000_000;
 const DAY: i128 = 86_400 * SECOND;
 
-/// The grid of window starts, with the unit in which it is measured.
+/// The width, SLIDING step and offset of INTERVAL windows. Window number `n` starts at `offset + n * sliding`. The
+/// variant determines the unit of these numbers.
 #[derive(Clone, Debug)]
 enum Grid {
-    /// Measured in ticks since the epoch.
+    /// Windows of a fixed length, such as `INTERVAL(1h)`, counted from the Unix epoch. The fields are in the unit of
+    /// the timestamps (ms, µs or ns).
     Ticks { width: i64, sliding: i64, offset: i64 },
-    /// Measured in nanoseconds of local time since 1970-01-01.
+    /// Windows of days or weeks, which follow the local clock. The fields are in nanoseconds of local time, and windows
+    /// are counted from local midnight on 1970-01-01.
     Wall { width: i128, sliding: i128, offset: i128 },
-    /// Measured in months since 1900-01. `after` adds nanoseconds of local time to the first of the month.
+    /// Windows of months or years, counted from January 1900. `width`, `sliding` and `offset` are in months. Each
+    /// window starts `after` nanoseconds of local time into its first month.
     Months { width: i64, sliding: i64, offset: i64, after: i128 },
-    /// Windows start as for `Wall`, and last a number of months.
+    /// Windows that last `months` calendar months but advance by a shorter unit, such as a day. `sliding` and `offset`
+    /// are in nanoseconds of local time.
     SlidingMonths { months: u32, sliding: i128, offset: i128 },
 }
 
@@ -47,17 +53,17 @@ enum Grid {
 pub struct IntervalWindows {
     grid: Grid,
     zone: TimeZone,
-    /// Nanoseconds in one tick.
+    /// The length of the timestamps' unit (a tick) in nanoseconds: 1,000,000 for millisecond precision.
     tick: i64,
 }
 
 impl IntervalWindows {
-    /// Parses the durations of an INTERVAL clause, in the format that [`Duration`] prints. `offset` and `sliding` are
-    /// empty if they were omitted.
+    /// Parses the durations of `INTERVAL(width, offset) SLIDING(sliding)`, each a text such as `10s`. `offset` and
+    /// `sliding` are empty if they were omitted. `unit` is the precision of the timestamps.
     ///
     /// # Errors
     ///
-    /// 22023 if the durations are incompatible, are not a whole number of ticks, or are too long.
+    /// 22023 if the durations are incompatible, are not multiples of `unit`, or are too long.
     pub fn parse(width: &str, offset: &str, sliding: &str, zone: &str, unit: TimeUnit) -> Result<Self> {
         let tick = unit_nanos(unit);
         let zone = zone.parse().map_err(|_| error!(InvalidParameterValue, "time zone {zone:?} is not recognized"))?;
@@ -89,7 +95,7 @@ impl IntervalWindows {
         Ok(Self { grid, zone, tick })
     }
 
-    /// Shifts the windows so that one of them starts at `tick`.
+    /// Shifts all windows so that one of them starts at the timestamp `tick`.
     ///
     /// # Errors
     ///
@@ -109,7 +115,7 @@ impl IntervalWindows {
                 if wall.day() > 28 {
                     fail!(
                         InvalidParameterValue,
-                        "a step of months or years must start on one of the first 28 days of a month"
+                        "windows or steps measured in months or years cannot start after day 28 of a month"
                     );
                 }
                 let after = i128::from(wall.day0()) * DAY + datetime_to_nanos(wall).rem_euclid(DAY);
@@ -119,7 +125,8 @@ impl IntervalWindows {
         Ok(self)
     }
 
-    /// Returns the local time at `tick`, in nanoseconds since 1970-01-01.
+    /// Converts the timestamp `tick` to the local time of the windows' time zone, in nanoseconds since local midnight
+    /// on 1970-01-01. Returns `None` if it is out of range.
     fn to_local_time(&self, tick: i64) -> Option<i128> {
         let per_second = 1_000_000_000 / self.tick;
         let below = u32::try_from(tick.rem_euclid(per_second) * self.tick).ok()?;
@@ -127,14 +134,17 @@ impl IntervalWindows {
         Some(datetime_to_nanos(instant.with_timezone(&self.zone).naive_local()))
     }
 
-    /// Returns the first tick at which the local clock shows `wall` or a later time.
+    /// Converts the local time `wall`, in nanoseconds since 1970-01-01, to a timestamp. If a clock change repeats or
+    /// skips that time, returns the first instant at which the clock shows it or a later time. Returns `None` if it is
+    /// out of range.
     fn first_tick_at(&self, wall: i128) -> Option<i64> {
         let instant = first_instant(self.zone, nanos_to_datetime(wall)?)?;
         let nanos = i128::from(instant.timestamp()) * SECOND + i128::from(instant.timestamp_subsec_nanos());
         i64::try_from(nanos.div_euclid(self.tick.into())).ok()
     }
 
-    /// Returns the start of the window with grid index `at`, in ticks, or the end of that window if `end` is true.
+    /// Returns the start timestamp of window number `at`, or its exclusive end if `end` is true. Consecutive numbers
+    /// are one SLIDING step apart. Returns `None` if the time is out of range.
     fn grid_point(&self, at: i64, end: bool) -> Option<i64> {
         match self.grid {
             Grid::Ticks { width, sliding, offset } => {
@@ -163,7 +173,8 @@ impl IntervalWindows {
         }
     }
 
-    /// Returns the grid index of the latest window that starts at or before `tick`.
+    /// Returns the sequence number of the latest window that starts at or before the timestamp `tick`, or `None` if the
+    /// time is out of range. `grid_point` converts the number back to a time.
     fn grid_index(&self, tick: i64) -> Option<i64> {
         let near = match self.grid {
             Grid::Ticks { sliding, offset, .. } => return Some(tick.checked_sub(offset)?.div_euclid(sliding)),
@@ -186,13 +197,14 @@ impl IntervalWindows {
         Some(at)
     }
 
-    /// Returns the latest window start at or before `tick`, or `None` if it is outside the calendar's range.
+    /// Rounds the timestamp `tick` down to the start of a window. Returns `None` if the time is outside the calendar's
+    /// range.
     #[must_use]
     pub fn floor(&self, tick: i64) -> Option<i64> {
         self.grid_point(self.grid_index(tick)?, false)
     }
 
-    /// Returns the first tick after the window that starts at `start`.
+    /// Returns the exclusive end timestamp of the window that starts at `start`, or `None` if it is out of range.
     #[must_use]
     pub fn end(&self, start: i64) -> Option<i64> {
         self.grid_point(self.grid_index(start)?, true)
@@ -212,7 +224,8 @@ impl IntervalWindows {
         }
     }
 
-    /// Returns the number of ticks between two window starts, or `None` if it can vary.
+    /// Returns the time between consecutive window starts, in the unit of the timestamps. Returns `None` for windows of
+    /// days or longer units, where it can vary with the calendar.
     #[must_use]
     pub fn fixed_step(&self) -> Option<i64> {
         match self.grid {
@@ -221,8 +234,9 @@ impl IntervalWindows {
         }
     }
 
-    /// Returns the windows that cover `range`, in the form that storage uses for aggregation. Returns `None` if windows
-    /// overlap, or if more than [`GRID_MAX`] calendar windows would be needed.
+    /// Describes the windows that cover `range` for an aggregation pushed down to storage: as a fixed step or, if their
+    /// length varies, as a list of start times. Returns `None` if windows overlap, or if the list would have more than
+    /// [`GRID_MAX`] entries.
     #[must_use]
     pub fn storage_windows(&self, range: TimeRange) -> Option<aggregate::Windows> {
         let fixed = |step: i64, offset: i64| aggregate::Windows::Fixed { step, offset: offset.rem_euclid(step) };
@@ -256,8 +270,8 @@ impl IntervalWindows {
         Some(starts)
     }
 
-    /// Returns the grid index of the earliest window that contains `tick`. `own` is the index of the latest window that
-    /// starts at or before `tick`.
+    /// Returns the sequence number of the earliest of the overlapping windows that contain the timestamp `tick`. `own`
+    /// is the number of the latest one, from `grid_index`. Returns `None` if a time is out of range.
     fn earliest_index(&self, tick: i64, own: i64) -> Option<i64> {
         match self.grid {
             Grid::Ticks { width, sliding, .. } => {
@@ -284,14 +298,15 @@ impl IntervalWindows {
         }
     }
 
-    /// Returns the start of the earliest window that contains `tick`.
+    /// Returns the start of the earliest window that contains the timestamp `tick`, or `None` if it is out of range.
+    /// With SLIDING, several windows can contain it.
     #[must_use]
     pub fn earliest_start(&self, tick: i64) -> Option<i64> {
         let own = self.grid_index(tick)?;
         self.grid_point(self.earliest_index(tick, own)?, false)
     }
 
-    /// Appends the starts of all windows that contain `tick` to `starts`, in ascending order.
+    /// Appends to `starts` the start time of each window that contains the timestamp `tick`, in ascending order.
     ///
     /// # Errors
     ///
@@ -343,7 +358,7 @@ fn first_instant(zone: TimeZone, wall: NaiveDateTime) -> Option<DateTime<TimeZon
 }
 
 fn out_of_range() -> model::Error {
-    error!(DatetimeFieldOverflow, "timestamp is out of range for a time window")
+    error!(DatetimeFieldOverflow, "cannot compute time window: its bounds are outside the timestamp range")
 }
 
 /// Returns the number of months since 1900-01.
@@ -365,7 +380,7 @@ fn parse_length(text: &str) -> Result<Duration> {
     Duration::parse(text).ok_or_else(|| error!(InvalidParameterValue, "invalid duration: {text}"))
 }
 
-/// Converts a duration to nanoseconds. Fails unless it is a whole number of ticks.
+/// Converts a duration to nanoseconds. Fails unless it is a multiple of `tick`, the timestamp precision in nanoseconds.
 fn duration_to_nanos(length: Duration, tick: i64) -> Result<i128> {
     let wrong = || error!(InvalidParameterValue, "duration {length} is not a multiple of the timestamp precision");
     let unit = if length.unit == Unit::Tick { tick } else { length.unit.nanos().ok_or_else(wrong)? };
@@ -373,11 +388,11 @@ fn duration_to_nanos(length: Duration, tick: i64) -> Result<i128> {
     if nanos % i128::from(tick) == 0 { Ok(nanos) } else { Err(wrong()) }
 }
 
-/// Parses a duration in the format that [`Duration`] prints, and returns it in ticks of `unit`.
+/// Parses a duration such as `10s` and returns its length in `unit`: 10,000 for milliseconds.
 ///
 /// # Errors
 ///
-/// 22023 if the duration is not a whole number of ticks.
+/// 22023 if the duration is not a multiple of `unit`.
 pub fn parse_duration_ticks(length: &str, unit: TimeUnit) -> Result<i64> {
     duration_to_ticks(parse_length(length)?, unit_nanos(unit))
 }

@@ -44,7 +44,8 @@ pub(crate) fn invoke_on_arrays(
     })
 }
 
-/// Converts an array to the numeric type `T`. Timestamps become their tick counts.
+/// Converts an array to the numeric type `T`. A timestamp becomes the time since the epoch in its own unit (ms, µs or
+/// ns).
 pub(crate) fn to_numbers<T: ArrowPrimitiveType>(cells: &ArrayRef) -> Result<PrimitiveArray<T>> {
     match cells.as_primitive_opt() {
         Some(same) => Ok(same.clone()),

@@ -279,7 +279,8 @@ fn estimate_concat_ws(args: &[Argument<'_>], rows: usize) -> Result<ResultSize> 
     }))
 }
 
-/// Estimates a result in which each byte of the arguments may become two.
+/// Estimates the result size of a function such as `quote_literal` as twice the size of its arguments, because every
+/// byte may need escaping.
 fn estimate_escape(args: &[Argument<'_>], rows: usize) -> Result<ResultSize> {
     let ResultSize { longest, total: all } = estimate_concat(args, rows)?;
     Ok(ResultSize { longest: longest.saturating_mul(2), total: all.saturating_mul(2) })
@@ -294,7 +295,8 @@ fn estimate_encode(args: &[Argument<'_>], rows: usize) -> Result<ResultSize> {
     }))
 }
 
-/// Returns the sum of the widths in a pattern of `format`.
+/// Returns an upper bound on the padding that SQL's `format()` adds in one row: the sum of the field widths in
+/// `pattern`, such as 10 for `%10s`. A width written as `*` is read from `values`.
 fn format_widths(pattern: &str, values: &[Argument<'_>], row: usize) -> usize {
     let as_width = |value: &Argument<'_>| value.text(row).trim().parse().or_else(|_| i32::try_from(value.number(row)));
     let specifiers = pattern.split("%%").flat_map(|part| part.split('%').skip(1));

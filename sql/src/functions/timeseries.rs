@@ -23,7 +23,7 @@ use super::to_numbers;
 use crate::error::to_datafusion;
 use syntax::pgvalue::unit_nanos;
 
-/// Returns the scalar functions `__spread` and `__elapsed`.
+/// Returns `__spread` and `__elapsed`, which compute TDengine's SPREAD and ELAPSED from a group's minimum and maximum.
 #[must_use]
 pub fn scalar_functions() -> Vec<ScalarUDF> {
     let signature = || Signature::variadic_any(Volatility::Immutable);
@@ -33,17 +33,19 @@ pub fn scalar_functions() -> Vec<ScalarUDF> {
     ]
 }
 
-/// Returns the window function `__twa`.
+/// Returns the window function `__twa`, which computes the time-weighted average of each INTERVAL window.
 #[must_use]
 pub fn window_functions() -> Vec<WindowUDF> {
     vec![WindowUDF::from(TwaWindowFunction { signature: Signature::variadic_any(Volatility::Immutable) })]
 }
 
-/// The functions `__spread(max, min)` and `__elapsed(min, max, unit[, overall min, overall max, start, end])`. Both
-/// return a DOUBLE. `unit` is in nanoseconds, or 0 for ticks.
+/// Computes TDengine's SPREAD or ELAPSED: a group's maximum minus its minimum, as a DOUBLE. The calls are
+/// `__spread(max, min)` and `__elapsed(min, max, unit)`. `unit` is the result's unit in nanoseconds, or 0 for the
+/// timestamp precision.
 ///
-/// In a time window, the elapsed time is measured from `start` if there are rows before the window, and up to `end` if
-/// there are rows after it.
+/// For a time window, `__elapsed` also takes the first and last timestamp of the whole partition, and the window's
+/// start and end. It measures from the start if there are rows before the window, and up to the end if there are rows
+/// after it.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct SpanFunction {
     elapsed: bool,
@@ -99,8 +101,8 @@ impl ScalarUDFImpl for SpanFunction {
     }
 }
 
-/// Returns `high - low` as doubles. Integers and timestamps are subtracted before the conversion, which may lose
-/// digits.
+/// Returns `high - low` as doubles. Integers and timestamps are subtracted exactly first, because converting large
+/// operands to doubles would lose digits.
 fn subtract_to_doubles(low: &ArrayRef, high: &ArrayRef) -> Result<Float64Array> {
     let of = low.data_type();
     if *of == DataType::UInt64 {

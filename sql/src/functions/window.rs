@@ -32,7 +32,8 @@ use super::to_numbers;
 use crate::error::to_datafusion;
 use syntax::pgvalue::{instant_nanos, unit_nanos};
 
-/// The window start assigned to all rows that precede the first point of INTERP.
+/// INTERP groups each row under the last interpolation time at or before it. This sentinel is the group key of the rows
+/// that precede the first interpolation time.
 pub(crate) const BEFORE_FIRST_POINT: i64 = i64::MIN;
 
 /// Identifies an internal time window function, such as `__window_start`. The module documentation lists them all.
@@ -58,7 +59,8 @@ struct TimeWindowFunction {
     signature: Signature,
 }
 
-/// Returns the time window functions that lowered queries call by name.
+/// Returns the internal functions, such as `__window_start`, into which INTERVAL and other time window clauses are
+/// rewritten.
 #[must_use]
 pub fn all() -> Vec<ScalarUDF> {
     let windows = [
@@ -75,14 +77,15 @@ pub fn all() -> Vec<ScalarUDF> {
     kinds.map(|kind| ScalarUDF::from(udf(kind))).collect()
 }
 
-/// Returns an expression that converts a tick count to the timestamp type `time`. A cast would interpret the number in
-/// the precision of the current database.
+/// Returns an expression that interprets the integer `ticks` as a timestamp of type `time`, in that type's unit since
+/// the epoch. A plain cast is not used, because it would assume the precision of the current database.
 pub(crate) fn from_ticks(ticks: Expr, time: &DataType) -> Expr {
     call_conversion(TimeWindowKind::FromTicks, ticks, time)
 }
 
-/// Returns an expression that converts a timestamp to ticks of the type `time`. A cast would keep the column's
-/// PostgreSQL type in its metadata.
+/// Returns an expression that converts the timestamp `value` to an integer since the epoch, in the unit of the
+/// timestamp type `time`. A plain cast is not used, because the result's metadata would still name a PostgreSQL
+/// timestamp type.
 pub(crate) fn to_ticks(value: Expr, time: &DataType) -> Expr {
     call_conversion(TimeWindowKind::ToTicks, value, time)
 }
@@ -126,8 +129,8 @@ impl ScalarUDFImpl for TimeWindowFunction {
         })
     }
 
-    /// Folds the bounds of the query's time range into literals, so that windows aligned to them can be pushed down to
-    /// vgroups.
+    /// Replaces `__query_start` or `__query_end` with a timestamp literal if the time conditions in WHERE are
+    /// constants. An aggregation over windows aligned to that time can then be pushed down to the vgroups.
     fn simplify(&self, args: Vec<Expr>, info: &SimplifyContext) -> Result<ExprSimplifyResult> {
         let literal = |arg: &Expr| arg.as_literal().cloned().map(ColumnarValue::Scalar);
         if matches!(self.kind, TimeWindowKind::QueryStart | TimeWindowKind::QueryEnd)
@@ -185,7 +188,8 @@ impl ScalarUDFImpl for TimeWindowFunction {
 
 impl TimeWindowFunction {
     fn evaluate(&self, windows: &IntervalWindows, ticks: &Int64Array, points: TimeRange) -> model::Result<ArrayRef> {
-        let outside = || error!(DatetimeFieldOverflow, "timestamp is out of range for a time window");
+        let outside =
+            || error!(DatetimeFieldOverflow, "cannot compute time window: its bounds are outside the timestamp range");
         // Adjacent rows are usually in the same window, so the last window's bounds are cached.
         let mut known = (i64::MAX, i64::MIN);
         let mut one = |tick: i64| -> Option<i64> {
@@ -211,7 +215,8 @@ impl TimeWindowFunction {
     }
 }
 
-/// Builds the windows described by the constant arguments that follow the timestamp.
+/// Builds the INTERVAL windows for a call such as `__window_start(ts, width, offset, sliding, zone)`. `constants` holds
+/// the arguments after `ts`. If `offset` is a timestamp, one window starts at it.
 pub(crate) fn parse_windows(constants: &[ScalarValue], unit: TimeUnit) -> model::Result<IntervalWindows> {
     let [width, offset, sliding, zone] = [0, 1, 2, 3].map(|at| text_argument(constants, at));
     let windows = IntervalWindows::parse(width, offset, sliding, zone, unit)?;
@@ -219,7 +224,8 @@ pub(crate) fn parse_windows(constants: &[ScalarValue], unit: TimeUnit) -> model:
     windows.align_to(anchor)
 }
 
-/// Returns the RANGE of INTERP from the constant arguments, or the unbounded range if they have none.
+/// Returns the time range of an INTERP query's `RANGE(first, last)` clause. `constants` holds the arguments of
+/// `__window_point` after the timestamp. For the arguments of other window functions, the range is unbounded.
 pub(crate) fn interp_range(constants: &[ScalarValue]) -> TimeRange {
     tick_argument(constants, 1)
         .zip(tick_argument(constants, 4))
@@ -257,7 +263,12 @@ fn window_start_lists(ticks: &Int64Array, windows: &IntervalWindows, time: &Data
             windows.starts_containing(tick, &mut starts).map_err(to_datafusion)?;
         }
         let end = i32::try_from(starts.len());
-        ends.push(end.map_err(|_| to_datafusion(error!(ConfigurationLimitExceeded, "too many windows in one batch")))?);
+        ends.push(end.map_err(|_| {
+            to_datafusion(error!(
+                ConfigurationLimitExceeded,
+                "a batch of rows falls into too many windows; use a longer SLIDING"
+            ))
+        })?);
     }
     let values = cast(&Int64Array::from(starts), time)?;
     let field = Arc::new(Field::new("item", time.clone(), true));
@@ -265,8 +276,9 @@ fn window_start_lists(ticks: &Int64Array, windows: &IntervalWindows, time: &Data
     Ok(Arc::new(ListArray::try_new(field, offsets, values, None)?))
 }
 
-/// Returns the tightest lower or upper bound of the query's time range in ticks, or `None` if it is unbounded. `args`
-/// holds two values for each bound: an adjustment in ticks, and the timestamp to which it applies.
+/// Returns the earliest timestamp that the query's WHERE clause allows, or the latest if `lower` is false. The result
+/// is in `unit`, or `None` if there is no such bound. `args` holds a pair (adjustment, time) for each condition. The
+/// adjustment makes the bound inclusive: `ts > t` gives (1, t).
 fn query_bound(lower: bool, args: &[ColumnarValue], unit: TimeUnit) -> Result<Option<i64>> {
     let tick = i128::from(unit_nanos(unit));
     let mut tightest: Option<i64> = None;

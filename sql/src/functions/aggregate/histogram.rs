@@ -18,7 +18,7 @@ use crate::functions::to_numbers;
 
 pub(crate) const HISTOGRAM: &str = "__histogram";
 
-/// The maximum number of bins, not counting the two infinite ones.
+/// The maximum number of bins in a histogram, not counting the two outer bins that `"infinity": true` adds.
 const BINS_MAX: usize = 1000;
 
 /// Returns the aggregate function `__histogram`.
@@ -26,7 +26,8 @@ pub(super) fn function() -> AggregateUDF {
     AggregateUDF::from(Histogram(Signature::any(4, Volatility::Immutable)))
 }
 
-/// Returns the edges of the bins in ascending order, at least two. A bin includes its upper edge.
+/// Parses the bin type and the JSON bin description of a `histogram` call into the boundaries (edges) of the bins.
+/// Returns at least two edges, in ascending order. A bin includes its upper edge.
 pub(crate) fn parse_edges(kind: &str, description: &str) -> model::Result<Vec<f64>> {
     let json: Value = serde_json::from_str(description).unwrap_or_default();
     let (edges, example) = match kind.to_ascii_lowercase().as_str() {

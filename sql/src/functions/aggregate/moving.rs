@@ -52,7 +52,8 @@ pub(super) fn sum_accumulator(average: bool) -> Box<dyn Accumulator> {
 trait PartialAggregate: Copy + Default + Debug + Send + Sync + 'static {
     type Value: Copy + Default + Debug + Send + Sync;
 
-    /// Calls `each` with the value of every row in which no argument is NULL.
+    /// Reads the aggregate's argument columns `args`, and calls `each` with the input value of each row. Skips rows in
+    /// which any argument is NULL.
     fn read(args: &[ArrayRef], each: impl FnMut(Self::Value)) -> Result<()>;
     fn add(&mut self, value: Self::Value);
     fn merge(&mut self, other: Self);
@@ -139,7 +140,8 @@ impl PartialAggregate for VarianceState {
 /// The values of a sliding frame and their partial aggregates, stored as a queue made of two stacks.
 #[derive(Debug, Default)]
 struct FrameQueue<P: PartialAggregate> {
-    /// The older values, with the oldest on top. The aggregate stored with the top entry covers the whole stack.
+    /// The stack of the frame's older values, with the oldest on top. Each value is stored with the aggregate of itself
+    /// and all values below it, so the top entry has the aggregate of the whole stack.
     front: Vec<(P::Value, P)>,
     back: Vec<P::Value>,
     back_aggregate: P,
@@ -206,7 +208,8 @@ impl MovingAverage {
     }
 }
 
-/// An accumulator over a sliding frame. `result` computes the final value from the queue.
+/// An accumulator for an aggregate over a sliding window frame. `queue` holds the values that are in the frame, and
+/// `result` computes the SQL result from them.
 struct SlidingAccumulator<P: PartialAggregate, F> {
     queue: FrameQueue<P>,
     result: F,

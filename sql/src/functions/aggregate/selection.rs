@@ -26,7 +26,8 @@ use super::{SingleGroup, passes_filter, take_emitted};
 use crate::error::to_datafusion;
 use syntax::pgtype::{PG_OID, PG_TYPMOD};
 
-/// Identifies a selection function. The `At…` variants return another column of the chosen row instead of its value.
+/// Identifies an aggregate that chooses one row of each group, such as `first(v)`. The `At…` variants choose the row by
+/// one column and return another: `AtMax` yields `ts` in `SELECT max(v), ts`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum SelectionKind {
     First,
@@ -51,7 +52,8 @@ impl SelectionKind {
         Self::AtMin,
     ];
 
-    /// Returns whether rows are compared by value and then by key. Otherwise they are compared by key alone.
+    /// Returns whether the function chooses the row with the greatest or least value, using the timestamp only to break
+    /// ties. The other functions choose by timestamp alone.
     const fn compares_values(self) -> bool {
         matches!(self, Self::AtMax | Self::AtMin)
     }
@@ -66,7 +68,7 @@ impl SelectionKind {
     }
 }
 
-/// Returns all selection functions.
+/// Returns the aggregates that choose one row of each group, such as `first`, `last` and `last_row`.
 #[must_use]
 pub fn all() -> Vec<AggregateUDF> {
     let udf = |kind: SelectionKind| SelectionFunction {
@@ -149,16 +151,18 @@ impl SelectionFunction {
     }
 }
 
-/// The array index that marks a group with no chosen row.
+/// Stored in place of an array index in `SelectionAccumulator::positions` while no row has been chosen for a group.
 const NO_ROW: u32 = u32::MAX;
-/// The maximum number of input arrays retained before the chosen values are copied out of them.
+/// The maximum number of input arrays that an accumulator keeps alive because they contain a group's result. Beyond it,
+/// the results are copied into one array and the inputs are released.
 const ARRAYS_MAX: usize = 1024;
-/// The approximate limit, in bytes, on memory that retained input arrays use for rows that were not chosen.
+/// Roughly how many bytes an accumulator may waste by keeping whole input arrays for the few rows that it chose from
+/// them. Beyond that, it copies the chosen rows and releases the arrays.
 const EXCESS_BYTES_MAX: usize = 4 << 20;
 
-/// The accumulator of the selection functions. For each group it stores the key of the chosen row and the position of
-/// its result in the retained input arrays. Results are copied only on output, or when the retained arrays use too much
-/// memory.
+/// The accumulator of aggregates that choose one row of each group, such as `first`. To avoid copying, it keeps the
+/// input arrays and stores only the timestamp and the location of each group's best row so far. Results are copied on
+/// output, or when the kept arrays use too much memory.
 struct SelectionAccumulator {
     kind: SelectionKind,
     result: DataType,
@@ -167,11 +171,12 @@ struct SelectionAccumulator {
     /// The array index and row of each group's result. The array index is [`NO_ROW`] until a row is chosen.
     positions: Vec<(u32, u32)>,
     arrays: Vec<ArrayRef>,
-    /// The current size of `arrays` in bytes. `compacted_bytes` is the size just after the chosen values were last
-    /// copied out.
+    /// The current size of `arrays` in bytes. When it grows far beyond `compacted_bytes`, the size after the last
+    /// `compact`, the arrays are compacted again.
     bytes: usize,
     compacted_bytes: usize,
-    /// The value of each group's chosen row. Used only if rows are compared by value.
+    /// For each group, the greatest (`__at_max`) or least (`__at_min`) value seen so far. Empty for the functions that
+    /// choose a row by timestamp alone.
     values: Vec<ScalarValue>,
 }
 
@@ -195,8 +200,9 @@ impl SelectionAccumulator {
         }
     }
 
-    /// Updates the chosen rows from a batch. `values` is used if the function compares rows by value. Rows without a
-    /// key and rows rejected by `keep` are skipped.
+    /// Replaces each group's chosen row if this batch has a better one. Rows are compared by their timestamps in
+    /// `keys`; `__at_max` and `__at_min` compare `values` first. `results` is the column that the function returns.
+    /// Skips rows with a NULL timestamp, and rows for which `keep` is false.
     fn select_rows(
         &mut self,
         results: &ArrayRef,
@@ -287,7 +293,8 @@ impl SelectionAccumulator {
         Ok(())
     }
 
-    /// Returns the values at the given positions, with NULL for a group that has no chosen row.
+    /// Copies group results out of the kept input arrays. Each of `places` is an index into `self.arrays` and a row of
+    /// that array. The result is NULL for a group that has no chosen row.
     fn values_at(&self, places: &[(u32, u32)]) -> Result<ArrayRef> {
         if self.arrays.is_empty() {
             return Ok(new_null_array(&self.result, places.len()));
@@ -300,7 +307,8 @@ impl SelectionAccumulator {
         Ok(interleave(&arrays, &places.iter().map(of).collect::<Vec<_>>())?)
     }
 
-    /// Removes the groups selected by `emit` and returns their keys, results and values.
+    /// Removes the groups selected by `emit`. Returns three columns that describe their chosen rows: the timestamp, the
+    /// function's result, and the compared value (only for `__at_max` and `__at_min`).
     fn emit(&mut self, emit: EmitTo) -> Result<(Int64Array, ArrayRef, Vec<ScalarValue>)> {
         let (keys, places) = (take_emitted(&mut self.keys, emit), take_emitted(&mut self.positions, emit));
         let values = if self.kind.compares_values() { take_emitted(&mut self.values, emit) } else { Vec::new() };

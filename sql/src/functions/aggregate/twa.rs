@@ -26,7 +26,8 @@ use super::{SingleGroup, passes_filter, take_emitted};
 use crate::error::to_datafusion;
 use crate::functions::floats;
 
-/// The number of points that IRATE collects in a group before it discards the older ones.
+/// The number of (timestamp, value) points at which IRATE trims a group to its newest three. This bounds memory without
+/// sorting after every row.
 const RECENT_MAX: usize = 32;
 
 /// Returns `twa` and the aggregates that collect points for TWA, LEASTSQUARES and IRATE.
@@ -105,7 +106,8 @@ struct PointsAccumulator {
     point_count: usize,
 }
 
-/// Sorts points by key, and fails if two of them have the same key. For IRATE, only the last three points are kept.
+/// Sorts (timestamp, value) points by time. Fails on a duplicate timestamp, unless `function` is LEASTSQUARES and the
+/// values are equal too. For IRATE, only the newest three points are kept.
 fn sort_points(function: &str, mut points: Vec<Point>) -> Result<Vec<Point>> {
     points.sort_unstable_by_key(|point| point.0);
     if function == "irate" {
@@ -142,11 +144,12 @@ fn interpolate(from: Point, to: Point, key: i64) -> Point {
     (key, from.1 + (to.1 - from.1) * part)
 }
 
-/// Returns the time-weighted average of each window. `windows` holds the points of each window, ordered by window
-/// start, and `spans` holds each window's first and last tick.
+/// Returns the time-weighted average of each INTERVAL window, or `None` for an empty one. `windows` holds the
+/// (timestamp, value) points of each window, ordered by window start. `spans` holds each window's time range, with both
+/// ends included.
 ///
-/// Windows may overlap. The point that precedes a window is searched for in all earlier windows, and the point that
-/// follows it in all later ones.
+/// The value at a window's boundary is interpolated from the nearest point outside the window. Windows may overlap, so
+/// that point is searched for in all earlier or all later windows, not only in the adjacent one.
 pub(crate) fn window_averages(windows: &[Vec<Point>], spans: &[(i64, i64)]) -> Vec<Option<f64>> {
     let one = |at: usize| {
         let ((start, last), own) = (spans[at], &windows[at]);

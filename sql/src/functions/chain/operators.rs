@@ -31,7 +31,7 @@ static OPERATOR_FUNCTIONS: LazyLock<[Arc<ScalarUDF>; 3]> = LazyLock::new(|| {
     })
 });
 
-/// Returns the function that wraps an operator, or `None` if that operator is never flattened into a chain.
+/// Returns a scalar function equivalent to the operator `+`, `-` or `*`, or `None` for any other operator.
 pub(super) fn function(of: Operator) -> Option<&'static Arc<ScalarUDF>> {
     OPERATOR_FUNCTIONS.iter().find(|function| operator_of(function) == Some(of))
 }

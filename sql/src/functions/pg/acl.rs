@@ -55,7 +55,9 @@ fn acl_column_type(at: usize) -> Result<FieldRef> {
     Ok(Arc::new(Field::new(parts[at].name(), DataType::List(Arc::new(item)), true)))
 }
 
-/// Returns column `AT` of the result of [`aclexplode`] as a list.
+/// Splits each access control list into privileges as [`aclexplode`] does, but returns only one field of each
+/// privilege. `AT` selects it: 0 for the grantor, 1 for the grantee, 2 for the privilege type, 3 for whether it is
+/// grantable.
 fn acl_column<const AT: usize>(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
     let DataType::List(item) = of.data_type() else { return exec_err!("a column of aclexplode must have a list type") };
     let all = aclexplode(call, args, count, &aclexplode_type(&[])?)?;

@@ -29,13 +29,13 @@ use crate::memory::query_context::check_cancelled;
 struct ValueSet {
     values: ArrayRef,
     state: RandomState,
-    /// Collision chains. `first` maps each hash to the index of its first value. `next` holds the index of the next
-    /// value with the same hash, or the value's own index at the end of a chain.
+    /// Maps each hash to the index in `values` of one value with that hash. Further values with the same hash are found
+    /// by following the indexes in `next`, until an entry points to itself.
     first: FastMap<u64, u32>,
     next: Vec<u32>,
-    /// A fingerprint of all hashes. Equal lists have equal fingerprints.
+    /// A hash of the whole list, used to compare and name sets cheaply. Equal lists have equal fingerprints.
     fingerprint: u64,
-    /// The minimum and maximum value.
+    /// The smallest and the largest value in the set, or `None` if it has no value other than NULL.
     bounds: Option<(ScalarValue, ScalarValue)>,
 }
 
@@ -117,12 +117,13 @@ pub(crate) fn in_set_expr(expr: &Expr, of: &DataType, values: &ArrayRef) -> Resu
     Ok(Some(Expr::ScalarFunction(ScalarFunction::new_udf(Arc::new(function), vec![expr.clone()]))))
 }
 
-/// Returns the tested expression and the list of a call built by [`in_set_expr`].
+/// If `call` is a test `x IN (list)` built by [`in_set_expr`], returns `x` and the values of the list.
 pub(crate) fn in_set_values(call: &ScalarFunction) -> Option<(&Expr, &ArrayRef)> {
     Some((call.args.first()?, &call.func.inner().downcast_ref::<InSet>()?.set.values))
 }
 
-/// Returns the tested expression of a call built by [`in_set_expr`], with the minimum and maximum value of its list.
+/// If `call` is a test `x IN (list)` built by [`in_set_expr`], returns `x` and the smallest and largest value of the
+/// list.
 pub(crate) fn in_set_bounds(call: &ScalarFunction) -> Option<(&Expr, &ScalarValue, &ScalarValue)> {
     let (least, greatest) = call.func.inner().downcast_ref::<InSet>()?.set.bounds.as_ref()?;
     Some((call.args.first()?, least, greatest))
@@ -154,7 +155,8 @@ impl ScalarUDFImpl for InSet {
         "pg_listed"
     }
 
-    /// Returns a name that is different for each list.
+    /// Returns the column name of this `IN` test in a plan. It includes a hash of the list, so that tests of one
+    /// expression against different lists get different names.
     fn schema_name(&self, args: &[Expr]) -> Result<String> {
         let of = args.iter().map(|arg| arg.schema_name().to_string()).collect::<String>();
         Ok(format!("{of} in {} values {:x}", self.set.values.len(), self.set.fingerprint))
@@ -245,7 +247,7 @@ impl ScalarUDFImpl for AnyFunction {
 
 /// The elements of one array, as a set of their text forms.
 struct ElementSet {
-    /// `None` if the array is NULL.
+    /// The text of each element that is not NULL, or `None` if the array itself is NULL.
     texts: Option<HashSet<String>>,
     has_null: bool,
 }

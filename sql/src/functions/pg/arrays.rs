@@ -27,10 +27,12 @@ pub(super) use mixed_numbers::{ELEMENT_FUNCTIONS, accept_mixed_numbers};
 use syntax::pgtype::PgType;
 use syntax::pgvalue::OidNames as _;
 
-/// The marker function that `compat` wraps around the expressions of a VALUES list.
+/// Holds the name of the identity function that `compat` wraps around the expressions of a VALUES list, so that the
+/// planner can choose the column types later.
 pub(crate) mod values_marker {
-    /// The name of the function that marks the expressions of a VALUES list. If it is called with a second argument,
-    /// its result stays untyped until the planner's type coercion.
+    /// The name of the identity function that wraps the expressions of a VALUES list. A call with a dummy second
+    /// argument reports the type NULL, which hides the expression's type from DataFusion until the planner coerces the
+    /// column.
     pub(crate) const NAME: &str = "pg_given";
 }
 
@@ -82,7 +84,8 @@ fn values_marker_type(fields: &[FieldRef]) -> Result<FieldRef> {
     Ok(Arc::new(Field::new("given", data_type, true)))
 }
 
-/// Returns the array functions and the helper functions of this module.
+/// Returns PostgreSQL's array functions, such as `array_length`, and the internal functions that rewritten statements
+/// call, such as `pg_subscript` for `a[i]`.
 pub(super) fn functions() -> Vec<ScalarUDF> {
     let [subscript, slice] = subscripts::functions();
     vec![
@@ -191,7 +194,8 @@ fn array_remove(_: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) ->
     Ok(Arc::new(ListArray::new(item.clone(), OffsetBuffer::from_lengths(lengths), values, nulls)))
 }
 
-/// Applies `of` to the length of each array. The optional second argument selects the dimension.
+/// Returns `of(length)` for each SQL array in `args[0]`, which implements functions such as `array_length` and
+/// `array_upper`. `args[1]`, if present, is the dimension to measure; the default is 1.
 fn map_lengths(args: &[ArrayRef], count: usize, of: fn(i32) -> Option<i32>) -> Result<ArrayRef> {
     let Some(lists) = as_list_array(&args[0])? else { return Ok(Arc::new(Int32Array::new_null(count))) };
     let dimension = match args.get(1) {
@@ -244,7 +248,8 @@ pub(super) fn element_range(lists: &ListArray, row: usize) -> Range<usize> {
     if lists.is_valid(row) { offsets[row] as usize..offsets[row + 1] as usize } else { 0..0 }
 }
 
-/// Returns the type that has as many dimensions as `array` (possibly none) and elements of type `element`.
+/// Returns the type `array` with its innermost element type replaced by `element`: `int[][]` and `text` give
+/// `text[][]`. If `array` is not an array type, returns `element`.
 pub(crate) fn with_element_type(array: &DataType, element: &DataType) -> DataType {
     match array {
         DataType::List(item) => DataType::new_list(with_element_type(item.data_type(), element), true),
@@ -280,8 +285,9 @@ fn flatten(_: &Call<'_>, args: &[ArrayRef], _: usize, of: &FieldRef) -> Result<A
     Ok(Arc::new(ListArray::try_new(Arc::clone(item), offsets, Arc::clone(values), lists.nulls().cloned())?))
 }
 
-/// Generates the numbers for WITH ORDINALITY, from 1 to the length of the longest list. If no argument is a list, there
-/// is one number.
+/// Returns the row numbers for `f(…) WITH ORDINALITY` as a list `[1, …, n]`. Each argument is an output column of `f`,
+/// given as a list, and `n` is the length of the longest. If no argument is a list, `f` returns a single row and `n` is
+/// 1.
 fn ordinals(_: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Result<ArrayRef> {
     let length = |row| args.iter().filter_map(|lists| Some(element_range(lists.as_list_opt()?, row).len())).max();
     let rows = (0..count).map(|row| Some((1..=length(row).unwrap_or(1) as i64).map(Some)));
@@ -317,7 +323,7 @@ fn single_element_type(fields: &[FieldRef]) -> Result<FieldRef> {
     match fields.first().map(|field| field.data_type()) {
         Some(DataType::List(item)) => Ok(Arc::new(item.as_ref().clone().with_nullable(true))),
         Some(DataType::Null) => text_type(fields),
-        _ => plan_err!("the collected rows of a subquery must have a list type"),
+        _ => plan_err!("pg_only requires an array argument that holds the rows of a scalar subquery"),
     }
 }
 

@@ -116,7 +116,8 @@ pub(super) fn undefined_function(name: &str, fields: &[FieldRef]) -> DataFusionE
     )
 }
 
-/// Returns the result field of a function, or fails with 42883 if `accepted` is false. A numeric result has no fixed
+/// Returns a field of type `result` for the return value of function `name`. `accepted` tells whether the function
+/// supports the argument types `args`; if not, fails with 42883 (undefined function). A NUMERIC result has no fixed
 /// scale.
 pub(super) fn result_field(name: &str, args: &[FieldRef], accepted: bool, result: PgType) -> Result<FieldRef> {
     match result {
@@ -131,8 +132,8 @@ pub(super) fn is_text(field: &FieldRef) -> bool {
     field.data_type().is_string() || field.data_type().is_null()
 }
 
-/// Calls `apply` with the parsed text and the value of each row in which neither is NULL. A run of equal texts, such as
-/// a constant pattern or unit, is parsed once.
+/// Computes `apply(parse(text), value)` for each row of `texts` and `values`, such as the format and the timestamp of
+/// `to_char`. The result is `None` where either is NULL. Consecutive equal texts are parsed only once.
 pub(super) fn map_parsed<P, V, R>(
     texts: &ArrayRef,
     parse: impl Fn(&str) -> model::Result<P>,
@@ -152,7 +153,7 @@ pub(super) fn map_parsed<P, V, R>(
     Ok(results)
 }
 
-/// Parses each text that is not NULL. A run of equal texts is parsed once.
+/// Applies `parse` to each row of `texts`, giving `None` for NULL. Consecutive equal texts are parsed only once.
 pub(super) fn parse_texts<P: Clone>(
     texts: &ArrayRef,
     parse: impl Fn(&str) -> model::Result<P>,

@@ -33,7 +33,8 @@ use syntax::pgvalue::{TimeZone, unit_nanos};
 pub(super) const DAY_NS: i64 = 86_400_000_000_000;
 pub(super) const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
 
-/// The operation that an operator performs, by operand types. The date, time or interval operand is listed first.
+/// What `+`, `-`, `*` or `/` means for a given pair of date, time, interval or number operands. Each operation expects
+/// its operands in one order, so `interval + date` is evaluated as `date + interval`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum DatetimeOperation {
     /// Adds an interval to a timestamp or date. A date becomes a timestamp.
@@ -248,8 +249,8 @@ fn shift_timestamps(
     Ok(cast(&moved?, to)?)
 }
 
-/// Adds an interval to a timestamp. `per` is the number of ticks per second. Months and days are added in the local
-/// time of `zone`, and the time part is added as an absolute duration.
+/// Adds the interval `by` to the timestamp `ticks`, which has `per` units per second (1000 for milliseconds). Months
+/// and days are added in the local time of `zone`, and the time part is added as an absolute duration.
 pub(super) fn add_interval(ticks: i64, by: IntervalMonthDayNano, zone: TimeZone, per: i64) -> Result<i64> {
     let overflow = || out_of_range("timestamp");
     if is_infinite(ticks) {

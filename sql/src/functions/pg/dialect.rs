@@ -66,7 +66,8 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
     scalars.into_iter().map(RowFunction::udf).chain(wholes).chain(markers).collect()
 }
 
-/// Returns a function that casts to a double and never fails. From a string it reads the leading number.
+/// Returns the function that converts a value to a double leniently, as TDengine does. A string is never rejected:
+/// `'12abc'` gives 12, and `'abc'` gives 0.
 pub(crate) fn as_double() -> ScalarUDF {
     BatchFunction::udf(
         "__double",
@@ -75,7 +76,8 @@ pub(crate) fn as_double() -> ScalarUDF {
     )
 }
 
-/// Returns a function like [`as_double`] whose result is a decimal, which represents all 64-bit integers exactly.
+/// Returns the function that converts a string to a decimal leniently, as TDengine does: `'12abc'` gives 12. Unlike
+/// [`as_double`], it keeps every digit of a 64-bit integer.
 pub(crate) fn as_decimal() -> ScalarUDF {
     const TYPE: DataType = DataType::Decimal128(38, 17);
     const ONE: i128 = 10_i128.pow(17);
@@ -102,8 +104,9 @@ fn finite_or_null(value: f64) -> Cell {
     if value.is_finite() { Cell::Float(value) } else { Cell::Null }
 }
 
-/// Implements `substr(text, from [, count])`. A position counted from the end is clamped to at least `earliest`. A
-/// position before the start of the text yields an empty result.
+/// Implements TDengine's `substr(text, from [, count])`, in which a negative `from` counts from the end. `earliest`
+/// decides what happens if that reaches past the start of the text: with 0 the result begins at the first character,
+/// and with `i64::MIN` it is empty.
 fn take_substring(args: &[Cell], earliest: i64) -> Result<Cell> {
     let (text, from, count) = (text(&args[0])?, int(&args[1])?, args.get(2).map_or(Ok(i64::MAX), int)?);
     let before = if from < 0 { (text.chars().count() as i64 + from).max(earliest) } else { from - 1 };
@@ -134,7 +137,7 @@ fn list_type(args: &[FieldRef]) -> Result<FieldRef> {
 
 /// Parses the number at the start of each string. A string without one yields 0.
 fn parse_leading_numbers<T: std::str::FromStr + Default, A: FromIterator<Option<T>>>(texts: &ArrayRef) -> Result<A> {
-    /// The longest prefix that is parsed, in bytes. No double needs more.
+    /// How many bytes at the start of a string are examined for a number. This is enough for any double.
     const LENGTH_MAX: usize = 400;
     let read = |text: &str| {
         let text = text.trim_start();
@@ -148,8 +151,9 @@ fn to_doubles(values: &ArrayRef) -> Result<Float64Array> {
     if values.data_type().is_string() { parse_leading_numbers::<f64, _>(values) } else { to_numbers(values) }
 }
 
-/// Implements `__wrapped(value, least, greatest)`: wraps the integer part of the value into the given range, whose size
-/// is a power of two.
+/// Implements `__wrapped(value, least, greatest)`, TDengine's cast to the integer type with that range. It drops the
+/// fraction and wraps around on overflow: for -128 to 127, 130 becomes -126. The size of the range must be a power of
+/// two.
 fn wrap_to_range(args: &[ArrayRef]) -> Result<ArrayRef> {
     let wholes: Int64Array = match args[0].data_type() {
         of if of.is_string() => {

@@ -51,7 +51,8 @@ enum TimeField {
 #[derive(Clone, Copy)]
 enum FieldValue {
     Integer(i64),
-    /// The time within a minute, to be expressed in units of `unit_nanos` nanoseconds.
+    /// The value of a field such as `second` or `milliseconds`, which is `nanos / unit_nanos`. `nanos` is the time
+    /// since the start of the minute, and `unit_nanos` is the length of the field's unit.
     Seconds {
         nanos: i64,
         unit_nanos: i64,
@@ -118,8 +119,8 @@ impl TimeField {
         }))
     }
 
-    /// Extracts this field from a timestamp. For an infinite timestamp, a monotonically increasing field is infinite
-    /// and a cyclic field is NULL.
+    /// Extracts this field from a timestamp, in the local time of `zone`. For an infinite timestamp, fields that keep
+    /// growing (such as year and epoch) are infinite, and those that repeat (such as month) are `None`.
     fn extract_from_timestamp(self, zone: TimeZone, ticks: i64, per_second: i64) -> Option<FieldValue> {
         if is_infinite(ticks) {
             let grows = matches!(self, Self::Epoch | Self::Julian | Self::IsoYear | Self::Unit(Unit::Months(12..)));
@@ -188,7 +189,8 @@ impl FieldValue {
         }
     }
 
-    /// Returns the value as an unscaled numeric of the given scale. The fraction of a Julian day is dropped.
+    /// Returns the extracted value as the integer that a decimal with `scale` fractional digits stores: 1.5 at scale 3
+    /// is 1500. The fraction of a Julian day is dropped.
     fn to_decimal(self, scale: u32) -> Result<i128> {
         let (dividend, divisor): (i128, i128) = match self {
             Self::Integer(value) | Self::Julian { day: value, .. } => return Ok(value.into()),

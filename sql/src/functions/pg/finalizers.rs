@@ -61,7 +61,7 @@ fn list_type() -> DataType {
 
 fn points_result_field(args: &[FieldRef], count: usize, returns: DataType) -> Result<FieldRef> {
     if args.len() != count || *args[0].data_type() != list_type() {
-        return plan_err!("function requires the collected points of a time series");
+        return plan_err!("invalid arguments for an internal function of IRATE or LEASTSQUARES");
     }
     Ok(Arc::new(Field::new("summary", returns, true)))
 }
@@ -71,12 +71,12 @@ fn decode_groups(lists: &ArrayRef) -> impl Iterator<Item = Vec<(i64, f64)>> {
 }
 
 fn rounding_error_type(args: &[FieldRef]) -> Result<FieldRef> {
-    let [_] = args else { return plan_err!("function requires exactly one numeric argument") };
+    let [_] = args else { return plan_err!("__rounding_error requires exactly one numeric argument") };
     Ok(Arc::new(Field::new("error", DataType::Float64, true)))
 }
 
-/// Returns the rounding error of each integer when it is converted to a double. Without it, counter values above 2^53
-/// could not be distinguished.
+/// Returns the difference between each integer and the double nearest to it. IRATE collects values as doubles, and adds
+/// these differences back to get the exact increase of a counter above 2^53.
 fn find_rounding_errors(values: &ArrayRef) -> Result<Float64Array> {
     let error = |exact: i128| (exact - exact as f64 as i128) as f64;
     Ok(match values.data_type() {
@@ -108,7 +108,7 @@ fn fit_line(points: &[(i64, f64)], start: f64, step: f64) -> Option<String> {
 }
 
 fn count_windows_type(args: &[FieldRef]) -> Result<FieldRef> {
-    let [_, _, _] = args else { return plan_err!("function requires a row number, a window size and a step") };
+    let [_, _, _] = args else { return plan_err!("__count_windows requires a row number, a window size and a step") };
     Ok(Arc::new(Field::new("windows", list_type(), true)))
 }
 

@@ -135,8 +135,9 @@ fn to_number(_: &Call<'_>, args: &[ArrayRef], _: usize, _: &FieldRef) -> Result<
     trim_scale(&(Arc::new(StringArray::from(numbers)) as ArrayRef))
 }
 
-/// Parses each string in `args[0]` with its pattern in `args[1]`. `finish` receives the parsed fields and the number of
-/// fractional digits to round the seconds to.
+/// Parses each date or time string in `args[0]` with the format in `args[1]`, such as `YYYY-MM-DD`. `finish` builds the
+/// result from the parsed fields. If the format contains `FF1` to `FF6`, `finish` also receives that number of
+/// fractional digits, to round the seconds to.
 fn read_times<T>(
     call: &Call<'_>,
     args: &[ArrayRef],

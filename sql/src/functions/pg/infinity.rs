@@ -32,7 +32,8 @@ pub(super) fn subtraction_error(what: &str) -> DataFusionError {
     to_datafusion(error!(DatetimeFieldOverflow, "cannot subtract infinite {what}"))
 }
 
-/// Converts each date to the timestamp of its midnight, in ticks.
+/// Converts each date to the timestamp of its midnight, with `per_second` units per second. An infinite date becomes an
+/// infinite timestamp.
 pub(super) fn dates_to_ticks(dates: &ArrayRef, per_second: i64) -> Result<Int64Array> {
     let midnight = |day: i32| {
         let outside = || to_datafusion(error!(DatetimeFieldOverflow, "date out of range for timestamp"));

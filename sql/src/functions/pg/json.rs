@@ -66,7 +66,8 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
     scalars.into_iter().map(RowFunction::udf).chain(paths).chain(others).collect()
 }
 
-/// Returns the function `__json_field`, which the planner inserts into expressions.
+/// Returns the function `__json_field(json, key)`, which extracts an object field or array element like `json -> key`.
+/// A JSON null stays a JSON null instead of becoming SQL NULL.
 pub(crate) fn json_field() -> &'static Arc<ScalarUDF> {
     static FIELD: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
         let field = RowFunction::new("__json_field", "ta", PgType::JSONB, |call, args| {
@@ -130,7 +131,8 @@ fn extract_path(args: &[ArrayRef], count: usize, as_text: bool) -> Result<ArrayR
     Ok(Arc::new(out.finish()))
 }
 
-/// Returns the steps of a path, given as an array of strings or as an array literal.
+/// Returns the keys and array indexes of the JSON path in row `row`, as in `json #> '{a,0}'`. The path is an SQL array
+/// or the text of an array literal.
 fn path_steps(array: &ArrayRef, row: usize) -> Result<Vec<Option<String>>> {
     if let DataType::List(_) = array.data_type() {
         let steps = cast(&array.as_list::<i32>().value(row), &DataType::Utf8)?;

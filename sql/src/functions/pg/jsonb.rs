@@ -125,8 +125,8 @@ fn concatenate(left: Json, right: Json) -> Json {
     }
 }
 
-/// Converts an array index to a position, or returns `None` if it is out of range. A negative index counts from the
-/// end.
+/// Converts a JSON array subscript to a 0-based index into `length` elements. A negative subscript counts from the end.
+/// Returns `None` if it is out of range.
 fn resolve_index(at: i64, length: usize) -> Option<usize> {
     let at = if at < 0 { at.checked_add(i64::try_from(length).ok()?)? } else { at };
     usize::try_from(at).ok().filter(|at| *at < length)
@@ -151,7 +151,8 @@ fn remove_key(json: Json, key: &str, numbered: bool) -> Result<Json> {
     }
 }
 
-/// Returns whether `whole` contains all of `part`. Only a top-level array can contain a bare scalar.
+/// Implements jsonb containment, `whole @> part`. `top` is true for the outermost call, the only level at which an
+/// array can match a scalar, as in `'[1, 2]' @> '1'`.
 fn contains(whole: &Json, part: &Json, top: bool) -> bool {
     match (whole, part) {
         (Json::Object(whole), Json::Object(part)) => part
@@ -182,7 +183,7 @@ fn has_key(json: &Json, key: &str) -> bool {
     }
 }
 
-/// The change to make at the end of a path.
+/// A change to the value that a path selects in a jsonb document, as made by `#-`, `jsonb_set` and `jsonb_insert`.
 enum Edit {
     Delete,
     Set { value: Json, create: bool },

@@ -138,8 +138,9 @@ fn normalize_floats(_: &Call<'_>, args: &[ArrayRef], _: usize, _: &FieldRef) -> 
     Ok(normalize_nan(normalize_float_zero(&args[0])))
 }
 
-/// Returns the signed type that PostgreSQL would use for an unsigned integer. The planner replaces `pg_signed` with a
-/// cast where one is needed.
+/// Returns the result field of `pg_signed(x)`. PostgreSQL has no unsigned integers, so an unsigned `x` gets a signed
+/// type wide enough for all its values. Other types are unchanged. The planner replaces the call with a cast where one
+/// is needed.
 fn signed_type(fields: &[FieldRef]) -> Result<FieldRef> {
     let [of] = fields else { return Err(undefined_function("pg_signed", fields)) };
     let signed = match of.data_type() {
@@ -362,7 +363,8 @@ impl RoundingFunction {
         from_unscaled(values, to)
     }
 
-    /// Returns `value / power`, rounded to an integer in the way this function requires.
+    /// Divides `value` by `power`, a power of ten, to drop its last digits. The quotient is rounded according to
+    /// `self.kind`: to the nearest integer, up, down or toward zero.
     fn divide_rounded(&self, value: i256, power: i256) -> Option<i256> {
         let whole = value.checked_div(power)?;
         let rest = value.checked_rem(power)?;

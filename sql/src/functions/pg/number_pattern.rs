@@ -15,7 +15,8 @@ const KEYWORDS: [&str; 20] =
 /// The maximum number of digits in a pattern.
 const DIGITS_MAX: usize = 10_000;
 
-/// A pattern element that corresponds to characters of the formatted text.
+/// One part of a `to_char` number pattern that takes up space in the formatted text, such as a digit or the decimal
+/// point. Modifiers such as `FM` are stored in [`NumberPattern`] instead.
 #[derive(Clone, Copy, PartialEq)]
 enum Element {
     /// A digit position, written `9` or `0`. `forced` is true for `0`, which also prints insignificant zeros.
@@ -25,7 +26,8 @@ enum Element {
     Point,
     GroupSeparator,
     Currency,
-    /// `MI`, `PL` or `SG`. The fields specify which signs are printed.
+    /// A sign at a fixed place in the pattern. The keyword `MI` prints only a minus sign, `PL` only a plus sign, and
+    /// `SG` either.
     Sign {
         minus: bool,
         plus: bool,
@@ -45,8 +47,9 @@ enum SignStyle {
     /// A minus sign or a space precedes the digits.
     #[default]
     Plain,
-    /// The pattern has the sign keyword `S`. Holds the number of digit positions before `S`, excluding any after the
-    /// scaling keyword `V`, or `None` if `S` follows the decimal point.
+    /// The pattern has the keyword `S`, which prints `+` or `-` next to the digits. The value decides on which side: it
+    /// counts the digits before `S`, so it is 0 for `S999` and 3 for `999S`. Digits after the keyword `V` are not
+    /// counted. It is `None` if `S` follows the decimal point.
     Anchored(Option<usize>),
     /// `PR`: a negative number is enclosed in angle brackets.
     Brackets,
@@ -56,11 +59,13 @@ enum SignStyle {
 #[derive(Default)]
 pub(super) struct NumberPattern {
     elements: Vec<Element>,
-    /// The number of digits before the decimal point, including those of `shift`.
+    /// The number of digits before the decimal point of the pattern. Digits after the keyword `V` count too, so `99V9`
+    /// has 3.
     integer_digits: usize,
     /// The number of digits after the decimal point, if the pattern has one.
     fraction: Option<usize>,
-    /// `V`: the power of ten that the number is multiplied by.
+    /// The power of ten by which the number is multiplied before it is printed: 2 for the pattern `9V99`. `None` if the
+    /// pattern has no keyword `V`.
     shift: Option<usize>,
     sign: SignStyle,
     /// `FM`: padding and trailing zeros are suppressed.

@@ -68,7 +68,8 @@ fn shape(data_type: &DataType) -> Result<NumericShape> {
     }
 }
 
-/// Widens an integer or decimal array to 256-bit decimals of the same scale, whose raw values are the unscaled numbers.
+/// Widens an integer or decimal array to 256-bit decimals of the same scale. Callers can then read every value as an
+/// `i256` without its decimal point: 1.50 is 150.
 pub(crate) fn to_unscaled(array: &ArrayRef) -> Result<Decimal256Array> {
     let wide = match array.data_type() {
         DataType::Decimal256(..) => Arc::clone(array),
@@ -78,7 +79,8 @@ pub(crate) fn to_unscaled(array: &ArrayRef) -> Result<Decimal256Array> {
     Ok(wide.as_primitive::<Decimal256Type>().clone())
 }
 
-/// Builds an array of the decimal type `to` from unscaled numbers. Fails if a number does not fit.
+/// Builds an array of the decimal type `to` from integers that hold the digits without the decimal point: at scale 2,
+/// 150 means 1.50. Fails if a number does not fit.
 pub(crate) fn from_unscaled(values: Vec<Option<i256>>, to: &DataType) -> Result<ArrayRef> {
     match to {
         DataType::Decimal128(..) => {
@@ -108,7 +110,8 @@ impl NumericOperator {
         })
     }
 
-    /// Applies the operator to one pair of unscaled values.
+    /// Applies the operator to two decimals, each given as its digits without the decimal point (150 for 1.50) and its
+    /// precision and scale. Returns the digits of the result at the scale of `to`.
     fn apply(&self, left: (i256, NumericShape), right: (i256, NumericShape), to: NumericShape) -> Result<i256> {
         let at = |(value, shape): (i256, NumericShape), scale| numeric::rescale_value(value, shape.scale, scale);
         let aligned = || at(left, to.scale).zip(at(right, to.scale)).ok_or_else(overflow);

@@ -49,7 +49,7 @@ fn double_type(fields: &[FieldRef]) -> Result<FieldRef> {
 fn item_type(fields: &[FieldRef]) -> Result<FieldRef> {
     match fields.first().map(|of| of.data_type()) {
         Some(DataType::List(item)) => Ok(Arc::new(item.as_ref().clone().with_nullable(true))),
-        _ => plan_err!("the values of a percentile must have a list type"),
+        _ => plan_err!("the first argument of an internal percentile function must be an array"),
     }
 }
 

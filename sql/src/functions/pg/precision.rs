@@ -35,8 +35,8 @@ fn interval_type(fields: &[FieldRef]) -> Result<FieldRef> {
     result_field("interval", &fields[..fields.len().min(1)], accepted, PgType::INTERVAL)
 }
 
-/// Casts strings or intervals to a qualified interval type. The second and third arguments are constants: the
-/// qualifier's fields and its fractional digits.
+/// Casts the strings or intervals in `args[0]` to a type such as `INTERVAL DAY TO SECOND(3)`. The constant `args[1]`
+/// names the fields (`DAY TO SECOND`), and `args[2]` is the number of fractional digits (3).
 fn cast_to_interval(call: &Call<'_>, args: &[ArrayRef], _: usize, _: &FieldRef) -> Result<ArrayRef> {
     let fields = cast(&args[1], &DataType::Utf8)?;
     let fields = fields.as_string::<i32>().iter().flatten().next().unwrap_or("SECOND");

@@ -238,7 +238,7 @@ fn translate_bracket(chars: &mut Chars<'_>, options: RegexOptions, out: &mut Str
     Ok(())
 }
 
-/// Returns the translation of the character class `[:name:]`.
+/// Returns the `regex` crate's equivalent of the POSIX character class `[:name:]`, or `None` if the name is unknown.
 fn translate_class(name: &str) -> Option<&'static str> {
     Some(match name {
         "alpha" => r"\p{Alphabetic}",

@@ -152,7 +152,8 @@ fn compile_argument(function: &str, pattern: &Cell, flags: Option<&Cell>) -> Res
     compile_regex(text(pattern)?, flags).map_err(to_datafusion)
 }
 
-/// Parses an optional integer parameter that must be at least `least`. Returns `least` if it was omitted.
+/// Parses the optional integer argument `name` of a regexp function. `least` is both its default and its minimum,
+/// except that the match number `n` may also be 0.
 fn integer_parameter(given: Option<&Cell>, name: &str, least: i64) -> Result<i64> {
     let Some(given) = given else { return Ok(least) };
     let given = text(given)?;

@@ -38,16 +38,16 @@ const CANCEL_CHECK_ROWS: usize = 64;
 pub(crate) struct Call<'a> {
     /// The session's catalog context, or `None` if the query was planned without a session.
     pub(crate) session: Option<&'a Arc<CatalogContext>>,
-    /// The options of the query.
+    /// DataFusion's configuration for this query, which includes the session's time zone.
     pub(crate) options: &'a ConfigOptions,
-    /// The fields of the arguments.
+    /// The Arrow field (type and metadata) of each argument of the call.
     pub(crate) fields: &'a [FieldRef],
 }
 
 impl Call<'_> {
     /// Returns the session's context, or an internal error if the query was planned without a session.
     pub(crate) fn context(&self) -> Result<&Arc<CatalogContext>> {
-        self.session.ok_or_else(|| DataFusionError::Internal("this query was planned without a session".into()))
+        self.session.ok_or_else(|| DataFusionError::Internal("function needs a session, but the query has none".into()))
     }
 
     /// Returns the session's time zone.
@@ -115,8 +115,8 @@ impl RowFunction {
         ScalarUDF::from(self)
     }
 
-    /// Returns the one-letter type code (see the module documentation) for each of `count` arguments, or `None` if the
-    /// function does not accept that many.
+    /// Returns the expected type of each argument in a call with `count` arguments, as a letter such as `t` for text or
+    /// `i` for integer. Returns `None` if the function does not accept that many.
     fn parameter_codes(&self, count: usize) -> Option<Vec<char>> {
         let least = self.parameters.find('?').unwrap_or(self.parameters.trim_end_matches('*').len());
         let repeats = self.parameters.ends_with('*');
@@ -217,8 +217,8 @@ impl ScalarUDFImpl for RowFunction {
     }
 }
 
-/// Returns the Arrow type for a parameter declared with `letter`, or `None` if `given` cannot be converted to it
-/// without loss.
+/// Returns the Arrow type to which an argument of type `given` must be cast. `letter` is the parameter's declared type,
+/// such as `i` for integer. Returns `None` if the parameter does not accept `given`.
 fn coerce_parameter(letter: char, given: &DataType) -> Option<DataType> {
     let text = matches!(given, DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View | DataType::Null);
     let fits = match letter {

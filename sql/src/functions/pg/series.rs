@@ -30,11 +30,13 @@ use crate::memory::query_context::check_cancelled;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::{TimeZone, decode};
 
-/// The range to which [`VALUES_MAX`], the limit on the length of one generated series, is clamped.
+/// The lowest and highest value of [`VALUES_MAX`], the limit on the length of a `generate_series` result. Within this
+/// range, the limit depends on the available memory.
 const VALUES_MAX_RANGE: (usize, usize) = (100_000, 50_000_000);
 /// The number of values generated between checks for query cancellation.
 const CANCEL_CHECK_ROWS: usize = 1024;
-/// The memory needed per value in bytes, including the copies that are made of the list.
+/// The estimated bytes of memory per value of a `generate_series` result, including later copies. Converts the memory
+/// limit into a limit on the number of values.
 const VALUE_BYTES: usize = 64;
 
 /// The limit on the number of values per call, set by [`set_memory_limit`]. It is process-wide, because a call that is
@@ -50,7 +52,7 @@ fn values_max() -> usize {
     VALUES_MAX.load(Ordering::Relaxed)
 }
 
-/// Returns the function `pg_series`.
+/// Returns the function `pg_series`, which returns the values of `generate_series` as one list.
 pub(super) fn functions() -> Vec<ScalarUDF> {
     vec![BatchFunction::udf("pg_series", series_type, generate_series)]
 }
@@ -93,8 +95,9 @@ fn element_type(fields: &[FieldRef]) -> Option<DataType> {
     }
 }
 
-/// Returns the element type of a series of timestamps. It has no time zone only if neither bound has one. A date counts
-/// as midnight in the session's time zone.
+/// Returns the type of the values of `generate_series` over times, or `None` if the argument types are not supported.
+/// It is `timestamp` if one bound is a `timestamp` and the other is too or is text. Otherwise it is `timestamptz`; a
+/// date counts as midnight in the session's time zone.
 fn timestamp_element_type(bounds: &[&DataType], step: Option<&DataType>) -> Option<DataType> {
     if !step.is_some_and(|of| is_text(of) || matches!(of, DataType::Interval(_))) {
         return None;
@@ -215,8 +218,8 @@ fn build_list_array<T: Clone>(
 fn too_many_values() -> datafusion::common::DataFusionError {
     let error = error!(ConfigurationLimitExceeded, "generate_series would return more than {} values", values_max());
     to_datafusion(error.with_hint(
-        "Use integer literals as arguments, for which there is no limit, or increase the server's \"memory\" \
-             setting",
+        "Increase the server's \"memory\" setting, or call generate_series in FROM with integer literals, \
+         which allows a series of any length.",
     ))
 }
 
@@ -297,8 +300,8 @@ fn generate_timestamps(
     build_list_array(item, &lists, |values| Arc::new(Int64Array::from(values)))
 }
 
-/// Converts an argument to timestamps with `per` ticks per second. They count from the Unix epoch if `zoned` is set,
-/// and represent local time otherwise.
+/// Converts a timestamp, date or text argument to integer timestamps with `per` units per second. With `zoned`, they
+/// are absolute instants (timestamptz). Otherwise they are local times (timestamp without time zone).
 pub(super) fn argument_ticks(call: &Call<'_>, array: &ArrayRef, zoned: bool, per: i64) -> Result<Int64Array> {
     if is_text(array.data_type()) && !zoned {
         return parse_timestamps(call, array, PgType::TIMESTAMP);

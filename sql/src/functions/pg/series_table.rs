@@ -21,7 +21,8 @@ use super::scalar::{Call, session, zone};
 use super::series::{argument_ticks, interval_sign, next_timestamp, zero_step_error};
 use syntax::pgvalue::TimeZone;
 
-/// The name of the table function. Its arguments are strings: the type of the values, the start, the end and the step.
+/// The name of the internal table function that streams `generate_series` over timestamps. It takes four strings: the
+/// type (`timestamp` or `timestamptz`), the start, the end and the step.
 pub(crate) const TIMESTAMP_SERIES: &str = "pg_times";
 
 /// A table that generates a series of timestamps in batches.

@@ -85,7 +85,7 @@ fn translate_pattern(pattern: &str, escape: Option<&str>) -> model::Result<Strin
             if c == '"' && !in_class {
                 return Err(error!(
                     InvalidUseOfEscapeCharacter,
-                    "escape-double-quote separators are not supported in SIMILAR TO"
+                    "a double quote after the escape character is not supported in a SIMILAR TO pattern"
                 ));
             }
             push_escaped(c, &mut out);

@@ -106,8 +106,9 @@ fn local_date(call: &Call<'_>, at: &Cell) -> Result<NaiveDate> {
     Ok(to_datetime(to_local(call.zone()?, int(at)?, 1_000_000).div_euclid(1_000_000))?.date())
 }
 
-/// Returns the week number as MySQL's WEEK() does. If bit 0 of `mode` is set, weeks start on Monday. If bit 1 is set,
-/// they are numbered from 1. Bits 0 and 2 together determine which week is the first.
+/// Returns the week number as MySQL's `WEEK(date, mode)` does. Weeks start on Monday if bit 0 of `mode` is set, and
+/// otherwise on Sunday. If bit 1 is set, there is no week 0. In modes 0, 2, 5 and 7, week 1 is the first that starts in
+/// the year; in the others, the first with four days in the year.
 fn week(date: NaiveDate, mode: i64) -> i64 {
     let monday = mode & 1 == 1;
     let from_one = mode & 2 == 2;
@@ -133,7 +134,8 @@ fn week(date: NaiveDate, mode: i64) -> i64 {
     (today - this) / 7 + 1
 }
 
-/// Implements `char(n, …)`. Each number contributes its bytes, most significant first. NULL contributes none.
+/// Implements TDengine's `char(n, …)`, which builds a string from byte values: `char(72, 105)` is `'Hi'`. A number
+/// above 255 gives several bytes, most significant first. NULLs are skipped.
 fn char_from_codes(numbers: &[Cell]) -> Result<Cell> {
     let bytes = |number: i64| number.to_be_bytes().into_iter().skip_while(|byte| *byte == 0);
     match String::from_utf8(numbers.iter().flat_map(int).flat_map(bytes).collect()) {
@@ -192,7 +194,8 @@ fn unit_nanos(array: &ArrayRef) -> Result<Option<i64>> {
     }))
 }
 
-/// Implements `timediff(a, b[, unit])`. Returns `a` minus `b` in whole units, by default in ticks of `a`.
+/// Implements `timediff(a, b[, unit])`, which returns `a - b` as a whole number of `unit`. The default unit is the
+/// precision of the timestamp `a` (ms, µs or ns).
 fn timediff(call: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Result<ArrayRef> {
     let (a, b) = (to_timestamps(call, &args[0])?, to_timestamps(call, &args[1])?);
     let tick = 1_000_000_000 / a.per_second;

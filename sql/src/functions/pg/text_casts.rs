@@ -94,7 +94,8 @@ fn cast_to_char(_: &Call<'_>, args: &[ArrayRef], _: usize, _: &FieldRef) -> Resu
     Ok(Arc::new(out.finish()))
 }
 
-/// Returns the text of a `"char"`.
+/// Formats a value of PostgreSQL's one-byte type `"char"`. Zero gives an empty string, and a byte above 127 gives an
+/// octal escape.
 pub(super) fn format_byte(byte: u8) -> String {
     match byte {
         0 => String::new(),
@@ -148,7 +149,8 @@ fn truncate_to_length(call: &Call<'_>, args: &[ArrayRef], count: usize, padded: 
     Ok(Arc::new(out.finish()))
 }
 
-/// Parses each string as a value of type `pg`, and returns the text in which that value is stored.
+/// Validates each string as a value of type `pg` (json, jsonb or uuid), and returns it in the form that is stored, such
+/// as a uuid in lower case.
 fn parse_and_normalize(call: &Call<'_>, args: &[ArrayRef], count: usize, pg: PgType) -> Result<ArrayRef> {
     let texts = cast(&args[0], &DataType::Utf8)?;
     let settings = super::text::value_settings(call)?;

@@ -98,12 +98,13 @@ pub(crate) fn zone_function() -> &'static Arc<ScalarUDF> {
     &FUNCTION
 }
 
-/// Returns whether `ticks` represents `infinity` or `-infinity`. Every calculation leaves these values unchanged.
+/// Returns whether the timestamp `ticks` is one of the two extreme integers that stand for `infinity` and `-infinity`.
+/// Callers must not compute with these as with ordinary times.
 pub(super) const fn is_infinite(ticks: i64) -> bool {
     matches!(ticks, i64::MIN | i64::MAX)
 }
 
-/// Converts ticks since the Unix epoch to ticks of local time in `zone`.
+/// Converts a UTC timestamp to local time by adding the UTC offset of `zone`. Both have `per_second` units per second.
 pub(super) fn to_local(zone: TimeZone, ticks: i64, per_second: i64) -> i64 {
     if is_infinite(ticks) {
         return ticks;
@@ -111,7 +112,7 @@ pub(super) fn to_local(zone: TimeZone, ticks: i64, per_second: i64) -> i64 {
     ticks.saturating_add(i64::from(zone.offset_at(ticks.div_euclid(per_second))) * per_second)
 }
 
-/// Converts ticks of local time in `zone` to ticks since the Unix epoch.
+/// Converts a local time in `zone` to a UTC timestamp. Both have `per_second` units per second.
 pub(super) fn to_utc(zone: TimeZone, local: i64, per_second: i64) -> i64 {
     if is_infinite(local) {
         return local;
@@ -128,7 +129,8 @@ pub(super) fn split_local(zone: TimeZone, ticks: i64, per_second: i64) -> (i64, 
     (local_s.div_euclid(86_400), local_s.rem_euclid(86_400) * SECOND_NS + fraction)
 }
 
-/// Converts seconds and nanoseconds since the epoch to ticks. Fails with 22008 unless the result is a finite timestamp.
+/// Converts seconds and nanoseconds since the epoch to a timestamp with `per_second` units per second. Fails with 22008
+/// if it is out of range.
 pub(super) fn to_ticks(epoch_s: i64, nanos: i64, per_second: i64) -> Result<i64> {
     let ticks = epoch_s.checked_mul(per_second).and_then(|ticks| ticks.checked_add(nanos / (SECOND_NS / per_second)));
     ticks.filter(|ticks| !is_infinite(*ticks)).ok_or_else(|| out_of_range("timestamp"))
@@ -144,15 +146,16 @@ pub(super) fn to_date32(days: i64) -> Result<i32> {
 
 /// The values of a timestamp argument, with their precision.
 pub(super) struct Timestamps {
-    /// Ticks since the Unix epoch, or ticks of local time if `zoned` is false.
+    /// The timestamps, in units of `1 / per_second` seconds since 1970-01-01. They are in UTC if `zoned` is true, and
+    /// in local time otherwise.
     pub(super) ticks: Int64Array,
-    /// The number of ticks per second.
+    /// The precision of the timestamps in units per second: 1000 for milliseconds.
     pub(super) per_second: i64,
     /// Whether the values are absolute instants (timestamptz) instead of local times.
     pub(super) zoned: bool,
 }
 
-/// Returns the number of ticks of `unit` per second.
+/// Returns how many of `unit` make up one second: 1000 for milliseconds.
 pub(super) const fn per_second(unit: TimeUnit) -> i64 {
     match unit {
         TimeUnit::Second => 1,
@@ -196,7 +199,8 @@ pub(super) fn to_timestamps(call: &Call<'_>, array: &ArrayRef) -> Result<Timesta
     }
 }
 
-/// Returns the field of the timestamps that [`moments`] produces for an argument.
+/// Returns the result field of a function such as `date_trunc` whose time argument is `of`. A timestamp keeps its type,
+/// and any other argument gives timestamptz.
 fn timestamp_field(of: &FieldRef) -> FieldRef {
     let data_type = match of.data_type() {
         timestamp @ DataType::Timestamp(..) => timestamp.clone(),
@@ -209,7 +213,7 @@ fn interval_type(_: &[FieldRef]) -> Result<FieldRef> {
     Ok(Arc::new(field("age", PgType::INTERVAL, true)))
 }
 
-/// Calls `of` with the row number and the ticks of each non-NULL timestamp, and collects the results.
+/// Replaces each non-NULL timestamp with `of(row index, timestamp)`. NULLs stay NULL.
 fn map_timestamps(moments: &Timestamps, mut of: impl FnMut(usize, i64) -> Result<i64>) -> Result<Int64Array> {
     let one = |(row, ticks): (usize, Option<i64>)| ticks.map(|ticks| of(row, ticks)).transpose();
     moments.ticks.iter().enumerate().map(one).collect()
@@ -238,7 +242,7 @@ fn parse_zones(array: &ArrayRef) -> Result<Vec<Option<TimeZone>>> {
     }
     let zone = |east: IntervalMonthDayNano| match (east.months, east.days, east.nanoseconds / DAY_NS) {
         (0, 0, 0) => Ok(TimeZone::Fixed((east.nanoseconds / SECOND_NS) as i32)),
-        _ => Err(to_datafusion(model::error!(InvalidParameterValue, "interval time zone must be shorter than a day"))),
+        _ => Err(to_datafusion(model::error!(InvalidParameterValue, "time zone offset must be less than one day"))),
     };
     to_intervals(array)?.iter().map(|east| east.map(zone).transpose()).collect()
 }

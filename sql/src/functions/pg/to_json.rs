@@ -131,7 +131,7 @@ fn convert(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> R
     })
 }
 
-/// Finishes `json_agg`, given the list of its values.
+/// Computes the result of `json_agg`: converts the list of values collected for each group into a JSON array.
 fn aggregate_values(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
     aggregate(call, args, count, of, |values, places, out| {
         let first = places.start;
@@ -142,15 +142,17 @@ fn aggregate_values(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &Field
     })
 }
 
-/// Finishes `json_object_agg`, given the list of its keys with their values.
+/// Computes the result of `json_object_agg`: converts the (key, value) pairs collected for each group into a JSON
+/// object.
 fn aggregate_pairs(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
     aggregate(call, args, count, of, |pairs, places, out| {
         write_all(out, ["{ ", ", ", " }"], places, |at, out| write_pair(&pairs.children, at, out))
     })
 }
 
-/// Calls `write` for each non-empty list, with the encoder for the elements of all lists and the range of this list's
-/// elements.
+/// Builds one JSON value from each list in `args[0]`, for `json_agg` and `json_object_agg`. Arrow stores the elements
+/// of all lists in one array. `write` receives an encoder for that array and the index range of the list to write. An
+/// empty list gives NULL.
 fn aggregate(
     call: &Call<'_>,
     args: &[ArrayRef],
@@ -206,7 +208,8 @@ struct JsonEncoder {
     values: ArrayRef,
     pg: PgType,
     is_json: bool,
-    /// The quoted field name, if this column is a field of a row.
+    /// The JSON key, with its quotes, under which these values are written if they are a field of a composite (row)
+    /// value. Empty otherwise.
     name: String,
     /// The encoders for the elements of an array, or for the fields of a row.
     children: Vec<JsonEncoder>,

@@ -17,16 +17,18 @@ use serde_json::{Value, json};
 
 use syntax::pgtype::{PG_OID, PgType};
 
-/// The metadata key that holds the labels of a row's fields.
+/// The Arrow metadata key under which a composite (row) column records the PostgreSQL types of its fields, such as
+/// which of them are jsonb.
 const PG_FIELDS: &str = "pg.fields";
 
 /// Records a value's PostgreSQL type where the Arrow type is ambiguous, as for `jsonb` stored as a string. For an
 /// array, the label describes the elements.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum TypeLabel {
-    /// A value that is stored as text.
+    /// The PostgreSQL type, such as json or jsonb, of a value that Arrow stores as a plain string.
     Scalar(PgType),
-    /// A row value. PostgreSQL names the fields of an anonymous row f1, f2, and so on.
+    /// A composite value, with the type label of each field that has one. `is_anonymous` is set if the fields have no
+    /// names, as in `ROW(1, 2)`; PostgreSQL then calls them f1, f2, and so on.
     Row { fields: Vec<Option<TypeLabel>>, is_anonymous: bool },
 }
 
@@ -35,7 +37,8 @@ impl TypeLabel {
     pub(crate) const JSONB: Self = Self::Scalar(PgType::JSONB);
     pub(crate) const TEXT: Self = Self::Scalar(PgType::TEXT);
 
-    /// Returns the label of a field that is a row or holds JSON.
+    /// Reads the PostgreSQL type recorded in the metadata of an Arrow field. Returns `None` unless the field holds
+    /// json, jsonb or a composite value with recorded field types.
     pub(crate) fn from_field(field: &Field) -> Option<Self> {
         if let Some(fields) = field.metadata().get(PG_FIELDS) {
             return Self::decode(&serde_json::from_str(fields).ok()?);
@@ -64,7 +67,8 @@ impl TypeLabel {
         }
     }
 
-    /// Returns the label of one field of a row.
+    /// Returns the type label of the field at index `at` of a composite value. Returns `None` if that field has none,
+    /// or if the value is not composite.
     pub(crate) fn field(&self, at: usize) -> Option<&Self> {
         match self {
             Self::Scalar(_) => None,
@@ -91,14 +95,16 @@ impl TypeLabel {
     }
 }
 
-/// An identity function that attaches a label to its result field.
+/// A function that returns its argument unchanged, but records a PostgreSQL type such as jsonb in the Arrow metadata of
+/// the result.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct LabelFunction {
     label: TypeLabel,
     signature: Signature,
 }
 
-/// Returns `expr` with `label` attached, replacing any label that it already has.
+/// Wraps `expr` in a call that leaves its value unchanged and declares its PostgreSQL type to be `label`, such as
+/// jsonb. Replaces an earlier such wrapper.
 pub(crate) fn attach_label(expr: Expr, label: TypeLabel) -> Expr {
     let is_labelled = TypeLabel::from_expr(&expr).is_some();
     let args = match expr {

@@ -27,8 +27,9 @@ use syntax::pgtype::PgType;
 
 /// The state of one streaming window function while it processes one partition.
 pub(crate) trait StreamingEvaluator: Send {
-    /// Processes the arguments of the next rows. Returns the results that are final so far, oldest first. The remaining
-    /// rows get their results from a later call.
+    /// Processes the next batch of the partition, given as one array per function argument. Returns one result per row,
+    /// oldest first. Trailing rows whose result depends on later rows are left out, and returned by a later call or by
+    /// `finish`.
     fn process_rows(&mut self, arguments: &[ArrayRef]) -> Result<ArrayRef>;
 
     /// Ends the partition, and returns the results of any rows that are still pending.
@@ -43,14 +44,16 @@ impl<F: FnMut(&[ArrayRef]) -> Result<ArrayRef> + Send> StreamingEvaluator for F 
     }
 }
 
-/// Creates the state for a new partition, given the arguments of its first rows.
+/// Creates the evaluator for a new partition. It receives the argument columns of the first batch, from which it reads
+/// the types and constant arguments.
 pub(crate) type EvaluatorFactory = fn(&[ArrayRef]) -> Result<Box<dyn StreamingEvaluator>>;
 
-/// Computes the result type from the type of the argument after the timestamp. Returns `None` if the function does not
-/// accept that type.
+/// Computes the result type of a function such as `__csum(timestamp, value)` from the type of `value`. Returns `None`
+/// if the function does not accept that type.
 type ReturnTypeFn = fn(&DataType) -> Option<DataType>;
 
-/// A streaming window function, exposed to DataFusion as an ordinary window function.
+/// A function such as DIFF or CSUM that can be computed in one pass over rows in time order. DataFusion sees it as an
+/// ordinary window function.
 #[derive(Clone, Debug)]
 pub(crate) struct StreamingFunction {
     name: &'static str,

@@ -103,15 +103,15 @@ fn diff_evaluator(first: &[ArrayRef]) -> Result<Box<dyn StreamingEvaluator>> {
     })
 }
 
-/// Returns the lengths of a tick and of the time unit in nanoseconds. The unit is the third argument, where 0 means one
-/// tick.
+/// Returns two lengths in nanoseconds: the precision of the timestamps in `first[0]`, and the time unit that DERIVATIVE
+/// or STATEDURATION was given in `first[2]`. A unit of 0 stands for the timestamp precision.
 fn tick_and_unit_nanos(first: &[ArrayRef]) -> Result<(i64, i64)> {
     let tick = if let DataType::Timestamp(unit, _) = first[0].data_type() { unit_nanos(*unit) } else { 1 };
     Ok((tick, Some(constant_argument(&first[2])?).filter(|unit| *unit > 0).unwrap_or(tick)))
 }
 
-/// Creates the evaluator of DERIVATIVE. Integers are subtracted before the conversion to double, which could not
-/// distinguish the values of a large counter.
+/// Creates the evaluator of DERIVATIVE, the rate of change between consecutive rows. It subtracts integers exactly and
+/// converts only the difference to a double, so that small changes of a large counter are not rounded away.
 fn derivative_evaluator(first: &[ArrayRef]) -> Result<Box<dyn StreamingEvaluator>> {
     fn of<I: ArrowPrimitiveType>(
         ticks: f64,
@@ -150,7 +150,8 @@ fn mavg_evaluator(first: &[ArrayRef]) -> Result<Box<dyn StreamingEvaluator>> {
     Ok(row_evaluator::<Float64Type, Float64Type>("mavg", move |_, value| Ok(average.push(value))))
 }
 
-/// Creates the evaluator of STATECOUNT. Its value argument is whether the condition holds for the row.
+/// Creates the evaluator of STATECOUNT, which counts the consecutive rows that meet a condition, and returns -1 for a
+/// row that does not. It receives the evaluated condition as the argument after the timestamp.
 fn statecount_evaluator(_: &[ArrayRef]) -> Result<Box<dyn StreamingEvaluator>> {
     let mut count = 0;
     Ok(row_evaluator::<Int8Type, Int64Type>("statecount", move |_, holds| {

@@ -28,8 +28,8 @@ pub(super) fn all() -> [StreamingFunction; 4] {
     ]
 }
 
-/// Creates the evaluator for SESSION windows. Its arguments are the row's timestamp and the latest timestamp at which
-/// the next row would still be in the same window.
+/// Creates the evaluator that gives each row the number of its SESSION window. It receives the row's timestamp, and
+/// that timestamp plus the allowed gap. If the next row is later than that sum, it starts a new window.
 fn session_evaluator(_: &[ArrayRef]) -> Result<Box<dyn StreamingEvaluator>> {
     let (mut window, mut reach) = (0, i64::MAX);
     Ok(Box::new(move |arguments: &[ArrayRef]| {
@@ -43,8 +43,9 @@ fn session_evaluator(_: &[ArrayRef]) -> Result<Box<dyn StreamingEvaluator>> {
     }))
 }
 
-/// Creates the evaluator for EVENT_WINDOW. Its arguments are `(time, starts, ends)`. The last window gets a number even
-/// if it never ends.
+/// Creates the evaluator that gives each row the number of its EVENT_WINDOW window, or NULL between windows. It
+/// receives the timestamp and the results of the START WITH and END WITH conditions. The rows of a final window that
+/// never ends are numbered too.
 fn event_evaluator(_: &[ArrayRef]) -> Result<Box<dyn StreamingEvaluator>> {
     let (mut window, mut open) = (0, false);
     Ok(Box::new(move |arguments: &[ArrayRef]| {
@@ -69,13 +70,17 @@ fn count_evaluator(first: &[ArrayRef]) -> Result<Box<dyn StreamingEvaluator>> {
     }))
 }
 
-/// The evaluator for STATE_WINDOW. Its arguments are `(time, EXTEND, states …)`. A row with a NULL state is assigned to
-/// a window only when the next row without NULL states arrives.
+/// Gives each row the number of its STATE_WINDOW window. A new window starts whenever one of the state expressions
+/// changes. The arguments are the timestamp, the EXTEND option and those expressions.
+///
+/// Rows with a NULL state wait for the next row without one. If that row starts a new window, EXTEND puts them in no
+/// window (0), the previous one (1) or the new one (2).
 #[derive(Default)]
 struct StateWindowEvaluator {
     extend: i64,
     window: i64,
-    /// The states of the last row that had no NULL state, each as an array of one value.
+    /// The values of the STATE_WINDOW expressions in the latest row in which none was NULL, each as a one-element
+    /// array. The next batch is compared with them to detect a change of state.
     last: Option<Vec<ArrayRef>>,
     pending_rows: usize,
 }

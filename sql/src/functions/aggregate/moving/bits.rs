@@ -87,7 +87,8 @@ impl AggregateUDFImpl for BitAggregate {
         Ok(SlidingAccumulator::boxed(result))
     }
 
-    /// Returns false for DISTINCT, which DataFusion's groups accumulator ignores.
+    /// Returns whether DataFusion's `GroupsAccumulator` can compute this call. It is not used for a DISTINCT aggregate,
+    /// because it would not remove duplicates, nor for an untyped NULL argument.
     fn groups_accumulator_supported(&self, args: AccumulatorArgs) -> bool {
         !args.is_distinct && !args.return_type().is_null()
     }

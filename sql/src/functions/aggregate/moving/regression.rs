@@ -35,7 +35,8 @@ const FORMULAS: [(&str, Formula); 11] = [
     ("regr_intercept", |s| Some((s.y.sum - s.x.sum * s.products / s.x.variation()?) / s.count)),
     ("regr_r2", |s| s.x.variation().map(|x| s.y.variation().map_or(1.0, |y| s.products * s.products / (x * y)))),
 ];
-/// The number of doubles in [`PairSums`].
+/// The number of state columns passed from the partial to the final aggregation step: one for each `f64` in
+/// [`PairSums`].
 const STATE_FIELDS: usize = 8;
 
 /// Returns the covariance, correlation and regression aggregates that replace DataFusion's.
@@ -62,8 +63,12 @@ impl VariableSums {
         (self.squares != 0.0).then_some(self.squares)
     }
 
-    /// Merges the sums of `other` into these. `distance` is the difference between the two means, multiplied by the
-    /// number of rows in `self`. Returns `distance`, or 0 if all values on both sides are the same constant.
+    /// Adds the sums of `other`, which cover further rows of the same variable. `distance` is the difference between
+    /// the two means, multiplied by the number of rows in `self`. Its square times `weight` corrects the sum of squares
+    /// for the changed mean.
+    ///
+    /// Returns the distance that was applied, which the caller needs for the covariance. It is 0 if the variable has
+    /// the same value in all rows.
     fn merge(&mut self, other: Self, distance: f64, weight: f64) -> f64 {
         let distance = if self.constant == other.constant { 0.0 } else { distance };
         if self.constant != other.constant {
@@ -81,7 +86,7 @@ struct PairSums {
     count: f64,
     x: VariableSums,
     y: VariableSums,
-    /// The sum of the products of the distances from the means.
+    /// The sum of `(x - mean of x) * (y - mean of y)` over all pairs, which is the numerator of the covariance.
     products: f64,
 }
 
@@ -169,7 +174,7 @@ impl Accumulator for PairAccumulator {
 struct PairStatistic {
     /// DataFusion's function, which provides the name, aliases and signature.
     builtin: Arc<AggregateUDF>,
-    /// An index into [`FORMULAS`].
+    /// Which statistic this function computes, as an index into [`FORMULAS`].
     formula: usize,
 }
 

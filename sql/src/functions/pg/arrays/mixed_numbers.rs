@@ -13,7 +13,8 @@ use datafusion::logical_expr::{
 
 use super::with_element_type;
 
-/// The functions that take an array and an element.
+/// The names of DataFusion's functions that take both an array and a single element. They are wrapped so that one of
+/// the two can be NUMERIC and the other an integer.
 pub(crate) const ELEMENT_FUNCTIONS: [&str; 5] =
     ["array_append", "array_prepend", "array_position", "array_positions", "array_replace_all"];
 
@@ -22,7 +23,8 @@ pub(crate) fn accept_mixed_numbers(inner: Arc<ScalarUDF>) -> ScalarUDF {
     ScalarUDF::from(MixedNumbers { inner, signature: Signature::user_defined(Volatility::Immutable) })
 }
 
-/// A wrapper that coerces all number arguments to a numeric type if any of them is a numeric.
+/// A wrapper around an array function such as `array_append`. If any argument has the type NUMERIC or is an array of
+/// it, the integers and floats in the other arguments are coerced to that type.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct MixedNumbers {
     inner: Arc<ScalarUDF>,

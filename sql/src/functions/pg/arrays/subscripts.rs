@@ -29,7 +29,7 @@ pub(super) fn functions() -> [ScalarUDF; 2] {
 }
 
 fn element_type(fields: &[FieldRef]) -> Result<FieldRef> {
-    let [container, _, ..] = fields else { return plan_err!("a subscript needs a value and an index") };
+    let [container, _, ..] = fields else { return plan_err!("pg_subscript requires a value and an index") };
     Ok(Arc::new(match PgType::from_field(container) {
         PgType::NAME => field("element", PgType::CHAR, true),
         _ => Field::new("element", base_type(container.data_type()), true),
@@ -77,7 +77,9 @@ fn slice(_: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Result<
     slice_dimension(&args[0], (0..count).map(|row| (row, row)).collect(), &bounds, nulls)
 }
 
-/// Slices the outermost dimension of some lists. `places` gives each list's row in `bounds` and its index in `values`.
+/// Evaluates `array[lower:upper]…` for the outermost dimension, and recurses into the inner ones. `bounds` has a column
+/// of lower bounds and a column of upper bounds for each dimension. `places` lists the arrays to slice, each as (row of
+/// its bounds, index of the array in `values`).
 fn slice_dimension(
     values: &ArrayRef,
     places: Vec<(usize, usize)>,
@@ -95,7 +97,8 @@ fn slice_dimension(
     Ok(Arc::new(ListArray::try_new(Arc::clone(item), offsets, elements, nulls)?))
 }
 
-/// Returns the range of one list's elements that lie within the bounds. The range is empty if the slice of any inner
+/// Returns the indexes in `lists.values()` that a slice `[lower:upper]` keeps of the list at index `place`. `lower` and
+/// `upper` are read from row `row` of the first two columns of `bounds`. The range is empty if the slice of any inner
 /// dimension is empty.
 fn slice_range(lists: &ListArray, place: usize, bounds: &[Int64Array], row: usize) -> Range<usize> {
     let all = element_range(lists, place);

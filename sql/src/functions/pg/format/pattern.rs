@@ -32,14 +32,16 @@ pub(super) struct Keyword {
     /// The keyword as listed in [`KEYWORDS`].
     pub(super) name: &'static str,
     pub(super) case: LetterCase,
-    /// Whether padding is suppressed, by `FM` or by `TM` before a month or day name.
+    /// Whether the field is printed without leading zeros or trailing spaces. Set by the prefix `FM`, as in `FMDD`, or
+    /// by the prefix `TM` before `MONTH` or `DAY`.
     pub(super) compact: bool,
     /// The case of the ordinal suffix, if `TH` or `th` follows the keyword.
     pub(super) ordinal: Option<LetterCase>,
 }
 
 impl Keyword {
-    /// Returns the number of digits if this is a fraction of a second.
+    /// Returns the number of digits of a keyword for fractional seconds, such as 3 for `MS` or 2 for `FF2`. Returns
+    /// `None` for other keywords.
     pub(super) fn fraction_digits(&self) -> Option<u32> {
         match self.name.as_bytes() {
             b"MS" => Some(3),
@@ -51,7 +53,8 @@ impl Keyword {
     }
 }
 
-/// Parses a pattern. `NS` is a keyword only in TDengine's dialect.
+/// Splits a date and time format such as `YYYY-MM-DD` into keywords, separators and literal characters. `NS`
+/// (nanoseconds) is a keyword only if `tdengine` is set.
 pub(super) fn parse(mut text: &str, tdengine: bool) -> Vec<Element> {
     let mut elements = Vec::new();
     while !text.is_empty() {

@@ -17,7 +17,8 @@ pub(super) struct TimeFields {
     nanos: i64,
     /// The calendar date, or `None` for an interval.
     date: Option<Date>,
-    /// For a timestamp with time zone: the zone, and the seconds since the Unix epoch.
+    /// The time zone, and the timestamp in seconds since the Unix epoch, which determines the zone's offset and
+    /// abbreviation. `None` unless the value is a timestamp with time zone.
     zone: Option<(TimeZone, i64)>,
 }
 
@@ -59,7 +60,7 @@ impl TimeFields {
                 Element::Keyword(keyword) => {
                     let word = self.print_word(keyword).ok_or_else(|| {
                         error!(InvalidDatetimeFormat, "invalid format specification for an interval value")
-                            .with_hint(format!("{} needs a calendar date.", keyword.name))
+                            .with_hint(format!("Pattern {} applies only to dates and timestamps.", keyword.name))
                     })?;
                     out.push_str(&match keyword.case {
                         LetterCase::Upper => word.to_uppercase(),

@@ -8,7 +8,8 @@ use super::resolve::ParsedFields;
 use syntax::pgvalue::TimeZone;
 use syntax::pgvalue::calendar::MONTH_NAMES;
 
-/// Reads until the text or the pattern ends. Fails with 22007 if they do not match.
+/// Parses date and time fields from `text` according to a format such as `YYYY-MM-DD`. Stops when either of them ends.
+/// Fails with 22007 if the text does not match the format.
 pub(super) fn read_fields(text: &str, pattern: &[Element]) -> Result<ParsedFields> {
     let mut reader = FieldReader { text, rest: text, exact: false, surplus: 0, fields: ParsedFields::default() };
     for (at, element) in pattern.iter().enumerate() {
@@ -29,7 +30,8 @@ pub(super) fn read_fields(text: &str, pattern: &[Element]) -> Result<ParsedField
     Ok(reader.fields)
 }
 
-/// Returns the usual number of digits of a field, or `None` if the field is not numeric.
+/// Returns how many digits a format keyword stands for, such as 4 for `YYYY`, or `None` for a keyword such as `MONTH`
+/// that is not read as a plain number.
 fn digit_count(keyword: &Keyword) -> Option<usize> {
     Some(match keyword.name {
         "D" | "ID" | "Q" | "W" | "Y" | "I" => 1,
@@ -46,10 +48,12 @@ fn digit_count(keyword: &Keyword) -> Option<usize> {
 struct FieldReader<'a> {
     text: &'a str,
     rest: &'a str,
-    /// Set by `FX`: each separator in the pattern consumes exactly one character.
+    /// Whether the pattern's `FX` (fixed format) keyword is in effect. Extra spaces in the input are then not skipped,
+    /// and each separator in the pattern consumes exactly one character.
     exact: bool,
-    /// The number of input characters skipped since the last field that no separator or literal in the pattern accounts
-    /// for. Negative if the pattern has more separators than the input.
+    /// The number of extra spaces skipped in the input since the last field. While it is positive, a literal character
+    /// in the pattern uses up one of those spaces instead of consuming input. Each pattern separator that the input
+    /// lacks also subtracts one, so it can be negative.
     surplus: isize,
     fields: ParsedFields,
 }
@@ -110,7 +114,8 @@ impl FieldReader<'_> {
         Ok(())
     }
 
-    /// Reads an integer of exactly `width` characters, or of any length. Returns it with its length.
+    /// Consumes an integer of exactly `width` characters, or of any length if `width` is `None`. Returns its value and
+    /// the number of characters read.
     fn read_number(&mut self, keyword: &Keyword, width: Option<usize>) -> Result<(i64, usize)> {
         self.rest = self.rest.trim_ascii_start();
         let sign = usize::from(self.rest.starts_with(['+', '-']));
@@ -134,7 +139,8 @@ impl FieldReader<'_> {
         Ok(thousands * 1000 + self.read_number(keyword, Some(width))?.0)
     }
 
-    /// Reads one of the words that a keyword allows, and returns its 1-based position among them.
+    /// Consumes the word for a keyword such as `MONTH`, `DAY` or `AM`, and returns its number, counted from 1:
+    /// February, Tuesday and PM all give 2. Returns `None` if no such word comes next.
     fn read_word(&mut self, keyword: &Keyword) -> Option<i64> {
         match keyword.name {
             "MONTH" => self.read_one_of(&MONTH_NAMES),
@@ -149,8 +155,8 @@ impl FieldReader<'_> {
         }
     }
 
-    /// Reads one of `words` and returns its 1-based position. If several match, the last wins, which for Roman numerals
-    /// is the longest.
+    /// Consumes whichever of `words` comes next in the input, ignoring case, and returns its index in `words` plus one.
+    /// If several match, the last one in `words` is taken, so the Roman numeral `III` is not read as `I`.
     fn read_one_of(&mut self, words: &[impl AsRef<str>]) -> Option<i64> {
         let is_next = |word: &str| self.rest.get(..word.len()).is_some_and(|start| start.eq_ignore_ascii_case(word));
         let at = words.iter().rposition(|word| is_next(word.as_ref()))?;

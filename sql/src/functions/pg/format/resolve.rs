@@ -7,8 +7,8 @@ use crate::functions::pg::time::SECOND_NS;
 use syntax::pgvalue::calendar::{Date, EPOCH_JULIAN_DAY};
 use syntax::pgvalue::{DateTimeFields, TimeZone};
 
-/// The value that means PM in `half_of_day` and BC in `era`. These fields store the 1-based position of the parsed word
-/// in the lists AM, PM and AD, BC.
+/// The value that means PM in `ParsedFields::half_of_day` and BC in `ParsedFields::era`. In those fields, 1 means AM or
+/// AD, and 0 means not given.
 const PM_OR_BC: i64 = 2;
 
 /// The date and time fields parsed from a text. As in PostgreSQL, a field that is 0 counts as missing.
@@ -19,7 +19,8 @@ pub(super) struct ParsedFields {
     year: i64,
     /// Whether the pattern's year has more than two digits, in which case the century field is ignored.
     has_long_year: bool,
-    /// Whether the date is an ISO week date. `None` until a field determines it.
+    /// Whether the format uses ISO week fields (`IYYY`, `IW`) rather than Gregorian ones (`YYYY`, `MM`). The two kinds
+    /// cannot be mixed. `None` until a field of either kind has been read.
     is_iso: Option<bool>,
     month: i64,
     week: i64,
@@ -35,18 +36,21 @@ pub(super) struct ParsedFields {
     minute: i64,
     second: i64,
     second_of_day: i64,
-    /// The nanoseconds given by `MS`, by `US` or `FFn`, and by `NS`. They are added together.
+    /// The parts of the fractional second, each converted to nanoseconds, which are added together. Index 0 comes from
+    /// the format keyword `MS`, index 1 from `US` or `FF1` to `FF6`, and index 2 from `NS`.
     fractions: [i64; 3],
     /// The hours and minutes of the time zone offset.
     offset: Option<(i64, i64)>,
     pub(super) west: bool,
     pub(super) zone: Option<TimeZone>,
-    /// Set by `FFn`: the number of fractional digits to round the seconds to.
+    /// The number of fractional digits to round the seconds to, if the format has one of the keywords `FF1` to `FF6`.
     pub(super) precision: Option<u32>,
 }
 
 impl ParsedFields {
-    /// Stores a field that was written with `length` characters. Fails with 22007 if it contradicts an earlier one.
+    /// Stores the `value` parsed for the format keyword `keyword`. `length` is its number of characters in the input,
+    /// which matters for fractions and abbreviated years. Fails with 22007 if the value contradicts a field parsed
+    /// earlier.
     pub(super) fn set(&mut self, keyword: &Keyword, mut value: i64, length: usize) -> Result<()> {
         let name = keyword.name;
         let is_iso = name.starts_with('I');
@@ -137,7 +141,7 @@ impl ParsedFields {
         Ok(hour % 12 + if self.half_of_day == PM_OR_BC { 12 } else { 0 })
     }
 
-    /// Returns the astronomical year.
+    /// Combines the parsed year, century and era into one year number, in which 0 is 1 BC and -1 is 2 BC.
     fn resolve_year(&self) -> i64 {
         let sign = if self.era == PM_OR_BC { -1 } else { 1 };
         let century = sign * self.century;

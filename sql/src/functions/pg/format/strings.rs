@@ -6,8 +6,8 @@ use crate::catalogs::describe::quote_literal;
 use crate::catalogs::names::quote_ident;
 use crate::functions::pg::scalar::Cell;
 
-/// Substitutes values, which are strings or NULL, into a template. [`crate::functions::size_limit`] limits the field
-/// widths.
+/// Implements SQL's `format(template, …)`: replaces `%s`, `%I` and `%L` with `values`, which are strings or NULL.
+/// Excessive widths such as `%999999999s` are rejected beforehand by [`crate::functions::size_limit`].
 pub(super) fn format(template: &str, values: &[Cell]) -> Result<String> {
     let mut formatter = Formatter { rest: template, values, position: 0, out: String::new() };
     while let Some((plain, rest)) = formatter.rest.split_once('%') {
@@ -26,7 +26,8 @@ pub(super) fn format(template: &str, values: &[Cell]) -> Result<String> {
 struct Formatter<'a> {
     rest: &'a str,
     values: &'a [Cell],
-    /// The 1-based position of the most recently used value.
+    /// The number of the argument in `values` that was used last, counted from 1. A specifier without `n$` uses the
+    /// next argument.
     position: usize,
     out: String,
 }
@@ -43,7 +44,8 @@ impl<'a> Formatter<'a> {
         number.transpose().map_err(|_| error!(NumericValueOutOfRange, "number is out of range"))
     }
 
-    /// Consumes an argument position `n$`, if one comes next.
+    /// Consumes the `n$` of a specifier such as `%2$s` and returns the argument number `n`. Returns `None` if the
+    /// specifier has none.
     fn take_position(&mut self) -> Result<Option<usize>> {
         let start = self.rest;
         match (self.take_number()?, self.take('$')) {

@@ -16,7 +16,9 @@ use crate::functions::pg::scalar::Call;
 use crate::functions::pg::type_label::TypeLabel;
 use syntax::pgvalue::json::Json;
 
-/// Returns the function that replaces each jsonb in a value with its ordering key. Unlabeled text is treated as jsonb.
+/// Returns the function that converts jsonb to a sort key: a text whose bytes sort as PostgreSQL sorts the jsonb. It
+/// also converts jsonb inside arrays and records. A text argument is assumed to be jsonb even if its field metadata
+/// does not say so.
 pub(crate) fn ordering_key() -> &'static Arc<ScalarUDF> {
     static KEY: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
         Arc::new(BatchFunction::udf("pg_jsonb_key", key_type, |call, args, _, _| {
@@ -38,8 +40,9 @@ pub(crate) fn jsonb_extreme(greatest: bool) -> ScalarUDF {
     }
 }
 
-/// Returns the function `pg_distinct_elements(array, descending, nulls_first)`. It finishes `array_agg(DISTINCT …)` of
-/// jsonb, which has only removed duplicates with identical text.
+/// Returns the function `pg_distinct_elements(array, descending, nulls_first)`, which sorts an array of jsonb and
+/// removes equal values. It is applied after `array_agg(DISTINCT …)`, which compares only text and so keeps both `1.0`
+/// and `1`.
 pub(super) fn distinct_elements() -> ScalarUDF {
     BatchFunction::udf("pg_distinct_elements", same_type, |call, args, count, of| {
         let (Some(lists), DataType::List(item)) = (args[0].as_list_opt::<i32>(), of.data_type()) else {
@@ -141,8 +144,9 @@ fn write_key(json: &Json, key: &mut String) {
     }
 }
 
-/// Appends the ordering key of a number: the sign, the count of integer digits, the digits and a terminator. For
-/// negative numbers, their order is inverted.
+/// Appends to `key` a text whose bytes sort in the numeric order of `number`: the sign, the count of integer digits,
+/// the digits and a terminator. In a negative number, each digit `d` is written as `9 - d`, so that larger magnitudes
+/// sort first.
 fn write_number_key(number: &str, key: &mut String) {
     let magnitude = number.trim_start_matches('-');
     let (whole, fraction) = magnitude.split_once('.').unwrap_or((magnitude, ""));

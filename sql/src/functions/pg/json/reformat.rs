@@ -48,7 +48,8 @@ fn tokens(json: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Calls `write` with each piece of the indented text and the number of times to repeat it.
+/// Pretty-prints `json` through calls of `write(text, count)`, each of which stands for `count` copies of `text`. The
+/// caller can thus measure the output before allocating it.
 fn indent(json: &str, mut write: impl FnMut(&str, usize)) {
     let (mut depth, mut previous) = (0, "");
     for token in tokens(json) {

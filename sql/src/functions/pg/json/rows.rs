@@ -86,7 +86,9 @@ fn entries(json: &str) -> Result<(Vec<&str>, Vec<&str>)> {
     Ok(object_fields(json).ok_or_else(|| wrong_json_type("extract fields from", json))?.unzip())
 }
 
-/// Returns the parts of each document as a list. A NULL document yields an empty list, and therefore no rows.
+/// Splits each JSON document with `parts`, which yields its array elements, object keys or object values, and returns
+/// one list per document. With `as_text`, strings lose their quotes. A NULL document yields an empty list, and
+/// therefore no rows.
 fn split_documents(documents: &ArrayRef, parts: fn(&str) -> Result<Vec<&str>>, as_text: bool) -> Result<ArrayRef> {
     let mut lists = ListBuilder::new(StringBuilder::new());
     for document in cast(documents, &DataType::Utf8)?.as_string::<i32>() {
@@ -96,7 +98,8 @@ fn split_documents(documents: &ArrayRef, parts: fn(&str) -> Result<Vec<&str>>, a
     Ok(Arc::new(lists.finish()))
 }
 
-/// Returns the object field that supplies a column of a record, or `None` if it is missing or null.
+/// Looks up the key `args[1]` in the JSON object `args[0]`, to fill one column of a function such as `json_to_record`.
+/// Returns `None` if the key is missing or its value is null.
 fn record_field(args: &[Cell]) -> Result<Option<&str>> {
     let json = text(&args[0])?;
     if object_fields(json).is_none() {

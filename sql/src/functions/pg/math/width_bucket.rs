@@ -95,8 +95,9 @@ fn float_bucket([value, low, high]: [f64; 3], count: i32) -> model::Result<i32> 
     find_bucket([value, low, high], count, || Some((before + 1.0) as i32 - 1))
 }
 
-/// Returns the bucket of a value, given bounds in ascending or descending order. For a value within the bounds,
-/// `buckets_before` counts the full buckets that precede it.
+/// Returns which of `count` equal buckets from `low` to `high` contains `value`, counted from 1. The result is 0 before
+/// the first bucket and `count + 1` after the last. `low` may exceed `high`. For a value in range, `buckets_before`
+/// computes the number of whole buckets between `low` and it.
 fn find_bucket<T: PartialOrd>(
     [value, low, high]: [T; 3],
     count: i32,

@@ -16,8 +16,8 @@ pub(crate) enum Number {
 }
 
 impl Number {
-    /// Returns the number times 10^`shift` as text, rounded to `places` fractional digits. A float gets only its
-    /// significant digits.
+    /// Returns the number times 10^`shift` as text, rounded to `places` fractional digits. A float gets fewer
+    /// fractional digits if they would exceed the precision of its type.
     fn to_fixed(self, shift: usize, places: usize) -> String {
         match self {
             Self::Float(value, significant) => {
@@ -93,8 +93,9 @@ impl NumberPattern {
         self.elements.iter().map(print).collect()
     }
 
-    /// Adds the zeros that `0` in the pattern requires, and replaces suppressed zeros with spaces. `cells` has one
-    /// character for each digit and decimal point of the pattern.
+    /// Applies the pattern's rules for leading and trailing zeros: 7 becomes `007` under `000`, and trailing zeros
+    /// become spaces under `FM9.99`. `cells` is the space-padded number, with one character for each digit and decimal
+    /// point of the pattern.
     fn adjust_zeros(&self, mut cells: Vec<u8>) -> Vec<u8> {
         let places = self.elements.iter().filter(|element| matches!(element, Element::Digit { .. } | Element::Point));
         let forced: Vec<bool> = places.map(|element| *element == Element::Digit { forced: true }).collect();

@@ -56,7 +56,8 @@ fn read_intervals(call: &Call<'_>, array: &ArrayRef) -> Result<IntervalMonthDayN
     if array.data_type().is_string() { parse_intervals(call, array) } else { to_intervals(array) }
 }
 
-/// Calls `bucket` for each row in which none of `required` is NULL.
+/// Builds the result column of `date_bin` or `time_bucket`, in which `bucket(row)` gives the start of each row's
+/// bucket. The result is NULL where any of the argument columns in `required` is NULL.
 fn map_rows(required: &[ArrayRef], result: &FieldRef, bucket: impl Fn(usize) -> Result<i64>) -> Result<ArrayRef> {
     let nulls: Vec<_> = required.iter().filter_map(|arg| arg.logical_nulls()).collect();
     let start = |row| nulls.iter().all(|nulls| nulls.is_valid(row)).then(|| bucket(row)).transpose();
@@ -145,10 +146,11 @@ fn round_down(value: i64, step: i128, origin: i64) -> Result<i64> {
     i64::try_from(i128::from(value) - excess).map_err(|_| out_of_range("timestamp"))
 }
 
-/// A grid of buckets of equal width, in a local time without daylight saving changes.
+/// Divides time into the consecutive buckets of `date_bin` or `time_bucket`, each `width` long. The arithmetic assumes
+/// days of 24 hours; only `start_in_zone` accounts for daylight saving time.
 struct Buckets {
     width: IntervalMonthDayNano,
-    /// The start of any one bucket.
+    /// The timestamp to which the buckets are aligned. Every bucket starts a whole number of widths before or after it.
     origin: i64,
     per_second: i64,
 }
@@ -179,7 +181,7 @@ impl Buckets {
         if months == 0 {
             let tick_ns = SECOND_NS / self.per_second;
             if nanoseconds % tick_ns != 0 {
-                return refuse("period must be a multiple of the timestamp's precision");
+                return refuse("bucket width must be a multiple of the timestamp's precision");
             }
             let step = i128::from(days) * i128::from(DAY_NS / tick_ns) + i128::from(nanoseconds / tick_ns);
             return round_down(ticks, step, self.origin);

@@ -20,7 +20,8 @@ use syntax::pgtype::PgType;
 use syntax::pgvalue::calendar::{Date, Unit};
 use syntax::pgvalue::{IntervalSum, TimeZone};
 
-/// The units of `make_interval`'s arguments before the seconds.
+/// The units of the first six arguments of `make_interval`, which are integers. The seventh, the seconds, may have a
+/// fraction.
 const INTERVAL_UNITS: [Unit; 6] = [Unit::YEAR, Unit::MONTH, Unit::WEEK, Unit::DAY, Unit::HOUR, Unit::MINUTE];
 
 /// Returns the date and time constructor functions.
@@ -48,14 +49,16 @@ pub(super) fn functions() -> [ScalarUDF; 5] {
     ]
 }
 
-/// Returns whether all arguments are integers or text. The argument at `seconds_at` may be any number.
+/// Checks the argument types of `make_time` or `make_interval`. Each must be an integer or text, except that the
+/// seconds argument, at index `seconds_at`, may be any number.
 fn accepts(fields: &[FieldRef], seconds_at: usize) -> bool {
     fields.iter().enumerate().all(|(at, field)| {
         is_text(field) || field.data_type().is_integer() || at == seconds_at && field.data_type().is_numeric()
     })
 }
 
-/// Calls `make` with the `N` integers and the seconds of each row. Missing arguments are 0.
+/// Evaluates `make_time` or `make_interval`, whose arguments are `N` integers (such as hours and minutes) followed by
+/// fractional seconds. `make` builds each row's value from them. Omitted arguments are 0.
 fn construct<T: ArrowPrimitiveType, const N: usize>(
     call: &Call<'_>,
     args: &[ArrayRef],
