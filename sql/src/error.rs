@@ -56,7 +56,7 @@ fn convert_error(error: &DataFusionError) -> Error {
 /// Returns error 53200. Its detail says which operator requested how much memory.
 fn out_of_memory(message: &str) -> Error {
     error!(OutOfMemory, "the query exceeded its memory limit").with_detail(clean_message(message)).with_hint(
-        "Narrow the time range, select fewer columns, or give the server more memory (setting memory, or query_memory_bytes)",
+        "Narrow the time range, select fewer columns, or raise the server setting \"memory\" or \"query_memory_bytes\"",
     )
 }
 
@@ -68,7 +68,7 @@ fn from_io(io: &std::io::Error) -> Error {
             .with_detail(clean_message(text.split(". Please").next().unwrap_or(&text)))
             .with_hint(
                 "Narrow the time range, select fewer columns, or raise the limit for temporary files \
-                     (setting temp_bytes)",
+                     (the server setting \"temp_bytes\")",
             );
     }
     if io.kind() == std::io::ErrorKind::StorageFull || text.contains("No space left on device") {
@@ -191,9 +191,10 @@ fn from_schema_error(error: &SchemaError) -> Error {
             let error = undefined_column(field);
             let alike = valid_fields.iter().find(|valid| valid.name.eq_ignore_ascii_case(&field.name));
             match alike {
-                Some(valid) => {
-                    error.with_hint(format!("there is a column \"{}\": quote it", strip_name_suffix(&valid.name)))
-                }
+                Some(valid) => error.with_hint(format!(
+                    "To refer to column \"{}\", write it in double quotes, which preserve its case.",
+                    strip_name_suffix(&valid.name)
+                )),
                 None => error,
             }
         }
@@ -326,8 +327,8 @@ fn translate_plan_message(message: &str) -> String {
     clean_message(message)
 }
 
-/// Translates the message "Column in SELECT must be in GROUP BY or an aggregate function: …: Column "t.v" must appear
-/// …".
+/// Rewords DataFusion's error about a column that is neither grouped nor aggregated, so that it matches PostgreSQL's
+/// message.
 fn translate_grouping_message(message: &str) -> String {
     let column = message.split('"').nth(1).map(strip_name_suffix);
     match column {
@@ -361,27 +362,31 @@ fn from_execution_message(message: &str) -> Error {
     Error::new(state, clean_message(message))
 }
 
-/// Returns `name` without the suffix that lowering adds to distinguish columns of the same name.
+/// Returns a column or table name as the user wrote it. Query rewriting makes names unique by appending the character
+/// U+0001 and a suffix, which this removes.
 #[must_use]
 pub fn strip_name_suffix(name: &str) -> &str {
     name.split('\u{1}').next().unwrap_or(name)
 }
 
-/// Joins a message into one line and removes the marker characters that lowering puts into names.
+/// Prepares a DataFusion message for the client: joins its lines, and removes the final period and the U+0001
+/// characters that query rewriting puts into generated names.
 fn clean_message(message: &str) -> String {
     let line = message.lines().map(str::trim).filter(|line| !line.is_empty()).collect::<Vec<_>>().join(" ");
     line.chars().filter(|c| *c != '\u{1}').collect::<String>().trim_end_matches('.').to_owned()
 }
 
-/// An error located at one of several expressions whose types must agree, such as the branches of a CASE.
+/// An error about expressions whose types must agree, such as the branches of a CASE. It records which expression is at
+/// fault, so that the client can be shown its position in the SQL text.
 #[derive(Debug)]
 pub(super) struct LocatedError {
     error: Error,
-    /// The SQL construct that holds the expressions: `CASE`, `COALESCE`, `UNION`, …
+    /// The SQL construct whose expressions must agree in type: `CASE`, `COALESCE`, `UNION`, …
     pub(crate) construct: String,
-    /// The index of the expression. For a set operation it is the index of the SELECT, and for VALUES that of the row.
+    /// The index of the faulty expression within its construct, such as an argument of COALESCE. For a set operation it
+    /// is the index of the SELECT, and for VALUES that of the row.
     pub(crate) index: usize,
-    /// The index of the column, for a set operation or VALUES.
+    /// The index of the faulty output column, if the error is in a set operation or VALUES.
     pub(crate) column: usize,
 }
 
@@ -404,12 +409,14 @@ impl LocatedError {
     }
 }
 
-/// Wraps `error` as a DataFusion error that is located at expression `at` of `construct`.
+/// Wraps `error` for DataFusion and records where it occurred: in the expression with index `at` of an SQL `construct`
+/// such as CASE, and in output `column` for a set operation or VALUES.
 pub(super) fn located_error(error: Error, construct: &str, at: usize, column: usize) -> DataFusionError {
     DataFusionError::External(Box::new(LocatedError { error, construct: construct.to_owned(), index: at, column }))
 }
 
-/// Changes the column of a located error to `to`. Returns other errors unchanged.
+/// Records that a [`LocatedError`] concerns the output column with index `to` of a set operation or VALUES. Returns
+/// other errors unchanged.
 pub(super) fn with_error_column(fault: DataFusionError, to: usize) -> DataFusionError {
     match fault {
         DataFusionError::External(inner) => match inner.downcast::<LocatedError>() {

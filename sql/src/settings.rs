@@ -23,8 +23,8 @@ use derived::DerivedSettings;
 use syntax::pgvalue::{DateOrder, DateStyle, TimeZone, ValueSettings, parse_date_style};
 use syntax::statement::ParserOptions;
 
-/// The transaction characteristics, each paired with the `default_…` setting that gives its initial value. They last
-/// for one transaction.
+/// The settings that last for one transaction only: isolation level, read-only mode and deferrable mode. Each is paired
+/// with the `default_…` setting that gives its initial value.
 const CHARACTERISTICS: [(&str, &str); 3] = [
     ("transaction_isolation", "default_transaction_isolation"),
     ("transaction_read_only", "default_transaction_read_only"),
@@ -40,8 +40,8 @@ pub struct Settings {
     local: BTreeMap<String, String>,
     /// Startup parameters that override the defaults. RESET returns to these.
     startup: BTreeMap<String, String>,
-    /// Whether the client's startup parameters specified the order of day, month and year. Most clients only send
-    /// `ISO`.
+    /// Whether the startup value of `DateStyle` includes an order of day, month and year, as in `ISO, DMY`. Most
+    /// clients send only `ISO`.
     has_date_order: bool,
     derived: DerivedSettings,
     progress: TransactionProgress,
@@ -53,7 +53,7 @@ pub struct Settings {
 pub(crate) enum ReadOnlyReason {
     /// The cluster is a standby of another cluster.
     Standby,
-    /// The mnode group has had no leader since the session started.
+    /// The mnode group, which replicates the catalog, has had no leader since the session started.
     Leaderless,
 }
 
@@ -61,7 +61,7 @@ pub(crate) enum ReadOnlyReason {
 /// still be changed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct TransactionProgress {
-    /// A statement that reads or writes has run.
+    /// Whether the transaction has already run a statement that reads or writes data.
     accessed_data: bool,
     /// The transaction has an open savepoint.
     has_savepoint: bool,
@@ -93,8 +93,8 @@ impl fmt::Debug for Settings {
 }
 
 impl Settings {
-    /// Returns the value of a setting in its base unit, or `None` if there is no such setting. The name is
-    /// case-insensitive.
+    /// Returns the stored value of a setting, without a unit suffix (a timeout of `1s` is `1000`), or `None` if there
+    /// is no such setting. The name is case-insensitive.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&str> {
         let key = definitions::lowercase(name);
@@ -233,7 +233,8 @@ impl Settings {
         self.derived.values.clone()
     }
 
-    /// Returns the order of day, month and year if it was set explicitly, and `None` otherwise.
+    /// Returns the order of day, month and year for reading dates, if the session has set `DateStyle` or started with
+    /// an explicit order. Returns `None` otherwise.
     #[must_use]
     pub fn date_order(&self) -> Option<DateOrder> {
         let set = [&self.local, &self.session].iter().any(|layer| layer.contains_key("datestyle"));
@@ -313,9 +314,9 @@ impl Settings {
         Ok(())
     }
 
-    /// Applies the initial settings from one source (database defaults, user defaults or startup parameters),
-    /// overriding earlier sources. Within a source, an explicit setting takes precedence over the value that `dialect`
-    /// implies.
+    /// Applies one set of initial settings (database defaults, user defaults or startup parameters), overriding the
+    /// sets applied earlier. `dialect` is shorthand for several settings; if the same set also names one of them, that
+    /// value wins.
     ///
     /// # Errors
     ///
@@ -344,7 +345,8 @@ impl Settings {
         Self::default().set_at_startup(name, &value).map(|()| value)
     }
 
-    /// Sets the value of a read-only setting that differs between sessions or servers. `name` must be in lowercase.
+    /// Lets the server supply the value of a setting that clients cannot change and that has no fixed default. The
+    /// value is not validated. `name` must be in lowercase.
     pub(super) fn set_internal(&mut self, name: &str, value: &str) {
         self.startup.insert(name.to_owned(), value.to_owned());
     }
@@ -374,7 +376,7 @@ impl Settings {
         Ok(())
     }
 
-    /// Resets all settings except the characteristics of the current transaction.
+    /// Implements RESET ALL. The current transaction keeps its isolation level, read-only mode and deferrable mode.
     pub fn reset_all(&mut self) {
         self.session.retain(|name, value| {
             value.clear();
@@ -426,7 +428,8 @@ impl Settings {
         self.derived = DerivedSettings::from_settings(self);
     }
 
-    /// Discards the transaction-local values. Also called when no transaction has started.
+    /// Discards the values that last for one transaction, such as those of SET LOCAL. It is safe to call outside a
+    /// transaction.
     fn end_transaction(&mut self) {
         self.progress = TransactionProgress::default();
         if !std::mem::take(&mut self.local).is_empty() {
@@ -453,7 +456,7 @@ fn check_custom_name(name: &str) -> Result<()> {
 /// Returns the error for an unknown setting name.
 pub(crate) fn unknown_setting(name: &str) -> model::Error {
     error!(UndefinedObject, "unrecognized configuration parameter \"{name}\"")
-        .with_hint("SHOW ALL lists the settings; a name with a dot, such as my.setting, may hold anything.")
+        .with_hint("SHOW ALL lists the settings. To define your own, use a name with a dot, such as my.setting.")
 }
 
 /// A shared handle to a session's settings, so that its queries can also read and change them (`current_setting`,
@@ -544,7 +547,8 @@ impl fmt::Debug for SharedSettings {
 pub struct Pushdown {
     /// `push_aggregates`: whether vgroups aggregate their own rows.
     pub aggregates: bool,
-    /// `block_statistics`: whether block statistics may be used instead of reading the rows.
+    /// `block_statistics`: whether a query may be answered from the statistics stored with each block of rows, without
+    /// decoding the rows.
     pub statistics: bool,
     /// `push_conditions`: whether vgroups evaluate numeric predicates.
     pub conditions: bool,

@@ -28,12 +28,14 @@ use crate::error::from_datafusion;
 use crate::memory::SqlMemory;
 use syntax::insert::InsertBatch;
 
-/// The most bytes that one statement holds in memory. Capped at a quarter of the staging memory.
+/// The most bytes of rows that one write statement buffers in memory before it spills to a file. If a quarter of the
+/// server's memory for such buffers is less, that is the limit.
 const IN_MEMORY_BYTES_MAX: usize = 32 << 20;
-/// The most bytes of rows that are read back and written at once. Capped at an eighth of the staging memory.
+/// The size in bytes of the groups in which spilled rows are read back for writing to their tables. If an eighth of the
+/// server's memory for buffered rows is less, that is the size.
 const GROUP_BYTES_MAX: usize = 16 << 20;
-/// The minimum and maximum threshold, in bytes, at which a producer must pass its collected rows to
-/// [`StagingBuffer::push`].
+/// The lower and upper bound for the chunk size: the bytes of rows that a statement may accumulate before it must hand
+/// them to [`StagingBuffer::push`].
 const CHUNK_BYTES: (usize, usize) = (64 << 10, 8 << 20);
 
 /// A buffer that collects the rows of one statement and spills them to temporary files when they outgrow memory.
@@ -43,7 +45,7 @@ pub(crate) struct StagingBuffer {
     statement: &'static str,
     /// Memory reserved for the batches held here, and for the table names of spilled rows.
     reserved: MemoryReservation,
-    /// Memory reserved for rows that the caller holds and has not pushed yet.
+    /// Memory reserved for rows that the statement is still accumulating and has not yet added to this buffer.
     caller_reserved: MemoryReservation,
     in_memory: Vec<InsertBatch>,
     spills: Vec<ActiveSpill>,
@@ -62,7 +64,7 @@ pub(crate) struct StagedRows {
     _reserved: MemoryReservation,
 }
 
-/// The layout that all batches in one temporary file share.
+/// The target relation and the columns of spilled rows. All batches in one temporary file have the same layout.
 #[derive(Clone, Debug, PartialEq)]
 struct SpillLayout {
     database: DatabaseId,
@@ -78,7 +80,8 @@ struct SpillColumn {
     id: ColumnId,
     data_type: DataType,
     arrow: Arrow,
-    /// Whether some rows give no value for this column.
+    /// Whether some rows omit this column, which differs from giving NULL. The file then has an extra column that flags
+    /// those rows.
     partial: bool,
 }
 
@@ -86,7 +89,7 @@ struct SpillColumn {
 struct ActiveSpill {
     layout: SpillLayout,
     schema: SchemaRef,
-    /// The tables of all batches in the file. `places` maps their names to indexes in this list.
+    /// The tables that the file's rows will be written to. Each row stores its table as an index into this list.
     tables: Vec<TableRef>,
     table_indexes: HashMap<Name, u32>,
     file: Arc<dyn SpillFile>,
@@ -224,8 +227,8 @@ impl SpillLayout {
         }
     }
 
-    /// Returns the file's schema: each row's table, its key, and then each column. A partial column is followed by a
-    /// flag for the rows that omit it.
+    /// Returns the Arrow schema of a temporary file: each row's table index, its key if given, and its columns. A
+    /// column that some rows omit is followed by a boolean column that flags those rows.
     fn schema(&self) -> SchemaRef {
         let mut fields = vec![Field::new("table", Arrow::UInt32, false)];
         if self.keyed {
@@ -250,7 +253,8 @@ impl ActiveSpill {
         Ok(Self { layout: shape, schema, tables: Vec::new(), table_indexes: HashMap::new(), file, writer })
     }
 
-    /// Writes `rows` to the file. Returns the memory in bytes needed for the names of new tables.
+    /// Writes `rows` to the temporary file. Table names stay in memory, so this returns the additional bytes needed for
+    /// tables that the file had no rows of before.
     fn append(&mut self, what: &'static str, rows: RowBatch) -> Result<usize> {
         let count = rows.rows();
         let mut grown = 0;
@@ -314,12 +318,14 @@ impl StagedRows {
         held.chain(self.files.iter().map(|source| source.layout.suid))
     }
 
-    /// Returns whether the rows are known to have no duplicate keys within a time series. See [`TimeOrderTracker`].
+    /// Returns whether the order in which the rows arrived proves that no table has two rows with the same timestamp.
+    /// See [`TimeOrderTracker`].
     pub(crate) fn is_ordered(&self) -> bool {
         self.ordered
     }
 
-    /// Assigns all rows to a relation that did not exist yet when they were staged.
+    /// Sets the id and schema version of the relation that the rows will be written to. CREATE TABLE AS needs this,
+    /// because it collects the rows before the table exists.
     ///
     /// # Errors
     ///

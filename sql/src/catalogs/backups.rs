@@ -42,7 +42,8 @@ pub(crate) async fn show_backups(plane: &dyn DataPlane, url: &str) -> Result<Rec
     ])
 }
 
-/// One row of SHOW WAL ARCHIVE: a time range of one database.
+/// One row of SHOW WAL ARCHIVE: a time range of one database's archive, with a state that tells whether it can be
+/// restored.
 #[derive(Clone, Copy, Default)]
 struct ArchiveRow<'a> {
     database: &'a str,

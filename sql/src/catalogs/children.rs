@@ -190,7 +190,8 @@ fn add_tag_rows(
     Ok(())
 }
 
-/// Formats the values of one tag.
+/// Converts the values of one tag column to text for `ins_tags`. With `tdengine_results`, timestamps, floats and binary
+/// values are printed as TDengine prints them.
 fn format_tags(data_type: DataType, values: &ArrayRef, tdengine_results: bool) -> Result<Vec<Option<String>>> {
     let values = match data_type {
         DataType::Timestamp if tdengine_results => {

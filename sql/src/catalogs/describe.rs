@@ -44,8 +44,8 @@ pub fn describe(table: &Table) -> Result<RecordBatch> {
     name_columns(arrays)
 }
 
-/// Returns `field, type, length, note` for the outputs of a query. A type that no table can have is named as in
-/// PostgreSQL.
+/// Returns the result of DESCRIBE for a query: one row of `field, type, length, note` for each output column. Types
+/// that cannot be stored in a table are shown with their PostgreSQL names.
 pub(crate) fn describe_outputs(columns: &[(&OutputColumn, Option<DataType>)], note: &str) -> Result<RecordBatch> {
     let types =
         columns.iter().map(|(column, data_type)| data_type.map_or(column.pg_type.name, DataType::name).to_uppercase());

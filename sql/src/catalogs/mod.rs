@@ -45,7 +45,8 @@ use model::{Catalog, DataPlane, Suid};
 use crate::settings::SharedSettings;
 use syntax::pgtype::OutputColumn;
 
-/// The columns of each view of a database. A view whose query fails has none.
+/// The output columns of each view of a database, by view id. No columns are listed for a view whose query can no
+/// longer be planned.
 pub type ViewColumns = HashMap<Suid, Arc<[OutputColumn]>>;
 
 /// The configuration of a server process, as names and values.
@@ -57,17 +58,17 @@ pub type Variables = Arc<[(&'static str, String)]>;
 pub struct CatalogContext {
     /// The catalog that the statement is planned against.
     pub catalog: Arc<Catalog>,
-    /// The data plane that child tables are read from.
+    /// The interface to the cluster, through which system tables list child tables and fetch status.
     pub plane: Arc<dyn DataPlane>,
-    /// `current_database()`.
+    /// The name of the session's database, as `current_database()` returns it.
     pub database: String,
-    /// `current_user`.
+    /// The name of the session's user, as `current_user` returns it.
     pub user: String,
     /// The current `search_path`. `pg_catalog` is always searched, whether or not it is listed.
     pub search_path: Vec<String>,
-    /// The settings of the session, which its functions read and change.
+    /// The session's settings, which `current_setting()` reads and `set_config()` changes.
     pub settings: SharedSettings,
-    /// `pg_backend_pid()`.
+    /// The number that identifies the session, as `pg_backend_pid()` returns it.
     pub backend: i32,
     /// The client's address, empty if unknown.
     pub address: String,
@@ -75,7 +76,8 @@ pub struct CatalogContext {
     pub now_us: i64,
     /// The server's start time, in milliseconds since the epoch.
     pub started_ms: i64,
-    /// The source of server state that is not in the catalog.
+    /// Lists the server's client sessions for tables such as `pg_stat_activity`. With `None`, only the current session
+    /// is known.
     pub observer: Option<Arc<dyn SessionObserver>>,
     /// The configuration of this server process.
     pub variables: Option<Variables>,
@@ -129,7 +131,8 @@ impl CatalogContext {
         self.catalog.database(&self.database)
     }
 
-    /// Returns the session's value of a setting, or else its default, in the setting's base unit.
+    /// Returns the session's value of a setting, or else its default, without a unit suffix: a timeout of `1s` is
+    /// `1000`.
     #[must_use]
     pub fn setting(&self, name: &str) -> Option<String> {
         let own = self.settings.snapshot().get(name).map(str::to_owned);

@@ -138,8 +138,8 @@ pub(super) async fn alerts(context: &CatalogContext, rows: &mut RowsBuilder, sta
     Ok(())
 }
 
-/// Adds one row for each dnode with its version and feature level. An older dnode may hold back the cluster's feature
-/// level.
+/// Adds one row to `ins_versions` for each dnode, with its software version and the feature level that it supports.
+/// This shows which older dnodes keep the cluster from enabling new features.
 pub(super) async fn versions(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()> {
     let Reply::Versions(known) = context.plane.admin(Command::Versions).await? else { return Ok(()) };
     for dnode in context.catalog.dnodes.values() {

@@ -89,8 +89,8 @@ pub fn column_type(of: DataType) -> (PgType, i32) {
     }
 }
 
-/// Returns the name of a type as PostgreSQL's `format_type` does. A `typmod` of -1 means no modifier, and `None` stands
-/// for a NULL argument.
+/// Returns the SQL name of a type as PostgreSQL's `format_type(oid, typmod)` does. `typmod` encodes a length or
+/// precision. It is -1 if the type has none, and `None` if the SQL caller passed NULL.
 #[must_use]
 pub fn format_type(oid: u32, typmod: Option<i32>) -> String {
     let Some(of) = PgType::from_oid(oid) else {
@@ -172,7 +172,8 @@ pub fn type_by_sql_name(text: &str) -> Option<PgType> {
     })
 }
 
-/// Pseudo-types, which no column can have.
+/// The names and oids of PostgreSQL's pseudo-types, such as `anyelement`. They occur in function signatures, but never
+/// as column types.
 const PSEUDO_TYPES: [(&str, u32); 12] = [
     ("trigger", 2279),
     ("event_trigger", 3838),

@@ -116,7 +116,7 @@ pub(super) fn view_columns<'a>(context: &'a CatalogContext, view: &View) -> &'a 
     context.views.get(&view.suid).map_or(&[], |columns| columns)
 }
 
-/// Returns `attalign` and `attstorage` for a type.
+/// Returns PostgreSQL's alignment and storage codes for a type, as shown in `pg_attribute.attalign` and `attstorage`.
 fn storage_layout(of: PgType) -> (&'static str, &'static str) {
     let align = match of.len {
         1 => "c",
@@ -134,7 +134,7 @@ fn storage_layout(of: PgType) -> (&'static str, &'static str) {
     (align, storage)
 }
 
-/// Returns `attbyval` for a type.
+/// Returns whether PostgreSQL passes this type by value, as shown in `pg_attribute.attbyval`.
 fn is_passed_by_value(of: PgType) -> bool {
     matches!(of.len, 1 | 2 | 4 | 8)
 }

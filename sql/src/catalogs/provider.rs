@@ -21,7 +21,8 @@ use super::{CatalogContext, information_schema, pg, static_rows, tdengine};
 use crate::asynchronous::asynchronous;
 use crate::error::to_datafusion;
 
-/// The `column = 'text'` conditions of a query. Every row that the query needs satisfies all of them.
+/// The `column = 'text'` conditions of a query on a system table, as (column, text) pairs. They let the scan skip rows
+/// that cannot match.
 #[derive(Clone, Debug, Default)]
 pub(super) struct EqualityFilters(Vec<(String, String)>);
 

@@ -10,8 +10,8 @@ use super::rows::{Cell, RowsBuilder};
 
 const ABANDONED: &str = "abandoned: the link had more than replica_deletes_max pending deletes. See SHOW ALERTS";
 
-/// Adds the rows of `ins_replicas`: one for each database that is replicated into this cluster, one for each database
-/// that has a subscriber, and one for a link without any database.
+/// Adds the rows of `ins_replicas`, which lists replication between clusters: one for each database that this cluster
+/// receives, one for each that it sends, and one for each inbound link that has no database or is interrupted.
 pub(super) fn add_link_rows(context: &CatalogContext, rows: &mut RowsBuilder) {
     let catalog = &context.catalog;
     for (name, replica) in &catalog.replication.replicas {
@@ -67,8 +67,8 @@ fn inbound_link_cells(
     ]
 }
 
-/// Adds the rows of `ins_replica_vgroups`: one for each pair of a local vgroup and a source vgroup that have tables in
-/// common.
+/// Adds the rows of `ins_replica_vgroups`, which shows the progress of replication from another cluster. There is one
+/// row for each pair of a local vgroup and a remote vgroup that it receives rows from.
 pub(super) async fn add_vgroup_rows(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()> {
     let catalog = &context.catalog;
     if catalog.replication.replicas.is_empty() {

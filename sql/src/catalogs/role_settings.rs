@@ -16,7 +16,7 @@ pub(super) fn add_rows(context: &CatalogContext, rows: &mut RowsBuilder) {
     }
 }
 
-/// Returns the `rolconfig` value of a user.
+/// Returns a user's default settings as an array of `name=value`, for `pg_roles.rolconfig`.
 pub(super) fn user_config(context: &CatalogContext, name: &str) -> Cell {
     context.catalog.presets.users.get(name).map_or(Cell::Null, config_cell)
 }

@@ -28,7 +28,7 @@ pub(crate) struct DefinitionWriter {
 
 impl DefinitionWriter {
     /// Returns the result of SHOW CREATE TABLE: one row with the columns `Table` and `Create Table`. `lifetime` is the
-    /// TTL or KEEP of the table's relation.
+    /// TTL or KEEP option to print. It is ignored for a child table, which carries its own TTL.
     pub(crate) fn show_table(self, table: &Table, lifetime: Option<Lifetime>) -> Result<RecordBatch> {
         let (name, text) = match table {
             Table::Relation(relation) => (&relation.name, self.create_relation(relation)?),

@@ -59,7 +59,8 @@ pub(crate) async fn fetch_status(plane: &dyn DataPlane) -> Result<Status> {
     }
 }
 
-/// Formats a duration in minutes, or in the largest unit that divides it, as TDengine 3.3 does.
+/// Formats a duration as minutes (`2880m`). With `in_largest_unit`, uses days or hours if they divide it evenly (`2d`),
+/// as TDengine 3.3 does.
 pub(super) fn format_minutes(minutes: u32, in_largest_unit: bool) -> String {
     let larger =
         [(1440, 'd'), (60, 'h')].into_iter().find(|(unit, _)| in_largest_unit && minutes.is_multiple_of(*unit));
@@ -366,7 +367,8 @@ async fn compacts(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()
     Ok(())
 }
 
-/// Adds one row for each vnode of each running COMPACT DATABASE. TDengine's file sets correspond to time buckets.
+/// Adds one row to `ins_compact_details` for each vnode of each running COMPACT DATABASE. The column `number_fileset`,
+/// named as in TDengine, counts the time buckets to compact.
 async fn compact_details(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()> {
     for of in fetch_status(context.plane.as_ref()).await?.compacts {
         let percent = of.done.saturating_mul(100).checked_div(of.bytes).unwrap_or(if of.started { 100 } else { 0 });
@@ -389,7 +391,7 @@ async fn compact_details(context: &CatalogContext, rows: &mut RowsBuilder) -> Re
     Ok(())
 }
 
-/// Adds the configuration of this server process and the settings of the session.
+/// Adds one row to `ins_configs` for each configuration value of this server process and each setting of the session.
 fn variables(context: &CatalogContext, rows: &mut RowsBuilder) {
     for (name, value) in context.variables.as_deref().unwrap_or_default() {
         rows.add([("name", (*name).into()), ("value", value.into())]);
@@ -399,7 +401,8 @@ fn variables(context: &CatalogContext, rows: &mut RowsBuilder) {
     }
 }
 
-/// Adds the settings that the catalog records for each dnode. The session's settings are listed under the first dnode.
+/// Adds the rows of `ins_dnode_variables`: each dnode's host, port and vnode limit. The session's settings are also
+/// listed, under the lowest dnode id.
 fn dnode_variables(context: &CatalogContext, rows: &mut RowsBuilder) {
     let mut add = |dnode: u32, name: &str, value: &str, scope: &str| {
         rows.add([("dnode_id", dnode.into()), ("name", name.into()), ("value", value.into()), ("scope", scope.into())]);
@@ -414,8 +417,8 @@ fn dnode_variables(context: &CatalogContext, rows: &mut RowsBuilder) {
     context.settings.snapshot().all().iter().for_each(|(name, value, _)| add(first, name, value, "session"));
 }
 
-/// Adds one row to `ins_arbgroups` for each vgroup with two replicas. In TDengine's terms, a leader is "assigned" while
-/// it runs without the other replica.
+/// Adds one row to `ins_arbgroups` for each vgroup with two replicas. As in TDengine, the column `assigned_dnode` names
+/// the leader only while it runs without the other replica.
 async fn arbgroups(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()> {
     let status = fetch_status(context.plane.as_ref()).await?;
     for vgroup in context.catalog.vgroups.values() {
@@ -434,7 +437,8 @@ async fn arbgroups(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<(
     Ok(())
 }
 
-/// Returns the sessions of all dnodes, or at least the current session.
+/// Returns the client sessions of all dnodes. If the cluster reports none, falls back to this server's sessions, which
+/// include the current one.
 async fn fetch_sessions(context: &CatalogContext) -> Result<Vec<Connection>> {
     match context.plane.admin(Command::Connections).await? {
         Reply::Connections(all) if !all.is_empty() => Ok(all),

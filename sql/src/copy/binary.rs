@@ -7,8 +7,8 @@ use syntax::literal::Literal;
 
 const SIGNATURE: &[u8; 11] = b"PGCOPY\n\xff\r\n\0";
 
-/// The header flags that a reader must understand. The only one defined is for row oids, which are obsolete and
-/// rejected.
+/// The bits of the header's flags field that signal an incompatible format. Data with any of them set is rejected.
+/// PostgreSQL defines only one, for the obsolete row oids.
 const CRITICAL_FLAGS: u32 = 0xffff_0000;
 
 /// The maximum length of the header extension.
@@ -151,7 +151,8 @@ fn row_end(data: &[u8], mut at: usize, columns: usize) -> std::result::Result<Op
     Ok((at <= data.len()).then_some(at))
 }
 
-/// Adds a row and stores the values of its first `columns` columns.
+/// Parses the first `columns` values of one binary row into `rows`. Any remaining columns are filled in later, in bulk,
+/// by [`TrailingNumbers`].
 fn parse_row(rows: &mut CopyRows, data: &[u8], columns: usize) -> Result<()> {
     rows.begin_row();
     let mut at = 0;

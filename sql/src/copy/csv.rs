@@ -101,7 +101,8 @@ fn parse_unquoted_row(rows: &mut CopyRows, shape: &CsvOptions<'_>, text: &str) -
     }
 }
 
-/// Returns where the first record ends, and whether the data ends inside quotes.
+/// Returns the offset of the first line ending outside quotes, which ends the first record. If there is none, the flag
+/// tells whether `data` ends inside a quoted field.
 fn record_end(data: &[u8], shape: &CsvOptions<'_>, line_end: LineEnd) -> (Option<usize>, bool) {
     let line_end = line_end as u8;
     let mut in_quotes = false;
@@ -149,7 +150,8 @@ fn parse_row(rows: &mut CopyRows, shape: &CsvOptions<'_>, record: &[u8], scratch
     }
 }
 
-/// Reads a field that contains quotes into `out`. Returns the position of the delimiter after it.
+/// Appends the field at offset `at` to `out`, without its quotes and escapes. Returns the offset of the delimiter after
+/// it, or `None` for the record's last field.
 fn read_quoted_field(shape: &CsvOptions<'_>, record: &[u8], mut at: usize, out: &mut Vec<u8>) -> Option<usize> {
     let mut in_quotes = false;
     while let Some(byte) = record.get(at).copied() {

@@ -63,8 +63,8 @@ impl CopyRows {
         error
     }
 
-    /// Adds a hint that the file may use a different delimiter, if `text` contains one. `text` must come from the start
-    /// of a line.
+    /// Adds a hint that the DELIMITER option may be wrong, if the rejected `text` contains another common delimiter
+    /// such as `;`. This applies only to a line's first field, that is, if the field index `at` is 0.
     pub(super) fn add_delimiter_hint(&self, error: Error, at: usize, text: &str) -> Error {
         let columns = self.target.slots.len();
         let other = [(';', "';'"), ('\t', "E'\\t'"), (',', "','"), ('|', "'|'")]

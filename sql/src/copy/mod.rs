@@ -19,7 +19,8 @@ use syntax::statement::{ColumnName, TableName};
 
 /// The maximum length of a line. Anything longer is almost certainly malformed data.
 const LINE_BYTES_MAX: usize = 64 << 20;
-/// The typical size of a record, in bytes.
+/// An estimate of a record's size in bytes. To complete a record that spans two input chunks, the parser copies at
+/// least this much of the second chunk at a time.
 const RECORD_BYTES: usize = 1 << 10;
 /// The number of input bytes to parse between two checks of memory use.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -33,7 +34,7 @@ pub struct CopyIn {
     staged: StagingBuffer,
     format: CopyFormat,
     encoding: Option<&'static str>,
-    /// The bytes of an incomplete record.
+    /// The start of a record that was cut off at the end of the last input chunk.
     buffer: Vec<u8>,
     framing: Framing,
 }
@@ -48,7 +49,8 @@ struct CopyRows {
     line: u64,
     /// The byte that separates the values of a line.
     delimiter: u8,
-    /// The columns of the header line, if their order differs from the statement's.
+    /// The column names in the file's header line, separated by commas, for use in a hint. Set only if their order
+    /// differs from the order that COPY expects.
     reordered_header: Option<String>,
 }
 
@@ -63,7 +65,7 @@ struct Framing {
     ended: bool,
 }
 
-/// A line ending. A carriage return before a line feed counts as part of the line feed.
+/// The byte that ends the lines of COPY data. Both LF and CRLF endings count as `LineFeed`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 enum LineEnd {
@@ -73,8 +75,8 @@ enum LineEnd {
 }
 
 impl LineEnd {
-    /// Detects the line ending of the first line, or returns `None` if that line is incomplete. `find` returns the
-    /// position where the line would end with a given ending.
+    /// Detects the kind of line ending from the first line of `data`, or returns `None` if more input is needed. `last`
+    /// means that no input follows. `find` returns the offset of the first line ending of a given kind.
     fn detect(data: &[u8], last: bool, find: impl Fn(Self) -> Option<usize>) -> Option<Self> {
         match (find(Self::CarriageReturn), find(Self::LineFeed)) {
             (Some(carriage), feed) if feed.is_none_or(|feed| carriage + 1 < feed) => {
@@ -286,8 +288,8 @@ impl CopyRows {
         std::str::from_utf8(line).ok().filter(|_| plain)
     }
 
-    /// Fast path for a field that consists only of a short number. Parses the field at the start of `rest` into the
-    /// column at position `at`, and returns its length in bytes. Returns `None` for any other field.
+    /// Fast path for a field that consists only of a short number. Stores the number at the start of `rest` as field
+    /// `at` of the current row, and returns its length in bytes. Returns `None` for any other field.
     fn parse_number(&mut self, at: usize, rest: &[u8], delimiter: u8) -> Option<usize> {
         let slot = self.target.slots.get(at).copied().filter(|slot| *slot != Slot::Key)?;
         match rest.first() {
@@ -296,8 +298,8 @@ impl CopyRows {
         }
     }
 
-    /// Stores the value for the column at position `at`, where `None` is NULL. `line` is shown in the error if there is
-    /// no such column.
+    /// Stores `value` as field `at` of the current row, counting from 0. `None` is NULL. `line` is the input line,
+    /// which is quoted in the error if it has too many fields.
     fn put_field(&mut self, at: usize, value: Option<&[u8]>, line: &[u8]) -> Result<()> {
         match value.map(std::str::from_utf8).transpose() {
             Ok(value) => self.put_text(at, value, line),
@@ -306,8 +308,8 @@ impl CopyRows {
         }
     }
 
-    /// Rejects bytes that are not UTF-8. The header is checked too, because some clients send only the header of a
-    /// UTF-16 file.
+    /// Rejects bytes that are not UTF-8, with a hint about the file's encoding. Header lines need this check too,
+    /// although they are skipped: given a UTF-16 file, some clients send nothing after the header.
     fn check_utf8(&self, bytes: &[u8]) -> Result<()> {
         let Err(fault) = std::str::from_utf8(bytes) else { return Ok(()) };
         let byte = bytes[fault.valid_up_to()];
@@ -341,7 +343,8 @@ impl CopyRows {
         })
     }
 
-    /// Ends a row that had `fields` values.
+    /// Completes the current row, for which the input `line` had `fields` values. Fails if that is fewer than COPY
+    /// expects.
     fn end_row(&mut self, fields: usize, line: &[u8]) -> Result<()> {
         if fields < self.target.slots.len() {
             let column = self.column_name(fields);

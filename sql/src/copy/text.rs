@@ -66,7 +66,7 @@ fn end_of_line(data: &[u8], line_end: LineEnd) -> Option<usize> {
     }
 }
 
-/// Parses one line, without its line ending. `numbers` is the result of [`CopyRows::allows_fast_numbers`].
+/// Parses one line, given without its line ending, into a row. `numbers` enables the fast path for numeric fields.
 fn parse_row(
     rows: &mut CopyRows,
     shape: &TextOptions<'_>,

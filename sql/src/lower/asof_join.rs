@@ -17,25 +17,31 @@ use crate::functions::asof_marker::ASOF_MARKER;
 use syntax::build;
 use syntax::parser::markers::{JoinSyntax, TimeJoinClause, WindowClauses};
 
-/// The maximum number of matches per row that JLIMIT allows.
+/// The largest value allowed for JLIMIT, the clause that limits how many rows an ASOF or WINDOW join matches to one
+/// row.
 const JLIMIT_MAX: u64 = 1024;
 
 /// The information about an ASOF or WINDOW join that is needed to lower the rest of the SELECT.
 #[derive(Clone, Debug)]
 pub(super) struct AsofJoinInfo {
-    /// The index of the first table of the preserved side.
+    /// The index, among the tables in FROM, of the first table on the side whose rows look for matches: the right side
+    /// in a RIGHT join, and otherwise the left.
     preserved: usize,
-    /// The join keys of the preserved side, if this is a WINDOW join.
+    /// For a WINDOW join, the join keys of the side whose rows look for matches (the left in a LEFT join). Aggregates
+    /// are grouped by them. `None` for an ASOF join.
     window_keys: Option<Vec<Expr>>,
-    /// The condition that only matched rows satisfy, if unmatched rows must be dropped.
+    /// A condition to add to WHERE that drops the rows without a match, since the join always runs as an outer join.
+    /// `None` if those rows are kept.
     matched: Option<Expr>,
 }
 
-/// A comparison with the preserved side's operand on the left and the other side's on the right.
+/// A comparison between the two sides of a join, such as `a.ts >= b.ts`. The first operand belongs to the side whose
+/// rows look for matches (the left in a LEFT join).
 type SideComparison = (Expr, BinaryOperator, Expr);
 
 impl Lowering<'_> {
-    /// Lowers an ASOF or WINDOW join. Returns the join condition that replaces the parser's marker `at`.
+    /// Returns the ON condition for an ASOF or WINDOW join: its ordinary conditions, plus a pseudo-function call that
+    /// tells the planner how to match times. `at` is the parsed condition, and gives errors their position.
     pub(super) fn lower_asof_join(
         &mut self,
         mut join: TimeJoinClause,
@@ -112,8 +118,8 @@ fn orient_comparison(condition: &Expr, [kept, other]: &[Scope; 2]) -> Option<Sid
     Some((*own.clone(), op, *theirs.clone()))
 }
 
-/// Returns the index of the condition that compares the times. This is an inequality if there is one, and otherwise an
-/// equality of the timestamp keys, which may be truncated.
+/// Finds the condition of an ASOF join that compares the times of its two sides, and returns its index in `conditions`.
+/// This is the first inequality, or else the first equality of timestamp keys or `timetruncate` calls.
 fn find_time_comparison(conditions: &[Expr], sides: &[Scope; 2]) -> Option<usize> {
     let is_time = |expr: &Expr, side: &Scope| match expr {
         Expr::Function(call) => function_name(call).as_deref() == Some("timetruncate"),
@@ -132,8 +138,8 @@ fn side_time_column(side: &Scope, at: &Expr) -> Result<Expr> {
     Ok(side.resolve(&time).map_or(time, |(item, column)| build::qualified(&item.qualifier, &column.name)))
 }
 
-/// Returns the time column of the non-preserved side of a WINDOW join, if `value` reads that side. FIRST and similar
-/// functions order `value` by this column.
+/// Returns the time column by which an aggregate such as `first(value)` orders the matched rows of a WINDOW join:
+/// `b.ts` for `first(b.v)` over `a LEFT WINDOW JOIN b`. Returns `None` unless `value` reads that side of such a join.
 pub(super) fn window_side_time(value: &Expr, scope: &Scope) -> Option<Expr> {
     let join = scope.asof_joins.iter().find(|join| join.window_keys.is_some() && scope.items.len() == 2)?;
     let other = scope.subscope(1 - join.preserved..2 - join.preserved);
@@ -143,8 +149,8 @@ pub(super) fn window_side_time(value: &Expr, scope: &Scope) -> Option<Expr> {
         .then(|| side_time_column(&other, value).ok())?
 }
 
-/// Finishes the ASOF and WINDOW joins of a SELECT. Drops unmatched rows if the join syntax requires it. For a WINDOW
-/// join with aggregates, forms one group per preserved row, in time order.
+/// Adds the WHERE, GROUP BY and ORDER BY clauses that a SELECT's ASOF and WINDOW joins imply. An inner ASOF join drops
+/// unmatched rows. Aggregates over `a LEFT WINDOW JOIN b` are computed once for each row of `a`, in time order.
 pub(super) fn finish_asof_joins(
     list: &[SelectColumn],
     parts: &mut Clauses<'_>,

@@ -75,9 +75,10 @@ pub(super) fn lower_tdengine_call(function: &Function, name: &str, expr: &Expr, 
     Err(at_expr(error, expr))
 }
 
-/// Lowers a call of one of TDengine's aggregates to plain SQL.
+/// Rewrites a call of one of TDengine's aggregates in terms of functions that the planner has: for example, `first(v)`
+/// becomes `first(v, ts)`. Returns `None` if the call needs no rewrite.
 ///
-/// `irate` also receives a value of the time column, whose type determines the length of a tick.
+/// The rewritten `irate` gets an extra timestamp argument, whose type tells it the database's time precision.
 fn lower_aggregate(function: &Function, name: &str, args: &[Expr], expr: &Expr, scope: &Scope) -> Result<Option<Expr>> {
     let call = |name: &str, args| with_args(function, name, args);
     let of_value = |name| call(name, vec![args[0].clone()]);
@@ -198,8 +199,8 @@ fn percent_to_fraction(percent: &Expr) -> Result<Expr> {
     }
 }
 
-/// Replaces duration arguments with plain values, as in `elapsed(ts, 1s)`, `timetruncate(ts, 1h)` and `timediff(a, b,
-/// 1m)`. This must run before other rewrites interpret them as intervals.
+/// Replaces time unit arguments, such as `1s` in `elapsed(ts, 1s)` or `1h` in `timetruncate(ts, 1h)`, with number or
+/// string literals. This must run before other rewrites interpret them as intervals.
 pub(super) fn lower_unit_arguments(query: &mut Query) -> Result<()> {
     /// A visitor that rewrites the time unit argument of each call that has one.
     struct Units;
@@ -227,8 +228,8 @@ pub(super) fn lower_unit_arguments(query: &mut Query) -> Result<()> {
     }
 }
 
-/// Converts a unit such as `1s` to text or, if `in_nanos` is set, to nanoseconds. A unit of 0 stands for one tick of
-/// the database's precision.
+/// Converts a time unit argument such as `1s` to a string literal or, with `in_nanos`, to a number of nanoseconds. The
+/// literal 0, which means the database's precision (ms, us or ns), is left unchanged.
 fn unit_argument(unit: &Expr, in_nanos: bool) -> Result<Expr> {
     let text = match unit {
         Expr::Value(value) => match &value.value {

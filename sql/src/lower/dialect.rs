@@ -64,8 +64,8 @@ pub(super) fn rewrite(query: &mut Query) {
     let _ = query.visit(&mut Meanings);
 }
 
-/// Allows a number to be used as a condition, by rewriting `x` to `x AND true`. DataFusion rejects a bare number, but
-/// the operands of AND are coerced before that check.
+/// Allows a number to be used as a condition, by rewriting `x` to `x AND true`. DataFusion rejects `WHERE x` for a
+/// numeric `x`, whereas the operands of AND get converted to boolean.
 pub(super) fn as_condition(expr: &mut Expr) {
     use BinaryOperator::{BitwiseAnd, BitwiseOr, Divide, Minus, Modulo, Multiply, Plus};
     match expr {
@@ -146,7 +146,8 @@ fn fold_integers(expr: &Expr) -> Option<i64> {
     }
 }
 
-/// Rewrites SUBSTRING into a call of `function`, unless it matches a pattern.
+/// Rewrites a SUBSTRING expression as `function(text, start[, length])`. Returns `None` if it has no start, and for the
+/// regular expression form `SUBSTRING(text FROM 'pattern')`.
 pub(super) fn call_substring(function: &str, substring: &mut Expr) -> Option<Expr> {
     let Expr::Substring { expr, substring_from: Some(from), substring_for, .. } = substring else { return None };
     build::as_string_literal(from).is_none().then(|| {
@@ -155,7 +156,8 @@ pub(super) fn call_substring(function: &str, substring: &mut Expr) -> Option<Exp
     })
 }
 
-/// Truncates a count or position to an integer, since it may be the result of a division.
+/// Wraps the count or offset argument of a string function so that its fraction is cut off. The argument may come from
+/// a division, which yields a double in TDengine.
 fn truncate(number: Expr) -> Expr {
     if build::is_placeholder(&number) || fold_integers(&number).is_some() {
         number

@@ -18,7 +18,8 @@ use syntax::build::{self, ROWS_ALIAS};
 use syntax::visit::visit_expressions;
 
 impl Lowering<'_> {
-    /// Adds or removes the rows for empty groups in a SELECT without windows, to match TDengine.
+    /// Makes a SELECT without windows treat groups that have no input rows as TDengine does: they yield a result row
+    /// only if the query has a counting aggregate such as `count`.
     pub(super) fn adjust_empty_groups(&mut self, list: &mut [SelectColumn], parts: &mut Clauses<'_>, scope: &Scope) {
         // ARRAY(…) and ALL (…) are rewritten to aggregates, which must always return a row.
         if !scope.reads_time_series || scope.item(ROWS_ALIAS).is_some() {
@@ -78,7 +79,8 @@ impl Lowering<'_> {
         parts.select.group_by = GroupByExpr::Expressions(keys, Vec::new());
     }
 
-    /// Builds a derived table that has the name of `item` and one row of tags for each of its child tables.
+    /// Builds a subquery that returns the tags of each child table of the super table `item`, under the same alias as
+    /// `item`. Returns `None` if `item` is not a super table.
     fn list_tables(&mut self, item: &FromItem, parts: &Clauses<'_>) -> Option<TableFactor> {
         let source = item.relation.as_ref().filter(|source| source.kind == RelationKind::Super)?;
         let TableFactor::Table { alias: Some(alias), .. } = &parts.select.from.first()?.relation else { return None };
@@ -100,8 +102,8 @@ fn is_count(call: &Expr) -> bool {
     calls_any(call, &["count", "approx_distinct"])
 }
 
-/// Returns whether `expr` can differ between the rows of one table. Inside a subquery, only qualified names are
-/// recognized.
+/// Returns whether `expr` can differ between the rows of one table, because it reads a non-tag column or a random
+/// number. In subqueries of `expr`, only references of the form `table.column` are detected.
 pub(super) fn reads_rows(expr: &Expr, scope: &Scope) -> bool {
     let is_of_row = |expr: &Expr| {
         scope.resolve(expr).is_some_and(|(_, column)| matches!(column.role, ColumnRole::Key | ColumnRole::Data))

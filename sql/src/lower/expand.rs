@@ -11,8 +11,8 @@ use super::select::{SelectColumn, select_column};
 use syntax::build::{self, fold_ident, fold_name_parts};
 use syntax::parser::markers::split_alias;
 
-/// Splits a multi-column call into the argument that is repeated for each column, and the arguments that select the
-/// columns.
+/// Splits the arguments of a call that expands to several columns. `cols(max(v), ts, f)` gives the row selector
+/// `max(v)` and the columns `ts, f`. `last(*)` gives no selector and `*`. Returns `None` for other expressions.
 fn split_arguments(expr: &Expr) -> Option<(Option<&Expr>, &[FunctionArg])> {
     use FunctionArg::Unnamed;
     let Expr::Function(function) = expr else { return None };
@@ -30,8 +30,8 @@ fn split_arguments(expr: &Expr) -> Option<(Option<&Expr>, &[FunctionArg])> {
     }
 }
 
-/// Returns whether `expr` is a call that expands to several columns, such as `last(*)`. Such a call names its own
-/// columns.
+/// Returns whether `expr` is a call that expands to several columns, such as `last(*)`. The expansion names those
+/// columns, so the call needs no default alias.
 pub(super) fn is_expanded(expr: &Expr) -> bool {
     split_arguments(expr).is_some()
 }

@@ -30,7 +30,7 @@ struct ExprLowerer<'w, 'a> {
 }
 
 impl Lowering<'_> {
-    /// Lowers one expression in place.
+    /// Rewrites TDengine's functions and pseudo-columns in `expr` and its subqueries as SQL that DataFusion can plan.
     pub(super) fn lower_expr(&mut self, expr: &mut Expr, scope: &Scope, env: &Env) -> Result<()> {
         let mut walker = ExprLowerer { lowering: self, scope, env, depth: 0 };
         match expr.visit(&mut walker) {
@@ -124,7 +124,8 @@ fn rewrite_expr(expr: &Expr, scope: &Scope) -> Result<Option<Expr>> {
     }
 }
 
-/// Resolves the name `v` to a subquery's output column `last_row(v)`, `last(v)` or `first(v)`, as TDengine does.
+/// Lets an outer query write `v` for a subquery's output column named `first(v)`, `last(v)` or `last_row(v)`, as
+/// TDengine does. Returns that column if exactly one of them exists.
 fn find_selected(name: &str, scope: &Scope) -> Option<Expr> {
     let outputs = ["first", "last", "last_row"].map(|function| build::column(&format!("{function}({name})")));
     let mut found = outputs.into_iter().filter(|output| scope.resolve(output).is_some());
@@ -142,8 +143,8 @@ fn system_column(item: &FromItem, name: &str) -> Option<Expr> {
     }
 }
 
-/// Returns the timestamp key of the rows, or else their only timestamp column. If there is neither, fails with an error
-/// positioned at `at`.
+/// Returns the column that orders the rows of FROM by time: the timestamp key, or else the only timestamp column. If
+/// there is neither, fails with an error that points to `at` in the SQL text.
 pub(super) fn require_time_column(scope: &Scope, at: &Expr) -> Result<Expr> {
     scope.key().or_else(|| scope.only_time_column()).ok_or_else(|| no_time_column_error(at))
 }

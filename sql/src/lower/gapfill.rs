@@ -67,7 +67,8 @@ fn list_arguments(call: &Expr) -> Vec<(Option<String>, &FunctionArgExpr)> {
     arguments.collect()
 }
 
-/// Orders the arguments of a call to match `parameters`. Arguments after the first `required` ones default to NULL.
+/// Returns the positional and named arguments of a call in the order of the names in `parameters`. The first `required`
+/// parameters must be given, and the others default to NULL.
 fn bind_arguments<const N: usize>(call: &Expr, parameters: [&str; N], required: usize) -> Result<[Expr; N]> {
     let usage = || {
         let name = called_name(call).unwrap_or_default();
@@ -94,8 +95,8 @@ fn bind_arguments<const N: usize>(call: &Expr, parameters: [&str; N], required: 
     Ok(bound.map(|value| value.unwrap_or_else(build::null)))
 }
 
-/// Returns the equivalent `time_bucket` call, and the constant arguments of the fill: width, time zone, start and
-/// finish.
+/// Splits a `time_bucket_gapfill` call into the `time_bucket` call to group by, and the constants needed to generate
+/// missing buckets: width, time zone, start and finish.
 fn read_buckets(call: &Expr) -> Result<(Expr, [Expr; 4])> {
     let arguments = list_arguments(call);
     // The third argument is a time zone, unless it is the first of two bounds or starts with a digit.
@@ -127,7 +128,8 @@ fn read_buckets(call: &Expr) -> Result<(Expr, [Expr; 4])> {
     Ok((bucket, constants))
 }
 
-/// The aggregated columns of the inner SELECT, with the method that fills each.
+/// The aggregates that a `time_bucket_gapfill` query computes per bucket, each with the method that supplies its value
+/// in empty buckets.
 #[derive(Default)]
 struct FilledColumns {
     columns: AggregateColumns,
@@ -141,8 +143,8 @@ impl FilledColumns {
         Ok(self.columns.add(value))
     }
 
-    /// Adds a filled column for an aggregate, `locf` or `interpolate`, and returns the outer SELECT's expression for
-    /// it.
+    /// Registers a call of an aggregate, `locf` or `interpolate` as a column to compute per bucket, and returns the
+    /// expression that reads it after gaps are filled. Returns `None` for other expressions.
     fn lower_call(&mut self, call: &Expr) -> Option<Result<Expr>> {
         match called_name(call)?.as_str() {
             "locf" => Some(self.carry_forward(call)),
@@ -173,14 +175,18 @@ impl FilledColumns {
         let [value, earlier, later] = bind_arguments(call, ["value", "prev", "next"], 1)?;
         if earlier != build::null() || later != build::null() {
             let error = error!(FeatureNotSupported, "arguments prev and next of interpolate are not supported");
-            return Err(at_expr(error.with_hint("Fill a wider range in a subquery, and filter its buckets."), call));
+            return Err(at_expr(
+                error.with_hint("Interpolate over a wider time range in a subquery, then select the range you need."),
+                call,
+            ));
         }
         self.add(build::call(AS_INEXACT, vec![value]), GapFill::Linear)
     }
 }
 
 impl Lowering<'_> {
-    /// Lowers a SELECT that groups by the `time_bucket_gapfill` call `call`. `parts` becomes the outer SELECT.
+    /// Rewrites a SELECT that groups by `call`, a call of `time_bucket_gapfill`. Grouping and gap filling move into a
+    /// subquery, and the clauses in `parts` are changed to read from it.
     pub(super) fn lower_gapfill(
         &mut self,
         call: &Expr,

@@ -31,9 +31,10 @@ use syntax::visit::{Visit, Visitor};
 /// The grouping keys of one SELECT, and the information needed to resolve ungrouped columns next to its aggregates.
 pub(super) struct Aggregation<'s> {
     scope: &'s Scope,
-    /// The grouping keys. Tags that the query reads are added to them.
+    /// The GROUP BY keys. If each group is a single table, ungrouped tags that the query reads are appended, which does
+    /// not change the groups.
     pub(super) groups: Vec<Expr>,
-    /// Whether each group is a single table.
+    /// Whether all rows of a group come from one table, so that tags are constant within the group.
     by_table: bool,
     /// The select list's call of `max`, `min`, `first`, `last` or `last_row`, if there is exactly one. Ungrouped
     /// columns take their values from the row that it selects.
@@ -41,7 +42,8 @@ pub(super) struct Aggregation<'s> {
 }
 
 impl<'s> Aggregation<'s> {
-    /// Analyzes a SELECT that groups by `groups`, and finds the selection function in its select list.
+    /// Analyzes a SELECT that groups by `groups`. Searches the select list for an aggregate that picks one row, such as
+    /// `max` or `last`, from which ungrouped columns can take their values.
     pub(super) fn new(scope: &'s Scope, groups: Vec<Expr>, list: &[SelectColumn]) -> Result<Self> {
         let tbname = |expr: &Expr| scope.resolve(expr).is_some_and(|(_, column)| column.name == "tbname");
         let single =
@@ -83,16 +85,16 @@ impl<'s> Aggregation<'s> {
         self.replace_companions(expr, &mut |_, companion| companion, false)
     }
 
-    /// Rewrites `expr`, which contains no aggregates, to read the output of the grouping SELECT. Grouping keys become
-    /// the columns `_p0 …`. Each companion column (an ungrouped column next to a selection function such as `max`) is
-    /// replaced with the result of `take`.
+    /// Rewrites `expr`, which contains no aggregates, to read from the subquery that does the grouping. Grouping keys
+    /// become its columns `_p0 …`. For an ungrouped column, such as `ts` in `SELECT max(v), ts`, `take` receives the
+    /// aggregate that computes it and returns the replacement.
     pub(super) fn rewrite_references(&mut self, expr: &mut Expr, take: &mut dyn FnMut(Expr) -> Expr) -> Result<()> {
         self.replace_companions(expr, &mut |_, companion| take(companion), true)
     }
 
-    /// Replaces the companion columns in `expr` (ungrouped columns next to a selection function such as `max`) with the
-    /// result of `take`. Also replaces grouping keys if `outer` is set. Aggregates and generated columns, whose names
-    /// start with `_`, are left alone.
+    /// Replaces the ungrouped columns in `expr`, such as `ts` in `SELECT max(v), ts`. `take` receives the aggregate
+    /// that computes such a column and returns the replacement. With `outer`, grouping keys become the subquery columns
+    /// `_p0 …`. Aggregates and generated columns are left alone.
     fn replace_companions(
         &mut self,
         expr: &mut Expr,
@@ -167,7 +169,8 @@ pub(super) fn companion_aggregate(selection: &Expr, column: &Expr, scope: &Scope
     Some(Expr::Function(call))
 }
 
-/// Returns `expr` without its SPREAD and ELAPSED calls. The MAX and MIN inside them do not select a row.
+/// Returns `expr` with its SPREAD and ELAPSED calls replaced by 0. They are implemented with MAX and MIN, which must
+/// not be mistaken for a user's MAX or MIN that picks the row for ungrouped columns.
 fn strip_spread_and_elapsed(expr: &Expr) -> Expr {
     let mut rest = expr.clone();
     replace_exprs(&mut rest, &|candidate| {
@@ -193,8 +196,8 @@ fn companion_function(call: &Expr) -> Option<&'static str> {
 }
 
 impl Lowering<'_> {
-    /// Lowers the grouping keys and companion columns of a SELECT without INTERVAL. With aggregates, PARTITION BY acts
-    /// as GROUP BY.
+    /// Rewrites the grouping of a SELECT without INTERVAL as standard SQL. With aggregates, PARTITION BY becomes GROUP
+    /// BY. Ungrouped columns, such as `ts` in `SELECT max(v), ts`, become aggregates or grouping keys.
     pub(super) fn lower_grouping(
         &mut self,
         list: &mut [SelectColumn],
@@ -257,8 +260,8 @@ impl Lowering<'_> {
         Ok(())
     }
 
-    /// Applies LIMIT within each partition, and SLIMIT to the partitions. With SLIMIT or `results = 'tdengine'`, groups
-    /// count as partitions.
+    /// Makes LIMIT count the rows of each PARTITION BY partition, and SLIMIT count the partitions. Without PARTITION
+    /// BY, the GROUP BY groups serve as partitions if the query has SLIMIT or the session has `results = 'tdengine'`.
     pub(super) fn lower_partition_limits(
         &mut self,
         list: &[SelectColumn],
@@ -316,8 +319,8 @@ pub(super) fn is_grouping_set(key: &Expr) -> bool {
     matches!(key, Expr::Rollup(_) | Expr::Cube(_) | Expr::GroupingSets(_))
 }
 
-/// Makes duplicate select list expressions distinct. In `SELECT i a, i b … GROUP BY a, ROLLUP (b)`, both columns are
-/// the same expression, but only one has subtotals.
+/// Wraps repeated select list expressions in a function that keeps their value, so that the planner tells them apart.
+/// In `SELECT i a, i b … GROUP BY a, ROLLUP (b)`, only `b` must be NULL in subtotal rows.
 fn disambiguate_duplicates(list: &mut [SelectColumn]) {
     for at in 1..list.len() {
         let (before, rest) = list.split_at_mut(at);
@@ -328,8 +331,8 @@ fn disambiguate_duplicates(list: &mut [SelectColumn]) {
     }
 }
 
-/// Replaces `_qstart` and the other query range pseudo-columns in a query without windows. `time` converts the key
-/// column to an expression that is valid in the select list.
+/// Replaces `_qstart`, `_qend` and `_qduration` with the time range that WHERE selects, in a query without windows. The
+/// replacements refer to the timestamp column, which `time` wraps in an aggregate if the query is grouped.
 fn lower_range_columns(
     list: &mut [SelectColumn],
     parts: &mut Clauses<'_>,

@@ -15,7 +15,8 @@ use syntax::parser::markers::Markers;
 const ROW_COLUMN: &str = "_row";
 const BIN_COLUMN: &str = "_bin";
 
-/// Rewrites a SELECT that has `histogram` in its select list. Must run before the SELECT is lowered.
+/// Wraps a SELECT that calls `histogram` in subqueries that return one row for each bin. Must run before the SELECT is
+/// lowered.
 pub(super) fn unnest_bins(select: &mut Select, order_by: &mut Option<OrderBy>, has_limit: bool) -> Result<()> {
     let found = select.projection.iter_mut().enumerate().find_map(|(at, item)| match item {
         SelectItem::ExprWithAlias { expr, .. } if called_name(expr).as_deref() == Some("histogram") => Some((at, expr)),
@@ -60,7 +61,8 @@ pub(super) fn unnest_bins(select: &mut Select, order_by: &mut Option<OrderBy>, h
     Ok(())
 }
 
-/// Checks the arguments, replaces the call with the list-valued aggregate, and returns the number of bins.
+/// Checks the arguments of a `histogram` call and replaces it with an internal aggregate that returns all bins as one
+/// list. Returns the number of bins.
 fn lower_call(call: &mut Expr) -> Result<usize> {
     let usage = || {
         error!(InvalidParameterValue, "histogram requires a numeric argument followed by three literals")

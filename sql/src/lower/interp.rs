@@ -31,7 +31,8 @@ fn interp_arguments(expr: &Expr) -> Option<Vec<&Expr>> {
 }
 
 impl Lowering<'_> {
-    /// Lowers a SELECT with INTERP and RANGE. `parts` becomes the outer SELECT.
+    /// Rewrites a SELECT with INTERP and RANGE. A new subquery computes the interpolated values, and the clauses in
+    /// `parts` are changed to read from it.
     pub(super) fn lower_interp(
         &mut self,
         mut list: Vec<SelectColumn>,
@@ -93,7 +94,7 @@ impl Lowering<'_> {
     }
 }
 
-/// Converts a bound of RANGE to the precision of `key`, rounding down.
+/// Converts the start or end time in `RANGE(start, end)` to the precision of the timestamp column `key`, rounding down.
 fn lower_range_bound(written: &Expr, key: &Expr) -> Result<Expr> {
     if !columns_in(written).is_empty() || matches!(written, Expr::Subquery(_)) {
         return Err(at_expr(error!(InvalidParameterValue, "bounds of RANGE must be constant timestamps"), written));
@@ -101,7 +102,9 @@ fn lower_range_bound(written: &Expr, key: &Expr) -> Result<Expr> {
     Ok(build_range_bound(&[(BinaryOperator::Eq, as_time(written))], false, key))
 }
 
-/// Returns the outer SELECT's expression for an INTERP call or pseudo-column. Pseudo-columns describe the first call.
+/// Maps an INTERP call, `_irowts`, `_irowts_origin` or `_isfilled` to the columns of the subquery that interpolates.
+/// The last two refer to the query's first INTERP call. A call's arguments are appended to `calls`. Returns `None` for
+/// other expressions.
 fn lower_point_expr(expr: &Expr, calls: &mut Vec<Vec<Expr>>) -> Option<Expr> {
     if let Some(args) = interp_arguments(expr) {
         calls.push(args.into_iter().cloned().collect());
@@ -117,8 +120,9 @@ fn lower_point_expr(expr: &Expr, calls: &mut Vec<Vec<Expr>>) -> Option<Expr> {
     }
 }
 
-/// Returns the aggregates for the time and value of each call's first sample, followed by those for its last sample.
-/// Uses only aggregates that the vgroups can compute.
+/// Returns the named aggregates that find the first and last row between two adjacent interpolation times. They yield
+/// the first row's time and value for every INTERP call, and then the same for the last row. All can be pushed down to
+/// the vgroups.
 fn sample_aggregates(calls: &[Vec<Expr>], key: &Expr) -> Result<Vec<(Expr, String)>> {
     let (mut firsts, mut lasts) = (Vec::new(), Vec::new());
     for args in calls {

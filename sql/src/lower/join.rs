@@ -92,8 +92,9 @@ fn nullable_sides(kind: &JoinOperator) -> (bool, bool) {
     }
 }
 
-/// Merges the columns `names` of both sides of a join. Returns an explicit join condition if a column is merged for the
-/// second time, because DataFusion would compare only the first table's column.
+/// Records in `scope` that USING or NATURAL merges the columns `names`. Returns an ON condition to use instead if an
+/// earlier join already merged one of them, as in `a JOIN b USING (x) JOIN c USING (x)`. There, DataFusion would
+/// compare `c.x` only with `a.x`.
 fn merge_using_columns(
     names: &[String],
     scope: &mut Scope,

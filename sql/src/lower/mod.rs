@@ -133,13 +133,15 @@ fn prepare_query(query: &mut Query, context: &PlanContext) -> Result<()> {
 struct QueryColumn {
     /// The column's name in the plan.
     name: String,
-    /// Whether the column is the timestamp key of its row. Windows and FIRST over a subquery order by it.
+    /// Whether the column carries the timestamp key of its row. If this query is a subquery, the outer query's windows
+    /// and functions such as FIRST order the rows by this column.
     is_key: bool,
-    /// Whether the column is a timestamp. Windows order by it if it is the only timestamp column.
+    /// Whether the column is a timestamp. If a subquery returns no timestamp key but exactly one such column, the outer
+    /// query's windows order the rows by it.
     is_time: bool,
     /// Whether the column has type NCHAR.
     is_nchar: bool,
-    /// The column's role in the sort order of the rows, if any.
+    /// The column's index and direction in the subquery's ORDER BY, or `None` if it is not a sort key.
     sort_key: Option<SortKey>,
 }
 
@@ -156,7 +158,8 @@ struct Env {
 #[derive(Clone, Debug)]
 struct CteBinding {
     name: String,
-    /// The CTE's name in the plan.
+    /// The CTE's name in the rewritten query. It has a unique suffix if the CTE shadows another one or must be
+    /// evaluated only once.
     plan_name: String,
     columns: Vec<QueryColumn>,
 }
@@ -168,14 +171,16 @@ struct Lowering<'a> {
     catalogs: &'a Arc<CatalogContext>,
     plane: &'a Arc<dyn DataPlane>,
     tables: HashMap<String, Arc<dyn TableProvider>>,
-    /// The tables that are stored in vgroups. Lowering may still change how they are scanned.
+    /// The user tables that the query reads, by their unique names. They keep their concrete type so that a later
+    /// rewrite can switch one to a scan of its tags only.
     stored_tables: HashMap<String, RelationTable>,
     fills: HashMap<String, FillSpec>,
     /// The counter for generating unique names.
     counter: usize,
     /// The current nesting depth of views.
     view_depth: usize,
-    /// The number of time series that the query has referred to so far.
+    /// The number of references to time-series tables seen so far. If it grows while a FROM clause is lowered, that
+    /// clause reads a time series.
     time_series: usize,
     /// Whether a column named `today` was seen. If not, the bare word `today` is treated as a function call.
     has_today_column: bool,
@@ -259,7 +264,8 @@ impl Lowering<'_> {
         }
     }
 
-    /// Lowers a set operation, together with the chain of operations of the same kind on its left.
+    /// Lowers a UNION, INTERSECT or EXCEPT and returns its output columns. A chain such as `a UNION b UNION c` is
+    /// handled as one operation.
     fn lower_set_operation(&mut self, body: &mut SetExpr, env: &Env) -> Result<Vec<QueryColumn>> {
         let mut chain = sets::SetOpChain::flatten(std::mem::replace(body, placeholder_body()));
         let (first, others) = chain.sides.split_at_mut(1);

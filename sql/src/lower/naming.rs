@@ -16,8 +16,9 @@ pub(super) fn default_column_name(expr: &Expr) -> String {
     figure_column_name(expr).map_or_else(|| "?column?".to_owned(), |(name, _)| name)
 }
 
-/// Derives a column name from `expr`, and returns it with its priority. With priority 2, the name survives an enclosing
-/// cast. With priority 1, the cast's type name replaces it.
+/// Derives a default column name from `expr`, with a priority that decides whether a surrounding cast overrides it.
+/// Names of columns and functions have priority 2 and are kept (`x::int` is named `x`). Fallback names have priority 1
+/// and give way to the cast's type name.
 fn figure_column_name(expr: &Expr) -> Option<(String, u8)> {
     let strong = |name: &str| Some((name.to_owned(), 2));
     match expr {
@@ -137,7 +138,8 @@ pub(super) fn name_output_columns(query: &mut Query) {
     let _ = query.visit(&mut Namer);
 }
 
-/// Makes duplicate names unique. The first occurrence keeps its name, and later ones get a marker and a number.
+/// Makes the column names of a select list unique. The first occurrence keeps its name, and later ones get a numbered
+/// suffix that clients do not see.
 #[derive(Default)]
 pub(super) struct UniqueNames(std::collections::HashMap<String, usize>);
 

@@ -49,15 +49,16 @@ fn as_aliased_expr(item: &SelectItem) -> Option<(&Expr, &Ident)> {
     }
 }
 
-/// Returns whether `key` refers to a FROM column that is shadowed by an output column with the same name but another
-/// value.
+/// Returns whether the sort `key` reads an input column whose name is also the alias of a different output, as in
+/// `SELECT -x AS x FROM t ORDER BY t.x`.
 fn is_shadowed(key: &Expr, items: &[SelectItem], scope: &Scope, grouped: bool) -> bool {
-    /// A visitor that stops at the first shadowed column reference.
+    /// A visitor that stops at the first reference to an input column whose name is also the alias of a different
+    /// output.
     struct Hidden<'a> {
         items: &'a [SelectItem],
         scope: &'a Scope,
-        /// Whether the SELECT aggregates. An unqualified name then refers to the output column, although PostgreSQL
-        /// rejects that.
+        /// Whether the select list has aggregates. If so, an unqualified name inside an ORDER BY expression is taken to
+        /// mean the output column. PostgreSQL would reject such a query.
         grouped: bool,
     }
     impl Visitor for Hidden<'_> {
@@ -90,7 +91,8 @@ fn is_output(key: &Expr, outs: &[QueryColumn]) -> bool {
     }
 }
 
-/// Replaces a key with the name of a column in `items`, adding that column if necessary.
+/// Makes a sort key refer to a column of the select list `items` by name. If the list does not compute the key yet,
+/// appends a column that does.
 fn project_sort_key(key: &mut Expr, outs: &[QueryColumn], items: &mut Vec<SelectItem>) {
     if is_output(key, outs) {
         return;
@@ -105,8 +107,8 @@ fn project_sort_key(key: &mut Expr, outs: &[QueryColumn], items: &mut Vec<Select
     *key = Expr::Identifier(alias);
 }
 
-/// Replaces each sort key of SELECT DISTINCT with the position of the equal output column. The two match even if only
-/// one of them is qualified with its table.
+/// Replaces each ORDER BY key of SELECT DISTINCT with the number of the matching output column, treating `x` and `t.x`
+/// as equal: `SELECT DISTINCT x FROM t ORDER BY t.x` gets `ORDER BY 1`.
 pub(super) fn match_distinct_outputs(list: &[SelectColumn], parts: &mut Clauses<'_>, scope: &Scope) {
     if !matches!(parts.select.distinct, Some(Distinct::Distinct)) {
         return;
@@ -128,8 +130,9 @@ pub(super) fn match_distinct_outputs(list: &[SelectColumn], parts: &mut Clauses<
 }
 
 impl Lowering<'_> {
-    /// Wraps the SELECT, whose output columns are `outs`, in an outer SELECT if its sort keys can only be resolved
-    /// there.
+    /// Handles sort keys that DataFusion cannot resolve: those with a subquery, or with an input column hidden by an
+    /// output alias. They become extra columns, and a new outer SELECT sorts by them and returns only the original
+    /// columns `outs`.
     pub(super) fn lower_sort_keys(&mut self, outs: &[QueryColumn], parts: &mut Clauses<'_>, scope: &Scope) {
         let by_keys = match &parts.select.distinct {
             None => false,

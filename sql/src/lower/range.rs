@@ -10,7 +10,8 @@ use syntax::build::fold_ident;
 /// The pseudo-columns that describe the time range of a query.
 pub(super) const RANGE_COLUMNS: [&str; 3] = ["_qstart", "_qend", "_qduration"];
 
-/// Returns the conjuncts of `selection` that compare `key` with a constant, normalized so that the key is on the left.
+/// Returns the constant bounds that the WHERE clause `selection` puts on the timestamp column `key`. For example,
+/// `ts >= a AND b > ts` gives `(>=, a)` and `(<, b)`.
 pub(super) fn extract_time_bounds(selection: Option<&Expr>, key: &Expr, scope: &Scope) -> Vec<(BinaryOperator, Expr)> {
     let mut found = Vec::new();
     if let Some(selection) = selection {
@@ -75,8 +76,8 @@ pub(super) fn as_range_column(expr: &Expr) -> Option<String> {
     (ident.quote_style.is_none() && RANGE_COLUMNS.contains(&name.as_str())).then_some(name)
 }
 
-/// Replaces `_qstart`, `_qend` and `_qduration` in `expr`. `time` supplies only the result type and the number of rows;
-/// its value is ignored.
+/// Replaces `_qstart`, `_qend` and `_qduration` in `expr` with function calls that compute them from the time `bounds`
+/// of WHERE. `time` is a timestamp expression from which the calls take their precision and row count, but no value.
 pub(super) fn replace_range_columns(expr: &mut Expr, bounds: &[(BinaryOperator, Expr)], time: &Expr) {
     replace_exprs(expr, &|candidate| {
         Some(match as_range_column(candidate)?.as_str() {
@@ -90,8 +91,8 @@ pub(super) fn replace_range_columns(expr: &mut Expr, bounds: &[(BinaryOperator, 
     });
 }
 
-/// Builds the expression for `_qstart` if `lower` is set, and for `_qend` otherwise. It yields the first or last tick
-/// of the range, or NULL if WHERE sets no such bound.
+/// Builds the expression for `_qstart` if `lower` is set, and for `_qend` otherwise. It yields the earliest or latest
+/// timestamp that WHERE allows, or NULL if WHERE sets no such bound.
 pub(super) fn build_range_bound(bounds: &[(BinaryOperator, Expr)], lower: bool, start: &Expr) -> Expr {
     let mut args = vec![start.clone()];
     for (op, expr) in bounds {

@@ -39,11 +39,11 @@ pub(super) fn rewrite(query: &mut Query) {
     let _ = query.visit(&mut Rewriter);
 }
 
-/// Rewrites an output expression that adds a duration to an integer literal, or subtracts one, so that it returns a
-/// number. In `1 + 1s`, the duration is converted to ticks.
+/// Makes a select list item of the form `integer ± duration` return a number, as in TDengine: `1 + 1s` is 1001 at
+/// millisecond precision.
 ///
-/// A duration in months or years contributes only its count, so `1 + 2n` is 3. This does not apply if the integer is
-/// large enough to be a timestamp, because the values of INSERT are also rewritten here.
+/// Months and years are added as plain numbers, so `1 + 2n` (two months) is 3. Integers beyond 32 bits still get
+/// calendar arithmetic, because they may be timestamps in the values of an INSERT.
 fn add_as_number(expr: &mut Expr) {
     let Expr::BinaryOp { left, op: BinaryOperator::Plus | BinaryOperator::Minus, right } = expr else { return };
     match parse_literal::<i64>(left).and(as_duration(right)) {
@@ -55,7 +55,8 @@ fn add_as_number(expr: &mut Expr) {
     }
 }
 
-/// Gives one expression TDengine's result. Either modifies `expr` in place or returns its replacement.
+/// Rewrites a substring, text cast, `length`, `ascii` or `to_json` so that it returns the same value as in TDengine.
+/// Returns the replacement, or `None` if `expr` was changed in place or needs no change.
 fn rewrite_expr(expr: &mut Expr) -> Option<Expr> {
     match expr {
         Expr::Substring { .. } => return super::dialect::call_substring("__substr_clamped", expr),

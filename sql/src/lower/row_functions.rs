@@ -32,13 +32,13 @@ use syntax::build;
 use syntax::functions::{Function, FunctionKind};
 use syntax::parser::markers::{FillMode, WindowClauses};
 
-/// The name of the time column in the inner and middle SELECTs.
+/// The name of the timestamp column in the subqueries generated for functions such as TOP and DIFF.
 const TIME_COLUMN: &str = "_t";
 /// The name of the column with the random number by which SAMPLE chooses rows.
 const RANDOM_COLUMN: &str = "_r";
 
-/// Returns the kind, name and arguments of `expr` if it calls a row function. LAG and LEAD without OVER count as row
-/// functions, ordered by time.
+/// Returns the kind, name and arguments of `expr` if it calls a row function: one such as TOP or DIFF, which returns
+/// several rows from a time series. LAG and LEAD without OVER also count.
 fn as_row_function(expr: &Expr) -> Option<(FunctionKind, String, Vec<&Expr>)> {
     let Expr::Function(function @ sqlparser::ast::Function { over: None, .. }) = expr else { return None };
     let name = function_name(function)?;
@@ -53,7 +53,7 @@ fn as_row_function(expr: &Expr) -> Option<(FunctionKind, String, Vec<&Expr>)> {
     Some((kind, name, plain_args(function).filter(|args| !args.is_empty())?))
 }
 
-/// Returns the row function calls in `expr`, excluding those in subqueries.
+/// Returns the calls of row functions, such as TOP or DIFF, in `expr`, excluding those in subqueries.
 fn find_row_functions(expr: &Expr) -> Vec<Expr> {
     let found = RefCell::new(Vec::new());
     replace_exprs(&mut expr.clone(), &|candidate| {
@@ -73,8 +73,8 @@ fn is_call_of(call: &Expr, names: &[&str]) -> bool {
     as_row_function(call).is_some_and(|(_, name, _)| names.contains(&name.as_str()))
 }
 
-/// Returns the time expression that orders the rows. If no call depends on the order, the input need not have a time
-/// column.
+/// Returns the time column by which the `calls` of functions such as DIFF order their input. If there is none and no
+/// call needs one, as with TOP, returns the row number instead.
 fn choose_time(calls: &[Expr], first: &Expr, scope: &Scope) -> Result<Expr> {
     let is_unordered = |call: &Expr| {
         is_call_of(call, &["top", "bottom", "sample"])
@@ -89,8 +89,8 @@ fn choose_time(calls: &[Expr], first: &Expr, scope: &Scope) -> Result<Expr> {
 }
 
 impl Lowering<'_> {
-    /// Lowers a SELECT that has row functions, or plain columns together with a window clause. Returns `None` for any
-    /// other SELECT.
+    /// Rewrites a SELECT that calls a function such as TOP or DIFF, or that has a window clause but returns individual
+    /// rows. Returns its output columns, or `None` for any other SELECT.
     pub(super) fn lower_row_functions(
         &mut self,
         list: &mut Vec<SelectColumn>,
@@ -171,7 +171,8 @@ impl Clauses<'_> {
     }
 }
 
-/// Returns a reference to output column `n` of the middle SELECT.
+/// Returns a reference to `_e<n>`, result column `n` of the generated subquery that evaluates functions such as TOP and
+/// DIFF.
 fn output_column(n: usize) -> Expr {
     build::column(&format!("_e{n}"))
 }
@@ -230,7 +231,10 @@ fn validate_clauses(
             GroupingError,
             "{name} returns multiple rows and cannot be used together with an aggregate function or HAVING"
         );
-        return Err(at_expr(error.with_hint("compute one of them in a subquery"), first));
+        return Err(at_expr(
+            error.with_hint("compute the rows in a subquery, and aggregate them in the outer query"),
+            first,
+        ));
     }
     if windowing.fill.as_ref().is_some_and(|fill| fill.mode != FillMode::None) {
         return Err(at_expr(error!(FeatureNotSupported, "FILL cannot be used together with {name}"), first));
@@ -249,18 +253,21 @@ fn validate_clauses(
     Ok(keys.iter().map(|key| resolve_group_key(key, list, scope)).collect())
 }
 
-/// Builds the inner and middle SELECTs of a query with row functions.
+/// Builds the two subqueries for a SELECT with functions such as TOP or DIFF. The inner one reads the input columns,
+/// and the one around it evaluates the functions and filters the rows.
 struct RowQueryBuilder<'a> {
     scope: &'a Scope,
     window: Option<WindowClause>,
     bounds: Vec<(BinaryOperator, Expr)>,
     /// The number of partition keys.
     partition: usize,
-    /// Whether DIFF omits the row of the first value, as in TDengine.
+    /// Whether DIFF returns no row for the first non-NULL value, which has no predecessor to subtract. This is
+    /// TDengine's behaviour.
     skips_first: bool,
     /// Whether the rows are read and returned from the newest to the oldest.
     newest_first: bool,
-    /// The input columns referenced so far, which become `_c0 …`.
+    /// The columns of FROM that the query has referred to so far. The innermost generated subquery returns them as
+    /// `_c0`, `_c1` and so on.
     columns: RefCell<Vec<Expr>>,
     failure: RefCell<Option<Error>>,
 }
@@ -280,13 +287,15 @@ impl RowQueryBuilder<'_> {
         vec![build::ordered(build::column(TIME_COLUMN), !self.newest_first)]
     }
 
-    /// Returns the keys of the row sets that a function processes separately: the partition keys and the window start.
+    /// Returns the PARTITION BY keys and the window start. A function such as DIFF or TOP starts afresh for each
+    /// combination of their values.
     fn row_set_keys(&self) -> Vec<Expr> {
         let start = self.window.as_ref().map(|_| build::column(WINDOW_START));
         self.partition_columns().into_iter().chain(start).collect()
     }
 
-    /// Builds the inner SELECT from the columns referenced so far, and from the FROM and WHERE of `parts`.
+    /// Builds the innermost subquery, which takes over the FROM and WHERE of `parts`. It returns each row's window
+    /// start, partition keys, time and the columns that the query uses.
     fn build_inner(&self, parts: &mut Clauses<'_>, partition: Vec<Expr>, time: Expr) -> Result<sqlparser::ast::Select> {
         let mut inner = build::empty_select();
         inner.projection.extend(self.window.as_ref().map(|window| build::aliased_item(window.start(), WINDOW_START)));
@@ -300,8 +309,9 @@ impl RowQueryBuilder<'_> {
         Ok(inner)
     }
 
-    /// Builds the middle of the three nested SELECTs, which evaluates the row functions and filters their rows. Also
-    /// returns, for each ORDER BY expression, the index of the output that was added for it.
+    /// Builds the subquery that evaluates functions such as TOP and DIFF and keeps only their result rows. Also
+    /// returns, for each DISTINCT ON and ORDER BY key, the index of the column added for it, or `None` if the key
+    /// already names an output.
     fn build_middle(
         &self,
         list: &[SelectColumn],
@@ -338,7 +348,8 @@ impl RowQueryBuilder<'_> {
         Ok((middle, hidden))
     }
 
-    /// Rewrites a select list expression to read the columns of the inner SELECT.
+    /// Rewrites a select list expression to read from the generated subquery that wraps FROM. Aggregates and functions
+    /// such as DIFF become SQL window functions.
     fn rewrite(&self, mut expr: Expr) -> Result<Expr> {
         match &self.window {
             Some(window) => window.replace_pseudo_columns(&mut expr),
@@ -355,7 +366,8 @@ impl RowQueryBuilder<'_> {
         self.failure.take().map_or(Ok(expr), Err)
     }
 
-    /// Returns the inner SELECT's column (`_c0 …`) for a column of FROM, adding it if necessary.
+    /// If `candidate` is a column of FROM, returns its alias (`_c0`, `_c1`, …) in the generated subquery that wraps
+    /// FROM. The column is added to that subquery on first use.
     fn inner_column(&self, candidate: &Expr) -> Option<Expr> {
         if !matches!(candidate, Expr::Identifier(_) | Expr::CompoundIdentifier(_)) {
             return None;
@@ -375,7 +387,8 @@ impl RowQueryBuilder<'_> {
         Ok(build::over(&call.name.to_string(), args.collect::<Result<_>>()?, self.row_set_keys(), Vec::new()))
     }
 
-    /// Rewrites a reference to the first or last time of a row-based window.
+    /// Replaces the generated column `_first` or `_last`, which stands for `_wstart` or `_wend` of a window such as
+    /// SESSION, with the minimum or maximum time of the window's rows. Returns `None` for other expressions.
     fn lower_window_edge(&self, candidate: &Expr) -> Option<Expr> {
         let (_, end) = [(FIRST_TIME, "min"), (LAST_TIME, "max")]
             .into_iter()
@@ -410,7 +423,7 @@ impl RowQueryBuilder<'_> {
         }
     }
 
-    /// Returns the conditions that a row must satisfy to be returned by `calls`.
+    /// Returns the filters that keep only the result rows of `calls`, such as the three largest for `top(v, 3)`.
     fn row_conditions(&self, calls: &[Expr]) -> Result<Vec<Expr>> {
         if let Some(call) =
             calls.iter().find(|call| matches!(as_row_function(call), Some((FunctionKind::Selection, ..))))
@@ -429,7 +442,8 @@ impl RowQueryBuilder<'_> {
         Ok(Vec::from_iter(conditions.into_iter().collect::<Option<_>>().and_then(build::any_of)))
     }
 
-    /// Returns the condition under which a call produces a row, or `None` if it always does.
+    /// Returns the filter that drops the input rows for which a call such as DIFF or MAVG has no result, or `None` if
+    /// every input row has one.
     fn output_condition(&self, call: &Expr) -> Result<Option<Expr>> {
         if drops_nulls(call) {
             return self.lower_call(call).map(build::not_null).map(Some);
@@ -472,7 +486,8 @@ impl RowQueryBuilder<'_> {
     }
 }
 
-/// Validates the arguments of a call, and converts them to those of its streaming window function.
+/// Validates the arguments of a function such as DIFF or MAVG. Returns the arguments for the internal window function
+/// that implements it: the time, the value and any options.
 fn streaming_arguments(name: &str, args: Vec<Expr>) -> Result<Vec<Expr>> {
     let or_zero = |at: usize| args.get(at).cloned().unwrap_or_else(|| build::number(0));
     let checked = |at: usize, range| {

@@ -25,15 +25,18 @@ use crate::functions::grid::COUNT_WINDOWS_PER_ROW_MAX;
 use syntax::build;
 use syntax::parser::markers::{RowWindowClause, WindowClauses};
 
-/// The names of the columns that hold the times of a window's first and last row.
+/// The name of the generated column that holds the time of a window's first row.
 pub(super) const FIRST_TIME: &str = "_first";
+/// The name of the generated column that holds the time of a window's last row.
 pub(super) const LAST_TIME: &str = "_last";
 
-/// The expressions that define row-based windows after the rows have been numbered.
+/// Describes how to form the windows of SESSION, STATE_WINDOW, EVENT_WINDOW or COUNT_WINDOW: the expression to group
+/// the rows by, and the conditions for keeping a window.
 pub(super) struct WindowNumbering {
-    /// The window number of a row.
+    /// The expression that yields the number of the window to which a row belongs.
     pub(super) number: Expr,
-    /// Conditions on aggregates that a window must satisfy.
+    /// Conditions, evaluated like HAVING, that a window must satisfy to be returned, such as the minimum length from
+    /// TRUE_FOR.
     pub(super) conditions: Vec<Expr>,
 }
 
@@ -91,8 +94,9 @@ pub(super) fn assign_window_numbers(
     Ok(numbers)
 }
 
-/// Lowers `COUNT_WINDOW(size [, step] [, columns …])` and returns the number of rows that share a window number. If the
-/// windows overlap, each row gets its own number, and `number` becomes the windows that contain the row.
+/// Validates `COUNT_WINDOW(size [, step] [, columns …])` and returns how many consecutive rows get the same number.
+/// This is `size` unless the windows overlap. Then it is 1, and the expression `number` is changed to expand each row's
+/// number into the numbers of all its windows.
 fn lower_count_window(arguments: &[Expr], number: &mut Expr, selection: &mut Option<Expr>) -> Result<Expr> {
     let size = integer_in_range(&arguments[0], 1..=i32::MAX.into(), "the size of COUNT_WINDOW")?;
     let (step, columns) = match &arguments[1..] {
@@ -150,7 +154,8 @@ pub(super) fn state_exprs(windowing: &WindowClauses) -> &[Expr] {
     if let Some(RowWindowClause::State(states)) = &windowing.row_window { states } else { &[] }
 }
 
-/// Wraps each state expression that appears outside an aggregate in an aggregate that returns the window's state.
+/// Lets a query with `STATE_WINDOW(s)` select `s` although it is not a grouping key. Each use of `s` outside an
+/// aggregate becomes an aggregate that returns its first non-NULL value in the window.
 fn aggregate_states(expr: &mut Expr, states: &[Expr], key: &Expr, aggregation: &Aggregation<'_>) {
     replace_exprs(expr, &|candidate| {
         if is_aggregate(candidate) {
@@ -164,7 +169,8 @@ fn aggregate_states(expr: &mut Expr, states: &[Expr], key: &Expr, aggregation: &
 }
 
 impl Lowering<'_> {
-    /// Lowers a SELECT that aggregates over row-based windows. `parts` becomes the outer SELECT.
+    /// Rewrites a SELECT that aggregates over SESSION, STATE_WINDOW, EVENT_WINDOW or COUNT_WINDOW. The grouping moves
+    /// into a subquery, and the clauses in `parts` are changed to read from it.
     pub(super) fn lower_row_windows(
         &mut self,
         mut list: Vec<SelectColumn>,

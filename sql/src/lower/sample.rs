@@ -8,8 +8,8 @@ use sqlparser::ast::{
 
 use syntax::build;
 
-/// Moves the TABLESAMPLE clause of a SELECT's only table into its WHERE. Any clause that remains is rejected later with
-/// [`unsupported_error`].
+/// Replaces TABLESAMPLE with `WHERE random() * 100 < percentage` if the SELECT reads a single table. TABLESAMPLE
+/// anywhere else is left in place, and rejected later with [`unsupported_error`].
 pub(super) fn lower(select: &mut Select) -> Result<()> {
     let [TableWithJoins { relation: TableFactor::Table { sample, .. }, joins }] = select.from.as_mut_slice() else {
         return Ok(());

@@ -24,7 +24,7 @@ use syntax::parser::markers::position_of;
 /// Keywords that are not valid table names unless they are quoted. sqlparser's grammar accepts them as names.
 const RESERVED_WORDS: [&str; 8] = ["from", "where", "select", "group", "order", "having", "limit", "union"];
 
-/// The role of a column in TDengine's clauses.
+/// Classifies a column as timestamp key, data, tag or hidden, which decides how windows, grouping and `*` treat it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ColumnRole {
     /// The timestamp key of the row.
@@ -48,7 +48,7 @@ pub(super) struct ScopeColumn {
     pub(super) is_nchar: bool,
     /// Whether `*` includes the column.
     pub(super) in_star: bool,
-    /// The column's role in the sort order, if the table is a sorted subquery.
+    /// The column's index and direction in the ORDER BY of the subquery that returns it, if it is a sort key.
     pub(super) sort_key: Option<SortKey>,
 }
 
@@ -68,7 +68,7 @@ pub(super) struct FromItem {
     pub(super) nullable: bool,
 }
 
-/// The stored relation that an [`FromItem`] reads.
+/// The user table behind a FROM item, as opposed to a subquery, function or system table.
 #[derive(Clone, Debug)]
 pub(super) struct StoredRelation {
     pub(super) kind: RelationKind,
@@ -94,16 +94,17 @@ impl FromItem {
 #[derive(Clone, Debug)]
 pub(super) struct MergedColumn {
     pub(super) name: String,
-    /// The merged value: the column of the preserved side or, in a FULL join, whichever is not NULL.
+    /// The value of a USING column: that of the left side, that of the right side in a RIGHT join, or whichever is not
+    /// NULL in a FULL join.
     pub(super) value: Expr,
-    /// The tables whose columns were merged.
+    /// The names or aliases of the tables whose columns USING or NATURAL combined into this one.
     members: Vec<String>,
 }
 
-/// One entry in the expansion of `*`: a table or a merged column.
+/// One entry in the expansion of `*`: a table, or a column that USING or NATURAL shares between tables.
 #[derive(Clone, Debug)]
 enum StarEntry {
-    /// The columns of a table that are not merged.
+    /// All columns of the table with this alias, except the join columns of USING or NATURAL.
     Table(String),
     Merged(Box<MergedColumn>),
 }
@@ -112,7 +113,7 @@ enum StarEntry {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Scope {
     pub(super) items: Vec<FromItem>,
-    /// The tables and merged columns in the order of `*`. Merged columns precede the other columns of their join.
+    /// What `*` expands to, in output order. The columns of USING or NATURAL precede the other columns of their join.
     order: Vec<StarEntry>,
     /// The ASOF and WINDOW joins of the FROM clause.
     pub(super) asof_joins: Vec<AsofJoinInfo>,
@@ -129,8 +130,8 @@ pub(super) struct LeftSide {
     order: usize,
 }
 
-/// The result of looking up an unqualified column name: no match, one plain column, one merged column, or several
-/// matches.
+/// What an unqualified column name matches in FROM: nothing, one table's column, one join column of USING or NATURAL,
+/// or several columns.
 enum NameMatch<'s> {
     NotFound,
     Column,
@@ -144,8 +145,8 @@ impl Scope {
         Self { order: vec![StarEntry::Table(item.qualifier.clone())], items: vec![item], ..Self::default() }
     }
 
-    /// Returns an expression that is NULL where an outer join has no row of `item`. It tests the table's key, or else
-    /// all its columns.
+    /// Returns an expression that is NULL in the rows where an outer join found no match in the table `item`. It is the
+    /// table's key column or, without one, a test that some column is not NULL.
     fn presence_marker(&self, item: &FromItem) -> Expr {
         let hidden = |column: &&ScopeColumn| column.role == ColumnRole::Key || column.role == ColumnRole::Hidden;
         if let Some(column) = item.columns.iter().find(hidden).filter(|_| item.relation.is_some()) {
@@ -157,8 +158,8 @@ impl Scope {
         build::call("nullif", vec![some.unwrap_or_else(|| build::boolean(true)), build::boolean(false)])
     }
 
-    /// Returns the argument that replaces `t.*` in `count(t.*)`. It is a constant unless an outer join can omit the
-    /// table's row.
+    /// Returns the argument that replaces `t.*` in `count(t.*)`: normally 1, but on the nullable side of an outer join,
+    /// an expression that is NULL for unmatched rows.
     pub(super) fn count_argument(&self, table: &str) -> Option<Expr> {
         self.item(table).map(|item| if item.nullable { self.presence_marker(item) } else { build::number(1) })
     }
@@ -193,7 +194,8 @@ impl Scope {
         })
     }
 
-    /// Looks up an unqualified name in the tables from index `from` on. A merged column counts as one match.
+    /// Looks up an unqualified column name in FROM, skipping the first `from` tables. Columns joined by USING or
+    /// NATURAL count as one match.
     fn lookup_name(&self, name: &str, from: usize) -> NameMatch<'_> {
         let merged: Vec<&MergedColumn> = self.merged_columns().filter(|of| of.name == name).collect();
         let apart = |item: &&FromItem| !merged.iter().any(|of| of.members.contains(&item.qualifier));
@@ -208,7 +210,7 @@ impl Scope {
         }
     }
 
-    /// Returns the value of the merged column that an unqualified name refers to, if it refers to one.
+    /// If `name` is a join column of USING or NATURAL, returns the expression for its value.
     ///
     /// # Errors
     ///
@@ -221,7 +223,7 @@ impl Scope {
         }
     }
 
-    /// Hides the columns of the tables at `places`, which a SEMI or ANTI join does not return.
+    /// Hides the columns of the FROM items with the indexes `places`, because a SEMI or ANTI join does not return them.
     pub(super) fn hide_tables(&mut self, places: Range<usize>) {
         for item in &mut self.items[places] {
             item.columns.clear();
@@ -231,7 +233,7 @@ impl Scope {
         self.order.retain(|place| !matches!(place, StarEntry::Merged(of) if of.members.iter().all(closed)));
     }
 
-    /// Fails with 0A000 if [`assert_close`](Self::hide_tables) has hidden the columns of `table`.
+    /// Fails with 0A000 if `table` is on the side of a SEMI or ANTI join whose columns are not returned.
     pub(super) fn check_visible(&self, table: &str) -> Result<()> {
         if self.hidden_tables.iter().any(|closed| closed == table) {
             return Err(error!(
@@ -255,8 +257,8 @@ impl Scope {
         }
     }
 
-    /// Merges the columns called `name` on both sides of a join into the join's merged column number `at`. The right
-    /// side consists of all items after the left side.
+    /// Records that `USING (name)` merges a column from each side of a join into one. `at` is the index of `name` in
+    /// the USING list. `side` locates the left side's tables, and all later tables form the right side.
     ///
     /// Returns the left column, the right column, and whether either of them was already a merged column.
     pub(super) fn merge_column(
@@ -288,7 +290,8 @@ impl Scope {
         Ok((left_value, right_value, left_merged || right_merged))
     }
 
-    /// Returns a scope with only the tables at `places`, and the columns that were merged among them.
+    /// Returns a scope with only the FROM items at the indexes `places`, such as one side of a join, including the
+    /// USING columns of joins among them.
     pub(super) fn subscope(&self, places: Range<usize>) -> Self {
         let items = self.items[places].to_vec();
         let of = |table: &String| items.iter().any(|item| item.qualifier == *table);
@@ -300,8 +303,8 @@ impl Scope {
         Self { items, order, ..Self::default() }
     }
 
-    /// Looks up the column `name` on one side of a join. Returns its value, the tables it comes from, and whether it is
-    /// a merged column.
+    /// Looks up the column of `USING (name)` in this scope, which is one side of the join. Returns its expression, the
+    /// tables it comes from, and whether an earlier USING or NATURAL join has already merged it.
     fn find_using_column(&self, name: &str, side: &str) -> Result<(Expr, Vec<String>, bool)> {
         let found = self.items.iter().find(|item| item.column(name).is_some());
         match (self.lookup_name(name, 0), found) {
@@ -339,7 +342,7 @@ impl Scope {
         }
     }
 
-    /// Returns the item and its stored relation if FROM consists of exactly one such relation.
+    /// Returns the only item in FROM if it is a user table. Returns `None` for joins, subqueries and system tables.
     pub(super) fn single_source(&self) -> Option<(&FromItem, &StoredRelation)> {
         let [item] = self.items.as_slice() else { return None };
         Some((item, item.relation.as_ref()?))
@@ -404,7 +407,7 @@ impl Lowering<'_> {
             | TableFactor::Derived { alias: Some(alias), .. }
                 if alias.columns.iter().any(|column| column.data_type.is_some()) =>
             {
-                fail!(SyntaxError, "the columns of alias {} cannot have types", alias.name)
+                fail!(SyntaxError, "the column list of table alias {} cannot specify types", alias.name)
             }
             TableFactor::Table { name, alias, args: None, .. } => {
                 let (name, alias) = (name.clone(), alias.clone());

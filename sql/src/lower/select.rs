@@ -330,7 +330,8 @@ pub(super) fn check_position(expr: &Expr, width: usize, clause: &str) -> Result<
     }
 }
 
-/// Fails with 42P20 if `expr` has a window function. `clause` is a clause that is evaluated before window functions.
+/// Fails with 42P20 if `expr` calls a window function. `clause` names the clause that contains `expr`, such as WHERE,
+/// for the error message.
 fn reject_window_functions(expr: &Expr, clause: &str) -> Result<()> {
     /// A visitor that finds a window function call outside of subqueries.
     struct Windows(u32);

@@ -23,11 +23,11 @@ use syntax::build;
 use syntax::build::fold_ident;
 use syntax::parser::markers::position_of;
 
-/// For INTERSECT and EXCEPT, the name of the generated column that records which input a row came from. Both are
-/// lowered to a union, and type coercion recognizes the original operation by this name.
+/// Pairs INTERSECT and EXCEPT with the name of a generated column that numbers their inputs. Both are rewritten to a
+/// UNION ALL with this extra column, whose name later tells type coercion which operator the user wrote.
 pub(crate) const SIDE_MARKERS: [(&str, &str); 2] = [("INTERSECT", "\u{1}INTERSECT"), ("EXCEPT", "\u{1}EXCEPT")];
 
-/// Returns the name of column `at` in the union of the inputs.
+/// Returns the generated name (`_c0`, `_c1`, …) of column `at` in the UNION ALL that implements INTERSECT or EXCEPT.
 fn column_name(at: usize) -> String {
     format!("_c{at}")
 }
@@ -43,7 +43,8 @@ pub(super) struct SetOpChain {
 }
 
 impl SetOpChain {
-    /// Flattens the chain of set operations that ends in `body`. Any other body becomes a chain with one input.
+    /// Collects the inputs of a chain such as `a UNION b UNION c` into one list. If `body` is not a set operation, it
+    /// becomes the only input.
     pub(super) fn flatten(body: SetExpr) -> Self {
         let SetExpr::SetOperation { op, set_quantifier: quantifier, left, right } = body else {
             return Self { op: SetOperator::Union, quantifier: SetQuantifier::All, sides: vec![body] };
@@ -81,7 +82,8 @@ impl SetOpChain {
     }
 }
 
-/// Returns whether an operation can be merged with the next operation of the same kind.
+/// Returns whether `a op b op c` can run as one operation over three inputs. `this` and `next` are the quantifiers (ALL
+/// or DISTINCT) of the first and second operator.
 fn can_chain(op: SetOperator, this: SetQuantifier, next: SetQuantifier) -> bool {
     let distinct = |of| matches!(of, SetQuantifier::None | SetQuantifier::Distinct);
     match op {
@@ -95,7 +97,7 @@ fn can_chain(op: SetOperator, this: SetQuantifier, next: SetQuantifier) -> bool 
     }
 }
 
-/// Returns the expression that counts the inputs which contain a row.
+/// Returns `count(DISTINCT _side)`, which tells how many inputs of an INTERSECT contain a given row.
 fn count_inputs_with_row() -> Expr {
     let mut call = build::function("count", vec![build::column(SIDE_COLUMN)]);
     if let FunctionArguments::List(list) = &mut call.args {
@@ -160,8 +162,8 @@ fn derived_table(body: SetExpr, name: &str, columns: impl Iterator<Item = String
     TableWithJoins { relation, joins: Vec::new() }
 }
 
-/// Adds a column with the number of the input to `body`. The column is added to the select list itself, because
-/// wrapping it in a subquery would make its literals lose their unknown type.
+/// Appends the constant column `side` to one input of INTERSECT or EXCEPT, to identify that input's rows. It goes
+/// directly into the select list, because a wrapping subquery would fix the types of untyped literals too early.
 fn add_side_column(body: SetExpr, side: i64, name: &str) -> SetExpr {
     match body {
         SetExpr::Select(mut select) => {

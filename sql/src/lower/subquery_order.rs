@@ -24,13 +24,14 @@ use syntax::build::fold_ident;
 use syntax::parser::markers::WindowClauses;
 use syntax::visit::{VisitMut, VisitorMut};
 
-/// The role of an output column in the sort order of a subquery.
+/// Records that a subquery is sorted by one of its output columns: where in ORDER BY, and in which direction.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct SortKey {
     /// The column's position in ORDER BY.
     position: usize,
     options: OrderByOptions,
-    /// Whether the column was added only to carry the order.
+    /// Whether the column was added to the subquery's select list only so that the outer query can sort by it. `*`
+    /// omits it.
     pub(super) hidden: bool,
 }
 
@@ -41,12 +42,13 @@ impl SortKey {
     }
 }
 
-/// The placeholder ORDER BY position of a hidden sort column that has not been assigned one. Such a column is ignored
-/// when the subquery's order is restored.
+/// The initial `SortKey::position` of a column that was added to a subquery for sorting. It remains if some other ORDER
+/// BY key cannot be exposed as a column, and the outer query then does not sort by this one.
 const NO_POSITION: usize = usize::MAX;
 
 impl Lowering<'_> {
-    /// Lowers a query that is read as a table, and records its sort order in the output columns.
+    /// Lowers a subquery in FROM, a view or a CTE. Marks the output columns that it is sorted by, so that the outer
+    /// query can keep that order.
     pub(super) fn lower_derived_table(&mut self, query: &mut Query, env: &Env) -> Result<Vec<QueryColumn>> {
         let mut outs = self.lower_query(query, env)?;
         let Some(OrderBy { kind: OrderByKind::Expressions(order), .. }) = &query.order_by else { return Ok(outs) };
@@ -63,8 +65,8 @@ impl Lowering<'_> {
         Ok(outs)
     }
 
-    /// Returns the position of the output column that an ORDER BY key refers to. If there is none, adds a hidden column
-    /// where that is possible.
+    /// Returns the index in `outs` of the column that an ORDER BY key refers to, appending a hidden column if the key
+    /// is not selected. Returns `None` if none can be appended, as with DISTINCT or UNION.
     fn ensure_sort_column(&mut self, key: &Expr, body: &mut SetExpr, outs: &mut Vec<QueryColumn>) -> Option<usize> {
         match key {
             Expr::Value(value) => return value.value.to_string().parse::<usize>().ok()?.checked_sub(1),

@@ -7,8 +7,8 @@ use super::window::columns_in;
 use syntax::build;
 
 impl Scope {
-    /// Returns the timestamp key of the rows. This is the key of the first table that no outer join can omit, or else
-    /// the first key that is not NULL.
+    /// Returns the expression that gives each row of FROM its time. This is the timestamp key of the first table that
+    /// is not on the nullable side of an outer join, or else the COALESCE of all tables' timestamp keys.
     pub(super) fn key(&self) -> Option<Expr> {
         let kept = self.items.iter().filter(|item| !item.nullable).find_map(|item| self.key_of(item));
         // Nest the calls as FULL JOIN … USING does for its merged column, so that the two expressions are equal.
@@ -47,8 +47,9 @@ impl Scope {
         Some(self.reference(item, &column.name))
     }
 
-    /// Returns the timestamp key of the table from which all `values` come. A table on the nullable side of an outer
-    /// join qualifies only if the caller `skips_nulls`, because its key is NULL in some rows.
+    /// Returns the timestamp key of the table that the function arguments `values` read, or `None` unless they read
+    /// exactly one. An outer join can make that key NULL; it is then returned only for plain column arguments of a
+    /// function that ignores NULLs (`skips_nulls`).
     pub(super) fn source_table_key(&self, values: &[Expr], skips_nulls: bool) -> Option<Expr> {
         let columns: Vec<Expr> = values.iter().flat_map(columns_in).collect();
         let mut items = columns.iter().filter_map(|column| Some(self.resolve(column)?.0));

@@ -27,11 +27,12 @@ use syntax::build::fold_ident;
 use syntax::parser::markers::{Duration, FillMode, RowWindowClause, Unit, WindowClauses};
 use syntax::visit::{Visit, VisitMut, Visitor, VisitorMut};
 
-/// The name of the window start column in the inner SELECT.
+/// The name of the generated column that holds each window's start time.
 pub(super) const WINDOW_START: &str = "_w";
 
 impl Lowering<'_> {
-    /// Lowers a SELECT with INTERVAL. `parts` becomes the outer SELECT.
+    /// Rewrites a SELECT with INTERVAL. Grouping by window and FILL move into a subquery, and the clauses in `parts`
+    /// are changed to read from it.
     pub(super) fn lower_interval(
         &mut self,
         mut list: Vec<SelectColumn>,
@@ -98,7 +99,8 @@ impl Lowering<'_> {
         Ok(finish_select_list(list, parts.select))
     }
 
-    /// Validates and resolves the window clause of a SELECT. For row-based windows, this also rewrites its FROM.
+    /// Validates the window clause of a SELECT, and finds its time column and time bounds. For windows other than
+    /// INTERVAL, also wraps FROM in a subquery that gives each row a window number.
     pub(super) fn resolve_window(
         &self,
         windowing: &WindowClauses,
@@ -170,8 +172,9 @@ impl Lowering<'_> {
         })
     }
 
-    /// Wraps the inner SELECT in a derived table, and registers `spec` as its FILL. The constants are appended as
-    /// columns, so that the planner evaluates them.
+    /// Turns the query `inner` into a named subquery, and records that the planner must fill its gaps according to
+    /// `spec`. `constants`, such as the values of FILL(VALUE, …), are appended as columns so that the planner evaluates
+    /// them.
     pub(super) fn wrap_in_fill<'e>(
         &mut self,
         mut inner: Query,
@@ -190,7 +193,8 @@ impl Lowering<'_> {
     }
 }
 
-/// Sets the position of `error` to that of the first TDengine clause, unless it already has a position.
+/// Makes `error` point to the SELECT's first TDengine-specific clause, such as PARTITION BY or INTERVAL, unless it
+/// already has a position in the SQL text.
 pub(super) fn at_clause(error: Error, windowing: &WindowClauses) -> Error {
     if windowing.position == 0 { error } else { error.or_at(windowing.position) }
 }
@@ -213,7 +217,8 @@ impl PartitionRange {
     }
 }
 
-/// The parameters of INTERVAL, in the text form that the window functions take as arguments.
+/// The width, offset, SLIDING step and time zone of INTERVAL, as strings such as `10m` for passing to `__window_start`
+/// and related functions. An omitted value is empty.
 struct IntervalSpec {
     width: String,
     offset: String,
@@ -226,7 +231,8 @@ struct IntervalSpec {
 /// The resolved window clause of one SELECT.
 pub(super) struct WindowClause {
     spec: IntervalSpec,
-    /// The numbering of row-based windows, or `None` for INTERVAL.
+    /// How rows are assigned to the windows of SESSION, STATE_WINDOW, EVENT_WINDOW or COUNT_WINDOW. `None` for
+    /// INTERVAL.
     numbering: Option<WindowNumbering>,
     /// The time column of the rows.
     pub(super) key: Expr,
@@ -234,12 +240,13 @@ pub(super) struct WindowClause {
     bounds: Vec<(BinaryOperator, Expr)>,
 }
 
-/// The aggregated columns of the inner SELECT, which become `_e0 …`.
+/// The aggregate expressions that a generated subquery computes for each window. It returns them as `_e0`, `_e1` and so
+/// on.
 #[derive(Default)]
 pub(super) struct AggregateColumns(pub(super) Vec<Expr>);
 
 impl AggregateColumns {
-    /// Returns each column with its name, `_e0 …`.
+    /// Pairs each aggregate expression with its generated column name: `_e0`, `_e1` and so on.
     pub(super) fn into_named(self) -> impl Iterator<Item = (Expr, String)> {
         self.0.into_iter().enumerate().map(|(n, column)| (column, format!("_e{n}")))
     }
@@ -268,13 +275,14 @@ impl WindowClause {
         vec![time, build::text(width), offset, build::text(sliding), build::text(zone)]
     }
 
-    /// Returns the conditions that a row-based window must satisfy to be part of the result.
+    /// Returns the conditions that a window must satisfy to be returned, such as the minimum length from TRUE_FOR.
+    /// INTERVAL has none.
     pub(super) fn conditions(&self) -> &[Expr] {
         self.numbering.as_ref().map_or(&[], |numbers| &numbers.conditions)
     }
 
-    /// Returns the expression for the start of a row's window, or for its number if the windows are row-based. With
-    /// overlapping windows, it yields one row per window.
+    /// Returns the expression that identifies a row's window: its start time for INTERVAL, and otherwise its number. If
+    /// windows overlap, it is an `unnest` that repeats the row for each window containing it.
     pub(super) fn start(&self) -> Expr {
         if let Some(numbers) = &self.numbering {
             return numbers.number.clone();
@@ -287,13 +295,14 @@ impl WindowClause {
         }
     }
 
-    /// Returns the expression for the first tick after a window. It is valid where the [`WINDOW_START`] column is
-    /// visible.
+    /// Returns the expression for the exclusive end time of an INTERVAL window. It reads the [`WINDOW_START`] column,
+    /// which must be in scope.
     pub(super) fn end(&self) -> Expr {
         build::call("__window_end", self.call_arguments(build::column(WINDOW_START)))
     }
 
-    /// Rewrites a select list expression for the outer SELECT. Its aggregated parts are added to `columns`.
+    /// Rewrites a select list expression to read from the subquery that groups by window. The parts with aggregates are
+    /// added to `columns`, for that subquery to compute.
     pub(super) fn rewrite_for_outer(
         &self,
         expr: Expr,
@@ -309,8 +318,8 @@ impl WindowClause {
         self.extract_aggregates(expr, aggregation, columns)
     }
 
-    /// Rewrites an expression for the outer SELECT, so that each aggregate call becomes a separate column of the inner
-    /// SELECT.
+    /// Moves each aggregate call in `expr` into `columns`, for the subquery that groups by window to compute. Returns
+    /// `expr` with references to those columns: `max(v) - min(v)` becomes `_e0 - _e1`.
     fn extract_aggregates(
         &self,
         mut expr: Expr,
@@ -329,8 +338,8 @@ impl WindowClause {
         Ok(expr)
     }
 
-    /// Replaces window pseudo-columns, such as `_wstart`, in `expr`. The result is valid where the [`WINDOW_START`]
-    /// column is visible.
+    /// Replaces pseudo-columns such as `_wstart` and `_wend` in `expr` with expressions over the generated window
+    /// columns, such as [`WINDOW_START`]. Those columns must be in scope where `expr` is used.
     pub(super) fn replace_pseudo_columns(&self, expr: &mut Expr) {
         let numbered = self.numbering.is_some();
         let start = build::column(if numbered { FIRST_TIME } else { WINDOW_START });
@@ -363,8 +372,8 @@ pub(super) fn is_pseudo_column(expr: &Expr) -> bool {
     window_column(expr).is_some() || super::range::as_range_column(expr).is_some()
 }
 
-/// Returns a SELECT that lists the window start and the `groups` partition keys. The caller adds FROM and further
-/// columns.
+/// Returns `SELECT _w, _p0, _p1, …`, which passes on a subquery's window start and partition keys. `groups` is the
+/// number of keys. The caller adds FROM and further columns.
 pub(super) fn passthrough_select(groups: usize) -> Select {
     let mut select = build::empty_select();
     let names = std::iter::once(WINDOW_START.to_owned()).chain((0..groups).map(|n| format!("_p{n}")));
@@ -372,8 +381,8 @@ pub(super) fn passthrough_select(groups: usize) -> Select {
     select
 }
 
-/// Builds the inner SELECT, which returns `columns` once for each window and partition. It takes over the FROM and
-/// WHERE of `parts`.
+/// Builds the subquery that groups by the window `start` and the partition keys `groups`, and computes the aggregates
+/// `columns`. FROM and WHERE are moved into it from `parts`.
 pub(super) fn grouped_select(
     parts: &mut Clauses<'_>,
     start: Expr,
@@ -414,7 +423,8 @@ pub(super) fn apply_default_order(parts: &mut Clauses<'_>, partition: &[Expr], t
     *parts.order_by = Some(OrderBy { kind: OrderByKind::Expressions(exprs), interpolate: None });
 }
 
-/// Applies LIMIT within each partition, and SLIMIT to the partitions. Rows that tie in ORDER BY are ordered by `times`.
+/// Makes LIMIT count the rows within each PARTITION BY partition, and SLIMIT count the partitions themselves. Rows that
+/// tie in ORDER BY are ordered by `times`.
 pub(super) fn apply_partition_limits(
     parts: &mut Clauses<'_>,
     list: &[SelectColumn],
@@ -536,7 +546,8 @@ fn is_longer(a: Duration, b: Duration) -> Option<bool> {
     }
 }
 
-/// Returns the values of FILL and SURROUND.
+/// Returns the constants that the query supplies for filling gaps: those of `FILL(VALUE, …)`, followed by those of the
+/// SURROUND clause.
 pub(super) fn fill_values(windowing: &WindowClauses) -> impl Iterator<Item = &Expr> {
     let values = windowing.fill.iter().flat_map(|fill| &fill.values);
     values.chain(windowing.surround.iter().flat_map(|(_, values)| values))
@@ -581,7 +592,8 @@ pub(super) fn replace_exprs(expr: &mut Expr, with: &dyn Fn(&Expr) -> Option<Expr
     struct Replacer<'f> {
         with: &'f dyn Fn(&Expr) -> Option<Expr>,
         queries: usize,
-        /// The current depth inside a replacement, or 0 outside of one.
+        /// How many levels deep the visitor is inside an expression that it has just substituted. Nothing is replaced
+        /// unless this is 0.
         inside: usize,
     }
     impl VisitorMut for Replacer<'_> {

@@ -44,8 +44,9 @@ fn as_boundary_call(expr: &Expr) -> Option<(&Function, String)> {
     ours.then_some((function, name))
 }
 
-/// Builds the subqueries that aggregate each window and then combine adjacent windows. The result has the window start
-/// (`_w`) and the partition keys (`_p0 …`), followed by `columns` as `_e0 …`.
+/// Builds the subqueries for TWA and ELAPSED with INTERVAL: one aggregates each window, and the next computes `columns`
+/// using the adjacent windows too. The result has the window start (`_w`), the partition keys (`_p0 …`) and `columns`
+/// (`_e0 …`).
 pub(super) fn build_boundary_query(
     parts: &mut Clauses<'_>,
     window: &WindowClause,
@@ -78,7 +79,7 @@ pub(super) fn build_boundary_query(
 struct BoundaryRewriter<'a> {
     window: &'a WindowClause,
     aggregation: &'a Aggregation<'a>,
-    /// The aggregates collected so far, which become the columns `_a0 …`.
+    /// The aggregate calls found so far. The subquery that groups by window returns them as `_a0`, `_a1` and so on.
     calls: RefCell<Vec<Expr>>,
     failure: RefCell<Option<model::Error>>,
 }
@@ -122,8 +123,8 @@ impl BoundaryRewriter<'_> {
         Ok(build::over("__twa", vec![points, start, self.window.end()], self.partition_columns(), order))
     }
 
-    /// Lowers ELAPSED. It uses the window's boundaries instead of the times of its first and last row if the partition
-    /// has rows beyond them.
+    /// Rewrites ELAPSED for INTERVAL windows. The measured time runs from a window's first row to its last, but extends
+    /// to the window's start if the partition has earlier rows, and to its end if it has later rows.
     fn lower_elapsed(&self, function: &Function) -> Result<Expr> {
         let [min, max, unit] = <[Expr; 3]>::try_from(call_arguments(function)?)
             .map_err(|_| model::Error::internal("__elapsed requires a start, an end and a unit"))?;

@@ -17,54 +17,63 @@ use datafusion::execution::memory_pool::{MemoryConsumer, MemoryLimit, MemoryPool
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
-/// A query without a slot may use 1/`SMALL_QUERY_DIVISOR` of the query memory.
+/// A query counts as small while it uses at most the total query memory divided by this number. Beyond that, it needs
+/// one of the few slots for large queries.
 const SMALL_QUERY_DIVISOR: usize = 16;
-/// All queries without a slot together may use 1/`SMALL_TOTAL_DIVISOR` of the query memory. The slots share the rest.
+/// All small queries together may use the total query memory divided by this number. The rest is split evenly among the
+/// slots for large queries.
 const SMALL_TOTAL_DIVISOR: usize = 4;
-/// The maximum number of slots. There is one slot for every `SLOT_BYTES` of query memory.
+/// The maximum number of slots, which are the permits to run a query that needs much memory.
 const SLOTS_MAX: usize = 2;
+/// One large query may run for each multiple of this many bytes of query memory, from one up to [`SLOTS_MAX`] queries.
 const SLOT_BYTES: usize = 96 << 20;
 /// The memory that an operator which can spill needs to make progress: one scanned batch and a copy of it.
 const GRANT_BYTES_MIN: usize = 4 << 20;
-/// The channels between a query's threads may use 1/`CHANNEL_DIVISOR` of its quota, regardless of its other operators.
+/// Batches in transit between a query's threads may use the query's memory limit divided by this number, however much
+/// its other operators hold.
 const CHANNEL_DIVISOR: usize = 4;
 
-/// Admission control for queries. Tracks the memory of all queries and hands out slots to large ones.
+/// Tracks the memory of all queries, and limits how many memory-intensive ones run at once. Each of those needs one of
+/// a few permits, called slots.
 #[derive(Debug)]
 pub(crate) struct Admission {
     size: usize,
-    /// Bytes that a query with a slot may reserve.
+    /// The most bytes that one large query may reserve.
     quota: usize,
     slots: Arc<Semaphore>,
     slot_count: usize,
     /// Bytes reserved by all queries.
     reserved: AtomicUsize,
-    /// Bytes reserved by small queries.
+    /// Bytes reserved by all small queries, which use too little memory to need a permit for large queries.
     small_reserved: AtomicUsize,
     waiting: AtomicUsize,
     /// The number of memory requests that have been denied.
     rejections: AtomicU64,
 }
 
-/// The state that survives a restart of a query, including its slot: the permit to run as a large query.
+/// Holds a query's slot (its permit to use much memory), its batch size and whether it has ended. These are kept when
+/// the query restarts to wait for memory or to use smaller batches.
 #[derive(Debug, Default)]
 pub(crate) struct QuerySlot {
     permit: Mutex<Option<OwnedSemaphorePermit>>,
     /// Whether the query has ended, so that its rows are no longer needed.
     ended: AtomicBool,
-    /// The reduced batch size in rows if the rows are wide, otherwise 0.
+    /// The rows per batch after the query has restarted because its batches took too much memory. 0 means the default
+    /// size.
     batch_rows: AtomicUsize,
-    /// Whether the query takes a slot only if one is free, instead of waiting.
+    /// Whether the query continues without a permit for large queries if none is free, instead of restarting to wait
+    /// for one.
     non_blocking: bool,
 }
 
 impl QuerySlot {
-    /// Creates the slot of a query that must not restart, and therefore never waits.
+    /// Creates the state for a query that must not be run twice. It never waits for a permit for large queries, because
+    /// waiting involves a restart.
     pub(crate) fn non_blocking() -> Self {
         Self { non_blocking: true, ..Self::default() }
     }
 
-    /// Releases the slot before the query has ended.
+    /// Gives back the query's permit to use much memory, so that another large query can start before this one ends.
     pub(crate) fn release(&self) {
         self.permit.lock().take();
     }
@@ -74,7 +83,8 @@ impl QuerySlot {
         self.ended.store(true, Ordering::Relaxed);
     }
 
-    /// Returns the batch size in rows, if it has been reduced.
+    /// Returns the rows per batch if the query has restarted with smaller batches to save memory, or `None` for the
+    /// default size.
     pub(crate) fn batch_rows(&self) -> Option<usize> {
         Some(self.batch_rows.load(Ordering::Relaxed)).filter(|rows| *rows > 0)
     }
@@ -102,12 +112,12 @@ impl Admission {
         Arc::new(QueryPool::new(self, &Arc::default()))
     }
 
-    /// Returns the bytes that a query may reserve without a slot.
+    /// Returns the most bytes that a query may reserve before it needs a permit for large queries.
     pub(crate) fn small_quota(&self) -> usize {
         self.size / SMALL_QUERY_DIVISOR
     }
 
-    /// Returns the bytes that a query with a slot may reserve.
+    /// Returns the most bytes that one large query may reserve.
     pub(crate) fn quota(&self) -> usize {
         self.quota
     }
@@ -122,12 +132,12 @@ impl Admission {
         self.rejections.load(Ordering::Relaxed)
     }
 
-    /// Returns how many queries hold a slot, and how many are waiting for one.
+    /// Returns how many queries hold a permit to use much memory, and how many are waiting for one.
     pub(crate) fn large_query_counts(&self) -> (usize, usize) {
         (self.slot_count - self.slots.available_permits().min(self.slot_count), self.waiting.load(Ordering::Relaxed))
     }
 
-    /// Waits for a free slot and stores it in `slot`. Waiting queries are served in arrival order.
+    /// Waits for a permit to run a large query, and stores it in `slot`. Waiting queries are served in arrival order.
     pub(crate) async fn acquire_slot(&self, slot: &QuerySlot) {
         /// Decrements the count of waiting queries on drop, even if the query is cancelled.
         struct Waiting<'a>(&'a AtomicUsize);
@@ -166,7 +176,7 @@ struct PoolState {
     status: AdmissionState,
     /// Whether the query has returned a row.
     has_output: bool,
-    /// Whether the query was stopped because no slot was free.
+    /// Whether the query was stopped because it needed much memory while all permits for large queries were taken.
     needs_slot: bool,
     bytes: usize,
     /// Bytes reserved by operators that can spill.
@@ -180,13 +190,16 @@ struct PoolState {
 /// The admission state of a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum AdmissionState {
-    /// The query has needed little memory so far, and can restart.
+    /// The query has needed little memory and has returned no rows, so it can still be restarted if it has to wait for
+    /// more memory.
     Small,
-    /// The query has needed little memory so far, but can no longer restart.
+    /// The query has needed little memory so far. It cannot be restarted to wait for more, typically because it has
+    /// already returned rows.
     Streaming,
-    /// The query may use the full quota.
+    /// The query may reserve memory up to the full per-query limit.
     Large,
-    /// The query must release all its memory and wait.
+    /// The query must release all its memory and restart, either with smaller batches or once a permit for large
+    /// queries is free.
     Stopped,
 }
 
@@ -196,8 +209,8 @@ impl AdmissionState {
     }
 }
 
-/// Returns whether `consumer` only passes rows between threads. Such a channel holds a batch or two, and spills beyond
-/// its share.
+/// Returns whether `consumer` is a repartition operator, which only passes rows between threads. It normally holds a
+/// batch or two, and spills to disk if it is denied more memory.
 fn is_channel(consumer: &MemoryConsumer) -> bool {
     consumer.name().starts_with("RepartitionExec")
 }
@@ -208,7 +221,8 @@ fn is_merge(consumer: &MemoryConsumer) -> bool {
 }
 
 impl QueryPool {
-    /// Creates the pool for a query that is starting, whether or not it already holds a slot.
+    /// Creates the memory pool for one attempt to run a query. If `slot` already holds a permit for large queries, the
+    /// full per-query limit applies from the start.
     pub(crate) fn new(all: &Arc<Admission>, slot: &Arc<QuerySlot>) -> Self {
         let standing = match *slot.permit.lock() {
             Some(_) => AdmissionState::Large,
@@ -218,7 +232,8 @@ impl QueryPool {
         Self::with_state(all, slot, standing)
     }
 
-    /// Creates a pool for a consumer that cannot wait or restart. It uses whatever memory is free, without a slot.
+    /// Creates a pool for work that cannot wait or restart, such as planning. It may reserve free memory up to the
+    /// per-query limit, without a permit for large queries.
     pub(crate) fn without_slot(all: &Arc<Admission>) -> Self {
         Self::with_state(all, &Arc::default(), AdmissionState::Large)
     }
@@ -238,13 +253,14 @@ impl QueryPool {
         Self { admission: Arc::clone(all), slot: Arc::clone(slot), state: Mutex::new(held), stopped: Notify::new() }
     }
 
-    /// Waits until the query has to restart.
+    /// Completes when the pool stops the query, because it must wait for memory or use smaller batches. The caller
+    /// should then drop the running query and start it again.
     pub(crate) async fn wait_for_restart(&self) {
         self.stopped.notified().await;
     }
 
-    /// Marks the query as having returned rows, so that it can no longer restart. Returns false if it already has to
-    /// restart.
+    /// Records that the query is about to return rows, after which it cannot be restarted. Returns false if a restart
+    /// is already pending, in which case the rows must not be sent.
     pub(crate) fn begin_output(&self) -> bool {
         let mut held = self.state.lock();
         if held.status == AdmissionState::Small {
@@ -271,12 +287,14 @@ impl QueryPool {
         true
     }
 
-    /// Returns the query's batch size in rows, if it has been reduced.
+    /// Returns the rows per batch if the query has restarted with smaller batches to save memory, or `None` for the
+    /// default size.
     pub(crate) fn batch_rows(&self) -> Option<usize> {
         self.slot.batch_rows()
     }
 
-    /// Returns whether the query was stopped to wait for a slot.
+    /// Returns whether the query was stopped because all permits for large queries were taken. It must get one before
+    /// it restarts.
     pub(crate) fn needs_slot(&self) -> bool {
         self.state.lock().needs_slot
     }
@@ -286,19 +304,21 @@ impl QueryPool {
         self.slot.ended.load(Ordering::Relaxed)
     }
 
-    /// Returns the bytes that the query may reserve once it has a slot.
+    /// Returns the most bytes that the query may reserve, once it is admitted as a large query.
     pub(crate) fn quota(&self) -> usize {
         self.admission.quota
     }
 
-    /// Returns whether a small query is still small after reserving `more` bytes.
+    /// Returns whether reserving `more` bytes stays within both memory limits for small queries: that of one query, and
+    /// that of all together.
     fn stays_small(&self, held: &PoolState, more: usize) -> bool {
         let all = self.admission.small_reserved.load(Ordering::Relaxed);
         held.bytes.saturating_add(more) <= self.admission.small_quota()
             && all.saturating_add(more) <= self.admission.size / SMALL_TOTAL_DIVISOR
     }
 
-    /// Promotes a small query to a large one, or stops it to wait for a slot.
+    /// Takes a permit for large queries when a query outgrows the memory limit for small ones. If none is free, stops
+    /// the query so that it waits and restarts. A query that cannot restart continues without a permit.
     fn promote(&self, held: &mut PoolState) {
         self.admission.small_reserved.fetch_sub(held.bytes, Ordering::Relaxed);
         let free = Arc::clone(&self.admission.slots).try_acquire_owned().ok();
@@ -328,12 +348,13 @@ impl QueryPool {
 }
 
 impl PoolState {
-    /// Returns whether an operator that holds `size` bytes may reserve `more`, in a query whose limit is `quota`.
+    /// Returns whether an operator that holds `size` bytes may reserve `more`, in a query whose memory limit is
+    /// `quota`.
     ///
-    /// Operators that can spill share two fifths of the quota evenly and leave the rest to those that cannot, because a
-    /// sort of text needs as much memory again for its merge. While a quarter of the quota is free, they may always
-    /// reserve enough for a batch. A merge may use an even share of half the quota, and more only while the other half
-    /// stays free.
+    /// Operators that can spill split 40% of `quota` evenly. The share is this low because a sort of text needs as much
+    /// again to merge its files. Each may exceed its share to hold one batch, as long as 25% of `quota` stays free.
+    ///
+    /// The merge phases of sorts split 50% of `quota` evenly. Each may exceed its share as long as 50% stays free.
     fn fits(&self, consumer: &MemoryConsumer, size: usize, more: usize, quota: usize) -> bool {
         let (all, wanted) = (self.bytes.saturating_add(more), size.saturating_add(more));
         if is_channel(consumer) {

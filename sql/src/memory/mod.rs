@@ -18,11 +18,14 @@ use tokio::runtime::Handle;
 
 use admission::{Admission, QueryPool};
 
-/// The buffer memory needed to read one temporary file, in addition to the batches that a merge reserves.
+/// The bytes of read buffer for each temporary file that a sort merges. They are not included in the memory that the
+/// merge reserves for its batches.
 const READER_BYTES: usize = 384 << 10;
-/// The number of merges that a query may run at once in each partition. A join sorts both of its sides.
+/// The number of sorts assumed to merge their temporary files at the same time in each parallel partition of a query.
+/// It is 2 because a join sorts both of its inputs.
 const MERGES_PER_PARTITION: usize = 2;
-/// The minimum fan-in of a merge. With fewer files, the data would be rewritten too many times.
+/// The lowest limit on how many temporary files a sort merges in one pass. With fewer, the data would be rewritten too
+/// many times.
 const FAN_IN_MIN: usize = 8;
 
 /// Settings of query execution.
@@ -35,11 +38,13 @@ pub struct PlannerSettings {
     /// The memory limit of all running queries together, in bytes. Beyond it, sorts and aggregates spill and other
     /// operators fail with 53200.
     pub memory_bytes: usize,
-    /// The memory limit for the staged rows of all running statements and open transactions, in bytes.
+    /// The memory limit, in bytes, for the rows that all running statements and open transactions buffer before writing
+    /// them.
     pub staging_bytes: usize,
     /// The location and limit of temporary files. `None` means the system's temporary directory.
     pub temp: Option<TempFiles>,
-    /// The runtime that executes queries, which may not yield for a long time. `None` means the caller's runtime.
+    /// The Tokio runtime that executes queries. A separate one keeps long computations from blocking other tasks.
+    /// `None` means the caller's runtime.
     pub threads: Option<Handle>,
 }
 
@@ -71,11 +76,11 @@ pub struct TempFiles {
 pub struct QueryMemory {
     /// Bytes that running queries have reserved.
     pub queries: u64,
-    /// The number of running queries that hold a slot for large queries.
+    /// The number of running queries that hold one of the few permits to use much memory.
     pub large: u64,
-    /// The number of queries that are waiting for a slot.
+    /// The number of queries that are waiting for a permit to use much memory.
     pub waiting: u64,
-    /// Bytes of staged rows of running statements and open transactions.
+    /// Bytes of rows that running statements and open transactions have buffered but not yet written.
     pub staging: u64,
     /// Bytes of temporary files.
     pub spilled: u64,
@@ -160,8 +165,8 @@ impl SqlMemory {
         &self.runtime
     }
 
-    /// Creates a reservation in the staging pool, for the rows of a running statement. `who` names the consumer in
-    /// errors.
+    /// Creates an empty memory reservation for rows that a statement buffers before writing them. `who` names the
+    /// statement in errors.
     pub(crate) fn staging_reservation(&self, who: &'static str) -> MemoryReservation {
         MemoryConsumer::new(who).register(&self.staging)
     }
@@ -181,12 +186,12 @@ impl SqlMemory {
         room.try_grow(bytes).map_err(|fault| {
             model::error!(OutOfMemory, "not enough memory for a client message of this size")
                 .with_detail(fault.strip_backtrace())
-                .with_hint("Send fewer rows in one statement, or give the server more memory (setting memory)")
+                .with_hint("Send fewer rows in one statement, or raise the server setting \"memory\"")
         })?;
         Ok(Box::new(room))
     }
 
-    /// Returns the memory limit for the staged rows of all running statements, in bytes.
+    /// Returns the memory limit, in bytes, for the rows that all statements together buffer before writing them.
     pub(crate) fn staging_max(&self) -> usize {
         self.staging_max
     }

@@ -23,7 +23,7 @@ use crate::error::to_datafusion;
 
 /// The batch size in bytes above which a query restarts with fewer rows per batch.
 const BATCH_BYTES_MAX: usize = 16 << 20;
-/// The approximate batch size in bytes after such a restart.
+/// The target size of a batch, in bytes, when a query restarts because its batches were too large.
 const BATCH_BYTES: usize = 4 << 20;
 /// The maximum size of a constant that is computed during planning. Each row of a batch may hold a copy of it.
 pub(crate) const CONSTANT_BYTES_MAX: usize = 4 << 10;
@@ -32,14 +32,16 @@ tokio::task_local! {
     static QUERY: Arc<QueryPool>;
 }
 
-/// Fails if the current query has ended. Long-running functions call this periodically.
+/// Lets a long-running SQL function stop early once its query has finished or been cancelled. Call it periodically.
 ///
 /// # Errors
 ///
-/// 57014.
+/// `QueryCanceled` (57014) if the query has ended.
 pub(crate) fn check_cancelled() -> Result<()> {
     match QUERY.try_with(|query| query.is_ended()) {
-        Ok(true) => Err(to_datafusion(error!(QueryCanceled, "the statement has ended"))),
+        Ok(true) => {
+            Err(to_datafusion(error!(QueryCanceled, "query execution was stopped because its statement has ended")))
+        }
         _ => Ok(()),
     }
 }
@@ -61,7 +63,7 @@ pub(crate) fn reserve_batch(who: &str, bytes: usize, rows: usize) -> Result<Opti
     match reserved {
         Ok(reserved) => reserved,
         Err(_) if bytes > CONSTANT_BYTES_MAX => {
-            resources_err!("{who} would allocate {bytes} bytes, which is too much outside of a running query")
+            resources_err!("{who} would allocate {bytes} bytes, too much for a constant computed during planning")
         }
         Err(_) => Ok(None),
     }
@@ -103,7 +105,8 @@ pub(crate) struct ScopedStream {
 }
 
 impl ScopedStream {
-    /// Starts a query inside its context, because operators may spawn tasks as soon as they start.
+    /// Calls `begin` to start a query, and wraps the resulting stream. The task-local memory pool is already set to
+    /// `query` during that call, because operators may spawn tasks as soon as they start.
     pub(crate) fn start(
         query: &Arc<QueryPool>,
         begin: impl FnOnce() -> Result<SendableRecordBatchStream>,

@@ -119,7 +119,7 @@ impl Session {
             fail!(DuplicateCursor, "cursor \"{name}\" already exists");
         }
         if self.cursors.len() >= NAMES_MAX {
-            fail!(ConfigurationLimitExceeded, "more than {NAMES_MAX} cursors are open");
+            fail!(ConfigurationLimitExceeded, "a session can have at most {NAMES_MAX} open cursors");
         }
         let rows = self.run_client_query(query, self.parameter_values(bound)?, bound.types).await?;
         let info = self.register_cursor(&name, Arc::clone(&self.text), hold, binary);
@@ -238,8 +238,8 @@ impl Session {
         self.cursors.remove(name);
     }
 
-    /// Stores a named statement from a Parse message and returns its number. `types` are the parameter types that the
-    /// client declared, and `parameters` are the types of all parameters.
+    /// Stores a named statement from a Parse message, and returns an id that is unique in the session. `types` are the
+    /// type oids that the client declared. `parameters` are the final types of all parameters, including inferred ones.
     ///
     /// # Errors
     ///
@@ -261,8 +261,11 @@ impl Session {
             fail!(DuplicatePreparedStatement, "prepared statement \"{name}\" already exists");
         }
         if self.prepared.len() >= NAMES_MAX {
-            return Err(error!(ConfigurationLimitExceeded, "more than {NAMES_MAX} statements are prepared")
-                .with_hint("DEALLOCATE the statements that are no longer needed."));
+            return Err(error!(
+                ConfigurationLimitExceeded,
+                "a session can have at most {NAMES_MAX} prepared statements"
+            )
+            .with_hint("DEALLOCATE the statements that are no longer needed."));
         }
         self.statements_prepared += 1;
         let number = self.statements_prepared;

@@ -123,8 +123,8 @@ impl Session {
         Ok(done)
     }
 
-    /// Replaces column types that were added in a later release with the types that earlier releases used for them. The
-    /// newer types are kept only in a plain table, and only if the cluster's feature level supports them.
+    /// Replaces newer column types, such as JSONB, with the older types that stand in for them. A plain table keeps the
+    /// newer types once all dnodes support them. A time-series table never does.
     fn downgrade_types<'a>(&self, kind: RelationKind, columns: impl IntoIterator<Item = &'a mut Column>) {
         let all = kind == RelationKind::Plain && self.plane().catalog().level >= feature_level::TEXTS;
         for column in columns.into_iter().filter(|_| !all) {
@@ -198,9 +198,8 @@ impl Session {
         Ok(tag.to_owned())
     }
 
-    /// Rejects TDengine's composite key (PRIMARY KEY on the second column of a time series), unless the session uses
-    /// the PostgreSQL dialect. In PostgreSQL that column alone is unique, but in TDengine only its combination with the
-    /// timestamp is.
+    /// Rejects `CREATE TABLE t (ts TIMESTAMP, id INT PRIMARY KEY, …)` in a TDengine dialect, where it means the
+    /// unsupported composite key `(ts, id)`. The PostgreSQL dialect accepts it, with `id` alone as the key.
     fn reject_composite_key(&self, create: &CreateTable) -> Result<()> {
         let composite = create.starts_with_timestamp && create.primary_key == [1] && create.kind.is_none();
         if composite && self.settings.snapshot().get("dialect") != Some("postgresql") {
@@ -226,8 +225,8 @@ impl Session {
         }
     }
 
-    /// Sends notices about behaviour that may surprise: a normal table replaces rows with equal timestamps, and a plain
-    /// table may round its timestamps.
+    /// Warns the client about a new table's surprising behaviour: a time-series table keeps only one row per timestamp,
+    /// and a relational table in a millisecond database rounds away microseconds.
     fn send_table_notices(&mut self, kind: RelationKind, create: &CreateTable, precision: Precision) {
         let time = create.columns.iter().find(|column| column.data_type == DataType::Timestamp);
         if let (RelationKind::Plain, Precision::Milli, Some(column)) = (kind, precision, time) {
@@ -284,9 +283,8 @@ impl Session {
         Ok("CREATE TABLE".to_owned())
     }
 
-    /// Creates the child tables that the rows in `batch` would create automatically at COMMIT. Like all DDL in a
-    /// transaction this happens immediately, so that the transaction's own reads find the tables by name and tags. The
-    /// rows stay buffered.
+    /// Creates the missing child tables of an `INSERT … USING` in a transaction, so that later statements can find them
+    /// by name and tags. Like all DDL, this takes effect immediately, while the rows in `batch` wait for COMMIT.
     pub(super) async fn create_buffered_children(&mut self, batch: &mut WriteBatch) -> Result<()> {
         let mut changes = Vec::new();
         for change in &mut batch.changes {
@@ -551,10 +549,11 @@ fn undefined_column(relation: &Relation, what: &str, name: &str) -> model::Error
     error!(UndefinedColumn, "{what} \"{name}\" of relation \"{}\" does not exist", relation.name)
 }
 
-/// Determines the kind of table that a CREATE statement requests.
+/// Decides whether a CREATE statement makes a super table, a normal time-series table or a plain relational table.
 ///
-/// Only TDengine's spelling creates a time series, in which rows replace each other. PostgreSQL programs write
-/// `timestamptz` or the full name of `timestamp`, and expect every row to be kept.
+/// Without TAGS or `WITH (kind = …)`, a time series needs a first column declared as just `TIMESTAMP`, as in TDengine.
+/// PostgreSQL programs write `timestamptz` or `timestamp without time zone`. They get a plain table, because they
+/// expect rows with equal timestamps to be kept.
 pub(super) fn relation_kind(create: &CreateTable) -> Result<RelationKind> {
     if create.tags.is_some() {
         return Ok(RelationKind::Super);
@@ -592,7 +591,7 @@ fn leader_zone(given: &[DatabaseOption]) -> Option<&String> {
 fn check_options(options: &DatabaseOptions) -> Result<()> {
     let [tier0, tier1, tier2] = options.keep_minutes;
     if tier0 > tier1 || tier1 > tier2 {
-        fail!(InvalidParameterValue, "KEEP must not decrease from one tier to the next");
+        fail!(InvalidParameterValue, "each duration in the KEEP list must be at least as long as the one before it");
     }
     if tier0 < options.duration_minutes.saturating_mul(3) {
         return Err(error!(

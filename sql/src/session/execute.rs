@@ -570,8 +570,8 @@ impl Session {
     }
 }
 
-/// Infers types for the parameters in `expr` that have none yet. They get `place`, the type of the target column, or
-/// text if that is unknown.
+/// Records a type in `types` for each parameter in `expr` that has none yet. The type is `place`, that of the column
+/// which `expr` is assigned to, or text if `place` is `None`.
 pub(super) fn infer_parameter_types(expr: &ast::Expr, place: Option<PgType>, types: &mut Vec<Option<PgType>>) {
     let mut note = |name: &str, pg_type: PgType| {
         let Some(n) = name.strip_prefix('$').and_then(|n| n.parse::<usize>().ok()).filter(|n| *n > 0) else { return };

@@ -16,7 +16,7 @@ use syntax::visit::visit_expressions_mut;
 pub(super) fn parse_internal_query(text: &str) -> Result<Box<ast::Query>> {
     match syntax::message::parse(text, &Default::default())?.remove(0).statement {
         Statement::Query(query) => Ok(query),
-        _ => fail!(InternalError, "not a query: {text}"),
+        _ => fail!(InternalError, "internally generated or stored SQL is not a query: {text}"),
     }
 }
 
@@ -25,7 +25,7 @@ impl Session {
     pub(super) fn internal_select(&self, text: &str) -> Result<ast::Select> {
         match *parse_internal_query(text)?.body {
             ast::SetExpr::Select(select) => Ok(*select),
-            _ => fail!(InternalError, "not a SELECT: {text}"),
+            _ => fail!(InternalError, "internally generated SQL is not a simple SELECT: {text}"),
         }
     }
 

@@ -68,7 +68,7 @@ pub struct Engine {
     /// Locks on the rows of plain tables that sessions are about to change.
     row_locks: txn::row_locks::LockTable<i64>,
     key_locks: dml::unique::PrimaryKeyLocks,
-    /// The source of information about the other sessions.
+    /// Lists the server's client sessions for system tables such as `pg_stat_activity`.
     observer: OnceLock<Arc<dyn SessionObserver>>,
     /// Cached plans for frequently repeated query texts.
     plans: plan_cache::PlanCache,
@@ -254,17 +254,19 @@ pub struct Session {
     notices: Vec<Notice>,
     /// The sequence number of the first cursor that the current transaction declares. Older cursors have lower numbers.
     first_cursor: u64,
-    /// The number of the next cursor.
+    /// The count of cursors declared in this session, which is also the sequence number for the next one.
     cursors_declared: u64,
-    /// The number of the last prepared statement.
+    /// The count of named statements prepared in this session. Each takes the new count as its unique id.
     statements_prepared: u64,
     /// The value of `now()` in the current transaction.
     now_us: Option<i64>,
     /// The text of the running statement, for error positions.
     text: Arc<str>,
-    /// The normalized text of the running statement, if its plan is to be cached for similar statements.
+    /// The running query's text with its literals separated out, which serves as the plan cache key. Set only if the
+    /// query's plan should be added to the cache.
     text_to_cache: Option<normalized::NormalizedText>,
-    /// The statement that matched the plan cache and runs next.
+    /// The cached plans that were found for the next statement's text, together with its literals. Held from the lookup
+    /// until the statement is prepared.
     cache_hit: Option<normalized::CacheHit>,
     /// The last query, if a reusable plan for it should be added to the plan cache before the next message.
     cache_candidate: Option<Box<normalized::CacheCandidate>>,
@@ -283,9 +285,10 @@ pub struct PreparedStatement {
     pub parameters: Vec<PgType>,
     /// The result columns, or `None` if the statement returns no rows.
     pub columns: Option<Arc<[OutputColumn]>>,
-    /// The template of an INSERT, which lets it run without its AST.
+    /// For an INSERT of only parameters and literals, a precompiled form that turns parameter values into rows without
+    /// walking the AST.
     pub(crate) insert: Option<Arc<syntax::insert::template::InsertTemplate>>,
-    /// The plan that the parameter types and columns came from, if the statement is a query.
+    /// The query plan, kept so that executions can reuse it. It is empty if the statement is not a query.
     plan: reuse::PlanCell,
 }
 
@@ -438,7 +441,8 @@ impl Session {
         context
     }
 
-    /// Writes a batch, or buffers it if a transaction is open. A buffered batch returns an empty effect.
+    /// Writes a batch and returns the counts of what it changed. In a transaction, only buffers the batch and returns
+    /// zero counts.
     async fn write(&mut self, mut batch: model::write::WriteBatch) -> Result<model::write::Effect> {
         if self.transaction.is_open() {
             self.create_buffered_children(&mut batch).await?;
@@ -464,7 +468,7 @@ pub struct Login {
     pub database: String,
     /// Startup parameters that are settings: `application_name`, `TimeZone`, `DateStyle`, `client_encoding`, …
     pub parameters: Vec<(String, String)>,
-    /// The backend's process id on the wire.
+    /// The session id that the client receives as PostgreSQL's backend process id.
     pub backend: i32,
     /// The client's address.
     pub address: String,
@@ -519,11 +523,12 @@ pub enum Outcome {
     Empty,
     /// The command tag, such as `INSERT 0 3`.
     Command(String),
-    /// Rows; the tag is sent after the last one.
+    /// A result set. Its command tag, such as `SELECT 3`, is sent after the last row.
     Rows(Rows),
     /// The client will send COPY data, which the caller must feed to the [`crate::copy::CopyIn`].
     CopyIn(Box<crate::copy::CopyIn>),
-    /// Rows to be sent as COPY data in this format, and in this encoding if it is not the client's.
+    /// The result of COPY TO: the rows, their COPY format, and the character encoding if the statement overrides the
+    /// client's.
     CopyOut(Rows, syntax::pgvalue::CopyFormat, Option<&'static str>),
 }
 

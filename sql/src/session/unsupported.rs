@@ -2,7 +2,8 @@
 
 use model::{Error, error};
 
-/// Keywords that may occur in the error message, each with the hint that suggests an alternative.
+/// Hints that suggest an alternative to an unsupported statement. A hint is used if the statement's error message
+/// contains one of the keywords paired with it.
 const ALTERNATIVES: [(&[&str], &str); 10] = [
     (
         &["GRANT ", "REVOKE "],
@@ -14,9 +15,9 @@ const ALTERNATIVES: [(&[&str], &str); 10] = [
         &["RESTORE DNODE", "RESTORE MNODE", "RESTORE VNODE"],
         "Run DROP DNODE … FORCE, then let the dnode rejoin with an empty data directory.",
     ),
-    (&["ASSIGN LEADER"], "RESTORE VGROUP … ACCEPT DATA LOSS continues with the remaining replica."),
-    (&[" QNODE", " SNODE", " BNODE"], "Every dnode runs queries: CREATE DNODE adds one."),
-    (&[" VTABLE"], "A view with FULL JOIN … USING (ts) gives the same rows."),
+    (&["ASSIGN LEADER"], "To resume a vgroup on its surviving replica, use RESTORE VGROUP … ACCEPT DATA LOSS."),
+    (&[" QNODE", " SNODE", " BNODE"], "Every dnode runs queries. To add capacity, use CREATE DNODE."),
+    (&[" VTABLE"], "Instead of a virtual table, create a view that combines the tables with FULL JOIN … USING (ts)."),
     (&[" STREAM", " TSMA"], "Run INSERT INTO … SELECT … INTERVAL(…) periodically."),
     (&[" TOPIC", " CONSUMER"], "Poll for rows newer than the last timestamp that you have seen."),
     (&[" FUNCTION", " AGGREGATE"], "Put the expression into a view, or compute it in the client."),

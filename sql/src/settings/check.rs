@@ -25,7 +25,7 @@ pub(super) enum Check {
     Kilobytes(i64),
     /// A size with an optional unit, stored in pages of 8 kB, with this minimum.
     Pages(i64),
-    /// Any spelling of on or off, or another of these words.
+    /// A boolean in any spelling, or one of the listed words, such as `partition` for `constraint_exclusion`.
     BoolOr(&'static [&'static str]),
     /// One of these words, in the order in which PostgreSQL lists them.
     OneOf(&'static [&'static str]),
@@ -39,8 +39,8 @@ pub(super) enum Check {
     DateStyle,
     /// A client encoding.
     Encoding,
-    /// The rule for `standard_conforming_strings`: `on` is always accepted, and `off` only if the value is already
-    /// `off`.
+    /// The rule for `standard_conforming_strings`: SET can turn it on, but not off. `off` is accepted only if
+    /// `backslashes = 'escape'` has already made it so.
     Conforming,
     /// The session's role, which can only be `none`.
     Role,
@@ -48,7 +48,8 @@ pub(super) enum Check {
     ReadOnly,
 }
 
-/// A unit, and its size as a multiple of the setting's base unit.
+/// A unit suffix, with the factor that converts it to the unit in which the setting is stored: `("s", 1000.0)` for a
+/// setting in milliseconds.
 type Unit = (&'static str, f64);
 
 /// The units of durations, from the largest to the smallest.
@@ -83,7 +84,7 @@ pub(super) fn validate_value(setting: &Setting, value: &str, old: &str) -> Resul
             off if off == old => off.to_owned(),
             _ => {
                 return Err(error!(FeatureNotSupported, "{} cannot be turned off", setting.name)
-                    .with_hint("Write E'…', or SET backslashes = 'escape' for TDengine's escapes."));
+                    .with_hint("To use backslash escapes in strings, write E'…' or SET backslashes = 'escape'."));
             }
         },
         Check::Int(min, max) => parse_integer(setting.name, value, (min, max), &[], "")?,

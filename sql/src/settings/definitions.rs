@@ -11,7 +11,7 @@ use super::check::{Check, INT_MAX};
 pub struct Setting {
     /// The name, with PostgreSQL's capitalization.
     pub name: &'static str,
-    /// The value at the start of a session, in the setting's base unit.
+    /// The default value, without a unit suffix. Durations are in milliseconds, and sizes in kB or 8 kB pages.
     pub default: &'static str,
     pub(super) check: Check,
     /// Whether clients get a ParameterStatus message when the value changes.

@@ -12,8 +12,9 @@ const DIALECT_SETTINGS: [(&str, &str, &str); 6] = [
     (RESULTS, "postgresql", "tdengine"),
 ];
 
-/// The name of the `results` setting. The dialect `tdengine3` sets it to TDengine's behaviour. The dialect `tdengine`
-/// does not, because programs written for that dialect may rely on PostgreSQL's results.
+/// The name of the setting that selects PostgreSQL's or TDengine's results for queries that both accept. Only
+/// `dialect = 'tdengine3'` switches it to TDengine's. `dialect = 'tdengine'` does not, because programs that use it may
+/// rely on PostgreSQL's results.
 const RESULTS: &str = "results";
 
 /// The PostgreSQL setting that mirrors our `backslashes` setting. Drivers read it to decide how to quote values, so the
@@ -33,7 +34,8 @@ pub(super) fn effective_value<'a>(layer: &'a BTreeMap<String, String>, key: &str
     })
 }
 
-/// Removes `key` from a layer. Removing `dialect` also removes the settings that it controls.
+/// Removes the setting `key` from one layer of values (startup, session or transaction). Removing `dialect` also
+/// removes the settings that it is shorthand for.
 pub(super) fn remove_setting(layer: &mut BTreeMap<String, String>, key: &str) {
     layer.remove(key);
     if key == "dialect" {
@@ -41,7 +43,8 @@ pub(super) fn remove_setting(layer: &mut BTreeMap<String, String>, key: &str) {
     }
 }
 
-/// Returns the key under which a setting is stored.
+/// Returns the map key for a setting: its lowercase name, except that `standard_conforming_strings` is stored as
+/// `backslashes`.
 pub(super) fn storage_key(name: &str) -> String {
     if name.eq_ignore_ascii_case(CONFORMING_STRINGS) { "backslashes".to_owned() } else { name.to_ascii_lowercase() }
 }

@@ -7,11 +7,12 @@ use model::{Name, Suid};
 
 use syntax::insert::InsertBatch;
 
-/// The maximum number of tables whose last timestamp is tracked across batches. With more tables, the order is unknown.
+/// The most tables whose last timestamp is tracked for one statement. If it writes to more, its rows are assumed to be
+/// out of order and possibly duplicated.
 const TABLES_MAX: usize = 1 << 16;
 
-/// Tracks the last timestamp of each table, to detect rows that are out of order. The result is meaningless for the row
-/// ids of plain tables.
+/// Detects whether a statement's rows have strictly increasing timestamps within each table, which rules out
+/// duplicates. The result is meaningless for plain tables, which are keyed by row id.
 #[derive(Default)]
 pub(crate) struct TimeOrderTracker {
     last: HashMap<(Suid, Name), i64>,
@@ -19,7 +20,7 @@ pub(crate) struct TimeOrderTracker {
 }
 
 impl TimeOrderTracker {
-    /// Checks the order of all rows of a statement.
+    /// Creates a tracker that has checked whether the timestamps in `batches` increase within each table.
     pub(crate) fn from_batches(batches: &[InsertBatch]) -> Self {
         let mut order = Self::default();
         match batches {
@@ -30,7 +31,7 @@ impl TimeOrderTracker {
         order
     }
 
-    /// Checks the next batch of rows.
+    /// Checks whether the timestamps in `rows` keep increasing within each table, continuing from the earlier batches.
     pub(crate) fn add(&mut self, rows: &RowBatch) {
         if self.unordered || matches!(rows.keys, Keys::Assigned(_)) {
             return;

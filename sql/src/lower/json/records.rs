@@ -11,14 +11,17 @@ use crate::tables::names::ResolvedTable;
 use syntax::build::{self, fold_name_parts};
 
 impl Lowering<'_> {
-    /// Gives a `json_populate_record(NULL::table, …)` call the columns of that table as its column definition list, and
-    /// then applies the compatibility rewrites. Other FROM items are left unchanged.
+    /// Rewrites `json_populate_record(NULL::t, …)` in FROM so that it returns the columns of table `t`, as if they were
+    /// listed in `AS (name type, …)`. Other FROM items are left unchanged.
     pub(in crate::lower) fn populate_record(&self, factor: &mut TableFactor, env: &Env) -> Result<()> {
         let Some(table) = compat::populated_table(factor).map(fold_name_parts) else { return Ok(()) };
         let columns: Vec<&Column> = match self.names.get(&env.database, &table) {
             Some(ResolvedTable::Relation(_, relation)) => relation.columns.iter().chain(&relation.tags).collect(),
             Some(ResolvedTable::Child(_, child)) => child.parent.columns.iter().collect(),
-            Some(_) => fail!(FeatureNotSupported, "the row type of a view or a system table is not supported"),
+            Some(_) => fail!(
+                FeatureNotSupported,
+                "cannot populate a record from JSON using the row type of a view or a system table"
+            ),
             None => fail!(UndefinedObject, "type \"{}\" does not exist", table.join(".")),
         };
         if let TableFactor::Table { name, alias, .. } | TableFactor::Function { name, alias, .. } = factor {

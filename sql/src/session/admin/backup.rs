@@ -10,7 +10,8 @@ use model::{Precision, Result, error};
 use crate::session::{Session, resolve};
 use syntax::statement::{BackupSchedule, DatabaseOption, TimeBound};
 
-/// Returns the last WAL_ARCHIVE and the last ARCHIVE_INTERVAL among the options.
+/// Returns the WAL_ARCHIVE URL and the ARCHIVE_INTERVAL in seconds from a statement's options. If an option is
+/// repeated, its last value counts.
 pub(in crate::session) fn archive_options(given: &[DatabaseOption]) -> (Option<String>, Option<u32>) {
     given.iter().fold((None, None), |(url, interval), option| match option {
         DatabaseOption::WalArchive(url) => (Some(url.clone()), interval),

@@ -35,7 +35,8 @@ impl Session {
         Ok("KILL COMPACT".to_owned())
     }
 
-    /// Parses a time bound into ticks of `precision`, using the session's time zone.
+    /// Parses a time written in a statement into milliseconds, microseconds or nanoseconds since the epoch, according
+    /// to `precision`. Uses the session's time zone.
     pub(super) fn parse_time_bound(&self, bound: &TimeBound, precision: Precision) -> Result<i64> {
         syntax::literal::parse_timestamp(&bound.text, precision, &self.literal_context())
             .map_err(|error| error.at(bound.position))

@@ -24,13 +24,15 @@ pub(in crate::session) fn apply_at_login(
     settings.apply_startup_values(login.parameters.iter().map(|(name, value)| (name, value)))
 }
 
-/// Returns the command tag for changing the settings of `owner`.
+/// Returns the command tag for changing default settings: `ALTER DATABASE` if `owner` is a database, and otherwise
+/// `ALTER ROLE`.
 pub(in crate::session) fn command_tag(owner: Option<&PresetOwner>) -> &'static str {
     if matches!(owner, Some(PresetOwner::Database(_))) { "ALTER DATABASE" } else { "ALTER ROLE" }
 }
 
 impl Session {
-    /// Runs ALTER USER or ALTER DATABASE with SET or RESET. An `owner` of `None` means the current user.
+    /// Runs ALTER USER or ALTER DATABASE with SET or RESET. `owner` is the user or database whose default settings
+    /// change, or `None` for the current user.
     pub(in crate::session) async fn set_default_setting(
         &self,
         owner: Option<PresetOwner>,

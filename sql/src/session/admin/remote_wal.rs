@@ -11,7 +11,8 @@ use super::backup::archive_options;
 use crate::session::{Session, resolve};
 use syntax::statement::{DatabaseOption, TableName};
 
-/// Returns the last WAL_REMOTE and the last LINGER among the options.
+/// Returns the WAL_REMOTE URL and the LINGER in milliseconds from a statement's options. If an option is repeated, its
+/// last value counts.
 pub(in crate::session) fn remote_wal_options(given: &[DatabaseOption]) -> (Option<String>, Option<u32>) {
     given.iter().fold((None, None), |(url, linger), option| match option {
         DatabaseOption::WalRemote(url) => (Some(url.clone()), linger),
@@ -61,9 +62,9 @@ impl Session {
         }
     }
 
-    /// Waits until the remote WAL of the table's database is uploaded, after a statement that changed nothing. The
-    /// statement may be a retry of one whose outcome was unknown (40003), and must not report success before the first
-    /// attempt's changes are durable.
+    /// Waits until earlier changes to the table's database have reached its remote WAL. A statement that changed
+    /// nothing needs this too: it may be a retry after an unknown outcome (40003), and must not report success before
+    /// the first attempt's changes are durable.
     pub(in crate::session) async fn await_remote_wal(&self, table: &TableName) -> Result<()> {
         let catalog = self.plane().catalog();
         if catalog.remote_wals.is_empty() || self.transaction.is_open() {

@@ -36,7 +36,8 @@ impl Session {
         self.send_admin_command(Command::Replication(order), tag).await
     }
 
-    /// Runs SUBSCRIBE: passes the partner cluster's request to this cluster and returns the response as one bytea.
+    /// Runs SUBSCRIBE, by which another cluster sends replication requests to this one. The encoded request is the only
+    /// parameter, and the response is returned as one bytea value.
     pub(in crate::session) async fn subscribe(&self, parameters: &[Parameter]) -> Result<Rows> {
         self.check_privilege(&Statement::Subscribe)?;
         let [Parameter { value: Some(question), binary: true }] = parameters else {

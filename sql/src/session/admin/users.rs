@@ -83,8 +83,8 @@ impl Session {
     }
 }
 
-/// Validates a password. PASS follows TDengine's complexity rules, and PASSWORD has none, as in PostgreSQL. Unlike
-/// PostgreSQL, a password that the client has already hashed is rejected.
+/// Validates a new password. TDengine's length and complexity rules apply only if it was given with the keyword PASS
+/// (`pass`) rather than PASSWORD. Unlike in PostgreSQL, a password that the client has already hashed is rejected.
 fn check_password(password: &str, pass: bool) -> Result<()> {
     let md5 = |hash: &str| hash.len() == 32 && hash.bytes().all(|byte| byte.is_ascii_hexdigit());
     if password.starts_with("SCRAM-SHA-256$") || password.strip_prefix("md5").is_some_and(md5) {
@@ -96,7 +96,7 @@ fn check_password(password: &str, pass: bool) -> Result<()> {
     }
     if !(8..=255).contains(&password.chars().count()) {
         return Err(error!(InvalidParameterValue, "password must be 8 to 255 characters long")
-            .with_hint("PASSWORD '…' accepts shorter passwords."));
+            .with_hint("To set a password of any length, write PASSWORD '…' instead of PASS '…'."));
     }
     let classes: [fn(char) -> bool; 4] =
         [|c| c.is_uppercase(), |c| c.is_lowercase(), |c| c.is_numeric(), |c| !c.is_alphanumeric()];
@@ -105,7 +105,7 @@ fn check_password(password: &str, pass: bool) -> Result<()> {
             InvalidParameterValue,
             "password must contain at least three of: upper case, lower case, digits, other characters"
         )
-        .with_hint("PASSWORD '…' accepts simpler passwords."));
+        .with_hint("To set a simpler password, write PASSWORD '…' instead of PASS '…'."));
     }
     Ok(())
 }

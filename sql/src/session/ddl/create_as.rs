@@ -24,7 +24,7 @@ impl Session {
         }
         if std::mem::take(&mut create.temporary) {
             let message =
-                format!("table \"{}\" is not temporary: it will exist until it is dropped", create.table.name);
+                format!("TEMPORARY is ignored: table \"{}\" will exist until it is dropped", create.table.name);
             self.notice("00000", message);
         }
         let planned = self.plan(&query, &[]).await?;
@@ -59,7 +59,8 @@ impl Session {
         Ok(format!("SELECT {count}"))
     }
 
-    /// Builds a description of the table before it exists, so that its rows can be staged.
+    /// Builds the schema that the table of CREATE TABLE AS will have, so that the query's rows can be converted and
+    /// buffered before the table is created.
     async fn provisional_table(&self, create: &CreateTable) -> Result<InsertTables> {
         let kind = super::relation_kind(create)?;
         let database = resolve::database_of(self.plane(), &self.database, &create.table).await?;

@@ -26,7 +26,7 @@ impl Session {
                 if minutes > database.options.keep_minutes[2] {
                     self.notice(
                         "00000",
-                        format!("database \"{}\" has a shorter KEEP, which takes precedence", database.name),
+                        format!("database \"{}\" has a shorter KEEP, which overrides the table's KEEP", database.name),
                     );
                 }
                 (minutes > 0).then_some(Lifetime::KeepMinutes(minutes))
@@ -35,7 +35,8 @@ impl Session {
         self.plane().change_catalog(CatalogChange::Preset(PresetChange::Lifetime(suid, lifetime))).await.map(drop)
     }
 
-    /// Returns the hidden tag that stores the TTL of a child table, or `None` if the option has no effect.
+    /// Converts a child table's TTL option into the id and value of the internal tag that stores it. Returns `None` for
+    /// KEEP, or if not all dnodes support TTL yet.
     pub(super) fn lifetime_tag(&mut self, expiry: Expiry) -> Option<(ColumnId, Value)> {
         match (self.expiry_applies(expiry, false), expiry) {
             (true, Expiry::TtlDays(days)) => Some((Ttl::TAG, self.ttl(days).map_or(Value::Null, Ttl::value))),
@@ -47,8 +48,9 @@ impl Session {
         Ttl::new(days, crate::session::wall_clock_us() / 1000 - self.plane().clock_lead_ms())
     }
 
-    /// Returns whether the option has an effect on this kind of table. If not, sends a NOTICE instead of failing,
-    /// because the first release accepted TTL and KEEP on every table.
+    /// Returns whether a TTL or KEEP option takes effect: KEEP does on super tables (`stable`) and TTL on other tables,
+    /// once all dnodes support them. Otherwise sends a NOTICE rather than failing, because older releases accept both
+    /// on any table.
     fn expiry_applies(&mut self, expiry: Expiry, stable: bool) -> bool {
         let why = match expiry {
             Expiry::TtlDays(_) if stable => "TTL is accepted but has no effect on a super table: use KEEP",

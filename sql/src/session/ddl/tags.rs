@@ -28,7 +28,8 @@ impl Session {
         Ok(given)
     }
 
-    /// Returns the hidden tags that hold the TTL and the COMMENT of a new child.
+    /// Converts the TTL and COMMENT options of a new child table into the ids and values of the internal tags that
+    /// store them.
     pub(in crate::session) fn hidden_tags(&mut self, using: &Using) -> Result<Vec<(ColumnId, Value)>> {
         let mut tags = Vec::new();
         if !using.comment.is_empty() {
@@ -40,7 +41,7 @@ impl Session {
         Ok(tags)
     }
 
-    /// Returns every tag that the clause sets, with its value, including NULLs.
+    /// Evaluates the values of a TAGS or SET TAG clause. Returns each with the id of its tag, including NULLs.
     pub(super) async fn tag_assignments(
         &self,
         stable: &Relation,
@@ -52,7 +53,7 @@ impl Session {
             let what = if using.values.len() > tags.len() { "more" } else { "fewer" };
             return Err(error!(
                 SyntaxError,
-                "TAGS has {what} values than tags ({} for {})",
+                "TAGS has {what} values than tags (got {}, expected {})",
                 using.values.len(),
                 tags.len()
             )
@@ -101,7 +102,8 @@ impl Session {
     }
 }
 
-/// Returns the hidden tag that holds the comment of a child. An empty text removes the comment.
+/// Converts a child table's COMMENT into the id and value of the internal tag that stores it. An empty text becomes
+/// NULL, which removes the comment.
 pub(super) fn comment_tag(text: &str) -> Result<(ColumnId, Value)> {
     check_comment(text)?;
     Ok((ChildTable::COMMENT_TAG, if text.is_empty() { Value::Null } else { Value::Text(text.to_owned()) }))

@@ -46,7 +46,8 @@ impl Session {
     }
 }
 
-/// Returns the names of all columns of a view: the listed ones, then those of its query.
+/// Returns the column names of `CREATE VIEW v (a, b) AS query`. The `listed` names rename the first columns, and any
+/// further columns keep their names from the query.
 fn column_names<'a>(listed: &'a [ColumnName], query: &'a PlannedQuery) -> Result<Vec<&'a str>> {
     if let Some(extra) = listed.get(query.columns.len()) {
         return Err(error!(SyntaxError, "CREATE VIEW specifies more column names than columns").at(extra.position));

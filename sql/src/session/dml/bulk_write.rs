@@ -17,12 +17,14 @@ use syntax::pgtype::PgType;
 use syntax::statement::InsertTarget;
 
 impl Session {
-    /// Creates a staging buffer for the rows of the statement `what`.
+    /// Creates a buffer that collects a statement's rows before they are written. `what` names the statement in errors,
+    /// for example `COPY`.
     pub(in crate::session) fn staging_buffer(&self, what: &'static str) -> StagingBuffer {
         StagingBuffer::new(self.engine.memory(), what)
     }
 
-    /// Runs a query and stages its rows for the table of `target`.
+    /// Runs the query of INSERT … SELECT or CREATE TABLE AS, and buffers its results as rows of the `target` table
+    /// without writing them yet.
     pub(in crate::session) async fn stage_query(
         &self,
         target: &InsertTarget,
@@ -44,8 +46,9 @@ impl Session {
         staged.finish().await
     }
 
-    /// Checks staged rows and then writes or buffers them. `replaced` is true if they update existing rows. Returns the
-    /// number of rows; for an update, only those that still existed.
+    /// Checks the constraints on a statement's collected rows, and then writes them or adds them to the open
+    /// transaction. `replaced` is true for an UPDATE. Returns the row count, which for an UPDATE excludes rows that
+    /// were deleted in the meantime.
     pub(in crate::session) async fn write_staged(&mut self, mut whole: StagedRows, replaced: bool) -> Result<u64> {
         let _claimed = self.check_staged_rows(&whole, replaced).await?;
         let mut twice = (!replaced && !whole.is_ordered()).then(|| self.duplicate_counter(whole.memory_batches()));
@@ -82,8 +85,8 @@ impl Session {
         ))
     }
 
-    /// Writes rows that have been checked, with one write for each database. Returns the number of rows written, or of
-    /// all rows if they are only buffered.
+    /// Writes rows whose constraints have been checked, with one write for each database. Returns the number of rows
+    /// written or, in a transaction, the number buffered for COMMIT.
     pub(super) async fn write_checked(&mut self, batches: Vec<InsertBatch>) -> Result<u64> {
         let rows = batches.iter().map(|batch| batch.rows.rows() as u64).sum();
         let mut written = 0;

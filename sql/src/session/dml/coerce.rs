@@ -88,8 +88,8 @@ fn round_for_column(values: &ArrayRef, to: &Arrow) -> Result<ArrayRef> {
     Ok(std::sync::Arc::new(wide.as_primitive::<Float64Type>().unary::<_, Float64Type>(f64::round_ties_even)))
 }
 
-/// Rejects numerics that would lose digits when stored in an unconstrained NUMERIC column. Results of a division are
-/// exempt, because they are already inexact.
+/// Rejects values with more decimal places than a column declared as just `NUMERIC` can store. Results of a division
+/// are exempt, because they are already inexact.
 fn check_digits(values: &ArrayRef) -> Result<()> {
     let (Arrow::Decimal128(_, scale) | Arrow::Decimal256(_, scale)) = values.data_type() else { return Ok(()) };
     let DataType::Decimal(_, kept) = DataType::NUMERIC else { return Ok(()) };
@@ -194,7 +194,8 @@ fn is_assignable(from: &Arrow, to: &Arrow) -> bool {
         || matches!((from, to), (Arrow::Date32, Arrow::Timestamp(..)) | (Arrow::Int64, Arrow::Timestamp(..)))
 }
 
-/// Converts timestamps from `unit` to `precision`, rounding half a tick up.
+/// Converts timestamps from `unit` to the database's `precision`. Rounds to the nearest value, and ties to the later
+/// one.
 fn rescale_timestamps(values: &ArrayRef, unit: TimeUnit, precision: Precision) -> Result<ArrayRef> {
     let from = match unit {
         TimeUnit::Second => 1_000_000_000_i128,
@@ -245,7 +246,8 @@ fn check_length(values: &ArrayRef, column: &Column) -> Result<()> {
     Ok(())
 }
 
-/// Returns the value at `row` of an array that already has a column's type.
+/// Converts the element at index `row` of an Arrow array to a [`Value`]. The array must have the Arrow type of a table
+/// column.
 ///
 /// # Errors
 ///

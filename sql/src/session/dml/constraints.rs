@@ -27,8 +27,8 @@ impl Session {
         self.check_unique_keys(checks.keys).await
     }
 
-    /// Checks the constraints for all staged rows of a statement. If `replaced` is true, the rows update existing rows,
-    /// and omitted columns keep their values.
+    /// Checks NOT NULL and primary key constraints for all rows that a statement is about to write. `replaced` is true
+    /// for an UPDATE, in which omitted columns keep their values.
     pub(super) async fn check_staged_rows(&self, whole: &StagedRows, replaced: bool) -> Result<ConstraintGuard> {
         let mut checks = ConstraintChecks::new(self, replaced);
         if !whole.relations().any(|suid| checks.applies_to(suid)) {
@@ -83,7 +83,7 @@ impl ConstraintChecks {
         Self { catalog, memory, hashers: hashing, is_update: replaced, keys: BTreeMap::new() }
     }
 
-    /// Returns whether rows of this relation need checking.
+    /// Returns whether the relation is a plain table, the only kind with NOT NULL and primary key constraints to check.
     fn applies_to(&self, suid: Suid) -> bool {
         self.catalog.relation(suid).is_some_and(|(_, relation)| relation.kind == RelationKind::Plain)
     }

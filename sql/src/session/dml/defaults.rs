@@ -47,7 +47,8 @@ impl Session {
         Ok(batch)
     }
 
-    /// Fills in the defaults of all rows of a statement, if that could not be done while they were staged.
+    /// Fills omitted columns with their DEFAULT in a second pass over a statement's buffered rows. COPY needs this,
+    /// because its parser does not evaluate defaults. `what` names the statement in errors.
     pub(in crate::session) async fn fill_staged_defaults(
         &self,
         mut whole: StagedRows,
@@ -66,7 +67,7 @@ impl Session {
         staged.finish().await
     }
 
-    /// Returns whether rows of a relation may need [`Session::fill_defaults`].
+    /// Returns whether the relation is a plain table with a DEFAULT on at least one column.
     pub(super) fn has_defaults(&self, suid: Suid) -> bool {
         let catalog = self.engine.plane.catalog();
         let plain = catalog.relation(suid).filter(|(_, relation)| relation.kind == RelationKind::Plain);
@@ -108,7 +109,8 @@ impl Session {
     }
 }
 
-/// Returns `given` with each absent value replaced by the next of `defaults`.
+/// Returns the column `given` with the rows flagged in `absent` filled in. `defaults` has one value for each such row,
+/// in order.
 fn merge_defaults(given: &ArrayRef, absent: &BooleanBuffer, defaults: &ArrayRef) -> Result<ArrayRef> {
     let mut next = 0..defaults.len();
     let cell = |(row, absent)| if absent { (1, next.next().unwrap_or(0)) } else { (0, row) };

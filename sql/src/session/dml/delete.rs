@@ -22,9 +22,11 @@ use crate::session::{Session, resolve};
 use crate::tables::PlanContext;
 use syntax::statement::TargetTable;
 
-/// The maximum number of rows that one DELETE by key may delete.
+/// The most rows that one DELETE may remove if it must list each row's key. A DELETE that selects only by time range
+/// and tags has no limit.
 const KEYS_MAX: usize = 10_000_000;
-/// The memory per deleted row, in bytes: its key and table, a copy in the log entries, and another for the row locks.
+/// The bytes that a DELETE reserves for each row that it lists individually. They cover the row's key and table index,
+/// with copies for the log entry and the row locks.
 const DELETE_BYTES: usize = 32;
 
 impl Session {
@@ -82,8 +84,8 @@ impl Session {
         self.engine.planner.plan_query(&syntax::build::query(select), self.plan_context(), &[]).await
     }
 
-    /// Runs the plan from [`Session::plan_matching_rows`] and returns the change that deletes those rows. For a plain
-    /// table it also returns their row ids in ascending order. Their memory is reserved in `reserved`.
+    /// Runs `planned`, which selects the rows that a DELETE matches, and returns a change that deletes them by key. For
+    /// a plain table, also returns their sorted row ids for locking. The keys' memory is charged to `reserved`.
     async fn keys_to_delete(
         &self,
         relation: &Relation,
@@ -119,7 +121,8 @@ impl Session {
         Ok((Change::DeleteKeys { suid: relation.suid, ordinals, names, keys }, Arc::new(rows)))
     }
 
-    /// Counts the rows that a buffered range delete will remove.
+    /// Counts the rows that the range delete `change` covers now. A DELETE in a transaction reports this count, because
+    /// it is not applied until COMMIT.
     async fn count_rows(&self, table: &TargetTable, relation: &Relation, change: &Change) -> Result<u64> {
         let Change::DeleteRange { tables, range, .. } = change else { return Ok(0) };
         if *tables == Tables::Named(Vec::new()) {
@@ -173,7 +176,7 @@ impl Session {
 
 fn check_count(rows: usize) -> Result<()> {
     if rows > KEYS_MAX {
-        return Err(error!(OutOfMemory, "cannot delete more than {KEYS_MAX} rows by key in one statement").with_hint(
+        return Err(error!(OutOfMemory, "a DELETE with this condition can remove at most {KEYS_MAX} rows").with_hint(
             "Split the statement by time. A DELETE whose condition uses only a time range and tags has no \
                  such limit.",
         ));

@@ -26,7 +26,8 @@ impl Session {
         replaced
     }
 
-    /// Sends a NOTICE if rows were replaced. Call it after the rows are written.
+    /// Sends a NOTICE if some of a statement's rows were overwritten by its later rows with the same table and
+    /// timestamp. Call it after the rows are written.
     pub(super) fn report_duplicates(&mut self, replaced: Option<DuplicateCounter>) {
         let rows = replaced.map_or(0, DuplicateCounter::count);
         if rows > 0 {

@@ -22,7 +22,8 @@ use syntax::pgtype::PgType;
 use syntax::pgvalue;
 use syntax::statement::{Insert, InsertSource, InsertTarget, Statement, TableName};
 
-/// The resolved tables of an INSERT, indexed by name and then by qualifier.
+/// The tables that an INSERT writes to, looked up by table name and then by the database or schema prefix written
+/// before it.
 #[derive(Default)]
 pub(in crate::session) struct InsertTables(FastMap<String, Vec<(Vec<String>, ResolvedTable)>>);
 
@@ -60,9 +61,9 @@ pub(in crate::session) struct BoundParameters<'a> {
 }
 
 impl Session {
-    /// Runs an INSERT whose text has not been parsed yet (see [`syntax::message::take_unparsed_insert`]). If the
-    /// single-pass parser cannot handle it, it is parsed like any other message, either to report its error or to run
-    /// it on a slower path.
+    /// Runs an INSERT that the session has not parsed yet (see [`syntax::message::take_unparsed_insert`]). Tries the
+    /// fast parser, which converts text directly into rows. If that fails, the general parser handles the statement or
+    /// reports its error.
     pub(in crate::session) async fn insert_unparsed(&mut self, text: &str) -> Result<String> {
         if let Some(batches) = self.parse_fast_insert(syntax::parser::trim_terminator(text)).await {
             return self.write_rows(batches).await;
@@ -83,7 +84,8 @@ impl Session {
         inserted.map_err(|error| syntax::message::shift_position(error, offset))
     }
 
-    /// Runs an INSERT … VALUES that may qualify for the fast path.
+    /// Runs an INSERT … VALUES from its text. Tries the fast parser that builds no AST first, and falls back to slower
+    /// parsers.
     pub(in crate::session) async fn insert_text(&mut self, text: &str) -> Result<String> {
         match self.parse_fast_insert(text).await {
             Some(batches) => self.write_rows(batches).await,
@@ -91,7 +93,8 @@ impl Session {
         }
     }
 
-    /// Parses the rows of an INSERT … VALUES in a single pass. Returns `None` if the statement is invalid or unusual.
+    /// Converts the text of an INSERT … VALUES directly into rows, without an AST. Returns `None` on any error or
+    /// unsupported syntax, and the caller must then use a slower parser.
     async fn parse_fast_insert(&self, text: &str) -> Option<Vec<InsertBatch>> {
         let mut straight = FastInsertParser::begin(text, &self.literal_context())?;
         let mut tables = self.resolve_insert_tables(&straight.tables()).await.ok()?;
@@ -102,7 +105,8 @@ impl Session {
         Some(straight.finish())
     }
 
-    /// Runs an INSERT … VALUES from its text with full error reporting. Falls back to the general parser if necessary.
+    /// Runs an INSERT … VALUES that the fastest parser gave up on. Uses a slower text parser that reports errors, or
+    /// builds an AST if that parser does not support the syntax either.
     async fn parse_and_insert(&mut self, text: &str) -> Result<String> {
         if let Some(names) = insert::scan_tables(text) {
             let tables = self.resolve_insert_tables(&names).await?;
@@ -175,7 +179,8 @@ impl Session {
         }))
     }
 
-    /// Converts the parameters of one execution of a prepared INSERT into rows, and appends them to `open`.
+    /// Appends the rows of one execution of a prepared INSERT to the buffer `open`, using the `bound` parameter values.
+    /// `at` is the index under which the buffer has registered that statement.
     fn add_pending_rows(&self, open: &mut InsertBuffer, at: usize, bound: &BoundParameters<'_>) -> Result<()> {
         let mut settings = None;
         open.append_rows(at, &mut |n, column| {
@@ -373,8 +378,8 @@ impl Session {
 }
 
 impl<'a> BoundParameters<'a> {
-    /// Returns the parameter at index `at` as a value for `column`. It is not copied if it already has the right
-    /// format.
+    /// Returns the bound parameter with the zero-based index `at` as a value for `column`. Its bytes are borrowed
+    /// unless they need a type conversion.
     fn value_for_column(
         &self,
         at: usize,
@@ -431,8 +436,9 @@ impl BoundParameters<'_> {
         scalar_to_cell(&value, column, settings)
     }
 
-    /// Returns whether the text of parameter `at` must be converted from its declared type instead of being parsed as
-    /// the column's type. For example, `2.5` is rounded for an INT, and `t` becomes `true` in a VARCHAR.
+    /// Returns whether the text parameter with index `at` must be parsed as its declared type and then cast, rather
+    /// than parsed as the column's type. For example, a numeric `2.5` is rounded for an INT column, and a boolean `t`
+    /// becomes `true` in a VARCHAR.
     fn needs_conversion(&self, at: usize, column: &model::schema::Column) -> bool {
         let Some(given) = self.types.get(at).copied() else { return false };
         let to = column_type(column.data_type);

@@ -14,7 +14,8 @@ use syntax::insert::stage::not_null_violation;
 use syntax::insert::{InsertBatch, ResolvedTable, TableResolver};
 use syntax::statement::InsertTarget;
 
-/// The destination of one output column of the query.
+/// Where INSERT … SELECT puts one output column of its query: in a column, in a tag, or in `tbname` to choose the child
+/// table.
 enum Destination<'a> {
     Column(&'a Column),
     Tag(&'a Column),
@@ -103,7 +104,8 @@ fn resolve_target<'t>(target: &InsertTarget, tables: &'t InsertTables) -> Result
     Ok((resolved, relation))
 }
 
-/// Checks the target, and returns the column or tag of each output of the query; None for `tbname`.
+/// Validates the table and column list of INSERT … SELECT. Returns the column or tag that receives each output of the
+/// query, in order, with `None` for `tbname`.
 pub(super) fn list_target_columns<'t>(
     target: &InsertTarget,
     tables: &'t InsertTables,
@@ -176,12 +178,13 @@ fn checked_keys(values: &ArrayRef, column: &Column, resolved: &ResolvedTable) ->
                 resolved.keep.max,
                 resolved.precision.name()
             ))
-            .with_hint("ALTER DATABASE … KEEP makes the range longer."));
+            .with_hint("To accept older timestamps, increase the retention period with ALTER DATABASE … KEEP."));
     }
     Ok(ticks.values().to_vec())
 }
 
-/// Returns the distinct tables of the rows, each with the tags of its first row, and the index of each row's table.
+/// Groups rows by their `tbname` values in `names`. Returns the distinct child tables, and each row's index into that
+/// list. A table that does not exist will be created with the `tags` of its first row.
 fn distinct_tables(names: &ArrayRef, tags: &[(ColumnId, ArrayRef)]) -> Result<(Vec<TableRef>, Vec<u32>)> {
     let names = datafusion::arrow::compute::cast(names, &datafusion::arrow::datatypes::DataType::Utf8)
         .map_err(model::Error::internal)?;

@@ -35,8 +35,9 @@ const ATTEMPTS_MAX: usize = 3;
 #[derive(Default)]
 pub(in crate::session) struct SerialCache(Mutex<HashMap<(Suid, ColumnId), UnusedRange>>);
 
-/// A range of SERIAL values that are allocated but unused, with the table's ownership term at allocation. In an
-/// active-active pair, the range is invalid once that term changes, because the other cluster may have used its values.
+/// A range of allocated but unused SERIAL values, with the table's ownership term at allocation. The term changes when
+/// the right to write the table moves between the clusters of an active-active pair. The range is then discarded,
+/// because the other cluster may have used its values.
 type UnusedRange = (Option<u64>, Range<i64>);
 
 /// Returns whether a column's default is `nextval(…)`.

@@ -52,8 +52,9 @@ impl Session {
         Ok(ConstraintGuard(claimed))
     }
 
-    /// Checks all primary keys that a transaction writes, at COMMIT, because another session may have inserted one in
-    /// the meantime. Rows that the transaction updates or deletes do not conflict with its keys.
+    /// Checks at COMMIT that the transaction's new primary keys are still unique, because another session may have
+    /// inserted one in the meantime. Stored rows that the transaction itself updates or deletes are not counted as
+    /// duplicates.
     pub(in crate::session) async fn check_buffered_keys(&self, batches: &[WriteBatch]) -> Result<ConstraintGuard> {
         let (catalog, memory) = (self.engine.plane.catalog(), self.engine.memory());
         let mut rows: BTreeMap<Suid, Vec<i64>> = BTreeMap::new();
@@ -159,7 +160,8 @@ impl Session {
 
 /// The primary keys that a transaction has inserted into a table.
 pub(in crate::session) struct InsertedKeys {
-    /// The number of the transaction's changes that `hashes` covers.
+    /// How many of the transaction's buffered changes have already been scanned for inserted keys. The next uniqueness
+    /// check resumes after them.
     pub(in crate::session) covered: usize,
     /// Whether the transaction has also updated or deleted rows.
     has_updates_or_deletes: bool,
@@ -189,11 +191,13 @@ pub(in crate::session) struct NewKeys {
     converter: RowConverter,
     types: Vec<DataType>,
     hashers: KeyHashers,
-    /// The minimum and maximum of the first key column, if it is an integer.
+    /// The minimum and maximum of the first primary key column among the new rows, if it is an integer. Only stored
+    /// rows in this range are searched for duplicates.
     range: Option<(i64, i64)>,
     /// The hashes of the keys. Sorted once all have been added.
     hashes: Arc<Vec<u128>>,
-    /// The ids of the rows that are being replaced, which do not count as conflicts. Sorted once all have been added.
+    /// The ids of the stored rows that are being updated or deleted, whose old keys do not count as duplicates. Sorted
+    /// once all have been added.
     replaced: Vec<i64>,
     reserved: MemoryReservation,
 }
@@ -276,7 +280,8 @@ impl NewKeys {
         reserve_and_extend(Arc::make_mut(&mut self.hashes), &hashes, &self.reserved)
     }
 
-    /// Marks these row ids as replaced, so that they do not count as conflicts.
+    /// Records the ids of stored rows that are being updated or deleted, so that their old keys do not count as
+    /// duplicates.
     pub(in crate::session) fn mark_replaced(&mut self, rows: &[i64]) -> Result<()> {
         reserve_and_extend(&mut self.replaced, rows, &self.reserved)
     }
@@ -310,10 +315,11 @@ impl NewKeys {
     }
 }
 
-/// Appends `more` and reserves memory for it, allowing for both the old and the new allocation during a resize.
+/// Appends `more` to `all` and charges the growth to `reserved`. During a reallocation, both the old and the new buffer
+/// are counted.
 ///
-/// The capacity normally grows by 50 %, but by less when memory is short. Otherwise the sizes of the first batches
-/// would decide whether a statement fits in memory.
+/// The capacity normally grows by 50%, but by less when memory is short, so that spare capacity does not fail a
+/// statement whose data would fit.
 fn reserve_and_extend<T: Copy>(all: &mut Vec<T>, more: &[T], reserved: &MemoryReservation) -> Result<()> {
     let missing = (all.len() + more.len()).saturating_sub(all.capacity());
     if missing > 0 {

@@ -70,8 +70,8 @@ impl Session {
         Ok(format!("UPDATE {rows}"))
     }
 
-    /// Stages the new values of an UPDATE, and also returns the keys of the updated rows in ascending order. The memory
-    /// for the keys is reserved in `reserved`.
+    /// Runs `select`, which computes the new values of an UPDATE, and buffers them without writing. Also returns the
+    /// sorted keys of the affected rows for locking, whose memory is charged to `reserved`.
     async fn stage_update(
         &self,
         found: &ResolvedObject,
@@ -125,9 +125,9 @@ impl Session {
         })
     }
 
-    /// Rejects a SET expression that is computed from several rows, such as `max(v)`. The internal SELECT of the UPDATE
-    /// would accept it, because a time series allows such functions next to its timestamp. The check therefore plans
-    /// the expression in a WHERE clause, where these functions are invalid.
+    /// Rejects aggregate and window functions in an UPDATE, as in `SET v = max(v)`. The SELECT that computes the new
+    /// values would not catch this, because `SELECT ts, max(v)` is valid on a time series. So `value` is planned in a
+    /// WHERE clause, which forbids such functions.
     async fn reject_multi_row_value(&self, select: &ast::Select, value: &Expr) -> Result<()> {
         let call = |expr: &Expr| {
             if matches!(expr, Expr::Function(_)) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }

@@ -14,8 +14,8 @@ use syntax::pgtype::PgType;
 use syntax::statement::{InsertSource, Statement};
 
 impl Session {
-    /// Rewrites timestamp parameters that are given in ticks as date and time text. Digits that PostgreSQL reads as a
-    /// date stay as they are.
+    /// Rewrites timestamp parameters given as epoch integers in the database's precision, such as `1700000000000`, as
+    /// date and time text. Digits that PostgreSQL reads as a date, such as `20240101`, stay as they are.
     pub(super) fn convert_tick_parameters(
         &self,
         prepared: &PreparedStatement,
@@ -50,7 +50,8 @@ impl Session {
         Ok(())
     }
 
-    /// Returns the precision of each table that a statement reads, also through views.
+    /// Returns the timestamp precision (ms, us or ns) of each table that a statement reads, including the tables behind
+    /// views.
     fn precisions_read_by(&self, statement: &Statement) -> Result<Vec<Precision>> {
         let names = match statement {
             Statement::Query(query) | Statement::Declare { query, .. } => table_names(query),

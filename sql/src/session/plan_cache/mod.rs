@@ -20,7 +20,7 @@ use crate::plan::literal_type::LiteralType;
 use crate::plan::template::PlanTemplate;
 use crate::tables::PlanContext;
 
-/// The maximum number of cached texts.
+/// The maximum number of distinct query texts for which plans are cached.
 const TEXTS_MAX: usize = 256;
 /// The maximum total size of the cached texts, in bytes.
 const BYTES_MAX: usize = 1 << 20;
@@ -33,7 +33,7 @@ const SEEN_MAX: usize = 4096;
 /// queries whose plans are never reused.
 const CREDIT_MAX: u32 = 8;
 
-/// The role of one literal in a cached plan.
+/// Tells whether a literal of a query must keep its value for a cached plan to be reused, or may vary.
 #[derive(Clone, Debug, PartialEq)]
 pub(in crate::session) enum LiteralSlot {
     /// The literal is part of the plan, so it must match exactly.
@@ -46,12 +46,13 @@ pub(in crate::session) enum LiteralSlot {
 #[derive(Debug)]
 pub(in crate::session) struct CachedPlan {
     pub(in crate::session) template: PlanTemplate,
-    /// One slot for each literal, in the order of the text.
+    /// For each literal in the query text, in order, whether it must match exactly or is a parameter of the plan.
     pub(in crate::session) slots: Vec<LiteralSlot>,
 }
 
 impl CachedPlan {
-    /// Returns the parameter values for these literals, in order, or `None` if the plan does not match them.
+    /// Converts the `literals` of a new query into parameter values for this cached plan. Returns `None` if one differs
+    /// from a value built into the plan, or does not parse as its parameter's type.
     pub(in crate::session) fn bind_literals(
         &self,
         literals: &[String],
@@ -84,12 +85,14 @@ pub(in crate::session) enum CacheLookup {
     Uncacheable,
 }
 
-/// The cached plans of one normalized text.
+/// The cached plans for queries whose text is the same apart from its literals.
 struct CacheEntry {
     plans: Vec<Arc<CachedPlan>>,
-    /// The number of plans that may still be built for this text. Each cache hit adds one back.
+    /// How many more plans may be built for this query text. Building one costs 1 and a cache hit refunds 1, which
+    /// limits the work spent on plans that are never reused.
     credit: u32,
-    /// The logical time of the last lookup.
+    /// The value of the cache's access counter when this entry was last used. The entry with the lowest value is
+    /// evicted first.
     last_used: u64,
 }
 
@@ -134,7 +137,7 @@ impl PlanningCounter {
 pub struct PlanCounts {
     /// Queries that reused the plan of an earlier statement.
     pub hits: u64,
-    /// The total time from the arrival of these queries until their plans ran, in microseconds.
+    /// The total time that queries with a cache hit took from arrival to the start of execution, in microseconds.
     pub hit_micros: u64,
     /// Queries that had to be planned.
     pub misses: u64,
@@ -143,7 +146,8 @@ pub struct PlanCounts {
 }
 
 impl PlanCache {
-    /// Looks up a normalized text, and records that it has been seen.
+    /// Looks up the plans for a query text whose literals have been replaced by placeholders. Remembers an unknown
+    /// text, so that its plan can be cached if it occurs again.
     pub(in crate::session) fn find(&self, text: &str) -> CacheLookup {
         let mut inner = self.inner.lock();
         inner.clock += 1;
@@ -163,7 +167,8 @@ impl PlanCache {
         if inner.seen.insert(hash) { CacheLookup::Unseen } else { CacheLookup::SeenBefore }
     }
 
-    /// Returns whether another plan may be cached for this text.
+    /// Returns whether it is worth building another cached plan for this query text. It is not once earlier attempts
+    /// have failed or too many plans went unused.
     pub(in crate::session) fn can_insert(&self, text: &str) -> bool {
         self.inner.lock().entries.get(text).is_none_or(|entry| entry.credit > 0)
     }
@@ -194,7 +199,8 @@ impl PlanCache {
         entry.plans.push(Arc::new(known));
     }
 
-    /// Records a cache hit, and the time until the plan ran.
+    /// Counts a cache hit whose preparation took the time `planning`. If the cache key `text` is given, the hit allows
+    /// one more plan to be built for that key.
     pub(in crate::session) fn record_hit(&self, text: Option<&str>, planning: Duration) {
         self.hits.add(planning);
         if let Some(text) = text

@@ -31,7 +31,7 @@ use syntax::visit::visit_expressions_mut;
 /// caching gains little.
 const TEXT_MAX: usize = 8 << 10;
 
-/// The placeholder for a number in a normalized text.
+/// The character that replaces each numeric literal when a query's text is turned into a plan cache key.
 const NUMBER_PLACEHOLDER: char = '\u{2}';
 
 /// A query text with its literals separated out.
@@ -45,8 +45,8 @@ pub(in crate::session) struct NormalizedText {
 }
 
 impl NormalizedText {
-    /// Normalizes a text that is a single SELECT without comments, parameters or special kinds of literals. Returns
-    /// `None` for any other text.
+    /// Splits a query into its literals and the remaining text, which is the plan cache key. Returns `None` unless it
+    /// is a single, short SELECT without comments, parameters, escapes or prefixed strings such as `E'…'`.
     pub(in crate::session) fn parse(text: &str, options: ParserOptions) -> Option<Self> {
         let (word, _) =
             Some(text).filter(|text| text.len() <= TEXT_MAX)?.trim_start().split_once(char::is_whitespace)?;
@@ -112,15 +112,15 @@ impl NormalizedText {
         self.key.chars().next_back().is_some_and(plain)
     }
 
-    /// Returns whether a `-` followed by `rest` should be read as the sign of a number. Mistaking a subtraction for a
-    /// sign is harmless, because such a literal never becomes a parameter.
+    /// Returns whether a `-` followed by `rest` looks like the sign of a number rather than a subtraction. A wrong
+    /// guess, as in `a -1`, is harmless: the cached plan then requires that exact literal.
     fn is_sign(&self, rest: &str) -> bool {
         let apart = |before: char| before.is_whitespace() || "(,=".contains(before);
         rest.starts_with(|next: char| next.is_ascii_digit()) && self.key.chars().next_back().is_some_and(apart)
     }
 
-    /// Extracts the number at the start of `text` if it has only digits and at most one decimal point. Returns its
-    /// length in bytes.
+    /// Consumes the numeric token at the start of `text` and returns its length in bytes. A plain number such as `-1.5`
+    /// is recorded as a literal. Anything else, such as `10s`, stays in the cache key.
     fn extract_number(&mut self, text: &str, at: u32) -> usize {
         let sign = usize::from(text.starts_with('-'));
         let word = |of: char| !(of.is_alphanumeric() || of == '_' || of == '.');
@@ -153,7 +153,8 @@ fn count_chars(text: &str) -> u32 {
     u32::try_from(text.chars().count()).unwrap_or(u32::MAX)
 }
 
-/// A statement whose normalized text was found in the cache, with its own literals and the cached plans.
+/// The result of finding a query's text in the plan cache: the query's literals, and the candidate plans that they have
+/// yet to be matched against.
 #[derive(Clone, Debug)]
 pub(in crate::session) struct CacheHit {
     normalized: NormalizedText,
@@ -174,7 +175,7 @@ pub(in crate::session) struct PlanMatch {
 pub(in crate::session) struct CacheCandidate {
     pub(in crate::session) normalized: NormalizedText,
     pub(in crate::session) query: ast::Query,
-    /// The offset of the query's text in its message.
+    /// The offset of this query within the client's message, which may hold several statements.
     pub(in crate::session) offset: u32,
     pub(in crate::session) planned: PlannedQuery,
 }
@@ -267,14 +268,16 @@ impl Session {
     }
 }
 
-/// The kinds of literals that may become parameters. If a plan cannot be built with one level, a lower level is tried.
+/// Selects which literals become parameters of a cached plan. Each variant includes the previous one. Planning tries
+/// the last variant first, and falls back to fewer parameters if it fails.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum ParameterizeLevel {
-    /// Only quoted literals.
+    /// Only string literals become parameters of the cached plan.
     Texts,
-    /// Quoted literals, and numbers that are compared with columns.
+    /// Strings and numbers that are compared with columns become parameters of the cached plan.
     Numbers,
-    /// Quoted literals, numbers that are compared with columns, and the counts of LIMIT and OFFSET.
+    /// The LIMIT and OFFSET counts become parameters of the cached plan, as well as strings and numbers that are
+    /// compared with columns.
     Counts,
 }
 
@@ -334,7 +337,8 @@ fn parameterize(
     Some(ParameterizedQuery { query, slots, fields, values })
 }
 
-/// Renames the temporary placeholders, which are numbered by literal, to their final parameter numbers.
+/// Renames each temporary placeholder `#i`, which stands for the query's literal with index `i`, to `$n`, where `n` is
+/// `numbers[i]`.
 fn renumber_placeholders(query: &mut ast::Query, numbers: &[usize]) {
     let _ = visit_expressions_mut(query, |expr| {
         if let Expr::Value(value) = expr
@@ -350,7 +354,7 @@ fn renumber_placeholders(query: &mut ast::Query, numbers: &[usize]) {
 
 /// A literal that has become a parameter.
 struct ExtractedLiteral {
-    /// The index of the literal in the text.
+    /// The zero-based index of this literal among all literals of the query.
     index: usize,
     value: ScalarValue,
 }

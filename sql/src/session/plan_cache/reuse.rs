@@ -28,15 +28,16 @@ pub(in crate::session) struct PlanState {
     /// The most recent plan.
     planned: Option<PlannedQuery>,
     template: Option<Arc<PlanTemplate>>,
-    /// Whether building a template from the plan has failed.
+    /// Whether an attempt to turn the plan into a reusable [`PlanTemplate`] has failed, so that it is not tried again.
     template_failed: bool,
-    /// Whether the plan has run.
+    /// Whether the plan has been executed before. A reusable template is built only on a repeated execution.
     has_run: bool,
     /// The cached plan and its values, if the statement matched the plan cache.
     matched: Option<PlanMatch>,
     /// The plan of a one-off query that bypassed DataFusion's planner.
     direct: Option<FastPathPlan>,
-    /// The normalized text, if the statement has been seen before but has no cached plan yet.
+    /// The key under which to add this query's plan to the plan cache. Set if the query has been seen before but has no
+    /// matching cached plan.
     text_to_cache: Option<NormalizedText>,
     /// The time spent parsing and planning before the statement ran.
     planning_time: Duration,
@@ -47,13 +48,13 @@ pub(in crate::session) struct PlanState {
 pub(in crate::session) struct PlanCell(Arc<Mutex<PlanState>>);
 
 impl PlanCell {
-    /// Creates a cell for a query that was just planned.
+    /// Creates the plan handle of a prepared statement from a query that was just planned.
     pub(in crate::session) fn from_plan(planned: PlannedQuery) -> Self {
         let plan = PlanState { planned: Some(planned), ..PlanState::default() };
         Self(Arc::new(Mutex::new(plan)))
     }
 
-    /// Creates a cell for a statement that matched the plan cache.
+    /// Creates the plan handle of a prepared statement from a plan found in the plan cache.
     pub(in crate::session) fn from_match(matched: PlanMatch) -> Self {
         let plan = PlanState { matched: Some(matched), ..PlanState::default() };
         Self(Arc::new(Mutex::new(plan)))
@@ -125,13 +126,13 @@ impl PlanCell {
 }
 
 impl Session {
-    /// Tries to plan a one-off query directly, without DataFusion's planner. Returns `None` for a repeated query, so
-    /// that its full plan can be cached, and for an invalid one, so that the full planner reports the error.
+    /// Tries to plan a query with the fast planner, which bypasses DataFusion's. Returns `None` if DataFusion's planner
+    /// should be used instead: for an unsupported query, for a repeated one whose plan should be cached, and for an
+    /// invalid one whose error must be reported.
     ///
     /// # Errors
     ///
-    /// Errors from the vgroups that were contacted. They are returned so that the full planner does not wait for the
-    /// same vgroups again.
+    /// Errors from vgroups contacted during planning. Falling back would only wait for the same vgroups again.
     pub(in crate::session) async fn try_plan_directly(&self, query: &ast::Query) -> Result<Option<FastPathPlan>> {
         if !self.settings.snapshot().plans_directly() || self.text_to_cache.is_some() || self.transaction.is_dirty() {
             return Ok(None);

@@ -150,7 +150,8 @@ pub(in crate::session) fn literal_to_parameter(expr: &Expr) -> Option<Parameter>
     }
 }
 
-/// Returns whether `digits` is a short integer that prints exactly as it is written.
+/// Returns whether `digits` is an integer of at most 18 digits without leading zeros, so that parsing and printing it
+/// would give the same text.
 fn is_canonical_integer(digits: &str) -> bool {
     let leading = digits.len() > 1 && digits.starts_with('0');
     digits.len() <= 18 && !leading && digits.bytes().all(|digit| digit.is_ascii_digit())

@@ -42,14 +42,15 @@ impl Session {
     }
 }
 
-/// Returns the type of an output that is a column or tag of a table.
+/// If a query's output column comes directly from a column or tag of a table in `database`, returns its declared type.
 fn declared_type(database: &Database, output: &OutputColumn) -> Option<DataType> {
     let relation = database.relations.values().find(|relation| relation_oid(relation.suid) == output.table_oid)?;
     let index = usize::try_from(output.attnum).ok()?.checked_sub(1)?;
     relation.columns.iter().chain(&relation.tags).nth(index).map(|column| column.data_type)
 }
 
-/// Returns the type of any other output, or None if no column of a table can have it.
+/// Returns the type that DESCRIBE shows for an output column computed by an expression, or `None` if tables have no
+/// such column type.
 fn computed_type(output: &OutputColumn, arrow: &Arrow) -> Option<DataType> {
     // PostgreSQL's type modifier counts a header of four bytes.
     match (arrow, u32::try_from(output.typmod - 4)) {

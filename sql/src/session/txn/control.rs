@@ -152,7 +152,7 @@ impl Session {
         Ok("COMMIT".to_owned())
     }
 
-    /// Proposes all buffered writes and ends the transaction, even if the writes fail.
+    /// Sends the transaction's buffered writes to the cluster. The transaction ends even if they fail.
     async fn commit_buffered_writes(&mut self) -> Result<()> {
         let (batches, _reserved) = self.transaction.finish()?;
         let _claimed = self.check_buffered_keys(&batches).await?;
@@ -258,7 +258,8 @@ impl Session {
     }
 }
 
-/// Returns whether a statement accesses data, which fixes the transaction's isolation level.
+/// Returns whether a statement counts as accessing data. After such a statement, the transaction's isolation level can
+/// no longer be changed.
 fn accesses_data(statement: &Statement) -> bool {
     !matches!(
         statement,

@@ -12,8 +12,9 @@ use crate::settings::ReadOnlyReason;
 use syntax::statement::{Statement, UnimplementedStatement};
 use syntax::visit::{Visit, Visitor};
 
-/// Returns the reason why a session must be read-only now, if there is one. A session that started before the mnode
-/// group lost its leader may keep writing, because vgroups do not need that leader.
+/// Returns why a session must be read-only now, if at all: the cluster is a standby, or the mnode group has had no
+/// leader since the session began. Sessions that began earlier may keep writing, because vgroups do not need that
+/// leader.
 pub(in crate::session) fn read_only_reason(plane: &dyn DataPlane, began_leaderless: bool) -> Option<ReadOnlyReason> {
     if plane.catalog().is_standby() {
         return Some(ReadOnlyReason::Standby);

@@ -17,8 +17,8 @@ use model::Suid;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// The maximum number of keys that a released lock adds to the write history used to detect conflicts. A lock with more
-/// keys is recorded as a write to the whole table.
+/// The most keys of one write that are remembered individually, so that concurrent UPDATEs and DELETEs can detect stale
+/// reads. A write of more keys counts as having changed the whole table.
 const KEYS_MAX: usize = 4096;
 /// The maximum number of keys in the write history used to detect conflicts. Beyond it the history is cleared, and
 /// statements that were already reading must retry their reads.
@@ -33,19 +33,22 @@ pub(in crate::session) type LockScope<K> = Option<Arc<Vec<K>>>;
 /// A lock table for the rows or keys of relations. `K` identifies a row or key within a relation.
 pub(in crate::session) struct LockTable<K>(Arc<SharedLockState<K>>);
 
-/// The state that a lock table shares with its locks and readers.
+/// The state behind a [`LockTable`], shared with its guards so that they can unregister themselves on drop and wake
+/// waiting statements.
 struct SharedLockState<K> {
     state: Mutex<LockState<K>>,
     released: Notify,
 }
 
-/// The locks that are held, and the recent writes that readers must be checked against.
+/// The locks that are held, and the recently written keys. An UPDATE or DELETE checks the latter to see whether its
+/// rows have changed since it read them.
 struct LockState<K> {
     /// A logical clock that advances whenever a lock is released.
     clock: u64,
     next: u64,
     held: BTreeMap<u64, (Suid, LockScope<K>)>,
-    /// The number of active readers for each start time. Writes are remembered only while there are readers.
+    /// Counts the UPDATEs and DELETEs that are reading their rows, by the logical time at which they started. Written
+    /// keys are remembered only while this is not empty.
     readers: BTreeMap<u64, usize>,
     written: HashMap<(Suid, K), u64>,
     tables: HashMap<Suid, u64>,
@@ -151,7 +154,8 @@ impl<K: Copy + Ord + Hash> LockState<K> {
         Some(self.next)
     }
 
-    /// Releases a lock and records its keys as written, for statements that are currently reading.
+    /// Releases the lock with the id `number`. Records its keys as written, so that concurrent statements that have
+    /// read those rows know to retry.
     fn release(&mut self, number: u64) {
         let Some((suid, keys)) = self.held.remove(&number) else { return };
         self.clock += 1;

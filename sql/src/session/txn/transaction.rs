@@ -40,11 +40,11 @@ enum TransactionState {
     /// No transaction is open, and each statement commits on its own.
     #[default]
     None,
-    /// Several statements of one message or pipeline.
+    /// The statements of one message or pipeline run as one transaction, without BEGIN.
     Implicit,
-    /// After BEGIN.
+    /// An explicit transaction block, opened by BEGIN.
     Block,
-    /// After BEGIN and an error.
+    /// A transaction block in which a statement has failed. Further statements are rejected until it is rolled back.
     Failed,
 }
 
@@ -87,7 +87,7 @@ impl Transaction {
         }
     }
 
-    /// Returns whether a transaction is open, so that writes are buffered rather than proposed immediately.
+    /// Returns whether an explicit or implicit transaction is open, so that writes are buffered until it commits.
     pub(crate) fn is_open(&self) -> bool {
         self.state != TransactionState::None
     }
@@ -158,7 +158,7 @@ impl Transaction {
         self.reserved.try_grow(bytes).map_err(|fault| {
             error!(OutOfMemory, "not enough memory for the uncommitted writes of all open transactions")
                 .with_detail(fault.strip_backtrace())
-                .with_hint("Use smaller transactions, or give the server more memory (setting memory)")
+                .with_hint("Use smaller transactions, or raise the server setting \"memory\"")
         })?;
         self.bytes += bytes;
         let database = batch.database;
@@ -191,7 +191,8 @@ impl Transaction {
         !self.buffered.is_empty()
     }
 
-    /// Ends the transaction and returns its buffered writes, ready to be proposed, with their memory reservation.
+    /// Ends the transaction and returns its buffered writes for the caller to commit, one batch per database, with
+    /// their memory reservation.
     ///
     /// # Errors
     ///
@@ -230,8 +231,9 @@ impl Transaction {
         !self.savepoints.is_empty()
     }
 
-    /// Runs ROLLBACK TO: discards the writes since the savepoint, and resumes a failed block. Returns the settings at
-    /// the savepoint and the number of the first cursor to close.
+    /// Runs ROLLBACK TO: discards the writes since the savepoint, and clears the transaction's failed state. Returns
+    /// the settings to restore, and the sequence number from which cursors are newer than the savepoint and must be
+    /// closed.
     ///
     /// # Errors
     ///

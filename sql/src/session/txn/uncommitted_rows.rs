@@ -13,13 +13,15 @@ use datafusion::arrow::compute::{filter, interleave};
 use model::write::{Change, Keys, RowBatch, UNCOMMITTED_ROW_ID, WriteColumn};
 use model::{Result, Suid, error};
 
-/// The rows that one change of the transaction inserts.
+/// Tracks one batch of rows that the open transaction has inserted, so that its later updates and deletes can be
+/// applied to them.
 struct InsertedRows {
-    /// The index of the change.
+    /// The index of the insert in the list of changes to be committed.
     change_index: usize,
-    /// The temporary id of the first row.
+    /// The temporary row id of the batch's first row. The other rows follow consecutively. Permanent ids are assigned
+    /// at COMMIT.
     first_id: i64,
-    /// For each row, whether the transaction has deleted it again.
+    /// For each inserted row, whether a later statement of the same transaction has deleted it.
     deleted: Vec<bool>,
 }
 
@@ -27,12 +29,12 @@ struct InsertedRows {
 #[derive(Default)]
 struct UncommittedRows(HashMap<Suid, Vec<InsertedRows>>);
 
-/// Applies updates and deletes of uncommitted rows to the changes that insert those rows, and removes them from
-/// `changes`. The order of the remaining changes is preserved.
+/// Folds a transaction's updates and deletes of rows that it inserted itself into those inserts. For example, an INSERT
+/// followed by an UPDATE of that row becomes one INSERT of the final values. The remaining changes keep their order.
 ///
 /// # Errors
 ///
-/// `SerializationFailure` if the relation was altered in between.
+/// `SerializationFailure` if the table was altered between the insert and the update.
 pub(in crate::session) fn merge_changes(changes: Vec<Change>) -> Result<Vec<Change>> {
     if !changes.iter().any(targets_uncommitted_rows) {
         return Ok(changes);
@@ -104,7 +106,8 @@ impl UncommittedRows {
         }
     }
 
-    /// Copies the cells of `new`, whose rows have the ids `keys`, into the inserted rows.
+    /// Applies an UPDATE to rows that the same transaction inserted, by overwriting their values in the buffered
+    /// changes `folded`. `new` holds the new values, and `keys` the ids of the rows that they belong to.
     fn update(&mut self, new: &RowBatch, keys: &[i64], folded: &mut [Change]) -> Result<()> {
         let mut pairs: HashMap<usize, Vec<(usize, usize)>> = HashMap::new();
         for (from, key) in keys.iter().enumerate().filter(|(_, key)| **key >= UNCOMMITTED_ROW_ID) {
@@ -120,7 +123,7 @@ impl UncommittedRows {
         Ok(())
     }
 
-    /// Removes the inserted rows that were deleted again from the changes.
+    /// Returns the changes `folded` without the rows that the transaction both inserted and deleted.
     fn remove_deleted(&self, folded: Vec<Change>) -> Result<Vec<Change>> {
         let mut deleted: HashMap<usize, &[bool]> = HashMap::new();
         for added in self.0.values().flatten().filter(|added| added.deleted.contains(&true)) {
