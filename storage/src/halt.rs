@@ -38,7 +38,7 @@ pub enum Halt {
         /// The newest format version that this program supports.
         known: u32,
     },
-    /// The write-ahead log was closed, or the group was dropped from it.
+    /// The write-ahead log was closed, or this replica's Raft group was removed from the log.
     #[error("the log is closed")]
     Closed,
 }

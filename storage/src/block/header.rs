@@ -36,19 +36,21 @@ const HAS_SUM: u8 = 4;
 const HAS_FIRST: u8 = 8;
 const HAS_LAST: u8 = 16;
 
-/// The first chunk of a block. It holds the keys, and usually the row versions if these differ.
+/// The number of a block's first chunk (a separately stored group of encoded columns). It holds the row keys
+/// (timestamps), and usually also the row versions, which are stored only if they are not all equal.
 pub const KEYS_CHUNK: u16 = 0;
 
 /// A decoded block header.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Header {
-    /// The relation that the rows belong to.
+    /// The id of the relation (such as a super table) that the block's rows belong to.
     pub suid: Suid,
     /// The unit of timestamps.
     pub precision: Precision,
     /// The number of rows, from 1 to [`crate::block::ROWS_MAX`].
     pub rows: usize,
-    /// The row range of each series, in ascending order of sid. Together the ranges cover all rows.
+    /// The range of rows that each series occupies in the block, sorted by series id. Together the ranges cover all
+    /// rows.
     pub directory: Vec<SidRun>,
     /// The smallest key in the block.
     pub key_min: i64,
@@ -58,9 +60,9 @@ pub struct Header {
     pub version_min: u64,
     /// The newest row version in the block.
     pub version_max: u64,
-    /// The number of chunks.
+    /// The number of chunks in the block. A chunk is a group of encoded columns that is stored and fetched as a unit.
     pub chunks: u16,
-    /// Columns in the order of the input, without the key.
+    /// The metadata of each column except the key (timestamp) column, in the order in which the columns were encoded.
     pub columns: Vec<ColumnMeta>,
     pub(super) keys: ColumnLocation,
     pub(super) versions: Option<ColumnLocation>,
@@ -204,7 +206,8 @@ impl Header {
         out
     }
 
-    /// Returns the metadata of a column, or `None` if the column is absent in all rows.
+    /// Returns the metadata of the column `id`, or `None` if the block does not store that column because none of its
+    /// rows wrote it.
     #[must_use]
     pub fn column(&self, id: ColumnId) -> Option<&ColumnMeta> {
         // Column ids start at 1, so a column is usually at index `id - 1` and no search is needed.
@@ -263,8 +266,8 @@ impl Header {
         sids
     }
 
-    /// Returns the chunk that [`Header::decode_versions`] reads, or `None` if all rows have the same version. This is
-    /// not always [`KEYS_CHUNK`]: keys and versions that compress poorly fill more than one chunk.
+    /// Returns the number of the chunk that stores the row versions, or `None` if all rows have the same version and
+    /// none are stored. It is usually [`KEYS_CHUNK`], unless keys and versions compress too poorly to share a chunk.
     #[must_use]
     pub fn versions_chunk(&self) -> Option<u16> {
         self.versions.map(|place| place.chunk)
@@ -283,7 +286,8 @@ impl Header {
         codec::decode_longs(self.keys.slice(chunk)?, self.rows, rows)
     }
 
-    /// Decodes keys from the bytes of [`KEYS_CHUNK`]. Keys outside `range` may be left out.
+    /// Decodes the row keys (timestamps) from `chunk`, the bytes of [`KEYS_CHUNK`]. The result has every key in
+    /// `range`; others may be skipped to save work.
     ///
     /// # Errors
     ///
@@ -295,8 +299,8 @@ impl Header {
         codec::decode_keys(self.keys.slice(chunk)?, self.rows, some)
     }
 
-    /// Decodes `rows` of a numeric column into `numbers`. Unlike [`Header::decode_column`], it does not distinguish
-    /// absent cells from NULLs.
+    /// Decodes `rows` of a numeric column from `chunk` into the reusable buffer `numbers`. Unlike
+    /// [`Header::decode_column`], it reports cells that were never written as NULLs.
     ///
     /// # Errors
     ///

@@ -22,18 +22,20 @@ pub use inspect::inspect;
 pub use stats::{CompensatedSum, Statistics, Sum};
 
 /// The maximum bytes of text and binary values in a block with more than one row; see [`rows_that_fit`]. This bounds
-/// the memory of a scan, which holds one block of each run.
+/// the memory of a scan, which holds one block from each run (sorted file) that it merges.
 pub const TEXT_BYTES_MAX: usize = 1 << 20;
 
-/// A chunk is closed once it has this many bytes.
+/// The size at which a chunk (a group of encoded columns stored together) is full, so that the next column starts a new
+/// chunk.
 const CHUNK_BYTES_MIN: usize = 16 << 10;
-/// A chunk exceeds this size only if it consists of a single column.
+/// The size limit of a chunk (a group of encoded columns stored together). A column that is larger by itself gets an
+/// oversized chunk of its own.
 const CHUNK_BYTES_MAX: usize = 32 << 10;
 
 /// Rows to be encoded as one block. All slices and arrays have the same length, 1 to [`ROWS_MAX`].
 #[derive(Clone, Debug)]
 pub struct BlockInput<'a> {
-    /// The relation that the rows belong to.
+    /// The id of the relation (such as a super table) that the rows belong to.
     pub suid: Suid,
     /// The unit of TIMESTAMP columns.
     pub precision: Precision,
@@ -41,11 +43,12 @@ pub struct BlockInput<'a> {
     pub sids: &'a [u32],
     /// The key of each row, in ascending order within a series.
     pub keys: &'a [i64],
-    /// The HLC timestamp (`Stamp::hlc`) of the newest write to each row.
+    /// The version of each row: the hybrid logical clock time (`Stamp::hlc`) of the newest write to it.
     pub versions: &'a [u64],
     /// The compression settings for the keys.
     pub coding: Coding,
-    /// The columns, excluding the key. A column that is not listed is absent in every row.
+    /// The columns to encode, except the key (timestamp) column. A column that is not listed counts as not written in
+    /// any row.
     pub columns: Vec<BlockColumn>,
 }
 

@@ -18,11 +18,11 @@ const TEXT_BYTES_MAX: usize = 32;
 /// tombstone, other run or memtable row affects these rows, and that [`Statistics::is_complete`] holds.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Statistics {
-    /// Cells with a value.
+    /// The number of cells that have a non-NULL value.
     pub count: u32,
-    /// Cells with an explicit NULL.
+    /// The number of cells that were explicitly set to NULL.
     pub nulls: u32,
-    /// Cells that were not written in this block. An older run may hold their values.
+    /// The number of cells that the writes in this block left out. Their values may be in an older run (sorted file).
     pub absent: u32,
     /// Whether some value is NaN. NaN is left out of `min` and `max`, not of `sum`.
     pub nan: bool,
@@ -36,12 +36,14 @@ pub struct Statistics {
     /// The cell in the block's first row, or [`Value::Null`] if that is NULL or absent. `None` if the block has several
     /// series, or the value is too long to store.
     pub first: Option<Value>,
-    /// The cell in the block's last row, with the same rules as `first`.
+    /// The column's value in the block's last row, or [`Value::Null`] if it has none there. `None` if the block has
+    /// several series, or the value is too long to store.
     pub last: Option<Value>,
 }
 
 impl Statistics {
-    /// Returns whether the statistics describe the column completely, which requires that no cell is absent.
+    /// Returns whether every row of the block wrote this column. If not, older data may supply values that these
+    /// statistics do not include.
     #[must_use]
     pub const fn is_complete(&self) -> bool {
         self.absent == 0
@@ -153,7 +155,8 @@ impl StatisticsCollector<'_> {
         }
     }
 
-    /// Records the first and the last cell. `value` returns `None` for a value that is too long to store.
+    /// Stores the column's first and last cell in the statistics, if the block has only one series. `value` returns the
+    /// value of a row, or `None` if it is too long to store.
     fn record_first_last(&mut self, value: impl Fn(usize) -> Option<Value>) {
         let rows = self.values.len();
         if !self.single || rows == 0 {

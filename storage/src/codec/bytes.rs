@@ -78,7 +78,7 @@ impl<'a> Reader<'a> {
     pub(crate) fn varint_up_to(&mut self, max: usize) -> Result<usize, Corrupt> {
         match usize::try_from(self.varint()?) {
             Ok(value) if value <= max => Ok(value),
-            _ => Err(self.damaged("a number is out of range")),
+            _ => Err(self.damaged("a stored count, length or id exceeds its maximum")),
         }
     }
 

@@ -26,14 +26,15 @@ pub(crate) enum LightEncoding {
 pub(crate) enum GeneralCompression {
     /// No general-purpose compression.
     Off,
-    /// Compresses only data for which lightweight encodings gain little: long text with zstd, and floats that are not
-    /// short decimals with pco.
+    /// Applies a compressor only where lightweight encodings gain little: zstd to long text, and the numeric compressor
+    /// pco to floats with many decimal digits.
     Needed,
     /// Uses zstd at this level wherever it saves space.
     Zstd(i32),
-    /// Uses pco for numbers wherever it saves space.
+    /// Compresses numbers with pco (the Pcodec library) wherever that saves space.
     Pco,
-    /// Uses pco or zstd for numbers only if the saving is large, because decoding becomes several times slower.
+    /// Tries pco and zstd on all numbers, but keeps the result only if it saves at least a quarter, because it is
+    /// several times slower to decode.
     Best,
 }
 
@@ -51,8 +52,8 @@ impl Default for Coding {
 }
 
 impl Coding {
-    /// Returns the settings for a column with the options `wanted` in a database with `COMP comp`. `last` is true for
-    /// the final compaction of a time bucket.
+    /// Derives the compression settings of a column from its own options, `wanted`, and the database's `COMP` level,
+    /// `comp`. `last` is true for the final compaction of a time bucket, which may compress harder.
     #[must_use]
     pub fn from_options(wanted: Option<&Compression>, data_type: DataType, comp: u8, last: bool) -> Self {
         let usual = match (comp, last) {
@@ -97,8 +98,8 @@ impl Coding {
         }
     }
 
-    /// Returns whether general-purpose compression to `packed` bytes is worthwhile, compared with `light` bytes without
-    /// it. If the user requested a compressor by name, any saving is enough.
+    /// Returns whether to keep the output of zstd or pco, given the size in bytes with it (`packed`) and without it
+    /// (`light`). The `Best` setting requires a saving of a quarter; otherwise any saving is enough.
     pub(crate) const fn is_worthwhile(self, packed: usize, light: usize) -> bool {
         match self.general {
             GeneralCompression::Best => packed * 4 <= light * 3,
@@ -106,8 +107,8 @@ impl Coding {
         }
     }
 
-    /// Returns the pco level if pco is to be tried on all numbers, regardless of the result of the lightweight
-    /// encoding.
+    /// Returns the compression level with which to try the numeric compressor pco on every vector of numbers, or `None`
+    /// if these settings do not ask for that.
     pub(crate) fn pco_level(self) -> Option<usize> {
         matches!(self.general, GeneralCompression::Pco | GeneralCompression::Best).then_some(8)
     }
@@ -118,7 +119,8 @@ fn is_integer(data_type: DataType) -> bool {
     data_type.is_integer() || matches!(data_type, DataType::Timestamp | DataType::Date)
 }
 
-/// Returns the zstd level that takes about as long as the named compressor does at `level`.
+/// Returns the zstd level that substitutes for the compressor `name` (such as `lz4`) at `level` (`low`, `medium` or
+/// `high`). It is chosen to have about the same speed.
 fn zstd_level(name: &str, level: &str) -> i32 {
     let levels = match name {
         "lz4" => [-5, 1, 2],

@@ -14,9 +14,11 @@ use crate::codec::bytes::{Reader, put_varint};
 use crate::codec::coding::LightEncoding;
 use crate::codec::{Coding, Corrupt, ROWS_MAX, VECTOR_ROWS, bitset, float, int, text, wide};
 
-/// The format of columns without general-purpose compression.
+/// The format version written at the start of an encoded column that needs none of the additions of [`FORMAT_GENERAL`]
+/// (zstd on whole vectors, pco on integers).
 const FORMAT: u8 = 1;
-/// The newest format, in which vectors may be compressed with zstd and integers with pco.
+/// The newest format version of an encoded column. It allows compressing whole vectors with zstd, and integers with
+/// pco.
 const FORMAT_GENERAL: u8 = 2;
 pub(super) const ERROR_CONTEXT: &str = "column";
 
@@ -173,7 +175,8 @@ struct Rows {
 }
 
 impl Rows {
-    /// Returns the converted values of the rows that have one. `all` holds the values of the whole array.
+    /// Returns the values of this row range, skipping rows without a value and applying `convert` to the rest. `all`
+    /// holds the values of the whole array.
     fn pick<T: Copy, U>(&self, all: &[T], convert: impl Fn(T) -> U) -> Vec<U> {
         let all = &all[self.start..self.start + self.len];
         match &self.valid {
@@ -259,7 +262,8 @@ fn is_text(data_type: DataType) -> bool {
     data_type.is_text() || matches!(data_type, DataType::Varbinary(_) | DataType::Geometry(_) | DataType::Json)
 }
 
-/// Appends the values of a vector. Returns whether the chosen encoding requires format 2.
+/// Encodes the non-null `values` of `rows` and appends them to `out`. Returns whether the chosen encoding requires the
+/// newer column format, [`FORMAT_GENERAL`].
 fn encode_values(values: &dyn Array, data_type: DataType, rows: &Rows, coding: Coding, out: &mut Vec<u8>) -> bool {
     let none = rows.valid.as_ref().is_some_and(|valid| valid.count_set_bits() == 0);
     if none {
@@ -308,8 +312,8 @@ fn encode_values(values: &dyn Array, data_type: DataType, rows: &Rows, coding: C
     false
 }
 
-/// Compresses the vector at `start` with zstd, if that is worthwhile and saves at least a sixteenth. Returns whether it
-/// did.
+/// Replaces the encoded vector in `out[start..]` with its zstd-compressed form, if that saves at least a sixteenth and
+/// as much as `coding` demands. Returns whether it was replaced.
 fn compress_vector(start: usize, level: i32, coding: Coding, out: &mut Vec<u8>) -> bool {
     let rest = &out[start + 1..];
     let length = rest.len();
@@ -327,8 +331,8 @@ fn compress_vector(start: usize, level: i32, coding: Coding, out: &mut Vec<u8>) 
     true
 }
 
-/// Returns the column with zstd compression removed from the vectors that contain `rows`. Other vectors may be empty in
-/// the result.
+/// Undoes the zstd stage of an encoded column, and returns bytes that are still in the column format. Only the vectors
+/// (groups of 1,024 rows) that overlap `rows` are sure to be kept; the others may be empty.
 pub(super) fn decompress_column<'a>(
     bytes: &'a [u8],
     total: usize,
@@ -371,14 +375,15 @@ fn decompress_vector(mut reader: Reader<'_>, out: &mut Vec<u8>) -> Result<(), Co
     Ok(())
 }
 
-/// One encoded vector.
+/// An independently encoded part of a column, of up to 1,024 rows: its row range and a reader of its bytes.
 pub(super) struct Vector<'a> {
     pub(super) rows: Range<usize>,
     reader: Reader<'a>,
 }
 
 impl<'a> Vector<'a> {
-    /// Returns the encoded values if no cell is NULL or absent.
+    /// Returns the bytes of the vector's encoded values if every row has a value. Returns `None` if some cell is NULL
+    /// or was not written.
     pub(super) fn plain_values(&self) -> Option<&'a [u8]> {
         self.reader.rest().strip_prefix(&[0])
     }
@@ -412,12 +417,14 @@ pub(super) fn vectors_of<'a>(bytes: &'a [u8], total: usize, rows: &Range<usize>)
     Ok(vectors)
 }
 
-/// The validity and absence bitmaps collected from the decoded vectors of a column.
+/// Collects, while a column is decoded vector by vector, which cells have a value and which are absent (not written).
 #[derive(Default)]
 pub(super) struct CellBitmaps {
-    /// The number of cells in the leading vectors that have no NULL or absent cell. Usually these are all vectors.
+    /// The number of cells decoded before the first vector with a NULL or unwritten cell. They need no bitmaps. Usually
+    /// this covers the whole column.
     plain: usize,
-    /// The length, validity bitmap and absence bitmap of each remaining vector. A bitmap is `None` if it is not needed.
+    /// One entry for each vector from the first one with a NULL or unwritten cell onwards: its row count, a bitmap of
+    /// the cells with a value (`None` if all have one), and a bitmap of the unwritten cells (`None` if there are none).
     rest: Vec<(usize, Bits, Bits)>,
 }
 
@@ -437,7 +444,7 @@ fn decode_cells(vector: &mut Vector<'_>) -> Result<(usize, Bits, Bits), Corrupt>
     if let Some(absent) = &absent {
         let both = valid.as_ref().map_or(absent.count_set_bits(), |valid| (valid & absent).count_set_bits());
         if both > 0 {
-            return Err(reader.damaged("an absent cell has a value"));
+            return Err(reader.damaged("a cell is marked both as not written and as having a value"));
         }
     }
     let count = valid.as_ref().map_or(rows, BooleanBuffer::count_set_bits);
@@ -491,8 +498,8 @@ fn decode_fixed<T: Copy + Default>(
     Ok(all)
 }
 
-/// Decodes like [`decode_fixed`], but into `all`, which has a slot for each row. Rows from `end` onwards may be left
-/// undecoded.
+/// Decodes vectors of fixed-size values into the caller's buffer `all`, which has a slot for each of their rows. Only
+/// the first `end` slots are sure to be filled.
 pub(super) fn fill_fixed<T: Copy + Default>(
     vectors: &[Vector<'_>],
     cells: &mut CellBitmaps,
@@ -610,8 +617,8 @@ impl CellBitmaps {
         self.concat(|(.., absent)| absent.as_ref(), false)
     }
 
-    /// Concatenates one bitmap of all vectors, filling in `default` for vectors that lack it. Returns `None` if all
-    /// lack it.
+    /// Builds a bitmap for all decoded rows by concatenating the bitmap that `bits` selects from each vector. A vector
+    /// without one contributes `default` for each row. Returns `None` if no vector has one.
     fn concat(&self, bits: impl Fn(&(usize, Bits, Bits)) -> Option<&BooleanBuffer>, default: bool) -> Bits {
         if self.rest.iter().all(|vector| bits(vector).is_none()) {
             return None;

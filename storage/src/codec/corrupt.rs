@@ -19,7 +19,7 @@ pub enum Corrupt {
     Format {
         /// The structure that was being decoded.
         place: &'static str,
-        /// The version in the bytes.
+        /// The format version found in the stored data.
         found: u8,
         /// The newest version that this server reads.
         known: u8,
@@ -29,7 +29,7 @@ pub enum Corrupt {
     Encoding {
         /// The kind of values that were being decoded.
         place: &'static str,
-        /// The encoding in the bytes.
+        /// The unknown encoding tag found in the stored data.
         found: u8,
     },
 }

@@ -172,7 +172,8 @@ fn take_bits<T: Float>(reader: &mut Reader<'_>) -> Result<u64, Corrupt> {
 /// rounds that number to an integer and leaves the integer in the low bits. This conversion vectorises on every
 /// processor.
 const ROUND: f64 = 6_755_399_441_055_744.0;
-/// The limit above which a scaled value cannot be rounded exactly.
+/// The limit on the magnitude of a float after multiplication by a power of ten. Larger products cannot be converted to
+/// integers exactly by adding [`ROUND`].
 const PRODUCT_MAX: f64 = 2.2e15;
 
 /// Returns `value · scale` rounded to an integer, or 0 if the product is too large to be exact.
@@ -190,8 +191,8 @@ fn unscaled<T: Float>(digits: i64, scale: f64) -> T {
     T::narrow(digits / scale)
 }
 
-/// Returns the power of ten with which the most values of a sample round-trip, or `None` if more than a quarter still
-/// do not.
+/// Chooses the exponent `k` for storing floats as the integers `round(value · 10^k)`. Returns the `k` that restores the
+/// most sampled values exactly, or `None` if even that fails for over a quarter of them.
 fn choose_power<T: Float>(values: &[T]) -> Option<usize> {
     let step = (values.len() / 32).max(1);
     let (mut best, mut fewest) = (0, usize::MAX);
@@ -209,7 +210,8 @@ fn choose_power<T: Float>(values: &[T]) -> Option<usize> {
     (fewest * 4 <= sampled).then_some(best)
 }
 
-/// Appends `values` in the decimal encoding. Returns false and appends nothing if too many values do not round-trip.
+/// Appends `values` as integers scaled by 10^`power`, such as 125 for 1.25 with power 2. Returns false and appends
+/// nothing if too many values could not be restored exactly from their integers.
 fn encode_decimal<T: Float>(values: &[T], power: usize, out: &mut Vec<u8>) -> bool {
     let scale = POWERS[power];
     let mut digits = [0_i64; VECTOR_ROWS];
@@ -246,7 +248,7 @@ fn encode_decimal<T: Float>(values: &[T], power: usize, out: &mut Vec<u8>) -> bo
 
 fn decode_decimal<T: Float>(reader: &mut Reader<'_>, total: usize, values: &mut [T]) -> Result<(), Corrupt> {
     let power = usize::from(reader.u8()?);
-    let scale = *POWERS.get(power).ok_or_else(|| reader.damaged("a power of ten is out of range"))?;
+    let scale = *POWERS.get(power).ok_or_else(|| reader.damaged("the decimal scale of floats is too large"))?;
     let patches = reader.varint_up_to(total)?;
     let positions = reader.take(patches * 2)?;
     let mut raw = Reader::new(reader.take(patches * T::BYTES)?, "float patches");
@@ -262,7 +264,7 @@ fn decode_decimal<T: Float>(reader: &mut Reader<'_>, total: usize, values: &mut 
         match values.get_mut(position) {
             Some(value) => *value = T::from_bits(bits),
             None if position < total => {}
-            None => return Err(reader.damaged("a patch position is outside the vector")),
+            None => return Err(reader.damaged("the index of an outlier exceeds the number of values")),
         }
     }
     Ok(())

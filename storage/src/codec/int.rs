@@ -33,9 +33,11 @@ const DICTIONARY: u8 = 5;
 const PCO: u8 = 6;
 const CENTRED: u8 = 0x10;
 
-/// The maximum number of entries in an integer dictionary. With more, the codes are hardly narrower than plain offsets.
+/// The maximum number of distinct values for dictionary-encoding integers. With more, an index into the dictionary
+/// takes nearly as many bits as a bit-packed value.
 const DICTIONARY_MAX: usize = 64;
-/// The estimated overhead of one patch in bits: its position, plus the unused bits of its varint.
+/// The estimated overhead in bits of one patch, which stores the high bits of an outlier that exceeds the bit-packing
+/// width. It covers the outlier's index and the unused bits of a varint.
 const PATCH_BITS: usize = 20;
 
 /// The chosen mode, base and bit width for packing a vector, with the estimated size in bits.
@@ -77,8 +79,8 @@ pub(crate) fn encode(values: &[i64], out: &mut Vec<u8>) {
     encode_plan(values, plan, out);
 }
 
-/// Encodes integers like [`encode`], with the given compression settings. Returns whether the chosen mode requires
-/// column format 2.
+/// Encodes integers like [`encode`], with the given compression settings. Returns whether they were compressed with
+/// pco, in which case the caller must write column format version 2.
 pub(super) fn encode_as(values: &[i64], width: Width, coding: Coding, out: &mut Vec<u8>) -> bool {
     let start = out.len();
     match coding.light {
@@ -134,7 +136,8 @@ fn decode_pco(reader: &mut Reader<'_>, values: &mut [i64]) -> Result<(), Corrupt
     Err(reader.damaged("pco data has the wrong number of values"))
 }
 
-/// Encodes at most [`VECTOR_ROWS`] integers in one of the modes 0 to 3, which use no runs, dictionary or pco.
+/// Encodes at most [`VECTOR_ROWS`] integers as a constant, or as bit-packed values or differences. It never uses
+/// run-length encoding, a dictionary or pco.
 pub(crate) fn encode_plain(values: &[i64], out: &mut Vec<u8>) {
     let Some(first) = values.first() else { return };
     if values.iter().all(|value| value == first) {
@@ -150,8 +153,8 @@ pub(crate) fn decode(reader: &mut Reader<'_>, values: &mut [i64]) -> Result<(), 
     decode_first(reader, values.len(), values)
 }
 
-/// Decodes the first `values.len()` (at least one) of the `total` integers that [`encode`] wrote. In modes 0 to 3, the
-/// remaining values are skipped at no cost.
+/// Decodes the first `values.len()` (at least one) of the `total` integers that [`encode`] wrote. If they are constant
+/// or bit-packed, the remaining values are skipped at no cost.
 pub(super) fn decode_first(reader: &mut Reader<'_>, total: usize, values: &mut [i64]) -> Result<(), Corrupt> {
     if total == 0 {
         return Ok(());
@@ -186,7 +189,8 @@ pub(super) fn even_spacing(bytes: &[u8]) -> Option<(i64, i64)> {
     }
 }
 
-/// Returns the first encoded value, if the mode stores it explicitly.
+/// Returns the first integer of an encoded vector without decoding it. Only the constant and delta encodings allow
+/// this; others give `None`.
 pub(super) fn first(bytes: &[u8]) -> Option<i64> {
     let mut reader = Reader::new(bytes, "integer vector");
     let mode = reader.u8().ok()? & !CENTRED;
@@ -227,7 +231,8 @@ fn differences(values: &[i64], out: &mut [i64]) {
     }
 }
 
-/// Returns the plan for the smallest of the modes 1 to 3. Second differences are tried only if first differences help.
+/// Chooses whether to bit-pack the values, their deltas or their deltas of deltas, whichever is estimated to be
+/// smallest. Deltas of deltas are tried only if deltas beat the plain values.
 fn plan(values: &[i64]) -> PackingPlan {
     let mut best = plan_mode(values, FRAME, 0);
     let count = values.len();
@@ -249,8 +254,8 @@ fn plan(values: &[i64]) -> PackingPlan {
     best
 }
 
-/// Chooses the base and bit width for one mode. The base is the minimum of `values`, or their median if there are a few
-/// outliers.
+/// Plans how to bit-pack `values` as offsets from a base: their minimum, or their median if there are a few outliers.
+/// `extra` is the overhead of the encoding `mode` in bits, and is added to the estimated size.
 fn plan_mode(values: &[i64], mode: u8, extra: usize) -> PackingPlan {
     let (mut min, mut max) = (i64::MAX, i64::MIN);
     for value in values {
@@ -277,9 +282,9 @@ fn plan_mode(values: &[i64], mode: u8, extra: usize) -> PackingPlan {
     plan
 }
 
-/// Returns the size in bits of all offsets from `min` at full width, if it is clear without a histogram that patches
-/// cannot help. That is the usual case: so many offsets have the highest bit set that patching them costs more than any
-/// smaller width saves.
+/// A shortcut for choosing the bit-packing width. Returns the total bits of packing each `value - min` in `spread`
+/// bits, if so many values need all these bits (as is usual) that a narrower width plus separately stored outliers
+/// cannot be smaller. `None` means that the caller must compare the widths.
 fn unpatched_bits(values: &[i64], min: i64, spread: u32) -> Option<usize> {
     let Some(highest) = spread.checked_sub(1) else { return Some(0) };
     let high: usize = values.iter().map(|value| (value.wrapping_sub(min) as u64 >> highest) as usize).sum();
@@ -304,7 +309,8 @@ fn sample(values: &[i64]) -> (i64, u32) {
     }
 }
 
-/// Returns the bit width, at most `max`, that minimises the size of packed offsets plus patches, and that size in bits.
+/// Returns the bit-packing width, at most `max`, that stores `offsets` in the fewest bits, and that number of bits. It
+/// includes the cost of separately storing the outliers that exceed the width.
 fn best_width(offsets: impl Iterator<Item = u64>, max: u32, count: usize) -> (u32, usize) {
     // Use four counters for each width. Neighbouring values often have the same width, and consecutive increments of
     // one counter would stall the processor.
@@ -376,7 +382,8 @@ fn encode_packed(offsets: &mut [u64], width: u32, out: &mut Vec<u8>) {
     packing::pack(offsets, width, out);
 }
 
-/// Decodes the first `values.len()` of `total` integers stored in one of the modes 0 to 3.
+/// Decodes the first `values.len()` of `total` integers that are stored as a constant, or as bit-packed values or
+/// differences.
 fn decode_plain(reader: &mut Reader<'_>, total: usize, values: &mut [i64]) -> Result<(), Corrupt> {
     let mode = reader.u8()?;
     let centred = mode & CENTRED != 0;
@@ -432,12 +439,12 @@ fn decode_packed(
     packing::unpack(reader, width, total, values)?;
     for position in positions.as_chunks::<2>().0 {
         let high =
-            highs.varint()?.checked_shl(width).ok_or_else(|| highs.damaged("a 64-bit wide vector has a patch"))?;
+            highs.varint()?.checked_shl(width).ok_or_else(|| highs.damaged("a packed integer exceeds 64 bits"))?;
         let position = usize::from(u16::from_le_bytes(*position));
         match values.get_mut(position) {
             Some(offset) => *offset |= high as i64,
             None if position < total => {}
-            None => return Err(highs.damaged("a patch position is outside the vector")),
+            None => return Err(highs.damaged("the index of an outlier exceeds the number of values")),
         }
     }
     if centred {

@@ -64,8 +64,8 @@ impl Keys {
         }
     }
 
-    /// Returns the first of `rows` whose key does not satisfy `before`, like `partition_point`. The keys of `rows` must
-    /// ascend. Rows before the decoded range are assumed to satisfy `before`, and rows after it are assumed not to.
+    /// Binary-searches `rows`, whose keys must ascend, for the first row whose key fails the predicate `before`. If
+    /// only some keys were decoded, earlier rows count as passing and later rows as failing.
     pub fn partition_point(&self, rows: Range<usize>, before: impl Fn(i64) -> bool) -> usize {
         let known = self.rows();
         let (mut low, mut high) = (rows.start.max(known.start), rows.end.min(known.end));

@@ -15,15 +15,16 @@ use crate::codec::{Corrupt, float, int};
 /// A reusable buffer with the decoded values of some rows of one column. Cells without a value hold arbitrary data.
 #[derive(Debug, Default)]
 pub(crate) struct NumberBuffer<T> {
-    /// The decoded vectors, which may cover more than the requested rows.
+    /// The decoded values. Decoding works in groups of 1,024 rows, so this may hold more rows than [`decode_numbers`]
+    /// was asked for.
     buffer: Vec<T>,
-    /// The position of the requested rows in `buffer`.
+    /// The index range in `buffer` of the rows that [`decode_numbers`] was asked for.
     rows: Range<usize>,
     valid: Option<BooleanBuffer>,
 }
 
 impl<T> NumberBuffer<T> {
-    /// Returns one value for each requested row.
+    /// Returns one value for each row that the last call of [`decode_numbers`] was asked for.
     pub(crate) fn values(&self) -> &[T] {
         &self.buffer[self.rows.clone()]
     }
@@ -42,7 +43,7 @@ pub(crate) trait Number: Copy + Default {
     fn decode(reader: &mut Reader<'_>, total: usize, values: &mut [Self]) -> Result<(), Corrupt>;
 }
 
-/// Covers all integer types except BIGINT UNSIGNED, which does not fit.
+/// Integer, timestamp and date columns can be decoded to `i64`, except BIGINT UNSIGNED, whose values may not fit.
 impl Number for i64 {
     fn supports(data_type: DataType) -> bool {
         data_type.is_integer() && data_type != DataType::UBigInt

@@ -71,7 +71,8 @@ fn unpack_lanes(packed: &[u8], width: usize, values: &mut [i64]) {
     }
 }
 
-/// Unpacks value number `step` of each lane.
+/// Unpacks 16 consecutive values, starting at index `16 * step`, into `target`. Each comes from one of the 16
+/// interleaved bit streams (lanes) in `words`.
 #[inline]
 fn unpack_step(words: &[[u8; 8]], width: usize, step: usize, target: &mut [i64; LANES]) {
     let mask = u64::MAX >> (64 - width);
@@ -103,7 +104,8 @@ fn pack_stream(values: &[u64], width: u32, out: &mut Vec<u8>) {
     out.extend_from_slice(&pending.to_le_bytes()[..bits.div_ceil(8) as usize]);
 }
 
-/// The widest value that is guaranteed to fit in one eight-byte load.
+/// The largest bit width at which one eight-byte load always contains a whole packed value, which may start up to 7
+/// bits into a byte.
 const LOAD_WIDTH_MAX: u32 = 57;
 
 fn unpack_stream(packed: &[u8], width: u32, values: &mut [i64]) {

@@ -204,7 +204,7 @@ fn decode_list(reader: &mut Reader<'_>, count: usize, values: &mut Values) -> Re
     let mut total = 0;
     for length in lengths {
         let length = usize::try_from(*length).ok().filter(|length| *length <= VECTOR_BYTES_MAX);
-        total += length.ok_or_else(|| reader.damaged("a length is out of range"))?;
+        total += length.ok_or_else(|| reader.damaged("the length of a text value is out of range"))?;
         if total > VECTOR_BYTES_MAX {
             return Err(reader.damaged("a vector of text is too large"));
         }

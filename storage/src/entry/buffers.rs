@@ -22,7 +22,8 @@ use crate::Corrupt;
 /// Every buffer starts at a multiple of this many bytes.
 const ALIGN: usize = 8;
 
-/// Builds the head of a column, considering only the `picked` rows, or all rows for `None`.
+/// Builds the metadata (type, width, size) that describes `column` in the header of a log entry. `picked` lists the
+/// indices of the rows to be encoded; `None` means all rows.
 pub(super) fn column_head(column: &WriteColumn, picked: Option<&[u32]>) -> HeadColumn {
     let values = &column.values;
     let precision = match values.data_type() {
@@ -70,7 +71,8 @@ fn text_bytes(values: &ArrayRef, picked: Option<&[u32]>) -> usize {
     }
 }
 
-/// Returns the first offset of an array and the bytes of its values. This accounts for arrays that are slices.
+/// Returns the byte offset at which the values of a text or binary array start in its data buffer, and the bytes of
+/// these values. The offset can be nonzero if the array is a slice of another.
 fn value_bytes<T: ByteArrayType<Offset = i32>>(values: &GenericByteArray<T>) -> (i32, &[u8]) {
     let offsets = values.value_offsets();
     let (first, last) = (offsets[0], offsets[offsets.len() - 1]);
@@ -110,7 +112,8 @@ fn integer_type(data_type: DataType, precision: Precision, width: u8) -> Option<
     })
 }
 
-/// Returns the smallest byte width that holds every selected value of an integer array. The slots of nulls count too.
+/// Returns the smallest byte width (1, 2, 4 or 8) that holds the integers in the `picked` rows, or in all rows for
+/// `None`. Whatever the array stores behind a null must fit too.
 fn narrow_width(values: &ArrayRef, picked: Option<&[u32]>) -> u8 {
     // Visit the selected rows individually only if they are few. Otherwise it is faster to scan all rows.
     let picked = picked.filter(|picked| picked.len() * 4 < values.len());
@@ -172,7 +175,8 @@ impl BufferWriter {
         self.pad();
     }
 
-    /// Appends `distance` of each number, truncated to its low `bytes` bytes.
+    /// Appends each of `numbers` as an unsigned offset that is `bytes` bytes wide. `distance` computes the offset, for
+    /// example by subtracting the smallest number.
     pub(super) fn put_deltas<T>(&mut self, numbers: &[T], bytes: u8, distance: impl Fn(&T) -> u64) {
         let low = |number: &T| distance(number).to_le_bytes();
         match bytes {

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Rows;
 
-/// An [`Entry`](model::command::Entry) without its arrays. `C` is the representation of a [`PendingBatch`] in the
-/// entry's format version.
+/// The header of an encoded log [`Entry`](model::command::Entry): everything except the arrays of row data. `C` is the
+/// header type of a batch of written rows, which depends on the format version.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Head<C> {
     pub(super) stamp: Stamp,
@@ -21,7 +21,8 @@ pub(super) struct Head<C> {
     pub(super) operations: Vec<HeadOperation<C>>,
 }
 
-/// An [`Operation`] without its arrays. The order of the variants is part of the format.
+/// An [`Operation`] as stored in the header of a log entry, without the arrays of row data. The order of the variants
+/// is part of the stored format.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum HeadOperation<C> {
     Write(C),
@@ -36,23 +37,25 @@ pub(super) enum HeadOperation<C> {
     Replication(ReplicationOp),
 }
 
-/// A [`PendingBatch`](model::command::Chunk) without its arrays.
+/// Describes a batch of written rows (a [`Chunk`](model::command::Chunk)) in the header of a log entry. The row data
+/// follows after the header.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct HeadChunk<'a> {
     pub(super) suid: Suid,
     pub(super) version: u32,
     pub(super) targets: HeadTargets<'a>,
-    /// The byte width of each ordinal, or 0 if the chunk has no ordinals.
+    /// The stored byte width of each row's index into the list of target tables, or 0 if no such indices are stored.
     pub(super) ordinals: u8,
     pub(super) keys: HeadKeys,
     pub(super) columns: Vec<HeadColumn>,
 }
 
-/// The target tables of a chunk's rows.
+/// The tables that a batch of rows is written to, as stored in the header of a log entry.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum HeadTargets<'a> {
     Listed(Cow<'a, [Target]>),
-    /// All tables already exist, which is the usual case. Their uids and sids follow in buffers.
+    /// All target tables already exist, which is the usual case. Their table ids (uids) and series ids (sids) are
+    /// stored as compact arrays after the entry's header.
     Existing {
         count: u32,
         uids: DeltaLayout<u64>,
@@ -67,10 +70,12 @@ pub(super) struct DeltaLayout<T> {
     pub(super) bytes: u8,
 }
 
-/// The row count of a chunk, and whether its keys follow in a buffer.
+/// The number of rows in a written batch, and whether their keys are stored in the log entry or assigned when it is
+/// applied.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) enum HeadKeys {
-    /// The keys follow as offsets from `base`, each `bytes` wide (1, 2, 4 or 8).
+    /// The writer supplied the row keys. They are stored after the entry's header as offsets from `base`, each `bytes`
+    /// wide (1, 2, 4 or 8).
     Given {
         rows: u64,
         base: i64,
@@ -79,7 +84,8 @@ pub(super) enum HeadKeys {
     Assigned(u64),
 }
 
-/// A [`WriteColumn`](model::write::WriteColumn) without its arrays.
+/// Describes a [`WriteColumn`](model::write::WriteColumn) in the header of a log entry. Its values and bitmaps follow
+/// after the header.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct HeadColumn {
     pub(super) id: ColumnId,
@@ -95,11 +101,12 @@ pub(super) struct HeadColumn {
     pub(super) width: u8,
 }
 
-/// The chunk head of format version 2, which lists every table. This version is read but no longer written.
+/// Types for reading log entries of format version 2, whose header always lists each target table of a write. This
+/// version is no longer written.
 pub(super) mod second {
     use super::{Deserialize, HeadColumn, HeadKeys, HeadTargets, Suid, Target};
 
-    /// A chunk head as stored in format version 2.
+    /// The header of a batch of written rows in log entries of format version 2.
     #[derive(Debug, Deserialize)]
     pub(crate) struct HeadChunk {
         suid: Suid,
@@ -118,11 +125,11 @@ pub(super) mod second {
     }
 }
 
-/// The heads of format version 1, which is read but no longer written.
+/// Types for reading the headers of log entries of format version 1, which is no longer written.
 pub(super) mod first {
     use super::{ColumnId, DataType, Deserialize, HeadTargets, Precision, Suid, Target};
 
-    /// A chunk head as stored in format version 1.
+    /// The header of a batch of written rows in log entries of format version 1.
     #[derive(Debug, Deserialize)]
     pub(crate) struct HeadChunk {
         suid: Suid,
@@ -133,14 +140,15 @@ pub(super) mod first {
         columns: Vec<HeadColumn>,
     }
 
-    /// The row count of a chunk in format version 1, and whether its keys follow.
+    /// The number of rows in a written batch, and whether their keys are stored in the log entry or assigned later, in
+    /// format version 1.
     #[derive(Debug, Deserialize)]
     enum HeadKeys {
         Given(u64),
         Assigned(u64),
     }
 
-    /// A column head as stored in format version 1.
+    /// The metadata of a written column in log entries of format version 1.
     #[derive(Debug, Deserialize)]
     struct HeadColumn {
         id: ColumnId,
@@ -152,7 +160,8 @@ pub(super) mod first {
     }
 
     impl From<HeadChunk> for super::HeadChunk<'_> {
-        /// Converts to the current head. In format version 1, every number has the full width of its type.
+        /// Converts a row batch header from format version 1 to the current form. Version 1 stores every number at the
+        /// full width of its type.
         fn from(chunk: HeadChunk) -> Self {
             let column = |column: HeadColumn| super::HeadColumn {
                 id: column.id,
@@ -179,7 +188,8 @@ pub(super) mod first {
 }
 
 impl<C> HeadOperation<C> {
-    /// Builds the head of an operation. Returns `None` for a write, whose head is built separately.
+    /// Converts an operation into the form stored in the header of a log entry. Returns `None` for a write of rows, for
+    /// which [`HeadChunk::from_rows`] is used instead.
     pub(super) fn from_operation(operation: &Operation) -> Option<Self> {
         // Return early to avoid cloning the rows, which make up most of an entry.
         if matches!(operation, Operation::Write(_)) {
@@ -201,8 +211,8 @@ impl<C> HeadOperation<C> {
         })
     }
 
-    /// Converts the head back into an operation. Returns `None` for a write, which needs its buffers, and for a delete
-    /// with different numbers of sids and keys.
+    /// Converts this part of an entry's header back into an operation. Returns `None` for a write, whose row data is
+    /// outside the header, and for a malformed delete with different numbers of series ids and keys.
     pub(super) fn into_operation(self) -> Option<Operation> {
         Some(match self {
             Self::Write(_) => return None,
@@ -223,7 +233,8 @@ impl<C> HeadOperation<C> {
 }
 
 impl<'a> HeadChunk<'a> {
-    /// Builds the head of the given rows, choosing the narrowest width for each buffer.
+    /// Builds the metadata that describes `rows` in the header of a log entry, choosing the smallest byte width for
+    /// each integer array.
     pub(super) fn from_rows(rows: &Rows<'a>) -> Self {
         let chunk = rows.chunk;
         Self {
@@ -262,7 +273,7 @@ impl<'a> HeadTargets<'a> {
     }
 }
 
-/// Builds the head for explicit keys, with the byte width that their range needs.
+/// Chooses how a log entry stores the row keys `keys`: as offsets from the smallest key, in the fewest bytes that fit.
 fn explicit_keys_head(keys: &[i64]) -> HeadKeys {
     let (min, max) = keys.iter().fold((i64::MAX, i64::MIN), |(min, max), key| (min.min(*key), max.max(*key)));
     let base = if keys.is_empty() { 0 } else { min };

@@ -31,14 +31,17 @@ use crate::Corrupt;
 use buffers::{BufferReader, BufferWriter};
 use head::{Head, HeadChunk, HeadKeys, HeadOperation, HeadTargets, first, second};
 
-/// The newest format version, used for entries with `ApplyChecked`, `RaiseFloor` or `AcceptClockLead`.
+/// The newest format version of log entries. It is written only for entries that need it: those with the replication
+/// operations `ApplyChecked`, `RaiseFloor` or `AcceptClockLead`.
 const FORMAT: u8 = 6;
-/// The format version of other entries with a `ReplicationOp` operation.
+/// The format version that a log entry needs for the active-active replication operations `Begin`, `End`, `Confirm` and
+/// `Apply`.
 const FORMAT_PAIRED: u8 = 5;
-/// The format version of entries with `ReaderAck` or `SourcePosition`.
+/// The format version that a log entry needs for the operations `ReaderAck` and `SourcePosition`, which record how far
+/// a log has been read or replayed.
 const FORMAT_BOOKMARKED: u8 = 4;
-/// The format version of all other entries. Version 1 stores every number at the full width of its type, and versions 1
-/// and 2 list all tables in the head.
+/// The format version of ordinary log entries, such as writes, deletes and DDL. Versions 1 and 2 are only read: both
+/// list all target tables in the header, and version 1 also stores every number at its full width.
 const FORMAT_PLAIN: u8 = 3;
 const ERROR_CONTEXT: &str = "log entry";
 /// The size of the fixed prefix, which holds the format version and the length of the head.
@@ -89,12 +92,13 @@ impl<'a> Item<'a> {
 /// The rows of a write operation that is to be encoded.
 #[derive(Clone, Copy, Debug)]
 pub struct Rows<'a> {
-    /// The chunk of rows. Its own targets are ignored in favour of `targets`.
+    /// The batch of rows to encode. Its list of target tables is not encoded; [`Rows::targets`] replaces it.
     pub chunk: &'a Chunk,
-    /// The target tables to encode, one for each target of the chunk.
+    /// The tables that the rows are written to. They replace `chunk.targets`, element for element, in the encoded
+    /// entry.
     pub targets: &'a [Table],
-    /// The rows to take from the chunk's columns, or `None` for all rows. The chunk's keys and ordinals already cover
-    /// only these rows.
+    /// The indices of the rows to encode from the column arrays of `chunk`, or `None` for all rows. They do not apply
+    /// to `chunk.keys` and `chunk.ordinals`, which must already be reduced to these rows.
     pub picked: Option<&'a [u32]>,
 }
 
@@ -170,14 +174,15 @@ pub fn decode(bytes: Bytes) -> Result<Entry, Corrupt> {
     }
 }
 
-/// Returns the stamp of an encoded entry without decoding the rest.
+/// Reads the clock timestamp ([`Stamp`]) of an encoded log entry without decoding the rest. Returns `None` if the bytes
+/// are invalid.
 #[must_use]
 pub fn stamp(bytes: &[u8]) -> Option<Stamp> {
     postcard::from_bytes(bytes.get(PREFIX_BYTES..)?).ok()
 }
 
-/// Returns [`Entry::is_bookkeeping`] for an encoded entry. The entry is decoded only if its format version allows
-/// bookkeeping operations.
+/// Returns whether an encoded log entry changes no data and only records how far a log has been read or replayed. Most
+/// entries are ruled out by their format version, without decoding.
 #[must_use]
 pub fn is_bookkeeping(bytes: &Bytes) -> bool {
     bytes.first() == Some(&FORMAT_BOOKMARKED) && decode(bytes.clone()).is_ok_and(|entry| entry.is_bookkeeping())

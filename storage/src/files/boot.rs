@@ -31,12 +31,13 @@ pub type LastPositions = BTreeMap<VgroupId, Option<Position>>;
 struct BootMarker {
     format: u32,
     boot_id: String,
-    /// The number of starts so far.
+    /// The number of times that the server has started on this data directory.
     incarnation: u64,
-    /// The weakest sync policy under which a write was acknowledged. It covers the time since the last start at which
-    /// no data can have been lost.
+    /// The least durable fsync policy used since the last [`Boot::clear_crash`]. After a machine crash, it shows
+    /// whether acknowledged writes may have been lost.
     weakest: FsyncPolicy,
-    /// The machine went down without a clean shutdown, and the affected replicas have not been marked yet.
+    /// Whether a machine crash was detected, and the replicas that may have lost log entries in it have not yet been
+    /// marked as unsynced.
     unsettled: bool,
 }
 
@@ -97,7 +98,8 @@ fn weaker(a: FsyncPolicy, b: FsyncPolicy) -> FsyncPolicy {
     if strength(b) < strength(a) { b } else { a }
 }
 
-/// The boot markers of the current run, and how the previous run ended.
+/// Tells how the previous server process ended (clean shutdown, process crash or machine crash), and maintains the
+/// files from which the next start learns the same.
 #[derive(Debug)]
 pub struct Boot {
     files: Arc<dyn LogFiles>,
@@ -108,14 +110,16 @@ pub struct Boot {
     pub same_machine_boot: bool,
     /// The number of starts on this data directory, counted from 1.
     pub incarnation: u64,
-    /// The end of each group's log at the clean shutdown, if there was one. A log that ends elsewhere comes from an
-    /// older or newer copy of the disk, so its replica must always be treated as having lost entries.
+    /// The last log position of each Raft group at the previous shutdown, or `None` if no clean shutdown was recorded.
+    /// A log that now ends elsewhere comes from another copy of the disk, so its replica must be treated as having lost
+    /// entries.
     pub last_positions: Option<LastPositions>,
 }
 
 impl Boot {
-    /// Reads the markers of the previous run, and durably records the start of a new run on the machine boot `boot_id`
-    /// (see [`machine_boot_id`]). Must be called before the log is opened.
+    /// Finds out from `boot.json` and `clean.json` how the previous server process ended, and durably records this
+    /// start. `boot_id` is the kernel's boot id; see [`machine_boot_id`]. Must be called before the write-ahead log is
+    /// opened.
     ///
     /// # Errors
     ///

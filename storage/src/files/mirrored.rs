@@ -34,7 +34,7 @@ pub fn read_mirrored<T>(
         (Ok(Some((bytes, said))), _) => (copy.as_str(), bytes, said),
         (found, Ok(Some((bytes, said)))) => {
             let why = found.err().map_or("the file is missing".to_owned(), |halt| halt.to_string());
-            tracing::warn!(name, why, "restoring a file from its copy");
+            tracing::warn!(name, why, "file is damaged or missing: restoring it from its mirror copy");
             (name, bytes, said)
         }
         (Err(halt), _) | (_, Err(halt)) => return Err(halt),

@@ -83,7 +83,8 @@ pub fn write_durably(files: &dyn LogFiles, name: &str, bytes: &[u8]) -> io::Resu
     files.sync_directory()
 }
 
-/// Appends a checksum line to `text`, which consists of whole lines. Older readers stop before that line.
+/// Appends a line with the CRC-32C of `text`, which must end with a newline. Older server versions can still parse the
+/// result, because they do not read as far as that line.
 #[must_use]
 pub fn append_checksum(mut text: String) -> String {
     let sum = crc32c::crc32c(text.as_bytes());

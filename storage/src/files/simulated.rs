@@ -70,8 +70,8 @@ fn apply(names: &mut BTreeMap<String, Inode>, change: &DirectoryChange) {
     }
 }
 
-/// Writes `bytes` at `offset`, growing `file` as needed. Only a hole is zero-filled, because `resize` is slow in
-/// unoptimised test builds.
+/// Writes `bytes` at `offset`, growing `file` as needed. Only the gap between the old end and `offset` is zero-filled,
+/// because `resize` is slow in unoptimised test builds.
 fn put(file: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
     file.resize(file.len().max(offset), 0);
     let (over, beyond) = bytes.split_at(bytes.len().min(file.len() - offset));
@@ -104,8 +104,8 @@ impl Disk {
         self.names_pending.push(change);
     }
 
-    /// Decrements a failure countdown, and returns whether it had reached zero. It then stays at zero, like a broken
-    /// disk.
+    /// Returns whether the current operation must fail. `countdown` holds the number of operations that may still
+    /// succeed (`None` for no limit), and is decremented. Once it is zero, all operations fail, as on a broken disk.
     fn count_down_to_failure(countdown: &mut Option<u64>) -> bool {
         match countdown {
             Some(0) => true,

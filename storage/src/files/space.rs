@@ -2,7 +2,7 @@
 //!
 //! Some space is reserved in a file named `reserve`. When the disk is nearly full, [`DiskSpace::refresh`] deletes that
 //! file. Writes of rows are then rejected, while DROP, votes and flushes use the freed space. Once there is enough
-//! space again, the file is recreated and writes resume. Log writes that find no space [wait and retry](Patient)
+//! space again, the file is recreated and writes resume. Log writes on a full disk [wait and retry](RetryOnDiskFull)
 //! instead of failing.
 
 use std::fs::File;
@@ -19,14 +19,15 @@ use crate::halt::Halt;
 
 /// The name of the file that reserves disk space.
 const RESERVE: &str = "reserve";
-/// The minimum size of the reserve. On a small disk it is the disk size divided by `RESERVE_DIVISOR` instead.
+/// The base size of the reserve file, which is deleted to free space when the disk fills up. It is capped at the disk
+/// size divided by `RESERVE_DIVISOR`.
 const RESERVE_BYTES: u64 = 32 << 20;
 const RESERVE_DIVISOR: u64 = 32;
-/// The reserve grows with the unflushed rows in steps of this size, because a DROP frees no space until they are
-/// flushed.
+/// The step in bytes by which the reserve file (emergency disk space) grows as unflushed rows accumulate. The reserve
+/// must have room to flush them, because a DROP frees no space before that flush.
 const RESERVE_STEP: u64 = 8 << 20;
-/// Writes are rejected when less than this is free, not counting the reserve. On a small disk the limit is the disk
-/// size divided by `FREE_DIVISOR` instead.
+/// The free disk space below which writes of rows are rejected. The reserve file does not count as free. The threshold
+/// is capped at the disk size divided by `FREE_DIVISOR`.
 const FREE_BYTES: u64 = 8 << 20;
 const FREE_DIVISOR: u64 = 64;
 /// The estimated ratio between the size of rows in memory and their size on disk.
@@ -45,8 +46,8 @@ pub struct DiskSpace {
 }
 
 impl DiskSpace {
-    /// Starts tracking an existing data directory. If the disk is full, the reserve is released at once, so that the
-    /// dnode can start.
+    /// Starts tracking the free space of an existing data directory. If the disk is full, the file that reserves
+    /// emergency space is deleted at once, so that the dnode can start.
     #[must_use]
     pub fn new(directory: &Path) -> Arc<Self> {
         let space = Self { directory: Some(directory.to_owned()), ..Self::default() };
@@ -54,8 +55,9 @@ impl DiskSpace {
         Arc::new(space)
     }
 
-    /// Checks the free space, and releases or restores the reserve accordingly. `unwritten` is the size of the rows in
-    /// memory that still have to be flushed. Returns whether [`DiskSpace::is_full`] changed.
+    /// Deletes the file that reserves emergency space if the disk is nearly full, and recreates it once there is room.
+    /// `unwritten` is the size of the rows in memory that still have to be flushed. Returns whether
+    /// [`DiskSpace::is_full`] changed.
     pub fn refresh(&self, unwritten: u64) -> bool {
         let Some((directory, (free, total))) =
             self.directory.as_ref().and_then(|of| Some((of, free_and_total_bytes(of)?)))
@@ -109,7 +111,7 @@ impl DiskSpace {
     pub(crate) fn check_flush_space(&self, bytes: u64) -> Result<(), Halt> {
         match self.free_bytes() {
             Some(free) if free < bytes / COMPRESSION_RATIO => {
-                Err(Halt::disk(format!("write {bytes} bytes with {free} free"), ErrorKind::StorageFull.into()))
+                Err(Halt::disk(format!("write {bytes} bytes with {free} bytes free"), ErrorKind::StorageFull.into()))
             }
             _ => Ok(()),
         }
@@ -122,8 +124,8 @@ fn free_and_total_bytes(directory: &Path) -> Option<(u64, u64)> {
     Some((disk.f_bavail.saturating_mul(disk.f_frsize), disk.f_blocks.saturating_mul(disk.f_frsize)))
 }
 
-/// Creates an empty file with `bytes` of allocated blocks. The file gets its final name only after the allocation, so
-/// that a crash cannot leave a reserve without blocks.
+/// Creates the file that reserves `bytes` of disk space. It is renamed to `path` only after the space is allocated, so
+/// that a crash cannot leave a file that reserves nothing.
 fn create_reserve(path: &Path, bytes: u64) -> io::Result<()> {
     let unfinished = path.with_extension("new");
     File::create(&unfinished)?;

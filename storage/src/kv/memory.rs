@@ -35,7 +35,7 @@ const CHECKPOINT: &str = "checkpoint";
 struct Content {
     /// The ingested files, by name.
     files: BTreeMap<String, Arc<Map>>,
-    /// The finished files that have not been ingested.
+    /// The completely written files that [`BlockStore::ingest`] has not yet made readable, by name.
     pending: BTreeMap<String, Arc<Map>>,
     /// The keys and values of all ingested files.
     data: Map,
@@ -53,8 +53,9 @@ pub struct MemoryStore {
 }
 
 impl MemoryStores {
-    /// Creates stores that each have an empty directory in the real file system. Deleting the directory then deletes
-    /// the store, and a checkpoint is a real file that can be sent to other stores.
+    /// Creates in-memory stores that are each tied to an empty real directory, so that code that manages directories
+    /// works on them. Deleting the directory discards the store, and a checkpoint is written as a real file that can be
+    /// transferred.
     #[must_use]
     pub fn in_directories() -> Self {
         Self { in_directories: true, ..Self::default() }
@@ -125,7 +126,7 @@ impl MemoryStores {
     ///
     /// If `from` has no store.
     pub fn install(&self, from: &Path, to: &Path) -> Result<(), Halt> {
-        let missing = || Halt::corrupt(format!("no store in {}", from.display()));
+        let missing = || Halt::corrupt(format!("no readable store to install in {}", from.display()));
         let content = if self.in_directories {
             let bytes = fs::read(from.join(CHECKPOINT)).map_err(|_| missing())?;
             let replaced = fs::remove_dir_all(from).and_then(|()| fs::create_dir_all(to));
@@ -178,7 +179,7 @@ impl BlockStore for MemoryStore {
             let keys = content
                 .pending
                 .remove(&file.name)
-                .ok_or_else(|| Halt::corrupt(format!("{} was not finished", file.name)))?;
+                .ok_or_else(|| Halt::corrupt(format!("cannot ingest {}: the file is incomplete", file.name)))?;
             let entries: Vec<_> = keys.iter().map(|(key, value)| (key.clone(), Arc::clone(value))).collect();
             content.data.extend(entries);
             content.files.insert(file.name.clone(), keys);

@@ -90,8 +90,8 @@ pub trait BlockStore: Send + Sync {
     /// If the disk fails.
     fn link_files(&self, dir: &Path, wanted: &dyn Fn(&[u8]) -> bool) -> Result<Vec<LinkedFile>, Halt>;
 
-    /// Moves a file that [`BlockStore::link_files`] produced, for this or another store, into this store as a finished
-    /// file named `name`.
+    /// Moves the data file at `path` into this store under `name`, ready for [`BlockStore::ingest`]. The file must come
+    /// from [`BlockStore::link_files`] of this or another store.
     ///
     /// # Errors
     ///
@@ -102,7 +102,8 @@ pub trait BlockStore: Send + Sync {
     fn bytes(&self) -> u64;
 }
 
-/// The expected state of the end of the metadata log when a store is opened.
+/// Tells a store that is being opened whether it may discard unreadable records at the end of RocksDB's log of metadata
+/// changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogTail {
     /// The log is complete. An unreadable record is treated as damage.
@@ -117,7 +118,7 @@ pub enum StoredValue<'a> {
     Pinned(rocksdb::DBPinnableSlice<'a>),
     /// A value of the in-memory store.
     Shared(Arc<[u8]>),
-    /// A value that was read ahead together with others.
+    /// A value borrowed from a read-ahead buffer, into which several values were copied from the store at once.
     Copied(&'a [u8]),
 }
 
@@ -166,8 +167,8 @@ pub struct LinkedFile {
     pub key: Vec<u8>,
     /// The path of the link.
     pub path: PathBuf,
-    /// An identifier that is the same each time this file is linked, and differs for every other file. File names
-    /// cannot serve for this, because they are reused.
+    /// Identifies the underlying data file, so that a caller can recognise a file that it has linked before. File names
+    /// cannot do that, because they are reused. `None` for the in-memory store.
     pub origin: Option<String>,
 }
 

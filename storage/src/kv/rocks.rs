@@ -28,15 +28,17 @@ const META_BUFFER_BYTES: usize = 64 << 20;
 /// The size limit of one metadata memtable. It is lowered to an eighth of the limit for all metadata memtables if that
 /// is less.
 const META_WRITE_BUFFER_BYTES: usize = 8 << 20;
-/// The lower bound for both metadata memtable limits.
+/// The minimum, however small the block cache, for the size limit of one RocksDB metadata memtable and for the limit of
+/// all of them together.
 const META_BUFFER_BYTES_MIN: usize = 1 << 20;
 /// The disk space that RocksDB preallocates for its write-ahead log and its MANIFEST, which hold only a few KB. The
 /// default takes 13 MB per vnode, which prevents a start on a full disk.
 const PREALLOCATION_BYTES: usize = 1 << 20;
-/// The number of files that one vnode may keep open, whatever the limit of the process.
+/// The minimum for RocksDB's limit on the open files of one vnode. It applies even if the process has a low file
+/// descriptor limit.
 const OPEN_FILES_MIN: u64 = 256;
-/// A vnode may keep as many files open as the process's open file limit divided by this, if that exceeds
-/// [`OPEN_FILES_MIN`]. With a high limit, reads of old buckets need not reopen their files.
+/// Divides the process's file descriptor limit to give the number of files that one vnode may keep open, which is at
+/// least [`OPEN_FILES_MIN`]. With a high limit, reads of old data need not reopen their files.
 const OPEN_FILES_DIVISOR: u64 = 256;
 
 /// The maximum time that opening a store waits for its previous instance to finish closing.
@@ -173,7 +175,8 @@ pub struct RocksStore {
     options: Options,
     /// The options for point reads.
     read_options: ReadOptions,
-    /// Declared after `db`, so that the directory is released only after the database is closed.
+    /// Marks the store's directory as in use. It is declared after `db`, so that it is dropped only after RocksDB has
+    /// closed.
     _guard: DirGuard,
 }
 
@@ -223,8 +226,8 @@ impl RocksStore {
             .map_err(Halt::disk_at(format!("check the RocksDB logs in {}", dir.display())))
     }
 
-    /// Opens the store in `dir` for inspection, with as much as can be read. Nothing is modified, and writes are not
-    /// allowed.
+    /// Opens the store in `dir` read-only, for inspection. If RocksDB's log is damaged, the store shows the state
+    /// before the first unreadable record.
     ///
     /// # Errors
     ///

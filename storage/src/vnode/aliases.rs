@@ -7,23 +7,24 @@ use std::sync::Arc;
 use model::Suid;
 use serde::{Deserialize, Serialize};
 
-/// Maps the current suid of each relation to its suid in the blocks of a run. Rows with any other suid belong to
-/// dropped relations.
+/// Maps each relation's current id (suid) to the id that it had before a restore, under which a restored run file still
+/// stores its rows. Stored rows with an id that is not in the map belong to dropped relations.
 pub(crate) type SuidMap = Arc<BTreeMap<Suid, Suid>>;
 
-/// The suid mappings of a vnode, one for each restore whose runs still exist. Each is keyed by the number of the first
-/// run written after that restore.
+/// The relation id translations needed to read run files written before a restore, which gives relations new ids. There
+/// is one map per restore, keyed by the number of the first run written after it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Aliases(BTreeMap<u32, SuidMap>);
 
 impl Aliases {
-    /// Returns the suid mapping of a run, or `None` if the run uses the current suids.
+    /// Returns the map from current relation ids to those stored in run file number `run`, or `None` if no restore has
+    /// changed the ids since that run was written.
     pub(crate) fn for_run(&self, run: u32) -> Option<&SuidMap> {
         self.0.range(run.saturating_add(1)..).next().map(|(_, stored)| stored)
     }
 
-    /// Returns the mappings after another restore, which gives the relations the new `suids`. `runs` are the numbers of
-    /// the existing runs, all below `next`.
+    /// Returns the id translations that apply after another restore, in which `suids` maps each relation's previous id
+    /// to its new one. `runs` are the numbers of the existing run files, and `next` is the first unused number.
     pub(crate) fn after_restore(
         &self,
         suids: &BTreeMap<Suid, Suid>,
@@ -40,7 +41,8 @@ impl Aliases {
         Self(renamed)
     }
 
-    /// Returns the smallest number that a new run may have.
+    /// Returns the smallest number that a new run file may have. A lower number would be mistaken for a run from before
+    /// a restore, with old relation ids.
     pub(crate) fn min_next_run(&self) -> u32 {
         self.0.keys().next_back().copied().unwrap_or(0)
     }

@@ -8,12 +8,14 @@ use model::VgroupId;
 use model::command::{Entry, LogConsumer, Operation, ReaderAck, SourcePosition};
 use serde::{Deserialize, Serialize};
 
-/// The latest position of each reader of this log, and of each source log that is replayed here.
+/// Records how far each consumer (such as a WAL archive) has read this vnode's log, and how far this vnode has replayed
+/// the logs of others (for example as a standby).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bookmarks {
     /// The position that each reader of this log has acknowledged.
     pub acks: BTreeMap<LogConsumer, ReaderAck>,
-    /// The position up to which each source log has been applied here.
+    /// For each other vgroup's log whose entries are copied into this vnode, the position of the last entry that was
+    /// applied here.
     pub sources: BTreeMap<(LogConsumer, VgroupId), SourcePosition>,
 }
 
@@ -24,8 +26,8 @@ impl Bookmarks {
         self.acks.values().map(|heard| heard.index).min().unwrap_or(ReaderAck::ALL)
     }
 
-    /// Returns whether a replayed entry is in sequence and may be applied. A standby's entries must follow without a
-    /// gap, because a leader change may have lost the previous one.
+    /// Returns false if `entry` was copied from another log and does not come after the last entry applied from there.
+    /// On a standby it must be the very next entry, because a leader change may have lost one in between.
     pub(super) fn is_in_sequence(&self, entry: &Entry) -> bool {
         let Some(Operation::SourcePosition(new)) = entry.operations.last() else { return true };
         self.sources.get(&(new.source, new.vgroup)).is_none_or(|known| match new.source {
@@ -34,7 +36,7 @@ impl Bookmarks {
         })
     }
 
-    /// Updates the bookmarks from `operation`. Other kinds of operations are ignored.
+    /// Stores the log position that a `ReaderAck` or `SourcePosition` operation reports. Other operations are ignored.
     pub fn update(&mut self, operation: &Operation) {
         match operation {
             Operation::ReaderAck(ReaderAck { reader, index: ReaderAck::ALL, .. }) => drop(self.acks.remove(reader)),

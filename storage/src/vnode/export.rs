@@ -27,28 +27,30 @@ pub struct Export {
     pub position: Option<Position>,
     /// The file with the metadata: tables, tags and tombstones.
     pub meta: PathBuf,
-    /// The runs, which hold the rows.
+    /// The exported runs: the sorted data files that hold the rows.
     pub runs: Vec<ExportedRun>,
 }
 
-/// One run of an [`Export`].
+/// One exported run (a sorted file of rows), with its row count and time range.
 #[derive(Clone, Debug)]
 pub struct ExportedRun {
     /// The hard link to the run's file.
     pub file: LinkedFile,
     /// The number of rows in the run.
     pub rows: u64,
-    /// The time range of the rows, in ticks. `None` for plain tables.
+    /// The smallest and largest timestamp of the rows, in the database's precision. `None` for rows of plain
+    /// (relational) tables, which are not keyed by time.
     pub times: Option<TimeRange>,
 }
 
-/// The new relation ids and bookmarks for a vnode that is restored into another database.
+/// What to replace in a vnode that is restored into another database: its relation ids, and its recorded positions of
+/// log readers and log replay.
 #[derive(Clone, Debug, Default)]
 pub struct IdRemap {
-    /// Maps the suid of each relation to keep to its new suid. `None` keeps all relations and suids, so that replay of
-    /// the old log can continue.
+    /// Maps the old id of each relation to its new id; relations that are not listed are dropped. `None` keeps all
+    /// relations with their old ids, so that replay of the original database's log can continue.
     pub suids: Option<BTreeMap<Suid, Suid>>,
-    /// The bookmarks that replace the existing ones.
+    /// The positions of log readers and log replay that the restored vnode starts with, in place of the exported ones.
     pub bookmarks: Bookmarks,
 }
 
@@ -76,7 +78,7 @@ impl Vnode {
             self.store.link_files(dir, &|key| run_of(key).is_some())?.into_iter().filter_map(exported).collect();
         if runs.len() != held.len() {
             return Err(Halt::corrupt(format!(
-                "{}: expected a file for each of {} runs, but found {} files",
+                "{}: cannot export the vnode: it should have {} run files, but {} were found",
                 self.display_name(),
                 held.len(),
                 runs.len()
@@ -108,7 +110,8 @@ impl Vnode {
         store.write_meta(batch)
     }
 
-    /// Reassigns the closed vnode in `dir` to the database of `options`. No block is rewritten. Blocks.
+    /// Reassigns the closed vnode in `dir` to the database of `options`, with the relation ids in `adoption`. The
+    /// stored rows are not rewritten. This call blocks on disk I/O.
     ///
     /// # Errors
     ///

@@ -15,8 +15,8 @@
 
 use model::{Suid, TimeRange};
 
-/// The bucket that holds the rows of plain tables. It sorts before all time buckets, and retention (KEEP) never drops
-/// it.
+/// The special time bucket number for the rows of plain (relational) tables, which are not keyed by time. It sorts
+/// before all real time buckets, and retention (KEEP) never drops it.
 pub(crate) const PLAIN_BUCKET: i32 = i32::MIN;
 
 pub(crate) const KIND_CHUNK: u8 = 0;
@@ -49,7 +49,8 @@ impl BlockId {
         Self { suid, sid: u32::MAX, key: i64::MAX }
     }
 
-    /// Returns the next possible id of the same relation.
+    /// Returns the smallest block id of the same relation that sorts after this one, or `None` if this is the largest
+    /// possible.
     pub(crate) fn successor(self) -> Option<Self> {
         match self.key.checked_add(1) {
             Some(key) => Some(Self { key, ..self }),
@@ -95,7 +96,7 @@ pub(crate) fn run_end(bucket: i32, run: u32) -> Vec<u8> {
     }
 }
 
-/// Returns the prefix shared by a run's keys of one kind.
+/// Returns the key prefix of one kind of record in a run file, such as all its block headers for `KIND_HEADER`.
 pub(crate) fn kind_prefix(bucket: i32, run: u32, kind: u8) -> Vec<u8> {
     let mut key = run_prefix(bucket, run);
     key.push(kind);
@@ -144,7 +145,8 @@ pub(crate) fn parse_block(key: &[u8]) -> Option<BlockId> {
     Some(BlockId { suid: Suid(be32(rest)?), sid: be32(rest.get(4..)?)?, key: last as i64 })
 }
 
-/// Returns the metadata key that consists of `letter` followed by `rest`.
+/// Builds a key of the vnode's metadata. `letter` is the record type (such as `S` for a series), and `rest` identifies
+/// the record (such as the series id).
 pub(crate) fn meta(letter: u8, rest: &[u8]) -> Vec<u8> {
     let mut key = Vec::with_capacity(1 + rest.len());
     key.push(letter);

@@ -21,16 +21,20 @@ use crate::vnode::write::retry::{LowWatermark, Outcome, RetryChanges};
 use crate::vnode::{Bookmarks, IdRemap, ReplicationState, VnodeOptions};
 use crate::wal::Position;
 
-/// The newest metadata format version, used by vnodes with active-active replication (keys `Y` and `V`).
+/// The newest format version of vnode metadata. It is written only for vnodes with active-active replication, which
+/// adds the record types `Y` (replication state) and `V` (table histories).
 const FORMAT: u32 = 4;
 
-/// The format version of vnodes with bookmarks (key `L`), and of restored vnodes (key `N`).
+/// The metadata format version of vnodes that store the positions of log readers (record type `L`) or the relation ids
+/// from before a restore (record type `N`).
 const FORMAT_BOOKMARKED: u32 = 3;
 
-/// The format version of vnodes that were created by a split (key `K`).
+/// The metadata format version of vnodes created by a vgroup split. It adds the record type `K`, which tells which run
+/// files came from the original vnode.
 const FORMAT_SPLIT: u32 = 2;
 
-/// The format version of all other vnodes, which older releases can still read.
+/// The metadata format version of a newly created vnode. It is raised only when a feature needs that, so that older
+/// releases can still read the vnode.
 const FORMAT_PLAIN: u32 = 1;
 
 /// The fixed properties that a vnode was created with. Opening it with different ones fails.
@@ -60,7 +64,8 @@ impl Identity {
     }
 }
 
-/// The positions and counters that are rewritten by every flush.
+/// The metadata record that every flush rewrites: the applied log position, the Raft membership, and the vnode's
+/// counters.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Counters {
     applied: Option<Position>,
@@ -93,14 +98,15 @@ pub(crate) struct Changes {
     gaps: BTreeSet<Suid>,
     retries: RetryChanges,
     bookmarks: Option<Bookmarks>,
-    /// Whether the replication state has changed, and its current value.
+    /// A pair of whether the active-active replication state changed since the last flush, and that state (`None`
+    /// without replication).
     pairing: (bool, Option<ReplicationState>),
     histories: Vec<(Arc<str>, Option<History>)>,
     counters: Counters,
 }
 
-/// Takes the metadata changes since the previous call. They must be written only after the rows of the same entries are
-/// on disk.
+/// Collects for a flush the metadata that changed since the previous call, and clears its dirty flags. The caller must
+/// write the flush's rows to disk before these changes, so that the metadata is never ahead of the data.
 pub(crate) fn take_changes(state: &mut State) -> Changes {
     let dirty = std::mem::take(&mut state.dirty);
     Changes {
@@ -118,8 +124,8 @@ pub(crate) fn take_changes(state: &mut State) -> Changes {
 }
 
 impl Changes {
-    /// Encodes the changes as one batch, which includes the applied log position (the watermark) and the `runs` that
-    /// the same flush wrote.
+    /// Encodes the changes as one atomic batch, together with the last applied log position. `runs` holds the time
+    /// bucket and number of each run file that the same flush wrote, and is stored too.
     pub(crate) fn encode(self, options: &VnodeOptions, runs: &[(i32, u32)]) -> MetaBatch {
         let mut batch = MetaBatch::default();
         for (sid, series) in self.series {
@@ -157,8 +163,8 @@ impl Changes {
     }
 }
 
-/// Adds the vnode's identity to `batch`, with a format version that supports bookmarks and, if `paired`, active-active
-/// replication.
+/// Adds to `batch` the record with the vnode's [`Identity`] and metadata format version. The version is [`FORMAT`] if
+/// the vnode uses active-active replication (`paired`), and [`FORMAT_BOOKMARKED`] otherwise.
 pub(crate) fn put_identity(batch: &mut MetaBatch, options: &VnodeOptions, paired: bool) {
     batch.put(
         keys::meta(b'F', &[]),
@@ -206,7 +212,8 @@ fn counters(state: &State) -> Counters {
     }
 }
 
-/// Reads the identity and the state of a vnode from its store. The identity is `None` for a new store.
+/// Loads a vnode's fixed properties ([`Identity`], `None` for a new store) and its other metadata from `store`. `place`
+/// names the vnode in error messages.
 pub(crate) fn read(store: &dyn BlockStore, place: &str) -> Result<(Option<Identity>, State), Halt> {
     let mut state = State::default();
     let mut identity = None;
@@ -222,8 +229,8 @@ pub(crate) fn read(store: &dyn BlockStore, place: &str) -> Result<(Option<Identi
     Ok((identity, state))
 }
 
-/// Writes the identity of `options` to a new store. If the store already has the identity `found`, fails unless the two
-/// are equal.
+/// Checks that a store belongs to the vnode that `options` describes. `found` is the identity read from the store; if
+/// it is `None`, the store is new and the identity is written to it.
 pub(crate) fn ensure_identity(
     store: &dyn BlockStore,
     found: Option<&Identity>,
@@ -244,9 +251,9 @@ pub(crate) fn ensure_identity(
     }
 }
 
-/// Returns the batch that turns a copy of another vnode's store into the split-off vnode that `options` describes. That
-/// vnode keeps only the tables in its hash range, and has applied only the given membership entry. Runs numbered below
-/// `inherited` come from the original vnode.
+/// Returns the metadata changes that turn a copy of a vnode's store into one half of a vgroup split. The new vnode
+/// keeps only the tables in the hash range of `options`, and starts a new log with `membership` applied at `position`.
+/// `inherited` is the first run file number that the original vnode did not use.
 pub(crate) fn split_batch(
     store: &dyn BlockStore,
     options: &VnodeOptions,
@@ -292,7 +299,7 @@ pub(crate) fn split_batch(
     })?;
     let is_part = |of: &Identity| Identity { vgroup: own.vgroup, ..of.clone() } == own;
     if !found.as_ref().is_some_and(is_part) {
-        return Err(Halt::corrupt(format!("{place} belongs to {found:?}, so {own:?} cannot be split from it")));
+        return Err(Halt::corrupt(format!("cannot split {place}: {found:?} does not match the new vnode {own:?}")));
     }
     for suid in gaps {
         batch.put(keys::meta(b'G', &suid.0.to_be_bytes()), Vec::new());
@@ -302,8 +309,8 @@ pub(crate) fn split_batch(
     Ok(batch)
 }
 
-/// Returns the batch that reassigns a store to another database, and the resulting suid mappings. `runs` are the
-/// numbers of the store's runs.
+/// Returns the metadata changes that reassign a restored store to another database, and the translations from new to
+/// old relation ids that are needed to read its run files. `runs` are the numbers of these files.
 pub(crate) fn remap_batch(
     store: &dyn BlockStore,
     options: &VnodeOptions,
@@ -323,8 +330,9 @@ pub(crate) fn remap_batch(
     Ok((batch, aliases))
 }
 
-/// Gives relations their new `suids`, and deletes all other relations and the old database's outcomes for retries.
-/// Returns the previous suid mappings.
+/// Adds to `batch` the changes that renumber relations as `suids` says (old id to new id). Unlisted relations are
+/// deleted, and so are the request outcomes kept for deduplicating retries. Returns the id translations left by earlier
+/// restores.
 fn remap_suids(
     store: &dyn BlockStore,
     suids: &BTreeMap<Suid, Suid>,
@@ -362,7 +370,7 @@ fn remap_suids(
 
 fn read_identity(place: &str, bytes: &[u8]) -> Result<Identity, Halt> {
     let Some((format, rest)) = bytes.split_first_chunk::<4>() else {
-        return Err(Halt::corrupt(format!("{place}: metadata record F is too short")));
+        return Err(Halt::corrupt(format!("{place}: the vnode's identity record (metadata key F) is too short")));
     };
     let format = u32::from_le_bytes(*format);
     if format > FORMAT {
@@ -382,7 +390,7 @@ fn load_record(state: &mut State, place: &str, key: &[u8], value: &[u8]) -> Resu
     let suid = || Ok::<_, Halt>(Suid(u32::from_be_bytes(fixed_bytes(place, rest)?)));
     match key[0] {
         b'A' => {
-            let failed = |error| Halt::corrupt(format!("{place}: could not decode metadata record A: {error}"));
+            let failed = |error| Halt::corrupt(format!("{place}: could not decode the last flush record: {error}"));
             let (counters, runs): (Counters, &[u8]) = postcard::take_from_bytes(value).map_err(failed)?;
             if !runs.is_empty() {
                 state.flushed = decode(place, key, runs)?;

@@ -113,13 +113,13 @@ pub struct Vnode {
     inner: RwLock<Inner>,
     /// The part of the dnode's memtable budget that this vnode uses.
     budget_usage: BudgetUsage,
-    /// Serializes flushes and checkpoints. Holds the frozen data of a flush that failed because the disk was full.
+    /// Serializes flushes and checkpoints. If a flush finds the disk full, its memtable is kept here for the next try.
     flushing: Mutex<Option<FrozenMemtable>>,
     /// Serializes compactions.
     compacting: Mutex<()>,
     /// The number of flushes that are waiting for a compaction.
     waiting_flushes: AtomicUsize,
-    /// The number of runs in the fullest bucket, as a percentage of the limit.
+    /// The number of run files in the fullest time bucket, as a percentage of the limit at which flushes wait.
     run_limit_percent: AtomicUsize,
     metrics: WriteMetrics,
     /// Wakes an apply that is stalled because the memtable is full.
@@ -137,25 +137,25 @@ struct Inner {
     active: Memtable,
     /// The memtable that is being flushed.
     frozen: Option<Arc<Memtable>>,
-    /// The tables that were dropped before the memtable was frozen, and whose drop is not on disk yet.
+    /// The series id and relation of each table whose drop will become durable with the flush in progress.
     frozen_drops: BTreeMap<u32, Suid>,
     /// The runs of each bucket, from oldest to newest.
     runs: BTreeMap<i32, Vec<Arc<Run>>>,
-    /// A cache of the run index of each relation. It is cleared whenever `runs` changes.
+    /// Caches, for each relation, the index that finds its run files by time. It is cleared whenever `runs` changes.
     run_indexes: Mutex<HashMap<Suid, Arc<RunIndex>>>,
     /// The runs that a compaction replaced, but that a scan may still be reading.
     retired: Vec<Arc<Run>>,
     next_run: u32,
     /// The bucket whose runs are being compacted.
     compacting: Option<i32>,
-    /// The number of calls of [`Vnode::schedule_compactions`]. `touched` records the round in which each bucket last
-    /// received rows.
+    /// Counts the calls of [`Vnode::schedule_compactions`]. It is the clock that measures how long a time bucket has
+    /// received no rows.
     rounds: u64,
     touched: BTreeMap<i32, u64>,
-    /// The version of the last entry that is on disk.
+    /// The version (hybrid logical clock timestamp) of the last log entry that has been flushed.
     durable_clock: u64,
-    /// The horizon (the version up to which no more changes can arrive) as of the last flush. Everything that is not on
-    /// disk has a greater version.
+    /// The value of [`State::horizon`] at the last flush. Every change with a version up to this one is on disk, and
+    /// active-active replication can deliver no more such changes.
     durable_horizon: u64,
     /// The Raft membership as of the last flush.
     durable_membership: Option<(Position, Bytes)>,
@@ -185,21 +185,22 @@ impl Vnode {
         self.inner.read().state.applied
     }
 
-    /// Returns the version of the last applied entry, which is its HLC timestamp or slightly more. Returns 0 if no
-    /// entry was applied.
+    /// Returns the version that the last applied entry gave its changes, or 0 if none was applied. A version is the
+    /// entry's hybrid logical clock timestamp, raised if necessary to exceed the previous version.
     #[must_use]
     pub fn clock(&self) -> u64 {
         self.inner.read().state.clock
     }
 
-    /// Returns the newest hash range epoch. Entries of older epochs are rejected.
+    /// Returns the highest epoch of any applied entry. The epoch rises when the vgroup's range of table name hashes
+    /// changes, as in a split, and entries with an older epoch are rejected as misrouted.
     #[must_use]
     pub fn epoch(&self) -> u64 {
         self.inner.read().state.epoch
     }
 
-    /// Returns the positions of the readers of this vnode's log, and this vnode's positions in the logs that it
-    /// replays.
+    /// Returns how far each consumer (such as a WAL archive) has read this vnode's log, and how far this vnode has
+    /// replayed the logs of others (for example as a standby).
     #[must_use]
     pub fn bookmarks(&self) -> Bookmarks {
         self.inner.read().state.bookmarks.clone()
@@ -343,9 +344,9 @@ impl Vnode {
         self.run_compactions(true).map(drop)
     }
 
-    /// Runs [`Vnode::compact`] on the buckets that overlap the time range of `compaction`, which reports progress and
-    /// allows cancellation. Plain tables have no times, so they are included only if the range is unbounded. Obeys the
-    /// compaction rate limit. Blocks.
+    /// Compacts the time buckets that overlap the range of `compaction`, a handle for progress and cancellation. Plain
+    /// (relational) tables are included only if the range is unbounded. Blocks until done, and obeys the compaction
+    /// rate limit.
     ///
     /// # Errors
     ///
@@ -354,8 +355,8 @@ impl Vnode {
         self.run_compact_command(compaction)
     }
 
-    /// Schedules background compactions that become due as time passes, such as the final compaction of a bucket that
-    /// received no rows for [`VnodeOptions::cold_rounds`] calls. Call it about once a second.
+    /// Queues the background compactions that become due as time passes. Call it about once a second: a time bucket
+    /// gets its final compaction after [`VnodeOptions::cold_rounds`] calls during which it received no rows.
     pub fn schedule_compactions(&self) {
         self.request_due_compaction();
     }
@@ -376,9 +377,9 @@ impl Vnode {
         deletes && inner.state.applied != self.durable()
     }
 
-    /// Returns the delete operations for the buckets that lie entirely before the retention cutoff `floor`, in ticks.
-    /// The caller must propose them through the log, so that all replicas delete the same rows regardless of their
-    /// clocks. Plain tables never expire.
+    /// Returns operations that delete the time buckets ending before `floor`, the oldest timestamp that retention
+    /// keeps. The caller must propose them through the log, so that all replicas delete the same rows regardless of
+    /// their clocks. Plain (relational) tables never expire.
     #[must_use]
     pub fn retention_deletes(&self, floor: i64) -> Vec<Operation> {
         self.plan_retention_deletes(floor)
@@ -614,8 +615,9 @@ impl Inner {
         }
     }
 
-    /// Returns the version ranges in which a bucket may have rows outside the `merged` runs. For a flush, `merged` is
-    /// empty.
+    /// Returns the ranges of row versions that a flush or compaction of `bucket` cannot see, and so must not merge
+    /// across: those of runs other than its inputs, `merged` (empty for a flush), and those above `horizon`, which may
+    /// still arrive.
     fn version_gaps(&self, bucket: i32, merged: &[Arc<Run>], horizon: u64) -> VersionGaps {
         let runs = self.runs.get(&bucket).into_iter().flatten();
         let others = runs.filter(|run| !merged.iter().any(|own| Arc::ptr_eq(own, run)));
@@ -657,7 +659,8 @@ impl Inner {
         run.header.deletes_applied < self.durable_clock && (gaps() || deleted())
     }
 
-    /// Returns the tables of a relation whose drop is not on disk yet. Their rows must stay on disk until it is.
+    /// Returns the series ids of the relation's dropped tables whose drop has not been flushed yet. Compaction must
+    /// keep their rows until then.
     fn unflushed_drops(&self, suid: Suid) -> BTreeSet<u32> {
         let gone = self.frozen_drops.iter().chain(&self.state.dirty.dropped_tables);
         gone.filter(|(_, of)| **of == suid).map(|(sid, _)| *sid).collect()

@@ -57,7 +57,7 @@ impl StoreContents {
         if let Some(run) = lost.next() {
             let (bucket, number) = (run.bucket, run.number);
             return Err(Halt::corrupt(format!(
-                "{place}: the vnode's metadata is older than run {number} of bucket {bucket}"
+                "{place}: metadata changes were lost: the metadata is older than run {number} of bucket {bucket}"
             )));
         }
         if self.identity.is_none() && (watermark.is_some() || !self.runs.is_empty()) {
@@ -66,8 +66,8 @@ impl StoreContents {
         Ok(())
     }
 
-    /// Fails unless the runs of the last flush exist, or later runs that replaced them. This check does not suit a
-    /// cleanly closed vnode, whose runs may have expired.
+    /// Fails if a run file written by the last flush is missing, and its time bucket has no later run that could have
+    /// replaced it. Use it only after a crash, because retention can also remove such runs legitimately.
     fn check_last_flush(&self, place: &str) -> Result<(), Halt> {
         let is_there =
             |(bucket, number): &&(i32, u32)| self.runs.iter().any(|run| run.bucket == *bucket && run.number >= *number);
@@ -80,8 +80,8 @@ impl StoreContents {
     }
 }
 
-/// Opens the store of a vnode. If its newest metadata changes are unreadable, it is opened without them, provided that
-/// a crash can explain their loss.
+/// Opens the store of a vnode. If the end of RocksDB's log is unreadable, that end is discarded, but only after
+/// checking that no more was lost than an interrupted write explains. Otherwise it fails as damaged.
 fn open_store(dir: &Path, options: &VnodeOptions, env: &StorageEnv, place: &str) -> Result<Arc<dyn BlockStore>, Halt> {
     let Some(TornStore { log, store }) = env.open_if_torn(dir)? else { return env.open_store(dir, LogTail::Intact) };
     let found = StoreContents::read(&store, env, place)?;

@@ -25,9 +25,10 @@ pub struct VnodeOptions {
     pub vgroup: VgroupId,
     /// The database of the vnode. Entries for another database are rejected.
     pub database: DatabaseId,
-    /// The unit of timestamps (ticks).
+    /// The unit of timestamps: milliseconds, microseconds or nanoseconds.
     pub precision: Precision,
-    /// The duration of one bucket in ticks. At least 1.
+    /// The length of the time ranges (buckets) by which stored rows are grouped, in the unit of `precision`. At least
+    /// 1.
     pub duration_ticks: i64,
     /// The smallest table name hash that belongs to this vnode.
     pub hash_begin: u32,
@@ -41,19 +42,21 @@ pub struct VnodeOptions {
     pub flush_bytes_max: usize,
     /// The number of similarly sized runs in one bucket that triggers a compaction. At least 2.
     pub merge_trigger: usize,
-    /// The maximum number of outcomes that are kept to answer retries.
+    /// The maximum number of write requests whose outcome is remembered, so that a retry is not applied twice.
     pub retries_max: usize,
-    /// The time for which an outcome is kept to answer retries, in milliseconds as measured by the stamps of entries.
+    /// How long the outcome of a write request is remembered, so that a retry is not applied twice. It is measured in
+    /// milliseconds between the timestamps of log entries.
     pub retry_window_ms: i64,
     /// The database's COMP option: 0 disables compression, 1 uses lightweight encodings, and 2 adds general-purpose
     /// compression for cold buckets.
     pub comp: u8,
     /// The compression options of individual columns.
     pub columns: ColumnOptions,
-    /// The state of the vnode's log, if it has one. It is used to detect lost data when the vnode is opened.
+    /// The Raft vote and entry range that the write-ahead log holds for this vnode. Opening the vnode compares them
+    /// with its flushed state to detect lost data. `None` skips that check.
     pub log: Option<GroupState>,
-    /// The number of [`super::Vnode::schedule_compactions`] calls without new rows after which a bucket gets its final
-    /// compaction.
+    /// How long a time bucket must receive no rows before it is compacted into one run. It is counted in calls of
+    /// [`super::Vnode::schedule_compactions`], which come about once a second.
     pub cold_rounds: u64,
 }
 
@@ -99,7 +102,7 @@ impl VnodeOptions {
         model::pair::HashRange { first: self.hash_begin, last: self.hash_end }
     }
 
-    /// Returns whether the final compaction of a bucket uses stronger compression than earlier ones.
+    /// Returns whether a time bucket that no longer receives rows is rewritten with stronger compression (`COMP 2`).
     pub(crate) fn recompresses_cold_buckets(&self) -> bool {
         self.comp >= 2
     }

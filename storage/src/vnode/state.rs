@@ -27,7 +27,8 @@ pub(crate) struct State {
     pub(crate) applied: Option<Position>,
     /// The last Raft membership, and the position at which it was applied.
     pub(crate) membership: Option<(Position, Bytes)>,
-    /// The newest hash range epoch seen.
+    /// The highest epoch of any applied entry. The epoch rises when the vgroup's range of table name hashes changes, as
+    /// in a split, and entries with an older epoch are rejected.
     pub(crate) epoch: u64,
     /// The version of the last applied entry. It increases with every entry.
     pub(crate) clock: u64,
@@ -38,21 +39,23 @@ pub(crate) struct State {
     pub(crate) pairing: Option<ReplicationState>,
     pub(crate) histories: Histories,
     pub(crate) skipped_positions: SkippedPositions,
-    /// The bucket and number of each run written by the last flush before the vnode was opened.
+    /// The time bucket and number of each run file that the last flush wrote, as loaded from disk. Opening the vnode
+    /// after a crash uses it to detect missing files.
     pub(crate) flushed: Vec<(i32, u32)>,
-    /// The sid of the next table.
+    /// The series id that the next created table will get.
     pub(crate) next_sid: u32,
     /// The dropped relations. Late writes to them are rejected.
     pub(crate) dropped: BTreeSet<Suid>,
-    /// Plain tables, with their next row id.
+    /// The row id that the next inserted row will get, for each plain (relational) table.
     pub(crate) row_ids: BTreeMap<Suid, i64>,
     pub(crate) retries: RetryTable,
-    /// The parts of the state that changed since the memtable was last frozen.
+    /// The parts of the state that changed since the last flush began, and so must be written by the next one.
     pub(crate) dirty: DirtyState,
     tables: TableIndex,
     relations: HashMap<Suid, SeriesList>,
     tombstones: HashMap<Suid, Arc<Tombstones>>,
-    /// The relations from which at least one table was dropped.
+    /// The relations from which at least one table was dropped. Their stored rows may belong to tables that no longer
+    /// exist, and must be filtered by series id.
     gaps: BTreeSet<Suid>,
     /// The number of deletes in each relation since the vnode was opened.
     deletes: HashMap<Suid, u64>,
@@ -63,7 +66,7 @@ pub(crate) struct State {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DirtyState {
     pub(crate) sids: BTreeSet<u32>,
-    /// The members of `sids` that were dropped, each with its relation.
+    /// The series id and relation of each table that was dropped since the last flush began.
     pub(crate) dropped_tables: BTreeMap<u32, Suid>,
     pub(crate) dropped: BTreeSet<Suid>,
     pub(crate) tombstones: BTreeSet<Suid>,
@@ -122,7 +125,8 @@ impl State {
         *self.deletes.entry(suid).or_default() += 1;
     }
 
-    /// Restores from stored metadata that a table of the relation was dropped.
+    /// Marks relation `suid` as having had a table dropped. It is called while loading stored metadata, so the next
+    /// flush need not write the mark.
     pub(crate) fn load_table_drop(&mut self, suid: Suid) {
         self.gaps.insert(suid);
     }

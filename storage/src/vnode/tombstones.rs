@@ -12,7 +12,7 @@ pub(crate) struct Tombstones {
     all: Vec<(TimeRange, u64)>,
     /// Range deletes of a single series, by sid.
     series: BTreeMap<u32, Vec<(TimeRange, u64)>>,
-    /// Deletes of single rows, by sid and key.
+    /// Deletes of single rows: maps a row's series id and key to the version of the delete.
     keys: BTreeMap<(u32, i64), u64>,
 }
 
@@ -33,8 +33,9 @@ impl Tombstones {
         ranges.chain(self.keys.values()).filter(|at| **at > version).count()
     }
 
-    /// Adds a range tombstone for `sids`, or for all series. It replaces the range tombstones of the same series that
-    /// lie inside `range` and have a version of at most `replaces`.
+    /// Records a delete of the time `range` at `version`, for the series `sids` or for all series if `None`. Existing
+    /// range tombstones of the same series that lie inside `range` are dropped as redundant, unless their version
+    /// exceeds `replaces`.
     pub(crate) fn delete_range(&mut self, sids: Option<&[u32]>, range: TimeRange, version: u64, replaces: u64) {
         let add = |list: &mut Vec<(TimeRange, u64)>| {
             list.retain(|(old, at)| old.min < range.min || old.max > range.max || *at > replaces);
@@ -59,8 +60,8 @@ impl Tombstones {
             || self.keys.get(&(sid, key)).is_some_and(|at| version < *at)
     }
 
-    /// Returns whether a tombstone may hide any row in `range` of the sids `first..=last`, given that no row is older
-    /// than `version`.
+    /// Returns whether some tombstone may delete any of a set of rows, such as a block. The set is described by its
+    /// series ids `first..=last`, its time `range`, and its oldest row `version`.
     pub(crate) fn may_hide_any(&self, (first, last): (u32, u32), range: TimeRange, version: u64) -> bool {
         let hit = |list: &[(TimeRange, u64)]| list.iter().any(|(old, at)| version < *at && range.overlaps(*old));
         hit(&self.all)
@@ -71,8 +72,9 @@ impl Tombstones {
                 .any(|((_, key), at)| version < *at && range.contains(*key))
     }
 
-    /// Returns whether a single tombstone with a version of at most `until` hides all rows in `range` of the sids
-    /// `first..=last`, given that no row is newer than `version`.
+    /// Returns whether one tombstone deletes a whole set of rows, such as a block. The set is described by its series
+    /// ids `first..=last`, its time `range`, and its newest row `version`. Tombstones newer than the version `until`
+    /// are ignored.
     pub(crate) fn hides_all(&self, (first, last): (u32, u32), range: TimeRange, version: u64, until: u64) -> bool {
         let whole = |list: &[(TimeRange, u64)]| {
             let inside = |old: &TimeRange| old.min <= range.min && range.max <= old.max;

@@ -30,15 +30,16 @@ pub(crate) const SEGMENT_HEADER_BYTES: usize = SECTOR_BYTES;
 pub(crate) const RECORD_HEADER_BYTES: usize = 56;
 /// The offset of the kind byte in a record header. That byte is never 0.
 pub(crate) const KIND_OFFSET: usize = 12;
-/// The maximum number of groups that a `Batch` record lists. A batch with more groups lists none, which is always
-/// valid.
+/// The maximum number of Raft groups listed in the record that starts a write batch. Recovery uses the list to tell
+/// which groups a damaged batch affects. A batch with more groups has no list, which means that any group may be
+/// affected.
 pub(crate) const BATCH_GROUPS_MAX: usize = 1024;
 
 const MAGIC: [u8; 8] = *b"marilog\n";
-/// The offset of the second copy of the segment header, which the whole log depends on. Release 0.1.0 wrote zeros
-/// there.
+/// The byte offset of the backup copy of the segment header. The header is stored twice because the whole log is
+/// unusable without it. Segments from release 0.1.0 have zeros here.
 const HEADER_COPY_OFFSET: usize = SEGMENT_HEADER_BYTES / 2;
-/// Fills an unused group slot in a `Batch` record.
+/// The placeholder id that pads the list of Raft groups in a `Batch` record to its reserved length.
 const NO_GROUP: u32 = u32::MAX;
 
 /// The header at the start of a segment file.
@@ -50,7 +51,7 @@ pub(crate) struct SegmentHeader {
     pub(crate) previous_end: u64,
     /// The offset at which the opening (the leading records with the state of every group) ends and the batches start.
     pub(crate) opening_end: u64,
-    /// The number of groups whose state is stored in the opening.
+    /// The number of Raft groups that have a `State` record at the start of this segment.
     pub(crate) groups: u32,
 }
 
@@ -79,14 +80,14 @@ impl SegmentHeader {
     /// Decodes the header from the first sector of the segment file `name`, falling back to its second copy.
     pub(crate) fn decode(name: &str, bytes: &[u8]) -> Result<Self, Halt> {
         if bytes.len() < SEGMENT_HEADER_BYTES {
-            return Err(Halt::corrupt(format!("header of segment {name}")));
+            return Err(Halt::corrupt(format!("invalid header in WAL segment {name}")));
         }
         Self::decode_one(name, bytes)
             .or_else(|halt| Self::decode_one(name, &bytes[HEADER_COPY_OFFSET..]).map_err(|_| halt))
     }
 
     fn decode_one(name: &str, bytes: &[u8]) -> Result<Self, Halt> {
-        let damaged = || Halt::corrupt(format!("header of segment {name}"));
+        let damaged = || Halt::corrupt(format!("invalid header in WAL segment {name}"));
         if bytes[..8] != MAGIC {
             return Err(damaged());
         }
@@ -125,17 +126,20 @@ pub(crate) fn segment_sequence(name: &str) -> Option<u64> {
 pub(crate) enum RecordKind {
     /// Starts a batch; see [`BatchRecord`].
     Batch = 1,
-    /// A group's state apart from its entries, stored in an opening; see [`StateRecord`].
+    /// A Raft group's vote and purge position, repeated at the start of every segment so that older segments can be
+    /// reused; see [`StateRecord`].
     State = 2,
-    /// A log entry at `position`. The caller defines `tag` and the payload.
+    /// A Raft log entry. The record header holds its log position, and in `tag` a kind byte. The WAL interprets neither
+    /// that byte nor the payload.
     Entry = 3,
-    /// The payload is the vote.
+    /// Saves a group's Raft vote, which is the record's payload.
     Vote = 4,
-    /// Removes the entries up to `position`.
+    /// Removes a group's entries up to and including the log position in the record header.
     Purge = 5,
-    /// Removes the entries after `position.index`, or all entries if `tag` is 1.
+    /// Removes a group's entries after the log index in the record header, or all its entries if the header's `tag` is
+    /// 1.
     Truncate = 6,
-    /// Removes the group.
+    /// Deletes the whole log of a Raft group, including its vote.
     Drop = 7,
 }
 
@@ -173,8 +177,8 @@ pub(crate) struct RecordHeader {
     pub(crate) kind: RecordKind,
     pub(crate) tag: u8,
     pub(crate) group: VgroupId,
-    /// The number of the record within its group, so that a missing record is detected. Numbers are not reused if a
-    /// group is dropped and recreated. A `State` record repeats the number of the group's previous record.
+    /// Numbers the records of one Raft group consecutively, so that recovery can detect a missing one. Numbers are not
+    /// reused if a group is dropped and recreated. A `State` record takes no new number and repeats the last one.
     pub(crate) serial: u64,
     /// Whether this is the first record of the group since it was created or recreated.
     pub(crate) first: bool,
@@ -198,7 +202,7 @@ impl RecordHeader {
         self
     }
 
-    /// Sets the tag.
+    /// Sets the header's `tag` byte, whose meaning depends on the [`RecordKind`].
     pub(crate) fn with_tag(mut self, tag: u8) -> Self {
         self.tag = tag;
         self
@@ -246,7 +250,8 @@ impl RecordHeader {
     }
 }
 
-/// Returns the maximum payload size on disk. It allows for a `State` record, which wraps a vote.
+/// Returns the largest payload length that a valid record header may state. It is slightly above the limit for callers'
+/// payloads, because a `State` record adds its own fields to a caller's vote.
 const fn payload_bytes_max() -> usize {
     RECORD_PAYLOAD_BYTES_MAX + 4096
 }
@@ -278,7 +283,8 @@ pub(crate) fn put_record(buffer: &mut Vec<u8>, seed: u32, header: RecordHeader, 
     buffer.resize(start + record_bytes(payload.len()), 0);
 }
 
-/// The first record of every batch, and of the opening.
+/// The record that starts each batch of records written together, including the group states at the start of a segment.
+/// It tells recovery how far the segment was synced, and which Raft groups the batch affects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct BatchRecord {
     /// The offset up to which the segment was synced before this batch was written.
@@ -295,7 +301,8 @@ impl BatchRecord {
         record_bytes(16 + 4 * groups)
     }
 
-    /// Encodes the record, padded to `room` group slots.
+    /// Encodes the record with space for exactly `room` group ids, so that it fills the bytes reserved for it. `seed`
+    /// is the segment's checksum seed.
     pub(crate) fn encode(&self, seed: u32, room: usize) -> Vec<u8> {
         let mut payload = Vec::with_capacity(16 + 4 * room);
         payload.extend_from_slice(&self.synced.to_le_bytes());
@@ -322,7 +329,8 @@ impl BatchRecord {
     }
 }
 
-/// The state of a group apart from its entries, as stored in the opening of each segment.
+/// A Raft group's log state apart from its entries. It is repeated at the start of every segment, so that it survives
+/// when older segments are reused.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct StateRecord {
     pub(crate) vote: Option<Vec<u8>>,

@@ -23,7 +23,8 @@ pub(crate) struct Group {
 /// The in-memory state of a group's log, including queued changes.
 #[derive(Debug, Default)]
 pub(crate) struct GroupCore {
-    /// The serial number of the last record, queued or written. For a new group, its first record gets the next number.
+    /// The serial number of this group's last WAL record, queued or written. The next record gets this number plus one,
+    /// even if it is the group's first.
     serial: u64,
     /// Whether the group has ever had a record.
     pub(crate) used: bool,
@@ -46,7 +47,8 @@ pub(crate) struct Slot {
     pub(crate) position: Position,
     pub(crate) kind: u8,
     pub(crate) length: u32,
-    /// The payload, until it is evicted from the writer's cache. It is always present while `place` is `None`.
+    /// The entry's payload while it is cached in memory, or `None` if it must be read from disk. It is never evicted
+    /// before the entry has been written.
     pub(crate) payload: Option<Bytes>,
     /// The location on disk, once the entry is written.
     pub(crate) location: Option<RecordLocation>,
@@ -146,7 +148,8 @@ impl GroupCore {
         self.position_before(index.saturating_add(1)).filter(|position| position.index == index)
     }
 
-    /// Returns the entry at `index`, unless it was removed or replaced since it got `serial`.
+    /// Returns the entry at log index `index` if its record has the serial number `serial`. `None` means that the entry
+    /// was removed, or replaced after a truncation.
     fn slot_mut(&mut self, index: u64, serial: u64) -> Option<&mut Slot> {
         let first = self.slots.front()?.position.index;
         let at = usize::try_from(index.checked_sub(first)?).ok()?;
@@ -175,17 +178,20 @@ impl GroupCore {
         }
     }
 
-    /// Returns the position of the last written entry, or else of the last purged one.
+    /// Returns the position of the last entry written to the file, synced or not. If no such entry is retained, returns
+    /// the last purged position.
     pub(crate) fn written(&self) -> Option<Position> {
         self.position_before(self.written_end)
     }
 
-    /// Returns the position of the last synced entry, or else of the last purged one.
+    /// Returns the position of the last entry that is synced to disk. If no such entry is retained, returns the last
+    /// purged position.
     pub(crate) fn synced(&self) -> Option<Position> {
         self.position_before(self.synced_end)
     }
 
-    /// Returns the position of the entry just before index `end`, or else of the last purged one.
+    /// Returns the position of the entry at log index `end - 1`. If the log does not hold that entry, returns the last
+    /// purged position.
     fn position_before(&self, end: u64) -> Option<Position> {
         let index = end.checked_sub(1);
         let found = index.and_then(|index| {

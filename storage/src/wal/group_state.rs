@@ -17,9 +17,10 @@ pub(crate) struct WriterGroupState {
     /// The serial number of the last written record.
     pub(crate) serial: u64,
     pub(crate) state: StateRecord,
-    /// The location of the group's live entries: one span per segment, oldest first.
+    /// The range of log indices that the group still has in each segment file, oldest segment first.
     pub(crate) spans: VecDeque<Span>,
-    /// For a damaged group, the oldest segment that must be kept regardless of its entries.
+    /// If the group's log is damaged, the number of the oldest segment that mentions the group. That segment and all
+    /// later ones are kept until the group is dropped.
     pub(crate) pinned: Option<u64>,
 }
 
@@ -69,8 +70,8 @@ impl WriterGroupState {
     }
 }
 
-/// Encodes the opening of a segment, which stores the state of every group. Each group is listed twice, so that one
-/// damaged record cannot make a group disappear.
+/// Encodes the records that start a segment and hold the state of every Raft group. Each group appears both in a
+/// leading list and in its own `State` record, so that one damaged record cannot make it disappear.
 pub(crate) fn encode_opening(groups: &BTreeMap<VgroupId, WriterGroupState>, seed: u32) -> Vec<u8> {
     let mut states = Vec::new();
     for (id, carried) in groups {

@@ -53,7 +53,7 @@ pub fn inspect_files(files: &dyn LogFiles, out: &mut dyn Write) -> io::Result<bo
     Ok(damaged)
 }
 
-/// Prints a free segment file, whose old contents are ignored.
+/// Prints the name and size of a segment file that is waiting to be reused. Its old records are not printed.
 fn print_free_file(files: &dyn LogFiles, name: &str, out: &mut dyn Write) -> io::Result<()> {
     writeln!(out, "free {name}: {} bytes, kept for reuse", files.open(name)?.length()?)
 }

@@ -431,7 +431,8 @@ impl GroupLog {
         self.group.core.lock().position_at(index)
     }
 
-    /// Returns the cost of retaining the entries after `index`.
+    /// Returns how many entries this group has after log index `index`, and the number and size of the full segment
+    /// files that keeping them prevents from being reused.
     #[must_use]
     pub fn backlog(&self, index: u64) -> Backlog {
         let (entries, place) = {
@@ -445,13 +446,15 @@ impl GroupLog {
         Backlog { entries, segments, bytes }
     }
 
-    /// Returns the position of the last synced entry, or else of the last purged one.
+    /// Returns the position of the last entry that is synced to disk. If no such entry is retained, returns the last
+    /// purged position.
     #[must_use]
     pub fn synced(&self) -> Option<Position> {
         self.group.core.lock().synced()
     }
 
-    /// Returns the position of the last written entry, synced or not, or else of the last purged one.
+    /// Returns the position of the last entry written to the file, synced or not. If no such entry is retained, returns
+    /// the last purged position.
     #[must_use]
     pub fn written(&self) -> Option<Position> {
         self.group.core.lock().written()

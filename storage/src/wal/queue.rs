@@ -84,7 +84,8 @@ impl Op {
     }
 }
 
-/// The bits of a serial number above this shift identify the run of the process in which the group was created.
+/// The number of low bits of a record's serial number that count a group's records. The high bits identify the server
+/// start after which the group was created, so that a recreated group never repeats a number.
 pub(crate) const RUN_SHIFT: u32 = 32;
 
 /// The queued operations, and the error that halted the log.
@@ -104,10 +105,11 @@ pub(crate) struct SharedState {
     pub(crate) capacity: Semaphore,
     pub(crate) groups: Mutex<BTreeMap<VgroupId, Arc<Group>>>,
     pub(crate) segments: Mutex<BTreeMap<u64, Arc<Segment>>>,
-    /// The base for the serial numbers of groups created in this run of the process. It exceeds all numbers of earlier
-    /// runs.
+    /// The record serial number from which Raft groups created since this server start begin counting. It exceeds all
+    /// numbers used before that start.
     serial_base: u64,
-    /// The last serial number of each group that was dropped in this run.
+    /// The last record serial number of each Raft group dropped since the log was opened. A group that is recreated
+    /// continues from there.
     pub(crate) dropped: Mutex<BTreeMap<VgroupId, u64>>,
     /// The payload bytes that are already written but still cached in memory.
     pub(crate) cached: AtomicUsize,
@@ -120,7 +122,8 @@ impl std::fmt::Debug for SharedState {
 }
 
 impl SharedState {
-    /// Creates the shared state. `sequence` is the number of the first segment of this run.
+    /// Creates the shared state. `sequence` is the number of the first segment file that will be written after this
+    /// opening of the log.
     pub(crate) fn new(settings: WalSettings, sequence: u64) -> Self {
         let room = u32::try_from(settings.queue_bytes_max).unwrap_or(u32::MAX) as usize;
         Self {
@@ -137,7 +140,8 @@ impl SharedState {
         }
     }
 
-    /// Returns the serial number after which a newly created group starts counting.
+    /// Returns the initial value of the record counter for the new Raft group `id`, chosen so that it repeats no serial
+    /// number of an earlier group with that id.
     pub(crate) fn serial_before(&self, id: VgroupId) -> u64 {
         self.dropped.lock().get(&id).copied().unwrap_or_default().max(self.serial_base)
     }

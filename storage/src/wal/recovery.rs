@@ -44,9 +44,11 @@ struct GroupReplay {
     slots: VecDeque<Slot>,
     /// The oldest segment that refers to the group.
     oldest: u64,
-    /// The location at which the group may have lost a record.
+    /// The file and offsets of damaged bytes that may have held a record of this group. It is cleared if the serial
+    /// number of the group's next record shows that none is missing.
     possible_loss: Option<String>,
-    /// Whether a record of the group was seen. If not, the group is only known from a batch that listed it.
+    /// Whether recovery has found a record of this Raft group. If not, its id only appeared in the group list of a
+    /// damaged write batch.
     has_records: bool,
 }
 
@@ -136,13 +138,17 @@ impl GroupReplay {
 struct SegmentReplay<'a> {
     name: &'a str,
     header: SegmentHeader,
-    /// Whether this is the oldest remaining segment, so that groups may have earlier records that were released.
+    /// Whether this is the oldest segment on disk. Only there may a group appear without its earlier records, because
+    /// these were in segments that have been recycled.
     oldest: bool,
-    /// Invalid bytes before this offset are damage, and after it they are a torn tail.
+    /// The offset up to which the segment is known to have been written completely. Invalid bytes before it are
+    /// corruption; after it, they are an interrupted write and end the log.
     intact_end: u64,
-    /// The number of groups that are accounted for in the opening so far.
+    /// The number of Raft groups identified so far from the records at the start of the segment. If it stays below the
+    /// count in the segment header, damage has hidden a group.
     opened: u32,
-    /// The byte range of the current batch, and the groups that it lists.
+    /// The byte range of the write batch being replayed, and the Raft groups with records in it, to which damage in
+    /// that range is attributed. `None` if these are unknown.
     batch: Option<(Range<u64>, Vec<VgroupId>)>,
 }
 
@@ -263,7 +269,9 @@ impl Replay {
         }
     }
 
-    /// Handles synced bytes that are not a valid record.
+    /// Handles corrupt bytes in the completely written part of a segment. If the record's `header` is readable, it
+    /// names the affected Raft group. Otherwise every group that could have had a record there is marked as possibly
+    /// damaged.
     fn handle_invalid_bytes(
         &mut self,
         current: &mut SegmentReplay<'_>,
@@ -297,8 +305,8 @@ impl Replay {
     }
 }
 
-/// Reads and replays all segments. The valid part of the last segment is synced when this returns. `same_boot` has the
-/// same meaning as in [`WalSettings`](super::WalSettings).
+/// Rebuilds the log of every Raft group from the segment files, and syncs the valid part of the last one. `same_boot`
+/// is true if the machine has not rebooted since the log was written, so that unsynced writes cannot have been lost.
 pub(crate) fn recover(files: &dyn LogFiles, same_boot: bool) -> Result<RecoveredLog, Halt> {
     let mut open = open_segments(files)?;
     let mut replay = Replay::default();
@@ -319,7 +327,7 @@ pub(crate) fn recover(files: &dyn LogFiles, same_boot: bool) -> Result<Recovered
             SegmentReplay { name: &name, header, oldest: place == 0, intact_end: certain, opened: 0, batch: None };
         let valid_end = replay.replay_segment(&mut current, &bytes, end);
         if place == 0 && current.opened < header.groups {
-            return Err(Halt::corrupt(format!("group states at the start of segment {name}")));
+            return Err(Halt::corrupt(format!("group states at the start of segment {name} are unreadable")));
         }
         if end.is_none() {
             persist_tail(&*file, &name, &bytes, synced, valid_end)?;

@@ -79,8 +79,8 @@ impl<'a> Iterator for Scan<'a> {
     }
 }
 
-/// Returns the offset up to which the last segment is known to be synced, according to its opening and its `Batch`
-/// records. Also returns the end of its last valid record.
+/// Scans the newest segment and returns two offsets: how far its `Batch` records say it was synced, and where its last
+/// valid record ends. Both are at least `opening_end`, the end of the records synced when the segment was created.
 pub(crate) fn find_synced_and_valid_ends(bytes: &[u8], seed: u32, opening_end: u64) -> (u64, u64) {
     let (mut synced, mut written) = (opening_end, opening_end);
     for found in Scan::new(bytes, seed, None) {

@@ -84,7 +84,8 @@ impl SegmentPool {
         self.free.lock().pop()
     }
 
-    /// Keeps a free file for reuse, or removes it.
+    /// Puts an unused segment file into the pool for reuse. It is deleted instead if the pool is full or the file does
+    /// not have the standard size.
     pub(crate) fn recycle(&self, file: FreeFile) -> Result<(), Halt> {
         {
             let mut free = self.free.lock();

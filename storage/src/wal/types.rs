@@ -12,12 +12,13 @@ use crate::halt::Halt;
 /// The maximum payload of one record. A Raft entry is at most 8 MiB, and the rest is headroom for its envelope.
 pub const RECORD_PAYLOAD_BYTES_MAX: usize = 16 << 20;
 
-/// The resources needed to retain the tail of a group's log.
+/// The entries and segment files that must be kept to retain a Raft group's log after a given index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Backlog {
     /// The number of entries. Each takes about 100 bytes of memory.
     pub entries: u64,
-    /// The number of full segments that cannot be reused, regardless of their other contents.
+    /// The number of full segment files that the retained entries keep from being reused. A segment counts even if it
+    /// mostly holds records of other groups.
     pub segments: u64,
     /// The size in bytes of the segments that cannot be reused.
     pub bytes: u64,
@@ -35,7 +36,7 @@ pub struct Record {
     pub payload: Bytes,
 }
 
-/// The vote and the bounds of a group's log.
+/// A Raft group's saved vote, and the positions of its last log entry and its last purged entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupState {
     /// The last saved vote.
@@ -47,8 +48,9 @@ pub struct GroupState {
 }
 
 impl GroupState {
-    /// Describes the gap, if there is one, between this log and a state that has applied entries up to `applied`. A
-    /// crash never leaves a gap, so a gap means that the state or the log has lost data or is an old copy.
+    /// Checks that this log can continue from a stored state that has applied the entries up to `applied`. Returns an
+    /// error text if needed entries are missing, and otherwise `None`. A crash cannot cause that: the state or the log
+    /// has lost data or is an old copy.
     #[must_use]
     pub fn describe_gap(&self, applied: Option<Position>) -> Option<String> {
         let has = applied.map_or("no entries".to_owned(), |applied| format!("entries up to {applied}"));
@@ -121,8 +123,9 @@ pub struct Recovery {
     /// The segment file and byte range of the torn, unsynced tail that was discarded, if there was one. This is normal
     /// after a power failure.
     pub torn: Option<(String, Range<u64>)>,
-    /// The locations of damage that cannot be attributed to one group: in the log's own records, or so extensive that
-    /// any group may be affected. Every group that may have lost a record is then reported as damaged.
+    /// The file locations of damage that belongs to no single Raft group, because it is in the WAL's bookkeeping
+    /// records or may span records of any group. Groups that may have lost a record are also reported as damaged in
+    /// `groups`.
     pub unattributed_damage: Vec<String>,
 }
 

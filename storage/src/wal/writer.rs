@@ -46,7 +46,8 @@ struct BatchEntry {
 #[derive(Default)]
 struct PendingBatch {
     bytes: Vec<u8>,
-    /// The number of group slots in the batch's first record.
+    /// The number of Raft group ids for which space is reserved in the record that starts the batch and lists its
+    /// groups.
     group_slots: usize,
     groups: BTreeSet<VgroupId>,
     entries: Vec<BatchEntry>,
@@ -54,7 +55,8 @@ struct PendingBatch {
     permits: u32,
 }
 
-/// The number of zero bytes that a sync writes ahead of the end, once the previous ones are used up.
+/// The number of zero bytes written past the end of the log to preallocate disk blocks, which makes the following syncs
+/// cheaper.
 const ZEROS_AHEAD: usize = 1 << 20;
 
 /// The segment being written.
@@ -279,7 +281,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Returns how many groups a new batch may have to list: `group` and the groups of the queued operations.
+    /// Returns the number of distinct Raft groups among `group` and the queued operations. A new write batch reserves
+    /// space for that many ids in its leading record.
     fn count_queued_groups(&self, group: VgroupId) -> usize {
         let mut ahead: BTreeSet<VgroupId> = self.ops.iter().filter_map(Op::group).take(BATCH_GROUPS_MAX - 1).collect();
         ahead.insert(group);
@@ -371,7 +374,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes zeros ahead of the end if this sync must allocate blocks anyway, so that the following syncs need not.
+    /// Preallocates disk blocks by writing zeros past the end of the log, once the log has outgrown the allocated part
+    /// of the file. The coming sync must allocate blocks anyway, and the following ones then need not.
     fn allocate_ahead(&mut self) -> Result<(), Halt> {
         let ActiveSegment { segment, end, allocated, .. } = &mut self.active;
         let ahead = ZEROS_AHEAD.min(usize::try_from(segment.length.saturating_sub(*end)).unwrap_or(ZEROS_AHEAD));
@@ -383,8 +387,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Starts a new segment with space for `bytes` after its opening. The old segment is synced first, regardless of
-    /// the sync policies, so that only the last segment can be torn.
+    /// Switches to a new segment file with space for at least `bytes` of records. The old segment is synced first,
+    /// whatever the sync policies, so that a crash can leave incomplete writes only in the newest segment.
     fn rotate(&mut self, bytes: usize) -> Result<(), Halt> {
         self.sync()?;
         fail::fail_point!("wal_rotate");
@@ -477,8 +481,8 @@ impl Drop for Writer {
     }
 }
 
-/// Durably creates the next segment, with its opening and space for `bytes` more. `previous` holds the sequence number
-/// and end offset of its predecessor.
+/// Durably creates the next segment file, which starts with the state of all `groups` and has space for at least
+/// `bytes` of further records. `previous` holds the sequence number and end offset of the preceding segment.
 fn new_segment(
     files: &dyn LogFiles,
     pool: &SegmentPool,

@@ -22,20 +22,23 @@ use crate::vnode::write::memtable::{MemChunk, as_type};
 use crate::vnode::write::registry::Series;
 use crate::vnode::{Inner, VnodeOptions};
 
-/// A page of changes from the source, as it is applied from the sink's log.
+/// A batch (page) of changes replicated from the partner cluster, as read from this vnode's log, with the lookup tables
+/// needed to apply it.
 pub(crate) struct IncomingPage {
     page: Box<Page>,
-    /// Whether the rules of [`ReplicationOp::ApplyChecked`] apply. An entry written by an older release is applied by
-    /// that release's rules.
+    /// Whether the changes were logged as [`ReplicationOp::ApplyChecked`], which enables extra checks for dropped
+    /// tables. Entries logged by older releases must still be applied without these checks.
     checked: bool,
-    /// The relations that are normal or plain tables, ascending.
+    /// The sorted ids of the relations in these changes that are single tables rather than super tables. A replicated
+    /// DROP of a child table with the same name does not affect them.
     standalone: Vec<Suid>,
-    /// For each table name in the page, the version of the last DROP that the source knew.
+    /// Maps a table name in the received changes to the version of its last DROP, as known to the sending cluster.
     dropped: BTreeMap<String, u64>,
 }
 
 impl IncomingPage {
-    /// Returns the page contained in `change`, if there is one.
+    /// Extracts the batch of replicated changes from an `Apply` or `ApplyChecked` operation. Returns `None` for other
+    /// operations.
     pub(crate) fn from_op(change: &ReplicationOp) -> Option<Self> {
         let (page, checked, standalone) = match change {
             ReplicationOp::Apply(page) => (page, false, Vec::new()),
@@ -51,13 +54,15 @@ impl IncomingPage {
         self.standalone.binary_search(&suid).is_ok()
     }
 
-    /// Returns whether the page is so old that this vnode may have forgotten a DROP which the source did not know yet.
+    /// Returns whether these replicated changes are too old to apply safely. A local DROP that their sender had not
+    /// seen must override them, but this vnode remembers DROPs only for a limited time.
     fn is_outdated(&self, pairing: &ReplicationState) -> bool {
         self.checked && pairing.outbound.is_some() && self.page.seen.saturating_add(MARGIN) < pairing.horizon
     }
 }
 
-/// Returns the versions of a received chunk's rows, or `None` if it has no version column.
+/// Returns the version of each row in a batch received from the partner cluster, or `None` if the batch has no version
+/// column.
 pub(super) fn row_versions(chunk: &Chunk) -> Option<Vec<u64>> {
     let column = chunk.columns.iter().find(|column| column.id == VERSIONS)?;
     Some(as_type(&column.values, &Arrow::UInt64).as_primitive::<UInt64Type>().values().to_vec())
@@ -71,7 +76,8 @@ pub(super) fn table_names(chunk: &Chunk) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Checks that a page is next in sequence and can be applied completely, and returns its rows.
+/// Validates a batch (page) of changes from the partner cluster: it must start at this vnode's replication position and
+/// be applicable as a whole. Returns the row batches contained in the operations `rows`.
 pub(crate) fn check_page(
     state: &State,
     options: &VnodeOptions,
@@ -108,7 +114,8 @@ pub(crate) fn check_page(
 }
 
 impl State {
-    /// Returns whether the page reports a DROP of `table` that has not been applied here yet.
+    /// Returns whether the changes received in `page` include a DROP of `table` by the partner cluster that this vnode
+    /// has not applied yet.
     fn has_new_drop(&self, page: &Page, table: &TableState) -> bool {
         let reached =
             self.pairing.iter().flat_map(|pairing| &pairing.inbound).map(|flow| flow.reached_version(page.hashes));
@@ -116,8 +123,8 @@ impl State {
             && !self.must_replicate(table.dropped)
     }
 
-    /// Returns whether the table was dropped here, and the source did not know that when it read the page. The page
-    /// then refers to an earlier incarnation of the table.
+    /// Returns whether the received changes to table `name` must be ignored, because this cluster dropped the table and
+    /// the partner cluster did not know that when it sent them.
     fn is_stale_incarnation(&self, incoming: &IncomingPage, suid: Suid, name: &str) -> bool {
         let own = self.histories.drop_version(name);
         let known = || incoming.dropped.get(name).copied().unwrap_or(0).max(incoming.page.seen);
@@ -127,7 +134,8 @@ impl State {
             && outbound.is_some_and(|flow| own > known().max(flow.floor))
     }
 
-    /// Returns the sid of the table that a page's rows or delete apply to, or `None` if it was dropped here.
+    /// Returns the local series id of table `name`, for applying replicated rows or deletes to it. Returns `None` if it
+    /// does not exist, or this cluster dropped it without the sender's knowledge.
     fn target_sid(&self, incoming: &IncomingPage, suid: Suid, name: &str) -> Option<u32> {
         let series = self.by_name(name).filter(|series| series.suid == suid)?;
         (!self.is_stale_incarnation(incoming, suid, name)).then_some(series.sid)
@@ -189,7 +197,8 @@ impl State {
     }
 }
 
-/// Merges the two clusters' descriptions of a table. Each tag gets the value that was set last.
+/// Merges this cluster's and the partner cluster's metadata of one table. Each tag gets the value that was set last. On
+/// a tie, the partner's value wins if `yields` is true.
 fn merge_tables(own: &LiveTable, theirs: &LiveTable, yields: bool) -> LiveTable {
     let version = |of: &LiveTable, id: ColumnId| {
         of.tag_versions.iter().find(|(tag, _)| *tag == id).map_or(of.created, |(_, version)| of.created.max(*version))
@@ -206,7 +215,8 @@ fn merge_tables(own: &LiveTable, theirs: &LiveTable, yields: bool) -> LiveTable 
 }
 
 impl Inner {
-    /// Applies a page that [`check_page`] has accepted.
+    /// Applies a batch (page) of table changes, rows and deletes from the partner cluster, which [`check_page`] must
+    /// have accepted.
     pub(crate) fn apply_page(&mut self, incoming: &IncomingPage, rows: Vec<Chunk>, options: &VnodeOptions) {
         let (state, page) = (&mut self.state, &incoming.page);
         page.tables.iter().for_each(|table| state.apply_table(incoming, table));

@@ -30,52 +30,64 @@ use crate::vnode::write::memtable::if_any_set;
 use crate::vnode::write::registry::Series;
 use crate::vnode::{BATCH_ROWS_MAX, Vnode};
 
-/// The approximate size of a page. The sink splits a page that is too large for one entry of its log.
+/// The approximate size of one batch (page) of changes sent to the partner cluster. The receiver splits a batch that is
+/// too large for one entry of its log.
 const PAGE_BYTES: usize = if cfg!(test) { 600 } else { 2 << 20 };
 
-/// The size charged for a row or table that is examined and skipped. This bounds the time spent on a page, however few
-/// changes are found.
+/// The bytes counted towards a replication batch's size limit for examining a row or table, even if it is not sent.
+/// This bounds the time spent on one batch, however few changes are found.
 const SKIPPED_ITEM_BYTES: usize = 1;
 
-/// The number of rows read at a time when each may have to include its table and tags.
+/// The number of rows read at a time when the receiving cluster also asked for table definitions. It is small because
+/// every row may add another table, with its tags, to the response.
 const DESCRIBED_ROWS_MAX: usize = 256;
 
-/// A sink's request for the next page of changes.
+/// A request from the receiving cluster (sink) of a replication link for the next batch of changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PullRequest {
     /// The id of the replication link.
     pub link: u64,
-    /// The hash range of the requested tables.
+    /// Restricts the request to the tables whose name hashes lie in this range.
     pub hashes: HashRange,
-    /// The sink's replication position for these tables. `None` requests an initial copy.
+    /// The position up to which the requesting cluster already has the changes to the requested tables. `None` requests
+    /// an initial copy of all data.
     pub after: Option<ReplicationPosition>,
-    /// The version at which the link started at the sink. Older data is transferred by the initial copy.
+    /// The row version from which the requesting cluster replicates individual changes over this link. Older data is
+    /// transferred as whole rows, by the initial copy.
     pub floor: u64,
-    /// The position from which to continue the round. `None` starts a new round.
+    /// The cursor returned with the previous batch of changes, to continue that transfer. `None` starts a new transfer
+    /// of all changes since `after`.
     pub cursor: Option<Cursor>,
     /// Whether rows must come with the descriptions of their tables, because the sink lacks some of them.
     pub include_tables: bool,
-    /// Whether to also send newer changes that superseded those of this round, instead of leaving them for the next
-    /// round. It is set when a writer is waiting for the sink's position.
+    /// Whether to also send changes made after this multi-batch transfer (round) began. Otherwise a row that was
+    /// overwritten meanwhile arrives only in the next round. It is set when writers wait for the receiving cluster's
+    /// acknowledgement.
     pub eager: bool,
 }
 
-/// A position within a replication round, from which the next page continues.
+/// Tells where to resume a replication round, which transfers all changes between two replication positions in several
+/// batches.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cursor {
-    /// The replication position that the sink reaches at the end of the round.
+    /// The replication position that the receiving cluster will have reached once it has applied all batches of this
+    /// transfer.
     end: ReplicationPosition,
     next: RoundPhase,
 }
 
-/// The next phase of a round, with the position at which to resume it.
+/// What a transfer of changes to the partner cluster sends next (tables, then rows, then deletes), and where within
+/// that it resumes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum RoundPhase {
-    /// All tables from this sid on. This phase occurs only in an initial copy.
+    /// Send the definitions of all tables, starting at this series id. This phase occurs only in the initial copy to a
+    /// new receiver.
     Tables(u32),
-    /// The changed tables after this position.
+    /// Send the tables that were created, dropped or retagged, resuming after this pair of change version and table
+    /// name.
     Histories(HistoryKey),
-    /// The rows of this relation after the given sid and key, and then the rows of the following relations.
+    /// Send changed rows, starting with this relation and continuing with those of higher ids. The option holds the
+    /// series id and key of the last row already processed in this relation.
     Rows(Suid, Option<(u32, i64)>),
     Deletes(Option<TombstoneKey>),
     Done,
@@ -84,18 +96,19 @@ enum RoundPhase {
 /// The sort key of a tombstone: relation, series, first key, last key and version.
 type TombstoneKey = (Suid, Option<u32>, i64, i64, u64);
 
-/// A page of changes exported by the source, which still uses the source's ids.
+/// One batch of changes to send to the partner cluster. The ids in it are this cluster's, and have not been translated
+/// to the receiver's.
 #[derive(Clone, Debug)]
 pub struct ExportedPage {
-    /// The changes other than rows.
+    /// The table changes, deletes and replication positions of this batch: everything except its rows.
     pub page: Page,
     /// The changed rows.
     pub rows: Vec<Chunk>,
-    /// The position from which the round continues, or `None` if this is its last page.
+    /// The cursor with which to request the next batch of changes, or `None` if this batch completes the transfer.
     pub cursor: Option<Cursor>,
 }
 
-/// Selects the versions that a replication round exports.
+/// Decides from the version of a row or delete whether it must be sent to the partner cluster in the current transfer.
 #[derive(Clone, Copy)]
 struct VersionFilter {
     site: Site,
@@ -103,11 +116,14 @@ struct VersionFilter {
     after: u64,
     /// The greatest version to export.
     until: u64,
-    /// Whether this is an initial copy, which also exports all rows up to version `after` as whole rows.
+    /// Whether this is the initial copy to a new receiver. It then also sends the existing rows with versions up to
+    /// `after`, each with all its columns.
     first: bool,
-    /// The initial copy skips rows of this version, because they were copied from the sink.
+    /// The version given to the rows that this vnode received in the partner cluster's initial copy. The initial copy
+    /// in the other direction skips them, so that they are not sent back.
     copied: Option<u64>,
-    /// The initial copy skips rows up to this version, because all of them came from the sink.
+    /// All rows with a version up to this one came from the partner cluster, so the initial copy does not send them
+    /// back. It is 0 if that is not known of any rows.
     returned: u64,
 }
 
@@ -125,7 +141,7 @@ impl VersionFilter {
     }
 }
 
-/// Builds one page of exported changes.
+/// Collects the next size-limited batch (page) of changes to send to the partner cluster.
 struct PageBuilder<'a> {
     vnode: &'a Vnode,
     request: &'a PullRequest,
@@ -133,13 +149,14 @@ struct PageBuilder<'a> {
     filter: VersionFilter,
     output: ExportedPage,
     bytes: usize,
-    /// The sids of the tables that the page refers to.
+    /// The series ids of the tables in the batch being built, kept to check afterwards that none was dropped meanwhile.
     sids: Vec<u32>,
 }
 
 impl Vnode {
-    /// Returns the next page of changes for a sink, or `None` if the requested link is not this vnode's outbound link.
-    /// `database` supplies the columns that whole rows must have. Blocks.
+    /// Returns the next batch of changes that the partner cluster asks for in `wish`, or `None` if this vnode does not
+    /// send over the requested replication link. `database` supplies the schemas, because an initial copy sends every
+    /// column. This call blocks on disk I/O.
     ///
     /// # Errors
     ///
@@ -158,7 +175,9 @@ impl Vnode {
         }
     }
 
-    /// Reads a page while writes continue. Also returns the sids of the tables that the page refers to.
+    /// Collects one batch of changes for the partner cluster while writes continue. Also returns the series ids of its
+    /// tables, so that the caller can detect a concurrent DROP. Returns `None` if the requested replication link is
+    /// unknown.
     fn fill_page(&self, wish: &PullRequest, database: &Database) -> Result<Option<(ExportedPage, Vec<u32>)>, Halt> {
         let (pairing, applied) = {
             let state = &self.inner.read().state;
@@ -232,7 +251,8 @@ impl PageBuilder<'_> {
         self.output.page.tables.push(table);
     }
 
-    /// Returns the state of a table for the sink. A local DROP from before the link was created is left out.
+    /// Returns what the partner cluster is told about table `name`: its definition and its last DROP. An initial copy
+    /// leaves out a local DROP from before the replication link was created.
     fn describe_table(&mut self, state: &State, name: &str) -> TableState {
         self.sids.extend(state.by_name(name).map(|series| series.sid));
         let table = state.table_state(name);
@@ -241,8 +261,8 @@ impl PageBuilder<'_> {
         TableState { dropped: if is_old { 0 } else { table.dropped }, ..table }
     }
 
-    /// Records in the page which incarnation of a table the following rows or deletes belong to. A table that is
-    /// dropped and recreated under the same name is a new incarnation.
+    /// Adds the version of a table's last DROP to the outgoing batch, plus its definition if that was requested. The
+    /// receiver can then tell the table's rows and deletes from those of a dropped table with the same name.
     fn add_incarnation(&mut self, state: &State, series: &Series) {
         if self.request.include_tables || state.histories.drop_version(&series.name) > 0 {
             let table = self.describe_table(state, &series.name);
@@ -308,8 +328,9 @@ impl PageBuilder<'_> {
         Ok(RoundPhase::Deletes(None))
     }
 
-    /// Starts a merge over the rows of a relation that may pass the filter, from approximately the position `done`.
-    /// Versions above the sink's position are kept separate. Also returns the columns of the rows.
+    /// Starts reading the rows of `view` that may have to be sent to the partner cluster, and returns the reader and
+    /// its columns. It resumes near `done`, the series id and key of the last row processed. Row versions that the
+    /// partner lacks are returned separately instead of being merged.
     fn start_merge(&self, mut view: View, done: Option<(u32, i64)>) -> Result<(SeriesMerge, Vec<ScanColumn>), Halt> {
         let sieve = self.filter;
         let mut runs: Vec<_> = view.runs.iter().filter(|run| sieve.may_pass(run.header.version_max)).collect();
@@ -391,8 +412,8 @@ impl PageBuilder<'_> {
         }
     }
 
-    /// Builds the columns of the selected rows, plus a column with their versions. In whole rows of an initial copy,
-    /// absent cells become NULL.
+    /// Builds the columns to send to the partner cluster for the rows `picks`, plus a column with their versions. In
+    /// pre-existing rows sent by the initial copy, cells that were never written become explicit NULLs.
     fn build_columns(&self, picks: &MergedRows, wanted: &[ScanColumn]) -> Vec<WriteColumn> {
         let versions = picks.versions();
         let partial: BooleanBuffer = versions.iter().map(|version| *version > self.filter.after).collect();
@@ -408,8 +429,9 @@ impl PageBuilder<'_> {
         columns
     }
 
-    /// Adds deletes to the page. They come last in a round, so that the sink keeps no older version of a row that was
-    /// skipped because it had been deleted meanwhile.
+    /// Adds the deletes that sort after `done` to the outgoing batch, and returns where to continue. Deletes are sent
+    /// after all rows: a row deleted during the transfer is not sent, so its delete must still remove the receiver's
+    /// older version.
     fn export_deletes(&mut self, done: Option<TombstoneKey>) -> RoundPhase {
         let (vnode, sieve) = (self.vnode, VersionFilter { first: false, ..self.filter });
         let all: Vec<_> = {
@@ -444,8 +466,8 @@ impl PageBuilder<'_> {
 }
 
 impl Vnode {
-    /// Returns the relations from `from` on, in ascending order, that have rows in a memtable chunk or run whose
-    /// greatest version satisfies `matters`.
+    /// Returns the ids, from `from` upwards, of the relations that may have rows to replicate. `matters` decides that
+    /// for each memtable chunk and run file, given its newest row version.
     fn relations_with_rows(&self, from: Suid, matters: impl Fn(u64) -> bool) -> std::collections::BTreeSet<Suid> {
         let inner = self.inner.read();
         let held = inner.frozen.as_deref().into_iter().chain([&inner.active]).flat_map(|of| &of.relations);

@@ -8,14 +8,15 @@ use std::ops::Range;
 
 use model::pair::SITE_BITS;
 
-/// The number of skipped version ranges (gaps) that are remembered. Only the widest are kept. The gap left by restoring
-/// a machine snapshot spans the lost time and the restart, so it is among the widest.
+/// The number of version jumps that are remembered, to detect that this vnode was rolled back to a machine snapshot.
+/// Only the widest are kept: the jump after a rollback spans the lost time and the restart, so it is among them.
 const GAPS_MAX: usize = 16;
 
-/// The widest ranges of replication positions that a vnode has skipped since it was opened.
+/// The widest ranges of versions that this vnode has jumped over since it was opened. If the partner cluster's
+/// replication position lies in one, this vnode has lost changes that it once sent.
 #[derive(Default)]
 pub(crate) struct SkippedPositions {
-    /// The skipped ranges, widest first.
+    /// The ranges of versions that the vnode jumped over without assigning them to a change, widest first.
     gaps: Vec<Range<u64>>,
 }
 
@@ -30,12 +31,14 @@ impl SkippedPositions {
         }
     }
 
-    /// Forgets the gaps that the sink has passed.
+    /// Forgets the skipped version ranges that end at or before `version`, the position that the partner cluster has
+    /// confirmed.
     pub(super) fn forget_before(&mut self, version: u64) {
         self.gaps.retain(|gap| gap.end > version);
     }
 
-    /// Returns whether `version` lies in one of the remembered gaps.
+    /// Returns whether this vnode is known to have jumped over `version`, so that it cannot have sent it as a
+    /// replication position.
     pub(super) fn contains(&self, version: u64) -> bool {
         self.gaps.iter().any(|gap| gap.contains(&version))
     }

@@ -13,18 +13,20 @@ use serde::{Deserialize, Serialize};
 use crate::vnode::state::State;
 use crate::vnode::write::registry::Series;
 
-/// The time for which a table's history is kept after both clusters have all its changes (one minute). A page that the
-/// partner read before it received a DROP may still be in flight.
+/// How long the record of a table's creation, DROP and tag changes is kept after both clusters have them: one minute,
+/// in version units. It is needed to judge changes that the partner sent before it learned of a DROP, which may still
+/// be in flight.
 pub(super) const MARGIN: u64 = 60_000 << COUNTER_BITS;
 
-/// The versions of the recent changes to one table name.
+/// Records when the table with a given name was last created, dropped and retagged, to resolve conflicts with the
+/// partner cluster. Times are versions (hybrid logical clock timestamps).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct History {
     /// The version at which the table was created. If it is 0, the version is derived from the table's creation time.
     pub(super) created: u64,
     /// The version of the last DROP, or 0 if there was none.
     pub(super) dropped: u64,
-    /// The versions of the tags that were set after the creation.
+    /// For each tag that was set after the table was created, the version of its last change.
     pub(super) tag_versions: BTreeMap<ColumnId, u64>,
     /// The version of the last change made by a client of this cluster.
     pub(super) written: u64,
@@ -44,7 +46,7 @@ pub(super) type HistoryKey = (u64, String);
 pub(crate) struct Histories {
     by_name: BTreeMap<Arc<str>, History>,
     by_age: BTreeSet<(u64, Arc<str>)>,
-    /// The names whose history changed since the memtable was last frozen.
+    /// The table names whose history changed since the last flush began, and so must be written by the next one.
     dirty: BTreeSet<Arc<str>>,
 }
 
@@ -59,7 +61,8 @@ impl Histories {
         self.by_name.get(name).map_or(0, |history| history.dropped)
     }
 
-    /// Inserts a history without marking it for the next flush.
+    /// Inserts a table's change history in memory only, as when it is loaded from disk. The next flush will not write
+    /// it.
     pub(crate) fn load(&mut self, name: Arc<str>, history: History) {
         let last = history.last_version();
         if let Some(before) = self.by_name.insert(Arc::clone(&name), history) {
@@ -68,7 +71,8 @@ impl Histories {
         self.by_age.insert((last, name));
     }
 
-    /// Stores a history. A new one is discarded if all its changes are at or below `horizon`.
+    /// Stores the change history of table `name`, and marks it for the next flush. It is skipped if the table has no
+    /// history yet and no change is newer than `horizon`, the version up to which both clusters have all changes.
     pub(super) fn put(&mut self, name: &str, history: History, horizon: u64) {
         if history.last_version() > horizon || self.by_name.contains_key(name) {
             let name: Arc<str> = name.into();
@@ -93,7 +97,8 @@ impl Histories {
         self.by_name.len()
     }
 
-    /// Removes the histories whose last change is at least [`MARGIN`] older than `horizon`.
+    /// Removes the table histories that conflict resolution no longer needs: those last changed at least [`MARGIN`]
+    /// before `horizon`, the version up to which both clusters have all changes.
     pub(super) fn forget_before(&mut self, horizon: u64) {
         while self.by_age.first().is_some_and(|(last, _)| last.saturating_add(MARGIN) <= horizon)
             && let Some((_, name)) = self.by_age.pop_first()

@@ -19,8 +19,8 @@ use crate::vnode::read::merge::Source;
 use crate::vnode::read::segment::{ScanSpec, SeriesFilter};
 
 impl Vnode {
-    /// Returns the indices of the rows in a received chunk that win over the local rows, or `None` if all rows are to
-    /// be applied.
+    /// Resolves conflicts between rows that both clusters had before replication began; the row written last wins.
+    /// Returns the indices of the rows in the received `chunk` that are to be applied, or `None` if all are.
     ///
     /// # Errors
     ///
@@ -61,7 +61,8 @@ impl Vnode {
     }
 }
 
-/// Raises the version of each row in `places` to the greatest version, up to `floor`, that `source` has for it.
+/// Looks up the local versions of rows. `places` maps (series id, key) to the newest version found so far, and is
+/// updated from the rows of `source`. Versions above `floor` are ignored.
 fn collect_versions(source: &mut dyn Source, floor: u64, places: &mut HashMap<(u32, i64), u64>) -> Result<(), Halt> {
     while source.bound().is_some() {
         let Some(segment) = source.next()? else { continue };

@@ -26,9 +26,11 @@ pub use export::{Cursor, ExportedPage, PullRequest};
 pub struct ReplicationState {
     /// Identifies this cluster within the pair.
     pub site: Site,
-    /// The version at which the vnode was paired. Greater versions encode the cluster that created them.
+    /// The vnode's version clock when active-active replication began. In later versions, the low bits tell which of
+    /// the two clusters made the change.
     pub paired_at: u64,
-    /// The version up to which both clusters have all changes, so that no more can arrive. It never decreases.
+    /// The version up to which both clusters have all changes, so that replication can deliver no further change this
+    /// old. It never decreases.
     pub horizon: u64,
     /// The greatest version that either cluster is known to have assigned to a change.
     pub latest: u64,
@@ -47,32 +49,34 @@ pub struct ReplicationState {
 pub struct VnodeLink {
     /// The id of the link.
     pub link: u64,
-    /// The link's starting version: the value of [`ReplicationState::horizon`] when the link was created. Older data is
-    /// transferred as whole rows, in the initial copy.
+    /// The version above which this link replicates individual changes. Older data is transferred as whole rows, in the
+    /// initial copy. It starts as the value of [`ReplicationState::horizon`] when the link is created.
     pub floor: u64,
     /// The number of rows received over the link.
     pub rows: u64,
-    /// The sink's replication position for each hash range. A range starts at its key and ends before the next key.
+    /// How far the receiving cluster has replicated each range of table name hashes (`None` until the initial copy is
+    /// complete). A map key is the first hash of its range, which extends up to the next map key.
     positions: BTreeMap<u32, Option<ReplicationPosition>>,
 }
 
 impl VnodeLink {
-    /// Returns the sink's lowest replication position for the tables in `hashes`, or `None` until their initial copy is
-    /// complete.
+    /// Returns the position up to which the receiving cluster has the changes to all tables whose name hashes are in
+    /// `hashes`, or `None` until their initial copy is complete.
     #[must_use]
     pub fn position(&self, hashes: HashRange) -> Option<ReplicationPosition> {
         let first = self.positions.range(..=hashes.first).next_back();
         first.into_iter().chain(self.positions.range(hashes.first..=hashes.last)).map(|(_, mark)| *mark).min().flatten()
     }
 
-    /// Returns the version up to which the sink needs no more changes to the tables in `hashes`.
+    /// Returns the version up to which the receiving cluster has the changes to all tables whose name hashes are in
+    /// `hashes`. During the initial copy, it returns the link's starting version.
     #[must_use]
     pub fn reached_version(&self, hashes: HashRange) -> u64 {
         self.position(hashes).map_or(self.floor, |mark| mark.version)
     }
 
-    /// Returns the version that rows of the initial copy get at the sink. It is just above the link's floor, and so
-    /// below every later change.
+    /// Returns the version under which the receiver stores the pre-existing rows that a new link copies. It is just
+    /// above the link's starting version, so that every later change overrides these rows.
     const fn initial_copy_version(&self) -> u64 {
         self.floor + 1
     }
@@ -95,8 +99,9 @@ impl ReplicationState {
         }
     }
 
-    /// Returns whether the starting version (floor) of the inbound link may still be raised. That requires that the
-    /// link was created when the vnode was paired, and that nothing has arrived over it.
+    /// Returns whether the version from which the inbound link replicates changes ([`VnodeLink::floor`]) may still be
+    /// raised. That is allowed only if the link dates from the start of replication on this vnode and has delivered
+    /// nothing yet.
     #[must_use]
     pub fn may_raise_floor(&self) -> bool {
         let is_new = |flow: &VnodeLink| {
@@ -111,24 +116,25 @@ impl ReplicationState {
         self.paired_at == SITE_BITS && self.written == 0
     }
 
-    /// Returns whether the partner's value wins over a local value of the same version. Such ties occur only for
-    /// changes from before the pairing. The cluster that was a source first wins. If both are sources, the higher site
-    /// wins.
+    /// Returns whether the partner cluster's value overrides a local value with the same version, which can happen only
+    /// for writes from before replication began. The partner wins if this vnode only receives changes. If it also sends
+    /// them, the cluster with the higher id wins.
     fn partner_wins_ties(&self) -> bool {
         self.outbound.is_none() || self.site == Site::Lower
     }
 }
 
 impl State {
-    /// Returns the version up to which no more changes can arrive, and individual versions need not be kept. Without
-    /// replication, that is the current clock.
+    /// Returns the version up to which history is final: no change this old can still arrive from the partner cluster
+    /// or be needed by it, so row versions up to it may be merged. Without active-active replication, it is the newest
+    /// version.
     pub(crate) fn horizon(&self) -> u64 {
         self.pairing.as_ref().map_or(self.clock, |pairing| pairing.horizon)
     }
 
-    /// Returns the version for an entry with the HLC timestamp `hlc`. It is greater than all earlier versions, so that
-    /// a client's write wins over everything the client may have seen. `shared` is true for changes requested by a
-    /// client, which are the only ones that are replicated.
+    /// Returns the version for the changes of a log entry with the clock timestamp `hlc`. It exceeds all earlier
+    /// versions, so that a write overrides everything its client may have seen. `shared` is true for a client's change,
+    /// whose version is marked for replication to the partner cluster.
     pub(crate) fn next_version(&self, hlc: u64, shared: bool) -> u64 {
         let Some(pairing) = &self.pairing else { return hlc.max(self.clock + 1) };
         let step = hlc.max((self.clock | SITE_BITS) + 1).next_multiple_of(SITE_BITS + 1);
@@ -216,8 +222,9 @@ impl State {
         }
     }
 
-    /// Advances [`ReplicationState::horizon`] as far as the replication positions of the links allow. Ends the pairing
-    /// if no link is left.
+    /// Recomputes the version up to which both clusters have all changes ([`ReplicationState::horizon`]) from the
+    /// progress of the links. `own` is this vnode's range of table name hashes. If no link is left, the replication
+    /// state is removed.
     fn advance_horizon(&mut self, own: HashRange) {
         let Some(pairing) = &mut self.pairing else { return };
         self.dirty.pairing = true;
@@ -235,8 +242,9 @@ impl State {
 }
 
 impl Vnode {
-    /// Returns whether this vnode, in its current state, certainly never sent the replication position `mark` to its
-    /// sink. A sink with such a position has changes that the source has lost.
+    /// Returns whether the replication position `mark`, reported by the receiving cluster, is one that this vnode's
+    /// history does not contain. If so, this vnode has lost changes that it once sent, for example by being restored
+    /// from a machine snapshot.
     #[must_use]
     pub fn never_exported(&self, mark: ReplicationPosition) -> bool {
         let state = &self.inner.read().state;

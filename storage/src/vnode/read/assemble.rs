@@ -11,11 +11,13 @@ use crate::vnode::read::merge::{Item, MergedRows};
 use crate::vnode::read::segment::{Cells, ScanColumn, Segment};
 use crate::vnode::write::memtable::{as_type, if_any_set};
 
-/// If spans are shorter than this on average, rows are copied one by one instead of as slices.
+/// The minimum average length of consecutive row ranges for which a merge's output is copied range by range. Below it,
+/// rows are copied one by one.
 const SPAN_ROWS_MIN: usize = 8;
 
 impl MergedRows {
-    /// Calls `visit` for each range of consecutive rows in a segment. Only the newest version of each row is visited.
+    /// Calls `visit` for the merged rows in output order, passing an input batch (segment) and a range of rows in it.
+    /// For a row with several versions, only the newest is passed.
     fn for_each_span(&self, mut visit: impl FnMut(&Segment, Range<usize>)) {
         for item in &self.items {
             match *item {
@@ -51,8 +53,8 @@ impl MergedRows {
         versions
     }
 
-    /// Builds the requested column with index `at`. Absent cells are null in the values, and marked in the absence
-    /// bitmap.
+    /// Builds one output column for the merged rows. `at` is its index in the scan's column list, and `wanted` gives
+    /// its type. Cells that were never written are null in the values and set in the `absent` bitmap.
     pub(crate) fn column(&self, at: usize, wanted: &ScanColumn) -> Cells {
         if let [Item::Span { segment, start, len }] = self.items[..] {
             let segment = &self.segments[segment as usize];
@@ -91,7 +93,9 @@ impl MergedRows {
         Cells { values, absent: if_any_set(absent) }
     }
 
-    /// Returns a column as slices of the segments, or `None` if the slices would be too short or a cell is absent.
+    /// Returns the scan's column number `at` as slices of the merge's input arrays, ready to be concatenated. Returns
+    /// `None` if it must be copied row by row instead, for example because the slices would be very short or some cell
+    /// was never written.
     fn column_slices(&self, at: usize, wanted: &ScanColumn) -> Option<Vec<ArrayRef>> {
         if self.items.len() * SPAN_ROWS_MIN > self.rows {
             return None;
@@ -106,8 +110,8 @@ impl MergedRows {
         self.items.iter().map(part).collect()
     }
 
-    /// Returns the segment and the position of each row's cell. An absent cell gets the segment index one past the last
-    /// segment.
+    /// Returns where each merged row's value of one column is found, as (input segment index, array index). `columns`
+    /// holds that column of every segment. A cell that was never written gets the segment index `self.segments.len()`.
     fn cell_positions(&self, columns: &[Option<&Cells>]) -> Vec<(usize, usize)> {
         let find = |segment: u32, row: usize| {
             let cells = columns[segment as usize]?;
@@ -163,8 +167,9 @@ fn all_absent(wanted: &ScanColumn, rows: usize) -> Cells {
     Cells { values: new_null_array(&wanted.arrow, rows), absent: Some(BooleanBuffer::new_set(rows)) }
 }
 
-/// Builds a column with one value per series. `values` is called with one sid for each run of equal sids, and its
-/// results are repeated for every row of the run.
+/// Builds a column whose value depends only on the row's series, such as a tag. `sids` has each row's series id.
+/// `values` is called once, without consecutive duplicates (`[7, 9]` for `[7, 7, 9]`), and its results are repeated to
+/// match the rows.
 pub(crate) fn per_series(sids: &[u32], values: impl FnOnce(&[u32]) -> ArrayRef) -> ArrayRef {
     let runs = || sids.chunk_by(|a, b| a == b);
     let distinct: Vec<u32> = runs().map(|run| run[0]).collect();

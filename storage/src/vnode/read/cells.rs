@@ -29,7 +29,8 @@ pub(crate) struct CellBuffer {
     doubles: NumberBuffer<f64>,
 }
 
-/// Indicates where a [`CellBuffer`] buffer currently holds its values.
+/// Tells which of the typed buffers of a [`CellBuffer`] holds the current values, or holds them itself as an Arrow
+/// array.
 #[derive(Default)]
 enum Kind {
     /// All cells are NULL.
@@ -41,7 +42,8 @@ enum Kind {
     Array(ArrayRef),
 }
 
-/// A borrowed view of the cells of one column. The number in a cell without a value is arbitrary.
+/// A borrowed view of the decoded values of one column. In the numeric slices, the elements for NULL cells hold
+/// arbitrary numbers.
 #[derive(Clone, Copy)]
 pub(crate) enum ColumnView<'a> {
     /// All cells are NULL.

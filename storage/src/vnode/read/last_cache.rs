@@ -31,12 +31,14 @@ use crate::vnode::write::memtable::as_type;
 
 /// The aggregate that finds the key of a table's newest row. It is always cached.
 const NEWEST: Aggregate = Aggregate { function: Function::LastRow, column: ColumnId::KEY };
-/// The array index that marks a table without a cached cell.
+/// The value that stands in for an array index in [`CachedColumn::locations`] when a table has no cached value.
 const NO_CELL: u32 = u32::MAX;
-/// The number of arrays that a cached column may hold before they are compacted into one.
+/// The number of Arrow arrays that a cached column may accumulate, one per cache update, before its current values are
+/// copied into a single array.
 const ARRAYS_MAX: usize = if cfg!(test) { 3 } else { 256 };
 
-/// The arrays of a column are also compacted once they hold this many cells, plus two for each table.
+/// Limits the superseded values that a cached column retains. They are discarded once the column holds more than
+/// `2 * tables + EXCESS_CELLS_MAX` values.
 const EXCESS_CELLS_MAX: usize = 65_536;
 
 /// The last-value cache of a vnode, with one entry for each relation.
@@ -61,12 +63,13 @@ impl LastCache {
     }
 }
 
-/// The cached newest rows and values of one relation, as of one view.
+/// The cached `last` and `last_row` results for every table of one relation, as of the query that last refreshed them.
 struct CacheEntry {
     clock: u64,
     horizon: u64,
     deletes: u64,
-    /// The cached aggregates. The first is [`NEWEST`].
+    /// The cached results of each aggregate. The first element is always for [`NEWEST`], the timestamp of each table's
+    /// newest row.
     columns: Vec<CachedColumn>,
     memory: CacheReservation,
 }
@@ -74,9 +77,10 @@ struct CacheEntry {
 /// The cached results of one aggregate, indexed by sid.
 struct CachedColumn {
     aggregate: Aggregate,
-    /// The key of each table's row. It is meaningless for a table without a cell.
+    /// The timestamp of each table's cached value, indexed by series id. It is meaningless for a table without a cached
+    /// value.
     keys: Vec<i64>,
-    /// The array index and row of each table's cell.
+    /// Where each table's cached value is, indexed by series id: an index into `arrays`, and the row in that array.
     locations: Vec<(u32, u32)>,
     arrays: Vec<ArrayRef>,
 }
@@ -102,7 +106,8 @@ impl CachedColumn {
         (place.0 != NO_CELL).then(|| self.keys[sid as usize])
     }
 
-    /// Updates the cell of each table for which the given row is newer than the cached one.
+    /// Caches the value `cells[i]` with the timestamp `keys[i]` for table `sids[i]`, unless the table's cached value is
+    /// at least as new.
     fn update(&mut self, sids: &[u32], keys: &Int64Array, cells: &ArrayRef) {
         let array = self.arrays.len() as u32;
         for (row, sid) in sids.iter().enumerate().filter(|(row, _)| keys.is_valid(*row)) {
@@ -144,8 +149,8 @@ impl CachedColumn {
         sids.iter().copied().filter(|sid| self.key(*sid).is_some()).max_by_key(|sid| self.key(*sid))
     }
 
-    /// Returns the cached cells of the given tables. A cell is NULL if it is missing or its key is before `min`. The
-    /// column must hold at least one array.
+    /// Returns the cached value of each table in `sids`, or NULL where there is none or its timestamp is before `min`.
+    /// [`CachedColumn::update`] must have been called at least once.
     fn cells(&self, sids: &[u32], min: i64) -> ArrayRef {
         let null = new_null_array(self.arrays[0].data_type(), 1);
         let mut arrays: Vec<&dyn Array> = self.arrays.iter().map(|array| &**array).collect();
@@ -225,7 +230,8 @@ impl CacheEntry {
         self.columns.iter().all(|column| column.is_current(&request.rows)) && request.aggregates.iter().all(has)
     }
 
-    /// Builds the entry from a full read, for the requested aggregates and those that were cached before.
+    /// Builds a relation's cache entry by reading all its tables. It covers the aggregates of `request`, and those of
+    /// the `outdated` entry that it replaces.
     fn build(
         view: &View,
         request: &AggregateRequest,
@@ -270,8 +276,8 @@ impl CacheEntry {
         Ok(())
     }
 
-    /// Updates the cache with the rows written between its previous view and `view`. No delete may have happened in
-    /// between.
+    /// Brings the cache up to date with the snapshot `view`, by reading the tables written since the last refresh. The
+    /// caller must rebuild the entry instead if rows were deleted since then.
     fn catch_up(&mut self, view: &View, request: &AggregateRequest) -> Result<(), Halt> {
         let mut changed = ChangedTables::default();
         for chunk in view.chunks.iter().filter(|chunk| chunk.version_max > self.horizon) {
@@ -356,15 +362,16 @@ impl CacheEntry {
     }
 }
 
-/// The tables written since the cache was updated. A table maps to its newest cached key if all its new rows come after
-/// that key, and to `None` otherwise.
+/// The tables written since the last-value cache was refreshed. If a table only got newer rows, it maps to its newest
+/// cached timestamp, after which reading can resume. Otherwise it maps to `None` and must be read again completely.
 #[derive(Default)]
 struct ChangedTables {
     tables: BTreeMap<u32, Option<i64>>,
 }
 
 impl ChangedTables {
-    /// Records new rows of a table, none of which is before `key`. `newest` is the table's newest cached key.
+    /// Notes that table `sid` got rows with timestamps from `key` on. Unless these are after `newest`, its newest
+    /// cached timestamp, the table is marked to be read again completely.
     fn record(&mut self, sid: u32, newest: Option<i64>, key: i64) {
         let append = newest.filter(|newest| key > *newest);
         let known = self.tables.entry(sid).or_insert(append);

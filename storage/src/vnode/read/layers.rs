@@ -2,13 +2,14 @@
 //!
 //! A merged row gets the version of its newest cell. Merging cell a at version 10 with cell b at version 20 would raise
 //! a to version 20, so it would wrongly win over a version 15 of a that is stored elsewhere or arrives late. Versions
-//! with such a [gap](Gaps) between them therefore remain separate rows, called *layers*, as they are in a memtable.
+//! with such a [gap](VersionGaps) between them remain separate rows, called *layers*, as they are in a memtable.
 //! There are no gaps if versions arrive in order.
 
 use crate::block::ROWS_MAX;
 use crate::vnode::read::merge::{MergedRows, RowVersion};
 
-/// The version ranges in which rows may exist that a merge does not see.
+/// The ranges of row versions that may exist outside a merge's inputs, in other files or still to arrive by
+/// replication. Two versions of a row must not be combined if such an unseen version could lie between them.
 #[derive(Clone, Debug)]
 pub(crate) struct VersionGaps {
     horizon: u64,
@@ -16,18 +17,19 @@ pub(crate) struct VersionGaps {
 }
 
 impl VersionGaps {
-    /// Creates gaps that cover all versions above `horizon`.
+    /// Declares that any row version greater than `horizon` may exist outside the merge's inputs.
     pub(crate) fn above(horizon: u64) -> Self {
         Self { horizon, others: Vec::new() }
     }
 
-    /// Adds more version ranges, each given as its smallest and greatest version.
+    /// Adds inclusive (smallest, greatest) ranges of row versions that may exist outside the merge's inputs.
     pub(crate) fn with_ranges(mut self, more: impl IntoIterator<Item = (u64, u64)>) -> Self {
         self.others.extend(more);
         self
     }
 
-    /// Returns whether a version that the merge does not see may lie between `older` and `newer`.
+    /// Returns whether a row version outside the merge's inputs may lie between `older` and `newer`, in which case the
+    /// two must not be combined.
     pub(crate) fn has_gap_between(&self, older: u64, newer: u64) -> bool {
         let reaches_in = |(least, greatest): &(u64, u64)| *least < newer && older < *greatest;
         older < newer && (self.horizon < newer || self.others.iter().any(reaches_in))
@@ -39,7 +41,8 @@ impl RowVersion {
         self.segment.versions.get(self.row)
     }
 
-    /// Clears `open` for the columns in which this version has a cell. Returns whether any of them was still open.
+    /// Returns whether this row version writes a column that no newer version has written. `open` has a flag for each
+    /// column that is still unwritten; the flags of the columns that this version writes are cleared.
     fn fill_columns(&self, open: &mut [bool]) -> bool {
         let (cell, mut any) = (self.segment.cell(self.row), false);
         for (open, cells) in open.iter_mut().zip(&self.segment.columns) {
@@ -52,8 +55,9 @@ impl RowVersion {
 }
 
 impl MergedRows {
-    /// Adds one row, given all its versions. Versions are merged unless one of `gaps` lies between them. Each result is
-    /// added as a separate row (a layer), oldest first.
+    /// Appends one row to the merge output, given all its `versions`. They are combined, except where `gaps` says that
+    /// a version stored elsewhere may lie between two of them. The row is then output several times, oldest version
+    /// first.
     pub(crate) fn push_layers(&mut self, versions: &mut Vec<RowVersion>, gaps: &VersionGaps) {
         let numbers = versions.iter().map(RowVersion::number);
         let (oldest, newest) = (numbers.clone().min().unwrap_or(0), numbers.max().unwrap_or(0));

@@ -17,9 +17,11 @@ use crate::vnode::read::segment::Segment;
 
 /// The approximate size of a batch in bytes. A batch of wide rows has fewer rows, but at least one.
 pub(crate) const BATCH_BYTES: usize = 1 << 20;
-/// A span of at least this many rows becomes a batch of its own.
+/// If an output batch starts with at least this many consecutive rows from one input, the merge returns it at once,
+/// because these rows need no copying.
 const SLICE_ROWS_MIN: usize = 1024;
-/// The number of empty reads after which a merge pauses, so that the caller can cancel the scan.
+/// The number of reads without a matching row after which a merge returns early, so that the caller gets a chance to
+/// cancel the scan.
 const EMPTY_READS_MAX: usize = if cfg!(test) { 3 } else { 16 };
 
 /// A sorted input of a merge. It yields segments in ascending order of (sid, key).
@@ -28,12 +30,12 @@ pub(crate) trait Source: Send {
     /// I/O.
     fn bound(&self) -> Option<(u32, i64)>;
 
-    /// Reads the next segment. `None` means that the data examined had no matching rows; [`Source::bound`] shows
-    /// whether more follows.
+    /// Reads the next batch of sorted rows. `None` only means that the data examined had no matching rows: the source
+    /// is exhausted when [`Source::bound`] returns `None`.
     fn next(&mut self) -> Result<Option<Arc<Segment>>, Halt>;
 }
 
-/// A source that yields a single segment.
+/// A merge input that yields one batch of rows that is already in memory, and then ends.
 pub(crate) struct SingleSegment(pub(crate) Option<Arc<Segment>>);
 
 impl Source for SingleSegment {
@@ -51,16 +53,20 @@ impl Source for SingleSegment {
 pub(crate) struct MergedRows {
     pub(crate) segments: Vec<Arc<Segment>>,
     pub(crate) items: Vec<Item>,
-    /// The segment and row of each version of the merged items, newest first.
+    /// The versions that make up the [`Item::Merged`] rows, as (index into `segments`, row in that segment). The
+    /// versions of one row are adjacent, newest first.
     pub(crate) merged: Vec<(u32, u32)>,
     pub(crate) rows: usize,
     /// The approximate size of the rows' cells in bytes.
     pub(crate) bytes: usize,
-    /// The merge paused after many empty reads. More rows may follow, even if this result is empty.
+    /// Whether the merge returned early after many reads without a match, to let the caller cancel the scan. If so, an
+    /// empty result is not the end, and the caller should ask again.
     pub(crate) paused: bool,
-    /// For each cursor, the address and the index of the segment that it supplied last.
+    /// For each input cursor of the merge, the memory address of the segment that it supplied last, and that segment's
+    /// index in `segments`. This avoids adding a segment twice.
     slots: Vec<(usize, u32)>,
-    /// The segment and the cell of each row. All columns share it if no cell is absent.
+    /// Caches where each output row's values are, as (index into `segments`, array index). It is used only if the
+    /// inputs have no unwritten cells, because the locations are then the same for all columns.
     pub(super) complete_cells: OnceCell<Vec<(usize, usize)>>,
 }
 
@@ -69,7 +75,7 @@ pub(crate) struct MergedRows {
 pub(crate) enum Item {
     /// Consecutive rows of a segment.
     Span {
-        /// The index of the segment.
+        /// The index in [`MergedRows::segments`] of the input batch that holds the rows.
         segment: u32,
         /// The first row of the span.
         start: u32,
@@ -80,13 +86,14 @@ pub(crate) enum Item {
     Merged {
         /// The index of the row's first version in [`MergedRows::merged`].
         start: u32,
-        /// The number of versions.
+        /// The number of row versions that are combined into this row.
         len: u32,
     },
 }
 
 impl MergedRows {
-    /// Returns the index in this batch of the current segment of cursor `slot`, adding the segment if it is new.
+    /// Returns the index of `segment` in `self.segments`, adding it if necessary. `slot` is the number of the merge
+    /// cursor that is reading it.
     fn segment_index(&mut self, slot: usize, segment: &Arc<Segment>) -> u32 {
         let address = Arc::as_ptr(segment) as usize;
         if slot >= self.slots.len() {
@@ -148,7 +155,8 @@ impl MergedRows {
         self.rows = mask.count_set_bits();
     }
 
-    /// Adds one row, given all its versions.
+    /// Appends one output row that combines `versions`, the stored versions of a single row. The newest written value
+    /// of each column wins.
     pub(crate) fn push_row(&mut self, versions: &mut [RowVersion]) {
         versions.sort_unstable_by_key(|version| Reverse(version.sort_key()));
         let Some(newest) = versions.first() else { return };
@@ -171,9 +179,11 @@ impl MergedRows {
 pub(crate) struct RowVersion {
     pub(crate) segment: Arc<Segment>,
     pub(crate) row: usize,
-    /// The index of the source. If versions are equal, the later source counts as newer.
+    /// The index of the merge input that this row came from. Between equal version numbers, the higher index counts as
+    /// newer.
     pub(crate) source: usize,
-    /// The index of the cursor that supplied this version.
+    /// The number of the merge cursor that read this row. [`MergedRows`] uses it to recognise a segment that it already
+    /// holds.
     pub(crate) slot: usize,
 }
 
@@ -187,8 +197,8 @@ impl RowVersion {
 /// The read position of a merge in one source.
 struct Cursor {
     source: Box<dyn Source>,
-    /// The current segment. It is read only when the merge reaches its bound, so that few segments are in memory at a
-    /// time.
+    /// The batch of rows being read, or `None` if the next one is not loaded yet. Loading waits until the merge may
+    /// need its first row, so that few batches are in memory at a time.
     segment: Option<Arc<Segment>>,
     row: usize,
 }
@@ -196,13 +206,16 @@ struct Cursor {
 /// Merges sources in ascending order of (sid, key).
 pub(crate) struct SeriesMerge {
     cursors: Vec<Cursor>,
-    /// The next row of each cursor, or the bound of a segment that is not read yet.
+    /// A min-heap of the (series id, key) of each input's next row, with the input's index. If that row is not loaded
+    /// yet, a lower bound stands in for it.
     heads: BinaryHeap<Reverse<((u32, i64), usize)>>,
-    /// The number of empty reads since the last pause, counting only sources that are not exhausted.
+    /// Counts the reads that found no matching rows in an unfinished input. At [`EMPTY_READS_MAX`], it is reset and the
+    /// merge returns early, so that the scan can be cancelled.
     idle: usize,
     /// The size in bytes at which [`SeriesMerge::next`] ends a batch.
     bytes_max: usize,
-    /// Versions of a row are not merged across these gaps.
+    /// The ranges of row versions that may exist outside this merge's inputs. Versions of a row on either side of such
+    /// a range are output separately. With `None`, all versions are combined.
     gaps: Option<VersionGaps>,
 }
 
@@ -228,13 +241,14 @@ impl SeriesMerge {
         Self { bytes_max: bytes_max.max(1), ..self }
     }
 
-    /// Makes the merge return two versions of a row as separate rows (layers) if one of `gaps` lies between them. A
-    /// batch never ends between the layers of a row, so it may have more rows than requested.
+    /// Makes the merge output two versions of a row separately if `gaps` says that a version stored elsewhere may lie
+    /// between them. All versions of a row go into the same batch, which may therefore exceed its row limit.
     pub(crate) fn with_layers(self, gaps: VersionGaps) -> Self {
         Self { gaps: Some(gaps), ..self }
     }
 
-    /// Returns the next rows, at most `rows` of them. An empty result means the end, unless it is marked as paused.
+    /// Returns the next merged rows, at most `rows` of them. An empty result means the end, unless
+    /// [`MergedRows::paused`] is set: the merge then only returned to allow cancellation, and must be called again.
     pub(crate) fn next(&mut self, rows: usize) -> Result<MergedRows, Halt> {
         let mut picks = MergedRows::default();
         let mut versions = Vec::new();
@@ -270,7 +284,7 @@ impl SeriesMerge {
         Ok(picks)
     }
 
-    /// Reads every segment that may have a row at or before `place`.
+    /// Loads the next batch of rows from each input that may have a row at or before `place`, a (series id, key) pair.
     fn load_until(&mut self, place: (u32, i64)) -> Result<(), Halt> {
         while let Some(Reverse((bound, at))) = self.heads.peek().copied() {
             if bound > place || self.cursors[at].segment.is_some() {
@@ -328,7 +342,8 @@ impl SeriesMerge {
         }
     }
 
-    /// Adds the rows of cursor `at` that come before `next`, the head of the next cursor.
+    /// Appends to `picks` up to `rows` consecutive rows of input number `at` that need no merging. It stops before
+    /// `next`, the smallest (series id, key) that any other input has left.
     fn take_span(&mut self, at: usize, next: Option<(u32, i64)>, rows: usize, picks: &mut MergedRows) {
         let (segment, start) = self.current_row(at);
         let rows = rows.min((self.bytes_max - picks.bytes).div_ceil(segment.width.max(1)));
@@ -343,7 +358,8 @@ impl SeriesMerge {
         self.advance(at, end);
     }
 
-    /// Moves a cursor to `row`, and to the bound of the next segment when this one is used up.
+    /// Moves input number `at` to `row` of its current batch, and puts it back on the merge heap. If the batch is used
+    /// up, it is released, and the input is queued by a lower bound for its next batch.
     fn advance(&mut self, at: usize, row: usize) {
         let cursor = &mut self.cursors[at];
         cursor.row = row;

@@ -13,7 +13,8 @@ use crate::vnode::tombstones::Tombstones;
 use crate::vnode::write::memtable::MemChunk;
 use crate::vnode::write::registry::Series;
 
-/// A transaction's uncommitted changes, converted to memtable chunks and tombstones on top of a view.
+/// A transaction's uncommitted changes, converted to memtable chunks and tombstones so that its own scans can merge
+/// them with the stored data.
 #[derive(Clone, Default)]
 pub(crate) struct OverlayData {
     /// The uncommitted rows, oldest first.
@@ -23,7 +24,8 @@ pub(crate) struct OverlayData {
     pub(crate) tables: Vec<Arc<Series>>,
 }
 
-/// Returns the names of the tables of relation `suid` that an overlay refers to.
+/// Returns the names of the tables of relation `suid` that a transaction's uncommitted changes (`overlay`) write to or
+/// delete from.
 pub(crate) fn names(overlay: &Overlay, suid: model::Suid) -> Vec<&str> {
     let mut names = Vec::new();
     for change in overlay {
@@ -43,18 +45,20 @@ pub(crate) fn names(overlay: &Overlay, suid: model::Suid) -> Vec<&str> {
     names
 }
 
-/// Converts the changes of an overlay one by one.
+/// Converts a transaction's uncommitted changes, one by one, into the [`OverlayData`] that its scans read.
 struct Builder<'a> {
     view: &'a View,
-    /// Returns whether a table of this name belongs to this vnode. An overlay is sent to every vgroup of the relation.
+    /// Tells whether a table name belongs to this vnode. It is needed because every vgroup receives all uncommitted
+    /// changes, including those to the tables of other vgroups.
     is_ours: &'a dyn Fn(&str) -> bool,
     sids: HashMap<&'a str, u32>,
     next_row_id: i64,
     out: OverlayData,
 }
 
-/// Converts an overlay into chunks and tombstones. `named` holds the existing table for each of its [`names`]. A table
-/// that does not exist yet is included only if `is_ours` accepts its name.
+/// Converts a transaction's uncommitted changes (`overlay`) into rows and tombstones for a scan of `view`. `named` has
+/// the existing table, if any, for each name that [`names`] returns. A table that the transaction creates is included
+/// only if `is_ours` says that it belongs to this vnode.
 pub(crate) fn build(
     view: &View,
     overlay: &Overlay,

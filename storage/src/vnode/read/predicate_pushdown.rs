@@ -27,21 +27,23 @@ use crate::vnode::read::selection::{RowSelection, SelectionBuilder};
 use crate::vnode::runs::run::{Block, Run};
 use crate::vnode::write::memtable::Versions;
 
-/// The maximum number of blocks that a source examines before it returns the rows found so far, if any.
+/// The maximum number of blocks that one read of a [`FilteringSource`] examines, so that it returns promptly even if
+/// few rows match.
 const BLOCKS_PER_STEP: usize = if cfg!(test) { 2 } else { 16 };
-/// A source stops examining blocks once it has this many matching rows.
+/// The number of matching rows at which a [`FilteringSource`] stops examining further blocks and returns the rows as
+/// one batch.
 const ROWS_PER_STEP: usize = if cfg!(test) { 20 } else { 2048 };
 
 /// The conditions of a scan. A row must satisfy all of them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Conditions {
-    /// Each condition, with the index of its column among the requested columns.
+    /// Each filter condition, paired with the index in [`ScanSpec::columns`] of the column that it tests.
     list: Vec<(usize, ColumnFilter)>,
 }
 
 impl Conditions {
-    /// Collects the conditions of a request, and adds the columns that they need to `columns`. A column that the
-    /// relation lacks is NULL in every row.
+    /// Collects the filter conditions of `request`, and adds the columns that they test to `columns`, the list that the
+    /// scan reads. A tested column that the relation lacks is NULL in every row.
     pub(crate) fn new(request: &RowsRequest, columns: &mut Vec<ScanColumn>) -> Self {
         let mut place = |filter: &ColumnFilter| {
             columns.iter().position(|column| column.id == filter.column).unwrap_or_else(|| {
@@ -59,13 +61,14 @@ impl Conditions {
         self.list.is_empty()
     }
 
-    /// Returns whether the header of a disjoint block proves that none of its rows match.
+    /// Returns whether a block's statistics prove that none of its rows satisfy the conditions. Use it only for a block
+    /// whose rows have no other versions elsewhere.
     pub(crate) fn exclude(&self, header: &Header) -> bool {
         self.list.iter().any(|(_, filter)| match_header(header, filter) == BlockMatch::None)
     }
 
-    /// Returns a bitmap of the rows that satisfy all conditions. `cells` returns the values of the requested column
-    /// with a given index.
+    /// Evaluates the conditions on a batch of `rows` rows, and returns a bitmap of those that satisfy all. `cells(i)`
+    /// must return the batch's values of `wanted.columns[i]`.
     pub(crate) fn mask(&self, wanted: &ScanSpec, rows: usize, cells: impl Fn(usize) -> ArrayRef) -> BooleanBuffer {
         let mut mask = BooleanBuffer::new_set(rows);
         for (at, filter) in &self.list {
@@ -79,8 +82,8 @@ fn match_header(header: &Header, filter: &ColumnFilter) -> BlockMatch {
     filter::match_statistics(filter, header.column(filter.column).map(|column| &column.statistics), header.rows)
 }
 
-/// A source that reads the blocks of one run in order, and applies the scan's conditions to the disjoint ones, which
-/// overlap no other rows or tombstones.
+/// A merge input that reads the blocks of one run file in order. It filters a block by the scan's conditions right away
+/// if no other data or tombstone overlaps it. Other blocks are passed on unfiltered.
 pub(crate) struct FilteringSource {
     run: Arc<Run>,
     blocks: std::vec::IntoIter<(Arc<Block>, bool)>,
@@ -88,7 +91,8 @@ pub(crate) struct FilteringSource {
 }
 
 impl FilteringSource {
-    /// Creates a source over `blocks`, each paired with whether it is disjoint.
+    /// Creates a merge input that reads `blocks` of `run`. A block's flag is true if it may be filtered before the
+    /// merge, because no other data or tombstone overlaps it.
     pub(crate) fn new(
         run: Arc<Run>,
         blocks: Vec<(Arc<Block>, bool)>,
@@ -105,7 +109,8 @@ impl Source for FilteringSource {
         Some((sid, key.max(self.collector.wanted.range.min)))
     }
 
-    /// Returns the next segment. The matches of consecutive disjoint blocks are combined until there are enough rows.
+    /// Returns the next batch of rows: either the matching rows of several blocks that could be filtered right away, or
+    /// the unfiltered rows of one block. `None` means that the blocks examined had no such rows.
     fn next(&mut self) -> Result<Option<Arc<Segment>>, Halt> {
         for _ in 0..BLOCKS_PER_STEP {
             let Some((block, alone)) = self.blocks.as_slice().first().cloned() else { break };
@@ -129,8 +134,8 @@ impl Source for FilteringSource {
     }
 }
 
-/// Reads the requested rows of a block. If the block is disjoint (`alone`), only the rows that satisfy the conditions
-/// are returned.
+/// Reads the rows of a block that are in the series and time range of `wanted`, or returns `None` if there are none. If
+/// `alone` is true, no other data overlaps the block, and the rows are also filtered by `conditions`.
 pub(crate) fn read_block(
     run: &Run,
     block: &Block,
@@ -153,7 +158,7 @@ struct MatchCollector {
     ahead: ReadaheadBuffer,
     /// The decoded columns of the current block, in buffers that the next block reuses.
     cells: Vec<CellBuffer>,
-    /// The series ids of the accumulated rows. The following fields hold their keys, version and cells.
+    /// The series id of each matching row collected so far.
     sids: Vec<u32>,
     keys: Vec<i64>,
     version: u64,
@@ -174,8 +179,8 @@ impl MatchCollector {
         }
     }
 
-    /// Adds the matching rows of a block, which must follow the previous blocks. `next` lists the blocks that will
-    /// probably follow, for readahead.
+    /// Collects the rows of `block` that satisfy the conditions. Blocks must be added in sort order. `next` lists the
+    /// blocks that will probably be added next, for readahead.
     fn add_block<'a>(&mut self, run: &Run, block: &Block, next: impl Iterator<Item = &'a Block>) -> Result<(), Halt> {
         let header = &block.header;
         let verdicts: Vec<BlockMatch> =
@@ -310,7 +315,9 @@ fn ranges_to_mask(ranges: &[Range<usize>], span: &Range<usize>) -> BooleanBuffer
     bits.finish()
 }
 
-/// Returns the vectors of `span` in which `mask` selects a row. Adjacent vectors are joined into one part.
+/// Returns the row ranges of a block that must be decoded to get the rows set in `mask`, whose bits cover the rows
+/// `span`. Decoding works in groups of 1,024 rows: groups without a selected row are left out, and adjacent groups are
+/// joined.
 fn selected_vectors(mask: &BooleanBuffer, span: &Range<usize>) -> Vec<RowSelection> {
     let bits = |rows: &Range<usize>| mask.slice(rows.start - span.start, rows.len());
     let mut parts: Vec<Range<usize>> = Vec::new();

@@ -8,20 +8,22 @@ use crate::kv::StoredValue;
 use crate::vnode::keys::BlockId;
 use crate::vnode::runs::run::{Block, Run};
 
-/// The maximum number of blocks that one pass reads.
+/// The maximum number of blocks that are read ahead at once.
 const BLOCKS_MAX: usize = if cfg!(test) { 3 } else { 64 };
-/// The minimum number of blocks for a pass. Fewer blocks are looked up individually.
+/// The minimum number of upcoming blocks for which a sequential readahead is worthwhile. Fewer blocks are fetched by
+/// individual lookups.
 const BLOCKS_MIN: usize = if cfg!(test) { 2 } else { 4 };
-/// A pass ends after reading this many bytes.
+/// The number of buffered bytes at which a readahead stops.
 const BYTES_MAX: usize = 256 << 10;
-/// The number of unwanted chunks that a pass may skip. If there are more, the wanted blocks are too far apart for
-/// readahead.
+/// The number of unneeded stored chunks that one sequential readahead may step over. Beyond that, the scan's blocks are
+/// too far apart, and readahead is turned off.
 const SKIPPED_CHUNKS_MAX: usize = BLOCKS_MAX.div_ceil(4);
 
-/// A readahead buffer with the chunks that the last pass has read.
+/// Holds the data of several small blocks that were fetched in one sequential read, which is faster than looking up
+/// each.
 #[derive(Default)]
 pub(crate) struct ReadaheadBuffer {
-    /// The bucket and number of the run that was read.
+    /// Identifies the run file that the buffered blocks come from, by time bucket and run number.
     run: (i32, u32),
     /// The blocks that were read, in ascending order, each with its range in `bytes`.
     blocks: Vec<(BlockId, Range<usize>)>,
@@ -31,8 +33,8 @@ pub(crate) struct ReadaheadBuffer {
 }
 
 impl ReadaheadBuffer {
-    /// Reads ahead the chunks of `block` and of the `next` blocks, for as long as these are small and in ascending
-    /// order.
+    /// Fills the buffer with `block` and the upcoming blocks `next` in one sequential read. It stops at the first block
+    /// that has several chunks or is out of order, and does nothing if `block` is already buffered.
     pub(crate) fn prefetch<'a>(
         &mut self,
         run: &Run,

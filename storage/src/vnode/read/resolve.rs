@@ -236,8 +236,8 @@ impl View {
         Ok(())
     }
 
-    /// Returns a key range that covers all chunks and blocks in which a row has no value in column `id`, or `None` if
-    /// there are none.
+    /// Returns a key range that includes every row in which column `id` may be NULL or unwritten, or `None` if there is
+    /// no such row. It uses only metadata, so the range may be wider than necessary.
     fn null_key_range(&self, id: model::ColumnId) -> Result<Option<TimeRange>, Halt> {
         let mut lacking: Vec<TimeRange> = Vec::new();
         for chunk in &self.chunks {

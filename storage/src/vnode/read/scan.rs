@@ -25,7 +25,8 @@ use crate::vnode::values::array_of;
 use crate::vnode::write::registry::{self, SeriesList, SeriesPart, TableAttribute};
 use crate::vnode::{BATCH_ROWS_MAX, Batches, Vnode};
 
-/// The minimum row limit of a batch, however wide its rows and tags are.
+/// The lower bound for a scan's batch size in rows, which is otherwise reduced for wide rows to limit the bytes per
+/// batch.
 const BATCH_ROWS_MIN: usize = 64;
 /// The maximum number of rows examined for one batch. A scan can be cancelled only between batches, so it must yield
 /// even if no row matches.
@@ -47,7 +48,8 @@ impl Vnode {
         Ok(Box::new(PinnedScan { batches, _vnode: self.weak_self.upgrade() }))
     }
 
-    /// Takes a view for a request, applies its overlay, and resolves the requested series.
+    /// Gathers the inputs of a scan: a snapshot of the relation, the uncommitted changes of the requesting transaction,
+    /// and the ids of the series to read.
     pub(crate) fn prepare_scan(&self, request: &RowsRequest) -> ScanInput {
         let suid = request.relation.suid;
         let mut names = overlay::names(&request.overlay, suid);
@@ -129,10 +131,11 @@ impl Vnode {
     }
 }
 
-/// A scan that holds a reference to its vnode, so that waiting for the vnode's last reference also waits for the scan.
+/// A scan that keeps its vnode alive. Code that waits until all references to the vnode are gone therefore also waits
+/// for the scan to end.
 struct PinnedScan {
     batches: Batches,
-    /// Declared after the batches, so that it is dropped after them.
+    /// Keeps the vnode alive during the scan. It is declared after `batches`, so that the scan is dropped first.
     _vnode: Option<Arc<Vnode>>,
 }
 
@@ -170,7 +173,8 @@ impl ScanInput {
         tombstones
     }
 
-    /// Returns all tables that rows may belong to, including uncommitted ones.
+    /// Returns a lookup from series id to table name and tags, which includes the tables created by the uncommitted
+    /// transaction.
     pub(crate) fn tables(&self) -> TableLookup {
         TableLookup { stored: self.view.list.clone(), uncommitted: self.overlay.tables.clone() }
     }
@@ -199,7 +203,8 @@ struct RowsScan {
     steps: ScanSteps,
     order: Order,
     filters: Vec<ColumnFilter>,
-    /// Merges the rows of the current step.
+    /// The merge that yields the rows of the series and time range being read, which are one part of the whole scan.
+    /// `None` before the first part.
     merge: Option<Merge>,
     output: Vec<Output>,
     wanted: Arc<ScanSpec>,
@@ -216,7 +221,7 @@ struct RowsScan {
     failed: bool,
 }
 
-/// The merge of a scan step, ordered either by series or by time.
+/// The merge that combines a scan's blocks and memtable rows, with output ordered either by series or by time.
 enum Merge {
     Series(SeriesMerge),
     Time(TimeMerge),
@@ -417,14 +422,15 @@ pub(crate) fn batch(schema: &SchemaRef, columns: Vec<ArrayRef>, rows: usize) -> 
 /// The tables that form one batch of a tag scan.
 enum TagsBatch {
     Whole(Arc<SeriesPart>),
-    /// The tables at the given indices of a part.
+    /// A subset of a group of tables ([`SeriesPart`]), given as indices into that group.
     Some(Arc<SeriesPart>, UInt32Array),
     Few(Vec<Arc<registry::Series>>),
 }
 
 impl TagsBatch {
-    /// Selects the tables at `places` in a part. Uses the part's cached columns unless only a few tables are selected,
-    /// because those columns may have to be built first.
+    /// Builds a batch from the tables at the indices `places` of `part`, a group of tables with cached tag columns. If
+    /// only a few are selected, their tags are read directly, because the cache may first have to be built for the
+    /// whole group.
     fn select(part: &Arc<SeriesPart>, places: Vec<u32>) -> Self {
         if places.len() == part.sids().len() {
             Self::Whole(Arc::clone(part))

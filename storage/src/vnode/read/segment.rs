@@ -17,10 +17,12 @@ use crate::kv::StoredValue;
 use crate::vnode::tombstones::Tombstones;
 use crate::vnode::write::memtable::{MemChunk, Versions, as_type, if_any_set};
 
-/// Up to this many series are looked up individually. For more, all rows are examined.
+/// A scan of at most this many series searches for each series separately. A scan of more series goes through the rows
+/// and tests each one's series id.
 const FEW_SERIES: usize = 16;
 
-/// If fewer than one in this many rows of a chunk are requested, they are copied out of the chunk.
+/// If a scan needs less than `1 / FEW_ROWS_DIVISOR` of a memtable chunk's rows, it copies these rows. Otherwise it
+/// shares the chunk's whole column arrays.
 const FEW_ROWS_DIVISOR: usize = 8;
 
 /// The columns, series and time range that a scan requests from each source, and the tombstones to apply.
@@ -33,7 +35,7 @@ pub(crate) struct ScanSpec {
     pub(crate) tombstones: Vec<Arc<Tombstones>>,
 }
 
-/// A requested column, with the type in which it must be returned.
+/// A column that a scan reads, with the type to which its stored values are converted.
 #[derive(Clone, Debug)]
 pub(crate) struct ScanColumn {
     pub(crate) id: ColumnId,
@@ -105,7 +107,8 @@ impl SeriesFilter {
 }
 
 impl ScanSpec {
-    /// Returns whether a source with these sid and key ranges can hold requested rows.
+    /// Returns whether a block or memtable chunk with the inclusive series id range `sids` and the time range `keys`
+    /// may hold rows that this scan reads.
     pub(crate) fn overlaps(&self, sids: (u32, u32), keys: TimeRange) -> bool {
         self.range.overlaps(keys) && self.series.overlaps(sids.0, sids.1)
     }
@@ -115,20 +118,20 @@ impl ScanSpec {
         self.tombstones.iter().any(|tombstones| tombstones.hides(sid, key, version))
     }
 
-    /// Returns whether a single tombstone hides every row of a source with these ranges, whose newest version is
-    /// `version_max`.
+    /// Returns whether one tombstone deletes all rows of a block, given the block's series id range, time range and
+    /// newest row version.
     pub(crate) fn hides_all(&self, sids: (u32, u32), keys: TimeRange, version_max: u64) -> bool {
         self.tombstones.iter().any(|tombstones| tombstones.hides_all(sids, keys, version_max, u64::MAX))
     }
 
-    /// Returns whether a tombstone may hide any row of a source with these ranges, whose oldest version is
-    /// `version_min`.
+    /// Returns whether a tombstone may delete some row of a block or memtable chunk, given its series id range, time
+    /// range and oldest row version.
     pub(crate) fn may_hide_any(&self, sids: (u32, u32), keys: TimeRange, version_min: u64) -> bool {
         self.tombstones.iter().any(|tombstones| tombstones.may_hide_any(sids, keys, version_min))
     }
 }
 
-/// The values of one column, with a bitmap of its absent cells.
+/// The values of one column, with a bitmap of the rows that did not write the column (as opposed to writing NULL).
 #[derive(Clone, Debug)]
 pub(crate) struct Cells {
     pub(crate) values: ArrayRef,
@@ -141,17 +144,18 @@ pub(crate) struct Segment {
     pub(crate) sids: Vec<u32>,
     pub(crate) keys: Vec<i64>,
     pub(crate) versions: Versions,
-    /// The position of each row's cells in `columns`. `None` if the cells are in row order.
+    /// For each row, the index of its values in the arrays of `columns`. `None` if row `i` is simply at index `i`.
     index: Option<Vec<u32>>,
     /// The columns, in the order of [`ScanSpec::columns`]. A column is `None` if it is absent in every row. Integers
     /// from a memtable keep their narrow type, because widening all chunks at once would take up to eight times the
     /// memtable's memory.
     pub(crate) columns: Vec<Option<Cells>>,
-    /// The rows that have the same sid and key as the next row.
+    /// The ascending indices of the rows that are directly followed by another version of the same row (same series id
+    /// and key).
     pub(crate) repeats: Vec<u32>,
     /// The average size of a row's cells in bytes.
     pub(crate) width: usize,
-    /// Whether no cell is absent.
+    /// Whether every row wrote every column, so that no value has to be taken from an older version of a row.
     pub(crate) complete: bool,
     /// Whether the scan's conditions have been applied, so that all rows match.
     pub(crate) filtered: bool,
@@ -168,12 +172,12 @@ impl Segment {
         (self.sids[row], self.keys[row])
     }
 
-    /// Returns the position of a row's cells in the columns.
+    /// Returns the index at which the column arrays hold the values of `row`.
     pub(crate) fn cell(&self, row: usize) -> usize {
         self.index.as_ref().map_or(row, |index| index[row] as usize)
     }
 
-    /// Returns whether the cells are stored in row order.
+    /// Returns whether the column arrays hold row `i` at index `i`, so that a range of rows can be taken as a slice.
     pub(crate) fn is_in_row_order(&self) -> bool {
         self.index.is_none()
     }
@@ -378,8 +382,8 @@ fn partition_point(len: usize, before: impl Fn(usize) -> bool) -> usize {
     low
 }
 
-/// Returns the range of requested rows for each series in a block. `keys` may be `None` if all keys lie in the
-/// requested range.
+/// Returns the rows of a block that the scan `wanted` selects, as one (series id, row range) pair per series. `keys`
+/// are the block's timestamps, and may be `None` if the whole block is inside the scan's time range.
 pub(crate) fn wanted_series<'a>(
     header: &'a Header,
     keys: Option<&'a Keys>,
@@ -397,7 +401,8 @@ pub(crate) fn wanted_series<'a>(
     })
 }
 
-/// Returns the row ranges of [`wanted_series`] without their sids, joining adjacent ranges.
+/// Returns the row ranges of a block that are in the series and time range of `wanted`, with adjacent ranges joined.
+/// `keys` may be `None` if the whole block is inside that time range.
 pub(crate) fn wanted_ranges(header: &Header, keys: Option<&Keys>, wanted: &ScanSpec) -> Vec<Range<usize>> {
     let mut ranges: Vec<Range<usize>> = Vec::new();
     for (_, range) in wanted_series(header, keys, wanted) {

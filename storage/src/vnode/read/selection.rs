@@ -38,9 +38,10 @@ impl RowSelection {
 /// Builds the output array of one column from the cells selected so far.
 pub(crate) struct SelectionBuilder {
     wanted: Arrow,
-    /// The finished arrays of the output type. They precede the pending numbers below.
+    /// The values collected so far that are already Arrow arrays. In the output, they come before the numbers still
+    /// buffered in `longs`, `singles` or `doubles`.
     finished: Vec<ArrayRef>,
-    /// The pending numbers. Only one of the three vectors is used, depending on the column's type.
+    /// The collected values of an integer column that have not been converted to an Arrow array yet.
     longs: Vec<i64>,
     singles: Vec<f32>,
     doubles: Vec<f64>,
@@ -54,7 +55,8 @@ impl SelectionBuilder {
         Self { wanted, finished: Vec::new(), longs, singles, doubles, nulls: NullBufferBuilder::new(0) }
     }
 
-    /// Appends the selected rows of `part`. `cells` starts at row `offset`.
+    /// Appends the values of the block rows that `part` selects. `cells` holds the decoded column, whose first element
+    /// belongs to block row `offset`.
     pub(crate) fn append(&mut self, cells: ColumnView<'_>, offset: usize, part: &RowSelection) {
         match cells {
             ColumnView::Longs(longs, _) => part.copy_selected(longs, offset, &mut self.longs),
@@ -88,7 +90,7 @@ impl SelectionBuilder {
         self.finished.iter().map(column_bytes).sum()
     }
 
-    /// Converts the pending numbers into a finished array.
+    /// Moves the buffered numbers into a new Arrow array at the end of `finished`.
     fn flush_numbers(&mut self) {
         let nulls = self.nulls.finish();
         let rows = self.longs.len() + self.singles.len() + self.doubles.len();

@@ -10,26 +10,29 @@ use crate::halt::Halt;
 use crate::vnode::read::scan::ScanInput;
 use crate::vnode::read::segment::{ScanSpec, SeriesFilter};
 
-/// The maximum number of time slices in a step.
+/// The maximum number of time slices (groups of run files that overlap in time) that a scan opens at once.
 const STEP_SLICES: usize = if cfg!(test) { 2 } else { 16 };
-/// The target number of rows in a step.
+/// The approximate number of rows in one step of a scan. A scan loads the block headers of only one step at a time.
 const STEP_ROWS: u64 = if cfg!(test) { 40 } else { 1 << 21 };
 
-/// The remaining steps of a scan. Together they cover each requested row exactly once.
+/// Divides a scan into steps, each a set of series and a time range, so that only one step's block headers are in
+/// memory at a time. Together the steps cover each row of the scan exactly once.
 pub(crate) struct ScanSteps {
     order: Order,
-    /// The remaining steps, with the next one last.
+    /// A stack of the series and time ranges that remain to be scanned. The last element is read next.
     pending: Vec<(SeriesFilter, TimeRange)>,
 }
 
 impl ScanSteps {
-    /// Plans the steps of a scan. The scan returns rows in `order` if each step returns its rows in that order.
+    /// Prepares to scan `series` within `range` in parts (steps). The steps are sequenced so that, if each is sorted by
+    /// `order`, their concatenation is too.
     pub(crate) fn new(series: SeriesFilter, range: TimeRange, order: Order) -> Self {
         let is_empty = range.is_empty() || matches!(&series, SeriesFilter::Set(sids) if sids.is_empty());
         Self { order, pending: if is_empty { Vec::new() } else { vec![(series, range)] } }
     }
 
-    /// Returns `wanted` with the series and the range of the next step, or `None` at the end.
+    /// Returns the next part of the scan, as a copy of `wanted` narrowed to that part's series and time range. Returns
+    /// `None` when the scan is complete.
     pub(crate) fn next(&mut self, prepared: &ScanInput, wanted: &ScanSpec) -> Result<Option<Arc<ScanSpec>>, Halt> {
         let Some((mut series, mut range)) = self.pending.pop() else { return Ok(None) };
         if self.order == Order::SeriesTime {
@@ -48,12 +51,13 @@ impl ScanSteps {
         Ok(Some(Arc::new(ScanSpec { columns, series, range, tombstones })))
     }
 
-    /// Returns a range that covers the steps that are left.
+    /// Returns a time range that covers all parts of the scan that have not been started.
     pub(crate) fn pending_range(&self) -> TimeRange {
         self.pending.iter().map(|(_, range)| *range).reduce(TimeRange::hull).unwrap_or(TimeRange::NONE)
     }
 
-    /// Returns as many series as fill a step, and leaves the others for the following steps.
+    /// Returns as many of `series` as together have about [`STEP_ROWS`] rows in `range`, and queues the rest to be
+    /// scanned later.
     fn split_series(&mut self, prepared: &ScanInput, series: SeriesFilter, range: TimeRange) -> SeriesFilter {
         let count = prepared.count_series(&series);
         if count == 1 {
@@ -72,8 +76,9 @@ impl ScanSteps {
     }
 }
 
-/// Splits a range after the first `count` time slices that may have rows of `series`. Returns that part and the
-/// remaining range, if there is one.
+/// Splits `range` into a part to read now and the rest, if any. The first part covers `count` time slices (groups of
+/// overlapping run files) that may have rows of `series`, taken from the oldest end, or from the newest if
+/// `descending`.
 pub(crate) fn split_range(
     prepared: &ScanInput,
     series: &SeriesFilter,

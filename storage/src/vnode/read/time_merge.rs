@@ -8,17 +8,21 @@ use crate::halt::Halt;
 use crate::vnode::read::merge::{BATCH_BYTES, MergedRows, RowVersion};
 use crate::vnode::read::segment::Segment;
 
-/// A callback that reads a segment when the merge reaches it.
+/// A callback that reads the rows of one block or memtable chunk when the merge needs them. It returns `None` if no row
+/// matches the scan.
 pub(crate) type SegmentLoader = Box<dyn FnOnce() -> Result<Option<Arc<Segment>>, Halt> + Send>;
 
-/// A segment that has not been read yet, with bounds on its first row.
+/// A block or memtable chunk that a time-ordered merge has not read yet, with the bounds that tell when it must be
+/// read.
 pub(crate) struct LazySegment {
-    /// A bound on the segment's keys. None of them comes before it in the merge order.
+    /// A lower bound for the timestamps of the unread rows, or an upper bound in a descending merge. The rows are
+    /// loaded when the merge reaches it.
     pub(crate) key_bound: i64,
-    /// The segment's smallest sid. Devices often report at the same times, and a LIMIT must not load a block for each
-    /// of them.
+    /// The smallest series id of the unread rows. It breaks ties between blocks that start at the same timestamp, as
+    /// those of many devices do, so that a query with a LIMIT need not load them all.
     pub(crate) first_sid: u32,
-    /// The index of the source. If versions are equal, the later source counts as newer.
+    /// The number of the run file or memtable chunk that the rows come from. Between equal row versions, the higher
+    /// number counts as newer.
     pub(crate) source: usize,
     pub(crate) load: SegmentLoader,
 }
@@ -45,14 +49,16 @@ impl Cursor {
 
 /// Merges lazily loaded segments in the order of (key, sid).
 pub(crate) struct TimeMerge {
-    /// The segments that are not loaded yet, with the next one last.
+    /// A stack of the blocks and memtable chunks that have not been read yet. The last element is needed first.
     unloaded: Vec<LazySegment>,
     cursors: Vec<Option<Cursor>>,
     free: Vec<usize>,
-    /// The next row of each cursor, in a max-heap.
+    /// A max-heap with the next row of each open cursor, as (timestamp rank, inverted series id, cursor index). Its top
+    /// is the next row to output.
     heads: BinaryHeap<(i64, u32, usize)>,
     descending: bool,
-    /// The number of empty reads after which the merge pauses. With 0, it never pauses.
+    /// The number of reads without a matching row after which the merge returns early, so that the scan can be
+    /// cancelled. 0 means never.
     idle_max: usize,
     idle: usize,
 }
@@ -75,8 +81,9 @@ impl TimeMerge {
         Self { idle_max, ..self }
     }
 
-    /// Returns the next rows, at most `rows` of them and about [`BATCH_BYTES`]. An empty result means the end, unless
-    /// it is marked as paused.
+    /// Returns the next rows in time order, at most `rows` of them and about [`BATCH_BYTES`]. An empty result means the
+    /// end, unless [`MergedRows::paused`] is set: the merge then only returned to allow cancellation, and must be
+    /// called again.
     pub(crate) fn next(&mut self, rows: usize) -> Result<MergedRows, Halt> {
         let mut picks = MergedRows::default();
         let mut versions = Vec::new();
@@ -100,7 +107,9 @@ impl TimeMerge {
         Ok(picks)
     }
 
-    /// Loads every segment that may hold the next row. Returns false if the merge pauses before that is done.
+    /// Loads every block or memtable chunk that may hold the next output row. Returns false if it stopped early because
+    /// `idle_max` of them had no matching rows. The caller must then return, so that the scan can be cancelled, and
+    /// call this again later.
     fn load_due(&mut self) -> Result<bool, Halt> {
         while let Some(piece) = self.unloaded.last() {
             let due = rank(piece.key_bound, self.descending);

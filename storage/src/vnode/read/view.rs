@@ -34,7 +34,8 @@ pub(crate) struct View {
     pub(crate) next_sid: u32,
     /// The version of the last applied entry.
     pub(crate) clock: u64,
-    /// All rows that are written after this view have a greater version.
+    /// A version that every row applied after this snapshot will exceed, including rows replicated from a partner
+    /// cluster. The last-value cache uses it to find new rows.
     pub(crate) horizon: u64,
     /// The number of deletes in this relation since the vnode was opened.
     pub(crate) deletes: u64,
@@ -72,7 +73,8 @@ impl Vnode {
     }
 }
 
-/// The blocks that a scan reads from a run, each with whether it is disjoint and can be filtered without a merge.
+/// A run file and the blocks that a scan reads from it. A block's flag is true if no other data or tombstone overlaps
+/// it, so that it can be processed without a merge.
 type MarkedBlocks = (Arc<Run>, Vec<(Arc<Block>, bool)>);
 
 /// The blocks that a scan reads from a run.
@@ -102,8 +104,9 @@ impl View {
         }
     }
 
-    /// Removes from this view the runs whose rows are all in the requested range, visible, and stored nowhere else.
-    /// Returns the number of those rows.
+    /// Serves `count(*)` from metadata: removes from this snapshot the run files that lie wholly in the time range of
+    /// `wanted` and overlap no other rows or tombstones, and returns their total row count. `more` holds the
+    /// transaction's uncommitted rows.
     pub(crate) fn remove_whole_runs(&mut self, wanted: &ScanSpec, more: &[Arc<MemChunk>]) -> u64 {
         let is_whole = |slice: &&TimeSlice| {
             let [run] = self.runs.runs_of(slice) else { return false };
@@ -118,13 +121,14 @@ impl View {
         rows
     }
 
-    /// Returns the sources of the requested rows, each sorted by (sid, key). If two sources overlap, the older comes
-    /// first.
+    /// Returns the merge inputs for the scan `wanted`: one per run file and memtable chunk, each sorted by series id
+    /// and key. Of two inputs that overlap, the older comes first.
     pub(crate) fn sources(&self, wanted: &Arc<ScanSpec>) -> Result<Vec<Box<dyn Source>>, Halt> {
         Ok(self.sources_of(self.blocks(wanted)?, wanted, &[]))
     }
 
-    /// Returns the sources for the given blocks, the memtable, and the additional chunks `more`.
+    /// Returns merge inputs that read `blocks`, the memtable, and the transaction's uncommitted rows `more`, in that
+    /// order.
     pub(crate) fn sources_of(
         &self,
         blocks: Vec<RunBlocks>,
@@ -141,7 +145,8 @@ impl View {
         sources
     }
 
-    /// Returns sources like [`View::sources`] does, but applies the conditions to disjoint blocks while they are read.
+    /// Returns the merge inputs for a filtered scan. Blocks that overlap no other data are skipped by their statistics
+    /// or filtered by `conditions` as they are read. The caller must filter the other rows after the merge.
     pub(crate) fn filtering_sources(
         &self,
         wanted: &Arc<ScanSpec>,
@@ -158,8 +163,8 @@ impl View {
         Ok(sources)
     }
 
-    /// Returns the blocks that can hold requested rows. A disjoint block is skipped if its statistics prove that no row
-    /// matches.
+    /// Returns the blocks that the scan `wanted` must read. A block is left out if it overlaps no other data and its
+    /// statistics prove that no row satisfies `filters` and `conditions`.
     fn prune_blocks(
         &self,
         wanted: &ScanSpec,
@@ -182,8 +187,8 @@ impl View {
         Ok(all)
     }
 
-    /// Returns the blocks and chunks of this view, plus the chunks `more`, as unread segments for a merge by time. The
-    /// conditions are applied to disjoint blocks while they are read.
+    /// Returns the inputs of a time-ordered merge, each loaded on demand: the snapshot's blocks and memtable chunks,
+    /// and the uncommitted rows `more`. Blocks that overlap no other data are filtered by `conditions` when loaded.
     pub(crate) fn lazy_segments(
         &self,
         wanted: &Arc<ScanSpec>,
@@ -217,7 +222,7 @@ impl View {
         Ok(pieces)
     }
 
-    /// Returns the blocks that can hold requested rows.
+    /// Returns the blocks that may have rows in the series and time range of `wanted`, grouped by run file.
     pub(crate) fn blocks(&self, wanted: &ScanSpec) -> Result<Vec<RunBlocks>, Halt> {
         let mut all = Vec::new();
         for slice in self.runs.slices(wanted.range) {
@@ -226,7 +231,8 @@ impl View {
         Ok(all)
     }
 
-    /// Returns the blocks that can hold requested rows, each with whether it is disjoint and unaffected by tombstones.
+    /// Returns the blocks that may have rows for the scan `wanted`. Each has a flag that is true if no other data or
+    /// tombstone overlaps it, so that it needs no merge.
     pub(crate) fn marked_blocks(
         &self,
         wanted: &ScanSpec,
@@ -252,8 +258,8 @@ impl View {
         Ok(marked)
     }
 
-    /// Returns the blocks of one time slice that can hold requested rows. Their headers describe at least the requested
-    /// columns and those of `filters`.
+    /// Returns the blocks that may have rows for the scan `wanted` in `slice`, a group of run files that overlap in
+    /// time. The returned headers may omit columns that neither `wanted` nor `filters` uses.
     fn slice_blocks(
         &self,
         slice: &TimeSlice,
@@ -284,9 +290,10 @@ impl View {
 struct OverlapChecker<'a> {
     all: &'a [RunBlocks],
     chunks: Vec<&'a Arc<MemChunk>>,
-    /// The run of the block that was checked last.
+    /// The index in `all` of the run file whose blocks are being checked.
     run: usize,
-    /// For each run, the first block that does not end before the block that was checked last.
+    /// For each run file, the index of the block at which the next overlap search starts. Earlier blocks end before the
+    /// block that was checked last, so they cannot overlap later ones.
     next: Vec<usize>,
 }
 
@@ -295,7 +302,8 @@ impl<'a> OverlapChecker<'a> {
         Self { all, chunks: chunks.collect(), run: 0, next: vec![0; all.len()] }
     }
 
-    /// Returns whether a block of run `at` is disjoint.
+    /// Returns whether `block` can be read without a merge, because it holds the only version of each of its rows. `at`
+    /// is the index of its run file in `self.all`.
     fn is_disjoint(&mut self, at: usize, block: &Block) -> bool {
         let run = &self.all[at].0.header;
         if run.layered && block.header.version_min < block.header.version_max {

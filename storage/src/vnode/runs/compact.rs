@@ -1,8 +1,8 @@
 //! Compaction: merges adjacent runs of a bucket into one, drops deleted rows, and removes replaced runs once no scan
 //! reads them.
 //!
-//! Start reading at [`CompactionReason`]. The `policy` module chooses the runs, `pace` limits the rate, and `scheduler`
-//! provides the threads.
+//! Start reading at [`CompactionReason`]. The `policy` module chooses the runs, `rate_limit` limits the rate, and
+//! `scheduler` provides the threads.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -36,11 +36,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The reason for a compaction.
 #[derive(Clone, Copy)]
 enum CompactionReason<'a> {
-    /// The compaction policy requires it.
+    /// An automatic compaction, for example because a time bucket has many run files or many deleted rows.
     Due,
     /// A flush is waiting, because a bucket has the maximum number of runs.
     RunLimit,
-    /// A user requested one run per bucket, without deleted rows, within a time range.
+    /// A user asked to compact each time bucket in this range into one run file without deleted rows. The optional
+    /// handle reports progress and allows cancellation.
     All(TimeRange, Option<&'a Arc<Compaction>>),
 }
 
@@ -60,7 +61,8 @@ struct CompactionJob {
     runs: Vec<Arc<Run>>,
     /// The size of the input runs, excluding the rows that are known to be deleted.
     live_bytes: u64,
-    /// The version ranges in which the bucket may have rows outside these runs.
+    /// The ranges of row versions that may exist outside the input runs. The compaction must not combine two versions
+    /// of a row across such a range.
     gaps: VersionGaps,
     number: u32,
     tier: u8,
@@ -147,8 +149,8 @@ impl Vnode {
         self.compact_until_done(CompactionReason::All(compaction.range(), Some(compaction)), true).map(drop)
     }
 
-    /// Runs compactions for `task` until none is left. The locks are released in between, so that other compactions can
-    /// run.
+    /// Runs the compactions that `task` calls for until none is left, and returns their number. It releases its locks
+    /// after each one, so that other compactions get a turn.
     fn compact_until_done(&self, task: CompactionReason<'_>, background: bool) -> Result<usize, Halt> {
         let scheduler = self.env.scheduler();
         let compaction = match task {
@@ -388,8 +390,8 @@ impl Vnode {
         Ok(())
     }
 
-    /// Returns, for each relation, a delete of the buckets that end before the retention cutoff `floor` and still have
-    /// undeleted rows.
+    /// Returns one retention delete for each relation that still has rows in expired time buckets. A bucket has expired
+    /// if it ends before the timestamp `floor`.
     pub(crate) fn plan_retention_deletes(&self, floor: i64) -> Vec<Operation> {
         let inner = self.inner.read();
         let duration = self.options.duration_ticks;
@@ -464,8 +466,8 @@ impl Inner {
         Some(CompactionChoice { bucket, range: at..at + 1, tier: run.header.level, is_final: run.header.is_final })
     }
 
-    /// Returns the size of a run, excluding dropped relations and relations whose rows in the run are all covered by
-    /// one durable tombstone.
+    /// Estimates how many bytes of `run` would survive a compaction. It leaves out each relation that was dropped, or
+    /// whose rows in the run are all deleted by one flushed tombstone.
     fn live_bytes(&self, run: &Run) -> u64 {
         let header = &run.header;
         let dead = |suid: Suid| {
@@ -484,7 +486,8 @@ impl Inner {
         self.state.tombstones(suid).is_some_and(covers)
     }
 
-    /// Chooses runs by the tier policy, from the fullest bucket in which a compaction is due.
+    /// Chooses adjacent, similarly sized run files to compact. If several time buckets have enough of them, it takes
+    /// the bucket with the most runs.
     fn pick_by_tier(&self, options: &VnodeOptions) -> Option<CompactionChoice> {
         let fullest = self.runs.iter().filter(|(_, runs)| runs.len() > 1);
         let due = fullest.filter_map(|(bucket, runs)| {
@@ -500,7 +503,8 @@ impl Inner {
         self.pick_by_tier(options).filter(|choice| self.runs[&choice.bucket].len() >= most)
     }
 
-    /// Chooses a bucket whose runs keep too many tombstones in memory.
+    /// Chooses a time bucket to compact so that tombstones can be freed: one with rows of a relation that has more than
+    /// [`TOMBSTONES_MAX`] of them in memory.
     fn pick_by_tombstones(&self) -> Option<CompactionChoice> {
         let crowded: Vec<Suid> = self
             .state

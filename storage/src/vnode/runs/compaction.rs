@@ -90,7 +90,8 @@ impl Compaction {
         self.done.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// Records that a bucket is finished. `rest` is the number of its bytes that did not have to be read.
+    /// Records that one more time bucket is compacted. `rest` is the number of its bytes that were skipped instead of
+    /// read; they count as progress too.
     pub(crate) fn finish_bucket(&self, rest: u64) {
         self.record_read(rest);
         self.finished.fetch_add(1, Ordering::Relaxed);

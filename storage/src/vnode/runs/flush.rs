@@ -35,12 +35,13 @@ pub(crate) struct FrozenMemtable {
     membership: Option<(Position, Bytes)>,
     clock: u64,
     horizon: u64,
-    /// The run number for all runs of this flush.
+    /// The number given to the run files of this flush. It writes one file per time bucket, and all share this number.
     number: u32,
     relations: BTreeMap<Suid, FrozenRelation>,
 }
 
-/// The state of one relation at the time of the freeze, which determines the rows that are flushed.
+/// The tables and tombstones of one relation when a flush began. The flush uses them to leave out deleted rows and rows
+/// of dropped tables.
 struct FrozenRelation {
     plain: bool,
     series: SeriesFilter,
@@ -230,7 +231,8 @@ impl Vnode {
 }
 
 impl RunHeader {
-    /// Creates the header of a run that has no rows yet.
+    /// Creates the header of a run file that has no rows yet. `folded` is the version up to which deletes are applied
+    /// to its rows, and `replaces` lists the numbers of the runs that it supersedes.
     pub(crate) fn new(position: Option<Position>, folded: u64, level: u8, replaces: Vec<u32>) -> Self {
         let key_range = model::TimeRange::NONE;
         Self {

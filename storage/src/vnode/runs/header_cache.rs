@@ -12,7 +12,8 @@ use parking_lot::Mutex;
 use crate::vnode::keys::BlockId;
 use crate::vnode::runs::run::Block;
 
-/// The memory of a page apart from its blocks, including its entry in the map.
+/// The bytes charged to the cache for each entry (a page of block headers) in addition to the headers themselves, for
+/// its struct and its slot in the map.
 const PAGE_OVERHEAD: usize = 192;
 
 /// A page of the header cache: all blocks of a run whose ids are in `first..=last`, in ascending order.
@@ -28,10 +29,12 @@ pub(crate) struct HeaderPage {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct CacheId(u64);
 
-/// The key of a page: its run and its last block id.
+/// The cache key of a group (page) of adjacent block headers: their run file, and the end of the block id range that
+/// they cover.
 type PageKey = (CacheId, BlockId);
 
-/// A cache of block header pages with a memory budget. [`CacheReservation`]s may take up to half of the budget.
+/// The dnode's cache of decoded block headers, with a memory budget. Other caches may borrow up to half of that budget
+/// through [`CacheReservation`]s.
 pub(crate) struct HeaderCache {
     capacity: usize,
     next_id: AtomicU64,
@@ -80,7 +83,8 @@ impl HeaderCache {
         self.contents.lock().remove_within(run, BlockId::MIN, BlockId::MAX);
     }
 
-    /// Returns a page whose range contains `id`.
+    /// Returns the cached group (page) of block headers of `run` whose id range contains `id`, or `None` on a cache
+    /// miss.
     pub(crate) fn find(&self, run: CacheId, id: BlockId) -> Option<Arc<HeaderPage>> {
         let mut contents = self.contents.lock();
         let (_, cached) = contents
@@ -92,7 +96,8 @@ impl HeaderCache {
         Some(Arc::clone(&cached.page))
     }
 
-    /// Adds a page, replacing the pages that it contains. Returns the bytes that were evicted to make space for it.
+    /// Caches a group (page) of block headers, replacing the cached pages whose block id ranges lie within its range.
+    /// Returns the bytes that were evicted to make space for it.
     pub(crate) fn insert(&self, run: CacheId, page: Arc<HeaderPage>) -> usize {
         let mut contents = self.contents.lock();
         contents.remove_within(run, page.first, page.last);
@@ -135,7 +140,8 @@ impl Contents {
     }
 }
 
-/// A part of the header cache's budget that is lent to other data until this is dropped.
+/// Memory that another cache, such as the last-value cache, borrows from the block header cache's budget. Dropping the
+/// reservation gives it back.
 pub(crate) struct CacheReservation {
     cache: Arc<HeaderCache>,
     bytes: usize,

@@ -16,9 +16,11 @@ use crate::vnode::runs::run::{Block, Run};
 
 /// The maximum number of blocks in a page of headers.
 const PAGE_BLOCKS: usize = if cfg!(test) { 3 } else { 64 };
-/// One query may evict at most the cache's capacity divided by this.
+/// Once a query has evicted more than `capacity / EVICTION_DIVISOR` bytes from the block header cache, it stops adding
+/// to the cache.
 const EVICTION_DIVISOR: usize = 16;
-/// Series are looked up one by one if their sids are this far apart on average.
+/// If the series ids that a scan reads are on average further apart than this, it looks up each series' block headers
+/// separately instead of reading the whole id range.
 const SPARSE_SID_DISTANCE: usize = 16;
 
 /// Reads block headers for one query.
@@ -31,8 +33,8 @@ pub(crate) struct HeaderReader {
 }
 
 impl HeaderReader {
-    /// Returns the blocks of a relation that can hold requested rows, in ascending order. Their headers may describe
-    /// only `columns`.
+    /// Returns the blocks of relation `suid` in `run` that may have rows for the scan `wanted`, in ascending order. The
+    /// returned headers may omit the metadata of columns that are not in `columns`.
     pub(crate) fn find_blocks(
         &self,
         run: &Run,
@@ -64,7 +66,8 @@ impl HeaderReader {
         Ok(found)
     }
 
-    /// Returns a page that contains the start of `ids`.
+    /// Returns a group (page) of adjacent block headers that covers the first block id of `ids`, from the cache or else
+    /// from disk. It need not reach the end of `ids`.
     fn load_page(
         &self,
         run: &Run,
@@ -97,7 +100,8 @@ pub(crate) fn preload_headers(run: &Run) -> Result<(), Halt> {
     Ok(())
 }
 
-/// Returns ascending sid ranges that cover the requested series of a run.
+/// Returns the inclusive series id ranges in which to look up the block headers of `series`: one per series if these
+/// are few or far apart, and otherwise a single range. The list is empty if `run` has none of the series.
 fn sid_ranges(run: &Run, series: &SeriesFilter) -> Result<Vec<(u32, u32)>, Halt> {
     let (first, last) = series.bounds();
     match series {
@@ -111,7 +115,8 @@ fn sid_ranges(run: &Run, series: &SeriesFilter) -> Result<Vec<(u32, u32)>, Halt>
     }
 }
 
-/// Reads at most `limit` headers, from the start of `ids` to the first block that reaches their end.
+/// Reads consecutive block headers from disk, starting at the first id of `ids`. It stops after `limit` headers, or
+/// after the first block whose id is at or beyond the end of `ids`.
 fn read_page(
     run: &Run,
     ids: RangeInclusive<BlockId>,
@@ -148,14 +153,16 @@ pub(crate) struct BlockStream {
     wanted: Arc<ScanSpec>,
     filter: BlockFilter,
     blocks: VecDeque<Arc<Block>>,
-    /// The start of the next page, or `None` at the end.
+    /// The block id from which to read more headers, or `None` if all have been read.
     next: Option<BlockId>,
-    /// The size of the next page. It starts small, because a reader may need only one block of each run.
+    /// The number of block headers to fetch in the next read. It starts small and doubles, because the caller may need
+    /// only one block of each run.
     page_blocks: usize,
 }
 
 impl BlockStream {
-    /// Creates a stream that skips the blocks ending before `key` of the first requested series.
+    /// Creates a stream over the rows of relation `suid` in `run`. It starts at the block that can hold timestamp `key`
+    /// of the lowest series in `wanted`, and reads only the blocks that `filter` accepts.
     pub(crate) fn new(run: &Arc<Run>, suid: Suid, wanted: &Arc<ScanSpec>, key: i64, filter: BlockFilter) -> Self {
         let next = run.stored_suid(suid).map(|suid| BlockId { suid, sid: wanted.series.bounds().0, key });
         Self { run: Arc::clone(run), wanted: Arc::clone(wanted), filter, blocks: VecDeque::new(), next, page_blocks: 2 }

@@ -9,11 +9,11 @@ use crate::halt::Halt;
 use crate::vnode::read::segment::SeriesFilter;
 use crate::vnode::runs::run::Run;
 
-/// A group of runs whose key ranges overlap each other but no other run. It covers a bucket or part of one, and holds
-/// all stored versions of its rows.
+/// A group of run files whose time ranges overlap each other but no other run, so that it can be read independently. It
+/// spans at most one time bucket, and holds all flushed versions of its rows.
 pub(crate) struct TimeSlice {
     pub(crate) keys: TimeRange,
-    /// The number of the relation's rows, including overwritten and deleted ones.
+    /// The number of rows that these run files store for the indexed relation, including overwritten and deleted ones.
     pub(crate) rows: u64,
     runs: Range<usize>,
 }
@@ -27,7 +27,8 @@ impl TimeSlice {
     }
 }
 
-/// An immutable list of runs, grouped into time slices. Views share it until a flush or compaction changes the runs.
+/// An immutable index that finds the run files of one relation by time range. Scans share it until a flush or
+/// compaction changes the set of runs.
 pub(crate) struct RunIndex {
     runs: Vec<Arc<Run>>,
     slices: Vec<TimeSlice>,
@@ -36,8 +37,8 @@ pub(crate) struct RunIndex {
 }
 
 impl RunIndex {
-    /// Builds the index of the `runs` that hold relation `suid`. If overlapping runs have the same newest version, the
-    /// later one counts as newer.
+    /// Indexes those of `runs` that hold rows of relation `suid`. Runs that overlap in time are ordered by their newest
+    /// row version, and on a tie keep their order in `runs`.
     pub(crate) fn new<'a>(suid: Suid, runs: impl Iterator<Item = &'a Arc<Run>>) -> Self {
         let mut runs: Vec<(usize, &Arc<Run>)> = runs.filter(|run| run.has_relation(suid)).enumerate().collect();
         runs.sort_by_key(|(_, run)| run.header.key_range.min);
@@ -60,12 +61,14 @@ impl RunIndex {
         Self { runs: runs.into_iter().map(|(_, run)| Arc::clone(run)).collect(), slices, bytes }
     }
 
-    /// Returns all runs, slice by slice.
+    /// Iterates over all indexed run files in time order. Runs that overlap in time are ordered by their newest row
+    /// version.
     pub(crate) fn iter(&self) -> std::slice::Iter<'_, Arc<Run>> {
         self.runs.iter()
     }
 
-    /// Returns an index of only the slices that overlap `range`, or `None` if all slices do.
+    /// Returns a smaller index without the groups of run files that lie outside the time `range`, or `None` if there is
+    /// nothing to remove.
     pub(crate) fn restrict_to(&self, suid: Suid, range: TimeRange) -> Option<Self> {
         let slices = self.slices(range);
         (slices.len() < self.slices.len()).then(|| Self::new(suid, slices.iter().flat_map(|slice| self.runs_of(slice))))

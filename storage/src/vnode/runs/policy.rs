@@ -11,7 +11,7 @@ use std::ops::Range;
 
 /// The maximum number of runs in one compaction.
 pub(crate) const MERGE_RUNS_MAX: usize = 32;
-/// Runs up to this size are in tier 0.
+/// The largest size of a flushed run file in the lowest size class (tier 0) of the compaction policy.
 const TIER_BYTES: u64 = 1 << 20;
 
 /// The properties of a run that the compaction policy uses.
@@ -19,11 +19,13 @@ const TIER_BYTES: u64 = 1 << 20;
 pub(crate) struct RunSize {
     pub(crate) tier: u8,
     pub(crate) bytes: u64,
-    /// Whether the run was written by a final compaction.
+    /// Whether the run was written by a final compaction, which merges a whole time bucket once it no longer receives
+    /// rows.
     pub(crate) is_final: bool,
 }
 
-/// Returns the tier of a flushed run of `bytes`.
+/// Returns the size class (tier) of a newly flushed run file of `bytes`. Tier 0 goes up to [`TIER_BYTES`], and each
+/// further tier allows `trigger` times as much.
 pub(crate) fn tier_of(bytes: u64, trigger: usize) -> u8 {
     let (mut tier, mut most) = (0, TIER_BYTES);
     while bytes > most && tier < u8::MAX / 2 {
@@ -60,8 +62,8 @@ pub(crate) fn pick_runs(runs: &[RunSize], trigger: usize) -> Option<(Range<usize
     })
 }
 
-/// Finds `trigger` or more runs of one tier that are separated only by runs of lower tiers. The lowest tier and the
-/// newest runs are preferred.
+/// Finds adjacent runs to compact: at least `trigger` of one size class (tier), plus any lower-tier runs among them.
+/// Returns their index range and the tier of the result. It prefers the lowest tier, and then the newest runs.
 fn find_same_tier_runs(runs: &[RunSize], trigger: usize) -> Option<(Range<usize>, u8)> {
     for tier in 0..=highest_tier(runs) {
         let mut end = runs.len();
@@ -84,8 +86,9 @@ fn highest_tier(runs: &[RunSize]) -> u8 {
     runs.iter().map(|run| run.tier).max().unwrap_or(0)
 }
 
-/// Returns whether a cold bucket should get a final compaction into one run. The runs added since a previous final
-/// compaction must be at least as large as its output, so that a few late rows do not cause repeated rewrites.
+/// Returns whether a time bucket that no longer receives rows is worth compacting into one run. If that was done
+/// before, its size must have doubled since, so that a few late rows do not cause repeated rewrites. With `recode`
+/// (stronger compression), even a single run is worth rewriting.
 pub(crate) fn is_final_compaction_due(runs: &[RunSize], recode: bool) -> bool {
     let bytes = |last: bool| runs.iter().filter(|run| run.is_final == last).map(|run| run.bytes).sum::<u64>();
     let fresh = bytes(false);

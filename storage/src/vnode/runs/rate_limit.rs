@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// The amount by which a compaction may run ahead of the rate limit without waiting.
+/// The burst allowance of the compaction rate limit: a compaction waits only once it is more than this far ahead of the
+/// permitted rate.
 const BURST: Duration = Duration::from_millis(50);
 
 /// The current activity of the dnode, which determines the compaction rate.
@@ -17,7 +18,8 @@ pub(crate) struct Load {
     pub(crate) idle: bool,
     /// A flush is waiting for this compaction.
     pub(crate) flush_waiting: bool,
-    /// The number of runs in the fullest bucket, as a percentage of the limit.
+    /// The number of run files in the vnode's fullest time bucket, as a percentage of the limit at which flushes wait.
+    /// Compaction speeds up as it rises.
     pub(crate) run_limit_percent: usize,
 }
 

@@ -23,32 +23,34 @@ use crate::wal::Position;
 pub(crate) struct RunHeader {
     /// The last log entry whose rows may be in the run.
     pub(crate) position: Option<Position>,
-    /// All deletes up to this version have been applied to the run, and no more of them can arrive.
+    /// The version up to which deletes are already reflected in this run's rows, so that the run needs no tombstone
+    /// this old. No delete with such a version can still arrive.
     pub(crate) deletes_applied: u64,
-    /// The run's tier in the compaction policy.
+    /// The run's size class (tier). Compaction merges runs of one tier into a run of the next.
     pub(crate) level: u8,
     pub(crate) rows: u64,
     pub(crate) key_range: TimeRange,
     pub(crate) version_min: u64,
     pub(crate) version_max: u64,
-    /// The rows and bytes of each relation, in ascending order of suid.
+    /// The (relation id, row count, size in bytes) of each relation in the run, sorted by id.
     pub(crate) relations: Vec<(Suid, u64, u64)>,
     /// The numbers of the runs in the same bucket that this run replaces.
     pub(crate) replaces: Vec<u32>,
-    /// Whether the run was written by the final compaction of a cold bucket. Since format 2, this is stored after the
-    /// other fields.
+    /// Whether the run was written by a final compaction, which merges a whole time bucket once it no longer receives
+    /// rows. Serde skips it, because it is stored as a trailing byte, from format version 2 on.
     #[serde(skip)]
     pub(crate) is_final: bool,
-    /// Whether some row is stored as several unmerged versions (layers). Only such a run uses format 3.
+    /// Whether the run stores several versions of some row, which readers must merge. It is not stored as a field:
+    /// header format version 3 implies it.
     #[serde(skip)]
     pub(crate) layered: bool,
 }
 
-/// The newest format version of run headers. It marks runs with unmerged versions of a row (layers), which older
-/// releases would count as separate rows.
+/// The newest format version of run headers. It is written only for runs that store several versions of one row, so
+/// that older releases reject them instead of counting each version as a row.
 const FORMAT: u32 = 3;
 
-/// The format version of all other runs.
+/// The header format version of ordinary runs, which store each row only once.
 const FORMAT_PLAIN: u32 = 2;
 
 impl RunHeader {
@@ -75,7 +77,7 @@ impl RunHeader {
             (FORMAT_PLAIN | FORMAT, [last @ 0..=1]) => {
                 Ok(Self { is_final: *last == 1, layered: format == FORMAT, ..header })
             }
-            _ => Err(Halt::corrupt(format!("{place}: invalid trailer of {} bytes", rest.len()))),
+            _ => Err(Halt::corrupt(format!("{place}: the last {} bytes are invalid", rest.len()))),
         }
     }
 }
@@ -116,20 +118,23 @@ impl Block {
     }
 }
 
-/// An open run.
+/// The handle for reading one run: an immutable sorted file with rows of one time bucket.
 pub(crate) struct Run {
     pub(crate) bucket: i32,
     pub(crate) number: u32,
     pub(crate) header: RunHeader,
-    /// The suids that the run's blocks use, if it was restored. The header has the current suids.
+    /// For a run written before a restore, maps each relation's current id to the old id that the run's blocks still
+    /// use. The ids in `header` are already translated.
     stored_suids: Option<aliases::SuidMap>,
     store: Arc<dyn BlockStore>,
     pub(super) cache: Arc<HeaderCache>,
     pub(super) cache_id: CacheId,
     place: String,
-    /// The series in the run, loaded at first use. `None` if the cache has no space for them.
+    /// The ids of the series with rows in this run, loaded at first use so that scans of other series can skip the run.
+    /// It holds `None` if the header cache's memory budget had no room for them.
     series: OnceLock<Option<(SeriesSet, CacheReservation)>>,
-    /// The last result of [`Run::columns`], which replication requests for every page.
+    /// Caches the last result of [`Run::columns`] with its relation id, because replication asks for it again for every
+    /// batch of changes.
     columns: Mutex<Option<(Suid, BTreeMap<ColumnId, DataType>)>>,
 }
 
@@ -154,8 +159,8 @@ impl Run {
         Arc::new(Self { bucket, number, header, stored_suids: None, store, cache, cache_id, place, series, columns })
     }
 
-    /// Opens all runs of a store, without reading their blocks. Runs numbered below `inherited` come from another
-    /// vnode's log, so their log positions are cleared.
+    /// Opens all run files of a store, reading only their headers. Runs numbered below `inherited` were taken over in a
+    /// vgroup split; their log positions refer to the original vnode's log, and are cleared.
     pub(crate) fn open_all(
         store: &Arc<dyn BlockStore>,
         cache: &Arc<HeaderCache>,
@@ -237,7 +242,7 @@ impl Run {
             .filter(|_| self.has_relation(suid))
     }
 
-    /// Returns whether the run may have rows of `series`. A false result is certain.
+    /// Returns whether the run may have rows of `series`. There can be false positives, but no false negatives.
     pub(crate) fn may_have_series(&self, series: &SeriesFilter) -> Result<bool, Halt> {
         let SeriesFilter::Set(sids) = series else { return Ok(true) };
         let stored = match self.series.get() {
@@ -278,8 +283,8 @@ impl Run {
         Ok(columns)
     }
 
-    /// Visits the blocks of a relation in ascending order, bypassing the cache. `columns` has the same meaning as in
-    /// [`Header::decode_columns`].
+    /// Calls `visit` with the header of each block of relation `suid` in ascending order, bypassing the header cache.
+    /// Only the metadata of the sorted `columns` is decoded, or of all columns for `None`.
     pub(crate) fn visit_blocks(
         &self,
         suid: Suid,

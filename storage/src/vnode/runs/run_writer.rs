@@ -25,11 +25,13 @@ use crate::vnode::write::memtable::if_any_set;
 
 /// A series with fewer rows than this shares a block with other series.
 const OWN_BLOCK_ROWS_MIN: usize = 128;
-/// The maximum number of rows that are merged in one step, before they are split into blocks.
+/// The maximum number of rows that the writer fetches from the merge at a time, before it splits them into blocks.
 const STEP_ROWS: usize = 32_768;
-/// The number of rows in the first step, before their width is known.
+/// The number of rows in the first batch that the writer fetches from the merge. Later batches are sized by the
+/// observed bytes per row.
 const FIRST_STEP_ROWS: usize = 1024;
-/// The approximate size limit of a step. A step and its inputs are held in memory several times over.
+/// The approximate maximum bytes in one batch of rows that the writer fetches from the merge. Peak memory is several
+/// times this, because the batch and its inputs are held in several copies.
 const STEP_BYTES_MAX: usize = 32 << 20;
 
 /// Writes the blocks, block headers and run header of one run into a data file.
@@ -44,10 +46,12 @@ pub(crate) struct RunWriter<'a> {
     maxrows: usize,
     /// The block headers. They sort after all chunks in the file, so they are buffered until the end.
     headers: Vec<(BlockId, Vec<u8>)>,
-    /// The series of each block.
+    /// The series ids in the blocks written so far, possibly with duplicates. They are stored at the end as the run's
+    /// set of series.
     sids: Vec<u32>,
     header: RunHeader,
-    /// The version ranges in which the bucket may have rows that this writer does not see.
+    /// The ranges of row versions that may exist outside the rows being written. Two versions of a row are stored
+    /// separately if such a range lies between them.
     gaps: VersionGaps,
     step_bytes: usize,
 }
@@ -96,7 +100,8 @@ impl<'a> RunWriter<'a> {
         }
     }
 
-    /// Limits the size of a step to a sixteenth of the memtable budget, for dnodes with little memory.
+    /// Limits each batch of rows that the writer processes to a sixteenth of the memtable budget, for dnodes with
+    /// little memory.
     pub(crate) fn limit_memory(&mut self, memtables: &MemtableBudget) {
         self.step_bytes = usize::try_from(memtables.limit() / 16).unwrap_or(usize::MAX).min(STEP_BYTES_MAX);
     }
@@ -263,15 +268,16 @@ impl<'a> RunWriter<'a> {
 }
 
 impl PendingRows {
-    /// Returns whether a row is another unmerged version (layer) of the previous row. A block must not end between
-    /// layers, because it is looked up by its last row.
+    /// Returns whether `row` is another version of the row before it (same series id and key). A block must not end
+    /// between the two, because blocks are looked up by the series id and key of their last row.
     fn is_extra_layer(&self, row: usize) -> bool {
         (1..self.keys.len()).contains(&row)
             && self.keys[row - 1] == self.keys[row]
             && self.sids[row - 1] == self.sids[row]
     }
 
-    /// Returns the first position from `row` on at which a block may end.
+    /// Returns the first row index, from `row` on, at which a new block can start without separating two versions of
+    /// the same row.
     fn next_boundary(&self, row: usize) -> usize {
         (row..self.keys.len()).find(|row| !self.is_extra_layer(*row)).unwrap_or(self.keys.len())
     }
@@ -321,9 +327,9 @@ fn append_absent(bits: &mut BooleanBufferBuilder, absent: Option<&BooleanBuffer>
     }
 }
 
-/// Splits sorted rows into block ranges. A series with enough rows gets its own blocks, and smaller series share one.
-/// Also returns the position of the first row that is not assigned yet: unless these are the `last` rows, a block that
-/// may still grow is held back.
+/// Divides sorted rows, given by their series ids, into blocks of at most `maxrows`. A series with enough rows gets its
+/// own blocks, and smaller series share one. Returns the blocks' row ranges and the index of the first leftover row:
+/// unless `last` says that no more rows follow, a block that could still grow is left for the next call.
 fn split_into_blocks(sids: &[u32], maxrows: usize, last: bool) -> (Vec<(usize, usize)>, usize) {
     let mut cuts = Vec::new();
     // Leave at least this many rows of a series for its last block, because a tiny block costs nearly as much.

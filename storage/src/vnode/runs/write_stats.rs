@@ -33,7 +33,8 @@ impl WriteStats {
         ratio(self.flushed_bytes + self.merged_bytes, self.ingested_bytes)
     }
 
-    /// Returns how many times each stored byte was written on average. It is 1 without compactions.
+    /// Returns the bytes written by flushes and compactions together, divided by the bytes written by flushes. It is 1
+    /// if nothing was compacted.
     #[must_use]
     pub fn rewrites(&self) -> f64 {
         ratio(self.flushed_bytes + self.merged_bytes, self.flushed_bytes)

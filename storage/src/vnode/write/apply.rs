@@ -62,7 +62,7 @@ struct Table {
     uid: u64,
 }
 
-/// The decision about a log entry.
+/// The result of validating a log entry: a plan to execute, or the reason why the entry changes nothing.
 pub(crate) enum EntryDecision {
     /// The entry is a retry. This is its original outcome, or a rejection if that is no longer known.
     Duplicate(ApplyOutcome),
@@ -269,7 +269,8 @@ impl Planner<'_> {
         self.steps.push(Step::DropRelation(suid));
     }
 
-    /// Removes deleted rows of the same entry from the plan, because a tombstone hides only older versions.
+    /// Applies a delete to the rows that earlier operations of the same log entry insert, by removing those for which
+    /// `hit(sid, key)` is true. The delete's tombstone would not hide them, because they have the same version.
     fn remove_planned_rows(&mut self, suid: Suid, hit: impl Fn(u32, i64) -> bool) {
         for step in &mut self.steps {
             if let Step::Rows { suid: of, chunk } = step

@@ -53,7 +53,8 @@ impl MemtableBudget {
         self.flush_requested.notify_one();
     }
 
-    /// Returns whether usage is more than a quarter above the limit, so that even committed entries must wait.
+    /// Returns whether the memtables use more than 125% of their limit. Vnodes must then wait for a flush before
+    /// applying more log entries, even committed ones.
     pub(crate) fn is_overfull(&self) -> bool {
         self.used_bytes() > self.limit.saturating_add(self.limit / 4)
     }

@@ -13,17 +13,18 @@ use model::scan::column_bytes;
 use model::write::WriteColumn;
 use model::{ColumnId, Precision, Suid, TimeRange};
 
-/// The number of small chunks of one level that are concatenated into a chunk of the next level. Otherwise single-row
-/// inserts would create millions of chunks.
+/// The number of small memtable chunks that are concatenated into one, so that single-row inserts do not create
+/// millions of chunks. The results are concatenated again in the same way while they are still small.
 const FAN_IN: usize = 32;
-/// Chunks with at least this many rows are not concatenated.
+/// A memtable chunk with at least this many rows is large enough, and is no longer concatenated with its neighbours.
 const CHUNK_ROWS_MAX: usize = 16_384;
 
-/// Chunks with at least this many bytes are not concatenated either, because that briefly doubles their memory.
+/// A memtable chunk with at least this many bytes is no longer concatenated with its neighbours, because the copy would
+/// briefly double its memory.
 const CHUNK_BYTES_MAX: usize = 512 << 10;
 
-/// A chunk's key index is used for a time range only if the chunk's keys span at least this many times the length of
-/// the range.
+/// A scan uses a memtable chunk's timestamp index only if it reads less than `1 / NARROW_RANGE_RATIO` of the time that
+/// the chunk spans.
 const NARROW_RANGE_RATIO: u64 = if cfg!(test) { 2 } else { 16 };
 
 /// An immutable batch of rows of one relation, in arrival order.
@@ -37,7 +38,8 @@ pub(crate) struct MemChunk {
     pub(crate) versions: Versions,
     /// The greatest version of any row.
     pub(crate) version_max: u64,
-    /// The columns, excluding the key. A column that is not listed is absent in every row.
+    /// The written columns, except the key (timestamp). A column that is not listed was not written in any of these
+    /// rows.
     pub(crate) columns: Vec<WriteColumn>,
     /// The smallest and the largest sid.
     pub(crate) sid_range: (u32, u32),
@@ -46,7 +48,8 @@ pub(crate) struct MemChunk {
     bytes: usize,
     level: u8,
     order: OnceLock<Option<Vec<u32>>>,
-    /// Positions in `order`, sorted by key.
+    /// A lazily built index for finding rows by time: indices into the sorted row list of [`MemChunk::order`], ordered
+    /// by the timestamps of their rows.
     ranks_by_key: OnceLock<Vec<u32>>,
 }
 
@@ -136,8 +139,9 @@ impl MemChunk {
         sorted.as_deref()
     }
 
-    /// Returns the positions in [`MemChunk::order`] of the rows in a range, ascending, or `None` if the range is too
-    /// wide for the index to help (see [`NARROW_RANGE_RATIO`]).
+    /// Finds the rows in the time `range` with a timestamp index, and returns their ascending indices into the sorted
+    /// row list of [`MemChunk::order`]. Returns `None` if the range is too wide for the index to help (see
+    /// [`NARROW_RANGE_RATIO`]).
     ///
     /// A chunk of backfilled rows can span hundreds of buckets. Without this index, a flush or scan would read the
     /// whole chunk for each bucket.
@@ -169,7 +173,7 @@ impl MemChunk {
         self.rows_from(place).take_while(move |row| self.row_key(*row) == place)
     }
 
-    /// Returns the indices of the rows at or after `place`, in sorted order.
+    /// Returns the indices of the rows whose (series id, key) is at least `place`, sorted by that pair.
     fn rows_from(&self, place: (u32, i64)) -> impl Iterator<Item = usize> {
         let order = self.order();
         let row_at = move |at: usize| order.map_or(at, |order| order[at] as usize);
@@ -292,8 +296,9 @@ fn concat_column(
     WriteColumn { id, data_type, values, absent: if_any_set(absent.finish()) }
 }
 
-/// Returns the widest integer type that a column has in `chunks`, which store integers in as few bytes as they need.
-/// Returns `None` if the types are not compatible, in which case the column's declared type must be used.
+/// Returns the type in which to concatenate column `id` of `chunks`: the widest among them, since each chunk stores
+/// integers in as few bytes as it needs. Returns `None` if there is no such type, in which case the caller uses the
+/// column's declared type.
 fn common_type(chunks: &[Arc<MemChunk>], id: ColumnId) -> Option<arrow::datatypes::DataType> {
     let columns = chunks.iter().flat_map(|chunk| chunk.columns.iter().filter(|column| column.id == id));
     let mut types = columns.map(|column| column.values.data_type());

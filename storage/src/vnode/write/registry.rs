@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::vnode::SeriesInfo;
 use crate::vnode::values::array_of;
 
-/// The maximum number of series in one part of a [`SeriesList`]. A change drops the cached columns of one part, and
-/// copies that part if a scan is holding the list.
+/// The maximum number of tables in one copy-on-write part of a [`SeriesList`]. It bounds the cost of changing a table,
+/// which discards that part's cached tag columns, and copies the part if a scan is using it.
 const PART_MAX: usize = if cfg!(test) { 64 } else { 4096 };
 
 /// The metadata of one table: its ids, name, tags and creation time.
@@ -59,8 +59,8 @@ impl Series {
     }
 }
 
-/// The tables of one relation in ascending order of sid. A clone shares all parts, and a change copies only the
-/// affected part.
+/// The tables of one relation, sorted by series id. The list is stored in copy-on-write parts, so that cloning it for a
+/// scan is cheap and a change copies only one part.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SeriesList {
     parts: Vec<Arc<SeriesPart>>,
@@ -152,7 +152,7 @@ impl SeriesList {
         self.parts.iter().flat_map(|part| part.series.iter())
     }
 
-    /// Returns the parts in ascending order of sid.
+    /// Returns the groups of tables in which the list is stored, in ascending order of series id.
     pub(crate) fn parts(&self) -> &[Arc<SeriesPart>] {
         &self.parts
     }
@@ -164,7 +164,8 @@ impl SeriesList {
         sids
     }
 
-    /// Returns each part that contains some of the sorted sids `wanted`, with their indices in that part.
+    /// Looks up the sorted series ids `wanted`. Returns each group of tables ([`SeriesPart`]) that has a match, with
+    /// the indices of the matching tables in it. Unknown ids are skipped.
     pub(crate) fn locate<'a>(&'a self, wanted: &'a [Sid]) -> impl Iterator<Item = (&'a Arc<SeriesPart>, Vec<u32>)> {
         let mut rest = wanted;
         self.parts.iter().filter_map(move |part| {

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use model::command::{ApplyOutcome, Stamp};
 use serde::{Deserialize, Serialize};
 
-/// The maximum number of writers whose low watermark is remembered. The writers that have been idle longest are evicted
-/// first.
+/// The maximum number of writers for which the vnode remembers a [`LowWatermark`], which lets it reject retries that
+/// are too old to deduplicate. The writers that have been idle longest are forgotten first.
 const WRITERS_MAX: usize = 4096;
 
 /// The id of a request: its writer and its sequence number.
@@ -21,8 +21,8 @@ pub(crate) struct Outcome {
     pub(crate) applied: ApplyOutcome,
 }
 
-/// The low watermark of a writer: its highest sequence number whose outcome was evicted, and when that request was
-/// applied.
+/// The highest sequence number among a writer's requests whose outcomes were forgotten, and when that request was
+/// applied. An unknown request up to this number is rejected, because it may be a retry.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct LowWatermark {
     pub(crate) seq: u64,
@@ -48,7 +48,8 @@ pub(crate) struct RetryTable {
     watermarks: BTreeMap<u128, LowWatermark>,
     /// The outcomes that were added since the last flush.
     dirty: BTreeSet<RequestId>,
-    /// The stored outcomes that were evicted since the last flush.
+    /// The requests whose outcomes were evicted from memory but are still on disk, from where the next flush must
+    /// delete them.
     evicted: BTreeSet<RequestId>,
     dirty_watermarks: BTreeSet<u128>,
 }
@@ -70,8 +71,9 @@ impl RetryTable {
         }
     }
 
-    /// Records an outcome. Evicts the outcomes that are more than `window_ms` older, and the oldest ones beyond
-    /// `outcomes_max`.
+    /// Remembers the outcome of the request in `stamp`, applied at the clock time `hlc`, to answer its retries. Then
+    /// evicts outcomes, oldest first, until none is more than `window_ms` older than `hlc` and at most `outcomes_max`
+    /// remain.
     pub(crate) fn put(&mut self, stamp: Stamp, hlc: u64, applied: ApplyOutcome, outcomes_max: usize, window_ms: i64) {
         let request = (stamp.writer, stamp.seq);
         self.load(request, Outcome { hlc, applied });
@@ -99,18 +101,19 @@ impl RetryTable {
         }
     }
 
-    /// Inserts an outcome without marking it for the next flush.
+    /// Inserts a request's outcome in memory only, as when it is loaded from disk. The next flush will not write it.
     pub(crate) fn load(&mut self, request: RequestId, outcome: Outcome) {
         self.by_time.insert((outcome.hlc, request));
         self.outcomes.insert(request, outcome);
     }
 
-    /// Restores a writer's low watermark from stored metadata.
+    /// Restores from stored metadata the highest sequence number of `writer` whose outcome has been forgotten.
     pub(crate) fn load_watermark(&mut self, writer: u128, floor: LowWatermark) {
         self.watermarks.insert(writer, floor);
     }
 
-    /// Takes the changes since the previous call.
+    /// Returns the additions to and removals from the retry table since the previous call, for a flush to write, and
+    /// resets their tracking.
     pub(crate) fn take_changes(&mut self) -> RetryChanges {
         let gone = std::mem::take(&mut self.evicted).into_iter().map(|request| (request, None));
         let outcome = |request: RequestId| (request, self.outcomes.get(&request).cloned());

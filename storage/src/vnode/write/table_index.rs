@@ -12,19 +12,21 @@ use model::fast_hash::FastHashState;
 
 use crate::vnode::write::registry::Series;
 
-/// The number of sids in a page.
+/// The number of consecutive series ids in one separately allocated part (page) of the array that maps ids to tables.
 const PAGE_SIDS: usize = 1024;
-/// The number of names that are looked up together. It is small enough that the data fetched in one step is still
-/// cached in the next.
+/// The number of table names that are looked up together, so that their memory accesses overlap. It is small enough
+/// that what one stage of the lookup fetches is still in the CPU cache for the next stage.
 const LOOKUP_BATCH: usize = 128;
-/// A sid that no table has, because a vnode never creates that many tables.
+/// The series id that means "no table", for example in an empty hash slot. A vnode never creates enough tables to reach
+/// it.
 const NO_SID: u32 = u32::MAX;
 
 /// All tables of a vnode, indexed by name and by sid.
 #[derive(Default)]
 pub(crate) struct TableIndex {
     names: NameIndex,
-    /// The tables by sid. Empty pages are freed, because sids are never reused.
+    /// The tables indexed by series id, in pages of [`PAGE_SIDS`] ids. A page is freed (`None`) when all its tables are
+    /// dropped, because ids are never reused.
     pages: Vec<Option<Page>>,
     len: usize,
 }
@@ -77,7 +79,8 @@ impl TableIndex {
         }
     }
 
-    /// Looks up at most [`LOOKUP_BATCH`] names in any order, overlapping their memory accesses.
+    /// Looks up at most [`LOOKUP_BATCH`] table names together, so that their memory accesses overlap. Calls `found`
+    /// with the result for each name, in order.
     fn find_batch<'a>(&'a self, names: &[Name], mut found: impl FnMut(Option<&'a Series>)) {
         let mut hashes = [0; LOOKUP_BATCH];
         let mut slots = [Slot::EMPTY; LOOKUP_BATCH];
@@ -194,7 +197,8 @@ impl NameIndex {
         self.slots[at] = slot;
     }
 
-    /// Removes a sid. Later entries that it displaced are shifted back, so that no search ends too early.
+    /// Removes the hash table entry of `sid`. Following entries are shifted back into the freed slot where needed,
+    /// because linear probing stops at the first empty slot.
     fn remove(&mut self, hash: u32, sid: u32) {
         if self.slots.is_empty() {
             return;

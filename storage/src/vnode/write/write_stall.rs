@@ -7,7 +7,8 @@ use crate::halt::Halt;
 use crate::vnode::Vnode;
 use crate::vnode::write::memtable::Memtable;
 
-/// While a flush is running, the memtable may grow to this multiple of its limit. Beyond that, apply waits.
+/// While it waits for a flush, a memtable may grow to this multiple of the size that triggers one. Beyond that, the
+/// vnode stops applying log entries.
 const MEMTABLE_EXCESS: usize = 3;
 
 impl Vnode {

@@ -9,22 +9,23 @@ use crate::vnode::read::scan::ScanInput;
 use crate::vnode::read::segment::SeriesFilter;
 use crate::vnode::read::steps::{ScanSteps, split_range};
 
-/// A search from one end of the time range, in rounds of growing size. A request may need a search from each end. That
-/// is correct, because reading a row twice does not change a first or last value.
+/// Finds first or last values without a full scan, by reading ever larger time spans (rounds) inwards from one end of
+/// the query's range. A query may run one search from each end; if they overlap, reading a row twice does no harm.
 pub(super) struct EndSearch {
     end: RangeEnd,
     by_series: bool,
-    /// The series that still lacked a value when this round started.
+    /// The series whose first or last value had not been found when the search began reading its current time span.
     series: SeriesFilter,
-    /// The range that is left after this round.
+    /// The time range left to search after the span that is being read, or `None` if that span is the last.
     unread: Option<TimeRange>,
-    /// The series that got all their values in this round.
+    /// The series whose first or last values were all found in the current time span, so that the search can drop them.
     complete: Vec<u32>,
     rounds: usize,
 }
 
 impl EndSearch {
-    /// Returns the searches that answer these aggregates, or none if one of them needs every row.
+    /// Returns one search for each end of the time range that the aggregates need: the oldest for `first`, the newest
+    /// for `last`. The list is empty if some aggregate, such as `sum`, needs every row.
     pub(super) fn plan(
         states: &[AggregateStates],
         series: &SeriesFilter,
@@ -37,7 +38,8 @@ impl EndSearch {
         [RangeEnd::Oldest, RangeEnd::Newest].into_iter().filter(|end| ends.contains(end)).map(search).collect()
     }
 
-    /// Records the groups that no unread row can change. `sids` has the series of each group.
+    /// Notes the groups whose first or last values are final, because no unread row can replace them, so that the
+    /// search stops reading their series. `sids[i]` is the series id of group `i`.
     pub(super) fn record_complete(&mut self, sids: &[u32], states: &[AggregateStates]) {
         let Some(unread) = self.unread else { return };
         let is_final = |key: i64| if self.end == RangeEnd::Newest { key > unread.max } else { key < unread.min };
@@ -49,7 +51,8 @@ impl EndSearch {
         }
     }
 
-    /// Returns the steps of the next round, or `None` when the search is over.
+    /// Plans the scan of the next time span, for the series that still lack a first or last value. Returns `None` if
+    /// all have one, or the whole range has been read.
     pub(super) fn start_round(&mut self, prepared: &ScanInput) -> Result<Option<ScanSteps>, Halt> {
         let Some(unread) = self.unread else { return Ok(None) };
         let mut complete = std::mem::take(&mut self.complete);

@@ -10,13 +10,14 @@ use crate::vnode::read::cells::ColumnView;
 use crate::vnode::read::selection;
 use crate::vnode::values::{array_of, float, int};
 
-/// One value for each group. A group without a value holds `None` or NULL.
+/// The current result of a min, max, first or last aggregate for each group. A group without a result holds `None` or
+/// NULL.
 pub(super) enum GroupValues {
     /// Integers that fit in an `i64`, timestamps and dates.
     Longs(Vec<Option<i64>>),
-    /// Floats.
+    /// The values of a FLOAT or DOUBLE column.
     Doubles(Vec<Option<f64>>),
-    /// All other types, including BIGINT UNSIGNED.
+    /// The values of a column whose type fits neither `i64` nor `f64`, such as text or BIGINT UNSIGNED.
     Values(Vec<Value>),
 }
 

@@ -31,13 +31,15 @@ pub(super) struct Groups {
     pub(super) sids: Vec<u32>,
     /// The start of each group's window, if there are windows.
     pub(super) starts: Vec<i64>,
-    /// Maps series and window start to the group. It is filled only when a lookup needs it.
+    /// Maps (series id, window start) to the group number. It is built lazily, once rows arrive out of group order.
     index: HashMap<(u32, i64), u32>,
-    /// The greatest pair of series and window start so far.
+    /// The greatest (series id, window start) of any group. A greater pair must be a new group, and needs no hash
+    /// lookup.
     greatest: Option<(u32, i64)>,
-    /// The group that was found last.
+    /// The number of the group that the previous lookup returned. The next lookup tries it first.
     last: usize,
-    /// The keys, rows and row offset of the last split. Another series with the same values can reuse its result.
+    /// The timestamps, row range and first decoded row of the block that was last divided into time windows. If the
+    /// next block has the same ones, that division is reused.
     last_split: Option<(Keys, Range<usize>, usize)>,
 }
 
@@ -86,15 +88,16 @@ impl Groups {
         (last <= end).then(|| self.find_or_add(sid, start))
     }
 
-    /// Returns the group that was found last, if rows of this series can belong to it.
+    /// Returns the number of the most recently used group. Returns `None` if there is no group yet, or rows are grouped
+    /// by series and that group is not for `sid`.
     pub(super) fn last_group_of(&self, sid: u32) -> Option<usize> {
         let known = self.sids.get(self.last)?;
         (!self.by_series || *known == sid).then_some(self.last)
     }
 
-    /// Returns whether these rows split into the same spans as those of the previous call, so that the spans can be
-    /// reused. `offset` is the first decoded row. This is common, because devices that are polled together have the
-    /// same keys.
+    /// Returns whether these rows of a block fall into time windows exactly as those of the previous call did, so that
+    /// the caller can reuse its [`GroupSpan`]s. This is common, because devices that are polled together have the same
+    /// timestamps. `offset` is the block's first decoded row.
     pub(super) fn can_reuse_split(&mut self, rows: &[(u32, Range<usize>)], keys: &Keys, offset: usize) -> bool {
         let cut = match (rows, keys) {
             ([(_, rows)], Keys::Even { .. }) if !self.by_series => Some((keys.clone(), rows.clone(), offset)),
@@ -105,8 +108,8 @@ impl Groups {
         same
     }
 
-    /// Splits `rows` of one series, whose keys ascend, into one span for each group. Without windows, the keys are not
-    /// read.
+    /// Divides `rows` of series `sid` by time window, and appends each part with its group number to `stretches`. The
+    /// timestamps `keys` must ascend. Without windows, there is one part and `keys` is not read.
     pub(super) fn split_rows(&mut self, sid: u32, rows: Range<usize>, keys: &Keys, stretches: &mut Vec<GroupSpan>) {
         let mut at = rows.start;
         // The number of rows in each complete window, if that is constant.

@@ -36,13 +36,15 @@ use crate::vnode::read::steps::{ScanSteps, split_range};
 use crate::vnode::runs::run::{Block, Run};
 use crate::vnode::{BATCH_ROWS_MAX, Batches, Vnode};
 
-/// The number of groups after which their partial states are emitted.
+/// The number of groups at which an aggregation returns its partial results and starts afresh, to bound its memory.
 const GROUPS_MAX: usize = if cfg!(test) { 7 } else { 65_536 };
 /// The number of rows examined in one step. A scan can be cancelled between steps.
 const STEP_ROWS: usize = 1 << 20;
-/// The work of reading a block header, counted in rows.
+/// The number of rows that reading one block header counts as, towards the work limit ([`STEP_ROWS`]) between chances
+/// to cancel a scan.
 const HEADER_COST: usize = 16;
-/// The factor by which the search range grows when too few of the newest windows have rows.
+/// The factor by which a query for the newest N time windows extends its scan into the past, when it found fewer than N
+/// windows with rows.
 const WIDEN_FACTOR: i64 = 8;
 
 impl Vnode {
@@ -62,46 +64,52 @@ pub(super) struct Aggregation {
     prepared: ScanInput,
     tables: TableLookup,
     steps: ScanSteps,
-    /// The searches that supply the steps if only first and last values are needed. The current one is last.
+    /// The remaining searches inwards from the ends of the time range, which replace a full scan if only first and last
+    /// values are needed. The active search is the last element.
     searches: Vec<EndSearch>,
-    /// The rows of the current step.
+    /// The columns, series and time range of the part of the scan that is being read.
     wanted: Arc<ScanSpec>,
     groups: Groups,
     states: Vec<AggregateStates>,
-    /// For each aggregate, the index of its column in `wanted`. `None` if it reads the key or no column.
+    /// For each aggregate, the index of its input column in `wanted.columns`. `None` if it reads the row key
+    /// (timestamp), or no column as in `count(*)`.
     columns: Vec<Option<usize>>,
-    /// For each condition, the index of its column in `wanted`.
+    /// For each filter condition of the request, the index in `wanted.columns` of the column that it tests.
     filters: Vec<usize>,
-    /// Whether an aggregate needs the individual keys, and not only their windows.
+    /// Whether some aggregate, such as `first` or `last`, needs each row's timestamp rather than just the time window
+    /// that it falls into.
     needs_keys: bool,
     /// Whether all aggregates need only the newest rows of each series.
     newest_only: bool,
-    /// The decoded columns of the current block, in buffers that every block reuses. `stretches` is reused likewise.
+    /// The decoded columns of the current block. The buffers are reused for every block.
     cells: Vec<CellBuffer>,
     spans: Vec<GroupSpan>,
     disjoint_blocks: std::vec::IntoIter<(Arc<Run>, Arc<Block>)>,
     readahead: ReadaheadBuffer,
     merge: SeriesMerge,
-    /// The current pass, if only the newest windows are requested.
+    /// For a query that needs only the newest N time windows, the recent time span being scanned for them. `None` if
+    /// the whole range is scanned.
     newest: Option<NewestWindowsPass>,
     done: bool,
     failed: bool,
 }
 
-/// A pass over the newest time windows, for a request that needs only a limited number of them.
+/// One attempt to answer a query for the newest N time windows by scanning only a recent time span. If too few of its
+/// windows have rows, it is repeated with a longer span.
 #[derive(Clone, Copy)]
 struct NewestWindowsPass {
-    /// The number of windows that are needed.
+    /// The number of non-empty time windows that the query needs, counted from the newest.
     wanted: usize,
-    /// The oldest stored key, beyond which no further pass needs to search.
+    /// The oldest stored timestamp in the query's range. Extending the scanned span beyond it cannot find more rows.
     oldest: i64,
-    /// The first key of the pass.
+    /// The timestamp at which the scanned span starts. The span extends to the end of the query's range.
     start: i64,
-    /// How many windows the pass covers.
+    /// The length of the scanned span in time windows, including those without rows.
     windows: i64,
 }
 
-/// The sids of some tables, and the state arrays of all aggregates, with one row for each table.
+/// Aggregate results grouped by table: the series ids of the tables, and the arrays of partial aggregate states, in
+/// which row `i` belongs to the `i`-th id.
 pub(super) type TableStates = (Vec<u32>, Vec<ArrayRef>);
 
 /// The result of advancing an aggregation.
@@ -114,7 +122,7 @@ enum StepOutcome {
 }
 
 impl Aggregation {
-    /// Starts the aggregation of `request` over a prepared view.
+    /// Starts computing the aggregates of `request` over the snapshot of data in `prepared`.
     pub(super) fn start(prepared: ScanInput, request: AggregateRequest) -> Result<Self, Halt> {
         let mut columns: Vec<ScanColumn> = Vec::new();
         let mut place = |id: ColumnId, data_type: DataType| {
@@ -165,7 +173,8 @@ impl Aggregation {
         Ok(aggregation)
     }
 
-    /// Plans the steps of the scan, limited to the newest windows or the ends of the range if that is enough.
+    /// Narrows the scan where the query allows it: to the newest time windows if only these are wanted, or to the ends
+    /// of the time range for first and last values.
     fn plan_steps(&mut self) -> Result<(), Halt> {
         let nothing = matches!(&self.wanted.series, SeriesFilter::Set(sids) if sids.is_empty());
         if self.request.rows.range.is_empty() || nothing {
@@ -185,8 +194,8 @@ impl Aggregation {
         Ok(())
     }
 
-    /// Answers a plain `count(*)` from the headers of the runs that overlap nothing else, and removes those runs from
-    /// the view.
+    /// Speeds up an unfiltered, ungrouped `count(*)`: adds the stored row counts of the run files that no other data or
+    /// delete overlaps, and excludes these files from the scan.
     fn count_whole_runs(&mut self) {
         let (request, wanted) = (&self.request, &self.wanted);
         let counts_all = request.aggregates.iter().all(|one| one.function == Function::Rows)
@@ -225,7 +234,8 @@ impl Aggregation {
             ScanSteps::new(self.prepared.series.clone(), TimeRange { min, ..self.request.rows.range }, Order::Any);
     }
 
-    /// Starts a pass over the `wanted` newest windows. Returns `None` if these cover all stored rows anyway.
+    /// Restricts the scan to the newest `wanted` time windows, each `step` long, and returns the span chosen. Returns
+    /// `None` and restricts nothing if these windows cover all stored rows anyway.
     fn start_newest_pass(&mut self, wanted: usize, step: i64) -> Result<Option<NewestWindowsPass>, Halt> {
         let view = &self.prepared.view;
         let mut stored: Option<TimeRange> = None;
@@ -253,7 +263,8 @@ impl Aggregation {
         Ok(Some(NewestWindowsPass { wanted, oldest: stored.min, start, windows: count }))
     }
 
-    /// Restarts with a longer range if the finished pass found too few windows. Returns whether it restarted.
+    /// For a query that needs the newest N time windows, discards the results and rescans a longer time span if fewer
+    /// than N windows had rows. Returns whether it did.
     fn widen_pass(&mut self) -> Result<bool, Halt> {
         let Some(newest) = self.newest else { return Ok(false) };
         let Some(Windows::Fixed { step, .. }) = self.request.windows else { return Ok(false) };
@@ -273,7 +284,8 @@ impl Aggregation {
         Ok(true)
     }
 
-    /// Finds the blocks of the current step.
+    /// Prepares to read the series and time range in `self.wanted`. Its blocks are divided into those that can be
+    /// aggregated directly, and those that overlap other data and must be merged first.
     fn open_step(&mut self) -> Result<(), Halt> {
         let more = &self.prepared.overlay.chunks;
         let view = &self.prepared.view;
@@ -433,13 +445,15 @@ impl Aggregation {
         of_one && self.states.iter().all(|states| states.chosen_key(group) > Some(block.keys().max))
     }
 
-    /// Evaluates a condition on the requested column `at` against the block's statistics.
+    /// Determines from a block's statistics whether none, some or all of its rows satisfy `filter`. `at` is the index
+    /// of the filtered column in `self.wanted.columns`.
     fn match_statistics(&self, block: &Block, at: usize, filter: &ColumnFilter) -> BlockMatch {
         let column = block.header.column(self.wanted.columns[at].id);
         filter::match_statistics(filter, column.map(|column| &column.statistics), block.header.rows)
     }
 
-    /// Returns the rows that satisfy every condition. `cells` start at row `offset`.
+    /// Narrows the (series id, row range) pairs in `rows` to the rows that satisfy all conditions of the request.
+    /// `cells` holds the decoded columns, whose first element belongs to row `offset`.
     fn filter_rows(
         &self,
         mut rows: Vec<(u32, Range<usize>)>,
@@ -495,7 +509,7 @@ impl Aggregation {
         true
     }
 
-    /// Aggregates rows that came from the merge.
+    /// Filters and aggregates a batch of rows produced by merging overlapping blocks and memtable data.
     fn aggregate_merged(&mut self, picks: &MergedRows) {
         let cells = |(at, want): (usize, &ScanColumn)| widen_to_i64(&picks.column(at, want).values, want.data_type);
         let cells: Vec<ArrayRef> = self.wanted.columns.iter().enumerate().map(cells).collect();
@@ -583,7 +597,8 @@ impl Iterator for Aggregation {
     }
 }
 
-/// Returns the statistics that the keys of a single-series block would have as a column.
+/// Builds column statistics for the timestamps of a single-series block from its row count and time range, because the
+/// block header stores none for that column.
 fn key_statistics(rows: usize, keys: TimeRange) -> crate::block::Statistics {
     let (min, max) = (Some(Value::Int(keys.min)), Some(Value::Int(keys.max)));
     crate::block::Statistics {

@@ -1,6 +1,6 @@
 //! The partial states of aggregates. Each aggregate has one [`AggregateStates`], which holds a state for every group.
 //!
-//! Rows arrive in [`GroupSpan`]es that belong to one group, so the loops over values need no group lookup.
+//! Rows arrive in [`GroupSpan`]s that belong to one group, so the loops over values need no group lookup.
 
 use std::sync::Arc;
 
@@ -45,7 +45,7 @@ enum Accumulators {
 
 /// The first or last row found so far in each group.
 struct FirstLastRows {
-    /// The key of each group's row, or `None` if there is no row yet.
+    /// For each group, the timestamp of the first or last row found so far, or `None` if no row was found yet.
     keys: Vec<Option<i64>>,
     cells: GroupValues,
 }
@@ -74,7 +74,7 @@ pub(super) struct Rows<'a> {
     pub(super) cells: ColumnView<'a>,
 }
 
-/// The header data of a block whose rows all belong to one group, for one column.
+/// What a block header tells about one column, for aggregating the whole block into one group without decoding it.
 pub(super) struct BlockSummary<'a> {
     pub(super) rows: usize,
     /// The keys of the first and the last row, or `None` if the block has several series.
@@ -103,7 +103,8 @@ impl AggregateStates {
         matches!(self.state, Accumulators::FirstLast(_))
     }
 
-    /// Returns the end of the time range that the result comes from, or `None` if every row contributes.
+    /// Returns which end of the time range decides this aggregate: the oldest for `first`, the newest for `last`.
+    /// Returns `None` for an aggregate that needs every row, such as `sum`.
     pub(super) fn end(&self) -> Option<RangeEnd> {
         match (self.function, self.column) {
             (Function::First, _) | (Function::Min, ColumnId::KEY) => Some(RangeEnd::Oldest),
@@ -112,7 +113,8 @@ impl AggregateStates {
         }
     }
 
-    /// Returns the key of the row that currently supplies a group's result.
+    /// Returns the timestamp of the first or last row found so far in `group`. Returns `None` if there is none, or this
+    /// aggregate does not choose a row by time.
     pub(super) fn chosen_key(&self, group: usize) -> Option<i64> {
         match &self.state {
             Accumulators::FirstLast(picks) => *picks.keys.get(group)?,
@@ -317,8 +319,8 @@ trait ExactSum: Sized {
     fn total(values: &[Self]) -> i128;
 }
 
-/// Sums the high and low halves separately, as offsets from `i64::MIN`, because unsigned 64-bit additions can be
-/// vectorised.
+/// Sums without overflow by adding the upper and the lower 32 bits of the values separately, which can be vectorised.
+/// The values are first made unsigned by adding 2^63, and the total is corrected for that.
 impl ExactSum for i64 {
     fn total(values: &[Self]) -> i128 {
         let (mut high, mut low) = (0_u64, 0_u64);
@@ -364,8 +366,8 @@ fn sum_floats_of<T: Copy + Into<f64>>(
     }
 }
 
-/// Computes a compensated sum in several lanes. Knuth's two-sum needs no branch, because it captures the rounding error
-/// whichever term is larger.
+/// Sums floats and tracks the rounding error, in [`LANES`] independent partial sums for speed. It uses Knuth's two-sum
+/// algorithm, which finds the error of an addition without branching on which term is larger.
 fn float_total<T: Copy + Into<f64>>(values: &[T]) -> CompensatedSum {
     let mut total = CompensatedSum::default();
     let (whole, rest) = values.as_chunks::<LANES>();
