@@ -10,24 +10,26 @@ use std::time::{Duration, Instant};
 use crate::budget::anonymous_bytes;
 use crate::size::percent_of;
 
-/// The global allocator. Statements make many small allocations on every thread, and large batches are freed by other
-/// threads than allocated them. Under that load, glibc's allocator (for RocksDB) and mimalloc (for the rest) retained
-/// as much unused memory as was in use.
+/// The global allocator, jemalloc. Statements make many small allocations, and large batches are often freed on another
+/// thread. Under that load, the alternatives (glibc's allocator for RocksDB, mimalloc for the rest) hold as much unused
+/// memory as used memory.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// The percentage of the budget below which the allocator may keep freed memory.
+/// The memory use, in percent of the process's memory budget, above which jemalloc is forced to return freed memory to
+/// the operating system.
 const PURGE_PERCENT: u64 = 60;
 /// The minimum time between two checks of memory use while it is below [`PURGE_PERCENT`] percent of the budget.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(50);
 /// The time between two checks of memory use while it is above [`PURGE_PERCENT`] percent of the budget.
 const PRESSURE_CHECK_INTERVAL: Duration = Duration::from_millis(10);
-/// The longest time between two checks, for a process that is far below [`PURGE_PERCENT`].
+/// The maximum time between two checks of memory use. It applies while the process is far below its memory budget.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(500);
 /// The assumed maximum growth rate of memory use, from which the time until the next check is computed.
 const GROWTH_BYTES_PER_MS: u64 = 4 << 20;
-/// The minimum time between two purges, unless the process has grown by [`GROWTH_PERCENT`] percent of the budget
-/// meanwhile. Purges are limited because the kernel must zero every page that is returned and then reused.
+/// The minimum time between two purges, which return freed memory to the operating system. Purges are limited because
+/// the kernel must zero each page before it is reused. Growth by [`GROWTH_PERCENT`] percent of the budget allows an
+/// earlier one.
 const PURGE_INTERVAL: Duration = Duration::from_millis(200);
 /// The growth of memory use, in percent of the budget, that triggers a purge before [`PURGE_INTERVAL`] has passed.
 const GROWTH_PERCENT: u64 = 4;
@@ -93,7 +95,8 @@ impl Reclaimer {
         Duration::from_millis(headroom / GROWTH_BYTES_PER_MS).clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX)
     }
 
-    /// Calls `purge` if memory use is high and a purge is due. Returns whether memory use is below the threshold.
+    /// Calls `purge` to release freed memory if the `held` bytes exceed [`PURGE_PERCENT`] percent of the budget,
+    /// subject to a rate limit. Returns true if `held` is within that percentage, so that no purge is needed.
     fn purge_if_due(&mut self, held: u64, now: Instant, purge: impl FnOnce()) -> bool {
         let calm = held <= percent_of(self.budget, PURGE_PERCENT);
         let due = self.last_purge.is_none_or(|(at, then)| {

@@ -15,21 +15,22 @@ use crate::size::{Size, format_bytes, machine_memory, percent_of};
 
 /// The share of each component, in percent of the budget after [`BASELINE_BYTES`] is subtracted.
 struct Shares {
-    /// Rows that are not on disk yet.
+    /// The percentage of the memory budget for memtables, which hold rows that are not flushed yet.
     memtables: u64,
-    /// RocksDB's block cache, including its write buffers and indexes.
+    /// The percentage of the memory budget for RocksDB's block cache, including its write buffers and indexes.
     block_cache: u64,
-    /// Block headers, which locate rows and hold column statistics.
+    /// The percentage of the memory budget for cached block headers, which locate rows and hold column statistics.
     headers: u64,
-    /// The newest entries of the log, and those that wait to be written.
+    /// The percentage of the memory budget for WAL entries: cached recent ones, and those that wait to be written.
     log: u64,
-    /// Running queries.
+    /// The percentage of the memory budget for running queries.
     queries: u64,
-    /// The rows of unfinished statements and of open transactions.
+    /// The percentage of the memory budget for rows buffered by unfinished statements and open transactions.
     staging: u64,
 }
 
-/// The default shares, which add up to 90 percent.
+/// The default division of the memory budget. The shares add up to 90 percent, which leaves the rest for memory that is
+/// not tracked.
 const SHARES: Shares = Shares { memtables: 25, block_cache: 15, headers: 5, log: 5, queries: 30, staging: 10 };
 
 /// The maximum size of the log cache. A larger one has no benefit.
@@ -39,7 +40,7 @@ const LOG_CACHE_MAX: u64 = 128 << 20;
 /// set aside for it.
 const BASELINE_BYTES: u64 = 64 << 20;
 
-/// The smallest usable budget.
+/// The smallest memory budget with which the server starts, in bytes.
 const BUDGET_MIN: u64 = 128 << 20;
 
 /// The memory limit of each component, in bytes.
@@ -76,7 +77,7 @@ impl MemoryBudget {
                 Size::Bytes(_) => told,
                 // An operator who uses the default may not know that it is a percentage.
                 _ => format!(
-                    "{told}: it is a percentage of the {} available here, so increase the setting \"memory\"",
+                    "{told}: the budget is a percentage of the {} available here, so increase the setting \"memory\"",
                     format_bytes(machine)
                 ),
             });
@@ -96,7 +97,7 @@ impl MemoryBudget {
         if given > total {
             return Err(format!(
                 "memtable_bytes, cache_bytes, query_memory_bytes and the other memory limits add up to {}, \
-                     but memory is only {}",
+                     which exceeds the total memory budget of {} (the setting \"memory\")",
                 format_bytes(given),
                 format_bytes(total)
             ));
@@ -223,7 +224,7 @@ mod tests {
         let small = MemoryBudget::compute(&config, machine).unwrap();
         assert_eq!((small.total, small.block_cache), (1 << 30, percent_of(1 << 30, 1)));
         let config = Config { memtable_bytes: Size::Bytes(4 << 30), ..Config::default() };
-        assert!(MemoryBudget::compute(&config, machine).unwrap_err().contains("memory is only 4 GiB"));
+        assert!(MemoryBudget::compute(&config, machine).unwrap_err().contains("memory budget of 4 GiB"));
         let config = Config { memory: Size::Bytes(1 << 20), ..Config::default() };
         assert_eq!(
             MemoryBudget::compute(&config, machine).unwrap_err(),

@@ -27,7 +27,7 @@ pub(crate) fn run(what: &CertSubcommand) -> ExitCode {
     }
 }
 
-/// Creates the files, and returns a description of them and of how to use them.
+/// Creates the certificate and key files, and returns a message that tells the operator how to use them.
 fn create_files(what: &CertSubcommand) -> io::Result<String> {
     Ok(match what {
         CertSubcommand::Ca { out, days } => {

@@ -26,9 +26,9 @@ use probe::ProbeError;
 
 /// How long one host may take for a login, unless `connect_timeout` is given.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// The maximum time that a source cluster may take to respond to a request with a page of changes (about 2 MiB).
+/// The maximum time to wait for a replication source to answer one request for changes, with up to about 2 MiB of data.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a host may take to answer a probe before the next one is tried.
+/// How long a host may take to answer a liveness probe before the client gives up on that host.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The timeout of liveness probes while a command-line statement runs. It is longer than [`PROBE_TIMEOUT`], because
 /// giving up leaves the statement's outcome unknown.
@@ -106,7 +106,7 @@ pub(crate) async fn connect(config: &ClientConfig, notices: Sender<String>) -> R
     Ok(client)
 }
 
-/// A session on one host.
+/// A logged-in PostgreSQL connection to one server.
 struct Session {
     client: Client,
     address: Address,
@@ -126,7 +126,8 @@ impl FailedHosts {
         self.0.lock().insert(address.clone(), Instant::now());
     }
 
-    /// Orders the hosts so that the one that failed last is tried last.
+    /// Returns the configured hosts in the order to try them: those that never failed first, and the most recently
+    /// failed one last.
     fn sort_hosts<'a>(&self, config: &'a ClientConfig) -> Vec<&'a Address> {
         let mut addresses: Vec<&Address> = config.addresses.iter().collect();
         if config.login.get_load_balance_hosts() == LoadBalanceHosts::Random {
@@ -189,7 +190,8 @@ async fn log_in_at(config: &ClientConfig, address: &Address, notices: Sender<Str
     Ok(Session { client, address: address.clone(), driver, degraded })
 }
 
-/// Waits for a host's answer until `limit` has passed, or until the host ignores a probe for `silent_max`.
+/// Awaits `answer` while sending liveness probes to the server at `address`. Fails after `limit`, or earlier if a probe
+/// gets no response for `silent_max`.
 async fn await_while_alive<T>(
     address: &Address,
     limit: Duration,
@@ -211,7 +213,7 @@ pub(crate) struct PgSourceConnector {
     failed: FailedHosts,
 }
 
-/// A session in a source cluster, over which a sink requests changes.
+/// A connection to another cluster, over which this cluster fetches the changes that it replicates.
 struct SourceSession {
     session: Session,
     hosts: String,
@@ -265,7 +267,7 @@ impl SourceConnection for SourceSession {
 }
 
 impl Drop for SourceSession {
-    /// Closes the socket. The driver would otherwise wait for the answer of a host that hangs.
+    /// Closes the socket by aborting the connection's I/O task, which would otherwise keep waiting for a hung server.
     fn drop(&mut self) {
         self.session.driver.abort();
     }

@@ -18,9 +18,11 @@ use crate::size::Size;
 
 /// The prefix of environment variables that are settings.
 const ENV_PREFIX: &str = "MARIGRAPH_";
-/// The variable that holds the path of the configuration file. It is not a setting.
+/// The environment variable with the path of the configuration file. Unlike most `MARIGRAPH_*` variables, it does not
+/// override a setting.
 const CONFIG_VARIABLE: &str = "MARIGRAPH_CONFIG";
-/// The variable that holds the server that commands connect to. It is not a setting.
+/// The environment variable with the URL of the server that commands such as `marigraph backup` connect to. Unlike most
+/// `MARIGRAPH_*` variables, it does not override a setting.
 pub(crate) const URL_VARIABLE: &str = "MARIGRAPH_URL";
 
 /// A type that a setting can have.
@@ -321,7 +323,7 @@ impl Config {
         wrong(matches!(self.pg_tls.as_str(), "offered" | "required"), "pg_tls must be offered or required");
         wrong(
             self.pg_tls != "required" || !self.pg_tls_cert.is_empty(),
-            "pg_tls_cert must be set if pg_tls is required",
+            "pg_tls_cert must be set when pg_tls = \"required\"",
         );
         wrong(matches!(self.num_of_mnodes, 1..=3), "num_of_mnodes must be 1, 2 or 3");
         wrong(matches!(self.balance, 0 | 1), "balance must be 0 or 1");
@@ -350,7 +352,8 @@ pub(crate) struct ConfigLayers {
     pub(crate) file: Option<PathBuf>,
     /// All environment variables of the process.
     pub(crate) environment: BTreeMap<String, String>,
-    /// The flags, each as its origin (`--data-dir`, `--set x=y`), its key and its value.
+    /// The settings from the command line, as (flag, setting name, value). The flag, such as `--data-dir`, is quoted in
+    /// error messages.
     pub(crate) flags: Vec<(String, String, String)>,
 }
 
@@ -409,9 +412,9 @@ fn find_definition(key: &str) -> Option<&'static Definition> {
     DEFINITIONS.iter().find(|definition| definition.key == key)
 }
 
-/// Returns whether this is one of the variables that Kubernetes sets in every pod for a service called marigraph or
-/// marigraph-…: `SERVICE_HOST`, `SERVICE_PORT`, `SERVICE_PORT_PG`, `PORT=tcp://…`, `PORT_5433_TCP`,
-/// `PORT_5433_TCP_ADDR`.
+/// Returns whether Kubernetes created the variable `MARIGRAPH_<key>`, so that it must not be read as a setting. For a
+/// service named `marigraph` or `marigraph-…`, every pod gets keys such as `SERVICE_HOST`, `SERVICE_PORT_PG`,
+/// `PORT=tcp://…` and `PORT_5433_TCP_ADDR`.
 fn is_service_link(key: &str, text: &str) -> bool {
     let is_address = ["tcp://", "udp://", "sctp://"].iter().any(|scheme| text.starts_with(scheme));
     let is_port = |rest: &str| {

@@ -33,7 +33,7 @@ pub(crate) struct ServerComponents {
 /// The state of the HTTP handlers. Clones share the same state.
 #[derive(Clone, Default)]
 pub(crate) struct HttpState {
-    /// Set once the dnode has started.
+    /// The parts of the server that `/health` and `/metrics` report on. Empty until the dnode has started.
     components: Arc<OnceLock<ServerComponents>>,
     /// The reason why startup is waiting, reported until the dnode has started.
     pub(crate) startup: StartupStatus,
@@ -171,8 +171,8 @@ pub(crate) fn gauge_descriptions() -> impl Iterator<Item = (&'static str, &'stat
         .chain([ARCHIVE_FAILING, UNARCHIVED, STANDBY_LAG, STANDBY_STUCK])
 }
 
-/// Appends the gauges of this dnode and its vnodes to `text`. They bypass the recorder, which would keep reporting
-/// vnodes that have moved away.
+/// Appends the gauges of this dnode and its vnodes to `text`, in Prometheus format. They are not stored in the global
+/// metrics recorder, which would keep reporting vnodes that have moved to other dnodes.
 fn render_gauges(text: &mut String, own: &Gauges) {
     let mut line = |line: std::fmt::Arguments<'_>| {
         // Writing to a string cannot fail.

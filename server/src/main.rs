@@ -79,7 +79,7 @@ fn load_config(options: ConfigArgs) -> Result<Config, ExitCode> {
     }
 }
 
-/// Raises the limit of open files to the hard limit, because every connection and every run of a vnode needs a file
+/// Raises the limit of open files to the hard limit, because every connection and every data file needs a file
 /// descriptor.
 fn raise_open_file_limit() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -98,16 +98,19 @@ const THREADS_PER_CORE: usize = 4;
 /// The number of query threads per core. A join that does not yield occupies one thread for each partition, and some
 /// must remain for other queries. Idle threads cost nothing.
 const QUERY_THREADS_PER_CORE: usize = 16;
-/// The number of query threads on a machine with few cores, if the memory budget allows it.
+/// The minimum number of query threads, however few cores the machine has. A small memory budget can still reduce the
+/// number.
 const QUERY_THREADS_MIN: usize = 64;
-/// The memory budget needed for each query thread, because a thread's heap retains some MiB of what it once used.
+/// The memory budget required per query thread, which limits the number of threads. Each thread's heap retains some MiB
+/// of freed memory.
 const QUERY_THREAD_BYTES: u64 = 16 << 20;
-/// The maximum number of blocking threads that read data for queries. The limit is safe because these tasks never wait
-/// for each other.
+/// The maximum number of blocking threads that read data for queries. The limit cannot cause a deadlock, because reads
+/// never wait for each other.
 const READING_THREADS_MAX: usize = 128;
 /// The time for which an idle blocking thread is kept. The time is short because each thread retains memory.
 const BLOCKING_KEEP_ALIVE: Duration = Duration::from_secs(1);
-/// The nice value of query threads, which gives priority to writes, Raft and the planning of other queries.
+/// The nice value of the threads that execute queries. It lowers their CPU priority below that of writes, Raft and
+/// query planning.
 const QUERY_NICE: i32 = 10;
 
 fn build_runtime(name: &str, count: usize, nice: i32) -> std::io::Result<tokio::runtime::Runtime> {
@@ -126,8 +129,8 @@ fn build_runtime(name: &str, count: usize, nice: i32) -> std::io::Result<tokio::
     builder.build()
 }
 
-/// Sets up logging, the open file limit and the permissions of the data directory, and returns the directory's mode.
-/// Must be called before any thread starts.
+/// Sets up logging, raises the open file limit and makes the data directory private. Returns the directory's permission
+/// bits, or `None` if it cannot be created or examined. Must be called before any thread starts.
 fn prepare_process(config: &Config) -> Option<u32> {
     logging::start(&config.log);
     raise_open_file_limit();

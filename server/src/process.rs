@@ -43,7 +43,7 @@ pub(crate) enum StartError {
     /// A port cannot be bound.
     #[error("cannot listen on {address} for {what}: {source}{hint}")]
     Listen {
-        /// The address.
+        /// The address on which the server tried to listen.
         address: SocketAddr,
         /// The purpose of the port.
         what: &'static str,
@@ -64,12 +64,12 @@ pub(crate) enum StartError {
 struct Listeners {
     pg: TcpListener,
     http: TcpListener,
-    /// The socket for other dnodes.
+    /// The socket on which other dnodes connect to this one.
     rpc: TcpListener,
 }
 
-/// Binds a listener with TCP keep-alive, so that a connection whose peer has vanished eventually closes and frees its
-/// slot.
+/// Binds a listener with TCP keep-alive, so that a connection whose peer has vanished eventually closes and stops
+/// counting toward the connection limit.
 fn bind(address: SocketAddr) -> std::io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     socket.set_reuseaddr(true)?;
@@ -99,8 +99,8 @@ impl Listeners {
     }
 }
 
-/// Runs a server until it receives SIGINT or SIGTERM, its log fails, or its cluster drops it. Queries run on the
-/// runtime `queries`.
+/// Runs a server until it receives SIGINT or SIGTERM, its WAL fails, or it is removed from its cluster. Queries run on
+/// the Tokio runtime `queries`.
 ///
 /// # Errors
 ///
@@ -259,14 +259,14 @@ pub(crate) async fn force_metadata_recovery(config: Config, gone: &[u32]) -> Res
     Ok(())
 }
 
-/// Returns the production environment of a dnode: the real machine, `network` for other dnodes, and the PostgreSQL
-/// protocol for other clusters.
+/// Returns the dependencies that a dnode uses in production, as opposed to test doubles. It reaches other dnodes over
+/// `network`, and replication sources with a PostgreSQL client.
 fn production_environment(network: Arc<WireNetwork>) -> World {
     World { sources: Some(Arc::new(crate::client::PgSourceConnector::default())), ..World::real(network) }
 }
 
-/// Returns the settings of the query planner, including its shares of the memory budget. This process must already have
-/// locked the data directory.
+/// Returns the settings of the query planner, including its shares of the memory budget. It also deletes old temporary
+/// files, so this process must already hold the lock on the data directory.
 fn planner_settings(config: &Config, budget: &MemoryBudget, queries: Handle) -> Result<PlannerSettings, StartError> {
     let bytes = |value: u64| usize::try_from(value).unwrap_or(usize::MAX);
     Ok(PlannerSettings {
@@ -295,8 +295,8 @@ fn prepare_temp_dir(config: &Config) -> Result<TempFiles, StartError> {
     Ok(TempFiles { bytes_max: config.temp_bytes.to_bytes(free, percent_of(free, 50)), folder })
 }
 
-/// Returns the only operating-system user whose processes may connect to the port for dnodes, if nothing else protects
-/// that port.
+/// Returns the Unix user ID that a process needs to connect to the internal dnode port, which is this server's own.
+/// `None` means no such check: a join token or TLS protects the port, or the system is not Linux.
 fn required_peer_uid(config: &Config) -> Option<u32> {
     if !config.join_token.is_empty() || !config.rpc_tls_dir.is_empty() {
         return None;

@@ -23,7 +23,8 @@ pub(crate) enum Size {
     Auto,
     /// This many bytes.
     Bytes(u64),
-    /// A percentage of the available total, from 1 to 100.
+    /// A percentage from 1 to 100. Its base depends on the setting: for example, the machine's memory or the free disk
+    /// space.
     Percent(u8),
 }
 
@@ -55,7 +56,7 @@ impl Size {
         }
     }
 
-    /// Returns the size in bytes. A percentage is taken of `whole`, and `auto` gives `usual`.
+    /// Returns the size in bytes. `Percent` is relative to `whole`, and `Auto` returns the default size `usual`.
     pub(crate) fn to_bytes(self, whole: u64, usual: u64) -> u64 {
         match self {
             Self::Auto => usual,

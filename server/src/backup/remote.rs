@@ -11,7 +11,7 @@ use tokio_postgres::{Client, SimpleQueryMessage};
 use super::{CommandOutput, progress_bar};
 use crate::client::{self, server_error_or};
 
-/// The interval between two queries for the progress.
+/// The interval at which the server is polled for the progress of a backup or restore.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 const PROGRESS_QUERY: &str = "SELECT coalesce(sum(bytes_done), 0)::int8, coalesce(sum(bytes), 0)::int8, \
@@ -39,7 +39,7 @@ fn format_table(rows: &[Vec<&str>]) -> Vec<String> {
     [rule.clone(), line(names), rule.clone()].into_iter().chain(rows[1..].iter().map(line)).chain([rule]).collect()
 }
 
-/// Formats the rows among the results of statements as a table.
+/// Formats the result rows in a server's response as the lines of a text table.
 pub(super) fn format_results(messages: &[SimpleQueryMessage]) -> Vec<String> {
     let rows = messages.iter().filter_map(|message| match message {
         SimpleQueryMessage::RowDescription(columns) => Some(columns.iter().map(|column| column.name()).collect()),
@@ -92,7 +92,8 @@ impl ServerArgs {
         self.connect(channel().0).await?.query_typed(query, &[]).await.map_err(|fault| server_error_or(&fault, lost))
     }
 
-    /// Runs a statement like [`Self::execute`], and shows a progress bar for the transactions of this `operation`.
+    /// Runs a statement like [`Self::execute`], and shows a progress bar meanwhile. `operation`, such as `backup`,
+    /// selects the entries of SHOW TRANSACTIONS whose progress is shown.
     pub(super) async fn execute_with_progress(&self, statement: &str, operation: &str) -> Result<CommandOutput> {
         tokio::select! {
             answer = self.execute(statement) => answer,

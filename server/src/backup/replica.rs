@@ -179,9 +179,11 @@ impl SinkArgs {
         self.server().execute(statement).await
     }
 
-    /// Returns the name and the sink's hosts of each outgoing replication link in `ids`, so that a command can be
-    /// forwarded to those sinks. Empty `ids` selects all links. Incoming links take precedence: a name that matches one
-    /// is left out, and empty `ids` selects nothing if the server has any incoming link.
+    /// Finds the clusters that replicate from this server, so that a command can be forwarded to them. Returns the name
+    /// and the sink's hosts for each replication link in `ids`, or for all links if `ids` is empty.
+    ///
+    /// Links into this server take precedence, because commands for them run here. Their names are left out, and if
+    /// there is such a link, an empty `ids` returns nothing.
     async fn remote_sinks(&self, ids: &[String]) -> Result<BTreeSet<(String, String)>> {
         let columns = "replica::text, sink::text, status = 'subscribed'";
         let query =
@@ -205,7 +207,8 @@ impl SinkArgs {
         })
     }
 
-    /// Runs a statement for the replication link `id`, or for all links, on the cluster that is the link's sink.
+    /// Runs a statement about the replication link `id`, or all links, on the receiving cluster (the sink), which
+    /// manages the link. If the given server is the source, the statement is forwarded.
     async fn run_at_owner(
         &self,
         id: Option<&String>,
@@ -223,7 +226,7 @@ impl SinkArgs {
         Ok(CommandOutput { lines, damaged: false })
     }
 
-    /// Runs VERIFY REPLICA at the sink of each selected replica.
+    /// Runs VERIFY REPLICA on the receiving cluster (the sink) of each selected replication link.
     async fn verify(&self, mut options: super::verify::VerifyOptions) -> Result<CommandOutput> {
         let sinks = self.remote_sinks(options.id.as_slice()).await?;
         if sinks.is_empty() {
@@ -239,8 +242,8 @@ impl SinkArgs {
         Ok(all)
     }
 
-    /// Lists replicas. Only a sink knows whether a replica is running, so the sink's list is appended to that of the
-    /// source.
+    /// Lists the replication links that the server knows. For an outgoing link, it also queries the receiving cluster,
+    /// because only that one knows whether replication is running.
     async fn status(&self, ids: &[String]) -> Result<CommandOutput> {
         let columns = "replica, task, source, sink, db_name AS database, status, note, mode";
         let query = |ids: &[String]| {
@@ -333,7 +336,7 @@ impl ReplicaSubcommand {
                     .chain(no_users.then(|| "USERS = false".to_owned()))
                     .collect();
                 if options.is_empty() {
-                    return Err(model::error!(InvalidParameterValue, "no option to change was specified")
+                    return Err(model::error!(InvalidParameterValue, "no replica option to update was specified")
                         .with_hint("Run marigraph replica update --help to list the options"));
                 }
                 sink.run_at_owner(Some(&id), |_| {

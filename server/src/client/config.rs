@@ -24,12 +24,12 @@ pub(crate) struct ClientConfig {
     pub(crate) login: tokio_postgres::Config,
 }
 
-/// One server's PostgreSQL port.
+/// The host and port at which a server accepts PostgreSQL connections.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Address {
     /// A name, an IP address, or the directory of a Unix socket.
     pub(crate) host: String,
-    /// `hostaddr`, which replaces the lookup of `host`.
+    /// The IP address from the connection parameter `hostaddr`. If set, it is used instead of a DNS lookup of `host`.
     pub(super) ip: Option<IpAddr>,
     pub(crate) port: u16,
 }
@@ -38,7 +38,7 @@ pub(crate) struct Address {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TlsConfig {
     mode: TlsMode,
-    /// `sslrootcert`: a file, or `system`.
+    /// The trusted CA certificates (`sslrootcert`): the path of a file, or `system` for those of the operating system.
     root_cert: Option<String>,
 }
 
@@ -82,7 +82,7 @@ impl ClientConfig {
         Ok(Self { addresses: pair_addresses(&login).ok_or_else(invalid_address)?, tls, login })
     }
 
-    /// Returns whether the string sets anything but hosts, ports and TLS.
+    /// Returns whether the connection string sets anything besides hosts, ports and TLS, such as a user or a password.
     pub(crate) fn has_login_parameters(&self) -> bool {
         let bare = Self { login: tokio_postgres::Config::new(), ..self.clone() };
         let differs = |address| self.for_address(address) != bare.for_address(address);

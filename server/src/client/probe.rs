@@ -15,9 +15,11 @@ use super::Address;
 /// The pause between two probes of one server.
 pub(crate) const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The GSSENCRequest message.
+/// PostgreSQL's GSSENCRequest message. It serves as a liveness probe, because a server answers it at once, without a
+/// login.
 const GSS_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x30];
-/// A CancelRequest for no session, which ends the connection without a line in the server's log.
+/// A CancelRequest that matches no session. A probe sends it last, so that the server closes the connection without
+/// logging anything.
 const EMPTY_CANCEL_REQUEST: [u8; 16] = [0, 0, 0, 16, 0x04, 0xd2, 0x16, 0x2e, 0, 0, 0, 0, 0, 0, 0, 0];
 
 const WRONG_PORT: &str = "use the server's PostgreSQL port (pg_listen, 5433 by default)";
@@ -69,8 +71,9 @@ impl Address {
         tokio::time::timeout(timeout, exchange).await.unwrap_or(Err(ProbeError::TimedOut(timeout)))
     }
 
-    /// Probes the server until a probe gets no response within `timeout`. A refused connection does not count: such a
-    /// server may still be finishing its statements, and will close their connections itself.
+    /// Completes when the server appears to hang, that is, when a periodic probe gets no response within `timeout`. A
+    /// refused connection does not count: a stopping server may still finish its statements, and then closes their
+    /// connections itself.
     pub(super) async fn until_probe_timeout(&self, timeout: Duration) -> ProbeError {
         loop {
             tokio::time::sleep(2 * PROBE_INTERVAL).await;

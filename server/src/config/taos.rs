@@ -18,7 +18,8 @@ const EQUIVALENTS: [(&str, &str); 8] = [
     ("zone", "zone"),
 ];
 
-/// TDengine's server-wide defaults for new databases. Here they are options of each database.
+/// The `taos.cfg` settings that give defaults for new databases. Marigraph ignores them with a warning, because it
+/// accepts them only as options of CREATE DATABASE.
 const DATABASE_OPTIONS: [&str; 12] = [
     "blocks", "cache", "comp", "days", "fsync", "keep", "maxrows", "minrows", "quorum", "replica", "update", "wallevel",
 ];
@@ -62,8 +63,8 @@ pub(super) fn read(text: &str, is_ours: impl Fn(&str) -> bool) -> (Vec<(String, 
     (settings, warnings)
 }
 
-/// Derives `rpc_listen`, `endpoint` and `first_ep` from TDengine's settings. TDengine's `firstEp` may be the dnode
-/// itself, and is then omitted.
+/// Derives `rpc_listen`, `endpoint` and `first_ep` from TDengine's `fqdn`, `serverPort` and `firstEp`. If `firstEp`
+/// names this dnode itself, `first_ep` is left unset, because there is no other dnode to join.
 fn derive_endpoints(named: &BTreeMap<String, String>, settings: &mut Vec<(String, String)>) {
     let of = |name: &str| named.get(name).filter(|value| !value.is_empty());
     let port = of("serverport").map_or(DEFAULT_PORT, String::as_str);

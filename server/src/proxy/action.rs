@@ -12,18 +12,20 @@ use syntax::pgtype::PgType;
 use syntax::side_effects::{Argument, SetConfig, side_effects};
 use syntax::statement::{ParserOptions, Statement};
 
-/// The effect of one statement.
+/// What a statement changes. The proxy uses it to decide whether a retry is safe, and which session state to restore
+/// after a failover.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Action {
     /// An empty query.
     Empty,
-    /// Changes nothing that outlives its transaction.
+    /// A statement without lasting effects on data or session state, such as a plain SELECT or SET LOCAL.
     Read,
-    /// Changes rows. In a transaction block they are held until COMMIT.
+    /// INSERT, UPDATE, DELETE or TRUNCATE. Inside a transaction block, the server buffers the changes until COMMIT.
     WriteRows,
     /// COPY FROM, which writes rows that the client sends.
     CopyIn,
-    /// May take effect at once, even in a transaction block: DDL, administration, and anything unknown.
+    /// A statement that may make a durable change without waiting for COMMIT: DDL, administration, and anything that
+    /// the proxy does not recognize.
     Immediate,
     Begin,
     Commit {
@@ -57,7 +59,8 @@ pub(super) enum Action {
 pub(super) struct Setting {
     pub(super) name: String,
     pub(super) values: Option<Vec<String>>,
-    /// Whether the value came from `set_config`, in which a list is one comma-separated string.
+    /// Whether the value was given to `set_config` instead of SET. A list is then one string, `'a, b'`, instead of
+    /// separate values.
     pub(super) joined: bool,
 }
 
@@ -71,7 +74,8 @@ pub(super) struct PreparedStatement {
 }
 
 impl PreparedStatement {
-    /// Classifies `text` and creates a prepared statement. A text with several statements is assumed to write.
+    /// Creates the proxy's record of a prepared statement, and parses `text` to find out what it changes. A text with
+    /// several statements is assumed to write.
     pub(super) fn new(text: String, types: Vec<u32>, escapes: bool) -> Arc<Self> {
         let mut actions = classify(&text, escapes);
         let action = actions.pop_front().filter(|_| actions.is_empty()).unwrap_or(Action::Immediate);
@@ -79,8 +83,8 @@ impl PreparedStatement {
     }
 }
 
-/// Returns the action of each statement in `text`, at least one. `escapes` specifies whether backslashes are escapes in
-/// strings.
+/// Determines what each SQL statement in `text` changes. The result has at least one entry. `escapes` specifies whether
+/// backslashes are escapes in strings.
 pub(super) fn classify(text: &str, escapes: bool) -> VecDeque<Action> {
     // Servers do not report `double_quotes`, so both of its values are tried. TDengine's dialect sets it together with
     // escapes.
@@ -169,8 +173,8 @@ fn classify_statement(statement: Statement, escapes: bool) -> Action {
     }
 }
 
-/// Returns the action of a statement that runs a query but does not return the query's rows unchanged, such as EXPLAIN
-/// ANALYZE.
+/// Classifies a statement that wraps a query, such as EXPLAIN ANALYZE, given the effect of that `query`. The side
+/// effects are the same, but the proxy cannot read `set_config` values from the result rows.
 fn read_without_rows(query: Action) -> Action {
     match query {
         Action::Read => Action::Read,

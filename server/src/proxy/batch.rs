@@ -20,21 +20,23 @@ pub(super) struct Request {
     pub(super) kind: RequestKind,
 }
 
-/// The type of a request, with the action of the statement that it refers to.
+/// The type of a client's protocol message, with the effect (such as a read or a write) of the SQL statement that it
+/// refers to.
 pub(super) enum RequestKind {
     Parse(String, Arc<PreparedStatement>),
     Bind(Action),
     Describe(Action),
-    /// A Close message. Its action deallocates the statement or closes the cursor.
+    /// A Close message, with its effect on the session: it deallocates a prepared statement or closes a cursor.
     Close(Action),
     Execute(Action),
-    /// A Query message, with the actions of its statements that have not completed yet.
+    /// A simple Query message, with the effect of each of its SQL statements that has not completed yet.
     Query(VecDeque<Action>),
     Sync,
 }
 
 impl RequestKind {
-    /// Returns the effect of the statement that this request refers to. For a Query, that is its first unfinished one.
+    /// Returns the effect of the SQL statement that this request refers to, or `None` for Close and Sync. For a Query
+    /// with several statements, it is that of the first unfinished one.
     pub(super) fn action(&self) -> Option<&Action> {
         match self {
             Self::Parse(_, statement) => Some(&statement.action),
@@ -68,25 +70,29 @@ pub(super) struct Batch {
     transaction: Transaction,
     /// The batch has at least one request.
     pub(super) started: bool,
-    /// The batch's Sync or Query has been sent.
+    /// Whether the client has ended this batch of requests with a Sync or Query message.
     pub(super) closed: bool,
-    /// The number of pending requests that came before the last Flush.
+    /// The number of unanswered requests that precede the client's last Flush message. The client may be waiting for
+    /// their replies.
     flushed: usize,
-    /// After an error, requests are discarded until Sync.
+    /// Whether a request has failed, so that further ones are discarded until the client sends Sync.
     pub(super) skipping: bool,
-    /// The server waits for the data of a COPY FROM.
+    /// Whether the server is waiting for the client to send the data of a COPY FROM.
     pub(super) copying: bool,
-    /// The client has received a result, or holds a portal.
+    /// Whether the client has received a reply that rules out a transparent retry, such as a row, an error or
+    /// BindComplete.
     answered: bool,
     /// Whether the client has received a Describe's ParameterDescription, but not yet its RowDescription or NoData.
     half_described: bool,
-    /// A request may have changed something durably, or will by the end of the batch.
+    /// Whether a request in this batch may have made a durable change, or may make one when the batch ends. Such a
+    /// batch must not be retried.
     may_have_written: bool,
-    /// The error that the client gets for its next request, because none was pending when it occurred.
+    /// An error that occurred while the client had no request outstanding. It is sent in reply to the next request.
     pub(super) deferred_error: Option<Error>,
 }
 
-/// The transaction state that results if all requests succeed. A transaction block can span several batches.
+/// The proxy's prediction of the server's transaction state, assuming that all requests sent so far succeed. Inside a
+/// transaction block, it carries over from one batch of requests to the next.
 #[derive(Default)]
 struct Transaction {
     in_block: bool,
@@ -166,13 +172,14 @@ impl Batch {
         })
     }
 
-    /// Returns the action of a prepared statement.
+    /// Returns the effect of executing the prepared statement `name`. An unknown statement is assumed to write.
     fn action_of(&self, name: &str, state: &SessionState) -> Action {
         let statement = self.prepared.get(name).or_else(|| state.statements.get(name));
         statement.map_or(Action::Immediate, |statement| statement.action.clone())
     }
 
-    /// Replaces EXECUTE by the action of its statement, and records a PREPARE for the statements that follow it.
+    /// Returns the actual effect of a statement: for EXECUTE, that of the prepared statement it names. A PREPARE is
+    /// remembered, so that a later EXECUTE in the same batch can be resolved.
     fn resolve(&mut self, action: Action, state: &SessionState) -> Action {
         let action = match action {
             Action::Execute(name) => self.action_of(&name, state),
@@ -200,8 +207,8 @@ impl Batch {
         }
     }
 
-    /// Records a reply that the client is about to receive, and applies it to `state`. ReadyForQuery starts the next
-    /// batch.
+    /// Updates the pending requests and the session `state` for a server reply that is being forwarded to the client.
+    /// ReadyForQuery ends this batch of requests and starts the next.
     pub(super) fn record(&mut self, message: &Message, state: &mut SessionState, charset: Charset) {
         let kind = message.kind();
         match (kind, self.pending.front_mut().map(|request| &mut request.kind)) {
@@ -256,7 +263,8 @@ impl Batch {
         }
     }
 
-    /// Records an error. The server discards the remaining requests, up to the one that ends the batch.
+    /// Records that the current request has failed. Like the server, it discards the pending requests before the next
+    /// Sync or Query.
     pub(super) fn record_error(&mut self, state: &mut SessionState) {
         let failed = self.pending.front().map(|request| &request.kind);
         let runs = matches!(failed, Some(RequestKind::Execute(_) | RequestKind::Query(_)));

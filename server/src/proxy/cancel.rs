@@ -9,21 +9,22 @@ use tokio::sync::watch;
 
 use super::server::BackendKey;
 
-/// The sessions, by the process id and the secret that their clients know.
+/// Maps the key in a client's cancel request (process ID and secret) to the proxy session that it cancels.
 #[derive(Default)]
 pub(super) struct CancelRegistry(Mutex<HashMap<(i32, i32), Weak<CancelTarget>>>);
 
 /// The cancellation state of one session: its client's key, its current server, and any pending cancel request.
 pub(super) struct CancelTarget {
     pub(super) key: (i32, i32),
-    /// The session on the current server.
+    /// The key with which a cancel request is forwarded to the session's current server.
     backend: Mutex<BackendKey>,
-    /// Whether a cancel request has arrived during the current batch.
+    /// Whether the client has asked to cancel the requests that are currently in flight.
     requested: watch::Sender<bool>,
 }
 
 impl CancelRegistry {
-    /// Registers a session until [`CancelRegistry::remove`]. Its process id is that of its first server.
+    /// Gives a session a cancel key, which is valid until [`CancelRegistry::remove`]. The key consists of the backend
+    /// process ID from the session's first server and a new random secret.
     pub(super) fn register(&self, backend: &BackendKey) -> Arc<CancelTarget> {
         let mut sessions = self.0.lock();
         let mut key = (backend.pid, rand::random());

@@ -9,8 +9,8 @@ use super::router::Site;
 use crate::client::probe::{PROBE_INTERVAL, ProbeError};
 use crate::client::{Address, TlsConfig};
 
-/// The maximum time for which a stopping server refuses connections while it finishes its statements. After that,
-/// connections that still look open are dead.
+/// How long a server may refuse new connections before the proxy considers its existing connections dead too. The delay
+/// lets a server that is shutting down finish its statements.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// One server that the proxy can connect to, with its current health.
@@ -26,15 +26,16 @@ pub(super) struct Host {
 /// The recent results of probes and logins for one server.
 #[derive(Clone, Copy)]
 pub(super) struct Health {
-    /// The start of the current series of failed probes and logins.
+    /// The time since which the server has been failing probes or logins, or `None` if it is healthy.
     pub(super) failing_since: Option<Instant>,
-    /// The time of the last failure, or the start of the proxy.
+    /// The time when a probe or login last failed on this server. If none has, the time when the proxy started.
     pub(super) last_failure: Instant,
-    /// The last probe was answered.
+    /// Whether the server answered the last liveness probe.
     pub(super) responsive: bool,
-    /// The last probe timed out.
+    /// Whether the last liveness probe timed out, which suggests a hung server or a broken network.
     timed_out: bool,
-    /// No probe has been answered for [`SHUTDOWN_TIMEOUT`].
+    /// Whether probes have been failing for longer than [`SHUTDOWN_TIMEOUT`], so that the server is assumed to have
+    /// exited.
     stopped: bool,
 }
 
@@ -108,7 +109,8 @@ impl Host {
         ProbeError::TimedOut(self.timeout).to_string()
     }
 
-    /// Applies `change` to the server's health, and wakes waiting sessions only if the change affects them.
+    /// Applies `change` to the server's health. Sessions that watch for a dead server are woken only if `timed_out` or
+    /// `stopped` changes.
     fn update(&self, change: impl FnOnce(&mut Health)) {
         self.health.send_if_modified(|health| {
             let before = (health.timed_out, health.stopped);

@@ -41,7 +41,8 @@ pub(super) struct Login {
 }
 
 impl Login {
-    /// Returns the password for a server that asks for one.
+    /// Looks up the password with which the proxy logs in to `server` on behalf of this client. Fails if the password
+    /// file has none, or if the client logged in without one.
     pub(super) fn server_password(&self, server: &Address) -> Result<String> {
         let passwords = read_passwords(&self.passfile)?;
         // A password that was added to the file later must not be used for a client that logged in without one.
@@ -61,7 +62,7 @@ fn read_passwords(passfile: &Passfile) -> Result<Passwords> {
     })
 }
 
-/// Serves one connection, from its first byte to its last.
+/// Handles one client of the proxy: authenticates it, connects to a server, and relays messages until the session ends.
 pub(super) async fn serve(proxy: Arc<Proxy>, stream: TcpStream, address: SocketAddr, guest: PendingConnection) {
     let _ = stream.set_nodelay(true);
     let (reader, writer) = stream.into_split();
@@ -94,7 +95,8 @@ pub(super) async fn serve(proxy: Arc<Proxy>, stream: TcpStream, address: SocketA
     }
 }
 
-/// Authenticates the client. Returns None after a cancel request.
+/// Reads the startup packet and authenticates the client. Returns `None` if the connection carried a cancel request
+/// instead of a login.
 async fn authenticate_client(
     proxy: &Proxy,
     caller: &PendingClient,
@@ -122,9 +124,9 @@ async fn authenticate_client(
     Ok(Some(Login { user, database, parameters, is_local, has_password, passfile: proxy.passfile.clone() }))
 }
 
-/// Builds the account against which a client is authenticated. Its password comes from the password file's line for the
-/// first server that has one. A user without any line gets a random password, so the login fails like any other with a
-/// wrong password.
+/// Builds the account against which the proxy authenticates a client. If the password file has passwords for several
+/// servers, that of the first configured server is used. An unlisted user gets a random password, so that the failure
+/// looks like any wrong password.
 fn user_from_passfile(proxy: &Proxy, database: &str, user: &str) -> Result<User> {
     let passwords = read_passwords(&proxy.passfile)?;
     let found: Vec<&str> =

@@ -9,7 +9,7 @@ use crate::wire::charset::Charset;
 /// The size of a message header: the type and the length.
 const HEADER_BYTES: usize = 5;
 const READ_BYTES: usize = 16 << 10;
-/// The capacity that a drained buffer may keep.
+/// The maximum capacity that an empty read buffer keeps for reuse, in bytes. A larger one is freed.
 const KEEP_BYTES_MAX: usize = 256 << 10;
 
 /// The types of the messages that clients send.
@@ -182,7 +182,8 @@ impl<R: AsyncRead + Unpin> MessageReader<R> {
         }
     }
 
-    /// Reads ahead until the stream ends. Once `limit` bytes are buffered, it waits for ever.
+    /// Completes when the peer disconnects, and buffers any input until then. Once `limit` bytes are buffered, it stops
+    /// reading and never completes.
     pub(super) async fn until_closed(&mut self, limit: usize) {
         while self.buffer.len() < limit {
             if self.fill().await.is_err() {
@@ -192,7 +193,7 @@ impl<R: AsyncRead + Unpin> MessageReader<R> {
         std::future::pending().await
     }
 
-    /// Returns the number of bytes that have been read and not taken.
+    /// Returns the number of bytes received but not yet returned as messages.
     pub(super) fn buffered(&self) -> usize {
         self.buffer.len()
     }

@@ -40,7 +40,7 @@ use router::Router;
 
 /// How long running statements and open transactions may take to finish after SIGTERM.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause after a failure to accept, such as too many open files.
+/// The delay before accepting connections again after `accept` fails, for example because too many files are open.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The flags of `marigraph proxy`.

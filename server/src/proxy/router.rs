@@ -37,7 +37,7 @@ pub(super) struct Router {
     interval: Duration,
     retries: u32,
     failback_after: Option<Duration>,
-    /// The site in use, and since when.
+    /// The site (primary or secondary) to which sessions are routed, and the time at which it was selected.
     current: Mutex<(Site, Instant)>,
 }
 
@@ -90,8 +90,9 @@ impl Router {
         self.current.lock().0
     }
 
-    /// Logs in to a server and restores `state`, with retries. The current site gets its retries first, and then the
-    /// other site gets as many.
+    /// Logs in to a server and restores the session `state` there. It first uses up the configured retries on the
+    /// current site (primary or secondary). It then retries as many times again, now with failover to the other site
+    /// allowed.
     ///
     /// # Errors
     ///
@@ -114,8 +115,8 @@ impl Router {
         }
     }
 
-    /// Returns whether the proxy need not wait for `site` before it may fail over: either there is no other site, or
-    /// this one has already been failing for the whole retry period.
+    /// Returns whether to skip the retries that normally precede a failover from `site`. They are pointless if all its
+    /// servers have already been failing for the whole retry period, or if there is no other site.
     fn is_exhausted(&self, site: Site) -> bool {
         let patience = self.interval.saturating_mul(self.retries);
         let has_failed =
@@ -123,8 +124,8 @@ impl Router {
         self.hosts_of(site.other()).next().is_none() || self.hosts_of(site).all(has_failed)
     }
 
-    /// Tries the current site once. Also tries the other site if the current one is a standby, or if it is unavailable
-    /// and `may_switch` is set.
+    /// Makes one attempt to log in at the current site (primary or secondary). Also tries the other site, and may fail
+    /// over to it, if the current one is a read-only standby, or if it is unavailable and `may_switch` is set.
     ///
     /// A rejected login never causes a failover: one user's wrong password must not move all sessions.
     pub(super) async fn try_sites(
@@ -187,7 +188,8 @@ impl Router {
         refusal.map_or(Ok(None), Err)
     }
 
-    /// Returns whether a session on `server` should look for another one.
+    /// Returns whether a session should try to move away from `server`: either the proxy has switched to the other
+    /// site, or `server` is a read-only standby and the other site is reachable.
     pub(super) fn prefers_other_than(&self, server: &ServerConnection) -> bool {
         let site = server.host().site;
         site != self.current()

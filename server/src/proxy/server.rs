@@ -25,12 +25,13 @@ use crate::client::ClientError;
 use crate::wire::charset::Charset;
 use crate::wire::output::Output;
 
-/// How long a server that answers probes may take for a login.
+/// The maximum time for the proxy's login to a server. The attempt ends sooner if a liveness probe of that server times
+/// out.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
-/// The longest reply; PostgreSQL has the same limit.
+/// The maximum size in bytes of one message from a server. PostgreSQL has the same limit.
 const REPLY_BYTES_MAX: usize = 1 << 30;
 
-/// The codes of Authentication messages.
+/// The code in PostgreSQL's Authentication message that reports a successful login.
 const AUTHENTICATION_OK: i32 = 0;
 const SASL: i32 = 10;
 const SASL_CONTINUE: i32 = 11;
@@ -45,14 +46,16 @@ impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Stream for T {}
 pub(super) struct ServerConnection {
     reader: MessageReader<ReadHalf<Box<dyn Stream>>>,
     output: Output<WriteHalf<Box<dyn Stream>>>,
-    /// Whether a flush is needed. TLS may still hold bytes when the output buffer is empty.
+    /// Whether data for the server still has to be flushed. An empty output buffer does not show that, because the TLS
+    /// layer may hold unsent bytes.
     unflushed: bool,
-    /// The time at which the last bytes arrived.
+    /// The time at which data last arrived from the server. Recent data shows that it is alive even if probes fail.
     last_received: Instant,
     backend: BackendKey,
-    /// The values of ParameterStatus.
+    /// The settings that the server has reported in ParameterStatus messages, by name.
     pub(super) parameters: BTreeMap<String, String>,
-    /// The names of the prepared statements that could not be restored, and the reasons.
+    /// The session's prepared statements that could not be recreated on this server after a failover, each with its
+    /// error.
     pub(super) unrestored: Vec<(String, Error)>,
 }
 
@@ -103,7 +106,7 @@ impl BackendKey {
 }
 
 impl ServerConnection {
-    /// Logs in at `host` and restores `state` there.
+    /// Logs in at `host`, and recreates the session's database, settings and prepared statements from `state`.
     pub(super) async fn connect(host: &Arc<Host>, login: &Login, state: &SessionState) -> Result<Self, ClientError> {
         // Skip a host whose last probe timed out, instead of waiting for another timeout. The monitor notices when it
         // responds again.
@@ -185,8 +188,9 @@ impl ServerConnection {
         if code == expected { Ok(data) } else { Err(connection_error("unexpected message during authentication")) }
     }
 
-    /// Rejects a dnode that has lost contact with its cluster. Such a dnode admits superusers to a read-only session,
-    /// and warns them at their first statement.
+    /// Fails if the server has lost contact with its cluster. Such a server still gives superusers a read-only session,
+    /// and reveals the problem only in a warning (57P03) at the first statement. An empty query is sent to trigger that
+    /// warning.
     async fn check_leader(&mut self) -> Result<(), ClientError> {
         if self.is_on("default_transaction_read_only") && !self.is_standby() {
             frontend::query("", self.buffer()).map_err(connection_error)?;
@@ -228,8 +232,9 @@ impl ServerConnection {
         self.restore_unnamed(state.statements.get(""), &encoding).await
     }
 
-    /// Prepares the session's unnamed statement again, and then restores `client_encoding`. The encoding is set through
-    /// a named statement, because a Query message would discard the unnamed one.
+    /// Recreates the session's unnamed prepared statement on a new server, and then runs `encoding`, the SQL that
+    /// restores `client_encoding`. That SQL runs as a named prepared statement, because a simple Query would discard
+    /// the unnamed one.
     async fn restore_unnamed(
         &mut self,
         unnamed: Option<&Arc<PreparedStatement>>,
@@ -256,8 +261,9 @@ impl ServerConnection {
         Ok(())
     }
 
-    /// Reads replies up to ReadyForQuery, and returns the statement's error as `Ok(Some(_))` if there was one. A fatal
-    /// error returns `Err`, and so does 57P03 (cannot connect now), even as a warning.
+    /// Reads the server's replies up to ReadyForQuery. Returns `Ok(None)` on success, and `Ok(Some(error))` if the
+    /// statement failed. `Err` means that the server is unusable: the connection broke, or it sent a fatal error or an
+    /// error or warning with 57P03 (cannot connect now).
     async fn until_ready(&mut self) -> Result<Option<Error>, ClientError> {
         let mut error = None;
         loop {
@@ -308,7 +314,7 @@ impl ServerConnection {
         self.output.buffer()
     }
 
-    /// Returns the number of bytes that are queued.
+    /// Returns the number of bytes that are waiting to be sent to the server.
     pub(super) fn unsent_bytes(&mut self) -> usize {
         self.output.buffer().len()
     }

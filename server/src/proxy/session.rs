@@ -29,14 +29,16 @@ use crate::wire::frame::READ_AHEAD_BYTES_MAX;
 use crate::wire::guard::shutting_down;
 use crate::wire::output::Output;
 
-/// The maximum bytes of replies that are held back so that their batch can be retried.
+/// The maximum bytes of server replies that the proxy withholds from the client. As long as the client has seen no
+/// reply, its requests can be retried on another server.
 const HELD_BYTES_MAX: usize = 16 << 10;
-/// The maximum bytes of requests that may be sent while replies are held back. They stay in memory until their replies
-/// are released.
+/// The maximum bytes of further requests that the proxy keeps in memory for a possible retry while it withholds
+/// replies. At the limit, it forwards the replies, which frees the answered requests.
 const RETAINED_BYTES_MAX: usize = 1 << 20;
 /// The maximum bytes queued for the client or the server. Above it, the proxy stops reading from the sending side.
 const UNSENT_BYTES_MAX: usize = 256 << 10;
-/// The maximum number of retries of one batch. The batch itself may be what makes its servers fail.
+/// The maximum number of times that the same requests are retried after a server failure. There is a limit because the
+/// requests themselves may be what crashes the servers.
 const RETRIES_MAX: u32 = 3;
 /// The minimum time between two attempts to move a session from a working server to a preferred one.
 const MOVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -54,16 +56,17 @@ impl From<Error> for SessionEnd {
     }
 }
 
-/// Replies that have not been recorded or forwarded yet. A server failure discards them.
+/// Server replies that the proxy withholds from the client, so that it can discard them if the server fails.
 ///
-/// While a batch can be retried, replies are collected up to a small limit, so that the client gets all of a short
-/// result or none of it. Otherwise only the latest reply is held. A failed commit is then reported for the last
-/// statement of a pipeline and not for its Sync, where psycopg cannot handle an error.
+/// While the requests can still be retried, replies are collected up to a small limit, so that the client gets all of a
+/// short result or none of it. Otherwise only the latest reply is withheld. That lets the proxy report a failed commit
+/// as an error of the pipeline's last statement instead of its Sync, where psycopg cannot handle an error.
 #[derive(Default)]
 struct HeldReplies {
     replies: Vec<Message>,
     reply_bytes: usize,
-    /// The bytes of requests that have been sent since the first of the replies arrived.
+    /// The bytes of requests sent to the server since the proxy began to withhold these replies. They stay in memory
+    /// for a possible retry.
     request_bytes: usize,
 }
 
@@ -73,26 +76,27 @@ pub(super) struct Session {
     login: Login,
     cancel: Arc<CancelTarget>,
     input: MessageReader<OwnedReadHalf>,
-    /// Messages that were taken from `input` and must be handled before the rest of it.
+    /// Client messages to handle before any more are taken from `input`: requests to retry, or one that had to wait.
     queue: VecDeque<Message>,
     output: Output<OwnedWriteHalf>,
-    /// The values of ParameterStatus that the client has received.
+    /// The settings that the client was last told in ParameterStatus messages. After a failover, only the differences
+    /// are sent.
     parameters: BTreeMap<String, String>,
     state: SessionState,
     batch: Batch,
     held: HeldReplies,
     /// The number of times that the current batch has been retried.
     retries: u32,
-    /// The current server. `None` from a failure until the next request that needs a server. A transaction block
-    /// without a server is lost.
+    /// The connection to the current server. After a failure it is `None` until a request needs a server again. A
+    /// transaction that was open at the failure is lost.
     server: Option<ServerConnection>,
     /// Whether the server has reported an error that suggests that it is partitioned from its cluster.
     maybe_partitioned: bool,
-    /// The time before which the session does not try to leave a server that works.
+    /// The earliest time for the next attempt to move this session from a working server to a preferred one.
     next_move: Instant,
     /// A description of the last server failure, sent to the client in the DETAIL field of errors.
     failure: String,
-    /// The client has been told that its transaction block is lost.
+    /// Whether the client has already received the error that its open transaction was lost in a server failure.
     loss_reported: bool,
 }
 
@@ -193,8 +197,8 @@ impl Session {
         Ok(if accepted { self.queue.pop_front() } else { None })
     }
 
-    /// Returns whether a message can be handled now. COPY data waits until the server requests it, and a batch waits
-    /// for the previous one.
+    /// Returns whether a client message can be handled now. COPY data must wait until the server asks for it. Requests
+    /// that follow a Sync or Query must wait until that message has been answered.
     fn accepts(&self, message: &Message) -> bool {
         match message.kind() {
             _ if self.batch.copying => true,
@@ -243,7 +247,8 @@ impl Session {
         }
     }
 
-    /// Moves the session to a preferred server before a new batch, if one is available and no session state is lost.
+    /// Runs before the first request after ReadyForQuery. If no session state would be lost, it leaves a server that
+    /// may be cut off from its cluster, or moves to one that the router prefers.
     async fn start_batch(&mut self) {
         if self.retries == 0 {
             self.cancel.clear();
@@ -286,7 +291,7 @@ impl Session {
         let mut losses = self.state.take_losses();
         for (name, error) in server.unrestored.drain(..) {
             self.state.statements.remove(&name);
-            losses.push(format!("prepared statement \"{name}\" could not be restored: {error}"));
+            losses.push(format!("prepared statement \"{name}\" could not be restored on the new server: {error}"));
         }
         let warning = |message| Notice { severity: "WARNING", code: "01000", message };
         self.output.put_notices(losses.into_iter().map(warning).collect());
@@ -294,7 +299,9 @@ impl Session {
         (self.server, self.maybe_partitioned) = (Some(server), false);
     }
 
-    /// Answers the pending request if it needs no server, or belongs to a lost transaction. Returns whether it did.
+    /// Answers the pending request from the proxy itself while no server is connected. That is possible for Sync,
+    /// Close, and statements in a transaction that was lost with its server. Returns false if the caller must reconnect
+    /// and forward the request.
     fn answer_without_server(&mut self) -> bool {
         let Some(request) = self.batch.current_request() else { return true };
         let action = request.kind.action();
@@ -356,7 +363,8 @@ impl Session {
         Ok(())
     }
 
-    /// Fails over if the server is stopping. Any other fatal error is meant for this session, and ends it.
+    /// Handles a FATAL error from the server. If the server is shutting down, the session fails over. Otherwise, as
+    /// after `pg_terminate_backend`, the error is forwarded and the session ends.
     async fn handle_fatal(&mut self, message: &Message) -> Result<(), SessionEnd> {
         let error = message.error();
         // pg_terminate_backend sends the same error as a stopping server, but that one has closed its port before.
@@ -390,7 +398,7 @@ impl Session {
         }
     }
 
-    /// Records a reply and passes it to the client.
+    /// Queues a server reply for the client, and updates the proxy's view of the session accordingly.
     fn deliver(&mut self, message: &Message) {
         let charset = self.output.charset;
         match message.kind() {
@@ -416,10 +424,11 @@ impl Session {
         TextFormat { charset: self.output.charset, escapes }
     }
 
-    /// Handles the failure of the server. The batch is retried if the client cannot notice that, and fails otherwise.
+    /// Handles the loss of the server connection. The requests in flight are queued for a retry if they cannot have
+    /// written anything and the client has seen no results. Otherwise the client gets an error.
     ///
-    /// A transaction block is lost in both cases. If its batch is retried, [`Session::answer_without_server`] reports
-    /// the loss.
+    /// An open transaction block is lost in both cases. On a retry, [`Session::answer_without_server`] reports that to
+    /// the client.
     fn handle_server_loss(&mut self, reason: &str) {
         let Some(server) = self.server.take() else { return };
         tracing::info!(user = self.login.user, server = %server.host().address, reason, "a session lost the connection to its server");
@@ -482,11 +491,11 @@ impl Drop for Session {
 }
 
 fn outcome_unknown(failure: &str) -> Error {
-    error!(StatementCompletionUnknown, "the server failed during a write, whose outcome is unknown")
+    error!(StatementCompletionUnknown, "the server failed during a write, which may or may not have taken effect")
         .with_detail(failure)
         .with_hint(
-            "Check whether the write took effect, or retry it if the rows have a key. The connection is \
-                 still usable.",
+            "Check whether the write took effect, or retry it if a timestamp key or primary key prevents duplicate \
+                 rows. The connection is still usable.",
         )
 }
 

@@ -25,16 +25,19 @@ pub(super) struct SessionState {
     savepoints: Vec<(String, Settings)>,
     /// The prepared statements by name. The unnamed statement has the empty name.
     pub(super) statements: BTreeMap<String, Arc<PreparedStatement>>,
-    /// The cursors WITH HOLD, which a failover loses.
+    /// The names of the open cursors declared WITH HOLD. They outlive their transaction, but cannot be restored after a
+    /// failover.
     held_cursors: BTreeSet<String>,
 }
 
-/// The changes of settings since the login.
+/// The session settings that the client has changed since its login, which the proxy replays after a failover.
 #[derive(Clone, Default)]
 struct Settings {
-    /// The changes in the order in which they were made, because some settings overwrite others.
+    /// The setting changes, oldest first. They must be replayed in this order, because changing one setting can change
+    /// others.
     changes: Arc<Vec<Setting>>,
-    /// `set_config` made a change whose name or value the proxy did not see.
+    /// Whether `set_config` changed a setting whose name or value the proxy could not determine. A failover loses that
+    /// change.
     incomplete: bool,
 }
 
@@ -114,7 +117,8 @@ impl SessionState {
         }
     }
 
-    /// Records the values that calls of `set_config` have returned in a row.
+    /// Learns new setting values from a result `row` of a query that calls `set_config`, which returns the value that
+    /// it has set.
     pub(super) fn record_row(&mut self, calls: &[SetConfig], row: &[Option<String>]) {
         for call in calls.iter().filter(|call| parse_bool(&call.is_local) == Some(false)) {
             if let (Argument::Literal(name), Some(Some(value))) = (&call.name, call.column.and_then(|at| row.get(at))) {
@@ -124,8 +128,8 @@ impl SessionState {
         }
     }
 
-    /// Records an error. A transaction block fails and stays open, unless `ends_block`; any other transaction is rolled
-    /// back.
+    /// Records that a statement failed. An explicit transaction stays open in the failed state, unless `ends_block` is
+    /// set, as for a failed COMMIT. In all other cases the transaction is rolled back.
     pub(super) fn record_error(&mut self, ends_block: bool) {
         if self.in_block() && !ends_block {
             self.status = TransactionStatus::Failed;
@@ -142,7 +146,8 @@ impl SessionState {
         self.status = status;
     }
 
-    /// Rolls back the settings. If `in_block` is set, the session is left in a failed transaction block.
+    /// Rolls back the current transaction's setting changes after its server is lost. If `in_block` is set, the session
+    /// is left in a failed transaction block, which the client must end.
     pub(super) fn abort(&mut self, in_block: bool) {
         self.end_transaction(false, false);
         if in_block {
@@ -164,7 +169,8 @@ impl SessionState {
         self.savepoints.iter().rposition(|(own, _)| own == name)
     }
 
-    /// Returns whether there is nothing to restore.
+    /// Returns whether the session has no USE, committed setting changes or prepared statements to restore on a new
+    /// server.
     pub(super) fn is_fresh(&self) -> bool {
         self.database.is_none() && self.committed.changes.is_empty() && self.statements.is_empty()
     }
@@ -176,18 +182,19 @@ impl SessionState {
 
     /// Discards the state that cannot be restored on a new server, and returns a warning for each loss.
     pub(super) fn take_losses(&mut self) -> Vec<String> {
-        let cursor = |name| format!("cursor \"{name}\" was lost with the connection to the server");
+        let cursor = |name| format!("cursor \"{name}\" was lost when the proxy reconnected to a server");
         let mut losses: Vec<String> = std::mem::take(&mut self.held_cursors).into_iter().map(cursor).collect();
         self.settings.incomplete = false;
         if std::mem::take(&mut self.committed.incomplete) {
-            losses.push("a setting changed by set_config was lost with the connection to the server".to_owned());
+            losses.push("a setting changed by set_config was lost when the proxy reconnected to a server".to_owned());
         }
         losses
     }
 
-    /// Returns the statements that restore the database and the settings, in UTF-8.
+    /// Returns the SQL statements that recreate the session's database and settings on a new server.
     ///
-    /// The statement that restores `client_encoding` is separate, because it must come after all other text.
+    /// The statement for `client_encoding` is returned separately. It must run last, because the others are sent as
+    /// UTF-8.
     pub(super) fn restoring_statements(&self) -> (Vec<String>, String) {
         let (mut statements, mut encoding) = (Vec::new(), "RESET client_encoding".to_owned());
         statements.extend(self.database.iter().map(|database| format!("USE {}", quote_name(database))));
@@ -211,7 +218,8 @@ impl SessionState {
     }
 }
 
-/// Returns whether a call may have changed the session in a way that [`SessionState::record_row`] cannot follow.
+/// Returns whether a `set_config` call may have made a lasting change that the proxy cannot replay, because its name,
+/// value or `is_local` argument is unknown.
 fn is_untracked(call: &SetConfig) -> bool {
     match parse_bool(&call.is_local) {
         Some(true) => false,
@@ -230,12 +238,12 @@ fn parse_bool(argument: &Argument) -> Option<bool> {
     }
 }
 
-/// Quotes a name with backticks, which mean the same in both dialects.
+/// Quotes a name with backticks, which denote an identifier in both the PostgreSQL and the TDengine dialect.
 pub(super) fn quote_name(name: &str) -> String {
     format!("`{}`", name.replace('`', "``"))
 }
 
-/// Quotes a string as `E'…'`, which means the same in both dialects.
+/// Quotes a string as `E'…'`, which is read the same way in the PostgreSQL and the TDengine dialect.
 fn quote_text(text: &str) -> String {
     format!("E'{}'", text.replace('\\', "\\\\").replace('\'', "''"))
 }

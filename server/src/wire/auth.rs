@@ -19,8 +19,8 @@ const MECHANISM: &str = "SCRAM-SHA-256";
 /// The mechanism with channel binding to the server's certificate, which prevents man-in-the-middle attacks.
 const CHANNEL_BINDING_MECHANISM: &str = "SCRAM-SHA-256-PLUS";
 
-/// A random key for deriving the salts of unknown users. It is generated once, because a salt must not change between
-/// attempts.
+/// A random key from which fake SCRAM salts are derived for users that do not exist. It is generated once, because a
+/// salt that changed between logins would reveal that the user is unknown.
 static MOCK_SALT_KEY: LazyLock<[u8; 32]> = LazyLock::new(rand::random);
 
 /// The authentication that one login requires.

@@ -64,7 +64,8 @@ pub(crate) trait WireSession: Send {
     fn find_cached(&mut self, _text: &str) -> Option<Self::Parsed> {
         None
     }
-    /// Performs the work that was deferred until the client had its response.
+    /// Runs work that was postponed so as not to delay the response, such as caching the last query's plan. Called
+    /// after ReadyForQuery is sent.
     fn run_deferred(&mut self) -> BoxFuture<'_, ()> {
         Box::pin(async move {})
     }
@@ -96,8 +97,8 @@ pub(crate) trait WireSession: Send {
         prepared: &'a Self::Prepared,
         parameters: Vec<Parameter>,
     ) -> BoxFuture<'a, Result<Outcome>>;
-    /// Executes a prepared statement synchronously, if that is fast and needs no waiting. Returns `None` if it did not
-    /// run.
+    /// Executes a prepared statement synchronously, if that is fast and needs no waiting. Otherwise returns `None`, and
+    /// the caller must use [`WireSession::execute`].
     fn try_execute_sync(&mut self, _prepared: &Self::Prepared, _parameters: &[Parameter]) -> Option<Result<Outcome>> {
         None
     }
@@ -111,8 +112,8 @@ pub(crate) trait WireSession: Send {
     /// Finishes a COPY FROM whose data is complete, and returns its command tag.
     fn finish_copy(&mut self, copy: CopyIn) -> BoxFuture<'_, Result<String>>;
 
-    /// Makes the next statement part of an implicit transaction, unless explicit transaction statements apply. Called
-    /// before each statement of a multi-statement query or a pipeline.
+    /// Makes the next statement part of an implicit transaction, unless it is inside an explicit one. Called before
+    /// each statement of a multi-statement query or a pipeline, so that they commit together.
     fn begin_implicit(&mut self);
     /// Ends the transaction that [`WireSession::begin_implicit`] started, and commits it if `ok`.
     fn end_implicit(&mut self, ok: bool) -> BoxFuture<'_, Result<()>>;
@@ -131,11 +132,13 @@ pub(crate) trait WireSession: Send {
     }
     /// Returns the `statement_timeout`, or `None` if it is zero.
     fn statement_timeout(&self) -> Option<Duration>;
-    /// Returns how long the client may be idle in the current transaction status.
+    /// Returns how long the client may be idle before it is disconnected, or `None` for no limit. The timeout depends
+    /// on whether a transaction is open.
     fn idle_timeout(&self) -> Option<Duration>;
     /// Returns all parameters that are reported to the client at the start of the session.
     fn reported_parameters(&self) -> Vec<(String, String)>;
-    /// Returns the reported parameters that changed since the last call.
+    /// Returns the settings that changed since the last call and must be sent to the client in ParameterStatus
+    /// messages.
     fn take_parameter_changes(&mut self) -> Vec<(String, String)>;
     /// Returns the notices that were raised since the last call.
     fn take_notices(&mut self) -> Vec<Notice>;
@@ -148,7 +151,8 @@ pub(crate) trait WireSession: Send {
     /// Removes a named statement.
     fn remove_statement(&mut self, name: &str);
 
-    /// Returns the columns of the SQL cursor with this name, and whether it is BINARY. Such a cursor is also a portal.
+    /// Returns the columns of the SQL cursor `name` and whether it was declared BINARY, or `None` if it does not exist.
+    /// Protocol messages can address such a cursor as a portal.
     fn cursor(&self, name: &str) -> Option<(Arc<[OutputColumn]>, bool)>;
     /// Fetches the next rows of the named cursor, at most `limit`.
     fn fetch_portal<'a>(&'a mut self, name: &'a str, limit: Option<u64>) -> BoxFuture<'a, Result<Rows>>;
@@ -160,7 +164,7 @@ pub(crate) trait WireSession: Send {
     }
     /// Turns the remaining rows of a portal into an SQL cursor with this name.
     fn open_cursor(&mut self, _name: &str, _rows: Rows, _info: Option<Arc<CursorInfo>>) {}
-    /// Lists a portal in `pg_cursors` until the result is dropped.
+    /// Lists a portal in `pg_cursors` until the returned handle is dropped.
     fn register_portal(&self, _name: &str, _statement: &str) -> Option<Arc<CursorInfo>> {
         None
     }

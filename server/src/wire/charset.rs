@@ -18,7 +18,7 @@ pub(crate) enum Charset {
     Utf8,
     /// LATIN1, in which each byte is the character with that code point.
     Latin1,
-    /// WIN1252, which differs from LATIN1 in 32 bytes.
+    /// WIN1252, which differs from LATIN1 only for the bytes 0x80 to 0x9F.
     Win1252,
 }
 
@@ -144,8 +144,8 @@ impl Charset {
         self.rewrite(out, at, |text, out| self.encode(text, None, out))
     }
 
-    /// Converts the row in `out` from offset `at` on. It consists of the field count, and the length and value of each
-    /// field.
+    /// Converts the text values of the binary COPY row at `out[at..]` to the client's encoding, in place. The row
+    /// consists of a field count, then the length and value of each field.
     ///
     /// # Errors
     ///
@@ -154,7 +154,7 @@ impl Charset {
         self.rewrite(out, at, |row, out| self.put_fields(row, values, out))
     }
 
-    /// Converts the DataRow messages in `out` from offset `at` on.
+    /// Converts the text values of the DataRow messages at `out[at..]` from UTF-8 to the client's encoding, in place.
     ///
     /// # Errors
     ///
@@ -170,7 +170,8 @@ impl Charset {
         })
     }
 
-    /// Converts the text in the message at offset `at`: column names, errors, notices, command tags and settings.
+    /// Converts the protocol message at `out[at..]` from UTF-8 to the client's encoding, in place. This affects column
+    /// names, errors, notices, command tags and settings.
     pub(crate) fn convert_message(self, out: &mut BytesMut, at: usize) {
         let done = self.rewrite(out, at, |message, out| {
             let (kind, body) = (message[0], &message[5..]);
@@ -218,7 +219,8 @@ impl Charset {
         Ok(())
     }
 
-    /// Replaces the bytes from offset `at` on by the output of `convert`, unless they need no conversion.
+    /// Replaces `out[at..]` with what `convert` makes of it. Does nothing if the client uses UTF-8 or all bytes are
+    /// ASCII.
     fn rewrite(
         self,
         out: &mut BytesMut,

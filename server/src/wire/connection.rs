@@ -23,7 +23,8 @@ use super::output::Output;
 use super::registry::Activity;
 use super::rows::{self, FetchOutcome, ResultCursor};
 
-/// The bytes of output that are buffered between the statements of one Query message before they are sent.
+/// The buffered output size, in bytes, at which the results so far are sent while a multi-statement Query is still
+/// running.
 const STATEMENT_FLUSH_BYTES: usize = 8 << 10;
 
 /// An authenticated client connection, with its session and its protocol state.
@@ -43,7 +44,8 @@ pub(crate) struct Connection<S: WireSession, R, W> {
     pub(super) implicit: bool,
     /// Whether an error has occurred, so that messages of the extended protocol are skipped until Sync.
     pub(super) skipping: bool,
-    /// The deadline of the idle timeout. Set only while nothing has been read since ReadyForQuery.
+    /// The time at which the connection is closed for being idle. `None` if there is no idle timeout, or if the client
+    /// has sent data since the last ReadyForQuery.
     idle_deadline: Option<Instant>,
 }
 
@@ -333,12 +335,13 @@ where
         match self.guard.run(&mut self.input, cursor.fetch(&mut self.output, None)).await? {
             FetchOutcome::End(tag) => Ok(Some(tag)),
             FetchOutcome::Suspended => {
-                Err(WireError::Statement(model::Error::internal("a fetch without limit was suspended")))
+                Err(WireError::Statement(model::Error::internal("a fetch without a row limit stopped early")))
             }
         }
     }
 
-    /// Handles any outcome other than rows. Returns the command tag, or `None` for an empty statement.
+    /// Completes a statement that has no result set, which for COPY includes transferring its data. Returns the command
+    /// tag, or `None` for an empty statement.
     pub(super) async fn handle_non_row_outcome(&mut self, outcome: Outcome) -> Result<Option<String>, WireError> {
         match outcome {
             Outcome::Empty => Ok(None),

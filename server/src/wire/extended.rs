@@ -30,7 +30,8 @@ const TRACKED_TEXT_MAX: usize = 1024;
 pub(crate) struct Statement<S: WireSession> {
     prepared: Option<S::Prepared>,
     description: StatementDescription,
-    /// The number of the session's stored statement that this was prepared from, or 0 for the unnamed statement.
+    /// The serial number that the session gave this named statement, or 0 if it is unnamed. If the session has another
+    /// number for the name, the statement was replaced and this copy is stale.
     number: u64,
     /// The statement text, for monitoring views.
     text: String,
@@ -43,7 +44,8 @@ pub(crate) struct Portal<S: WireSession> {
     /// The result format codes as the client sent them: none, one for all columns, or one for each column.
     formats: Vec<i16>,
     state: PortalState,
-    /// Keeps a named portal listed in `pg_cursors`, until a cursor takes its place.
+    /// A handle that keeps a named portal listed in `pg_cursors`. If the portal is converted to an SQL cursor, the
+    /// cursor takes it over.
     info: Option<Arc<CursorInfo>>,
 }
 
@@ -51,7 +53,8 @@ pub(crate) struct Portal<S: WireSession> {
 enum PortalState {
     Bound,
     Running(Box<ResultCursor>),
-    /// An SQL statement referred to the portal, so its rows now belong to the session's cursor of the same name.
+    /// The portal was converted to an SQL cursor of the same name, because FETCH, MOVE or CLOSE referred to it. That
+    /// cursor holds its remaining rows.
     SqlCursor,
     /// The portal has returned all its rows.
     Exhausted,
@@ -146,8 +149,8 @@ where
         Ok(Statement { prepared, description: shape, number: 0, text: text.chars().take(TRACKED_TEXT_MAX).collect() })
     }
 
-    /// Returns the statement with this name, whether Parse or PREPARE created it. The session is the authority on which
-    /// names exist.
+    /// Returns the prepared statement `name`, whether a Parse message or SQL PREPARE created it. The connection's
+    /// cached copy is checked against the session, because SQL may have deallocated or replaced the statement.
     async fn find_statement(&mut self, name: &str) -> Result<Arc<Statement<S>>, WireError> {
         let known = self.statements.get(name).cloned();
         if name.is_empty() {

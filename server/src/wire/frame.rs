@@ -19,13 +19,14 @@ use super::charset::Charset;
 
 /// The maximum size of a client message: a statement with its parameters, or one chunk of COPY data.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 256 << 20;
-/// The maximum size of message types that contain only names or codes.
+/// The maximum size in bytes of client messages that carry no SQL or data, such as Describe, and of all messages before
+/// login.
 pub(crate) const SMALL_MESSAGE_BYTES_MAX: usize = 10_000;
 /// The maximum bytes that are read ahead while a statement runs. Beyond that, the client has to wait.
 pub(crate) const READ_AHEAD_BYTES_MAX: usize = 1 << 20;
 /// The message size above which memory must be reserved before the message is read.
 const LARGE_MESSAGE_BYTES: usize = 1 << 20;
-/// Capacity that a drained buffer may keep.
+/// The maximum capacity that an empty input buffer keeps for reuse, in bytes. A larger one is freed.
 const KEEP_BYTES_MAX: usize = 256 << 10;
 const READ_BYTES: usize = 16 << 10;
 
@@ -33,7 +34,8 @@ const READ_BYTES: usize = 16 << 10;
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Disconnected;
 
-/// A function that reserves memory until its result is dropped.
+/// A callback that reserves a number of bytes from the memory budget, and returns a guard that releases them when
+/// dropped.
 pub(crate) type ReserveMemory = Arc<dyn Fn(usize) -> Result<Box<dyn Send>> + Send + std::marker::Sync>;
 
 /// The buffered input from a client, from which messages are decoded.
@@ -41,7 +43,8 @@ pub(crate) struct Input<R> {
     reader: R,
     buffer: BytesMut,
     reserve: Option<ReserveMemory>,
-    /// The memory reservation for the current or last message, if it is large.
+    /// The memory reserved for the latest message, if it exceeds [`LARGE_MESSAGE_BYTES`]. It is released when the next
+    /// message begins.
     reservation: Option<Box<dyn Send>>,
     /// Whether the length of the incoming message has been read, and its memory reserved.
     announced: bool,
@@ -73,7 +76,7 @@ impl<R: AsyncRead + Unpin> Input<R> {
         (self.reader, self.buffer)
     }
 
-    /// Discards the bytes of a rejected message that have arrived.
+    /// Drops the buffered part of a message that was rejected for lack of memory. The rest is dropped as it arrives.
     fn discard_rejected(&mut self) {
         let here = self.discard_bytes.min(self.buffer.len());
         self.buffer.advance(here);
@@ -95,7 +98,8 @@ impl<R: AsyncRead + Unpin> Input<R> {
         }
     }
 
-    /// Reads ahead until the client disconnects. Once the read-ahead limit is reached, it waits forever.
+    /// Completes when the client disconnects, and buffers any input until then. Once [`READ_AHEAD_BYTES_MAX`] bytes are
+    /// buffered, it stops reading and never completes.
     pub(crate) async fn until_disconnected(&mut self) -> Disconnected {
         loop {
             if self.buffer.len() >= READ_AHEAD_BYTES_MAX {
@@ -207,7 +211,8 @@ impl FieldReader {
         }
     }
 
-    /// Reads a name. An empty name is `None`.
+    /// Reads the name of a prepared statement or portal. Returns `None` for the empty name, which denotes the unnamed
+    /// one.
     fn name(&mut self) -> Result<Option<String>> {
         Ok(Some(self.cstring()?).filter(|name| !name.is_empty()))
     }

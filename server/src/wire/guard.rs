@@ -85,8 +85,8 @@ impl StatementGuard {
         in_time && !self.cancel.is_requested() && *self.phase.borrow() < ServerPhase::Stopping
     }
 
-    /// Runs short synchronous `work`, and turns a panic into an error. Returns `None` if an interruption is pending, or
-    /// if `work` returns `None`.
+    /// Runs short synchronous `work`, and turns a panic into an error. Returns `None` if `work` does, or without
+    /// running it if a cancel request, timeout or shutdown is pending. The caller then falls back to [`Self::run`].
     pub(crate) fn run_sync<T>(&self, work: impl FnOnce() -> Option<Result<T, Error>>) -> Option<Result<T, WireError>> {
         if !self.is_uninterrupted() {
             return None;

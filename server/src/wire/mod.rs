@@ -60,9 +60,9 @@ pub(crate) const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) const FIRST_PACKET_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a closing connection tries to send its last message.
 pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
-/// Pause after a failure to accept, such as too many open files.
+/// The delay before accepting connections again after `accept` fails, for example because too many files are open.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Time between two searches for sessions of disabled users.
+/// The interval at which the server looks for sessions of disabled users, and terminates them.
 const DISABLED_USERS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The state that all client connections share.

@@ -12,12 +12,12 @@ use super::encryption::{ENCRYPTION_DECLINED, GSS_REQUEST, SSL_REQUEST};
 use super::frame::Input;
 use super::output::Output;
 
-/// The interval between two checks of whether startup is waiting. A client of a server that is starting normally is
-/// left in the backlog, and is served shortly.
+/// How often to check whether startup is blocked waiting for the cluster, in which case clients are refused. During a
+/// normal startup, they wait in the listen backlog instead.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The timeout for refusing one client.
+/// The maximum time spent on telling one client that the server is still starting.
 const REJECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The maximum number of clients that are refused concurrently.
+/// The maximum number of connections that are being sent the "server is starting" error at the same time.
 const CONCURRENT_REJECTS_MAX: usize = 64;
 
 /// Refuses connections while startup waits for the cluster. Runs until the future is dropped.
@@ -38,7 +38,7 @@ pub(crate) async fn reject_during_startup(listener: &TcpListener, waiting: &Star
     }
 }
 
-/// Responds to any startup packet with the error 57P03.
+/// Reads a client's startup packet, answers that the server is still starting (57P03), and closes the connection.
 async fn reject_client(stream: TcpStream, why: String) {
     let (reader, writer) = stream.into_split();
     let (mut input, mut output) = (Input::new(reader), Output::new(writer));

@@ -19,7 +19,7 @@ use super::frame::Disconnected;
 
 /// The number of buffered bytes at which the output is sent.
 pub(crate) const FLUSH_BYTES: usize = 64 << 10;
-/// The capacity that the buffer may keep after it was sent.
+/// The maximum capacity that the output buffer keeps for reuse after a flush, in bytes. A larger buffer is freed.
 const KEEP_BYTES_MAX: usize = 1 << 20;
 /// The maximum size of one field of an error. libpq accepts 30,000 bytes for the whole message.
 const FIELD_BYTES_MAX: usize = 6_000;
@@ -146,7 +146,8 @@ impl<W: AsyncWrite + Unpin> Output<W> {
         self.put(&CopyOutResponse::new(i8::from(binary), columns as i16, vec![i16::from(binary); columns]));
     }
 
-    /// Appends a message of type `kind` whose body `body` writes. If it fails, nothing is appended.
+    /// Appends a protocol message of type `kind`, calling `body` to write its contents. If `body` fails, nothing is
+    /// appended.
     pub(crate) fn put_frame<E>(
         &mut self,
         kind: u8,

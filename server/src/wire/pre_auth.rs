@@ -18,10 +18,10 @@ use tokio::time::Instant;
 
 use super::guard::WireError;
 
-/// The maximum number of slots. A low open file limit reduces it.
+/// The maximum number of connections that may be logging in at the same time. A low open file limit reduces it.
 const SLOTS_MAX: usize = 256;
-/// The time for which a connection is protected from eviction. Its first bytes may have arrived while the thread that
-/// reads them is busy.
+/// How long a client must be silent during login before its connection may be closed to make room for a new one. The
+/// delay protects a client whose data has arrived, but has not been read yet by a busy server.
 const EVICTION_GRACE: Duration = Duration::from_millis(250);
 /// The advice for running out of file descriptors.
 const FILE_LIMIT_HINT: &str = "raise the open file limit (ulimit -n, LimitNOFILE) and restart the server";
@@ -29,8 +29,8 @@ const FILE_LIMIT_HINT: &str = "raise the open file limit (ulimit -n, LimitNOFILE
 /// A bounded pool of slots for connections that have not logged in yet.
 pub(crate) struct PreAuthPool {
     slots: usize,
-    /// The highest file descriptor that a session may have. Higher ones are reserved for pending connections, vnodes
-    /// and HTTP.
+    /// The highest file descriptor number that a logged-in client's socket may have. Higher ones are kept free for
+    /// logins in progress, vnodes and HTTP.
     last_session_fd: u64,
     files_max: u64,
     state: Mutex<PoolState>,
@@ -43,11 +43,13 @@ pub(crate) struct PreAuthPool {
 struct PoolState {
     taken: usize,
     wait_count: u64,
-    /// The connections that are waiting for their client, each with the start of its wait, oldest first.
+    /// The unauthenticated connections that are waiting for client input, with the start of each wait, oldest first.
+    /// When the pool is full, the oldest is closed to make room.
     evictable: BTreeMap<u64, (Instant, Arc<PreAuthSlot>)>,
 }
 
-/// One slot of the pre-authentication pool.
+/// One connection's place among the limited number that may be logging in. It also signals when the connection must
+/// close to make room for another.
 #[derive(Default)]
 struct PreAuthSlot {
     /// Whether the connection was evicted, and its slot given to another.
@@ -59,11 +61,13 @@ struct PreAuthSlot {
 pub(crate) struct PendingConnection {
     pool: Arc<PreAuthPool>,
     slot: Arc<PreAuthSlot>,
-    /// Whether the connection has one of the file descriptors that sessions may not use.
+    /// Whether this socket's file descriptor is so close to the open file limit that it may not be used for an ordinary
+    /// session.
     has_reserved_fd: bool,
 }
 
-/// Marks a connection as waiting for its client, and so as evictable, until it is dropped.
+/// A guard that is held while an unauthenticated connection waits for client input. During that time, the connection
+/// may be closed to make room for a new one.
 struct EvictableGuard<'a> {
     connection: &'a PendingConnection,
     number: u64,
@@ -102,7 +106,8 @@ impl PreAuthPool {
         u64::try_from(file.as_fd().as_raw_fd()).is_ok_and(|number| number > self.last_session_fd)
     }
 
-    /// Waits for a slot for an accepted connection. Only one caller may wait at a time.
+    /// Waits until a newly accepted connection may start to log in, and returns its slot in the pool. Only one caller
+    /// may wait at a time.
     pub(crate) async fn acquire(self: &Arc<Self>, connection: &impl AsFd) -> PendingConnection {
         let scarce = self.is_reserved_fd(connection);
         loop {
@@ -119,7 +124,8 @@ impl PreAuthPool {
 }
 
 impl PoolState {
-    /// Returns a slot, evicting another connection if necessary, or else the time at which to retry.
+    /// Takes a login slot for a new connection. If all `places` are taken, it evicts the connection that has been idle
+    /// the longest. If none can be evicted yet, returns `Err` with the time at which to retry.
     fn admit(&mut self, places: usize) -> std::result::Result<Arc<PreAuthSlot>, Instant> {
         let now = Instant::now();
         if self.taken < places {
@@ -140,8 +146,8 @@ impl PoolState {
 }
 
 impl PendingConnection {
-    /// Awaits a future that depends on the client. Meanwhile the connection may be evicted, which returns a fatal
-    /// error.
+    /// Awaits `said`, typically a read from a client that has not logged in yet. Returns a fatal error if the
+    /// connection is evicted meanwhile to make room for a new one.
     pub(crate) async fn await_client<T>(&self, said: impl Future<Output = T>) -> std::result::Result<T, WireError> {
         let _silence = self.mark_evictable();
         tokio::select! {

@@ -16,7 +16,8 @@ use tokio::sync::Notify;
 /// The maximum bytes of a statement that other sessions can see, like PostgreSQL's `track_activity_query_size`.
 const TRACKED_QUERY_BYTES_MAX: usize = 1024;
 
-/// The number of extra sessions that superusers may open at the connection limit, if other users have sessions too.
+/// The number of sessions that superusers may open beyond the connection limit, so that other users cannot lock them
+/// out. It does not apply if superusers already hold all sessions.
 const RESERVED_SESSIONS: usize = 3;
 
 const NO_REQUEST: u8 = 0;
@@ -28,7 +29,8 @@ const TERMINATE: u8 = 2;
 pub(crate) struct CancelSignal {
     requested: AtomicU8,
     notify: Notify,
-    /// The reason for the termination, unless an administrator requested it.
+    /// The error to send when the connection is terminated, for example because its user was disabled. If unset, the
+    /// client gets the standard "administrator command" error.
     reason: OnceLock<Error>,
 }
 
@@ -157,8 +159,8 @@ fn find_word_ends<const N: usize>(bytes: &[u8], from: usize, words: [&'static st
     })
 }
 
-/// Returns whether `text` may start with a string. `E'…'`, `U&'…'`, `$$…$$` and `"…"` count as strings, and so does a
-/// comment, which may precede one.
+/// Returns whether `text` may start with a string literal, which could be a password that must be hidden. To be safe,
+/// `E'…'`, `U&'…'`, `$$…$$`, `"…"` and comments count too.
 fn begins_with_string(text: &[u8]) -> bool {
     let value = text.trim_ascii_start();
     let prefix = value.iter().take_while(|byte| byte.is_ascii_alphabetic() || **byte == b'&').count();
@@ -173,7 +175,7 @@ fn now_ms() -> i64 {
 /// The registry's record of one session.
 struct Entry {
     superuser: bool,
-    /// Whether the session is one of the [`RESERVED_SESSIONS`].
+    /// Whether this is a superuser session that was admitted beyond the limits, as one of the [`RESERVED_SESSIONS`].
     reserved: bool,
     secret: i32,
     cancel: Arc<CancelSignal>,
@@ -204,11 +206,13 @@ impl SessionRegistry {
         Self { entries: Mutex::default(), connections_max }
     }
 
-    /// Takes a slot for a session. `open_files` is an error if the process has too few file descriptors left for one.
+    /// Registers a new session, which counts toward the connection limit. `open_files` is the result of the caller's
+    /// check that enough file descriptors are left.
     ///
     /// # Errors
     ///
-    /// `TooManyConnections` at either limit, unless a superuser can have a reserved slot.
+    /// `TooManyConnections` at the connection limit or the open file limit, unless the user is a superuser and one of
+    /// the [`RESERVED_SESSIONS`] is available.
     pub(crate) fn register(self: &Arc<Self>, superuser: bool, open_files: Result<()>) -> Result<ConnectionSlot> {
         let mut entries = self.entries.lock();
         let room = if entries.len() < self.connections_max {
@@ -246,8 +250,8 @@ impl SessionRegistry {
         }
     }
 
-    /// Terminates the sessions of each user for whose name `refusal` returns an error, and sends that error to their
-    /// clients.
+    /// Calls `refusal` with the user name of each session. If it returns an error, the session is terminated with that
+    /// error.
     pub(crate) fn end_sessions(&self, refusal: impl Fn(&str) -> Option<Error>) {
         for entry in self.entries.lock().values() {
             if let Some(error) = refusal(&entry.activity.0.lock().user) {

@@ -23,7 +23,7 @@ use super::{WireState, auth};
 const CANCEL_REQUEST: u32 = 80_877_102;
 /// The newest supported protocol version, 3.0, in the encoding of the startup packet.
 const PROTOCOL_VERSION: i32 = 3 << 16;
-/// The log shows this much of the user name in a failed login.
+/// The maximum number of bytes of a user name that are logged for a failed login.
 const LOGGED_NAME_BYTES_MAX: usize = 64;
 
 /// The result of a connection's startup.
@@ -255,7 +255,7 @@ where
     Ok(user)
 }
 
-/// Logs a wrong password, and waits until the client may be told whether its password was right.
+/// Delays the response to a login after wrong passwords, to slow down guessing. Also logs the attempt if it failed.
 async fn throttle_login(
     throttle: &LoginThrottle,
     caller: &PendingClient,

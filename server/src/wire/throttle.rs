@@ -15,19 +15,22 @@ use tokio::time::Instant;
 
 /// The delay of the response to the first failed login.
 const DELAY_MIN: Duration = Duration::from_millis(250);
-/// The longest delay that one failed login adds.
+/// The upper limit of the delay for one wrong password. The delay doubles with each consecutive failure until it
+/// reaches this.
 const DELAY_MAX: Duration = Duration::from_secs(2);
-/// The longest wait, including the delays of earlier failures.
+/// The maximum time that a login response is delayed, including the time queued behind the delays of earlier failed
+/// logins.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 /// The time without a failed login after which a client's failure count is reset.
 const FORGET_AFTER: Duration = Duration::from_secs(600);
-/// The most pairs of address and user that are remembered.
+/// The maximum number of (client address, user name) pairs whose failed logins are tracked.
 const CLIENTS_MAX: usize = 4096;
 
-/// The recent login failures of one process.
+/// Tracks recent failed logins and computes how long to delay the responses, to slow down password guessing.
 #[derive(Default)]
 pub(crate) struct LoginThrottle {
-    /// Keyed by a hash of address and user name, because the client chooses the length of the name.
+    /// The recent failed logins for each client address and user name. The key is a hash of the two, so that long names
+    /// cannot use up memory.
     failures: Mutex<HashMap<u64, Failures>>,
     hasher: RandomState,
 }
@@ -60,7 +63,9 @@ impl LoginThrottle {
         failures
     }
 
-    /// Records a correct password. If earlier failures are still being delayed, returns the time at which to respond.
+    /// Records a correct password. Returns `None` if the response can be sent now. If responses to earlier wrong
+    /// guesses are still delayed, returns the time until which this one must wait too, so that timing does not reveal
+    /// the right guess.
     pub(super) fn record_success(&self, address: IpAddr, user: &str, now: Instant) -> Option<Instant> {
         let key = self.hasher.hash_one((address, user));
         let mut all = self.failures.lock();

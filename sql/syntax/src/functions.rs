@@ -6,15 +6,16 @@
 pub enum FunctionKind {
     /// Computes one value for each group.
     Aggregate,
-    /// Selects some of the input rows.
+    /// Returns a subset of the input rows, as `top` and `sample` do.
     Selection,
     /// Computes a value for each row from the preceding rows.
     Streaming,
-    /// Computes a value for each point in time of RANGE.
+    /// Estimates a value at each timestamp requested by the query's RANGE clause, as `interp` does.
     Interpolation,
     /// Computes a value from its arguments alone.
     Scalar,
-    /// Also exists in PostgreSQL, with a different meaning. The setting `functions` selects which applies.
+    /// Exists in both TDengine and PostgreSQL, with different behavior. The session setting `functions` selects which
+    /// behavior applies.
     DialectDependent,
     /// Is not supported. Calling it is an error.
     Unsupported,
@@ -27,8 +28,8 @@ pub struct Function {
     pub kind: FunctionKind,
     /// The function's name in lower case.
     pub name: &'static str,
-    /// The arguments as written in the manual. Those in brackets are optional, `…` stands for any number of further
-    /// ones, and `unit_argument` is a duration.
+    /// The argument list as the manual prints it, such as `ts [, unit]`. Brackets enclose optional arguments, `…`
+    /// allows any number of further ones, and an argument named `unit` is a duration.
     pub arguments: &'static str,
     /// A description of the result. For an unsupported function, a hint about what to do instead.
     pub about: &'static str,

@@ -64,7 +64,8 @@ pub fn visible_query<'a>(catalog: &Catalog, user: &str, of: &'a Connection) -> &
     if controls_sessions(catalog, user, &of.user) { &of.query } else { "<insufficient privilege>" }
 }
 
-/// Returns whether `user` controls the sessions of the user `other`. A superuser controls all sessions.
+/// Returns whether `user` may kill the sessions of `other` and see their queries: `user` must be `other` or a
+/// superuser.
 fn controls_sessions(catalog: &Catalog, user: &str, other: &str) -> bool {
     other == user || catalog.users.get(user).is_some_and(|user| user.superuser)
 }

@@ -12,7 +12,8 @@ use crate::statement::{ParsedStatement, ParserOptions, Statement};
 /// The maximum size of one message in bytes. It is lower than PostgreSQL's 1 GB, to suit servers with less memory.
 pub const MESSAGE_BYTES_MAX: usize = 256 << 20;
 
-/// The maximum number of statements in a message whose syntax trees are kept until they run.
+/// The maximum number of syntax trees kept in memory for one multi-statement message. Further statements are checked
+/// for syntax errors, and parsed again when they run.
 const RETAINED_TREES_MAX: usize = 64;
 
 /// Parses a message with any number of statements. The result always has at least one [`ParsedStatement`], which is
@@ -30,8 +31,8 @@ pub fn parse(sql: &str, options: &ParserOptions) -> Result<Vec<ParsedStatement>>
 /// checked and replaced with [`Statement::Deferred`].
 fn parse_with_tree_limit(sql: &str, options: &ParserOptions, kept: usize) -> Result<Vec<ParsedStatement>> {
     if sql.len() > MESSAGE_BYTES_MAX {
-        return Err(error!(StatementTooComplex, "message is larger than {MESSAGE_BYTES_MAX} bytes")
-            .with_hint("split it into smaller messages, or use COPY"));
+        return Err(error!(StatementTooComplex, "query string is larger than {MESSAGE_BYTES_MAX} bytes")
+            .with_hint("send the SQL in several smaller queries, or load the rows with COPY"));
     }
     let mut parsed = Vec::new();
     for piece in split::split(sql, *options) {

@@ -16,9 +16,9 @@ pub const PG_TYPMOD: &str = "pg.typmod";
 /// A PostgreSQL data type, as described by a row of `pg_type`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct PgType {
-    /// `pg_type.oid`.
+    /// The type's object ID in PostgreSQL (`pg_type.oid`).
     pub oid: u32,
-    /// `pg_type.typname`.
+    /// The type's internal name in PostgreSQL (`pg_type.typname`), such as `int4`.
     pub name: &'static str,
     /// `pg_type.typlen`: the size in bytes, or -1 for variable length.
     pub len: i16,

@@ -28,18 +28,19 @@ pub struct SetConfig {
     pub name: Argument,
     /// Whether the change is local to the transaction (the third argument).
     pub is_local: Argument,
-    /// The index of the result column that holds the new value, if the call is an entire item of the select list.
+    /// The index of the result column in which `set_config` returns the setting's new value. `None` if it is unknown,
+    /// for example because the call is nested in another expression.
     pub column: Option<usize>,
 }
 
-/// An argument of a call.
+/// An argument of `set_config`, classified by whether its value can be known without running the query.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Argument {
     /// A string or boolean literal, as text.
     Literal(String),
     /// A parameter by its 0-based index, so `$1` is 0.
     Parameter(usize),
-    /// Any other expression.
+    /// An expression other than a string, a boolean or a parameter. Its value is unknown until the query runs.
     Computed,
 }
 

@@ -56,8 +56,8 @@ pub struct TargetTable {
 pub enum Statement {
     /// Only white space, comments or semicolons.
     Empty,
-    /// SELECT, WITH, VALUES or TABLE. TDengine's clauses are represented as marker calls in GROUP BY; see
-    /// [`crate::parser`].
+    /// SELECT, WITH, VALUES or TABLE. TDengine's clauses appear in GROUP BY as synthetic calls, such as
+    /// `__interval(…)`; see [`crate::parser`].
     Query(Box<ast::Query>),
     /// A statement in a long message whose syntax was checked but whose tree was discarded. It is parsed again with
     /// these options when it runs.
@@ -70,7 +70,7 @@ pub enum Statement {
         analyze: bool,
         /// VERBOSE: show more detail.
         verbose: bool,
-        /// `FORMAT JSON`.
+        /// Whether EXPLAIN returns the plan as JSON (`FORMAT JSON`) instead of text.
         json: bool,
         /// The query or other statement to explain.
         statement: Box<Statement>,
@@ -78,7 +78,8 @@ pub enum Statement {
     /// A message that appears to be a single INSERT, judging by its beginning. It is parsed, and may be rejected, at
     /// execution.
     InsertUnparsed,
-    /// An INSERT … VALUES that the fast path accepts. Its text is read at execution, when the tables are known.
+    /// An INSERT … VALUES that is simple enough to be read without a syntax tree. Its rows are read from the SQL text
+    /// at execution, when the table definitions are known.
     InsertValues,
     /// An INSERT read by the general parser: VALUES with expressions or parameters, SELECT, or FILE.
     Insert(Box<Insert>),
@@ -125,7 +126,7 @@ pub enum Statement {
         /// IF EXISTS.
         if_exists: bool,
     },
-    /// USE.
+    /// `USE db`, which changes the session's current database.
     Use(String),
     /// CREATE STABLE, and CREATE TABLE without USING.
     CreateTable(Box<CreateTable>),
@@ -159,9 +160,10 @@ pub enum Statement {
     CreateView {
         /// The view's name.
         view: TableName,
-        /// Names for the view's leading columns.
+        /// The column names in `CREATE VIEW v (a, b)`, which rename the query's first columns. Empty if there is no
+        /// list.
         columns: Vec<ColumnName>,
-        /// The text of the SELECT, as written.
+        /// The text of the view's query, in the form in which the catalog stores it.
         query: String,
         /// OR REPLACE.
         or_replace: bool,
@@ -198,7 +200,7 @@ pub enum Statement {
         name: String,
         /// The new values, or `None` for DEFAULT.
         values: Option<Vec<String>>,
-        /// SET LOCAL.
+        /// Whether this is SET LOCAL, which lasts only until the end of the transaction.
         local: bool,
     },
     /// RESET with the name of a setting, or `all` for all settings.
@@ -219,31 +221,31 @@ pub enum Statement {
     },
     /// COMMIT, END.
     Commit {
-        /// AND CHAIN.
+        /// Whether AND CHAIN was given, which starts a new transaction right after the commit.
         chain: bool,
     },
     /// ROLLBACK, ABORT.
     Rollback {
-        /// AND CHAIN.
+        /// Whether AND CHAIN was given, which starts a new transaction right after the rollback.
         chain: bool,
     },
     /// SAVEPOINT.
     Savepoint(String),
-    /// RELEASE.
+    /// RELEASE SAVEPOINT, with the savepoint's name.
     Release(String),
-    /// ROLLBACK TO.
+    /// ROLLBACK TO SAVEPOINT, with the savepoint's name.
     RollbackTo(String),
     /// DECLARE … CURSOR.
     Declare {
         /// The cursor's name.
         name: String,
-        /// WITH HOLD.
+        /// Whether the cursor is declared WITH HOLD, so that it stays open after its transaction commits.
         hold: bool,
-        /// BINARY.
+        /// Whether the cursor is declared BINARY, so that it returns rows in binary format.
         binary: bool,
         /// Whether SCROLL was specified.
         scroll: bool,
-        /// The query.
+        /// The query whose rows the cursor returns.
         query: Box<ast::Query>,
     },
     /// FETCH and MOVE.
@@ -311,22 +313,22 @@ pub enum Statement {
         /// IF EXISTS.
         if_exists: bool,
     },
-    /// FLUSH DATABASE.
+    /// FLUSH DATABASE, which writes the named database's in-memory rows to disk.
     Flush(String),
     /// COMPACT DATABASE.
     Compact {
         /// The database's name.
         name: String,
-        /// START WITH.
+        /// The start of the time range to compact, if START WITH is given.
         start: Option<TimeBound>,
-        /// END WITH.
+        /// The end of the time range to compact, if END WITH is given.
         end: Option<TimeBound>,
     },
-    /// KILL COMPACT.
+    /// KILL COMPACT, which cancels the compaction with this ID.
     KillCompact(u64),
     /// A statement that administers the cluster, for example by removing a dnode or moving replicas.
     Cluster(ClusterStatement),
-    /// TRIM DATABASE.
+    /// TRIM DATABASE, which deletes the named database's expired rows immediately.
     Trim(String),
     /// BACKUP DATABASE, BACKUP CLUSTER.
     BackUp {
@@ -334,8 +336,8 @@ pub enum Statement {
         databases: Vec<String>,
         /// The destination and the other backup options.
         options: model::backup::BackupOptions,
-        /// NEW_STORE: accept an object store that is empty or has a different key, even though the cluster has written
-        /// to it before.
+        /// Whether the option NEW_STORE was given. It allows a backup to an object store that the cluster has used
+        /// before, but that is now empty or has a different encryption key.
         new_store: bool,
     },
     /// CREATE and DROP BACKUP SCHEDULE.
@@ -343,18 +345,20 @@ pub enum Statement {
     /// RESTORE of a table, a database or the cluster. The second field is the time given with TO TIMESTAMP, which the
     /// session parses.
     Restore(Box<model::backup::RestoreCommand>, Option<TimeBound>),
-    /// ALTER CLUSTER with WAL_ARCHIVE and ARCHIVE_INTERVAL.
+    /// ALTER CLUSTER with WAL_ARCHIVE or ARCHIVE_INTERVAL, which configures WAL archiving for the whole cluster.
     ArchiveCluster(Vec<DatabaseOption>),
-    /// PROMOTE STANDBY.
+    /// PROMOTE STANDBY, which makes a read-only standby cluster accept writes.
     Promote {
-        /// FORCE.
+        /// Whether FORCE was given: the standby is promoted with the data replayed so far, without reading the rest of
+        /// the WAL archive.
         force: bool,
     },
-    /// CREATE, ALTER and DROP REPLICA, DROP SUBSCRIBER.
+    /// A statement that manages replication between clusters: CREATE, ALTER or DROP REPLICA, DROP SUBSCRIBER, or TAKE
+    /// OVER.
     Replica(Box<model::replication::ReplicationCommand>),
     /// `SUBSCRIBE $1`, which carries a replication request from another cluster.
     Subscribe,
-    /// VERIFY REPLICA.
+    /// VERIFY REPLICA, which compares this cluster's data with that of the cluster it replicates from.
     VerifyReplica(Box<model::verification::Verification>),
 }
 
@@ -373,31 +377,31 @@ pub enum ClusterStatement {
         /// The ID of the dnode that hosts the mnode.
         dnode: u32,
     },
-    /// REDISTRIBUTE VGROUP.
+    /// REDISTRIBUTE VGROUP, which moves the replicas of a vgroup to the given dnodes.
     Redistribute {
         /// The vgroup's ID.
         vgroup: u32,
         /// The IDs of the dnodes that should host its replicas.
         dnodes: Vec<u32>,
     },
-    /// SPLIT VGROUP.
+    /// SPLIT VGROUP, which divides the tables of a vgroup between two vgroups.
     Split {
         /// The vgroup's ID.
         vgroup: u32,
     },
-    /// BALANCE VGROUP.
+    /// BALANCE VGROUP, which moves replicas to spread them evenly over the dnodes.
     Balance,
-    /// BALANCE VGROUP LEADER.
+    /// BALANCE VGROUP LEADER, which spreads the Raft leaders evenly over the dnodes.
     BalanceLeaders {
         /// The database whose leaders to balance, or `None` for all databases.
         database: Option<String>,
     },
-    /// RESTORE VGROUP … ACCEPT DATA LOSS.
+    /// RESTORE VGROUP … ACCEPT DATA LOSS, which forces vgroups to continue without their unreachable replicas.
     Restore {
         /// The IDs of the vgroups to restore.
         vgroups: Vec<u32>,
     },
-    /// KILL TRANSACTION.
+    /// KILL TRANSACTION, which cancels the long-running cluster operation with this ID in SHOW TRANSACTIONS.
     KillTransaction(u64),
     /// KILL QUERY, KILL CONNECTION.
     Kill(Target),
@@ -434,7 +438,7 @@ pub enum DnodeName {
 /// A timestamp as written in a statement. It is parsed later, in the precision of its database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TimeBound {
-    /// The timestamp as text, or a tick count in digits.
+    /// The unparsed timestamp: a date and time, or an integer time since 1970 in the database's precision.
     pub text: String,
     /// The 1-based character position in the statement.
     pub position: u32,
@@ -468,7 +472,7 @@ pub struct CreateChild {
 pub struct CreateTable {
     /// The table's name.
     pub table: TableName,
-    /// The columns in order. Their IDs are still zero.
+    /// The column definitions in order. Their column IDs have not been assigned yet, and are all zero.
     pub columns: Vec<Column>,
     /// The tags in order. `Some` makes the table a super table.
     pub tags: Option<Vec<Column>>,
@@ -476,19 +480,21 @@ pub struct CreateTable {
     pub primary_key: Vec<u16>,
     /// Whether any column was declared as `SERIAL`.
     pub serial: bool,
-    /// Whether the first column's type was written as a bare `TIMESTAMP`, without modifiers.
+    /// Whether the first column is declared as just `TIMESTAMP`, without a precision or a time zone clause. Only then
+    /// can a table without tags be a time series by default.
     pub starts_with_timestamp: bool,
-    /// `WITH (kind = 'plain' | 'series')`.
+    /// The table kind requested by `WITH (kind = …)`: `plain` for a relational table, or `series` for a time series.
+    /// With `None`, it is inferred from the definition.
     pub kind: Option<String>,
-    /// TEMP, TEMPORARY.
+    /// Whether the table was declared TEMP or TEMPORARY.
     pub temporary: bool,
-    /// COMMENT.
+    /// The text of the table's COMMENT option, if given.
     pub comment: Option<String>,
     /// IF NOT EXISTS.
     pub if_not_exists: bool,
     /// Whether the statement was written as CREATE STABLE.
     pub stable: bool,
-    /// TTL and KEEP.
+    /// The TTL and KEEP options that were given, which limit how long the table or its rows are kept.
     pub expiries: Vec<Expiry>,
     /// The names of options that are accepted but have no effect, such as SMA and storage parameters. A NOTICE reports
     /// them.
@@ -500,11 +506,12 @@ pub struct CreateTable {
 pub struct CreateTableAs {
     /// The table to create. Its columns come from the query.
     pub create: CreateTable,
-    /// Names for the table's leading columns, if given.
+    /// The column names in `CREATE TABLE t (a, b) AS …`, which rename the query's first columns. Empty if there is no
+    /// list.
     pub names: Vec<ColumnName>,
-    /// The query.
+    /// The query that provides the new table's columns and rows.
     pub query: Box<ast::Query>,
-    /// WITH NO DATA.
+    /// Whether WITH NO DATA was given, which creates the table without the query's rows.
     pub no_data: bool,
 }
 
@@ -519,7 +526,7 @@ pub enum AlterTable {
     ModifyColumn(Column),
     /// MODIFY COLUMN with only ENCODE, COMPRESS or LEVEL. Parts that are `None` stay unchanged.
     ModifyCompression(String, model::schema::Compression),
-    /// RENAME COLUMN.
+    /// RENAME COLUMN, with the old and the new name.
     RenameColumn(String, String),
     /// ADD TAG.
     AddTag(Column),
@@ -527,17 +534,17 @@ pub enum AlterTable {
     DropTag(String),
     /// MODIFY TAG.
     ModifyTag(Column),
-    /// RENAME TAG.
+    /// RENAME TAG, with the old and the new name.
     RenameTag(String, String),
     /// SET TAG of a child table.
     SetTags(Vec<(ColumnName, ast::Expr)>),
-    /// COMMENT.
+    /// COMMENT, which sets the table's comment to this text.
     Comment(String),
-    /// RENAME TO.
+    /// RENAME TO, with the table's new name.
     Rename(String),
-    /// TTL or KEEP.
+    /// Changes the table's time to live (TTL) or the retention period of its rows (KEEP).
     Expiry(Expiry),
-    /// The name of any other option. It is accepted with a NOTICE and has no effect.
+    /// An ALTER TABLE action that has no effect, such as OWNER. Holds its keyword, which a NOTICE reports.
     Ignored(String),
 }
 
@@ -553,24 +560,25 @@ pub enum Expiry {
 /// The options specified in CREATE USER or ALTER USER.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UserOptions {
-    /// `PASS 'p'`, `PASSWORD 'p'`; `Some(None)` is `PASSWORD NULL`.
+    /// The password given with PASS or PASSWORD. `None` if the option is omitted, and `Some(None)` for `PASSWORD NULL`,
+    /// which means no password.
     pub password: Option<Option<String>>,
     /// Whether the password was given with PASS. If so, TDengine's password rules apply; otherwise PostgreSQL's do.
     pub pass: bool,
-    /// ENABLE 0|1, LOGIN, NOLOGIN.
+    /// Whether the user may log in (`ENABLE 0|1`, LOGIN or NOLOGIN), if specified.
     pub enabled: Option<bool>,
-    /// SYSINFO 0|1.
+    /// Whether the user may see system information such as dnodes, vgroups and users (`SYSINFO 0|1`), if specified.
     pub sysinfo: Option<bool>,
-    /// CREATEDB 0|1.
+    /// Whether the user may create databases (`CREATEDB [0|1]` or NOCREATEDB), if specified.
     pub createdb: Option<bool>,
-    /// SUPERUSER, NOSUPERUSER.
+    /// Whether the user is a superuser (SUPERUSER or NOSUPERUSER), if specified.
     pub superuser: Option<bool>,
 }
 
 /// One of TDengine's SHOW statements.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Show {
-    /// SHOW [USER] DATABASES.
+    /// SHOW DATABASES, which includes the system databases.
     Databases,
     /// `SHOW [NORMAL|CHILD] [db.]TABLES [LIKE]`: the kind (`normal`, `child` or empty), the database and the pattern.
     Tables(String, Option<String>, Option<String>),
@@ -578,9 +586,9 @@ pub enum Show {
     Stables(Option<String>, Option<String>),
     /// SHOW [db.]VGROUPS.
     Vgroups(Option<String>),
-    /// SHOW TAGS FROM child [FROM db].
+    /// `SHOW TAGS FROM child [FROM db]`, which lists the tag values of one child table.
     Tags(TableName),
-    /// SHOW TABLE TAGS [tag, …] FROM st.
+    /// `SHOW TABLE TAGS [tag, …] FROM st`, which lists the tag values of each child table of a super table.
     TableTags(Vec<String>, TableName),
     /// SHOW CREATE TABLE, SHOW CREATE STABLE.
     CreateTable(TableName),
@@ -588,29 +596,29 @@ pub enum Show {
     CreateDatabase(String),
     /// SHOW CREATE VIEW.
     CreateView(TableName),
-    /// SHOW COMPACT id.
+    /// SHOW COMPACT, which describes the compaction with this ID.
     Compact(i64),
-    /// SHOW db.ALIVE.
+    /// `SHOW db.ALIVE`, which reports whether a database is available. `None` stands for SHOW CLUSTER ALIVE.
     Alive(Option<String>),
     /// SHOW BACKUPS [FROM url]. An empty URL means the server's default location.
     Backups(String),
     /// SHOW BACKUP SCHEDULES.
     BackupSchedules,
-    /// SHOW ARCHIVED DDL.
+    /// SHOW ARCHIVED DDL, which lists the DDL statements recorded in a WAL archive.
     ArchivedDdl(Box<ShowArchivedDdl>),
     /// SHOW WAL ARCHIVE.
     WalArchive,
     /// `SHOW [CLUSTER | LOCAL | DNODE n] VARIABLES [LIKE]`: the dnode's ID and the pattern.
     Variables(Option<i64>, Option<String>),
-    /// SHOW VNODES ON DNODE.
+    /// SHOW VNODES ON DNODE, with the dnode's ID.
     VnodesOn(i64),
-    /// SHOW INDEXES FROM.
+    /// SHOW INDEXES FROM, with the table's name.
     Indexes(TableName),
     /// SHOW VIEWS, with the database and the LIKE pattern.
     Views(Option<String>, Option<String>),
-    /// SHOW db.STREAMS.
+    /// `SHOW db.STREAMS`, with the database's name.
     Streams(String),
-    /// SHOW USER DATABASES.
+    /// SHOW USER DATABASES, which omits the system databases.
     UserDatabases,
     /// A SHOW statement without arguments, such as SHOW DNODES, MNODES, VNODES, USERS, CLUSTER, QUERIES, CONNECTIONS,
     /// TRANSACTIONS or COMPACTS. Holds the keyword in lower case.

@@ -57,7 +57,8 @@ macro_rules! trees {
 
 trees!(Query, Box<Query>, Expr, Option<Expr>, Vec<SelectItem>, Vec<OrderByExpr>);
 
-/// Wraps a visitor so that it breaks with `()`. The value that the inner visitor broke with is stored in the wrapper.
+/// Adapts any visitor to the type `Break = ()`, so that all visitors can share one compiled traversal. If the inner
+/// visitor stops early, its `ControlFlow::Break` value is saved here for the caller.
 struct Erased<'a, V: ?Sized, B> {
     visitor: &'a mut V,
     broke: Option<B>,

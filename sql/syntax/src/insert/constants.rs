@@ -17,7 +17,7 @@ pub struct ConstantReader {
     pub precision: Precision,
     /// The statement's current time and time zone.
     pub context: LiteralContext,
-    /// The TDengine rules for literals that apply to the table.
+    /// Which of TDengine's additional literal formats are accepted, beyond those of PostgreSQL.
     pub rules: LiteralRules,
 }
 
@@ -89,8 +89,8 @@ pub fn is_literal_with_durations(expr: &Expr) -> bool {
     })
 }
 
-/// Returns whether a literal next to a duration represents a timestamp. A string such as `'1 hour'` is an interval
-/// instead, as in PostgreSQL.
+/// Returns whether the literal in `literal + duration` can be read as a timestamp. It cannot if it is a string such as
+/// `'1 hour'`, which is an interval, as in PostgreSQL.
 fn may_be_time(literal: Literal<'_>) -> bool {
     match literal {
         Literal::Text(text) => {
@@ -122,7 +122,8 @@ fn plain_literal<'e>(expr: &'e Expr, scratch: &'e mut String) -> Option<Literal<
     }
 }
 
-/// Splits a sum into its durations and its single other term. Returns `None` if the expression has a different form.
+/// Splits an expression such as `now + 1h - 5m` into its base (`now`) and the signed durations added to it. Returns
+/// `None` if it has a binary operation other than adding or subtracting a duration.
 fn split_durations(expr: &Expr) -> Option<(&Expr, Vec<Duration>)> {
     let (mut rest, mut steps) = (expr, Vec::new());
     while let Expr::BinaryOp { left, op, right } = rest {

@@ -50,7 +50,7 @@ pub(super) fn scan_tables(text: &str) -> Option<Vec<TableName>> {
 pub(super) struct FastInsertParser<'a> {
     reader: InsertReader<'a>,
     stage: RowStage,
-    /// The table and columns for the rows at the current position.
+    /// The target table and column list of the VALUES clause that will be read next.
     head: TargetHead,
 }
 
@@ -69,7 +69,8 @@ impl<'a> FastInsertParser<'a> {
         std::iter::once(self.head.table.clone()).chain(using).collect()
     }
 
-    /// Returns the tables needed for the entire rest of the statement.
+    /// Scans ahead and returns the names of all tables in the unread part of the INSERT. Returns `None` if that part
+    /// has syntax that only the general parser handles.
     pub(super) fn all_tables(&self) -> Option<Vec<TableName>> {
         let mut tables = self.tables();
         let mut ahead = self.reader.clone();
@@ -81,7 +82,8 @@ impl<'a> FastInsertParser<'a> {
         Some(tables)
     }
 
-    /// Reads the rows for one table, and returns whether another table follows.
+    /// Reads the VALUES rows of one table in the INSERT, and returns whether another table follows. Returns `None` on
+    /// any error or unrecognized syntax, and the caller then falls back to the general parser.
     pub(super) fn read_rows(&mut self, resolver: &dyn TableResolver) -> Option<bool> {
         let target = self.reader.target(&self.head, resolver, &mut self.stage).ok()?;
         self.reader.rows(&target, &mut self.stage).ok()?;
@@ -155,7 +157,8 @@ struct InsertReader<'a> {
     text: &'a str,
     bytes: &'a [u8],
     at: usize,
-    /// A cache for `position`: a byte offset, and the number of characters before it.
+    /// The byte offset that [`Self::position`] last converted, and the number of characters before it. The next call
+    /// resumes counting from there.
     position_cache: (usize, usize),
 }
 
@@ -289,7 +292,8 @@ impl<'a> InsertReader<'a> {
         }
     }
 
-    /// Skips a parenthesized group and its contents. A group with parameters is left to the general parser.
+    /// Skips from an opening parenthesis past the matching closing one. Fails with `Unrecognized` at a parameter such
+    /// as `$1`, which only the general parser handles.
     fn skip_group(&mut self) -> FastResult<()> {
         self.expect_byte(b'(')?;
         let mut depth = 1_usize;
@@ -503,7 +507,8 @@ impl<'a> InsertReader<'a> {
         }
     }
 
-    /// Reads one literal of any kind and stores it in `slot`.
+    /// Reads one literal and adds it to the row being built, as the column, tag or table name given by `slot`. Fails if
+    /// `slot` is `None`, which means that the row has too many values.
     fn stage_value(&mut self, target: &RowTarget, slot: Option<Slot>, stage: &mut RowStage) -> FastResult<()> {
         let at = self.at;
         let read = self.literal()?;
@@ -632,8 +637,8 @@ impl<'a> InsertReader<'a> {
     }
 }
 
-/// Adds durations to a timestamp in ticks. Returns `None` if a duration has no unit, depends on the calendar or is not
-/// a whole number of ticks, or if the result overflows.
+/// Adds the durations `steps` to the timestamp `start`, which is in units of `precision`. Returns `None` if a duration
+/// has no unit, depends on the calendar or is not a multiple of that precision, or if the result overflows.
 pub(super) fn add_durations(start: i64, steps: &[Duration], precision: Precision) -> Option<i64> {
     steps.iter().try_fold(start, |ticks, step| {
         if step.unit == Unit::Tick {

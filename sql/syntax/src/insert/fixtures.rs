@@ -89,7 +89,7 @@ impl Tables {
     }
 }
 
-/// Returns the plain table `q`, which has the types that time series rarely use.
+/// Returns the test table `q`, which covers the less common column types, such as DECIMAL, JSON and DATE.
 fn every_kind() -> Relation {
     relation(
         5,

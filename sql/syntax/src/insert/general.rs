@@ -82,7 +82,8 @@ fn tag_values(
     Ok(values)
 }
 
-/// Adds the rows for one target table to the stage.
+/// Evaluates the parsed VALUES rows for one table of an INSERT, and adds them to the statement's row buffer
+/// ([`RowStage`]).
 struct RowStager<'r, 'e> {
     stage: &'r mut RowStage,
     target: &'r RowTarget,

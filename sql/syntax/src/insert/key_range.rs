@@ -2,7 +2,8 @@
 
 use model::{Precision, Result, TimeRange, error};
 
-/// Rejects a timestamp key that is too large or outside the retention period.
+/// Checks the timestamp `tick` of a row to be inserted. Fails if it exceeds the maximum for `precision` or is outside
+/// the retention period `keep`.
 pub(super) fn check_key(tick: i64, precision: Precision, keep: TimeRange) -> Result<()> {
     if tick > precision.max_ticks() {
         return Err(error!(
@@ -11,7 +12,7 @@ pub(super) fn check_key(tick: i64, precision: Precision, keep: TimeRange) -> Res
             format_ticks(tick, precision)
         )
         .with_hint(format!(
-            "the precision of this database is {}; check that the number uses the same unit",
+            "the precision of this database is {}; check that integer timestamps use the same unit",
             precision.name()
         )));
     }
@@ -24,7 +25,7 @@ pub(super) fn check_key(tick: i64, precision: Precision, keep: TimeRange) -> Res
         let first_year = 0..365 * 86_400 * precision.ticks_per_second();
         return Err(if tick >= 1_000_000_000 && first_year.contains(&tick) {
             error.with_hint(format!(
-                "the precision of this database is {}; check that the number uses the same unit",
+                "the precision of this database is {}; check that integer timestamps use the same unit",
                 precision.name()
             ))
         } else {
@@ -37,7 +38,8 @@ pub(super) fn check_key(tick: i64, precision: Precision, keep: TimeRange) -> Res
     Ok(())
 }
 
-/// Formats ticks as a UTC timestamp, or as a number if they are outside the calendar's range.
+/// Formats a timestamp, given in units of `precision` since 1970, as UTC text. A value outside the calendar's range is
+/// printed as a plain number.
 fn format_ticks(tick: i64, precision: Precision) -> String {
     let per_second = precision.ticks_per_second();
     let nanos = tick.rem_euclid(per_second) * precision.nanos_per_tick();

@@ -36,7 +36,8 @@ pub struct ResolvedTable {
     pub database: DatabaseId,
     /// The timestamp precision of the database.
     pub precision: Precision,
-    /// The range of timestamps that may be inserted, from the retention cutoff (KEEP) to the maximum of the precision.
+    /// The timestamps that may be inserted: from the oldest that retention (KEEP) allows to the latest that the
+    /// database's precision supports.
     pub keep: TimeRange,
     /// The rules for reading literals inserted into the table.
     pub rules: LiteralRules,
@@ -44,7 +45,8 @@ pub struct ResolvedTable {
     pub table: Table,
 }
 
-/// Looks up the tables that [`scan_tables`] listed.
+/// Gives the INSERT parser the definitions of the tables that a statement names. [`scan_tables`] tells the caller in
+/// advance which tables are needed.
 pub trait TableResolver {
     /// Returns the table with this name, or `None` if it does not exist.
     fn resolve(&self, name: &TableName) -> Option<&ResolvedTable>;
@@ -59,7 +61,8 @@ pub struct InsertBatch {
     pub rows: RowBatch,
 }
 
-/// A value that the session has evaluated for [`from_ast`].
+/// The result of evaluating one non-literal expression in VALUES or TAGS, such as a parameter. The session passes it to
+/// [`from_ast`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum CellValue {
     /// NULL.
@@ -95,13 +98,15 @@ impl<'a> FastInsertParser<'a> {
         self.0.tables()
     }
 
-    /// Returns the tables needed by the entire rest of the statement. It finds them by skipping over the rows.
+    /// Scans ahead and returns the names of all tables in the unread part of the INSERT. `None` means that the caller
+    /// must fall back to the general parser.
     #[must_use]
     pub fn all_tables(&self) -> Option<Vec<TableName>> {
         self.0.all_tables()
     }
 
-    /// Reads the rows for one table. Returns whether rows for another table follow.
+    /// Reads the VALUES rows of one table in the INSERT, and returns whether another table follows. `None` means that
+    /// the caller must fall back to the general parser.
     #[must_use]
     pub fn read_rows(&mut self, resolver: &dyn TableResolver) -> Option<bool> {
         self.0.read_rows(resolver)
@@ -182,8 +187,8 @@ pub fn cells_to_array(
     Ok(builder.finish().0)
 }
 
-/// Returns a definition of the pseudocolumn `tbname_column`, so that a child table's name can be evaluated like a
-/// column value.
+/// Returns a definition of the pseudocolumn `tbname`, so that a child table's name can be evaluated like a column
+/// value.
 fn tbname_column() -> Column {
     Column::new(ColumnId(0), "tbname", DataType::Text)
 }

@@ -25,7 +25,7 @@ const RESERVED_ROWS_MAX: usize = 16_384;
 /// The maximum length of a table name in bytes, as in TDengine.
 const TABLE_NAME_BYTES_MAX: usize = 192;
 
-/// The destination of one value in a row.
+/// What one value of an inserted row supplies: the timestamp, a column, a tag or the table name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Slot {
     /// The timestamp key of a time series.
@@ -38,16 +38,16 @@ pub enum Slot {
     TableName,
 }
 
-/// The destination of the rows in one part of a statement: their table and the layout of their values.
+/// Where the rows of one VALUES clause or COPY go: the table, and the column that each value fills.
 #[derive(Clone, Debug)]
 pub struct RowTarget {
-    /// The index of the relation in the stage.
+    /// The index in `RowStage::relations` of the buffer that receives the rows.
     relation: usize,
-    /// The index of the table among the relation's staged tables, or `None` if each row specifies its own table.
+    /// The destination table, as an index into `StagedRows::tables`. `None` if each row names its table in `tbname`.
     table: Option<u32>,
     /// The destination of each value in a row.
     pub slots: Vec<Slot>,
-    /// The name of a NOT NULL column that is missing from the slots, if there is one.
+    /// A NOT NULL column without a default that the statement omits. If there is one, every row is rejected.
     missing_not_null: Option<String>,
     /// Whether a column list was given.
     pub has_column_list: bool,
@@ -56,13 +56,13 @@ pub struct RowTarget {
 /// A buffer that collects all rows of one statement, grouped by relation.
 pub struct RowStage {
     relations: Vec<StagedRows>,
-    /// The position of each relation in `relations`.
+    /// Maps a relation's ID to the index of its buffered rows in `relations`.
     positions: FastMap<Suid, usize>,
-    /// The context in which literals are read.
+    /// The time zone, current time and date order used to parse timestamp literals.
     pub context: LiteralContext,
 }
 
-/// The staged rows of one relation.
+/// The rows that an INSERT or COPY has buffered for one table or super table.
 struct StagedRows {
     database: DatabaseId,
     relation: Arc<Relation>,
@@ -83,11 +83,11 @@ struct StagedRows {
     /// Whether the current row has a value for any tag.
     has_tags: bool,
     name: RowTable,
-    /// The text and ticks of the last timestamp read. Rows with the same timestamp are usually adjacent.
+    /// The last timestamp string parsed, and its value. Adjacent rows often repeat it, and then skip the parsing.
     last_time: (String, i64),
-    /// The table of the previous row. Tables usually repeat in the same order.
+    /// The previous row's index into `tables`. It predicts the next row's table, as tables tend to repeat in order.
     last_table: u32,
-    /// Whether `tables` must be kept when a batch is taken, because a [`RowTarget`] holds an index into it.
+    /// Whether `take` must copy `tables` instead of emptying it, because a [`RowTarget`] holds an index into it.
     keeps_tables: bool,
     /// The approximate memory used by the table names, in bytes.
     table_bytes: usize,
@@ -120,7 +120,7 @@ impl TableNameIndex {
         (self.state.hash_one(name) >> 32) as u32
     }
 
-    /// Returns the index of the first table whose name has this hash and whose index satisfies the predicate `is`.
+    /// Looks up a table's index by the hash of its name. `is` checks each candidate index, to rule out collisions.
     fn find(&self, hash: u32, is: impl Fn(u32) -> bool) -> Option<u32> {
         let mask = self.slots.len().checked_sub(1)?;
         let mut at = hash as usize & mask;
@@ -133,7 +133,7 @@ impl TableNameIndex {
         }
     }
 
-    /// Adds the next table, given the hash of its name.
+    /// Indexes a new table by the hash of its name. Tables are numbered in the order of these calls.
     fn push(&mut self, hash: u32) {
         self.hashes.push(hash);
         if self.hashes.len() * 2 > self.slots.len() {
@@ -181,8 +181,8 @@ impl StagedRows {
         }
     }
 
-    /// Returns the table with this name if it is the previous row's table or the one after it. This avoids hashing when
-    /// tables repeat in order.
+    /// Finds the index of table `name` without hashing, by trying only the previous row's table and its successor in
+    /// `tables`. Returns `None` if neither has that name.
     fn predict_table(&self, name: &[u8]) -> Option<u32> {
         let next = if self.last_table as usize + 1 < self.tables.len() { self.last_table + 1 } else { 0 };
         // Similar names tend to differ at the end, so compare the last byte first.
@@ -220,8 +220,8 @@ impl StagedRows {
         };
     }
 
-    /// Consumes a simple value at the start of `text` if a comma or closing parenthesis follows it, and returns its
-    /// length. Simple values are short numbers, the previous row's timestamp and table names.
+    /// Adds the value at the start of `text` to the current row, if it is a short number, the previous timestamp or a
+    /// table name, and `,` or `)` follows. Returns its length in bytes, or `None` if it needs full parsing.
     fn push_plain(&mut self, slot: Slot, text: &str) -> Option<usize> {
         const ENDS: [u8; 2] = [b',', b')'];
         match (slot, text.as_bytes().first()?) {
@@ -256,8 +256,8 @@ impl StagedRows {
         Some(length)
     }
 
-    /// Consumes a key at the start of `text` if it is the same string literal as the previous row's key. Returns its
-    /// length, including the quotes.
+    /// Reuses the last parsed timestamp for the current row if `text` starts with the same string literal. Returns the
+    /// literal's length in bytes, including the quotes, or `None` if it differs.
     fn push_same_time(&mut self, text: &[u8]) -> Option<usize> {
         let (last, tick) = &self.last_time;
         let behind = text.strip_prefix(b"'")?.strip_prefix(last.as_bytes())?;
@@ -268,7 +268,7 @@ impl StagedRows {
         Some(last.len() + 2)
     }
 
-    /// Converts the literal of a key to ticks.
+    /// Converts a row's timestamp literal to an integer in the database's precision. Returns `None` if it is NULL.
     fn key_ticks(&mut self, literal: Literal<'_>, reading: &LiteralContext) -> Result<Option<i64>> {
         match literal {
             Literal::Text(text) if !text.is_empty() && text == self.last_time.0 => return Ok(Some(self.last_time.1)),
@@ -290,7 +290,7 @@ impl StagedRows {
         self.builder_at(index, self.rows)
     }
 
-    /// Returns the builder of a column, ready to receive the value of `row`. Skipped rows are marked as absent.
+    /// Returns the builder of column `index`, padded so that its next value goes to `row`. Padded rows omit the column.
     fn builder_at(&mut self, index: usize, row: usize) -> &mut ColumnBuilder {
         let (data_type, precision) = (self.relation.columns[index].data_type, self.precision);
         let expected = self.expected_rows;
@@ -312,14 +312,14 @@ impl StagedRows {
 }
 
 impl RowStage {
-    /// Creates an empty stage.
+    /// Creates an empty row buffer for one statement.
     #[must_use]
     pub fn new(reading: LiteralContext) -> Self {
         Self { relations: Vec::new(), positions: FastMap::default(), context: reading }
     }
 
-    /// Creates the target for rows of `resolved`. If `child` is given, `resolved` is a super table, and the rows go to
-    /// the child table with that name and those tags.
+    /// Registers the table `resolved` as a destination, and returns the handle for adding rows to it. If `child` is
+    /// given, `resolved` is a super table, and the rows go to the child table with that name and those tags.
     ///
     /// # Errors
     ///
@@ -376,12 +376,12 @@ impl RowStage {
         &self.relations[target.relation].relation
     }
 
-    /// Returns the timestamp precision of a target.
+    /// Returns the timestamp precision of the database that receives the rows of `target`.
     pub fn precision(&self, target: &RowTarget) -> Precision {
         self.relations[target.relation].precision
     }
 
-    /// Returns the rules for reading a target's literals.
+    /// Returns which of TDengine's additional literal formats are accepted in the rows of `target`.
     pub(super) fn rules(&self, target: &RowTarget) -> LiteralRules {
         self.relations[target.relation].rules
     }
@@ -432,9 +432,9 @@ impl RowStage {
         }
     }
 
-    /// Adds values from the start of `text` to the current row, beginning with slot `from`, as long as they are short
-    /// numbers, repeated timestamps or table names. Most values are. Returns the number of values added, and the byte
-    /// offset of the comma or parenthesis after the last one.
+    /// Adds the leading values of `text` to the current row, starting with the row's value number `from`. Stops at the
+    /// first that is not a short number, a repeated timestamp or a table name, which are the common cases. Returns the
+    /// number of values added, and the byte offset of the comma or parenthesis after the last one.
     pub fn put_plain(&mut self, target: &RowTarget, from: usize, text: &str) -> (usize, usize) {
         let rows = &mut self.relations[target.relation];
         let (mut taken, mut end, mut at) = (0, 0, 0);
@@ -597,7 +597,7 @@ impl StagedRows {
     }
 }
 
-/// Maps a column list, or all columns if there is no list, to the slots of a row.
+/// Resolves a statement's column list to the destination of each value in a row. No list means all columns.
 fn map_slots(
     relation: &Relation,
     columns: Option<&[ColumnName]>,

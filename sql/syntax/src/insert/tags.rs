@@ -82,7 +82,7 @@ pub(super) fn too_many_tags() -> Error {
 
 /// Returns the error for a TAGS clause with too few values.
 pub(super) fn too_few_tags() -> Error {
-    error!(SyntaxError, "TAGS has fewer values than tags")
+    error!(SyntaxError, "the TAGS clause does not give a value for every tag")
         .with_hint("list the tags explicitly: USING st (tag, …) TAGS (…)")
 }
 

@@ -31,14 +31,14 @@ pub struct InsertTemplate {
     width: usize,
 }
 
-/// One row of a template, with its position in the statement.
+/// One VALUES row of a prepared INSERT, with its character position in the SQL text for error reports.
 #[derive(Debug, PartialEq)]
 struct TemplateRow {
     position: u32,
     items: Vec<TemplateItem>,
 }
 
-/// One value of a template row, with its position in the statement.
+/// One value in a VALUES row of a prepared INSERT, with its character position in the SQL text for error reports.
 #[derive(Debug, PartialEq)]
 struct TemplateItem {
     position: u32,
@@ -86,7 +86,7 @@ impl InsertTemplate {
         Some(Self { table: target.table.clone(), columns: target.columns.clone(), rows, width })
     }
 
-    /// Returns the command tag for one execution.
+    /// Returns PostgreSQL's command tag for one execution of this INSERT, such as `INSERT 0 3`.
     pub fn command_tag(&self) -> String {
         format!("INSERT 0 {}", self.rows.len())
     }
@@ -118,10 +118,11 @@ impl TemplateValue {
     }
 }
 
-/// A buffer of rows from executed templates that have not been written yet.
+/// Collects the rows from many executions of prepared INSERTs, so that they can be written as one batch.
 pub struct InsertBuffer {
     stage: RowStage,
-    /// The catalog in which the tables were resolved. In a different catalog they may have changed.
+    /// The catalog version from which the table definitions were taken. No rows may be added once the catalog changes,
+    /// because the definitions may be outdated.
     catalog: Arc<Catalog>,
     targets: Vec<(Arc<InsertTemplate>, RowTarget)>,
     rows: usize,
@@ -142,13 +143,13 @@ impl InsertBuffer {
         Arc::ptr_eq(&self.catalog, catalog)
     }
 
-    /// Returns the index of a template that has already been added.
+    /// Returns the index that `add_template` assigned to this prepared INSERT, or `None` if it is not registered.
     pub fn find_template(&self, template: &Arc<InsertTemplate>) -> Option<usize> {
         self.targets.iter().position(|(known, _)| Arc::ptr_eq(known, template) || known == template)
     }
 
-    /// Registers a template with its resolved table, and returns the template's index. Returns `None` if the statement
-    /// must take the general path.
+    /// Registers a prepared INSERT into `table`, and returns the index to pass to `append_rows`. Returns `None` if this
+    /// buffer cannot handle the INSERT, for example because it sets tags, so that it must run as an ordinary statement.
     pub fn add_template(&mut self, template: &Arc<InsertTemplate>, table: &ResolvedTable) -> Option<usize> {
         let relation = match &table.table {
             Table::Relation(relation) => relation,
@@ -166,8 +167,9 @@ impl InsertBuffer {
         Some(self.targets.len() - 1)
     }
 
-    /// Adds the rows of one execution of the template with index `at`. After an error the buffer must not be used
-    /// again, and the transaction has failed.
+    /// Buffers the rows of one execution of a prepared INSERT. `at` is the index returned by `add_template`, and
+    /// `given` supplies the parameter values. After an error, the transaction has failed and the buffer must not be
+    /// used again.
     ///
     /// # Errors
     ///

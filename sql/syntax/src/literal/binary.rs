@@ -65,7 +65,7 @@ pub(super) fn decode_value(bytes: &[u8], data_type: DataType, precision: Precisi
     })
 }
 
-/// Decodes a timestamp and returns it in ticks of `precision`.
+/// Decodes a timestamp in PostgreSQL's binary format, and returns it in units of `precision` since 1970.
 ///
 /// # Errors
 ///
@@ -91,7 +91,7 @@ fn decode_text(bytes: &[u8]) -> Result<Value> {
     }
 }
 
-/// Converts microseconds since 2000 to ticks since 1970, rounding to the nearest tick.
+/// Converts microseconds since 2000 to units of `precision` since 1970, rounding to the nearest unit.
 fn micros_to_ticks(micros: i64, precision: Precision) -> Result<i64> {
     let out_of_range = || error!(DatetimeFieldOverflow, "timestamp out of range");
     if matches!(micros, i64::MIN | i64::MAX) {

@@ -51,12 +51,12 @@ pub struct ColumnBuilder {
     /// row.
     absent: Option<BooleanBufferBuilder>,
     rows: usize,
-    /// Whether the column is the timestamp key of a time series, for which even a short string of digits is a tick
-    /// count.
+    /// Whether this is the primary timestamp column of a time series. There, a short digit string such as `'2024'` is
+    /// read as an integer time since 1970, whereas other timestamp columns reject it.
     is_key: bool,
 }
 
-/// Evaluates `$do` for the vector of any fixed-width variant, or `$bytes` for the variable-width variant.
+/// Matches on a [`Store`], running `$do` if it holds fixed-width values and `$bytes` if it holds strings or bytes.
 macro_rules! each {
     ($store:expr, $vector:ident => $do:expr, $offsets:ident, $data:ident => $bytes:expr) => {
         match $store {
@@ -189,8 +189,8 @@ impl ColumnBuilder {
         Ok(())
     }
 
-    /// Appends the short integer at the start of `text` to a BIGINT column that has exactly `row` rows, and returns its
-    /// length. This is a faster form of [`Self::push_number`] for the most common values.
+    /// A faster [`Self::push_number`] for BIGINT values of up to seven digits. Returns the bytes consumed from `text`.
+    /// Appends nothing and returns `None` for any other value, or if `row` is not the column's next row.
     #[inline]
     pub fn push_short_bigint(&mut self, row: usize, text: &[u8], ends: [u8; 2]) -> Option<usize> {
         let (Store::I64(v), DataType::BigInt) = (&mut self.store, self.data_type) else { return None };
@@ -203,8 +203,8 @@ impl ColumnBuilder {
         Some(length)
     }
 
-    /// Appends the number at the start of `text` to a numeric column, if it is a simple number followed by one of
-    /// `ends`. Returns its length, or `None` if nothing was appended.
+    /// Appends the number at the start of `text` to a numeric column, if it fits the type and one of the delimiters
+    /// `ends` follows. Returns its length in bytes, or `None` if nothing was appended.
     pub fn push_number(&mut self, text: &[u8], ends: [u8; 2]) -> Option<usize> {
         let ended = |length: usize| text.get(length).is_some_and(|byte| ends.contains(byte));
         let length = match &mut self.store {
@@ -238,8 +238,8 @@ impl ColumnBuilder {
         }
     }
 
-    /// Appends binary values in bulk, reading each at byte `offset` from one of `starts`. The column's type must have a
-    /// [`ColumnBuilder::binary_width`].
+    /// Appends one big-endian number for each row in `data`. `starts` has the rows' byte offsets, and `offset` locates
+    /// the number within a row. The column's type must have a [`ColumnBuilder::binary_width`].
     pub fn extend_binary(&mut self, data: &[u8], starts: &[usize], offset: usize) {
         fn extend<T, const N: usize>(values: &mut Vec<T>, all: impl Iterator<Item = [u8; N]>, value: fn([u8; N]) -> T) {
             values.extend(all.map(value));
@@ -301,7 +301,7 @@ impl ColumnBuilder {
         }
     }
 
-    /// Returns the integer or tick count in `row`, or `None` if it is NULL or not a signed integer.
+    /// Returns the value in `row` if it is stored as a signed integer, as timestamps are, and `None` otherwise.
     #[must_use]
     pub fn integer(&self, row: usize) -> Option<i64> {
         match self.value(row) {
@@ -349,7 +349,7 @@ impl ColumnBuilder {
         (self.valid, self.absent, self.rows) = (None, None, 0);
     }
 
-    /// Returns the array, and a mask of the rows in which the column is absent.
+    /// Returns the Arrow array and, if any rows omitted this column (which differs from NULL), a mask of those rows.
     ///
     /// # Panics
     ///

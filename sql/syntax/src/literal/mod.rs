@@ -29,8 +29,8 @@ pub struct LiteralContext {
     pub timezone: TimeZone,
     /// The statement's start time in nanoseconds since the Unix epoch.
     pub now_nanos: i64,
-    /// The order of day, month and year in all-numeric dates, if it was set explicitly. The default order is not used
-    /// for such dates.
+    /// The order of day, month and year in a date such as `01/02/2024`, as set by DateStyle. `None` if it was not set
+    /// explicitly, in which case such dates are rejected as ambiguous.
     pub date_order: Option<DateOrder>,
 }
 
@@ -47,7 +47,7 @@ pub enum Literal<'a> {
     Number(&'a str),
     /// TRUE or FALSE.
     Bool(bool),
-    /// A time in ticks of the database's precision.
+    /// A timestamp as milliseconds, microseconds or nanoseconds since 1970, according to the database's precision.
     Ticks(i64),
     /// PostgreSQL's binary format of the column's type.
     Binary(&'a [u8]),
@@ -83,7 +83,7 @@ pub const fn pg_type_name(data_type: DataType) -> &'static str {
     }
 }
 
-/// Returns the excerpt of a value that is quoted in a message.
+/// Shortens a long value so that it can be quoted in an error message.
 fn value_excerpt(text: &str) -> String {
     crate::parser::excerpt(text)
 }

@@ -4,7 +4,8 @@ use model::{DataType, Precision, Result, SqlState, Value};
 
 use super::{ColumnBuilder, Literal, LiteralContext, number};
 
-/// The set of TDengine's rules for literals that are in effect. By default none is.
+/// Selects where literals in VALUES and TAGS follow TDengine instead of PostgreSQL. The default follows PostgreSQL
+/// throughout.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LiteralRules {
     /// Set by `functions = 'tdengine'`. A literal that PostgreSQL would reject is read as TDengine reads it.

@@ -17,7 +17,7 @@ use crate::pgvalue::{DateOrder, DateTimeFields, has_month_name, scalar_type_name
 /// The number of seconds in a day.
 const DAY_SECONDS: i64 = 86_400;
 
-/// Parses a timestamp and returns it in ticks of `precision`.
+/// Parses a timestamp and returns it in units of `precision` since 1970.
 ///
 /// # Errors
 ///
@@ -28,7 +28,7 @@ pub fn parse_timestamp(text: &str, precision: Precision, reading: &LiteralContex
     if !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit()) {
         if matches!(digits.len(), 8 | 14) {
             return Err(invalid_syntax(PgType::TIMESTAMPTZ, text).with_hint(
-                "a string of 8 or 14 digits could be a date or a tick count; write a date as 2024-01-31 or \
+                "a string of 8 or 14 digits could be a date or an epoch time; write a date as 2024-01-31 or \
                      2024-01-31 12:00:00",
             ));
         }
@@ -68,8 +68,9 @@ fn implausible_ticks(text: &str, meaning: &str, precision: Precision) -> model::
     ))
 }
 
-/// Describes, for an error hint, what a string of digits probably means if it is implausible as a tick count. It is
-/// implausible if the ticks would fall in 1970, or if the digits spell a recent date. Returns `None` otherwise.
+/// Detects a digit string that is unlikely to be an epoch time in `precision`: it spells a recent date, or it is long
+/// but still falls in 1970. Returns what it probably is, such as "a date", for an error hint, or `None` if it is
+/// plausible.
 fn guess_digits_meaning(digits: &str, ticks: i64, precision: Precision) -> Option<&'static str> {
     let field =
         |at: usize, most: u8| digits.get(at..at + 2).and_then(|two| two.parse().ok()).is_some_and(|n: u8| n <= most);
@@ -102,17 +103,18 @@ pub(crate) fn parse_date(text: &str, reading: &LiteralContext) -> Result<i32> {
     i32::try_from(days).map_err(|_| out_of_range(text))
 }
 
-/// Returns the statement's start time in ticks.
+/// Returns the statement's start time in units of `precision` since 1970.
 pub fn now(precision: Precision, reading: &LiteralContext) -> i64 {
     reading.now_nanos.div_euclid(precision.nanos_per_tick())
 }
 
-/// Returns the start of the current day in the session's TimeZone, in ticks.
+/// Returns the start of the current day in the session's TimeZone, in units of `precision` since 1970.
 pub fn today(precision: Precision, reading: &LiteralContext) -> i64 {
     midnight(0, precision, reading)
 }
 
-/// Returns the start of the day that is `days_from_today` days away in the session's TimeZone, in ticks.
+/// Returns the start of the day that is `days_from_today` days away in the session's TimeZone, in units of `precision`
+/// since 1970.
 pub fn midnight(days_from_today: i64, precision: Precision, reading: &LiteralContext) -> i64 {
     let seconds = reading.now_nanos.div_euclid(1_000_000_000);
     let local = seconds + i64::from(reading.timezone.offset_at(seconds));
@@ -144,7 +146,7 @@ fn parse_fields(text: &str, pg_type: PgType, reading: &LiteralContext) -> Result
     )
 }
 
-/// Parses a special word such as `now` or `epoch_seconds`. Returns `None` for any other text.
+/// Parses a word that stands for a timestamp, such as `now` or `epoch`. Returns `None` for any other text.
 fn parse_special_word(text: &str, precision: Precision, reading: &LiteralContext) -> Option<Result<i64>> {
     Some(match text.to_ascii_lowercase().as_str() {
         "now" => Ok(now(precision, reading)),

@@ -8,7 +8,7 @@ use sqlparser::ast::Query;
 /// The name of the recursive CTE by which asyncpg's query is recognized.
 const CTE_NAME: &str = "typeinfo_tree";
 
-/// The replacement query. It has the same columns and types as the original.
+/// The SQL that runs in place of the asyncpg driver's type introspection query. It returns the same columns and types.
 const REPLACEMENT: &str = "
     SELECT t.oid, n.nspname AS ns, t.typname AS name, t.typtype AS kind, CAST(NULL AS oid) AS basetype,
         t.typelem AS elemtype, e.typdelim AS elemdelim, CAST(NULL AS oid) AS range_subtype,

@@ -7,10 +7,12 @@ use sqlparser::ast::{BinaryOperator, Expr, Query, SetExpr, SetOperator, SetQuant
 
 use crate::visit::{VisitMut, VisitorMut};
 
-/// The number of operands at which a chain is rebalanced. Shorter chains stay as written, and so do their plans.
+/// The minimum number of operands for which a chain such as `a OR b OR …` is rebuilt as a balanced tree. Shorter chains
+/// are left alone, so their query plans do not change.
 pub(super) const LONG_CHAIN_MIN: usize = 32;
 
-/// Rebalances every long chain inside `of` to its minimal depth. The order of the operands is preserved.
+/// Rebuilds every long chain of AND, OR or set operations in the syntax tree `of` as a balanced tree, to limit its
+/// depth. The order of the operands is preserved.
 pub(super) fn rebalance(of: &mut impl VisitMut) {
     let _ = of.visit(&mut Rebalancer);
 }

@@ -29,7 +29,8 @@ pub(crate) struct Cursor<'a> {
     /// The positions of double-quoted tokens, if the session treats them as strings. Such a token is still accepted as
     /// a name where the grammar allows only a name.
     double_quotes: Vec<u64>,
-    /// The position that [`Self::token_text`] last reached, and the text from there on.
+    /// The character position of the token that [`Self::token_text`] last returned, and the SQL text from there on. The
+    /// next call resumes there instead of counting from the start.
     unread: (u64, &'a str),
 }
 
@@ -317,7 +318,8 @@ impl<'a> Cursor<'a> {
         self.text[byte_offset(self.text, u64::from(from))..byte_offset(self.text, u64::from(to))].trim_end()
     }
 
-    /// Returns the text from the position `from` to the next token, in the form in which the catalog stores it.
+    /// Returns the SQL from character position `from` up to the next token, normalized for storage in the catalog, as
+    /// for a view definition.
     pub(crate) fn stored_text(&self, from: u32) -> Result<String> {
         super::stored_text::to_stored_text(self.slice(from, self.position()), self.options, &self.labels.applied, from)
     }
@@ -363,7 +365,7 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// Returns the end position of the token that starts at `column`.
+    /// Returns the character position just after the token that starts at character position `column`.
     fn token_end(&self, column: u64) -> u64 {
         let mut at = 0;
         loop {

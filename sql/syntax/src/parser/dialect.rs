@@ -29,8 +29,8 @@ const CLAUSE_WORDS: &[&str] = &[
     "EVERY",
 ];
 
-/// The budget of attempts to parse an expression, per token. sqlparser backtracks, and the number of nested attempts
-/// doubles with every level.
+/// Limits backtracking: a statement may try to parse an expression this many times per token, and is then rejected.
+/// Without a limit, sqlparser's attempts double with every level of nesting.
 const ATTEMPTS_PER_TOKEN_MAX: usize = 32;
 
 /// PostgreSQL's dialect with TDengine's additions. A new one is created for each statement, because it holds that
@@ -320,8 +320,8 @@ fn parse_trim(parser: &mut Parser) -> Result<Expr, ParserError> {
     Ok(Expr::Trim { expr, trim_where, trim_what, trim_characters: None })
 }
 
-/// Detects IS \[NOT\] DISTINCT FROM at the current position, and returns whether it has NOT. sqlparser would parse
-/// everything after it, including an AND, as the right operand.
+/// Looks ahead for `IS [NOT] DISTINCT FROM`. Returns whether it has NOT, or `None` if it does not come next. It needs
+/// special handling because sqlparser would take everything after it, even an AND, as the right operand.
 fn distinct_ahead(parser: &Parser) -> Option<bool> {
     let words = parser.peek_tokens_ref::<4>().map(|of| match &of.token {
         Token::Word(word) if word.quote_style.is_none() => word.keyword,
@@ -334,8 +334,8 @@ fn distinct_ahead(parser: &Parser) -> Option<bool> {
     }
 }
 
-/// Detects `[NOT] IN ((SELECT …), x)` at the current position, and returns whether it has NOT. sqlparser would take the
-/// subquery to be the whole list.
+/// Looks ahead for `[NOT] IN ((SELECT …), x)`. Returns whether it has NOT, or `None` if it does not come next. It needs
+/// special handling because sqlparser would take the subquery to be the whole list.
 fn subquery_list_ahead(parser: &Parser) -> Option<bool> {
     let is = |token: &Token, words: &[Keyword]| matches!(token, Token::Word(word) if word.quote_style.is_none() && words.contains(&word.keyword));
     let ahead = parser.peek_tokens_ref::<5>().map(|of| &of.token);

@@ -6,10 +6,12 @@
 use sqlparser::keywords::Keyword;
 use sqlparser::tokenizer::{Span, Token, TokenWithSpan};
 
-/// The number of values at which a list is rewritten. Shorter lists stay as written, and so do their plans.
+/// The minimum number of values for which `x IN (…)` is rewritten to `x = ANY(array)`. Shorter lists are left alone, so
+/// their query plans do not change.
 const LONG_LIST_MIN: usize = 1000;
 
-/// Rewrites every long IN list of literals whose left operand is a name.
+/// Rewrites each long list of literals `name IN (1, 2, …)` to `name = ANY('{1,2,…}')`, which parses into one array
+/// literal instead of thousands of expressions.
 pub(super) fn rewrite_in_lists(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     let (mut lists, mut at) = (Vec::new(), 1);
     while at + 2 * LONG_LIST_MIN < tokens.len() {
@@ -49,8 +51,8 @@ struct InList {
 }
 
 impl InList {
-    /// Returns the list that starts at the token `start`, if it follows a name and is a long list of literals of one
-    /// type.
+    /// Parses `[NOT] IN (…)` at token index `start`. Returns `None` unless it follows a name and lists at least
+    /// [`LONG_LIST_MIN`] literals of one type, either integers or strings.
     fn parse_at(tokens: &[TokenWithSpan], start: usize) -> Option<Self> {
         let is = |at: usize, keyword| matches!(&tokens[at].token, Token::Word(word) if word.keyword == keyword);
         let negated = is(start, Keyword::NOT);

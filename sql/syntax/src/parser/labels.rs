@@ -29,28 +29,31 @@ const SELECT_LIST_ENDS: [&str; 13] = [
     "EXCEPT",
 ];
 
-/// The maximum length of a label in characters. A longer item keeps PostgreSQL's name, because nested subqueries would
-/// repeat their text at every level.
+/// The maximum length of an expression whose text is used as its result column's name. Longer ones get PostgreSQL's
+/// default name, because nested subqueries would repeat their text at every level.
 const CHARACTERS_MAX: usize = 1024;
 
 /// The column name derived from the text of one select list item.
 pub(super) struct Label {
     pub(super) text: String,
-    /// The position just past the item.
+    /// The character position just after the select list item in the SQL text, where `AS name` can be inserted.
     pub(super) end: u64,
 }
 
 /// The column names derived for all select lists of a statement.
 #[derive(Default)]
 pub(super) struct Labels {
-    /// The labels of each select list, keyed by the position of its SELECT keyword.
+    /// The derived column names of each select list, keyed by the character position of its SELECT keyword. `None`
+    /// stands for an item that is empty or too long to serve as a name.
     lists: HashMap<u64, Vec<Option<Label>>>,
-    /// The labels that have been applied as aliases.
+    /// The derived column names that were added to the query as aliases. They are kept so that a view's stored SQL can
+    /// include them too.
     pub(super) applied: Vec<Label>,
 }
 
 impl Labels {
-    /// Derives the labels of all select lists in a statement. Queries of the system catalogs get none.
+    /// Derives a result column name from the text of each select list item, such as `count(*)`. Queries of the system
+    /// catalogs are skipped and keep PostgreSQL's names.
     pub(super) fn from_tokens(text: &str, tokens: &[TokenWithSpan]) -> Self {
         let selects: Vec<usize> = (0..tokens.len()).filter(|at| is_word(&tokens[*at], "SELECT")).collect();
         if selects.is_empty() || reads_catalogs(tokens) {
@@ -65,7 +68,7 @@ impl Labels {
         }
     }
 
-    /// Adds the labels as aliases to the select lists of `query`, at every depth.
+    /// Gives each unnamed select list item in `query` and its subqueries an alias that is its own SQL text.
     pub(super) fn apply(&mut self, query: &mut Query) {
         if !self.lists.is_empty() {
             let _ = query.visit(self);
@@ -128,7 +131,8 @@ fn split_items(tokens: &[TokenWithSpan]) -> Vec<&[TokenWithSpan]> {
     items
 }
 
-/// Returns the label of an item: its text, in lower case except inside quotes.
+/// Returns the result column name for a select list item: its text, in lower case except inside quotes. Returns `None`
+/// if the item is empty or too long.
 fn derive_label(letters: &[char], item: &[TokenWithSpan]) -> Option<Label> {
     let (start, end) = (item.first()?.span.start.column, item.last()?.span.end.column);
     let mut text =

@@ -137,8 +137,8 @@ impl Lexer<'_> {
         }
     }
 
-    /// Returns the offset of the quote that continues a string ending at `end`. It must be on a later line, with only
-    /// white space in between.
+    /// Checks whether the string literal that ends at byte `end` is continued by another, and returns the offset of
+    /// that one's opening quote. SQL joins two literals if only white space with a line break separates them.
     fn continuation(&self, end: usize) -> Option<usize> {
         let gap = self.bytes[end..].iter().position(|byte| !scan::is_space(*byte))?;
         let lines = self.bytes[end..end + gap].iter().any(|byte| matches!(byte, b'\n' | b'\r'));
@@ -394,8 +394,8 @@ fn operator(text: &str) -> Token {
     }
 }
 
-/// Resolves the escapes of `backslashes = 'escape'`. A backslash before `%`, `_` or `x` is kept, because LIKE patterns
-/// and binary values need it.
+/// Decodes TDengine's backslash escapes in a string literal, as enabled by the setting `backslashes = 'escape'`. A
+/// backslash before `%`, `_` or `x` is kept, because LIKE patterns and binary values need it.
 fn unescape_tdengine(body: &str, quote: char) -> String {
     let mut value = String::with_capacity(body.len());
     let mut letters = body.chars();

@@ -29,7 +29,7 @@ use sqlparser::ast::{
 };
 use sqlparser::tokenizer::{Span, Token, TokenWithSpan};
 
-/// Names of the marker calls.
+/// Names of the synthetic function calls (markers) that stand in for TDengine clauses, which sqlparser cannot parse.
 pub(crate) mod name {
     pub(crate) const PARTITION: &str = "__partition";
     pub(crate) const INTERVAL: &str = "__interval";
@@ -50,7 +50,8 @@ pub(crate) mod name {
     pub(crate) const ALIAS: &str = "__alias";
 }
 
-/// A duration in TDengine's notation: `10s`, `1n`, or a bare number of ticks in the database's precision.
+/// A duration in TDengine's notation, such as `10s` or `1n` (one month). A bare number is in the database's timestamp
+/// precision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Duration {
     /// The number of units.
@@ -62,27 +63,27 @@ pub struct Duration {
 /// The unit of a [`Duration`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Unit {
-    /// No unit was written, so the duration is in ticks of the database's precision.
+    /// No unit was written, so the unit is the database's timestamp precision: ms, µs or ns.
     Tick,
-    /// `b`.
+    /// Nanoseconds, written with the suffix `b`.
     Nanosecond,
-    /// `u`.
+    /// Microseconds, written with the suffix `u`.
     Microsecond,
-    /// `a`.
+    /// Milliseconds, written with the suffix `a`.
     Millisecond,
-    /// `s`.
+    /// Seconds, written with the suffix `s`.
     Second,
-    /// `m`.
+    /// Minutes, written with the suffix `m`.
     Minute,
-    /// `h`.
+    /// Hours, written with the suffix `h`.
     Hour,
-    /// `d`.
+    /// Days, written with the suffix `d`.
     Day,
-    /// `w`.
+    /// Weeks, written with the suffix `w`.
     Week,
-    /// `n`.
+    /// Calendar months, written with the suffix `n`.
     Month,
-    /// `y`.
+    /// Calendar years, written with the suffix `y`.
     Year,
 }
 
@@ -105,7 +106,8 @@ impl Unit {
         })
     }
 
-    /// Returns the unit's length in nanoseconds, or `None` for ticks, months and years. A day counts as 24 hours.
+    /// Returns the unit's length in nanoseconds, counting a day as 24 hours. Returns `None` if the length varies: for
+    /// months, years and `Tick`, which depends on the database's precision.
     #[must_use]
     pub const fn nanos(self) -> Option<i64> {
         match self {
@@ -121,7 +123,7 @@ impl Unit {
         }
     }
 
-    /// Returns the unit's letter, or an empty string for ticks.
+    /// Returns the unit's suffix in a duration literal, such as the `s` of `10s`. `Tick` has an empty suffix.
     #[must_use]
     pub const fn letter(self) -> &'static str {
         match self {
@@ -167,8 +169,8 @@ impl Duration {
         Some(Self { count: digits.parse().ok()?, unit })
     }
 
-    /// Converts the duration to ticks of `precision`. Returns `None` for months and years, if it is not a whole number
-    /// of ticks, or on overflow.
+    /// Converts the duration to units of `precision` (ms, µs or ns). Returns `None` for months and years, if the result
+    /// is not a whole number, or on overflow.
     #[must_use]
     pub fn ticks(self, precision: model::Precision) -> Option<i64> {
         if self.unit == Unit::Tick {
@@ -196,26 +198,26 @@ impl std::fmt::Display for Duration {
     }
 }
 
-/// The mode of FILL.
+/// How a FILL clause produces values for time windows that have no rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum FillMode {
-    /// `NONE`.
+    /// `FILL(NONE)`: windows without rows are omitted.
     None,
-    /// `NULL`, which fills only if the query finds any rows.
+    /// `FILL(NULL)`: empty windows get NULL, provided that the query finds at least one row.
     Null,
-    /// `NULL_F`, which also fills if the query finds no rows.
+    /// `FILL(NULL_F)`: empty windows get NULL, even if the query finds no rows at all.
     NullForced,
-    /// `VALUE`, which fills only if the query finds any rows.
+    /// `FILL(VALUE, …)`: empty windows get the given constants, provided that the query finds at least one row.
     Value,
-    /// `VALUE_F`, which also fills if the query finds no rows.
+    /// `FILL(VALUE_F, …)`: empty windows get the given constants, even if the query finds no rows at all.
     ValueForced,
-    /// `PREV`.
+    /// `FILL(PREV)`: a gap is filled with the previous value.
     Prev,
-    /// `NEXT`.
+    /// `FILL(NEXT)`: a gap is filled with the next value.
     Next,
-    /// `LINEAR`.
+    /// `FILL(LINEAR)`: a gap is filled by linear interpolation between the previous and the next value.
     Linear,
-    /// `NEAR`.
+    /// `FILL(NEAR)`: a gap is filled with the value that is nearest in time.
     Near,
 }
 
@@ -243,65 +245,70 @@ impl FillMode {
 pub struct Fill {
     /// The fill mode.
     pub mode: FillMode,
-    /// The fill values. Only VALUE and VALUE_F have any.
+    /// The constants after the mode, such as the 0 in `FILL(VALUE, 0)`. Empty if there are none.
     pub values: Vec<Expr>,
 }
 
-/// A window clause other than INTERVAL.
+/// A window clause whose boundaries depend on the rows, unlike the fixed time ranges of INTERVAL.
 #[derive(Clone, Debug, PartialEq)]
 pub enum RowWindowClause {
-    /// `SESSION(ts, tolerance)`.
+    /// `SESSION(ts, tolerance)`: a new window starts when consecutive rows are more than `tolerance` apart.
     Session(Box<Expr>, Duration),
-    /// `STATE_WINDOW(expr, …)`.
+    /// `STATE_WINDOW(expr, …)`: a new window starts when the value of an expression changes.
     State(Vec<Expr>),
-    /// `EVENT_WINDOW START WITH a END WITH b`.
+    /// `EVENT_WINDOW START WITH a END WITH b`: a window opens at a row where `a` holds and closes at one where `b`
+    /// holds.
     Event(Box<Expr>, Box<Expr>),
-    /// `COUNT_WINDOW(n[, slide[, columns]])`.
+    /// `COUNT_WINDOW(n[, slide[, columns]])`: windows of `n` rows, one starting every `slide` rows.
     Count(Vec<Expr>),
 }
 
 /// A TRUE_FOR clause, which sets the minimum size of a window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TrueFor {
-    /// The minimum duration.
+    /// The minimum time that a window must last to appear in the result, if TRUE_FOR gives one.
     pub length: Option<Duration>,
-    /// The minimum number of rows.
+    /// The minimum number of rows that a window must have to appear in the result, if TRUE_FOR gives one.
     pub rows: Option<u64>,
-    /// Whether meeting either of the two minimums is enough.
+    /// Whether TRUE_FOR joins its minimum duration and its minimum row count with OR, so that a window needs only one
+    /// of them.
     pub either: bool,
 }
 
 /// The syntax in which a time-based join was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JoinSyntax {
-    /// ASOF with LEFT, RIGHT or MATCH_CONDITION.
+    /// An ASOF JOIN written with LEFT, RIGHT or MATCH_CONDITION. It is an outer join, which keeps unmatched rows.
     Outer,
-    /// ASOF without LEFT, RIGHT or MATCH_CONDITION. It is an inner join if it compares timestamps.
+    /// An ASOF JOIN written without LEFT, RIGHT or MATCH_CONDITION. It is an inner join if its condition compares the
+    /// timestamps of the two sides.
     Bare,
-    /// WINDOW.
+    /// A WINDOW JOIN, which matches each row with the other table's rows in a time range around it.
     Window,
 }
 
-/// An ASOF or WINDOW join, decoded from the marker `__join(spelling, limit, from, to, condition, time, shared …)` in
-/// ON. Omitted parts are NULL in the marker.
+/// The options of an ASOF or WINDOW join. sqlparser cannot parse them, so they are passed through it as a synthetic
+/// call in ON: `__join(spelling, limit, from, to, condition, time, shared …)`, with NULL for omitted parts.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TimeJoinClause {
     /// The syntax in which the join was written.
     pub syntax: JoinSyntax,
-    /// JLIMIT.
+    /// The value of JLIMIT: the maximum number of matches for each row of an ASOF or WINDOW join.
     pub limit: Option<u64>,
-    /// The two bounds of WINDOW_OFFSET, or TOLERANCE applied in both directions.
+    /// The time range in which a row's matches must lie, relative to its timestamp: `(a, b)` for `WINDOW_OFFSET(a, b)`,
+    /// or `(-t, t)` for `TOLERANCE t`.
     pub within: Option<(Duration, Duration)>,
-    /// The conditions from MATCH_CONDITION and ON.
+    /// The join's MATCH_CONDITION and ON conditions, combined with AND.
     pub condition: Option<Expr>,
-    /// The time column, if it was given as the last name in USING.
+    /// The timestamp column of an ASOF join written with USING, which lists it last: `ts` in `USING (device, ts)`.
     pub time: Option<Ident>,
     /// The columns that have the same name on both sides and must be equal.
     pub using_columns: Vec<Ident>,
 }
 
 impl TimeJoinClause {
-    /// Decodes the ON condition of a join. Returns `None` if it is not the join marker.
+    /// Decodes the synthetic `__join(…)` call that the parser puts in the ON clause of an ASOF or WINDOW join. Returns
+    /// `None` for an ordinary join condition.
     #[must_use]
     pub fn from_marker(on: &Expr) -> Option<Self> {
         let (name::JOIN, arguments) = as_marker_call(on)? else { return None };
@@ -334,42 +341,46 @@ pub struct WindowClauses {
     pub offset: Option<Duration>,
     /// Whether the offset in `INTERVAL` is `AUTO`.
     pub auto_offset: bool,
-    /// The step in `SLIDING`.
+    /// The time between the starts of consecutive windows, as given by `SLIDING`.
     pub sliding: Option<Duration>,
     /// The `FILL` clause.
     pub fill: Option<Fill>,
-    /// The count in `SLIMIT`.
+    /// The maximum number of partitions to return, as given by `SLIMIT`.
     pub slimit: Option<u64>,
-    /// The count in `SOFFSET`.
+    /// The number of partitions to skip, as given by `SOFFSET`.
     pub soffset: Option<u64>,
     /// The SESSION, STATE_WINDOW, EVENT_WINDOW or COUNT_WINDOW clause.
     pub row_window: Option<RowWindowClause>,
-    /// The option in `EXTEND`.
+    /// The `n` of `EXTEND(n)`. Rows with a NULL state between two state windows join the earlier window for 1, and the
+    /// later one for 2. By default they are omitted.
     pub extend: Option<u64>,
-    /// The values in `ZEROTH_STATE`.
+    /// The states listed in `ZEROTH_STATE`, whose windows STATE_WINDOW omits from the result.
     pub zeroth: Vec<Expr>,
-    /// The `TRUE_FOR` clause.
+    /// The minimum duration or row count that a window needs to appear in the result, as given by `TRUE_FOR`.
     pub true_for: Option<TrueFor>,
     /// The arguments of `SURROUND`: how far FILL searches, and the values to use if it finds nothing.
     pub surround: Option<(Duration, Vec<Expr>)>,
-    /// The bounds in `RANGE(from[, to])`.
+    /// The time range in which `interp` computes values, as given by `RANGE(from[, to])`.
     pub range: Option<(Expr, Option<Expr>)>,
-    /// The step in `EVERY`.
+    /// The time between the points at which `interp` computes values, as given by `EVERY`.
     pub every: Option<Duration>,
-    /// The number of window and RANGE clauses that were written.
+    /// The number of window clauses (INTERVAL, SESSION and so on) and RANGE clauses in the SELECT. It is used to reject
+    /// a query that has more than one.
     pub window_count: u8,
     /// Whether the query is `SELECT TAGS`.
     pub tags: bool,
-    /// The 1-based character position of the first of these clauses in the statement, or 0 if it is unknown.
+    /// The 1-based character position of the SELECT's first TDengine clause in the SQL text, for error reports. It is 0
+    /// if unknown.
     pub position: u32,
 }
 
-/// Functions that find and remove the marker calls of a SELECT.
+/// Functions that find and remove markers: synthetic calls such as `__interval(…)`, which the parser puts in GROUP BY
+/// in place of TDengine's clauses.
 pub struct Markers;
 
 impl Markers {
-    /// Removes the marker calls from the GROUP BY of `select`, and returns the clauses they encode. Returns `None` if
-    /// there are no markers.
+    /// Extracts the TDengine clauses of `select` by removing the synthetic calls, such as `__interval(…)`, that
+    /// represent them in its GROUP BY. Returns `None` if there are none.
     ///
     /// Nested SELECTs are not examined. Other GROUP BY expressions are left in place.
     pub fn take(select: &mut Select) -> Option<WindowClauses> {
@@ -384,7 +395,8 @@ impl Markers {
         found.then_some(windowing)
     }
 
-    /// Returns whether the GROUP BY of `select` has a marker call, that is, whether it uses a TDengine clause.
+    /// Returns whether `select` uses a TDengine clause such as INTERVAL, which the parser represents as a synthetic
+    /// call in GROUP BY.
     #[must_use]
     pub fn any(select: &Select) -> bool {
         let GroupByExpr::Expressions(keys, _) = &select.group_by else { return false };
@@ -393,7 +405,8 @@ impl Markers {
 }
 
 impl WindowClauses {
-    /// Decodes a GROUP BY list that consists only of markers. Returns `None` if it contains anything else.
+    /// Decodes TDengine's clauses from the synthetic calls, such as `__interval(…)`, in a GROUP BY list. Returns `None`
+    /// if the list also has an ordinary grouping key.
     #[must_use]
     pub fn from_markers(keys: &[Expr]) -> Option<Self> {
         let mut windowing = Self::default();
@@ -424,8 +437,8 @@ impl WindowClauses {
         all
     }
 
-    /// Decodes the arguments of STATE_WINDOW. A number after the first state indicates the older form,
-    /// `STATE_WINDOW(state, extend, zeroth)`.
+    /// Decodes the arguments of STATE_WINDOW. If the second is a number, this is TDengine's older form
+    /// `STATE_WINDOW(state, n, v)`, which means `STATE_WINDOW(state) EXTEND(n) ZEROTH_STATE(v)`.
     fn decode_states(&mut self, arguments: &[&Expr]) {
         let mut states: Vec<Expr> = arguments.iter().copied().cloned().collect();
         if let Some(extend) = states.get(1).and_then(as_number) {
@@ -436,7 +449,8 @@ impl WindowClauses {
         self.row_window = Some(RowWindowClause::State(states));
     }
 
-    /// Decodes one marker into these clauses. Returns `None` and changes nothing if `key` is not a marker.
+    /// If the GROUP BY item `key` is a synthetic call such as `__interval(…)`, stores the TDengine clause that it
+    /// represents in `self`. Otherwise returns `None` and changes nothing.
     fn decode_marker(&mut self, key: &Expr) -> Option<()> {
         let (name, arguments) = as_marker_call(key)?;
         let argument = |at: usize| arguments.get(at).copied();
@@ -503,8 +517,8 @@ pub fn split_alias(argument: &Expr) -> Option<(&Expr, &Ident)> {
     Some((value, alias))
 }
 
-/// Returns the duration if `expr` is what the parser produces for a literal such as `1d`. Returns `None` for any other
-/// expression, including an INTERVAL that the user wrote in other words.
+/// Recovers a duration literal such as `1d` from the `INTERVAL '1 days'` into which the parser turns it. Returns `None`
+/// for any other expression or spelling, such as `INTERVAL '1 day'`.
 #[must_use]
 pub fn as_duration(expr: &Expr) -> Option<Duration> {
     let Expr::Interval(Interval { value, leading_field: None, .. }) = expr else { return None };
@@ -545,7 +559,8 @@ pub fn position_of(expr: &Expr) -> u32 {
     u32::try_from(expr.span().start.column).unwrap_or(0)
 }
 
-/// Builds the tokens of a marker call. Every newly created token gets `span`.
+/// Builds the tokens of `name(arguments)`, a synthetic call that stands in for a TDengine clause. The new tokens get
+/// `span` as their source location.
 pub fn call(name: &str, arguments: Vec<Vec<TokenWithSpan>>, span: Span) -> Vec<TokenWithSpan> {
     let own = |token| TokenWithSpan { token, span };
     let mut tokens = vec![own(Token::make_word(name, None)), own(Token::LParen)];
@@ -559,7 +574,8 @@ pub fn call(name: &str, arguments: Vec<Vec<TokenWithSpan>>, span: Span) -> Vec<T
     tokens
 }
 
-/// Returns the name and arguments of a call that has the form of a marker.
+/// Returns the name and arguments of `expr` if it looks like a synthetic call made by the parser, whose name starts
+/// with `__`.
 fn as_marker_call(expr: &Expr) -> Option<(&str, Vec<&Expr>)> {
     let Expr::Function(Function { name: ObjectName(parts), args: FunctionArguments::List(list), .. }) = expr else {
         return None;

@@ -64,7 +64,8 @@ pub fn parse_statement(text: &str, options: &ParserOptions) -> Result<Statement>
     with_cursor(text, options, grammar::statement)
 }
 
-/// Parses one expression with the default options, which is how the server itself writes expressions.
+/// Parses one expression with the default (PostgreSQL) options instead of a session's. This suits SQL text that the
+/// server generated, such as a stored column default.
 ///
 /// # Errors
 ///

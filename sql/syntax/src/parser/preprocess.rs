@@ -17,16 +17,16 @@ pub(crate) const NESTING_MAX: usize = 128;
 /// The maximum nesting depth of operators. A chain such as `1 + 1 + 1 …` is left-deep, so its depth equals its length.
 pub(crate) const DEPTH_MAX: usize = 900;
 
-/// The maximum number of AND and OR operators in one chain. They are rebalanced, so the chain does not count as
-/// nesting.
+/// The maximum number of operators in one chain such as `a AND b OR c …`. It can be far higher than the nesting limit,
+/// because such chains are rebuilt as balanced trees.
 pub(crate) const CHAIN_MAX: usize = 20_000;
 
-/// The maximum number of UNION, INTERSECT and EXCEPT operations in a statement. Consecutive ones of the same kind do
-/// not count as nesting, except for EXCEPT.
+/// The maximum number of UNION, INTERSECT and EXCEPT operations in a statement. For the separate depth limit, a
+/// sequence of only UNIONs or only INTERSECTs counts as one level.
 pub(crate) const SET_OPERATIONS_MAX: usize = 4096;
 
-/// The maximum number of consecutive opening parentheses where a table may appear. sqlparser tries to parse each of
-/// them in two ways.
+/// The maximum number of consecutive opening parentheses before a table, as in `FROM (((t)))`. It limits backtracking,
+/// because sqlparser tries to parse each parenthesis in two ways.
 pub(crate) const PARENTHESES_MAX: usize = 16;
 
 /// Decides for each quoted word whether it is an identifier or a string.
@@ -69,8 +69,9 @@ pub(crate) fn resolve_quotes(tokens: &mut [TokenWithSpan], strings: bool) -> Res
     Ok(())
 }
 
-/// Converts all double-quoted words to strings, except where only a name is possible. An alias stays a name when it is
-/// an item of ORDER BY or GROUP BY, and everywhere in a query of the system catalogs.
+/// Implements `double_quotes = 'string'` by turning each `"word"` into a string literal, unless the syntax requires a
+/// name. References to an alias also stay names in ORDER BY and GROUP BY, and anywhere in a query of the system
+/// catalogs.
 fn convert_all_quotes(tokens: &mut [TokenWithSpan]) {
     let of_catalogs = reads_catalogs(tokens);
     let mut aliases = HashSet::new();
@@ -190,16 +191,16 @@ pub(crate) fn is_word(token: &TokenWithSpan, text: &str) -> bool {
     matches!(&token.token, Token::Word(word) if word.quote_style.is_none() && word.value.eq_ignore_ascii_case(text))
 }
 
-/// The depth counters for one open level of parentheses.
+/// Counters that estimate the depth of the syntax tree for the tokens inside one pair of parentheses.
 #[derive(Default)]
 struct NestingLevel {
-    /// The number of AND and OR operators in the current list item.
+    /// The number of AND and OR operators seen so far in the current expression. A comma resets it.
     chain: usize,
-    /// The number of operators in the current operand of AND or OR. `inside` is the greatest depth nested within that
-    /// operand.
+    /// The number of operators seen since the last AND, OR or comma. Each adds a level to the estimated depth of the
+    /// syntax tree.
     operators: usize,
     nested_depth: usize,
-    /// The depth of the deepest earlier operand.
+    /// The greatest syntax tree depth among the completed operands of the current AND/OR chain.
     earlier_depth: usize,
 }
 
@@ -211,7 +212,8 @@ impl NestingLevel {
 }
 
 /// Rejects a statement whose syntax tree would be too deep to traverse, in one pass over the tokens. Returns the length
-/// of the longest chain of AND, OR or set operations. The parser builds a tree of that depth; see [`super::chains`].
+/// of the longest chain of AND, OR or set operations, from which the caller decides whether to rebalance the tree
+/// ([`super::chains`]).
 ///
 /// Set operations span all list items of their level, so they are counted for the whole statement.
 ///
@@ -289,8 +291,9 @@ pub(crate) fn check_depth(tokens: &[TokenWithSpan]) -> Result<usize> {
     Ok(longest)
 }
 
-/// Resets the depth counters at a top-level token of INSERT or CREATE, whose rows and tables follow each other without
-/// nesting. Returns false if `token` starts a query or an expression, from which point depth must be counted.
+/// Resets the depth counters between the rows or tables of an INSERT or CREATE, so that a long list of them does not
+/// count as deep nesting. Returns false if `token` starts a query or an expression, after which the caller must stop
+/// resetting.
 fn reset_top_level(token: &TokenWithSpan, levels: &mut [NestingLevel]) -> bool {
     let [level] = levels else { return true };
     *level = NestingLevel::default();
@@ -314,7 +317,7 @@ enum NestingEffect {
     Closes,
     Item,
     Operator,
-    /// AND and OR.
+    /// The token is AND or OR. It lengthens a chain that can be rebalanced, so it adds little depth.
     Chain,
     SetOperation,
     Neutral,

@@ -105,7 +105,8 @@ pub fn count_chars(bytes: &[u8]) -> usize {
     bytes.iter().filter(|byte| (**byte & 0xc0) != 0x80).count()
 }
 
-/// Returns the radix of the integer at the start of `bytes` if it is hexadecimal or binary. `0b` alone is a duration.
+/// Returns 16 if `bytes` starts with an integer such as `0x1f`, 2 for one such as `0b10`, and otherwise `None`. A bare
+/// `0b` is not binary: it is the duration of zero nanoseconds.
 #[must_use]
 pub fn radix_prefix(bytes: &[u8]) -> Option<u32> {
     match bytes {

@@ -42,7 +42,8 @@ const CLAUSE_WORDS: &[&str] = &[
     "ANOMALY_WINDOW",
 ];
 
-/// Rewrites all SELECTs of a statement.
+/// Replaces TDengine's clauses in every SELECT with synthetic calls that sqlparser can parse. For example,
+/// `INTERVAL(1h)` becomes `GROUP BY __interval('1h', …)`.
 ///
 /// # Errors
 ///
@@ -171,21 +172,23 @@ fn keyword(token: &TokenWithSpan) -> Keyword {
     }
 }
 
-/// The input of a rewrite: the tokens of a statement, with their matching parentheses.
+/// Rewrites TDengine's clauses in the tokens of one statement into syntax that sqlparser accepts.
 struct ClauseRewriter<'a> {
     text: &'a str,
     tokens: &'a [TokenWithSpan],
     closes: Vec<usize>,
 }
 
-/// The edits planned for one SELECT: the tokens to remove, and the marker calls to insert.
+/// The edits planned for one SELECT: the TDengine clauses to remove, and the synthetic calls that replace them in GROUP
+/// BY.
 #[derive(Default)]
 struct SelectEdits {
-    /// The token ranges of the clauses that are replaced by markers, in order.
+    /// The start and end token indices of each TDengine clause to remove from the SELECT, in order.
     moved: Vec<(usize, usize)>,
     /// The first word of each clause seen so far. Each clause may appear only once.
     words: Vec<&'static str>,
-    /// The marker calls.
+    /// The tokens of the synthetic calls, such as `__interval(…)`, that go into GROUP BY in place of TDengine's
+    /// clauses.
     calls: Vec<Vec<TokenWithSpan>>,
     /// The values of SLIMIT and SOFFSET.
     slimit: [Option<TokenWithSpan>; 2],
@@ -193,7 +196,7 @@ struct SelectEdits {
     span: Option<Span>,
     /// The index just past the SELECT's own `GROUP BY` keywords, if it has them.
     group_by: Option<usize>,
-    /// The last index at which a GROUP BY can be inserted.
+    /// The token index at which to insert GROUP BY if the SELECT has none. `None` means at the end of the SELECT.
     insert_at: Option<usize>,
     /// The index just past the SELECT's last token.
     end: usize,
@@ -217,7 +220,8 @@ impl ClauseRewriter<'_> {
         Ok(())
     }
 
-    /// Emits the tokens of a SELECT that follow its first keyword, with the clauses replaced by markers.
+    /// Copies the tokens after a SELECT keyword to `out`, replacing TDengine's clauses with synthetic calls in GROUP
+    /// BY.
     fn emit_select(&self, from: usize, select: SelectEdits, span: Span, out: &mut Vec<TokenWithSpan>) -> Result<()> {
         let own = |token| TokenWithSpan { token, span };
         let [slimit, soffset] = select.slimit;
@@ -320,7 +324,8 @@ impl ClauseRewriter<'_> {
         Ok(select)
     }
 
-    /// Detects `SELECT TAGS a`. The word TAGS is a clause only if a select list item follows it.
+    /// Detects TDengine's modifier in `SELECT TAGS a` and records it in `select`. If no select list item follows, as in
+    /// `SELECT tags FROM t`, the word is an ordinary column name.
     fn select_tags(&self, at: usize, select: &mut SelectEdits) {
         let at = if self.is_word(at, "DISTINCT") || self.is_word(at, "ALL") { at + 1 } else { at };
         let item = match self.token(at + 1).map(|token| &token.token) {
@@ -351,8 +356,8 @@ impl ClauseRewriter<'_> {
         }
     }
 
-    /// Returns whether an operand or table ends just before `at`, in which case a word at `at` cannot be part of an
-    /// expression.
+    /// Returns whether the token before `at` completes an operand or a table name. If so, a word such as INTERVAL at
+    /// `at` can start a clause, because no operand is expected there.
     fn operand_ended(&self, at: usize) -> bool {
         const EXPECT_OPERAND: &[&str] = &[
             "AND", "OR", "NOT", "WHERE", "BETWEEN", "LIKE", "ILIKE", "IN", "ON", "WHEN", "THEN", "ELSE", "CASE", "BY",
@@ -369,8 +374,8 @@ impl ClauseRewriter<'_> {
         }
     }
 
-    /// Parses the clause that starts at `at`, if any, and adds its marker call to `select`. Returns the index just past
-    /// the clause.
+    /// Parses the TDengine clause at token index `at`, and records its replacement in `select`. Returns the index just
+    /// past the clause, or `None` if no clause starts there.
     fn clause(&self, at: usize, select: &mut SelectEdits) -> Result<Option<usize>> {
         let Some(word) = CLAUSE_WORDS.iter().find(|word| self.is_word(at, word)).copied() else { return Ok(None) };
         // Without a preceding clause, such a word is a table alias.
@@ -552,7 +557,8 @@ impl ClauseRewriter<'_> {
         next && self.operand_ended(at)
     }
 
-    /// Returns the tokens of an argument, with its subqueries rewritten.
+    /// Copies the tokens `from..to` of a clause's argument, rewriting the TDengine clauses in any subqueries among
+    /// them.
     fn argument(&self, from: usize, to: usize) -> Result<Vec<TokenWithSpan>> {
         if from >= to {
             return self.unexpected(to);

@@ -59,7 +59,8 @@ fn statement_end(bytes: &[u8], mut at: usize, options: ParserOptions) -> usize {
     whole
 }
 
-/// Returns the index just past a word. If the word is the prefix `E`, its string is skipped too.
+/// Returns the byte offset just past the word at `at`. For an escape string `E'…'`, returns the offset past the whole
+/// string.
 fn word_end(bytes: &[u8], at: usize) -> usize {
     let length = bytes[at..].iter().position(|byte| !scan::is_word_part(*byte)).unwrap_or(bytes.len() - at);
     let end = at + length;

@@ -8,9 +8,11 @@ use super::labels::Label;
 use super::{lexer, preprocess};
 use crate::statement::ParserOptions;
 
-/// Converts SQL that a session wrote under `options` to text that has the same meaning under the default options. The
-/// column names in `labels` are inserted as aliases. Their positions count from the start of the enclosing statement,
-/// in which `text` begins at `position`.
+/// Prepares the SQL of a view or column default for the catalog: `text`, written under the session's `options`, is
+/// rewritten to mean the same under the default options.
+///
+/// `labels` are column names to insert as aliases. They are located by character positions in the whole statement, in
+/// which `text` starts at `position`.
 pub(super) fn to_stored_text(text: &str, options: ParserOptions, labels: &[Label], position: u32) -> Result<String> {
     if options == ParserOptions::default() {
         return Ok(text.to_owned());
@@ -23,7 +25,8 @@ pub(super) fn to_stored_text(text: &str, options: ParserOptions, labels: &[Label
     Ok(apply_edits(text, edits))
 }
 
-/// Rewrites stored text so that it has the same meaning in a session with the options `reader`.
+/// Adapts the quoting of SQL from the catalog, such as a view definition, so that it keeps its meaning in a session
+/// with the parser options `reader`.
 ///
 /// # Errors
 ///

@@ -87,21 +87,21 @@ impl Date {
     }
 }
 
-/// Returns the number of the period of `length` years (a year, century or millennium) that contains an astronomical
-/// year. Periods BC are negative, and there is no period 0.
+/// Returns which year, century or millennium (`length` 1, 100 or 1000) contains `year`: for example, 2024 is in
+/// century 21. In `year`, 0 means 1 BC. Results BC are negative, and no result is 0.
 #[must_use]
 pub fn period_number(year: i64, length: i64) -> i64 {
     (year - 1).div_euclid(length) + i64::from(year > 0)
 }
 
-/// The length of a time unit, expressed in one of the three fields of an interval.
+/// A time unit, given by its length in nanoseconds, days or months, which are the three fields of an SQL interval.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unit {
-    /// An hour or less.
+    /// A unit of up to an hour, with its length in nanoseconds.
     Nanos(i64),
-    /// A day or a week.
+    /// A day or a week, with its length in days.
     Days(i64),
-    /// A month or more.
+    /// A unit of a month or longer, with its length in months.
     Months(i64),
 }
 

@@ -30,7 +30,7 @@ pub(super) struct DateTimeParser<'a> {
 pub struct DateTimeFields {
     /// The date as days since 1970-01-01.
     pub days: i64,
-    /// Seconds since midnight. The value may be 86,400.
+    /// Seconds since midnight, up to 86,400 for `24:00:00`.
     pub seconds: i64,
     /// The fractional second in nanoseconds. Rounding may make it a full second.
     pub nanos: i64,

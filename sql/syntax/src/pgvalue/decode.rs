@@ -487,7 +487,8 @@ fn from_json(text: &str) -> Result<ScalarValue> {
     Ok(ScalarValue::Utf8(Some(text.to_owned())))
 }
 
-/// Decodes a binary timestamp to microseconds since 1970. The extreme values represent infinity and are left unchanged.
+/// Decodes a binary timestamp to microseconds since 1970. `i64::MIN` and `i64::MAX` represent infinity and are left
+/// unchanged.
 fn decode_micros(pg_type: PgType, bytes: &[u8]) -> Result<i64> {
     let value = i64::from_be_bytes(fixed_bytes(pg_type, bytes)?);
     match value {

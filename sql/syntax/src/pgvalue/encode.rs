@@ -38,7 +38,7 @@ pub(super) struct ColumnFormat {
 pub(super) struct ColumnEncoder {
     nulls: Option<NullBuffer>,
     cell: CellWriter,
-    /// An optional fast path that produces the same bytes as `cell`.
+    /// A faster encoder for common column types, if one applies. Its output equals that of the general encoder `cell`.
     fast: Option<FastEncoder>,
 }
 
@@ -54,7 +54,8 @@ impl ColumnEncoder {
         self.fast.as_ref().map(FastEncoder::max_bytes)
     }
 
-    /// Returns the column's integers if they are sent as text, all lie between 0 and 255, and none is NULL.
+    /// Returns the column's values if they can be encoded by table lookup: they must be integers from 0 to 255, without
+    /// NULLs, and sent as text.
     pub(super) fn small_numbers(&self) -> Option<&[i64]> {
         self.fast.as_ref().filter(|_| self.nulls.is_none())?.small_numbers()
     }
@@ -94,7 +95,7 @@ impl ColumnEncoder {
     }
 }
 
-/// Returns whether clients read values of this type as plain text in both formats.
+/// Returns whether this is a string-like type, whose binary wire format is the same as its text format.
 pub(super) fn is_text(pg_type: PgType) -> bool {
     matches!(
         pg_type,
@@ -623,8 +624,8 @@ fn interval_writer(array: &ArrayRef, unit: IntervalUnit, target: &ColumnFormat) 
     }
 }
 
-/// Returns a writer that sends durations as intervals. As in the difference of two timestamps, every 24 hours become a
-/// day.
+/// Returns a writer that sends Arrow durations as PostgreSQL intervals. Whole days are split off, as when PostgreSQL
+/// subtracts timestamps: 25 hours become `1 day 01:00:00`.
 fn duration_writer(array: &ArrayRef, unit: TimeUnit, target: &ColumnFormat) -> CellWriter {
     let values = match unit {
         TimeUnit::Second => array.as_primitive::<datatypes::DurationSecondType>().values().clone(),

@@ -17,7 +17,8 @@ use super::time::{DAY_S, civil_from_days};
 use super::zone::TimeZone;
 use crate::pgtype::PgType;
 
-/// The maximum span of a batch's timestamps, in days, for which their dates are formatted in advance.
+/// The maximum number of days that a batch's timestamps may span to use the fast encoder, which formats every date in
+/// that span in advance.
 const DAYS_MAX: i64 = 400;
 /// The size of the length prefix of a value, in bytes.
 pub(super) const PREFIX_BYTES: usize = 4;
@@ -32,7 +33,7 @@ pub(super) enum FastEncoder {
     BigintBinary(ScalarBuffer<i64>),
     /// Doubles in text format, with the shortest exact representation.
     Double(ScalarBuffer<f64>),
-    /// Text in either format.
+    /// Strings, whose bytes are the same in PostgreSQL's text and binary formats.
     Text(StringArray),
     /// Timestamps in text format.
     Timestamp(TimestampEncoder),
@@ -41,11 +42,11 @@ pub(super) enum FastEncoder {
 /// The timestamps of a batch, prepared for printing at a fixed UTC offset.
 pub(super) struct TimestampEncoder {
     values: ScalarBuffer<i64>,
-    /// Nanoseconds in a tick.
+    /// The unit of the timestamps in `values`, in nanoseconds: for example, 1,000,000 for milliseconds.
     tick_nanos: i64,
     /// The offset in seconds east of UTC.
     east_s: i64,
-    /// Whether the offset, a whole number of hours, is printed.
+    /// Whether each timestamp is printed with its UTC offset in whole hours, such as `+02`.
     zoned: bool,
     /// The first day in `dates`, as days since 1970-01-01.
     first_day: i64,
@@ -133,7 +134,8 @@ impl FastEncoder {
     }
 }
 
-/// The length prefix and digits of each number from 0 to 255, padded to eight bytes.
+/// A lookup table with the text wire encoding of the numbers 0 to 255: a four-byte length, then the digits, padded to
+/// eight bytes.
 pub(super) const SMALL_INT_CELLS: [[u8; 8]; 256] = {
     let mut cells = [[0; 8]; 256];
     let mut value = 0;
@@ -280,7 +282,7 @@ impl TimestampEncoder {
     }
 }
 
-/// Splits ticks into whole seconds and the remaining ticks, at `PER_SECOND` ticks per second.
+/// Splits a timestamp with `PER_SECOND` units per second into whole seconds and the remaining units.
 const fn split_seconds<const PER_SECOND: i64>(value: i64) -> (i64, i64) {
     (value.div_euclid(PER_SECOND), value.rem_euclid(PER_SECOND))
 }

@@ -11,10 +11,12 @@ use super::datetime_fields::invalid_syntax;
 use super::settings::IntervalStyle;
 use crate::pgtype::PgType;
 
-/// The fields and the precision of an interval type.
+/// The qualifier of an SQL interval type, such as `DAY TO SECOND(3)`, which limits its fields and its fractional
+/// digits.
 #[derive(Clone, Copy, Debug)]
 pub struct IntervalQualifier {
-    /// The smallest field, which is also the unit of a bare number. Smaller fields are dropped.
+    /// The qualifier's smallest unit, such as MINUTE in `DAY TO MINUTE`. A number without a unit is read in it, and
+    /// anything finer is dropped.
     last_field: Unit,
     /// Whether the qualifier is `MINUTE TO SECOND`, under which `1:30` means 90 seconds.
     minute_to_second: bool,
@@ -23,7 +25,7 @@ pub struct IntervalQualifier {
 }
 
 impl IntervalQualifier {
-    /// The plain type `interval`.
+    /// No qualifier, as in the plain type `interval`: all fields and digits are kept.
     pub const NONE: Self = Self { last_field: Unit::SECOND, minute_to_second: false, step_nanos: 1 };
 
     /// Builds a qualifier from fields such as `DAY` or `HOUR TO SECOND` and an optional precision. Returns `None` if
@@ -133,7 +135,8 @@ impl IntervalSum {
         Some(())
     }
 
-    /// Adds `h:m`, `h:m:s[.f]` or `m:s.f`.
+    /// Parses a time written as `h:m`, `h:m:s[.f]` or `m:s.f`, and adds it to the interval. Returns `None` if it is
+    /// malformed.
     fn add_clock(&mut self, sign: i64, text: &str, minute_to_second: bool) -> Option<()> {
         let (hours, minutes, seconds) = match text.splitn(3, ':').collect::<Vec<_>>()[..] {
             [minutes, seconds] if minute_to_second || seconds.contains('.') => ("0", minutes, seconds),
@@ -148,7 +151,8 @@ impl IntervalSum {
         self.add_number(sign, hours, Unit::HOUR)
     }
 
-    /// Adds the part of an ISO 8601 interval that follows the `P`.
+    /// Parses an ISO 8601 interval without its leading `P`, such as `1DT2H`, and adds it to the sum. Returns `None` if
+    /// it is malformed.
     fn add_iso(&mut self, text: &str) -> Option<()> {
         let (date, time) = text.split_once(['T', 't']).unwrap_or((text, ""));
         let date_units = [('Y', Unit::YEAR), ('M', Unit::MONTH), ('D', Unit::DAY), ('W', Unit::WEEK)];
@@ -157,7 +161,8 @@ impl IntervalSum {
         (!text.is_empty()).then_some(())
     }
 
-    /// Adds `1Y2M3D`, `0001-02-03` or `00010203` (`width` digits), or the same forms of a time.
+    /// Parses the date or the time part of an ISO 8601 interval, and adds it to the sum. The part may use unit letters
+    /// (`1Y2M3D`), separators (`0001-02-03`) or exactly `width` digits (`00010203`). Returns `None` if it is malformed.
     fn add_iso_part(&mut self, text: &str, units: &[(char, Unit)], separator: char, width: usize) -> Option<()> {
         if !text.ends_with(|last: char| last.is_ascii_digit()) {
             return text.split_inclusive(|c: char| c.is_ascii_alphabetic()).try_for_each(|field| {
@@ -175,7 +180,9 @@ impl IntervalSum {
         numbers.iter().zip(units).try_for_each(|(digits, (_, unit))| self.add_number(1, digits, *unit))
     }
 
-    /// Adds `1 year 2 mons -3 days 04:05:06 ago`, `1-2 3 4:05:06`, `1d2h` or a bare number.
+    /// Parses an interval that is not in ISO 8601 format, and adds it to the sum. Examples are
+    /// `1 year 2 mons -3 days 04:05:06 ago`, `1-2 3 4:05:06`, `1d2h` and a bare number. Returns `None` if it is
+    /// malformed.
     fn add_words(&mut self, text: &str, qualifier: IntervalQualifier, style: IntervalStyle) -> Option<()> {
         let (ago, mut words): (Vec<_>, Vec<_>) =
             split_words(text)?.into_iter().partition(|word| word.eq_ignore_ascii_case("ago"));
@@ -223,7 +230,8 @@ fn split_number(text: &str) -> Option<(i64, f64)> {
     Some((whole, if fraction.len() > 1 { fraction.parse().ok()? } else { 0.0 }))
 }
 
-/// Splits a text into words and signed numbers. Returns `None` if there are more than any interval needs.
+/// Splits an interval literal into words and signed numbers. Returns `None` if it has 256 or more, which no sensible
+/// interval needs.
 fn split_words(mut text: &str) -> Option<Vec<&str>> {
     const WORDS_MAX: usize = 256;
     let is_separator = |c: char| c.is_whitespace() || matches!(c, ',' | '@');

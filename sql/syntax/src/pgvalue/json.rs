@@ -136,7 +136,8 @@ fn parse_string(rest: &mut &str) -> Result<String> {
 
 /// Formats a JSON number as a numeric would print it: `1.5e2` becomes `150`, and `-0` becomes `0`.
 fn normalize_number(number: &str) -> Result<String> {
-    /// The maximum number of digits that an exponent may add.
+    /// The largest exponent accepted in a JSON number. It bounds the zeros added when the number is written out in
+    /// full.
     const ADDED_MAX: i64 = 100_000;
     let (mantissa, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
     let (sign, bare) = mantissa.strip_prefix('-').map_or(("", mantissa), |bare| ("-", bare));

@@ -78,7 +78,7 @@ impl ListEncoder {
         Ok(())
     }
 
-    /// Appends a vector in text format, such as `1 2 3`.
+    /// Appends an `int2vector` or `oidvector` value in text format, such as `1 2 3`.
     fn put_vector(&self, row: usize, out: &mut BytesMut) -> Result<()> {
         let ElementEncoder::Values(values) = &self.inner else {
             fail!(InternalError, "a vector type cannot have more than one dimension")

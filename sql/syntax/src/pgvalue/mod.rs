@@ -59,7 +59,8 @@ pub struct RowEncoder {
 /// An encoder for the rows of one batch, created by [`RowEncoder::prepare_batch`].
 pub struct BatchEncoder {
     columns: Vec<ColumnEncoder>,
-    /// The column groups from which a DataRow message is assembled.
+    /// The columns in the order in which the fast path writes a row. Adjacent columns of small integers form one entry,
+    /// so that they are written in one step.
     groups: Vec<ColumnGroup>,
     /// An upper bound on the size of a DataRow message in this batch, in bytes. `None` if some column has no bound, or
     /// if rows may be too long for the fast path.
@@ -73,7 +74,8 @@ enum ColumnGroup {
     Small(SmallIntColumns),
 }
 
-/// The maximum row size in bytes for the fast path. Longer rows are written one value at a time.
+/// The maximum size in bytes of a row that is assembled in a preallocated buffer. A batch whose rows may be longer is
+/// encoded one value at a time, which is slower.
 const FAST_ROW_BYTES_MAX: usize = 16 << 10;
 /// The size of a DataRow header in bytes: the message type, the length and the number of columns.
 const ROW_HEADER_BYTES: usize = 7;

@@ -29,8 +29,8 @@ pub(super) fn put_f64(out: &mut BytesMut, value: f64, extra_float_digits: i32) {
     }
 }
 
-/// Returns the shortest text of a double that is printed without an exponent, or `None` for any other double. The text
-/// is ryu's, without a trailing `.0`.
+/// Formats a double with the fewest digits that parse back to it, and without a trailing `.0`. Returns `None` unless
+/// its magnitude is in `1e-4..1e15`, where PostgreSQL prints no exponent.
 pub(super) fn plain_f64(buffer: &mut ryu::Buffer, value: f64) -> Option<&str> {
     // Only much larger numbers can have digits exactly between two floats, so no check is needed here.
     if !(1e-4..1e15).contains(&value.abs()) {
@@ -123,8 +123,9 @@ impl Scientific {
         format!("{digits}e{}", self.exponent + 1 - self.len as i32).parse().unwrap_or(f64::NAN)
     }
 
-    /// Returns whether these digits lie exactly halfway between two floats. PostgreSQL never prints such digits, but
-    /// ryu does if the mantissa is even. This can only happen for floats without a fractional part.
+    /// Returns whether this decimal number is exactly halfway between the float `mantissa * 2^shift` and a neighboring
+    /// float. The ryu formatter can produce such a number for a whole float with an even mantissa. PostgreSQL never
+    /// does, so the caller must then choose other digits.
     fn is_halfway(&self, mantissa: u64, shift: i32) -> bool {
         if !(1..=70).contains(&shift) || mantissa % 2 == 1 {
             return false;

@@ -16,12 +16,14 @@ use arrow::datatypes::{DataType, i256};
 const DECIMAL128_DIGITS: u8 = 38;
 /// The maximum precision of a Decimal256.
 const DECIMAL256_DIGITS: u8 = 76;
-/// The Arrow scale that marks a numeric type whose values are displayed without trailing zeros.
+/// A scale reserved as a flag: a Decimal256 type with this scale represents numerics whose number of fractional digits
+/// varies by value. They are printed without trailing zeros.
 const VARIABLE_SCALE: u8 = 28;
-/// The Arrow scale that marks the result type of a division, whose values display at least 16 significant digits.
+/// A scale reserved as a flag: a Decimal256 type with this scale represents the results of a division. They are printed
+/// with at least 16 significant digits, as in PostgreSQL.
 const QUOTIENT_SCALE: u8 = 29;
-/// The upper limit for the minimum number of fractional digits in [`DisplayScale::Variable`] and
-/// [`DisplayScale::Quotient`].
+/// The largest `n` in `DisplayScale::Variable(n)` and `DisplayScale::Quotient(n)`, where `n` is the number of
+/// fractional digits that are always printed.
 const MIN_DISPLAY_SCALE_MAX: u8 = 20;
 /// The minimum number of significant digits in a quotient, as in PostgreSQL's NUMERIC_MIN_SIG_DIGITS.
 const MIN_SIG_DIGITS: i32 = 16;
@@ -29,12 +31,12 @@ const MIN_SIG_DIGITS: i32 = 16;
 /// The rule for how many fractional digits the values of a type display.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DisplayScale {
-    /// All digits of the scale.
+    /// Every value is printed with as many fractional digits as the type's scale: `1.50` at scale 2.
     Fixed,
-    /// At least this many digits, and no trailing zeros beyond them.
+    /// Trailing zeros are dropped, but at least this many fractional digits are printed.
     Variable(u8),
-    /// As in PostgreSQL's division: 16 fractional digits, and four fewer for every four further integer digits. The
-    /// field is the minimum.
+    /// Values are padded with zeros to about 16 significant digits, like the result of a division in PostgreSQL. At
+    /// least the given number of fractional digits is printed.
     Quotient(u8),
 }
 
@@ -50,21 +52,23 @@ pub struct NumericShape {
 }
 
 impl NumericShape {
-    /// The shape of a numeric whose scale is not known when the query is planned.
+    /// The numeric type for values whose scale is not known when the query is planned. Its values are printed without
+    /// trailing zeros.
     pub const VARIABLE: Self = Self {
         int_digits: DECIMAL256_DIGITS - VARIABLE_SCALE,
         scale: VARIABLE_SCALE,
         display: DisplayScale::Variable(0),
     };
 
-    /// Returns the shape with `whole` integer digits and `scale` fractional digits, all of which are displayed.
+    /// Describes a numeric type with `whole` integer digits and `scale` fractional digits, which is printed with its
+    /// trailing zeros.
     #[must_use]
     pub const fn fixed(whole: u8, scale: u8) -> Self {
         Self { int_digits: whole, scale, display: DisplayScale::Fixed }
     }
 
-    /// Returns a shape like [`NumericShape::fixed`], but limits the integer digits so that its Arrow type still
-    /// displays all of `scale`.
+    /// Like [`NumericShape::fixed`], but reduces the integer digits `whole` if necessary. The type must fit in a
+    /// Decimal256, and must not be one of the reserved Arrow types that print a varying number of fractional digits.
     #[must_use]
     pub fn fixed_clamped(whole: u8, scale: u8) -> Self {
         let precision = if matches!(scale, VARIABLE_SCALE | QUOTIENT_SCALE) {
@@ -75,7 +79,8 @@ impl NumericShape {
         Self::fixed(whole.min(precision.saturating_sub(scale)), scale)
     }
 
-    /// Returns the shape of an integer or decimal type, or `None` for any other type.
+    /// Returns the digit counts and the printing rule of an Arrow integer or decimal type, or `None` for any other
+    /// type.
     #[must_use]
     pub fn from_arrow(data_type: &DataType) -> Option<Self> {
         Some(match data_type {
@@ -110,7 +115,7 @@ impl NumericShape {
         })
     }
 
-    /// Returns the Arrow type that most closely represents this shape.
+    /// Returns the Arrow decimal type that comes closest to these digit counts and this printing rule.
     #[must_use]
     pub fn arrow(self) -> DataType {
         match self.display {
@@ -132,7 +137,8 @@ impl NumericShape {
         }
     }
 
-    /// Returns a shape that can hold the values of both shapes and displays each value as before.
+    /// Returns a common numeric type for the values of `self` and `other`. As far as possible, each value is still
+    /// printed with the same number of fractional digits.
     #[must_use]
     pub fn union(self, other: Self) -> Self {
         let whole = self.int_digits.max(other.int_digits);
@@ -179,7 +185,7 @@ impl NumericShape {
         }
     }
 
-    /// Returns the shape of `a + b` and `a - b`.
+    /// Returns the numeric result type of adding or subtracting values of the types `self` and `other`.
     #[must_use]
     pub fn sum(self, other: Self) -> Self {
         let (whole, scale) = (
@@ -189,7 +195,7 @@ impl NumericShape {
         self.combine(other, whole, scale, self.min_display_scale().max(other.min_display_scale()))
     }
 
-    /// Returns the shape of `a * b`.
+    /// Returns the numeric result type of multiplying values of the types `self` and `other`.
     #[must_use]
     pub fn product(self, other: Self) -> Self {
         let (whole, scale) = (
@@ -199,14 +205,14 @@ impl NumericShape {
         self.combine(other, whole, scale, self.min_display_scale().saturating_add(other.min_display_scale()))
     }
 
-    /// Returns the shape of `a % b`.
+    /// Returns the numeric result type of `a % b`, where `a` has the type `self` and `b` the type `other`.
     #[must_use]
     pub fn remainder(self, other: Self) -> Self {
         let (whole, scale) = (self.int_digits.max(other.int_digits), self.scale.max(other.scale));
         self.combine(other, whole, scale, self.min_display_scale().max(other.min_display_scale()))
     }
 
-    /// Returns the shape of `a / b`.
+    /// Returns the numeric result type of `a / b`, where `a` has the type `self` and `b` the type `other`.
     #[must_use]
     pub fn quotient(self, other: Self) -> Self {
         let least = self.min_display_scale().max(other.min_display_scale());
@@ -279,7 +285,8 @@ pub fn displayed_digits(shown: DisplayScale, unscaled: &str, scale: usize) -> us
     needed.max(least).min(scale)
 }
 
-/// Returns the weight of the first base-10000 digit, as PostgreSQL counts it, of a value with this many decimal digits.
+/// Returns the power of 10,000 at which a number starts, which PostgreSQL calls its weight: 0 for 1 to 9999, 1 for
+/// 10,000, and -1 for 0.5. The number has `digits` digits before it is divided by `10^scale`.
 fn weight(digits: usize, scale: usize) -> i32 {
     // Zero counts as less than one.
     if digits == 0 { -1 } else { (digits as i32 - scale as i32 - 1).div_euclid(4) }
@@ -338,8 +345,9 @@ pub fn division_scale(left: (&str, usize), right: (&str, usize)) -> usize {
     scale.max(left.1).max(right.1)
 }
 
-/// Converts a float to an unscaled value at the scale of [`NumericShape::VARIABLE`]. Like PostgreSQL, it keeps 15
-/// significant digits of a double and 6 of a real. Returns `None` if the value is too large or not finite.
+/// Converts a float to the integer that stores it in a decimal of type [`NumericShape::VARIABLE`], which is
+/// `value * 10^28`. Like PostgreSQL, it keeps 15 significant digits, or 6 if `single` is set. Returns `None` if the
+/// value is too large or not finite.
 #[must_use]
 pub fn from_float(value: f64, single: bool) -> Option<i256> {
     if !value.is_finite() {

@@ -10,13 +10,13 @@ use crate::pgtype::PgType;
 /// The settings with which one session prints and parses values.
 #[derive(Clone)]
 pub struct ValueSettings {
-    /// `TimeZone`.
+    /// The session's `TimeZone` setting, in which timestamps are printed and parsed.
     pub time_zone: TimeZone,
     /// The output format, which is the first part of `DateStyle`.
     pub date_style: DateStyle,
     /// The field order, which is the second part of `DateStyle`.
     pub date_order: DateOrder,
-    /// `IntervalStyle`.
+    /// The session's `IntervalStyle` setting, which selects the text format of intervals.
     pub interval_style: IntervalStyle,
     /// `extra_float_digits`, from -15 to 3. Above 0, floats are printed with the fewest digits that parse back to the
     /// same value.
@@ -57,13 +57,13 @@ pub trait OidNames: Send + Sync {
 /// The output format of dates, which is the first part of `DateStyle`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DateStyle {
-    /// `2017-01-31 00:00:00+00`.
+    /// Prints timestamps like `2017-01-31 00:00:00+00`.
     Iso,
-    /// `01/31/2017 00:00:00 UTC`.
+    /// Prints timestamps like `01/31/2017 00:00:00 UTC`.
     Sql,
-    /// `Tue Jan 31 00:00:00 2017 UTC`.
+    /// Prints timestamps like `Tue Jan 31 00:00:00 2017 UTC`.
     Postgres,
-    /// `31.01.2017 00:00:00 UTC`.
+    /// Prints timestamps like `31.01.2017 00:00:00 UTC`.
     German,
 }
 
@@ -160,13 +160,13 @@ fn bad_date_style(text: &str) -> model::Error {
 /// The output format of intervals, set by `IntervalStyle`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IntervalStyle {
-    /// `1 year 2 mons 3 days 04:05:06`.
+    /// Prints intervals like `1 year 2 mons 3 days 04:05:06`.
     Postgres,
-    /// `@ 1 year 2 mons 3 days 4 hours 5 mins 6 secs`.
+    /// Prints intervals like `@ 1 year 2 mons 3 days 4 hours 5 mins 6 secs`.
     PostgresVerbose,
-    /// `+1-2 +3 +4:05:06`.
+    /// Prints intervals like `+1-2 +3 +4:05:06`: years and months, days, then the time.
     SqlStandard,
-    /// `P1Y2M3DT4H5M6S`.
+    /// Prints intervals like `P1Y2M3DT4H5M6S`.
     Iso8601,
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use arrow::datatypes::TimeUnit;
 use datafusion_common::ScalarValue;
 
-/// Returns the number of nanoseconds in one tick of an Arrow time unit.
+/// Returns the length of an Arrow time unit in nanoseconds.
 #[must_use]
 pub fn unit_nanos(unit: TimeUnit) -> i64 {
     match unit {
@@ -36,7 +36,7 @@ pub fn nullable_instant_nanos(value: &ScalarValue) -> Option<Option<i128>> {
     Some(ticks.map(|ticks| i128::from(ticks) * scale))
 }
 
-/// Builds a timestamp scalar from a number of ticks.
+/// Builds a timestamp scalar from `ticks`, the time since the Unix epoch in `unit`.
 pub fn timestamp_scalar(unit: TimeUnit, ticks: i64, zone: Arc<str>) -> ScalarValue {
     let (ticks, zone) = (Some(ticks), Some(zone));
     match unit {

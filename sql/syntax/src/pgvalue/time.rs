@@ -149,7 +149,7 @@ fn split_era(year: i64) -> (i64, bool) {
     if year <= 0 { (1 - year, true) } else { (year, false) }
 }
 
-/// Appends a date, given as days since 1970-01-01. The extreme values are printed as infinity.
+/// Appends a date, given as days since 1970-01-01. `i32::MIN` and `i32::MAX` are printed as `-infinity` and `infinity`.
 pub(super) fn put_date(out: &mut BytesMut, days: i32, settings: &ValueSettings) {
     match days {
         i32::MAX => return out.put_slice(b"infinity"),

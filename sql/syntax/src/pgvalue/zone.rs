@@ -31,8 +31,8 @@ pub enum TimeZone {
     Fixed(i32),
     /// A POSIX rule with daylight saving time.
     Rule(ZoneRule),
-    /// `MSK`, the only abbreviation that is neither a fixed offset nor equivalent to a named zone. It is never a
-    /// session's time zone.
+    /// The abbreviation `MSK`: UTC+3, but UTC+4 from 2011 to 2014. It has its own variant because no fixed offset or
+    /// named zone matches it. It is never a session's time zone.
     MoscowStandard,
 }
 
@@ -101,8 +101,8 @@ impl TimeZone {
         cursor.zone().ok().filter(|_| cursor.rest.is_empty()).ok_or_else(|| unknown_zone(text))
     }
 
-    /// Parses the zone of `AT TIME ZONE`, where even a bare `+03` is west of UTC. A name with a leading colon is never
-    /// treated as an abbreviation.
+    /// Parses the zone of `AT TIME ZONE`. Offsets have POSIX signs, so `+03` is three hours west of UTC. A leading
+    /// colon, as in `:CET`, selects the zone from the tz database instead of the abbreviation with the same name.
     ///
     /// # Errors
     ///
@@ -201,8 +201,8 @@ impl TimeZone {
         local_s.saturating_sub(offset.unwrap_or_else(|| self.offset_at(local_s.saturating_sub(DAY_S))).into())
     }
 
-    /// Returns the offsets at which the local time is `local_s`. There are none for a skipped time and two for a
-    /// repeated one.
+    /// Returns the UTC offsets that can apply to the wall-clock time `local_s`. Usually there is one. A time that a
+    /// clock change skips has none, and a time that it repeats has two.
     #[must_use]
     pub fn local_offsets(self, local_s: i64) -> MappedLocalTime<i32> {
         // The offsets one day before and one day after are the only candidates.

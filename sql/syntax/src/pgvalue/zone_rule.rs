@@ -39,7 +39,8 @@ enum RuleDay {
     Julian(u16),
     /// `n`: the day of the year, starting at 0.
     Ordinal(u16),
-    /// `Mm.w.d`: week 5 is the last one, and weekday 0 is Sunday.
+    /// The POSIX form `Mm.w.d`: the `w`th occurrence of weekday `d` (0 is Sunday) in month `m`. A `w` of 5 means the
+    /// last occurrence.
     Weekday { month: u8, week: u8, weekday: u8 },
 }
 
@@ -123,7 +124,8 @@ impl ZonePeriod {
         std::str::from_utf8(&self.abbreviation).unwrap_or_default().trim_end_matches('\0')
     }
 
-    /// Returns the most recent end of this period at or before `epoch_s`.
+    /// Returns when the zone last switched out of this period (standard or daylight saving time), at or before
+    /// `epoch_s`. Both times are in seconds since the Unix epoch.
     fn last_end(&self, epoch_s: i64) -> Option<i64> {
         let year = Date::from_days(epoch_s.div_euclid(DAY_S)).year;
         let end = |year| self.last_day.in_year(year) * DAY_S + i64::from(self.end_s - self.east_s);

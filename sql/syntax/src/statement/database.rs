@@ -27,7 +27,8 @@ pub enum DatabaseOption {
     SttTrigger(u32),
     SingleStable(bool),
     Comment(String),
-    /// The zone that should hold the database's leaders. It belongs to replica placement, not to `DatabaseOptions`.
+    /// The availability zone in which the database's Raft leaders should run. It is stored with the replica placement,
+    /// not in `DatabaseOptions`.
     LeaderZone(String),
     WalArchive(String),
     ArchiveInterval(u32),
@@ -38,7 +39,8 @@ pub enum DatabaseOption {
 }
 
 impl DatabaseOption {
-    /// Applies this option to `options`. Options that are stored elsewhere leave it unchanged.
+    /// Sets the field of `options` that corresponds to this option. Does nothing for options that have no field there,
+    /// such as LEADER_ZONE and WAL_ARCHIVE.
     pub fn apply(&self, options: &mut DatabaseOptions) {
         match self {
             Self::Vgroups(n) => options.vgroups = *n,

@@ -21,7 +21,7 @@ pub struct Insert {
 pub struct InsertTarget {
     /// The table to insert into. It is a super table if `columns` includes `tbname`.
     pub table: TableName,
-    /// `USING st [(tags)] TAGS (values)`.
+    /// The clause `USING st [(tags)] TAGS (values)`, which creates the child table if it does not exist.
     pub using: Option<Using>,
     /// Column list, if given.
     pub columns: Option<Vec<ColumnName>>,
@@ -32,11 +32,11 @@ pub struct InsertTarget {
 /// The source of an INSERT's rows.
 #[derive(Clone, Debug)]
 pub enum InsertSource {
-    /// VALUES.
+    /// The rows listed after VALUES.
     Values(Vec<InsertRow>),
-    /// SELECT.
+    /// The query of INSERT … SELECT.
     Query(Box<ast::Query>),
-    /// FILE 'csv', a file on the server.
+    /// `FILE 'path'`: the rows come from a CSV file on the server.
     File(String),
     /// DEFAULT VALUES.
     Default,
@@ -49,7 +49,7 @@ pub struct InsertRow {
     pub position: u32,
     /// The row's values. `DEFAULT` is represented as an unquoted identifier.
     pub values: Vec<ast::Expr>,
-    /// The position of each value in the statement.
+    /// The 1-based character position of each value in the SQL text, for error reports.
     pub positions: Vec<u32>,
 }
 
@@ -64,13 +64,13 @@ pub struct Using {
     pub values: Vec<ast::Expr>,
     /// The 1-based character position of each value in the statement.
     pub positions: Vec<u32>,
-    /// The position of the parenthesis that opens the values.
+    /// The 1-based character position of the `(` after TAGS in the SQL text, for error reports.
     pub values_position: u32,
     /// The child table's TTL in days, or 0 for none.
     pub ttl_days: u32,
     /// The child table's COMMENT, or an empty string for none.
     pub comment: String,
-    /// The TTL and the comment as the hidden tags in which a child table stores them. The session fills this in before
-    /// the rows of an INSERT are read.
+    /// The child table's TTL and COMMENT, converted to the internal tags in which they are stored. The parser leaves
+    /// this empty, and the session fills it in before it reads the rows of an INSERT.
     pub hidden_tags: Vec<(ColumnId, Value)>,
 }

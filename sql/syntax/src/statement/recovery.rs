@@ -9,9 +9,9 @@ use super::TimeBound;
 /// A CREATE or DROP BACKUP SCHEDULE statement.
 #[derive(Clone, Debug)]
 pub struct BackupSchedule {
-    /// The change to the catalog, without the time given by AT.
+    /// The backup schedule to create or drop. The time of its AT clause is not included, because it is still unparsed.
     pub change: ScheduleChange,
-    /// The time given by AT.
+    /// The time in the AT clause, if any. Backups are due at whole intervals from this time.
     pub at: Option<TimeBound>,
 }
 
@@ -30,8 +30,8 @@ impl BackupSchedule {
 /// A SHOW ARCHIVED DDL statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShowArchivedDdl {
-    /// The filters given by FROM and DATABASE.
+    /// Selects whose DDL statements to list: the archive's URL (FROM) and the database (DATABASE).
     pub filter: DdlFilter,
-    /// The time given by SINCE.
+    /// The time in the SINCE clause, if any. Earlier DDL statements are not listed.
     pub since: Option<TimeBound>,
 }

@@ -90,7 +90,7 @@ fn add(cursor: &mut Cursor<'_>, table: &str) -> Result<AlterTable> {
     let position = cursor.position();
     let definition = column_definition(cursor, table)?;
     if definition.primary_key || definition.serial {
-        return Err(error!(FeatureNotSupported, "adding a key to a table is not supported").at(position));
+        return Err(error!(FeatureNotSupported, "cannot add a PRIMARY KEY or SERIAL column to a table").at(position));
     }
     if tag {
         super::table::reject_tag_compression(&definition.column, position)?;

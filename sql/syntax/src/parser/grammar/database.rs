@@ -179,7 +179,8 @@ pub(super) fn maintenance(cursor: &mut Cursor<'_>) -> Result<Statement> {
     })
 }
 
-/// Parses an optional `START WITH time` or `END WITH time`. The time is a string or a tick count.
+/// Parses an optional `START WITH time` or `END WITH time` of COMPACT DATABASE. The time is a string or an integer
+/// timestamp.
 fn time_bound(cursor: &mut Cursor<'_>, word: &str) -> Result<Option<TimeBound>> {
     if !cursor.eat(word) {
         return Ok(None);
@@ -357,7 +358,8 @@ fn encoding(cursor: &mut Cursor<'_>) -> Result<DatabaseOption> {
     Ok(DatabaseOption::Ignored("ENCODING".into()))
 }
 
-/// Parses `KEEP k0[, k1[, k2]]`. An omitted value defaults to the preceding one.
+/// Parses `KEEP k0[, k1[, k2]]`, the retention periods of TDengine's three storage tiers. An omitted value defaults to
+/// the preceding one.
 fn keep(cursor: &mut Cursor<'_>) -> Result<DatabaseOption> {
     const TIERS_MAX: usize = 3;
     let position = cursor.position();

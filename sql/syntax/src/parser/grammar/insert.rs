@@ -134,8 +134,8 @@ pub(super) fn expr_as_written(cursor: &mut Cursor<'_>) -> Result<Expr> {
     Ok(Expr::Value(Value::Number(written, false).into()))
 }
 
-/// Parses an optional `ON CONFLICT [target] DO NOTHING | DO UPDATE …`. Returns true for DO NOTHING and false for DO
-/// UPDATE.
+/// Parses an optional ON CONFLICT clause. Returns `Some(true)` for DO NOTHING, `Some(false)` for DO UPDATE, and `None`
+/// if there is no such clause.
 fn on_conflict(cursor: &mut Cursor<'_>) -> Result<Option<bool>> {
     if !cursor.eat_all(&["ON", "CONFLICT"]) {
         return Ok(None);

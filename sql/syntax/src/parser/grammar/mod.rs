@@ -174,7 +174,8 @@ fn reject_object(cursor: &mut Cursor<'_>, verb: &str, what: &str) -> Result<Stat
     Ok(Statement::Other(UnimplementedStatement::Refuse(format!("{verb} {what} is not supported"))))
 }
 
-/// Skips cluster DDL that is recognized but not implemented yet, and returns a statement that rejects it.
+/// Skips the rest of an unimplemented cluster command, such as CREATE QNODE. The returned statement fails with "not
+/// supported yet" when it runs.
 fn reject_cluster_ddl(cursor: &mut Cursor<'_>, verb: &str) -> Result<Statement> {
     let what = cursor.word_ahead().unwrap_or_default();
     skip_rest(cursor);
@@ -220,7 +221,8 @@ fn accept_as_noop(cursor: &mut Cursor<'_>, tag: &'static str) -> Statement {
     Statement::Other(UnimplementedStatement::Accept(tag))
 }
 
-/// Skips the rest of a statement that is accepted or rejected as a whole.
+/// Discards all remaining tokens without checking their syntax. Used for statements that are ignored or unsupported,
+/// whose details do not matter.
 fn skip_rest(cursor: &mut Cursor<'_>) {
     while !cursor.at_end() {
         cursor.skip();

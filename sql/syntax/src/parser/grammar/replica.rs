@@ -87,7 +87,7 @@ pub(super) fn take_over(cursor: &mut Cursor<'_>) -> Result<Statement> {
     Ok(Statement::Replica(ReplicationCommand::TakeOver { databases, force: cursor.eat("FORCE") }.into()))
 }
 
-/// Parses `SUBSCRIBE $1`.
+/// Parses `SUBSCRIBE $1`, the internal statement that another cluster sends to replicate from this one.
 pub(super) fn subscribe(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("SUBSCRIBE")?;
     if !cursor.eat_token(&Token::Placeholder("$1".to_owned())) {

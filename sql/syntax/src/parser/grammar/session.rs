@@ -298,7 +298,7 @@ pub(super) fn fetch(cursor: &mut Cursor<'_>) -> Result<Statement> {
     Ok(Statement::Fetch { cursor, count, only_move })
 }
 
-/// Parses the optional `n` or `ALL` after FORWARD or BACKWARD. The default is 1.
+/// Parses the row count after FETCH FORWARD or BACKWARD. Returns `None` for ALL, and 1 if the count is omitted.
 fn fetch_count(cursor: &mut Cursor<'_>) -> Result<Option<i64>> {
     if cursor.eat("ALL") {
         return Ok(None);

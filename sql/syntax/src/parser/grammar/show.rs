@@ -114,7 +114,7 @@ fn keyword_form(cursor: &mut Cursor<'_>) -> Result<Option<Show>> {
     }
     if cursor.eat_all(&["TABLE", "DISTRIBUTED"]) {
         return Err(cursor.unsupported("SHOW TABLE DISTRIBUTED").with_hint(
-            "Tables share their files. See information_schema.ins_disk_usage for the disk usage of each vgroup",
+            "Tables share data files, so disk usage is reported per vgroup: see information_schema.ins_disk_usage",
         ));
     }
     if cursor.eat_all(&["TAGS", "FROM"]) {
@@ -192,7 +192,8 @@ fn tables(cursor: &mut Cursor<'_>, kind: String, database: Option<String>) -> Re
     Ok(Show::Tables(kind, database_or_from(cursor, database)?, like(cursor)?))
 }
 
-/// Parses an optional `FROM db` after the keyword, unless a `db.` prefix already gave the database.
+/// Returns the database that a SHOW statement is about: `database` if it was already given, as in `SHOW db.TABLES`, or
+/// else the one in an optional `FROM db` clause.
 fn database_or_from(cursor: &mut Cursor<'_>, database: Option<String>) -> Result<Option<String>> {
     if database.is_none() && cursor.eat_any(&["FROM", "IN"]).is_some() {
         return Ok(Some(cursor.identifier()?));

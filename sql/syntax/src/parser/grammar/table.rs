@@ -21,7 +21,7 @@ pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
     let if_not_exists = cursor.if_not_exists();
     if cursor.is(0, "USING") {
         return Err(cursor.unsupported("CREATE TABLE USING … FILE").with_hint(
-            "A single CREATE TABLE can create thousands of child tables: a USING st TAGS (…) b USING st TAGS (…) …",
+            "List the child tables in one statement: CREATE TABLE t1 USING st TAGS (…) t2 USING st TAGS (…) …",
         ));
     }
     let table = cursor.table()?;
@@ -171,7 +171,7 @@ fn option(cursor: &mut Cursor<'_>, create: &mut CreateTable) -> Result<bool> {
         "VIRTUAL" => {
             return Err(cursor
                 .unsupported("the table option VIRTUAL")
-                .with_hint("Use a view with FULL JOIN … USING (ts), which returns the same rows"));
+                .with_hint("Instead of a virtual table, use a view that joins the tables: FULL JOIN … USING (ts)"));
         }
         "SMA" => {
             cursor.skip();
@@ -202,8 +202,8 @@ fn option(cursor: &mut Cursor<'_>, create: &mut CreateTable) -> Result<bool> {
     Ok(true)
 }
 
-/// Parses `TTL days` or `KEEP duration`. If KEEP has several tiers, the last one is the retention period, as for a
-/// database.
+/// Parses the table option `TTL days` or `KEEP duration`. If KEEP lists several durations, the last one is the
+/// retention period, as for a database.
 pub(super) fn expiry(cursor: &mut Cursor<'_>) -> Result<Expiry> {
     if cursor.eat("TTL") {
         return ttl(cursor).map(Expiry::TtlDays);

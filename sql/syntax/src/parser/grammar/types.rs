@@ -12,7 +12,7 @@ const STRING_BYTES_MAX: u32 = 65_517;
 /// The maximum length of an NCHAR column in characters, at four bytes each.
 const NCHAR_CHARACTERS_MAX: u32 = 16_379;
 
-/// A parsed column definition, with the parts of it that affect the table as a whole.
+/// A parsed column definition, and whether it was declared PRIMARY KEY or SERIAL.
 pub(super) struct ColumnDefinition {
     pub(super) column: Column,
     pub(super) primary_key: bool,
@@ -234,7 +234,8 @@ fn modifier(cursor: &mut Cursor<'_>, definition: &mut ColumnDefinition) -> Resul
     Ok(true)
 }
 
-/// Parses ENCODE, COMPRESS or LEVEL, and stores its value in `compression`. Returns the position of the value.
+/// Parses the column option ENCODE, COMPRESS or LEVEL into `compression`. Returns the character position of its value,
+/// for error reports.
 pub(super) fn compression(cursor: &mut Cursor<'_>, word: &str, compression: &mut Compression) -> Result<u32> {
     let (slot, values): (_, &[&str]) = match word {
         "ENCODE" => (&mut compression.encode, &["simple8b", "delta-i", "delta-d", "bit-packing", "disabled"]),

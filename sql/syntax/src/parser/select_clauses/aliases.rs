@@ -10,7 +10,8 @@ use super::{ClauseRewriter, match_parentheses};
 use crate::parser::markers::name;
 use crate::parser::preprocess::is_word;
 
-/// Rewrites the aliased arguments of every `cols` call in a statement.
+/// Rewrites each argument `expr AS name` of the SQL function `cols` to `__alias(expr, "name")`, because sqlparser
+/// cannot parse aliases in arguments.
 pub(super) fn rewrite(text: &str, tokens: Vec<TokenWithSpan>) -> Result<Vec<TokenWithSpan>> {
     if !tokens.iter().any(|token| is_word(token, "COLS")) {
         return Ok(tokens);
@@ -47,7 +48,8 @@ impl ClauseRewriter<'_> {
         self.is_word(at, "COLS") && self.is_open_paren(at + 1) && self.is_open_paren(at + 3)
     }
 
-    /// Returns the last token of an argument as an alias, unless that token is part of the expression.
+    /// Returns the alias of a `cols` argument whose last token is at index `at`, such as `peak` in `ts [AS] peak`.
+    /// Returns `None` if that token belongs to the expression.
     fn read_alias(&self, at: usize) -> Option<String> {
         let (before, last) = (&self.tokens[at - 1], &self.tokens[at]);
         let Token::Word(word) = &last.token else { return None };

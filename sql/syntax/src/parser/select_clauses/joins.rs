@@ -17,8 +17,8 @@ const JOINS_MAX: usize = 128;
 
 type Tokens = Vec<TokenWithSpan>;
 
-/// Rewrites all ASOF and WINDOW joins of a statement. It works from last to first, so that the token indices of the
-/// remaining joins stay valid.
+/// Rewrites all ASOF and WINDOW joins into ordinary outer joins that sqlparser can parse. It works from last to first,
+/// so that the token indices of the remaining joins stay valid.
 pub(super) fn rewrite(text: &str, mut tokens: Tokens) -> Result<Tokens> {
     let words = ClauseRewriter { text, tokens: &tokens, closes: Vec::new() };
     let heads: Vec<JoinHead> = (2..tokens.len()).filter_map(|at| words.join_head(at)).collect();
@@ -40,7 +40,7 @@ struct JoinHead {
     window: bool,
 }
 
-/// The clauses that follow the joined table.
+/// The clauses of an ASOF or WINDOW join that follow the joined table, such as ON, JLIMIT and WINDOW_OFFSET.
 #[derive(Default)]
 struct JoinClauses {
     match_condition: Option<Range<usize>>,
@@ -72,7 +72,8 @@ impl ClauseRewriter<'_> {
         fits.then(|| JoinHead { words: at..join + 1, side: left.then_some("LEFT"), window })
     }
 
-    /// Rewrites one join. Returns the index at which it ends, and the tokens that replace it.
+    /// Rewrites one ASOF or WINDOW join as an ordinary outer join. Returns the token index at which the original ends,
+    /// and the tokens that replace it.
     fn rewrite_join(&self, head: &JoinHead) -> Result<(usize, Tokens)> {
         let span = self.tokens[head.words.start].span;
         let table = head.words.end..self.next_join_clause(head.words.end);

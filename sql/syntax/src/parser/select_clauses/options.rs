@@ -6,12 +6,12 @@ use sqlparser::tokenizer::{Span, Token, TokenWithSpan};
 use super::{ClauseRewriter, SelectEdits, null_tokens, string_tokens};
 use crate::parser::markers::{self, name};
 
-/// The clauses that are allowed only after another clause.
+/// The keywords of the options that modify a preceding window or FILL clause, and cannot stand alone.
 pub(super) const OPTION_WORDS: [&str; 4] = ["EXTEND", "ZEROTH_STATE", "TRUE_FOR", "SURROUND"];
 
 impl ClauseRewriter<'_> {
-    /// Returns the marker call for one of [`OPTION_WORDS`]. Any other word is an unsupported kind of window and is
-    /// rejected.
+    /// Rewrites a window option such as `TRUE_FOR(…)` as a synthetic call that sqlparser can parse. Fails if `word` is
+    /// not in [`OPTION_WORDS`], which happens for unsupported clauses such as ANOMALY_WINDOW.
     pub(super) fn option(&self, word: &str, arguments: &[(usize, usize)], span: Span) -> Result<Vec<TokenWithSpan>> {
         let (from, to) = arguments[0];
         Ok(match word {
@@ -23,13 +23,14 @@ impl ClauseRewriter<'_> {
             "SURROUND" => self.surround(arguments, span)?,
             _ => {
                 return Err(error!(FeatureNotSupported, "{word} is not supported")
-                    .with_hint("join the rows with a table of windows, and group by window")
+                    .with_hint("put each window's start and end in a table, join it with the rows, and group by window")
                     .at(span.start.column as u32));
             }
         })
     }
 
-    /// Rewrites `RANGE(from [, to] [, duration])`. The duration is the older form of SURROUND.
+    /// Rewrites `RANGE(from [, to] [, duration])` as a synthetic call that sqlparser can parse. A trailing duration is
+    /// TDengine's older way to write `SURROUND(duration)`, which limits how far FILL searches.
     pub(super) fn range(
         &self,
         arguments: &[(usize, usize)],
