@@ -33,10 +33,10 @@ pub(crate) struct DnodeContext {
     pub(crate) identity: RwLock<Identity>,
     pub(crate) mnode: Arc<Group>,
     pub(crate) catalog: mnode::CatalogMachine,
-    /// The catalog index at the time this process first caught up with the catalog.
+    /// The log index of the catalog when this process first caught up with the mnode leader, or `u64::MAX` until then.
     pub(crate) startup_index: AtomicU64,
-    /// The writer id of this process, which no other run of any dnode has used. With the sequence number, it identifies
-    /// a write so that retries are applied exactly once.
+    /// The id that this process puts on its writes, unique across all dnodes and restarts. Together with a sequence
+    /// number it identifies a write, so that a retry is not applied twice.
     writer: AtomicU64,
     seq: AtomicU64,
     pub(crate) uids: RwLock<Arc<UidGenerator>>,
@@ -89,7 +89,7 @@ impl DnodeContext {
         &self.mnode
     }
 
-    /// Returns the identity of this dnode. Its cluster id is 0 until the cluster is founded.
+    /// Returns the identity of this dnode. Its cluster id is 0 until the cluster has been created.
     pub(crate) fn identity(&self) -> Identity {
         *self.identity.read()
     }
@@ -137,7 +137,8 @@ impl DnodeContext {
         }
     }
 
-    /// Returns the current and the target replicas of a vgroup, with their dnodes.
+    /// Returns the dnode and endpoint of each replica of a vgroup, by replica id. Includes the replicas that a move in
+    /// progress is adding.
     pub(crate) fn replica_hosts(&self, vgroup: VgroupId) -> BTreeMap<u64, Member> {
         let catalog = self.catalog();
         let Some(own) = catalog.vgroups.get(&vgroup) else { return BTreeMap::new() };
@@ -186,12 +187,14 @@ impl DnodeContext {
         Duration::from_millis(self.settings.background_ms)
     }
 
-    /// Returns the time of the uncorrected machine clock, which also timestamps archived entries and DDL.
+    /// Returns the system time in milliseconds, without correcting it by the other dnodes' clocks. The times in WAL
+    /// archives come from the same clock.
     pub(crate) fn wall_clock_ms(&self) -> i64 {
         self.world.clock.now_ms()
     }
 
-    /// Sets the writer id that the catalog has assigned to this process.
+    /// Sets the unique id that the catalog assigned to this process at startup. Write ids and new table uids are
+    /// derived from it.
     pub(crate) fn set_writer(&self, writer: u64) {
         self.writer.store(writer, Ordering::Release);
         *self.uids.write() = Arc::new(UidGenerator::new(writer));

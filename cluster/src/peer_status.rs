@@ -1,5 +1,5 @@
-//! Polls the other dnodes every few seconds for their version and clock. The results determine the feature level of the
-//! cluster and reveal wrong clocks.
+//! Asks the other dnodes for their version and clock, and keeps their last answers. These determine the feature level
+//! of the cluster and reveal wrong clocks. The periodic polling is driven by [`crate::clock`].
 //!
 //! Every dnode polls every other one, so that each can show an operator its own view of the cluster.
 
@@ -38,7 +38,7 @@ struct PeerInfo {
     received_at: Instant,
     version: String,
     level: u32,
-    /// `None` for a dnode of the first release, which does not report its clock.
+    /// The time that the dnode reported. `None` if it runs the first release, which does not report its clock.
     clock: Option<ClockReading>,
 }
 
@@ -65,6 +65,7 @@ impl PeerMonitor {
         Arc::new(Self { reports: Mutex::default(), context: Arc::clone(context) })
     }
 
+    /// Returns the interval at which the other dnodes are asked for their version and clock.
     pub(crate) fn poll_interval(&self) -> Duration {
         Duration::from_millis(self.context.settings.background_ms) * POLL_ROUNDS
     }

@@ -87,8 +87,8 @@ impl RetentionService {
         Ok(())
     }
 
-    /// Drops the child tables whose TTL has expired at `now_ms`, if the replica leads its vgroup. May wait for the
-    /// partner cluster.
+    /// Drops the child tables whose TTL has expired at `now_ms`, if the replica leads its vgroup. In a database
+    /// replicated from another cluster, first waits for that cluster's changes, which may extend a TTL.
     pub(crate) async fn drop_expired_children(&self, replica: &Replica, now_ms: i64) -> Result<()> {
         let catalog = self.context.catalog();
         let database =

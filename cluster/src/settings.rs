@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// The settings of one dnode. Every field has a default, so that an empty table is a valid configuration.
+/// The settings of one dnode. Every field has a default, so any of them may be omitted from a configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Settings {
@@ -57,9 +57,8 @@ pub struct Settings {
     /// The number of low-priority compaction threads. This also limits concurrent compactions, including those of
     /// COMPACT DATABASE.
     pub merge_threads: usize,
-    /// The read rate limit for all compactions together while rows are being ingested, in bytes per second. The limit
-    /// is a quarter of this during a flush, and four times this while nothing is ingested or runs accumulate. 0 means
-    /// no limit.
+    /// The combined read rate limit of all compactions during ingestion, in bytes per second. It drops to a quarter
+    /// during a flush, and quadruples while nothing is ingested or uncompacted files pile up. 0 means no limit.
     pub merge_bytes_per_second: u64,
     /// The rate limit for sending one snapshot to another dnode, in bytes per second. 0 means no limit.
     pub move_bytes_per_second: u64,
@@ -75,9 +74,11 @@ pub struct Settings {
     pub archive_log_bytes: u64,
     /// The maximum number of deletes and drops that one vgroup keeps in memory for a stalled replication link.
     pub replica_deletes_max: u64,
-    /// Seconds of writes to a remote WAL after which a new base backup is taken.
+    /// A remote WAL gets a new base backup once its writes extend this many seconds past the last one. This limits how
+    /// much log a recovery must replay.
     pub remote_base_s: u64,
-    /// The object store whose remote WALs a new data directory recovers from and takes over. Empty means none.
+    /// The URL of a lost cluster's remote WAL. A dnode that starts with an empty data directory recovers the databases
+    /// from it and becomes its writer. Empty disables this.
     pub recover_from: String,
     /// Whether vgroups are rebalanced automatically when a dnode joins, and missing replicas are created.
     pub balance: bool,
@@ -86,7 +87,8 @@ pub struct Settings {
     pub balance_bytes: u64,
     /// Seconds after which an unreachable dnode is dropped, provided that the other dnodes have all of its data.
     pub offline_threshold_s: u64,
-    /// Seconds for which this machine's clock must have run without jumps before it is used for retention.
+    /// Seconds for which this machine's clock must have run without a jump before expired rows are deleted
+    /// automatically. This keeps a wrongly set clock from deleting data.
     pub clock_proven_s: u64,
     /// Milliseconds that a write, read or DDL statement waits for a leader before it fails with 57P03.
     pub leader_wait_ms: u64,

@@ -20,7 +20,8 @@ pub(crate) struct UnsyncedMarker {
 }
 
 impl UnsyncedMarker {
-    /// Loads the marker of `replica`. If `doubtful` is true, sets the marker first.
+    /// Loads the on-disk flag that says whether `replica` may have lost log entries. Pass `doubtful` to set the flag,
+    /// for example after a power failure.
     pub(crate) fn load(files: Arc<dyn LogFiles>, replica: u64, doubtful: bool) -> io::Result<Arc<Self>> {
         let name = format!("suspect-{replica}");
         let marked = files.list()?.contains(&name);

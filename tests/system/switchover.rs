@@ -162,7 +162,7 @@ async fn standby_reports_lag_and_stall_reason() {
     let other = site.start("three", &[&key]).await;
     run(&other.connect("postgres").await, &format!("RESTORE CLUSTER FROM ''; {ROW} (now, 2); BACKUP CLUSTER TO ''"))
         .await;
-    assert_cli(&server, "standby promote", 2, "has continued database \"d\"");
+    assert_cli(&server, "standby promote", 2, "because it backed up database \"d\"");
     let said = notices(&server, "PROMOTE STANDBY FORCE");
     assert!(said.contains("may lack writes") && said.contains("database \"d\" is unprotected"), "{said}");
 }

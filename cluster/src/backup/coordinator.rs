@@ -25,7 +25,8 @@ use crate::peers::recovery::{BackupAttempt, RecoveryTask, TaskResponse};
 use crate::tasks::consistent_point::ConsistentBounds;
 use crate::tasks::{is_unavailable, unexpected_report};
 
-/// The interval at which a running backup renews its lease in the object store.
+/// The interval at which a running backup renews its lease, the object that tells deletes in the same object store that
+/// the backup is in progress.
 const LEASE_RENEW_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The coordinator of one backup, which assigns the uploads to dnodes and writes the manifest.
@@ -48,7 +49,8 @@ pub(crate) fn resolve_databases<'a>(catalog: &'a Catalog, named: &[DatabaseId]) 
 }
 
 impl BackupService {
-    /// Runs the backup of a transaction to its end, with retries, and records the outcome in the catalog.
+    /// Runs the backup that the catalog records under the id `transaction`. Retries transient failures, and records the
+    /// outcome in the catalog.
     pub(crate) async fn run_backup(&self, transaction: u64) {
         let catalog = self.context.catalog();
         let Some((_, backup)) = backups(&catalog).find(|(id, _)| *id == transaction) else { return };
@@ -71,9 +73,9 @@ impl BackupService {
         }
     }
 
-    /// Opens the object store of a backup, and fails if it lacks the marker object that this cluster wrote there. The
-    /// dnode that started the backup has just seen the marker, so this dnode probably sees a different folder and a
-    /// retry would not help.
+    /// Opens the object store of a backup, and checks that it has the marker object, which this cluster writes to
+    /// recognize the store. The dnode that started the backup has just found that object. If it is missing here, this
+    /// dnode probably sees a different folder, so the error is not retried.
     async fn open_shared_store(&self, url: &str) -> Result<Archive> {
         let archive = self.stores.open_store(url)?;
         if archive.lacks_marker().await == Ok(true) {
@@ -193,8 +195,8 @@ impl BackupCoordinator<'_> {
         try_join_all(tasks.into_iter().map(assign)).await
     }
 
-    /// Builds the manifest entry of a database, without its vgroups' files. `before` is the catalog from before the
-    /// files were set aside, and `after` the one from after the consistent point.
+    /// Builds the manifest entry of a database, without its vgroups' files. `before` is the catalog at the start of the
+    /// backup, and `after` is the catalog once the backup's end position in each log has been chosen.
     fn describe_database(&self, id: DatabaseId, before: &Catalog, after: &Catalog) -> Result<DatabaseBackup> {
         let link = |catalog: &Catalog| {
             let own = catalog.recovery.archives.get(&id).filter(|own| own.url == self.archive.url())?;
@@ -220,9 +222,9 @@ impl BackupCoordinator<'_> {
         })
     }
 
-    /// Returns whether the WAL archive in the object store continues from this backup of a database. It does not if the
-    /// archive is lost or has diverged from this cluster's history. That happens with a copy of the cluster, or after
-    /// an older data directory was put back.
+    /// Returns whether a restore can replay the stored WAL archive on top of the backup `saved`. It cannot if the
+    /// archive is lost or has segments that this cluster does not know as its own. That happens with a copy of the
+    /// cluster, or after an older data directory was put back.
     async fn archive_continues_from(&self, archive: &Archive, saved: &DatabaseBackup) -> Result<bool> {
         let Some(link) = saved.link else { return Ok(false) };
         let last = *archive.segments_after(link).await?.end();

@@ -45,6 +45,8 @@ pub(crate) struct BackupService {
 }
 
 impl BackupService {
+    /// Starts a backup of the databases in `named`, or of all databases if it is empty, and waits for it to end.
+    /// Returns the notices for the client.
     pub(crate) async fn execute_backup(&self, named: Vec<DatabaseId>, options: BackupOptions) -> Result<Vec<String>> {
         let (catalog, archive) = (self.router.refresh().await?, self.stores.open_writable_store(&options.url).await?);
         let vgroups: Vec<_> =
@@ -63,7 +65,7 @@ impl BackupService {
         self.progress.await_job_outcome(begun?).await
     }
 
-    /// Deletes the exported files of the backups that have ended.
+    /// Deletes the local files that were set aside for upload by backups that are no longer running.
     pub(crate) fn forget_ended(&self, catalog: &Catalog) {
         self.exports.lock().retain(|id, _| !transaction_has_ended(catalog, *id));
     }
@@ -79,7 +81,8 @@ pub(crate) fn check_definition_size(slice: &DatabaseMetadata) -> Result<()> {
         .with_hint("Child tables do not count: put tables with the same columns under a super table"))
 }
 
-/// Returns whether a backup or restore has ended. One that is newer than `catalog` has not.
+/// Returns whether the backup or restore with the id `transaction` has ended. Returns `false` if `catalog` is too old
+/// to show even its start.
 fn transaction_has_ended(catalog: &Catalog, transaction: u64) -> bool {
     transaction <= catalog.work.last_transaction && !catalog.work.transactions.contains_key(&transaction)
 }

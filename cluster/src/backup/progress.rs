@@ -30,7 +30,7 @@ const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(250), Duratio
 pub(crate) struct JobProgress {
     total_bytes: AtomicU64,
     pub(crate) done_bytes: AtomicU64,
-    /// The runs that earlier attempts of a backup have uploaded. They are not read again.
+    /// The data files (runs) that earlier attempts of this backup have uploaded, so that a retry can skip them.
     pub(super) uploaded: Mutex<Vec<archive::RunBackup>>,
     failures: Mutex<(u32, Option<String>)>,
     /// The time of the last failure. It is cleared when an attempt succeeds.
@@ -103,8 +103,8 @@ impl ProgressTracker {
         self.jobs.lock().iter().map(progress).collect()
     }
 
-    /// Returns the error for which this dnode's part of a transaction is being retried. Returns `None` if the current
-    /// attempt has run for a long time, because it is then making progress.
+    /// Returns the error that last made this dnode retry its part of a backup or restore. Returns `None` if an attempt
+    /// has since succeeded, or has run long enough to count as making progress.
     pub(crate) fn current_failure(&self, transaction: u64) -> Option<String> {
         let tally = self.jobs.lock().get(&transaction).cloned()?;
         let is_recent = tally.failed_at.lock().is_some_and(|at| at.elapsed() < JOB_RETRY_TIMEOUT / 2);
@@ -151,7 +151,8 @@ impl ProgressTracker {
         }
     }
 
-    /// Fails a transaction with `error`. If the catalog does not record that, the job starts again.
+    /// Records in the catalog that a backup or restore has failed for good. If that update is lost, the job still
+    /// counts as running and is started again.
     pub(crate) async fn fail_job(&self, transaction: u64, error: Error) {
         tracing::error!(transaction, %error, "a backup or restore failed and will not be retried");
         let _ = self
@@ -160,8 +161,8 @@ impl ProgressTracker {
             .await;
     }
 
-    /// Waits for a transaction to end and returns its notices or its error. The transaction must already be in the
-    /// local catalog.
+    /// Waits for a backup or restore to end, and returns its notices or its error. The local catalog must already show
+    /// that `transaction` has started.
     pub(crate) async fn await_job_outcome(&self, transaction: u64) -> Result<Vec<String>> {
         let catalog = self.context.await_catalog(|catalog| !catalog.work.transactions.contains_key(&transaction)).await;
         let forgotten =
@@ -169,7 +170,8 @@ impl ProgressTracker {
         catalog.recovery.outcome(transaction).unwrap_or_else(forgotten)
     }
 
-    /// Runs `work`, but cancels it with 57014 if its transaction ends first.
+    /// Runs `work` for a backup or restore, and cancels it with 57014 if that job ends first, for example because it is
+    /// killed.
     pub(crate) async fn while_transaction_open<T>(
         &self,
         transaction: u64,

@@ -76,7 +76,7 @@ impl BackupService {
     }
 }
 
-/// The context for one step of a schedule's run, based on one version of the catalog.
+/// A backup schedule as of one catalog version, with the methods that start and finish a scheduled backup.
 struct ScheduledRun<'a> {
     service: &'a BackupService,
     catalog: &'a Catalog,
@@ -102,7 +102,7 @@ impl ScheduledRun<'_> {
         }
     }
 
-    /// Starts the backup of a run, or records why it could not be started.
+    /// Starts the scheduled backup that is due, or records in the schedule's status why it could not be started.
     async fn start(&self, now_ms: i64) -> Result<()> {
         let started = ScheduleStatus { started_ms: Some(now_ms), ..self.schedule.status.clone() };
         let Err(error) = self.begin_backup(started.clone(), now_ms).await else { return Ok(()) };
@@ -136,7 +136,8 @@ impl ScheduledRun<'_> {
         self.record_status(ScheduleStatus { failure, ..status.clone() }, None).await
     }
 
-    /// Finishes a run whose backup has ended. Old backups are deleted only if the new one succeeded.
+    /// Records the outcome of a scheduled backup that has ended. If it succeeded, first deletes the old backups that
+    /// the schedule no longer keeps.
     async fn finish(&self, transaction: u64) -> Result<()> {
         let mut status = ScheduleStatus { transaction: None, ..self.schedule.status.clone() };
         let mut outcome = self.service.progress.await_job_outcome(transaction).await.map(drop);

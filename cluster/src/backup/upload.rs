@@ -19,7 +19,8 @@ use crate::vnodes::scratch::ScratchDir;
 pub(crate) struct BackupExports {
     attempt: BackupAttempt,
     vnodes: BTreeMap<VgroupId, (Export, ScratchDir)>,
-    /// Guards that keep the log entries after the exported files from being purged.
+    /// Guards that stop Raft from purging the vnodes' logs. The backup must still upload the entries that are newer
+    /// than the exported files.
     log_holds: Vec<Arc<()>>,
 }
 
@@ -43,8 +44,8 @@ impl BackupService {
         Ok(())
     }
 
-    /// Uploads the exported files of a backup attempt, and each vgroup's log up to its bound in `reaches`. Runs that
-    /// are listed in `before` and still stored are not read again.
+    /// Uploads the files that [`Self::export_vnodes`] set aside, and each vgroup's log up to its end position in
+    /// `reaches`. Skips the data files of the previous backup (`before`) that are still in the object store.
     pub(crate) async fn upload_vnodes(
         &self,
         attempt: BackupAttempt,
@@ -52,7 +53,7 @@ impl BackupService {
         mut before: Vec<RunBackup>,
     ) -> Result<TaskResponse> {
         let lost =
-            || error!(CannotConnectNow, "dnode {} has no exported files for this backup", self.context.dnode().0);
+            || error!(CannotConnectNow, "dnode {} lost the files prepared for this backup", self.context.dnode().0);
         let exports = self.exports.lock().remove(&attempt.transaction);
         let BackupExports { mut vnodes, log_holds: holds, .. } =
             exports.filter(|of| of.attempt == attempt).ok_or_else(lost)?;

@@ -11,9 +11,9 @@ use crate::routing::catalog::outcome_unknown;
 use crate::routing::find_database;
 
 impl ChangeExecutor {
-    /// Applies a catalog change together with its effects on the vgroups. On return, a new database has leaders or is
-    /// reported as `NotReady`, a new normal or plain table has its series, and the tables of a dropped relation are
-    /// removed.
+    /// Commits a DDL change to the catalog and then does the related work in the vgroups: it waits for a new database's
+    /// leaders, creates the storage of a new normal or plain table, or deletes the data of a dropped relation. Returns
+    /// `NotReady` if a database was created but has no leaders yet.
     pub(super) async fn execute_ddl(&self, change: CatalogChange) -> Result<CatalogOutcome> {
         match &change {
             CatalogChange::CreateDatabase { name, options, .. } => {
@@ -77,7 +77,8 @@ impl ChangeExecutor {
         }
     }
 
-    /// Creates the single series of a new normal or plain table. If that fails, drops the relation again.
+    /// Creates a new normal or plain table in the vgroup that will store its rows. If that fails, removes the table
+    /// from the catalog again.
     async fn create_series(&self, database: DatabaseId, suid: Suid, name: &str) -> Result<()> {
         let tables = vec![NewTable { name: name.to_owned(), tags: Vec::new() }];
         let change = Change::CreateTables { suid, tables, if_not_exists: true };
@@ -99,8 +100,8 @@ impl ChangeExecutor {
         }
     }
 
-    /// Drops the tables of a relation that is no longer in the catalog. A vgroup that is unreachable now drops them
-    /// later, in its leader's orphan cleanup.
+    /// Deletes the stored tables and rows of the dropped relation `suid`, which belonged to the database `owner`. If a
+    /// vgroup is unreachable now, its leader deletes them later in the background.
     async fn drop_series(&self, owner: Option<DatabaseId>, suid: Suid) {
         let Some(database) = owner else { return };
         let batch = WriteBatch { database, changes: vec![Change::DropRelation { suid }] };

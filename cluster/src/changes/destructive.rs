@@ -13,8 +13,8 @@ use super::ChangeExecutor;
 /// The maximum number of table names that are listed for one statement.
 const NAMES_MAX: usize = 20;
 
-/// A pause that puts the statement into a later millisecond than earlier writes, because restore points are whole
-/// milliseconds.
+/// The delay before a destructive statement runs. Restore times are whole milliseconds, so this lets a restore include
+/// all earlier writes and still exclude the statement.
 const RESTORE_POINT_DELAY: Duration = Duration::from_millis(2);
 
 /// A statement that destroys data.
@@ -28,8 +28,8 @@ pub(super) struct DestructiveStatement {
 }
 
 impl DestructiveStatement {
-    /// Returns the destructive statement for a DDL change that drops something. `catalog` must be from before the
-    /// change.
+    /// Describes `change` as SQL text if it drops a database, view, table, column or tag. `catalog` must be from before
+    /// the change, because it supplies the names.
     pub(super) fn from_ddl(catalog: &Catalog, change: &CatalogChange) -> Option<Self> {
         let (database, statement) = match change {
             CatalogChange::DropDatabase { database } => (*database, "DROP DATABASE".to_owned()),
@@ -53,7 +53,8 @@ impl DestructiveStatement {
         Some(Self { database, statement, is_data_only: false, origin_ms: None })
     }
 
-    /// Returns the destructive statement for a write that drops child tables or deletes all rows of tables.
+    /// Describes `change` as a DROP TABLE or TRUNCATE statement if it drops child tables or deletes all rows of tables.
+    /// Returns `None` for other writes.
     pub(super) fn from_write(catalog: &Catalog, database: DatabaseId, change: &Change) -> Option<Self> {
         let (verb, names) = match change {
             Change::DropTables { names, .. } => ("DROP TABLE", names.as_slice()),
@@ -72,7 +73,8 @@ impl DestructiveStatement {
 }
 
 impl ChangeExecutor {
-    /// Records a change that the partner cluster made at `origin_ms`, if it destroys data.
+    /// Logs a replicated DROP TABLE or TRUNCATE, with the time to restore to in order to undo it. `origin_ms` is when
+    /// it ran in the partner cluster. Ignores other changes.
     pub(crate) async fn record_replicated_change(&self, database: DatabaseId, change: &Change, origin_ms: i64) {
         let catalog = self.context.catalog();
         if let Some(destructive) = DestructiveStatement::from_write(&catalog, database, change) {
@@ -80,8 +82,8 @@ impl ChangeExecutor {
         }
     }
 
-    /// Logs a destructive statement that is about to run, and records its restore point. Never fails, because the
-    /// statement does not depend on this.
+    /// Logs a destructive statement that is about to run, with the time to restore to in order to undo it, and makes it
+    /// appear in SHOW ARCHIVED DDL. Errors are only logged, so that they do not block the statement.
     pub(super) async fn record_destructive(&self, catalog: &Catalog, destructive: DestructiveStatement) {
         let DestructiveStatement { database, statement, is_data_only: is_erasure, origin_ms } = destructive;
         let Some(name) = catalog.database_by_id(database).map(|of| of.name.as_str()) else { return };

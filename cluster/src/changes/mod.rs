@@ -1,5 +1,5 @@
-//! Executes DDL and writes. On top of routing, this adds restore points for destructive statements, and the wait for
-//! WAL archives.
+//! Executes DDL and writes through the router. It also records a restore point before each destructive statement, and
+//! waits for the database's remote WAL if it has one.
 
 mod ddl;
 mod destructive;
@@ -81,7 +81,8 @@ impl ChangeExecutor {
         Some(self.context.catalog()).filter(|catalog| !catalog.is_standby()).ok_or_else(standby::read_only_error)
     }
 
-    /// Applies a write in this cluster, ignoring replication links. `catalog` comes from [`Self::writable_catalog`].
+    /// Applies a write in this cluster, and waits for the database's remote WAL if it has one. Any check or wait that a
+    /// replication link needs is left to the caller. `catalog` comes from [`Self::writable_catalog`].
     pub(crate) async fn write(&self, catalog: &Catalog, batch: WriteBatch) -> Result<Outcome> {
         let database = batch.database;
         for change in &batch.changes {

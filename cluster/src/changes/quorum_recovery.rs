@@ -47,7 +47,7 @@ impl ChangeExecutor {
         };
         // Waiting a few seconds costs nothing here, and a dnode that is only hanging may be back by then.
         if let Some(early) = absent.iter().find(|dnode| !catalog.work.unreachable.contains_key(dnode)) {
-            let why = format!("{} has only just become unreachable", format_dnode(&catalog, *early));
+            let why = format!("{} is unreachable, but not yet considered offline", format_dnode(&catalog, *early));
             return Err(cannot_restore(id, &why, "Retry when SHOW ALERTS reports the dnode as offline".to_owned()));
         }
         let replica = self.most_recent_replica(&catalog, own, &replicas, &absent).await?;
@@ -106,7 +106,8 @@ impl ChangeExecutor {
         })
     }
 
-    /// Returns the id of the last entry in a replica's log. The outer `None` means that the replica did not respond.
+    /// Returns the id of the last entry in a replica's log: `Some(None)` if the log is empty, and `None` if the replica
+    /// did not respond.
     async fn fetch_last_log_id(&self, catalog: &Catalog, group: VgroupId, of: &Replica) -> Option<Option<LogId>> {
         if of.dnode == self.context.dnode() {
             let own = self.vnodes.replica(group).filter(|own| own.group.replica == of.id)?;
@@ -120,8 +121,8 @@ impl ChangeExecutor {
         }
     }
 
-    /// Returns the dnode that leads a vgroup, if it can confirm a quorum. A partitioned leader still believes that it
-    /// leads.
+    /// Returns the dnode that leads a vgroup, if a quorum confirms its leadership. The confirmation is needed because a
+    /// leader that is cut off from the others still believes that it leads.
     async fn confirmed_leader(&self, catalog: &Catalog, vgroup: VgroupId, replicas: &[Replica]) -> Option<DnodeId> {
         let asked = replicas.iter().filter(|replica| !replica.is_witness()).map(|of| async move {
             if of.dnode == self.context.dnode() {

@@ -24,11 +24,11 @@ use crate::peer_status::{ClockReading, PeerMonitor, joined_peers};
 /// The largest difference between two clocks that counts as agreement, in milliseconds.
 const SKEW_MAX_MS: i64 = 3_000;
 
-/// The maximum age of the last log entry at startup for which the local clock is trusted. A greater age means that the
-/// dnode was down for a long time or that its clock is wrong.
+/// At startup, the system clock is trusted only if it is at most this far past the time of the last log entry. A larger
+/// gap means that the dnode was down for a long time or that its clock is wrong.
 const DOWNTIME_MAX_MS: i64 = 24 * 3_600_000;
 
-/// Extrapolates a clock reading to `now`.
+/// Returns what a clock shows at `now`, given that it showed `ms` at the instant `at`.
 fn extrapolate((at, ms): ClockReading, now: Instant) -> i64 {
     ms.saturating_add(i64::try_from(now.saturating_duration_since(at).as_millis()).unwrap_or(i64::MAX))
 }
@@ -73,8 +73,9 @@ impl TimeEstimator {
         }
     }
 
-    /// Updates the estimate from the local clock and the known clocks (`others`) in a cluster of `dnodes`. A single
-    /// dnode accepts a forward jump only after its clock has run steadily for `proven`.
+    /// Sets the estimate to the latest time that a majority of the cluster's clocks have reached. `dnodes` is the
+    /// cluster's size, and `others` holds the known times of the other dnodes. A cluster of one dnode accepts a forward
+    /// jump only after its clock has run steadily for the duration `proven`.
     fn update(&self, now: Instant, own_ms: i64, others: &[i64], dnodes: usize, proven: Duration) {
         let (others, dnodes) = if uses_peer_clocks() { (others, dnodes) } else { (&[][..], 1) };
         let state = &mut *self.0.lock();
@@ -98,14 +99,15 @@ impl TimeEstimator {
         extrapolate(self.0.lock().estimate, now)
     }
 
-    /// Returns the estimated time if a majority agrees on it. An explicit request may delete expired rows by this time.
+    /// Returns the estimated time, or `None` unless a majority of the dnodes agrees on it. Statements such as TRIM
+    /// DATABASE use it to decide which rows have expired.
     pub(crate) fn agreed_ms(&self, now: Instant) -> Option<i64> {
         let state = self.0.lock();
         state.agreed.then(|| extrapolate(state.estimate, now))
     }
 
-    /// Returns the estimated time if a majority agrees on it and the local clock has run steadily for `proven`.
-    /// Automatic retention uses this time.
+    /// Returns the estimated time, or `None` unless a majority of the dnodes agrees on it and the local clock has not
+    /// jumped for the duration `proven`. Background deletion of expired rows uses this time.
     pub(crate) fn trusted_ms(&self, now: Instant, proven: Duration) -> Option<i64> {
         let state = self.0.lock();
         (state.agreed && now.duration_since(state.steady_since) >= proven).then(|| extrapolate(state.estimate, now))
@@ -131,7 +133,8 @@ impl ClusterClock {
         })
     }
 
-    /// Checks the clock at startup against `last`, the timestamp of the newest log entry on this dnode.
+    /// Guards against a wrong clock at startup. If the system time is over a day past `last`, the timestamp of this
+    /// dnode's newest log entry, the time estimate starts from `last` instead.
     pub(crate) fn check_clock_at_startup(&self, last: Option<u64>) {
         // The entries that start a replication link have no timestamp.
         if let Some(last_ms) = last.and_then(|stamp| i64::try_from(stamp >> COUNTER_BITS).ok()).filter(|ms| *ms > 0) {
@@ -139,7 +142,7 @@ impl ClusterClock {
         }
     }
 
-    /// Updates the time estimate from the latest clock readings of a cluster of `dnodes`.
+    /// Updates the time estimate from the latest reading of each dnode's clock. `dnodes` is the cluster's size.
     fn update_cluster_clock(&self, dnodes: usize) {
         let (now, own_ms) = (Instant::now(), self.context.world.clock.now_ms());
         let others: Vec<i64> = self.peers.peer_clocks().into_iter().map(|(_, of)| extrapolate(of, now)).collect();
@@ -199,7 +202,7 @@ impl ClusterClock {
         others.into_iter().chain([own]).filter_map(wrong).collect()
     }
 
-    /// Polls the other dnodes periodically until shutdown.
+    /// Periodically reads the other dnodes' clocks and updates the time estimate, until shutdown.
     pub(crate) async fn run(self: Arc<Self>) {
         let mut stop = self.context.stop.subscribe();
         let mut round = tokio::time::interval(self.peers.poll_interval());
@@ -225,7 +228,8 @@ impl ClusterClock {
         self.compared.notify_one();
     }
 
-    /// Waits until the clocks have been compared since the previous call. Supports only one waiter.
+    /// Waits for the next comparison of the dnodes' clocks, or returns at once if one has finished since the previous
+    /// call. Only one task may wait at a time.
     pub(crate) async fn wait_for_comparison(&self) {
         self.compared.notified().await;
     }
@@ -241,7 +245,7 @@ impl ClusterClock {
     }
 }
 
-/// Formats a duration in the largest unit of which it has at least two.
+/// Formats a duration in the largest unit that gives a count of at least two, such as "36 hours" or "3 days".
 fn format_duration(ms: u64) -> String {
     let units = [("days", 86_400_000), ("hours", 3_600_000), ("minutes", 60_000)];
     let unit = units.into_iter().find(|(_, length)| ms >= 2 * length);

@@ -11,7 +11,8 @@ use model::DatabaseId;
 use super::ClusterClock;
 use crate::world::Clock;
 
-/// The machine's clock, corrected while it is known to be wrong.
+/// The clock that timestamps a vgroup's log entries: the system clock, corrected when it differs too much from the
+/// cluster's estimated time.
 pub(crate) struct StampClock {
     system: Arc<dyn Clock>,
     clock: Weak<ClusterClock>,

@@ -59,7 +59,8 @@ enum RecoveryJob {
     Replication(ReplicationJob),
 }
 
-/// Starts the disaster recovery jobs of this dnode, and passes commands and tasks to the service that handles them.
+/// Starts this dnode's background jobs for backups, restores, WAL archives, the standby and replication. Also
+/// dispatches related statements and peer requests to the service that handles them.
 pub(crate) struct JobRunner {
     /// Set once the dnode has started. Tasks from other dnodes are rejected until then.
     pub(crate) started: AtomicBool,

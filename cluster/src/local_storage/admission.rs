@@ -21,7 +21,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The unit, in bytes, in which writes in flight to other dnodes are counted.
 const INFLIGHT_UNIT_BYTES: u64 = 1 << 10;
 
-/// Tracks the bytes of admitted writes, both to local memtables and to other dnodes.
+/// Limits the memory used by writes in progress. It counts their bytes separately for local memtables and for other
+/// dnodes, and makes a write wait until there is room.
 #[derive(Debug)]
 pub(super) struct Admission {
     reserved_bytes: AtomicU64,

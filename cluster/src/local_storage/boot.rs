@@ -10,17 +10,21 @@ use storage::Halt;
 use storage::files::{LogFiles, boot};
 use storage::wal::GroupLog;
 
-/// The id of this dnode and the on-disk record of how its last run ended.
+/// The on-disk record of whether this dnode last shut down cleanly and which fsync policy it used. At startup, it shows
+/// whether acknowledged log entries may have been lost.
 pub(crate) struct BootState {
     record: Mutex<boot::Boot>,
 }
 
 impl BootState {
-    /// Returns whether the machine has kept running since the dnode last started, so that unsynced writes survived.
+    /// Returns `true` if the operating system has not rebooted since the dnode's previous start. Writes that were not
+    /// fsynced have then survived in the page cache.
     pub(crate) fn is_same_machine_boot(&self) -> bool {
         self.record.lock().same_machine_boot
     }
 
+    /// Reads the record of the last shutdown, and logs if it was not clean. `boot_id` identifies the current boot of
+    /// the operating system.
     pub(crate) fn open(files: &Arc<dyn LogFiles>, boot_id: &str) -> Result<Self, Halt> {
         let marks = boot::Boot::open(files.clone(), boot_id)?;
         if !marks.clean {
@@ -29,8 +33,8 @@ impl BootState {
         Ok(Self { record: Mutex::new(marks) })
     }
 
-    /// Returns whether a group's log may have lost entries that were acknowledged under `policy`. Also records that
-    /// `policy` is now in use.
+    /// Returns whether a Raft group may have lost acknowledged log entries since the dnode last ran, for example in a
+    /// power failure. Also records the group's fsync `policy` for the same check at the next start.
     pub(crate) fn check_unsynced(&self, group: VgroupId, policy: FsyncPolicy, log: &GroupLog) -> Result<bool, Halt> {
         let mut marks = self.record.lock();
         let moved = marks
@@ -43,13 +47,14 @@ impl BootState {
         Ok(doubtful)
     }
 
-    /// Records that a group is about to acknowledge writes under `policy`.
+    /// Records on disk that a Raft group is about to use the fsync `policy`, so that a start after a crash can tell
+    /// whether acknowledged writes may be lost.
     pub(crate) fn record_policy(&self, policy: FsyncPolicy) -> Result<(), Halt> {
         self.record.lock().record_policy(policy)
     }
 
-    /// Records that every replica that may have lost unsynced entries has been marked. `weakest` is the weakest fsync
-    /// policy now in use.
+    /// Clears the dnode-wide record of the last crash. Call it once every replica that may have lost log entries has
+    /// recorded that for itself. `weakest` is the least durable fsync policy now in use.
     pub(crate) fn mark_recovered(&self, weakest: FsyncPolicy) -> Result<(), Halt> {
         self.record.lock().clear_crash(weakest)
     }

@@ -53,8 +53,8 @@ impl MaintenanceService {
         join_all(asked).await.into_iter().collect()
     }
 
-    /// Runs FLUSH or TRIM on every replica of a database. Each is asked directly, because a follower of the released
-    /// version does not forward TRIM to its leader.
+    /// Runs FLUSH or TRIM on every replica of a database. Each replica gets its own request, because a follower that
+    /// runs an older release does not forward TRIM to its leader.
     pub(crate) async fn maintain_database(&self, id: DatabaseId, work: Maintenance) -> Result<Reply> {
         let catalog = self.context.catalog();
         let database = find_database(&catalog, id)?;
@@ -97,6 +97,7 @@ impl MaintenanceService {
         Ok(Reply::Done)
     }
 
+    /// Runs KILL COMPACT: finds the dnodes that work on compaction `id` and stops it there. Fails if it is not running.
     pub(crate) async fn kill_compaction(&self, id: u64) -> Result<Reply> {
         let running = self.status.cluster_status().await.compacts;
         let dnodes: std::collections::BTreeSet<_> =

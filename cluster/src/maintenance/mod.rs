@@ -1,4 +1,4 @@
-//! Runs the periodic maintenance of a dnode.
+//! Runs the periodic maintenance of a dnode, and the FLUSH, TRIM and COMPACT statements.
 //!
 //! It flushes memtables that are old, use too much memory, keep WAL segments from being reused, or have held drops or
 //! deletes for a while. It purges the log after each flush, deletes expired rows and reopens halted vnodes. The storage
@@ -38,8 +38,8 @@ const RETENTION_ROUNDS: u32 = 60;
 /// The minimum and maximum delay before reopening a vnode that has halted again. The delay doubles each time.
 const REOPEN_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
-/// The reopen backoff at which a replica that keeps panicking is rebuilt from its peers. Reopening it once more would
-/// only repeat the panic.
+/// Once the delay between reopen attempts has grown to this value, a replica that keeps panicking is rebuilt from its
+/// peers. Reopening it again would only repeat the panic.
 const PANIC_BACKOFF_MAX: Duration = Duration::from_secs(4);
 
 /// For each vnode, the time it was last reopened and the delay that applies if it halts again.
@@ -212,8 +212,8 @@ impl MaintenanceService {
         false
     }
 
-    /// Flushes vnodes whose memtables are old or pin the WAL, and the largest ones while the memtables together use too
-    /// much memory.
+    /// Flushes the vnodes that have old unflushed changes or keep too many WAL segments from being reused. If the
+    /// memtables together use too much memory, also flushes the largest ones.
     async fn flush_due_vnodes(
         &self,
         replicas: &[Arc<Replica>],

@@ -16,10 +16,12 @@ use crate::vgroup::Replica;
 use crate::vgroup::entry_batch::{BatchStep, ENTRY_BATCH_BYTES_MAX, EntryBatch, split_into_entries};
 use crate::world::run_blocking;
 
-/// The progress of orphan cleanup for each vgroup that this dnode leads.
+/// Remembers when each vgroup that this dnode leads was last searched for leftover data, such as rows of dropped
+/// tables, so that the search is not repeated needlessly.
 #[derive(Default)]
 pub(super) struct CleanupProgress {
-    /// The term and catalog index at which each vgroup's relations were last compared with the catalog.
+    /// For each vgroup, the Raft term and catalog log index at which it was last found to hold no data of dropped
+    /// relations.
     relations: BTreeMap<VgroupId, (u64, u64)>,
     /// The term in which each vgroup's plain tables were last searched for incomplete rows. See
     /// [`MaintenanceService::delete_torn_rows`].
@@ -57,8 +59,8 @@ impl CleanupProgress {
 }
 
 impl MaintenanceService {
-    /// Drops the tables of relations that are no longer in the catalog, which remain if a crash interrupted the drop.
-    /// Returns `true` if there were none.
+    /// Deletes a vgroup's data of relations that are no longer in the catalog, which remains if a crash interrupted a
+    /// DROP. Returns `true` only if it found nothing to delete.
     async fn drop_orphan_relations(&self, replica: &Replica, vgroup: &Vgroup) -> bool {
         let catalog = self.context.catalog();
         let Ok(vnode) = replica.shard.vnode() else { return false };
@@ -77,9 +79,9 @@ impl MaintenanceService {
         false
     }
 
-    /// Deletes torn rows, which an UPDATE created by writing to a row that was already deleted. They can be detected
-    /// only by a NULL in a NOT NULL column, and they make their table unreadable. Leaders that resolve UPDATEs against
-    /// pending deletes create no new ones.
+    /// Deletes incomplete ("torn") rows from plain tables. Such a row was left by an UPDATE that wrote its columns to
+    /// an already deleted row. It is recognized by a NULL in a NOT NULL column, and makes its table unreadable. Current
+    /// leaders create none, because they check UPDATEs against deletes in progress.
     async fn delete_torn_rows(&self, replica: &Replica, vgroup: &Vgroup) -> io::Result<()> {
         let catalog = self.context.catalog();
         let strict = |relation: &&Arc<Relation>| {

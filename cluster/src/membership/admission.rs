@@ -32,6 +32,8 @@ impl MembershipService {
         }
     }
 
+    /// Checks that the dnode at `endpoint` may join the cluster. Its `token` must match this dnode's `join_token`.
+    /// Unless a token or `self_join` is configured, CREATE DNODE must also have registered the endpoint.
     pub(crate) fn authorize_join(&self, endpoint: &str, token: &str) -> Result<()> {
         if !constant_time_eq(token.as_bytes(), self.context.settings.join_token.as_bytes()) {
             return Err(error!(InvalidAuthorizationSpecification, "the join token does not match this cluster's")
@@ -46,7 +48,7 @@ impl MembershipService {
         {
             return Err(error!(
                 ObjectNotInPrerequisiteState,
-                "the first dnode is not running at its registered endpoint {}", known.endpoint
+                "cannot join: the contacted dnode is not running at its registered endpoint {}", known.endpoint
             )
             .with_hint(format!("Restart that dnode with rpc_listen or endpoint set to {}", known.endpoint)));
         }

@@ -20,7 +20,8 @@ use super::MembershipService;
 use crate::peers::{Caller, FollowerReadTarget, Request, Response, Service};
 use crate::{Settings, World};
 
-/// The interval between invitations, which is also the timeout of each.
+/// The interval at which the mnode leader asks the configured arbitrator to join the cluster. It is also the timeout of
+/// each request.
 const INVITE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Serves peer requests for an arbitrator that has not joined a cluster yet.
@@ -61,8 +62,9 @@ pub(crate) async fn wait_for_invitation(world: &World, settings: &Settings) -> S
 }
 
 impl MembershipService {
-    /// Invites the configured arbitrator, unless it has joined and is reachable. An arbitrator that has lost its data
-    /// is invited too, and so learns that it is rejected.
+    /// Asks the configured arbitrator to join the cluster, unless it has joined and is reachable. One that has lost its
+    /// data directory is asked too, so that its failed attempt to join reports the problem. `last` is the time of the
+    /// previous request.
     pub(super) fn invite_arbitrator(&self, catalog: &Catalog, last: &mut Option<Instant>) {
         let endpoint = self.context.settings.arbitrator.clone();
         let there = |known: &&model::catalog::Dnode| {

@@ -13,14 +13,16 @@ const REPLICAS: u8 = 3;
 /// The state that the mnode leader keeps to decide whether the initial database should get more replicas.
 #[derive(Default)]
 pub(super) struct InitialDatabase {
-    /// Whether the database has one replica only because there were too few dnodes. This must be remembered, because a
-    /// rebalance clears the list of new dnodes, including any that joined after the last check.
+    /// Whether the initial database has one replica only because the cluster had too few dnodes, and not by a user's
+    /// choice. It is remembered here because the evidence, the catalog's list of newly joined dnodes, is cleared by
+    /// each rebalance.
     needs_replicas: bool,
 }
 
 impl InitialDatabase {
-    /// Updates the state from `catalog`. `upgraded` is true if the cluster is just now being upgraded from the first
-    /// release, which never added replicas.
+    /// Works out whether the initial database is still waiting for more replicas. `upgraded` is true if the cluster is
+    /// just being upgraded from the first release, which left that database at one replica however many dnodes there
+    /// were.
     pub(super) fn update(&mut self, catalog: &Catalog, upgraded: bool) {
         let old = replica_hosts(catalog).filter(|dnode| !catalog.work.new_dnodes.contains(&dnode.id));
         self.needs_replicas = unreplicated_database(catalog).is_some()

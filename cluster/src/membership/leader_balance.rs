@@ -9,8 +9,8 @@ use super::MembershipService;
 use crate::peers::Request;
 
 impl MembershipService {
-    /// Runs BALANCE VGROUP LEADER: transfers the leadership of each vgroup in turn to the dnode that leads the fewest.
-    /// With `only`, considers just the vgroups of that database.
+    /// Runs BALANCE VGROUP LEADER: moves vgroup leaders from dnodes that lead many vgroups to dnodes that lead few. If
+    /// `only` is set, other databases are ignored.
     pub(crate) async fn balance_leaders(&self, only: Option<DatabaseId>) -> Result<Reply> {
         let catalog = self.context.catalog();
         let status = self.status.cluster_status().await;

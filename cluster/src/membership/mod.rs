@@ -61,9 +61,10 @@ struct MembershipState {
     last_response: BTreeMap<DnodeId, Instant>,
     /// The time at which the automatic drop of each unreachable dnode was last rejected.
     drop_rejected_at: BTreeMap<DnodeId, Instant>,
-    /// The replicas of dropped dnodes that await removal, with the time they were first noticed.
+    /// The mnode group's replicas whose dnodes were dropped, each with the time at which the leader noticed the drop.
+    /// They are removed from the group after [`REMOVAL_GRACE_PERIOD`].
     pending_removals: BTreeMap<u64, Instant>,
-    /// The time of the last invitation to the arbitrator.
+    /// The time at which the arbitrator was last asked to join the cluster.
     invited_at: Option<Instant>,
     /// The time at which the dnodes' disk usage was last compared.
     usage_checked_at: Option<Instant>,
@@ -306,7 +307,8 @@ impl MembershipService {
         changes
     }
 
-    /// Takes one step to make the mnodes the only voters, and removes the replicas of dropped dnodes from the group.
+    /// Makes at most one membership change in the catalog's Raft group: gives votes to the dnodes that the catalog
+    /// lists as mnodes, takes them from other dnodes, or removes dropped dnodes. `ready` holds the caught-up replicas.
     async fn reconcile_voters(
         &self,
         catalog: &Catalog,
@@ -368,7 +370,8 @@ fn mnode_replicas<'a>(dnodes: impl IntoIterator<Item = &'a DnodeId>) -> BTreeSet
     dnodes.into_iter().map(|dnode| mnode_replica(*dnode)).collect()
 }
 
-/// Returns the replicas that should vote: all mnodes, or only the leader if there are exactly two.
+/// Returns the replicas that should vote in the mnode group: normally all mnodes. Of exactly two mnodes only the leader
+/// votes, because two voters would lose their quorum if either failed.
 fn target_voters(catalog: &Catalog, leader: u64) -> BTreeSet<u64> {
     let all = mnode_replicas(catalog.mnodes.keys());
     match all.contains(&leader) && all.len() == 2 {

@@ -32,10 +32,10 @@ use crate::vgroup::Replica;
 use crate::vnodes::VnodeManager;
 use crate::wal_archive::WalArchiver;
 
-/// The interval between two checks of the vgroups.
+/// The interval at which a dnode checks whether its vgroups have a move or split step to run.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The number of [`CHECK_INTERVAL`] intervals between two checks of the vgroups while no move is in progress.
+/// While no vgroup is being moved, the check for membership changes runs only once in this many [`CHECK_INTERVAL`]s.
 const IDLE_INTERVALS: u32 = 10;
 
 /// The timeout for one step of a vgroup move or split, after which the step is retried.
@@ -123,8 +123,8 @@ impl ReplicaMover {
         steps.shutdown().await;
     }
 
-    /// Returns whether a vgroup's members, their endpoints and its leader's zone need no change, which is the usual
-    /// case. Uses only local state.
+    /// Returns whether a vgroup already has the members, endpoints and leader zone that the local catalog prescribes,
+    /// so that there is nothing to move. Sends no requests.
     fn matches_target(&self, replica: &Replica) -> bool {
         let catalog = self.context.catalog();
         let Some((target, transaction)) = target_replicas(&catalog, replica.id()) else { return true };
@@ -286,8 +286,9 @@ enum MoveStep {
     Done,
 }
 
-/// Chooses the next step towards the `wanted` replicas. `own` is the leader, and `ready` are the replicas that are
-/// reachable and caught up. A witness counts as a vote, but never as a copy of the data.
+/// Chooses the next membership change that moves a vgroup to the `wanted` replicas. `own` is the leader's replica id,
+/// and `ready` are the replicas that are reachable and caught up. Witnesses store no rows, so they do not count when
+/// checking that a majority of the copies is ready.
 fn choose_step(members: &Members, wanted: &BTreeSet<u64>, own: u64, ready: &BTreeSet<u64>) -> MoveStep {
     if members.joint {
         return MoveStep::Finish;

@@ -69,8 +69,8 @@ impl ReplicaMover {
         Ok(())
     }
 
-    /// Starts the epoch in which the vgroup rejects writes, if this dnode leads it and enough replicas are nearly
-    /// caught up.
+    /// Begins a split by appending the log entry after which the vgroup rejects writes. Only the leader does so, and
+    /// only once enough replicas are nearly caught up. Every replica first flushes its memtable if that is large.
     async fn pause_writes(&self, replica: &Replica, (catalog, own): (&Catalog, &Vgroup)) -> io::Result<()> {
         // Flush first, so that less is left to flush while writers wait.
         if replica.shard.vnode()?.memtable_rows() > UNFLUSHED_ROWS_MAX {

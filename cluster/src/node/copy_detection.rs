@@ -6,8 +6,9 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
-/// Returns the lock file's inode number and creation time as the text to store in that file. Returns `None` if the file
-/// already contains this text or cannot be accessed.
+/// Returns the fingerprint that the directory's lock file should contain but does not: the file's own inode number and
+/// creation time, which copying changes. Returns `None` if the fingerprint is already there or the file cannot be
+/// accessed.
 fn missing_fingerprint(directory: &Path) -> Option<String> {
     let path = directory.join("lock");
     let metadata = std::fs::metadata(&path).ok()?;
@@ -16,8 +17,8 @@ fn missing_fingerprint(directory: &Path) -> Option<String> {
     Some(text).filter(|text| std::fs::read_to_string(&path).ok().as_ref() != Some(text))
 }
 
-/// Returns whether the directory was copied since its last start. Also returns `true` if an older version last started
-/// it.
+/// Returns whether the data directory is a copy of the one that the dnode last ran on. Also returns `true` if it last
+/// ran an older version, which left no fingerprint in the lock file.
 pub(super) fn is_copy(directory: &Path) -> bool {
     missing_fingerprint(directory).is_some()
 }

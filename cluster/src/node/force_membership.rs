@@ -70,11 +70,11 @@ impl OfflineMnode {
     }
 }
 
-/// Updates this dnode's endpoint in the catalog to the one it was started with, unless another dnode has joined the
-/// cluster. Peers know it by the old endpoint, so it must then keep that.
+/// Records a changed endpoint in the catalog when the only dnode of a cluster starts at a new address. Does nothing
+/// once another dnode has joined, because peers know this one by its old endpoint.
 ///
-/// `stored` is the content of the catalog file, which is enough to detect that nothing has changed. If the data
-/// directory is a copy (`is_copy`), its replication from other clusters is also stopped.
+/// `stored` is the content of the catalog file, which is enough to detect an unchanged endpoint. If the endpoint
+/// changes and the data directory is a copy (`is_copy`), its replication from other clusters is also stopped.
 pub(super) async fn update_endpoint(
     stored: &Catalog,
     files: Arc<dyn LogFiles>,

@@ -15,10 +15,11 @@ use crate::membership::arbitrator;
 use crate::peers::{Request, Response};
 use crate::{Settings, World};
 
-/// The delay between two attempts to join.
+/// The delay between two attempts of a new dnode to join the cluster.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Returns the identity of this dnode. If it has none yet and does not found a cluster, joins one first.
+/// Loads this dnode's identity from its data directory. A new dnode instead gets one by joining an existing cluster, or
+/// becomes dnode 1 if its settings tell it to create a cluster.
 pub(super) async fn establish_identity(
     world: &World,
     settings: &Settings,
@@ -53,7 +54,7 @@ pub(super) async fn establish_identity(
     Ok(joined)
 }
 
-/// Returns whether a dnode with these settings and an empty data directory founds a new cluster.
+/// Returns whether these settings make a new dnode create its own cluster instead of joining one.
 pub(super) fn creates_cluster(settings: &Settings) -> bool {
     settings.support_vnodes > 0 && (settings.first_ep.is_empty() || settings.first_ep == settings.endpoint)
 }

@@ -28,7 +28,8 @@ use crate::{Settings, World};
 /// The timeout for another dnode to report the end of its metadata log.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Forces metadata recovery from the stopped dnode in `settings`, without the dnodes that are `gone` for good. Returns
+/// Recovers a cluster whose mnode group has lost its quorum, by making one dnode the group's only member. That dnode is
+/// the one that `settings` describes, and must be stopped. `gone` lists the ids of the permanently lost dnodes. Returns
 /// a message with the result and the next steps.
 ///
 /// # Errors

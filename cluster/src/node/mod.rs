@@ -1,11 +1,8 @@
-//! Runs one dnode: opens or initializes its data directory, runs its Raft groups and background tasks, and shuts them
-//! down cleanly.
+//! The life cycle of a dnode: opens or initializes its data directory, creates its services, starts their background
+//! tasks, and shuts them down cleanly.
 //!
-//! Every dnode has a replica of the mnode group, from which it reads the catalog. The catalog assigns vnodes and
-//! witnesses to the dnode, and background tasks open, move, split, rebuild and delete them to match it. Other tasks
-//! flush memtables, enforce retention, track the health of peers and run disaster recovery jobs.
-//!
-//! Sessions reach the dnode through the [`DataPlane`] interface, and other dnodes through peer requests.
+//! The work itself is done by the services, which [`wiring`] connects. Sessions reach them through the [`DataPlane`]
+//! interface, and other dnodes through peer requests.
 
 mod copy_detection;
 mod force_membership;
@@ -47,7 +44,8 @@ pub use metadata_recovery::force_metadata_recovery;
 use recover_from::RemoteWalTakeover;
 pub use startup_status::StartupStatus;
 
-/// The interval at which a dnode without an mnode leader asks its peers whether it still belongs to the cluster.
+/// The interval at which a dnode that knows no leader of the mnode group asks its peers whether it was dropped from the
+/// cluster.
 const REMOVAL_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The timeout for leader transfers to other dnodes at shutdown.
@@ -105,8 +103,8 @@ pub struct Node {
 }
 
 impl Node {
-    /// Starts a dnode on its data directory. With an empty directory, founds or joins a cluster. Returns once the mnode
-    /// group has a leader, the catalog is loaded and every vnode of this dnode is open.
+    /// Starts a dnode on its data directory. With an empty directory, creates or joins a cluster. Returns once the
+    /// mnode group has a leader, the catalog is loaded and every vnode of this dnode is open.
     ///
     /// # Errors
     ///

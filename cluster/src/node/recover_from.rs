@@ -36,8 +36,9 @@ use crate::{Settings, World};
 /// The name of the marker file of an unfinished recovery. The file contains the URL of the object store.
 const RECOVERY_MARKER_FILE: &str = "recovering";
 
-/// Returns the URL of the object store that this start must recover from, if any. If the recovery is rejected here, the
-/// data directory is still usable as a new one and the object store is unchanged.
+/// Checks whether this start must recover from a remote WAL, because `recover_from` is set on a new dnode or an earlier
+/// recovery is unfinished. If so, returns the object store's URL. An error here leaves the data directory usable as a
+/// new one and the object store unchanged.
 pub(super) async fn prepare_recovery(
     (world, settings, stores): (&World, &Settings, &StoreCache),
     marks: &Arc<dyn LogFiles>,
@@ -66,8 +67,8 @@ pub(super) async fn prepare_recovery(
     Ok(Some(archive.url().to_owned()))
 }
 
-/// Returns the current owner of an object store and the earlier ones. Fails if there is none, because the URL is then
-/// most likely wrong.
+/// Returns the record of the cluster that may now write the remote WAL in an object store, and those of earlier
+/// writers. Fails if there is no record, because the URL is then most likely wrong.
 async fn read_owners(archive: &Archive) -> Result<(OwnerRecord, Vec<OwnerRecord>)> {
     let mut all = archive.list_owners().await?;
     let none = || error!(UndefinedObject, "{} has no remote WAL", archive.url());
@@ -81,7 +82,8 @@ struct RecoverableDatabase {
     linger_ms: u32,
 }
 
-/// Restores the databases of a remote WAL into a new cluster, and makes that cluster its owner.
+/// Restores the databases of a remote WAL into a new cluster, which then replaces the old cluster as the only one
+/// allowed to write to that WAL.
 pub(crate) struct RemoteWalTakeover {
     pub(crate) progress: Arc<ProgressTracker>,
     pub(crate) changes: Arc<ChangeExecutor>,
@@ -136,8 +138,8 @@ impl RemoteWalTakeover {
         archive.claim_ownership(OwnerRecord { number: owner.number + 1, cluster, source: cluster }).await
     }
 
-    /// Recovers the users. Unlike a restore, this includes root's password, because to its clients this is the same
-    /// server.
+    /// Recreates the users that were saved in the remote WAL. Unlike RESTORE, this also sets root's password, because
+    /// clients expect the replacement server to accept the same logins.
     async fn recover_users(&self, found: &[RecoverableDatabase]) -> Result<()> {
         let known = found.iter().filter_map(|of| Some((&of.plan, of.plan.users()?)));
         let Some((route, users)) = known.max_by_key(|(route, _)| route.reached_ms()) else {
@@ -183,8 +185,9 @@ impl RemoteWalTakeover {
     }
 }
 
-/// Fences all timelines of the cluster being recovered, because any of them may be about to become a remote WAL.
-/// Returns the databases that have one.
+/// Blocks the old cluster from appending to any of its WAL archives in the object store, and returns a restore plan for
+/// each database that has a remote WAL. Ordinary archives are blocked too, because the old cluster could be about to
+/// turn one into a remote WAL.
 async fn fence_timelines(archive: &Archive, owner: OwnerRecord) -> Result<Vec<RecoverableDatabase>> {
     let backups = archive.list_backups(Vec::new()).await?;
     let bases =

@@ -18,7 +18,8 @@ use crate::identity::FIRST_DNODE;
 use crate::peers::{Request, Response};
 use crate::raft::types::Member;
 
-/// The interval at which startup reports the dnodes it is waiting for. An election normally finishes within it.
+/// The interval at which a starting dnode reports which dnodes it is waiting for. It is long enough that a normal
+/// election finishes before the first report.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The delay before retrying a startup step that needs the mnode leader.
@@ -28,8 +29,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Node {
-    /// Brings a fully constructed dnode into service in its cluster. If `takeover` is set, then recovers from the
-    /// remote WAL at that URL.
+    /// Completes startup: catches up with the catalog, opens the vnodes and starts the background tasks. If `takeover`
+    /// is set, then recovers the databases from the remote WAL at that URL.
     pub(super) async fn enter_service(
         &self,
         waiting: &StartupStatus,
@@ -72,7 +73,7 @@ impl Node {
         self.context.mnode.initialize(BTreeMap::from([(mnode_replica(FIRST_DNODE), own)])).await.map_err(failed)
     }
 
-    /// Waits for the mnode group to have a leader, and founds the cluster if it does not exist yet.
+    /// Waits for the mnode group to have a leader, and creates the cluster in the catalog if this is its first start.
     async fn bootstrap_cluster(&self, waiting: &StartupStatus) -> Result<(), StartError> {
         let wait = async {
             loop {
@@ -158,7 +159,8 @@ impl Node {
         None
     }
 
-    /// Checks this dnode's identity against the catalog, and stores the cluster id once the cluster is founded.
+    /// Checks that this dnode's endpoint and cluster id match the catalog. If the dnode has just created the cluster,
+    /// stores the new cluster id in its identity file.
     fn confirm_identity(&self) -> Result<(), StartError> {
         let mut identity = self.context.identity.write();
         let catalog = self.context.catalog();
@@ -187,8 +189,8 @@ impl Node {
             .map_err(io_context("write the identity in", &self.context.settings.data_dir))
     }
 
-    /// Records that recovery from the previous run is complete, provided that all replicas are open and any that are
-    /// unsynced have been marked.
+    /// Clears the dnode-wide record of a previous crash, unless a vnode failed to open. Each open replica has by now
+    /// recorded for itself whether it may have lost log entries.
     fn finish_crash_recovery(&self) -> Result<(), StartError> {
         let policies = self
             .context
@@ -244,7 +246,8 @@ impl Node {
         }
     }
 
-    /// Obtains a writer id that no earlier run of any dnode has used.
+    /// Gets the id that this process puts on its writes from the catalog. It is unique across all dnodes and restarts,
+    /// so that retried writes can be recognized.
     async fn allocate_writer_id(&self, waiting: &StartupStatus) -> Result<(), StartError> {
         // A retry may skip an id, which is harmless.
         match self.define_with_retry(CatalogChange::TakeWriter, waiting).await? {

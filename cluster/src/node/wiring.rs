@@ -104,7 +104,8 @@ impl CoreServices {
     }
 }
 
-/// Creates the remaining services and returns the dnode. No background task runs yet.
+/// Creates the higher-level services, such as replication and maintenance, on top of `core`, and returns the complete
+/// dnode. No background task runs yet.
 pub(super) fn assemble(core: &CoreServices) -> Node {
     let replication = create_replication(core);
     let jobs = create_job_runner(core, &replication);

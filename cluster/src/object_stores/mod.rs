@@ -32,8 +32,8 @@ const RECHECK_ROUNDS: u32 = 2;
 pub(crate) struct ObjectStores {
     cache: StoreCache,
     pub(crate) throttle: Throttle,
-    /// Limits the log blobs in memory. It is separate from the throttle, so that a backup cannot make a WAL archive
-    /// lag.
+    /// Limits how many blobs of log entries are held in memory for transfers. It is separate from `throttle`, so that a
+    /// large backup cannot make a WAL archive lag.
     pub(crate) shipping: Semaphore,
     router: Arc<Router>,
     context: Arc<DnodeContext>,
@@ -50,7 +50,8 @@ impl ObjectStores {
         })
     }
 
-    /// Opens the object store at `url`. If the cluster has written its marker there, the returned handle checks for it.
+    /// Opens the object store at `url`. If the cluster has written there before, the handle expects the marker object
+    /// that the cluster left, which reveals an emptied or unmounted store.
     pub(crate) fn open_store(&self, url: &str) -> Result<Archive> {
         let (archive, catalog) =
             (self.cache.open(&self.context.world, &self.context.settings, url)?, self.context.catalog());
@@ -60,7 +61,8 @@ impl ObjectStores {
         })
     }
 
-    /// Opens an object store for writing, and writes the cluster's marker on first use.
+    /// Opens an object store for writing. On first use, writes the marker object by which the cluster later recognizes
+    /// the store.
     pub(crate) async fn open_writable_store(&self, url: &str) -> Result<Archive> {
         let (archive, catalog) = (self.open_store(url)?, self.context.catalog());
         match catalog.stores.get(archive.url()) {
@@ -73,8 +75,8 @@ impl ObjectStores {
         self.write_store_marker(url).await
     }
 
-    /// Opens the object store for a `WAL_ARCHIVE` or `WAL_REMOTE` option. Writes a new marker if a failing archive
-    /// there was turned off earlier.
+    /// Opens the object store for a `WAL_ARCHIVE` or `WAL_REMOTE` option. If archiving to it was turned off while
+    /// failing, the store is accepted as a new one and gets a new marker object.
     pub(crate) async fn open_archive_store(&self, url: &str) -> Result<Archive> {
         let archive = self.open_store(url)?;
         if self.context.catalog().stores.abandoned.contains(archive.url()) {
@@ -84,8 +86,9 @@ impl ObjectStores {
         }
     }
 
-    /// Writes and records the cluster's marker with this dnode's key. This accepts the object store in its current
-    /// state, whatever the cluster wrote there before.
+    /// Makes the cluster accept the object store at `url` as it is now, even if earlier contents are missing. Writes
+    /// the marker object by which the cluster recognizes the store, and records the store and the id of this dnode's
+    /// encryption key in the catalog.
     pub(crate) async fn write_store_marker(&self, url: &str) -> Result<Archive> {
         let (archive, catalog) =
             (self.cache.open(&self.context.world, &self.context.settings, url)?, self.context.catalog());
@@ -131,14 +134,14 @@ impl ObjectStores {
         }
     }
 
-    /// Returns this cluster's owner record in an object store. Fails if another cluster owns the store or it has no
-    /// owner.
+    /// Checks that this cluster is still the one allowed to write the remote WAL in an object store, and returns the
+    /// record that says so. Fails if another cluster has taken over or there is no such record.
     pub(crate) async fn check_store_owner(&self, archive: &Archive) -> Result<OwnerRecord> {
         match archive.list_owners().await?.pop() {
             Some(last) if last.cluster == self.context.catalog().cluster_id => Ok(last),
             Some(heir) => Err(fenced_error(archive, heir)),
             None => Err(error!(IoError, "the remote WAL is missing from {}", archive.url())
-                .with_hint("Check that the object store is mounted. If it was emptied, set WAL_REMOTE to '' and back")),
+                .with_hint("Ensure the store is mounted. If it was emptied, set WAL_REMOTE to '', then to its URL")),
         }
     }
 
@@ -153,7 +156,8 @@ impl ObjectStores {
     }
 }
 
-/// Checks an object store without a marker against the catalog, because an older version may have written to it.
+/// Checks that an object store without this cluster's marker object still holds the WAL archives that the catalog
+/// records there, or backups with a matching key. Older versions wrote no marker, so the store may already be in use.
 async fn check_unmarked_store(archive: &Archive, catalog: &Catalog) -> Result<()> {
     let mut failure = None;
     for own in catalog.recovery.archives.values().filter(|own| own.url == archive.url() && own.segments > 0) {
@@ -169,13 +173,15 @@ async fn check_unmarked_store(archive: &Archive, catalog: &Catalog) -> Result<()
     }
 }
 
-/// Returns whether two messages differ only in words that contain digits, such as durations and object names.
+/// Returns whether two error messages describe the same failure. Ignores words that contain digits, such as durations
+/// and object names, which vary between attempts.
 pub(crate) fn is_same_failure(one: &str, other: &str) -> bool {
     let is_text = |word: &&str| !word.bytes().any(|byte| byte.is_ascii_digit());
     one.split(' ').filter(is_text).eq(other.split(' ').filter(is_text))
 }
 
-/// Returns the URLs of the marked object stores that WAL archives or backup schedules write to.
+/// Returns the URLs of the object stores that WAL archives or backup schedules write to. Omits stores in which the
+/// cluster has not yet written its marker object.
 pub(crate) fn stores_in_use(catalog: &Catalog) -> BTreeSet<&str> {
     let archives = catalog.recovery.archives.values().map(|own| own.url.as_str());
     let schedules = catalog.backup_schedules.values().map(|own| own.options.url.as_str());

@@ -11,7 +11,7 @@ use model::{Result, error};
 use super::ObjectStores;
 use crate::catalog::recovery::is_empty_initial_database;
 
-/// A base backup: a manifest and one of the databases in it.
+/// The backup of one database from which a restore starts: the backup's manifest and the database's entry in it.
 pub(crate) type BaseBackup<'a> = (&'a Manifest, &'a DatabaseBackup);
 
 fn all_base_backups(found: &[ListedBackup]) -> impl Iterator<Item = BaseBackup<'_>> {
@@ -75,8 +75,9 @@ impl ObjectStores {
     }
 }
 
-/// Returns notices about other databases with the same name as the chosen one: those of other clusters, and an earlier
-/// one of the same cluster. Also reports if the chosen database was later renamed.
+/// Returns notices that help a user who may be restoring the wrong database. They list other backed-up databases with
+/// the same name as `chosen`, from other clusters or from earlier in the same cluster, and say if `chosen` was later
+/// renamed.
 pub(crate) async fn same_name_notices(
     archive: &Archive,
     found: &[ListedBackup],

@@ -7,7 +7,7 @@
 //!
 //! Only this dnode's clock measures the age of a read index, and a replica's own view of its role is ignored. A
 //! partitioned or deposed replica is therefore read until the read indexes are too old. Start reading at
-//! [`Near::nearest`].
+//! [`ReadIndexCache::eligible_replicas`](crate::routing::read_index::ReadIndexCache::eligible_replicas).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

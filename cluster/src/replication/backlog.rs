@@ -15,7 +15,8 @@ use crate::catalog::replication::abandoned;
 use crate::catalog::split::vgroup_gone_error;
 use crate::vgroup::{Replica, halt_to_error};
 
-/// The number of maintenance rounds without progress after which a link is abandoned. This is a minute by default.
+/// The number of maintenance rounds for which a replication link may make no progress while too many deletes are
+/// retained for it. The link is then abandoned. This is a minute by default.
 const STALLED_ROUNDS_MAX: u32 = 60;
 
 /// The progress of a replication link for which a vnode must still retain deletes. Two equal samples mean that the link
@@ -24,7 +25,8 @@ const STALLED_ROUNDS_MAX: u32 = 60;
 struct LinkProgressSample {
     link: u64,
     reached: u64,
-    /// The cursor that the sink last requested in a round of several pages.
+    /// The point from which the sink last asked to continue a transfer of several pages. It shows progress during a
+    /// long transfer, in which `reached` does not change.
     cursor: Option<Cursor>,
 }
 
@@ -36,7 +38,8 @@ impl ReplicationSource {
             && replica.shard.vnode().is_ok_and(|vnode| vnode.backlog_exceeds(limit))
     }
 
-    /// Waits for a while, and then abandons those links of a backlogged vgroup that made no progress.
+    /// Abandons the stalled replication links of a vgroup that retains too many deletes for them. A link is stalled if
+    /// it makes no progress while this waits [`STALLED_ROUNDS_MAX`] maintenance rounds.
     pub(super) async fn limit_backlog(&self, vgroup: VgroupId) -> Result<()> {
         let before = self.lagging_links(vgroup)?;
         tokio::time::sleep(self.context.job_interval() * STALLED_ROUNDS_MAX).await;

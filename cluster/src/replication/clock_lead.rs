@@ -11,8 +11,8 @@ use super::link_requests::{ClusterHandle, DatabaseRequest, LinkState};
 use super::links::LinkManager;
 use crate::catalog::replication::inbound_links;
 
-/// The maximum lead of the partner cluster's clock over the local one. For that long, its writes win over all local
-/// writes.
+/// How far the partner cluster's clock may be ahead of the local one before replication pauses. The later timestamp
+/// wins a conflict, so a write from a fast clock overrides local writes made up to this much later.
 const CLOCK_LEAD_MAX_MS: i64 = 60_000;
 
 const fn version_ms(version: u64) -> i64 {
@@ -20,8 +20,9 @@ const fn version_ms(version: u64) -> i64 {
 }
 
 impl LinkManager {
-    /// Rejects a version from the partner cluster that is too far in the future. `role` is the partner's role in the
-    /// link, for the message. If the vnode's own versions are already in the future, the limit counts from those.
+    /// Fails if `version`, the timestamp of a change in the partner cluster, is more than [`CLOCK_LEAD_MAX_MS`] ahead
+    /// of the local clock. If the vnode's own latest version is already that far ahead, compares with that instead.
+    /// `role` ("source" or "sink") names the cluster in the message.
     pub(super) fn check_clock_lead(&self, version: u64, own: &ReplicationState, role: &str) -> Result<()> {
         let (now_ms, own_ms) = (self.context.wall_clock_ms() - self.clock.ahead_ms().min(0), version_ms(own.latest));
         let limit_ms = if own_ms > now_ms + CLOCK_LEAD_MAX_MS { own_ms } else { now_ms } + CLOCK_LEAD_MAX_MS;
@@ -31,13 +32,14 @@ impl LinkManager {
         let seconds = CLOCK_LEAD_MAX_MS / 1_000;
         Err(error!(
             ObjectNotInPrerequisiteState,
-            "the {role} has written at a time more than {seconds} s ahead of the other cluster's clock"
+            "cannot replicate: the {role}'s changes are dated more than {seconds} s ahead of the other cluster's clock"
         )
-        .with_hint("Correct the clocks. Replication resumes at that time, or after ALTER REPLICA … ACCEPT CLOCK LEAD"))
+        .with_hint("Correct the clocks and wait until they reach that date, or run ALTER REPLICA … ACCEPT CLOCK LEAD"))
     }
 
-    /// Runs ALTER REPLICA … ACCEPT CLOCK LEAD, after which all vgroups of both clusters continue above the highest
-    /// version that any of them has. Returns the notices for the client.
+    /// Runs ALTER REPLICA … ACCEPT CLOCK LEAD, which resumes replication after a wrong clock gave changes future
+    /// timestamps. It advances the logical clocks of all vgroups in both clusters to the highest of them. Returns the
+    /// notices for the client.
     pub(super) async fn accept_clock_lead(&self, replica: &str) -> Result<Vec<String>> {
         let (catalog, mut notes) = (self.context.catalog(), Vec::new());
         let databases: Vec<_> =
@@ -61,7 +63,8 @@ impl LinkManager {
         Ok(notes)
     }
 
-    /// Advances the clock of a vgroup that this dnode leads to `version`.
+    /// Advances the logical clock of a vgroup that this dnode leads, so that later writes get timestamps above
+    /// `version`.
     pub(crate) async fn advance_vgroup_clock(&self, vgroup: VgroupId, version: u64) -> Result<()> {
         let replica = self.reconcile_links(vgroup).await?;
         self.write_link_entry(

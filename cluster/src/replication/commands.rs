@@ -23,7 +23,8 @@ const DISCOVERY_INTERVAL_S: u32 = 1_800;
 /// The databases in which a site keeps its own monitoring data. They are replicated only if listed explicitly.
 const LOCAL_DATABASES: [&str; 2] = ["audit", "log"];
 
-/// Returns whether a replica that discovers new databases should replicate `database`.
+/// Returns whether a database found at the source should be added to `replica` automatically. Excluded databases and
+/// the monitoring databases are not.
 pub(super) fn should_replicate(replica: &Replica, database: &str) -> bool {
     !replica.excluded.contains(database) && !LOCAL_DATABASES.contains(&database)
 }
@@ -36,21 +37,22 @@ fn select_links(catalog: &Catalog, replica: &str, names: &[String]) -> Vec<(Arc<
     all.filter(|(database, _)| names.is_empty() || names.contains(&database.name)).collect()
 }
 
-/// Returns the names of this cluster's replicas and subscribers.
+/// Returns the CREATE REPLICA names of all replication into and out of this cluster.
 pub(super) fn replica_names(catalog: &Catalog) -> Vec<String> {
     let subscribers = catalog.replication.pairs.values().filter_map(|paired| Some(&paired.outbound.as_ref()?.replica));
     catalog.replication.replicas.keys().chain(subscribers).cloned().collect()
 }
 
-/// Returns the first default replica name, normally a letter, that is not used in this cluster and not `in_use` in the
-/// partner cluster.
+/// Chooses a name for a CREATE REPLICA that gives none: the first of "a" to "z", then "r27" and so on, that neither
+/// cluster uses. `in_use` holds the partner cluster's names.
 pub(super) fn unused_replica_name(catalog: &Catalog, in_use: &[String]) -> String {
     let own = replica_names(catalog);
     let mut letters = ('a'..='z').map(String::from).chain((27..).map(|number: u32| format!("r{number}")));
     letters.find(|name| !own.contains(name) && !in_use.contains(name)).unwrap_or_default()
 }
 
-/// Returns the 42704 error for an unknown replica. If the name is that of a subscriber, the hint points to its sink.
+/// Returns the 42704 error for an unknown replica name. If another cluster replicates from this one under that name,
+/// the hint says to run the statement there.
 fn unknown_replica(catalog: &Catalog, name: &str) -> Error {
     let mut subscribers = catalog.replication.pairs.values().filter_map(|paired| paired.outbound.as_ref());
     match subscribers.find(|outbound| outbound.replica == name) {
@@ -186,7 +188,8 @@ impl ReplicationService {
         started
     }
 
-    /// Links the databases and users of a new replica, and then starts it together with its opposite replica.
+    /// Finishes CREATE REPLICA: sets up replication of the databases and, if requested, the users, and starts it. Also
+    /// starts the reverse direction if the statement created one. Returns the notices for the client.
     async fn start_replica(
         &self,
         talk: &SourceClient,
@@ -229,8 +232,8 @@ impl ReplicationService {
         Ok(notes)
     }
 
-    /// Starts the link of a database, first at the source and then locally. Returns notices about differences between
-    /// the two databases.
+    /// Starts replicating one database, by recording the link first at the source and then locally. Returns notices for
+    /// the client, for example if the database's KEEP differs between the clusters.
     pub(super) async fn link_database(
         &self,
         talk: &SourceClient,
@@ -271,8 +274,8 @@ impl ReplicationService {
         Ok(notes)
     }
 
-    /// Returns the local database with the name of the source's, and creates it if needed. Falls back to one replica if
-    /// the cluster cannot host more.
+    /// Returns the local database that receives the source database `theirs`, creating it with the same name and
+    /// options if needed. Uses `REPLICA 1` if this cluster cannot host as many replicas as the source.
     async fn ensure_sink_database(&self, theirs: &Database) -> Result<Arc<Database>> {
         let create = |replica| {
             let options = DatabaseOptions { replica, ..theirs.options.clone() };
@@ -348,7 +351,8 @@ impl ReplicationService {
         }
     }
 
-    /// Validates an option and completes it for the catalog. A new URL must lead to the same cluster.
+    /// Validates an ALTER REPLICA option and returns the form to store. A new source URL must lead to the same cluster
+    /// as before, and is stored with its host names.
     async fn validate_replica_option(&self, replica: &Replica, option: &Alteration) -> Result<Alteration> {
         let Alteration::Source(url, _) = option else { return Ok(option.clone()) };
         let source = self.partner.source_connector()?.hosts(url)?;
@@ -366,7 +370,8 @@ impl ReplicationService {
         self.partner.connect_source_of(database).await?.request::<Option<SourceSchema>>(question).await.map(drop)
     }
 
-    /// Ends the stopped links of a replica, or all its links with `force`. Drops the replica itself if no link remains.
+    /// Runs DROP REPLICA: ends replication of the databases for which it is stopped, or of all with `force`. Removes
+    /// the replica's definition if no database remains in it.
     pub(super) async fn drop_replica(&self, name: &str, replica: &Replica, force: bool) -> Result<Vec<String>> {
         let catalog = self.context.catalog();
         let may_go =
@@ -393,7 +398,8 @@ impl ReplicationService {
         Ok(notes)
     }
 
-    /// Ends links in this cluster, and also at the source if it is reachable. The source may be lost for good.
+    /// Ends replication of the given databases, and tells the source. An unreachable source only causes a notice,
+    /// because it may be permanently lost.
     async fn unlink_databases(
         &self,
         name: &str,

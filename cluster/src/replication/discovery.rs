@@ -14,7 +14,8 @@ use super::{ReplicationService, format_error_line};
 /// The interval between two polls of a source for users and new databases.
 const SOURCE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The state that is kept for a replica between two polls of its source.
+/// The connection and timing state that one CREATE REPLICA definition keeps between polls of its source for new
+/// databases and users.
 #[derive(Default)]
 struct SourcePollState {
     client: Option<SourceClient>,
@@ -23,7 +24,8 @@ struct SourcePollState {
 }
 
 impl ReplicationService {
-    /// Polls one source cluster for users and new databases on behalf of its replicas, until the job is cancelled.
+    /// Polls the source cluster with the id `cluster` for changed users and new databases to replicate, until the job
+    /// is cancelled.
     pub(super) async fn run_source_poller(&self, cluster: u64) {
         let mut all: BTreeMap<String, SourcePollState> = BTreeMap::new();
         loop {

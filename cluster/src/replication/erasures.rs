@@ -16,8 +16,8 @@ enum ErasureKind {
     Truncate,
 }
 
-/// Returns the drops and truncations in `page` as one change per relation and kind. Each comes with the time, in
-/// milliseconds, at which the source started it.
+/// Finds the DROP TABLE and TRUNCATE operations in a batch of replicated changes, so that they can be logged here too.
+/// Returns at most one of each per relation, with the earliest time in milliseconds at which the source ran it.
 pub(super) fn extract_erasures(vnode: &Vnode, page: &Page, own: &ReplicationState) -> Vec<(Change, i64)> {
     let mut groups: BTreeMap<(Suid, ErasureKind), (Vec<String>, u64)> = BTreeMap::new();
     let mut add = |key, name: Option<&String>, version: u64| {

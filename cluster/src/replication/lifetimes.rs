@@ -28,8 +28,8 @@ fn running_link(catalog: &Catalog, database: DatabaseId) -> Result<u64> {
     Ok(inbound.link)
 }
 
-/// Returns the tables whose expiry the source has confirmed, or none if the check failed. The status of the replica
-/// shows the reason.
+/// Returns the tables whose TTL expiry was confirmed with the source cluster. If that check failed, logs the error and
+/// returns no tables, so that none is dropped.
 fn confirmed_or_empty<T>(vgroup: VgroupId, confirmed: Result<Vec<T>>) -> Vec<T> {
     confirmed.unwrap_or_else(|error| {
         tracing::info!(%vgroup, %error, "keeping expired tables until the other cluster confirms their TTL");
@@ -38,8 +38,8 @@ fn confirmed_or_empty<T>(vgroup: VgroupId, confirmed: Result<Vec<T>>) -> Vec<T> 
 }
 
 impl SchemaSync {
-    /// Applies the source's TTL and KEEP settings that are newer than the local ones. Returns all of the source's
-    /// settings, with local suids.
+    /// Fetches the TTL and KEEP of each relation from the source cluster, and applies those that changed later than the
+    /// local ones. Returns all fetched settings, mapped to local relation ids.
     pub(super) async fn pull_lifetimes(
         &self,
         talk: &SourceClient,
@@ -64,8 +64,8 @@ impl SchemaSync {
         Ok(theirs)
     }
 
-    /// Syncs the TTLs with the source, and returns those of the given normal and plain tables that this cluster may
-    /// drop. The caller must check again that they have expired.
+    /// Given normal and plain tables whose TTL has expired locally, returns those that this cluster may drop itself.
+    /// First fetches the replication source's TTLs, which may be longer, so the caller must check the expiry again.
     pub(crate) async fn confirm_expired_relations(&self, id: DatabaseId, mut suids: Vec<Suid>) -> Vec<Suid> {
         let catalog = self.context.catalog();
         if suids.is_empty() || catalog.inbound(id).is_none() {
@@ -82,8 +82,8 @@ impl SchemaSync {
         confirmed_or_empty(VgroupId::MNODE, confirm.await)
     }
 
-    /// Catches up with the source, and returns those of the given child tables that this cluster may drop. The caller
-    /// must check again that they have expired.
+    /// Given child tables whose TTL has expired locally, returns those that this cluster may drop itself. First waits
+    /// for the replication source's changes, which may extend a TTL, so the caller must check the expiry again.
     pub(crate) async fn confirm_expired_children(
         &self,
         replica: &Replica,
@@ -96,8 +96,9 @@ impl SchemaSync {
         confirmed_or_empty(replica.id(), self.sync_expired_children(replica, id, names).await)
     }
 
-    /// Waits until a vgroup has all current changes of its source. Returns the child tables whose drop is not left to
-    /// the source.
+    /// Waits until a vgroup has all current changes of the source cluster, and returns the child tables in `names` that
+    /// it may drop itself. In one-way replication, this excludes tables with a TTL at the source, because the source
+    /// drops them.
     async fn sync_expired_children(
         &self,
         replica: &Replica,

@@ -27,19 +27,21 @@ pub(super) const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// An idempotent request about one replicated database. Each variant documents the type of its response.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum DatabaseRequest {
-    /// Requests the state of the replication links: [`LinkState`].
+    /// Requests the state of the database's replication links. The response is a [`LinkState`].
     Links,
-    /// Advances the clocks of all vgroups to this version: `()`.
+    /// Advances the logical clocks of the database's vgroups to this timestamp, for ACCEPT CLOCK LEAD. The response is
+    /// empty.
     AcceptLead(u64),
-    /// Requests the TTL and KEEP of the relations: `Vec<DatedLifetime>`.
+    /// Requests the TTL and KEEP of each relation. The response is a `Vec<DatedLifetime>`.
     Lifetimes,
-    /// Asks whether each of these names is a child table with a TTL: `Vec<bool>`.
+    /// Asks whether each of these names is a child table with a TTL. The response is a `Vec<bool>`.
     HasTtl(Vec<String>),
-    /// Requests the retention cutoff of a relation: `i64`.
+    /// Requests the oldest row timestamp that a relation's KEEP still retains. The response is an `i64`.
     KeepFloor(RelationShape),
-    /// Requests checksums: [`ChecksumPage`](super::checksum::ChecksumPage).
+    /// Requests checksums of definitions, tags or rows, for VERIFY REPLICA. The response is a
+    /// [`ChecksumPage`](super::verify::checksum::ChecksumPage).
     Checksums(ChecksumProbe),
-    /// Applies a write that repairs differences: `()`.
+    /// Applies a write that repairs a difference found by VERIFY REPLICA. The response is empty.
     Repair(RelationShape, RepairWrite),
 }
 
@@ -60,7 +62,7 @@ pub(super) struct LinkState {
 pub(super) struct VgroupLinkState {
     pub(super) hashes: HashRange,
     pub(super) pairing: Option<ReplicationState>,
-    /// The version of the vgroup's last entry.
+    /// The vgroup's logical clock: the timestamp (version) of its last log entry.
     pub(super) clock: u64,
 }
 
@@ -72,8 +74,8 @@ impl VgroupLinkState {
 }
 
 impl LinkState {
-    /// Returns the version at which the last vgroup started replicating. Fails if a vgroup has not started the link
-    /// yet.
+    /// Returns the timestamp (version) by which all vgroups of the database had started replicating. Fails if one has
+    /// not started `link` yet.
     pub(super) fn latest_start(&self, direction: Direction, link: u64) -> Result<u64> {
         self.vgroups.iter().try_fold(0, |latest, vgroup| match (&vgroup.pairing, vgroup.flow(direction)) {
             (Some(pairing), Some(flow)) if flow.link == link => Ok(pairing.paired_at.max(latest)),
@@ -81,7 +83,8 @@ impl LinkState {
         })
     }
 
-    /// Returns whether this sink has every client write that its source had in the state `source`.
+    /// Returns whether the sink, whose state is `self`, has received every client write that the source cluster had
+    /// when it reported the state `source`.
     fn has_caught_up_with(&self, source: &Self) -> bool {
         let has_all = |own: &VgroupLinkState, theirs: &VgroupLinkState| {
             let Some(hashes) = own.hashes.intersect(theirs.hashes) else { return true };
@@ -91,7 +94,8 @@ impl LinkState {
         self.vgroups.iter().all(|own| source.vgroups.iter().all(|theirs| has_all(own, theirs)))
     }
 
-    /// Returns a value that changes whenever this sink applies changes.
+    /// Returns the inbound link state of each vgroup. Comparing two results shows whether replication advanced in
+    /// between.
     fn progress(&self) -> Vec<Option<&VnodeLink>> {
         self.vgroups.iter().map(|own| own.flow(Direction::In)).collect()
     }
@@ -133,11 +137,11 @@ impl<'a> ClusterHandle<'a> {
         }
     }
 
-    /// Waits until this cluster has every write that `other` accepted before the call. Returns at once if it is not a
-    /// sink.
+    /// Waits until this handle's cluster has received every write that `other` accepted before the call. Returns at
+    /// once if it does not replicate from `other`.
     ///
-    /// Schemas have no replication position, so with `with_schema` this also waits until the link is healthy. Fails if
-    /// the link makes no progress for `leader_wait_ms`.
+    /// The progress of schema changes is not tracked, so `with_schema` additionally waits until the link runs without
+    /// errors. Fails if the link makes no progress for `leader_wait_ms`.
     pub(super) async fn catch_up(&self, other: &Self, with_schema: bool) -> Result<()> {
         let target: LinkState = other.request(DatabaseRequest::Links).await?;
         let (mut state, mut deadline): (LinkState, _) =

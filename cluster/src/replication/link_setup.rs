@@ -29,29 +29,32 @@ pub(super) struct LinkRequest {
     source: RemoteDatabase,
     sink: RemoteDatabase,
     outbound: Outbound,
-    /// The name of the source's replica for the opposite direction, if both were created together.
+    /// The name of the replica through which the source pulls from the sink, if one CREATE REPLICA set up both
+    /// directions.
     opposite: Option<String>,
     restarts: bool,
     source_loss: bool,
     sink_loss: bool,
 }
 
-/// One step in creating the replica for the opposite direction at the source.
+/// A sink's request that its source create, start or drop replication in the reverse direction, so that one CREATE
+/// REPLICA can set up both directions.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum ReverseReplicaStep {
-    /// Creates the replica, stopped, as the opposite of the sink's replica `name`. Its own name avoids those that are
-    /// `in_use` at the sink.
+    /// Creates the reverse replica at the source, without starting it. `name` is the sink's replica that it pairs with.
+    /// The source chooses a name for the new one that is not among the sink's names, `in_use`.
     Create { replica: Replica, name: String, in_use: Vec<String> },
     /// Starts the replica with this name.
     Start(String),
-    /// Drops the replica with this name, because the statement failed.
+    /// Drops the reverse replica with this name, to clean up after a failed CREATE REPLICA.
     Drop(String),
 }
 
 /// The result of the dry run for a new replication link.
 pub(super) struct LinkDryRun {
     pub(super) schema: SourceSchema,
-    /// `None` if either cluster runs an older version.
+    /// What earlier replication between the two databases means for the new link. `None` if either cluster is too old
+    /// to report it.
     history: Option<LinkHistory>,
 }
 
@@ -61,7 +64,8 @@ struct LinkHistory {
     restarts: bool,
     own_loss: bool,
     partner_loss: bool,
-    /// The plain tables whose ownership the sink gives up.
+    /// The plain tables that both clusters have been writing, and that become read-only at the sink when the link
+    /// starts.
     transfers: Vec<OwnershipTransfer>,
 }
 
@@ -72,8 +76,8 @@ fn first_link_id(source: RemoteDatabase, sink: RemoteDatabase) -> u64 {
     parts.into_iter().fold(0_u64, |link, part| (link ^ part).wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(29))
 }
 
-/// Returns a copy of the catalog in which the database has a trial inbound link with id 0, and the schema changes that
-/// this link would apply.
+/// Tries out replication into the database `own` without changing anything. Returns a copy of the catalog with a
+/// placeholder link (id 0), and the schema changes that the link would bring from the source.
 fn simulate_link(
     catalog: &Catalog,
     own: &Database,
@@ -99,8 +103,8 @@ fn simulate_link(
     Ok((trial, joined))
 }
 
-/// Performs the dry run for a link where either side runs an older version. Such a link cannot replace an existing
-/// plain table.
+/// Checks that the source's schema can be merged into the local database when either cluster runs an older version.
+/// Rejects a plain table left from earlier replication, because older versions cannot replace its rows.
 fn dry_run_legacy_link(catalog: &Catalog, own: &Database, schema: &SourceSchema) -> Result<()> {
     let (mut trial, joined) = simulate_link(catalog, own, schema)?;
     let is_former_copy = |own: &&Arc<model::schema::Relation>| {
@@ -153,8 +157,9 @@ impl ReplicationService {
         })
     }
 
-    /// Returns the transfer that gives up a plain table which both clusters write, if one is needed. Rejects the link
-    /// if that would lose rows.
+    /// Resolves a plain table that both clusters have been writing, since only one may once they are linked. Returns
+    /// the ownership change that makes the source its writer, or `None` if there is no such conflict. Fails if linking
+    /// would lose changes to the table.
     async fn plan_table_handover(
         &self,
         talk: &SourceClient,
@@ -191,8 +196,8 @@ impl ReplicationService {
         Ok(Some(OwnershipTransfer { suid, from, to }))
     }
 
-    /// Starts the link over which a replica pulls a database. Returns the id of the link and an optional notice for the
-    /// client.
+    /// Records a new replication link into the database `own`, first at the source and then locally. Returns the link's
+    /// id, and a notice for the client if the database was replicated before.
     pub(super) async fn start_link(
         &self,
         talk: &SourceClient,
@@ -243,8 +248,8 @@ impl ReplicationService {
         Ok((link, restarts.then(|| format!("database \"{}\" was replicated before: {fate}", own.name))))
     }
 
-    /// Starts a link as its source, together with the opposite link if a local replica wants the database. Returns the
-    /// opposite link, if any.
+    /// Handles a sink's request to start replicating a database from this cluster. If this cluster is configured to
+    /// pull the same database from the sink, also starts that reverse link and returns it.
     pub(super) async fn accept_link(&self, catalog: &Catalog, request: LinkRequest) -> Result<Option<Outbound>> {
         let LinkRequest { source, sink, outbound, opposite, restarts, source_loss, sink_loss } = request;
         let database = catalog
@@ -289,7 +294,8 @@ impl ReplicationService {
         Ok(back)
     }
 
-    /// Records the new links in the catalog, and waits until the vgroups retain their changes for them.
+    /// Records new replication links in the catalog, and waits until the database's vgroups have started tracking
+    /// changes for those links.
     async fn record_new_links(&self, beginning: LinkStart) -> Result<()> {
         let id: DatabaseId = beginning.database;
         self.changes.define(PartnerChange::Begin(beginning).into()).await?;
@@ -301,8 +307,8 @@ impl ReplicationService {
         Ok(())
     }
 
-    /// Asks the source to create the replica for the opposite direction, which connects to this cluster at `url`.
-    /// Returns its name.
+    /// Asks the source cluster to set up replication in the reverse direction, pulling from this cluster at `url`.
+    /// Returns the name that the source gave the new replica.
     pub(super) async fn create_reverse_replica(
         &self,
         talk: &SourceClient,
@@ -339,7 +345,7 @@ impl ReplicationService {
                 let reached = async {
                     self.partner.identify_source(&self.partner.connect_source(&replica.url).await?, &replica).await
                 };
-                reached.await.map_err(|error| error.with_detail("The opposite direction cannot start."))?;
+                reached.await.map_err(|error| error.with_detail("The source cannot connect back to the sink."))?;
                 let name = unused_replica_name(catalog, &in_use);
                 self.changes.change_replication(ReplicationChange::Create(name.clone(), replica)).await?;
                 self.changes.define(PartnerChange::ReverseReplica(name.clone(), opposite).into()).await?;
@@ -359,7 +365,7 @@ impl ReplicationService {
     }
 }
 
-/// Builds the record that the source keeps for a link of a replica.
+/// Builds the catalog record in which a source cluster describes one outgoing replication link.
 fn outbound_record(link: u64, name: &str, replica: &Replica) -> Outbound {
     Outbound {
         link,

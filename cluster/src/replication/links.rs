@@ -1,4 +1,5 @@
-//! The parts of a replication link that its source and its sink both need.
+//! Keeps the vgroups' replication links in line with the catalog, on both source and sink. Client writes pass through
+//! here for the ownership check on plain tables and the wait for a synchronous sink.
 
 use std::sync::Arc;
 
@@ -27,7 +28,8 @@ use crate::tasks::{TaskClient, not_leader_error, unexpected_report};
 use crate::vgroup::{Replica, halt_to_error};
 use crate::vnodes::VnodeManager;
 
-/// Keeps the state of the replication links in the vgroups, and enforces their rules on local writes.
+/// Starts and ends replication links in the vgroups as the catalog directs. Also runs client writes, so that it can
+/// reject those to the partner cluster's plain tables and wait for a synchronous sink.
 pub(crate) struct LinkManager {
     pub(crate) schemas: Arc<SchemaSync>,
     pub(crate) partner: Arc<PartnerClient>,
@@ -40,8 +42,8 @@ pub(crate) struct LinkManager {
 }
 
 impl LinkManager {
-    /// Returns this dnode's replica of a vgroup that it leads, once the replica has applied all acknowledged writes and
-    /// its links match the catalog.
+    /// Prepares a vgroup that this dnode leads for replication work, and returns its local replica. Waits until all
+    /// acknowledged writes are applied, and then starts or ends its replication links to match the catalog.
     pub(super) async fn reconcile_links(&self, vgroup: VgroupId) -> Result<Arc<Replica>> {
         let replica = self.vnodes.require_replica(vgroup)?;
         replica.read_barrier().await.map_err(not_leader_error)?;
@@ -55,16 +57,16 @@ impl LinkManager {
         Ok(replica)
     }
 
-    /// Appends a replication entry to the log of a vgroup that this dnode leads, and waits until it is applied.
-    /// `latest` is the partner cluster's version that the entry must follow, or 0.
+    /// Appends a replication entry to the log of a vgroup that this dnode leads, and waits until it is applied. The
+    /// entry gets a timestamp after `latest`, a timestamp from the partner cluster. Pass 0 if there is none.
     pub(super) async fn write_link_entry(&self, replica: &Replica, items: &[Item<'_>], latest: u64) -> Result<()> {
         let catalog = self.context.catalog();
         let vgroup = catalog.vgroups.get(&replica.id()).ok_or_else(|| vgroup_gone_error(replica.id()))?;
         replica.propose_replication(vgroup, items, latest, self.context.deadline()).await
     }
 
-    /// Records in the catalog why a vgroup of a link is stuck, or that it no longer is. Does nothing if that is already
-    /// recorded.
+    /// Records in the catalog why replication into a vgroup is failing, or clears the reason if `error` is `None`. Does
+    /// nothing if the catalog already says so.
     pub(super) async fn record_link_error(
         &self,
         database: DatabaseId,
@@ -94,8 +96,9 @@ impl LinkManager {
         }
     }
 
-    /// Waits until the sink has a write, if the link is in a synchronous mode. In `sync` mode, unconfirmed parts of
-    /// `outcome` become errors. `before` is the catalog by which the write was routed.
+    /// Waits until the sink cluster has received a write that was just applied, if replication is synchronous. In
+    /// `sync` mode, each vgroup's result in `outcome` becomes an error unless the sink confirms it. `before` is the
+    /// catalog by which the write was routed.
     async fn await_sink(&self, before: &Catalog, database: DatabaseId, outcome: &mut Outcome) {
         #[cfg(test)]
         if crate::tests::simulation::rules::SafetyRule::SyncWritesAwaitTheSink.is_broken() {

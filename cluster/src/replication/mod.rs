@@ -63,8 +63,8 @@ use verify::restart_check;
 /// The delay before a failed replication step is retried.
 const LINK_RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// The number of pages that a dnode exports concurrently. The same limit applies to the pages that it pulls in rounds
-/// of several pages.
+/// The maximum number of pages (batches of changes) that a dnode exports to other clusters at once. Separately, it
+/// limits the pages that a dnode pulls at once during initial copies and other long transfers.
 const CONCURRENT_PAGES_MAX: usize = 4;
 
 /// A replication job that this dnode runs. Its task may be cancelled at any point.
@@ -74,7 +74,7 @@ pub(crate) enum ReplicationJob {
     ReconcileLinks(VgroupId),
     /// Pulls the changes for a vgroup over the given link.
     PullChanges(VgroupId, u64),
-    /// Abandons the links of a vgroup that retains too many deletes for them, if they make no progress.
+    /// Abandons a vgroup's stalled replication links when too many deletes are held in memory waiting to be replicated.
     LimitBacklog(VgroupId),
     /// Pulls the schema of a database over the given link.
     PullSchema(DatabaseId, u64),

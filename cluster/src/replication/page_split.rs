@@ -15,11 +15,12 @@ use storage::wal::RECORD_PAYLOAD_BYTES_MAX;
 /// The maximum bytes of rows in one entry, unless a single row is larger.
 const ROW_BYTES_MAX: usize = RECORD_PAYLOAD_BYTES_MAX / 4;
 
-/// The maximum size of a single row in one entry. Only partial updates produce a larger row, so rows of plain tables
-/// are never split.
+/// The size above which one replicated row is split by columns across several log entries. A row can grow that large
+/// only through partial updates, so rows of plain tables are never split.
 const SINGLE_ROW_BYTES_MAX: usize = RECORD_PAYLOAD_BYTES_MAX - 1024;
 
-/// Splits a page and its rows into log entries. Nearly always there is only one.
+/// Splits a batch of replicated changes (`page` and its `rows`) into parts that each fit in one log entry. Nearly
+/// always the whole batch fits.
 pub(super) fn split_page(mut page: Page, rows: Vec<Chunk>) -> Vec<(Page, Vec<Chunk>)> {
     if rows.iter().map(chunk_bytes).sum::<usize>() <= ROW_BYTES_MAX {
         return vec![(page, rows)];

@@ -28,34 +28,40 @@ use crate::codec::encode;
 /// source.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum PartnerRequest {
-    /// Requests the identity of the source: [`SourceDescription`].
+    /// Requests the source's cluster id, its databases and, if `users` is set, its users. The response is a
+    /// [`SourceDescription`].
     Greet { users: bool },
-    /// Requests the definitions of a database, for a sink database that may not exist yet: [`SourceDefinitions`].
+    /// Requests the table and view definitions of the named source database. The second field identifies the sink's
+    /// database, which may not exist yet. The response is a [`SourceDefinitions`].
     Describe(String, RemoteDatabase),
-    /// Requests the definitions of a link's database, if the catalog is past the `known` index or gets there soon:
-    /// `Option<Definitions>`.
+    /// Long-polls for the definitions of a replicated database. The response is an `Option<SourceDefinitions>`, which
+    /// is `None` if the source's catalog does not advance past the log index `known` within a short wait.
     Definitions { link: u64, known: u64, mode: Mode },
-    /// Requests the history of the source's catalog for this link: [`Lineage`].
+    /// Requests the source's catalog history for the link with this id, to detect whether either cluster was reset to
+    /// older data. The response is a [`Lineage`].
     Lineage(u64),
-    /// Starts a link, and possibly the opposite link, which is then returned: `Option<Outbound>`.
+    /// Starts replicating a database to the sink. The response is an `Option<Outbound>` with the link in the reverse
+    /// direction, if the source started that too.
     Link(LinkRequest),
-    /// Changes the replica for the opposite direction, and returns its name: `String`.
+    /// Creates, starts or drops the replica through which the source pulls from the sink. The response is its name.
     Opposite(ReverseReplicaStep),
-    /// Asks the source to give up ownership of these plain tables of a link: `()`.
+    /// Asks the source to stop writing these plain tables, so that the sink can become their writer. The first field is
+    /// the link's id. The response is empty.
     HandOver(u64, Vec<Suid>),
-    /// Requests the hashes of a plain table's rows, starting at a row id: [`RowHashes`](super::contents::RowHashes).
+    /// Requests the hashes of a plain table's rows, starting at the row id `from`. The response is a
+    /// [`RowHashes`](super::plain_rows::RowHashes).
     RowHashes { database: DatabaseId, table: String, from: i64 },
-    /// Requests the rows of a plain table as an encoded log entry, which has no operation at the end of the table:
-    /// `Vec<u8>`.
+    /// Requests a batch of a plain table's rows, starting at the row id `from`. The response is a `Vec<u8>` with an
+    /// encoded log entry, which contains no operations once no rows are left.
     Rows { database: DatabaseId, table: String, from: i64 },
 }
 
 /// A source's description of itself: its identity, databases, replicas and users.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct SourceDescription {
-    /// The identity and databases of the source. It contains users only if the source runs an older version.
+    /// The source's cluster id and database names. An older source also sends its users here, instead of in `users`.
     pub(super) hello: SourceIdentity,
-    /// The names of the source's replicas and subscribers.
+    /// The replica names already in use at the source, in either direction. A new replica's default name avoids them.
     pub(super) replicas: Vec<String>,
     pub(super) users: Vec<UserRecord>,
 }

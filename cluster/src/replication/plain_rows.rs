@@ -119,11 +119,12 @@ impl<'a> PlainTableReader<'a> {
         Ok(sum)
     }
 
-    /// Returns whether the table can be replaced by the table of the same name in the `source` database without losing
-    /// a change.
+    /// Returns whether this cluster's plain table can be overwritten with the source's table of the same name without
+    /// losing a local change.
     ///
-    /// If the source took the table over, `inherited` is its checksum at that time. The table must then be unchanged
-    /// since, or equal to the source's. Otherwise it is enough that the source has each of its rows.
+    /// If the source took over writing the table, `inherited` is the table's checksum at the takeover. The local rows
+    /// must then match that checksum or equal the source's current rows. Without `inherited`, it is enough that the
+    /// source has every local row.
     pub(super) async fn is_replaceable(
         &self,
         talk: &SourceClient,
@@ -162,7 +163,7 @@ impl<'a> PlainTableReader<'a> {
         if self.manager.context.catalog().check_writable(self.database.id, self.relation.suid).is_err() {
             return Err(error!(
                 ObjectNotInPrerequisiteState,
-                "the source does not own plain table \"{}\" yet", self.relation.name
+                "cannot copy plain table \"{}\": the source cluster is not its writer yet", self.relation.name
             ));
         }
         let batch = self.scan(from, Some(PAGE_ROWS)).await?.try_next().await?;

@@ -25,24 +25,29 @@ const PROTOCOL: u8 = 1;
 /// A request from a sink to its source. Each variant documents the type of its response.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum SourceRequest {
-    /// Requests the identity of the source, and optionally its users: [`SourceIdentity`].
+    /// Requests the source's cluster id, its databases and, if `users` is set, its users. The response is a
+    /// [`SourceIdentity`].
     Hello { users: bool },
-    /// Requests the schema of a database, for a sink database that may not exist yet:
-    /// [`SourceSchema`](crate::catalog::replication::schema_mapping::SourceSchema).
+    /// Requests the schema of the named source database. The second field identifies the sink's database, which may not
+    /// exist yet. The response is a [`SourceSchema`](crate::catalog::replication::schema_mapping::SourceSchema).
     Describe(String, RemoteDatabase),
-    /// Starts a link from the source's database to the sink's: `()`.
+    /// Starts a replication link from the source's database to the sink's. The response is empty.
     Subscribe { source: RemoteDatabase, sink: RemoteDatabase, outbound: Outbound },
-    /// Ends a link: `()`.
+    /// Ends the replication link with this id. The response is empty.
     Unsubscribe(u64),
-    /// Requests the schema of a link, if the catalog is past the `known` index or gets there soon: `Option<Schema>`.
+    /// Long-polls for the schema of a replicated database. The response is an `Option<SourceSchema>`, which is `None`
+    /// if the source's catalog does not advance past the log index `known` within a short wait.
     Schema { link: u64, known: u64, mode: Mode },
-    /// Requests the log positions of the vgroups of a link: `Vec<Head>`.
+    /// Requests the current log position of each source vgroup of the link with this id. The response is a
+    /// `Vec<LogHead>`.
     Heads(u64),
-    /// Requests a page of changes: [`ChangePage`](crate::peers::recovery::ChangePage).
+    /// Requests the next batch of changes to replicate. The response is a
+    /// [`ChangePage`](crate::peers::recovery::ChangePage).
     Pull(PageRequest),
-    /// A request about the database of a link. The inner request determines the response.
+    /// Wraps a [`DatabaseRequest`] about the database that the link with this id replicates. The wrapped request
+    /// determines the response.
     Inquire(u64, DatabaseRequest),
-    /// One of the requests that were added with [`model::feature_level::PARTNERS`].
+    /// Wraps a newer kind of request, which both clusters must be at [`model::feature_level::PARTNERS`] to use.
     Partner(Box<PartnerRequest>),
 }
 
@@ -61,7 +66,7 @@ pub(super) struct LogHead {
     pub(super) hashes: HashRange,
     /// The index of the last applied log entry.
     pub(super) index: u64,
-    /// The version of the last change made by a client.
+    /// The timestamp (version) of the last client write. A sink that has replicated up to it is caught up.
     pub(super) written: u64,
 }
 
@@ -141,7 +146,8 @@ impl PartnerClient {
         }
     }
 
-    /// Requests the description of a source, falling back to the older request if necessary.
+    /// Requests a source cluster's id, databases and optionally users. Falls back to [`SourceRequest::Hello`] if either
+    /// cluster runs an older version.
     pub(super) async fn describe_source(&self, talk: &SourceClient, users: bool) -> Result<SourceDescription> {
         match self.send_partner_request(talk, PartnerRequest::Greet { users }).await? {
             Some(greeting) => Ok(greeting),

@@ -29,20 +29,21 @@ use super::takeover::PlainTableOwnership;
 use crate::catalog::replication::link_ended_error;
 use crate::vgroup::Replica;
 
-/// Replaces the stale plain tables in one hash range of a vgroup that this dnode leads.
+/// Overwrites outdated local copies of plain tables with the source cluster's rows. One instance covers one range of
+/// table name hashes in a vgroup that this dnode leads.
 pub(super) struct TableResync<'a> {
     sink: &'a ReplicationSink,
     replica: &'a Replica,
     database: DatabaseId,
     link: u64,
     hashes: HashRange,
-    /// The tables to replace, each with this attempt's ownership record and the version that the replication position
-    /// must reach first.
+    /// The plain tables waiting to be copied again. Each has the ownership record with which this task claimed it, and
+    /// the version that replication must reach before the copy may start.
     pending: BTreeMap<Suid, (Ownership, u64)>,
 }
 
 impl<'a> TableResync<'a> {
-    /// Creates the state for one hash range of a link, with no tables pending.
+    /// Creates an empty resync queue for the plain tables whose names hash into `hashes`.
     pub(super) const fn new(
         sink: &'a ReplicationSink,
         replica: &'a Replica,
@@ -53,8 +54,8 @@ impl<'a> TableResync<'a> {
         Self { sink, replica, database, link, hashes, pending: BTreeMap::new() }
     }
 
-    /// Claims the stale tables for this attempt. Call it before pulling a page. An earlier leader can then no longer
-    /// mark them as replaced.
+    /// Queues the plain tables that the catalog marks as outdated, and gives each a new random token there, so that an
+    /// earlier vgroup leader can no longer report it as copied. Call this before pulling each batch of changes.
     pub(super) async fn claim_stale_tables(&mut self) -> Result<()> {
         let catalog = self.sink.context.catalog();
         self.pending.retain(|suid, (record, _)| catalog.ownership(self.database, *suid) == *record);
@@ -74,7 +75,8 @@ impl<'a> TableResync<'a> {
         Ok(())
     }
 
-    /// Replaces the pending tables for which the link has advanced far enough. No round may be in progress.
+    /// Copies each queued plain table from the source, once replication has reached the version recorded for it. Must
+    /// not be called partway through a transfer of several pages.
     pub(super) async fn run(&mut self, talk: &SourceClient) -> Result<()> {
         for (suid, (from, version)) in self.pending.clone() {
             let mark = read_link_state(self.replica, Direction::In, self.link)?.1.position(self.hashes);

@@ -40,8 +40,9 @@ impl SchemaSync {
         })
     }
 
-    /// Pulls and merges the source's schema, unless its catalog stays at the `known` index. Returns the index reached.
-    /// Vgroups also call this when rows refer to an unknown relation or column.
+    /// Fetches the source's schema of a database and merges it into the local catalog. `known` is the source's catalog
+    /// log index from the previous call: if that has not advanced, nothing is fetched. Returns the index to pass next
+    /// time. A vgroup passes 0 to force a fetch when rows refer to an unknown relation or column.
     pub(super) async fn pull_schema(&self, talk: &SourceClient, id: DatabaseId, link: u64, known: u64) -> Result<u64> {
         let (before, mode) = (self.context.catalog(), self.partner.replica_definition(id)?.mode);
         match self

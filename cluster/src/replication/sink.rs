@@ -1,5 +1,6 @@
-//! Pulls the changes for a sink's vgroup on its leader, page by page, from each source vgroup that has some of its
-//! tables.
+//! The sink side of a replication link. The leader of each vgroup pulls changes from every source vgroup that has some
+//! of its tables, and the mnode leader pulls the schema. A *round* fetches all changes since the last replication
+//! position, in batches called *pages*.
 //!
 //! A page becomes one log entry unless it is too large, and the last page of a round carries the new replication
 //! position. A crash therefore never separates rows from their position, and repeating a round is harmless. Start
@@ -44,10 +45,12 @@ use crate::tasks::{TaskClient, not_leader_error};
 use crate::vgroup::{Replica, halt_to_error};
 use crate::vnodes::files::run_disk_io;
 
-/// The delay between two pull rounds of an asynchronous link. Each round costs both clusters a sync of their logs.
+/// The pause after an asynchronous link has pulled all available changes. It batches changes, because each pull costs
+/// both clusters an fsync of their logs.
 const ASYNC_PULL_DELAY: Duration = Duration::from_millis(100);
 
-/// Diverged plain tables are compared again after this multiple of the time that the last comparison took.
+/// Limits the cost of rechecking plain tables that differ between the clusters: the next comparison waits this many
+/// times as long as the last one took.
 const RECHECK_DELAY_FACTOR: u32 = 10;
 
 /// The task that pulls changes from the source for one sink vgroup.
@@ -56,11 +59,14 @@ struct ChangePuller<'a> {
     vgroup: VgroupId,
     database: DatabaseId,
     link: u64,
-    /// The start position and cursor of each round in progress, so that it can resume after a failure.
+    /// For each hash range with an unfinished transfer of several pages, the replication position at which it began and
+    /// the cursor for its next page. This lets it resume after a failure.
     rounds: Mutex<BTreeMap<HashRange, (Option<ReplicationPosition>, Cursor)>>,
-    /// The hash ranges for which no page has been pulled since the last failure.
+    /// The ranges of table name hashes that have had no successful pull since the last failure. The link's error is
+    /// cleared when none is left.
     unrecovered: Mutex<BTreeSet<HashRange>>,
-    /// Whether there was a failure from which not all hash ranges have recovered yet.
+    /// Set when a pull fails, and cleared once pulls from all source vgroups succeed again. Only a failure while it is
+    /// set is reported.
     failing: AtomicBool,
     /// The relations and columns that pulled rows refer to, but that are no longer in the source's schema.
     dropped: Mutex<BTreeSet<UnmappedId>>,
@@ -69,7 +75,8 @@ struct ChangePuller<'a> {
 /// Pulls a source cluster's changes into the vgroups that this dnode leads.
 pub(crate) struct ReplicationSink {
     pull_slots: Semaphore,
-    /// For each sink vgroup and hash range, the time before which it has every write that the source acknowledged.
+    /// For each local vgroup and range of table name hashes, the time up to which all of the source's writes have
+    /// arrived. Replication lag is measured from it.
     pub(super) replicated_until_ms: Mutex<BTreeMap<(VgroupId, HashRange), i64>>,
     pub(super) links: Arc<LinkManager>,
     pub(super) schemas: Arc<SchemaSync>,
@@ -175,11 +182,11 @@ impl ChangePuller<'_> {
         Err(Error::internal("the source has no vgroup for these tables"))
     }
 
-    /// Raises the floor of a new link to the version at which the last vgroup of either cluster started replicating.
+    /// Gives a new link the same floor in all vgroups. The floor is the version that separates the initial copy from
+    /// later changes. It is raised to the version by which every vgroup of both clusters had started replicating.
     ///
-    /// All vgroups must agree on where the link starts. A delete above one side's floor and below the other's would not
-    /// be sent, but would still hide the other side's copy of the row. A common floor also marks all rows of the
-    /// initial copy as copied, so that they are not sent back.
+    /// If the floors differed, a delete between them would not be sent, but would still hide the other cluster's copy
+    /// of the row. A common floor also marks all rows of the initial copy as copied, so that they are not sent back.
     async fn raise_floor(&self, replica: &Replica, talk: SourceClient) -> Result<()> {
         let (pairing, flow) = read_link_state(replica, Direction::In, self.link)?;
         if self.sink.context.catalog().level < feature_level::PAIR_CHECKS || !pairing.may_raise_floor() {
@@ -260,8 +267,8 @@ impl ChangePuller<'_> {
         }
     }
 
-    /// Pulls and applies one page. Returns the cursor at which the round continues, or `None` if it has ended. `own` is
-    /// the vnode's replication state from before the call.
+    /// Pulls one page (batch) of changes from the source and applies it. Returns the cursor for the next page, or
+    /// `None` if this was the last. `own` is the vnode's replication state from before the call.
     async fn pull_page(
         &self,
         replica: &Arc<Replica>,
@@ -309,8 +316,8 @@ impl ChangePuller<'_> {
         Ok(cursor)
     }
 
-    /// Returns the operation that applies a translated page. The DROP of a child table must not affect a normal or
-    /// plain table of the same name.
+    /// Builds the log operation that applies a page of replicated changes, whose ids must already be local. Ensures
+    /// that a replicated DROP of a child table does not remove a local normal or plain table of the same name.
     fn page_operation(&self, vnode: &Vnode, mut page: Page, rows: &[Chunk]) -> Result<ReplicationOp> {
         let catalog = self.sink.context.catalog();
         let translation = IdTranslator::new(&catalog, self.database)?;
@@ -331,8 +338,8 @@ impl ChangePuller<'_> {
         Ok(ReplicationOp::ApplyChecked { page: page.into(), standalone })
     }
 
-    /// Maps a page and its rows to local ids, and pulls the schema first if they contain unknown ids. Ids that are
-    /// still unknown then were dropped at the source.
+    /// Replaces the source's relation and column ids in a page of changes with local ids. If an id is unknown, fetches
+    /// the source's schema first. Data whose id is still unknown was dropped at the source, and is left out.
     async fn translate_page(
         &self,
         talk: &SourceClient,
@@ -355,7 +362,8 @@ impl ChangePuller<'_> {
     }
 }
 
-/// Returns whether any rows belong to tables that neither exist locally nor are described in their page.
+/// Returns whether any replicated rows belong to a table that does not exist locally and that `page` does not define.
+/// The page must then be requested again with its table definitions.
 fn has_unknown_tables(vnode: &Vnode, page: &Page, rows: &[Chunk]) -> bool {
     let told: BTreeSet<&str> = page.tables.iter().filter(|of| of.live.is_some()).map(|of| of.name.as_str()).collect();
     rows.iter().any(|chunk| {
@@ -368,8 +376,9 @@ fn has_unknown_tables(vnode: &Vnode, page: &Page, rows: &[Chunk]) -> bool {
     })
 }
 
-/// Removes the rows of an initial copy that lose against local rows. If any were removed, also returns the positions of
-/// the remaining rows in the columns.
+/// Filters rows from a link's initial copy, leaving out those over which a local row takes precedence. Only the chunk's
+/// keys and table ordinals are filtered. If any row was left out, also returns the indexes of the kept rows in the
+/// unchanged column arrays.
 fn filter_initial_rows(vnode: &Vnode, mut chunk: Chunk) -> Result<(Chunk, Option<Vec<u32>>), storage::Halt> {
     let picked = vnode.select_winning_rows(&chunk)?;
     if let (Some(picked), Keys::Given(keys)) = (&picked, &mut chunk.keys) {

@@ -32,8 +32,8 @@ use crate::vnodes::files::run_disk_io;
 /// The maximum time that a request waits for new changes before it gets an empty response.
 const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The largest lag, in versions, at which a subscriber counts as caught up, so that writers wait for it again. This
-/// equals one second.
+/// After a synchronous link has fallen back to asynchronous, writes wait for the sink again once its lag is at most
+/// this. The value is one second in hybrid logical clock units.
 const CAUGHT_UP_LAG_MAX: u64 = 1_000 << COUNTER_BITS;
 
 /// The time for which a subscriber may go without pulling before an alert is raised.
@@ -70,9 +70,11 @@ pub(crate) struct ReplicationSource {
     export_slots: Semaphore,
     /// The time of the last pull request for each vgroup that this dnode leads.
     last_pulls: Mutex<BTreeMap<VgroupId, Instant>>,
-    /// For each vgroup that this dnode leads, the cursor that its sink last requested in a round of several pages.
+    /// For each vgroup that this dnode leads, the point from which the sink last asked to continue a transfer of
+    /// several pages. It tells a slow link from a stalled one.
     pub(super) cursors: Mutex<BTreeMap<VgroupId, Cursor>>,
-    /// The vgroups whose writers do not wait for the sink until it has caught up.
+    /// The vgroups that have fallen back to asynchronous replication because the sink did not confirm a write in time.
+    /// A vgroup is removed once the sink has caught up.
     async_fallbacks: Mutex<BTreeSet<VgroupId>>,
     links: Arc<LinkManager>,
     pub(super) changes: Arc<ChangeExecutor>,
@@ -102,8 +104,9 @@ impl ReplicationSource {
         })
     }
 
-    /// Returns the schema of a link's database once the catalog is past the `known` index, or `None` after a short
-    /// wait. Also records the sink's `mode`.
+    /// Serves a sink's long poll for schema changes. Returns the replicated database's schema once the catalog's log
+    /// index exceeds `known`, or `None` after [`LONG_POLL_TIMEOUT`]. Also records the replication `mode` that the sink
+    /// requests.
     pub(super) async fn await_schema_change(&self, link: u64, known: u64, mode: Mode) -> Result<Option<SourceSchema>> {
         let catalog = self.context.catalog();
         if catalog.outbound(subscribed_database(&catalog, link)?.id).is_some_and(|outbound| outbound.mode != mode) {
@@ -160,8 +163,9 @@ impl ReplicationSource {
         Ok(ChangePage { latest: read_link_state(&replica, Direction::Out, link)?.0.latest, ..given })
     }
 
-    /// Logs the sink's confirmed position so that all replicas know it, and advances the vgroup's versions past
-    /// `above`.
+    /// Records in the vgroup's Raft log how far the sink has replicated, so that all replicas know it. Also advances
+    /// the vgroup's logical clock past `above`, the sink's latest version. Fails if the sink's position shows that a
+    /// cluster has lost changes.
     async fn record_sink_position(&self, replica: &Replica, wish: &PullRequest, above: u64) -> Result<()> {
         let PullRequest { link, hashes, after: mark, .. } = *wish;
         let (pairing, flow) = read_link_state(replica, Direction::Out, link)?;
@@ -217,6 +221,8 @@ impl ReplicationSource {
         )
     }
 
+    /// Returns an alert message for each database whose sink is lagging, has stopped pulling or was abandoned. Also
+    /// discards the state of vgroups that this dnode no longer exports.
     pub(super) fn subscriber_alerts(&self, catalog: &Catalog) -> Vec<String> {
         let led = self.links.led_replicated_vgroups(catalog);
         let is_led = |id: &VgroupId| led.iter().any(|(_, vgroup, _)| vgroup.id == *id);
@@ -234,8 +240,8 @@ impl ReplicationSource {
         for (name, vgroup, _) in led.iter().filter(|(_, vgroup, _)| gives(&vgroup.id)) {
             let is_silent = asked.entry(vgroup.id).or_insert_with(Instant::now).elapsed() > SUBSCRIBER_IDLE_MAX;
             let what = match (unawaited.contains(&vgroup.id), is_silent) {
-                (true, _) => "is behind, and writers do not wait for it",
-                (_, true) => "is not pulling changes, so deletes are retained for it",
+                (true, _) => "is behind, so replication is asynchronous and writers do not wait for it",
+                (_, true) => "is not pulling changes, so unreplicated deletes accumulate in memory",
                 _ => continue,
             };
             said.insert(

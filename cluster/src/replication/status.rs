@@ -23,8 +23,8 @@ use crate::vgroup::{Replica, halt_to_error};
 /// The maximum time that a progress query waits for the source.
 const SOURCE_WAIT: Duration = Duration::from_secs(3);
 
-/// Returns whether this sink is discarding the source's changes to a plain table. Its replication positions then do not
-/// show what it lacks.
+/// Returns whether this sink ignores the source's changes to some plain table, for example because the two copies have
+/// diverged. The link can then look caught up although rows are missing.
 pub(super) fn discards_table_changes(catalog: &Catalog, database: DatabaseId) -> bool {
     catalog.ownerships(database).any(|(_, record)| record.role != TableRole::Original && !record.accepts_partner_rows())
 }
@@ -114,7 +114,7 @@ impl ReplicationSink {
         lags.into_iter().collect()
     }
 
-    /// Discards the replication lag of the vgroups that this dnode no longer leads.
+    /// Discards the lag measurements of the vgroups that this dnode no longer leads.
     fn forget_unled_vgroups(&self, catalog: &Catalog) {
         let led = self.links.led_replicated_vgroups(catalog);
         self.replicated_until_ms.lock().retain(|(id, _), _| led.iter().any(|(_, vgroup, _)| vgroup.id == *id));

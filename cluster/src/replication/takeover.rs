@@ -87,8 +87,8 @@ impl LinkManager {
         matches!(timeout(CAUGHT_UP_WAIT, try_join_all(waits)).await, Ok(Ok(_)))
     }
 
-    /// Makes writers wait for the subscriber again after a forced takeover, once it has caught up. A subscriber that
-    /// discards the changes of a plain table is not caught up.
+    /// Turns synchronous replication back on after TAKE OVER FORCE suspended it. Does nothing until the sink has caught
+    /// up and accepts this cluster's changes to every plain table.
     pub(super) async fn resume_sync(&self, database: &Database) -> Result<()> {
         let catalog = self.context.catalog();
         if catalog.is_sync_suspended(database.id)
@@ -100,7 +100,8 @@ impl LinkManager {
         Ok(())
     }
 
-    /// Asks all reachable dnodes to refresh their catalogs, because each one checks the writes of its own clients.
+    /// Asks all reachable dnodes to refresh their catalogs. Each dnode checks client writes against its own copy, so a
+    /// change of links or table ownership takes effect there only after a refresh.
     pub(super) async fn refresh_dnodes(&self) {
         let (catalog, deadline) = (self.context.catalog(), self.context.deadline());
         let heard = catalog.dnodes.keys().filter(|dnode| !catalog.work.unreachable.contains_key(dnode));
@@ -108,7 +109,8 @@ impl LinkManager {
     }
 }
 
-/// Manages the ownership of the plain tables in a database that has, or once had, a replication link.
+/// Manages which of two clusters owns each plain table of a database that is, or once was, replicated. Only the owner
+/// may write the table.
 #[derive(Clone, Copy)]
 pub(super) struct PlainTableOwnership<'a> {
     manager: &'a LinkManager,
@@ -125,14 +127,15 @@ impl<'a> PlainTableOwnership<'a> {
         self.manager.context.catalog().ownership(self.database, suid)
     }
 
-    /// Replaces the ownership record of a table, unless it has changed since it was read.
+    /// Changes the catalog's record of which cluster may write a plain table to `to`, provided that the record still
+    /// equals `from`.
     pub(super) async fn transfer(self, suid: Suid, from: Ownership, to: Ownership) -> Result<()> {
         let change = PartnerChange::Transfer(self.database, vec![OwnershipTransfer { suid, from, to }]);
         self.manager.changes.define(change.into()).await.map(drop)
     }
 
-    /// Takes ownership of all tables without contacting the partner cluster, and stops writers from waiting for the
-    /// subscriber. Returns the number of tables that changed owner.
+    /// Runs TAKE OVER FORCE for one database: makes this cluster the writer of all its plain tables without contacting
+    /// the partner cluster, and suspends synchronous replication. Returns the number of tables taken over.
     async fn force_takeover(self, notes: &mut Vec<String>) -> Result<usize> {
         if self.manager.context.catalog().outbound(self.database).is_some() {
             self.manager.changes.define(PartnerChange::SuspendSync(self.database, true).into()).await?;
@@ -149,7 +152,8 @@ impl<'a> PlainTableOwnership<'a> {
         Ok(copies.len())
     }
 
-    /// Takes ownership of a table with its current rows, and returns its name.
+    /// Makes this cluster the writer of a plain table without asking the partner cluster, and records a checksum of its
+    /// current rows. Returns the table's name.
     pub(super) async fn claim(self, suid: Suid) -> Result<String> {
         let contents = PlainTableReader::by_suid(self.manager, suid)?;
         let checksum = contents.checksum().await?;
@@ -167,8 +171,8 @@ impl<'a> PlainTableOwnership<'a> {
         Ok(contents.relation.name.clone())
     }
 
-    /// Asks the source to give up its tables, and takes ownership once all their rows have arrived. Returns the number
-    /// of tables that changed owner.
+    /// Runs TAKE OVER for one database: asks the source cluster to stop writing its plain tables, and makes this
+    /// cluster their writer once all their rows have arrived. Returns the number of tables taken over.
     async fn request_handover(self, name: &str) -> Result<usize> {
         let (manager, id, catalog) = (self.manager, self.database, self.manager.context.catalog());
         let Some(link) = catalog.inbound(id).filter(|_| catalog.outbound(id).is_some()).map(|inbound| inbound.link)
@@ -215,7 +219,8 @@ impl<'a> PlainTableOwnership<'a> {
         self.reconcile(talk, recheck).await
     }
 
-    /// Waits until all copies of plain tables are replicating from their owner, and returns them.
+    /// Waits until every plain table that the partner cluster writes is being replicated here normally, and returns the
+    /// ids of those tables.
     async fn await_copies(self) -> Result<Vec<Suid>> {
         let database = self.database;
         let is_ready = |catalog: &Catalog| {
@@ -237,7 +242,8 @@ impl<'a> PlainTableOwnership<'a> {
         }
     }
 
-    /// Gives up ownership of the given tables, at the request of the sink.
+    /// Makes the given plain tables read-only in this cluster, because the partner cluster has asked to become their
+    /// writer.
     pub(super) async fn hand_over(self, tables: &[Suid]) -> Result<()> {
         // The sink may have changed these tables when it last owned them. Those changes must arrive while they are
         // still being discarded.
@@ -255,8 +261,9 @@ impl<'a> PlainTableOwnership<'a> {
         Ok(())
     }
 
-    /// Takes ownership of the tables that were handed over, and compares those that the partner cluster has claimed.
-    /// Diverged tables are compared only with `recheck`.
+    /// Completes pending changes of which cluster writes each plain table. A table that the partner handed over becomes
+    /// writable here. One that the partner took is compared with the partner's, and marked either to be overwritten or
+    /// as diverged. With `recheck`, diverged tables are compared again.
     pub(super) async fn reconcile(self, talk: &SourceClient, recheck: bool) -> Result<()> {
         let catalog = self.manager.context.catalog();
         let (Some(partner), copies) = (catalog.partner(self.database), unowned_tables(&catalog, self.database)) else {

@@ -63,16 +63,16 @@ impl<'a> IdTranslator<'a> {
         tables.chain(columns).chain(page.deletes.iter().map(|delete| (delete.suid, None))).filter(is_strange).collect()
     }
 
-    /// Returns the local relation that receives the changes of a source relation. A plain table that this cluster owns
-    /// receives none.
+    /// Returns the local relation into which the source's relation `suid` is replicated, with its id mapping. Returns
+    /// `None` if there is none, or if it is a plain table that this cluster writes itself.
     fn local_relation(&self, suid: Suid) -> Option<(&'a RelationMapping, &'a Relation)> {
         let twin = self.twins.get(&suid)?;
         let own = self.database.relations.get_by_suid(twin.local)?;
         (twin.copy || own.is_time_series()).then_some((twin, &**own))
     }
 
-    /// Maps a chunk of rows to local ids. Returns `None` if its relation receives no changes, and fails if a column's
-    /// type differs.
+    /// Replaces the source's relation and column ids in a chunk of rows with local ids. Returns `None` if the relation
+    /// is not replicated into this cluster. Fails if a column's type differs between the clusters.
     pub(super) fn translate_rows(&self, chunk: Chunk) -> Result<Option<Chunk>> {
         let Some((twin, relation)) = self.local_relation(chunk.suid) else { return Ok(None) };
         let (mut columns, precision) = (Vec::new(), self.database.options.precision);
@@ -118,7 +118,7 @@ impl<'a> IdTranslator<'a> {
         if relation.kind == RelationKind::Super && is_defined {
             return Err(error!(
                 DuplicateTable,
-                "the two clusters disagree about \"{name}\": it is a child table only at the source"
+                "the two clusters disagree about \"{name}\": it is a child table at the source, but not at the sink"
             )
             .with_hint("Drop or rename the conflicting object in one of the clusters"));
         }

@@ -11,10 +11,11 @@ use super::links::LinkManager;
 use super::takeover::PlainTableOwnership;
 use crate::catalog::replication::ownership::is_disputed;
 
-/// The ownership checks before and after one write to a database that has, or once had, a replication link.
+/// Checks, before and after a write, that this cluster and not its replication partner may write the plain tables
+/// involved.
 pub(super) struct OwnershipGuard {
     database: DatabaseId,
-    /// The relations that the write touches, each with whether it only deletes rows there.
+    /// The relations that the write touches. The value is `true` if the write only deletes rows from that relation.
     relations: BTreeMap<Suid, bool>,
 }
 
@@ -50,11 +51,11 @@ impl OwnershipGuard {
         Ok(())
     }
 
-    /// Checks that an applied write may be acknowledged.
+    /// Checks that an applied write may be acknowledged to the client.
     ///
-    /// Fails with 40003 if the partner cluster took over a table during the write, and marks that table to be replaced
-    /// by the partner's. In `sync` mode it also fails if the sink discards a table's changes, because the sink's
-    /// position would skip the write.
+    /// Fails with 40003 if the partner cluster took over a plain table during the write, and marks the local table to
+    /// be overwritten with the partner's. In `sync` mode, also fails if the sink is ignoring changes to a written
+    /// table, because it would confirm the write without storing it.
     pub(crate) async fn check_after_write(&self, manager: &LinkManager) -> Result<()> {
         let (catalog, mut outcome) = (manager.context.catalog(), Ok(()));
         for (suid, only_deletes) in &self.relations {

@@ -41,7 +41,8 @@ pub(crate) fn should_restore(base: &DatabaseBackup) -> bool {
     base.link.is_some() || !is_empty_initial_database(&base.slice.database)
 }
 
-/// Returns the catalog change that starts restoring a plan as the database `name`.
+/// Returns the catalog change that starts a restore. `route` says which backup and archive segments to use, and `name`
+/// is the new database's name.
 pub(crate) fn restore_change(
     route: &RestorePlan,
     name: &str,
@@ -83,8 +84,8 @@ fn restore_change_for_slice(
     })
 }
 
-/// Removes the KEEP of individual super tables from `presets` if the restore sets a KEEP, because that applies to all
-/// rows.
+/// Returns the backed-up database settings to restore. If the RESTORE specifies a KEEP, that applies to all rows, so
+/// the KEEP of individual super tables is left out.
 pub(crate) fn presets_to_restore(mut presets: DatabasePresets, options: &RestoreOptions) -> DatabasePresets {
     presets.lifetimes.retain(|_, own| options.keep_minutes.is_none() || matches!(own, Lifetime::Ttl(_)));
     presets
@@ -96,8 +97,8 @@ fn dry_run_changes<'a>(catalog: &Catalog, changes: impl IntoIterator<Item = &'a 
     changes.into_iter().try_fold(catalog.clone(), apply).map(drop)
 }
 
-/// Rejects a restore if KEEP, which counts back from the current time, would immediately delete more than a day of its
-/// rows.
+/// Rejects a restore whose oldest rows are by now more than a day past the database's KEEP, because retention would
+/// delete them right after the restore.
 fn check_keep(route: &RestorePlan, now_ms: i64) -> Result<()> {
     const DAY_MS: i64 = 86_400_000;
     let (database, oldest) = (route.metadata().database, route.oldest_tick());
@@ -183,7 +184,7 @@ impl PreparedRestore {
                 // A database without a WAL archive must not prevent restoring the others to the requested time.
                 Err(error) if is_cluster && route.is_unarchived() => {
                     plan.notes.push(format!(
-                        "database \"{name}\" is older than the requested time: it had no WAL archive then"
+                        "restored database \"{name}\" is older than the requested time: it had no WAL archive then"
                     ));
                     too_late.push(error);
                 }
@@ -205,7 +206,7 @@ impl PreparedRestore {
         Ok(plan)
     }
 
-    /// Adds the restore of one database, which follows `route` and gets the name `name`.
+    /// Adds the catalog change and the notices for restoring one database under `name`, according to the plan `route`.
     fn add_database(
         &mut self,
         route: &RestorePlan,
@@ -245,8 +246,8 @@ pub(crate) struct RestoreService {
 }
 
 impl RestoreService {
-    /// Runs a RESTORE of a cluster, a database or a table, and returns the notices for the client. The backups are
-    /// pinned while it runs.
+    /// Runs a RESTORE of a cluster, a database or a table, and returns the notices for the client. The backups that it
+    /// reads are protected from deletion while it runs.
     pub(crate) async fn execute_restore(self: &Arc<Self>, mut order: RestoreCommand) -> Result<Vec<String>> {
         let archive = self.stores.open_store(&order.options.url)?;
         archive.url().clone_into(&mut order.options.url);

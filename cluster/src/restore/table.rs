@@ -34,7 +34,8 @@ const RESTORING_PREFIX: &str = "restoring_";
 /// Rows are batched into writes of about this size.
 const WRITE_BYTES: usize = 4 << 20;
 
-/// The vgroup id of the vnodes in the scratch folder. No real vnode has this id, so their metrics stay separate.
+/// The placeholder vgroup id of the temporary vnodes from which RESTORE TABLE reads. No real vnode has this id, so
+/// their metrics stay separate.
 const SCRATCH_VGROUP: VgroupId = VgroupId::MNODE;
 
 /// Restores one table, as of the end of a restore plan, into the database `into`. Returns the notices for the client.
@@ -105,7 +106,7 @@ async fn next_batch(mut batches: Batches) -> Result<Option<(RecordBatch, Batches
 struct RestoreMapping {
     source: Arc<Relation>,
     target: Arc<Relation>,
-    /// The tables of `source` that are restored.
+    /// Selects the backed-up tables to restore: one child table, or all tables of the relation.
     series: Series,
     /// The non-key columns of `target`, each with the id of the matching column in `source`.
     columns: Vec<(ColumnId, Column)>,
@@ -183,8 +184,8 @@ impl TableRestorer<'_> {
         Ok(())
     }
 
-    /// Finds the table in the backup and creates the relation that receives its rows, unless that is an existing super
-    /// table.
+    /// Finds the table in the backup, creates the relation that receives its rows, and returns how their columns
+    /// correspond. A child table goes into the existing super table of the same name, if there is one.
     async fn prepare_target(&mut self, vnode: &Vnode) -> Result<RestoreMapping> {
         let TableRestore { name, new_name, child_prefix } = self.table;
         let relations = &self.slice.database.relations;
@@ -260,8 +261,9 @@ impl TableRestorer<'_> {
         Ok(target)
     }
 
-    /// Matches the columns or tags in the backup with those that receive their values. An existing super table may have
-    /// been altered since the backup.
+    /// Pairs each backed-up column or tag with the destination table's column that receives its values. They can
+    /// differ, because an existing super table may have been altered since the backup. Skips dropped columns, and fails
+    /// on an incompatible type.
     fn match_columns(
         &mut self,
         (source, old): (&Relation, &[Column]),
@@ -293,7 +295,8 @@ impl TableRestorer<'_> {
         mapping.child_prefix.as_ref().map_or_else(|| self.table.new_name.clone(), |prefix| format!("{prefix}{old}"))
     }
 
-    /// Creates the child tables of a vnode with their tags and comments, including those without rows.
+    /// Recreates the backed-up child tables of `vnode` in the destination database, with their tags and comments. This
+    /// includes tables without rows.
     async fn copy_children(&mut self, mapping: &RestoreMapping, vnode: &Arc<Vnode>) -> Result<()> {
         let (database, suid) = (self.database.id, mapping.target.suid);
         let (relation, precision) = (Arc::clone(&mapping.source), self.database.options.precision);

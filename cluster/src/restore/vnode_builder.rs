@@ -114,8 +114,8 @@ impl VnodeRestorer<'_> {
         Ok(damaged)
     }
 
-    /// Builds a vgroup of the original database as of the end of the restore plan. Returns it with a notice for each
-    /// damaged object that was skipped.
+    /// Rebuilds one vgroup's data in a temporary vnode, by downloading its base backup and replaying the archived log
+    /// up to the restore time. Also returns a notice for each damaged object that was skipped.
     pub(super) async fn restore_vnode(&self, vgroup: &Vgroup) -> Result<(RestoringVnode, Vec<String>)> {
         let (part, legs) = self.plan.replay_ranges(vgroup.hash_begin)?;
         let mut damaged = Vec::new();
@@ -132,7 +132,8 @@ impl VnodeRestorer<'_> {
         Ok((draft, damaged))
     }
 
-    /// Records the data lost with a damaged blob if the restore may skip damage. Otherwise returns the error.
+    /// Handles an error from reading a backup. If it is corruption and the restore has `DAMAGED = 'skip'`, adds a
+    /// notice about the `lost` data to `damaged`. Otherwise returns the error.
     fn skip_damaged(&self, error: Error, lost: String, damaged: &mut Vec<String>) -> Result<()> {
         if error.state() != SqlState::DataCorrupted {
             return Err(error);
@@ -240,8 +241,8 @@ pub(super) struct RestoringVnode {
     source: VgroupId,
     options: VnodeOptions,
     env: Arc<StorageEnv>,
-    /// The relations that are in the catalog at the restore point. They are kept even if the vgroup, by its own clock,
-    /// dropped one earlier.
+    /// The relations that existed at the restore time according to the catalog. Replay skips log entries that drop
+    /// them, because the vgroup's clock may have dated a later DROP before that time.
     live_relations: BTreeSet<Suid>,
     folder: ScratchDir,
 }
@@ -314,8 +315,8 @@ impl RestoringVnode {
         Ok(copy)
     }
 
-    /// Reduces the vnode to the hash range of `heir`, a vgroup that was split from its own. Does nothing if `heir` is
-    /// its own vgroup.
+    /// Repeats a vgroup split during log replay: keeps only the tables that belong to `heir`, one of the vgroups that
+    /// the split created. Does nothing if the vnode already represents `heir`.
     fn apply_split(mut self, heir: &Vgroup) -> Result<Self, Halt> {
         if heir.id != self.source {
             (self.source, self.options.hash_begin, self.options.hash_end) = (heir.id, heir.hash_begin, heir.hash_end);

@@ -92,13 +92,15 @@ impl Router {
         }
     }
 
-    /// Applies a recovery change to the catalog.
+    /// Commits a catalog change that concerns backups, restores, WAL archives or the standby. Fails if the dnode is
+    /// shutting down.
     pub(crate) async fn apply_recovery_change(&self, change: RecoveryChange) -> Result<CatalogOutcome> {
         self.context.check_running()?;
         self.commit_change(change.into()).await
     }
 
-    /// Applies a recovery change that starts a transaction, and returns the transaction id.
+    /// Commits a catalog change that starts a backup or restore, and returns the job's id as SHOW TRANSACTIONS lists
+    /// it.
     pub(crate) async fn begin_transaction(&self, change: RecoveryChange) -> Result<u64> {
         match self.apply_recovery_change(change).await? {
             CatalogOutcome::Transaction(id) => Ok(id),
@@ -113,6 +115,7 @@ impl Router {
     }
 }
 
+/// Returns the 40003 error for a catalog change that may or may not have been applied. `why` becomes its detail.
 pub(crate) fn outcome_unknown(why: &str) -> Error {
     error!(StatementCompletionUnknown, "it is not known whether the catalog change was applied")
         .with_detail(why.to_owned())

@@ -29,7 +29,8 @@ struct LeaderHint {
     last_tried: Option<DnodeId>,
     /// The dnode that last confirmed its leadership, and the time at which it was probed.
     confirmed: Option<(DnodeId, Instant)>,
-    /// The start of the last round of probes, which all waiting requests share.
+    /// When the vgroup's replicas were last asked which of them leads. It keeps concurrent requests from each sending
+    /// their own probes.
     probed_at: Option<Instant>,
 }
 
@@ -58,8 +59,9 @@ impl Router {
         })
     }
 
-    /// Waits until a dnode other than `asked` confirms, after this call, that it leads a vgroup without a local
-    /// replica.
+    /// Waits until a dnode other than `asked` newly confirms that it leads the vgroup, so that the caller can give up
+    /// on its request to `asked`. It polls the other replicas, because this dnode has none of its own to learn the
+    /// leader from.
     pub(super) async fn wait_for_other_leader(&self, vgroup: VgroupId, asked: &Member) {
         let begun = Instant::now();
         tokio::time::sleep(PROBE_INTERVAL).await;

@@ -29,7 +29,8 @@ use crate::vnodes::VnodeManager;
 use leaders::LeaderCache;
 use meta_health::MetaHealth;
 
-/// The maximum time that a dnode may take to respond before it is reported to a client as unreachable.
+/// The timeout for the status request that checks whether a dnode is reachable, for example to name it in a "no leader"
+/// error.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The delay between two attempts to find a leader.

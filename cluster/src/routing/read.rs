@@ -97,10 +97,11 @@ impl Router {
         }
     }
 
-    /// Handles a read that the local replica could not serve: waits briefly before a retry, or fails at the deadline.
+    /// Prepares to retry a read that the local replica could not serve. Waits briefly unless another leader is already
+    /// known, and fails once `deadline` has passed.
     ///
-    /// A stopped replica may have moved, may be reopened soon, or may have been replaced as leader. It causes an
-    /// immediate error only if it is the only replica.
+    /// If the local replica has stopped and is the vgroup's only one, fails at once. Otherwise a retry may succeed,
+    /// because the replica may have moved, be reopened or be replaced as leader.
     async fn wait_before_retry(&self, vgroup: VgroupId, lost: &ProposeError, deadline: Instant) -> Result<()> {
         if let ProposeError::Stopped(why) = lost
             && self.vnodes.replica(vgroup).is_some_and(|replica| replica.group.is_sole_voter())
@@ -176,8 +177,8 @@ fn find_relation(catalog: &Catalog, database: DatabaseId, suid: Suid) -> Option<
     database.relations.get_by_suid(suid)
 }
 
-/// Converts a vgroup's lookup result into a table. It is a child table, or the single series of a relation that was
-/// renamed in the meantime.
+/// Builds the [`Table`] for a name that a vgroup found in its storage. This is normally a child table of `parent`. If
+/// `parent` is a normal or plain table, which happens after a concurrent rename, returns `parent` itself.
 fn to_table(parent: &Arc<Relation>, name: &str, vgroup: VgroupId, found: FoundTable) -> Table {
     if parent.kind != model::schema::RelationKind::Super {
         return Table::Relation(parent.clone());

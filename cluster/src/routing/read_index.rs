@@ -18,12 +18,12 @@ use crate::peers::{FollowerReadTarget, ReadIndex, Request, Response};
 /// staleness. The refresh also shows which replicas are keeping up.
 const REFRESH_AFTER: Duration = Duration::from_secs(1);
 
-/// The number of read indexes kept per vgroup. The oldest acceptable one is used, because a replica has most likely
-/// applied it.
+/// The number of recent read indexes (commit indexes reported by the leader) that are cached per vgroup. A follower
+/// read uses the oldest that meets its staleness limit, because a follower has most likely applied that one.
 const READ_INDEXES_MAX: usize = 16;
 
-/// A reading of both clocks of this machine. The monotonic clock stops while the machine is suspended, and the wall
-/// clock can be set back.
+/// A reading of the monotonic clock and the wall clock, for measuring staleness. Elapsed time is the larger of their
+/// two differences, because the monotonic clock stops during a suspend and the wall clock can be set back.
 #[derive(Clone, Copy, Debug)]
 struct ClockSample {
     monotonic: Instant,
@@ -46,7 +46,8 @@ impl ClockSample {
 struct ReadIndexHistory {
     /// The read indexes with the time at which each was requested, oldest first.
     indices: VecDeque<(ClockSample, u64)>,
-    /// The replicas that were keeping up at the newest read index and have not failed a read since.
+    /// The replicas that may serve follower reads: those that the leader last reported as caught up, except any that
+    /// have failed a read since.
     replicas: Vec<u64>,
     /// Whether a background refresh is in progress.
     refreshing: bool,
@@ -144,8 +145,9 @@ impl ReadIndexCache {
             .collect())
     }
 
-    /// Returns a cached read index within the staleness limit, or requests one from the leader. A requested index is
-    /// valid however long the response takes, because it covers all writes from before this read.
+    /// Returns the log index that a replica must have applied to serve a read that is at most `staleness` out of date.
+    /// Uses a cached index if it is recent enough, and otherwise asks the leader. The leader's answer is valid however
+    /// long it takes, because it covers all writes from before this read.
     async fn read_index(self: &Arc<Self>, vgroup: VgroupId, staleness: Duration) -> Result<ReadIndex> {
         let now = ClockSample::now(&self.context);
         let known = self.indexes.vgroups.lock().get_mut(&vgroup).and_then(|said| {
@@ -165,7 +167,8 @@ impl ReadIndexCache {
         Ok(mark)
     }
 
-    /// Excludes a replica that failed a read until the next read index, so that other reads do not wait for it.
+    /// Stops sending follower reads to a replica that failed one, until the leader next reports it as caught up. This
+    /// keeps other reads from waiting for it too.
     pub(crate) fn exclude_replica(&self, vgroup: VgroupId, place: Place) {
         self.indexes.update(vgroup, |said| said.replicas.retain(|replica| *replica != place.id));
     }
@@ -181,8 +184,8 @@ impl ReadIndexCache {
     }
 }
 
-/// Returns the vgroup's vnodes on dnode `own` and in its zone, in that order. Returns none if the vgroup has only one
-/// vnode.
+/// Returns the candidates for a follower read: the vgroup's replica on dnode `own` first, then those in the same zone.
+/// Returns none if the vgroup has only one vnode, which is then the leader.
 fn nearby_replicas(catalog: &Catalog, vgroup: VgroupId, own: DnodeId) -> Vec<Place> {
     let several = catalog.vgroups.get(&vgroup).filter(|vgroup| vgroup.vnodes().count() > 1);
     let Some(vgroup) = several.filter(|_| catalog.level >= feature_level::FOLLOWER_READS) else { return Vec::new() };

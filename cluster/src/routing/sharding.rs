@@ -11,7 +11,7 @@ use model::{Name, Result, Sid, Suid, VgroupId, fail};
 
 use crate::vgroup::entry_batch::{BatchStep, EntryBatch};
 
-/// Splits a write by vgroup. Returns the steps of each vgroup in the order of the statement.
+/// Splits a write by the vgroups that store its tables. Returns each vgroup's operations in their original order.
 pub(super) fn split_by_vgroup(catalog: &Catalog, batch: WriteBatch) -> Result<BTreeMap<VgroupId, Vec<BatchStep>>> {
     let Some(database) = catalog.database_by_id(batch.database) else {
         fail!(InvalidCatalogName, "database {} does not exist", batch.database);
@@ -49,7 +49,8 @@ fn into_strings(names: Vec<Name>) -> Vec<String> {
     names.into_iter().map(String::from).collect()
 }
 
-/// Converts a step back into the change that it was made from.
+/// Converts an operation that was routed to one vgroup back into a [`Change`], so that it can be routed again after a
+/// vgroup split.
 fn step_to_change(step: BatchStep) -> Result<Change> {
     let BatchStep { operation, names, selection: _ } = step;
     Ok(match operation {
@@ -93,7 +94,8 @@ fn step_to_change(step: BatchStep) -> Result<Change> {
 /// Collects the shard batches of one write by routing each change to the vgroups of its tables.
 struct ShardRouter<'a> {
     database: &'a Database,
-    /// The last hash of each vgroup in ascending order, for the same lookup as in [`Catalog::vgroup_of`].
+    /// The upper end of each vgroup's range of table name hashes, in ascending order. A binary search finds a table's
+    /// vgroup, as in [`Catalog::vgroup_of`].
     hash_ends: Vec<(u32, VgroupId)>,
     steps: BTreeMap<VgroupId, Vec<BatchStep>>,
 }
@@ -154,8 +156,8 @@ impl ShardRouter<'_> {
         cut
     }
 
-    /// Checks that a table of relation `suid` may be created as `name`. Relations and views in the catalog take
-    /// precedence.
+    /// Fails if a view or relation in the catalog already has the `name` of a table that is about to be created in a
+    /// vgroup. The normal or plain table `suid` may use its own name.
     fn check_name_available(&self, suid: Suid, name: &str) -> Result<()> {
         let other = self
             .database
@@ -168,7 +170,8 @@ impl ShardRouter<'_> {
         Ok(())
     }
 
-    /// Returns whether the relation keeps all its rows in one series, which is created and dropped with it.
+    /// Returns whether `suid` is a normal or plain table. Unlike a super table, it stores all its rows in one series,
+    /// which is created and dropped with it.
     fn is_single_series(&self, suid: Suid) -> bool {
         let relation = self.database.relations.get_by_suid(suid);
         relation.is_some_and(|relation| relation.kind != RelationKind::Super)
@@ -263,8 +266,8 @@ impl ShardRouter<'_> {
     }
 }
 
-/// Splits rows by vgroup, in ascending order of vgroup. `vgroups[i]` is the vgroup of `rows.tables[i]`. All resulting
-/// batches share the columns, so each comes with the positions of its own rows.
+/// Splits rows by vgroup, in ascending order of vgroup. `vgroups[i]` is the vgroup of `rows.tables[i]`. The column
+/// arrays are shared and not split, so each batch comes with the indexes of its rows in those arrays.
 fn partition_rows(rows: RowBatch, vgroups: &[VgroupId]) -> Result<Vec<(VgroupId, RowBatch, Vec<u32>)>> {
     let count = u32::try_from(rows.rows()).map_err(|_| model::Error::internal("a batch has 2^32 or more rows"))?;
     let mut all = vgroups.to_vec();

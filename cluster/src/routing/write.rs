@@ -22,8 +22,8 @@ use crate::vgroup::Replica;
 use crate::vgroup::entry_batch::{BatchStep, ENTRY_BATCH_BYTES_MAX, EntryBatch, estimate_bytes, split_into_entries};
 use crate::vgroup::replica::{ReplicaError, into_applied};
 
-/// The maximum number of retries for an entry batch whose table lookup was stale. A retry fails again only if another
-/// table is dropped concurrently.
+/// The maximum number of retries for a write that was rejected because a table was dropped between looking it up and
+/// applying the write. Each further rejection takes another concurrent drop.
 const STALE_RETRIES_MAX: usize = 8;
 
 /// The maximum time that a write waits for a vgroup split to finish.
@@ -32,7 +32,8 @@ const SPLIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The result of proposing an entry batch to a local replica.
 type LocalProposal = Result<(Arc<Replica>, PendingProposal), ReplicaError>;
 
-/// A guard that marks a vgroup as paused for a split while a write is waiting for it.
+/// Marks a vgroup as being split for as long as a write waits for that split. New writes to the database then wait
+/// before they reserve memory.
 struct SplitWaitGuard<'a>(&'a Router, VgroupId);
 
 impl<'a> SplitWaitGuard<'a> {
@@ -150,7 +151,8 @@ impl Router {
         Ok(total)
     }
 
-    /// Returns a stamp with this process's writer id and its next sequence number. The leader adds the timestamp.
+    /// Returns the unique id of a new write, by which retries are recognized: this process's writer id and its next
+    /// sequence number. The leader fills in the timestamp.
     fn next_stamp(&self) -> Stamp {
         let (writer, seq) = self.context.next_write_id();
         Stamp { hlc: 0, origin: 0, writer, seq }
@@ -224,8 +226,8 @@ impl Router {
         }
     }
 
-    /// Waits for the split of `old` to end, and then writes an entry batch to the vgroups that cover its hash range.
-    /// `old` must have certainly not applied the batch, and never will.
+    /// Waits until the split of vgroup `old` has ended, and sends the write `part` to the vgroups that now store its
+    /// tables. The caller must know that `old` has not applied the write and never will.
     async fn reroute_after_split(&self, old: &Vgroup, part: EntryBatch) -> Result<Effect> {
         let waiting = SplitWaitGuard::new(self, old);
         let catalog = self.wait_for_split(old.id, part.epoch).await?;
@@ -234,7 +236,8 @@ impl Router {
         Outcome { shards: Box::pin(self.write_shard_batches(&catalog, part.database, shares)).await }.total()
     }
 
-    /// Waits until the split of a vgroup in `epoch` has finished or was aborted, and returns the catalog.
+    /// Waits until a vgroup's split has finished or was aborted, and returns the catalog that shows it. `epoch` is the
+    /// vgroup's epoch from before the split.
     async fn wait_for_split(&self, vgroup: VgroupId, epoch: u64) -> Result<Arc<Catalog>> {
         let deadline = Instant::now() + SPLIT_TIMEOUT;
         loop {
@@ -251,8 +254,8 @@ impl Router {
         }
     }
 
-    /// Determines the outcome of an entry batch that `old` may have applied before it was split. The new vgroups
-    /// inherit its record of applied writes.
+    /// Completes a write that vgroup `old` may or may not have applied before it was split. Asks one of the new
+    /// vgroups, which inherit the record of applied writes, and resends the write only if it was not applied.
     async fn resolve_after_split(&self, old: &Vgroup, part: EntryBatch, why: &str) -> Result<Effect> {
         let catalog = self.context.catalog();
         let heir = catalog.vgroups.values().find(|of| of.database == old.database && of.hash_begin == old.hash_begin);
@@ -291,8 +294,8 @@ impl Router {
         }
     }
 
-    /// Returns the retention cutoff of each time-series relation from which `part` deletes a range. Queries do not see
-    /// older keys.
+    /// Returns the oldest timestamp that KEEP retains, for each time-series relation from which `part` deletes a range.
+    /// Older rows are invisible to queries, so DELETE must not count them.
     pub(crate) fn retention_cutoffs(&self, part: &EntryBatch) -> BTreeMap<Suid, i64> {
         let floors = part.steps.iter().filter_map(|step| {
             let Operation::DeleteRange { suid, .. } = step.operation else { return None };

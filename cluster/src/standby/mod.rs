@@ -40,25 +40,28 @@ use crate::vnodes::VnodeManager;
 use crate::wal_archive::{LAG_TOLERANCE_MS, WalArchiver};
 use successor::{check_new_owner, check_no_successor, find_new_owner};
 
-/// The maximum number of segments that are replayed in one step.
+/// The maximum number of archive segments that a standby replays per database in one poll of the object store.
 const SEGMENTS_PER_STEP_MAX: usize = 64;
 
 /// The delay before a failed restore is started again.
 const RESTORE_RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// The state that a standby keeps between two steps.
+/// The state that a standby keeps between two polls of its source's object store.
 #[derive(Default)]
 pub(crate) struct StandbyCache {
     backups: Vec<ListedBackup>,
-    /// The transaction of each database's last restore, and the time at which it was last seen running.
+    /// For each database name, the transaction id of its last restore and when that was last seen running. It is used
+    /// to delay the retry of a failed restore.
     restores: BTreeMap<String, (u64, Instant)>,
-    /// The timelines that end with a DROP DATABASE.
+    /// The ids of the WAL archive timelines that end with a DROP DATABASE, so that the standby does not try to restore
+    /// those databases again.
     dropped: BTreeSet<u64>,
     /// The last segment that was replayed for each database.
     last_segments: BTreeMap<DatabaseId, ReplayedSegment>,
 }
 
-/// The fields of a segment that determine whether and when the next one is due.
+/// A summary of the last archive segment that a standby replayed for a database. It shows whether more segments are
+/// expected and how often, so that lag can be reported.
 #[derive(Clone, Copy)]
 struct ReplayedSegment {
     number: u64,
@@ -87,8 +90,8 @@ pub(crate) struct StandbyFollower {
 }
 
 impl StandbyFollower {
-    /// Makes the standby follow its source, one step at a time, until the job is cancelled. Reports a step that takes
-    /// too long.
+    /// Keeps a standby up to date by polling its source's object store and replaying new data, until the job is
+    /// cancelled. Records a problem in the catalog if one pass takes too long.
     pub(crate) async fn run_standby(&self) {
         loop {
             let (mut step, patience) = (pin!(self.advance_standby()), self.stores.store_timeout());
@@ -101,8 +104,8 @@ impl StandbyFollower {
         }
     }
 
-    /// Advances every database of the standby by one step. Returns whether they have everything that was in the object
-    /// store at the time of the call.
+    /// Polls the source's object store once, and restores each database or replays its next archive segments. Returns
+    /// `true` if the standby now has everything that was stored when the call began.
     pub(crate) async fn advance_standby(&self) -> Result<bool> {
         let (mut follower, mut troubles) = (self.follower.lock().await, Vec::new());
         let outcome = self.run_standby_step(&mut follower, &mut troubles).await;
@@ -157,6 +160,8 @@ impl StandbyFollower {
         }
     }
 
+    /// Runs PROMOTE STANDBY, which makes this cluster accept writes. Unless `force` is set, first replays everything in
+    /// the object store. Returns the notices for the client.
     pub(crate) async fn promote_standby(&self, force: bool) -> Result<Vec<String>> {
         let mut catalog = self.router.refresh().await?;
         if catalog.is_standby() && !force {
@@ -186,7 +191,8 @@ impl StandbyFollower {
     }
 }
 
-/// One step of a standby, in which each database is restored or replays its new segments.
+/// The state of one pass in which a standby polls the object store, and restores each database or replays its new
+/// archive segments.
 struct StandbyStep<'a> {
     service: &'a StandbyFollower,
     catalog: &'a Catalog,
@@ -195,7 +201,8 @@ struct StandbyStep<'a> {
     restores: &'a mut BTreeMap<String, (u64, Instant)>,
     dropped: &'a mut BTreeSet<u64>,
     last_segments: &'a mut BTreeMap<DatabaseId, ReplayedSegment>,
-    /// The reasons why databases are stuck or lagging. Only errors prevent a promotion.
+    /// Collects the reasons why databases are stuck or lagging, for alerts. An entry here does not itself block PROMOTE
+    /// STANDBY, which fails only if the pass returns an error.
     problems: &'a mut Vec<String>,
 }
 
@@ -243,17 +250,17 @@ impl StandbyStep<'_> {
         }
     }
 
-    /// Advances a database whose base backups are no longer in the object store. New segments may still arrive for it.
+    /// Replays new archive segments for a standby database whose base backups are no longer in the object store.
+    /// Returns whether it is caught up.
     async fn replay_without_base_backup(&mut self, name: &str, followed: &ReplayState) -> Result<bool> {
         let catalog = self.service.context.catalog();
         let Some((own, link)) = catalog.database(name).zip(followed.link) else { return Ok(true) };
         let current = self.replay_segments(own, followed, link).await?;
-        current
-            .ok_or_else(|| error!(UndefinedObject, "a vgroup was split, and there is no base backup to restore from"))
+        current.ok_or_else(|| error!(UndefinedObject, "cannot replay past a vgroup split: no base backup is available"))
     }
 
-    /// Advances the time up to which a standby database is current, if the source has recorded that it stayed idle
-    /// after the last replayed segment.
+    /// Keeps an idle database from appearing to lag on the standby. If the source has recorded that nothing was written
+    /// from the last replayed segment until some time, marks the database as current up to that time.
     async fn apply_idle_time(
         &mut self,
         database: DatabaseId,
@@ -274,7 +281,8 @@ impl StandbyStep<'_> {
         Ok(())
     }
 
-    /// Restores or advances the database whose newest base backup is `base`. Returns whether it is caught up.
+    /// Brings one standby database closer to its source: replays new archive segments if possible, and otherwise starts
+    /// a restore from `base`, its newest base backup. Returns whether it is caught up.
     async fn sync_database(&mut self, manifest: &Manifest, base: &DatabaseBackup) -> Result<bool> {
         let name = base.name();
         if let Some((id, _)) = restores(self.catalog).find(|(_, restore)| restore.slice.database.name == name) {
@@ -302,8 +310,8 @@ impl StandbyStep<'_> {
         self.start_restore(manifest, base).await
     }
 
-    /// Replays the next segments of a database. Returns whether those were all, or `None` if they contain a vgroup
-    /// split.
+    /// Replays a database's next archive segments. Returns `Some(true)` if it is now caught up, and `Some(false)` if
+    /// more remain. Returns `None` without replaying if the source split a vgroup, which requires a new restore.
     async fn replay_segments(
         &mut self,
         own: &Database,
@@ -342,8 +350,8 @@ impl StandbyStep<'_> {
         Ok(Some(cut == *behind.end()))
     }
 
-    /// Applies the DDL of the given segments. This must precede their entries, so that the catalog covers all data in
-    /// the vnodes whenever the standby is promoted.
+    /// Applies the DDL in the given archive segments to the standby's catalog. It must run before their writes are
+    /// replayed, so that a promotion at any moment finds a definition for all stored data.
     async fn replay_ddl(&self, own: &Database, cuts: &[ArchiveSegment]) -> Result<()> {
         let epoch = cuts.iter().flat_map(|cut| &cut.stretches).map(|stretch| stretch.vgroup.epoch).max().unwrap_or(0);
         let numbers = cuts.last().map(|last| last.numbers.clone()).unwrap_or_default();
@@ -385,8 +393,8 @@ impl StandbyStep<'_> {
         Ok(())
     }
 
-    /// Starts restoring a database up to its last segment. Returns `true` if no restore is needed because the source
-    /// dropped it.
+    /// Starts restoring a database on the standby from `base` and all later archive segments, and returns `false` (not
+    /// caught up). If the source has dropped the database, drops it here instead and returns `true`.
     async fn start_restore(&mut self, manifest: &Manifest, base: &DatabaseBackup) -> Result<bool> {
         let timeline = base.link.map(|link| link.timeline);
         if timeline.is_some_and(|timeline| self.dropped.contains(&timeline)) {
@@ -411,8 +419,8 @@ impl StandbyStep<'_> {
         Ok(false)
     }
 
-    /// Drops databases that are missing from a later backup of the whole cluster, and renamed databases once they exist
-    /// under their new name.
+    /// Drops the standby's databases that the source no longer has. These are databases missing from a newer
+    /// whole-cluster backup, and the old copy of a renamed database once it is restored under its new name.
     async fn drop_missing_databases(&self, bases: &[(&Manifest, &DatabaseBackup)]) -> Result<()> {
         let whole_ms = bases.iter().filter(|(of, _)| of.whole).map(|(of, _)| of.moment.began_ms).max();
         for (name, followed) in &self.standby.databases {

@@ -17,8 +17,9 @@ use crate::vgroup::{Replica, halt_to_error};
 use crate::vnodes::files::run_disk_io;
 use crate::wal_archive::log_shipping::decode_log_blob;
 
-/// Converts an entry of the source `vgroup` into one for the standby's `database`, and adds its position in the source
-/// log. For Raft's internal entries, only the position remains.
+/// Converts an archived log entry into one for the standby's `database`. Appends an operation that records the source
+/// `vgroup` and log `index`, so that replay can resume there. A Raft-internal entry (`None`) yields only that
+/// operation.
 fn to_standby_entry(entry: Option<Entry>, vgroup: VgroupId, index: u64, database: DatabaseId) -> Entry {
     let mut entry = entry.unwrap_or(Entry { stamp: Stamp::default(), database, epoch: 0, operations: Vec::new() });
     entry.operations.retain(|operation| !operation.is_bookmark());
@@ -59,7 +60,7 @@ impl StandbyFollower {
             let (entries, mut proposed): (Vec<_>, _) = (entries.await?, None);
             for (index, bytes) in entries {
                 if index > last + 1 || bytes.len() > RECORD_PAYLOAD_BYTES_MAX {
-                    fail!(DataCorrupted, "archived entry {index} of vgroup {} cannot follow entry {last}", source.0);
+                    fail!(DataCorrupted, "cannot replay archived entry {index} of vgroup {} after {last}", source.0);
                 }
                 if index > last {
                     (last, proposed) = (index, Some(replica.group.propose(bytes).await.map_err(not_leader_error)?));

@@ -18,8 +18,8 @@ pub(super) async fn find_new_owner(archive: &Archive, standby: &Standby) -> Resu
     Ok(owners.last().map(|last| last.source).filter(|source| was_owner && *source != standby.cluster))
 }
 
-/// Checks that the standby can follow the new owner `heir`. It must have all of the standby's databases, because table
-/// ids from two clusters would collide.
+/// Checks that the standby can switch to following the cluster `heir`, which has taken over its source's remote WAL.
+/// That cluster must have all of the standby's databases, because table ids from two clusters would collide.
 pub(super) fn check_new_owner(catalog: &Catalog, backups: &[ListedBackup], heir: u64) -> Result<()> {
     let taken_over = format!("cluster {heir:016x} has taken over the remote WAL of the source");
     if catalog.level < feature_level::FINAL_SEGMENTS {
@@ -41,7 +41,8 @@ pub(super) fn check_new_owner(catalog: &Catalog, backups: &[ListedBackup], heir:
     Ok(())
 }
 
-/// Fails if another cluster has backed up one of the standby's databases after the last time replayed from the source.
+/// Fails if another cluster appears to have replaced the standby's source: it has backed up a copy of one of the
+/// databases more recently than the last data replayed from the source.
 pub(super) fn check_no_successor(catalog: &Catalog, backups: &[ListedBackup]) -> Result<()> {
     let Some(standby) = &catalog.recovery.standby else { return Ok(()) };
     // Ignore the standby's own backups, which hold nothing that it lacks.
@@ -59,7 +60,7 @@ pub(super) fn check_no_successor(catalog: &Catalog, backups: &[ListedBackup]) ->
         if let Some(other) = others().find(continues) {
             fail!(
                 ObjectNotInPrerequisiteState,
-                "cluster {:016x} has continued database \"{name}\" in this object store after {}: \
+                "cluster {:016x} may have replaced the source, because it backed up database \"{name}\" after {}: \
                  set up a new standby to follow it",
                 other.cluster,
                 format_time_ms(followed.until_ms)

@@ -16,8 +16,8 @@ use crate::context::AlertCondition;
 pub(crate) struct Alerts(Mutex<BTreeMap<(DnodeId, &'static str), Alert>>);
 
 impl Alerts {
-    /// Replaces the active alerts with `wrong`, and logs those that start or end. An alert that continues keeps its
-    /// start time.
+    /// Replaces the active alerts with the currently observed problems (`wrong`), and logs alerts that start or end. An
+    /// alert that continues keeps its start time.
     pub(super) fn set(&self, now_ms: i64, wrong: Vec<AlertCondition>) {
         let mut known = self.0.lock();
         let mut before = std::mem::take(&mut *known);

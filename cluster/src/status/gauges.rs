@@ -22,7 +22,7 @@ pub struct Gauges {
     pub vnodes: Vec<VnodeGauges>,
     /// The unhealthy vnodes with the reason: they cannot be opened, have halted, or are being rebuilt from their peers.
     pub broken: BTreeMap<u32, String>,
-    /// The lead of each other dnode's clock over the local clock, in milliseconds.
+    /// For each other dnode, its id and how many milliseconds its clock is ahead of the local one (negative if behind).
     pub clock_offsets: Vec<(u32, i64)>,
     /// The number of restores that this dnode sees making no progress.
     pub restores_stalled: usize,
@@ -34,7 +34,7 @@ pub struct Gauges {
     pub archive_lags: Vec<(String, i64)>,
     /// For each database, whether its WAL archive or remote WAL is failing, lagging or without a base backup.
     pub failing_archives: Vec<(String, bool)>,
-    /// The number of databases without a WAL archive, in a cluster that archives other databases.
+    /// The number of databases without a WAL archive. It is 0 if the cluster does not use WAL archiving at all.
     pub unarchived_databases: usize,
     /// On a standby, the lag of each database relative to its source, in milliseconds.
     pub standby_lags: Vec<(String, i64)>,

@@ -1,4 +1,5 @@
-//! Collects the status of the dnodes for SHOW VNODES, SHOW MNODES and SHOW DNODES.
+//! Reports on the cluster: the status for SHOW VNODES, SHOW MNODES and SHOW DNODES, the alerts, and the values for
+//! `/health` and `/metrics`.
 
 pub(crate) mod alerts;
 pub(crate) mod gauges;
@@ -155,8 +156,8 @@ fn mark_leaders_without_quorum(vnodes: &mut [VnodeStatus], catalog: &Catalog) {
     }
 }
 
-/// Reports a follower as unsynced if it lacks entries that the witness knows of. The witness would not vote for it, so
-/// it cannot take over yet.
+/// Changes a follower's displayed role to `unsynced` if it is behind the log of its vgroup's witness. The witness would
+/// not vote for that follower, so it cannot become the leader yet.
 fn mark_unsynced(vnodes: &mut [VnodeStatus]) {
     let heard: Vec<(VgroupId, u64)> =
         vnodes.iter().filter(|of| of.role == "arb").map(|witness| (witness.vgroup, witness.applied)).collect();

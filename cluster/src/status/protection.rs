@@ -80,8 +80,8 @@ impl StatusReporter {
         list_unarchived(&catalog).filter(|_| archives).map(|database| database.name.clone()).collect()
     }
 
-    /// Returns the problem of a WAL archive, if it has one. A missing mnode leader counts, because it stops archiving
-    /// and cannot be recorded in the catalog.
+    /// Describes why a WAL archive is unhealthy, or returns `None` if it is healthy. Also checks for a leaderless mnode
+    /// group, which stops archiving but cannot be recorded in the archive's catalog status.
     fn archive_problem(&self, own: &ArchiveState) -> Option<String> {
         self.router
             .mnode_leader_error()

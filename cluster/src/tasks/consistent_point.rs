@@ -23,7 +23,8 @@ pub(crate) struct LogPositions {
     pub(crate) positions: Vec<(VgroupId, LogSummary)>,
 }
 
-/// A consistent point, its bound in each vgroup's log, and a catalog that contains every relation in those logs.
+/// Where a backup or archive segment ends: a point in time, the matching end of each vgroup's log, and a catalog that
+/// defines every relation in those logs.
 pub(crate) struct ConsistentBounds {
     pub(crate) point: ConsistentPoint,
     pub(crate) bounds: Vec<LogBound>,
@@ -31,7 +32,8 @@ pub(crate) struct ConsistentBounds {
 }
 
 impl TaskClient {
-    /// Asks the leader of each vgroup for its log position, and whether it has new entries after the given one.
+    /// Asks the leader of each vgroup for its current log position, and whether any data has changed since the position
+    /// given for that vgroup.
     pub(crate) async fn collect_log_positions(
         &self,
         vgroups: Vec<(VgroupId, Option<Position>)>,
@@ -47,8 +49,9 @@ impl TaskClient {
         Ok(LogPositions { began_ms, positions: try_join_all(vgroups.into_iter().map(look)).await? })
     }
 
-    /// Chooses the consistent point by collecting the log positions a second time. Fails with 40001 if a vgroup no
-    /// longer exists.
+    /// Chooses a common time at which a backup or archive segment ends in all vgroups. Asks the leaders for their log
+    /// positions again: each log's end lies between its position in `first` and the new one. Fails with 40001 if a
+    /// vgroup no longer exists.
     pub(crate) async fn choose_consistent_point(&self, first: &LogPositions) -> Result<ConsistentBounds> {
         let time_ms = self.context.wall_clock_ms();
         tokio::time::sleep(Duration::from_millis(2)).await;

@@ -18,7 +18,7 @@ use crate::vnodes::VnodeManager;
 /// The delay between two attempts to find a leader.
 const LEADER_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Performs the tasks that are addressed to this dnode.
+/// Performs the steps of backup, archive, standby and replication jobs that are sent to this dnode.
 pub(crate) trait TaskHandler: Send + Sync {
     /// Performs one task. The future is boxed because a task may send further tasks.
     fn perform(&self, task: RecoveryTask) -> BoxFuture<'_, Result<TaskResponse>>;
@@ -35,14 +35,15 @@ pub(crate) fn not_leader_error<T>(_why: T) -> Error {
     error!(CannotConnectNow, "this dnode is not the leader")
 }
 
-/// Returns the internal error for a report of the wrong kind.
+/// Returns the internal error for a dnode's response whose variant does not match the task that was sent.
 pub(crate) fn unexpected_report(report: &TaskResponse) -> Error {
     Error::internal(format!("unexpected response from a dnode: {report:?}"))
 }
 
 /// Sends a [`RecoveryTask`] to the dnode that must perform it, which may be this one.
 pub(crate) struct TaskClient {
-    /// Performs the tasks addressed to this dnode. It is set later, because it depends on the users of this client.
+    /// Performs the tasks that this dnode sends to itself. It is set after construction, because the handler is built
+    /// from services that need this client.
     handler: OnceLock<Weak<dyn TaskHandler>>,
     router: Arc<Router>,
     vnodes: Arc<VnodeManager>,

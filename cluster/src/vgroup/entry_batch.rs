@@ -38,20 +38,21 @@ pub(crate) struct EntryBatch {
 pub(crate) struct BatchStep {
     pub(crate) operation: Operation,
     pub(crate) names: Vec<Name>,
-    /// For an [`Operation::Write`], the rows of its columns that belong to this step. `None` means all rows.
+    /// For an [`Operation::Write`], the indexes of the rows to write within its column arrays. `None` means all rows.
     ///
-    /// The vgroups of a statement share its columns, and each entry copies out its own rows. The keys and ordinals
-    /// already contain only the selected rows.
+    /// A statement that spans several vgroups shares one set of column arrays, from which each log entry copies its own
+    /// rows. The keys and table ordinals already contain only the selected rows.
     pub(crate) selection: Option<Vec<u32>>,
 }
 
 impl BatchStep {
-    /// Creates a step that uses all rows of its columns, if it has any.
+    /// Creates a step for `operation` on the tables in `names`. A write includes every row of its column arrays.
     pub(crate) fn new(operation: Operation, names: Vec<Name>) -> Self {
         Self { operation, names, selection: None }
     }
 
-    /// Returns whether every row's table has a name. Otherwise the log would get an entry that no replica can read.
+    /// Returns whether `names` has an entry for every table that the operation refers to. A step that fails this check
+    /// would produce a log entry that no replica can read.
     fn has_all_names(&self) -> bool {
         match &self.operation {
             Operation::Write(chunk) => chunk.targets.len() == self.names.len(),
@@ -60,7 +61,7 @@ impl BatchStep {
         }
     }
 
-    /// Returns the item to encode for this step as it is, without resolving names.
+    /// Returns this operation as input for the log entry encoder, with its table names not yet resolved to ids.
     fn item(&self) -> Item<'_> {
         match &self.operation {
             Operation::Write(chunk) => self.write_item(chunk, &chunk.targets),
@@ -68,13 +69,15 @@ impl BatchStep {
         }
     }
 
-    /// Returns the item that writes this step's rows of `chunk` to `targets`.
+    /// Returns the input for the log entry encoder that writes this step's selected rows of `chunk` to the tables in
+    /// `targets`.
     pub(crate) fn write_item<'a>(&'a self, chunk: &'a Chunk, targets: &'a [Target]) -> Item<'a> {
         Item::Rows(Rows { chunk, targets, picked: self.selection.as_deref() })
     }
 }
 
-/// The wire form of a [`EntryBatch`]: the table names of each step, and the encoded entry.
+/// The form in which an [`EntryBatch`] is sent to the leader: the table names of each operation, and the encoded log
+/// entry.
 #[derive(Serialize, Deserialize)]
 struct EncodedBatch {
     names: Vec<Vec<Name>>,
@@ -108,7 +111,8 @@ impl EntryBatch {
     }
 }
 
-/// Splits the steps of a shard batch into groups of at most `bytes_max` estimated bytes, one for each log entry.
+/// Divides the operations of a write to one vgroup into groups of at most `bytes_max` estimated bytes. Each group
+/// becomes one log entry.
 pub(crate) fn split_into_entries(steps: Vec<BatchStep>, bytes_max: usize) -> Vec<Vec<BatchStep>> {
     let mut parts = Vec::new();
     let mut open = Vec::new();
@@ -159,7 +163,8 @@ fn split_step(step: BatchStep, bytes_max: usize) -> Vec<BatchStep> {
     halves.into_iter().flat_map(|half| split_step(half, bytes_max)).collect()
 }
 
-/// Returns a step with `rows` rows of a chunk, starting at `from`, and with only the targets that they need.
+/// Returns a write of `rows` consecutive rows of `chunk`, starting at row index `from`. It lists only the tables that
+/// those rows belong to.
 fn slice_rows(chunk: &Chunk, names: &[Name], picked: Option<&[u32]>, from: usize, rows: usize) -> BatchStep {
     let mut used = BTreeMap::new();
     let mut ordinals = Vec::new();

@@ -59,7 +59,8 @@ impl StateMachine for VnodeMachine {
         }
     }
 
-    /// Describes the state on disk. The snapshot's files are only created when it is sent.
+    /// Returns a Raft snapshot of the vnode's flushed state, or `None` if nothing has been flushed. The snapshot's
+    /// files are created only when it is sent.
     fn snapshot(&self) -> io::Result<Option<SnapshotWithMeta>> {
         let meta = Shard::snapshot_meta(self.shard.vnode()?.durable_snapshot())?;
         Ok(meta.last_log_id.is_some().then(|| SnapshotWithMeta { meta, snapshot: Snapshot::Vnode(self.shard.clone()) }))

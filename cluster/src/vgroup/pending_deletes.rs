@@ -11,16 +11,18 @@ use model::command::Operation;
 use model::{Suid, TimeRange};
 use parking_lot::Mutex;
 
-/// The recent deletes that a vgroup's leader has proposed.
+/// The deletes from plain tables that a vgroup's leader has proposed but may not have applied yet. UPDATEs check them,
+/// so that they do not recreate deleted rows.
 #[derive(Default)]
 pub(crate) struct PendingDeletes(Mutex<DeleteQueue>);
 
-/// The remembered deletes, and the UPDATEs that may still need them.
+/// Recently proposed deletes, and the UPDATEs in progress that must be checked against them.
 #[derive(Default)]
 struct DeleteQueue {
     /// The deletes, ordered by timestamp.
     deletes: VecDeque<PendingDelete>,
-    /// The number of UPDATEs being resolved, by the timestamp that the vnode had applied when they started.
+    /// Counts the UPDATEs in progress, keyed by the timestamp of the last applied log entry when each began. Deletes
+    /// newer than the lowest key must be kept.
     active_updates: BTreeMap<u64, usize>,
 }
 
@@ -39,8 +41,8 @@ enum DeletedRows {
     Range(TimeRange),
 }
 
-/// Registers an UPDATE that is being resolved. Deletes that it may have missed are remembered until this guard is
-/// dropped.
+/// Held while the leader prepares an UPDATE. Until it is dropped, deletes that were not yet applied when the UPDATE
+/// began are remembered, so that the UPDATE can skip their rows.
 pub(crate) struct UpdateGuard<'a> {
     pending: &'a PendingDeletes,
     term: u64,
@@ -48,8 +50,8 @@ pub(crate) struct UpdateGuard<'a> {
 }
 
 impl PendingDeletes {
-    /// Registers an UPDATE that starts resolving in `term`. `applied` returns the timestamp up to which the vnode has
-    /// applied the log.
+    /// Registers an UPDATE that the leader starts preparing in Raft `term`, so that concurrent deletes are remembered
+    /// for it. `applied` returns the timestamp of the last applied log entry.
     pub(crate) fn register_update(&self, term: u64, applied: impl FnOnce() -> u64) -> UpdateGuard<'_> {
         let mut known = self.0.lock();
         let seen = applied();
@@ -71,7 +73,8 @@ impl PendingDeletes {
 }
 
 impl DeleteQueue {
-    /// Removes the deletes that every current UPDATE already sees in the vnode.
+    /// Forgets the deletes that are applied, unless an UPDATE in progress began before they were and may have missed
+    /// them.
     fn prune(&mut self, applied: u64) {
         let seen = self.active_updates.first_key_value().map_or(applied, |(seen, _)| applied.min(*seen));
         while self.deletes.front().is_some_and(|delete| delete.hlc <= seen) {

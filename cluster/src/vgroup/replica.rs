@@ -35,11 +35,12 @@ use crate::world::{Clock, run_blocking};
 const SCAN_TASK_ROWS: usize = 4096;
 /// The byte limit for one blocking task of a scan. Each scan holds this much in memory, and prefetches as much again.
 const SCAN_TASK_BYTES: usize = 1 << 20;
-/// The output size of a blocking task above which a scan stops prefetching.
+/// A scan stops reading ahead if one read returns more than this many bytes, so that very wide rows do not use too much
+/// memory.
 const PREFETCH_BYTES_MAX: usize = 4 * SCAN_TASK_BYTES;
 
-/// The bytes that a vgroup with a replication link leaves free in each log entry. The partner cluster needs this space
-/// to log a row together with its table and version.
+/// The bytes by which the maximum log entry size is reduced in a database that is replicated with another cluster. That
+/// cluster logs each row together with its table and version, and the result must still fit in one entry.
 const REPLICATION_RESERVE_BYTES: usize = 2048;
 
 /// The replica of one vgroup on this dnode: its Raft group and its vnode.
@@ -47,7 +48,8 @@ pub(crate) struct Replica {
     pub(crate) group: Arc<Group>,
     pub(crate) shard: Arc<Shard>,
     pub(crate) start_ms: i64,
-    /// The last log index when the replica was opened. The replica counts as restored once that index is applied.
+    /// The last log index when the replica was opened. SHOW VNODES reports the replica as `restored` once it has
+    /// applied this index.
     pub(crate) start_index: u64,
     clock: Arc<dyn Clock>,
     uids: Arc<UidGenerator>,
@@ -55,9 +57,11 @@ pub(crate) struct Replica {
     /// order.
     hlc: Mutex<Hlc>,
     pending_deletes: PendingDeletes,
-    /// The term for which all entries of earlier terms are known to be applied. Names cannot be resolved before that.
+    /// The last Raft term in which this replica, as leader, confirmed that it has applied all entries of earlier terms.
+    /// Until it has, table name lookups for writes could be stale.
     ready_term: AtomicU64,
-    /// The epoch of the vgroup's hash range, according to the catalog.
+    /// The vgroup's epoch according to the catalog. A split advances this counter, so that writes routed before it are
+    /// rejected.
     epoch: AtomicU64,
     /// The split transaction that is blocking writers, and the time since which it has done so.
     splitting: parking_lot::Mutex<Option<(u64, Instant)>>,
@@ -145,7 +149,8 @@ impl Replica {
         if left { Err(ReplicaError::Unavailable(ProposeError::NotLeader(None))) } else { Ok(()) }
     }
 
-    /// Sets the epoch that the catalog has for the vgroup.
+    /// Updates this replica's copy of the vgroup's epoch, the counter that a split advances, to the value in the
+    /// catalog.
     pub(crate) fn set_epoch(&self, epoch: u64) {
         self.epoch.store(epoch, Ordering::Release);
     }
@@ -162,14 +167,15 @@ impl Replica {
         }
     }
 
-    /// Starts a new epoch of the vgroup's hash range in the log. Later entries for an older epoch are rejected.
+    /// Appends a log entry that advances the vgroup to `epoch`, as a step of a split. From then on, the vgroup rejects
+    /// writes that were routed under an older epoch.
     pub(crate) async fn begin_epoch(&self, vgroup: &Vgroup, epoch: u64, deadline: Instant) -> io::Result<()> {
         let said = self.propose_internal(vgroup.database, epoch, &[], self.clock.now_ms(), deadline).await;
         said.map(drop).map_err(|lost| io::Error::other(format!("{lost:?}")))
     }
 
-    /// Deletes whole time buckets before the retention cutoff `floor`, in all relations or `only` in one. Does nothing
-    /// if another replica is the leader.
+    /// Enforces KEEP by deleting the time buckets that lie entirely before the timestamp `floor`. If `only` is set,
+    /// other relations are left alone. Does nothing if another replica is the leader.
     ///
     /// The deletes go through the log, so that all replicas delete the same rows, and rows written to those buckets
     /// later are kept.
@@ -254,18 +260,19 @@ impl Replica {
             .with_detail(format!("{lost:?}"))
     }
 
-    /// Records the progress of a log reader on all replicas. The entry does not use the wall clock, so it cannot spread
-    /// a wrong time.
+    /// Records in the Raft log how far a consumer, such as the WAL archive, has read it, so that all replicas know
+    /// which entries to retain. The entry's timestamp ignores the wall clock, so a wrong clock cannot affect the vgroup
+    /// through it.
     pub(crate) async fn propose_reader_ack(&self, heard: ReaderAck, deadline: Instant) -> Result<(), ProposeError> {
         self.propose_internal(DatabaseId::default(), 0, &[Item::Other(&Operation::ReaderAck(heard))], 0, deadline)
             .await
             .map(drop)
     }
 
-    /// Proposes an entry for replication with the partner cluster, and waits until it is applied.
+    /// Proposes a log entry for replication with another cluster, and waits until it is applied.
     ///
-    /// The wall clock is capped at the partner's version `latest`, so that only client writes can bring a wrong clock
-    /// into a vgroup's versions.
+    /// The wall-clock time used for its timestamp is capped at `latest`, a timestamp from that cluster. A local clock
+    /// that runs ahead therefore affects the vgroup's timestamps only through client writes.
     pub(crate) async fn propose_replication(
         &self,
         vgroup: &Vgroup,
@@ -343,7 +350,8 @@ impl Replica {
     /// Returns the timestamp of the last entry, if there is one. After a crash, that entry may be in the log but not
     /// applied yet.
     pub(crate) fn last_stamp(&self) -> Option<u64> {
-        /// The number of trailing entries to inspect, because Raft's own entries have no timestamp.
+        /// How many entries at the end of the log are searched for a timestamp. The last one may not do, because Raft's
+        /// internal entries have none.
         const LOOK_BACK: usize = 16;
         let (vnode, log) = (self.shard.vnode().ok()?, self.group.store.log());
         let pending = vnode.applied().map_or(0, |applied| applied.index + 1)
@@ -356,10 +364,11 @@ impl Replica {
         pending.rev().take(LOOK_BACK).find_map(stamp).max(Some(vnode.clock())).filter(|stamp| *stamp > 0)
     }
 
-    /// Resolves the table names of an entry batch, timestamps it and proposes it. Batches that one caller proposes in
+    /// Resolves the table names of a write, timestamps it and proposes it to Raft. Writes that one caller proposes in
     /// sequence keep that order in the log.
     ///
-    /// A range delete does not count the rows before its relation's retention cutoff in `keep_floors`.
+    /// `keep_floors` holds the oldest timestamp that KEEP retains for each relation. A DELETE leaves older rows out of
+    /// the row count that it reports.
     pub(crate) async fn propose(
         &self,
         part: &EntryBatch,
@@ -399,7 +408,8 @@ impl Replica {
         self.group.propose(bytes).await.map_err(ReplicaError::Unavailable)
     }
 
-    /// Resolves the names in an entry batch. Runs on a blocking thread if that `reads` rows from disk.
+    /// Translates the table names of a write to stored ids. Set `reads` for an UPDATE or DELETE, which also reads rows
+    /// from disk and therefore runs on a blocking thread.
     async fn resolve(
         &self,
         vnode: &Arc<Vnode>,
@@ -496,8 +506,8 @@ fn read_batches(mut rest: Batches) -> ScanOutput {
 struct PrefetchingScan {
     buffered: VecDeque<Result<RecordBatch, Halt>>,
     prefetch: Option<tokio::task::JoinHandle<ScanOutput>>,
-    /// The remainder of the scan if prefetching is off, because the rows are so wide that it would take too much
-    /// memory.
+    /// The unread part of the scan while prefetching is paused. It is paused when rows are so wide that reading ahead
+    /// would take too much memory.
     rest: Option<Batches>,
 }
 

@@ -26,25 +26,29 @@ fn is_update(vnode: &Vnode, chunk: &Chunk) -> bool {
     matches!(chunk.keys, Keys::Given(_)) && chunk.targets.len() == 1 && vnode.assigns_row_ids(chunk.suid)
 }
 
-/// Returns whether an entry batch contains deletes, which read rows during resolution.
+/// Returns whether a write contains row deletes. The leader must then read stored rows before proposing it, to count
+/// those that are deleted.
 pub(crate) fn deletes_rows(part: &EntryBatch) -> bool {
     let deletes =
         |step: &BatchStep| matches!(step.operation, Operation::DeleteRange { .. } | Operation::DeleteKeys { .. });
     part.steps.iter().any(deletes)
 }
 
-/// The result of resolving one step.
+/// One operation of a write after the leader has translated its table names to ids.
 pub(crate) enum ResolvedStep {
-    /// The resolved targets of a write. The rows stay in the step.
+    /// The destination tables of a row write, with their ids filled in. The rows themselves remain in the original
+    /// [`BatchStep`].
     Targets(Vec<Target>),
-    /// The rows of an UPDATE that still exist, and the position of each in the columns.
+    /// An UPDATE reduced to the rows that have not been deleted, with the index of each such row in the chunk's column
+    /// arrays.
     SurvivingRows(Chunk, Vec<u32>),
-    /// A complete resolved operation.
+    /// Any operation other than a row write, ready to be logged as it is.
     Operation(Operation),
 }
 
 impl ResolvedStep {
-    /// Returns the item to encode. `step` must be the step that this was resolved from.
+    /// Returns this operation as input for the log entry encoder. `step` must be the unresolved original, which
+    /// supplies the rows.
     pub(crate) fn item<'a>(&'a self, step: &'a BatchStep) -> Item<'a> {
         match (self, &step.operation) {
             (Self::Targets(targets), Operation::Write(chunk)) => step.write_item(chunk, targets),
@@ -66,7 +70,8 @@ impl ResolvedStep {
         }
     }
 
-    /// Omits the rows of an UPDATE that were deleted since `reader` was registered.
+    /// Removes the rows from an UPDATE that were deleted while it was being prepared, so that it does not recreate
+    /// them. `reader` tracks those deletes.
     pub(crate) fn omit_deleted(&mut self, step: &BatchStep, reader: &UpdateGuard<'_>) {
         let left = match (&*self, &step.operation) {
             (Self::SurvivingRows(chunk, picked), _) => {

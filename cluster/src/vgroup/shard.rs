@@ -19,7 +19,8 @@ use crate::world::run_blocking;
 /// The time that a snapshot installation waits for scans of the old state to end.
 const SCAN_DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The vnode of one replica, behind a pointer that installing a snapshot replaces.
+/// Holds the vnode of one replica, so that installing a Raft snapshot can swap in a new vnode while other tasks keep
+/// this handle.
 pub(crate) struct Shard {
     directory: PathBuf,
     options: VnodeOptions,
@@ -27,7 +28,8 @@ pub(crate) struct Shard {
     vnode: RwLock<Option<Arc<Vnode>>>,
     /// An upper bound on the timestamps of all applied entries.
     hlc: AtomicU64,
-    /// The index of the last entry that all readers of the log have consumed.
+    /// The index of the last log entry that all consumers, such as the WAL archive, have read. Later entries are
+    /// retained for them.
     reader_watermark: Arc<AtomicU64>,
 }
 
@@ -56,12 +58,14 @@ impl Shard {
         self.hlc.fetch_max(hlc, Ordering::AcqRel);
     }
 
-    /// Returns the shared, continuously updated index of the last entry that all readers of the log have consumed.
+    /// Returns a shared counter with the index of the last log entry that all consumers, such as the WAL archive, have
+    /// read. The log store uses it to decide what it may purge.
     pub(crate) fn reader_watermark(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.reader_watermark)
     }
 
-    /// Updates the readers' index from the bookmarks of `vnode`, which must be this shard's vnode.
+    /// Recomputes how far all log consumers, such as the WAL archive, have read, from the acknowledgements stored in
+    /// `vnode`. That must be this shard's vnode.
     pub(crate) fn update_reader_watermark(&self, vnode: &Vnode) {
         self.reader_watermark.store(vnode.bookmarks().min_acked_index(), Ordering::Release);
     }

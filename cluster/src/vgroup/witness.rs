@@ -26,7 +26,8 @@ struct Shared {
     name: String,
     log: LogStore,
     applied: Mutex<SnapshotMeta>,
-    /// The state that is saved in the file.
+    /// The applied log id and membership as last written to the witness's state file, or `None` if there is no file
+    /// yet.
     stored: Mutex<Option<SnapshotMeta>>,
     /// Held while the file is written, so that an older state cannot overwrite a newer one.
     write_lock: tokio::sync::Mutex<()>,

@@ -28,7 +28,7 @@ struct RunningCompaction {
     start_ms: i64,
     started: bool,
     compaction: Arc<Compaction>,
-    /// The number of guards that keep this entry registered.
+    /// The number of live [`CompactionGuard`]s. When it reaches 0, the compaction is stopped and unregistered.
     guards: usize,
 }
 

@@ -99,7 +99,8 @@ impl VnodeManager {
         self.context.settings.data_dir.join("vnode").join(vgroup.0.to_string())
     }
 
-    /// Builds this dnode's vnodes of the new vgroups, unless they already exist or the split was cancelled.
+    /// Builds this dnode's vnodes for the vgroups that a split creates, from the files of the replica being split
+    /// (`whole`). Does nothing if they already exist or the split was cancelled.
     pub(crate) async fn build_split_vnodes(&self, whole: &Replica, split: &Split) -> io::Result<()> {
         // Keep the vnodes from being opened or deleted in the meantime.
         let _changing = self.change_lock.lock().await;
@@ -124,9 +125,9 @@ impl VnodeManager {
         futures::future::join_all(parts).await.into_iter().collect()
     }
 
-    /// Builds this dnode's replica of a vgroup that starts with existing rows, unless it already exists. `make`
-    /// receives the vnode's directory and the first log entry, and may block. The caller must hold the lock for opening
-    /// and closing vnodes.
+    /// Creates this dnode's replica of a vgroup that starts with data from a split or restore, unless it already
+    /// exists. `make` writes the vnode's files on a blocking thread, given the directory and the initial log position
+    /// and membership. The caller must hold [`Self::lock_changes`].
     pub(crate) async fn build_seeded_vnode(
         &self,
         (catalog, database, part): (&Catalog, &Database, &Vgroup),

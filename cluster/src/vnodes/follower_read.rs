@@ -13,14 +13,15 @@ use crate::raft::group::ProposeError;
 use crate::vgroup::Replica;
 use crate::vgroup::replica::ReplicaError;
 
-/// The number of entries that a replica may lack and still count as keeping up. Many entries are in flight to a remote
-/// region at any time.
+/// The number of log entries by which a replica may lag and still be offered for follower reads. It is large because
+/// many entries are always in flight to a distant region.
 const LAG_ENTRIES_MAX: u64 = 1024;
 
 const NOT_LEADER: ReplicaError = ReplicaError::Unavailable(ProposeError::NotLeader(None));
 
 impl VnodeManager {
-    /// Returns the read index of a vgroup that this dnode leads, with the replicas that are keeping up.
+    /// Returns what a follower read needs from the vgroup's leader, which must be on this dnode: the log index that
+    /// covers all acknowledged writes, and the replicas that are nearly caught up.
     pub(crate) async fn read_index(&self, vgroup: VgroupId) -> Result<ReadIndex, ReplicaError> {
         let replica = self.replica(vgroup).ok_or(NOT_LEADER)?;
         let group = &replica.group;
@@ -32,8 +33,8 @@ impl VnodeManager {
         Ok(ReadIndex { index, replicas: group.voters().into_iter().filter(keeps_up).collect() })
     }
 
-    /// Returns the local replica if it may serve a read. Without `reached`, it must be an up-to-date leader. With
-    /// `reached`, it must have applied that index, for which this waits up to one heartbeat interval.
+    /// Returns the local replica if it may serve a read. For a normal read (`reached` is `None`), it must be the
+    /// leader. For a follower read, it must apply the log index in `reached` within one heartbeat interval.
     pub(crate) async fn readable_replica(
         &self,
         vgroup: VgroupId,

@@ -17,13 +17,13 @@ use crate::raft::quiescence::Quiescence;
 #[derive(Default)]
 struct HeartbeatBatch {
     heartbeats: Vec<QuiescentHeartbeat>,
-    /// The sender of each heartbeat.
+    /// For each element of `heartbeats`, the state of the idle Raft leader that sends it and must be told the response.
     leaders: Vec<Arc<Quiescence>>,
 }
 
 impl HeartbeatBatch {
-    /// Sends the batch and passes the responses to the leaders. If there is no response, the leaders notice that when
-    /// they are next polled.
+    /// Sends the batched heartbeats to one dnode, and tells each local Raft leader whether its heartbeat was accepted.
+    /// A failed request is ignored here, because each leader's periodic check notices missing responses.
     async fn send(self, network: Arc<dyn Network>, endpoint: String) {
         let (sent, request) = (Instant::now(), Request::QuietHeartbeats(self.heartbeats.clone()));
         let Ok(Response::QuietHeartbeats(answers)) = network.call(&endpoint, request).await else { return };
@@ -58,8 +58,8 @@ impl VnodeManager {
         requests.shutdown().await;
     }
 
-    /// Polls every replica of this dnode. Returns the heartbeats of its quiescent leaders, grouped by destination
-    /// endpoint.
+    /// Runs the periodic idleness check of every Raft group on this dnode. Returns the heartbeats that leaders of idle
+    /// (quiescent) groups must send, grouped by destination endpoint.
     fn poll_groups(&self) -> BTreeMap<String, HeartbeatBatch> {
         let (now, supported) = (Instant::now(), self.context.catalog().level >= feature_level::QUIESCENT_GROUPS);
         let mut batches: BTreeMap<String, HeartbeatBatch> = BTreeMap::new();

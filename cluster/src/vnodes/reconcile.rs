@@ -94,26 +94,28 @@ impl VnodeManager {
         catalog.replica_at(vgroup, self.context.dnode())
     }
 
-    /// Returns whether the replica assigned to this dnode succeeds replica `before` after a forced quorum recovery.
+    /// Returns whether a forced quorum recovery has given this dnode's replica, formerly `before`, a new replica id.
+    /// Its files must then be reused and not deleted.
     fn has_forced_successor(&self, catalog: &Catalog, vgroup: &Vgroup, before: u64) -> bool {
         self.assigned_replica(catalog, vgroup).is_some_and(|own| is_recovered_from(own.id, before))
     }
 
-    /// Returns whether this dnode must keep the files of a vgroup, which either exists or is being created by a split.
+    /// Returns whether the catalog assigns a vnode of this vgroup to this dnode, so that its files must be kept.
+    /// Includes vgroups that a split or restore is still creating.
     pub(super) fn needs_files(&self, catalog: &Catalog, id: VgroupId) -> bool {
         let parts = catalog.pending_vgroups().filter(|part| part.id == id);
         catalog.vgroups.get(&id).into_iter().chain(parts).any(|vgroup| self.assigned_replica(catalog, vgroup).is_some())
     }
 
-    /// Returns whether an operator has accepted data loss in a vgroup since this dnode started. An acceptance from
-    /// before the last power loss does not count.
+    /// Returns whether RESTORE VGROUP … ACCEPT DATA LOSS was run for a vgroup since this dnode started. An earlier
+    /// statement does not count, because it cannot have been about the latest power failure.
     pub(crate) fn is_loss_accepted(&self, vgroup: VgroupId) -> bool {
         let began = self.context.startup_index.load(Ordering::Acquire);
         self.context.catalog().work.accepted_losses.get(&vgroup).is_some_and(|said| *said >= began)
     }
 
-    /// Ensures that the local files of a vgroup belong to `replica`, and deletes those of any other replica. Returns
-    /// whether the replica may write the first log entry of its group.
+    /// Records `replica` as the owner of a vgroup's local files, and deletes any files left by an earlier replica.
+    /// Returns whether it is one of the vgroup's original members, which may initialize the Raft group.
     async fn claim_directory(&self, vgroup: &Vgroup, replica: u64) -> io::Result<bool> {
         // A vgroup created by a split has no founders. Its rows are already here or come from the other replicas.
         let founder = vgroup.epoch == 1 && vgroup.replicas.iter().any(|own| own.id == replica);
@@ -134,8 +136,8 @@ impl VnodeManager {
         Ok(founder)
     }
 
-    /// Completes a forced quorum recovery: takes over the files of the predecessor of `replica`, and makes `replica`
-    /// the only member of its group. Returns whether there was a predecessor.
+    /// Completes a forced quorum recovery, in which the surviving replica gets the new id `replica`: assigns the
+    /// existing files to that id and makes it the only voter. Returns `false` if no such recovery is pending.
     async fn finish_quorum_recovery(
         &self,
         vgroup: VgroupId,
@@ -263,7 +265,8 @@ impl VnodeManager {
     }
 
     /// Closes a halted replica and reopens it in the background, so that it recovers from its log as after a restart.
-    /// If `lost` gives a permanent reason, the replica stays closed until it is rebuilt from its peers.
+    /// If `lost` is set, it says why reopening cannot help, and the replica stays closed until it is rebuilt from its
+    /// peers.
     pub(crate) fn reopen_replica(self: &Arc<Self>, replica: Arc<Replica>, lost: Option<String>) {
         let vgroup = replica.id();
         if !self.closing.lock().insert(vgroup) {

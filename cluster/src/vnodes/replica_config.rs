@@ -1,4 +1,4 @@
-//! Derives the configuration of a replica from the catalog: its Raft membership entry and its vnode options.
+//! Derives the storage options of a vnode from the catalog and the dnode's settings.
 
 use std::collections::BTreeMap;
 

@@ -120,8 +120,8 @@ impl VnodeManager {
         }
     }
 
-    /// Resets a lost replica or witness so that it opens empty, provided that another replica has everything it had.
-    /// Returns whether it was reset.
+    /// Starts rebuilding a damaged replica or witness by emptying it, so that the leader sends it the data again.
+    /// Returns `false` if that is not possible yet, for example because no leader has all the entries that it had.
     async fn try_start_rebuild(&self, id: VgroupId) -> io::Result<bool> {
         #[cfg(test)]
         if crate::tests::simulation::rules::SafetyRule::LostReplicasAreRebuilt.is_broken() {
@@ -193,8 +193,9 @@ impl VnodeManager {
         Ok(needed <= free)
     }
 
-    /// Marks a replica as unsynced, saves its vote, moves its files aside and drops its log. A crash at any point
-    /// leaves a replica that cannot be opened, so the reset is repeated.
+    /// Empties a damaged replica for a rebuild: bars it from voting until it has caught up, saves its Raft vote, moves
+    /// its files aside and drops its log. After a crash partway through, the replica still fails to open, so this runs
+    /// again.
     async fn reset_replica(&self, id: VgroupId, replica: u64, heir: &RebuildSource) -> io::Result<()> {
         UnsyncedMarker::load(self.storage.boot_files.clone(), replica, true)?;
         if let Some(vote) = &heir.vote {
@@ -270,8 +271,8 @@ fn vote_file_name(replica: u64) -> String {
     format!("vote-{replica}")
 }
 
-/// Moves the files of a lost replica aside. If older damaged files are already there, deletes the incomplete new copy
-/// instead.
+/// Renames a damaged vnode's directory, to keep its files until the rebuild is done. If an earlier attempt has already
+/// done so, `directory` holds only an incomplete rebuild and is deleted instead.
 fn quarantine_directory(directory: &Path) -> io::Result<()> {
     let aside: PathBuf = directory.with_extension(DAMAGED_EXTENSION);
     if aside.exists() {

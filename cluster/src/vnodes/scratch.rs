@@ -30,7 +30,7 @@ impl Drop for ScratchDir {
         let path = std::mem::take(&mut self.0);
         let remove = move || {
             if let Err(error) = files::remove_directory(&path) {
-                tracing::warn!(folder = %path.display(), %error, "could not remove a temporary folder; a restart will");
+                tracing::warn!(folder = %path.display(), %error, "cannot remove a temporary folder until next startup");
             }
         };
         if tokio::runtime::Handle::try_current().is_ok() { drop(run_blocking(remove)) } else { remove() }

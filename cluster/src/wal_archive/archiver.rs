@@ -41,7 +41,8 @@ const BASE_BACKUP_WAIT: Duration = Duration::from_secs(5);
 /// which a task must hold to write the next segment.
 pub(super) type CachedSegment = Option<(u64, ArchiveSegment)>;
 
-/// A base backup that was started, with the state of its timeline at that time.
+/// The base backup that the archiver last started, with the WAL archive's state at that time. It is used to report a
+/// failure and to delay the retry.
 pub(super) struct BaseBackupAttempt {
     transaction: u64,
     timeline: u64,
@@ -50,8 +51,8 @@ pub(super) struct BaseBackupAttempt {
 }
 
 impl BaseBackupAttempt {
-    /// Returns the error of this base backup if it failed, the archive has no other base backup, and it is too early to
-    /// retry.
+    /// Returns this base backup's error if the WAL archive should be reported as failing because of it. That is the
+    /// case while the archive has no base backup and the retry delay has not passed.
     fn failure(&self, catalog: &Catalog, own: &ArchiveState) -> Option<Error> {
         let is_awaited = self.timeline == own.timeline
             && own.bases_ms.is_none()
@@ -61,10 +62,11 @@ impl BaseBackupAttempt {
     }
 }
 
-/// The condition under which a round writes a segment.
+/// Why the archiver is checking a database, which determines whether it writes a new archive segment.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum SegmentTrigger {
-    /// Write a segment only if the unarchived WAL is growing large, or for the first change after an idle period.
+    /// A routine check between intervals. Write a segment only if the unarchived WAL is growing large, or for the first
+    /// change after an idle period.
     Backlog,
     /// A caller is waiting, so write a segment if there are any changes.
     Request,
@@ -80,7 +82,8 @@ enum RoundError {
     Failed(Error),
     /// The catalog has changed, so a new round may succeed.
     Retry,
-    /// The timeline cannot be continued, for the given reason.
+    /// The archive cannot continue from its last segment, for the given reason. It must start over with a new timeline
+    /// and base backup.
     Gap(String),
 }
 
@@ -111,8 +114,9 @@ impl WalArchiver {
         }
     }
 
-    /// Delays archiving a new database to the cluster's default object store, until its CREATE DATABASE has requested a
-    /// segment or chosen another object store.
+    /// Waits briefly before archiving a newly created database to the cluster's default object store, because its
+    /// CREATE DATABASE may still set a different one. The wait ends early once the store changes or a first segment is
+    /// written.
     async fn await_archive_options(&self, database: DatabaseId) {
         let is_decided = |catalog: &Catalog| {
             let own = catalog.recovery.archives.get(&database).zip(catalog.database_by_id(database));
@@ -129,8 +133,8 @@ impl WalArchiver {
         self.archive_wal(database, SegmentTrigger::Forced).await
     }
 
-    /// Runs archiving rounds for a database until one completes or fails. `when` decides whether a segment is written.
-    /// If the timeline cannot be continued, records a gap and starts a new one.
+    /// Archives a database's new writes as one segment, if the condition `when` calls for it. Retries after concurrent
+    /// catalog changes. If the archive cannot continue from its last segment, records a gap and starts a new timeline.
     pub(super) async fn archive_wal(&self, database: DatabaseId, when: SegmentTrigger) -> Result<()> {
         let last = Arc::clone(self.last_segments.lock().entry(database).or_default());
         let mut last = last.lock().await;
@@ -228,11 +232,13 @@ struct ArchiveRound<'a> {
     catalog: &'a Catalog,
     database: DatabaseId,
     archiving: &'a ArchiveState,
-    /// A time from just before `catalog` was read.
+    /// The time just before this attempt read the catalog. If it finds no changes, the database is recorded as idle up
+    /// to this time.
     began_ms: i64,
 }
 
-/// Returns the position of a vgroup's last archived entry, or the reason why the timeline cannot continue its log.
+/// Returns the log position after which archiving of a vgroup continues, given the `last` archive segment. Fails with
+/// the reason if the vgroup came from a split that was not archived in time.
 pub(super) fn archived_position(last: &ArchiveSegment, vgroup: &Vgroup) -> Result<Position, String> {
     match last.range_continuing(VgroupId::MNODE, vgroup.hash_begin) {
         Some(before) if before.vgroup.id == vgroup.id => Ok(before.end),
@@ -241,7 +247,8 @@ pub(super) fn archived_position(last: &ArchiveSegment, vgroup: &Vgroup) -> Resul
     }
 }
 
-/// Returns a segment that has only the metadata of an archived database filled in.
+/// Returns a new archive segment with a database's pending DDL, its settings and, if the archive is encrypted, the
+/// users. The caller adds the segment number and the log entries.
 pub(super) fn metadata_segment(archive: &Archive, catalog: &Catalog, database: DatabaseId) -> ArchiveSegment {
     let own = &catalog.recovery.archives[&database];
     ArchiveSegment {
@@ -381,7 +388,7 @@ impl ArchiveRound<'_> {
             .filter(|now| (now.timeline, now.segments) == (self.archiving.timeline, self.archiving.segments))
             .ok_or(RoundError::Retry)?;
         if last.is_some_and(|last| last.edited + now.edits.len() as u64 != now.edited) {
-            return Err(RoundError::Gap("too much DDL ran while the object store was unreachable".to_owned()));
+            return Err(RoundError::Gap("too many DDL changes to buffer during an object store outage".to_owned()));
         }
         let stretch = |at: usize| {
             let ((id, after), (_, seen), reach) = (starts[at], first.positions[at], fixed.bounds[at]);
@@ -408,8 +415,8 @@ impl ArchiveRound<'_> {
         })
     }
 
-    /// Asks the replicas of a vgroup in turn to upload a range of entries. A leader that was built from a snapshot may
-    /// not have them.
+    /// Has one replica of a vgroup upload its log entries from `after` to `reach`. Tries each replica in turn, because
+    /// even the leader may lack them if it was built from a snapshot. Returns the blobs and the last uploaded position.
     async fn upload_range(
         &self,
         after: Position,
@@ -437,7 +444,8 @@ impl ArchiveRound<'_> {
         Err(awaited.or(lacks).unwrap_or_else(|| vgroup_gone_error(reach.vgroup).into()))
     }
 
-    /// Records a stored segment in the catalog, and then notifies the vgroups.
+    /// Records an uploaded archive segment in the catalog, and tells the vgroups that they may purge the archived
+    /// entries. Fails if a copy of this cluster wrote the segment.
     async fn commit(&self, cut: &ArchiveSegment, author: u64) -> Result<(), RoundError> {
         if !self.archiving.authors.contains(&cut.author)
             && !self.archiver.context.catalog().archival.is_stop_author(cut.author)
@@ -449,7 +457,7 @@ impl ArchiveRound<'_> {
                 return Err(RoundError::Retry);
             }
             let why = "a copy of this cluster writes to the same WAL archive: stop one of them, \
-                       then set WAL_ARCHIVE to '' and back";
+                       then restart archiving by setting WAL_ARCHIVE to '' and then to its URL";
             return Err(Error::new(SqlState::ObjectInUse, why).into());
         }
         self.record_event(ArchiveEvent::Segment {

@@ -23,7 +23,8 @@ const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
 pub(crate) struct ArchiveAudit<'a> {
     archiver: &'a WalArchiver,
     database: DatabaseId,
-    /// The timeline of the last check, and the id of the base backup that it found.
+    /// The archive's timeline id and the id of its newest base backup, as found by the last check. A quick check then
+    /// only has to confirm that this backup still exists.
     last_base_backup: Option<(u64, String)>,
 }
 
@@ -53,8 +54,9 @@ impl<'a> ArchiveAudit<'a> {
         }
     }
 
-    /// Checks that the end of the archive can be restored. If not, starts a new timeline and returns the reason. Unless
-    /// `thorough` is set, only looks for the manifest of a base backup.
+    /// Checks that the object store has what is needed to restore the latest archived state. If not, records a gap,
+    /// which triggers a new base backup, and returns the reason. Unless `thorough` is set, only looks for a base
+    /// backup's manifest.
     pub(super) async fn check(&mut self, own: &ArchiveState, thorough: bool) -> Result<Option<String>> {
         let archive = self.archiver.stores.open_store(&own.url)?;
         if let Some((_, id)) =

@@ -67,9 +67,9 @@ impl WalArchiver {
         }
     }
 
-    /// Writes a segment for each database, and then applies `change`, which sets their object store to `url` or keeps
-    /// it if `url` is `None`. Returns a notice for each archive that is missing writes. That is not an error, so that a
-    /// failing object store can always be replaced.
+    /// Archives the pending writes of `databases`, and then commits `change` to their archive settings. `url` is the
+    /// new object store, or `None` if it stays the same. A failure to archive only yields a notice, so that a failing
+    /// store can always be replaced.
     pub(super) async fn change_archives(
         &self,
         databases: &[DatabaseId],
@@ -110,8 +110,8 @@ impl WalArchiver {
             .map_err(|_| error!(IoError, "writing an archive segment timed out after {limit:?}"))?
     }
 
-    /// Appends the closing segment of a timeline. It records that the database was `dropped`, or otherwise that
-    /// archiving was turned off.
+    /// Appends an empty segment that marks the end of a WAL archive for standbys and restores. `dropped` says whether
+    /// the database was dropped, as opposed to archiving being turned off.
     pub(super) async fn close_timeline(&self, own: &ArchiveState, dropped: bool) -> Result<()> {
         let archive = self.stores.open_store(&own.url)?;
         let mut last = archive.read_segment(own.timeline, own.segments.saturating_sub(1)).await?;

@@ -28,10 +28,12 @@ use crate::routing::Router;
 use crate::tasks::{TaskClient, not_leader_error};
 use crate::vnodes::VnodeManager;
 
-/// How long a follower may take to confirm that it has seen a lock.
+/// How long DROP DATABASE waits for each dnode with a replica to confirm that it has seen the lock that blocks new
+/// writes.
 const FOLLOWER_WAIT: Duration = Duration::from_secs(2);
 
-/// A running DROP DATABASE statement. Its lock counts as abandoned once this value is dropped.
+/// A running DROP DATABASE of an archived database. If this value is dropped while the statement's write lock is still
+/// in the catalog, a background job releases the lock.
 struct DatabaseDrop<'a> {
     coordinator: &'a DropCoordinator,
     database: DatabaseId,
@@ -56,14 +58,15 @@ impl<'a> DatabaseDrop<'a> {
     fn not_restorable_error(&self, why: &Error) -> Error {
         error!(
             ObjectNotInPrerequisiteState,
-            "cannot drop database \"{}\" because it could not be restored from its WAL archive", self.name
+            "cannot drop database \"{}\" because its WAL archive would not be able to restore it afterwards", self.name
         )
         .with_detail(why.to_string())
         .with_hint("See SHOW WAL ARCHIVE and try again, or turn archiving off with ALTER DATABASE … WAL_ARCHIVE ''")
     }
 
-    /// Verifies the archive and returns its timeline. This runs before writers are locked out, so that a failing object
-    /// store does not block them and the last segment is small.
+    /// Checks that the database can be restored from its WAL archive, and returns the archive's timeline id. It runs
+    /// before writes are blocked, so that a failing object store does not stall them and little is left to archive
+    /// afterwards.
     async fn check_archive(&self) -> Result<u64> {
         self.coordinator.archiver.await_segment(self.database).await?;
         self.coordinator.archiver.await_base_backup(self.database).await;
@@ -97,8 +100,8 @@ impl<'a> DatabaseDrop<'a> {
         Ok(own)
     }
 
-    /// Ensures that the leader of every vgroup has seen the lock. Followers are notified too, because they may be
-    /// elected.
+    /// Ensures that the leader of each of the database's vgroups has seen the lock with which DROP DATABASE blocks
+    /// writes. Followers are notified too, because they may be elected.
     async fn announce_lock(&self) -> Result<()> {
         let (coordinator, catalog) = (self.coordinator, self.coordinator.context.catalog());
         if !catalog.archival.drop_locks.contains_key(&self.database) {
@@ -175,8 +178,8 @@ impl DropCoordinator {
         })
     }
 
-    /// Runs `dropping` once the database's WAL archive, if it has one, holds every acknowledged write. Then records the
-    /// drop in the archive.
+    /// Runs `dropping`, the future that drops the database from the catalog, once the database's WAL archive holds
+    /// every acknowledged write. Then records the drop in the archive. Without an archive, just runs `dropping`.
     pub(crate) async fn archive_and_drop(
         &self,
         database: DatabaseId,
@@ -235,7 +238,8 @@ impl DropCoordinator {
         self.vnodes.require_replica(vgroup)?.group.read_barrier().await.map(drop).map_err(not_leader_error)
     }
 
-    /// Returns the drop lock on a database if its statement can no longer release it and this dnode must do so.
+    /// Returns the write lock that an interrupted DROP DATABASE left on a database, if this dnode should release it. A
+    /// dnode releases its own locks, and the mnode leader those of unreachable or dropped dnodes.
     pub(crate) fn abandoned_drop_lock(&self, catalog: &Catalog, database: DatabaseId) -> Option<DropLock> {
         let lock = *catalog.archival.drop_locks.get(&database)?;
         let is_abandoned = if lock.dnode == self.context.dnode() {
@@ -248,7 +252,7 @@ impl DropCoordinator {
         is_abandoned.then_some(lock)
     }
 
-    /// Releases the drop lock on a database if its statement has abandoned it.
+    /// Releases the write lock that an interrupted DROP DATABASE left on a database, so that writes can continue.
     pub(crate) async fn release_abandoned_lock(&self, database: DatabaseId) {
         if let Some(lock) = self.abandoned_drop_lock(&self.context.catalog(), database) {
             self.release_drop_lock(database, lock).await;

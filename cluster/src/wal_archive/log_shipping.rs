@@ -23,7 +23,8 @@ use crate::vgroup::{Replica, halt_to_error};
 use crate::vnodes::VnodeManager;
 use crate::vnodes::files::run_disk_io;
 
-/// The maximum number of entries that a dnode retains for log readers. Each takes about 100 bytes of memory.
+/// The maximum number of log entries that a dnode keeps only because a WAL archive has not read them yet. Each takes
+/// about 100 bytes of memory.
 const RETAINED_ENTRIES_MAX: u64 = 1_000_000;
 
 /// The maximum number of new log entries that [`has_data_changes`] inspects. If there are more, it assumes that they
@@ -33,8 +34,8 @@ const INSPECTED_ENTRIES_MAX: u64 = 64;
 /// The maximum bytes of new log entries that [`has_data_changes`] inspects.
 const INSPECTED_BYTES_MAX: usize = 16 << 10;
 
-/// The end of the error message for a vgroup whose log is older than its WAL archive. The remote WAL matches on this
-/// text.
+/// The end of the error message for a vgroup whose log lacks entries that are already archived. The archiver matches
+/// this text to detect a cluster that runs on an older copy of its data.
 pub(super) const LOST_ENTRIES_SUFFIX: &str = "has lost entries that the store has";
 
 fn encode_log_blob(records: &[Record]) -> Vec<u8> {
@@ -140,7 +141,8 @@ impl LogShipper {
         })
     }
 
-    /// Uploads a vgroup's entries after `after` and up to `reach`, for the given segment of a timeline.
+    /// Uploads a vgroup's log entries from position `after` (exclusive) to the bound `reach`, as part of archive
+    /// segment number `cut` of `timeline`.
     pub(crate) async fn upload_segment_entries(
         &self,
         url: &str,
@@ -154,8 +156,8 @@ impl LogShipper {
         Ok(TaskResponse::Shipped(log, end))
     }
 
-    /// Waits until the local replica has applied `reach`, then uploads its entries after `after` with `put`, one blob
-    /// at a time. Returns the blobs and the position of their last entry.
+    /// Uploads a vgroup's log entries from position `after` (exclusive) to the bound `reach`, once the local replica
+    /// has applied them. Calls `put` to store each blob. Returns the blobs and the position of the last uploaded entry.
     pub(crate) async fn upload_log<F: Future<Output = Result<Blob>>>(
         &self,
         after: Position,
@@ -174,7 +176,7 @@ impl LogShipper {
     }
 
     fn lagging_error(&self, vgroup: VgroupId) -> Error {
-        error!(CannotConnectNow, "vgroup {} lags on dnode {}", vgroup.0, self.context.dnode().0)
+        error!(CannotConnectNow, "cannot upload WAL: vgroup {} lags on dnode {}", vgroup.0, self.context.dnode().0)
     }
 
     /// Uploads entries that the replica has already applied, so that its Raft group need not be running. Returns the
@@ -211,13 +213,14 @@ impl LogShipper {
         Ok((pieces, after))
     }
 
-    /// Returns the bytes of log that may be retained for log readers. This never exceeds the free disk space.
+    /// Returns how many bytes of log may be kept for WAL archives that have not read it yet: `archive_log_bytes`,
+    /// capped at the free disk space.
     fn log_retention_bytes(&self) -> u64 {
         self.context.settings.archive_log_bytes.min(self.storage.space.free_bytes().unwrap_or(u64::MAX))
     }
 
-    /// Purges the entries that log readers have consumed. Also stops retaining entries for readers that lag too far, so
-    /// that they never cause a write to fail.
+    /// Purges log entries that were kept for a WAL archive and are now archived. If an archive lags too far, purges its
+    /// unarchived entries too, so that the growing log never causes a write to fail.
     pub(crate) fn trim_logs(&self, replicas: &[Arc<Replica>]) {
         // Ignore errors. A log that fails has halted, which its group reports.
         let kept = replicas.iter().filter_map(|replica| Some((replica.group.store.trim().ok()?, replica)));

@@ -28,14 +28,17 @@ use crate::vnodes::VnodeManager;
 use archiver::CachedSegment;
 use log_shipping::{LOST_ENTRIES_SUFFIX, LogShipper};
 
-/// The lag beyond its interval that an archive may have before it counts as late, in milliseconds.
+/// A WAL archive or standby is reported as lagging once it is behind by its archive interval plus this many
+/// milliseconds.
 pub(crate) const LAG_TOLERANCE_MS: i64 = 60_000;
 
 /// Writes the segments of the WAL archives and starts their base backups.
 pub(crate) struct WalArchiver {
-    /// The author id that this process writes into archive segments.
+    /// A random id that marks the archive segments written by this process. It is registered in the catalog, so that
+    /// segments written by a copy of the cluster can be detected.
     author: OnceLock<u64>,
-    /// The author id that this process writes into its final segments at shutdown.
+    /// A random id that marks the archive segments that this process writes during shutdown. It is registered in the
+    /// catalog in advance, so that those segments are later accepted as this cluster's.
     stop_author: OnceLock<u64>,
     last_segments: Mutex<BTreeMap<DatabaseId, Arc<tokio::sync::Mutex<CachedSegment>>>>,
     shipper: Arc<LogShipper>,
@@ -73,8 +76,9 @@ impl WalArchiver {
         self.context.catalog().remote_wals.contains_key(&database)
     }
 
-    /// Refuses to start a new timeline for a remote WAL if the object store is ahead of this cluster. A new base backup
-    /// would lack acknowledged rows.
+    /// Fails if a remote WAL holds writes that this cluster lacks, as when it runs on an old copy of its data. It is
+    /// called before the archive starts over after a gap, because the new base backup would lose those acknowledged
+    /// writes.
     async fn reject_older_copy(&self, database: DatabaseId, own: &ArchiveState, gap: &str) -> Result<()> {
         if !self.has_remote_wal(database) {
             return Ok(());
@@ -91,8 +95,8 @@ impl WalArchiver {
             .with_hint("Run `marigraph serve --recover-from` with an empty data directory to recover all data"))
     }
 
-    /// Runs an archiving round, and records in the catalog if it fails or hangs. A slow round is not cancelled, because
-    /// the next one would have even more to do.
+    /// Awaits `round`, one attempt to write an archive segment, and marks the archive as failing if it fails or takes
+    /// too long. A slow attempt is not cancelled, because the next would have even more to upload.
     async fn monitor_round(&self, own: &ArchiveState, round: impl Future<Output = Result<()>>) -> Result<()> {
         let (mut round, patience) = (pin!(round), self.stores.store_timeout());
         let made = match timeout(patience, &mut round).await {

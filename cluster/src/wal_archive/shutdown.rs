@@ -46,15 +46,16 @@ impl WalArchiver {
         *self.stop_author.get_or_init(|| self.context.world.randomness.id())
     }
 
-    /// Returns whether this process may have to write final segments but its author id is not in the catalog yet.
+    /// Returns whether this process still has to register the id with which it marks the archive segments that it
+    /// writes at shutdown. Returns `false` if no WAL archive needs such segments.
     pub(crate) fn needs_shutdown_author(&self, catalog: &Catalog) -> bool {
         catalog.level >= feature_level::FINAL_SEGMENTS
             && async_archives(catalog).next().is_some()
             && !catalog.archival.is_stop_author(self.shutdown_author())
     }
 
-    /// Registers the author id of this process, so that its final segments are not mistaken for those of a copy of the
-    /// cluster.
+    /// Records in the catalog the id with which this process will mark the archive segments that it writes at shutdown.
+    /// They would otherwise be mistaken for segments from a copy of the cluster.
     pub(crate) async fn register_shutdown_author(&self) {
         let change = ArchivalChange::RegisterStopAuthor(self.context.dnode(), self.shutdown_author());
         while self.needs_shutdown_author(&self.context.catalog())
@@ -64,9 +65,9 @@ impl WalArchiver {
         }
     }
 
-    /// Requests ordinary segments while this dnode is still serving, using at most a third of the `whole` shutdown
-    /// time. Unlike final segments, they make every time up to the shutdown restorable. If they fail, the final
-    /// segments still archive the writes.
+    /// Asks the mnode leader to archive pending writes while this dnode still serves requests, so that any time up to
+    /// the shutdown can be restored. Uses at most a third of the shutdown timeout `whole`. If this fails,
+    /// [`Self::write_final_segments`] still saves the writes.
     pub(crate) async fn archive_before_shutdown(&self, whole: Duration) {
         let catalog = self.context.catalog();
         if self.context.mnode.leader().is_none() || self.context.removal_reason().is_some() {
@@ -160,7 +161,7 @@ impl FinalSegmentWriter<'_> {
             return complete;
         }
         if !catalog.archival.is_stop_author(author) {
-            fail!(ObjectNotInPrerequisiteState, "this dnode has only just started, or others run an older version");
+            fail!(ObjectNotInPrerequisiteState, "cannot archive at shutdown just after startup or during an upgrade");
         }
         // Other dnodes may have acknowledged more writes, so do not advance the time up to which the archive is
         // complete.
@@ -185,7 +186,7 @@ impl FinalSegmentWriter<'_> {
         next.number = last.number + 1;
         next.edits.retain(|edit| edit.number > last.edited);
         if last.edited + next.edits.len() as u64 != own.edited {
-            fail!(ObjectNotInPrerequisiteState, "too much DDL ran while the object store was unreachable");
+            fail!(ObjectNotInPrerequisiteState, "too many DDL changes to buffer during an object store outage");
         }
         for id in catalog.database_by_id(self.database).iter().flat_map(|database| &database.vgroups) {
             let vgroup = Vgroup { replicas: Vec::new(), ..catalog.vgroups[id] };
@@ -198,8 +199,8 @@ impl FinalSegmentWriter<'_> {
         Ok(next)
     }
 
-    /// Uploads the entries that the local replica of a vgroup has applied, if there is one, and adds them to its log
-    /// range.
+    /// Uploads the entries that this dnode's replica of a vgroup has applied beyond the end of `stretch`, and extends
+    /// `stretch` to include them. Does nothing without a local replica.
     async fn upload_range(
         &self,
         archive: &Archive,

@@ -21,10 +21,12 @@ use serde::{Deserialize, Serialize};
 use crate::catalog::replication::link_ended_error;
 use crate::replication::links::LinkManager;
 
-/// A scan of rows stops and responds after this many bytes of cells, so that no request takes long.
+/// The number of bytes of row data after which a checksum scan returns a partial result, so that no single request
+/// takes long.
 const SCAN_BYTES_MAX: usize = 32 << 20;
 
-/// The number of columns before the tags in a tag scan. The second of them is the table name.
+/// The index of the first tag column in the output of a tag scan. The columns before it describe the table, with its
+/// name at index 1.
 const TAGS_START: usize = 4;
 
 /// The count and checksum of a set of rows. The checksum of a union is the sum of the checksums of its parts.
@@ -45,14 +47,15 @@ impl Checksum {
     }
 }
 
-/// The key of one checksum: a name and, for rows, the number of a key range. That number is the row key divided by
-/// [`RowProbe::width`].
+/// Identifies what one checksum covers: the name of a table or view, and a range of its rows. The range is numbered by
+/// the row key divided by [`RowProbe::width`]. The number is 0 for definitions and tags.
 pub(super) type ChecksumBucket = (String, i64);
 
-/// The checksums of all non-empty buckets.
+/// Checksums by table name and key range. Ranges without rows have no entry.
 pub(super) type Checksums = BTreeMap<ChecksumBucket, Checksum>;
 
-/// The name of a relation, with the checksum that its definition is expected to have.
+/// Identifies a relation in both clusters by its name. It includes a hash of the definition, so that a concurrent ALTER
+/// or DROP is detected.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct RelationShape {
     pub(super) name: String,
@@ -66,7 +69,7 @@ pub(crate) enum ChecksumProbe {
     Definitions,
     /// Requests one checksum for the tags and TTL of each child table in this hash range.
     Children(RelationShape, HashRange),
-    /// Requests one checksum for each bucket of rows.
+    /// Requests checksums of rows, one for each table and key range.
     Rows(RowProbe),
 }
 
@@ -76,7 +79,8 @@ pub(crate) struct RowProbe {
     pub(super) relation: RelationShape,
     pub(super) tables: Vec<String>,
     pub(super) range: TimeRange,
-    /// The number of keys in each bucket. A width of 1 yields a checksum for each row.
+    /// The width of the key range that each checksum covers, in timestamp units or row ids. A width of 1 yields a
+    /// checksum for each row.
     pub(super) width: i64,
 }
 

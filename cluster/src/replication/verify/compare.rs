@@ -16,7 +16,7 @@ use crate::replication::link_requests::{ClusterHandle, DatabaseRequest};
 /// The approximate maximum number of rows whose individual checksums are compared at once.
 const ROWS_MAX: u64 = 50_000;
 
-/// The number of narrower buckets into which a bucket with too many rows is divided.
+/// The number of parts into which a differing key range is divided if it has too many rows to compare one by one.
 const FAN_OUT: i64 = 64;
 
 /// The number of consecutive rechecks that must find a candidate difference unchanged before it is reported.
@@ -25,31 +25,35 @@ const CONFIRMATIONS: usize = 2;
 /// The maximum number of rechecks of a candidate difference.
 const RECHECKS_MAX: usize = 5;
 
-/// The time allowed for a schema change to replicate before each confirmation.
+/// The wait before definitions that differ between the clusters are compared again, so that a recent schema change can
+/// replicate.
 const SCHEMA_WAIT: Duration = Duration::from_millis(2_500);
 
-/// The buckets that differ, each with its local checksum and that of the source. `None` means that the cluster has no
-/// data in the bucket.
+/// The tables or key ranges that differ between the clusters, each with its local checksum and then the source's.
+/// `None` means that the cluster has no data there.
 pub(super) type BucketDifferences = BTreeMap<ChecksumBucket, [Option<Checksum>; 2]>;
 
-/// The candidate differences that were not explained by replication lag.
+/// The differences between two clusters that remain after waiting for replication to catch up.
 #[derive(Default)]
 pub(super) struct ConfirmedDifferences {
     pub(super) different: BucketDifferences,
-    /// The buckets that kept being written to, so that they could not be confirmed.
+    /// The rows or tables that differed but kept changing between checks, so that the difference may be only
+    /// replication lag.
     pub(super) changing: BucketDifferences,
 }
 
-/// A comparison between this cluster and its source, in that order.
+/// Compares a database in two clusters. Holds the handle of this cluster at index 0 and that of its replication source
+/// at index 1.
 pub(super) struct ClusterComparison<'a>(pub(super) [ClusterHandle<'a>; 2]);
 
 impl ClusterComparison<'_> {
-    /// Returns the checksums of this cluster and of the source for one probe.
+    /// Sends the same checksum request to this cluster and to the source, and returns their results in that order.
     pub(super) async fn read_checksums(&self, probe: &ChecksumProbe) -> Result<[Checksums; 2]> {
         Ok(try_join(read_all_checksums(&self.0[0], probe), read_all_checksums(&self.0[1], probe)).await?.into())
     }
 
-    /// Waits for both links to catch up, and returns the candidates that still differ.
+    /// Waits for replication to catch up in both directions, and returns those `suspects` that still differ between the
+    /// clusters.
     pub(super) async fn recheck(
         &self,
         probe: &ChecksumProbe,
@@ -122,15 +126,16 @@ fn tables_of(differences: &BucketDifferences) -> Vec<String> {
     tables.into_iter().cloned().collect()
 }
 
-/// Returns a probe that reads little more than the given candidates. For rows, each candidate must be a single row.
+/// Restricts a request for row checksums to the tables and key range that cover `suspects`, each of which must be a
+/// single row. Other kinds of request are returned unchanged.
 fn narrow_probe(probe: &ChecksumProbe, suspects: &BucketDifferences) -> ChecksumProbe {
     let ChecksumProbe::Rows(rows) = probe else { return probe.clone() };
     let range = TimeRange::covering(suspects.keys().map(|(_, key)| *key));
     ChecksumProbe::Rows(RowProbe { relation: rows.relation.clone(), tables: tables_of(suspects), range, width: 1 })
 }
 
-/// Returns narrower probes for the buckets that differ, in key order. Adjacent buckets with few rows share one probe of
-/// single rows.
+/// Returns finer checksum requests for the key ranges that differ between the clusters, in key order, to locate the
+/// differing rows. Neighboring ranges with few rows are combined into one request for per-row checksums.
 pub(super) fn refine_probe(probe: &RowProbe, checksums: &[Checksums; 2]) -> Vec<RowProbe> {
     let differing = diff_checksums(checksums);
     let (tables, numbers): (_, BTreeSet<i64>) = (tables_of(&differing), differing.keys().map(|of| of.1).collect());

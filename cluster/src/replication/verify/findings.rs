@@ -19,7 +19,8 @@ const DIFFERENCE_KINDS: [&str; 3] = ["only here", "only at the source", "with ot
 pub(super) enum FindingSubject {
     Definitions,
     Children,
-    /// Rows. The value is the length of a key's tick in nanoseconds, or `None` if the keys are row ids.
+    /// The rows of a table. The value is the unit of its timestamps in nanoseconds, or `None` for a plain table, whose
+    /// keys are row ids.
     Rows(Option<i64>),
 }
 
@@ -30,7 +31,7 @@ pub(super) struct Findings {
     counts: BTreeMap<FindingStatus, u64>,
     /// The number of tables compared.
     pub(super) tables: u64,
-    /// The number of rows that those tables have in this cluster.
+    /// The total number of rows that the compared tables have in this cluster.
     pub(super) rows: u64,
 }
 
@@ -61,7 +62,8 @@ impl Findings {
         Finding { database: self.database.clone(), table: table.map(str::to_owned), status, detail }
     }
 
-    /// Adds a finding. Beyond the limit for its status, it is only counted.
+    /// Adds a result row for VERIFY REPLICA. Once [`LISTED_MAX`] rows have the same status, further ones are only
+    /// counted.
     pub(super) fn add(&mut self, table: Option<&str>, status: FindingStatus, detail: String) {
         let count = self.counts.entry(status).or_default();
         *count += 1;

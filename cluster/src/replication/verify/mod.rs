@@ -35,7 +35,7 @@ const BUCKET_WIDTH_S: i64 = 86_400;
 /// The number of row ids that one checksum covers in the first pass over a plain table.
 const BUCKET_WIDTH_ROW_IDS: i64 = 1 << 14;
 
-/// The indexes of the two clusters in a [`ClusterComparison`].
+/// The index of this cluster in a [`ClusterComparison`] and in its pairs of results.
 const LOCAL: usize = 0;
 
 const SOURCE: usize = 1;
@@ -226,8 +226,9 @@ impl ReplicaVerifier<'_> {
         Ok(self.comparison.confirm(probe, left).await?.different)
     }
 
-    /// Decides which cluster performs which repair. The source wins, except that the owner wins for a plain table. Data
-    /// that only the loser has is copied to the winner if replication runs in that direction, and deleted otherwise.
+    /// Returns the writes that remove the given differences, each with the cluster that must run it. The source's data
+    /// is authoritative, except for a plain table that this cluster writes. Data that only the non-authoritative
+    /// cluster has is copied over if replication runs in that direction, and deleted otherwise.
     fn plan_repairs(
         &self,
         shape: &RelationShape,
@@ -257,8 +258,8 @@ impl ReplicaVerifier<'_> {
         Ok(steps.into_iter().filter(|step| !step.1.is_empty()).map(repair).collect())
     }
 
-    /// Restores the source's tables, views and columns that were dropped at a one-way sink. In an active-active pair,
-    /// definitions converge on their own or the link reports why not.
+    /// Recreates the tables, views and columns that were dropped here but still exist at the source. Does nothing if
+    /// replication is two-way, where definitions converge by themselves or the link reports the conflict.
     async fn repair_definitions(&self, different: &BucketDifferences) -> Result<()> {
         if self.two_way {
             return Ok(());

@@ -20,10 +20,11 @@ use super::checksum::{ChecksumReader, RelationShape, row_keys, value_columns};
 /// One repair write to a relation. Rows are identified by table name and key.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum RepairWrite {
-    /// Rewrites the tags, TTL and comment of these child tables with their current values. Drops those whose name now
-    /// belongs to a relation or a view.
+    /// Writes the current tags, TTL and comment of these child tables again, so that they replicate to the other
+    /// cluster. A child table whose name now belongs to a relation or a view is dropped instead.
     RewriteChildren(Vec<String>),
-    /// Rewrites these rows with all their columns.
+    /// Writes these rows (table name and key) again with their current values, so that they replicate to the other
+    /// cluster.
     RewriteRows(Vec<(String, i64)>),
     /// Drops these child tables.
     DropChildren(Vec<String>),
@@ -56,7 +57,7 @@ impl RepairWrite {
                 if !relation.is_time_series() && contents.catalog.check_writable(database, suid).is_ok() {
                     fail!(
                         ObjectNotInPrerequisiteState,
-                        "cannot repair plain table \"{}\": both clusters own it",
+                        "cannot repair plain table \"{}\": both clusters accept writes to it",
                         shape.name
                     );
                 }

@@ -12,7 +12,8 @@ use crate::catalog::replication::{inbound_links, link_ended_error};
 use crate::replication::link_requests::ClusterHandle;
 use crate::replication::{LINK_RETRY_DELAY, ReplicationService, status};
 
-/// A failed comparison is retried after this multiple of the time that it took.
+/// Limits the cost of retrying a failed comparison with the source: the retry waits this many times as long as the
+/// attempt took.
 const RETRY_DELAY_FACTOR: u32 = 10;
 
 /// Returns whether a database still has to be compared with its source.
@@ -21,7 +22,8 @@ pub(crate) fn is_check_pending(catalog: &Catalog, database: DatabaseId) -> bool 
 }
 
 impl ReplicationService {
-    /// Compares the two sides once the initial copy is complete, and retries until the comparison has a result.
+    /// Compares a database with its source after one-way replication was restarted. Waits for the initial copy first,
+    /// and retries until the two are known to be equal or different.
     pub(crate) async fn run_restart_check(&self, database: DatabaseId) {
         while is_check_pending(&self.context.catalog(), database) {
             let mut pause = LINK_RETRY_DELAY;
@@ -38,8 +40,8 @@ impl ReplicationService {
         }
     }
 
-    /// Waits for the initial copy. Returns the name of the database, or `None` while plain tables still have to be
-    /// replaced.
+    /// Waits until a replicated database has caught up with its source. Returns its name if it is ready to be compared,
+    /// or `None` while plain tables still have to be copied again.
     async fn await_initial_copy(&self, database: DatabaseId) -> Result<Option<String>> {
         let [own, source] = ClusterHandle::local_and_source(&self.links, database).await?;
         Box::pin(own.catch_up(&source, true)).await?;
@@ -48,8 +50,8 @@ impl ReplicationService {
         Ok((!status::discards_table_changes(&catalog, database)).then_some(name))
     }
 
-    /// Records the result of a VERIFY REPLICA for a database whose content check is not done yet. `before` is the
-    /// catalog from before the comparison.
+    /// Stores the result of VERIFY REPLICA in the catalog, if the database has not yet passed the comparison that
+    /// follows a restart of replication. `before` is the catalog from before VERIFY REPLICA ran.
     pub(super) async fn record_check(
         &self,
         before: &Catalog,
@@ -74,7 +76,8 @@ impl ReplicationService {
         Ok(())
     }
 
-    /// Runs ALTER REPLICA … ACCEPT DIFFERENCES.
+    /// Runs ALTER REPLICA … ACCEPT DIFFERENCES, which marks the comparison with the source as done without repairing
+    /// anything.
     pub(crate) async fn accept_differences(&self, replica: &str) -> Result<()> {
         let catalog = self.context.catalog();
         for (database, inbound) in inbound_links(&catalog, replica) {

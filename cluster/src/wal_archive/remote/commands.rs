@@ -14,12 +14,13 @@ use crate::catalog::recovery::archival::in_cluster_archive;
 use crate::catalog::recovery::{backups, standby};
 use crate::peers::recovery::RecoveryTask;
 
-/// The default LINGER, in milliseconds.
+/// The default of the LINGER option, in milliseconds: the minimum interval between uploads to a remote WAL, during
+/// which writes are batched.
 const DEFAULT_LINGER_MS: u32 = 250;
 
 impl RemoteWal {
-    /// Checks that the object store at `url` can hold a remote WAL of this cluster. Returns the store and whether it
-    /// already has an owner.
+    /// Checks that the object store at `url` works and does not hold another cluster's remote WAL. Returns the store,
+    /// and whether this cluster is already registered there as the writer.
     pub(crate) async fn probe_remote_wal(&self, url: &str) -> Result<(Archive, bool)> {
         let catalog = self.context.catalog();
         if catalog.level < feature_level::REMOTE_WAL {
@@ -102,8 +103,8 @@ impl RemoteWal {
         Ok(())
     }
 
-    /// Asks all dnodes to refresh their catalogs, because each one delays the writes of its own clients. Returns a
-    /// notice for each dnode that did not confirm.
+    /// Asks all dnodes to refresh their catalogs, because a dnode makes its clients' writes wait for a remote WAL only
+    /// once it knows of it. Returns a notice for each dnode that did not confirm.
     async fn announce_remote_wal(&self) -> Vec<String> {
         let (catalog, deadline) = (self.context.catalog(), self.context.deadline());
         let tell = |dnode| async move {
@@ -119,8 +120,8 @@ impl RemoteWal {
         join_all(catalog.dnodes.keys().copied().map(tell)).await.into_iter().flatten().collect()
     }
 
-    /// Turns off a remote WAL even if its object store is failing, which is the remedy for a lost store. The cluster's
-    /// WAL archive, if any, replaces it.
+    /// Turns off a database's remote WAL. This works even if the object store is failing, so that writes can resume
+    /// after the store is lost. The database falls back to the cluster-wide WAL archive, if there is one.
     async fn disable_remote_wal(&self, database: DatabaseId) -> Result<Vec<String>> {
         self.router.apply_recovery_change(RecoveryChange::Remote { database, linger_ms: None }).await?;
         let (url, interval_s) =

@@ -20,9 +20,9 @@ fn with_cause(error: Error, why: &Error) -> Error {
 }
 
 impl RemoteWal {
-    /// Runs `work` on a database, and returns once its remote WAL, if it has one, holds the changes. For an archived
-    /// database, also waits for a running DROP DATABASE. `waits` returns `false` for a result in which nothing was
-    /// changed.
+    /// Runs the write `work`, and then waits until the database's remote WAL, if it has one, has stored it. The wait is
+    /// skipped if `waits` returns `false` for the result, meaning that nothing changed. In any archived database, the
+    /// write also waits for a concurrent DROP DATABASE to end.
     pub(crate) async fn write_with_commit_wait<T>(
         &self,
         database: DatabaseId,
@@ -48,7 +48,7 @@ impl RemoteWal {
         Ok(done)
     }
 
-    /// Runs a DDL change, and returns once the remote WALs that it affects hold it.
+    /// Runs the DDL `work`, and waits until every remote WAL that `concern` selects has stored the change.
     pub(crate) async fn define_with_commit_wait(
         &self,
         concern: AffectedArchives,
@@ -70,8 +70,8 @@ impl RemoteWal {
         }
     }
 
-    /// Rejects a write while the remote WAL is failing, so that the unstored changes do not grow. Tries one more round
-    /// first, so that the first write after a recovery succeeds.
+    /// Rejects a write while the remote WAL is failing, so that changes do not pile up that cannot be uploaded. Tries
+    /// one upload first, so that writes succeed as soon as the object store is back.
     async fn reject_if_remote_failing(&self, database: DatabaseId) -> Result<()> {
         let catalog = self.context.catalog();
         let own = catalog.recovery.archives.get(&database);

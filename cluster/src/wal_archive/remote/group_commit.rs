@@ -15,13 +15,13 @@ use super::{RemoteWal, STORE_RETRY_DELAY, database_dropped_error};
 use crate::tasks::not_leader_error;
 use crate::wal_archive::archiver::SegmentTrigger;
 
-/// The state of the commit rounds of one database in this process.
+/// Lets concurrent writes to a database share one upload to its remote WAL. Each such upload is called a commit round.
 pub(super) struct GroupCommit {
-    /// The number of rounds that have started.
+    /// The number of commit rounds (uploads to the remote WAL) started so far. A write waits for the round after these.
     started: AtomicU64,
-    /// Notified when a writer waits for a round that has not started yet.
+    /// Wakes the upload task when a write is waiting for the next upload to the remote WAL.
     requested: Notify,
-    /// The number and the result of the last finished round.
+    /// The sequence number and result of the last finished upload to the remote WAL, which waiting writes watch.
     finished: watch::Sender<(u64, Result<()>)>,
 }
 
@@ -35,7 +35,8 @@ impl RemoteWal {
         Arc::clone(self.rounds.lock().entry(database).or_insert_with(|| Arc::new(new())))
     }
 
-    /// Waits for a commit round that starts after this call, and returns its result.
+    /// Waits for an upload to the remote WAL that starts after this call, and so covers all writes applied before it.
+    /// Returns the upload's result.
     pub(crate) async fn await_commit_round(&self, database: DatabaseId) -> Result<()> {
         let (rounds, asked) = (self.group_commit(database), Instant::now());
         let (next, mut ended) = (rounds.started.load(Ordering::Acquire) + 1, rounds.finished.subscribe());
@@ -59,13 +60,14 @@ impl RemoteWal {
         }
     }
 
-    /// Fails if the database was dropped. A round then has nothing to do, which does not mean that the remote WAL has
-    /// everything.
+    /// Fails if the database was dropped. An upload to the remote WAL of a dropped database succeeds without storing
+    /// anything, so that success must not acknowledge a write.
     pub(super) fn check_database_exists(&self, database: DatabaseId) -> Result<()> {
         self.context.catalog().database_by_id(database).map(drop).ok_or_else(database_dropped_error)
     }
 
-    /// Runs commit rounds for as long as a database has a remote WAL.
+    /// Uploads batches of writes to a database's remote WAL and wakes the writers that wait for them, until the remote
+    /// WAL is turned off.
     pub(crate) async fn run_group_commit(&self, database: DatabaseId) {
         let (rounds, mut owner, mut based) = (self.group_commit(database), None, None);
         // Periodic rounds also run without a waiting writer. They store changes that no client made, or write an idle
@@ -101,8 +103,8 @@ impl RemoteWal {
         }
     }
 
-    /// Writes a segment and checks that this cluster still owns the object store. `known` caches its owner record, and
-    /// is cleared by a failed round.
+    /// Uploads pending writes to the remote WAL as one segment, and checks that no other cluster has taken it over.
+    /// `known` caches this cluster's ownership record between calls, and is cleared on failure.
     async fn run_commit_round(
         &self,
         database: DatabaseId,
@@ -121,7 +123,8 @@ impl RemoteWal {
         cut.map(|()| *known = Some(owner))
     }
 
-    /// Fails unless the round's segment can be restored from a base backup that already existed `before` the round.
+    /// Checks that the segment just uploaded to the remote WAL could be restored: the archive must have had a base
+    /// backup in its state `before` the upload, and no gap since.
     fn check_restorable(&self, database: DatabaseId, before: &ArchiveState) -> Result<()> {
         let catalog = self.context.catalog();
         let now = catalog.recovery.archives.get(&database);

@@ -25,7 +25,7 @@ use group_commit::GroupCommit;
 /// The delay between two attempts on a failing object store.
 const STORE_RETRY_DELAY: Duration = Duration::from_millis(250);
 
-/// Returns the 3D000 error for a dropped database, for which no round can store anything.
+/// Returns the 3D000 error for a write whose database was dropped while it waited for the remote WAL.
 fn database_dropped_error() -> Error {
     error!(InvalidCatalogName, "the database was dropped")
 }
