@@ -31,7 +31,7 @@ pub const BLOB_BYTES: usize = 8 << 20;
 pub struct Blob {
     /// The name of the object.
     pub name: String,
-    /// The size of the object in the store, including its envelope.
+    /// The size of the object in the store, including its header and any encryption overhead.
     pub bytes: u64,
 }
 
@@ -84,7 +84,8 @@ impl Throttle {
         self.concurrency * BLOB_BYTES
     }
 
-    /// Charges `bytes` to the rate limit and returns the time at which they may be read.
+    /// Reserves `bytes` of the backup's read rate limit, and returns the time until which the caller must wait before
+    /// it reads them.
     fn schedule_read(&self, bytes: u64) -> Instant {
         let mut due = self.due.lock();
         let turn = Instant::now().max(*due);
@@ -113,8 +114,8 @@ impl Archive {
         self.put_named(content, known, |hash| format!("piece/{}/{hash}", &hash[..2])).await
     }
 
-    /// Stores `content` as a blob, under the name that `name` derives from its hash. Skips the upload if `known`
-    /// already lists it.
+    /// Uploads `content` unless `known` shows that the object store already has it. The function `name` turns the
+    /// content's hash into the object name.
     pub(crate) async fn put_named(
         &self,
         content: Vec<u8>,
@@ -161,7 +162,7 @@ impl Archive {
         stream::iter(ranges).map(put).buffered(throttle.concurrency).try_collect().await
     }
 
-    /// Reads a blob and verifies its content against its name.
+    /// Reads a blob, and verifies that its content matches the hash in its name.
     pub async fn read_blob(&self, piece: &Blob) -> Result<Bytes> {
         let (archive, name) = (self.clone(), piece.name.clone());
         let sealed = self.get(&name).await?.ok_or_else(|| self.corruption_error(&name, "is missing"))?;

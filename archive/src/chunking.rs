@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use crate::BLOB_BYTES;
 
-/// The minimum and maximum size of a content-defined blob. Most have about 100 KiB.
+/// The minimum and maximum size of a blob when a file is split by content-defined chunking. Most have about 100 KiB.
 const CHUNK_BYTES: Range<u64> = 32 << 10..512 << 10;
 
 /// A blob ends where this many leading bits of the rolling hash are zero.
@@ -22,7 +22,8 @@ pub enum Chunking {
 }
 
 impl Chunking {
-    /// Returns the byte range of each blob of a file of `length` bytes. Blocks, and may read the whole file.
+    /// Splits a file of `length` bytes into byte ranges, one for each blob to upload. Does blocking I/O, and may read
+    /// the whole file.
     pub(crate) fn split(self, file: impl BufRead, length: u64) -> io::Result<Vec<Range<u64>>> {
         let mut starts = match self {
             Self::Fixed => (0..length).step_by(BLOB_BYTES).collect(),

@@ -10,7 +10,7 @@ use crate::lease::{EXPIRY, Lease};
 use crate::manifest::{DatabaseKey, backup_lease_name, manifest_name, sort_newest_first};
 use crate::{Archive, BlobIndex, DatabaseBackup, ListedBackup, Manifest, VgroupBackup, timeline};
 
-/// The object name of the lease that a running delete holds.
+/// The name of the lock object (lease) that tells other processes that old backups are being deleted from the store.
 pub(crate) const DELETE_LEASE: &str = "deleting";
 
 /// The number of objects that are removed concurrently.
@@ -30,7 +30,8 @@ pub struct RetentionPolicy {
 pub struct DeleteScope<'a> {
     /// The id of the cluster that the databases belong to.
     pub cluster: u64,
-    /// The most recent names of the databases in the object store. Empty means all databases of the cluster.
+    /// Selects the databases whose old backups may be deleted; empty means all of the cluster. A renamed database is
+    /// matched by the name in its newest backup.
     pub databases: &'a [String],
 }
 
@@ -41,15 +42,17 @@ impl DeleteScope<'_> {
     }
 }
 
-/// A summary of the intact backups of one database that are newer than the backup being examined.
+/// A summary of one database's intact backups seen so far, while backups are visited from newest to oldest. It
+/// determines whether the next older backup is still needed.
 #[derive(Default)]
 struct NewerBackups {
     count: usize,
-    /// The times of the newest and the oldest of these backups.
+    /// The times of the newest and the oldest intact backup of the database seen so far.
     times_ms: Option<(i64, i64)>,
-    /// The timelines for which these backups are base backups.
+    /// The WAL archive timelines that can be replayed on top of one of the newer backups seen so far.
     timelines: BTreeSet<u64>,
-    /// Whether the database is outside the [`DeleteScope`], judged by its newest backup.
+    /// Whether all backups of the database are kept because it is outside the [`DeleteScope`]. `None` until its newest
+    /// backup, which decides this, has been examined.
     exempt: Option<bool>,
 }
 
@@ -71,15 +74,15 @@ impl RetentionPolicy {
     }
 }
 
-/// The changes that a delete makes, in this order.
+/// The manifests to rewrite and the objects to remove when old backups are deleted. The fields are processed in order.
 #[derive(Default)]
 struct DeletePlan {
-    /// Backups that are kept for only some of their databases. The logs of the other databases are deleted, so these
-    /// manifests are rewritten without the links to them.
+    /// The manifests to rewrite. These backups are kept, but the archived WAL of some of their databases is deleted, so
+    /// the references to it are removed.
     unlinked: Vec<Manifest>,
     /// The backups to delete, oldest first.
     expired: Vec<Manifest>,
-    /// The other objects to delete, with their sizes.
+    /// The names and sizes of the blobs, archive segments and expired leases that no remaining backup needs.
     unneeded: Vec<(String, u64)>,
 }
 
@@ -101,8 +104,8 @@ impl Archive {
         self.delete_until(kept, now_ms(), std::future::pending()).await
     }
 
-    /// Deletes backups like [`Archive::delete`], but releases the lease and fails with 57014 as soon as `cancelled`
-    /// completes.
+    /// Deletes old backups like [`Archive::delete`], but can be cancelled. When `cancelled` completes, it releases its
+    /// lock on the object store and fails with 57014 (query canceled).
     pub async fn delete_until(
         &self,
         kept: RetentionPolicy,
@@ -150,8 +153,9 @@ impl Archive {
         outcome
     }
 
-    /// Writes the delete lease. If the object store is full, first removes expired objects until the lease fits. That
-    /// is safe, because no backup can start in a full store either. Returns the backups whose manifests were removed.
+    /// Writes the lock object (lease) that keeps backups from starting during a deletion. If the store is full, first
+    /// removes expired backups until the lock fits, and returns those. That is safe without the lock, because no backup
+    /// can start in a full store either.
     async fn acquire_delete_lease(
         &self,
         kept: RetentionPolicy,
@@ -198,7 +202,8 @@ impl Archive {
         Ok(())
     }
 
-    /// Plans a delete. `removed` lists the backups whose manifests this delete has already removed.
+    /// Determines which backups and objects the retention policy `kept` no longer needs. `removed` lists backups whose
+    /// manifests were already deleted to free space; their other objects still have to go.
     async fn plan_delete(
         &self,
         kept: RetentionPolicy,
@@ -255,10 +260,12 @@ impl Archive {
         Ok(plan)
     }
 
-    /// Returns all complete backups, and the names of the leases that backups have left behind.
+    /// Returns the manifests of all complete backups, and the names of the lock objects (leases) that finished or
+    /// interrupted backups have left behind. Fails if a backup is in progress.
     async fn complete_backups(&self, now_ms: i64) -> Result<(Vec<Manifest>, Vec<String>)> {
         let (mut complete, mut leftovers) = (Vec::new(), Vec::new());
-        let unknown = "The blobs that this backup uses are unknown. If you no longer need it, remove its manifest.";
+        let unknown = "Old backups cannot be deleted while a manifest is unreadable, because its backup may share \
+                       their data. If you no longer need that backup, remove its manifest.";
         for ListedBackup { id, manifest } in self.list_backups(Vec::new()).await? {
             if manifest.is_none() && self.is_lease_held(&backup_lease_name(&id), now_ms).await? {
                 return Err(in_progress_error(&format!("backup {id}")));
@@ -280,14 +287,17 @@ impl Archive {
         let read: BTreeSet<String> = backups.iter().map(|backup| manifest_name(&backup.id)).collect();
         let names = self.list("backup", "").await?;
         match names.iter().find(|(name, _)| name.ends_with("/manifest") && !read.contains(name)) {
-            Some((name, _)) => Err(error!(ObjectInUse, "{}/{name} appeared while backups were being listed", self.url)
-                .with_hint("Nothing was deleted. Retry the command")),
+            Some((name, _)) => Err(error!(
+                ObjectInUse,
+                "cannot delete old backups: new manifest {}/{name} appeared during the check", self.url
+            )
+            .with_hint("Nothing was deleted. Retry the command")),
             None => Ok(()),
         }
     }
 
-    /// Returns whether a backup is the last base backup of a timeline that extends past the newest backup of its
-    /// database.
+    /// Returns whether an old backup must be kept for its WAL archive: the archive reaches a later time than the
+    /// database's newest backup, and cannot be replayed on top of any newer backup.
     async fn timeline_extends_past(&self, saved: &DatabaseBackup, newer: &NewerBackups) -> Result<bool> {
         let Some(link) = saved.link.filter(|link| !newer.timelines.contains(&link.timeline)) else { return Ok(false) };
         match self.timeline_end(link).await {
@@ -314,6 +324,6 @@ fn unlink_deleted_segments(mut backup: Manifest, first_cuts: &BTreeMap<u64, Opti
 }
 
 fn in_progress_error(what: &str) -> model::Error {
-    error!(ObjectInUse, "{what} is in progress in the object store")
+    error!(ObjectInUse, "cannot delete old backups: {what} is in progress in the object store")
         .with_hint(format!("Retry when it has finished, or {} minutes after it was interrupted", EXPIRY.as_secs() / 60))
 }

@@ -99,7 +99,8 @@ impl Archive {
         self.key.as_ref().map(|key| key.id)
     }
 
-    /// Returns whether an object's envelope has this archive's key id, or both are unencrypted.
+    /// Returns whether the stored object `sealed` is encrypted with this archive's key, according to its header. If the
+    /// archive has no key, returns whether the object is unencrypted.
     pub(crate) fn has_own_key(&self, sealed: &[u8]) -> bool {
         sealed.get(10..HEADER_BYTES) == Some(&self.key_id().unwrap_or(NO_KEY)[..])
     }
@@ -109,7 +110,8 @@ impl Archive {
         HEADER_BYTES + content + if self.is_encrypted() { SALT_BYTES + TAG_BYTES } else { 0 }
     }
 
-    /// Wraps `content` in an envelope for the object `name`, and encrypts it if the archive has a key.
+    /// Returns the bytes to store as the object `name`: a header with a checksum, followed by `content`, which is
+    /// encrypted if the archive has a key.
     pub(crate) fn seal(&self, name: &str, content: &[u8]) -> Bytes {
         let mut sealed = Vec::with_capacity(self.sealed_bytes(content.len()));
         sealed.extend([&MAGIC[..], &[0; 4], &FORMAT.to_le_bytes(), &self.key_id().unwrap_or(NO_KEY)].concat());

@@ -12,16 +12,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Archive, ArchiveSegment};
 
-/// A cluster's claim to own the remote WAL in an object store. No separate token is needed: a claim has succeeded if
-/// reading it back returns the same value.
+/// An object by which a cluster claims to be the only writer of the remote WAL in an object store. Each record can be
+/// created only once, so a claim has succeeded if the stored record equals it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OwnerRecord {
-    /// The position of this claim in the sequence of owners.
+    /// The sequence number of this claim to the remote WAL, starting at 0. The highest number is the current owner's.
     pub number: u64,
     /// The id of the cluster that made the claim.
     pub cluster: u64,
-    /// The cluster whose base backups and segments are authoritative. This is the previous owner until the new one has
-    /// stored all the data that it took over.
+    /// The id of the cluster whose backups and archive segments hold the current data. After a takeover this remains
+    /// the previous cluster, until the new one has stored all the data that it took over.
     pub source: u64,
 }
 
@@ -30,7 +30,8 @@ fn owner_object_name(number: u64) -> String {
 }
 
 impl Archive {
-    /// Returns all owner records in order. Fails with XX001 if one is missing.
+    /// Returns the records of all clusters that have claimed the remote WAL, oldest first. Fails with XX001 (data
+    /// corrupted) if a record in the sequence is missing.
     pub async fn list_owners(&self) -> Result<Vec<OwnerRecord>> {
         let names = self.list("owner", "").await?;
         let numbers = names.iter().filter_map(|(name, _)| u64::from_str_radix(name.strip_prefix("owner/")?, 16).ok());
@@ -43,12 +44,14 @@ impl Archive {
         Ok(all)
     }
 
-    /// Returns whether `owner` is still the current owner, that is, no later owner record exists.
+    /// Returns whether the claim `owner` to the remote WAL is still the latest, so that no other cluster has taken
+    /// over.
     pub async fn is_current_owner(&self, owner: OwnerRecord) -> Result<bool> {
         Ok(self.get(&owner_object_name(owner.number + 1)).await?.is_none())
     }
 
-    /// Writes the owner record `owner`. May be retried. Fails with 55006 if another claim already has its number.
+    /// Claims the remote WAL for a cluster by writing the record `owner`. Safe to retry. Fails with 55006 (object in
+    /// use) if another cluster has written a record with the same sequence number first.
     pub async fn claim_ownership(&self, owner: OwnerRecord) -> Result<()> {
         match self.write_once(&owner_object_name(owner.number), owner).await? {
             first if first == owner => Ok(()),
@@ -59,8 +62,8 @@ impl Archive {
         }
     }
 
-    /// Fences a timeline against its other writers by appending an empty segment whose author is `cluster`. Returns the
-    /// last segment of the timeline.
+    /// Stops other clusters from appending to a WAL archive. It takes the next segment number with an empty segment by
+    /// `cluster`, so that their next write conflicts. Returns the archive's last segment.
     pub async fn fence(&self, link: TimelinePosition, cluster: u64) -> Result<ArchiveSegment> {
         let mut last = self.read_segment(link.timeline, *self.segments_after(link).await?.end()).await?;
         while last.author != cluster && !last.dropped {

@@ -12,7 +12,7 @@ use model::{Result, SqlState};
 
 use crate::{Archive, ArchiveSegment, DatabaseBackup, ListedBackup, Manifest};
 
-/// A base backup: the backup of one database from which a timeline continues.
+/// A base backup: the backup of one database on top of which its WAL archive can be replayed.
 #[derive(Clone, Copy)]
 struct BaseBackup<'a> {
     manifest: &'a Manifest,
@@ -26,9 +26,9 @@ impl BaseBackup<'_> {
     }
 }
 
-/// Collects the statements of one timeline.
+/// Collects the DDL statements in one timeline (an unbroken sequence of WAL archive segments) for SHOW ARCHIVED DDL.
 struct TimelineHistory<'a> {
-    /// The base backups of the timeline, oldest first. Never empty.
+    /// The backups on top of which these archive segments can be replayed, oldest first. Never empty.
     bases: &'a [BaseBackup<'a>],
     /// The statements found so far. This is a set because two segments may record the same drop or truncation.
     rows: BTreeSet<ArchivedDdl>,
@@ -117,7 +117,8 @@ impl TimelineHistory<'_> {
         Ok(None)
     }
 
-    /// Adds the statements of `cut` that ran after the base backup, and applies its edits to `database`.
+    /// Collects the DDL statements in the archive segment `cut` that ran after the backup `base`. Also applies them to
+    /// `database`, the schema against which the next segment's changes are described.
     fn add_segment(&mut self, base: &BaseBackup<'_>, cut: &ArchiveSegment, database: &mut Database) {
         for edit in cut.edits.iter().filter(|edit| edit.number > base.link.edited) {
             describe_edit(edit, database).into_iter().for_each(|statement| self.add(edit.time_ms, true, statement));

@@ -16,10 +16,11 @@ pub(crate) const EXPIRY: Duration = Duration::from_secs(15 * 60);
 
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The timeout for writing a pin and for releasing a lease.
+/// The timeout for releasing a lease, and for writing the lease that protects a backup during a restore.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The folder of pins, which are the leases of restores: `restoring/<backup>/<random>`.
+/// The folder of pins: leases that keep a backup from being deleted while it is restored. Each is named
+/// `restoring/<backup>/<random>`.
 const PINS: &str = "restoring";
 
 /// A lease that is renewed in the background. Dropping it releases it, also in the background.
@@ -30,7 +31,8 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// Starts renewing the lease `name`. The caller writes the first version of the object, at `now_ms`.
+    /// Starts a background task that renews the lease object `name`. The caller must create that object itself, with
+    /// `now_ms` as its content.
     pub(crate) fn start(archive: &Archive, name: &str, now_ms: i64) -> Self {
         let renewal = tokio::spawn(renew(archive.clone(), name.to_owned(), now_ms));
         Self { object: Some((archive.clone(), name.to_owned())), renewal }
@@ -104,7 +106,8 @@ impl Archive {
         lease
     }
 
-    /// Returns the ids of the pinned backups, and the names of the pins that have expired.
+    /// Returns the ids of the backups that running restores protect from deletion with a lease (pin), and the object
+    /// names of the pins that have expired.
     pub(crate) async fn list_pins(&self, now_ms: i64) -> Result<(BTreeSet<String>, Vec<String>)> {
         let (mut pinned, mut expired) = (BTreeSet::new(), Vec::new());
         for (name, _) in self.list(PINS, "").await? {

@@ -77,13 +77,14 @@ pub struct Archive {
     url: String,
     key: Option<Arc<EncryptionKey>>,
     marker: Option<marker::ExpectedMarker>,
-    /// Whether the last check found the cluster's marker in the object store.
+    /// Whether the last check found the cluster's marker, the object that shows that the store is mounted and has not
+    /// been emptied.
     marker_seen: Arc<AtomicBool>,
 }
 
 impl Archive {
-    /// Opens the object store at `s3://bucket/prefix` or `file:///folder`. If `below` is given, a folder must be inside
-    /// it, and an empty `url` means `below` itself.
+    /// Opens the object store at `s3://bucket/prefix` or `file:///folder`. If the directory `below` is given, a
+    /// `file://` URL must point inside it, and an empty `url` means that directory.
     ///
     /// # Errors
     ///
@@ -149,7 +150,8 @@ impl Archive {
         Ok(found)
     }
 
-    /// Encodes `value` as the object `name`. The content is JSON, so that people can read it without this program.
+    /// Serializes `value` into the bytes to store as the object `name`, with a checksum and optional encryption. The
+    /// content is JSON, so that people can read it without this program.
     fn encode_json(&self, name: &str, value: &impl Serialize) -> Bytes {
         self.seal(name, &serde_json::to_vec(value).expect("all maps have string keys"))
     }
@@ -168,7 +170,8 @@ impl Archive {
         self.read(name).await?.ok_or_else(|| {
             error!(
                 IoError,
-                "cannot create {}/{name}: the object store reports a conflict, but has no such object", self.url
+                "cannot create {}/{name}: the object store reports that it exists, but a read does not find it",
+                self.url
             )
         })
     }
@@ -189,8 +192,11 @@ impl Archive {
                 "{}/{name} was written with a different backup_key_file than this dnode uses", self.url
             )
             .with_hint("Set backup_key_file to the same key on every dnode, or leave it unset on all of them")),
-            None => Err(error!(ObjectNotInPrerequisiteState, "{}/{name} is not visible to this dnode", self.url)
-                .with_hint("All dnodes must use the same object store. Make sure that backup_dir is a shared folder")),
+            None => Err(error!(
+                ObjectNotInPrerequisiteState,
+                "this dnode cannot find {}/{name}, which another dnode wrote", self.url
+            )
+            .with_hint("All dnodes must use the same object store. Make sure that backup_dir is a shared folder")),
         }
     }
 }

@@ -29,18 +29,18 @@ pub struct Manifest {
     pub version: String,
     /// The id of the cluster that was backed up.
     pub cluster: u64,
-    /// Orders the backups of one cluster. This is the catalog index, raised above that of the cluster's earlier backups
-    /// in the object store.
+    /// The sort key among the backups of one cluster; higher is newer. It is the catalog's log index at the time of the
+    /// backup, increased if necessary to exceed that of the cluster's earlier backups.
     pub index: u64,
-    /// Orders the backups of different clusters. This is the time of the backup, raised above that of all earlier
-    /// backups. It is 0 in manifests of older versions.
+    /// The sort key among the backups of different clusters; higher is newer. It is the time of the backup, increased
+    /// if necessary to exceed that of all earlier backups. It is 0 in manifests of older versions.
     #[serde(default)]
     pub order_ms: i64,
     /// Whether the backup contains every database that the cluster had.
     pub whole: bool,
     /// Whether the blobs of the backup are encrypted.
     pub encrypted: bool,
-    /// The consistent point that the backup captures.
+    /// The moment whose data the backup contains, given as a short time interval.
     pub moment: ConsistentPoint,
     /// The databases in the backup.
     pub databases: Vec<DatabaseBackup>,
@@ -50,8 +50,8 @@ pub struct Manifest {
     pub new_bytes: u64,
 }
 
-/// A consistent point: the short interval in which the log positions of all vgroups were collected. Times are
-/// milliseconds since the epoch.
+/// The moment whose data a backup or archive segment contains. It is a short interval, because collecting the log
+/// positions of all vgroups takes time. Times are milliseconds since the epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConsistentPoint {
     /// Every write that was acknowledged by this time is included.
@@ -65,9 +65,10 @@ pub struct ConsistentPoint {
 pub struct DatabaseBackup {
     /// The catalog entries of the database.
     pub slice: DatabaseMetadata,
-    /// The backups of its vgroups, in the order of the vgroups in `slice`.
+    /// The backup of each of the database's vgroups, in the order of their hash ranges.
     pub parts: Vec<VgroupBackup>,
-    /// The position from which the WAL archive continues, if the archive is in the same object store as this backup.
+    /// The position in the database's WAL archive from which a restore replays on top of this backup. `None` unless the
+    /// database is archived to the same object store.
     pub link: Option<TimelinePosition>,
     /// Stored settings and table lifetimes (TTL and KEEP). Empty in manifests of older versions.
     #[serde(default)]
@@ -79,14 +80,15 @@ pub struct DatabaseBackup {
 pub struct VgroupBackup {
     /// The id of the vgroup.
     pub vgroup: VgroupId,
-    /// The dnode whose replica was backed up. The next backup uses the same replica, because replicas store the same
-    /// rows in different files.
+    /// The dnode whose replica was backed up. The next backup uses the same one, so that unchanged files need no
+    /// upload: other replicas store the same rows in different files.
     pub dnode: DnodeId,
     /// The blobs of the vnode's metadata: tables, tags and tombstones.
     pub meta: Vec<Blob>,
-    /// The runs, which hold the rows.
+    /// The backups of the vnode's sorted data files (runs), which hold the rows.
     pub runs: Vec<RunBackup>,
-    /// The blobs of the log entries between the state in `meta` and `runs` and the backup's consistent point.
+    /// The blobs with the log entries that the backed-up files do not include yet. A restore replays them to reach the
+    /// time of the backup.
     pub log: Vec<Blob>,
 }
 
@@ -99,7 +101,8 @@ pub struct RunBackup {
     pub origin: Option<String>,
     /// The number of rows, including those that were later updated or deleted.
     pub rows: u64,
-    /// The time range of the rows, in ticks. `None` for a run of plain tables.
+    /// The time range of the file's rows, in the database's precision. `None` if the file holds plain tables, which are
+    /// not keyed by time.
     pub times: Option<TimeRange>,
 }
 
@@ -127,7 +130,7 @@ impl ListedBackup {
 }
 
 impl RunBackup {
-    /// Describes the rows of the run, for use in messages.
+    /// Describes the file's contents for a message, as in `500 rows from <time> to <time>`.
     #[must_use]
     pub fn describe(&self, precision: Precision) -> String {
         let time = |ticks: i64| format_time_ms(ticks.div_euclid(precision.ticks_per_second() / 1_000));
@@ -171,13 +174,16 @@ impl Manifest {
     }
 }
 
-/// A position in the order of the backups in an object store. Neither a cluster's catalog index nor its clock is enough
-/// to order them: the index goes back when an older data directory is put back, and the clock may have been wrong.
+/// The minimum sort keys that a new backup needs to sort after the existing ones in an object store. The cluster's own
+/// catalog index and clock may be too low: the data directory may have been rolled back, or the clock may have been
+/// wrong.
 #[derive(Clone, Copy, Debug)]
 pub struct BackupRank {
-    /// The lower bound for [`Manifest::index`].
+    /// The smallest catalog index that a new backup may record in order to sort after all earlier backups of its
+    /// cluster.
     pub index: u64,
-    /// The lower bound for [`Manifest::order_ms`].
+    /// The earliest time, in milliseconds since the epoch, that a new backup may use as its sort key in order to sort
+    /// after all backups in the object store.
     pub order_ms: i64,
 }
 
@@ -192,7 +198,8 @@ impl BackupRank {
     }
 }
 
-/// Sorts backups, newest first. Backups of one cluster are ordered by their index, and clusters by their newest backup.
+/// Sorts backups newest first, grouped by cluster. The cluster with the most recent backup comes first, and within a
+/// cluster [`Manifest::index`] decides.
 pub(crate) fn sort_newest_first<M: Borrow<Manifest>>(all: &mut [M]) {
     all.sort_by_key(|of| (of.borrow().index, of.borrow().moment.ended_ms));
     let last: BTreeMap<u64, i64> = all.iter().map(|of| (of.borrow().cluster, of.borrow().rank_ms())).collect();
@@ -271,7 +278,8 @@ impl Archive {
         self.read(&manifest_name(id)).await
     }
 
-    /// Lists all backups, oldest first. Manifests that are already in `before` are not read again.
+    /// Lists all backups, oldest first. `before` is an earlier result of this function, whose manifests are reused
+    /// instead of being read again.
     pub async fn list_backups(&self, mut before: Vec<ListedBackup>) -> Result<Vec<ListedBackup>> {
         let names = self.list("backup", "").await?;
         let ids: BTreeSet<String> =

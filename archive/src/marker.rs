@@ -13,7 +13,8 @@ use crate::Archive;
 const START_OVER_HINT: &str =
     "To start over, set WAL_ARCHIVE or WAL_REMOTE to '' and then to the URL again, or use BACKUP … WITH (NEW_STORE)";
 
-/// Identifies the marker that an object store must contain, and the encryption key that writers must use.
+/// What a cluster expects of an object store that it has used before: that its marker object is still there, and that
+/// writers use the same encryption key.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ExpectedMarker {
     cluster: u64,
@@ -30,7 +31,8 @@ impl Archive {
         self.write(&marker_name(cluster), &cluster).await
     }
 
-    /// Returns a handle that expects the marker of `cluster`. If `key` is given, writes must use that encryption key.
+    /// Returns a handle whose writes fail if the marker object of `cluster` is missing, which means that the store is
+    /// unmounted or was emptied. If `key` is given, writes must also use that encryption key.
     #[must_use]
     pub fn expecting_marker(self, cluster: u64, key: Option<KeyId>) -> Self {
         Self { marker: Some(ExpectedMarker { cluster, key }), ..self }
@@ -41,7 +43,8 @@ impl Archive {
         Self { key: None, marker: self.marker.map(|mark| ExpectedMarker { key: None, ..mark }), ..self.clone() }
     }
 
-    /// Returns whether the object store responds but lacks the expected marker.
+    /// Returns whether the marker object that this cluster once wrote to the store is missing. False if this handle
+    /// expects no marker.
     pub async fn lacks_marker(&self) -> Result<bool> {
         let Some(mark) = self.marker else { return Ok(false) };
         let found = self.objects.get(&marker_name(mark.cluster)).await;
@@ -60,8 +63,8 @@ impl Archive {
         if self.lacks_marker().await? { Err(self.missing_store_error("this cluster's marker")) } else { Ok(()) }
     }
 
-    /// Checks, after an object was not found, that the object store as a whole is still present. A missing marker alone
-    /// is not an error, because backups must stay readable without it.
+    /// Tells a missing object from an unmounted or emptied store, after a read has found nothing. Fails only if both
+    /// the cluster's marker object and all backups are gone, because backups must stay readable without the marker.
     pub(crate) async fn check_present(&self) -> Result<()> {
         if self.lacks_marker().await?
             && self.objects.list("backup", "").await.map_err(self.store_error("list objects in"))?.is_empty()
@@ -71,8 +74,8 @@ impl Archive {
         Ok(())
     }
 
-    /// Performs `write` and fails if the object store lacks the cluster's marker. Clients may be waiting for the write,
-    /// so the check runs concurrently where that is safe.
+    /// Performs `write`, and fails if the cluster's marker object is missing, which means that the store is unmounted
+    /// or was emptied. To reduce latency, the check runs concurrently with the write where that is safe.
     pub(crate) async fn write_checked<T>(&self, write: impl Future<Output = std::io::Result<T>>) -> Result<T> {
         let write = async { write.await.map_err(self.store_error("write to")) };
         self.check_key()?;

@@ -22,7 +22,7 @@ pub struct BackupCriteria<'a> {
     pub database: Option<&'a str>,
     /// The id of the backup to use, if a specific one is requested.
     pub backup: Option<&'a str>,
-    /// The id of the cluster. `None` means the cluster of the newest backup.
+    /// The id of the cluster whose backups are considered. `None` means the cluster that made the newest backup.
     pub cluster: Option<u64>,
     /// Backups that are newer than this time are ignored.
     pub time_ms: Option<i64>,
@@ -66,7 +66,7 @@ pub fn choose_base_backups<'a>(
     let oldest = chosen.values().map(|(manifest, _)| &manifest.id).min();
     if let Some(error) = named().filter(|of| Some(&of.id) > oldest).find_map(ListedBackup::error) {
         return Err(error.clone().with_detail(
-            "This unreadable backup may be the newest match. Use WITH (BACKUP = 'id') to choose another.",
+            "The unreadable backup may be the newest one to restore. Use WITH (BACKUP = 'id') to choose another.",
         ));
     }
     if chosen.is_empty() {
@@ -93,7 +93,8 @@ pub struct RestorePlan {
     base: DatabaseBackup,
     segments: Vec<ArchiveSegment>,
     time_ms: Option<i64>,
-    /// The time until which the database is known to have had no writes after the last segment.
+    /// The time until which the database is known to have had no writes after its last archive segment. The restored
+    /// data is therefore current up to this time.
     idle_ms: Option<i64>,
     /// The error for the missing or damaged segment that ends the plan early, if there is one.
     pub damage: Option<Error>,
@@ -102,13 +103,16 @@ pub struct RestorePlan {
 /// A range of one vgroup's log entries that a restore replays.
 #[derive(Clone, Copy, Debug)]
 pub struct ReplayRange<'a> {
-    /// The vgroup that logged the entries. If the previous range is from another vgroup, this one was split from it.
+    /// The vgroup that logged the entries. It differs from the vgroup of the previously replayed range only after a
+    /// split.
     pub vgroup: &'a Vgroup,
-    /// The blobs that hold the entries. The first entries may already have been applied.
+    /// The blobs that hold the log entries to replay. They may begin with entries that the backup or an earlier range
+    /// already includes.
     pub log: &'a [Blob],
     /// Replay stops before the first entry whose timestamp is after this millisecond.
     pub time_ms: Option<i64>,
-    /// All writes acknowledged up to this millisecond precede this range.
+    /// The time up to which all acknowledged writes are restored before this range is replayed. If the range is
+    /// damaged, the writes after this time are reported as lost.
     pub since_ms: i64,
 }
 
@@ -147,20 +151,22 @@ impl RestorePlan {
         self.segments.last().is_some_and(|cut| cut.dropped)
     }
 
-    /// Returns whether archiving was off at the end of the plan, because the backup has no WAL archive or archiving was
-    /// stopped.
+    /// Returns whether the database may have had later writes that were never archived: the backup has no WAL archive,
+    /// or archiving was turned off at the plan's last segment.
     #[must_use]
     pub fn is_unarchived(&self) -> bool {
         self.base.link.is_none() || self.segments.last().is_some_and(|cut| cut.ended)
     }
 
-    /// Returns the most recent list of users in the plan, if it has one.
+    /// Returns the user accounts to restore: those in the last fully replayed archive segment, or else those in the
+    /// backup. `None` if neither has any.
     #[must_use]
     pub fn users(&self) -> Option<&Vec<User>> {
         self.last_full_segment().and_then(|cut| cut.users.as_ref()).or(self.users.as_ref())
     }
 
-    /// Returns the most recent stored settings and table lifetimes in the plan.
+    /// Returns the session defaults and the TTL and KEEP settings to restore: those in the last fully replayed archive
+    /// segment, or else those in the backup.
     #[must_use]
     pub fn presets(&self) -> SavedPresets {
         let of = |cut: Option<&ArchiveSegment>| cut.map_or(&self.base.presets, |cut| &cut.presets).clone();
@@ -175,8 +181,8 @@ impl RestorePlan {
         self.segments.iter().rfind(|cut| self.is_fully_replayed(cut) && cut.moment.ended_ms > self.moment.ended_ms)
     }
 
-    /// Returns the oldest timestamp, in ticks, that rows are known to have after the restore. Rows that are only in the
-    /// log are assumed to be no older than the base backup.
+    /// Estimates the oldest row timestamp in the restored database, in the database's precision. Rows that are only in
+    /// the archived log are not examined, and are assumed to be no older than the backup.
     #[must_use]
     pub fn oldest_tick(&self) -> i64 {
         let options = self.metadata().database.options;
@@ -185,13 +191,14 @@ impl RestorePlan {
         times.map(|times| times.min).fold(base, i64::min).max(options.retention_cutoff(self.reached_ms()))
     }
 
-    /// Returns whether `cut` ended by the target time and is therefore replayed in full. The timestamps of its entries
-    /// are then ignored, because a clock that was once ahead keeps them ahead for a long time.
+    /// Returns whether the archive segment `cut` ended by the restore's target time, and is therefore replayed in full.
+    /// Its entries' own timestamps are then ignored, because they can stay too high long after a clock was ahead.
     fn is_fully_replayed(&self, cut: &ArchiveSegment) -> bool {
         self.time_ms.is_none_or(|time| cut.moment.ended_ms <= time)
     }
 
-    /// Returns the catalog entries of the database at the end of the plan.
+    /// Returns the schema and vgroups that the restored database will have: those in the backup, with the archived
+    /// changes up to the target time applied.
     #[must_use]
     pub fn metadata(&self) -> DatabaseMetadata {
         let mut slice = self.base.slice.clone();
@@ -223,8 +230,8 @@ impl RestorePlan {
         ReplayState { backup: self.backup.clone(), link: self.base.link.map(on), sources, until_ms: self.reached_ms() }
     }
 
-    /// Returns the inputs for rebuilding the vgroup that finally owns `hash`: a vgroup of the base backup and at least
-    /// one range of log entries.
+    /// Returns what is needed to restore the vgroup that owns the table name hash `hash`: the vgroup backup to start
+    /// from, and at least one range of log entries to replay on it, following any splits.
     ///
     /// # Errors
     ///

@@ -11,12 +11,13 @@ use crate::manifest::{DatabaseKey, sort_newest_first};
 use crate::timeline::TimelineEnd;
 use crate::{Archive, DatabaseBackup, ListedBackup, Manifest, total_blob_bytes};
 
-/// The end of each timeline, or `None` if its last segment cannot be read.
+/// How far each WAL archive timeline (unbroken sequence of segments) can be restored, by timeline id. `None` if its
+/// last segment cannot be read.
 type TimelineEnds = BTreeMap<u64, Option<TimelineEnd>>;
 
 impl Archive {
-    /// Returns the status of each backup, in the order in which they were taken. `catalog` is used to detect databases
-    /// that its cluster has dropped.
+    /// Returns the status of each backup, oldest first. If `catalog` is given, databases that were backed up from that
+    /// cluster and are no longer in it are reported as dropped.
     pub async fn statuses(&self, found: Vec<ListedBackup>, catalog: Option<&Catalog>) -> Vec<BackupStatus> {
         let mut backups: Vec<&Manifest> = found.iter().filter_map(ListedBackup::complete).collect();
         sort_newest_first(&mut backups);

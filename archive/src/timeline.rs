@@ -22,11 +22,11 @@ use crate::{Archive, Blob, BlobIndex, ConsistentPoint, REQUESTS_MAX};
 /// timeline records only the starting log positions.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ArchiveSegment {
-    /// The position of the segment in its timeline.
+    /// The sequence number of the segment within its timeline, starting at 0.
     pub number: u64,
     /// The id of the process that wrote the segment.
     pub author: u64,
-    /// The consistent point at which the segment ends.
+    /// The moment up to which this segment contains the database's writes, given as a short time interval.
     pub moment: ConsistentPoint,
     /// One log range for each vgroup, in the order of their hash ranges.
     pub stretches: Vec<LogRange>,
@@ -35,7 +35,7 @@ pub struct ArchiveSegment {
     /// Drops of child tables and truncations, for SHOW ARCHIVED DDL. Some may also be in the previous segment.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub erasures: Vec<DestructiveDdl>,
-    /// The number of the last DDL edit in this or an earlier segment.
+    /// The sequence number of the last DDL change in this or an earlier segment.
     pub edited: u64,
     /// The ids and SERIAL values that the catalog would assign next.
     pub numbers: IdCounters,
@@ -46,16 +46,19 @@ pub struct ArchiveSegment {
     /// Stored settings and table lifetimes (TTL and KEEP). Empty in segments of older versions.
     #[serde(default)]
     pub presets: SavedPresets,
-    /// The LINGER of the remote WAL, if writers wait for the segments of this timeline.
+    /// Set if the archive is a remote WAL, whose writes wait for the upload. The value is its LINGER option: the
+    /// minimum time between two segments, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub linger_ms: Option<u32>,
     /// Whether archiving was stopped while the database still existed. If so, this is the last segment.
     #[serde(default)]
     pub ended: bool,
-    /// Seconds until the next segment or idle note is due. It is 0 in segments of older versions.
+    /// The archive interval: the seconds after which the archiver should write the next segment, or record that there
+    /// were no writes. It is 0 in segments of older versions.
     #[serde(default)]
     pub interval_s: u32,
-    /// The index of the catalog that the metadata was read from. It is 0 in segments of older versions.
+    /// The log index of the catalog snapshot from which this segment's metadata was taken. It is 0 in segments of older
+    /// versions.
     #[serde(default)]
     pub catalog_index: u64,
 }
@@ -69,12 +72,13 @@ pub struct LogRange {
     pub log: Vec<Blob>,
     /// The position of the vgroup's last archived entry, in this or an earlier segment.
     pub end: Position,
-    /// The vgroups whose logs continue this one if its split succeeds. Empty unless the vgroup has stopped accepting
-    /// rows for a split.
+    /// The new vgroups that will replace this one if its split succeeds, and whose logs are then archived instead.
+    /// Empty unless the vgroup has stopped accepting rows for a split.
     pub heirs: Vec<VgroupId>,
 }
 
-/// The end of a timeline.
+/// The latest restorable time of a timeline (an unbroken sequence of archive segments), and whether the database was
+/// dropped then.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TimelineEnd {
     /// The latest time to which the database can be restored.
@@ -91,9 +95,9 @@ impl ArchiveSegment {
         Self { number: self.number + 1, edits: Vec::new(), ..self }
     }
 
-    /// Returns the log range that continues the log of `vgroup` for tables with this `hash`. That is its own range or
-    /// that of a vgroup split from it. Returns `None` if the range has a lower vgroup id, which means that the segment
-    /// predates the split that created `vgroup`.
+    /// Returns this segment's log entries for the tables of `vgroup` whose names have this `hash`. They come from
+    /// `vgroup` itself, or from a vgroup that a split has replaced it with. Returns `None` if the segment predates the
+    /// split that created `vgroup`.
     #[must_use]
     pub fn range_continuing(&self, vgroup: VgroupId, hash: u32) -> Option<&LogRange> {
         let at = self.stretches.partition_point(|stretch| stretch.vgroup.hash_end < hash);
@@ -106,13 +110,14 @@ pub(crate) fn folder(timeline: u64) -> String {
     format!("log/{timeline:016x}")
 }
 
-/// Returns an object name for segment `number`. The number is split in two, so that no folder has more than 4,096
-/// entries.
+/// Returns an object name for segment `number`. The number's high digits form a subfolder, so that no folder has more
+/// than 4,096 entries.
 fn segment_object_name(timeline: u64, kind: &str, number: u64) -> String {
     format!("{}/{kind}/{:07x}/{:03x}", folder(timeline), number >> 12, number & 0xfff)
 }
 
-/// Returns the number of the segment that an object of a timeline belongs to.
+/// Extracts the segment number from the object name of an archive segment or of one of its blobs. `None` for other
+/// names.
 pub(crate) fn parse_segment_number(name: &str) -> Option<u64> {
     let mut parts = name.split('/').skip(3).map(|part| u64::from_str_radix(part, 16).ok());
     Some(parts.next()?? << 12 | parts.next()??)
@@ -150,8 +155,8 @@ impl Archive {
         .await
     }
 
-    /// Writes a segment unless its number is taken. Returns the stored segment, which is `cut` or that of an earlier
-    /// writer.
+    /// Writes the archive segment `cut`, unless a segment with its number exists. Returns whichever of the two is now
+    /// stored.
     pub async fn create_segment(&self, timeline: u64, cut: ArchiveSegment) -> Result<ArchiveSegment> {
         self.write_once(&segment_object_name(timeline, "cut", cut.number), cut).await
     }
@@ -163,7 +168,8 @@ impl Archive {
         cut.ok_or_else(|| self.corruption_error(&name, "is missing"))
     }
 
-    /// Returns the segment from which archiving resumes, or the reason why a new timeline must be started.
+    /// Reads the last written archive segment, `number`, so that archiving can continue after it. The inner error
+    /// explains why archiving must start a new timeline instead, for example because the segment is damaged.
     ///
     /// # Errors
     ///
@@ -199,8 +205,8 @@ impl Archive {
         stream::iter(numbers).map(move |number| self.read_segment(timeline, number)).buffered(REQUESTS_MAX).boxed()
     }
 
-    /// Returns the numbers of the segments after `link`. If the last segment is lost but the idle note refers to it,
-    /// its number is included.
+    /// Returns the numbers of the archive segments after the position `link`. A lost last segment is included if the
+    /// timeline's `idle` object still names it, so that the loss is noticed.
     pub async fn segments_after(&self, link: TimelinePosition) -> Result<RangeInclusive<u64>> {
         let (cuts, after) =
             (format!("{}/cut", folder(link.timeline)), segment_object_name(link.timeline, "cut", link.cut));
@@ -222,8 +228,8 @@ impl Archive {
         Ok(numbers)
     }
 
-    /// Writes the idle note, which records that the database had no writes between a segment and `until_ms`. Without
-    /// it, an idle database would look the same as an archive that has lost segments.
+    /// Records in the object store that the database had no writes from the end of segment number `cut` until
+    /// `until_ms`. Without this note, an idle database would look the same as an archive that has lost segments.
     pub async fn write_idle_note(&self, timeline: u64, cut: u64, until_ms: i64) -> Result<()> {
         // Nothing else reads the last segment of an idle database, so its loss would go unnoticed.
         self.read_segment(timeline, cut).await?;
@@ -237,13 +243,14 @@ impl Archive {
         }
     }
 
-    /// Returns the time until which the database had no writes after the given segment, if the timeline's idle note
-    /// records one for that segment.
+    /// Returns the time until which the database had no writes after segment number `cut`, or `None` if the archiver
+    /// has recorded no such time.
     pub async fn idle_until(&self, timeline: u64, cut: u64) -> Result<Option<i64>> {
         Ok(self.read_idle_note(timeline).await?.filter(|(of, _)| *of == cut).map(|(_, until_ms)| until_ms))
     }
 
-    /// Returns the end of the timeline that `link` points into.
+    /// Returns the latest restorable time of the timeline that contains the position `link`, and whether the database
+    /// was dropped then.
     pub(crate) async fn timeline_end(&self, link: TimelinePosition) -> Result<TimelineEnd> {
         let last = self.read_segment(link.timeline, *self.segments_after(link).await?.end()).await?;
         let time_ms = self.idle_until(link.timeline, last.number).await?.unwrap_or(last.moment.began_ms);

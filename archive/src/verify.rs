@@ -8,7 +8,8 @@ use model::{Result, SqlState};
 
 use crate::{Archive, BLOB_BYTES, Blob, Manifest, format_time_ms, timeline, total_blob_bytes};
 
-/// The required blobs by name, each with a description of its content for messages.
+/// The blobs that the verified backups need, by object name. Each has a description of its content, which is reported
+/// if the blob is missing or damaged.
 type RequiredBlobs = BTreeMap<String, (Blob, String)>;
 
 fn require_blobs(needed: &mut RequiredBlobs, pieces: &[Blob], what: &str) {

@@ -42,9 +42,11 @@ pub(super) struct S3Store {
     prefix: Path,
     s3: AmazonS3,
     store: PrefixStore<AmazonS3>,
-    /// Set once the store has required a checksum with each upload, as Object Lock does.
+    /// A client that sends a checksum with each upload. It is created and used once the bucket has rejected an upload
+    /// without one, as buckets with Object Lock do.
     checksummed: OnceLock<PrefixStore<AmazonS3>>,
-    /// Set once the store has rejected `DeleteObjects` and accepted a plain `DELETE`.
+    /// An HTTP client for deleting objects with plain `DELETE` requests. It is set and used once the bucket has
+    /// rejected `DeleteObjects` and accepted such a request.
     single_deletes: OnceLock<HttpClient>,
 }
 
@@ -166,7 +168,8 @@ fn format_error_chain(error: &(dyn StdError + 'static)) -> String {
         .fold(error.to_string(), |text, cause| if text.contains(&cause) { text } else { format!("{text}: {cause}") })
 }
 
-/// Returns whether the store's response contains one of `words`. The library does not expose the response as a type.
+/// Returns whether the text of the S3 error response contains one of `words`. The `object_store` crate offers no
+/// structured access to that response.
 fn response_contains(error: &Error, words: &[&str]) -> bool {
     let answer = causes(error).last().map(ToString::to_string).unwrap_or_default();
     words.iter().any(|word| answer.contains(word))

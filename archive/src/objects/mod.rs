@@ -13,15 +13,16 @@ use parking_lot::Mutex;
 
 pub(crate) use url::open;
 
-/// An object store, which survives the loss of every machine in the cluster. A write that returns an error may still
-/// have taken effect.
+/// The interface to the storage for backups and WAL archives, such as an S3 bucket, which must outlast the cluster's
+/// machines. A write that returns an error may still have taken effect.
 #[async_trait]
 pub trait ObjectStorage: Send + Sync {
     /// Stores an object atomically and durably, replacing any object of the same name.
     async fn put(&self, name: &str, bytes: Bytes) -> io::Result<()>;
 
-    /// Stores an object atomically and durably unless its name is taken. Returns whether it was created. `false` does
-    /// not identify the earlier writer: it may be an earlier attempt of this call, or the object may not exist at all.
+    /// Stores an object atomically and durably unless its name is taken, and returns whether it did. After `false`,
+    /// read the object to learn who wrote it: an internal retry of this call may have, or the store may have reported a
+    /// conflict without storing anything.
     async fn create(&self, name: &str, bytes: Bytes) -> io::Result<bool>;
 
     /// Returns the content of an object, or `None` if it does not exist.

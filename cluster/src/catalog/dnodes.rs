@@ -70,7 +70,7 @@ pub(super) fn join(
     };
     match catalog.joined.get(&id) {
         None if id == FIRST_DNODE => {
-            fail!(DuplicateObject, "\"{endpoint}\" is the endpoint of the dnode that created the cluster")
+            fail!(DuplicateObject, "cannot join: \"{endpoint}\" is the endpoint of the dnode that created the cluster")
         }
         Some(other) if *other != uuid => {
             return Err(error!(
@@ -138,7 +138,7 @@ pub(super) fn create_mnode(catalog: &mut Catalog, dnode: DnodeId, stamp_ms: i64)
         return Err(not_joined_error(dnode));
     }
     if catalog.work.drain_transaction(dnode).is_some() {
-        fail!(ObjectNotInPrerequisiteState, "dnode {} is being dropped", dnode.0);
+        fail!(ObjectNotInPrerequisiteState, "cannot create an mnode: dnode {} is being dropped", dnode.0);
     }
     if catalog.mnodes.contains_key(&dnode) {
         fail!(DuplicateObject, "dnode {} already has an mnode", dnode.0);
@@ -236,8 +236,8 @@ pub(super) fn begin_drop(
     Ok(CatalogOutcome::Done)
 }
 
-/// Chooses the dnodes that will hold a vgroup's data once dnode `id` is dropped. With `fewer`, the vgroup may end up
-/// with fewer replicas if there is no replacement.
+/// Chooses the dnodes that will hold a vgroup's data once dnode `id` is dropped. If no dnode can replace it, this
+/// fails, unless `fewer` allows the vgroup to continue with one replica less.
 fn hosts_after_drop(catalog: &Catalog, vgroup: &Vgroup, id: DnodeId, fewer: bool) -> Result<Vec<DnodeId>> {
     let rows = catalog.target_replicas(vgroup).iter().filter(|replica| !replica.is_witness());
     let mut dnodes: Vec<DnodeId> = rows.map(|replica| replica.dnode).collect();
@@ -303,7 +303,7 @@ fn check_quorum_without(catalog: &Catalog, vgroups: &[Vgroup], without: DnodeId)
 pub(super) fn finish_drop(catalog: &mut Catalog, id: DnodeId, stamp_ms: i64) -> Result<CatalogOutcome> {
     let Some(transaction) = catalog.work.drain_transaction(id) else { return Ok(CatalogOutcome::Existed) };
     if !moves::is_drained(catalog, id) || catalog.mnodes.contains_key(&id) {
-        fail!(ObjectNotInPrerequisiteState, "dnode {} still hosts a replica or an mnode", id.0);
+        fail!(ObjectNotInPrerequisiteState, "cannot drop dnode {} yet: it still hosts a replica or an mnode", id.0);
     }
     let Some(dnode) = catalog.dnodes.remove(&id) else { return Ok(CatalogOutcome::Existed) };
     let uuid = catalog.joined.remove(&id).unwrap_or(0);
@@ -352,7 +352,7 @@ pub(super) fn raise_feature_level(
     if let Some(other) = joined.find(|dnode| !known_by.contains(dnode)) {
         fail!(
             ObjectNotInPrerequisiteState,
-            "dnode {} has not confirmed that it supports feature level {level}",
+            "cannot raise the feature level: dnode {} has not confirmed that it supports level {level}",
             other.0
         );
     }

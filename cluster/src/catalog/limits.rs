@@ -52,8 +52,8 @@ pub(super) fn check_comment_length(comment: Option<&String>) -> Result<()> {
     comment.map_or(Ok(()), |text| model::schema::check_comment(text))
 }
 
-/// Checks that database options are valid. The parser already rejects most invalid values, and can report their
-/// position.
+/// Checks that database options are valid. Most invalid values never get here: the SQL parser rejects them first,
+/// because it can point to their place in the statement.
 pub(super) fn check_options(options: &DatabaseOptions) -> Result<()> {
     if !(1..=VGROUPS_MAX).contains(&options.vgroups) {
         fail!(InvalidParameterValue, "VGROUPS must be between 1 and {VGROUPS_MAX}, not {}", options.vgroups);
@@ -66,7 +66,7 @@ pub(super) fn check_options(options: &DatabaseOptions) -> Result<()> {
     }
     let [first, second, third] = options.keep_minutes;
     if first > second || second > third {
-        fail!(InvalidParameterValue, "the three KEEP values must not decrease: {first}m,{second}m,{third}m");
+        fail!(InvalidParameterValue, "each KEEP value must be at least the previous one: {first}m,{second}m,{third}m");
     }
     if third < options.duration_minutes {
         let duration = options.duration_minutes;

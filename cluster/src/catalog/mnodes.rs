@@ -7,11 +7,10 @@ use model::{Catalog, DnodeId, Result};
 use super::dnodes;
 use super::placement::count_in_zone;
 
-/// Finds an mnode that shares its zone with other mnodes, and a dnode where it would share a zone with fewer. Returns
-/// both as `(from, to)`.
+/// Finds an mnode move that spreads the mnodes better over zones, and returns its dnodes as `(from, to)`.
 ///
-/// `able` reports whether a dnode can vote now. All mnodes must be able to, because a move needs a quorum of both the
-/// old and the new members. In a tie, the mnode on `leader` stays.
+/// `able` reports whether a dnode can vote now. Nothing moves unless all mnodes can, because a move needs a quorum of
+/// both the old and the new members. Among equally good choices, the mnode on `leader` is not the one to move.
 pub(crate) fn find_mnode_move(
     catalog: &Catalog,
     leader: DnodeId,

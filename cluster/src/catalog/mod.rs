@@ -153,11 +153,11 @@ const fn allocate_writer(catalog: &mut Catalog) -> CatalogOutcome {
     CatalogOutcome::Writer(catalog.next.writer - 1)
 }
 
-/// Returns the id of a dnode's replica of the mnode group. Every dnode replicates that group, but only mnodes vote in
-/// it.
+/// Returns a dnode's Raft node id in the mnode group, which replicates the catalog. Every dnode is a member of that
+/// group, but only mnodes vote.
 ///
-/// Dnode ids are never reused, so these ids are not either. They are above all replica ids that the catalog allocates.
-/// The exception is the first dnode, whose replica id the catalog did allocate.
+/// The dnode that created the cluster has id 1. Any other has 2^32 plus its dnode id, which is never reused and does
+/// not collide with the replica ids that the catalog allocates.
 pub(crate) fn mnode_replica(dnode: DnodeId) -> u64 {
     if dnode == FIRST_DNODE { 1 } else { 1 << 32 | u64::from(dnode.0) }
 }

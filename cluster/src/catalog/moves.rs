@@ -2,7 +2,7 @@
 //! TRANSACTION.
 //!
 //! The catalog only records the target replicas of a move. The vgroup's leader carries the move out (`moves/mod.rs`)
-//! and then reports [`done`]. Until then, every replica that was ever part of the move is kept.
+//! and [`finish_move`] then completes it. Until then, every replica that was ever part of the move is kept.
 
 use model::catalog::{CatalogOutcome, Replica};
 use model::moves::{ALERTS_MAX, Alert, Move, Transaction, TransactionKind};
@@ -52,8 +52,8 @@ pub(super) fn begin_transaction(catalog: &mut Catalog, purpose: TransactionKind,
     work.last_transaction
 }
 
-/// Sets the target replicas of a vgroup to `dnodes`, plus a witness if their number is even and a dnode can host one. A
-/// dnode that already has a replica keeps it; the others get new replicas.
+/// Starts or redirects a move so that the vgroup's replicas end up on `dnodes`. A dnode that already has a replica
+/// keeps it. For an even number of replicas, a witness (a voter without rows) is added if a dnode can host one.
 pub(super) fn set_target_replicas(catalog: &mut Catalog, transaction: u64, id: VgroupId, dnodes: &[DnodeId]) {
     super::split::abort(catalog, id);
     let Some(vgroup) = catalog.vgroups.get(&id) else { return };
@@ -78,8 +78,8 @@ pub(super) fn set_target_replicas(catalog: &mut Catalog, transaction: u64, id: V
     catalog.work.moves.insert(id, Move { transaction, target, created: made });
 }
 
-/// Removes a transaction that has no moves left. DROP DNODE, backup and restore transactions are kept unless they were
-/// killed, because they end by other means.
+/// Ends a cluster operation (transaction) once all of its replica moves are done. DROP DNODE, backups and restores have
+/// their own completion step, so they end here only if they were killed.
 pub(super) fn end_transaction_if_done(catalog: &mut Catalog, transaction: u64) {
     let work = &mut catalog.work;
     let open = work.moves.values().any(|own| own.transaction == transaction);
@@ -262,7 +262,7 @@ pub(super) fn accept_loss(catalog: &mut Catalog, id: VgroupId, stamp_ms: i64) ->
     let Some(missing) = own.replicas.iter().find(silent).map(|replica| replica.dnode) else {
         return Err(error!(
             ObjectNotInPrerequisiteState,
-            "cannot restore vgroup {}: all of its replicas are reachable", id.0
+            "vgroup {} does not need RESTORE VGROUP: all of its replicas are reachable", id.0
         )
         .with_hint("A dnode is considered unreachable after five seconds; see SHOW ALERTS and SHOW VNODES"));
     };

@@ -49,9 +49,9 @@ pub(super) fn check_enough_dnodes(catalog: &Catalog, replica: u8) -> Result<()> 
     })
 }
 
-/// Chooses the dnode for the witness of a vgroup whose data is on `dnodes`. The witness stays where it is, unless it
-/// must leave, or a zone with fewer of the replicas or an arbitrator is available. Returns `None` if the number of
-/// replicas is odd or no dnode is available.
+/// Chooses the dnode for the witness (a voter without rows) of a vgroup whose data is on `dnodes`. It prefers, in this
+/// order: a reachable dnode, a zone with fewer of the replicas, an arbitrator, and the witness's current dnode. Returns
+/// `None` if the number of replicas is odd or no dnode is available.
 pub(super) fn choose_witness_host(catalog: &Catalog, id: VgroupId, dnodes: &[DnodeId]) -> Option<DnodeId> {
     if !dnodes.len().is_multiple_of(2) {
         return None;
@@ -147,7 +147,7 @@ pub(super) fn check_capacity(catalog: &Catalog, id: DnodeId) -> Result<()> {
         return Err(super::not_joined_error(id));
     }
     if catalog.work.drain_transaction(id).is_some() {
-        fail!(ObjectNotInPrerequisiteState, "dnode {} is being dropped", id.0);
+        fail!(ObjectNotInPrerequisiteState, "cannot place a vnode: dnode {} is being dropped", id.0);
     }
     if count_vnodes(catalog, id) >= dnode.support_vnodes as usize {
         fail!(
@@ -160,8 +160,8 @@ pub(super) fn check_capacity(catalog: &Catalog, id: DnodeId) -> Result<()> {
     Ok(())
 }
 
-/// Chooses a dnode for an additional replica of a vgroup, among the reachable dnodes that have none and are not in
-/// `besides`. Prefers a separate zone and host, then the fewest vnodes.
+/// Chooses a dnode for an additional replica of a vgroup whose other replicas will be on `besides`. The dnode must be
+/// reachable and not host the vgroup yet. A separate zone and machine are preferred, then the fewest vnodes.
 pub(super) fn choose_new_host(catalog: &Catalog, vgroup: &Vgroup, besides: &[DnodeId]) -> Option<DnodeId> {
     let has_part = |dnode: DnodeId| besides.contains(&dnode) || catalog.replica_at(vgroup, dnode).is_some();
     let answers = |dnode: &DnodeId| !catalog.work.unreachable.contains_key(dnode);
@@ -186,8 +186,9 @@ pub(super) fn plan_spread(catalog: &Catalog, id: VgroupId) -> Option<Vec<DnodeId
     })
 }
 
-/// Returns the dnodes that should hold a vgroup's data when it has `replica` replicas. Adds dnodes to the current ones,
-/// or removes the worst placed and most loaded.
+/// Returns the dnodes that should hold a vgroup's data after its replica count changes to `replica`. When shrinking, it
+/// first removes dnodes that are unreachable or being dropped, then those that share a zone or machine, then the most
+/// loaded.
 pub(super) fn plan_resize(catalog: &Catalog, id: VgroupId, replica: usize) -> Result<Vec<DnodeId>> {
     let vgroup = super::vgroup(catalog, id)?;
     let mut dnodes: Vec<DnodeId> = vgroup.vnodes().map(|replica| replica.dnode).collect();

@@ -10,12 +10,14 @@ use model::{Catalog, Result, error, fail, feature_level};
 
 use super::recovery::{restores, standby};
 
-/// Limits on the number of settings per owner, and on the bytes of each name and value. They are needed because users
-/// can store their own settings, and every dnode holds them all.
+/// The maximum number of session defaults stored for one user or database. A limit is needed because users can store
+/// their own, and every dnode holds them all.
 const SETTINGS_MAX: usize = 128;
+/// The maximum size of one stored session default: the bytes of its name and its value together.
 const SETTING_BYTES_MAX: usize = 1024;
 
-/// Rejects a preset change that some dnode could not decode. Called before the change is proposed.
+/// Rejects a change to session defaults, TTL or KEEP while some dnode runs a version that could not decode it. Called
+/// before the change is proposed.
 pub(crate) fn check_feature_level(catalog: &Catalog, change: &CatalogChange) -> Result<()> {
     use RecoveryChange::{DatabasePresets, RestoreWithPresets, UserPresets};
     let new = match change {
@@ -42,7 +44,7 @@ pub(super) fn apply(catalog: &mut Catalog, change: &PresetChange) -> Result<Cata
                     "a user or database can store at most {SETTINGS_MAX} settings of at most \
                          {SETTING_BYTES_MAX} bytes each"
                 )
-                .with_hint("Use SET in the session for the other settings"));
+                .with_hint("Use SET in each session for the settings that exceed these limits"));
             }
         }
         PresetChange::Reset(owner, Some(name)) => drop(settings_mut(catalog, owner)?.remove(name)),
@@ -76,8 +78,8 @@ fn database_presets_mut<'a>(catalog: &'a mut Catalog, name: &str) -> Result<&'a 
     Ok(catalog.presets.databases.entry(id).or_default())
 }
 
-/// Updates the presets after a change has turned `old` into `catalog`: removes those whose owner no longer exists, and
-/// records when databases were restored.
+/// Runs after every catalog change, with `old` as the previous catalog. Removes the session defaults, TTL and KEEP of
+/// users, databases and tables that no longer exist, and records when databases were restored.
 pub(super) fn after_change(old: &Catalog, catalog: &mut Catalog, stamp_ms: i64) {
     if catalog.level < feature_level::PRESETS {
         return;

@@ -31,10 +31,11 @@ pub(crate) fn all_replicas(catalog: &Catalog, own: &Vgroup) -> Vec<Replica> {
     own.replicas.iter().chain(made).copied().collect()
 }
 
-/// Returns the vgroup's dnodes for which `gone` is true, if they may hold writes that the other replicas lack. That is
-/// the case if they have at least half of the votes or half of the data replicas. Otherwise returns `None`.
+/// Returns the vgroup's lost dnodes, those for which `gone` is true, if the vgroup cannot safely continue without them.
+/// Otherwise returns `None`.
 ///
-/// Data replicas are counted separately because a witness does not vote for a replica that lacks entries.
+/// That is the case if they hold at least half of its voters, or half of its data replicas. Data replicas are counted
+/// separately because a witness, which stores no rows, does not vote for a replica that lacks entries.
 pub(crate) fn missing_quorum_dnodes(
     catalog: &Catalog,
     own: &Vgroup,
@@ -62,10 +63,10 @@ pub(super) fn begin(catalog: &mut Catalog, id: VgroupId, replica: u64, stamp_ms:
         )
     };
     let gone = missing_quorum_dnodes(catalog, &own, |dnode| catalog.work.unreachable.contains_key(&dnode));
-    let Some(missing) = gone else { return Err(changed("a quorum of its replicas is reachable")) };
+    let Some(missing) = gone else { return Err(changed("it still has a quorum, so no forced recovery is needed")) };
     let heir =
         all_replicas(catalog, &own).into_iter().find(|place| place.id == replica && !missing.contains(&place.dnode));
-    let Some(heir) = heir else { return Err(changed("the replica chosen to survive is unreachable")) };
+    let Some(heir) = heir else { return Err(changed("the replica to rebuild it from is unreachable")) };
     split::abort(catalog, id);
     let before = catalog.work.moves.remove(&id).map(|under_way| under_way.transaction);
     if let Some(vgroup) = catalog.vgroups.get_mut(&id) {

@@ -26,7 +26,11 @@ pub(super) fn create(catalog: &mut Catalog, change: &CatalogChange, stamp_ms: i6
     check_definition(*kind, columns, tags)?;
     let supers = || owner.relations.values().any(|relation| relation.kind == RelationKind::Super);
     if *kind == RelationKind::Super && owner.options.single_stable && supers() {
-        fail!(InvalidTableDefinition, "database \"{}\" already has a super table (SINGLE_STABLE 1)", owner.name);
+        fail!(
+            InvalidTableDefinition,
+            "database \"{}\" already has a super table, and SINGLE_STABLE 1 allows only one",
+            owner.name
+        );
     }
     let first = if *kind == RelationKind::Plain { ColumnId::KEY.next() } else { ColumnId::KEY };
     let (columns, next) = assign_column_ids(columns, first);
@@ -253,7 +257,8 @@ fn check_addable(column: &Column) -> Result<()> {
     Ok(())
 }
 
-/// Allocates the `next` column or tag id of a table. Fails if the ids are exhausted.
+/// Returns the value of the counter `next` as a new column or tag id, and increments it. Fails if the table has run out
+/// of ids.
 pub(super) fn allocate_column_id(table: &str, next: &mut ColumnId) -> Result<ColumnId> {
     let id = *next;
     if id.0 == u16::MAX {

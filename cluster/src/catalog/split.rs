@@ -11,8 +11,8 @@ use model::{Catalog, Result, VgroupId, error, fail};
 
 use super::{limits, moves, placement};
 
-/// The number of epochs that a split uses. In the first, the vgroup rejects writes; in the second, it rejects reads
-/// too.
+/// The amount by which a split advances a vgroup's epoch, the generation number that requests must match. The first
+/// increment makes the old vgroup reject writes, and the second reads too.
 pub(crate) const EPOCHS: u64 = 2;
 
 /// Starts splitting a vgroup: allocates the two new vgroups and begins the transaction.
@@ -60,7 +60,7 @@ pub(super) fn begin(catalog: &mut Catalog, id: VgroupId, stamp_ms: i64) -> Resul
     Ok(CatalogOutcome::Done)
 }
 
-/// Records that `replica` has built its replicas of the two new vgroups.
+/// Records that `replica` of the vgroup being split has finished dividing its data between the two new vgroups.
 pub(super) fn record_ready(catalog: &mut Catalog, id: VgroupId, transaction: u64, replica: u64) -> CatalogOutcome {
     if catalog.split_of(id).is_none_or(|(own, _)| own != transaction) {
         return CatalogOutcome::Existed;
@@ -109,8 +109,8 @@ pub(super) fn finish(catalog: &mut Catalog, id: VgroupId, transaction: u64) -> C
     CatalogOutcome::Done
 }
 
-/// Aborts the split of a vgroup, if there is one. Advances the epoch past those that the split may have written to the
-/// log.
+/// Aborts the split of a vgroup, if there is one. The split may already have raised the vgroup's epoch (generation
+/// number) in its log to block requests, so the catalog's epoch is advanced too.
 pub(super) fn abort(catalog: &mut Catalog, id: VgroupId) {
     let Some((transaction, _)) = catalog.split_of(id) else { return };
     catalog.work.transactions.remove(&transaction);

@@ -13,15 +13,14 @@ use storage::wal::Position;
 use crate::codec::{decode, encode};
 
 const MAGIC: &[u8; 6] = b"MGCAT\0";
-/// The file format version at feature level 0. Each level adds one, so that a dnode that does not support the level
-/// rejects the file with a clear error. Versions below this one differ only in having fewer fields at the end of the
-/// catalog.
+/// The format version of the catalog file at feature level 0. A file records this number plus its feature level, so a
+/// dnode that is too old rejects it with a clear error. Files with versions below 5 only lack some trailing fields.
 const BASE_FORMAT_VERSION: u16 = 5;
 const HEADER_BYTES: usize = 12;
 
-/// Zero padding that is appended to a file before decoding. New catalog fields go at the end and encode as zeros while
-/// they are empty, so the padding completes a file from an older version. An older version can also read a newer file,
-/// if it supports the feature level.
+/// Zeros that are appended to a catalog file before decoding, so that a file from an older version can be read. New
+/// catalog fields always go at the end, and decode from zeros as empty. Conversely, an older version can read a newer
+/// file if it supports its feature level.
 const DECODE_PADDING: [u8; 64] = [0; 64];
 
 /// Returns the file format version for a feature level.
@@ -34,9 +33,9 @@ fn format_version(level: u32) -> u16 {
 pub(crate) struct CatalogFile {
     /// The last log entry that the catalog includes.
     pub(crate) applied: Option<Position>,
-    /// The log position and encoding of the last applied membership.
+    /// The Raft membership of the mnode group: the position of the log entry that set it, and its serialized form.
     pub(crate) membership: Option<(Position, Vec<u8>)>,
-    /// The contents of the catalog at that position.
+    /// The catalog as of the log entry `applied`.
     pub(crate) catalog: Catalog,
 }
 

@@ -46,11 +46,12 @@ struct Shared {
     catalog: watch::Sender<Arc<Catalog>>,
 }
 
-/// The Raft state that accompanies the catalog.
+/// The Raft state that is kept with the catalog: the last applied entry, the membership and the latest snapshot.
 struct State {
     applied: Option<LogId>,
     membership: StoredMembership,
-    /// The metadata and contents of the catalog file.
+    /// The latest Raft snapshot: its metadata and the bytes of the catalog file. `None` if no file has been written
+    /// yet.
     stored: Option<(SnapshotMeta, Bytes)>,
 }
 
@@ -109,8 +110,9 @@ impl CatalogMachine {
         Ok(SnapshotWithMeta { meta, snapshot: Snapshot::Catalog(bytes) })
     }
 
-    /// Replaces the state without a log entry: edits the catalog with `change`, and sets the membership to `members` as
-    /// of `at`, which is after all applied entries. Blocks until the file is written.
+    /// Overwrites the state without going through Raft: edits the catalog with `change`, and sets the group's
+    /// membership to `members`. `at` becomes the last applied log id, and must be after all applied entries. Blocks
+    /// until the catalog file is written.
     pub(crate) fn force_state(
         &self,
         at: LogId,

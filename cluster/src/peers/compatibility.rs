@@ -32,7 +32,7 @@ fn reencode<T: Serialize + for<'de> Deserialize<'de>>(bytes: &[u8]) -> std::io::
     Ok(encode(&decode::<T>(bytes)?).to_vec())
 }
 
-/// Returns the name of a message: `kind` and its variant name, as `Debug` prints it.
+/// Returns the name of a message in the golden file, such as `Request::Status`. `kind` is the part before the `::`.
 fn message_name(kind: &str, message: &impl std::fmt::Debug) -> String {
     let text = format!("{message:?}");
     let end = text.find([' ', '(', '{']).unwrap_or(text.len());
@@ -222,8 +222,8 @@ fn message_encodings_match_golden_file() {
     let mut samples = samples();
     for (name, golden) in known {
         let (written, again) =
-            samples.remove(name).unwrap_or_else(|| panic!("{name} is gone: older dnodes still say it"));
-        assert_eq!(encode_hex(&written), golden, "{name} is written otherwise: older dnodes do not understand it");
+            samples.remove(name).unwrap_or_else(|| panic!("{name} was removed, but older dnodes still send it"));
+        assert_eq!(encode_hex(&written), golden, "{name} has a new encoding, which older dnodes cannot decode");
         assert_eq!(again(&decode_hex(golden)).map(|bytes| encode_hex(&bytes)).ok().as_deref(), Some(golden), "{name}");
     }
     if std::env::var_os("BLESS").is_some() {
@@ -231,6 +231,6 @@ fn message_encodings_match_golden_file() {
             samples.iter().fold(text, |text, (name, (written, _))| format!("{text}{name} {}\n", encode_hex(written)));
         std::fs::write(GOLDEN, new).expect("written");
     } else {
-        assert!(samples.is_empty(), "new, run with BLESS=1: {:?}", samples.keys());
+        assert!(samples.is_empty(), "run with BLESS=1 to add these messages to the golden file: {:?}", samples.keys());
     }
 }

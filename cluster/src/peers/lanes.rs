@@ -25,29 +25,30 @@ const WINDOW_BYTES: usize = 8 << 20;
 /// is catching up.
 const SMALL_BYTES: usize = 64 << 10;
 
-/// The longest time for which a message counts toward [`WINDOW_BYTES`]. The message's Raft group may be stuck, and must
-/// not block the other groups.
+/// The longest time for which an unanswered message counts toward the limit on bytes in flight ([`WINDOW_BYTES`]). This
+/// keeps one stuck Raft group from blocking the others.
 const WINDOW_HOLD_MAX: Duration = Duration::from_secs(10);
 
 /// An append of at most this size has few or no entries, and is treated as a heartbeat.
 const HEARTBEAT_BYTES_MAX: usize = 96;
 
-/// The parameters of the liveness probes during a long request: the interval between probes, the timeout of each, and
-/// the number of consecutive failures after which the request fails.
+/// The interval between liveness probes to a dnode while a long request to it is pending.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// The time within which a dnode must answer a liveness probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The number of consecutive failed liveness probes after which a pending request to that dnode fails.
 const PROBE_FAILURES_MAX: u32 = 2;
 
 /// A channel to another dnode. Traffic on one lane does not delay the other lanes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Lane {
-    /// Short requests.
+    /// The connection for short requests, such as heartbeats, votes and status queries.
     Calls,
-    /// Log entries.
+    /// The connection for replicating Raft log entries.
     Log,
-    /// Snapshots, and rows to be written.
+    /// The connection for large transfers, such as snapshots and rows to be written.
     Bulk,
-    /// Scan results, which a slow reader may stall.
+    /// The connection for scan results. It is separate because a slow reader may stall it.
     Scans,
 }
 
@@ -160,7 +161,8 @@ impl Lanes {
     }
 }
 
-/// Awaits `asked` while the dnode at `endpoint` still responds to liveness probes.
+/// Awaits the response future `asked` without a fixed timeout. Fails if the dnode at `endpoint` stops answering
+/// liveness probes meanwhile.
 pub(crate) async fn await_while_alive<T>(
     carrier: &dyn Transport,
     endpoint: &str,

@@ -46,16 +46,16 @@ pub enum Request {
     Barrier(VgroupId),
     /// Asks the leader of a vgroup to look up tables by name.
     Lookup {
-        /// The vgroup that owns the names.
+        /// The vgroup in which to look up the tables.
         vgroup: VgroupId,
         /// The table names.
         names: Vec<String>,
     },
-    /// Asks the leader of a vgroup to write one shard batch, encoded by `plane::share`.
+    /// Asks the leader of a vgroup to apply that vgroup's part of a write.
     Write {
         /// The vgroup to write to.
         vgroup: VgroupId,
-        /// The encoded shard batch.
+        /// The encoded changes to write: the part of a client's write that belongs to this vgroup.
         share: Vec<u8>,
     },
     /// Runs FLUSH or TRIM on one vnode of the receiving dnode.
@@ -89,7 +89,7 @@ pub enum Request {
         /// The join token, which the operator has configured on both dnodes.
         token: String,
     },
-    /// Requests the progress of the moving vgroups that the receiving dnode leads.
+    /// Requests the progress of the replica moves in the vgroups that the receiving dnode leads.
     Moving,
     /// Asks the leader of a vgroup to transfer leadership to another replica.
     HandOver {
@@ -118,11 +118,12 @@ pub enum Request {
     Hello,
     /// A task for a backup, a WAL archive or a standby.
     Recovery(recovery::RecoveryTask),
-    /// Asks the leader of a vgroup for its read index, a [`ReadIndex`].
+    /// Asks the leader of a vgroup for the log index that a follower must have applied to serve an up-to-date read
+    /// ([`ReadIndex`]).
     Mark(VgroupId),
     /// Looks up tables like [`Request::Lookup`], but on a replica that need not be the leader.
     LookupNear {
-        /// The vgroup that owns the names.
+        /// The vgroup in which to look up the tables.
         vgroup: VgroupId,
         /// The replica to read from, and the log index that it must have applied.
         reached: FollowerReadTarget,
@@ -138,9 +139,10 @@ pub enum Request {
 pub struct QuiescentHeartbeat {
     /// The vgroup.
     pub group: VgroupId,
-    /// The follower.
+    /// The replica id of the follower that receives the heartbeat.
     pub replica: u64,
-    /// The last entry of the log. The leader wrote it in its current term, so it also identifies the leader.
+    /// The position of the leader's last log entry. The leader wrote it in its current term, so the position's term and
+    /// node also identify the sender.
     pub last: Position,
 }
 
@@ -149,7 +151,7 @@ pub struct QuiescentHeartbeat {
 pub struct ReadIndex {
     /// A log index that covers every write acknowledged before the request.
     pub index: u64,
-    /// The voting data replicas that are caught up.
+    /// The ids of the replicas that can serve a follower read: voters that hold rows and are caught up with the leader.
     pub replicas: Vec<u64>,
 }
 
@@ -196,7 +198,8 @@ pub enum RaftCall {
     SnapshotInstall {
         /// The id of the snapshot transfer.
         transfer: u64,
-        /// The leader's vote.
+        /// The sender's encoded Raft vote (term and node id), by which the receiver checks that it is the current
+        /// leader.
         vote: Vec<u8>,
         /// The encoded snapshot metadata.
         meta: Vec<u8>,
@@ -243,7 +246,7 @@ pub enum Response {
     Raft(Vec<u8>),
     /// The response to [`Request::Define`]: the result of the change and its log index.
     Defined(std::result::Result<(CatalogOutcome, u64), RemoteError>),
-    /// The response to [`Request::Barrier`].
+    /// The response to [`Request::Barrier`]: the log index that must be applied before the read may start.
     Index(u64),
     /// The response to [`Request::Lookup`], with one element per name.
     Found(Vec<Option<FoundTable>>),
@@ -272,7 +275,8 @@ pub enum Response {
     Hello(Hello),
     /// The response to [`Request::Recovery`].
     Recovery(recovery::TaskResponse),
-    /// The response to [`Request::Mark`].
+    /// The response to [`Request::Mark`]: the log index that a follower read must wait for, and the replicas that can
+    /// serve it.
     Mark(ReadIndex),
     /// The response to [`Request::QuietHeartbeats`]: whether each heartbeat was accepted, in order.
     QuietHeartbeats(Vec<bool>),
@@ -296,11 +300,12 @@ pub struct Caller {
     pub identity: Identity,
     /// The newest feature level that the caller supports; see [`model::feature_level`].
     pub supported_level: u32,
-    /// The cluster's feature level according to the caller. Its requests may need this level.
+    /// The feature level that the calling dnode believes the cluster to be at. Its requests may use features up to this
+    /// level.
     pub cluster_level: u32,
 }
 
-/// The outcome of writing a shard batch.
+/// The outcome of asking a vgroup's leader to apply that vgroup's part of a write.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum WriteOutcome {
     /// The batch was committed. Contains the result of applying it.
@@ -376,8 +381,9 @@ pub trait Network: Send + Sync {
         self.call(endpoint, heartbeat.into()).await
     }
 
-    /// Scans a vgroup on the dnode at `endpoint`. The dnode must be the leader, unless `reached` requests a follower
-    /// read. Dropping the stream cancels the remote scan.
+    /// Scans a vgroup on the dnode at `endpoint`. If `reached` is `None`, that dnode must be the leader. Otherwise
+    /// `reached` names the replica to read and the log index that it must have applied. Dropping the stream cancels the
+    /// remote scan.
     async fn scan(
         &self,
         endpoint: &str,
@@ -399,7 +405,8 @@ pub trait Service: Send + Sync {
     /// Handles a request from `caller`. Rejects a caller that does not belong to this cluster.
     async fn handle_request(&self, caller: &Caller, request: Request) -> Response;
 
-    /// Scans a vgroup for `caller`. This dnode must be the leader, unless `reached` requests a follower read.
+    /// Scans a vgroup for `caller`. If `reached` is `None`, this dnode must be the leader. Otherwise `reached` names
+    /// the replica to read and the log index that it must have applied.
     async fn scan(
         &self,
         caller: &Caller,

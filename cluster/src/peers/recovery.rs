@@ -14,13 +14,14 @@ use storage::vnode::{Cursor, PullRequest, ReplicationState};
 pub enum RecoveryTask {
     /// Asks the leader of a vgroup for its log position, and whether anything was written after the given entry.
     InspectLog(VgroupId, Option<Position>),
-    /// Asks the leader of a vgroup to record a log reader's progress in the log.
+    /// Asks the leader of a vgroup to record how far a consumer, such as the WAL archiver, has read its log, so that
+    /// those entries can be purged.
     AckReader(VgroupId, ReaderAck),
     /// Asks any replica to upload log entries for an archive segment. Fails with 40001 if the replica lacks them.
     UploadLog {
         /// The URL of the object store.
         url: String,
-        /// The timeline in the object store.
+        /// The id of the timeline (sequence of WAL archive segments) to which the entries are uploaded.
         timeline: u64,
         /// The number of the archive segment.
         cut: u64,
@@ -29,10 +30,12 @@ pub enum RecoveryTask {
         /// The point in the log at which the segment ends.
         reach: LogBound,
     },
-    /// Pins the files of these vnodes for a backup, and retains their logs.
+    /// The first step of a backup: asks a dnode to keep the current files and the logs of these vgroups from being
+    /// deleted until they are uploaded.
     Export(BackupAttempt, Vec<VgroupId>),
-    /// Uploads the pinned vnodes, each with its log up to the given bound. The listed runs are already stored by
-    /// earlier backups.
+    /// The second step of a backup: asks a dnode to upload the files kept by [`RecoveryTask::Export`], and each
+    /// vgroup's log up to its bound. The last field lists data files that earlier backups have stored, which need no
+    /// upload.
     Upload(BackupAttempt, Vec<LogBound>, Vec<RunBackup>),
     /// Asks the leader of a standby's vgroup to append archived entries of the source to its log.
     Replay {
@@ -45,15 +48,16 @@ pub enum RecoveryTask {
     },
     /// Asks the leader of the mnode group to write an archive segment now.
     WriteSegment(DatabaseId),
-    /// Asks the leader of a standby's mnode group to replay what the object store has.
+    /// Asks the leader of a standby's mnode group to replay the WAL archive segments that it has not applied yet.
     CatchUp,
     /// Requests the progress of the backups and restores on the receiving dnode.
     Progress,
-    /// Asks the leader of a source vgroup for the next page of changes for its sink.
+    /// Asks the leader of a vgroup for the next batch of changes to replicate to another cluster.
     ExportChanges(VgroupId, Box<PageRequest>),
     /// Asks the leader of a source vgroup to respond once the sink has all writes made so far.
     AwaitSink(VgroupId),
-    /// Asks the leader of a source vgroup for its latest log index and version.
+    /// Asks the leader of a vgroup that is replicated to another cluster for its last log index, and the version
+    /// (logical timestamp) of its last client write.
     Head(VgroupId),
     /// Asks the leader of a sink vgroup for the replication progress of the tables in this hash range.
     SinkProgress(VgroupId, HashRange),
@@ -65,34 +69,36 @@ pub enum RecoveryTask {
     RefreshLeader(VgroupId),
     /// Asks the leader of a vgroup to report its replication links.
     Pairing(VgroupId),
-    /// Asks the leader of a vgroup to advance its clock to this version.
+    /// Asks the leader of a vgroup to advance its logical clock, from which changes get their versions, to this value
+    /// (ACCEPT CLOCK LEAD).
     AdvanceClock(VgroupId, u64),
 }
 
-/// A sink's request for the next page of changes from a source vgroup.
+/// A request from a replicating cluster for the next batch (page) of changes from one vgroup of its source.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct PageRequest {
     /// Selects the changes that the sink needs.
     pub request: PullRequest,
-    /// The highest version that the sink knows.
+    /// The highest version (logical timestamp of a change) that the requesting cluster has seen.
     pub known_version: u64,
 }
 
-/// The response to a [`PageRequest`]: one page of changes.
+/// The response to a [`PageRequest`]: one batch of changes to replicate to the requesting cluster.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ChangePage {
-    /// The page, encoded as a log entry. Empty if there are no new changes.
+    /// The batch of changes, encoded as a log entry. Empty if there are no new changes.
     pub entry: Vec<u8>,
-    /// The position of the next page, or `None` if this page is the last of the round.
+    /// The cursor with which to request the next batch of changes. `None` if this batch completes the transfer.
     pub cursor: Option<Cursor>,
-    /// An upper bound on the versions in the page.
+    /// No change in this batch has a higher version (logical timestamp) than this.
     pub latest: u64,
 }
 
 /// The replication progress of a sink vgroup for a range of tables.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct SinkProgress {
-    /// The replication position, or `None` until the initial copy is complete.
+    /// How far the vgroup has applied the source cluster's changes. `None` while it is still copying the rows that
+    /// existed when replication started.
     pub mark: Option<ReplicationPosition>,
     /// The replication lag in milliseconds: the sink has all writes that were acknowledged longer ago than this.
     pub lag_ms: Option<i64>,
@@ -103,22 +109,24 @@ pub struct SinkProgress {
 /// Identifies one attempt to run a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupAttempt {
-    /// The transaction of the backup.
+    /// The id of the backup job, as SHOW TRANSACTIONS lists it.
     pub transaction: u64,
     /// A random number that distinguishes attempts.
     pub number: u64,
 }
 
-/// Locates a consistent point in the log of a vgroup, by two bounds and a time.
+/// Specifies where in a vgroup's log a backup or archive segment ends: at the time `time_ms`, but no earlier than the
+/// entry `lower` and no later than the entry `upper`.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct LogBound {
     /// The vgroup.
     pub vgroup: VgroupId,
-    /// The lower bound: the point is not before the entry with this index.
+    /// The backup or archive segment includes the log at least up to this index.
     pub lower: u64,
-    /// The upper bound: the point is not after this entry.
+    /// The backup or archive segment includes no log entry after this one.
     pub upper: Position,
-    /// Within the bounds, the point is just before the first entry with a timestamp after this millisecond.
+    /// The cutoff time, in milliseconds since the epoch. Between `lower` and `upper`, the backup or archive segment
+    /// ends just before the first entry with a later timestamp.
     pub time_ms: i64,
 }
 
@@ -127,7 +135,7 @@ pub struct LogBound {
 pub enum TaskResponse {
     /// The response to a task that has no result.
     Done,
-    /// The response to [`RecoveryTask::InspectLog`].
+    /// The response to [`RecoveryTask::InspectLog`]: where the vgroup's log ends, and whether it has new changes.
     Seen(LogSummary),
     /// The response to [`RecoveryTask::UploadLog`]: the uploaded blobs and the position of their last entry.
     Shipped(Vec<Blob>, Position),
@@ -137,22 +145,22 @@ pub enum TaskResponse {
     Behind,
     /// The response to [`RecoveryTask::Progress`].
     Progress(Vec<BackupProgress>),
-    /// The response to [`RecoveryTask::ExportChanges`].
+    /// The response to [`RecoveryTask::ExportChanges`]: a batch of changes to replicate to another cluster.
     Given(ChangePage),
-    /// The response to [`RecoveryTask::Head`].
+    /// The response to [`RecoveryTask::Head`]: how far the log and the client writes of a source vgroup have advanced.
     Head {
         /// The index of the last entry in the vgroup's log.
         index: u64,
         /// The version of the last change that a client made.
         written: u64,
     },
-    /// The response to [`RecoveryTask::SinkProgress`].
+    /// The response to [`RecoveryTask::SinkProgress`]: how far a vgroup has applied the source cluster's changes.
     Taken(SinkProgress),
-    /// The response to [`RecoveryTask::Pairing`].
+    /// The response to [`RecoveryTask::Pairing`]: the state of a vgroup's replication links with another cluster.
     Pairing {
         /// The vgroup's replication state, or `None` if it has no link.
         pairing: Option<Box<ReplicationState>>,
-        /// The version of the vgroup's last entry.
+        /// The vgroup's logical clock: the version that its last log entry was given.
         clock: u64,
     },
 }
@@ -162,9 +170,9 @@ pub enum TaskResponse {
 pub struct LogSummary {
     /// A position that covers all acknowledged writes.
     pub position: Position,
-    /// The vgroup's epoch at `position`.
+    /// The vgroup's epoch, a generation number that a split increases, as of the log entry at `position`.
     pub epoch: u64,
-    /// Whether there are new entries other than bookkeeping.
+    /// Whether the log has new entries to archive. Entries that only record a log consumer's progress do not count.
     pub has_changes: bool,
     /// Whether so much log is retained that an archive segment should be written without delay.
     pub is_urgent: bool,

@@ -39,8 +39,8 @@ impl LogStore {
         Ok(written.await.unwrap_or(Err(Halt::Closed))?)
     }
 
-    /// Saves a vote for the term and node of `position`. The vote must be saved first, because a log must never be
-    /// ahead of its vote.
+    /// Saves a Raft vote for the term and node of `position`. Call this before appending an entry at that position,
+    /// because the log must never contain a term above that of the saved vote.
     pub(crate) async fn save_vote_for(&self, position: Position) -> io::Result<()> {
         self.clone().save_vote(&Vote::new(position.term, position.node)).await
     }
@@ -51,7 +51,8 @@ impl LogStore {
         self.sync().await
     }
 
-    /// Returns the position after both the log and `applied`, in a new term that `replica` leads.
+    /// Returns the position for a forced log entry: the index after both the end of the log and `applied`, in a new
+    /// term with `replica` as the leader.
     pub(crate) fn next_term_position(&self, replica: u64, applied: Option<Position>) -> io::Result<Position> {
         let last = self.last_position().into_iter().chain(applied).max_by_key(|position| position.index);
         let voted = self.vote()?.map_or(0, |vote| vote.leader_id.term);

@@ -35,12 +35,13 @@ use crate::unsynced_marker::UnsyncedMarker;
 /// The percentage of the election timeout for which a leader lease is valid. The rest is a margin for clock drift.
 const LEASE_PERCENT: u64 = 80;
 
-/// The minimum and maximum backoff between the campaigns of a new group. Without backoff, each campaign could replace
-/// the previous one before a busy machine has responded.
+/// The initial backoff between the election attempts of a new group. Without backoff, each attempt could replace the
+/// previous one before a busy machine has responded.
 const CAMPAIGN_PAUSE_MIN: Duration = Duration::from_millis(50);
+/// The maximum backoff between the election attempts of a new group.
 const CAMPAIGN_PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// The delay between the turns in which the replicas of a new group try to initialize it; see [`Group::bootstrap`].
+/// How long each replica of a new group waits after the previous one before it tries to initialize the group itself.
 const BOOTSTRAP_STAGGER: Duration = Duration::from_secs(3);
 
 /// The reason why a proposal or a read barrier failed.
@@ -69,8 +70,8 @@ pub(crate) struct Group {
     /// its lease.
     votes_from: Instant,
     pub(super) unsynced: Arc<UnsyncedMarker>,
-    /// While this replica is marked unsynced, the log id that a candidate must have reached to get its vote. `None`
-    /// means that it votes for no candidate.
+    /// Restricts voting while this replica may have lost log entries, as after a power failure. With `Some(end)` it
+    /// votes only for candidates whose log reaches `end`, and with `None` for nobody.
     vote_floor: Mutex<Option<Option<LogId>>>,
     inbox: SnapshotInbox,
     /// The snapshots that are being sent to other replicas.
@@ -205,11 +206,10 @@ impl Group {
         self.raft.runtime_config().elect(!is_witness(self.replica));
     }
 
-    /// Initializes the membership of a new group. `before` is the number of replicas ahead of this one in the order.
+    /// Initializes the membership of a new group. The replicas take turns, and `before` of them come before this one.
     ///
-    /// The first replica initializes immediately. The others do so in turn, and only if they have received no entry by
-    /// then. All propose the same membership, but each would campaign with its own first entry, so a late one would
-    /// only depose the leader.
+    /// The first initializes immediately. Each other one waits, and does so only if it has still received no log entry.
+    /// Initializing starts an election, so a late replica would needlessly depose the leader.
     pub(crate) async fn bootstrap(self: &Arc<Self>, members: BTreeMap<u64, Member>, before: u32) -> io::Result<()> {
         if self.store.log().state().vote.is_some() {
             return self.initialize(members).await;
@@ -256,8 +256,8 @@ impl Group {
         Ok(())
     }
 
-    /// Campaigns immediately, and retries until there is a leader, so that a new group does not wait for an election
-    /// timeout. Call this on the replica that can win; the other replicas may not be open yet.
+    /// Starts elections until a new group has a leader, instead of waiting for an election timeout. Call this on a
+    /// replica that can win. It retries because the other replicas may not be open yet.
     pub(crate) fn campaign_first(self: &Arc<Self>) {
         let group = Arc::downgrade(self);
         tokio::spawn(async move {
@@ -279,7 +279,8 @@ impl Group {
         self.raft.voter_ids().eq([self.replica])
     }
 
-    /// Wakes a quiescent leader and waits for its lease, without which openraft rejects new entries.
+    /// Wakes a leader whose timers were stopped because the group was idle, and waits until it has renewed its lease.
+    /// openraft rejects new entries without one.
     async fn wake_for_write(&self) -> Result<(), ProposeError> {
         self.quiescence.wake_leader();
         if self.quiescence.awaits_lease() {
@@ -375,7 +376,7 @@ impl Group {
     }
 
     /// Returns the replica's role for display: `leader`, `follower`, `candidate`, `learner`, `offline`, `arb` for a
-    /// witness, or `unsynced` while the unsynced marker is set.
+    /// witness, or `unsynced` if it may have lost acknowledged entries.
     pub(crate) fn role(&self) -> &'static str {
         if !self.is_running() {
             return "offline";
@@ -557,17 +558,17 @@ impl Group {
         Ok(bytes.to_vec())
     }
 
-    /// Truncates the log from the snapshot's `last` index if the entry there conflicts with the snapshot.
+    /// Prepares for a snapshot that ends at `last`: if the local log has a different entry at that index, removes it
+    /// and all later ones, by simulating an empty append from the leader.
     ///
     /// openraft would instead truncate from the last entry known to be committed, which is far back after a restart. A
-    /// crash before the snapshot is installed would then lose acknowledged entries. Simulating an empty append from the
-    /// leader truncates only the conflicting entries.
+    /// crash before the snapshot is installed would then lose acknowledged entries.
     async fn truncate_conflicts(&self, vote: Vote, last: Option<LogId>) -> io::Result<()> {
         let says = AppendEntriesRequest { vote, prev_log_id: last, entries: Vec::new(), leader_commit: None };
         self.raft.append_entries(says).await.map(drop).map_err(io::Error::other)
     }
 
-    /// Allows this replica, although it is marked unsynced, to vote for candidates whose log reaches `end`.
+    /// Lets a replica that may have lost log entries vote again, but only for candidates whose log reaches `end`.
     pub(super) fn set_vote_floor(&self, end: Option<LogId>) {
         *self.vote_floor.lock() = Some(end);
     }
@@ -647,7 +648,8 @@ impl Group {
         self.store.log().state().last
     }
 
-    /// Disables the witness gate, so that tests can show that this is unsafe.
+    /// Makes the leader send entries to the witness without waiting for the data replicas, so that tests can show that
+    /// this is unsafe.
     #[cfg(test)]
     pub(crate) fn disable_witness_gate(&self) {
         self.gate.disabled.store(true, Ordering::Release);

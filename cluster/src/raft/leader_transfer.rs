@@ -13,7 +13,7 @@ use super::types::{Types, Vote, log_id};
 /// The maximum lag, in entries, of a voter that may receive the leadership.
 const LAG_ENTRIES_MAX: u64 = 64;
 
-/// The interval between attempts to step down.
+/// The interval between a leader's attempts to step down after a failed leader transfer.
 const STEP_DOWN_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Group {

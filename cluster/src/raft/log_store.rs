@@ -1,7 +1,7 @@
 //! Implements openraft's log storage on one [`GroupLog`] of the shared write-ahead log.
 //!
 //! An entry counts as persisted according to the database's sync policy: after the write at WAL_LEVEL 1, and after the
-//! sync at WAL_LEVEL 2 with period 0. Votes are always synced. The unsynced marker (`suspect`) handles the entries that
+//! sync at WAL_LEVEL 2 with period 0. Votes are always synced. `crate::unsynced_marker` handles the entries that
 //! a power loss can remove.
 //!
 //! Entries that openraft has purged may be retained for readers of the log; see [`LogStore::trim`].
@@ -32,9 +32,11 @@ const READ_BYTES_MAX: usize = 8 << 20;
 /// less is resent after a broken connection.
 const SEND_BYTES_MAX: usize = 1 << 20;
 
-/// The values of [`Record::kind`] for each kind of payload.
+/// The [`Record::kind`] of an entry without a payload, such as the one that a new leader appends.
 const BLANK: u8 = 0;
+/// The [`Record::kind`] of an entry that holds a command for the state machine.
 pub(crate) const NORMAL: u8 = 1;
+/// The [`Record::kind`] of an entry that changes the Raft group's membership.
 pub(super) const MEMBERSHIP: u8 = 2;
 
 /// The Raft log of one group. Clones share the same log.
@@ -43,7 +45,8 @@ pub(crate) struct LogStore {
     wal: Wal,
     log: GroupLog,
     policy: Arc<RwLock<FsyncPolicy>>,
-    /// The index of the last entry that all readers of the log have consumed.
+    /// The index of the last entry that all log consumers, such as the WAL archiver, have processed. Later entries are
+    /// retained for them.
     reader_watermark: Arc<AtomicU64>,
     retention: Arc<Mutex<LogRetention>>,
 }
@@ -51,7 +54,8 @@ pub(crate) struct LogStore {
 /// Tracks the entries that are retained although Raft no longer needs them.
 #[derive(Debug, Default)]
 struct LogRetention {
-    /// The position through which openraft has purged.
+    /// The last entry that openraft has asked to purge. Entries up to it may still be on disk for consumers such as the
+    /// WAL archiver.
     raft_purged: Option<Position>,
     /// The reference count for the guards of [`LogStore::block_purge`]. Nothing is purged while a guard exists.
     holds: Arc<()>,
@@ -64,7 +68,8 @@ impl LogStore {
         Ok(Self { wal: wal.clone(), log: wal.group(id)?, policy, reader_watermark: floor, retention: Arc::default() })
     }
 
-    /// Makes the log retain all entries after the index in `floor`, for its readers.
+    /// Makes the log retain the entries that consumers such as the WAL archiver still need. `floor` is the shared index
+    /// of the last entry that all of them have processed.
     pub(crate) fn with_reader_watermark(self, floor: Arc<AtomicU64>) -> Self {
         #[cfg(test)]
         if crate::tests::simulation::rules::SafetyRule::LogIsKeptForReaders.is_broken() {
@@ -78,8 +83,8 @@ impl LogStore {
         Arc::clone(&self.retention.lock().holds)
     }
 
-    /// Purges the entries that neither Raft nor a reader needs. Returns the number of entries that are retained only
-    /// for readers.
+    /// Purges the entries that neither Raft nor a log consumer, such as the WAL archiver, needs. Returns the number of
+    /// entries that remain only for such consumers.
     pub(crate) fn trim(&self) -> Result<u64, Halt> {
         let kept = self.retention.lock();
         let Some(unneeded) = kept.raft_purged else { return Ok(0) };
@@ -96,7 +101,8 @@ impl LogStore {
         Ok(unneeded.index.saturating_sub(purged().unwrap_or(0)))
     }
 
-    /// Purges the entries that are retained only for readers.
+    /// Purges all entries that Raft no longer needs, even those that a consumer such as the WAL archiver has not read
+    /// yet.
     pub(crate) fn purge_retained(&self) -> Result<(), Halt> {
         self.retention.lock().raft_purged.map_or(Ok(()), |unneeded| self.log.purge(unneeded))
     }
@@ -105,7 +111,7 @@ impl LogStore {
     pub(crate) async fn sync_until(&self, position: Position) -> io::Result<()> {
         self.wal.sync().await?;
         if self.log.synced() < Some(position) {
-            return Err(io::Error::other(format!("the synced log does not reach {position}")));
+            return Err(io::Error::other(format!("cannot sync the Raft log up to entry {position}: it ends earlier")));
         }
         Ok(())
     }
@@ -196,9 +202,8 @@ impl RaftLogReader<Types> for LogStore {
         self.vote()
     }
 
-    /// Reads entries for replication. Returns none if `start` has been purged, which can happen to a replication task
-    /// that is about to be replaced; `ReplicaConnection` then ends that task. Returning later entries would leave a gap
-    /// in the follower's log.
+    /// Reads entries to send to a follower. Returns none if `start` has been purged, because later entries would leave
+    /// a gap in the follower's log. `ReplicaConnection` then ends the outdated replication task that asked for them.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let entries = self.read(start, end, SEND_BYTES_MAX)?;
         let begins = entries.first().is_some_and(|first| first.index() == start);

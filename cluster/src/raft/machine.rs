@@ -27,8 +27,8 @@ pub(crate) trait StateMachine: Send + Sync {
     /// Returns the last applied log id and the membership as of that entry.
     fn applied(&self) -> io::Result<(Option<LogId>, StoredMembership)>;
 
-    /// Returns whether a command can be applied without waiting for the disk. Such a wait would block one of the
-    /// runtime threads that the whole process shares.
+    /// Returns whether the next command can be applied without blocking on the disk. If not, the caller sleeps and asks
+    /// again, so that no shared async runtime thread is blocked.
     fn has_capacity(&self) -> io::Result<bool> {
         Ok(true)
     }

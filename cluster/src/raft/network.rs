@@ -39,7 +39,7 @@ const BATCHING_TTL_MIN: Duration = Duration::from_millis(100);
 pub(crate) enum Snapshot {
     /// The whole catalog.
     Catalog(Bytes),
-    /// A vnode, which writes a checkpoint only when the snapshot is sent.
+    /// A handle to a vnode. The snapshot's files are created from it only when they are about to be sent.
     Vnode(Arc<dyn Checkpoint>),
     /// Files received from the leader.
     Received(ReceivedSnapshot),
@@ -59,10 +59,10 @@ impl ReceivedSnapshot {
         Self { directory, log }
     }
 
-    /// Syncs the log and returns the snapshot's directory.
+    /// Syncs the Raft log, and then returns the directory with the received snapshot files.
     ///
-    /// Any truncation for this snapshot must be durable before its files are. A log that continues after the snapshot
-    /// with entries of an older term cannot be reopened.
+    /// The sync makes the removal of conflicting log entries durable before the snapshot is installed. Otherwise a
+    /// crash could leave entries of an older term after the snapshot, and such a log cannot be reopened.
     pub(crate) async fn sync_and_take_directory(self) -> std::io::Result<PathBuf> {
         self.log.sync().await?;
         Ok(self.directory)
@@ -83,7 +83,8 @@ pub(crate) struct ConnectionFactory {
     pub(crate) transfers: Arc<SnapshotTransfers>,
     pub(super) gate: Arc<WitnessGate>,
     pub(super) log: GroupLog,
-    /// Set while a request waits for a previously quiescent leader to renew its lease.
+    /// Set while the leader of a previously idle group renews its lease. A request may be waiting for that, so
+    /// heartbeats are sent immediately instead of being batched.
     pub(super) waking: Arc<AtomicBool>,
 }
 
@@ -153,13 +154,13 @@ pub(crate) struct ReplicaConnection {
     /// The number of parts sent of the current snapshot. A connection sends one snapshot at a time.
     parts_sent: AtomicU64,
     gate: Arc<WitnessGate>,
-    /// The last time at which the witness had all entries that it was allowed to have; see
-    /// [`WitnessGate::wait_until_sendable`].
+    /// On a connection to a witness, when the leader last began to hold back log entries from it. The next batch is
+    /// timed from this; see [`WitnessGate::wait_until_sendable`].
     witness_caught_up_at: Option<Instant>,
     log: GroupLog,
     /// Whether this connection is used only for heartbeats.
     heartbeats_only: bool,
-    /// Set while a previously quiescent leader renews its lease; see [`ConnectionFactory::waking`].
+    /// Set while the leader of a previously idle group renews its lease. Heartbeats are then sent without batching.
     waking: Arc<AtomicBool>,
 }
 
@@ -208,11 +209,10 @@ impl ReplicaConnection {
         }
     }
 
-    /// Returns whether the entry after `last` has been purged.
+    /// Returns whether the entry after `last`, the next that a follower needs, has been purged from the leader's log.
     ///
-    /// openraft may keep replicating to a follower that has lost the end of its log, even after it has started to send
-    /// a snapshot. It then finds no entries and sends empty messages forever. Only a failed message makes it move on to
-    /// its next task.
+    /// The caller must then fail the append. Otherwise openraft may send empty appends to that follower forever,
+    /// instead of moving on to the snapshot.
     fn is_purged_after(&self, last: Option<&LogId>) -> bool {
         let next = last.map_or(0, |last| last.index + 1);
         self.log.state().purged.is_some_and(|purged| next <= purged.index)

@@ -25,38 +25,41 @@ use crate::Settings;
 #[cfg(doc)]
 use crate::peers::QuiescentHeartbeat;
 
-/// A group becomes quiescent after it has been idle for this many times `election_max_ms`.
+/// A group stops its Raft timers (becomes quiescent) after it has been idle for this multiple of `election_max_ms`.
 const IDLE_ELECTION_TIMEOUTS: u32 = 3;
 
 /// Whether a replica's Raft timers are running, and if not, why.
 #[derive(Clone, Copy)]
 enum TimerMode {
-    /// The timers run. They must not be stopped yet, because no task polls the replica to restart them.
+    /// The replica has just started, and its Raft timers run. They must not be stopped before the first call of
+    /// [`Quiescence::poll`], because nothing would restart them.
     Starting,
-    /// The timers run.
+    /// Normal operation: Raft's heartbeat and election timers run.
     Awake,
     /// The replica is the leader and the only member, so it needs no timers even while it is in use.
     SoleMember,
-    /// The replica leads a quiescent group whose logs end at `last`.
+    /// The timers are stopped, and the replica leads an idle group in which every log ends at `last`.
     Leading { last: Position },
-    /// The replica follows a quiescent leader, and restarts its timers if `timeout` passes after `heard`.
+    /// The timers are stopped, and the replica follows an idle leader whose last heartbeat arrived at `heard`. They
+    /// restart if no other arrives within `timeout`.
     Following { last: Position, heard: Instant, timeout: Duration },
 }
 
 /// The mutable state of a [`Quiescence`].
 struct State {
     mode: TimerMode,
-    /// When `mode` was last set.
+    /// When the replica entered its current timer mode.
     since: Instant,
     /// When the replica was last seen in use.
     last_active: Instant,
     /// Whether the replica was used since the last poll.
     used: bool,
-    /// For each follower, the send time of the newest quiescent heartbeat that it accepted.
+    /// For each follower, when this leader sent the latest idle-mode (quiescent) heartbeat that the follower accepted.
     accepted: BTreeMap<u64, Instant>,
 }
 
-/// Decides when the Raft timers of one replica run.
+/// Stops a replica's Raft heartbeat and election timers while its group is idle, to save CPU, and restarts them on
+/// demand.
 pub(crate) struct Quiescence {
     raft: Raft<Types, MachineAdapter>,
     metrics: WatchReceiverOf<Types, RaftMetrics<Types>>,
@@ -91,10 +94,11 @@ impl Quiescence {
         }
     }
 
-    /// Stops or starts the timers as the state of the replica requires. Must be called once per heartbeat interval.
+    /// Stops the Raft timers if the group has become idle, and restarts them when they are needed. Must be called once
+    /// per heartbeat interval.
     ///
-    /// A group with several members becomes quiescent only if that is `allowed`. Its leader then calls `send` with each
-    /// follower and the end of the log.
+    /// A group with several members stops them only if `allowed` is true. While they are stopped, the leader calls
+    /// `send` for each follower, to send it a lightweight heartbeat with the position of the last log entry.
     pub(crate) fn poll(self: &Arc<Self>, now: Instant, allowed: bool, mut send: impl FnMut(u64, &Member, Position)) {
         let metrics = self.metrics.borrow_watched();
         let state = &mut *self.state.lock();
@@ -141,8 +145,8 @@ impl Quiescence {
         self.raft.runtime_config().tick(matches!(mode, TimerMode::Awake));
     }
 
-    /// Restarts a follower's timers at `deadline` unless a heartbeat arrives first. openraft's own timeout has long
-    /// passed by then, so the replica campaigns at its first tick.
+    /// Restarts an idle follower's Raft timers at `deadline`, unless the leader sends a heartbeat first. openraft's
+    /// election timeout has long expired by then, so the follower starts an election right away.
     async fn wake_on_timeout(self: Arc<Self>, deadline: Instant) {
         tokio::time::sleep_until(deadline).await;
         let state = &mut *self.state.lock();
@@ -173,13 +177,14 @@ impl Quiescence {
         }
     }
 
-    /// Returns whether this leader has just woken and has no lease yet.
+    /// Returns whether this leader has just restarted its timers after an idle period, and has not renewed its lease
+    /// yet.
     pub(super) fn awaits_lease(&self) -> bool {
         self.waking.load(Ordering::Acquire) && !self.has_lease(&self.metrics.borrow_watched())
     }
 
-    /// Handles a heartbeat from a quiescent leader. Returns false unless this replica follows the sender and has
-    /// applied the same log.
+    /// Handles a heartbeat from an idle leader whose log ends at `last`, and stops this replica's Raft timers. Returns
+    /// false and does nothing unless this replica follows that leader and has applied exactly that log.
     pub(crate) fn accept_heartbeat(&self, last: Position) -> bool {
         let metrics = self.metrics.borrow_watched();
         if stable_log_end(&metrics) != Some(last) {
@@ -237,8 +242,8 @@ impl Quiescence {
     }
 }
 
-/// Returns the last entry of a running replica, if that entry is applied and was written by the replica's current
-/// leader.
+/// Returns the position of the last log entry if the replica has nothing left to do: it is running, has applied that
+/// entry, and the current leader wrote the entry in the current term. Otherwise returns `None`.
 fn stable_log_end(metrics: &RaftMetrics<Types>) -> Option<Position> {
     let last = position(metrics.last_applied.as_ref()?);
     let is_current = metrics.current_term == last.term && metrics.current_leader == Some(last.node);

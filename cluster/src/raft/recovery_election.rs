@@ -39,14 +39,15 @@ pub(crate) fn decode_log_end(standing: &[u8]) -> io::Result<Option<LogId>> {
 }
 
 impl Group {
-    /// Returns this replica's encoded response to [`RaftCall::Standing`].
+    /// Encodes whether this replica is the leader and where its log ends, as the response to [`RaftCall::Standing`].
     pub(super) fn encode_log_status(&self) -> Vec<u8> {
         let standing: LogStatus = (self.is_leader(), self.last_position().map(log_id));
         encode(&standing).to_vec()
     }
 
-    /// Makes one attempt to recover a replica that is marked unsynced: catches up with the leader if there is one, and
-    /// otherwise runs a recovery election. `carriers` returns the replicas that the catalog lists.
+    /// Makes one attempt to recover a replica that may have lost acknowledged entries, as after a power failure. It
+    /// catches up with the leader, or, if there is none, helps to elect the replica with the most complete log.
+    /// `carriers` returns the group's replicas according to the catalog.
     ///
     /// Returns the unreachable replicas that the recovery is waiting for. The caller retries by calling again.
     pub(crate) async fn recover_unsynced(
@@ -68,8 +69,8 @@ impl Group {
         })
     }
 
-    /// Clears the unsynced marker once the synced log reaches the leader's log end as of this call. Returns `false` if
-    /// there is no leader.
+    /// Waits for a replica that may have lost entries to catch up with the leader's current log and sync it. If it
+    /// does, its `unsynced` status is cleared, so that it votes normally again. Returns `false` if there is no leader.
     async fn catch_up_with_leader(&self, network: &Arc<dyn Network>) -> io::Result<bool> {
         if !self.unsynced.is_set() {
             return Ok(true);
@@ -106,8 +107,8 @@ impl Group {
         Ok(())
     }
 
-    /// Polls all replicas in the membership and in `carriers` for their log ends, and campaigns if this replica has the
-    /// greatest.
+    /// Asks every other replica where its log ends, and starts an election if this replica's log is the most up to
+    /// date. It asks both the Raft members and `carriers`, the replicas that the catalog lists.
     ///
     /// If some replicas do not respond, returns them and does nothing else. With `loss_accepted` they are ignored
     /// instead, and a quorum is enough.
@@ -169,16 +170,16 @@ async fn call_replica<T: for<'de> serde::Deserialize<'de>>(
 pub(crate) struct RebuildSource {
     /// The leader's endpoint.
     pub(crate) endpoint: String,
-    /// The vote that the rebuilt replica must start with. The replica has never voted in a later term.
+    /// The encoded Raft vote that the rebuilt replica must start with. It is at least as new as any vote cast before
+    /// the loss, so the replica cannot vote twice in a term.
     pub(crate) vote: Option<Bytes>,
 }
 
-/// Finds the leader among `others` from which replica `lost` can be rebuilt. The leader must have every entry that
-/// `lost` has acknowledged.
+/// Finds a leader among `others` from which the replica `lost`, whose data is gone, can be rebuilt. Returns `None`
+/// unless that leader is known to have every entry that `lost` has acknowledged.
 ///
-/// The replica's log shows what it had and how it voted. If the log is lost too, all other replicas must respond. Every
-/// entry committed with its help is then in one of their logs, and any candidate that it voted for has stored that
-/// vote.
+/// If the replica's `log` has survived, it shows those entries and the last vote. Otherwise all other replicas must
+/// respond, and the newest log end and vote among them are used instead.
 pub(crate) async fn find_rebuild_source(
     network: &Arc<dyn Network>,
     group: VgroupId,

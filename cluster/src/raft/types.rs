@@ -97,9 +97,9 @@ impl<'de> Deserialize<'de> for Command {
 pub(crate) enum ApplyResult {
     /// No result: the entry was blank or a membership change.
     Nothing,
-    /// The result of a vgroup entry.
+    /// The result of applying a write or another change to a vnode.
     Applied(ApplyOutcome),
-    /// The result of an mnode group entry.
+    /// The result of applying a catalog change, or the error with which it was rejected.
     Defined(Result<CatalogOutcome, RemoteError>),
 }
 

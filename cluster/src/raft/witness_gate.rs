@@ -35,11 +35,12 @@ use super::types::Types;
 /// The interval between checks of whether entries may be sent to a witness.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The interval between batches of entries for a witness while the gate is closed.
+/// The interval at which a witness (a voter without rows) is sent log entries while the data replicas form a quorum
+/// without it.
 const CATCH_UP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The maximum lag, in entries, at which a recovering replica counts as keeping up again. Writes wait while it receives
-/// those entries.
+/// A data replica that fell behind counts as healthy again once it lags by at most this many entries. Commits then wait
+/// for it instead of relying on the witness, so this bounds how long writes pause.
 const LAG_ENTRIES_MAX: u64 = 1024;
 
 /// The leader's view of the replication progress of its group.
@@ -76,26 +77,29 @@ pub(super) type ViewSource = Box<dyn Fn() -> Option<LeaderView> + Send + Sync>;
 /// The timeouts after which the leader stops waiting for a replica and relies on the witness instead.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct GateTimeouts {
-    /// The timeout for a replica's first response in a new term.
+    /// How long a new leader waits for a data replica's first response before it commits with the witness instead.
     pub(super) first_response: Duration,
-    /// The timeout for a replica that stops responding.
+    /// How long a data replica may be silent before the leader commits with the witness instead.
     pub(super) no_response: Duration,
-    /// The timeout for a replica that responds but makes no progress.
+    /// How long a data replica that still responds may fail to catch up before the leader commits with the witness
+    /// instead.
     pub(super) no_progress: Duration,
 }
 
-/// Decides when entries may be sent to the witness of one group. It has an effect only on the leader.
+/// Makes a leader hold back log entries from the witness (a voter without rows) until the healthy data replicas have
+/// them. Otherwise the leader and the witness could commit a write that is on only one disk.
 pub(super) struct WitnessGate {
     own_replica: u64,
     timeouts: GateTimeouts,
     view_source: std::sync::OnceLock<ViewSource>,
     tracker: Mutex<Option<ProgressWatch>>,
-    /// Disables the gate, so that tests can show why it is needed.
+    /// If set, entries are sent to the witness without waiting for the data replicas, so that tests can show that this
+    /// is unsafe.
     #[cfg(test)]
     pub(super) disabled: std::sync::atomic::AtomicBool,
 }
 
-/// The replica progress that a leader tracks during one term.
+/// A leader's record, for one term, of which data replicas keep up with its log.
 #[derive(Debug)]
 struct ProgressWatch {
     term: u64,
@@ -103,25 +107,27 @@ struct ProgressWatch {
     replicas: BTreeMap<u64, ReplicaProgress>,
 }
 
-/// The progress of one replica, as the gate tracks it.
+/// Tracks whether one data replica keeps up with the leader's log. If it does not, the leader may commit with the
+/// witness instead.
 #[derive(Clone, Copy, Debug)]
 struct ReplicaProgress {
     keeps_up: bool,
-    /// The log index that the replica has been expected to reach since `since`.
+    /// The leader's last log index at the time `since`. A replica that takes too long to reach it counts as stalled.
     target_index: u64,
     since: Instant,
 }
 
-/// The entries that may be sent to a witness.
+/// The limit on the log entries that the leader may currently send to the witness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SendLimit {
     Unlimited,
-    /// Only entries up to this index, which all replicas that keep up have.
+    /// The witness may receive entries only up to this log index, which every healthy data replica has reached.
     UpTo(u64),
 }
 
 impl WitnessGate {
-    /// Creates the gate for the replica with the id `own`.
+    /// Creates the limiter for log entries sent to the witness. `own` is the id of the local replica, and `patience`
+    /// sets how long it waits, as the leader, for a slow data replica.
     pub(super) fn new(own: u64, patience: GateTimeouts) -> Self {
         Self {
             own_replica: own,
@@ -133,14 +139,16 @@ impl WitnessGate {
         }
     }
 
-    /// Sets the function through which the gate observes the group. Until then, no entries pass.
+    /// Sets the function that reports how far each replica has replicated the leader's log. Until it is set, no log
+    /// entries are sent to the witness.
     pub(super) fn set_view_source(&self, look: ViewSource) {
         // A group is started only once, so this cannot fail.
         let _ = self.view_source.set(look);
     }
 
-    /// Waits until the entries up to `last` may be sent to a witness. `told` is the last time at which the witness had
-    /// all entries that it was allowed to have.
+    /// Waits until the log entries up to index `last` may be sent to the witness: the healthy data replicas have them,
+    /// or the witness is needed for a quorum. `told` records when entries were last held back, and is used to space the
+    /// batches [`CATCH_UP_INTERVAL`] apart.
     ///
     /// Never returns if this replica is no longer the leader; openraft then drops the call.
     pub(super) async fn wait_until_sendable(&self, last: u64, told: &mut Option<Instant>) {

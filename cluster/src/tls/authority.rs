@@ -20,8 +20,9 @@ pub const CA_KEY: &str = "ca.key";
 /// A certificate is backdated by this much, to tolerate clock skew.
 const CLOCK_SKEW_MARGIN: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// The file modes for private keys (owner only) and for certificates (readable by all).
+/// The file mode for private keys: only the file's owner may read and write them.
 const KEY_FILE_MODE: u32 = 0o600;
+/// The file mode for certificates: everyone may read them.
 const CERTIFICATE_FILE_MODE: u32 = 0o644;
 
 /// The start and end of a certificate's validity period.

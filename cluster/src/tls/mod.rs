@@ -44,7 +44,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A dnode starts to warn this long before its certificate expires.
 const EXPIRY_WARNING_PERIOD: Duration = Duration::from_secs(30 * 24 * 3600);
-/// The date 9999-12-31, by which every certificate has expired.
+/// The date 9999-12-31, as time since the epoch. Verifying a certificate at this date fails with an error that reveals
+/// its real expiry time.
 const END_OF_TIME: Duration = Duration::from_secs(253_402_300_799);
 
 /// The TLS configuration for connections between dnodes: TLS 1.3, in which both sides present a certificate from the

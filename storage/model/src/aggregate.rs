@@ -19,8 +19,8 @@ pub const SUM_DIGITS: u8 = 38;
 /// A request to group and aggregate the rows of one vgroup.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct AggregateRequest {
-    /// The rows to aggregate. `output`, `filters`, `order` and `limit` are ignored. Rows that fail one of the
-    /// `conditions` are skipped, and groups without rows are not returned.
+    /// The scan that supplies the rows to aggregate. Its `output`, `filters`, `order` and `limit` are ignored. Rows
+    /// that fail one of its `conditions` are skipped, and groups without rows are not returned.
     pub rows: RowsRequest,
     /// The table attributes to group by. If empty, rows of different tables may be in one group.
     pub series: Vec<SeriesKey>,
@@ -33,7 +33,8 @@ pub struct AggregateRequest {
     pub newest: Option<usize>,
     /// Whether block statistics may be used instead of decoding the rows. This affects only the speed, not the result.
     pub statistics: bool,
-    /// Whether the last-value cache may answer the request, if the `cachemodel` of `rows` enables that cache.
+    /// Whether the vgroup may answer from its cache of each table's latest values. The database's CACHEMODEL option
+    /// must also enable that cache.
     pub last_cache: bool,
 }
 
@@ -51,9 +52,9 @@ pub enum SeriesKey {
 pub enum Windows {
     /// The windows `[offset + n * step, offset + (n + 1) * step)` for every integer n. `step` is positive.
     Fixed {
-        /// The length of a window in ticks.
+        /// The length of a window, in the database's timestamp unit (ms, us or ns).
         step: i64,
-        /// The start of any one of the windows.
+        /// A timestamp at which a window starts. All other windows start a multiple of `step` before or after it.
         offset: i64,
     },
     /// The start of each window, in ascending order. The last window has no end. The request must not cover rows before
@@ -91,7 +92,8 @@ pub enum Function {
     LastRow,
 }
 
-/// Returns whether a vgroup can evaluate conditions on values of this type exactly.
+/// Returns whether a scan can filter a column of this type row by row, so that the caller need not check the condition
+/// again. True for integers and floats.
 #[must_use]
 pub const fn supports_exact_filter(data_type: DataType) -> bool {
     Function::Sum.supports(data_type)
@@ -111,8 +113,8 @@ impl Function {
 }
 
 impl Windows {
-    /// Returns the first and the last tick of the window that contains `key`. A key before the first window counts as
-    /// part of that window.
+    /// Returns the first and the last timestamp of the window that contains the timestamp `key`. A timestamp before the
+    /// first window counts as part of that window.
     #[must_use]
     pub fn bounds_of(&self, key: i64) -> (i64, i64) {
         match self {
@@ -188,7 +190,8 @@ impl AggregateRequest {
         Arc::new(Schema::new(fields))
     }
 
-    /// Returns the index of each aggregate's first state column in [`AggregateRequest::schema`].
+    /// Returns, for each aggregate, the index in [`AggregateRequest::schema`] of the first column that holds its
+    /// partial result. An aggregate has one or two such columns.
     ///
     /// # Panics
     ///
@@ -208,7 +211,7 @@ impl AggregateRequest {
         self.aggregates.iter().map(place).collect()
     }
 
-    /// Returns the type of an aggregate's input column. A row id is a BIGINT.
+    /// Returns the type of an aggregate's input column. For the hidden row id of a plain table, that is BIGINT.
     ///
     /// # Panics
     ///

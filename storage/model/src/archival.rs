@@ -15,14 +15,14 @@ pub struct Archival {
     pub cluster: Option<ClusterArchive>,
     /// The databases whose writes are blocked while DROP DATABASE writes their last archive segment.
     pub drop_locks: BTreeMap<DatabaseId, DropLock>,
-    /// The random author ids of each dnode's latest processes, oldest first. A process stores its id in the archive
-    /// segments that it writes at shutdown.
+    /// For each dnode, the random ids of its most recent processes, oldest first. A process puts its id in the archive
+    /// segments that it writes at shutdown, so that the cluster later recognizes them as its own.
     pub stop_authors: BTreeMap<DnodeId, Vec<u64>>,
 }
 
 impl Archival {
-    /// Returns whether a process of this cluster registered `author` for the archive segments that it writes at
-    /// shutdown. This distinguishes such segments from those written by a copy of the cluster.
+    /// Returns whether `author`, the writer id in an archive segment written at shutdown, belongs to a process of this
+    /// cluster. This tells the cluster's own segments from those of a clone started from a copy of its data.
     #[must_use]
     pub fn is_stop_author(&self, author: u64) -> bool {
         self.stop_authors.values().any(|authors| authors.contains(&author))
@@ -36,20 +36,23 @@ pub struct ClusterArchive {
     pub url: String,
     /// Seconds between two archive segments.
     pub interval_s: u32,
-    /// A random number from which the ids of timelines are derived.
+    /// A random number from which each database's timeline id is derived. That id names the database's sequence of
+    /// archive segments in the object store.
     pub seed: u64,
 }
 
-/// The lock of one DROP DATABASE statement.
+/// A lock that blocks writes to a database while DROP DATABASE archives its last changes. The fields identify the
+/// statement that holds it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DropLock {
-    /// The dnode that runs the statement.
+    /// The dnode that runs the DROP DATABASE statement.
     pub dnode: DnodeId,
-    /// A random id of the statement.
+    /// A random id that identifies the DROP DATABASE statement holding the lock.
     pub statement: u64,
 }
 
-/// A change of [`Archival`], or of the cluster that a standby follows.
+/// A catalog change that updates the state shared by all WAL archives ([`Archival`]), or switches a standby to another
+/// source cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ArchivalChange {
     /// ALTER CLUSTER WAL_ARCHIVE. An option that is `None` keeps its value.
@@ -58,14 +61,15 @@ pub enum ArchivalChange {
         url: Option<String>,
         /// Seconds between two archive segments.
         interval_s: Option<u32>,
-        /// See [`ClusterArchive::seed`].
+        /// A random number from which the ids of the databases' archives are derived; see [`ClusterArchive::seed`].
         seed: u64,
     },
-    /// Blocks writes to a database.
+    /// Blocks writes to a database, so that DROP DATABASE can archive all acknowledged writes before it drops it.
     Lock(DatabaseId, DropLock),
-    /// Releases this lock, if it is still held.
+    /// Lets writes to the database resume by releasing this DROP DATABASE lock, if it is still held.
     Unlock(DatabaseId, DropLock),
-    /// Registers the id that a process stores as the author of the archive segments that it writes at shutdown.
+    /// Registers the random id of a dnode's process. The archive segments that the process writes at shutdown carry
+    /// this id, by which the cluster recognizes them as its own.
     RegisterStopAuthor(DnodeId, u64),
     /// Makes a standby follow the cluster that has taken over the remote WAL of its primary.
     FollowSuccessor(u64),

@@ -19,7 +19,8 @@ pub enum BackupCommand {
         /// The destination and the options of the backup.
         options: BackupOptions,
     },
-    /// NEW_STORE: accepts the object store at this URL as it is, regardless of what the cluster wrote there before.
+    /// The NEW_STORE option of BACKUP: starts using the object store at this URL as a new one, even if what the cluster
+    /// wrote there before is gone.
     NewStore(String),
     /// SHOW BACKUPS for the object store at this URL.
     List(String),
@@ -54,7 +55,7 @@ pub enum BackupCommand {
         /// Whether to promote with the data replayed so far, even if the object store holds more.
         force: bool,
     },
-    /// Reports the progress of running backups and restores.
+    /// Requests the progress of running backups and restores.
     Progress,
     /// Checks that the object store at this URL can hold a remote WAL.
     ProbeRemote(String),
@@ -74,9 +75,9 @@ pub enum BackupCommand {
 pub struct BackupOptions {
     /// The URL of the object store.
     pub url: String,
-    /// Whether to upload every blob again, which repairs damaged ones.
+    /// Whether to upload all data, including what earlier backups have already stored. This repairs damaged objects.
     pub full: bool,
-    /// Whether to include users even if the backup is not encrypted.
+    /// Whether to include the user accounts and their credentials even if the backup is not encrypted.
     pub plain_users: bool,
 }
 
@@ -93,12 +94,12 @@ pub struct RestoreCommand {
     pub time_ms: Option<i64>,
     /// Whether to become a standby that keeps replaying new archive segments.
     pub follow: bool,
-    /// The cluster whose backups are used. `None` selects the restoring cluster if it has backups, and otherwise the
-    /// cluster with the newest backup.
+    /// The id of the cluster whose backups to restore, since several clusters can share an object store. `None` selects
+    /// this cluster if it has backups there, and otherwise the cluster with the newest backup.
     pub cluster: Option<u64>,
     /// If set, only this table is restored. The second name in `database` is then the database that receives the table.
     pub table: Option<Box<TableRestore>>,
-    /// Adapts views to a new name of their database.
+    /// Rewrites the database name in the SQL text of views, for a database that is restored under a new name.
     pub view_rewriter: Option<ViewRewriter>,
 }
 
@@ -133,7 +134,7 @@ pub struct DatabaseRename {
     pub database: DatabaseId,
     /// The new name of the database.
     pub name: String,
-    /// The new text of each view in the database.
+    /// The SQL text of each view in the database, rewritten to use the new database name, by view id.
     pub views: BTreeMap<Suid, String>,
 }
 
@@ -169,7 +170,8 @@ pub struct BackupStatus {
     pub state: String,
     /// The databases of the backup that are known to have been dropped since.
     pub dropped: Vec<String>,
-    /// The timelines for which this is a base backup.
+    /// The ids of the WAL archive timelines (unbroken sequences of segments) that can be replayed on top of this
+    /// backup.
     pub timelines: Vec<u64>,
     /// The id of the cluster that made the backup.
     pub cluster: Option<u64>,
@@ -178,7 +180,7 @@ pub struct BackupStatus {
 /// The progress of one dnode in a backup or a restore.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupProgress {
-    /// The transaction of the backup or restore.
+    /// The id of the backup or restore, as SHOW TRANSACTIONS lists it.
     pub transaction: u64,
     /// The total bytes that the dnode has to transfer.
     pub bytes: u64,

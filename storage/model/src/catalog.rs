@@ -21,7 +21,8 @@ use crate::schedule::Schedule;
 use crate::schema::{Column, Relation, RelationKind};
 use crate::stores::Stores;
 
-/// All metadata at one index of the mnode group's log.
+/// An immutable snapshot of the cluster's metadata (databases, tables, users, dnodes), as of one entry of the Raft log
+/// that replicates it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Catalog {
     /// The log index that this snapshot reflects.
@@ -34,13 +35,13 @@ pub struct Catalog {
     pub databases: BTreeMap<String, Arc<Database>>,
     /// Every vgroup of every database.
     pub vgroups: BTreeMap<VgroupId, Vgroup>,
-    /// Every dnode that was authorised and not dropped.
+    /// The cluster's dnodes, including those that CREATE DNODE has authorised but that have not joined yet.
     pub dnodes: BTreeMap<DnodeId, Dnode>,
     /// The dnodes that host a replica of the mnode group.
     pub mnodes: BTreeMap<DnodeId, Mnode>,
     /// The users by name.
     pub users: BTreeMap<String, User>,
-    /// The next ids to assign.
+    /// The counters from which new databases, relations, vgroups, dnodes and replicas get their ids.
     pub next: NextIds,
     /// The dnodes that have joined, each with the UUID that its data directory had then. A dnode that returns with a
     /// different UUID has lost its data. The dnode that created the cluster is not listed.
@@ -49,8 +50,10 @@ pub struct Catalog {
     pub serials: BTreeMap<(Suid, ColumnId), i64>,
     /// The cluster operations in progress, and the records of dropped dnodes.
     pub work: ClusterOperations,
-    /// The feature level that all dnodes support, see [`crate::feature_level`]. New fields must be added after this
-    /// one; see the catalog file in `cluster`.
+    /// The feature level that all dnodes support, see [`crate::feature_level`].
+    ///
+    /// New fields of the catalog must be added after this one, so that catalog files of older versions still decode
+    /// (`cluster/src/mnode/file.rs`).
     pub level: u32,
     /// The state of WAL archives and backups, and the cluster that a standby follows.
     pub recovery: Recovery,
@@ -58,7 +61,8 @@ pub struct Catalog {
     pub presets: Presets,
     /// The replication links from and to other clusters.
     pub replication: Replication,
-    /// The databases with a remote WAL, whose writes wait for the upload, each with its LINGER in milliseconds.
+    /// The databases whose writes are acknowledged only once they are in object storage (WAL_REMOTE). Each value is the
+    /// LINGER option: the minimum time between two uploads, in milliseconds.
     pub remote_wals: BTreeMap<DatabaseId, u32>,
     /// The state that all WAL archives share.
     pub archival: Archival,
@@ -66,13 +70,16 @@ pub struct Catalog {
     pub stores: Stores,
     /// When the TTL or KEEP of each relation was last set or removed, in milliseconds since the epoch.
     pub lifetimes_ms: BTreeMap<Suid, i64>,
-    /// The replication links for which this cluster has stopped retaining deletes.
+    /// The ids of the replication links that were given up because too many deletes were waiting to be sent. This
+    /// cluster no longer keeps deletes for them, so they cannot continue.
     pub abandoned_links: BTreeSet<u64>,
-    /// The records about partner clusters, which remain after a replication link is dropped.
+    /// What this cluster remembers about the clusters that it replicates with, such as which of the two writes each
+    /// plain table. It is kept after a replication link is dropped.
     pub partners: crate::partner::Partners,
     /// Backup schedules, by name.
     pub backup_schedules: BTreeMap<String, Schedule>,
-    /// The child table drops and truncations that may not be in a database's WAL archive yet.
+    /// For each database, the statements that dropped child tables or truncated tables. They are kept here until they
+    /// are certain to be in its WAL archive, from which SHOW ARCHIVED DDL lists them.
     pub erasures: BTreeMap<DatabaseId, Vec<Arc<PendingDestructiveDdl>>>,
 }
 
@@ -89,7 +96,8 @@ pub struct NextIds {
     pub dnode: DnodeId,
     /// The next Raft replica id. Replica ids are never reused.
     pub replica: u64,
-    /// The next writer incarnation. It is one half of the key that makes retried writes apply exactly once.
+    /// The writer id for the next dnode process that starts. A write is identified by this id and a sequence number, so
+    /// that a retry is applied only once.
     pub writer: u64,
 }
 
@@ -138,14 +146,16 @@ pub struct Vgroup {
     pub id: VgroupId,
     /// The database that the vgroup belongs to.
     pub database: DatabaseId,
-    /// The first table name hash in the vgroup's range.
+    /// The start of the range of table name hashes that the vgroup owns. A table is stored in the vgroup whose range
+    /// contains the hash of its name.
     pub hash_begin: u32,
     /// The last table name hash in the vgroup's range, inclusive.
     pub hash_end: u32,
-    /// The replicas that hold rows. If their number is even, a witness follows them.
+    /// The vgroup's replicas. If an even number of them hold rows, the list ends with a witness, which votes but holds
+    /// no rows.
     pub replicas: Vec<Replica>,
-    /// A counter that starts at 1 for a vgroup created with its database, and increases when a split fails. A vnode
-    /// rejects entries meant for an older epoch.
+    /// A generation number that fences off outdated writes: a vnode rejects log entries that carry an older one. It
+    /// starts at 1 for a vgroup created with its database, and increases, for example, when a split is aborted.
     pub epoch: u64,
 }
 
@@ -174,8 +184,8 @@ impl Replica {
     }
 }
 
-/// Returns whether `replica` is the id that the replica `before` got in a later forced quorum recovery. See
-/// [`Replica::RECOVERY_STEP`].
+/// Returns whether the ids `replica` and `before` belong to the same replica, after and before a forced quorum
+/// recovery. Each such recovery adds [`Replica::RECOVERY_STEP`] to the id of the surviving replica.
 #[must_use]
 pub const fn is_recovered_from(replica: u64, before: u64) -> bool {
     replica > before && replica % Replica::RECOVERY_STEP == before % Replica::RECOVERY_STEP
@@ -207,7 +217,7 @@ pub struct Dnode {
     pub id: DnodeId,
     /// The `host:port` at which other dnodes reach this one.
     pub endpoint: String,
-    /// The maximum number of vnodes that the dnode may host. See [`Dnode::is_arbitrator`].
+    /// The maximum number of vnodes that the dnode may host. 0 makes it an arbitrator, which votes but stores no rows.
     pub support_vnodes: u32,
     /// The creation time, in milliseconds since the epoch.
     pub created_ms: i64,
@@ -256,7 +266,7 @@ pub struct ScramVerifier {
     pub iterations: u32,
     /// The salt.
     pub salt: Vec<u8>,
-    /// `SaltedPassword := Hi(password, salt, iterations)`.
+    /// The password hashed with PBKDF2, using `salt` and `iterations`. RFC 5802 calls it `SaltedPassword`.
     pub salted_password: Vec<u8>,
 }
 
@@ -309,9 +319,9 @@ pub enum CatalogChange {
     Found {
         /// A random id, never zero.
         cluster_id: u64,
-        /// The internal `host:port` of the first dnode.
+        /// The `host:port` at which other dnodes reach the dnode that creates the cluster.
         endpoint: String,
-        /// The maximum number of vnodes that the first dnode may host.
+        /// The maximum number of vnodes on the dnode that creates the cluster.
         support_vnodes: u32,
     },
     /// CREATE DATABASE.
@@ -343,13 +353,14 @@ pub enum CatalogChange {
         name: String,
         /// The kind of table.
         kind: RelationKind,
-        /// Columns, the key first; ids are ignored.
+        /// The column definitions, with the timestamp first in a time series. Their ids are ignored, because the
+        /// catalog assigns them.
         columns: Vec<Column>,
-        /// Tags; ids are ignored.
+        /// The tag definitions of a super table. Their ids are ignored, because the catalog assigns them.
         tags: Vec<Column>,
-        /// Positions in `columns` that make the primary key.
+        /// The columns of the primary key, as indexes into `columns`.
         primary_key: Vec<u16>,
-        /// `COMMENT`.
+        /// The text of the table's COMMENT clause.
         comment: Option<String>,
         /// Whether to do nothing if the relation exists.
         if_not_exists: bool,
@@ -358,9 +369,10 @@ pub enum CatalogChange {
     AlterRelation {
         /// The relation to alter.
         suid: Suid,
-        /// The relation version that the session saw. If the current one differs, the change fails with 40001.
+        /// The schema version against which the ALTER was planned. If another session has altered the relation since,
+        /// the change fails with a serialization failure (40001).
         version: u32,
-        /// The alteration.
+        /// The change to make to the relation, such as ADD COLUMN.
         change: RelationChange,
     },
     /// DROP STABLE or DROP TABLE of a normal or plain table.
@@ -388,9 +400,9 @@ pub enum CatalogChange {
     },
     /// CREATE USER or ALTER USER: stores the whole user record.
     PutUser {
-        /// The record; `created_ms` is kept if the user exists.
+        /// The user to store. When it replaces an existing user, the original creation time is kept.
         user: User,
-        /// Whether to fail if the user exists.
+        /// True for CREATE USER, which fails if the user exists. False for ALTER USER, which fails if it does not.
         create: bool,
     },
     /// DROP USER.
@@ -398,9 +410,10 @@ pub enum CatalogChange {
         /// The user name.
         name: String,
     },
-    /// Allocates a writer incarnation, whose number is returned in the reply.
+    /// Allocates a unique writer id for a starting dnode process, and returns it in the reply. The process labels its
+    /// writes with the id, so that retries can be recognized.
     TakeWriter,
-    /// CREATE DNODE: authorises a server process.
+    /// CREATE DNODE: allows the server at `endpoint` to join the cluster.
     CreateDnode {
         /// The `host:port` at which other dnodes reach the new one.
         endpoint: String,
@@ -438,25 +451,26 @@ pub enum CatalogChange {
     Redistribute {
         /// The vgroup to move.
         vgroup: VgroupId,
-        /// The new replica hosts, as many as the vgroup has now.
+        /// The dnodes that are to hold the vgroup's rows, one for each replica. The number of replicas must not change.
         dnodes: Vec<DnodeId>,
     },
     /// BALANCE VGROUP: creates missing replicas and spreads all replicas evenly.
     Balance,
-    /// Reports that the vgroup's Raft membership matches the target replicas of its move.
+    /// Completes a replica move. It is proposed once the vgroup's Raft group consists of exactly the intended replicas.
     MoveDone {
         /// The vgroup that was moved.
         vgroup: VgroupId,
-        /// The move's transaction.
+        /// The id of the cluster operation that the move belongs to, as SHOW TRANSACTIONS lists it.
         transaction: u64,
     },
-    /// KILL TRANSACTION: undoes what the transaction has started.
+    /// KILL TRANSACTION: cancels the cluster operation with this id, such as a rebalance, and undoes what it has
+    /// started.
     KillTransaction(u64),
     /// DROP DNODE: moves the dnode's vnodes elsewhere, then removes it from the cluster.
     DropDnode {
         /// The dnode to drop.
         dnode: DnodeId,
-        /// Whether the dnode is dead, so that the drop must not depend on it.
+        /// DROP DNODE … FORCE: whether to treat the dnode as lost, and complete the drop without its help.
         force: bool,
         /// Whether the cluster drops the dnode by itself because it was unreachable for too long.
         automatic: bool,
@@ -469,7 +483,8 @@ pub enum CatalogChange {
     DnodeSilent(DnodeId),
     /// Marks a dnode as reachable again.
     DnodeHeard(DnodeId),
-    /// RESTORE VGROUP … ACCEPT DATA LOSS: after a power failure, the vgroup need not wait for unreachable replicas.
+    /// RESTORE VGROUP … ACCEPT DATA LOSS: lets a vgroup elect a leader after a power failure without waiting for its
+    /// unreachable replicas. Writes that only they have are lost.
     AcceptLoss(VgroupId),
     /// Sets the zone of a dnode. The replicas of a vgroup are placed in different zones.
     SetZone {
@@ -480,25 +495,26 @@ pub enum CatalogChange {
     },
     /// SPLIT VGROUP.
     Split(VgroupId),
-    /// Reports that a replica of a vgroup that is being split has created its replicas of the new vgroups.
+    /// Reports during SPLIT VGROUP that one replica has divided its data between the two new vgroups.
     SplitReady {
         /// The vgroup that is being split.
         vgroup: VgroupId,
-        /// The transaction of the split.
+        /// The id of the split, as SHOW TRANSACTIONS lists it.
         transaction: u64,
-        /// The id of the replica that is ready.
+        /// The id of the old vgroup's replica that has finished dividing its data.
         replica: u64,
     },
     /// Sets the LEADER_ZONE of a database: the zone in which its leaders should be.
     LeaderZone {
         /// The database.
         database: DatabaseId,
-        /// The zone of at least one dnode. Empty means any zone.
+        /// The zone in which the database's leaders should be. At least one dnode must be in it. Empty removes the
+        /// preference.
         zone: String,
     },
     /// Raises the cluster's feature level. This change is proposed only when all dnodes support the new level.
     RaiseLevel {
-        /// See [`Catalog::level`].
+        /// The cluster's new feature level; see [`Catalog::level`].
         level: u32,
         /// The dnodes that have reported support for the level.
         known_by: BTreeSet<DnodeId>,
@@ -519,18 +535,19 @@ pub enum CatalogChange {
     Replication(Box<ReplicationChange>),
     /// Moves an mnode to a dnode in another zone.
     MoveMnode {
-        /// The current host.
+        /// The dnode that hosts the mnode now.
         from: DnodeId,
-        /// The new host.
+        /// The dnode to which the mnode moves.
         to: DnodeId,
     },
     /// Changes single fields of a user, so that concurrent statements do not undo each other.
     AlterUser {
         /// The user's name.
         name: String,
-        /// The user's creation time. A later user of the same name is not changed.
+        /// The creation time of the user to alter. If the user was dropped and created again, the time differs and the
+        /// change fails.
         created_ms: i64,
-        /// The new values.
+        /// The user attributes that ALTER USER specifies, with their new values.
         fields: crate::user::UserFields,
     },
 }
@@ -550,13 +567,13 @@ pub enum RelationChange {
     AddTag(Column),
     /// DROP TAG.
     DropTag(ColumnId),
-    /// MODIFY TAG.
+    /// MODIFY TAG: increases the length of a tag's string type.
     ModifyTag(Column),
     /// RENAME TAG.
     RenameTag(ColumnId, String),
-    /// COMMENT.
+    /// COMMENT: sets the relation's comment, or removes it with `None`.
     Comment(Option<String>),
-    /// RENAME TO. Only plain and super tables can be renamed, because a normal table's name determines its vgroup.
+    /// RENAME TO. Only super tables can be renamed, because the name of any other table determines its vgroup.
     Rename(String),
 }
 
@@ -569,7 +586,8 @@ pub enum CatalogOutcome {
     Existed,
     /// The id of the new relation or view.
     Relation(Suid),
-    /// The allocated writer incarnation.
+    /// The writer id allocated to a starting dnode process, which labels its writes with it so that retries can be
+    /// recognized.
     Writer(u64),
     /// The dnode that has joined.
     Dnode(DnodeId),
@@ -577,6 +595,7 @@ pub enum CatalogOutcome {
     Serial(i64),
     /// The id of the transaction that was started.
     Transaction(u64),
-    /// The database was created, but a vgroup has no leader yet, for this reason. Never sent between dnodes.
+    /// The database was created, but one of its vgroups has no leader yet. The string explains why. This outcome is
+    /// never sent between dnodes.
     NotReady(String),
 }

@@ -34,16 +34,18 @@ impl std::fmt::Display for Position {
     }
 }
 
-/// The timestamp and the writer of an entry, set by the leader.
+/// The header that the leader gives a log entry: its timestamp, and the writer id and sequence number by which a retry
+/// is recognized.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Stamp {
     /// The hybrid logical clock (HLC) timestamp: milliseconds since the epoch << [`COUNTER_BITS`] | counter. It never
     /// decreases within a vgroup.
     pub hlc: u64,
-    /// Always 0. The cluster that made a change is recorded in the change's version instead
-    /// ([`crate::pair::SITE_BITS`]).
+    /// Unused and always 0. Replication records which cluster made a change in the low bits of the change's version
+    /// instead ([`crate::pair::SITE_BITS`]).
     pub origin: u16,
-    /// The incarnation of the gateway (the dnode that the client is connected to) that submitted the write.
+    /// Identifies the process that submitted the write, on the dnode that the client is connected to. A dnode gets a
+    /// new id at every start.
     pub writer: u128,
     /// The writer's sequence number. Each (writer, seq) is applied only once, which makes retries safe.
     pub seq: u64,
@@ -60,11 +62,12 @@ impl Stamp {
 /// One entry of a vgroup's log.
 #[derive(Clone, Debug)]
 pub struct Entry {
-    /// The timestamp and the writer.
+    /// When the leader created the entry, and which process submitted it.
     pub stamp: Stamp,
     /// The database. A vnode rejects entries of another database.
     pub database: DatabaseId,
-    /// The epoch of the vgroup's hash range. A vnode rejects entries of an older epoch.
+    /// The vgroup's epoch that the writer knew. The epoch increases when the vgroup is split, and a vnode rejects
+    /// entries with an older one.
     pub epoch: u64,
     /// The operations, which are applied in order and atomically.
     pub operations: Vec<Operation>,
@@ -77,16 +80,16 @@ pub enum Operation {
     Write(Chunk),
     /// Creates tables.
     CreateTables {
-        /// The relation of the tables.
+        /// The id of the relation, usually a super table, that the new tables belong to.
         suid: Suid,
-        /// The tables to create, each with its uid.
+        /// The tables to create, each with the cluster-wide id that the leader has assigned to it.
         tables: Vec<TableCreation>,
         /// Whether to skip tables that already exist.
         if_not_exists: bool,
     },
     /// Drops tables by name. The entry is rejected if one of them does not exist.
     DropTables {
-        /// The relation of the tables.
+        /// The id of the relation, usually a super table, that the dropped tables belong to.
         suid: Suid,
         /// The names of the tables.
         names: Vec<String>,
@@ -105,70 +108,75 @@ pub enum Operation {
         /// The tags and their new values.
         values: Vec<(ColumnId, Value)>,
     },
-    /// Deletes a time range from tables. The leader has resolved the table names to `sids` and counted the rows.
+    /// Deletes a time range from tables. Before proposing this, the leader has resolved the table names to series ids
+    /// and counted the affected rows.
     DeleteRange {
-        /// The relation.
+        /// The relation to delete rows from.
         suid: Suid,
         /// The series to delete from. `None` means every series of the relation.
         sids: Option<Vec<Sid>>,
-        /// The range of keys to delete.
+        /// The timestamps to delete, or the row ids in a plain table.
         range: TimeRange,
         /// The number of rows that the leader found in the range.
         counted: u64,
     },
     /// Deletes single rows.
     DeleteKeys {
-        /// The relation.
+        /// The relation to delete rows from.
         suid: Suid,
-        /// The series of each row.
+        /// For each row to delete, the series id of its table. Parallel to `keys`.
         sids: Vec<Sid>,
-        /// The key of each row.
+        /// For each row to delete, its timestamp, or its row id in a plain table.
         keys: Vec<i64>,
-        /// The number of listed rows that existed when the leader resolved the delete.
+        /// How many of the rows to delete existed when the leader prepared this entry.
         counted: u64,
     },
-    /// Records how far a reader has read the log. All replicas retain the later entries for that reader.
+    /// Records how far a log consumer, such as the WAL archiver, has read. All replicas retain the later entries for
+    /// it.
     ReaderAck(ReaderAck),
-    /// The last operation of an entry that was copied from another log. The entry is applied only if this source
-    /// position is new.
+    /// Ends an entry that was copied from another log, as on a standby, and gives its position there. The entry is
+    /// skipped if that position was already applied.
     SourcePosition(SourcePosition),
     /// Applies changes from the partner cluster, or records the state of a replication link.
     Replication(ReplicationOp),
 }
 
-/// A consumer of a vgroup's log, or a source of entries that are copied into it from another log.
+/// Identifies a consumer that reads a vgroup's log, such as a WAL archive. A consumer that copies entries into another
+/// log, as a standby does, labels them with this id too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum LogConsumer {
     /// A WAL archive, identified by its number in the catalog.
     Archive(u64),
     /// A standby, which copies every entry of the log that it follows.
     Standby,
-    /// A stream.
+    /// A stream (continuous query) that reads the log, identified by its id.
     Stream(u64),
-    /// A consumer group of a topic.
+    /// A consumer group that subscribes to the log through a topic, identified by its id.
     Consumers(u64),
 }
 
-/// A reader's acknowledgement of the log up to an index.
+/// Records that a log consumer, such as the WAL archiver, has processed the log up to an index and no longer needs
+/// those entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReaderAck {
-    /// The reader that acknowledges.
+    /// The log consumer whose progress is recorded.
     pub reader: LogConsumer,
-    /// The index of the last entry that the reader has, or [`ReaderAck::ALL`].
+    /// The index of the last log entry that the consumer has processed. [`ReaderAck::ALL`] unregisters the consumer.
     pub index: u64,
-    /// A value that the reader stores with its position, such as the time up to which windows are closed.
+    /// An extra progress value that a log consumer saves with its log index. The consumer defines its meaning, such as
+    /// the time up to which it has computed its results.
     pub mark: i64,
 }
 
 impl ReaderAck {
-    /// The index that unregisters a reader, which then needs no more entries.
+    /// A special value of `index` that unregisters the log consumer, so that no more entries are retained for it.
     pub const ALL: u64 = u64::MAX;
 }
 
 /// The position of a copied entry in the log that it came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SourcePosition {
-    /// The reader that copied the entry.
+    /// The log consumer, such as a standby, that copied the entry from the other log.
     pub source: LogConsumer,
     /// The vgroup of the source log.
     pub vgroup: VgroupId,
@@ -181,7 +189,7 @@ pub struct SourcePosition {
 }
 
 impl Operation {
-    /// Returns whether the operation only records a position in a log.
+    /// Returns whether the operation changes no data, and only records how far a log has been read or copied.
     #[must_use]
     pub const fn is_bookmark(&self) -> bool {
         matches!(self, Self::ReaderAck(_) | Self::SourcePosition(_))
@@ -189,8 +197,8 @@ impl Operation {
 }
 
 impl Entry {
-    /// Returns whether the entry has epoch 0 and only records log positions (bookmarks). Such an entry changes nothing
-    /// else in a vnode, not even its clock.
+    /// Returns whether the entry only records how far a log has been read or copied, and is marked as such by epoch 0.
+    /// Applying it changes nothing else in a vnode, not even its logical clock.
     #[must_use]
     pub fn is_bookkeeping(&self) -> bool {
         self.epoch == 0 && !self.operations.is_empty() && self.operations.iter().all(Operation::is_bookmark)
@@ -211,9 +219,10 @@ pub struct TableCreation {
 /// A table that receives rows of a [`Chunk`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Target {
-    /// An existing table that the leader has resolved.
+    /// A table that already exists, identified by the ids that the leader has looked up for its name.
     Existing {
-        /// The table's uid. The entry is rejected if the sid belongs to a table with another uid.
+        /// The table's cluster-wide id. It guards against a stale lookup: the entry is rejected if the series id `sid`
+        /// belongs to another table.
         uid: u64,
         /// The table's series id.
         sid: Sid,
@@ -226,17 +235,17 @@ pub enum Target {
 /// Rows of one relation, in columnar form.
 #[derive(Clone, Debug)]
 pub struct Chunk {
-    /// The relation.
+    /// The relation that the rows are written to.
     pub suid: Suid,
-    /// The relation version that the session saw.
+    /// The version of the relation's schema that the writing session used for these rows.
     pub version: u32,
-    /// The tables that `ordinals` refer to.
+    /// The tables that receive the rows. `ordinals` holds an index into this list for each row.
     pub targets: Vec<Target>,
     /// For each row, the index of its table in `targets`. Empty if there is only one target.
     pub ordinals: Vec<u32>,
-    /// Keys of the rows.
+    /// The timestamp of each row, or its row id in a plain table.
     pub keys: Keys,
-    /// All columns except the key.
+    /// The values to write, column by column, without the timestamp or row id.
     pub columns: Vec<WriteColumn>,
 }
 
@@ -252,17 +261,18 @@ pub enum ApplyOutcome {
 /// The reason why an entry was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Rejection {
-    /// The sid or the relation was dropped, or the sid now belongs to another table. The writer must look up the name
-    /// again.
+    /// The entry refers to a table or relation that was dropped, or to a series id that now belongs to another table.
+    /// The writer must look up the table name again.
     Stale,
     /// The entry is for another hash range or database. The writer must refresh its map of vgroups.
     WrongVgroup,
     /// A table of this name exists.
     TableExists(String),
-    /// A table of this name exists in another relation.
+    /// The table name is taken by a table of another relation, such as a child of a different super table.
     OtherRelation(String),
     /// No table of this name exists.
     NoTable(String),
-    /// The (writer, seq) is older than the outcomes that are kept for retries, so its outcome is no longer known.
+    /// The write is a retry that arrived too late: the vnode no longer remembers whether its sequence number was
+    /// applied.
     Forgotten,
 }

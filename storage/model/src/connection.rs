@@ -15,7 +15,7 @@ pub struct Connection {
     pub user: String,
     /// The current database.
     pub database: String,
-    /// `application_name`.
+    /// The `application_name` that the client has set.
     pub application: String,
     /// The client's address.
     pub address: String,
@@ -65,7 +65,8 @@ impl State {
 pub enum CancelScope {
     /// The statement that is currently running.
     Running,
-    /// The statement with this number ([`Connection::statement`]), but no later one.
+    /// Cancels the session's statement with this sequence number ([`Connection::statement`]) if it is still running. A
+    /// later statement is not affected.
     Statement(u64),
     /// The whole session.
     Session,

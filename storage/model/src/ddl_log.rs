@@ -15,15 +15,15 @@ pub struct DestructiveDdl {
     pub statement: String,
 }
 
-/// A destructive statement that the catalog keeps until it is in an archive segment.
+/// A DROP of child tables or a TRUNCATE that the catalog keeps until it has been written to the WAL archive.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingDestructiveDdl {
-    /// The timeline of the statement's database.
+    /// The id of the WAL archive timeline (sequence of segments) to which the statement must be written.
     pub timeline: u64,
-    /// The number of the next archive segment when the statement was recorded. That segment may already have been in
-    /// progress, but the one after it is certain to contain the statement.
+    /// The number of the first archive segment that was unwritten when the statement was recorded. That segment may
+    /// have been under way and miss the statement, so only segment `cut + 1` is certain to contain it.
     pub cut: u64,
-    /// The statement and its time.
+    /// The text and the time of the DROP or TRUNCATE statement.
     pub erasure: DestructiveDdl,
 }
 
@@ -43,10 +43,10 @@ pub struct DdlFilter {
 pub struct ArchivedDdl {
     /// The time of the statement, in milliseconds since the epoch.
     pub time_ms: i64,
-    /// The last millisecond before the statement took effect. `None` if the row is not a statement that a restore can
-    /// undo.
+    /// The time to restore to in order to undo the statement: the last millisecond before it took effect. `None` if a
+    /// restore cannot undo it, as for a database rename.
     pub restore_to_ms: Option<i64>,
-    /// The name that the database has in the object store at that time.
+    /// The name of the database when the statement ran, according to its backups.
     pub database: String,
     /// The statement text, for display.
     pub statement: String,

@@ -21,9 +21,9 @@ pub struct Fields {
     pub detail: Option<String>,
     /// Advice on how to fix the problem.
     pub hint: Option<String>,
-    /// The position in the statement, in characters, starting at 1.
+    /// The character offset of the error in the SQL text, starting at 1.
     pub position: Option<u32>,
-    /// The position in the data, such as `COPY meters, line 7, column voltage`.
+    /// Where in the input data the error occurred, such as `COPY meters, line 7, column voltage`.
     pub context: Option<String>,
     /// The database objects that the error is about.
     pub subject: Subject,
@@ -32,7 +32,7 @@ pub struct Fields {
 /// The database objects that an error is about, as separate fields, so that programs need not parse the message.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Subject {
-    /// The table, in the schema `public`.
+    /// The name of the table that the error is about. Its schema is always `public`.
     pub table: Option<String>,
     /// The column name.
     pub column: Option<String>,

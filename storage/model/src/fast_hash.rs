@@ -39,8 +39,9 @@ pub struct FastHasher {
     seed: u64,
 }
 
-/// Odd constants without a pattern: the first bits of the golden ratio and of pi.
+/// An odd constant without a pattern (the first bits of the golden ratio) that mixes the input's length into the hash.
 const LENGTH_KEY: u64 = 0x9e37_79b9_7f4a_7c15;
+/// An odd constant without a pattern (the first bits of pi) that is mixed into the hash of an integer.
 const NUMBER_KEY: u64 = 0x243f_6a88_85a3_08d3;
 
 /// Returns the XOR of both halves of the 128-bit product, so that every bit of either factor affects every bit of the

@@ -32,7 +32,8 @@ levels! {
     /// Backups, restores, WAL archives and standbys, with the operations `ReaderAck` and `SourcePosition` in vgroup
     /// logs.
     BACKUPS "0.2.0",
-    /// Session defaults of users and databases, TTL of tables, and KEEP of super tables.
+    /// Adds stored session defaults for users and databases, the TTL option of tables, and the KEEP option of super
+    /// tables.
     PRESETS "0.2.0",
     /// Replication between clusters, with the operation `ReplicationOp` in vgroup logs.
     PAIRS "0.2.0",
@@ -40,23 +41,24 @@ levels! {
     REMOTE_WAL "0.2.0",
     /// Follower reads (`max_staleness`).
     FOLLOWER_READS "0.2.0",
-    /// Witnesses and mnodes are spread over zones.
+    /// From this level on, the cluster spreads witnesses and mnodes over zones (failure domains).
     ZONED_VOTES "0.2.0",
-    /// Final archive segments at shutdown, the locks of DROP DATABASE, `ALTER CLUSTER WAL_ARCHIVE`, and standbys that
-    /// follow a takeover of the remote WAL.
+    /// Adds four features of WAL archives: a last segment is written at shutdown, DROP DATABASE blocks writes while it
+    /// archives the last ones, `ALTER CLUSTER WAL_ARCHIVE` exists, and a standby switches to a cluster that takes over
+    /// its source's remote WAL.
     FINAL_SEGMENTS "0.3.0",
     /// The catalog records the object stores that the cluster has written to.
     STORE_MARKERS "0.3.0",
     /// ALTER USER changes only the fields that the statement specifies.
     ALTER_USER "0.3.0",
-    /// Extends replication links: incoming changes are checked against dropped tables, and TTL and KEEP are replicated.
-    /// A link can also be abandoned, accept a clock that is ahead, and verify its contents.
+    /// Extends replication between clusters. Incoming changes are checked against dropped tables, and TTL and KEEP are
+    /// replicated. A stalled link can be abandoned, and operators can run ACCEPT CLOCK LEAD and VERIFY REPLICA.
     PAIR_CHECKS "0.3.0",
-    /// The catalog records the partners of databases: the owners of plain tables, the modification times of names and
-    /// users, and the starts of dnodes.
+    /// The catalog keeps more state for replication between clusters: which cluster writes each plain table, when
+    /// schemas and users were changed, and when dnodes started, which reveals a rolled-back data directory.
     PARTNERS "0.3.0",
-    /// New vgroups avoid unreachable dnodes. Also adds RENAME of databases, backup schedules, and destructive
-    /// statements in the DDL log.
+    /// New vgroups are placed on reachable dnodes where possible. Also adds RENAME of databases and backup schedules,
+    /// and SHOW ARCHIVED DDL lists TRUNCATE and drops of child tables.
     RESTORES "0.3.0",
     /// Idle vgroups become quiescent: one request for each pair of dnodes replaces their individual heartbeats.
     QUIESCENT_GROUPS "0.3.0",

@@ -54,16 +54,18 @@ id! {
     Sid(u32) as "s"
 }
 id! {
-    /// The id of a column or tag, never reused within its relation. [`ColumnId::KEY`] is the row's key.
+    /// The id of a column or tag, never reused within its relation. [`ColumnId::KEY`] is reserved for the timestamp or
+    /// row id.
     ColumnId(u16) as "c"
 }
 
 impl VgroupId {
-    /// The metadata group.
+    /// The id of the Raft group that replicates the catalog (the mnode group).
     pub const MNODE: Self = Self(0);
 }
 
 impl ColumnId {
-    /// The first column of a time series, or the hidden row id of a plain table.
+    /// The id of the column that identifies a row: the timestamp of a time series, or the hidden row id of a plain
+    /// table.
     pub const KEY: Self = Self(0);
 }

@@ -15,7 +15,8 @@ use crate::error::Result;
 use crate::id::{DatabaseId, DnodeId, VgroupId};
 use crate::recovery::{Backup, Restore};
 
-/// The cluster operations in progress, and the related state of dnodes: dropped, unreachable, new, and their zones.
+/// The catalog's record of long-running operations, such as replica moves. It also tracks which dnodes are new,
+/// unreachable or dropped, and the zone of each.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ClusterOperations {
     /// The replica moves in progress, at most one for each vgroup.
@@ -34,13 +35,14 @@ pub struct ClusterOperations {
     pub unreachable: BTreeMap<DnodeId, i64>,
     /// The alerts for the operator, oldest first. At most [`ALERTS_MAX`] are kept.
     pub alerts: Vec<Alert>,
-    /// For each vgroup, the catalog index of its last RESTORE VGROUP … ACCEPT DATA LOSS. The statement applies to the
-    /// dnodes that were running then.
+    /// For each vgroup, the catalog's log index at its last RESTORE VGROUP … ACCEPT DATA LOSS. Only dnodes that were
+    /// already running at that index act on the statement, so it does not cover a later power failure.
     pub accepted_losses: BTreeMap<VgroupId, u64>,
     /// The zone of each dnode that has one configured.
     pub zones: BTreeMap<DnodeId, String>,
-    /// The zone in which the leaders of each database should be. This must remain the last field, because other fields
-    /// of the catalog are serialized after it.
+    /// For each database with a LEADER_ZONE, the zone in which its leaders should be.
+    ///
+    /// Do not add fields after this one: that would shift the rest of the serialized catalog.
     pub leader_zones: BTreeMap<DatabaseId, String>,
 }
 
@@ -50,12 +52,12 @@ pub const ALERTS_MAX: usize = 100;
 /// A change of a vgroup's replicas that is in progress.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Move {
-    /// The transaction that the move belongs to.
+    /// The id of the cluster operation, such as a rebalance, that this replica move is part of.
     pub transaction: u64,
     /// The replicas that the vgroup will have when the move is done.
     pub target: Vec<Replica>,
-    /// The replicas that were created for this move, whether or not they are still in `target`. Their dnodes keep them
-    /// until the move is done.
+    /// All replicas that this move has created, including those that are no longer wanted because it was redirected or
+    /// cancelled. Their dnodes keep them until the move is done.
     pub created: Vec<Replica>,
 }
 
@@ -66,7 +68,7 @@ pub struct Transaction {
     pub purpose: TransactionKind,
     /// The start time, in milliseconds since the epoch.
     pub created_ms: i64,
-    /// The number of moves that the transaction started with or has added since.
+    /// The total number of vgroup moves that this operation has scheduled, including finished ones.
     pub moves: u32,
     /// Whether KILL TRANSACTION was run, so that the operation is being undone.
     pub killed: bool,
@@ -90,7 +92,7 @@ pub enum TransactionKind {
     DropDnode {
         /// The dnode to drop.
         dnode: DnodeId,
-        /// Whether the dnode is dead, so that the drop must not depend on it.
+        /// DROP DNODE … FORCE: whether to treat the dnode as lost, and complete the drop without its help.
         force: bool,
         /// Whether the cluster drops the dnode by itself because it was unreachable for too long.
         automatic: bool,
@@ -109,9 +111,9 @@ pub enum TransactionKind {
 pub struct Split {
     /// The vgroup that is being split.
     pub vgroup: VgroupId,
-    /// The new vgroups that replace it, ordered by hash range.
+    /// The two vgroups that replace the one being split, ordered by hash range.
     pub parts: Vec<Vgroup>,
-    /// The ids of the old replicas that have created their new replicas.
+    /// The ids of the old vgroup's replicas that have finished dividing their data between the two new vgroups.
     pub ready: BTreeSet<u64>,
 }
 
@@ -152,21 +154,21 @@ impl ClusterOperations {
 }
 
 impl Catalog {
-    /// Returns the replica of a vgroup that a dnode must keep. It may be a current replica, one that a move is adding,
-    /// or one that an unfinished move no longer needs.
+    /// Returns the data replica (not a witness) of `vgroup` on `dnode`, if there is one. Replicas that an unfinished
+    /// move is adding or removing count too.
     #[must_use]
     pub fn replica_at(&self, vgroup: &Vgroup, dnode: DnodeId) -> Option<Replica> {
         self.replicas_at(vgroup, dnode).find(|replica| !replica.is_witness())
     }
 
-    /// Returns the witness of a vgroup that a dnode must keep. During a move, a dnode may have both a witness and a
-    /// replica with rows.
+    /// Returns the witness (a voter without rows) of `vgroup` on `dnode`, if there is one. During a move, a dnode may
+    /// have both a witness and a replica with rows.
     #[must_use]
     pub fn witness_at(&self, vgroup: &Vgroup, dnode: DnodeId) -> Option<Replica> {
         self.replicas_at(vgroup, dnode).find(Replica::is_witness)
     }
 
-    /// Returns all replicas of a vgroup that a dnode must keep, including witnesses.
+    /// Returns all replicas of `vgroup` on `dnode`, including witnesses and those that an unfinished move has created.
     pub fn replicas_at<'a>(&'a self, vgroup: &'a Vgroup, dnode: DnodeId) -> impl Iterator<Item = Replica> + 'a {
         let made = self.work.moves.get(&vgroup.id).map_or(&[][..], |under_way| &under_way.created);
         vgroup.replicas.iter().chain(made).filter(move |replica| replica.dnode == dnode).copied()

@@ -22,14 +22,14 @@ pub enum FsyncPolicy {
 /// The `CACHEMODEL` option, which selects the latest values that are cached in memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CacheModel {
-    /// `'none'`.
+    /// `'none'`: no latest values are cached.
     #[default]
     None,
-    /// `'last_row'`.
+    /// `'last_row'`: caches the newest row of each table.
     LastRow,
-    /// `'last_value'`.
+    /// `'last_value'`: caches the newest non-NULL value of each column of each table.
     LastValue,
-    /// `'both'`.
+    /// `'both'`: caches each table's newest row and the newest non-NULL value of each column.
     Both,
 }
 
@@ -55,9 +55,10 @@ pub struct DatabaseOptions {
     pub replica: u8,
     /// The timestamp precision.
     pub precision: Precision,
-    /// The retention period (KEEP) in minutes. Of the three tiers, only the last determines when rows are deleted.
+    /// The retention period (KEEP) in minutes. As in TDengine it has three values, one per storage tier, but only the
+    /// last determines when rows are deleted.
     pub keep_minutes: [u32; 3],
-    /// The length of a time bucket in minutes.
+    /// The DURATION option: the length in minutes of the time ranges (buckets) by which stored rows are partitioned.
     pub duration_minutes: u32,
     /// The memtable size of each vnode in MB. This is only an upper limit, because all vnodes share one memory budget.
     pub buffer_mb: u32,
@@ -65,7 +66,7 @@ pub struct DatabaseOptions {
     pub minrows: u32,
     /// The maximum number of rows in a block.
     pub maxrows: u32,
-    /// The latest values that are cached in memory.
+    /// The CACHEMODEL option: whether each table's newest row, its newest non-NULL values, both or neither are cached.
     pub cachemodel: CacheModel,
     /// The size of each vnode's last-value cache in MB.
     pub cachesize_mb: u32,
@@ -77,13 +78,14 @@ pub struct DatabaseOptions {
     pub wal_fsync_period_ms: u32,
     /// The retention period of applied log entries in seconds. -1 keeps them forever.
     pub wal_retention_period_s: i64,
-    /// The size limit in KB for retained log entries. With 0 only the period applies, and -1 means unlimited.
+    /// The size limit in KB for log entries that are kept after they were applied. With 0 only `wal_retention_period_s`
+    /// applies, and -1 means unlimited.
     pub wal_retention_size_kb: i64,
     /// The page size of TDengine's metadata cache in KB. Accepted, but has no effect.
     pub pagesize_kb: u32,
     /// The number of pages of TDengine's metadata cache. Accepted, but has no effect.
     pub pages: u32,
-    /// The number of runs in a bucket that triggers a compaction.
+    /// The number of sorted files (runs) in one time partition at which they are compacted.
     pub stt_trigger: u32,
     /// Whether the database may have only one super table.
     pub single_stable: bool,
@@ -129,14 +131,15 @@ impl DatabaseOptions {
         }
     }
 
-    /// Returns the retention cutoff: the oldest tick that KEEP retains at `now_ms` (milliseconds since the epoch).
+    /// Returns the oldest timestamp that the retention period (KEEP) retains at `now_ms`. The result is in the
+    /// database's precision, and `now_ms` in milliseconds since the epoch.
     #[must_use]
     pub fn retention_cutoff(&self, now_ms: i64) -> i64 {
         let floor_ms = now_ms.saturating_sub(i64::from(self.keep_minutes[2]) * 60_000);
         floor_ms.saturating_mul(self.precision.ticks_per_second() / 1000)
     }
 
-    /// Returns the length of a time bucket in ticks.
+    /// Returns DURATION, the length of a time partition, in the database's timestamp unit (ms, us or ns).
     #[must_use]
     pub fn duration_ticks(&self) -> i64 {
         i64::from(self.duration_minutes) * 60 * self.precision.ticks_per_second()

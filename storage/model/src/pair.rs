@@ -10,34 +10,37 @@ use crate::id::{ColumnId, Suid};
 use crate::time::TimeRange;
 use crate::types::Value;
 
-/// The low bits of a version in a paired vnode. They identify the cluster that made the change, so the two clusters
-/// never assign the same version.
+/// The mask for the two low bits of a change's version (its logical timestamp) in a database that is replicated between
+/// two clusters. The bits tell which cluster made the change, so the two never assign the same version.
 ///
-/// The values 1 and 2 are a [`Site`]. Both bits are set for changes that are not replicated, such as retention deletes.
-/// Neither is set for rows of an initial copy.
+/// The values 1 and 2 are a [`Site`]. 3 marks changes that are not replicated, such as retention deletes. 0 marks rows
+/// that were copied when replication started.
 pub const SITE_BITS: u64 = 3;
 
-/// The id of the BIGINT UNSIGNED column that holds the versions of a page's rows. It reuses the id of the key column,
-/// because keys are stored separately from the columns.
+/// The id of an extra BIGINT UNSIGNED column in rows sent to another cluster, which holds each row's version (its
+/// logical timestamp). The id of the key column is free for this, because keys are sent separately from the columns.
 pub const VERSIONS: ColumnId = ColumnId::KEY;
 
-/// One of the two clusters of a pair, distinguished by comparing their cluster ids.
+/// Tells apart two clusters that replicate with each other: the one with the lower cluster id and the one with the
+/// higher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Site {
     /// The cluster with the lower id.
     Lower = 1,
-    /// The cluster with the higher id. It wins ties.
+    /// The cluster with the higher id. If both clusters change the same data at the same time, its change wins.
     Higher = 2,
 }
 
 impl Site {
-    /// Returns the site of cluster `own` when it is paired with cluster `other`.
+    /// Returns whether the cluster id `own` is the lower or the higher one, compared with that of its replication
+    /// partner `other`.
     #[must_use]
     pub const fn from_cluster_ids(own: u64, other: u64) -> Self {
         if own < other { Self::Lower } else { Self::Higher }
     }
 
-    /// Returns whether `version` belongs to a change that a client made at this site.
+    /// Returns whether the change with this `version` was made by a client of the cluster that `self` stands for. The
+    /// version's low bits identify the cluster.
     #[must_use]
     pub const fn originated(self, version: u64) -> bool {
         version & SITE_BITS == self as u64
@@ -47,9 +50,9 @@ impl Site {
 /// The direction of a replication link, as seen from this cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Direction {
-    /// This cluster is the sink.
+    /// This cluster receives changes over the link: it is the sink.
     In,
-    /// This cluster is the source.
+    /// This cluster sends changes over the link: it is the source.
     Out,
 }
 
@@ -87,7 +90,8 @@ impl HashRange {
 /// The position up to which a sink has applied the changes of its source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ReplicationPosition {
-    /// The sink has all changes up to this version, and the source will assign only higher ones.
+    /// The receiving cluster has all changes up to this version (logical timestamp). The source gives all later changes
+    /// higher versions.
     pub version: u64,
     /// The index of the source's log that corresponds to `version`, for display.
     pub index: u64,
@@ -96,77 +100,88 @@ pub struct ReplicationPosition {
 /// A log operation that changes a vnode's replication state, or applies replicated changes.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ReplicationOp {
-    /// Starts a link, unless one already exists in this direction.
+    /// Starts a replication link to or from another cluster, unless the vnode already has one in this direction.
     Begin {
-        /// The direction of the link.
+        /// Whether this vnode sends or receives changes over the replication link.
         direction: Direction,
         /// The random id of the link.
         link: u64,
-        /// The site of this cluster.
+        /// Whether this cluster has the lower or the higher id of the two. The versions of its changes are marked with
+        /// it.
         site: Site,
     },
-    /// Ends a link. When its last link ends, the vnode is no longer paired.
+    /// Ends the replication link with this id. Once its last link has ended, the vnode no longer takes part in
+    /// replication between clusters.
     End(u64),
-    /// Records the sink's acknowledgement at the source.
+    /// Records, in the sending cluster's log, how far the receiving cluster has stored its changes.
     Confirm {
         /// The id of the link.
         link: u64,
-        /// The tables that the acknowledgement covers.
+        /// The range of table name hashes for which the receiving cluster confirms its progress.
         hashes: HashRange,
-        /// The position up to which the sink has stored these tables on disk. `None` until its initial copy is
-        /// complete.
+        /// The position up to which the receiving cluster has stored the changes of the tables in `hashes` on disk.
+        /// `None` while it is still copying the rows that existed when the link started.
         mark: Option<ReplicationPosition>,
-        /// The highest version that the sink knows. This vnode's later versions must be higher.
+        /// The highest version (logical timestamp) that the receiving cluster has seen. This vnode must give its later
+        /// changes higher versions.
         above: u64,
     },
-    /// Applies changes from the source. The rest of the entry holds their rows, addressed by table name and with a
-    /// [`VERSIONS`] column.
+    /// Applies one batch of changes received from another cluster. The rows are in the other operations of the same log
+    /// entry, addressed by table name and with a [`VERSIONS`] column.
     Apply(Box<Page>),
-    /// Applies changes from the source, with extra checks for dropped tables. Replaces [`ReplicationOp::Apply`] from
-    /// feature level `PAIR_CHECKS` on. A DROP also discards the deletes that were made without knowledge of it, and a
-    /// page is rejected if it is older than the drops that the vnode remembers.
+    /// Applies a batch of changes from another cluster. Replaces [`ReplicationOp::Apply`] from feature level
+    /// `PAIR_CHECKS` on, and adds two checks.
+    ///
+    /// A delete is ignored if its table was dropped here and the sender did not know that yet. The batch is rejected if
+    /// it is so old that the vnode may have forgotten such a DROP.
     ApplyChecked {
-        /// The changes.
+        /// The batch of changes received from the other cluster.
         page: Box<Page>,
-        /// The normal and plain tables that the page concerns, in ascending order. The DROP of a child table with the
-        /// same name does not affect them.
+        /// The ids of the batch's normal and plain tables, in ascending order. Drops of child tables are tracked by
+        /// name, so this list keeps such a drop from affecting one of these tables that has the same name.
         standalone: Vec<Suid>,
     },
-    /// Raises the starting version (floor) of a new inbound link to the version at which the last vgroup of either
-    /// cluster was paired.
+    /// Raises the version (logical timestamp) at which a new inbound replication link starts. Vgroups set up the link
+    /// at different moments, and this moves the start to the latest of them in either cluster.
     RaiseFloor {
         /// The id of the link.
         link: u64,
-        /// The new starting version.
+        /// The version (logical timestamp) from which the inbound replication link now starts.
         floor: u64,
     },
-    /// Moves the vnode's clock to a version in the future that an operator has accepted.
+    /// ACCEPT CLOCK LEAD: advances the vnode's logical clock to this version, which is ahead of real time, so that
+    /// replication with a cluster whose clock ran ahead can continue.
     AcceptClockLead(u64),
 }
 
-/// One page of a replication *round*. A round transfers all changes between two replication positions.
+/// One batch of changes that a cluster sends to another. All changes between two replication positions form a *round*,
+/// which is sent as one or more pages.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Page {
     /// The id of the link.
     pub link: u64,
-    /// The tables that the page covers.
+    /// The range of table name hashes whose changes this batch carries.
     pub hashes: HashRange,
-    /// The position at which the round starts. The page is rejected if the sink is at another position.
+    /// The replication position after which these changes start. The receiving cluster rejects them if it is at another
+    /// position.
     pub after: Option<ReplicationPosition>,
-    /// The version up to which the source had received the sink's own changes.
+    /// The version up to which the sender had received the receiver's changes, over the reverse link. It tells the
+    /// receiver which of its table drops the sender already knew of.
     pub seen: u64,
     /// Tables that were created, changed or dropped.
     pub tables: Vec<TableState>,
-    /// Deletes of rows.
+    /// The range deletes that the receiving cluster must apply.
     pub deletes: Vec<Delete>,
-    /// The plain tables among the relations of the page's rows.
+    /// The ids of the plain (not time-series) tables for which this batch has rows.
     pub plain: Vec<Suid>,
-    /// The position that the round has reached. Set only on its last page.
+    /// The replication position that the receiver reaches by applying this batch. If a transfer takes several batches,
+    /// only the last has one.
     pub end: Option<ReplicationPosition>,
 }
 
 impl Page {
-    /// Returns the highest version in the page, not counting its rows.
+    /// Returns the highest version (logical timestamp) among the batch's table changes, deletes and end position. Rows
+    /// are sent separately and do not count.
     #[must_use]
     pub fn max_version(&self) -> u64 {
         let living = self.tables.iter().flat_map(|table| &table.live);
@@ -178,24 +193,26 @@ impl Page {
     }
 }
 
-/// The replicated state of a table name: its last DROP, and the table that has the name now.
+/// What one cluster tells the other about a table name: when a table of that name was last dropped, and which table has
+/// the name now.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TableState {
     /// The table name.
     pub name: String,
-    /// The version of the last DROP of this name. 0 if there was none, or if both clusters have known of it for some
-    /// time.
+    /// The version (logical timestamp) of the last DROP of a table with this name. 0 if there was none, or if it is no
+    /// longer tracked because both clusters have long known of it.
     pub dropped: u64,
-    /// The table that has had the name since its last DROP. `None` does not imply that no such table exists.
+    /// The table that has this name now. `None` only means that no definition is sent; the table may still exist.
     pub live: Option<LiveTable>,
 }
 
-/// The replicated state of a table that exists.
+/// The definition of an existing table as it is sent to another cluster: its tag values, and when each was set.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LiveTable {
-    /// The table's relation.
+    /// The id of the relation, usually a super table, that the table belongs to.
     pub suid: Suid,
-    /// The uid that the table gets if the sink has to create it. The sink's leader assigns it.
+    /// The unique id that the table gets if the receiving cluster has to create it. The receiving vgroup's leader fills
+    /// it in.
     pub uid: u64,
     /// The version of the table's creation, which is also the version of tags that have not been set since.
     pub created: u64,
@@ -210,7 +227,7 @@ pub struct LiveTable {
 pub struct Delete {
     /// The relation.
     pub suid: Suid,
-    /// The table name. `None` means all tables that the page covers.
+    /// The table to delete from. `None` means all tables of the relation in the hash range that is being replicated.
     pub table: Option<String>,
     /// The range of keys to delete.
     pub range: TimeRange,

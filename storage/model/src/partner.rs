@@ -15,46 +15,54 @@ use crate::presets::SettingValues;
 use crate::replication::{Outbound, RemoteDatabase, ReplicationChange, SourceSchemaChange, UserState};
 use crate::{Result, error};
 
-/// All partner records of a cluster. Empty below feature level [`crate::feature_level::PARTNERS`].
+/// What the catalog remembers about partners: the databases in other clusters with which local databases are or were
+/// replicated. Empty below feature level [`crate::feature_level::PARTNERS`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Partners {
-    /// The partner of each database that is or was paired.
+    /// For each local database that is or was replicated, the record about its counterpart in the other cluster.
     pub databases: BTreeMap<DatabaseId, Arc<Partner>>,
-    /// The modification times of the relations that were altered, or merged with the partner's.
+    /// For each relation, when its name, comment and columns last changed, so that the later change wins between two
+    /// clusters. A relation gets an entry when it is altered or receives a definition from the other cluster.
     pub dates: Arc<BTreeMap<Suid, Arc<RelationDates>>>,
-    /// The most recent process starts of this cluster's dnodes, keyed by the writer id (incarnation) that each process
-    /// allocated at startup.
+    /// The most recent starts of this cluster's dnodes, by the writer id that each process was given. A replication
+    /// partner uses this history to detect that this cluster was rolled back to an older copy of its data.
     pub starts: BTreeMap<u64, DnodeStart>,
     /// The time at which a user of each name was last dropped, in milliseconds since the epoch.
     pub users_dropped_ms: BTreeMap<String, i64>,
-    /// For each replica that was created in both directions, the name of the reverse replica at its source.
+    /// For replication that CREATE REPLICA set up in both directions: maps the name of the local REPLICA object to the
+    /// name of the one in the other cluster.
     pub reverse_replicas: BTreeMap<String, String>,
 }
 
-/// The record about the partner of one database.
+/// What this cluster remembers about a partner: the database in another cluster with which a local database is or was
+/// replicated.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Partner {
     /// The partner's cluster id and database id.
     pub other: RemoteDatabase,
-    /// Whether there is or was an inbound link.
+    /// Whether this database has ever had a replication link that receives changes from the partner cluster.
     pub had_inbound: bool,
-    /// Whether there is or was an outbound link.
+    /// Whether this database has ever had a replication link that sends changes to the partner cluster.
     pub had_outbound: bool,
-    /// Whether a forced takeover has suspended synchronous replication. Writes then do not wait for the subscriber
-    /// until it has caught up.
+    /// Whether TAKE OVER FORCE has suspended synchronous replication. Writes are then acknowledged without waiting for
+    /// the other cluster, until that cluster has caught up.
     pub sync_suspended: bool,
-    /// The newest position in the partner's catalog from which a change was applied.
+    /// The latest point in the partner cluster's catalog history from which this cluster has applied a change. If the
+    /// partner's history no longer contains it, the partner was rolled back.
     pub seen: Option<CatalogPosition>,
-    /// The plain tables that are or were written by the partner. This cluster writes all others.
+    /// Records which of the two clusters may write each plain table. A table without an entry is written by this
+    /// cluster.
     pub tables: BTreeMap<Suid, Ownership>,
-    /// Whether the partner has lost rows that it had sent here, although its catalog is intact.
+    /// Whether the partner cluster has lost rows that it had already replicated to this one. This needs a flag because
+    /// the partner's catalog is intact and does not reveal the loss.
     pub has_lost_rows: bool,
-    /// The state of the content comparison with the source, which runs after a one-way link is restarted.
+    /// The state of the check that this database has the same rows as its replication source. The check runs after
+    /// one-way replication is restarted.
     pub check: ContentCheck,
 }
 
-/// The state of the comparison of a sink with its source after a link restarts. An initial copy transfers no deletes,
-/// so a sink that does not send its own rows back may keep rows that the source has deleted.
+/// The state of the check that a replicated database matches its source after replication restarts. A restart copies
+/// rows but not past deletes, so in one-way replication the receiver may keep rows that the source has deleted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ContentCheck {
     /// No comparison is needed, the two sides were equal, or an operator has accepted the differences.
@@ -69,59 +77,66 @@ pub enum ContentCheck {
 /// One start of a dnode. Partner clusters use it to detect a data directory that was replaced by an older copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DnodeStart {
-    /// The start time in milliseconds since the epoch. A data directory that was replaced by an older copy repeats
-    /// writer incarnations, but not their times.
+    /// The time at which the dnode started, in milliseconds since the epoch. A cluster that was rolled back to an older
+    /// copy of its data numbers its starts as before, so only the time tells them apart.
     pub time_ms: i64,
-    /// The catalog index just before the start.
+    /// The catalog's log index just before the dnode's start was recorded.
     pub index: u64,
 }
 
-/// A point in the history of a catalog.
+/// A point in the history of a cluster's catalog. It includes the latest dnode start, because log indexes repeat after
+/// a data directory is replaced by an older copy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CatalogPosition {
-    /// The latest dnode start, with its writer incarnation.
+    /// The most recent start of any dnode at this point in the catalog's history, with the writer id that numbers the
+    /// start.
     pub start: Option<(u64, DnodeStart)>,
-    /// The index of the catalog.
+    /// The index of the last log entry that the catalog had applied.
     pub index: u64,
 }
 
 /// Records which cluster writes a plain table. Only one can, since both would assign the same row ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ownership {
-    /// A counter that increases whenever the owner changes. Of two records, the one with the higher term wins.
+    /// A counter that increases whenever the right to write the table passes to the other cluster. If the two clusters'
+    /// records disagree, the higher term wins.
     pub term: u64,
     /// The id of the cluster that writes the table.
     pub writer: u64,
-    /// After a forced takeover, the checksum of the rows that the new writer started with. If the previous writer's
-    /// table has a different checksum, it has changes that the new writer lacks, possibly only deletes. The field is
-    /// cleared when an operator resolves those changes.
+    /// The checksum of the table's rows when a cluster took it over with TAKE OVER FORCE. If the former writer's table
+    /// has another checksum, it has changes that were never replicated, possibly only deletes. Cleared when an operator
+    /// resolves those changes.
     pub inherited: Option<u64>,
-    /// The state of the table in this cluster.
+    /// Whether this cluster's table is the writable original, a read-only copy, or in transition between the two.
     pub role: TableRole,
-    /// The table's role in the partner cluster. Set only if this cluster is the writer and that role prevents the
-    /// partner's table from converging with the local one.
+    /// Set if this cluster writes the table but the partner cluster does not apply those writes. Holds the reason: the
+    /// partner also claims the table (`Original`), or has conflicting changes (`Diverged`).
     pub dispute: Option<TableRole>,
 }
 
-/// The state of a plain table in one cluster of a pair.
+/// The role of one cluster's instance of a plain table that is replicated between two clusters. Only the original may
+/// be written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TableRole {
     /// This cluster writes the table.
     Original,
     /// The table is a read-only copy of the partner's.
     Copy,
-    /// The partner has transferred ownership. The table becomes the original when the partner's last rows have arrived.
+    /// The partner cluster has handed over the right to write the table. It becomes writable here once the partner's
+    /// last rows have arrived.
     Offered,
-    /// The table used to be written here, and must be compared with the partner's before it is replaced.
+    /// This cluster has lost the right to write the table. Before the partner cluster's rows replace the local ones,
+    /// the two must be compared so that no local change is lost.
     Unchecked,
     /// The table has changes that the partner's lacks. It stays unchanged until an operator resolves the conflict.
     Diverged,
-    /// The table will be replaced by the partner's. The number identifies the attempt.
+    /// The local rows are outdated, and will be replaced by a fresh copy from the partner cluster. The number
+    /// identifies the attempt to copy them.
     Stale(u64),
 }
 
 impl Ownership {
-    /// Returns the record of a table whose owner has never changed.
+    /// Creates the initial record (term 0) for a plain table that the cluster with the id `writer` writes.
     #[must_use]
     pub const fn new(writer: u64, role: TableRole) -> Self {
         Self { term: 0, writer, inherited: None, role, dispute: None }
@@ -133,7 +148,8 @@ impl Ownership {
         matches!(self.role, TableRole::Copy | TableRole::Offered)
     }
 
-    /// Describes the conflict, if any, that keeps the two tables different until an operator acts.
+    /// Returns a message for the operator if a conflict keeps a plain table different in the two clusters. The text is
+    /// meant to follow the table's name.
     const fn describe_conflict(&self) -> Option<&'static str> {
         Some(match (self.role, self.dispute) {
             (TableRole::Diverged, _) => {
@@ -157,18 +173,20 @@ impl Ownership {
 /// The times at which the parts of a relation were last changed, in milliseconds since the epoch; 0 means never.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RelationDates {
-    /// The time of the last rename.
+    /// When the relation was last renamed, in milliseconds since the epoch; 0 means never.
     pub name_ms: i64,
     /// The time of the last change of the comment.
     pub comment_ms: i64,
-    /// The times for the columns and tags. A column without an entry is as old as the relation.
+    /// When each column and tag was created and last changed. One without an entry is unchanged since the relation was
+    /// created.
     pub columns: BTreeMap<ColumnId, ColumnDates>,
 }
 
 /// The times at which a column or tag was created and last changed, in milliseconds since the epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ColumnDates {
-    /// The sort key that orders the columns: the creation time, the cluster that created the column, and its id there.
+    /// The sort key that gives columns the same order in both clusters: the column's creation time, the id of the
+    /// cluster that created it, and its column id in that cluster.
     pub rank: (i64, u64, ColumnId),
     /// The time of the last rename.
     pub name_ms: i64,
@@ -181,35 +199,40 @@ pub struct ColumnDates {
 pub struct UserRecord {
     /// The user, and the time of its last change.
     pub state: UserState,
-    /// Whether the time of the last change is known. If an older version made that change, only the user's creation
-    /// time is known.
+    /// Whether `state` holds the real time of the user's last change. Older server versions did not record it, and the
+    /// user's creation time then stands in for it.
     pub is_dated: bool,
-    /// See [`Partners::users_dropped_ms`]; 0 means never.
+    /// When a user with this name was last dropped, in milliseconds since the epoch; 0 means never.
     pub dropped_ms: i64,
     /// The user's session defaults (ALTER USER … SET).
     pub settings: SettingValues,
 }
 
-/// A catalog change of the partner records. Requires [`crate::feature_level::PARTNERS`].
+/// A catalog change to what this cluster remembers about the clusters that it replicates with. Requires
+/// [`crate::feature_level::PARTNERS`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum PartnerChange {
-    /// Starts one or both links of a database.
+    /// Starts replicating a database from another cluster, to it, or in both directions.
     Begin(LinkStart),
-    /// Merges changes of the source's catalog that arrived over this link.
+    /// Merges schema changes from the source cluster into the local catalog. The number is the id of the replication
+    /// link over which they arrived.
     MergeSchema(u64, SchemaChanges),
-    /// Records the position up to which the partner's catalog has been seen.
+    /// Records how far this database has followed the partner cluster's catalog, so that a later rollback of the
+    /// partner can be detected.
     Seen(DatabaseId, CatalogPosition),
-    /// Changes the ownership of plain tables of a database.
+    /// Changes which of the two clusters may write these plain tables of a database.
     Transfer(DatabaseId, Vec<OwnershipTransfer>),
-    /// Sets [`Partner::sync_suspended`].
+    /// Suspends (true) or resumes (false) synchronous replication of a database; see [`Partner::sync_suspended`].
     SuspendSync(DatabaseId, bool),
-    /// Applies the source's users that were changed later than their local counterparts. The site is this cluster's.
+    /// Copies user accounts from the source cluster where they are newer than the local ones. The [`Site`] identifies
+    /// this cluster, and breaks ties between equal times.
     Users(Vec<UserRecord>, Site),
-    /// Adds an entry to [`Partners::reverse_replicas`].
+    /// Records that a local REPLICA object (first name) has a counterpart in the other cluster (second name), which
+    /// replicates in the opposite direction.
     ReverseReplica(String, String),
-    /// Sets [`Partner::has_lost_rows`] for the source of this link.
+    /// Records that the source of the replication link with this id has lost rows that it had already sent here.
     LostRows(u64),
-    /// Records the outcome of a comparison over this link.
+    /// Records whether a database's rows match those of its source. The number is the id of the replication link.
     Checked(u64, ContentCheck),
 }
 
@@ -219,68 +242,73 @@ impl From<PartnerChange> for CatalogChange {
     }
 }
 
-/// The replication links that a database starts in one catalog change.
+/// The arguments for starting to replicate a database from another cluster, to it, or both, in one catalog change.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LinkStart {
-    /// The database.
+    /// The local database to replicate.
     pub database: DatabaseId,
-    /// The database's partner.
+    /// The database in the other cluster to replicate with.
     pub other: RemoteDatabase,
-    /// The id of the inbound link, and the name of its replica.
+    /// The link to start for receiving changes, if any: its id, and the name of the REPLICA object that it belongs to.
     pub inbound: Option<(u64, String)>,
-    /// The outbound link. It replaces an earlier one.
+    /// The link to start for sending changes to the other cluster, if any. It replaces an existing one.
     pub outbound: Option<Outbound>,
-    /// Whether the inbound link may replace an earlier one.
+    /// Whether replication is being restarted, so that the new inbound link replaces an existing one instead of
+    /// failing.
     pub restarts: bool,
     /// Whether this cluster has lost changes that the partner has seen.
     pub own_loss: bool,
     /// Whether the partner has lost changes that this cluster has seen.
     pub partner_loss: bool,
-    /// Whether this cluster may keep rows that the partner has deleted: see [`ContentCheck`].
+    /// Whether the two databases must be compared afterwards, because this cluster may still have rows that the partner
+    /// has deleted. See [`ContentCheck`].
     pub needs_check: bool,
-    /// The ownership changes for the plain tables that this cluster gives up.
+    /// The new ownership records of the plain tables that this cluster stops writing when the links start.
     pub transfers: Vec<OwnershipTransfer>,
 }
 
-/// Changes of the source's catalog that the sink merges in one catalog change.
+/// A batch of schema changes from a replication source, which the receiving cluster merges into its catalog atomically.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct SchemaChanges {
     /// The position in the source's catalog that the changes reflect.
     pub position: CatalogPosition,
     /// The source's relations and views that are new, changed or dropped.
     pub joined: Vec<SourceSchemaChange>,
-    /// The modification times of the relations in `joined`, by their suids at the source.
+    /// When the name, comment and columns of each changed relation were last modified, by the relation's id in the
+    /// source cluster.
     pub dates: BTreeMap<Suid, Arc<RelationDates>>,
-    /// The SERIAL counters that are ahead of the local ones, by local ids.
+    /// The SERIAL counters that must be advanced to match the source cluster: local table id, local column id, and next
+    /// value.
     pub serials: Vec<(Suid, ColumnId, i64)>,
-    /// The resulting changes of ownership.
+    /// Updates to the records of which cluster may write each plain table.
     pub transfers: Vec<OwnershipTransfer>,
 }
 
-/// A compare-and-set of a plain table's ownership record. It fails with 40001 if the record has changed meanwhile.
+/// A compare-and-set of the record that says which cluster may write a plain table. It fails with a serialization
+/// failure (40001) if the record has changed meanwhile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OwnershipTransfer {
     /// The table.
     pub suid: Suid,
-    /// The expected current record.
+    /// The ownership record that the table must still have for the change to apply.
     pub from: Ownership,
-    /// The new record.
+    /// The ownership record that the table gets.
     pub to: Ownership,
 }
 
 impl Catalog {
-    /// Returns the partner that a database has or had.
+    /// Returns the record about the database in another cluster with which `database` is or was replicated.
     #[must_use]
     pub fn partner(&self, database: DatabaseId) -> Option<&Partner> {
         self.partners.databases.get(&database).map(|partner| &**partner)
     }
 
-    /// Returns the ownership records of a database's plain tables.
+    /// Returns the stored records of which cluster may write each plain table of a replicated database.
     pub fn ownerships(&self, database: DatabaseId) -> impl Iterator<Item = (Suid, Ownership)> + '_ {
         self.partner(database).into_iter().flat_map(|partner| &partner.tables).map(|(suid, record)| (*suid, *record))
     }
 
-    /// Returns the ownership record of a relation. A relation without a stored record is written by this cluster.
+    /// Returns the record of which cluster may write a relation. If none is stored, the result names this cluster.
     #[must_use]
     pub fn ownership(&self, database: DatabaseId, suid: Suid) -> Ownership {
         let record = self.partner(database).and_then(|partner| partner.tables.get(&suid));
@@ -319,7 +347,8 @@ impl Catalog {
         .with_hint(hint))
     }
 
-    /// Returns the reason why a database stays different from its source despite its inbound link, if there is one.
+    /// Returns a message for the operator if a replicated database may not match its source: some changes are blocked,
+    /// or a comparison has failed or found differences.
     #[must_use]
     pub fn divergence_reason(&self, database: DatabaseId) -> Option<String> {
         let replica = &self.inbound(database)?.replica;
@@ -344,7 +373,8 @@ impl Catalog {
         note.or_else(|| self.describe_disputes(database))
     }
 
-    /// Lists all plain tables that the two clusters disagree about, grouped by the problem.
+    /// Returns a message that lists the plain tables with a replication conflict, grouped by the kind of conflict.
+    /// `None` if there are none.
     fn describe_disputes(&self, database: DatabaseId) -> Option<String> {
         let mut problems: BTreeMap<&str, Vec<String>> = BTreeMap::new();
         for (suid, record) in self.ownerships(database) {
@@ -359,8 +389,8 @@ impl Catalog {
         (!problems.is_empty()).then(|| problems.into_iter().map(describe).collect::<Vec<_>>().join("; "))
     }
 
-    /// Returns whether a forced takeover has suspended synchronous replication, so that writes to the database do not
-    /// wait for its subscriber.
+    /// Returns whether TAKE OVER FORCE has suspended synchronous replication, so that writes to the database do not
+    /// wait for the other cluster.
     #[must_use]
     pub fn is_sync_suspended(&self, database: DatabaseId) -> bool {
         self.partner(database).is_some_and(|partner| partner.sync_suspended)

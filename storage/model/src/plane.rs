@@ -106,8 +106,8 @@ pub enum Command {
     Compact {
         /// The database to compact.
         database: DatabaseId,
-        /// The time range to compact, in the database's ticks. Rows without a timestamp are included only if the range
-        /// covers all time.
+        /// The time range to compact, in the database's timestamp precision. Plain tables, whose rows have no timestamp
+        /// key, are compacted only if the range covers all time.
         range: TimeRange,
     },
     /// KILL COMPACT: asks the compaction with this id to stop.
@@ -121,7 +121,8 @@ pub enum Command {
     Status,
     /// Returns the version that each dnode runs.
     Versions,
-    /// Returns the current problems, in addition to the alerts in the catalog.
+    /// Returns alerts for the problems that this dnode sees right now. They supplement the past alerts stored in the
+    /// catalog.
     Alerts,
     /// Returns the client sessions of all dnodes.
     Connections,
@@ -140,9 +141,10 @@ pub enum Command {
     Replication(replication::ReplicationCommand),
     /// Returns the progress of replication from other clusters.
     ReplicationProgress,
-    /// SUBSCRIBE: an encoded request from a sink, which is opaque to the SQL layer.
+    /// SUBSCRIBE: a request from a cluster that replicates from this one. The SQL layer passes the bytes on without
+    /// decoding them.
     Subscribe(Vec<u8>),
-    /// VERIFY REPLICA.
+    /// VERIFY REPLICA: compares replicated databases with those of the source cluster.
     VerifyReplica(Verification),
 }
 
@@ -167,9 +169,9 @@ pub enum Reply {
     Notices(Vec<String>),
     /// The reply to [`Command::ReplicationProgress`].
     ReplicationProgress(Vec<replication::LinkProgress>),
-    /// The reply to [`Command::Subscribe`].
+    /// The encoded reply to [`Command::Subscribe`], for the cluster that replicates from this one.
     Subscribed(Vec<u8>),
-    /// The reply to [`Command::VerifyReplica`].
+    /// The result of VERIFY REPLICA: which databases and tables differ between the two clusters.
     Findings(Vec<Finding>),
     /// The reply to [`BackupCommand::ListDdl`], oldest first.
     ArchivedDdl(Vec<crate::ddl_log::ArchivedDdl>),
@@ -224,9 +226,9 @@ pub struct CompactStatus {
     pub buckets: u64,
     /// The number of buckets that have been compacted.
     pub finished: u64,
-    /// Bytes that have to be read.
+    /// The total bytes that the compaction of this vnode has to read.
     pub bytes: u64,
-    /// Bytes that were read.
+    /// The bytes that the compaction of this vnode has read so far.
     pub done: u64,
     /// Whether the compaction of this vnode has started.
     pub started: bool,

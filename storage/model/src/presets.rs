@@ -24,7 +24,8 @@ pub struct Presets {
     pub users: BTreeMap<String, SettingValues>,
     /// The session defaults and table retention settings of each database.
     pub databases: BTreeMap<DatabaseId, DatabasePresets>,
-    /// When a database was restored, in milliseconds since the epoch.
+    /// When each restored database was restored, in milliseconds since the epoch. TTL and per-table KEEP delete nothing
+    /// for a day after that.
     pub restored_ms: BTreeMap<DatabaseId, i64>,
 }
 
@@ -40,9 +41,9 @@ pub struct DatabasePresets {
 /// The session defaults and table retention settings that are saved to an object store together with one database.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedPresets {
-    /// The presets of the database.
+    /// The database's session defaults, and the TTL and KEEP settings of its relations.
     pub database: DatabasePresets,
-    /// The session defaults of users, if users are saved.
+    /// The session defaults of each user. Empty if the backup or archive does not include user accounts.
     pub users: BTreeMap<String, SettingValues>,
 }
 
@@ -86,21 +87,22 @@ impl Ttl {
         (days > 0).then_some(Self { days, since_minute })
     }
 
-    /// Returns whether a table that was created at `created_ms` has expired. The TTL counts from the later of the
-    /// creation and the time when it was set, because a clock may have been slow.
+    /// Returns whether the TTL has run out for a table created at `created_ms`. It counts from the table's creation or
+    /// from when the TTL was set, whichever is later, so that a slow clock at one of the two does not expire the table
+    /// early.
     #[must_use]
     pub fn has_expired(self, created_ms: i64, now_ms: i64) -> bool {
         let since_ms = created_ms.max(i64::from(self.since_minute) * MINUTE_MS);
         now_ms.saturating_sub(since_ms) >= i64::from(self.days) * DAY_MS
     }
 
-    /// Encodes the TTL as a value of [`Ttl::TAG`].
+    /// Encodes the TTL as the integer that is stored in a child table's hidden tag, [`Ttl::TAG`].
     #[must_use]
     pub fn value(self) -> Value {
         Value::UInt(u64::from(self.days) << 32 | u64::from(self.since_minute))
     }
 
-    /// Decodes the value of [`Ttl::TAG`].
+    /// Decodes a TTL from the integer in a child table's hidden tag, [`Ttl::TAG`].
     #[must_use]
     pub const fn from_bits(bits: u64) -> Self {
         Self { days: (bits >> 32) as u32, since_minute: bits as u32 }
@@ -159,8 +161,8 @@ impl Presets {
 }
 
 impl Catalog {
-    /// Returns the retention cutoff of a time series: the oldest tick that it keeps at `now_ms`. The shorter of its own
-    /// KEEP and its database's applies.
+    /// Returns the oldest timestamp, in the database's precision, that a relation retains at `now_ms`. The shorter of
+    /// the relation's and the database's retention period (KEEP) applies.
     #[must_use]
     pub fn retention_cutoff(&self, database: &Database, suid: Suid, now_ms: i64) -> i64 {
         let floor = database.options.retention_cutoff(now_ms);

@@ -20,7 +20,7 @@ use crate::schedule::ScheduleChange;
 use crate::schema::Relation;
 use crate::stores::MarkedStore;
 
-/// The maximum LINGER of a remote WAL.
+/// The upper limit of the LINGER option, which sets the minimum time between two uploads of a remote WAL.
 pub const LINGER_MS_MAX: u32 = 10_000;
 
 /// Returns the error (0A000) for a database that would have both a remote WAL and more than one replica.
@@ -32,13 +32,13 @@ pub fn remote_wal_replica_error() -> crate::Error {
     )
 }
 
-/// The catalog state of WAL archives, backups and a standby. Running backups and restores are stored as transactions
-/// instead.
+/// The catalog state of WAL archives, finished backups and a standby. Running backups and restores are not here, but
+/// among the cluster operations in `Catalog::work`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Recovery {
     /// The WAL archive of each database that has one.
     pub archives: BTreeMap<DatabaseId, ArchiveState>,
-    /// The last archive number that was assigned.
+    /// The id given to the most recently created WAL archive. The next archive gets this number plus one.
     pub last_archive: u64,
     /// The point in time of each database's newest backup, in milliseconds since the epoch.
     pub backed_up: BTreeMap<DatabaseId, i64>,
@@ -61,29 +61,32 @@ impl Recovery {
 /// The state of one database's WAL archive.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ArchiveState {
-    /// The number that identifies the archive as a reader of the vgroups' logs. Never reused.
+    /// The archive's id, under which each vgroup tracks how much of its log has been archived. Never reused.
     pub number: u64,
     /// The URL of the object store.
     pub url: String,
     /// Seconds between two archive segments.
     pub interval_s: u32,
-    /// The random id of the current timeline in the object store.
+    /// The random id of the current timeline: the unbroken sequence of segments that is being written to the object
+    /// store. A gap in the archive starts a new one.
     pub timeline: u64,
-    /// The number of segments in the timeline.
+    /// The number of archive segments written since the archive started or last had a gap. It is also the next
+    /// segment's number.
     pub segments: u64,
-    /// The ids of this cluster's processes that may have written the next segment. A segment with any other author was
-    /// written by a copy of this cluster.
+    /// The ids of this cluster's processes that may have written the next archive segment without reporting it yet. If
+    /// that segment turns up with another id, a clone of this cluster is writing to the same archive.
     pub authors: BTreeSet<u64>,
     /// The object store has all writes that were acknowledged before this millisecond.
     pub until_ms: i64,
-    /// The points in time of the timeline's first and newest base backups.
+    /// The times of the first and the newest backup on top of which the current archive segments can be replayed.
+    /// `None` until there is such a backup.
     pub bases_ms: Option<(i64, i64)>,
-    /// The result of the last archiving round.
+    /// The result of the latest attempt to archive new writes.
     pub health: ArchiveHealth,
-    /// The DDL changes that are not in a segment yet. If there are too many, the oldest is discarded, which causes a
-    /// gap.
+    /// The DDL changes that wait to be written to the WAL archive. If there are too many, the oldest is discarded,
+    /// which leaves a period that cannot be restored.
     pub edits: Vec<Arc<DdlEdit>>,
-    /// The number of the last DDL change.
+    /// The sequence number of the latest DDL change recorded for this WAL archive.
     pub edited: u64,
     /// The most recent time ranges that cannot be restored.
     pub gaps: Vec<Gap>,
@@ -97,24 +100,26 @@ impl ArchiveState {
     }
 }
 
-/// The result of the last round of a WAL archive.
+/// The result of the latest periodic attempt to archive a database's new writes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ArchiveHealth {
-    /// The round wrote a segment.
+    /// There were new changes, and they were written as an archive segment.
     #[default]
     Busy,
     /// There was nothing new to archive.
     Idle,
-    /// The round failed with this error.
+    /// The attempt to archive failed with this error.
     Failing(String),
 }
 
-/// The time range between two timelines, to which a database cannot be restored.
+/// A period to which a database cannot be restored, because its WAL archive was interrupted. The next base backup ends
+/// it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gap {
-    /// The end of the old timeline.
+    /// The start of the gap in the WAL archive: the last restorable time before it, in milliseconds since the epoch.
     pub from_ms: i64,
-    /// The time of the new timeline's first base backup, once it has one.
+    /// The end of the gap in the WAL archive: the time of the first base backup after it. `None` until that backup
+    /// exists.
     pub to_ms: Option<i64>,
     /// The cause of the gap.
     pub reason: String,
@@ -127,7 +132,7 @@ pub struct DdlEdit {
     pub number: u64,
     /// The time of the change, in milliseconds since the epoch.
     pub time_ms: i64,
-    /// The options, if they have changed.
+    /// The database's new options, if the DDL statement changed them.
     pub options: Option<DatabaseOptions>,
     /// The changed relations by name, each with its new definition, or `None` if the name no longer exists.
     pub relations: Vec<(String, Option<Arc<Relation>>)>,
@@ -201,7 +206,8 @@ impl Catalog {
         IdCounters { suid: self.next.suid, serials: serials.map(|((suid, id), next)| (*suid, *id, *next)).collect() }
     }
 
-    /// Returns the unreachable replica hosts of a vgroup if the reachable ones are not a quorum, and otherwise nothing.
+    /// Returns the unreachable dnodes that a vgroup must wait for, because no majority of its data replicas is
+    /// reachable without them. Empty if a majority is reachable.
     #[must_use]
     pub fn awaited_dnodes(&self, vgroup: &Vgroup) -> Vec<DnodeId> {
         let dnodes = vgroup.vnodes().map(|replica| replica.dnode);
@@ -244,7 +250,7 @@ pub struct RestorePoint {
     pub backup: String,
     /// The name of the database in the base backup.
     pub database: String,
-    /// The last archive segment to replay, if any.
+    /// The number of the last WAL archive segment to replay on top of the backup. `None` restores only the backup.
     pub cut: Option<u64>,
     /// If set, entries with a timestamp after this millisecond are not replayed.
     pub time_ms: Option<i64>,
@@ -255,15 +261,19 @@ pub struct RestorePoint {
 pub struct Restore {
     /// The source and the options of the restore.
     pub options: RestoreOptions,
-    /// The state to restore.
+    /// The backup to restore, and how far to replay the WAL archive on top of it.
     pub point: RestorePoint,
-    /// The metadata of the restored database. It is proposed with the original ids, and the catalog assigns new ones.
+    /// The schema and vgroups of the database being restored. They have the ids from the backup until the catalog
+    /// accepts the restore and assigns new ones.
     pub slice: DatabaseMetadata,
-    /// Maps the original suids of the relations to their new ones. A standby keeps the original suids.
+    /// Maps each relation's id in the backup to its new id in this cluster. Empty on a standby, which keeps the
+    /// original ids.
     pub suids: BTreeMap<Suid, Suid>,
-    /// For a standby, the position from which it continues after the restore.
+    /// On a standby, the position in the source's WAL archive from which replay continues after the restore. `None` for
+    /// an ordinary restore.
     pub follow: Option<ReplayState>,
-    /// The replicas that have been built, each with the data that it lacks because of damage in the object store.
+    /// The ids of the replicas that have finished restoring. Each has descriptions of the data that it skipped because
+    /// of damage in the object store.
     pub built: BTreeMap<u64, Vec<String>>,
 }
 
@@ -287,10 +297,10 @@ pub struct Standby {
 pub struct ReplayState {
     /// The backup that the database was restored from.
     pub backup: String,
-    /// The position on the timeline. `None` if the database has no WAL archive, so that only a newer backup can update
-    /// it.
+    /// How far the standby has replayed the database's WAL archive. `None` if there is no archive, so that only a newer
+    /// backup can update the database.
     pub link: Option<TimelinePosition>,
-    /// The source vgroups whose entries are replayed, in the order of the standby's own vgroups.
+    /// For each vgroup of the standby's database, in order, the source cluster's vgroup whose log it replays.
     pub sources: Vec<VgroupId>,
     /// The standby has all writes that were acknowledged before this millisecond.
     pub until_ms: i64,
@@ -307,11 +317,11 @@ impl ReplayState {
 /// A position in a WAL archive from which replay continues. Base backups and standbys each record one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TimelinePosition {
-    /// The id of the timeline.
+    /// The id of the timeline, an unbroken sequence of WAL archive segments, that this position is in.
     pub timeline: u64,
-    /// The last archive segment that need not be replayed. Replay starts with the next one.
+    /// The number of the last archive segment whose changes are already included. Replay starts with the next one.
     pub cut: u64,
-    /// The number of the last DDL change that was replayed.
+    /// The sequence number of the last DDL change that is already included. Replay applies only later ones.
     pub edited: u64,
 }
 
@@ -322,11 +332,12 @@ pub enum RecoveryChange {
     BackUp(Backup),
     /// Completes a backup, whose manifest is now in the object store.
     BackedUp {
-        /// The transaction of the backup.
+        /// The id of the backup job, as SHOW TRANSACTIONS lists it.
         transaction: u64,
         /// The point in time that the backup captures.
         time_ms: i64,
-        /// The databases in the backup, each with the timeline for which this is a base backup.
+        /// The databases in the backup. Each has the id of the WAL archive timeline that can be replayed on top of the
+        /// backup, if there is one.
         databases: Vec<(DatabaseId, Option<u64>)>,
         /// Notices for the user.
         notes: Vec<String>,
@@ -335,18 +346,20 @@ pub enum RecoveryChange {
     Restore(Box<Restore>),
     /// Reports that one replica of a restored database has been built.
     Built {
-        /// The transaction of the restore.
+        /// The id of the restore job, as SHOW TRANSACTIONS lists it.
         transaction: u64,
         /// The id of the replica.
         replica: u64,
-        /// The data that the replica lacks because of damage in the object store.
+        /// Descriptions of the data that the restore skipped because it is damaged in the object store.
         damaged: Vec<String>,
     },
     /// Reports that a dnode has given up a backup or a restore with this error.
     Failed(u64, DnodeId, RemoteError),
-    /// Copies the users of another cluster, as of a point in time.
+    /// Imports user accounts from a backup or WAL archive. The number is the time at which they were saved, in
+    /// milliseconds since the epoch.
     Users(Vec<User>, i64),
-    /// Sets WAL_ARCHIVE and ARCHIVE_INTERVAL, with the meanings of [`crate::backup::BackupCommand::Archive`].
+    /// Sets WAL_ARCHIVE and ARCHIVE_INTERVAL of a database. An option that is `None` keeps its value, and an empty URL
+    /// turns archiving off.
     Archive {
         /// The database whose log is archived.
         database: DatabaseId,
@@ -354,31 +367,35 @@ pub enum RecoveryChange {
         url: Option<String>,
         /// Seconds between two archive segments.
         interval_s: Option<u32>,
-        /// The id for the new timeline, if this change starts one.
+        /// The id for the new sequence of archive segments (timeline). Used only if the URL is new.
         timeline: u64,
     },
-    /// Records an event of the timeline with this id. Has no effect if the timeline has ended.
+    /// Records a report from the WAL archiver, such as a written segment, for the timeline (sequence of segments) with
+    /// this id. Ignored if no database archives to that timeline any more.
     Archived(u64, ArchiveEvent),
     /// Makes this cluster a standby of the cluster with this id.
     Follow(RestoreOptions, u64),
-    /// Makes a standby apply the metadata of some archive segments, before it replays their entries.
+    /// Applies a schema change and id counters from the source's WAL archive on a standby. This precedes the replay of
+    /// the archived writes, which may depend on them.
     ReplayMetadata {
-        /// The followed database.
+        /// The standby's database to which the archived metadata is applied.
         database: DatabaseId,
         /// The DDL change to apply, if any.
         edit: Option<Arc<DdlEdit>>,
-        /// The next relation id and SERIAL values of the followed cluster.
+        /// The source cluster's next relation id and SERIAL values. The standby advances its own counters to them.
         numbers: IdCounters,
-        /// The highest epoch among the followed vgroups.
+        /// The highest epoch (generation number) of the database's vgroups in the source cluster. The standby raises
+        /// the epochs of its own vgroups above it.
         epoch: u64,
     },
-    /// Records that a standby has replayed the entries of some archive segments.
+    /// Records how far a standby has replayed a database's WAL archive.
     Replayed {
-        /// The followed database.
+        /// The standby's database whose replay has advanced.
         database: DatabaseId,
-        /// The last replayed segment.
+        /// The number of the last WAL archive segment that the standby has replayed.
         cut: u64,
-        /// The point in time up to which the last replayed segment has all acknowledged writes.
+        /// The standby now has all writes that the source acknowledged before this time, in milliseconds since the
+        /// epoch.
         until_ms: i64,
         /// Whether the last replayed segment records the drop of the database.
         dropped: bool,
@@ -387,9 +404,11 @@ pub enum RecoveryChange {
     StandbyError(Option<String>),
     /// Promotes the standby, which stops following and accepts writes.
     Promote,
-    /// Starts the restore of a database that has presets.
+    /// Starts a restore that also brings back the database's session defaults and the TTL and KEEP settings of its
+    /// tables.
     RestoreWithPresets(Box<Restore>, DatabasePresets),
-    /// Makes a standby apply the presets of a followed database.
+    /// Replaces a standby database's session defaults and its tables' TTL and KEEP settings with those of the source
+    /// cluster.
     DatabasePresets(DatabaseId, DatabasePresets),
     /// Copies the session defaults of these users from another cluster.
     UserPresets(BTreeMap<String, SettingValues>),
@@ -397,19 +416,21 @@ pub enum RecoveryChange {
     Remote {
         /// The database whose remote WAL is configured.
         database: DatabaseId,
-        /// The LINGER in milliseconds. `None` turns the remote WAL off.
+        /// The LINGER option: the minimum time between two uploads, in milliseconds. `None` turns the remote WAL off.
         linger_ms: Option<u32>,
     },
     /// A change of the state that all archives share.
     Archival(crate::archival::ArchivalChange),
-    /// Records that the cluster has written its marker to an object store.
+    /// Records that the cluster has written its marker object to an object store. If that object is missing later, the
+    /// store is known to be unmounted or emptied.
     MarkStore(MarkedStore),
-    /// Renames a database. If it has a WAL archive, a base backup with this id is started.
+    /// Renames a database. If it has a WAL archive, a backup is started too, so that the object store learns the new
+    /// name. The string is that backup's id.
     Rename(DatabaseRename, String),
     /// A change of the backup schedules.
     Schedule(ScheduleChange),
-    /// Records a statement that is about to drop child tables or truncate tables of an archived database. If the
-    /// statement comes from the partner cluster, its entry is stamped with the time that it had there.
+    /// Records the text of a DROP of child tables or a TRUNCATE that is about to run, for SHOW ARCHIVED DDL. For a
+    /// statement replicated from another cluster, the last field is the time at which it ran there.
     DestructiveDdl(DatabaseId, String, Option<i64>),
     /// Sets or clears the reason why a dnode cannot use one of the cluster's object stores.
     StoreUnusable(DnodeId, Option<String>),
@@ -424,20 +445,23 @@ pub enum ArchiveEvent {
     Segment {
         /// The number of the segment.
         number: u64,
-        /// The point in time up to which the segment has all acknowledged writes.
+        /// With this segment, the archive has all writes that were acknowledged before this time, in milliseconds since
+        /// the epoch.
         until_ms: i64,
-        /// The number of the last DDL change in the segment.
+        /// The sequence number of the last DDL change that is now archived. The catalog discards its copies up to this
+        /// one.
         edited: u64,
-        /// The process that reports the segment, and will write the next one.
+        /// The id of the archiver process that sends this report. Only it is expected to write the next segment.
         author: u64,
     },
-    /// A round ended without writing a segment.
+    /// An attempt to archive wrote no segment, because there was nothing new or because it failed.
     Health(ArchiveHealth),
-    /// The timeline cannot continue, and a new one starts.
+    /// The WAL archive cannot continue from its last segment, and starts a new sequence of segments (timeline). The
+    /// period until the next base backup cannot be restored.
     Gap {
-        /// The cause of the gap.
+        /// Why the WAL archive could not continue from its last segment.
         reason: String,
-        /// The id of the new timeline.
+        /// The id of the new sequence of archive segments (timeline) that starts after the gap.
         timeline: u64,
     },
 }

@@ -10,12 +10,13 @@ use serde::{Deserialize, Serialize};
 use crate::id::Suid;
 use crate::schema::Relation;
 
-/// A map from names to relations, with an index by id. It is stored as the map alone.
+/// A database's relations, which can be looked up by name or by id. Only the map by name is serialized.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Relations {
     by_name: BTreeMap<String, Arc<Relation>>,
-    /// Built at the first look-up, and discarded when the map is borrowed mutably.
+    /// A cached index of the relations by id. It is built at the first lookup, and discarded whenever the relations are
+    /// borrowed mutably.
     #[serde(skip)]
     by_suid: OnceLock<Arc<BTreeMap<Suid, Arc<Relation>>>>,
 }

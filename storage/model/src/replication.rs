@@ -18,12 +18,14 @@ use crate::schema::Relation;
 /// The catalog state of replication between clusters.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Replication {
-    /// The replicas (CREATE REPLICA) for which this cluster is the sink, by name.
+    /// The definitions made with CREATE REPLICA, by name. Each makes this cluster receive changes from a source
+    /// cluster.
     pub replicas: BTreeMap<String, Replica>,
-    /// The databases that have an inbound or an outbound link.
+    /// The replication links of each database that sends changes to another cluster or receives changes from one.
     pub pairs: BTreeMap<DatabaseId, Arc<DatabaseLinks>>,
-    /// The time at which each user was last changed or dropped, in milliseconds since the epoch. Below
-    /// [`crate::feature_level::PARTNERS`] it is recorded only while a database is paired.
+    /// When each user was last changed or dropped, in milliseconds since the epoch, so that the later change wins
+    /// between two clusters. Below feature level [`crate::feature_level::PARTNERS`] it is recorded only while
+    /// replication is set up.
     pub users_ms: BTreeMap<String, i64>,
 }
 
@@ -44,7 +46,7 @@ pub struct Replica {
     pub url: Url,
     /// The hosts of the source, for display.
     pub source: String,
-    /// The display name of this cluster.
+    /// The name under which this cluster, the receiver of the changes, is displayed.
     pub sink: String,
     /// The cluster id of the source.
     pub cluster: u64,
@@ -54,7 +56,7 @@ pub struct Replica {
     pub users: bool,
     /// Seconds between two checks for new databases at the source. 0 disables the checks.
     pub new_databases_s: u32,
-    /// The source's databases that are excluded, and must not be picked up as new ones.
+    /// The names of source databases that must not be replicated. The periodic check for new databases skips them.
     pub excluded: BTreeSet<String>,
     /// Whether the replication of users and the check for new databases are stopped.
     pub stopped: bool,
@@ -65,10 +67,11 @@ pub struct Replica {
 /// The replication mode, which determines whether a write at the source waits for the sink.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Mode {
-    /// Writes do not wait.
+    /// A write is acknowledged without waiting for the receiving cluster.
     #[default]
     Async,
-    /// A write waits until the sink has it on disk. After a timeout, its outcome is unknown.
+    /// A write is acknowledged once the receiving cluster has it on disk. If that wait times out, the client is told
+    /// that the outcome is unknown.
     Sync,
     /// Like `Sync`, but after a timeout, writes stop waiting until the sink has caught up.
     SyncOrAsync,
@@ -114,24 +117,26 @@ pub struct DatabaseLinks {
 pub struct Inbound {
     /// The random id of the link.
     pub link: u64,
-    /// The name of the replica that the link belongs to.
+    /// The name of the REPLICA object (CREATE REPLICA) that this replication link belongs to.
     pub replica: String,
     /// Whether the link is stopped.
     pub stopped: bool,
-    /// The error that blocks each vgroup. The entry for the mnode group is the error that blocks schema replication.
+    /// For each vgroup whose replication is blocked, the error message. An error in replicating the schema is stored
+    /// under [`VgroupId::MNODE`].
     pub notes: BTreeMap<VgroupId, String>,
-    /// The newest index of the source's catalog from which a change was applied.
+    /// The log index of the source cluster's catalog as of the last schema change applied here. Older schemas are
+    /// rejected.
     pub index: u64,
-    /// The local counterparts of the source's relations and views, by their suids at the source.
+    /// Maps the id of each relation and view in the source cluster to its local counterpart.
     pub mappings: BTreeMap<Suid, RelationMapping>,
 }
 
 /// Maps a relation or view of the source to its local counterpart.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RelationMapping {
-    /// The local suid. The relation may have been dropped since.
+    /// The id of the corresponding relation or view in this cluster. It may have been dropped since.
     pub local: Suid,
-    /// The last version of the source's relation that was applied.
+    /// The schema version that the relation had in the source cluster when its definition was last merged here.
     pub version: u32,
     /// Whether this is a plain table that only the source may write, because both clusters would assign the same row
     /// ids.
@@ -140,14 +145,14 @@ pub struct RelationMapping {
     pub columns: BTreeMap<ColumnId, ColumnId>,
 }
 
-/// The state of a replication link at its source, also called a *subscriber*.
+/// The sending cluster's record of a replication link. SQL calls it a *subscriber*, as in DROP SUBSCRIBER.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outbound {
     /// The random id of the link.
     pub link: u64,
-    /// The name of the replica at the sink that the link belongs to.
+    /// The name of the REPLICA object (CREATE REPLICA) in the receiving cluster that this link belongs to.
     pub replica: String,
-    /// The display name of this cluster.
+    /// The name under which this cluster, the sender of the changes, is displayed.
     pub source: String,
     /// The display name of the sink.
     pub sink: String,
@@ -168,7 +173,8 @@ impl Catalog {
         self.replication.pairs.get(&database)?.outbound.as_ref()
     }
 
-    /// Returns this cluster's site for a paired database, or `None` if the database is not paired.
+    /// Returns whether this cluster's id is lower or higher than that of the cluster with which `database` is
+    /// replicated. `None` if the database is not replicated.
     #[must_use]
     pub fn site(&self, database: DatabaseId) -> Option<Site> {
         Some(Site::from_cluster_ids(self.cluster_id, self.replication.pairs.get(&database)?.other.cluster))
@@ -178,34 +184,40 @@ impl Catalog {
 /// A catalog change related to replication between clusters.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ReplicationChange {
-    /// Creates a replica with this name.
+    /// CREATE REPLICA: stores, under this name, the definition of replication from a source cluster.
     Create(String, Replica),
-    /// Alters the replica with this name.
+    /// ALTER REPLICA: changes one option of the named replication definition.
     Alter(String, Alteration),
-    /// Drops a replica that has no links left.
+    /// DROP REPLICA: removes the named replication definition. Fails if it still replicates a database.
     Drop(String),
-    /// Starts an inbound link of a database, for the replica with this name.
+    /// Makes a local database receive changes from a remote one. The last two fields are the new link's id and the name
+    /// of the REPLICA object that it belongs to.
     Link(DatabaseId, RemoteDatabase, u64, String),
-    /// Starts an outbound link of a database. It replaces an earlier link to the same sink.
+    /// Makes a local database send its changes to a remote one. The new link replaces an earlier one to that database.
     Subscribe(DatabaseId, RemoteDatabase, Outbound),
-    /// Sets the replication mode that the sink of this link has requested.
+    /// Sets whether writes wait for the receiving cluster of the link with this id, as that cluster has requested.
     Mode(u64, Mode),
-    /// Ends a link, at either side.
+    /// Removes the replication link with this id, whether it is inbound or outbound.
     Unlink(u64),
-    /// Stops or resumes a link at its sink.
+    /// Stops (true) or resumes (false) receiving changes over the replication link with this id.
     Stop(u64, bool),
-    /// Sets or clears the error that blocks a vgroup of a link.
+    /// Sets or clears the error message that explains why a vgroup receives no changes over the replication link with
+    /// this id.
     Note(u64, VgroupId, Option<String>),
-    /// Merges one change of the source's schema, as of this index of the source's catalog.
+    /// Merges one schema change from the source cluster. The numbers are the id of the replication link and the log
+    /// index of the source's catalog.
     MergeSchema(u64, u64, SourceSchemaChange),
-    /// Applies the source's users that were changed later than their local counterparts. The site is this cluster's.
+    /// Copies user accounts from the source cluster where they are newer than the local ones. The [`Site`] identifies
+    /// this cluster, and breaks ties between equal times.
     Users(Vec<UserState>, Site),
-    /// Applies the source's TTL and KEEP settings that were set later than the local ones. The suids are this
-    /// cluster's.
+    /// Copies TTL and KEEP settings from the source cluster where they are newer than the local ones. The relation ids
+    /// have already been translated to local ids.
     Lifetimes(DatabaseId, Vec<crate::presets::DatedLifetime>),
-    /// Stops retaining deletes for this link, which can then never continue.
+    /// Gives up the stalled replication link with this id. The deletes that wait to be sent over it are no longer kept,
+    /// so it can never continue.
     Abandon(u64),
-    /// A change of the partner records, which remain after a link is dropped.
+    /// A change to what this cluster remembers about a replication partner even after the link is dropped, such as
+    /// which cluster writes each plain table.
     Partner(PartnerChange),
 }
 
@@ -222,17 +234,17 @@ pub enum Alteration {
     Source(Url, String),
     /// Sets the display name of the sink.
     Sink(String),
-    /// Sets [`Replica::mode`].
+    /// Sets whether writes at the source wait for this cluster ([`Replica::mode`]).
     Mode(Mode),
-    /// Sets [`Replica::users`].
+    /// Sets whether user accounts are replicated too ([`Replica::users`]).
     Users(bool),
-    /// Sets [`Replica::new_databases_s`].
+    /// Sets the seconds between two checks for new databases at the source. 0 disables the checks.
     NewDatabases(u32),
-    /// Adds a database to [`Replica::excluded`].
+    /// Excludes the source database with this name from the automatic replication of new databases.
     Unwanted(String),
-    /// Sets [`Replica::stop_reason`].
+    /// Stops (true) or resumes (false) the replication of users and the check for new databases ([`Replica::stopped`]).
     Stopped(bool),
-    /// Sets [`Replica::note`].
+    /// Sets or clears the error that keeps users or new databases from being replicated ([`Replica::note`]).
     Note(Option<String>),
     /// The URL at which the source reaches this cluster, used to replicate in the reverse direction. This option of
     /// CREATE REPLICA is not stored.
@@ -242,16 +254,18 @@ pub enum Alteration {
 /// One change of the source's schema that the sink has not merged yet.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum SourceSchemaChange {
-    /// A new or changed relation. If the source replicated it from this cluster, the mapping to the local relation is
-    /// included.
+    /// A relation that is new or changed in the source cluster. If the source, replicating in the other direction,
+    /// already maps it to one of this cluster's relations, that mapping is included.
     Relation(Arc<Relation>, Option<RelationMapping>),
-    /// A new or changed view. If the source replicated it from this cluster, the local suid is included.
+    /// A view that is new or changed in the source cluster. If the source received it from this cluster in the first
+    /// place, the id of the local view is included.
     View(Arc<View>, Option<Suid>),
     /// The source has dropped the relation or view with this suid.
     Drop(Suid),
 }
 
-/// The replicated state of a user name: the current user or its drop, and the time of that change.
+/// What one cluster tells another about a user: the current account or the fact that it was dropped, and when that last
+/// changed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct UserState {
     /// The user name.
@@ -267,7 +281,8 @@ pub struct UserState {
 pub enum ReplicationCommand {
     /// CREATE REPLICA.
     Create {
-        /// The name of the replica. `None` selects the first unused letter.
+        /// The name of the new REPLICA object. With `None`, it is named after the first letter of the alphabet that is
+        /// not in use.
         name: Option<String>,
         /// The connection string of the source.
         url: Url,
@@ -278,11 +293,12 @@ pub enum ReplicationCommand {
     },
     /// ALTER REPLICA or DROP REPLICA, for the named replica or, with `None`, for all.
     Change(Option<String>, Action),
-    /// DROP SUBSCRIBER OF DATABASE.
+    /// DROP SUBSCRIBER OF DATABASE: stops sending the named database's changes to another cluster.
     DropSubscriber(String),
-    /// TAKE OVER.
+    /// TAKE OVER: makes this cluster, instead of its replication partner, the one that writes the plain tables.
     TakeOver {
-        /// The databases to take over. Empty means all paired ones.
+        /// The databases whose plain tables this cluster is to write. Empty means all that are replicated with another
+        /// cluster.
         databases: Vec<String>,
         /// Whether to take over without contacting the partner cluster, which may be lost.
         force: bool,
@@ -292,27 +308,28 @@ pub enum ReplicationCommand {
 /// The action of an ALTER REPLICA or DROP REPLICA statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// ADD DATABASE.
+    /// ADD DATABASE: starts replicating these databases from the source.
     Add(Vec<String>),
-    /// DROP DATABASE.
+    /// DROP DATABASE: stops replicating these databases. The databases themselves remain.
     Remove(Vec<String>),
-    /// STOP, or RESTART.
+    /// STOP or RESTART: pauses or resumes replication.
     Stop {
         /// True for STOP, false for RESTART.
         stopped: bool,
-        /// The databases to stop or restart. An empty list means all databases, and `None` means the replica as a
-        /// whole.
+        /// The databases whose replication is paused or resumed; an empty list means all. `None` means the whole
+        /// REPLICA object, which includes the replication of users and the check for new databases.
         databases: Option<Vec<String>>,
     },
-    /// ACCEPT CLOCK LEAD.
+    /// ACCEPT CLOCK LEAD: lets replication continue although changes are dated in the future because a clock ran ahead.
     AcceptClockLead,
-    /// ACCEPT DIFFERENCES.
+    /// ACCEPT DIFFERENCES: keeps the rows in which this cluster was found to differ from its source, and stops
+    /// reporting them.
     AcceptDifferences,
-    /// SET.
+    /// SET: changes options of the replication, such as its mode.
     Set(Vec<Alteration>),
     /// DROP REPLICA.
     Drop {
-        /// Whether to drop links that are not stopped, too.
+        /// FORCE: whether to drop the REPLICA object even if its replication has not been stopped first.
         force: bool,
     },
 }

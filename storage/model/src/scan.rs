@@ -39,7 +39,8 @@ pub enum ScanRequest {
     Rows(RowsRequest),
     /// Reads one row for each table, with the columns of [`TagsRequest::schema`].
     Tags(TagsRequest),
-    /// Keeps the wire number of a removed request, so that the later variants keep theirs.
+    /// A placeholder for a request that was removed. Variants are serialized by position, so deleting it would change
+    /// the encoding of the later ones.
     Reserved(Never),
     /// Reads one row of size estimates, with the columns of [`statistics_schema`].
     Statistics(StatisticsRequest),
@@ -56,7 +57,8 @@ pub enum Never {}
 pub enum Series {
     /// All tables.
     All,
-    /// The tables with these sids, which a tags scan of the same vgroup returned. The sids are sorted and distinct.
+    /// The tables with these series ids, sorted and distinct. The ids are local to a vgroup, and come from an earlier
+    /// [`ScanRequest::Tags`] to the same one.
     Sids(Arc<[Sid]>),
     /// The tables with these names. Names that do not exist are skipped.
     Named(Arc<[String]>),
@@ -65,7 +67,7 @@ pub enum Series {
 /// A request to read rows of one relation.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RowsRequest {
-    /// The relation as the session sees it.
+    /// The definition of the relation to read, in the schema version that the query was planned with.
     pub relation: Arc<Relation>,
     /// The timestamp precision of the database.
     pub precision: Precision,
@@ -73,7 +75,7 @@ pub struct RowsRequest {
     pub output: Vec<Output>,
     /// The tables to read.
     pub series: Series,
-    /// The range of keys to read.
+    /// The timestamps to read, or the row ids in a plain table.
     pub range: TimeRange,
     /// Inexact filters: every row that satisfies all of them is returned, but other rows may be returned too.
     pub filters: Vec<ColumnFilter>,
@@ -96,13 +98,14 @@ pub struct RowsRequest {
 /// One output column of a scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Output {
-    /// A column, [`ColumnId::KEY`] for the time. Columns that a block lacks are null.
+    /// The column with this id; [`ColumnId::KEY`] is the timestamp. It is NULL in rows that were stored without the
+    /// column.
     Column(ColumnId),
     /// A tag of the row's table.
     Tag(ColumnId),
     /// The name of the row's table.
     TableName,
-    /// The sid of the row's table, as UInt32.
+    /// The series id of the row's table, which identifies the table within its vgroup, as UInt32.
     Sid,
 }
 
@@ -111,11 +114,11 @@ pub enum Output {
 pub enum Order {
     /// No particular order.
     Any,
-    /// By sid, then by key ascending.
+    /// Table by table in the order of their series ids, and by ascending timestamp within each table.
     SeriesTime,
-    /// By key ascending, over all series.
+    /// By ascending timestamp, across all tables.
     TimeAscending,
-    /// By key descending, over all series.
+    /// By descending timestamp, across all tables.
     TimeDescending,
 }
 
@@ -133,7 +136,7 @@ pub struct ColumnFilter {
 /// A request to list tables and their tags.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct TagsRequest {
-    /// The relation.
+    /// The relation, usually a super table, whose tables are listed.
     pub relation: Arc<Relation>,
     /// The timestamp precision of the database.
     pub precision: Precision,
@@ -141,7 +144,7 @@ pub struct TagsRequest {
     pub tags: Vec<ColumnId>,
     /// The tables to list.
     pub series: Series,
-    /// Whether to return only the sid and the tags, without the name, the uid and the creation time.
+    /// Whether to return only each table's series id and tags, without its name, cluster-wide id and creation time.
     pub bare: bool,
 }
 
@@ -150,7 +153,7 @@ pub struct TagsRequest {
 pub struct StatisticsRequest {
     /// The relation.
     pub relation: Arc<Relation>,
-    /// The range of keys to estimate for. Rows are assumed to be spread evenly.
+    /// The time range for which the rows are estimated, assuming that they are spread evenly over time.
     pub range: TimeRange,
 }
 

@@ -13,14 +13,15 @@ const RETRY_MS: i64 = 60_000;
 pub struct Schedule {
     /// A random id that distinguishes the schedule from an earlier one of the same name.
     pub id: u64,
-    /// The databases to back up, by name, so that a database that replaces another is backed up too. Empty means the
-    /// whole cluster.
+    /// The names of the databases to back up; empty means the whole cluster. Names are used instead of ids so that a
+    /// database that is dropped and created again is still backed up.
     pub databases: Vec<String>,
     /// The object store, and the options of each backup.
     pub options: BackupOptions,
     /// Seconds between two backups; at least 1.
     pub every_s: u32,
-    /// Backups are due at this millisecond since the epoch, and at whole intervals before and after it.
+    /// The time to which the schedule is aligned, in milliseconds since the epoch. Backups are due at this time plus or
+    /// minus any multiple of `every_s`.
     pub at_ms: i64,
     /// The retention policy for old backups. With `None`, no backup is deleted.
     pub retention: Option<Retention>,
@@ -42,7 +43,7 @@ pub struct Retention {
 pub struct ScheduleStatus {
     /// The start of the last run.
     pub started_ms: Option<i64>,
-    /// The transaction of the run's backup, until the run has ended.
+    /// The transaction id of the scheduled backup that is in progress. `None` between runs.
     pub transaction: Option<u64>,
     /// The start of the last run that made a backup.
     pub succeeded_ms: Option<i64>,
@@ -84,11 +85,12 @@ pub enum ScheduleChange {
         /// Whether to do nothing if the schedule does not exist.
         if_exists: bool,
     },
-    /// Replaces the status of a schedule, unless another leader has changed it meanwhile.
+    /// Updates the status of a backup schedule by compare-and-set, so that an old and a new mnode leader cannot both
+    /// start the same run.
     Advance {
         /// The id of the schedule.
         id: u64,
-        /// The status that the leader saw.
+        /// The status that the schedule must still have. Otherwise the change is ignored.
         from: ScheduleStatus,
         /// The new status.
         to: ScheduleStatus,

@@ -11,8 +11,8 @@ use crate::presets::Ttl;
 use crate::text_types;
 use crate::types::{DataType, Value};
 
-/// The kind of a relation. Child tables, the fourth kind of table, are not relations: they are stored in the vgroups of
-/// their super table.
+/// The kind of a relation, which is a table defined in the catalog. Child tables are not relations: their definitions
+/// are stored in the vgroups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum RelationKind {
     /// `CREATE STABLE`: schema and tags, shared by its child tables.
@@ -32,7 +32,8 @@ pub struct Column {
     pub name: String,
     /// The data type.
     pub data_type: DataType,
-    /// False for the key of a time series and for `NOT NULL` and `PRIMARY KEY` columns.
+    /// Whether the column may be NULL. False for the timestamp key of a time series, and for `NOT NULL` and
+    /// `PRIMARY KEY` columns.
     pub nullable: bool,
     /// The `DEFAULT` expression as SQL text, for plain tables.
     pub default: Option<String>,
@@ -45,11 +46,11 @@ pub struct Column {
 /// The encoding and compression options of a column.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Compression {
-    /// `ENCODE 'x'`.
+    /// The column's ENCODE option: a type-specific encoding, such as `delta-i`.
     pub encode: Option<String>,
-    /// `COMPRESS 'x'`.
+    /// The column's COMPRESS option: a compression algorithm, such as `lz4`.
     pub compress: Option<String>,
-    /// `LEVEL 'x'`.
+    /// The column's LEVEL option: the compression level, such as `medium`.
     pub level: Option<String>,
 }
 
@@ -140,15 +141,15 @@ pub struct Relation {
     pub kind: RelationKind,
     /// The schema version, which increases with every ALTER.
     pub version: u32,
-    /// Columns in order, the key first.
+    /// The columns in declaration order. In a time series, the first is the timestamp key.
     pub columns: Vec<Column>,
     /// Tags in order; empty unless `kind` is [`RelationKind::Super`].
     pub tags: Vec<Column>,
     /// The id that the next added column or tag gets.
     pub next_column: ColumnId,
-    /// `PRIMARY KEY` columns of a plain table, or the composite key of a time series; empty otherwise.
+    /// The `PRIMARY KEY` columns of a plain table. Empty if it has none, and for a time series.
     pub primary_key: Vec<ColumnId>,
-    /// `COMMENT`.
+    /// The text of the table's COMMENT clause.
     pub comment: Option<String>,
     /// The creation time, in milliseconds since the epoch.
     pub created_ms: i64,
@@ -213,7 +214,8 @@ pub struct ChildTable {
 }
 
 impl ChildTable {
-    /// The hidden tag that holds the comment. No declared tag has the id of the key column.
+    /// The id of the hidden tag that stores a child table's comment. It reuses the id of the timestamp column, which no
+    /// declared tag can have.
     pub const COMMENT_TAG: ColumnId = ColumnId::KEY;
 
     /// Returns the tags that every child table has in addition to the declared ones: its TTL and its comment.

@@ -21,7 +21,7 @@ macro_rules! sql_states {
         }
 
         impl SqlState {
-            /// Every state, in the order of the table.
+            /// All SQLSTATEs that this server defines, in declaration order.
             pub const ALL: &'static [Self] = &[$(Self::$name,)+];
 
             /// Returns the five-character code that is sent to clients.
@@ -42,7 +42,7 @@ macro_rules! sql_states {
                 match self { $(Self::$name => Retry::$retry,)+ }
             }
 
-            /// Returns the state with this code, if the table has it.
+            /// Returns the SQLSTATE with this five-character code, or `None` if this server does not define it.
             #[must_use]
             pub fn from_code(code: &str) -> Option<Self> {
                 match code { $($code => Some(Self::$name),)+ _ => None }

@@ -13,7 +13,8 @@ pub type KeyId = [u8; 6];
 /// The catalog's record of the object stores that the cluster uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stores {
-    /// The stores that contain this cluster's marker, the most recently marked one last.
+    /// The object stores to which this cluster has written its marker, a small object whose absence later reveals an
+    /// unmounted or emptied store. The most recently marked store is last.
     pub marked: Vec<MarkedStore>,
     /// The URLs of stores whose WAL archive the operator turned off while it was failing. A new archive there starts
     /// from scratch.
@@ -23,18 +24,19 @@ pub struct Stores {
 }
 
 impl Stores {
-    /// Returns the record of the store at `url`, if the cluster has marked it.
+    /// Returns the record of the object store at `url`, or `None` if the cluster is not known to have written to it.
     #[must_use]
     pub fn get(&self, url: &str) -> Option<&MarkedStore> {
         self.marked.iter().find(|store| store.url == url)
     }
 }
 
-/// An object store that contains this cluster's marker.
+/// An object store to which this cluster has written its marker, a small object whose absence later reveals that the
+/// store is unmounted or was emptied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MarkedStore {
     /// The normalized URL.
     pub url: String,
-    /// The key with which the cluster encrypts its objects there.
+    /// The id of the key with which the cluster encrypts its objects in this store. `None` if they are unencrypted.
     pub key: Option<KeyId>,
 }

@@ -3,20 +3,20 @@
 use arrow::datatypes::TimeUnit;
 use serde::{Deserialize, Serialize};
 
-/// The length of one timestamp tick: the `PRECISION` of a database.
+/// The unit in which a database counts timestamps: its `PRECISION` option. One such unit is called a *tick*.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Precision {
-    /// `'ms'`.
+    /// Milliseconds: `PRECISION 'ms'`.
     #[default]
     Milli,
-    /// `'us'`.
+    /// Microseconds: `PRECISION 'us'`.
     Micro,
-    /// `'ns'`.
+    /// Nanoseconds: `PRECISION 'ns'`.
     Nano,
 }
 
 impl Precision {
-    /// Returns the number of ticks in one second.
+    /// Returns the number of timestamp units (ticks) in one second, such as 1,000 for millisecond precision.
     #[must_use]
     pub const fn ticks_per_second(self) -> i64 {
         match self {
@@ -26,7 +26,7 @@ impl Precision {
         }
     }
 
-    /// Returns the number of nanoseconds in one tick.
+    /// Returns the number of nanoseconds in one timestamp unit (tick), such as 1,000 for microsecond precision.
     #[must_use]
     pub const fn nanos_per_tick(self) -> i64 {
         1_000_000_000 / self.ticks_per_second()
@@ -52,8 +52,8 @@ impl Precision {
         }
     }
 
-    /// Returns the largest timestamp that a row may have: 2970-01-01, or 2262-01-01 in nanoseconds. These are
-    /// TDengine's limits.
+    /// Returns the largest timestamp that a row may have, in this precision. As in TDengine, it is 2970-01-01 for
+    /// milliseconds and microseconds, and 2262-01-01 for nanoseconds.
     #[must_use]
     pub const fn max_ticks(self) -> i64 {
         match self {
@@ -64,35 +64,35 @@ impl Precision {
     }
 }
 
-/// An inclusive range of timestamps, in ticks.
+/// An inclusive range of timestamps, in the database's precision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TimeRange {
-    /// The first tick in the range.
+    /// The first timestamp in the range.
     pub min: i64,
-    /// The last tick in the range.
+    /// The last timestamp in the range, inclusive.
     pub max: i64,
 }
 
 impl TimeRange {
-    /// The range of all ticks.
+    /// The range that contains every timestamp.
     pub const ALL: Self = Self { min: i64::MIN, max: i64::MAX };
 
-    /// The empty range. Its hull with another range is that range.
+    /// The empty range. Extending it by another range with [`TimeRange::hull`] gives exactly that other range.
     pub const NONE: Self = Self { min: i64::MAX, max: i64::MIN };
 
-    /// Returns the smallest range that contains all of these ticks.
+    /// Returns the smallest range that contains all of these timestamps.
     #[must_use]
     pub fn covering(ticks: impl IntoIterator<Item = i64>) -> Self {
         ticks.into_iter().fold(Self::NONE, |range, tick| range.hull(Self { min: tick, max: tick }))
     }
 
-    /// Returns whether the range contains no tick.
+    /// Returns whether the range contains no timestamp.
     #[must_use]
     pub const fn is_empty(self) -> bool {
         self.min > self.max
     }
 
-    /// Returns whether the range contains `tick`.
+    /// Returns whether the range contains the timestamp `tick`.
     #[must_use]
     pub const fn contains(self, tick: i64) -> bool {
         self.min <= tick && tick <= self.max
@@ -110,7 +110,7 @@ impl TimeRange {
         Self { min: self.min.min(other.min), max: self.max.max(other.max) }
     }
 
-    /// Returns whether the two ranges have a tick in common.
+    /// Returns whether the two ranges have a timestamp in common.
     #[must_use]
     pub fn overlaps(self, other: Self) -> bool {
         !self.intersect(other).is_empty()

@@ -13,7 +13,7 @@ use crate::time::Precision;
 /// The type of a column or tag. Lengths of strings are in bytes for VARCHAR and VARBINARY, in characters for NCHAR.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum DataType {
-    /// `TIMESTAMP`: ticks in the database's precision.
+    /// `TIMESTAMP`: milliseconds, microseconds or nanoseconds since the epoch, depending on the database's precision.
     Timestamp,
     /// `BOOL`.
     Bool,
@@ -45,7 +45,7 @@ pub enum DataType {
     Varbinary(u32),
     /// `GEOMETRY(n)`: well-known binary of at most n bytes, kept as bytes.
     Geometry(u32),
-    /// `JSON`: as a tag, and as a column of a plain table.
+    /// `JSON`. Allowed only for a tag, or for a column of a plain table.
     Json,
     /// `DECIMAL(precision, scale)`: at most 38 digits.
     Decimal(u8, i8),
@@ -73,12 +73,12 @@ macro_rules! text_types {
 }
 
 impl DataType {
-    /// The type used for PostgreSQL's `numeric` without a precision. Values with more digits on either side of the
-    /// decimal point are rejected. Every BIGINT fits.
+    /// The type used for PostgreSQL's `numeric` without a precision. It has 19 digits on each side of the decimal
+    /// point, so every BIGINT fits. Values with more digits are rejected.
     pub const NUMERIC: Self = Self::Decimal(38, 19);
 
-    /// Returns the type to use instead of this one in a time series, or in a cluster whose feature level does not
-    /// support it.
+    /// Returns VARCHAR for CHAR, JSON for JSONB, and any other type unchanged. The substitute is used where those two
+    /// are not supported: in time-series tables, and in a cluster with older dnodes.
     #[must_use]
     pub const fn fallback_type(self) -> Self {
         match self {
@@ -211,11 +211,12 @@ pub enum Value {
     Null,
     /// A boolean.
     Bool(bool),
-    /// A signed integer of any size, the ticks of a timestamp, or the days of a date.
+    /// A signed integer of any size. Also holds a timestamp in the database's precision, or a date as days since the
+    /// epoch.
     Int(i64),
     /// Any unsigned integer.
     UInt(u64),
-    /// FLOAT (widened) or DOUBLE.
+    /// A DOUBLE, or a FLOAT converted to 64 bits.
     Float(f64),
     /// The unscaled digits of a DECIMAL.
     Decimal(i128),

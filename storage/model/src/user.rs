@@ -24,13 +24,13 @@ impl User {
 pub struct UserFields {
     /// The new password; `Some(None)` removes it.
     pub password: Option<Option<ScramVerifier>>,
-    /// See [`User::superuser`].
+    /// Whether the user has all privileges. `None` leaves this unchanged.
     pub superuser: Option<bool>,
-    /// See [`User::enabled`].
+    /// Whether the user may log in. `None` leaves this unchanged.
     pub enabled: Option<bool>,
-    /// See [`User::sysinfo`].
+    /// Whether the user may read the system tables. `None` leaves this unchanged.
     pub sysinfo: Option<bool>,
-    /// See [`User::createdb`].
+    /// Whether the user may create databases. `None` leaves this unchanged.
     pub createdb: Option<bool>,
 }
 

@@ -1,11 +1,12 @@
 //! The request and the result of VERIFY REPLICA, which compares the contents of two paired clusters.
 
-/// A VERIFY REPLICA statement.
+/// The arguments of VERIFY REPLICA, which compares replicated databases with those of the source cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verification {
-    /// The replica whose databases are compared; None means all replicas.
+    /// The name of the REPLICA object (CREATE REPLICA) whose databases are compared with their source. `None` means
+    /// all.
     pub replica: Option<String>,
-    /// The databases to compare; empty means all of the replica.
+    /// The databases to compare. Empty means all that the selected REPLICA object replicates.
     pub databases: Vec<String>,
     /// Whether differences are repaired.
     pub repair: bool,
@@ -18,7 +19,7 @@ pub struct Finding {
     pub database: String,
     /// The name of the table or view; None if the finding concerns the whole database.
     pub table: Option<String>,
-    /// The outcome.
+    /// The result of comparing the table or database between the two clusters.
     pub status: FindingStatus,
     /// A description of the difference.
     pub detail: String,
@@ -29,13 +30,13 @@ pub struct Finding {
 pub enum FindingStatus {
     /// No difference was found.
     Equal,
-    /// The data was written to during every attempt to compare it.
+    /// No result: concurrent writes changed the data during every attempt to compare it.
     Changing,
     /// The data differed, and has been repaired.
     Repaired,
     /// The data could not be compared, for example because the link is lagging.
     Unknown,
-    /// The data differs although the link has caught up.
+    /// The data differs between the two clusters, although replication has caught up.
     Different,
 }
 

@@ -21,14 +21,14 @@ pub struct WriteBatch {
     pub changes: Vec<Change>,
 }
 
-/// One change in a [`WriteBatch`]. It refers to tables by name, and the vgroup that owns a name resolves it to a sid.
+/// One change in a [`WriteBatch`]. It refers to tables by name, and the vgroup that stores a table looks up its id.
 #[derive(Clone, Debug)]
 pub enum Change {
     /// Rows of one relation, for any number of its tables.
     Rows(RowBatch),
-    /// Creates empty child tables, or the single series of a normal or plain table.
+    /// Creates empty tables in their vgroups: child tables of a super table, or the storage of a normal or plain table.
     CreateTables {
-        /// The relation of the tables.
+        /// The id of the relation, usually a super table, that the new tables belong to.
         suid: Suid,
         /// The tables to create.
         tables: Vec<NewTable>,
@@ -36,9 +36,9 @@ pub enum Change {
         /// 42P07.
         if_not_exists: bool,
     },
-    /// Drops child tables, or the single series of a normal or plain table.
+    /// Drops tables from their vgroups: child tables of a super table, or the storage of a normal or plain table.
     DropTables {
-        /// The relation of the tables.
+        /// The id of the relation, usually a super table, that the dropped tables belong to.
         suid: Suid,
         /// The names of the tables.
         names: Vec<String>,
@@ -60,22 +60,22 @@ pub enum Change {
     },
     /// DELETE of whole time ranges.
     DeleteRange {
-        /// The relation.
+        /// The relation to delete rows from.
         suid: Suid,
         /// The tables to delete from.
         tables: Tables,
-        /// The range of keys to delete.
+        /// The timestamps to delete, or the row ids in a plain table.
         range: TimeRange,
     },
     /// DELETE of single rows.
     DeleteKeys {
-        /// The relation.
+        /// The relation to delete rows from.
         suid: Suid,
         /// Table of each row, as an index into `names`.
         ordinals: Vec<u32>,
-        /// The tables.
+        /// The names of the tables to delete rows from.
         names: Vec<String>,
-        /// The key of each row.
+        /// For each row to delete, its timestamp, or its row id in a plain table.
         keys: Vec<i64>,
     },
 }
@@ -128,7 +128,7 @@ pub struct TableRef {
 /// `tables`.
 #[derive(Clone, Debug)]
 pub struct RowBatch {
-    /// The relation.
+    /// The relation that the rows are written to.
     pub suid: Suid,
     /// The version of the relation that the columns were checked against.
     pub version: u32,
@@ -136,20 +136,22 @@ pub struct RowBatch {
     pub tables: Vec<TableRef>,
     /// For each row its table, as an index into `tables`. Empty when there is one table.
     pub ordinals: Vec<u32>,
-    /// The key of each row.
+    /// The timestamp of each row, or its row id in a plain table.
     pub keys: Keys,
-    /// The specified columns, without the key. An omitted column is absent in every row.
+    /// The values of the columns that the statement specifies, without the timestamp or row id. In a row that already
+    /// exists, the other columns keep their values.
     pub columns: Vec<WriteColumn>,
 }
 
-/// The temporary row id of the first row that a transaction adds to a plain table. Further rows get consecutive ids. No
-/// stored row has such an id, and no change that is written may refer to one.
+/// The first of the temporary row ids that a transaction gives to its uncommitted rows in a plain table; further rows
+/// count up from it. These ids must never appear in a write that is sent to storage.
 pub const UNCOMMITTED_ROW_ID: i64 = 1 << 62;
 
 /// The keys of a batch of rows: either explicit, or assigned by the vnode.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Keys {
-    /// Timestamps in ticks, or the row ids of existing rows (UPDATE of a plain table).
+    /// Keys that the writer supplies: timestamps in the database's precision, or the row ids of existing rows (UPDATE
+    /// of a plain table).
     Given(Vec<i64>),
     /// This many new rows of a plain table, whose row ids are assigned when the entry is applied.
     Assigned(usize),
@@ -179,7 +181,8 @@ pub struct WriteColumn {
     pub id: ColumnId,
     /// The column type. `values` has the type `data_type.arrow(precision)`.
     pub data_type: DataType,
-    /// Values; a null is an explicit NULL.
+    /// The column's value for each row. A null here writes NULL, unless `absent` marks the row as not specifying the
+    /// column.
     pub values: ArrayRef,
     /// The rows that do not specify this column, and so keep their old value. `None` if every row specifies it.
     pub absent: Option<BooleanBuffer>,
@@ -234,8 +237,8 @@ pub struct Outcome {
 pub struct ShardOutcome {
     /// The vgroup.
     pub vgroup: VgroupId,
-    /// The effect if the part was applied. An error means that none of it was applied, or, with SQLSTATE 40003, that
-    /// the outcome is unknown.
+    /// The counts of affected rows and tables, if the vgroup applied its part of the write. An error means that it
+    /// applied nothing, except for SQLSTATE 40003, which means that the outcome is unknown.
     pub result: Result<Effect, Error>,
 }
 
@@ -246,7 +249,7 @@ pub struct Effect {
     pub written: u64,
     /// Rows that existed and were deleted.
     pub deleted: u64,
-    /// Tables that did not exist before.
+    /// The number of tables that the write created.
     pub created: u64,
     /// Tables dropped.
     pub dropped: u64,

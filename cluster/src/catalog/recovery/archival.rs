@@ -8,12 +8,13 @@ use super::archive::{self, DEFAULT_ARCHIVE_INTERVAL_S};
 use super::{is_empty_initial_database, standby};
 use crate::catalog::database;
 
-/// The number of a dnode's past processes whose final archive segments, written at shutdown, are still accepted.
-/// Several are needed because such a segment stays unread for as long as its object store is unreachable.
+/// The number of past process ids remembered per dnode, to recognize the archive segments that those processes wrote at
+/// shutdown. One is not enough: a dnode may restart several times before the object store is reachable and the segment
+/// is read.
 const STOP_AUTHORS_MAX: usize = 64;
 
-/// Applies a change to one of these: the cluster-wide archive setting, the write lock of DROP DATABASE, the processes
-/// that may write an archive segment at shutdown, or a standby's source cluster.
+/// Applies an [`ArchivalChange`] to the catalog, such as ALTER CLUSTER WAL_ARCHIVE or the write lock that DROP DATABASE
+/// takes.
 pub(super) fn apply(catalog: &mut Catalog, change: &ArchivalChange, stamp_ms: i64) -> Result<()> {
     match change {
         ArchivalChange::SetClusterArchive { url, interval_s, seed } => {
@@ -70,8 +71,9 @@ pub(crate) fn list_unarchived(catalog: &Catalog) -> impl Iterator<Item = &Databa
     all.filter(|database| needs_archive(catalog, database) && !catalog.recovery.archives.contains_key(&database.id))
 }
 
-/// Returns whether a database should be archived. An empty `postgres` database is not, because its base backup would
-/// become the newest backup in an object store that a new cluster is about to restore from.
+/// Returns whether a database should have a WAL archive. A standby's databases should not, and neither should an empty
+/// `postgres` database: a new cluster would back it up at once, and a restore would then pick that backup as the
+/// newest.
 fn needs_archive(catalog: &Catalog, database: &Database) -> bool {
     !catalog.is_standby() && !is_empty_initial_database(database)
 }
@@ -112,8 +114,8 @@ fn enable_cluster_archive(catalog: &mut Catalog, database: DatabaseId, stamp_ms:
     archive::configure(catalog, database, (Some(&url), Some(interval_s)), timeline, stamp_ms)
 }
 
-/// Starts archiving the databases that need an archive in `catalog` but did not in `old`: new, restored and promoted
-/// databases.
+/// Enables the cluster-wide WAL archive for the databases that were created, restored or promoted from standby since
+/// the previous catalog, `old`.
 pub(super) fn archive_new_databases(old: &Catalog, catalog: &mut Catalog, stamp_ms: i64) {
     if catalog.archival.cluster.is_none() {
         return;

@@ -11,10 +11,11 @@ pub(crate) const DEFAULT_ARCHIVE_INTERVAL_S: u32 = 10;
 /// The maximum number of DDL changes that are kept while the object store is unreachable.
 const EDITS_MAX: usize = 10_000;
 
-/// The number of archive gaps that are remembered.
+/// The maximum number of gaps (periods that cannot be restored) that the catalog remembers for one WAL archive.
 const GAPS_MAX: usize = 20;
 
-/// Sets the archive URL or interval of a database. An empty URL disables archiving, and a new URL starts `timeline`.
+/// Sets the WAL archive URL or interval of a database. An empty URL disables archiving. A new URL starts a new sequence
+/// of segments, which gets the id `timeline`.
 pub(super) fn configure(
     catalog: &mut Catalog,
     database: DatabaseId,
@@ -43,7 +44,8 @@ pub(super) fn configure(
     Ok(())
 }
 
-/// Records a report from the archiver of `timeline`: a new author, a written segment, its health or a gap.
+/// Updates the state of a WAL archive with an event that its archiver reports, such as a written segment or a failure.
+/// Does nothing if `timeline` is no longer the current timeline id of any archive.
 pub(super) fn record_report(catalog: &mut Catalog, timeline: u64, news: &ArchiveEvent) {
     let Some(own) = catalog.recovery.archives.values_mut().find(|own| own.timeline == timeline) else { return };
     match news {

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use model::ddl_log::{DestructiveDdl, PendingDestructiveDdl};
 use model::{Catalog, DatabaseId};
 
-/// The maximum number of erasures per database that wait for the next archive segment.
+/// The maximum number of DROP TABLE and TRUNCATE statements per database that wait to be listed in the WAL archive.
+/// Further ones still run, but are not listed.
 const PENDING_MAX: usize = 10_000;
 
-/// Records a destructive statement that is about to run, so that the WAL archive can list it. The statement runs no
-/// earlier than the millisecond after `stamp_ms`.
+/// Records a DROP of child tables or a TRUNCATE that is about to run, so that SHOW ARCHIVED DDL can list it. It is
+/// dated `stamp_ms + 1`, the earliest time at which it can take effect.
 pub(super) fn record(catalog: &mut Catalog, database: DatabaseId, statement: &str, stamp_ms: i64) {
     let Some(archiving) = catalog.recovery.archives.get(&database) else { return };
     let pending = catalog.erasures.entry(database).or_default();
@@ -24,7 +25,8 @@ pub(super) fn record(catalog: &mut Catalog, database: DatabaseId, statement: &st
     pending.push(Arc::new(PendingDestructiveDdl { timeline: archiving.timeline, cut: archiving.segments, erasure }));
 }
 
-/// Removes the erasures that are already archived, and those whose timeline has ended.
+/// Forgets the recorded DROP TABLE and TRUNCATE statements that are now in the WAL archive, and those whose archive was
+/// turned off or has started over.
 pub(super) fn prune(catalog: &mut Catalog) {
     catalog.erasures.retain(|database, pending| {
         let Some(archiving) = catalog.recovery.archives.get(database) else { return false };
@@ -33,7 +35,7 @@ pub(super) fn prune(catalog: &mut Catalog) {
     });
 }
 
-/// Returns the erasures to include in the next archive segment of a database.
+/// Returns the recorded DROP TABLE and TRUNCATE statements to include in a database's next archive segment.
 pub(crate) fn pending(catalog: &Catalog, database: DatabaseId) -> Vec<DestructiveDdl> {
     catalog.erasures.get(&database).into_iter().flatten().map(|of| of.erasure.clone()).collect()
 }

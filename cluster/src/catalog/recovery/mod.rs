@@ -1,5 +1,5 @@
 //! Catalog changes for backups, restores, WAL archives and standby clusters. The jobs themselves run in
-//! `node/recovery/`.
+//! `backup/`, `restore/`, `wal_archive/` and `standby/`.
 
 pub(crate) mod archival;
 mod archive;
@@ -22,7 +22,8 @@ use super::{ROOT, moves};
 pub(crate) use archive::DEFAULT_ARCHIVE_INTERVAL_S;
 pub(crate) use restore::is_empty_initial_database;
 
-/// The maximum number of concurrent backups. Each one may keep obsolete runs on disk.
+/// The maximum number of concurrent backups. Each one uses disk space, because it keeps data files that compaction
+/// would otherwise delete.
 pub(crate) const BACKUPS_MAX: usize = 16;
 
 /// The number of finished backups and restores whose outcome is kept.
@@ -89,7 +90,8 @@ pub(super) fn apply(catalog: &mut Catalog, change: &RecoveryChange, stamp_ms: i6
     Ok(CatalogOutcome::Done)
 }
 
-/// Updates restores and WAL archives after any change has turned `old` into `catalog`.
+/// Runs after every catalog change, with `old` as the previous catalog. Completes finished restores, starts archiving
+/// new databases, and queues schema changes for the WAL archives.
 pub(super) fn after_change(old: &Catalog, catalog: &mut Catalog, stamp_ms: i64) {
     restore::finish_restores(catalog);
     archival::archive_new_databases(old, catalog, stamp_ms);

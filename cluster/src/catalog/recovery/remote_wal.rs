@@ -8,7 +8,7 @@ use model::{Catalog, DatabaseId, Result, error};
 use super::standby;
 use crate::catalog::database;
 
-/// Enables the remote WAL of a database with the given linger time, or disables it if `linger_ms` is `None`.
+/// Enables the remote WAL of a database, with `linger_ms` as the minimum time between two uploads. `None` disables it.
 pub(super) fn configure(catalog: &mut Catalog, id: DatabaseId, linger_ms: Option<u32>) -> Result<()> {
     database(catalog, id)?;
     match linger_ms {
@@ -45,9 +45,10 @@ pub(in crate::catalog) fn check(old: &Catalog, catalog: &Catalog) -> Result<()> 
 pub(crate) enum AffectedArchives {
     /// The archive of one database.
     Database(DatabaseId),
-    /// All encrypted archives, which also record the users.
+    /// The change concerns user accounts. It goes to every encrypted WAL archive, because only those store users.
     Users,
-    /// No archive, or the operation archives the change itself.
+    /// No WAL archive needs an update: the change is not archived at all, or the statement that makes it archives it
+    /// itself.
     None,
 }
 

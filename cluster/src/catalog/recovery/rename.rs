@@ -13,14 +13,15 @@ use model::{Catalog, DatabaseId, Result, error, fail};
 use super::{backups, begin_backup, standby};
 use crate::catalog::{FIRST_DATABASE, check_database_name, database};
 
-/// Returns the transaction of a running backup that includes the database. If that backup ended after the new base
-/// backup, the old name would appear to be the newest.
+/// Returns the transaction id of a running backup that includes the database. A rename must wait for it: if it finished
+/// after the backup that records the new name, the object store would show the old name as current.
 pub(crate) fn running_backup(catalog: &Catalog, id: DatabaseId) -> Option<u64> {
     let includes = |backup: &Backup| backup.databases.is_empty() || backup.databases.contains(&id);
     backups(catalog).find(|(_, backup)| includes(backup)).map(|(transaction, _)| transaction)
 }
 
-/// Checks a rename for the errors that waiting would not resolve.
+/// Checks that the database may be renamed and that the new name is valid and free. It does not check for a running
+/// backup, which only delays a rename.
 pub(crate) fn check(catalog: &Catalog, rename: &DatabaseRename) -> Result<()> {
     if catalog.is_standby() {
         return Err(standby::read_only_error());
@@ -34,7 +35,10 @@ pub(crate) fn check(catalog: &Catalog, rename: &DatabaseRename) -> Result<()> {
             ObjectInUse,
             "database \"{name}\" cannot be renamed: it is replicated with another cluster"
         )
-        .with_hint("Remove it from the replicas of both clusters, rename it in both, and add it again"));
+        .with_hint(
+            "On both clusters, stop replicating it with ALTER REPLICA … DROP DATABASE, rename it, and then run \
+             ALTER REPLICA … ADD DATABASE",
+        ));
     }
     check_database_name(catalog, &rename.name, false)
 }
@@ -58,7 +62,7 @@ pub(super) fn apply(
         let Some(query) = rename.views.get(&view.suid) else {
             return Err(error!(
                 SerializationFailure,
-                "view \"{}\" was created while database \"{old}\" was being renamed", view.name
+                "cannot rename database \"{old}\": view \"{}\" was created in it concurrently", view.name
             )
             .with_hint("Run the statement again"));
         };

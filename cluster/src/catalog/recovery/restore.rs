@@ -19,7 +19,8 @@ pub(crate) fn is_empty_initial_database(database: &Database) -> bool {
     database.name == FIRST_DATABASE && database.relations.is_empty() && database.views.is_empty()
 }
 
-/// Returns whether a restored database may take this name, replacing any database that has it.
+/// Returns whether a database may be restored under `name`. The name must be free or belong to the empty initial
+/// `postgres` database, except on a standby, which replaces existing databases.
 fn can_take_name(catalog: &Catalog, name: &str) -> bool {
     catalog.is_standby() || catalog.database(name).is_none_or(|database| is_empty_initial_database(database))
 }
@@ -71,7 +72,8 @@ pub(super) fn begin(
     )))
 }
 
-/// Assigns new ids and replicas to the chosen vgroups of a restore. Leaves the catalog unchanged on failure.
+/// Gives new ids to the vgroups of a restore for which `is_chosen` is true, and places their replicas on dnodes. Leaves
+/// the catalog unchanged on failure.
 fn place_vgroups(
     catalog: &mut Catalog,
     slice: &mut DatabaseMetadata,
@@ -95,8 +97,8 @@ fn place_vgroups(
     Ok(())
 }
 
-/// Moves the vgroups of a restore that are waiting for a dnode to other dnodes, if possible. Their replicas are then
-/// built from scratch.
+/// Reassigns the vgroups whose restore is blocked by unreachable dnodes to other dnodes, if possible. Their restore
+/// then starts over.
 fn relocate_waiting_vgroups(catalog: &mut Catalog, transaction: u64, restore: &Restore) {
     let mut moved = restore.clone();
     if place_vgroups(catalog, &mut moved.slice, |catalog, vgroup| !catalog.awaited_dnodes(vgroup).is_empty()).is_err() {
@@ -124,7 +126,8 @@ fn reassign_suids(catalog: &mut Catalog, restore: &mut Restore) {
     slice.numbers = IdCounters { suid: catalog.next.suid, serials: serials.collect() };
 }
 
-/// Records that a replica of a restore has been built, and which damaged data it found.
+/// Records that a replica has finished restoring. `damaged` describes the data that it skipped because of damage in the
+/// object store.
 pub(super) fn record_built_replica(catalog: &mut Catalog, transaction: u64, replica: u64, damaged: &[String]) {
     if let Some(TransactionKind::Restore(restore)) =
         catalog.work.transactions.get_mut(&transaction).map(|own| &mut own.purpose)
@@ -152,8 +155,8 @@ pub(super) fn finish_restores(catalog: &mut Catalog) {
     }
 }
 
-/// Returns whether a majority of the vgroup's replicas is built and all others are unreachable. Those are rebuilt from
-/// the majority later.
+/// Returns whether a vgroup counts as restored: a majority of its replicas have finished, and all others are
+/// unreachable. The unreachable ones copy the data from the majority later.
 fn is_built(catalog: &Catalog, restore: &Restore, vgroup: &Vgroup) -> bool {
     let (built, rest): (Vec<&Replica>, Vec<_>) = vgroup.vnodes().partition(|of| restore.built.contains_key(&of.id));
     built.len() > rest.len() && rest.iter().all(|replica| catalog.work.unreachable.contains_key(&replica.dnode))
@@ -167,7 +170,7 @@ fn check(catalog: &Catalog, restore: &Restore) -> Result<()> {
         {
             return Err(error!(
                 SerializationFailure,
-                "dnode {} was dropped while database \"{name}\" was being restored", leaves.dnode.0
+                "cannot restore database \"{name}\": dnode {}, which was to host it, is being dropped", leaves.dnode.0
             )
             .with_hint("Run the statement again"));
         }
@@ -180,7 +183,7 @@ fn check(catalog: &Catalog, restore: &Restore) -> Result<()> {
         }
     }
     if !can_take_name(catalog, name) {
-        fail!(DuplicateDatabase, "tables were created in database \"{name}\" while it was being restored");
+        fail!(DuplicateDatabase, "cannot restore over database \"{name}\": tables were created in it meanwhile");
     }
     Ok(())
 }

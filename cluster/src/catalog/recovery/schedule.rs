@@ -64,8 +64,9 @@ fn create(catalog: &mut Catalog, name: &str, schedule: &Schedule) -> Result<()> 
     };
     let conflicts = |other: &Schedule| other.options.url == *url && other.retention != schedule.retention;
     if let Some((other, _)) = schedules.iter().find(|(_, other)| conflicts(other) && overlaps(other)) {
-        let message =
-            format!("backup schedule \"{other}\" backs up the same databases to {url} with a different retention");
+        let message = format!(
+            "backup schedule \"{other}\" already backs up the same databases to {url} with a different retention"
+        );
         return Err(error!(InvalidParameterValue, "{message}")
             .with_hint("Give both the same KEEP_BACKUPS and KEEP_DAYS, or different URLs"));
     }

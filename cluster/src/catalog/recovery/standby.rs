@@ -36,8 +36,9 @@ pub(in crate::catalog) fn check_change(catalog: &Catalog, change: &CatalogChange
     if differs && catalog.is_standby() { Err(read_only_error()) } else { Ok(()) }
 }
 
-/// Rejects a change to a user that the next archive segment would undo. The dnode that receives the statement checks
-/// this, not the state machine, because older versions would apply the change.
+/// Rejects a change to a user on a standby that copies its users from the source, which would overwrite the change.
+/// This is checked before the change is proposed, not when it is applied, because dnodes of older versions lack the
+/// check and their catalogs would diverge.
 pub(crate) fn check_user_change(catalog: &Catalog, name: &str) -> Result<()> {
     let follows_users = catalog.recovery.standby.as_ref().is_some_and(|standby| standby.users_ms > 0);
     if follows_users && name != ROOT {
@@ -136,8 +137,8 @@ pub(super) fn record_replay_progress(
     Ok(())
 }
 
-/// Switches the standby to the source cluster `heir`. Each database is restored again from the new source, which need
-/// not have an empty `postgres` database.
+/// Makes the standby follow the cluster with the id `heir`, from which each database is then restored again. An empty
+/// `postgres` database is no longer followed, because the new source may have no backup of it.
 pub(super) fn switch_source(catalog: &mut Catalog, heir: u64) -> Result<()> {
     let empty = catalog.databases.values().find(|own| is_empty_initial_database(own)).map(|own| own.name.clone());
     let standby = standby_mut(catalog)?;
@@ -150,7 +151,7 @@ pub(super) fn switch_source(catalog: &mut Catalog, heir: u64) -> Result<()> {
 pub(super) fn promote(catalog: &mut Catalog) -> Result<()> {
     catalog.recovery.standby.take().ok_or_else(not_standby_error)?;
     for id in restores(catalog).map(|(id, _)| id).collect::<Vec<_>>() {
-        finish_job(catalog, id, Err(error!(QueryCanceled, "the standby was promoted")));
+        finish_job(catalog, id, Err(error!(QueryCanceled, "the restore was canceled by PROMOTE STANDBY")));
     }
     Ok(())
 }

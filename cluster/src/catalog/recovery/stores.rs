@@ -8,8 +8,8 @@ use model::{Catalog, feature_level};
 /// catalog without bound.
 const STORES_MAX: usize = 256;
 
-/// Records that an object store contains this cluster's marker. Above the limit, forgets the oldest store that no
-/// archive uses.
+/// Records that this cluster has written its marker object to an object store, so that an unmounted or emptied store
+/// can be detected later. At [`STORES_MAX`] stores, forgets the oldest that no WAL archive uses.
 pub(super) fn record_marker(catalog: &mut Catalog, store: &MarkedStore) {
     let (stores, archives) = (&mut catalog.stores, &catalog.recovery.archives);
     stores.abandoned.remove(&store.url);
@@ -23,8 +23,8 @@ pub(super) fn record_marker(catalog: &mut Catalog, store: &MarkedStore) {
     stores.marked.push(store.clone());
 }
 
-/// Records an object store as abandoned if a change has disabled its failing archive. A later archive segment shows
-/// that the store works again, and clears the record.
+/// Notes the object stores whose WAL archive was turned off while it was failing, so that a new archive there may start
+/// from scratch. The note is removed when a segment is written to that store again.
 pub(super) fn record_abandoned(old: &Catalog, catalog: &mut Catalog) {
     if catalog.level < feature_level::STORE_MARKERS {
         return;

@@ -7,7 +7,8 @@ use model::{Catalog, Result, error};
 
 use super::database_of_link;
 
-/// Returns an error if the link was abandoned.
+/// Fails if the replication link was abandoned, that is, given up because it stalled with too many deletes waiting to
+/// be sent.
 pub(crate) fn check(catalog: &Catalog, link: u64) -> Result<()> {
     if !catalog.abandoned_links.contains(&link) {
         return Ok(());
@@ -20,7 +21,7 @@ pub(crate) fn check(catalog: &Catalog, link: u64) -> Result<()> {
     .with_hint("Remove the database from the replica, add it again, and run marigraph replica verify --repair"))
 }
 
-/// Removes the records of abandoned links that no longer exist.
+/// Removes the replication links that no longer exist from the catalog's list of abandoned (permanently stalled) links.
 pub(in crate::catalog) fn prune(catalog: &mut Catalog) {
     let mut links = std::mem::take(&mut catalog.abandoned_links);
     links.retain(|link| database_of_link(catalog, *link).is_some());

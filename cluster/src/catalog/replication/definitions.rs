@@ -15,7 +15,8 @@ use super::lineage::Lineage;
 use super::ownership::reconcile;
 use super::schema_mapping::{SourceSchema, conflict_error, diff_schemas};
 
-/// The number of columns after which a batch of schema changes is split, because each batch is one log entry.
+/// Limits the size of a batch of replicated schema changes, which must fit in one log entry. A new batch starts once
+/// the relations in the current one have more columns than this in total.
 const BATCH_COLUMNS_MAX: usize = 20_000;
 
 /// The definition of a database, as the replication source sends it. All ids are the source's.
@@ -30,11 +31,12 @@ pub(crate) struct SourceDefinitions {
     serials: Vec<(Suid, ColumnId, i64)>,
 }
 
-/// A plain table that both clusters have.
+/// A plain (not time-series) table that exists in both this cluster and its replication source, with its definition in
+/// each.
 pub(crate) struct SharedTable<'a> {
     pub(crate) own: &'a Arc<Relation>,
     pub(crate) theirs: &'a Relation,
-    /// The source's ownership record.
+    /// The source cluster's record of which cluster may write the table.
     pub(crate) record: Ownership,
 }
 
@@ -46,7 +48,8 @@ pub(crate) struct SchemaDiff {
 }
 
 impl SourceDefinitions {
-    /// Describes a database for `sink`, its current or future replication sink.
+    /// Collects the schema and replication metadata of a local database, to be sent to the remote database `sink` that
+    /// replicates it or is about to.
     pub(crate) fn for_sink(catalog: &Catalog, database: &Arc<Database>, sink: RemoteDatabase) -> Self {
         let partner = catalog.partner(database.id).filter(|partner| partner.other == sink);
         let dated =
@@ -61,11 +64,11 @@ impl SourceDefinitions {
         }
     }
 
-    /// Returns the objects to drop and to merge, as [`diff_schemas`] does, and the conflicts that block some of the
-    /// drops.
+    /// Compares the source cluster's schema with the local database `own`, and returns the objects to drop and to
+    /// merge.
     ///
-    /// The source may have dropped a plain table that this cluster took over by force. That DROP must not delete the
-    /// rows written here since the takeover.
+    /// If the source has dropped a plain table that this cluster took over by force, the result has a conflict instead
+    /// of a drop, so that the rows written here since the takeover are not deleted.
     pub(crate) fn diff(
         &self,
         catalog: &Catalog,
@@ -133,7 +136,8 @@ impl SourceDefinitions {
         SchemaChanges { position: self.lineage.position(), ..SchemaChanges::default() }
     }
 
-    /// Returns the plain tables that exist in both clusters. `catalog` must already have merged this schema.
+    /// Returns the plain tables that exist in both clusters. The source's definitions in `self` must already have been
+    /// merged into `catalog`.
     pub(crate) fn shared_tables<'a>(&'a self, catalog: &'a Catalog, id: DatabaseId) -> Vec<SharedTable<'a>> {
         let Some((database, inbound)) = catalog.database_by_id(id).zip(catalog.inbound(id)) else { return Vec::new() };
         let plain = self.schema.database.relations.values().filter(|theirs| !theirs.is_time_series());
@@ -151,8 +155,9 @@ impl SourceDefinitions {
         shared.collect()
     }
 
-    /// Returns the changes that update plain table ownership and SERIAL counters, or `None` if they are up to date.
-    /// `catalog` must already have merged this schema.
+    /// Returns the updates, learned from the source cluster, to which cluster writes each plain table and to SERIAL
+    /// counters. `None` if there are none. The source's definitions in `self` must already have been merged into
+    /// `catalog`.
     pub(crate) fn plain_table_changes(&self, catalog: &Catalog, id: DatabaseId) -> Option<SchemaChanges> {
         let (cluster, shared, mut step) = (catalog.cluster_id, self.shared_tables(catalog, id), self.empty_batch());
         for SharedTable { own, theirs, record } in &shared {

@@ -14,13 +14,15 @@ fn local_lifetime(catalog: &Catalog, id: DatabaseId, suid: Suid) -> DatedLifetim
     DatedLifetime { suid, lifetime: catalog.presets.lifetime(id, suid), time_ms }
 }
 
-/// Lists the lifetimes that were set or removed in a database.
+/// Lists the TTL and KEEP settings of a database's relations with their modification times, for the partner cluster.
+/// Removed settings are included, so that the removal is replicated.
 pub(crate) fn list(catalog: &Catalog, database: &Database) -> Vec<DatedLifetime> {
     let all = database.relations.values().map(|relation| local_lifetime(catalog, database.id, relation.suid));
     all.filter(|own| own.lifetime.is_some() || own.time_ms > 0).collect()
 }
 
-/// Returns whether the partner cluster's lifetime for a relation should replace this cluster's.
+/// Returns whether the partner cluster's TTL or KEEP setting for a relation is newer than the local one, and should
+/// replace it.
 pub(crate) fn is_later(catalog: &Catalog, id: DatabaseId, theirs: &DatedLifetime) -> bool {
     // A KEEP without a modification time was set before KEEP was replicated. It must not delete rows that the other
     // cluster was meant to keep.
@@ -38,7 +40,7 @@ pub(crate) fn is_later(catalog: &Catalog, id: DatabaseId, theirs: &DatedLifetime
     rank(theirs) > rank(&local_lifetime(catalog, id, theirs.suid))
 }
 
-/// Applies the partner cluster's lifetimes that are newer than the local ones.
+/// Applies the partner cluster's TTL and KEEP settings that are newer than the local ones.
 pub(super) fn apply_newer(catalog: &mut Catalog, id: DatabaseId, lifetimes: &[DatedLifetime]) -> Result<()> {
     let suids: BTreeSet<Suid> = database(catalog, id)?.relations.values().map(|relation| relation.suid).collect();
     for theirs in lifetimes {
@@ -52,8 +54,8 @@ pub(super) fn apply_newer(catalog: &mut Catalog, id: DatabaseId, lifetimes: &[Da
     Ok(())
 }
 
-/// Records the modification time of a lifetime that `change` has set, and removes the times of the relations that it
-/// has dropped.
+/// Maintains the modification times of TTL and KEEP settings after a catalog change: records the time when a setting
+/// changes, and forgets it when the relation is dropped.
 pub(in crate::catalog) fn after_change(catalog: &mut Catalog, change: &CatalogChange, stamp_ms: i64) {
     match change {
         CatalogChange::Preset(PresetChange::Lifetime(suid, _)) if catalog.level >= feature_level::PAIR_CHECKS => {

@@ -12,19 +12,23 @@ use model::replication::RemoteDatabase;
 use model::{Catalog, DatabaseId, Result, error};
 use serde::{Deserialize, Serialize};
 
-/// The number of dnode starts that the catalog remembers.
+/// The number of recent dnode starts that the catalog remembers, so that a replication partner can detect a rolled-back
+/// data directory.
 const STARTS_MAX: usize = 64;
 
-/// The history of a source's catalog, as it is sent to a sink.
+/// A summary of the source cluster's catalog history. The receiving cluster uses it to detect that either cluster was
+/// rolled back to an older copy of its data.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Lineage {
     starts: BTreeMap<u64, DnodeStart>,
     index: u64,
-    /// The latest position of the sink's catalog that the source has seen.
+    /// The latest point in the receiving cluster's catalog history that the source has seen. If the receiver's history
+    /// lacks it, the receiver was rolled back.
     seen: Option<CatalogPosition>,
 }
 
-/// Records the start of a dnode, which is recognized by the allocation of a writer id.
+/// Adds a dnode start to the catalog's history if the change from `old` to `catalog` allocated a writer id, as every
+/// dnode does when it starts.
 pub(super) fn record_start(old: &Catalog, catalog: &mut Catalog, stamp_ms: i64) {
     if catalog.next.writer != old.next.writer {
         let starts = &mut catalog.partners.starts;
@@ -35,13 +39,14 @@ pub(super) fn record_start(old: &Catalog, catalog: &mut Catalog, stamp_ms: i64) 
     }
 }
 
-/// Records a position of the partner's catalog, unless a later one is known.
+/// Remembers `position` as the latest point seen in the partner cluster's catalog history, unless a later one is
+/// already known.
 pub(super) fn record_position(partner: &mut Partner, position: CatalogPosition) {
     partner.seen = partner.seen.filter(|seen| seen.index > position.index).or(Some(position));
 }
 
-/// Returns whether `position` is part of the history of a catalog that lists these dnode `starts`. Also returns true if
-/// the position is older than all listed starts, because it can no longer be checked.
+/// Returns whether a catalog whose history has these dnode `starts` once went through `position`. False means that it
+/// was rolled back. A position older than all remembered starts cannot be checked, and gives true.
 fn has_passed(starts: &BTreeMap<u64, DnodeStart>, position: CatalogPosition) -> bool {
     let is_forgotten = |number| starts.len() == STARTS_MAX && starts.range(..=number).next().is_none();
     let number = position.start.map_or(0, |(number, _)| number);
@@ -65,21 +70,22 @@ impl Lineage {
         }
     }
 
-    /// Returns the latest position in this history.
+    /// Returns the point that the source's catalog had reached when it sent this history: its log index and its latest
+    /// dnode start.
     pub(crate) fn position(&self) -> CatalogPosition {
         let start = self.starts.last_key_value().map(|(number, start)| (*number, *start));
         CatalogPosition { start, index: self.index }
     }
 
-    /// Returns whether the source has lost changes that the sink has seen. `before` is the sink's catalog from before
-    /// it sent the request.
+    /// Returns whether the source cluster has lost changes that this cluster has already received. `before` must be
+    /// this cluster's catalog from before it requested the source's history.
     pub(crate) fn source_has_lost(&self, before: &Catalog, database: DatabaseId, source: RemoteDatabase) -> bool {
         before.partner(database).is_some_and(|partner| partner.other == source && partner.has_lost_rows)
             || last_seen_position(before, database, source).is_some_and(|position| !has_passed(&self.starts, position))
     }
 
-    /// Returns whether the sink has lost changes that the source has seen. `after` is the sink's catalog from after it
-    /// received the response.
+    /// Returns whether this cluster has lost changes that the source cluster has already seen. `after` must be this
+    /// cluster's catalog from after it received the source's history.
     pub(crate) fn sink_has_lost(&self, after: &Catalog) -> bool {
         self.seen.is_some_and(|position| !has_passed(&after.partners.starts, position))
     }

@@ -18,9 +18,10 @@ use super::schema_mapping::{self, conflict_error};
 use super::{database_of_link, inbound_mut, lineage, link_ended_error, ownership};
 use crate::catalog::{database, database_mut, relation};
 
-/// A merged relation that is ready to be stored in the catalog.
+/// The result of merging the source cluster's definition of a relation with the local one, ready to be stored in the
+/// catalog.
 struct MergedRelation {
-    /// The relation's suid on the source.
+    /// The relation's id in the source cluster.
     source: Suid,
     mapping: RelationMapping,
     /// The relation's local name before the merge.
@@ -65,7 +66,8 @@ pub(crate) fn apply(catalog: &mut Catalog, link: u64, changes: &SchemaChanges, s
 }
 
 impl<'a> SchemaMerger<'a> {
-    /// Merges the relations that have a local counterpart, and returns the others.
+    /// Merges each changed relation of the source cluster into the local relation that it is mapped to. Returns the
+    /// source's relations that are not mapped yet.
     fn merge_mapped(&mut self) -> Result<Vec<&'a Relation>> {
         let (own, changes) = (Arc::clone(database(self.catalog, self.database)?), self.changes);
         let (mut merged, mut newcomers) = (Vec::new(), Vec::new());
@@ -174,7 +176,8 @@ impl<'a> SchemaMerger<'a> {
     }
 }
 
-/// Returns the index of a relation whose new name would still be in use after all renames in `merged`.
+/// Finds a rename that cannot be applied, because the new name would still be taken after all the other renames.
+/// Returns its index in `merged`.
 fn blocked_rename(own: &model::catalog::Database, merged: &[MergedRelation]) -> Option<usize> {
     let vacated: BTreeSet<&String> = merged.iter().map(|one| &one.old_name).collect();
     let kept = merged.iter().filter(|one| one.relation.name == one.old_name);
@@ -189,8 +192,8 @@ fn name_in_use_error(name: &str) -> Error {
     conflict_error(name, "another object on this cluster has this name")
 }
 
-/// Maps two relations that were created independently under the same name to each other. Fails if they are
-/// incompatible.
+/// Pairs a local relation with the source cluster's relation of the same name, when each cluster has created its own.
+/// Fails if their definitions are incompatible.
 fn map_by_name(own: &Relation, theirs: &Relation) -> Result<RelationMapping> {
     if own.kind != RelationKind::Plain || theirs.kind != RelationKind::Plain {
         return schema_mapping::map_by_name(own, theirs);

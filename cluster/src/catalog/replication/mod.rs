@@ -1,5 +1,5 @@
 //! Catalog changes for replication between clusters: REPLICA objects and the replication links of databases. The data
-//! is replicated by `node/recovery/pair/`.
+//! is replicated by `crate::replication`.
 
 pub(crate) mod abandoned;
 pub(crate) mod definitions;
@@ -21,12 +21,13 @@ use model::{Catalog, DatabaseId, Error, Result, VgroupId, error, fail, feature_l
 use super::recovery::standby;
 use super::{database, limits};
 
-/// The status note of a replication link that [`stop_in_copy`] has stopped. The text is stored in the catalog and
-/// compared, so it must not change.
+/// The status message for replication that was stopped because the server was started from a copy of a data directory
+/// ([`stop_in_copy`]). The text is stored in the catalog and compared, so it must not change.
 pub(crate) const STOPPED_IN_COPY: &str = "this is a copy of the data directory, started under another endpoint. \
     If it replaces the original for good, say ALTER REPLICA ALL RESTART";
 
-/// Applies a change to a replica or a replication link. A standby rejects all such changes.
+/// Applies a catalog change for replication between clusters, such as CREATE REPLICA or the start of a link. A standby
+/// rejects all such changes.
 pub(super) fn apply(catalog: &mut Catalog, change: &ReplicationChange, stamp_ms: i64) -> Result<CatalogOutcome> {
     if catalog.is_standby() {
         return Err(standby::read_only_error());
@@ -87,7 +88,8 @@ pub(super) fn apply(catalog: &mut Catalog, change: &ReplicationChange, stamp_ms:
     Ok(CatalogOutcome::Done)
 }
 
-/// Updates the replication state after `change` has turned `old` into `catalog`.
+/// Runs after every catalog change, with `old` as the previous catalog. Records the modification times that replication
+/// between clusters needs, and removes its records about objects that no longer exist.
 pub(super) fn after_change(old: &Catalog, catalog: &mut Catalog, change: &CatalogChange, stamp_ms: i64) {
     if catalog.level >= feature_level::PARTNERS {
         partners::after_change(catalog, change);
@@ -124,7 +126,8 @@ pub(crate) fn link_ended_error() -> Error {
     error!(ObjectNotInPrerequisiteState, "the replication link to the other cluster no longer exists")
 }
 
-/// Returns the databases that a replica pulls from its source, each with its inbound link.
+/// Returns the databases that the named REPLICA object (CREATE REPLICA) replicates from its source cluster, each with
+/// its inbound link.
 pub(crate) fn inbound_links<'a>(
     catalog: &'a Catalog,
     replica: &'a str,
@@ -157,11 +160,12 @@ pub(super) fn check_droppable(catalog: &Catalog, id: DatabaseId) -> Result<()> {
         }
         (None, None) => return Ok(()),
     };
-    Err(error!(ObjectInUse, "database \"{name}\" is replicated with another cluster").with_hint(way_out))
+    Err(error!(ObjectInUse, "cannot drop database \"{name}\": it is replicated with another cluster")
+        .with_hint(way_out))
 }
 
-/// Stops replication from all source clusters, because this data directory is a copy of another. The copy would
-/// otherwise acknowledge changes to the source that the original never receives.
+/// Stops replication from all source clusters, for a server started from a copy of another server's data directory.
+/// Otherwise the copy would confirm changes to the source, and the original server would never receive them.
 pub(crate) fn stop_in_copy(catalog: &mut Catalog) {
     for replica in catalog.replication.replicas.values_mut() {
         (replica.stopped, replica.note) = (true, Some(STOPPED_IN_COPY.to_owned()));

@@ -14,8 +14,8 @@ fn all_columns(relation: &Relation) -> impl Iterator<Item = &Column> {
     relation.columns.iter().chain(&relation.tags)
 }
 
-/// Returns the modification times of a relation that belongs to `cluster`, with an entry for every column and tag.
-/// Entries missing from `stored` get defaults.
+/// Returns the `stored` modification times of a relation, completed with an entry for every column and tag. One that
+/// had no entry counts as created together with the relation, by `cluster`, and never changed.
 pub(super) fn with_defaults(relation: &Relation, stored: Option<&Arc<RelationDates>>, cluster: u64) -> RelationDates {
     let stored = stored.map(|dates| RelationDates::clone(dates)).unwrap_or_default();
     let column = |column: &Column| {

@@ -17,12 +17,16 @@ use model::{Catalog, DatabaseId, Result, Suid, fail};
 
 use super::partners::partner_mut;
 
-/// Replaces ownership records, and updates the database's relation mappings so that only copies receive rows.
+/// Updates the records of which cluster may write each plain table. Afterwards, only the tables that are read-only
+/// copies here accept replicated rows.
 pub(super) fn apply(catalog: &mut Catalog, database: DatabaseId, transfers: &[OwnershipTransfer]) -> Result<()> {
     for OwnershipTransfer { suid, from, to } in transfers {
         let Some(name) = catalog.relation(*suid).map(|(_, relation)| relation.name.clone()) else { continue };
         if ![from, to].contains(&&catalog.ownership(database, *suid)) {
-            fail!(SerializationFailure, "ownership of plain table \"{name}\" changed concurrently");
+            fail!(
+                SerializationFailure,
+                "cannot change which cluster writes plain table \"{name}\": another operation changed that first"
+            );
         }
         partner_mut(catalog, database)?.tables.insert(*suid, *to);
     }
@@ -37,8 +41,8 @@ pub(super) fn apply(catalog: &mut Catalog, database: DatabaseId, transfers: &[Ow
     Ok(())
 }
 
-/// Raises the ownership term of the plain tables that this cluster created, after a forced takeover. This cluster then
-/// remains their writer if the lost cluster returns with tables of the same names.
+/// Gives this cluster's claim to the plain tables that it created a higher priority (term 1), after TAKE OVER FORCE. It
+/// then remains their writer if the lost cluster returns with tables of the same names.
 pub(super) fn raise_local_table_terms(catalog: &mut Catalog, database: DatabaseId) {
     let relations = catalog.database_by_id(database).into_iter().flat_map(|own| own.relations.values());
     let plain: Vec<Suid> = relations.filter(|own| !own.is_time_series()).map(|own| own.suid).collect();
@@ -49,8 +53,9 @@ pub(super) fn raise_local_table_terms(catalog: &mut Catalog, database: DatabaseI
     }
 }
 
-/// Returns this cluster's ownership record for a table, updated with the source's record. If both clusters claim to be
-/// the table's writer in the same term, this cluster gives up its claim only if `yields` is true.
+/// Merges the local and the source cluster's records of who may write a plain table, and returns the new local record.
+/// The higher term wins. If both clusters claim the table in the same term, this one gives way only if `yields` is
+/// true.
 pub(super) fn reconcile(cluster: u64, own: Ownership, theirs: Ownership, yields: bool) -> Ownership {
     if own.writer == theirs.writer {
         let dispute = match (own.role, theirs.role) {
@@ -75,8 +80,8 @@ pub(super) fn reconcile(cluster: u64, own: Ownership, theirs: Ownership, yields:
     Ownership { role, dispute: None, ..theirs }
 }
 
-/// Returns whether this cluster writes a plain table whose changes the partner cluster discards, because the partner
-/// keeps its own rows.
+/// Returns whether a plain table is in conflict: this cluster writes it, but the partner cluster keeps its own version
+/// and discards those writes.
 pub(crate) fn is_disputed(catalog: &Catalog, database: DatabaseId, suid: Suid) -> bool {
     // Only an inbound link keeps the records up to date.
     catalog.inbound(database).is_some() && catalog.ownership(database, suid).dispute.is_some()

@@ -35,7 +35,8 @@ pub(super) fn apply(catalog: &mut Catalog, change: &PartnerChange, stamp_ms: i64
     Ok(())
 }
 
-/// Returns the partner record of a database for modification, or an error if it has none.
+/// Returns, for modification, the record about the remote database with which `database` is or was replicated. Fails if
+/// there is none.
 pub(super) fn partner_mut(catalog: &mut Catalog, database: DatabaseId) -> Result<&mut Partner> {
     catalog.partners.databases.get_mut(&database).map(Arc::make_mut).ok_or_else(link_ended_error)
 }
@@ -44,8 +45,8 @@ fn linked_partner(catalog: &mut Catalog, link: u64) -> Result<&mut Partner> {
     partner_mut(catalog, database_of_link(catalog, link).ok_or_else(link_ended_error)?)
 }
 
-/// Returns the partner record of a database. Creates an empty record if the database had no partner, or a different
-/// one.
+/// Returns the record about `other`, the remote database with which `database` is replicated. Starts an empty record if
+/// there was none, or if it was about another remote database.
 fn ensure_partner(catalog: &mut Catalog, database: DatabaseId, other: RemoteDatabase) -> &mut Partner {
     let (has_taken, has_given, sync_suspended, seen, tables, has_lost_rows, check) = Default::default();
     let new = Arc::new(Partner {
@@ -107,7 +108,8 @@ fn start_links(catalog: &mut Catalog, beginning: &LinkStart) -> Result<()> {
     ownership::apply(catalog, database, &beginning.transfers)
 }
 
-/// Keeps the partner records consistent with the replication links, including links that an older version created.
+/// Runs after every catalog change. Ensures that each replicated database has a record about its partner cluster, even
+/// if an older version created the link, and removes the records of dropped objects.
 pub(super) fn after_change(catalog: &mut Catalog, change: &CatalogChange) {
     let is_older_join =
         matches!(change, CatalogChange::Replication(change) if matches!(**change, ReplicationChange::MergeSchema(..)));

@@ -30,12 +30,13 @@ pub(crate) struct SourceSchema {
     /// The log index of the source's catalog.
     pub(crate) index: u64,
     pub(crate) database: Arc<Database>,
-    /// The source's mappings for the sink's relations and views, if the source also replicates from the sink.
+    /// In two-way replication, maps the ids of the receiving cluster's relations and views to their counterparts in the
+    /// sending cluster. Otherwise empty.
     pub(crate) mappings: BTreeMap<Suid, RelationMapping>,
 }
 
 impl SourceSchema {
-    /// Describes the schema of a database for its replication `sink`.
+    /// Collects the schema of a local database, to be sent to the remote database `sink` that replicates it.
     pub(crate) fn for_sink(catalog: &Catalog, database: &Arc<Database>, sink: RemoteDatabase) -> Self {
         let paired = catalog.replication.pairs.get(&database.id).filter(|paired| paired.other == sink);
         let twins = paired.and_then(|paired| Some(paired.inbound.as_ref()?.mappings.clone())).unwrap_or_default();
@@ -53,8 +54,8 @@ fn suids(database: &Database) -> BTreeSet<Suid> {
     relations.chain(database.views.values().map(|view| view.suid)).collect()
 }
 
-/// Compares the local database with the source's schema. Returns the objects to drop, with their names, because the
-/// source has dropped their counterparts, and the objects to merge afterwards.
+/// Compares the local database with the source cluster's schema. Returns two lists: the names and DROP changes of local
+/// objects that the source has dropped, and the source's changes to merge afterwards.
 pub(crate) fn diff_schemas(
     own: &Database,
     twins: &BTreeMap<Suid, RelationMapping>,
@@ -97,12 +98,13 @@ pub(crate) fn diff_schemas(
 /// Rejects a schema whose catalog `index` is older than that of a schema already applied.
 pub(crate) fn check_schema_order(index: u64, known: &Inbound) -> Result<()> {
     if index < known.index {
-        fail!(SerializationFailure, "a newer schema from the source has already been applied");
+        fail!(SerializationFailure, "cannot apply the source cluster's schema: a newer one was already applied");
     }
     Ok(())
 }
 
-/// Merges one relation or view of the source, or removes its mapping. `index` is the log index of the source's catalog.
+/// Applies one schema change from the source cluster: merges a new or changed relation or view, or forgets the id
+/// mapping of a dropped one. `index` is the log index of the source's catalog.
 pub(crate) fn apply(
     catalog: &mut Catalog,
     link: u64,
@@ -140,7 +142,8 @@ pub(crate) fn apply(
     Ok(())
 }
 
-/// Combines the locally `known` mapping of a relation with the one `taken` from the source.
+/// Combines two records of which local relation and columns correspond to a source relation: this cluster's (`known`)
+/// and the one that the source sent (`taken`). If they name different relations, `known` wins.
 pub(super) fn combine_mappings(
     known: Option<&RelationMapping>,
     taken: Option<&RelationMapping>,
@@ -152,8 +155,8 @@ pub(super) fn combine_mappings(
     Some(twin)
 }
 
-/// Returns whether the source's change at `theirs_ms` wins over the local change at `own_ms`. The cluster's site breaks
-/// a tie.
+/// Returns whether the source cluster's change at `theirs_ms` wins over the local change at `own_ms`. The later change
+/// wins, and at equal times the cluster with the higher id does.
 pub(super) fn is_later(catalog: &Catalog, id: DatabaseId, theirs_ms: i64, own_ms: i64) -> bool {
     (theirs_ms, catalog.site(id) == Some(Site::Lower)) > (own_ms, false)
 }
@@ -222,15 +225,16 @@ fn import_relation(
     Ok(twin)
 }
 
-/// Returns a local copy of a source relation's definition, and its mapping.
+/// Creates the local definition, with the id `suid`, of a relation that only the source cluster has. Also returns the
+/// mapping from the source's ids to the local ones.
 pub(super) fn copy_relation(theirs: &Relation, suid: Suid, stamp_ms: i64) -> (Relation, RelationMapping) {
     let columns = theirs.columns.iter().chain(&theirs.tags).map(|column| (column.id, column.id)).collect();
     let relation = Relation { suid, version: 1, created_ms: stamp_ms, ..theirs.clone() };
     (relation, RelationMapping { local: suid, version: 0, copy: theirs.kind == RelationKind::Plain, columns })
 }
 
-/// Maps two relations that were created independently under the same name to each other. Fails if they are
-/// incompatible.
+/// Pairs a local relation with the source cluster's relation of the same name, when each cluster has created its own.
+/// Fails if their definitions are incompatible.
 pub(super) fn map_by_name(own: &Relation, theirs: &Relation) -> Result<RelationMapping> {
     let why = match (own.kind, theirs.kind) {
         (RelationKind::Plain, RelationKind::Plain) => {

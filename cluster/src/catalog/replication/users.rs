@@ -61,7 +61,8 @@ fn user_state(catalog: &Catalog, name: &str) -> UserState {
     UserState { name: name.to_owned(), time_ms: time_ms.unwrap_or(0), user }
 }
 
-/// Returns the state of a user together with the user's settings.
+/// Returns what is sent to the partner cluster about a user: the account, its session defaults, and when it was last
+/// changed or dropped.
 pub(crate) fn user_record(catalog: &Catalog, name: &str) -> UserRecord {
     UserRecord {
         state: user_state(catalog, name),
@@ -80,8 +81,8 @@ pub(crate) fn records_differ(one: &UserRecord, other: &UserRecord) -> bool {
     comparable_user(&one.state) != comparable_user(&other.state) || one.settings != other.settings
 }
 
-/// Returns whether the source's state of a user is newer than the local one. `site` is this cluster's site, which
-/// breaks a tie.
+/// Returns whether the source cluster's version of a user is newer than the local one. At equal times the cluster with
+/// the higher id wins; `site` says whether this cluster is the lower or the higher.
 pub(crate) fn is_later(catalog: &Catalog, theirs: &UserState, site: Site) -> bool {
     let own = user_state(catalog, &theirs.name);
     let wins_a_tie = site == Site::Lower && comparable_user(theirs) != comparable_user(&own);
@@ -97,7 +98,8 @@ pub(crate) fn is_later_record(catalog: &Catalog, theirs: &UserRecord, site: Site
     theirs.state.name != ROOT && (age(theirs), wins_a_tie) > (age(&own), false)
 }
 
-/// Applies a user from a source that sends no settings, if it is newer than the local one.
+/// Replaces a local user with the source cluster's version if that is newer. Used for sources that run an older
+/// release, which sends no session defaults.
 pub(super) fn merge_state(catalog: &mut Catalog, theirs: &UserState, site: Site) {
     if is_later(catalog, theirs, site) {
         replace_user(catalog, theirs, false);
@@ -118,8 +120,9 @@ pub(super) fn merge_record(catalog: &mut Catalog, theirs: &UserRecord, site: Sit
     catalog.presets.users.insert(name.clone(), theirs.settings.clone());
 }
 
-/// Replaces the local user with the source's. Sessions identify their user by its creation time, so that time changes
-/// only if the user `was_dropped` in between, which ends those sessions.
+/// Replaces the local user with the source cluster's version. The local creation time is kept, because open sessions
+/// identify their user by it. If the source dropped and recreated the user (`was_dropped`), the time changes, which
+/// ends those sessions.
 fn replace_user(catalog: &mut Catalog, theirs: &UserState, was_dropped: bool) {
     let own_ms = catalog.users.remove(&theirs.name).map(|own| own.created_ms);
     if let Some(user) = &theirs.user {

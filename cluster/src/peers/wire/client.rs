@@ -30,16 +30,18 @@ use crate::tls::PeerTls;
 
 /// The timeout for connecting to a peer.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
-/// The keep-alive interval of an idle connection, and the timeout of each ping. A hung peer is detected after the sum
-/// of both.
+/// Used both as the interval between keep-alive pings and as the timeout of each ping, so a hung peer is detected after
+/// twice this time.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
-/// The keep-alive timeout on lanes with bulk data, where a ping may be queued for seconds in the buffers of a slow
-/// link.
+/// The timeout of a keep-alive ping on connections that carry bulk data, where the ping may be queued for seconds on a
+/// slow network.
 const BULK_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The flow control windows for each call, each scan and a whole connection. The connection window is effectively
-/// unlimited, because otherwise a few stalled scans would block all others.
+/// The HTTP/2 flow control window for the response to one request other than a scan.
 const CALL_WINDOW_BYTES: u32 = 8 << 20;
+/// The HTTP/2 flow control window for the results of one scan.
 const SCAN_WINDOW_BYTES: u32 = 1 << 20;
+/// The HTTP/2 flow control window for a whole connection. It is effectively unlimited, because otherwise a few stalled
+/// scans would block all others.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 
 /// Opens the TLS connections of a gRPC channel.

@@ -39,7 +39,8 @@ pub(super) struct PackedScan {
     overlay: Vec<PackedChange>,
 }
 
-/// One uncommitted change of a scan's overlay, in serializable form. Arrays are encoded as an Arrow IPC stream.
+/// The serializable form of one uncommitted change, which is sent with a scan so that a transaction sees its own
+/// writes. Arrays are encoded as an Arrow IPC stream.
 #[derive(Serialize, Deserialize)]
 enum PackedChange {
     Rows { suid: Suid, version: u32, tables: Vec<TableRef>, ordinals: Vec<u32>, keys: Keys, columns: PackedColumns },
@@ -51,8 +52,8 @@ enum PackedChange {
     DeleteKeys { suid: Suid, ordinals: Vec<u32>, names: Vec<String>, keys: Vec<i64> },
 }
 
-/// The columns of a row batch in serializable form. Each head has the column's id, its type, and whether a second array
-/// follows that marks the absent values.
+/// The columns of a row batch in serializable form. `headers` has each column's id, its type, and whether its values in
+/// `arrays` are followed by a mask of the rows that do not specify the column.
 #[derive(Serialize, Deserialize)]
 struct PackedColumns {
     headers: Vec<(ColumnId, DataType, bool)>,

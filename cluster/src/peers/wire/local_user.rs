@@ -11,8 +11,8 @@ const TABLES: [&str; 2] = ["/proc/self/net/tcp", "/proc/self/net/tcp6"];
 /// The number of times that each socket table is read. A read can skip a row if other sockets close at the same time.
 const READS_MAX: usize = 3;
 
-/// The state code of an established socket. Other states are ignored, because a closed socket is listed as root's
-/// regardless of its owner.
+/// The state code of an established connection in `/proc/net/tcp`. Sockets in other states are ignored, because Linux
+/// lists a closed socket as owned by root, whoever opened it.
 const ESTABLISHED: &str = "01";
 
 /// Returns the id of the user who owns the socket that connects `client` to `server`. Blocks while it reads.

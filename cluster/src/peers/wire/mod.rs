@@ -32,8 +32,8 @@ use crate::tls::PeerTls;
 
 pub use server::serve;
 
-/// The peer protocol version at feature level 0. Each level adds one. A dnode serves all requests up to the level that
-/// it supports.
+/// The version number of the protocol between dnodes at feature level 0. A request carries this number plus the
+/// cluster's feature level, and a dnode rejects it if it does not support that level.
 const BASE_PROTOCOL_VERSION: u16 = 1;
 
 /// The maximum size of a message. The largest messages are batches of log entries, each of at most 8 MiB.
@@ -48,7 +48,8 @@ const FOLLOWER_SCAN_PATH: &str = "/marigraph.Peer/ScanNear";
 
 /// A request or scan together with the caller's identity.
 ///
-/// The caller's newest supported feature level follows the envelope. The first release neither sends nor reads it.
+/// On the wire, the newest feature level that the caller supports is appended after this struct. The first release
+/// neither sends nor reads that number.
 #[derive(Serialize, Deserialize)]
 struct Envelope<T> {
     protocol: u16,

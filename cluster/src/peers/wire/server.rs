@@ -31,18 +31,19 @@ use super::{
 use crate::codec::{decode, decode_prefix, encode};
 use crate::peers::{Caller, Service};
 
-/// The keep-alive interval of an idle connection, and the timeout of each ping. The timeout is long because the reply
-/// may be queued after bulk data on a slow link.
+/// The interval between keep-alive pings on an idle connection.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
+/// The timeout of a keep-alive ping. It is long because the reply may be queued after bulk data on a slow network.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The flow control windows for each request and for a whole connection.
+/// The HTTP/2 flow control window for one incoming request.
 const STREAM_WINDOW_BYTES: u32 = 8 << 20;
+/// The HTTP/2 flow control window for a whole connection: the largest that the protocol allows.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 /// The maximum number of concurrent handshakes. Further connections wait.
 const HANDSHAKES_MAX: usize = 256;
-/// The interval after which the same refused connection is logged again, and the number of refusals that are remembered
-/// for this.
+/// The minimum time between two log messages about connections refused from the same address for the same reason.
 const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(60);
+/// The maximum number of refused connections that are remembered in order to suppress repeated log messages.
 const REJECTIONS_MAX: usize = 256;
 /// The interval between checks of the expiry date of this dnode's certificate.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
