@@ -5,7 +5,7 @@ use std::hash::{DefaultHasher, Hasher};
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array};
-use arrow::compute::cast;
+use arrow::compute::{cast, concat, partition};
 use arrow::datatypes::{DataType, FieldRef};
 use chrono::{Datelike as _, NaiveDate};
 use datafusion::common::{Result, exec_err, plan_err};
@@ -62,8 +62,12 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
         }),
     ];
     let wholes = vec![
-        BatchFunction::udf("timediff", difference_type, timediff),
-        BatchFunction::udf("timetruncate", truncated_type, timetruncate),
+        BatchFunction::udf("timediff", difference_type, |call, args, count, _| {
+            evaluate_runs(args, 2, count, |args, count| timediff(call, args, count))
+        }),
+        BatchFunction::udf("timetruncate", truncated_type, |call, args, count, of| {
+            evaluate_runs(args, 1, count, |args, _| timetruncate(call, args, of))
+        }),
     ];
     scalars.into_iter().map(RowFunction::udf).chain(wholes).collect()
 }
@@ -168,6 +172,26 @@ fn truncated_type(fields: &[FieldRef]) -> Result<FieldRef> {
     }
 }
 
+/// Calls `body` for each run of consecutive rows with equal options, and concatenates the results. The options are the
+/// arguments from index `first_option` on, so `body` may read them from its first row.
+fn evaluate_runs(
+    args: &[ArrayRef],
+    first_option: usize,
+    count: usize,
+    body: impl Fn(&[ArrayRef], usize) -> Result<ArrayRef>,
+) -> Result<ArrayRef> {
+    if count <= 1 || args.len() <= first_option {
+        return body(args, count);
+    }
+    let mut results = Vec::new();
+    for run in partition(&args[first_option..])?.ranges() {
+        let sliced: Vec<ArrayRef> = args.iter().map(|arg| arg.slice(run.start, run.len())).collect();
+        results.push(body(&sliced, run.len())?);
+    }
+    let results: Vec<&dyn Array> = results.iter().map(AsRef::as_ref).collect();
+    Ok(concat(&results)?)
+}
+
 /// Returns the length in nanoseconds of one of TDengine's time units: `1b`, `1u`, `1a`, `1s`, `1m`, `1h`, `1d`, `1w`.
 fn unit_nanos(array: &ArrayRef) -> Result<Option<i64>> {
     if array.is_empty() || array.is_null(0) {
@@ -196,7 +220,7 @@ fn unit_nanos(array: &ArrayRef) -> Result<Option<i64>> {
 
 /// Implements `timediff(a, b[, unit])`, which returns `a - b` as a whole number of `unit`. The default unit is the
 /// precision of the timestamp `a` (ms, µs or ns).
-fn timediff(call: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Result<ArrayRef> {
+fn timediff(call: &Call<'_>, args: &[ArrayRef], count: usize) -> Result<ArrayRef> {
     let (a, b) = (to_timestamps(call, &args[0])?, to_timestamps(call, &args[1])?);
     let tick = 1_000_000_000 / a.per_second;
     let unit = match args.get(2) {
@@ -214,7 +238,7 @@ fn timediff(call: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> R
 
 /// Implements `timetruncate(ts, unit[, use_current_timezone = 1])`. Weeks start on Thursday, the weekday of the Unix
 /// epoch.
-fn timetruncate(call: &Call<'_>, args: &[ArrayRef], _: usize, of: &FieldRef) -> Result<ArrayRef> {
+fn timetruncate(call: &Call<'_>, args: &[ArrayRef], of: &FieldRef) -> Result<ArrayRef> {
     let moments = to_timestamps(call, &args[0])?;
     let Some(unit) = args.get(1).map(unit_nanos).transpose()?.flatten() else {
         return exec_err!("timetruncate() requires a timestamp and a unit");
