@@ -199,8 +199,8 @@ fn unit_nanos(array: &ArrayRef) -> Result<Option<i64>> {
     }
     let array = cast(&array.slice(0, 1), &DataType::Utf8)?;
     let name = array.as_string::<i32>().value(0);
-    let bare = name.trim().trim_start_matches('1').to_ascii_lowercase();
-    Ok(Some(match bare.as_str() {
+    let lowercase = name.trim().to_ascii_lowercase();
+    Ok(Some(match lowercase.strip_prefix('1').unwrap_or(&lowercase) {
         "b" => 1,
         "u" => 1_000,
         "a" => 1_000_000,
