@@ -77,7 +77,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
 fn posix_zone_name(name: &str) -> String {
     let flip = |rest: &str, sign: char| {
         let rest = rest.replace(':', "");
-        let (hours, minutes) = rest.split_at(rest.len().min(2));
+        let (hours, minutes) = rest.split_at_checked(2).unwrap_or((rest.as_str(), ""));
         format!("UTC{sign}{hours}:{}", if minutes.is_empty() { "00" } else { minutes })
     };
     match name.split_at_checked(1) {
