@@ -19,9 +19,6 @@ pub(super) fn rewrite(expr: &mut Expr) {
     let new = match expr {
         Expr::BinaryOp { left, op, right } => {
             unqualify_operator(op);
-            if matches!(op, BinaryOperator::Eq | BinaryOperator::NotEq) {
-                rewrite_flag_literal(left, right);
-            }
             operator_function(op).map(|function| call(function, vec![take(left), take(right)]))
         }
         Expr::SimilarTo { negated, expr: inner, pattern, escape_char } => {
@@ -162,27 +159,6 @@ fn rewrite_like_escape(pattern: &mut Expr, escape: &mut Option<ValueWithSpan>) {
         Value::SingleQuotedString(_) => *pattern = call("pg_like_escape", vec![take(pattern), Expr::Value(of)]),
         _ => *escape = Some(of),
     }
-}
-
-/// Rewrites a comparison of a boolean catalog column with a string, such as `indisprimary = 't'`, by replacing the
-/// string with a boolean literal.
-fn rewrite_flag_literal(left: &Expr, right: &mut Expr) {
-    const PREFIXES: [&str; 9] = ["indis", "relis", "relhas", "attis", "attnotnull", "atthas", "typis", "rol", "datis"];
-    let column = match left {
-        Expr::Identifier(ident) => Some(ident),
-        Expr::CompoundIdentifier(parts) => parts.last(),
-        _ => None,
-    };
-    let name = column.map(|of| of.value.to_ascii_lowercase()).unwrap_or_default();
-    if name == "rolname" || !PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
-        return;
-    }
-    let value = match as_string_literal(right) {
-        Some("t" | "true") => true,
-        Some("f" | "false") => false,
-        _ => return,
-    };
-    *right = syntax::build::boolean(value);
 }
 
 /// Casts a number literal to double precision if it has more digits than our `numeric` supports.
