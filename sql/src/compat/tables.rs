@@ -4,13 +4,13 @@ use std::ops::ControlFlow;
 
 use model::{Result, fail};
 use sqlparser::ast::{
-    Expr, FunctionArg, FunctionArgExpr, Ident, JoinOperator, ObjectName, Select, TableAlias, TableAliasColumnDef,
-    TableFactor,
+    Expr, FunctionArg, FunctionArgExpr, Ident, JoinOperator, ObjectName, Query, Select, TableAlias,
+    TableAliasColumnDef, TableFactor,
 };
 
 use super::{json, system_name};
 use syntax::build::{self, WHOLE_ROW, arguments, call, fold_ident};
-use syntax::visit::visit_expressions;
+use syntax::visit::{Visit, Visitor};
 
 /// Functions that are implemented as system tables, as pairs of function name and table name.
 const TABLE_FUNCTIONS: [(&str, &str); 7] = [
@@ -190,17 +190,32 @@ fn is_set_returning(function: &str, argument_count: usize) -> bool {
 
 /// Returns whether an expression calls a set-returning function outside of its subqueries.
 pub(crate) fn contains_set_returning(expr: &Expr) -> bool {
-    let found = visit_expressions(expr, |inner| match inner {
-        Expr::Subquery(_) | Expr::Exists { .. } | Expr::InSubquery { .. } => ControlFlow::Break(false),
-        Expr::Function(function) => match system_name(&function.name).zip(arguments(function)) {
-            Some((name, args)) if name == "generate_series" || is_set_returning(&name, args.len()) => {
-                ControlFlow::Break(true)
+    /// A visitor that stops at the first such call.
+    struct CallFinder {
+        query_depth: usize,
+    }
+    impl Visitor for CallFinder {
+        type Break = ();
+        fn pre_visit_query(&mut self, _: &Query) -> ControlFlow<()> {
+            self.query_depth += 1;
+            ControlFlow::Continue(())
+        }
+        fn post_visit_query(&mut self, _: &Query) -> ControlFlow<()> {
+            self.query_depth -= 1;
+            ControlFlow::Continue(())
+        }
+        fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<()> {
+            if self.query_depth == 0
+                && let Expr::Function(function) = expr
+                && let Some((name, args)) = system_name(&function.name).zip(arguments(function))
+                && (name == "generate_series" || is_set_returning(&name, args.len()))
+            {
+                return ControlFlow::Break(());
             }
-            _ => ControlFlow::Continue(()),
-        },
-        _ => ControlFlow::Continue(()),
-    });
-    found == ControlFlow::Break(true)
+            ControlFlow::Continue(())
+        }
+    }
+    expr.visit(&mut CallFinder { query_depth: 0 }).is_break()
 }
 
 fn argument_expr(arg: &FunctionArg) -> Option<Expr> {
