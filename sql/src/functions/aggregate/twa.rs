@@ -181,20 +181,20 @@ fn encode_points(function: &str, groups: Vec<Vec<Point>>) -> Result<ArrayRef> {
             sort_points(function, group)?.into_iter().flat_map(|(key, value)| [key, value.to_bits().cast_signed()]),
         );
         let end = i32::try_from(flat.len());
-        ends.push(end.map_err(|_| to_datafusion(error!(OutOfMemory, "too many rows to compute twa")))?);
+        ends.push(end.map_err(|_| to_datafusion(error!(OutOfMemory, "too many rows to compute {function}")))?);
     }
     let field = Arc::new(Field::new("item", DataType::Int64, true));
     let offsets = OffsetBuffer::new(ScalarBuffer::from(ends));
     Ok(Arc::new(ListArray::try_new(field, offsets, Arc::new(Int64Array::from(flat)), None)?))
 }
 
-fn encode_state(groups: &[Vec<Point>]) -> Result<Vec<ArrayRef>> {
+fn encode_state(function: &str, groups: &[Vec<Point>]) -> Result<Vec<ArrayRef>> {
     let mut ends = vec![0_i32];
     let mut length = 0_usize;
     for group in groups {
         length += group.len();
-        let end =
-            i32::try_from(length).map_err(|_| to_datafusion(error!(OutOfMemory, "too many rows to compute twa")))?;
+        let end = i32::try_from(length)
+            .map_err(|_| to_datafusion(error!(OutOfMemory, "too many rows to compute {function}")))?;
         ends.push(end);
     }
     let offsets = OffsetBuffer::new(ScalarBuffer::from(ends));
@@ -264,7 +264,7 @@ impl GroupsAccumulator for PointsAccumulator {
     fn state(&mut self, emit: EmitTo) -> Result<Vec<ArrayRef>> {
         let groups = take_emitted(&mut self.groups, emit);
         self.point_count -= groups.iter().map(Vec::len).sum::<usize>();
-        encode_state(&groups)
+        encode_state(self.function, &groups)
     }
 
     fn convert_to_state(&self, values: &[ArrayRef], filter: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {
@@ -272,7 +272,7 @@ impl GroupsAccumulator for PointsAccumulator {
         let mut points = Self::default();
         let groups: Vec<usize> = (0..rows).collect();
         points.update_batch(values, &groups, filter, rows)?;
-        encode_state(&points.groups)
+        encode_state(self.function, &points.groups)
     }
 
     fn size(&self) -> usize {
