@@ -189,8 +189,13 @@ impl Coercer<'_> {
         let (mut right, right_type) = right;
         let zoned = |of: &ExprType| matches!(of.arrow, DataType::Timestamp(_, Some(_)));
         if zoned(&left_type) || zoned(&right_type) {
-            right = self.coerce_time_operand(&left, right)?;
-            left = self.coerce_time_operand(&right, left)?;
+            let mismatch = |left: &ExprType, right: &ExprType| match op {
+                Operator::NotEq => undefined_operator(left, "<>", right),
+                Operator::IsDistinctFrom | Operator::IsNotDistinctFrom => undefined_operator(left, "=", right),
+                _ => undefined_operator(left, &op.to_string(), right),
+            };
+            right = self.coerce_time_operand_or(&left, right, mismatch)?;
+            left = self.coerce_time_operand_or(&right, left, |time, other| mismatch(other, time))?;
             return Ok(self.compare_timestamps(left, op, right));
         }
         if left_type.pg == PgType::BPCHAR || right_type.pg == PgType::BPCHAR {
@@ -492,7 +497,9 @@ impl Coercer<'_> {
         };
         let zoned = matches!(expr_type.arrow, DataType::Timestamp(_, Some(_)));
         if zoned {
-            let (low, high) = (self.coerce_time_operand(&expr, *low)?, self.coerce_time_operand(&expr, *high)?);
+            let (low_op, high_op) = if negated { ("<", ">") } else { (">=", "<=") };
+            let low = self.coerce_time_operand_or(&expr, *low, |time, of| undefined_operator(time, low_op, of))?;
+            let high = self.coerce_time_operand_or(&expr, *high, |time, of| undefined_operator(time, high_op, of))?;
             if times::is_finer(&low, &expr_type.arrow) || times::is_finer(&high, &expr_type.arrow) {
                 let at_least = self.compare_timestamps((*expr).clone(), Operator::GtEq, low);
                 let both = binary(at_least, Operator::And, self.compare_timestamps(*expr, Operator::LtEq, high));

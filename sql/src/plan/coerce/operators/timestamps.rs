@@ -22,6 +22,17 @@ impl Coercer<'_> {
     /// Converts `expr` for a comparison with `anchor`. If `anchor` is a timestamp with time zone, a string or a number
     /// becomes a timestamp too.
     pub(in crate::plan::coerce) fn coerce_time_operand(&self, anchor: &Expr, expr: Expr) -> Result<Expr> {
+        self.coerce_time_operand_or(anchor, expr, |time, other| undefined_operator(time, "=", other))
+    }
+
+    /// Converts `expr` as [`Self::coerce_time_operand`] does. If the types cannot be compared, `mismatch` builds the
+    /// error from the types of `anchor` and `expr`.
+    pub(super) fn coerce_time_operand_or(
+        &self,
+        anchor: &Expr,
+        expr: Expr,
+        mismatch: impl FnOnce(&ExprType, &ExprType) -> datafusion::common::DataFusionError,
+    ) -> Result<Expr> {
         let Some(DataType::Timestamp(unit, Some(zone))) = self.arrow_type(anchor) else { return Ok(expr) };
         if let Some(n) = as_integer_literal(&expr) {
             return Ok(Expr::Literal(timestamp_scalar(unit, n, zone), None));
@@ -53,7 +64,7 @@ impl Coercer<'_> {
             }
             Some(other) => {
                 let anchor = ExprType::from_arrow(DataType::Timestamp(unit, Some(zone)));
-                Err(undefined_operator(&anchor, "=", &other))
+                Err(mismatch(&anchor, &other))
             }
             None => Ok(expr),
         }
