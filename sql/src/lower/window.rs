@@ -515,7 +515,10 @@ fn check_interval(windowing: &WindowClauses, months_slide_by_days: bool) -> Resu
         return refuse(format!("INTERVAL({width}) must be a positive duration"));
     }
     let is_mixed = |s: Duration| calendar(s) != calendar(width) && (calendar(s) || !months_slide_by_days);
-    let slides = |s: &Duration| s.count <= 0 || is_mixed(*s) || is_longer(*s, width) == Some(true);
+    if let Some(sliding) = windowing.sliding.filter(|s| s.count > 0 && is_mixed(*s)) {
+        return refuse(format!("SLIDING({sliding}) and INTERVAL({width}) cannot mix months or years with other units"));
+    }
+    let slides = |s: &Duration| s.count <= 0 || is_longer(*s, width) == Some(true);
     if let Some(sliding) = windowing.sliding.filter(slides) {
         return refuse(format!("SLIDING({sliding}) must be positive and no longer than INTERVAL({width})"));
     }
