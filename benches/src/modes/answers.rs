@@ -13,7 +13,6 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 use tests::postgres::Postgres;
-use tokio_postgres::SimpleQueryMessage;
 
 use crate::arguments::Arguments;
 use crate::data::{Dialect, HOUR_MS, IngestForm, RowSource, Rows, START_MS, STEP_ROWS, Table, format_time, step_ticks};
@@ -27,9 +26,18 @@ use crate::suites::{DataExtent, SuiteQuery, suite_queries};
 
 /// The number of rows that are written at once.
 const BATCH: usize = 1_000;
-/// The phrase in a setting's description that marks it as a comparison setting: a switch for an optimization that must
-/// not change results.
-const COMPARISON_MARKER: &str = "off to compare";
+/// The settings that switch off an optimization, which must not change results.
+const COMPARISON_SETTINGS: [&str; 9] = [
+    "block_statistics",
+    "direct_plans",
+    "distributed",
+    "last_cache",
+    "optimizer",
+    "plan_cache",
+    "push_aggregates",
+    "push_conditions",
+    "push_joins",
+];
 
 /// One change to the data.
 enum Step {
@@ -151,18 +159,15 @@ async fn check_state(
     subject: &BenchSubject,
     table: &mut Vec<Vec<String>>,
 ) -> Vec<String> {
-    let settings = comparison_settings(subject).await;
-    let mut sets: Vec<Vec<&String>> = vec![Vec::new()];
-    sets.extend(settings.iter().map(|setting| vec![setting]));
-    if settings.len() > 1 {
-        sets.push(settings.iter().collect());
-    }
+    let mut sets: Vec<&[&str]> = vec![&[]];
+    sets.extend(COMPARISON_SETTINGS.chunks(1));
+    sets.push(&COMPARISON_SETTINGS);
     let mut differences = Vec::new();
     for set in sets {
-        for setting in &set {
+        for setting in set {
             subject.run(&format!("SET {setting} = off")).await;
         }
-        let off = set.iter().map(|setting| setting.as_str()).collect::<Vec<_>>().join(", ");
+        let off = set.join(", ");
         let (before, start) = (differences.len(), Instant::now());
         for one in expected {
             // Run each query twice, so that cached plans and values are compared too.
@@ -173,7 +178,7 @@ async fn check_state(
                 }
             }
         }
-        for setting in &set {
+        for setting in set {
             subject.run(&format!("RESET {setting}")).await;
         }
         let off = if off.is_empty() { "none".to_owned() } else { off };
@@ -182,19 +187,6 @@ async fn check_state(
         table.push(vec![state.to_owned(), off, answers, (differences.len() - before).to_string()]);
     }
     differences
-}
-
-/// Returns the names of the settings that switch off an optimization, as marked by [`COMPARISON_MARKER`].
-async fn comparison_settings(subject: &BenchSubject) -> Vec<String> {
-    let messages = subject.client().simple_query("SHOW ALL").await.expect("settings are shown");
-    let rows = messages.iter().filter_map(|message| match message {
-        SimpleQueryMessage::Row(row) => Some((row.get(0)?, row.get(2)?)),
-        _ => None,
-    });
-    let found: Vec<String> =
-        rows.filter(|(_, text)| text.contains(COMPARISON_MARKER)).map(|(name, _)| name.to_owned()).collect();
-    assert!(!found.is_empty(), "no setting is described as a comparison setting");
-    found
 }
 
 /// Generates the changes, which are the same in every run.
