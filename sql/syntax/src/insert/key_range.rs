@@ -5,16 +5,19 @@ use model::{Precision, Result, TimeRange, error};
 /// Checks the timestamp `tick` of a row to be inserted. Fails if it exceeds the maximum for `precision` or is outside
 /// the retention period `keep`.
 pub(super) fn check_key(tick: i64, precision: Precision, keep: TimeRange) -> Result<()> {
+    let precision_hint = || {
+        format!(
+            "the precision of this database is {}; check that integer timestamps use the same unit",
+            precision.name()
+        )
+    };
     if tick > precision.max_ticks() {
         return Err(error!(
             DatetimeFieldOverflow,
             "timestamp {} is later than the maximum supported timestamp",
             format_ticks(tick, precision)
         )
-        .with_hint(format!(
-            "the precision of this database is {}; check that integer timestamps use the same unit",
-            precision.name()
-        )));
+        .with_hint(precision_hint()));
     }
     if !keep.contains(tick) {
         let error = error!(
@@ -24,10 +27,7 @@ pub(super) fn check_key(tick: i64, precision: Precision, keep: TimeRange) -> Res
         );
         let first_year = 0..365 * 86_400 * precision.ticks_per_second();
         return Err(if tick >= 1_000_000_000 && first_year.contains(&tick) {
-            error.with_hint(format!(
-                "the precision of this database is {}; check that integer timestamps use the same unit",
-                precision.name()
-            ))
+            error.with_hint(precision_hint())
         } else {
             error.with_hint(
                 "increase the period with ALTER DATABASE … KEEP, for example KEEP 36500 for a hundred years; \
