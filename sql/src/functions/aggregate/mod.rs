@@ -70,9 +70,7 @@ impl<G: GroupsAccumulator + std::fmt::Debug + Sync> Accumulator for SingleGroup<
 
 impl<G: GroupsAccumulator> SingleGroup<G> {
     fn ensure_group(&mut self) -> Result<()> {
-        let none: &[ArrayRef] = &[];
         let empty = self.0.state(EmitTo::First(0))?;
-        let _ = none;
         self.0.merge_batch(&empty, &[], 1)
     }
 }
