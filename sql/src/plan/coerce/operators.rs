@@ -189,11 +189,7 @@ impl Coercer<'_> {
         let (mut right, right_type) = right;
         let zoned = |of: &ExprType| matches!(of.arrow, DataType::Timestamp(_, Some(_)));
         if zoned(&left_type) || zoned(&right_type) {
-            let mismatch = |left: &ExprType, right: &ExprType| match op {
-                Operator::NotEq => undefined_operator(left, "<>", right),
-                Operator::IsDistinctFrom | Operator::IsNotDistinctFrom => undefined_operator(left, "=", right),
-                _ => undefined_operator(left, &op.to_string(), right),
-            };
+            let mismatch = |left: &ExprType, right: &ExprType| undefined_operator(left, operator_symbol(op), right);
             right = self.coerce_time_operand_or(&left, right, mismatch)?;
             left = self.coerce_time_operand_or(&right, left, |time, other| mismatch(other, time))?;
             return Ok(self.compare_timestamps(left, op, right));
