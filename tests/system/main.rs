@@ -44,6 +44,7 @@ mod replication;
 mod replication_contents;
 mod resource_exhaustion;
 mod restore;
+mod returning;
 mod s3;
 mod series_queries;
 mod session;

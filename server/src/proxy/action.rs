@@ -139,9 +139,7 @@ fn classify_statement(statement: Statement, escapes: bool) -> Action {
         | Statement::Accepted(_)
         | Statement::Set { local: true, .. }
         | Statement::SetTransaction { session: false, .. } => Action::Read,
-        Statement::Insert(_) | Statement::Update { .. } | Statement::Delete { .. } | Statement::Truncate(_) => {
-            Action::WriteRows
-        }
+        Statement::Insert(_) | Statement::Modify(_) | Statement::Truncate(_) => Action::WriteRows,
         Statement::Begin { .. } => Action::Begin,
         Statement::Commit { chain } => Action::Commit { chain },
         Statement::Rollback { chain } => Action::Rollback { chain },

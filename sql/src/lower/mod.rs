@@ -11,6 +11,7 @@
 
 mod asof_join;
 mod calls;
+mod changed_rows;
 mod dialect;
 mod empty_groups;
 mod expand;

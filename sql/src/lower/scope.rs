@@ -481,6 +481,9 @@ impl Lowering<'_> {
         {
             return lower_cte_reference(known, qualifier, name, alias);
         }
+        if let Some(rows) = self.context.find_changed_rows(&parts) {
+            return self.lower_changed_rows(rows);
+        }
         let resolved = self.names.get(&env.database, &parts).cloned().or_else(|| {
             // A function in FROM may have been rewritten to a system table, which name resolution has not seen.
             let [schema, table] = parts.as_slice() else { return None };
@@ -490,10 +493,10 @@ impl Lowering<'_> {
         let Some(resolved) = resolved else { return Err(undefined_table_error(name, &parts)) };
         let mut alias = alias.unwrap_or_else(|| build::alias(&qualifier));
         match resolved {
-            ResolvedTable::View(database, view, query) => {
+            ResolvedTable::View(database, _, query) => {
                 let (query, outs) = self.lower_view(&database.name, &query)?;
                 let outs = apply_column_aliases(outs, &mut alias)?;
-                let _ = view;
+
                 let factor = TableFactor::Derived {
                     lateral: false,
                     subquery: Box::new(query),

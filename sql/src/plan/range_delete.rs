@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use datafusion::arrow::array::AsArray;
 use datafusion::catalog::{Session, TableProvider};
+use datafusion::common::ScalarValue;
 use datafusion::datasource::provider_as_source;
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, ident};
 use futures::TryStreamExt;
@@ -21,7 +22,13 @@ use crate::tables::table::RelationTable;
 impl Planner {
     /// Converts the condition of a DELETE, planned as a query, into the tables and the time range to delete, so that no
     /// rows need to be read. Returns `None` if the condition involves more than a time range, tags and table names.
-    pub(crate) async fn plan_range_delete(&self, planned: &PlannedQuery) -> Result<Option<(Tables, TimeRange)>> {
+    pub(crate) async fn plan_range_delete(
+        &self,
+        planned: &PlannedQuery,
+        values: Vec<ScalarValue>,
+    ) -> Result<Option<(Tables, TimeRange)>> {
+        let plan = self.bind_parameters(planned, values)?;
+        let planned = &PlannedQuery { plan, parameters: Vec::new(), ..planned.clone() };
         let state = self.states.for_optimizing(&planned.plan, &planned.context, &planned.catalogs);
         let plan = state.optimize(&planned.plan).map_err(planning_error)?;
         let reads = |node: &LogicalPlan| {

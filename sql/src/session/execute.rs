@@ -23,12 +23,15 @@ use syntax::insert::template::InsertTemplate;
 use syntax::message::shift_position;
 use syntax::pgtype::{OutputColumn, PgType};
 use syntax::statement::{
-    CopyStatement, Insert, InsertSource, ParsedStatement, Statement, TargetTable, UnimplementedStatement,
+    CopyStatement, Insert, InsertSource, Modification, ParsedStatement, Statement, UnimplementedStatement,
 };
 use syntax::visit::visit_expressions;
 
 /// The number of vnodes that a new dnode may host until it has joined and reported its own limit.
 const SUPPORT_VNODES: u32 = 1024;
+
+/// The parameter types of a statement, and its result columns if it returns rows.
+pub(super) type Description = (Vec<PgType>, Option<Arc<[OutputColumn]>>);
 
 impl Session {
     /// Prepares a statement, determining its parameter types and result columns. `types` are the oids that the client
@@ -78,6 +81,12 @@ impl Session {
             let plan = PlanCell::from_plan(planned);
             return Ok(PreparedStatement { parsed, parameters, columns, insert: None, plan });
         }
+        if let Statement::Modify(modification) = &parsed.statement {
+            let plan = PlanCell::default();
+            let described = Box::pin(self.describe_modification(modification, types, &plan)).await;
+            let (parameters, columns) = described.map_err(|error| shift_position(error, parsed.offset))?;
+            return Ok(PreparedStatement { parsed, parameters, columns, insert: None, plan });
+        }
         let (parameters, columns) =
             self.describe_statement(&parsed, types).await.map_err(|error| shift_position(error, parsed.offset))?;
         let insert = match &parsed.statement {
@@ -119,11 +128,7 @@ impl Session {
         self.run_with_timeout(&prepared, Vec::new(), true).await
     }
 
-    async fn describe_statement(
-        &mut self,
-        parsed: &ParsedStatement,
-        types: &[u32],
-    ) -> Result<(Vec<PgType>, Option<Arc<[OutputColumn]>>)> {
+    async fn describe_statement(&mut self, parsed: &ParsedStatement, types: &[u32]) -> Result<Description> {
         let given: Vec<Option<PgType>> = types.iter().map(|oid| PgType::from_oid(*oid)).collect();
         match &parsed.statement {
             Statement::Explain { statement, json, .. } => {
@@ -134,7 +139,10 @@ impl Session {
                 Ok((parameters, Some(explain_columns(*json))))
             }
             Statement::Declare { query, .. } => Ok((self.plan_client_query(query, &given).await?.parameters, None)),
-            Statement::Insert(insert) => Ok((self.infer_insert_parameters(insert, &given).await?, None)),
+            Statement::Insert(insert) => {
+                let parameters = self.infer_insert_parameters(insert, &given).await?;
+                self.describe_insert(insert, parameters).await
+            }
             Statement::Fetch { cursor, only_move: false, .. } => {
                 Ok((Vec::new(), self.describe_cursor(cursor).map(|(columns, _)| columns)))
             }
@@ -149,12 +157,7 @@ impl Session {
                 let (inner, _) = Box::pin(self.prepare_named(&kept)).await?;
                 Ok((Vec::new(), inner.columns.clone()))
             }
-            Statement::Delete { table, condition } => {
-                Ok((self.infer_condition_parameters(table, condition.as_ref(), &[], &given).await?, None))
-            }
-            Statement::Update { table, assignments, condition } => {
-                Ok((self.infer_condition_parameters(table, condition.as_ref(), assignments, &given).await?, None))
-            }
+
             _ => Ok((declared_or_text(&given), None)),
         }
     }
@@ -240,6 +243,9 @@ impl Session {
                 return Ok(Outcome::Rows(rows));
             }
             Statement::CachedQuery => return self.run_cached_plan(prepared).await.map(Outcome::Rows),
+            Statement::Modify(modification) => {
+                return Box::pin(self.modify(modification, &bound, &prepared.plan)).await;
+            }
             _ => {}
         }
         let statement = prepared.parsed.statement.clone();
@@ -250,23 +256,9 @@ impl Session {
                 let options = ExplainOptions { analyze, verbose, json };
                 return self.explain(*statement, options, &bound).await.map(Outcome::Rows);
             }
-            Statement::InsertValues => self.insert_text(text).await?,
-            Statement::InsertUnparsed => self.insert_unparsed(text).await?,
-            Statement::Insert(insert) => self.insert(*insert, &bound).await?,
-            Statement::Delete { table, condition } => {
-                let condition = self.inline_parameters(condition, &bound)?;
-                self.delete(&table, condition).await?
-            }
-            Statement::Update { table, assignments, condition } => {
-                let condition = self.inline_parameters(condition, &bound)?;
-                let mut with_values = Vec::with_capacity(assignments.len());
-                for (name, expr) in assignments {
-                    if let Some(expr) = self.inline_parameters(Some(expr), &bound)? {
-                        with_values.push((name, expr));
-                    }
-                }
-                self.update(&table, with_values, condition).await?
-            }
+            Statement::InsertValues => return self.insert_text(text).await,
+            Statement::InsertUnparsed => return self.insert_unparsed(text).await,
+            Statement::Insert(insert) => return self.insert(*insert, &bound).await,
             Statement::Copy(copy) => return self.copy(*copy).await,
             Statement::Show(_) | Statement::Describe(_) => {
                 return self.show(&prepared.parsed.statement).await.map(Outcome::Rows);
@@ -335,7 +327,8 @@ impl Session {
             Statement::DropTable { tables, if_exists, stable } => self.drop_tables(&tables, if_exists, stable).await,
             Statement::Truncate(tables) => {
                 for name in tables {
-                    self.delete(&TargetTable { name, alias: None }, None).await?;
+                    let bound = BoundParameters { values: &[], types: &[] };
+                    Box::pin(self.modify(&Modification::delete_all(name), &bound, &PlanCell::default())).await?;
                 }
                 Ok("TRUNCATE TABLE".to_owned())
             }

@@ -1,5 +1,13 @@
-//! Builds the internal queries with which DELETE, UPDATE and COPY TO read their rows.
+//! Builds and runs the internal queries with which DELETE, UPDATE and COPY TO read their rows.
 
+use std::sync::Arc;
+
+use datafusion::arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch};
+use datafusion::arrow::compute::cast;
+use datafusion::arrow::datatypes::{DataType, Int64Type};
+use datafusion::common::ScalarValue;
+use futures::TryStreamExt;
+use model::scan::RowStream;
 use model::schema::{RelationKind, Table};
 use model::{Result, fail};
 use sqlparser::ast::{self, Expr};
@@ -7,6 +15,7 @@ use sqlparser::ast::{self, Expr};
 use super::Session;
 use super::dml::insert::BoundParameters;
 use super::resolve::TableOrView;
+use crate::tables::PlanContext;
 use syntax::pgtype::PgType;
 use syntax::statement::{ColumnName, Statement, TableName, TargetTable};
 use syntax::visit::visit_expressions_mut;
@@ -21,6 +30,32 @@ pub(super) fn parse_internal_query(text: &str) -> Result<Box<ast::Query>> {
 }
 
 impl Session {
+    /// Runs an internal query with a small result and returns all its rows.
+    pub(super) async fn run_internal(
+        &self,
+        select: ast::Select,
+        parameters: Vec<ScalarValue>,
+    ) -> Result<Vec<RecordBatch>> {
+        self.stream_internal(select, parameters).await?.try_collect().await
+    }
+
+    /// Runs an internal query and streams its rows.
+    pub(super) async fn stream_internal(&self, select: ast::Select, parameters: Vec<ScalarValue>) -> Result<RowStream> {
+        self.stream_in_context(select, parameters, self.plan_context()).await
+    }
+
+    /// Runs an internal query in the given planning context and streams its rows.
+    pub(super) async fn stream_in_context(
+        &self,
+        select: ast::Select,
+        parameters: Vec<ScalarValue>,
+        context: Arc<PlanContext>,
+    ) -> Result<RowStream> {
+        let query = syntax::build::query(select);
+        let planned = self.engine.planner.plan_query(&query, context, &[]).await?;
+        Ok(self.engine.planner.execute(&planned, parameters).await?.1)
+    }
+
     /// Parses an internal SELECT, which the caller can modify before running it.
     pub(super) fn internal_select(&self, text: &str) -> Result<ast::Select> {
         match *parse_internal_query(text)?.body {
@@ -61,40 +96,6 @@ impl Session {
         };
         let select = self.internal_select(&format!("SELECT {list} FROM {}", self.quoted_name(table)))?;
         Ok(Box::new(syntax::build::query(select)))
-    }
-
-    /// Infers the types of the parameters in a condition on `table` and in assignments to its columns.
-    pub(super) async fn infer_condition_parameters(
-        &self,
-        table: &TargetTable,
-        condition: Option<&Expr>,
-        assignments: &[(String, Expr)],
-        given: &[Option<PgType>],
-    ) -> Result<Vec<PgType>> {
-        let mut given = given.to_vec();
-        if !assignments.is_empty() {
-            let found = super::resolve::table(self.plane(), &self.database, &table.name).await?;
-            let relation = found.relation()?;
-            for (name, expr) in assignments {
-                let column = relation.column(name).or_else(|| relation.tag(name));
-                if let Expr::Value(value) = expr
-                    && let ast::Value::Placeholder(_) = &value.value
-                {
-                    super::execute::infer_parameter_types(
-                        expr,
-                        column.map(|of| super::dml::insert::column_type(of.data_type)),
-                        &mut given,
-                    );
-                }
-            }
-        }
-        let mut select = self.internal_select(&format!("SELECT 1 FROM {}", self.format_target_table(table)))?;
-        select.selection = condition.cloned();
-        // If a value is more than a bare parameter, infer its parameters from the expression, as a SELECT would.
-        let expr = assignments.iter().map(|(_, expr)| ast::SelectItem::UnnamedExpr(expr.clone()));
-        let default = |item: &ast::SelectItem| item.to_string().eq_ignore_ascii_case("default");
-        select.projection.extend(expr.filter(|item| !default(item)));
-        Ok(self.plan(&syntax::build::query(select), &given).await?.parameters)
     }
 
     /// Returns `expr` with its parameters replaced by typed literals.
@@ -159,4 +160,21 @@ fn parameter_to_literal(
         _ => ast::DataType::Custom(name, Vec::new()),
     };
     Ok(Expr::Cast { kind: ast::CastKind::Cast, expr: Box::new(literal), data_type, array: false, format: None })
+}
+
+/// Formats a quoted, qualified table name: `"db"."table"`.
+pub(super) fn quote_table_name(database: &str, table: &str) -> String {
+    format!("\"{}\".\"{}\"", database.replace('"', "\"\""), table.replace('"', "\"\""))
+}
+
+/// Casts an array of timestamps or row ids to 64-bit integers.
+pub(super) fn to_ticks(array: &ArrayRef) -> Result<Int64Array> {
+    let ticks = cast(array, &DataType::Int64).map_err(model::Error::internal)?;
+    Ok(ticks.as_primitive::<Int64Type>().clone())
+}
+
+/// Casts an array to strings. NULL becomes an empty string.
+pub(super) fn to_strings(array: &ArrayRef) -> Result<Vec<String>> {
+    let texts = cast(array, &DataType::Utf8).map_err(model::Error::internal)?;
+    Ok(texts.as_string::<i32>().iter().map(|text| text.unwrap_or_default().to_owned()).collect())
 }

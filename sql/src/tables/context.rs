@@ -12,6 +12,7 @@ use model::write::Overlay;
 use model::{Catalog, DataPlane, Precision, Suid};
 use tokio::time::Instant;
 
+use super::changed_rows::ChangedRowsTable;
 use super::layout::LayoutCache;
 use super::table::{RelationTable, RelationTableArgs};
 use crate::catalogs::CatalogContext;
@@ -83,6 +84,8 @@ pub struct PlanContext {
     pub follower_read: Option<FollowerRead>,
     /// The transaction's uncommitted writes, which its own reads must see.
     pub overlay: HashMap<Suid, Overlay>,
+    /// The rows that the statement changes, if this context plans its RETURNING clause.
+    pub(crate) changed_rows: Vec<ChangedRowsTable>,
     /// The session state that system tables and session functions read, such as settings and the client address.
     /// Planning uses a copy with the statement's catalog version. If `None`, a default is built from this context.
     pub catalogs: Option<Arc<CatalogContext>>,
@@ -117,11 +120,17 @@ impl PlanContext {
             pushdown: Pushdown::default(),
             follower_read: None,
             overlay: HashMap::new(),
+            changed_rows: Vec::new(),
             catalogs: None,
             deadline: None,
             text: Arc::from(""),
             layouts: Arc::default(),
         }
+    }
+
+    /// Returns the table of changed rows that has this name, if there is one.
+    pub(crate) fn find_changed_rows(&self, name: &[String]) -> Option<&ChangedRowsTable> {
+        self.changed_rows.iter().find(|table| name == [table.name()])
     }
 
     /// Returns the handle through which table names are looked up in vgroups: one that may read from followers if the
@@ -238,6 +247,7 @@ impl PlanContext {
             pushdown,
             follower_read: near,
             overlay,
+            changed_rows,
             catalogs: _,
             deadline: _,
             text: _,
@@ -258,5 +268,7 @@ impl PlanContext {
             && *near == other.follower_read
             && overlay.is_empty()
             && other.overlay.is_empty()
+            && changed_rows.is_empty()
+            && other.changed_rows.is_empty()
     }
 }

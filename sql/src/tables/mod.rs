@@ -2,6 +2,7 @@
 //!
 //! Start reading at [`names::resolve`], and then at [`table::RelationTable`], which presents a table to DataFusion.
 
+pub(crate) mod changed_rows;
 pub(crate) mod context;
 pub mod filter;
 pub(crate) mod layout;

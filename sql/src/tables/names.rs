@@ -169,7 +169,7 @@ async fn try_resolve(
         let mut unknown: HashMap<String, Vec<(ScopedName, String)>> = HashMap::new();
         for parts in &collected.tables {
             let written = (database.clone(), parts.clone());
-            if names.tables.contains_key(&written) {
+            if names.tables.contains_key(&written) || context.find_changed_rows(parts).is_some() {
                 continue;
             }
             match lookup_in_catalog(&names.catalog, &database, parts, &context.search_path) {

@@ -5,6 +5,7 @@
 
 mod database;
 mod insert;
+mod modify;
 mod options;
 mod recovery;
 
@@ -16,6 +17,7 @@ use crate::kill::Target;
 use crate::pgvalue::CopyFormat;
 pub use database::DatabaseOption;
 pub use insert::{Insert, InsertRow, InsertSource, InsertTarget, Using};
+pub use modify::{Modification, RowAction, TargetTable};
 pub use options::ParserOptions;
 pub use recovery::{BackupSchedule, ShowArchivedDdl};
 
@@ -40,15 +42,6 @@ pub struct TableName {
     pub name: String,
     /// The 1-based character position of the name in the statement, or 0 if it is unknown.
     pub position: u32,
-}
-
-/// The target table of an UPDATE or DELETE.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TargetTable {
-    /// The table's name.
-    pub name: TableName,
-    /// The alias by which the rest of the statement refers to the table.
-    pub alias: Option<String>,
 }
 
 /// An SQL statement of any kind.
@@ -83,22 +76,8 @@ pub enum Statement {
     InsertValues,
     /// An INSERT read by the general parser: VALUES with expressions or parameters, SELECT, or FILE.
     Insert(Box<Insert>),
-    /// DELETE.
-    Delete {
-        /// The table to delete from.
-        table: TargetTable,
-        /// The WHERE condition.
-        condition: Option<ast::Expr>,
-    },
-    /// UPDATE.
-    Update {
-        /// The table to update.
-        table: TargetTable,
-        /// Each column to set, with its new value.
-        assignments: Vec<(String, ast::Expr)>,
-        /// The WHERE condition.
-        condition: Option<ast::Expr>,
-    },
+    /// UPDATE or DELETE.
+    Modify(Box<Modification>),
     /// COPY.
     Copy(Box<CopyStatement>),
     /// CREATE DATABASE.

@@ -45,7 +45,7 @@ impl Session {
         let table = create.table.clone();
         let coming = self.provisional_table(&create).await?;
         let source = InsertSource::Query(query.clone());
-        let target = InsertTarget { table: table.clone(), using: None, columns: None, source };
+        let target = InsertTarget { alias: None, table: table.clone(), using: None, columns: None, source };
         let mut whole = self.stage_query(&target, &coming, &query, Vec::new(), &[]).await?;
         let count = whole.rows();
         self.create_table(create).await?;

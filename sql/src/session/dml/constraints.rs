@@ -8,7 +8,7 @@ use datafusion::arrow::array::{Array, ArrayRef};
 use model::catalog::Catalog;
 use model::schema::{Column, Relation, RelationKind};
 use model::write::{Keys, RowBatch};
-use model::{ColumnId, Precision, Result, Suid, error};
+use model::{ColumnId, Precision, Result, Suid};
 use sqlparser::ast;
 
 use super::unique::{ConstraintGuard, KeyHashers, NewKeys};
@@ -94,17 +94,10 @@ impl ConstraintChecks {
             return Ok(());
         }
         check_not_null(relation, rows, !self.is_update)?;
-        let named = |id: &&ColumnId| rows.columns.iter().any(|column| column.id == **id);
-        let count = relation.primary_key.iter().filter(named).count();
-        if count == 0 {
+        let named = |id: &ColumnId| rows.columns.iter().any(|column| column.id == *id);
+        // An UPDATE writes either all columns of the primary key or none.
+        if !relation.primary_key.iter().any(named) {
             return Ok(());
-        }
-        if count < relation.primary_key.len() {
-            return Err(error!(
-                FeatureNotSupported,
-                "cannot update only part of the primary key of \"{}\"", relation.name
-            )
-            .with_hint("Set every column of the primary key."));
         }
         let keys = match self.keys.entry(rows.suid) {
             Entry::Occupied(known) => known.into_mut(),

@@ -21,6 +21,18 @@ use crate::staging::StagedRows;
 use syntax::insert::{self, InsertBatch};
 
 impl Session {
+    /// Returns the batches with all their defaults filled in. A second call changes nothing.
+    pub(super) async fn fill_all_defaults(&self, batches: Vec<InsertBatch>) -> Result<Vec<InsertBatch>> {
+        if !batches.iter().any(|batch| self.has_defaults(batch.rows.suid)) {
+            return Ok(batches);
+        }
+        let mut filled = Vec::with_capacity(batches.len());
+        for batch in batches {
+            filled.push(self.fill_defaults(batch).await?);
+        }
+        Ok(filled)
+    }
+
     /// Returns the batch with all its defaults filled in.
     pub(super) async fn fill_defaults(&self, mut batch: InsertBatch) -> Result<InsertBatch> {
         let catalog = self.engine.plane.catalog();

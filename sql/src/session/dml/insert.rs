@@ -13,7 +13,7 @@ use sqlparser::ast::{self, Expr};
 
 use crate::compat;
 use crate::session::resolve::{self, TableOrView};
-use crate::session::{Parameter, Session};
+use crate::session::{Outcome, Parameter, Session};
 use crate::staging::TimeOrderTracker;
 use syntax::insert::template::{self, BoundValue, InsertBuffer, InsertTemplate};
 use syntax::insert::{self, CellValue, FastInsertParser, InsertBatch, ResolvedTable, TableResolver};
@@ -64,7 +64,7 @@ impl Session {
     /// Runs an INSERT that the session has not parsed yet (see [`syntax::message::take_unparsed_insert`]). Tries the
     /// fast parser, which converts text directly into rows. If that fails, the general parser handles the statement or
     /// reports its error.
-    pub(in crate::session) async fn insert_unparsed(&mut self, text: &str) -> Result<String> {
+    pub(in crate::session) async fn insert_unparsed(&mut self, text: &str) -> Result<Outcome> {
         if let Some(batches) = self.parse_fast_insert(syntax::parser::trim_terminator(text)).await {
             return self.write_rows(batches).await;
         }
@@ -86,7 +86,7 @@ impl Session {
 
     /// Runs an INSERT … VALUES from its text. Tries the fast parser that builds no AST first, and falls back to slower
     /// parsers.
-    pub(in crate::session) async fn insert_text(&mut self, text: &str) -> Result<String> {
+    pub(in crate::session) async fn insert_text(&mut self, text: &str) -> Result<Outcome> {
         match self.parse_fast_insert(text).await {
             Some(batches) => self.write_rows(batches).await,
             None => self.parse_and_insert(text).await,
@@ -107,7 +107,7 @@ impl Session {
 
     /// Runs an INSERT … VALUES that the fastest parser gave up on. Uses a slower text parser that reports errors, or
     /// builds an AST if that parser does not support the syntax either.
-    async fn parse_and_insert(&mut self, text: &str) -> Result<String> {
+    async fn parse_and_insert(&mut self, text: &str) -> Result<Outcome> {
         if let Some(names) = insert::scan_tables(text) {
             let tables = self.resolve_insert_tables(&names).await?;
             let reading = self.literal_context();
@@ -207,7 +207,7 @@ impl Session {
         &mut self,
         mut insert: Insert,
         bound: &BoundParameters<'_>,
-    ) -> Result<String> {
+    ) -> Result<Outcome> {
         reject_unsupported_clauses(&insert)?;
         insert.targets.iter_mut().try_for_each(|target| self.values_to_select(target))?;
         for using in insert.targets.iter_mut().filter_map(|target| target.using.as_mut()) {
@@ -222,8 +222,9 @@ impl Session {
             let values = self.parameter_values(bound)?;
             let whole = self.stage_query(target, &tables, query, values, bound.types).await?;
             let rows = whole.rows();
+            let returned = Box::pin(self.return_staged_rows(&insert, &whole, bound)).await?;
             self.write_staged(whole, false).await?;
-            return Ok(format!("INSERT 0 {rows}"));
+            return Ok(returned.map_or_else(|| Outcome::Command(format!("INSERT 0 {rows}")), Outcome::Rows));
         }
         let evaluated = self.evaluate_cells(&insert, bound).await?;
         let settings = Arc::new(self.value_settings());
@@ -239,7 +240,13 @@ impl Session {
         };
         let reading = self.literal_context();
         let batches = insert::from_ast(&insert, &tables, &reading, &mut evaluate)?;
-        self.write_rows(batches).await
+        if insert.returning.is_empty() {
+            return self.write_rows(batches).await;
+        }
+        let batches = self.fill_all_defaults(batches).await?;
+        let returned = Box::pin(self.return_inserted_rows(&insert, &batches, bound)).await?;
+        self.write_rows(batches).await?;
+        Ok(Outcome::Rows(returned))
     }
 
     /// Rewrites a single VALUES row as a SELECT list if it contains a set-returning function, as PostgreSQL does.
@@ -310,24 +317,18 @@ impl Session {
     }
 
     /// Writes or buffers the rows of one statement, and returns the command tag.
-    pub(super) async fn write_rows(&mut self, batches: Vec<InsertBatch>) -> Result<String> {
+    pub(super) async fn write_rows(&mut self, batches: Vec<InsertBatch>) -> Result<Outcome> {
         let rows: usize = batches.iter().map(|batch| batch.rows.rows()).sum();
         let replaced =
             TimeOrderTracker::from_batches(&batches).may_have_duplicates().then(|| self.duplicate_counter(&batches));
         self.write_batches(batches).await?;
         self.report_duplicates(replaced);
-        Ok(format!("INSERT 0 {rows}"))
+        Ok(Outcome::Command(format!("INSERT 0 {rows}")))
     }
 
     /// Fills in defaults, checks constraints, and then writes or buffers the batches.
-    pub(super) async fn write_batches(&mut self, mut batches: Vec<InsertBatch>) -> Result<()> {
-        if batches.iter().any(|batch| self.has_defaults(batch.rows.suid)) {
-            let mut filled = Vec::with_capacity(batches.len());
-            for batch in batches {
-                filled.push(self.fill_defaults(batch).await?);
-            }
-            batches = filled;
-        }
+    pub(super) async fn write_batches(&mut self, batches: Vec<InsertBatch>) -> Result<()> {
+        let batches = self.fill_all_defaults(batches).await?;
         let _claimed = self.check_batches(&batches).await?;
         self.write_checked(batches).await.map(drop)
     }
@@ -534,9 +535,6 @@ fn table_names(insert: &Insert) -> Vec<TableName> {
 }
 
 fn reject_unsupported_clauses(insert: &Insert) -> Result<()> {
-    if insert.returning {
-        fail!(FeatureNotSupported, "INSERT … RETURNING is not supported");
-    }
     if insert.on_conflict.is_some() {
         return Err(error!(FeatureNotSupported, "INSERT … ON CONFLICT is not supported")
             .with_hint("In a time series, a row with an existing timestamp updates the old row without ON CONFLICT."));

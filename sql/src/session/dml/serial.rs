@@ -20,6 +20,7 @@ use tokio::sync::Mutex;
 
 use super::insert::InsertTables;
 use crate::session::Session;
+use crate::session::internal_queries::quote_table_name;
 use syntax::insert::TableResolver;
 use syntax::statement::{Insert, InsertSource};
 
@@ -133,7 +134,7 @@ impl Session {
 
     /// Returns the largest value of `column` in the table, or 0 if there is none.
     async fn max_column_value(&self, database: &str, relation: &Relation, column: &Column) -> Result<i64> {
-        let table = super::delete::quote_table_name(database, &relation.name);
+        let table = quote_table_name(database, &relation.name);
         let name = column.name.replace('"', "\"\"");
         let select = self.internal_select(&format!("SELECT coalesce(max(\"{name}\"), 0) FROM {table}"))?;
         let batches = self.run_internal(select, Vec::new()).await?;

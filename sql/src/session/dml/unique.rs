@@ -23,6 +23,7 @@ use crate::catalogs::names::quote_ident;
 use crate::error::from_datafusion;
 use crate::memory::SqlMemory;
 use crate::session::Session;
+use crate::session::internal_queries::{quote_table_name, to_ticks};
 use crate::session::txn::row_locks::LockTable;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::value_text;
@@ -234,7 +235,7 @@ impl NewKeys {
     fn conflict_query(&self) -> String {
         let names: Vec<String> =
             self.columns().map(|column| format!("\"{}\"", column.name.replace('"', "\"\""))).collect();
-        let (list, table) = (names.join(", "), super::delete::quote_table_name(&self.database, &self.relation.name));
+        let (list, table) = (names.join(", "), quote_table_name(&self.database, &self.relation.name));
         match self.range {
             Some((min, max)) => {
                 format!("SELECT _rowid, {list} FROM {table} WHERE {} BETWEEN {min} AND {max}", names[0])
@@ -272,7 +273,7 @@ impl NewKeys {
     pub(in crate::session) fn add(&mut self, rows: &RowBatch) -> Result<()> {
         let arrays = key_arrays(&self.relation, rows);
         if arrays[0].data_type().is_integer() && *arrays[0].data_type() != DataType::UInt64 {
-            let numbers = super::delete::to_ticks(&arrays[0])?;
+            let numbers = to_ticks(&arrays[0])?;
             let joined = |range: Option<(i64, i64)>, n: i64| Some(range.map_or((n, n), |(a, b)| (a.min(n), b.max(n))));
             self.range = numbers.iter().flatten().fold(self.range, joined);
         }
@@ -301,7 +302,7 @@ impl NewKeys {
     /// Fails if a stored row that is not being replaced has one of the new keys. The first column of `stored` is the
     /// row id.
     fn check_against_stored(&self, stored: &RecordBatch) -> Result<()> {
-        let row_ids = super::delete::to_ticks(stored.column(0))?;
+        let row_ids = to_ticks(stored.column(0))?;
         let keys = stored.columns().iter().skip(1).zip(&self.types).map(|(stored, to)| cast(stored, to));
         let keys: Vec<ArrayRef> = keys.collect::<std::result::Result<_, _>>().map_err(model::Error::internal)?;
         let hashes = self.hash_keys(&keys)?;

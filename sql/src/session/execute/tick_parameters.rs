@@ -6,7 +6,6 @@ use std::ops::ControlFlow;
 
 use chrono::{DateTime, SecondsFormat};
 use model::{Precision, Result, error};
-use sqlparser::ast::Query;
 
 use crate::session::internal_queries::parse_internal_query;
 use crate::session::{Parameter, PreparedStatement, Session};
@@ -56,8 +55,10 @@ impl Session {
         let names = match statement {
             Statement::Query(query) | Statement::Declare { query, .. } => table_names(query),
             Statement::Explain { statement, .. } => return self.precisions_read_by(statement),
-            Statement::Delete { table, .. } | Statement::Update { table, .. } => {
-                vec![table.name.qualifier.iter().chain([&table.name.name]).cloned().collect()]
+            Statement::Modify(modification) => {
+                let table = &modification.table.name;
+                let target = table.qualifier.iter().chain([&table.name]).cloned().collect();
+                modification.sources.iter().flat_map(table_names).chain([target]).collect()
             }
             Statement::Insert(insert) => match &insert.targets[0].source {
                 InsertSource::Query(query) => table_names(query),
@@ -85,7 +86,7 @@ impl Session {
     }
 }
 
-fn table_names(query: &Query) -> Vec<Vec<String>> {
+fn table_names(query: &impl syntax::visit::Visit) -> Vec<Vec<String>> {
     let mut names = Vec::new();
     let _ = syntax::visit::visit_relations(query, |name| {
         names.push(syntax::build::fold_name_parts(name));

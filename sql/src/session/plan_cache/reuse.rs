@@ -20,6 +20,7 @@ use crate::session::plan_cache::normalized::{CacheCandidate, NormalizedText, Pla
 use crate::session::{PreparedStatement, Rows, Session};
 use crate::tables::PlanContext;
 use syntax::message::shift_position;
+use syntax::pgtype::PgType;
 use syntax::statement::Statement;
 
 /// The planning results that are kept for a prepared statement.
@@ -112,6 +113,13 @@ impl PlanCell {
     fn should_build_template(&self) -> bool {
         let mut plan = self.0.lock();
         std::mem::replace(&mut plan.has_run, true) && plan.template.is_none() && !plan.template_failed
+    }
+
+    /// Keeps a plan only if a later execution can reuse it. A plan that sees uncommitted writes would keep them in memory.
+    pub(in crate::session) fn store_if_reusable(&self, planned: &PlannedQuery) {
+        if planned.is_cacheable() {
+            self.store_plan(planned);
+        }
     }
 
     fn store_plan(&self, planned: &PlannedQuery) {
@@ -211,6 +219,27 @@ impl Session {
         self.engine.plans.record_miss(planning);
         cell.store_plan(&planned);
         rows
+    }
+
+    /// Returns the plan of the query with which an UPDATE or DELETE finds its rows. Reuses the plan in `cell` if that is
+    /// still valid in `context`.
+    pub(in crate::session) async fn reuse_or_plan(
+        &self,
+        cell: &PlanCell,
+        query: &ast::Query,
+        context: Arc<PlanContext>,
+        types: &[PgType],
+    ) -> Result<PlannedQuery> {
+        if self.settings.snapshot().caches_plans()
+            && let Some(planned) = cell.planned().filter(|planned| planned.parameters == types)
+            && let Some(planned) = planned.try_reuse(&self.engine.plane, Arc::clone(&context)).await?
+        {
+            return Ok(planned);
+        }
+        let types: Vec<_> = types.iter().copied().map(Some).collect();
+        let planned = self.engine.planner.plan_query(query, context, &types).await?;
+        cell.store_if_reusable(&planned);
+        Ok(planned)
     }
 
     /// Runs a statement that matched the plan cache. If the cached plan is no longer valid, plans the statement

@@ -70,7 +70,7 @@ impl InsertTemplate {
     pub fn from_insert(insert: &Insert) -> Option<Self> {
         let [target] = insert.targets.as_slice() else { return None };
         let InsertSource::Values(values) = &target.source else { return None };
-        if insert.returning || insert.on_conflict.is_some() || target.using.is_some() {
+        if !insert.returning.is_empty() || insert.on_conflict.is_some() || target.using.is_some() {
             return None;
         }
         let width = values.first()?.values.len();

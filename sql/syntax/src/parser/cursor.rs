@@ -4,7 +4,7 @@
 //! It wraps sqlparser's `Parser`, so that expressions and queries can be parsed by sqlparser from the same position.
 
 use model::{Error, Result, error};
-use sqlparser::ast::{Expr, Query};
+use sqlparser::ast::{Expr, Query, SelectItem, TableWithJoins};
 use sqlparser::parser::{Parser, ParserError};
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
@@ -277,6 +277,18 @@ impl<'a> Cursor<'a> {
     pub(crate) fn expr(&mut self) -> Result<Expr> {
         let result = self.parser.parse_expr();
         self.convert_error(result).map(|expr| self.rebalance(expr))
+    }
+
+    /// Parses one item of a select list.
+    pub(crate) fn select_item(&mut self) -> Result<SelectItem> {
+        let result = self.parser.parse_select_item();
+        self.convert_error(result).map(|item| self.rebalance(item))
+    }
+
+    /// Parses one item of a FROM list, including its joins.
+    pub(crate) fn table_with_joins(&mut self) -> Result<TableWithJoins> {
+        let result = self.parser.parse_table_and_joins();
+        self.convert_error(result).map(|table| self.rebalance(table))
     }
 
     /// Parses a query with sqlparser.

@@ -68,19 +68,7 @@ fn print(statement: &Statement) -> String {
             format!("explain(analyze={analyze}, verbose={verbose}, json={json}) {}", print(statement))
         }
         Statement::Insert(insert) => print_insert(insert),
-        Statement::Delete { table, condition } => {
-            format!("delete {:?}{} where {}", table.name, alias(table), or_none(condition.as_ref()))
-        }
-        Statement::Update { table, assignments, condition } => {
-            let sets: Vec<_> = assignments.iter().map(|(column, value)| format!("{column} = {value}")).collect();
-            format!(
-                "update {:?}{} set {} where {}",
-                table.name,
-                alias(table),
-                sets.join(", "),
-                or_none(condition.as_ref())
-            )
-        }
+        Statement::Modify(modification) => print_modification(modification),
         Statement::Copy(copy) => {
             let query = or_none(copy.query.as_ref());
             format!(
@@ -163,6 +151,23 @@ fn print_table(create: &crate::statement::CreateTable) -> String {
     out
 }
 
+fn print_modification(modification: &crate::statement::Modification) -> String {
+    let table = &modification.table;
+    let mut out = format!("{} {:?}{}", modification.command().to_lowercase(), table.name, alias(table));
+    if let crate::statement::RowAction::Update(assignments) = &modification.action {
+        let sets: Vec<_> = assignments.iter().map(|(column, value)| format!("{column} = {value}")).collect();
+        out += &format!(" set {}", list(&sets));
+    }
+    if !modification.sources.is_empty() {
+        out += &format!(" from {}", list(&modification.sources));
+    }
+    out += &format!(" where {}", or_none(modification.condition.as_ref()));
+    if !modification.returning.is_empty() {
+        out += &format!(" returning {}", list(&modification.returning));
+    }
+    out
+}
+
 fn alias(table: &crate::statement::TargetTable) -> String {
     table.alias.as_ref().map_or_else(String::new, |alias| format!(" as {alias}"))
 }
@@ -180,7 +185,7 @@ fn print_using(using: &Using) -> String {
 }
 
 fn print_insert(insert: &Insert) -> String {
-    let mut out = format!("insert on_conflict={:?} returning={}", insert.on_conflict, insert.returning);
+    let mut out = format!("insert on_conflict={:?} returning={}", insert.on_conflict, !insert.returning.is_empty());
     for target in &insert.targets {
         write!(out, "\n  into {:?}", target.table).expect("writes to memory");
         if let Some(using) = &target.using {

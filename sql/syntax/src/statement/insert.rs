@@ -10,8 +10,8 @@ use super::{ColumnName, TableName};
 pub struct Insert {
     /// The target tables with their rows. There is at least one.
     pub targets: Vec<InsertTarget>,
-    /// Whether the statement has a RETURNING clause, which is not supported.
-    pub returning: bool,
+    /// The items of the RETURNING clause. Empty if there is no such clause.
+    pub returning: Vec<ast::SelectItem>,
     /// The ON CONFLICT clause, if any: true for `DO NOTHING` and false for `DO UPDATE`.
     pub on_conflict: Option<bool>,
 }
@@ -21,6 +21,8 @@ pub struct Insert {
 pub struct InsertTarget {
     /// The table to insert into. It is a super table if `columns` includes `tbname`.
     pub table: TableName,
+    /// The name given to the table with `AS`, by which RETURNING refers to it.
+    pub alias: Option<String>,
     /// The clause `USING st [(tags)] TAGS (values)`, which creates the child table if it does not exist.
     pub using: Option<Using>,
     /// Column list, if given.

@@ -22,10 +22,12 @@ pub(crate) fn insert(cursor: &mut Cursor<'_>) -> Result<Insert> {
         targets.push(target(cursor)?);
     }
     let on_conflict = on_conflict(cursor)?;
-    let returning = cursor.eat("RETURNING");
-    if returning {
-        super::skip_rest(cursor);
+    if targets.len() > 1 && cursor.is(0, "RETURNING") {
+        return Err(cursor
+            .unsupported("RETURNING in an INSERT into several tables")
+            .with_hint("Insert into the super table, and list tbname as a column."));
     }
+    let returning = super::modify::returning(cursor)?;
     Ok(Insert { targets, returning, on_conflict })
 }
 
@@ -37,9 +39,7 @@ fn target(cursor: &mut Cursor<'_>) -> Result<InsertTarget> {
         ));
     }
     let table = cursor.table()?;
-    if cursor.eat("AS") {
-        cursor.identifier()?;
-    }
+    let alias = if cursor.eat("AS") { Some(cursor.identifier()?) } else { None };
     let columns_before = columns(cursor)?;
     let using = if cursor.is(0, "USING") { Some(using(cursor)?) } else { None };
     let columns = if columns_before.is_some() { columns_before } else { columns(cursor)? };
@@ -55,7 +55,7 @@ fn target(cursor: &mut Cursor<'_>) -> Result<InsertTarget> {
     } else {
         InsertSource::Query(query::select(cursor)?)
     };
-    Ok(InsertTarget { table, using, columns, source })
+    Ok(InsertTarget { table, alias, using, columns, source })
 }
 
 /// Parses an optional column list. A parenthesis that opens a query is not a column list.

@@ -6,6 +6,7 @@ mod copy;
 mod database;
 mod dnode;
 mod insert;
+mod modify;
 mod query;
 mod replica;
 mod schedule;
@@ -45,8 +46,8 @@ fn dispatch_statement(cursor: &mut Cursor<'_>) -> Result<Statement> {
         "SELECT" | "WITH" | "VALUES" | "TABLE" => query::query(cursor),
         "EXPLAIN" => query::explain(cursor),
         "INSERT" => Ok(Statement::Insert(Box::new(insert::insert(cursor)?))),
-        "DELETE" => query::delete(cursor),
-        "UPDATE" => query::update(cursor),
+        "DELETE" => modify::delete(cursor),
+        "UPDATE" => modify::update(cursor),
         "COPY" => copy::copy(cursor),
         "CREATE" => create(cursor),
         "ALTER" => alter::alter(cursor),

@@ -1,11 +1,11 @@
-//! Parses queries, EXPLAIN, DELETE and UPDATE.
+//! Parses queries and EXPLAIN.
 
 use model::{Result, error};
-use sqlparser::ast::{self, Expr, Query, SetExpr};
+use sqlparser::ast::{self, Query, SetExpr};
 use sqlparser::tokenizer::Token;
 
 use crate::parser::cursor::Cursor;
-use crate::statement::{Statement, TargetTable};
+use crate::statement::Statement;
 
 /// Parses a query as a statement. asyncpg's type introspection query is replaced with an equivalent.
 pub(super) fn query(cursor: &mut Cursor<'_>) -> Result<Statement> {
@@ -100,55 +100,6 @@ pub(super) fn boolean(text: &str) -> Option<bool> {
         "false" | "off" | "0" | "no" => Some(false),
         _ => None,
     }
-}
-
-/// Parses the target table `t [[AS] alias]`. A word in `ends` is not taken as an alias.
-fn target_table(cursor: &mut Cursor<'_>, ends: &[&str]) -> Result<TargetTable> {
-    let name = cursor.table()?;
-    let named = cursor.eat("AS") || (matches!(cursor.peek(0).token, Token::Word(_)) && !cursor.is_any(ends));
-    Ok(TargetTable { name, alias: if named { Some(cursor.identifier()?) } else { None } })
-}
-
-/// Parses `DELETE FROM t [[AS] alias] [WHERE …]`.
-pub(super) fn delete(cursor: &mut Cursor<'_>) -> Result<Statement> {
-    cursor.expect("DELETE")?;
-    cursor.expect("FROM")?;
-    cursor.eat("ONLY");
-    let table = target_table(cursor, &["USING", "WHERE", "RETURNING"])?;
-    if cursor.is(0, "USING") {
-        return Err(cursor.unsupported("DELETE … USING"));
-    }
-    let condition = where_clause(cursor)?;
-    Ok(Statement::Delete { table, condition })
-}
-
-/// Parses `UPDATE t [[AS] alias] SET a = e, … [WHERE …]`.
-pub(super) fn update(cursor: &mut Cursor<'_>) -> Result<Statement> {
-    cursor.expect("UPDATE")?;
-    cursor.eat("ONLY");
-    let table = target_table(cursor, &["SET"])?;
-    cursor.expect("SET")?;
-    let assignments = cursor.list(|cursor| {
-        if cursor.is_token(&Token::LParen) {
-            return Err(cursor.unsupported("UPDATE … SET (columns) = (values)"));
-        }
-        let column = cursor.identifier()?;
-        cursor.expect_token(&Token::Eq)?;
-        Ok((column, cursor.expr()?))
-    })?;
-    if cursor.is(0, "FROM") {
-        return Err(cursor.unsupported("UPDATE … FROM"));
-    }
-    let condition = where_clause(cursor)?;
-    Ok(Statement::Update { table, assignments, condition })
-}
-
-fn where_clause(cursor: &mut Cursor<'_>) -> Result<Option<Expr>> {
-    let condition = if cursor.eat("WHERE") { Some(cursor.expr()?) } else { None };
-    if cursor.is(0, "RETURNING") {
-        return Err(cursor.unsupported("RETURNING"));
-    }
-    Ok(condition)
 }
 
 /// Rewrites `FETCH FIRST n ROWS ONLY` to `LIMIT n`.

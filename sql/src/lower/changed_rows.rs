@@ -1,0 +1,42 @@
+//! Brings the rows that a statement changes into the scope of its RETURNING clause.
+
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::{DataType, FieldRef};
+use datafusion::catalog::MemTable;
+use model::Result;
+use sqlparser::ast::TableFactor;
+
+use super::Lowering;
+use super::scope::{ColumnRole, FromItem, ScopeColumn};
+use crate::error::from_datafusion;
+use crate::tables::changed_rows::ChangedRowsTable;
+use syntax::build;
+
+impl Lowering<'_> {
+    /// Registers `rows` as an in-memory table, and returns the FROM item that reads it.
+    pub(super) fn lower_changed_rows(&mut self, rows: &ChangedRowsTable) -> Result<(TableFactor, FromItem)> {
+        let provider =
+            MemTable::try_new(Arc::clone(&rows.schema), vec![rows.batches.clone()]).map_err(from_datafusion)?;
+        let name = self.unique_name("changed");
+        self.tables.insert(name.clone(), Arc::new(provider));
+        let (database, relation) = rows.target.clone().unzip();
+        let is_time_series = relation.as_ref().is_some_and(|relation| relation.is_time_series());
+        let column = |(index, field): (usize, &FieldRef)| {
+            let name = field.name();
+            let stored = relation.as_ref().and_then(|relation| relation.column(name).or_else(|| relation.tag(name)));
+            ScopeColumn {
+                name: name.clone(),
+                role: if index == 0 && is_time_series { ColumnRole::Key } else { ColumnRole::Data },
+                is_time: matches!(field.data_type(), DataType::Timestamp(..)),
+                is_nchar: stored.is_some_and(|column| matches!(column.data_type, model::DataType::NChar(_))),
+                in_star: index < rows.star_columns,
+                sort_key: None,
+            }
+        };
+        let columns = rows.schema.fields().iter().enumerate().map(column).collect();
+        let qualifier = rows.qualifier.clone();
+        let table = build::table(vec![build::ident(&name)].into(), Some(build::alias(&qualifier)));
+        Ok((table, FromItem { qualifier, database, columns, relation: None, oid: None, nullable: false }))
+    }
+}

@@ -1,0 +1,201 @@
+//! Builds the query with which an UPDATE or DELETE finds its rows.
+//!
+//! The query returns these groups of columns, in order:
+//!
+//! 1. the row's key: its row id, or its timestamp and table name;
+//! 2. for UPDATE, the new value of each assigned column;
+//! 3. with RETURNING, all columns of the row, and then those of each table in FROM or USING, each after a separator.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use model::schema::{Column, Relation};
+use model::{ColumnId, Result, error, fail};
+use sqlparser::ast::{self, Expr, SelectItem, SelectItemQualifiedWildcardKind, TableFactor, TableWithJoins};
+
+use super::constraints::expand_default_keyword;
+use super::insert::column_type;
+use super::returning::{Returning, SEPARATOR, stored_column_names};
+use crate::plan::PlannedQuery;
+use crate::session::Session;
+use crate::session::execute::{Description, infer_parameter_types};
+use crate::session::plan_cache::reuse::PlanCell;
+use crate::session::resolve::{self, ResolvedObject};
+use crate::tables::PlanContext;
+use syntax::build;
+use syntax::pgtype::PgType;
+use syntax::statement::{Modification, RowAction};
+use syntax::visit::visit_expressions;
+
+/// The query that finds the rows of an UPDATE or DELETE, with what is needed to interpret its columns.
+pub(super) struct TargetQuery<'a> {
+    pub(super) statement: &'a Modification,
+    pub(super) table: ResolvedObject,
+    pub(super) relation: Arc<Relation>,
+    /// The columns that an UPDATE writes, with their expressions. Empty for DELETE.
+    pub(super) assignments: Vec<(Column, Expr)>,
+    pub(super) query: ast::Query,
+}
+
+impl<'a> TargetQuery<'a> {
+    /// Resolves the statement's table and columns, and builds the query.
+    pub(super) async fn build(session: &Session, statement: &'a Modification) -> Result<Self> {
+        let table = resolve::table(session.plane(), &session.database, &statement.table.name).await?;
+        let (relation, qualifier) = (Arc::clone(table.relation()?), statement.table.qualifier());
+        let assignments = resolve_assignments(statement, &relation)?;
+        let mut values: Vec<Expr> = key_names(&relation).iter().map(|name| build::qualified(qualifier, name)).collect();
+        values.extend(assignments.iter().map(|(_, value)| value.clone()));
+        let mut returned_sources = Vec::new();
+        if !statement.returning.is_empty() {
+            values.extend(stored_column_names(&relation).map(|name| build::qualified(qualifier, name)));
+            returned_sources = statement.sources.iter().flat_map(qualifiers).collect();
+        }
+        let mut select = select_from_tables(session, statement)?;
+        let name = |(index, value)| build::aliased_item(value, format!("__value{index}"));
+        select.projection = values.into_iter().enumerate().map(name).collect();
+        for source in returned_sources {
+            let table = SelectItemQualifiedWildcardKind::ObjectName(vec![build::ident(&source)].into());
+            select.projection.push(build::aliased_item(build::boolean(true), format!("{SEPARATOR}{source}")));
+            select.projection.push(SelectItem::QualifiedWildcard(table, ast::WildcardAdditionalOptions::default()));
+        }
+        select.selection.clone_from(&statement.condition);
+        Ok(Self { statement, table, relation, assignments, query: build::query(select) })
+    }
+
+    /// Returns the number of leading columns that identify a row.
+    pub(super) fn key_columns(&self) -> usize {
+        key_names(&self.relation).len()
+    }
+
+    /// Returns the context in which the query is planned. It never uses follower reads.
+    pub(super) fn context(&self, session: &Session) -> Arc<PlanContext> {
+        let assigned = self.assignments.iter().map(|(column, _)| Some(column));
+        session.plan_context().with_target_columns(std::iter::repeat_n(None, self.key_columns()).chain(assigned))
+    }
+
+    /// Returns the statement's RETURNING clause without any rows yet, if it has one.
+    pub(super) fn returning(&self, session: &Session, planned: &PlannedQuery) -> Result<Option<Returning<'a>>> {
+        let Modification { table, returning, .. } = self.statement;
+        if returning.is_empty() {
+            return Ok(None);
+        }
+        let mut returning = Returning::new(session, returning, table.qualifier(), &self.table)?;
+        returning.add_sources(planned);
+        Ok(Some(returning))
+    }
+}
+
+impl Session {
+    /// Checks and describes an UPDATE or DELETE, and keeps the plan of its query in `cell`. `declared` has the type oids
+    /// that the client gave for the parameters.
+    pub(in crate::session) async fn describe_modification(
+        &self,
+        statement: &Modification,
+        declared: &[u32],
+        cell: &PlanCell,
+    ) -> Result<Description> {
+        let target = TargetQuery::build(self, statement).await?;
+        let mut types: Vec<Option<PgType>> = declared.iter().map(|oid| PgType::from_oid(*oid)).collect();
+        for (column, value) in target.assignments.iter().filter(|(_, value)| build::is_placeholder(value)) {
+            infer_parameter_types(value, Some(column_type(column.data_type)), &mut types);
+        }
+        for (_, value) in target.assignments.iter().filter(|_| target.relation.is_time_series()) {
+            self.reject_multi_row_value(statement, value, &types).await?;
+        }
+        let planned = self.engine.planner.plan_query(&target.query, target.context(self), &types).await?;
+        cell.store_if_reusable(&planned);
+        match target.returning(self, &planned)? {
+            Some(returning) => returning.describe(self, &planned.parameters).await,
+            None => Ok((planned.parameters, None)),
+        }
+    }
+
+    /// Rejects aggregate and window functions in an UPDATE, as in `SET v = max(v)`. The SELECT that computes the new
+    /// values would not catch this, because `SELECT ts, max(v)` is valid on a time series. So `value` is planned in a
+    /// WHERE clause, which forbids such functions.
+    async fn reject_multi_row_value(
+        &self,
+        statement: &Modification,
+        value: &Expr,
+        types: &[Option<PgType>],
+    ) -> Result<()> {
+        let call = |expr: &Expr| {
+            if matches!(expr, Expr::Function(_)) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        };
+        if visit_expressions(value, call).is_continue() {
+            return Ok(());
+        }
+        let selection = Some(Expr::IsNull(Box::new(Expr::Nested(Box::new(value.clone())))));
+        match self.plan(&build::query(ast::Select { selection, ..select_from_tables(self, statement)? }), types).await {
+            Err(error) if error.fields().message.contains("WHERE") => {
+                Err(error!(GroupingError, "aggregate and window functions are not allowed in UPDATE")
+                    .with_hint("Move the function into a subquery, or write the rows with INSERT … SELECT"))
+            }
+            planned => planned.map(drop),
+        }
+    }
+}
+
+/// Returns the names of the columns that identify a row.
+fn key_names(relation: &Relation) -> Vec<&str> {
+    if relation.is_time_series() { vec![&relation.columns[0].name, "tbname"] } else { vec!["_rowid"] }
+}
+
+/// Builds `SELECT 1` from the statement's table and its FROM or USING tables.
+fn select_from_tables(session: &Session, statement: &Modification) -> Result<ast::Select> {
+    let table = session.format_target_table(&statement.table);
+    let mut select = session.internal_select(&format!("SELECT 1 FROM {table}"))?;
+    select.from.extend_from_slice(&statement.sources);
+    Ok(select)
+}
+
+/// Returns the name or alias of each table in one item of a FROM list.
+fn qualifiers(item: &TableWithJoins) -> Vec<String> {
+    let names = |table: &TableFactor| match table {
+        TableFactor::Table { alias: Some(alias), .. }
+        | TableFactor::Derived { alias: Some(alias), .. }
+        | TableFactor::Function { alias: Some(alias), .. }
+        | TableFactor::UNNEST { alias: Some(alias), .. }
+        | TableFactor::NestedJoin { alias: Some(alias), .. } => vec![build::fold_ident(&alias.name)],
+        TableFactor::Table { name, .. } | TableFactor::Function { name, .. } => {
+            Vec::from_iter(build::fold_name_parts(name).pop())
+        }
+        TableFactor::UNNEST { .. } => vec!["unnest".to_owned()],
+        TableFactor::NestedJoin { table_with_joins, .. } => qualifiers(table_with_joins),
+        _ => Vec::new(),
+    };
+    std::iter::once(&item.relation).chain(item.joins.iter().map(|join| &join.relation)).flat_map(names).collect()
+}
+
+/// Resolves the SET clause. If it sets part of the primary key, the other parts are set to their old values, so that the
+/// uniqueness check sees whole keys.
+fn resolve_assignments(statement: &Modification, relation: &Relation) -> Result<Vec<(Column, Expr)>> {
+    let RowAction::Update(written) = &statement.action else { return Ok(Vec::new()) };
+    let mut assignments: Vec<(Column, Expr)> = Vec::new();
+    for (name, value) in written {
+        let column = resolve_set_column(relation, name)?;
+        if assignments.iter().any(|(assigned, _)| assigned.id == column.id) {
+            fail!(SyntaxError, "multiple assignments to same column \"{name}\"");
+        }
+        assignments.push((column.clone(), expand_default_keyword(value.clone(), column)?));
+    }
+    let key = relation.columns.iter().filter(|column| relation.primary_key.contains(&column.id));
+    let (set, unset): (Vec<_>, Vec<_>) = key.partition(|column| written.iter().any(|(name, _)| *name == column.name));
+    if !set.is_empty() {
+        let keep = |column: &Column| (column.clone(), build::qualified(statement.table.qualifier(), &column.name));
+        assignments.extend(unset.into_iter().map(keep));
+    }
+    Ok(assignments)
+}
+
+/// Returns the column that SET refers to. Fails for the timestamp and for tags.
+fn resolve_set_column<'a>(relation: &'a Relation, name: &str) -> Result<&'a Column> {
+    let (what, way) = match relation.column(name) {
+        Some(column) if column.id != ColumnId::KEY => return Ok(column),
+        Some(_) => ("the timestamp", "INSERT … SELECT the rows with their new timestamps, then DELETE the old ones"),
+        None if relation.tag(name).is_some() => ("a tag", "Use ALTER TABLE child SET TAG name = value"),
+        None => fail!(UndefinedColumn, "column \"{name}\" of relation \"{}\" does not exist", relation.name),
+    };
+    Err(error!(FeatureNotSupported, "cannot update \"{name}\" because it is {what} of \"{}\"", relation.name)
+        .with_hint(way))
+}

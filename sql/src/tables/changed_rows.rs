@@ -1,0 +1,60 @@
+//! In-memory tables of the rows that a statement changes, over which its RETURNING clause is evaluated.
+
+use std::sync::Arc;
+
+use datafusion::arrow::array::{ArrayRef, Int64Array, RecordBatch};
+use datafusion::arrow::compute::cast;
+use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use model::schema::Relation;
+use model::{Error, Result};
+
+/// The name of the hidden column that numbers the changed rows. It orders them, and pairs each with its join partners.
+pub(crate) const ROW_NUMBER: &str = "\u{1}row";
+
+/// The values that one table of a statement contributes to each changed row.
+#[derive(Clone, Debug)]
+pub(crate) struct ChangedRowsTable {
+    /// The name or alias that the table has in the statement.
+    pub(crate) qualifier: String,
+    /// The database name and the definition of the written table. `None` for the tables of FROM or USING.
+    pub(crate) target: Option<(String, Arc<Relation>)>,
+    /// The number of leading columns that `*` expands to.
+    pub(crate) star_columns: usize,
+    /// The table's columns, followed by [`ROW_NUMBER`].
+    pub(crate) schema: SchemaRef,
+    pub(crate) batches: Vec<RecordBatch>,
+    pub(crate) rows: usize,
+}
+
+impl ChangedRowsTable {
+    /// Creates a table without rows. Its columns are nullable, because constraints are checked only later.
+    pub(crate) fn new(qualifier: &str, fields: impl Iterator<Item = Field>) -> Self {
+        let mut fields: Vec<Field> = fields.map(|field| field.with_nullable(true)).collect();
+        let star_columns = fields.len();
+        fields.push(Field::new(ROW_NUMBER, DataType::Int64, false));
+        let schema = Arc::new(Schema::new(fields));
+        Self { qualifier: qualifier.to_owned(), target: None, star_columns, schema, batches: Vec::new(), rows: 0 }
+    }
+
+    /// Returns the name under which a query reads these rows. A subquery on the real name still reads the stored table.
+    pub(crate) fn name(&self) -> String {
+        format!("\u{1}{}", self.qualifier)
+    }
+
+    /// Returns the number of columns, not counting [`ROW_NUMBER`].
+    pub(crate) fn width(&self) -> usize {
+        self.schema.fields().len() - 1
+    }
+
+    /// Appends `rows` rows, given as one array for each column. Returns their size in bytes.
+    pub(crate) fn push(&mut self, columns: &[ArrayRef], rows: usize) -> Result<usize> {
+        let typed = columns.iter().zip(self.schema.fields()).map(|(values, field)| cast(values, field.data_type()));
+        let mut columns = typed.collect::<std::result::Result<Vec<_>, _>>().map_err(Error::internal)?;
+        columns.push(Arc::new(Int64Array::from_iter_values(self.rows as i64..(self.rows + rows) as i64)));
+        let batch = RecordBatch::try_new(Arc::clone(&self.schema), columns).map_err(Error::internal)?;
+        let bytes = model::scan::cell_bytes(&batch);
+        self.batches.push(batch);
+        self.rows += rows;
+        Ok(bytes)
+    }
+}
