@@ -119,6 +119,6 @@ impl MaintenanceService {
             .await
             .map_err(|error| io::Error::other(format!("{error:?}")))?;
         let answer = replica.group.await_proposal(pending, Instant::now()).await;
-        answer.map(drop).map_err(|lost| io::Error::other(format!("{lost:?}")))
+        answer.map(drop).map_err(io::Error::other)
     }
 }

@@ -202,7 +202,7 @@ impl ReplicaMover {
                 };
                 // Confirm leadership first. If this leader was deposed, the membership that it sees may not be in
                 // effect.
-                group.read_barrier().await.map_err(|lost| io::Error::other(format!("{lost:?}")))?;
+                group.read_barrier().await.map_err(io::Error::other)?;
                 let done = CatalogChange::MoveDone { vgroup: replica.id(), transaction };
                 self.changes.define(done).await.map(drop).map_err(io::Error::other)
             }

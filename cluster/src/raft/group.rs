@@ -45,13 +45,16 @@ const CAMPAIGN_PAUSE_MAX: Duration = Duration::from_secs(2);
 const BOOTSTRAP_STAGGER: Duration = Duration::from_secs(3);
 
 /// The reason why a proposal or a read barrier failed.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum ProposeError {
     /// This replica is not the leader, so nothing happened. Contains the leader, if it is known.
+    #[error("this replica is not the leader")]
     NotLeader(Option<Member>),
     /// The entry was proposed, but this replica does not know whether it was committed.
+    #[error("the outcome is unknown: {0}")]
     Unknown(String),
     /// This replica has stopped because its disk failed or the dnode is shutting down. Nothing happened.
+    #[error("this replica has stopped: {0}")]
     Stopped(String),
 }
 
@@ -438,7 +441,7 @@ impl Group {
             MembershipChange::RemoveLearners(gone) => (ChangeMembers::RemoveNodes(gone), false),
             MembershipChange::FinishJoint => (ChangeMembers::AddVoterIds(BTreeSet::new()), false),
         };
-        self.wake_for_write().await.map_err(|lost| io::Error::other(format!("{lost:?}")))?;
+        self.wake_for_write().await.map_err(io::Error::other)?;
         let still = openraft::Precondition::LastMembershipLogId { last_membership_log_id: seen.at };
         self.raft.change_membership_if(change, retain, [still]).await.map(drop).map_err(io::Error::other)
     }

@@ -171,7 +171,7 @@ impl Replica {
     /// writes that were routed under an older epoch.
     pub(crate) async fn begin_epoch(&self, vgroup: &Vgroup, epoch: u64, deadline: Instant) -> io::Result<()> {
         let said = self.propose_internal(vgroup.database, epoch, &[], self.clock.now_ms(), deadline).await;
-        said.map(drop).map_err(|lost| io::Error::other(format!("{lost:?}")))
+        said.map(drop).map_err(io::Error::other)
     }
 
     /// Enforces KEEP by deleting the time buckets that lie entirely before the timestamp `floor`. If `only` is set,
@@ -257,7 +257,7 @@ impl Replica {
     /// Returns the error that a client receives when this replica has lost the leadership.
     pub(crate) fn leader_change_error(&self, lost: &ProposeError) -> model::Error {
         model::error!(CannotConnectNow, "the leader of vgroup {} is changing", self.id().0)
-            .with_detail(format!("{lost:?}"))
+            .with_detail(lost.to_string())
     }
 
     /// Records in the Raft log how far a consumer, such as the WAL archive, has read it, so that all replicas know

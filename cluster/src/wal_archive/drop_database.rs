@@ -229,7 +229,8 @@ impl DropCoordinator {
             return Ok(());
         }
         Err(error!(StatementCompletionUnknown, "the change was applied, but may be missing from the WAL archive")
-            .with_detail("DROP DATABASE ran while the change was made."))
+            .with_detail("DROP DATABASE ran while the change was made.")
+            .with_hint("If you restore the database, check whether it contains this change."))
     }
 
     /// Brings the catalog up to date, and fails unless this dnode leads the vgroup.
