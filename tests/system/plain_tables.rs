@@ -232,3 +232,12 @@ async fn copy_errors_explain_malformed_files() {
     let answers = raw.read_until_ready();
     assert!(answers[0].starts_with("warning 01000 values may be in the wrong columns"), "{answers:?}");
 }
+
+#[tokio::test]
+async fn truncate_in_transaction_does_not_claim_to_be_final() {
+    let (_folder, server, client) = start_server().await;
+    client.batch_execute("CREATE TABLE t (a int); INSERT INTO t VALUES (1)").await.expect("the table is filled");
+    let responses = RawClient::connect(server.port, "postgres").query("BEGIN; TRUNCATE t; ROLLBACK");
+    assert!(!responses.iter().any(|response| response.starts_with("notice")), "{responses:?}");
+    assert_eq!(column(&client, "SELECT count(*) FROM t").await, ["1"]);
+}
