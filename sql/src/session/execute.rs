@@ -297,8 +297,8 @@ impl Session {
                 Err(super::unsupported::unsupported_statement(&reason))
             }
             other => {
-// TRUNCATE runs as a DELETE, which ROLLBACK does undo.
-if self.transaction.is_block() && !matches!(other, Statement::Truncate(_)) {
+                // TRUNCATE runs as a DELETE, which ROLLBACK does undo.
+                if self.transaction.is_block() && !matches!(other, Statement::Truncate(_)) {
                     self.notice(
                         "00000",
                         "DDL inside a transaction takes effect at once and is not undone by ROLLBACK".to_owned(),

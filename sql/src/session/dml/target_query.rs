@@ -47,6 +47,7 @@ impl<'a> TargetQuery<'a> {
         values.extend(assignments.iter().map(|(_, value)| value.clone()));
         let mut returned_sources = Vec::new();
         if !statement.returning.is_empty() {
+            reject_star_over_merged_columns(statement)?;
             values.extend(stored_column_names(&relation).map(|name| build::qualified(qualifier, name)));
             returned_sources = statement.sources.iter().flat_map(qualifiers).collect();
         }
@@ -165,6 +166,32 @@ fn qualifiers(item: &TableWithJoins) -> Vec<String> {
         _ => Vec::new(),
     };
     std::iter::once(&item.relation).chain(item.joins.iter().map(|join| &join.relation)).flat_map(names).collect()
+}
+
+/// Rejects `RETURNING *` if a join merges columns. RETURNING sees each table separately, so it would list them twice.
+fn reject_star_over_merged_columns(statement: &Modification) -> Result<()> {
+    let has_star = statement.returning.iter().any(|item| matches!(item, SelectItem::Wildcard(_)));
+    if has_star && statement.sources.iter().any(merges_columns) {
+        return Err(error!(FeatureNotSupported, "RETURNING * is not supported with JOIN … USING or NATURAL JOIN")
+            .with_hint("Qualify the columns with their tables, as in RETURNING t.*, u.name."));
+    }
+    Ok(())
+}
+
+/// Returns whether one item of a FROM list has a NATURAL join or a join with USING.
+fn merges_columns(item: &TableWithJoins) -> bool {
+    use ast::JoinOperator::{FullOuter, Inner, Join, Left, LeftOuter, Right, RightOuter};
+    let merges = |join: &ast::Join| match &join.join_operator {
+        Join(on) | Inner(on) | Left(on) | LeftOuter(on) | Right(on) | RightOuter(on) | FullOuter(on) => {
+            matches!(on, ast::JoinConstraint::Using(_) | ast::JoinConstraint::Natural)
+        }
+        _ => false,
+    };
+    let merges_inside = |table: &TableFactor| match table {
+        TableFactor::NestedJoin { table_with_joins, alias: None } => merges_columns(table_with_joins),
+        _ => false,
+    };
+    merges_inside(&item.relation) || item.joins.iter().any(|join| merges(join) || merges_inside(&join.relation))
 }
 
 /// Resolves the SET clause. If it sets part of the primary key, the other parts are set to their old values, so that the
