@@ -409,8 +409,9 @@ impl LocatedError {
     }
 }
 
-/// Wraps `error` for DataFusion and records where it occurred: in the expression with index `at` of an SQL `construct`
-/// such as CASE, and in output `column` for a set operation or VALUES.
+/// Wraps `error` in a [`LocatedError`], which records the expression at fault. `construct` names the SQL construct,
+/// such as CASE, and `at` is the index of the expression in it. For a set operation or VALUES, `column` is the index of
+/// the output column.
 pub(super) fn located_error(error: Error, construct: &str, at: usize, column: usize) -> DataFusionError {
     DataFusionError::External(Box::new(LocatedError { error, construct: construct.to_owned(), index: at, column }))
 }

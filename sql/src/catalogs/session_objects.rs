@@ -88,8 +88,10 @@ pub(super) fn list_cursors(context: &CatalogContext, rows: &mut RowsBuilder) {
     }
 }
 
-/// Adds the rows of `pg_prepared_statements`. Parameter values are always substituted into a plan, so executions count
-/// as generic plans only if the statement has no parameters.
+/// Adds the rows of `pg_prepared_statements`.
+///
+/// Executions of a statement with parameters count as `custom_plans`, because the values are always substituted into
+/// the plan. All other executions count as `generic_plans`.
 pub(super) fn list_statements(context: &CatalogContext, rows: &mut RowsBuilder) {
     for prepared in context.objects.iter().flat_map(|objects| objects.statements.values()) {
         let executions = prepared.executions.load(Ordering::Relaxed);

@@ -27,8 +27,8 @@ pub const PG_CATALOG: u32 = 11;
 /// Oid of the first superuser, who owns all system objects.
 pub const OWNER: u32 = 10;
 
-/// Returns the (column, oid) pairs that put the built-in rows of `relation` in `pg_catalog` and make the first
-/// superuser their owner. For `pg_type`, the columns are `typnamespace` and `typowner`.
+/// Returns the schema and owner columns of `relation`, such as `typnamespace` and `typowner` for `pg_type`. Each comes
+/// with its value in built-in rows: the oid of `pg_catalog` or of the first superuser.
 fn schema_and_owner(relation: &str) -> &'static [(&'static str, u32)] {
     match relation {
         "pg_collation" => &[("collnamespace", PG_CATALOG), ("collowner", OWNER)],

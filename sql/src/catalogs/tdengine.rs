@@ -308,8 +308,9 @@ async fn mnodes(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()> 
     Ok(())
 }
 
-/// Adds rows to `ins_mnodes` for the dnodes that replicate the catalog without voting, and marks those that DROP MNODE
-/// has excluded from becoming mnodes. These rows appear only while the cluster has fewer mnodes than the maximum.
+/// Adds a row to `ins_mnodes` for each learner, a dnode that replicates the catalog without voting. Its status is
+/// `exempt` if DROP MNODE has excluded it from becoming an mnode. These rows appear only while the cluster has fewer
+/// mnodes than the maximum.
 fn add_learners(context: &CatalogContext, status: &Status, rows: &mut RowsBuilder) {
     let catalog = &context.catalog;
     for of in status.mnodes.iter().filter(|of| !catalog.mnodes.contains_key(&of.dnode)) {

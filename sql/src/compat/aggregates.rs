@@ -57,9 +57,9 @@ fn two_arguments(function: &Function) -> Option<[&Expr; 2]> {
     }
 }
 
-/// Returns the first ORDER BY key inside an aggregate call with DISTINCT, or `None` without DISTINCT. First changes
-/// `agg(DISTINCT x)` to `agg(DISTINCT x ORDER BY x)` if it has no order, because PostgreSQL aggregates distinct values
-/// in sorted order.
+/// Returns the first sort key of a call `agg(DISTINCT x ORDER BY …)`, or `None` if the call has no DISTINCT.
+///
+/// Adds `ORDER BY x` if the call has no order, because PostgreSQL aggregates distinct values in sorted order.
 fn distinct_order(function: &mut Function) -> Option<&mut OrderByExpr> {
     let FunctionArguments::List(list) = &mut function.args else { return None };
     let FunctionArg::Unnamed(FunctionArgExpr::Expr(first)) = list.args.first()? else { return None };

@@ -72,8 +72,10 @@ fn literal_to_constructor(literal: ArrayLiteral) -> Option<Expr> {
     parts.pop()
 }
 
-/// Wraps each element of a constant `ARRAY[…]` in a cast to the type `element`, and returns true. Otherwise changes
-/// nothing and returns false: an element such as a column might be an array itself, for which that cast would be wrong.
+/// Casts each element of `array` to the type `element`, if `array` is an `ARRAY[…]` of constants. Returns whether it
+/// did.
+///
+/// Other arrays are left unchanged. An element such as a column might itself be an array, and the cast would be wrong.
 fn cast_elements(array: &mut Expr, element: &DataType) -> bool {
     if !matches!(array, Expr::Array(_)) || !is_constant(array) {
         return false;

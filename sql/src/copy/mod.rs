@@ -308,8 +308,10 @@ impl CopyRows {
         }
     }
 
-    /// Rejects bytes that are not UTF-8, with a hint about the file's encoding. Header lines need this check too,
-    /// although they are skipped: given a UTF-16 file, some clients send nothing after the header.
+    /// Rejects bytes that are not UTF-8, with a hint about the file's encoding.
+    ///
+    /// A header line must be checked even though it is skipped. For a UTF-16 file, it is the only line that some
+    /// clients send.
     fn check_utf8(&self, bytes: &[u8]) -> Result<()> {
         let Err(fault) = std::str::from_utf8(bytes) else { return Ok(()) };
         let byte = bytes[fault.valid_up_to()];

@@ -30,8 +30,8 @@ use super::key_runs::ascending;
 use crate::functions::to_numbers;
 use merge::MergeJoinStream;
 
-/// The time range, relative to a row of the preserved (outer) side, in which an ASOF or WINDOW join looks for matches,
-/// and the number of matches that it keeps.
+/// Defines which rows an ASOF or WINDOW join matches to an outer row (a left row in a LEFT join). It limits their
+/// distance in time from that row, and their number.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MatchRange {
     /// The minimum of a match's time minus the outer row's time, in the unit of the time column. `None` means

@@ -53,8 +53,8 @@ pub(crate) struct EndRows {
 }
 
 impl EndRows {
-    /// Converts the row scan `rows` into a request for the first or last value of each column per table. Also returns,
-    /// for each output of `rows`, the index of the response column that holds it.
+    /// Converts the scan request `rows` into a request for each table's first or last value of every column. Also
+    /// returns where each column of `rows.output` is found in the response.
     pub(crate) fn build_request(&self, rows: RowsRequest, pushdown: Pushdown) -> (AggregateRequest, Vec<usize>) {
         let function = if self.end == SeriesEnd::Newest { Function::LastRow } else { Function::First };
         let as_key = |output: &Output| match output {
@@ -86,8 +86,9 @@ impl EndRows {
         (AggregateRequest { rows, series, windows: None, aggregates, newest: None, statistics, last_cache }, positions)
     }
 
-    /// Converts `answer`, a vgroup's first or last values per table, into each table's oldest or newest row. If the
-    /// read is shared and another scan has already started it, uses that scan's result and never polls `answer`.
+    /// Returns each table's oldest or newest row. `answer` is the vgroup's response to `request`.
+    ///
+    /// Scans with the same [`Self::shared_as`] share one response. Only the first of them polls its `answer`.
     pub(super) fn read_rows(
         &self,
         mut answer: Batches,
@@ -113,8 +114,10 @@ impl EndRows {
     }
 }
 
-/// Reconstructs each table's oldest row from the `first` value of each column. `first` skips NULLs, so a value with a
-/// later timestamp than the row is replaced with NULL. `keys` is the number of leading grouping columns.
+/// Reconstructs each table's oldest row from the result of `first` for each column. The batch starts with `keys`
+/// grouping columns.
+///
+/// Where the oldest row has a NULL, `first` returns a value from a later row. Such values are reset to NULL.
 fn clear_later_values(batch: &RecordBatch, keys: usize) -> Result<RecordBatch> {
     let mut columns = batch.columns().to_vec();
     for time in (keys + 2..columns.len()).step_by(2) {

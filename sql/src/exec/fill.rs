@@ -439,9 +439,10 @@ impl FillStream {
     }
 }
 
-/// Describes one FILL clause, as passed from lowering to the planner.
+/// Describes one FILL clause for the planner.
 ///
-/// The derived table below the FILL has the window start, then `groups` partition columns, then the columns to fill.
+/// FILL reads from a generated subquery. That subquery returns the window start, then `groups` PARTITION BY columns,
+/// then the columns to fill.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct FillSpec {
     /// The method that fills missing values.
@@ -459,8 +460,8 @@ pub struct FillSpec {
     pub zone: String,
     /// The number of partition columns.
     pub groups: usize,
-    /// Whether INTERP with SURROUND omits a time for which it finds no input row at any distance, instead of outputting
-    /// the fill value.
+    /// Decides what INTERP with SURROUND does when it finds no input row to fill from, even beyond the SURROUND limit.
+    /// If true, it omits the output row. If false, it outputs the fill value.
     pub needs_sample: bool,
     /// For `time_bucket_gapfill`, how the gaps in each value column are filled: with NULL, `locf` or `interpolate`.
     /// `None` for a FILL clause.

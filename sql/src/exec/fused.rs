@@ -49,7 +49,7 @@ const ROWS_MAX: usize = 8192;
 pub(crate) enum FusedStep {
     /// Computes final aggregate results from partial states.
     Aggregate(FinalAggregate),
-    /// Sorts the rows. `sorted` is true if the leaf already returns each partition in this order.
+    /// Sorts the rows by the keys `by`. `sorted` is true if the scan already returns each partition in that order.
     Sort {
         by: LexOrdering,
         fetch: Option<usize>,

@@ -16,15 +16,14 @@ use super::fill::FillParams;
 use crate::functions::to_numbers;
 use syntax::parser::markers::FillMode;
 
-/// INTERP picks each result from one of four arrays. This is the index of the array with the first input value of each
-/// interval between output times.
+/// The index of the array that holds the first input value between each two output times. [`build_value_column`] picks
+/// each INTERP result from this array or one of the next three.
 const FIRSTS: usize = 0;
-/// Among the arrays from which INTERP picks its results, the index of the one with the last input value of each
-/// interval between output times.
+/// The index of the array that holds the last input value between each two output times. See [`FIRSTS`].
 const LASTS: usize = 1;
-/// Among the arrays from which INTERP picks its results, the index of the one with the FILL constant.
+/// The index of the array that holds the FILL constant. See [`FIRSTS`].
 const VALUE: usize = 2;
-/// Among the arrays from which INTERP picks its results, the index of the one with the linearly interpolated values.
+/// The index of the array that holds the linearly interpolated values. See [`FIRSTS`].
 const LINES: usize = 3;
 
 /// The time of an input sample and the location of its value.
@@ -106,8 +105,9 @@ fn find_point_source(filling: &FillParams, point: i64, before: Option<Sample>, n
     }
 }
 
-/// Builds the result column of one INTERP call, taking the value for each time in `grid` from its source in `found`.
-/// Times without a source get the fill constant `value`, which is NULL whenever such times can occur.
+/// Builds the result column of one INTERP call. For each time in `grid`, `found` tells where the result comes from.
+///
+/// `value` is the FILL constant. It also serves for [`PointSource::Nothing`], which occurs only if `value` is NULL.
 fn build_value_column(
     found: &[PointSource],
     grid: &[i64],

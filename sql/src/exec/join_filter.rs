@@ -28,9 +28,11 @@ pub(super) fn as_dynamic_filter(filter: &Arc<dyn PhysicalExpr>) -> Option<Arc<dy
     filter.is::<DynamicFilterPhysicalExpr>().then(|| Arc::clone(filter))
 }
 
-/// Restricts the tables and time range of a scan request using `awaited`, the filters that hash joins derived from
-/// their build sides. `outputs` tells which stored column or tag each column index in those filters refers to. Returns
-/// `None` if no row of the vgroup can match.
+/// Narrows a scan request to the tables and time range that can match in a hash join. Returns `None` if no row of the
+/// vgroup can match.
+///
+/// `awaited` holds the filters that the joins derived from their build sides. `outputs` maps the column indexes in
+/// those filters to stored columns and tags.
 pub(super) async fn narrow_request(
     plane: &dyn DataPlane,
     vgroup: VgroupId,

@@ -51,8 +51,9 @@ impl WholeGroupsExec {
         if whole { Self::try_from_aggregate(aggregate) } else { None }
     }
 
-    /// Returns a replacement for a final aggregation that skips repartitioning. The caller must know that no group
-    /// spans several vgroups. Returns `None` if the aggregation has no GROUP BY or is not supported.
+    /// Returns an operator that computes the final aggregation `aggregate` without repartitioning. The caller must
+    /// ensure that no group spans several vgroups. Returns `None` if the aggregation has no GROUP BY or is not
+    /// supported.
     pub(crate) fn try_from_aggregate(aggregate: &AggregateExec) -> Option<Self> {
         let fits = can_finalize(aggregate) && !aggregate.group_expr().is_empty();
         fits.then(|| Self::new(aggregate.clone()))

@@ -39,8 +39,8 @@ fn materialize_plan(plan: LogicalPlan, name: &str) -> Result<LogicalPlan> {
 /// The marker in the name of a CTE that must be evaluated only once.
 pub(crate) const MATERIALIZE_MARKER: &str = "\u{1}once";
 
-/// Replaces each CTE whose name contains [`MATERIALIZE_MARKER`] with a materialized table that all its readers share.
-/// This applies only if `runs_alone` reports that the CTE has no outer references.
+/// Makes each CTE with [`MATERIALIZE_MARKER`] in its name run only once, so that all its readers share the rows. A CTE
+/// that refers to an outer query is skipped: `runs_alone` must return false for it.
 pub(crate) fn materialize_ctes(plan: LogicalPlan, runs_alone: fn(&LogicalPlan) -> Result<bool>) -> Result<LogicalPlan> {
     // Searching a plan is much cheaper than rewriting it.
     let found = plan.apply_with_subqueries(|node| {

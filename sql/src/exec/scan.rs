@@ -305,9 +305,9 @@ impl VgroupScanExec {
     }
 }
 
-/// Adapts a cached plan's request to a new execution: it reads the tables in `series`, with the time range and
-/// predicates of `places`. Predicates that aggregate pushdown appended to the request are kept. Returns `None` if the
-/// row order could change.
+/// Returns a copy of `rows`, the request of a cached plan, for a new execution. The copy takes its tables from
+/// `series`, and its time range and predicates from `places`. It keeps any predicates that were added when an aggregate
+/// was pushed down. Returns `None` if the row order could change.
 pub(super) fn retarget_request(rows: &RowsRequest, series: &Series, places: &ScanTargets) -> Option<RowsRequest> {
     let alike = match (&rows.series, series) {
         (Series::All, Series::All) | (Series::Sids(_), Series::Sids(_)) => true,

@@ -39,8 +39,8 @@ pub(crate) enum InputOrder {
     Sorted,
     /// The vgroups return the rows table by table.
     ByTable,
-    /// The vgroups return the rows table by table, and the operator reports no children. This keeps optimizer rules
-    /// from repartitioning the input, which would destroy that order.
+    /// The vgroups return the rows table by table, and [`WalkExec`] hides its input from the optimizer. Otherwise a
+    /// rule could repartition the input and destroy that order.
     ByTableHidden,
 }
 

@@ -9,8 +9,7 @@ pub(crate) const AS_NCHAR: &str = "__as_nchar";
 /// The name of the placeholder function around `x` in `CAST(x AS TIMESTAMP)`. If `x` is a fractional number or a
 /// boolean, the planner converts it to an integer first.
 pub(crate) const AS_TIME: &str = "__as_time";
-/// The name of a placeholder function that tells the planner to cast its argument to DOUBLE if the argument turns out
-/// to have the exact type NUMERIC.
+/// The name of a placeholder function that tells the planner to cast a NUMERIC argument to DOUBLE.
 pub(crate) const AS_INEXACT: &str = "__as_inexact";
 
 pub(crate) const ALL: [&str; 4] = [AS_VARCHAR, AS_NCHAR, AS_TIME, AS_INEXACT];

@@ -96,8 +96,8 @@ pub(crate) fn flatten_chain(
     OperatorChain::call(steps, args, returns)
 }
 
-/// Returns whether `expr` should be flattened into one function call. That is the case if following its left operands
-/// passes [`FLATTEN_THRESHOLD`] operators, or leads to a call that has been flattened already.
+/// Returns whether `expr` should be flattened into one function call. This holds for a chain `a + b - c …` of at least
+/// [`FLATTEN_THRESHOLD`] operators. It also holds if the leftmost operand is already a flattened chain.
 fn is_long(expr: &Expr, is_operator: impl Fn(&Expr) -> bool) -> bool {
     let (mut at, mut operators) = (expr, 0);
     while operators < FLATTEN_THRESHOLD && is_operator(at) {

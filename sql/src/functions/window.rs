@@ -224,8 +224,9 @@ pub(crate) fn parse_windows(constants: &[ScalarValue], unit: TimeUnit) -> model:
     windows.align_to(anchor)
 }
 
-/// Returns the time range of an INTERP query's `RANGE(first, last)` clause. `constants` holds the arguments of
-/// `__window_point` after the timestamp. For the arguments of other window functions, the range is unbounded.
+/// Returns the time range of an INTERP query's `RANGE(first, last)` clause. `constants` holds the arguments of a
+/// `__window_point` call, without the first. For a call of another function, such as `__window_start`, returns an
+/// unbounded range.
 pub(crate) fn interp_range(constants: &[ScalarValue]) -> TimeRange {
     tick_argument(constants, 1)
         .zip(tick_argument(constants, 4))
@@ -266,7 +267,7 @@ fn window_start_lists(ticks: &Int64Array, windows: &IntervalWindows, time: &Data
         ends.push(end.map_err(|_| {
             to_datafusion(error!(
                 ConfigurationLimitExceeded,
-                "a batch of rows falls into too many windows; use a longer SLIDING"
+                "INTERVAL produces too many overlapping windows; use a longer SLIDING step"
             ))
         })?);
     }
@@ -276,9 +277,11 @@ fn window_start_lists(ticks: &Int64Array, windows: &IntervalWindows, time: &Data
     Ok(Arc::new(ListArray::try_new(field, offsets, values, None)?))
 }
 
-/// Returns the earliest timestamp that the query's WHERE clause allows, or the latest if `lower` is false. The result
-/// is in `unit`, or `None` if there is no such bound. `args` holds a pair (adjustment, time) for each condition. The
-/// adjustment makes the bound inclusive: `ts > t` gives (1, t).
+/// Returns the earliest timestamp that WHERE allows, in `unit`, or the latest if `lower` is false. Returns `None` if
+/// there is no such bound.
+///
+/// `args` holds a pair (adjustment, time) for each condition. Their sum is an inclusive bound: `ts > t` means
+/// `ts >= t + 1`, and is passed as (1, t).
 fn query_bound(lower: bool, args: &[ColumnarValue], unit: TimeUnit) -> Result<Option<i64>> {
     let tick = i128::from(unit_nanos(unit));
     let mut tightest: Option<i64> = None;

@@ -40,8 +40,8 @@ pub(super) struct AsofJoinInfo {
 type SideComparison = (Expr, BinaryOperator, Expr);
 
 impl Lowering<'_> {
-    /// Returns the ON condition for an ASOF or WINDOW join: its ordinary conditions, plus a pseudo-function call that
-    /// tells the planner how to match times. `at` is the parsed condition, and gives errors their position.
+    /// Builds the ON condition for an ASOF or WINDOW join. It consists of the ordinary conditions and a call of
+    /// [`ASOF_MARKER`], which tells the planner how to match times. Errors point to `at` in the SQL text.
     pub(super) fn lower_asof_join(
         &mut self,
         mut join: TimeJoinClause,
@@ -118,8 +118,10 @@ fn orient_comparison(condition: &Expr, [kept, other]: &[Scope; 2]) -> Option<Sid
     Some((*own.clone(), op, *theirs.clone()))
 }
 
-/// Finds the condition of an ASOF join that compares the times of its two sides, and returns its index in `conditions`.
-/// This is the first inequality, or else the first equality of timestamp keys or `timetruncate` calls.
+/// Returns the index of the condition that compares the times of an ASOF join's two sides.
+///
+/// The first inequality between the sides is chosen, such as `a.ts >= b.ts`. Without one, it is the first equality in
+/// which each operand is a timestamp key column or a `timetruncate` call.
 fn find_time_comparison(conditions: &[Expr], sides: &[Scope; 2]) -> Option<usize> {
     let is_time = |expr: &Expr, side: &Scope| match expr {
         Expr::Function(call) => function_name(call).as_deref() == Some("timetruncate"),

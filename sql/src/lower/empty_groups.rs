@@ -116,7 +116,8 @@ pub(super) fn reads_rows(expr: &Expr, scope: &Scope) -> bool {
     elsewhere.is_break() || columns_in(expr).iter().any(is_of_row)
 }
 
-/// Returns the HAVING condition that drops the result row of an empty group, for queries without a counting aggregate.
+/// Returns a HAVING condition that drops groups without input rows. TDengine omits them unless the query has an
+/// aggregate such as `count`.
 fn require_rows(calls: &[Expr], scope: &Scope) -> Expr {
     let are_all = |names: &[&str]| calls.iter().all(|call| calls_any(call, names));
     let values = calls.iter().filter(|call| calls_any(call, &["first", "last"])).cloned();

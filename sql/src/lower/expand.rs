@@ -67,7 +67,7 @@ fn list_columns(argument: &FunctionArg, scope: &Scope) -> Result<Vec<SelectColum
             let missing = || error!(UndefinedTable, "missing FROM-clause entry for table \"{table}\"");
             std::slice::from_ref(scope.item(&table).ok_or_else(missing)?)
         }
-        other => return Err(error!(SyntaxError, "invalid argument {other} for function cols")),
+        other => return Err(error!(SyntaxError, "argument {other} of cols must be an expression, * or table.*")),
     };
     let mut list = Vec::new();
     for item in items {

@@ -143,8 +143,8 @@ impl FilledColumns {
         Ok(self.columns.add(value))
     }
 
-    /// Registers a call of an aggregate, `locf` or `interpolate` as a column to compute per bucket, and returns the
-    /// expression that reads it after gaps are filled. Returns `None` for other expressions.
+    /// Adds `call` to the columns that are computed per bucket, and returns an expression for its gap-filled value.
+    /// Returns `None` unless it calls an aggregate, `locf` or `interpolate`.
     fn lower_call(&mut self, call: &Expr) -> Option<Result<Expr>> {
         match called_name(call)?.as_str() {
             "locf" => Some(self.carry_forward(call)),

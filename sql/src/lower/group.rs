@@ -85,16 +85,19 @@ impl<'s> Aggregation<'s> {
         self.replace_companions(expr, &mut |_, companion| companion, false)
     }
 
-    /// Rewrites `expr`, which contains no aggregates, to read from the subquery that does the grouping. Grouping keys
-    /// become its columns `_p0 …`. For an ungrouped column, such as `ts` in `SELECT max(v), ts`, `take` receives the
-    /// aggregate that computes it and returns the replacement.
+    /// Rewrites `expr` to read from the subquery that does the grouping. `expr` must not contain aggregates.
+    ///
+    /// Grouping keys become the subquery's columns `_p0`, `_p1` and so on. Ungrouped columns are replaced using `take`,
+    /// as in [`Self::replace_companions`].
     pub(super) fn rewrite_references(&mut self, expr: &mut Expr, take: &mut dyn FnMut(Expr) -> Expr) -> Result<()> {
         self.replace_companions(expr, &mut |_, companion| take(companion), true)
     }
 
-    /// Replaces the ungrouped columns in `expr`, such as `ts` in `SELECT max(v), ts`. `take` receives the aggregate
-    /// that computes such a column and returns the replacement. With `outer`, grouping keys become the subquery columns
-    /// `_p0 …`. Aggregates and generated columns are left alone.
+    /// Replaces the ungrouped columns in `expr`, such as `ts` in `SELECT max(v), ts`. Each becomes `take(aggregate)`,
+    /// where the aggregate reads the column from the selected row (here, that of the maximum).
+    ///
+    /// Set `outer` if `expr` is evaluated above the subquery that groups. Grouping keys then become that subquery's
+    /// columns `_p0`, `_p1` and so on. Aggregates and generated columns are left alone.
     fn replace_companions(
         &mut self,
         expr: &mut Expr,
@@ -169,8 +172,8 @@ pub(super) fn companion_aggregate(selection: &Expr, column: &Expr, scope: &Scope
     Some(Expr::Function(call))
 }
 
-/// Returns `expr` with its SPREAD and ELAPSED calls replaced by 0. They are implemented with MAX and MIN, which must
-/// not be mistaken for a user's MAX or MIN that picks the row for ungrouped columns.
+/// Returns `expr` with its SPREAD and ELAPSED calls replaced by 0, to hide the MAX and MIN that implement them. Only a
+/// MAX or MIN that the user wrote may pick the row for ungrouped columns, as in `SELECT max(v), ts`.
 fn strip_spread_and_elapsed(expr: &Expr) -> Expr {
     let mut rest = expr.clone();
     replace_exprs(&mut rest, &|candidate| {
@@ -260,8 +263,10 @@ impl Lowering<'_> {
         Ok(())
     }
 
-    /// Makes LIMIT count the rows of each PARTITION BY partition, and SLIMIT count the partitions. Without PARTITION
-    /// BY, the GROUP BY groups serve as partitions if the query has SLIMIT or the session has `results = 'tdengine'`.
+    /// Applies LIMIT to the rows of each partition, and SLIMIT to the number of partitions.
+    ///
+    /// PARTITION BY defines the partitions. Without it, GROUP BY does, but only if the query has SLIMIT or the session
+    /// has `results = 'tdengine'`.
     pub(super) fn lower_partition_limits(
         &mut self,
         list: &[SelectColumn],
@@ -319,8 +324,8 @@ pub(super) fn is_grouping_set(key: &Expr) -> bool {
     matches!(key, Expr::Rollup(_) | Expr::Cube(_) | Expr::GroupingSets(_))
 }
 
-/// Wraps repeated select list expressions in a function that keeps their value, so that the planner tells them apart.
-/// In `SELECT i a, i b … GROUP BY a, ROLLUP (b)`, only `b` must be NULL in subtotal rows.
+/// Wraps repeated select list expressions in an identity function, so that the planner tells them apart. In
+/// `SELECT i AS a, i AS b … GROUP BY a, ROLLUP (b)`, subtotal rows must keep `a` but have NULL for `b`.
 fn disambiguate_duplicates(list: &mut [SelectColumn]) {
     for at in 1..list.len() {
         let (before, rest) = list.split_at_mut(at);
@@ -331,8 +336,10 @@ fn disambiguate_duplicates(list: &mut [SelectColumn]) {
     }
 }
 
-/// Replaces `_qstart`, `_qend` and `_qduration` with the time range that WHERE selects, in a query without windows. The
-/// replacements refer to the timestamp column, which `time` wraps in an aggregate if the query is grouped.
+/// Replaces `_qstart`, `_qend` and `_qduration` with the time range that WHERE selects, in a query without windows.
+///
+/// The replacements contain `time(timestamp column)`. In a grouped query, the callback `time` must wrap the column in
+/// an aggregate.
 fn lower_range_columns(
     list: &mut [SelectColumn],
     parts: &mut Clauses<'_>,

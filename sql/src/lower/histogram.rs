@@ -35,7 +35,7 @@ pub(super) fn unnest_bins(select: &mut Select, order_by: &mut Option<OrderBy>, h
         && order_by.is_none()
         && Markers::take(&mut select.clone()).is_some_and(|clauses| !clauses.partition.is_empty())
     {
-        fail!(FeatureNotSupported, "histogram cannot be used with a LIMIT that applies to each partition");
+        fail!(FeatureNotSupported, "histogram with PARTITION BY and LIMIT requires an ORDER BY clause");
     }
     let read = |query: Query| {
         let projection = names.iter().map(|name| build::aliased_item(build::column(name), name)).collect();

@@ -102,9 +102,10 @@ fn lower_range_bound(written: &Expr, key: &Expr) -> Result<Expr> {
     Ok(build_range_bound(&[(BinaryOperator::Eq, as_time(written))], false, key))
 }
 
-/// Maps an INTERP call, `_irowts`, `_irowts_origin` or `_isfilled` to the columns of the subquery that interpolates.
-/// The last two refer to the query's first INTERP call. A call's arguments are appended to `calls`. Returns `None` for
-/// other expressions.
+/// Rewrites an INTERP call or pseudo-column to read from the subquery that interpolates. The arguments of a call are
+/// appended to `calls`. Returns `None` for other expressions.
+///
+/// The pseudo-columns `_irowts_origin` and `_isfilled` describe the query's first INTERP call.
 fn lower_point_expr(expr: &Expr, calls: &mut Vec<Vec<Expr>>) -> Option<Expr> {
     if let Some(args) = interp_arguments(expr) {
         calls.push(args.into_iter().cloned().collect());
@@ -120,9 +121,11 @@ fn lower_point_expr(expr: &Expr, calls: &mut Vec<Vec<Expr>>) -> Option<Expr> {
     }
 }
 
-/// Returns the named aggregates that find the first and last row between two adjacent interpolation times. They yield
-/// the first row's time and value for every INTERP call, and then the same for the last row. All can be pushed down to
-/// the vgroups.
+/// Returns the aggregates that find the first and last row between two adjacent interpolation times, with their
+/// aliases. All can be pushed down to the vgroups.
+///
+/// The first half of the list gives the time and value of the first row, for each INTERP call. The second half does so
+/// for the last row.
 fn sample_aggregates(calls: &[Vec<Expr>], key: &Expr) -> Result<Vec<(Expr, String)>> {
     let (mut firsts, mut lasts) = (Vec::new(), Vec::new());
     for args in calls {

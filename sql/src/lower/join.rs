@@ -38,7 +38,7 @@ impl Lowering<'_> {
             | JoinOperator::Anti(c)
             | JoinOperator::LeftAnti(c)
             | JoinOperator::RightAnti(c) => c,
-            _ => fail!(FeatureNotSupported, "this kind of join is not supported"),
+            _ => fail!(FeatureNotSupported, "unsupported join type; use INNER, LEFT, RIGHT, FULL or CROSS JOIN"),
         };
         match constraint {
             JoinConstraint::On(condition) => match TimeJoinClause::from_marker(condition) {
@@ -92,9 +92,10 @@ fn nullable_sides(kind: &JoinOperator) -> (bool, bool) {
     }
 }
 
-/// Records in `scope` that USING or NATURAL merges the columns `names`. Returns an ON condition to use instead if an
-/// earlier join already merged one of them, as in `a JOIN b USING (x) JOIN c USING (x)`. There, DataFusion would
-/// compare `c.x` only with `a.x`.
+/// Records in `scope` that USING or NATURAL merges the columns `names`.
+///
+/// If an earlier join already merged one of them, returns an ON condition that must replace USING or NATURAL. In
+/// `a JOIN b USING (x) JOIN c USING (x)`, DataFusion would compare `c.x` with `a.x` instead of the merged column.
 fn merge_using_columns(
     names: &[String],
     scope: &mut Scope,

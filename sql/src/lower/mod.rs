@@ -172,16 +172,16 @@ struct Lowering<'a> {
     catalogs: &'a Arc<CatalogContext>,
     plane: &'a Arc<dyn DataPlane>,
     tables: HashMap<String, Arc<dyn TableProvider>>,
-    /// The user tables that the query reads, by their unique names. They keep their concrete type so that a later
-    /// rewrite can switch one to a scan of its tags only.
+    /// The user tables that the query reads, by their unique names. They are not stored as `dyn TableProvider`, because
+    /// [`Self::use_tags_scan`] may still change them.
     stored_tables: HashMap<String, RelationTable>,
     fills: HashMap<String, FillSpec>,
     /// The counter for generating unique names.
     counter: usize,
     /// The current nesting depth of views.
     view_depth: usize,
-    /// The number of references to time-series tables seen so far. If it grows while a FROM clause is lowered, that
-    /// clause reads a time series.
+    /// The number of references to time-series tables seen so far. Comparing the count before and after a FROM clause
+    /// tells whether the clause reads such a table.
     time_series: usize,
     /// Whether a column named `today` was seen. If not, the bare word `today` is treated as a function call.
     has_today_column: bool,

@@ -57,8 +57,8 @@ fn is_shadowed(key: &Expr, items: &[SelectItem], scope: &Scope, grouped: bool) -
     struct Hidden<'a> {
         items: &'a [SelectItem],
         scope: &'a Scope,
-        /// Whether the select list has aggregates. If so, an unqualified name inside an ORDER BY expression is taken to
-        /// mean the output column. PostgreSQL would reject such a query.
+        /// Whether the select list has aggregates. If so, `x` in `ORDER BY x + 1` means the output column `x`, not the
+        /// input column. PostgreSQL would reject such a query.
         grouped: bool,
     }
     impl Visitor for Hidden<'_> {
@@ -130,9 +130,10 @@ pub(super) fn match_distinct_outputs(list: &[SelectColumn], parts: &mut Clauses<
 }
 
 impl Lowering<'_> {
-    /// Handles sort keys that DataFusion cannot resolve: those with a subquery, or with an input column hidden by an
-    /// output alias. They become extra columns, and a new outer SELECT sorts by them and returns only the original
-    /// columns `outs`.
+    /// Moves the sort into a new outer SELECT if DataFusion cannot resolve a sort key. Such a key contains a subquery,
+    /// or reads an input column that has the same name as an output.
+    ///
+    /// The keys become extra columns of the inner SELECT. The outer one returns only the original columns, `outs`.
     pub(super) fn lower_sort_keys(&mut self, outs: &[QueryColumn], parts: &mut Clauses<'_>, scope: &Scope) {
         let by_keys = match &parts.select.distinct {
             None => false,

@@ -76,8 +76,11 @@ pub(super) fn as_range_column(expr: &Expr) -> Option<String> {
     (ident.quote_style.is_none() && RANGE_COLUMNS.contains(&name.as_str())).then_some(name)
 }
 
-/// Replaces `_qstart`, `_qend` and `_qduration` in `expr` with function calls that compute them from the time `bounds`
-/// of WHERE. `time` is a timestamp expression from which the calls take their precision and row count, but no value.
+/// Replaces `_qstart`, `_qend` and `_qduration` in `expr` with calls that compute them from `bounds`, the time
+/// conditions of WHERE.
+///
+/// Each call also receives the timestamp expression `time`. Its values are ignored: it only sets the precision and the
+/// number of rows of the result.
 pub(super) fn replace_range_columns(expr: &mut Expr, bounds: &[(BinaryOperator, Expr)], time: &Expr) {
     replace_exprs(expr, &|candidate| {
         Some(match as_range_column(candidate)?.as_str() {

@@ -42,8 +42,8 @@ pub(super) fn rewrite(query: &mut Query) {
 /// Makes a select list item of the form `integer ± duration` return a number, as in TDengine: `1 + 1s` is 1001 at
 /// millisecond precision.
 ///
-/// Months and years are added as plain numbers, so `1 + 2n` (two months) is 3. Integers beyond 32 bits still get
-/// calendar arithmetic, because they may be timestamps in the values of an INSERT.
+/// For months and years the unit is ignored, so `1 + 2n` (two months) is 3. The exception is an integer that does not
+/// fit in 32 bits. It may be a timestamp in an INSERT, so calendar months or years are added to it.
 fn add_as_number(expr: &mut Expr) {
     let Expr::BinaryOp { left, op: BinaryOperator::Plus | BinaryOperator::Minus, right } = expr else { return };
     match parse_literal::<i64>(left).and(as_duration(right)) {

@@ -73,8 +73,10 @@ fn is_call_of(call: &Expr, names: &[&str]) -> bool {
     as_row_function(call).is_some_and(|(_, name, _)| names.contains(&name.as_str()))
 }
 
-/// Returns the time column by which the `calls` of functions such as DIFF order their input. If there is none and no
-/// call needs one, as with TOP, returns the row number instead.
+/// Returns the time column that orders the input rows for `calls`, such as DIFF.
+///
+/// Some functions, such as TOP, also work without a time column. If there is none and all calls are of that kind,
+/// returns `row_number()` instead.
 fn choose_time(calls: &[Expr], first: &Expr, scope: &Scope) -> Result<Expr> {
     let is_unordered = |call: &Expr| {
         is_call_of(call, &["top", "bottom", "sample"])
@@ -177,8 +179,8 @@ fn output_column(n: usize) -> Expr {
     build::column(&format!("_e{n}"))
 }
 
-/// Finds a non-aggregated column in a SELECT that has a window clause but no aggregates. If there is one, the SELECT
-/// returns the individual rows of its windows.
+/// Returns an ungrouped column such as `v` in `SELECT _wstart, v FROM t INTERVAL(1m)`. Such a SELECT returns each row
+/// of a window, not one row per window. Returns `None` if the SELECT has aggregates or no window clause.
 fn find_plain_column(exprs: &[&Expr], windowing: &WindowClauses, scope: &Scope) -> Result<Option<Expr>> {
     if !windowing.has_window() || exprs.iter().any(|expr| contains_aggregate(expr)) {
         return Ok(None);
@@ -241,7 +243,7 @@ fn validate_clauses(
     }
     let keys = match &mut parts.select.group_by {
         GroupByExpr::Expressions(keys, modifiers) if modifiers.is_empty() => std::mem::take(keys),
-        _ => return Err(error!(FeatureNotSupported, "{name} is not supported with this form of GROUP BY")),
+        _ => return Err(error!(FeatureNotSupported, "{name} cannot be used with GROUP BY ALL or GROUP BY ... WITH")),
     };
     if keys.is_empty() {
         return Ok(windowing.partition.clone());
@@ -309,9 +311,10 @@ impl RowQueryBuilder<'_> {
         Ok(inner)
     }
 
-    /// Builds the subquery that evaluates functions such as TOP and DIFF and keeps only their result rows. Also
-    /// returns, for each DISTINCT ON and ORDER BY key, the index of the column added for it, or `None` if the key
-    /// already names an output.
+    /// Builds the subquery that evaluates functions such as TOP and DIFF and keeps only their result rows.
+    ///
+    /// Also returns one entry per DISTINCT ON and ORDER BY key. It is the index of the subquery column added for that
+    /// key, or `None` if the key already names an output.
     fn build_middle(
         &self,
         list: &[SelectColumn],
@@ -387,8 +390,8 @@ impl RowQueryBuilder<'_> {
         Ok(build::over(&call.name.to_string(), args.collect::<Result<_>>()?, self.row_set_keys(), Vec::new()))
     }
 
-    /// Replaces the generated column `_first` or `_last`, which stands for `_wstart` or `_wend` of a window such as
-    /// SESSION, with the minimum or maximum time of the window's rows. Returns `None` for other expressions.
+    /// Replaces the generated column `_first` with the earliest time in the row's window, and `_last` with the latest.
+    /// They stand for `_wstart` and `_wend` in windows such as SESSION. Returns `None` for other expressions.
     fn lower_window_edge(&self, candidate: &Expr) -> Option<Expr> {
         let (_, end) = [(FIRST_TIME, "min"), (LAST_TIME, "max")]
             .into_iter()

@@ -94,9 +94,11 @@ pub(super) fn assign_window_numbers(
     Ok(numbers)
 }
 
-/// Validates `COUNT_WINDOW(size [, step] [, columns …])` and returns how many consecutive rows get the same number.
-/// This is `size` unless the windows overlap. Then it is 1, and the expression `number` is changed to expand each row's
-/// number into the numbers of all its windows.
+/// Validates `COUNT_WINDOW(size [, step] [, columns …])`. Returns how many consecutive rows are to share one value of
+/// the counter `number`.
+///
+/// If the windows do not overlap, returns `size`, so that `number` counts windows. Otherwise returns 1, so that it
+/// counts rows. `number` is then wrapped in a call that yields every window containing the row.
 fn lower_count_window(arguments: &[Expr], number: &mut Expr, selection: &mut Option<Expr>) -> Result<Expr> {
     let size = integer_in_range(&arguments[0], 1..=i32::MAX.into(), "the size of COUNT_WINDOW")?;
     let (step, columns) = match &arguments[1..] {

@@ -60,7 +60,7 @@ pub(super) struct FromItem {
     /// The table's database, if column references may be qualified with it.
     pub(super) database: Option<String>,
     pub(super) columns: Vec<ScopeColumn>,
-    /// The stored relation that the item reads, if any. For a child table, this is its super table.
+    /// The user table that this FROM item reads, if any. For a child table, this is its super table.
     pub(super) relation: Option<StoredRelation>,
     /// The value of `tableoid`, if the item is a table.
     pub(super) oid: Option<u32>,
@@ -145,8 +145,8 @@ impl Scope {
         Self { order: vec![StarEntry::Table(item.qualifier.clone())], items: vec![item], ..Self::default() }
     }
 
-    /// Returns an expression that is NULL in the rows where an outer join found no match in the table `item`. It is the
-    /// table's key column or, without one, a test that some column is not NULL.
+    /// Returns an expression that is NULL where an outer join found no match in `item`. For a user table, it is the
+    /// timestamp key column. Otherwise it is an expression that is NULL if all columns of `item` are.
     fn presence_marker(&self, item: &FromItem) -> Expr {
         let hidden = |column: &&ScopeColumn| column.role == ColumnRole::Key || column.role == ColumnRole::Hidden;
         if let Some(column) = item.columns.iter().find(hidden).filter(|_| item.relation.is_some()) {

@@ -32,7 +32,7 @@ pub(super) struct SelectColumn {
     pub(super) expr: Expr,
     /// The column name that the user sees.
     pub(super) name: String,
-    /// Whether the column is the timestamp key of its row.
+    /// Whether the column is the timestamp key: the primary timestamp column, which orders a table's rows.
     pub(super) is_key: bool,
     /// Whether the column is a timestamp.
     pub(super) is_time: bool,

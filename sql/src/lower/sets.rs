@@ -23,8 +23,10 @@ use syntax::build;
 use syntax::build::fold_ident;
 use syntax::parser::markers::position_of;
 
-/// Pairs INTERSECT and EXCEPT with the name of a generated column that numbers their inputs. Both are rewritten to a
-/// UNION ALL with this extra column, whose name later tells type coercion which operator the user wrote.
+/// Pairs of a set operator and the name of its marker column.
+///
+/// INTERSECT and EXCEPT are rewritten to a UNION ALL, in which the marker column tells which input a row came from.
+/// Type coercion uses the column's name to find out which operator the user wrote.
 pub(crate) const SIDE_MARKERS: [(&str, &str); 2] = [("INTERSECT", "\u{1}INTERSECT"), ("EXCEPT", "\u{1}EXCEPT")];
 
 /// Returns the generated name (`_c0`, `_c1`, …) of column `at` in the UNION ALL that implements INTERSECT or EXCEPT.

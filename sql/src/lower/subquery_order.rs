@@ -42,8 +42,8 @@ impl SortKey {
     }
 }
 
-/// The initial `SortKey::position` of a column that was added to a subquery for sorting. It remains if some other ORDER
-/// BY key cannot be exposed as a column, and the outer query then does not sort by this one.
+/// The `SortKey::position` of a column whose place in ORDER BY has not been assigned. The outer query does not sort by
+/// such a column. Places are assigned only if the subquery can return all its ORDER BY keys as columns.
 const NO_POSITION: usize = usize::MAX;
 
 impl Lowering<'_> {

@@ -7,8 +7,10 @@ use super::window::columns_in;
 use syntax::build;
 
 impl Scope {
-    /// Returns the expression that gives each row of FROM its time. This is the timestamp key of the first table that
-    /// is not on the nullable side of an outer join, or else the COALESCE of all tables' timestamp keys.
+    /// Returns the expression for the time of each row of FROM, normally the first table's timestamp key column.
+    ///
+    /// Tables that an outer join can fill with NULLs are skipped. If no key remains, as in a FULL join, returns the
+    /// COALESCE of all tables' timestamp keys.
     pub(super) fn key(&self) -> Option<Expr> {
         let kept = self.items.iter().filter(|item| !item.nullable).find_map(|item| self.key_of(item));
         // Nest the calls as FULL JOIN … USING does for its merged column, so that the two expressions are equal.
@@ -35,8 +37,8 @@ impl Scope {
         }
     }
 
-    /// Returns the timestamp column of the FROM clause if there is exactly one. It orders rows that have no timestamp
-    /// key.
+    /// Returns the column of type timestamp in FROM, if there is exactly one. Rows are ordered by it when FROM does not
+    /// include a table's primary timestamp column.
     pub(super) fn only_time_column(&self) -> Option<Expr> {
         let columns = self.items.iter().flat_map(|item| item.columns.iter().map(move |column| (item, column)));
         let mut times: Vec<_> = columns.filter(|(_, column)| column.is_time).collect();
@@ -47,9 +49,11 @@ impl Scope {
         Some(self.reference(item, &column.name))
     }
 
-    /// Returns the timestamp key of the table that the function arguments `values` read, or `None` unless they read
-    /// exactly one. An outer join can make that key NULL; it is then returned only for plain column arguments of a
-    /// function that ignores NULLs (`skips_nulls`).
+    /// Returns the timestamp key column of the table that the function arguments `values` read. Returns `None` unless
+    /// they read exactly one table.
+    ///
+    /// If an outer join can make the key NULL, the function must ignore those rows. The key is then returned only if
+    /// `skips_nulls` is set and all `values` are plain columns.
     pub(super) fn source_table_key(&self, values: &[Expr], skips_nulls: bool) -> Option<Expr> {
         let columns: Vec<Expr> = values.iter().flat_map(columns_in).collect();
         let mut items = columns.iter().filter_map(|column| Some(self.resolve(column)?.0));

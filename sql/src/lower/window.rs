@@ -423,8 +423,8 @@ pub(super) fn apply_default_order(parts: &mut Clauses<'_>, partition: &[Expr], t
     *parts.order_by = Some(OrderBy { kind: OrderByKind::Expressions(exprs), interpolate: None });
 }
 
-/// Makes LIMIT count the rows within each PARTITION BY partition, and SLIMIT count the partitions themselves. Rows that
-/// tie in ORDER BY are ordered by `times`.
+/// Applies LIMIT to the rows of each PARTITION BY partition, and SLIMIT to the number of partitions. The expressions
+/// `times` break ties in ORDER BY.
 pub(super) fn apply_partition_limits(
     parts: &mut Clauses<'_>,
     list: &[SelectColumn],

@@ -135,7 +135,7 @@ impl BoundaryRewriter<'_> {
         {
             let error = error!(
                 InvalidColumnReference,
-                "argument of elapsed must be the timestamp key column in a query with INTERVAL"
+                "in a query with INTERVAL, the first argument of elapsed must be the primary timestamp column"
             );
             return Err(at_expr(error, &column));
         }

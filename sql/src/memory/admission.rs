@@ -25,12 +25,13 @@ const SMALL_QUERY_DIVISOR: usize = 16;
 const SMALL_TOTAL_DIVISOR: usize = 4;
 /// The maximum number of slots, which are the permits to run a query that needs much memory.
 const SLOTS_MAX: usize = 2;
-/// One large query may run for each multiple of this many bytes of query memory, from one up to [`SLOTS_MAX`] queries.
+/// The total query memory divided by this size is the number of large queries that may run at once. That number is at
+/// least 1 and at most [`SLOTS_MAX`].
 const SLOT_BYTES: usize = 96 << 20;
-/// The memory that an operator which can spill needs to make progress: one scanned batch and a copy of it.
+/// The fewest bytes with which a spilling operator, such as a sort, can work: one scanned batch and a copy of it.
 const GRANT_BYTES_MIN: usize = 4 << 20;
-/// Batches in transit between a query's threads may use the query's memory limit divided by this number, however much
-/// its other operators hold.
+/// A query's memory limit divided by this number is its budget for passing batches between threads. The budget does not
+/// depend on how much its other operators hold.
 const CHANNEL_DIVISOR: usize = 4;
 
 /// Tracks the memory of all queries, and limits how many memory-intensive ones run at once. Each of those needs one of
@@ -190,11 +191,9 @@ struct PoolState {
 /// The admission state of a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum AdmissionState {
-    /// The query has needed little memory and has returned no rows, so it can still be restarted if it has to wait for
-    /// more memory.
+    /// The query is within the memory limit for small queries. It has returned no rows, so it can still be restarted.
     Small,
-    /// The query has needed little memory so far. It cannot be restarted to wait for more, typically because it has
-    /// already returned rows.
+    /// Like [`Self::Small`], but the query cannot be restarted, typically because it has already returned rows.
     Streaming,
     /// The query may reserve memory up to the full per-query limit.
     Large,
@@ -215,7 +214,8 @@ fn is_channel(consumer: &MemoryConsumer) -> bool {
     consumer.name().starts_with("RepartitionExec")
 }
 
-/// Returns whether `consumer` merges the spilled files of a sort. It reads as many files at once as it gets memory for.
+/// Returns whether `consumer` merges the spilled files of a sort. The more memory such a merge is granted, the more
+/// files it reads at once.
 fn is_merge(consumer: &MemoryConsumer) -> bool {
     consumer.name().starts_with("ExternalSorterMerge")
 }
@@ -253,7 +253,7 @@ impl QueryPool {
         Self { admission: Arc::clone(all), slot: Arc::clone(slot), state: Mutex::new(held), stopped: Notify::new() }
     }
 
-    /// Completes when the pool stops the query, because it must wait for memory or use smaller batches. The caller
+    /// Waits until the query has to restart, either to queue for more memory or to use smaller batches. The caller
     /// should then drop the running query and start it again.
     pub(crate) async fn wait_for_restart(&self) {
         self.stopped.notified().await;
@@ -317,8 +317,8 @@ impl QueryPool {
             && all.saturating_add(more) <= self.admission.size / SMALL_TOTAL_DIVISOR
     }
 
-    /// Takes a permit for large queries when a query outgrows the memory limit for small ones. If none is free, stops
-    /// the query so that it waits and restarts. A query that cannot restart continues without a permit.
+    /// Turns a small query into a large one, which needs a permit. If no permit is free, stops the query so that it
+    /// waits for one and restarts. A query that cannot restart continues without a permit.
     fn promote(&self, held: &mut PoolState) {
         self.admission.small_reserved.fetch_sub(held.bytes, Ordering::Relaxed);
         let free = Arc::clone(&self.admission.slots).try_acquire_owned().ok();
@@ -348,13 +348,13 @@ impl QueryPool {
 }
 
 impl PoolState {
-    /// Returns whether an operator that holds `size` bytes may reserve `more`, in a query whose memory limit is
-    /// `quota`.
+    /// Returns whether an operator that holds `size` bytes may reserve `more`. `quota` is the query's memory limit.
     ///
-    /// Operators that can spill split 40% of `quota` evenly. The share is this low because a sort of text needs as much
-    /// again to merge its files. Each may exceed its share to hold one batch, as long as 25% of `quota` stays free.
+    /// Operators that can spill get equal shares of 40% of `quota`. An operator may exceed its share to hold one batch,
+    /// as long as 25% of `quota` stays free. The shares are low because a sort of text needs the same amount again to
+    /// merge its files.
     ///
-    /// The merge phases of sorts split 50% of `quota` evenly. Each may exceed its share as long as 50% stays free.
+    /// Those merges get equal shares of 50% of `quota`. A merge may exceed its share as long as 50% stays free.
     fn fits(&self, consumer: &MemoryConsumer, size: usize, more: usize, quota: usize) -> bool {
         let (all, wanted) = (self.bytes.saturating_add(more), size.saturating_add(more));
         if is_channel(consumer) {

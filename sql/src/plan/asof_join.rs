@@ -60,8 +60,8 @@ pub(super) fn has_asof_join(plan: &LogicalPlan) -> Result<bool> {
 /// Wraps DataFusion's outer join elimination so that ASOF and WINDOW joins remain outer joins. Returns other rules
 /// unchanged.
 ///
-/// Below an inner join, a WHERE predicate could remove the nearest row, and the join would then match the next one
-/// instead.
+/// If they became inner joins, a WHERE predicate could be pushed below them. It could remove the row nearest in time,
+/// and the join would wrongly match the next nearest.
 pub(super) fn preserve_outer_joins(rule: Rule) -> Rule {
     wrap_rule(rule, "eliminate_outer_join", |rule, plan, config| {
         if matches!(plan, LogicalPlan::Filter(_)) && has_asof_join(&plan)? {
@@ -196,8 +196,8 @@ fn parse_match_range([_, _, from, to, limit, newest]: &[Expr; 6], time: &DataTyp
     Ok(MatchRange { from, to, limit, newest: newest.as_literal() == Some(&ScalarValue::from(true)) })
 }
 
-/// Returns the scan below `other`, the input in which matches are looked up, restricted to the times that can match a
-/// row of the outer input `kept`. Returns `None` if the scan cannot be restricted.
+/// Returns a copy of the inner input's scan that reads only the times that can match an outer row. `kept` is the join's
+/// outer input and `other` its inner input. Returns `None` if the scan cannot be restricted.
 async fn narrow_other_scan(kept: &JoinInput, other: &JoinInput, reach: &MatchRange) -> Result<Option<VgroupScanExec>> {
     let [own, theirs] = [kept, other]
         .map(|side| trace_to_scan(&side.input, &side.time).filter(|time| time.output == Output::Column(ColumnId::KEY)));

@@ -159,9 +159,10 @@ impl MergeJoinStream {
         PauseReason::NeedsPreserved
     }
 
-    /// Joins `rows`, a range of outer rows with the same key, and advances it past those that are done. `null` is true
-    /// if the key has a NULL and so matches nothing. `Err` asks the caller to read input or emit output, and then call
-    /// again.
+    /// Finds the matches for `rows`, a range of outer rows with the same key. Finished rows are removed from the range.
+    /// `null` is true if the key has a NULL and so matches nothing.
+    ///
+    /// `Err` is a pause, not a failure. The caller must read input or emit output, and then call again.
     fn match_run(&mut self, rows: &mut Range<usize>, null: bool) -> Result<(), PauseReason> {
         let mut found = !null && self.seek_key()?;
         while rows.start < rows.end {

@@ -200,9 +200,11 @@ impl SelectionAccumulator {
         }
     }
 
-    /// Replaces each group's chosen row if this batch has a better one. Rows are compared by their timestamps in
-    /// `keys`; `__at_max` and `__at_min` compare `values` first. `results` is the column that the function returns.
-    /// Skips rows with a NULL timestamp, and rows for which `keep` is false.
+    /// Updates each group's chosen row from one input batch. Skips rows with a NULL timestamp, and rows for which
+    /// `keep` is false.
+    ///
+    /// Most functions choose by the timestamps in `keys`. `__at_max` and `__at_min` choose by `values`, and use `keys`
+    /// to break ties. `results` is the column that the SQL function returns.
     fn select_rows(
         &mut self,
         results: &ArrayRef,
@@ -293,8 +295,8 @@ impl SelectionAccumulator {
         Ok(())
     }
 
-    /// Copies group results out of the kept input arrays. Each of `places` is an index into `self.arrays` and a row of
-    /// that array. The result is NULL for a group that has no chosen row.
+    /// Copies the values at `places` into a new array. Each place is (index into `self.arrays`, row). The index
+    /// [`NO_ROW`] gives NULL.
     fn values_at(&self, places: &[(u32, u32)]) -> Result<ArrayRef> {
         if self.arrays.is_empty() {
             return Ok(new_null_array(&self.result, places.len()));

@@ -106,8 +106,9 @@ struct PointsAccumulator {
     point_count: usize,
 }
 
-/// Sorts (timestamp, value) points by time. Fails on a duplicate timestamp, unless `function` is LEASTSQUARES and the
-/// values are equal too. For IRATE, only the newest three points are kept.
+/// Sorts (timestamp, value) points by time. If `function` is IRATE, keeps only the newest three.
+///
+/// Fails if two points have the same timestamp. LEASTSQUARES allows this if they also have the same value.
 fn sort_points(function: &str, mut points: Vec<Point>) -> Result<Vec<Point>> {
     points.sort_unstable_by_key(|point| point.0);
     if function == "irate" {

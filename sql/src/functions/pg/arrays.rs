@@ -30,9 +30,10 @@ use syntax::pgvalue::OidNames as _;
 /// Holds the name of the identity function that `compat` wraps around the expressions of a VALUES list, so that the
 /// planner can choose the column types later.
 pub(crate) mod values_marker {
-    /// The name of the identity function that wraps the expressions of a VALUES list. A call with a dummy second
-    /// argument reports the type NULL, which hides the expression's type from DataFusion until the planner coerces the
-    /// column.
+    /// The name of the identity function that wraps the expressions of a VALUES list.
+    ///
+    /// With a dummy second argument, the function declares its result type as NULL. This hides the real type from
+    /// DataFusion until our planner chooses the column's type.
     pub(crate) const NAME: &str = "pg_given";
 }
 

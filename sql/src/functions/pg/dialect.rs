@@ -104,9 +104,10 @@ fn finite_or_null(value: f64) -> Cell {
     if value.is_finite() { Cell::Float(value) } else { Cell::Null }
 }
 
-/// Implements TDengine's `substr(text, from [, count])`, in which a negative `from` counts from the end. `earliest`
-/// decides what happens if that reaches past the start of the text: with 0 the result begins at the first character,
-/// and with `i64::MIN` it is empty.
+/// Implements TDengine's `substr(text, from [, count])`. A negative `from` counts from the end.
+///
+/// `earliest` matters if `from` points before the start, as in `substr('abc', -5)`. With 0 the result is `'abc'`, and
+/// with `i64::MIN` it is empty.
 fn take_substring(args: &[Cell], earliest: i64) -> Result<Cell> {
     let (text, from, count) = (text(&args[0])?, int(&args[1])?, args.get(2).map_or(Ok(i64::MAX), int)?);
     let before = if from < 0 { (text.chars().count() as i64 + from).max(earliest) } else { from - 1 };

@@ -47,9 +47,10 @@ enum SignStyle {
     /// A minus sign or a space precedes the digits.
     #[default]
     Plain,
-    /// The pattern has the keyword `S`, which prints `+` or `-` next to the digits. The value decides on which side: it
-    /// counts the digits before `S`, so it is 0 for `S999` and 3 for `999S`. Digits after the keyword `V` are not
-    /// counted. It is `None` if `S` follows the decimal point.
+    /// `S`: `+` or `-` is printed directly before or after the digits.
+    ///
+    /// Holds the number of digits before `S` in the pattern: 0 for `S999` and 3 for `999S`. Digits after the keyword
+    /// `V` are not counted. Holds `None` if `S` follows the decimal point.
     Anchored(Option<usize>),
     /// `PR`: a negative number is enclosed in angle brackets.
     Brackets,

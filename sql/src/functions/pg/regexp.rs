@@ -152,8 +152,8 @@ fn compile_argument(function: &str, pattern: &Cell, flags: Option<&Cell>) -> Res
     compile_regex(text(pattern)?, flags).map_err(to_datafusion)
 }
 
-/// Parses the optional integer argument `name` of a regexp function. `least` is both its default and its minimum,
-/// except that the match number `n` may also be 0.
+/// Parses the optional integer argument `name` of a regexp function. Returns `least` if it is omitted, and rejects
+/// values below `least`. As an exception, the argument `n` may be 0, which means all matches.
 fn integer_parameter(given: Option<&Cell>, name: &str, least: i64) -> Result<i64> {
     let Some(given) = given else { return Ok(least) };
     let given = text(given)?;

@@ -95,8 +95,9 @@ fn element_type(fields: &[FieldRef]) -> Option<DataType> {
     }
 }
 
-/// Returns the type of the values of `generate_series` over times, or `None` if the argument types are not supported.
-/// It is `timestamp` if one bound is a `timestamp` and the other is too or is text. Otherwise it is `timestamptz`; a
+/// Returns the element type of a `generate_series` of timestamps, or `None` for unsupported argument types.
+///
+/// Two `timestamp` bounds give `timestamp`, and so do a `timestamp` and a text. All other bounds give `timestamptz`. A
 /// date counts as midnight in the session's time zone.
 fn timestamp_element_type(bounds: &[&DataType], step: Option<&DataType>) -> Option<DataType> {
     if !step.is_some_and(|of| is_text(of) || matches!(of, DataType::Interval(_))) {

@@ -103,8 +103,8 @@ fn diff_evaluator(first: &[ArrayRef]) -> Result<Box<dyn StreamingEvaluator>> {
     })
 }
 
-/// Returns two lengths in nanoseconds: the precision of the timestamps in `first[0]`, and the time unit that DERIVATIVE
-/// or STATEDURATION was given in `first[2]`. A unit of 0 stands for the timestamp precision.
+/// Returns the timestamp precision and the time unit of a DERIVATIVE or STATEDURATION call, both in nanoseconds.
+/// `first` holds the call's arguments: (timestamp, value, unit). A unit of 0 stands for the timestamp precision.
 fn tick_and_unit_nanos(first: &[ArrayRef]) -> Result<(i64, i64)> {
     let tick = if let DataType::Timestamp(unit, _) = first[0].data_type() { unit_nanos(*unit) } else { 1 };
     Ok((tick, Some(constant_argument(&first[2])?).filter(|unit| *unit > 0).unwrap_or(tick)))

@@ -73,8 +73,8 @@ fn count_evaluator(first: &[ArrayRef]) -> Result<Box<dyn StreamingEvaluator>> {
 /// Gives each row the number of its STATE_WINDOW window. A new window starts whenever one of the state expressions
 /// changes. The arguments are the timestamp, the EXTEND option and those expressions.
 ///
-/// Rows with a NULL state wait for the next row without one. If that row starts a new window, EXTEND puts them in no
-/// window (0), the previous one (1) or the new one (2).
+/// Rows with a NULL state are held back until a non-NULL state arrives. If they lie between two windows, EXTEND decides
+/// where they go: to neither (0), the earlier (1) or the later (2).
 #[derive(Default)]
 struct StateWindowEvaluator {
     extend: i64,

@@ -63,9 +63,10 @@ impl VariableSums {
         (self.squares != 0.0).then_some(self.squares)
     }
 
-    /// Adds the sums of `other`, which cover further rows of the same variable. `distance` is the difference between
-    /// the two means, multiplied by the number of rows in `self`. Its square times `weight` corrects the sum of squares
-    /// for the changed mean.
+    /// Adds the sums of `other`, which cover further rows of the same variable.
+    ///
+    /// Merging moves the mean, so the sum of squares is corrected by `distance * distance * weight`. `distance` is the
+    /// difference between the two means, multiplied by the number of rows in `self`.
     ///
     /// Returns the distance that was applied, which the caller needs for the covariance. It is 0 if the variable has
     /// the same value in all rows.

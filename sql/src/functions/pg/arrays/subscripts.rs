@@ -77,9 +77,10 @@ fn slice(_: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Result<
     slice_dimension(&args[0], (0..count).map(|row| (row, row)).collect(), &bounds, nulls)
 }
 
-/// Evaluates `array[lower:upper]…` for the outermost dimension, and recurses into the inner ones. `bounds` has a column
-/// of lower bounds and a column of upper bounds for each dimension. `places` lists the arrays to slice, each as (row of
-/// its bounds, index of the array in `values`).
+/// Evaluates `array[lower:upper]…` for the outermost dimension, and recurses into the inner ones.
+///
+/// `bounds` has two columns per dimension: the lower and the upper bounds. Each `(row, index)` in `places` slices the
+/// array `values[index]` with the bounds in that row.
 fn slice_dimension(
     values: &ArrayRef,
     places: Vec<(usize, usize)>,
@@ -97,9 +98,9 @@ fn slice_dimension(
     Ok(Arc::new(ListArray::try_new(Arc::clone(item), offsets, elements, nulls)?))
 }
 
-/// Returns the indexes in `lists.values()` that a slice `[lower:upper]` keeps of the list at index `place`. `lower` and
-/// `upper` are read from row `row` of the first two columns of `bounds`. The range is empty if the slice of any inner
-/// dimension is empty.
+/// Slices the list `lists[place]`, and returns the result as a range of `lists.values()`. The lower bound is
+/// `bounds[0][row]` and the upper bound is `bounds[1][row]`. The range is empty if the slice of any inner dimension is
+/// empty.
 fn slice_range(lists: &ListArray, place: usize, bounds: &[Int64Array], row: usize) -> Range<usize> {
     let all = element_range(lists, place);
     let [lower, upper, further @ ..] = bounds else { return all };

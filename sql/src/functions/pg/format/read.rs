@@ -51,9 +51,10 @@ struct FieldReader<'a> {
     /// Whether the pattern's `FX` (fixed format) keyword is in effect. Extra spaces in the input are then not skipped,
     /// and each separator in the pattern consumes exactly one character.
     exact: bool,
-    /// The number of extra spaces skipped in the input since the last field. While it is positive, a literal character
-    /// in the pattern uses up one of those spaces instead of consuming input. Each pattern separator that the input
-    /// lacks also subtracts one, so it can be negative.
+    /// How far the input is ahead of the pattern since the last field. Each extra space skipped in the input adds one.
+    /// Each separator missing from the input subtracts one.
+    ///
+    /// While the count is positive, a literal character in the pattern decrements it instead of consuming input.
     surplus: isize,
     fields: ParsedFields,
 }
