@@ -57,8 +57,10 @@ pub struct Settings {
     /// The number of low-priority compaction threads. This also limits concurrent compactions, including those of
     /// COMPACT DATABASE.
     pub merge_threads: usize,
-    /// The combined read rate limit of all compactions during ingestion, in bytes per second. It drops to a quarter
-    /// during a flush, and quadruples while nothing is ingested or uncompacted files pile up. 0 means no limit.
+    /// The read rate limit of all compactions together, in bytes per second. 0 means no limit.
+    ///
+    /// This value applies while rows are being written. During a flush, the limit is a quarter of it. The limit is four
+    /// times this value while no rows are written, or while compaction is falling behind.
     pub merge_bytes_per_second: u64,
     /// The rate limit for sending one snapshot to another dnode, in bytes per second. 0 means no limit.
     pub move_bytes_per_second: u64,
@@ -74,8 +76,8 @@ pub struct Settings {
     pub archive_log_bytes: u64,
     /// The maximum number of deletes and drops that one vgroup keeps in memory for a stalled replication link.
     pub replica_deletes_max: u64,
-    /// A remote WAL gets a new base backup once its writes extend this many seconds past the last one. This limits how
-    /// much log a recovery must replay.
+    /// A remote WAL gets a new base backup once its newest write is this many seconds newer than its last base backup.
+    /// This limits how much log a recovery must replay.
     pub remote_base_s: u64,
     /// The URL of a lost cluster's remote WAL. A dnode that starts with an empty data directory recovers the databases
     /// from it and becomes its writer. Empty disables this.

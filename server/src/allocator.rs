@@ -11,8 +11,8 @@ use crate::budget::anonymous_bytes;
 use crate::size::percent_of;
 
 /// The global allocator, jemalloc. Statements make many small allocations, and large batches are often freed on another
-/// thread. Under that load, the alternatives (glibc's allocator for RocksDB, mimalloc for the rest) hold as much unused
-/// memory as used memory.
+/// thread. The alternative is glibc's allocator for RocksDB and mimalloc for the rest. Under this load, those two leave
+/// half of the memory that they hold unused.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
@@ -39,8 +39,8 @@ mod jemalloc {
     use std::ffi::{c_char, c_int, c_void};
     use std::ptr::null_mut;
 
-    /// jemalloc's options, read before `main`. Transparent huge pages are off, because all 2 MiB of one stay resident
-    /// while any part is in use.
+    /// jemalloc's options, read before `main`. Transparent huge pages are off, because a whole 2 MiB page stays
+    /// resident as long as any part of it is in use.
     #[unsafe(export_name = "malloc_conf")]
     static OPTIONS: &[u8; 70] = b"thp:never,background_thread:true,dirty_decay_ms:5000,muzzy_decay_ms:0\0";
 
@@ -95,8 +95,8 @@ impl Reclaimer {
         Duration::from_millis(headroom / GROWTH_BYTES_PER_MS).clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX)
     }
 
-    /// Calls `purge` to release freed memory if the `held` bytes exceed [`PURGE_PERCENT`] percent of the budget,
-    /// subject to a rate limit. Returns true if `held` is within that percentage, so that no purge is needed.
+    /// Calls `purge` to release freed memory if memory use is high and the rate limit allows it. `held` is the use in
+    /// bytes, and is high above [`PURGE_PERCENT`] percent of the budget. Returns true if it is not high.
     fn purge_if_due(&mut self, held: u64, now: Instant, purge: impl FnOnce()) -> bool {
         let calm = held <= percent_of(self.budget, PURGE_PERCENT);
         let due = self.last_purge.is_none_or(|(at, then)| {

@@ -190,8 +190,8 @@ async fn log_in_at(config: &ClientConfig, address: &Address, notices: Sender<Str
     Ok(Session { client, address: address.clone(), driver, degraded })
 }
 
-/// Awaits `answer` while sending liveness probes to the server at `address`. Fails after `limit`, or earlier if a probe
-/// gets no response for `silent_max`.
+/// Awaits `answer`, and meanwhile probes whether the server at `address` is alive. `limit` is the timeout of the whole
+/// wait, and `silent_max` is the timeout of each probe. Fails if either expires.
 async fn await_while_alive<T>(
     address: &Address,
     limit: Duration,

@@ -412,9 +412,10 @@ fn find_definition(key: &str) -> Option<&'static Definition> {
     DEFINITIONS.iter().find(|definition| definition.key == key)
 }
 
-/// Returns whether Kubernetes created the variable `MARIGRAPH_<key>`, so that it must not be read as a setting. For a
-/// service named `marigraph` or `marigraph-…`, every pod gets keys such as `SERVICE_HOST`, `SERVICE_PORT_PG`,
-/// `PORT=tcp://…` and `PORT_5433_TCP_ADDR`.
+/// Returns whether the environment variable `MARIGRAPH_<key>` comes from Kubernetes and is not a setting.
+///
+/// Kubernetes gives every pod such variables if a service is named `marigraph` or `marigraph-…`. Examples of their keys
+/// are `SERVICE_HOST`, `SERVICE_PORT_PG`, `PORT_5433_TCP_ADDR`, and `PORT` with a value of `tcp://…`.
 fn is_service_link(key: &str, text: &str) -> bool {
     let is_address = ["tcp://", "udp://", "sctp://"].iter().any(|scheme| text.starts_with(scheme));
     let is_port = |rest: &str| {

@@ -95,8 +95,8 @@ fn raise_open_file_limit() {
 
 /// The number of threads per core that serve sockets, run Raft and plan queries.
 const THREADS_PER_CORE: usize = 4;
-/// The number of query threads per core. A join that does not yield occupies one thread for each partition, and some
-/// must remain for other queries. Idle threads cost nothing.
+/// The number of query threads per core. It is high because a join may occupy one thread per partition without
+/// yielding, and other queries still need threads. Idle threads cost nothing.
 const QUERY_THREADS_PER_CORE: usize = 16;
 /// The minimum number of query threads, however few cores the machine has. A small memory budget can still reduce the
 /// number.

@@ -295,8 +295,8 @@ fn prepare_temp_dir(config: &Config) -> Result<TempFiles, StartError> {
     Ok(TempFiles { bytes_max: config.temp_bytes.to_bytes(free, percent_of(free, 50)), folder })
 }
 
-/// Returns the Unix user ID that a process needs to connect to the internal dnode port, which is this server's own.
-/// `None` means no such check: a join token or TLS protects the port, or the system is not Linux.
+/// Returns the only Unix user ID that may connect to the internal dnode port: the user that this server runs as.
+/// Returns `None` if the user is not checked, because a join token or TLS protects the port or the system is not Linux.
 fn required_peer_uid(config: &Config) -> Option<u32> {
     if !config.join_token.is_empty() || !config.rpc_tls_dir.is_empty() {
         return None;

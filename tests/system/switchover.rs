@@ -123,7 +123,7 @@ async fn standby_follows_new_owner_of_remote_wal() {
     let writer = heir.connect("postgres").await;
     run(&writer, &format!("{ROW} (now, 2)")).await;
 
-    wait_for_row(&client, "SHOW WAL ARCHIVE", "without database \"e\"").await;
+    wait_for_row(&client, "SHOW WAL ARCHIVE", "has no backup of database \"e\"").await;
     assert_eq!(metric(&server, "marigraph_standby_stuck "), Some(1.0));
     assert_eq!(sqlstate(&client, "PROMOTE STANDBY").await, "55000");
     run(&writer, &format!("RESTORE DATABASE e FROM ''; ALTER DATABASE e WAL_ARCHIVE '{url}'; {ROW} (now, 3)")).await;

@@ -9,8 +9,9 @@ use super::partner::SourceDescription;
 use super::schema::SchemaSync;
 use crate::catalog::replication::users::{is_later, is_later_record, records_differ, user_record};
 
-/// Returns a notice if replicating users will overwrite, drop or recreate a user that both clusters know. Changes at
-/// the source are reported only if replication runs `both_ways`.
+/// Returns a notice if replication will overwrite, drop or recreate a user that both clusters know. `theirs` is the
+/// source's record of the user. The more recent record wins. If the source's record loses, there is a notice only if
+/// replication runs `both_ways`.
 fn describe_change(catalog: &Catalog, theirs: &UserRecord, site: Site, both_ways: bool) -> Option<String> {
     let (name, own) = (&theirs.state.name, user_record(catalog, &theirs.state.name));
     let (loser, winner, place, other) = match is_later_record(catalog, theirs, site) {

@@ -11,8 +11,8 @@ use super::links::LinkManager;
 use super::takeover::PlainTableOwnership;
 use crate::catalog::replication::ownership::is_disputed;
 
-/// Checks, before and after a write, that this cluster and not its replication partner may write the plain tables
-/// involved.
+/// Checks that this cluster owns the plain tables that a write touches. Of two replicating clusters, only the owner may
+/// write to a plain table. The check runs before and after the write, because the owner can change.
 pub(super) struct OwnershipGuard {
     database: DatabaseId,
     /// The relations that the write touches. The value is `true` if the write only deletes rows from that relation.
@@ -53,9 +53,11 @@ impl OwnershipGuard {
 
     /// Checks that an applied write may be acknowledged to the client.
     ///
-    /// Fails with 40003 if the partner cluster took over a plain table during the write, and marks the local table to
-    /// be overwritten with the partner's. In `sync` mode, also fails if the sink is ignoring changes to a written
-    /// table, because it would confirm the write without storing it.
+    /// Fails with 40003 if the partner cluster took over a plain table during the write. The local table is then marked
+    /// to be overwritten with the partner's copy.
+    ///
+    /// In `sync` mode, also fails if the sink is ignoring changes to one of the written tables. The sink would confirm
+    /// such a write without storing it.
     pub(crate) async fn check_after_write(&self, manager: &LinkManager) -> Result<()> {
         let (catalog, mut outcome) = (manager.context.catalog(), Ok(()));
         for (suid, only_deletes) in &self.relations {
@@ -65,7 +67,7 @@ impl OwnershipGuard {
                 if let Err(error) =
                     Box::pin(PlainTableOwnership::new(manager, self.database).transfer(*suid, from, to)).await
                 {
-                    tracing::warn!(%suid, %error, "a plain table written during its handover may have diverged");
+                    tracing::warn!(%suid, %error, "could not mark a plain table for recopying after a takeover");
                 }
             }
             if from.role == TableRole::Diverged && from.inherited.is_some() && *only_deletes {
@@ -93,7 +95,8 @@ impl OwnershipGuard {
         if is_sync && self.relations.keys().any(|suid| is_disputed(&catalog, self.database, *suid)) {
             return Err(error!(
                 StatementCompletionUnknown,
-                "the write was applied in this cluster, but the plain table has diverged in the other cluster"
+                "the write was applied in this cluster, but the other cluster ignores it because its copy of the \
+                 plain table has diverged"
             )
             .with_hint("See SHOW REPLICAS, or run TAKE OVER FORCE here to stop waiting for the other cluster"));
         }

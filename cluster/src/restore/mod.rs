@@ -84,8 +84,8 @@ fn restore_change_for_slice(
     })
 }
 
-/// Returns the backed-up database settings to restore. If the RESTORE specifies a KEEP, that applies to all rows, so
-/// the KEEP of individual super tables is left out.
+/// Returns the database settings from the backup that should be restored. A KEEP in the RESTORE statement applies to
+/// all rows. If there is one, the super tables' own KEEP settings are left out.
 pub(crate) fn presets_to_restore(mut presets: DatabasePresets, options: &RestoreOptions) -> DatabasePresets {
     presets.lifetimes.retain(|_, own| options.keep_minutes.is_none() || matches!(own, Lifetime::Ttl(_)));
     presets
@@ -155,7 +155,7 @@ struct PreparedRestore {
     changes: Vec<RecoveryChange>,
     /// The names of the restored databases.
     names: Vec<String>,
-    /// The most recent users in the object store, with the time they were saved and their settings.
+    /// The newest copy of the user accounts in the object store, as (time saved, accounts, settings by user name).
     users: Option<(i64, Vec<User>, BTreeMap<String, SettingValues>)>,
     notes: Vec<String>,
 }

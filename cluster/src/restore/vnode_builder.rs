@@ -241,8 +241,8 @@ pub(super) struct RestoringVnode {
     source: VgroupId,
     options: VnodeOptions,
     env: Arc<StorageEnv>,
-    /// The relations that existed at the restore time according to the catalog. Replay skips log entries that drop
-    /// them, because the vgroup's clock may have dated a later DROP before that time.
+    /// The relations that existed at the restore's target time, according to the catalog. Replay never drops them. A
+    /// DROP that ran after the target time may have an earlier timestamp in the log, which uses the vgroup's clock.
     live_relations: BTreeSet<Suid>,
     folder: ScratchDir,
 }
@@ -315,8 +315,8 @@ impl RestoringVnode {
         Ok(copy)
     }
 
-    /// Repeats a vgroup split during log replay: keeps only the tables that belong to `heir`, one of the vgroups that
-    /// the split created. Does nothing if the vnode already represents `heir`.
+    /// Replays a vgroup split on this temporary vnode. `heir` is one of the vgroups that the split created, and only
+    /// its tables are kept. Does nothing if the vnode already belongs to `heir`.
     fn apply_split(mut self, heir: &Vgroup) -> Result<Self, Halt> {
         if heir.id != self.source {
             (self.source, self.options.hash_begin, self.options.hash_end) = (heir.id, heir.hash_begin, heir.hash_end);

@@ -17,8 +17,8 @@ use super::{LEADER_CHECK_INTERVAL, Router};
 use crate::peers::{Request, Response};
 use crate::raft::types::Member;
 
-/// The maximum time that a response may take before the other replicas are probed for leadership. This is also the
-/// interval between probes.
+/// How long to wait for the presumed leader's response before asking the other replicas whether one of them leads. They
+/// are then asked again at this interval.
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The cached information about the leader of one vgroup.
@@ -59,9 +59,10 @@ impl Router {
         })
     }
 
-    /// Waits until a dnode other than `asked` newly confirms that it leads the vgroup, so that the caller can give up
-    /// on its request to `asked`. It polls the other replicas, because this dnode has none of its own to learn the
-    /// leader from.
+    /// Waits until a dnode other than `asked` confirms that it leads the vgroup. The caller can then give up on its
+    /// request to `asked`. Confirmations from before this call do not count.
+    ///
+    /// This dnode has no replica of the vgroup, so it must poll the other dnodes to learn of a new leader.
     pub(super) async fn wait_for_other_leader(&self, vgroup: VgroupId, asked: &Member) {
         let begun = Instant::now();
         tokio::time::sleep(PROBE_INTERVAL).await;

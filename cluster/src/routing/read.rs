@@ -97,11 +97,11 @@ impl Router {
         }
     }
 
-    /// Prepares to retry a read that the local replica could not serve. Waits briefly unless another leader is already
-    /// known, and fails once `deadline` has passed.
+    /// Waits briefly before the retry of a read that the local replica could not serve. Does not wait if another dnode
+    /// is already known to lead. A retry can succeed once the replica has moved or reopened, or a new leader is
+    /// elected.
     ///
-    /// If the local replica has stopped and is the vgroup's only one, fails at once. Otherwise a retry may succeed,
-    /// because the replica may have moved, be reopened or be replaced as leader.
+    /// Fails if `deadline` has passed, or if the local replica has stopped and is the vgroup's only voter.
     async fn wait_before_retry(&self, vgroup: VgroupId, lost: &ProposeError, deadline: Instant) -> Result<()> {
         if let ProposeError::Stopped(why) = lost
             && self.vnodes.replica(vgroup).is_some_and(|replica| replica.group.is_sole_voter())
@@ -177,8 +177,9 @@ fn find_relation(catalog: &Catalog, database: DatabaseId, suid: Suid) -> Option<
     database.relations.get_by_suid(suid)
 }
 
-/// Builds the [`Table`] for a name that a vgroup found in its storage. This is normally a child table of `parent`. If
-/// `parent` is a normal or plain table, which happens after a concurrent rename, returns `parent` itself.
+/// Converts the result of a name lookup in a vgroup to a [`Table`]. Normally `parent` is a super table, and the result
+/// is one of its child tables. After a concurrent rename, `parent` may be a normal or plain table. The result is then
+/// `parent` itself.
 fn to_table(parent: &Arc<Relation>, name: &str, vgroup: VgroupId, found: FoundTable) -> Table {
     if parent.kind != model::schema::RelationKind::Super {
         return Table::Relation(parent.clone());

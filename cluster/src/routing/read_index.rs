@@ -14,8 +14,8 @@ use super::Router;
 use crate::context::DnodeContext;
 use crate::peers::{FollowerReadTarget, ReadIndex, Request, Response};
 
-/// The age at which a cached read index is refreshed in the background by the next read, even if that read allows more
-/// staleness. The refresh also shows which replicas are keeping up.
+/// Once a cached read index is this old, the next read starts a background refresh. It does so even if the index is
+/// still fresh enough for that read. The refresh also shows which replicas are keeping up with the leader.
 const REFRESH_AFTER: Duration = Duration::from_secs(1);
 
 /// The number of recent read indexes (commit indexes reported by the leader) that are cached per vgroup. A follower
@@ -126,8 +126,8 @@ impl ReadIndexCache {
         Ok(mark)
     }
 
-    /// Returns the replicas that may serve a read, nearest first, each with the index that it must have applied. If
-    /// there are none, the read goes to the leader.
+    /// Returns the replicas that may serve a follower read, nearest first. Each comes with the log index that it must
+    /// apply before it serves the read. An empty result means that the read must go to the leader.
     pub(crate) async fn eligible_replicas(
         self: &Arc<Self>,
         vgroup: VgroupId,
@@ -145,9 +145,10 @@ impl ReadIndexCache {
             .collect())
     }
 
-    /// Returns the log index that a replica must have applied to serve a read that is at most `staleness` out of date.
-    /// Uses a cached index if it is recent enough, and otherwise asks the leader. The leader's answer is valid however
-    /// long it takes, because it covers all writes from before this read.
+    /// Returns the log index that a replica must have applied for its data to be at most `staleness` out of date.
+    ///
+    /// Uses a cached index if one is recent enough, and otherwise asks the leader. Even a slow response from the leader
+    /// is fresh enough, because it covers all writes from before this read began.
     async fn read_index(self: &Arc<Self>, vgroup: VgroupId, staleness: Duration) -> Result<ReadIndex> {
         let now = ClockSample::now(&self.context);
         let known = self.indexes.vgroups.lock().get_mut(&vgroup).and_then(|said| {

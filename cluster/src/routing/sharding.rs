@@ -156,8 +156,8 @@ impl ShardRouter<'_> {
         cut
     }
 
-    /// Fails if a view or relation in the catalog already has the `name` of a table that is about to be created in a
-    /// vgroup. The normal or plain table `suid` may use its own name.
+    /// Checks that a table called `name` may be created in a vgroup for the relation `suid`. Fails if the catalog has a
+    /// view or relation of that name. The exception is `suid` itself, if it is a normal or plain table.
     fn check_name_available(&self, suid: Suid, name: &str) -> Result<()> {
         let other = self
             .database
@@ -266,8 +266,10 @@ impl ShardRouter<'_> {
     }
 }
 
-/// Splits rows by vgroup, in ascending order of vgroup. `vgroups[i]` is the vgroup of `rows.tables[i]`. The column
-/// arrays are shared and not split, so each batch comes with the indexes of its rows in those arrays.
+/// Splits `rows` into one batch per vgroup, ordered by vgroup. `vgroups[i]` is the vgroup of `rows.tables[i]`.
+///
+/// All batches share the original column arrays. Each batch is therefore returned with the indexes of its own rows in
+/// those arrays.
 fn partition_rows(rows: RowBatch, vgroups: &[VgroupId]) -> Result<Vec<(VgroupId, RowBatch, Vec<u32>)>> {
     let count = u32::try_from(rows.rows()).map_err(|_| model::Error::internal("a batch has 2^32 or more rows"))?;
     let mut all = vgroups.to_vec();

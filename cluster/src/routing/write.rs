@@ -22,8 +22,8 @@ use crate::vgroup::Replica;
 use crate::vgroup::entry_batch::{BatchStep, ENTRY_BATCH_BYTES_MAX, EntryBatch, estimate_bytes, split_into_entries};
 use crate::vgroup::replica::{ReplicaError, into_applied};
 
-/// The maximum number of retries for a write that was rejected because a table was dropped between looking it up and
-/// applying the write. Each further rejection takes another concurrent drop.
+/// The maximum number of retries for a write whose table was dropped after the leader looked it up. A few are enough,
+/// because a retry is rejected in the same way only if another drop races with it.
 const STALE_RETRIES_MAX: usize = 8;
 
 /// The maximum time that a write waits for a vgroup split to finish.
@@ -32,8 +32,8 @@ const SPLIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The result of proposing an entry batch to a local replica.
 type LocalProposal = Result<(Arc<Replica>, PendingProposal), ReplicaError>;
 
-/// Marks a vgroup as being split for as long as a write waits for that split. New writes to the database then wait
-/// before they reserve memory.
+/// A guard that a write holds while it waits for a vgroup split to finish. Meanwhile, new writes to the same database
+/// wait too, without reserving memory.
 struct SplitWaitGuard<'a>(&'a Router, VgroupId);
 
 impl<'a> SplitWaitGuard<'a> {
@@ -294,8 +294,8 @@ impl Router {
         }
     }
 
-    /// Returns the oldest timestamp that KEEP retains, for each time-series relation from which `part` deletes a range.
-    /// Older rows are invisible to queries, so DELETE must not count them.
+    /// Returns the retention cutoff of each time-series relation that has a range delete in `part`. The cutoff is the
+    /// oldest timestamp that KEEP retains. Queries do not see older rows, so DELETE must not count them.
     pub(crate) fn retention_cutoffs(&self, part: &EntryBatch) -> BTreeMap<Suid, i64> {
         let floors = part.steps.iter().filter_map(|step| {
             let Operation::DeleteRange { suid, .. } = step.operation else { return None };

@@ -50,8 +50,8 @@ const RESTORE_RETRY_DELAY: Duration = Duration::from_secs(30);
 #[derive(Default)]
 pub(crate) struct StandbyCache {
     backups: Vec<ListedBackup>,
-    /// For each database name, the transaction id of its last restore and when that was last seen running. It is used
-    /// to delay the retry of a failed restore.
+    /// The last restore of each database, by name: its transaction id, and the time when it was last seen running. The
+    /// delay before a failed restore is retried counts from that time.
     restores: BTreeMap<String, (u64, Instant)>,
     /// The ids of the WAL archive timelines that end with a DROP DATABASE, so that the standby does not try to restore
     /// those databases again.
@@ -60,8 +60,8 @@ pub(crate) struct StandbyCache {
     last_segments: BTreeMap<DatabaseId, ReplayedSegment>,
 }
 
-/// A summary of the last archive segment that a standby replayed for a database. It shows whether more segments are
-/// expected and how often, so that lag can be reported.
+/// A summary of the last archive segment that a standby replayed for a database. Lag reports use it to tell whether the
+/// archive has ended, and how often new segments should arrive.
 #[derive(Clone, Copy)]
 struct ReplayedSegment {
     number: u64,
@@ -201,8 +201,8 @@ struct StandbyStep<'a> {
     restores: &'a mut BTreeMap<String, (u64, Instant)>,
     dropped: &'a mut BTreeSet<u64>,
     last_segments: &'a mut BTreeMap<DatabaseId, ReplayedSegment>,
-    /// Collects the reasons why databases are stuck or lagging, for alerts. An entry here does not itself block PROMOTE
-    /// STANDBY, which fails only if the pass returns an error.
+    /// The reasons why databases are stuck or lagging, collected for alerts. They do not block PROMOTE STANDBY. Only an
+    /// error returned by this poll of the object store does.
     problems: &'a mut Vec<String>,
 }
 
@@ -256,11 +256,11 @@ impl StandbyStep<'_> {
         let catalog = self.service.context.catalog();
         let Some((own, link)) = catalog.database(name).zip(followed.link) else { return Ok(true) };
         let current = self.replay_segments(own, followed, link).await?;
-        current.ok_or_else(|| error!(UndefinedObject, "cannot replay past a vgroup split: no base backup is available"))
+        current.ok_or_else(|| error!(UndefinedObject, "the source split a vgroup, so a new base backup is needed"))
     }
 
-    /// Keeps an idle database from appearing to lag on the standby. If the source has recorded that nothing was written
-    /// from the last replayed segment until some time, marks the database as current up to that time.
+    /// Keeps an idle database from appearing to lag on the standby. While nothing is written, the source records an
+    /// "idle until" time instead of a new segment. This marks the standby's database as current up to that time.
     async fn apply_idle_time(
         &mut self,
         database: DatabaseId,
@@ -419,8 +419,9 @@ impl StandbyStep<'_> {
         Ok(false)
     }
 
-    /// Drops the standby's databases that the source no longer has. These are databases missing from a newer
-    /// whole-cluster backup, and the old copy of a renamed database once it is restored under its new name.
+    /// Drops the standby's databases that the source has dropped or renamed. A database counts as dropped if a newer
+    /// backup of the whole cluster lacks it. After a rename, the old copy is kept until the standby has restored the
+    /// database under its new name.
     async fn drop_missing_databases(&self, bases: &[(&Manifest, &DatabaseBackup)]) -> Result<()> {
         let whole_ms = bases.iter().filter(|(of, _)| of.whole).map(|(of, _)| of.moment.began_ms).max();
         for (name, followed) in &self.standby.databases {

@@ -17,9 +17,9 @@ use crate::vgroup::{Replica, halt_to_error};
 use crate::vnodes::files::run_disk_io;
 use crate::wal_archive::log_shipping::decode_log_blob;
 
-/// Converts an archived log entry into one for the standby's `database`. Appends an operation that records the source
-/// `vgroup` and log `index`, so that replay can resume there. A Raft-internal entry (`None`) yields only that
-/// operation.
+/// Converts an archived log entry into an entry for the standby's `database`. An added operation records the original
+/// `vgroup` and log `index`, so that replay can resume from there. `entry` is `None` for Raft's internal entries, and
+/// the result then has only the added operation.
 fn to_standby_entry(entry: Option<Entry>, vgroup: VgroupId, index: u64, database: DatabaseId) -> Entry {
     let mut entry = entry.unwrap_or(Entry { stamp: Stamp::default(), database, epoch: 0, operations: Vec::new() });
     entry.operations.retain(|operation| !operation.is_bookmark());
@@ -60,7 +60,12 @@ impl StandbyFollower {
             let (entries, mut proposed): (Vec<_>, _) = (entries.await?, None);
             for (index, bytes) in entries {
                 if index > last + 1 || bytes.len() > RECORD_PAYLOAD_BYTES_MAX {
-                    fail!(DataCorrupted, "cannot replay archived entry {index} of vgroup {} after {last}", source.0);
+                    fail!(
+                        DataCorrupted,
+                        "cannot replay archived entry {index} of vgroup {}: it is too large, or does not directly \
+                         follow the last replayed entry {last}",
+                        source.0
+                    );
                 }
                 if index > last {
                     (last, proposed) = (index, Some(replica.group.propose(bytes).await.map_err(not_leader_error)?));

@@ -11,15 +11,18 @@ use model::{Catalog, Result, fail, feature_level};
 
 use crate::catalog::recovery::is_empty_initial_database;
 
-/// Returns the cluster that has completed a takeover of the remote WAL of the standby's source, if there is one.
+/// Checks whether the standby's source has lost its remote WAL to another cluster. Returns the id of the new owner once
+/// the takeover is complete.
 pub(super) async fn find_new_owner(archive: &Archive, standby: &Standby) -> Result<Option<u64>> {
     let owners = archive.list_owners().await?;
     let was_owner = owners.iter().any(|owner| owner.source == standby.cluster);
     Ok(owners.last().map(|last| last.source).filter(|source| was_owner && *source != standby.cluster))
 }
 
-/// Checks that the standby can switch to following the cluster `heir`, which has taken over its source's remote WAL.
-/// That cluster must have all of the standby's databases, because table ids from two clusters would collide.
+/// Checks that the standby can follow `heir`, the cluster that has taken over the source's remote WAL.
+///
+/// `heir` must have all of the standby's databases. Otherwise the standby would hold databases from two clusters, whose
+/// table ids would collide.
 pub(super) fn check_new_owner(catalog: &Catalog, backups: &[ListedBackup], heir: u64) -> Result<()> {
     let taken_over = format!("cluster {heir:016x} has taken over the remote WAL of the source");
     if catalog.level < feature_level::FINAL_SEGMENTS {
@@ -34,15 +37,15 @@ pub(super) fn check_new_owner(catalog: &Catalog, backups: &[ListedBackup], heir:
     if let Some(Database { name, .. }) = catalog.databases.values().map(|own| &**own).find(is_missing) {
         fail!(
             ObjectNotInPrerequisiteState,
-            "{taken_over} without database \"{name}\": restore and archive the database in that cluster, or set \
-             up a new standby"
+            "{taken_over}, but has no backup of database \"{name}\": restore and archive the database in that \
+             cluster, or set up a new standby"
         );
     }
     Ok(())
 }
 
-/// Fails if another cluster appears to have replaced the standby's source: it has backed up a copy of one of the
-/// databases more recently than the last data replayed from the source.
+/// Fails if another cluster appears to have replaced the standby's source. The evidence is a backup by that cluster
+/// which contains one of the standby's databases, and is newer than the data that the standby has replayed.
 pub(super) fn check_no_successor(catalog: &Catalog, backups: &[ListedBackup]) -> Result<()> {
     let Some(standby) = &catalog.recovery.standby else { return Ok(()) };
     // Ignore the standby's own backups, which hold nothing that it lacks.
@@ -61,7 +64,7 @@ pub(super) fn check_no_successor(catalog: &Catalog, backups: &[ListedBackup]) ->
             fail!(
                 ObjectNotInPrerequisiteState,
                 "cluster {:016x} may have replaced the source, because it backed up database \"{name}\" after {}: \
-                 set up a new standby to follow it",
+                 set up a new standby to follow that cluster",
                 other.cluster,
                 format_time_ms(followed.until_ms)
             );

@@ -144,8 +144,8 @@ impl StatusReporter {
     }
 }
 
-/// Reports the leader of a vgroup without a quorum as a candidate. It still believes that it leads, but can serve
-/// neither reads nor writes.
+/// Changes a leader's displayed role to `candidate` if its vgroup has lost the quorum. Such a replica still believes
+/// that it leads, but can serve neither reads nor writes.
 fn mark_leaders_without_quorum(vnodes: &mut [VnodeStatus], catalog: &Catalog) {
     for vgroup in catalog.vgroups.values() {
         let there = vnodes.iter().filter(|of| of.vgroup == vgroup.id && of.role != "offline").count();

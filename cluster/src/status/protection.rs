@@ -80,8 +80,10 @@ impl StatusReporter {
         list_unarchived(&catalog).filter(|_| archives).map(|database| database.name.clone()).collect()
     }
 
-    /// Describes why a WAL archive is unhealthy, or returns `None` if it is healthy. Also checks for a leaderless mnode
-    /// group, which stops archiving but cannot be recorded in the archive's catalog status.
+    /// Describes why a WAL archive is unhealthy, or returns `None` if it is healthy.
+    ///
+    /// Archiving also stops while the mnode group has no leader. The catalog cannot be updated then, so that case is
+    /// checked separately.
     fn archive_problem(&self, own: &ArchiveState) -> Option<String> {
         self.router
             .mnode_leader_error()

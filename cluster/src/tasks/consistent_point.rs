@@ -23,8 +23,8 @@ pub(crate) struct LogPositions {
     pub(crate) positions: Vec<(VgroupId, LogSummary)>,
 }
 
-/// Where a backup or archive segment ends: a point in time, the matching end of each vgroup's log, and a catalog that
-/// defines every relation in those logs.
+/// The end of a backup or an archive segment. `point` is its time, and `bounds` says where each vgroup's log is cut
+/// off. `catalog` defines every relation that those logs refer to.
 pub(crate) struct ConsistentBounds {
     pub(crate) point: ConsistentPoint,
     pub(crate) bounds: Vec<LogBound>,
@@ -49,9 +49,10 @@ impl TaskClient {
         Ok(LogPositions { began_ms, positions: try_join_all(vgroups.into_iter().map(look)).await? })
     }
 
-    /// Chooses a common time at which a backup or archive segment ends in all vgroups. Asks the leaders for their log
-    /// positions again: each log's end lies between its position in `first` and the new one. Fails with 40001 if a
-    /// vgroup no longer exists.
+    /// Chooses the time at which a backup or archive segment ends in all vgroups.
+    ///
+    /// `first` holds the log positions that the leaders reported earlier. This function asks them a second time, and
+    /// each log is cut off between its two positions. Fails with 40001 if a vgroup no longer exists.
     pub(crate) async fn choose_consistent_point(&self, first: &LogPositions) -> Result<ConsistentBounds> {
         let time_ms = self.context.wall_clock_ms();
         tokio::time::sleep(Duration::from_millis(2)).await;

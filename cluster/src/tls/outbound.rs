@@ -37,7 +37,8 @@ fn read_roots(file: &Path) -> io::Result<RootCertStore> {
     Ok(roots)
 }
 
-/// Checks a certificate's issuer and its host name independently, which rustls's own verifier cannot do.
+/// A certificate verifier in which the issuer check and the host name check can each be turned off. rustls's own
+/// verifier always does both.
 #[derive(Debug)]
 struct Verifier {
     roots: Option<RootCertStore>,

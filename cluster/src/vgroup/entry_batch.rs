@@ -38,15 +38,15 @@ pub(crate) struct EntryBatch {
 pub(crate) struct BatchStep {
     pub(crate) operation: Operation,
     pub(crate) names: Vec<Name>,
-    /// For an [`Operation::Write`], the indexes of the rows to write within its column arrays. `None` means all rows.
+    /// For an [`Operation::Write`], the rows to write, as indexes into its column arrays. `None` means all rows.
     ///
-    /// A statement that spans several vgroups shares one set of column arrays, from which each log entry copies its own
-    /// rows. The keys and table ordinals already contain only the selected rows.
+    /// When a statement writes to several vgroups, they all share the same column arrays, and each selects its own
+    /// rows. The selection does not apply to the write's keys and table ordinals, which are already filtered.
     pub(crate) selection: Option<Vec<u32>>,
 }
 
 impl BatchStep {
-    /// Creates a step for `operation` on the tables in `names`. A write includes every row of its column arrays.
+    /// Creates a step for `operation` on the tables in `names`. If the operation is a write, all its rows are selected.
     pub(crate) fn new(operation: Operation, names: Vec<Name>) -> Self {
         Self { operation, names, selection: None }
     }

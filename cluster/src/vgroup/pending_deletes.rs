@@ -21,8 +21,8 @@ pub(crate) struct PendingDeletes(Mutex<DeleteQueue>);
 struct DeleteQueue {
     /// The deletes, ordered by timestamp.
     deletes: VecDeque<PendingDelete>,
-    /// Counts the UPDATEs in progress, keyed by the timestamp of the last applied log entry when each began. Deletes
-    /// newer than the lowest key must be kept.
+    /// The number of UPDATEs in progress, by starting point. An UPDATE's starting point is the timestamp of the last
+    /// log entry that was applied when it began. Deletes after the earliest starting point must be remembered.
     active_updates: BTreeMap<u64, usize>,
 }
 
@@ -41,8 +41,8 @@ enum DeletedRows {
     Range(TimeRange),
 }
 
-/// Held while the leader prepares an UPDATE. Until it is dropped, deletes that were not yet applied when the UPDATE
-/// began are remembered, so that the UPDATE can skip their rows.
+/// A guard that the leader holds while it prepares an UPDATE. The UPDATE may miss deletes that were not yet applied
+/// when it began. The guard keeps those deletes in memory, so that the UPDATE can skip the deleted rows.
 pub(crate) struct UpdateGuard<'a> {
     pending: &'a PendingDeletes,
     term: u64,
@@ -50,8 +50,8 @@ pub(crate) struct UpdateGuard<'a> {
 }
 
 impl PendingDeletes {
-    /// Registers an UPDATE that the leader starts preparing in Raft `term`, so that concurrent deletes are remembered
-    /// for it. `applied` returns the timestamp of the last applied log entry.
+    /// Registers an UPDATE that the leader is starting to prepare in Raft `term`. Concurrent deletes are remembered
+    /// until the returned guard is dropped. `applied` returns the timestamp of the last applied log entry.
     pub(crate) fn register_update(&self, term: u64, applied: impl FnOnce() -> u64) -> UpdateGuard<'_> {
         let mut known = self.0.lock();
         let seen = applied();
@@ -73,8 +73,8 @@ impl PendingDeletes {
 }
 
 impl DeleteQueue {
-    /// Forgets the deletes that are applied, unless an UPDATE in progress began before they were and may have missed
-    /// them.
+    /// Forgets the deletes that no UPDATE can miss any more. Those are the deletes that were applied before the oldest
+    /// running UPDATE began, or all applied deletes if no UPDATE is running.
     fn prune(&mut self, applied: u64) {
         let seen = self.active_updates.first_key_value().map_or(applied, |(seen, _)| applied.min(*seen));
         while self.deletes.front().is_some_and(|delete| delete.hlc <= seen) {
@@ -89,8 +89,8 @@ impl UpdateGuard<'_> {
         self.term
     }
 
-    /// Returns, for each of `rows`, whether it was deleted since the UPDATE started, or `None` if none was. Deletes
-    /// from older terms are ignored, because they are either applied by now or never will be.
+    /// Returns a flag for each of `rows` that is set if the row was deleted since the UPDATE started. Returns `None` if
+    /// no row was deleted. Deletes from older Raft terms are ignored: they are either applied by now or never will be.
     pub(crate) fn deleted_mask(&self, suid: Suid, rows: &[i64]) -> Option<Vec<bool>> {
         let known = self.pending.0.lock();
         let newer =

@@ -39,8 +39,8 @@ const SCAN_TASK_BYTES: usize = 1 << 20;
 /// memory.
 const PREFETCH_BYTES_MAX: usize = 4 * SCAN_TASK_BYTES;
 
-/// The bytes by which the maximum log entry size is reduced in a database that is replicated with another cluster. That
-/// cluster logs each row together with its table and version, and the result must still fit in one entry.
+/// The bytes left unused in each log entry of a database that replicates to another cluster. The other cluster adds a
+/// row's table and version when it logs the row, and the result must still fit in one entry.
 const REPLICATION_RESERVE_BYTES: usize = 2048;
 
 /// The replica of one vgroup on this dnode: its Raft group and its vnode.
@@ -260,9 +260,9 @@ impl Replica {
             .with_detail(lost.to_string())
     }
 
-    /// Records in the Raft log how far a consumer, such as the WAL archive, has read it, so that all replicas know
-    /// which entries to retain. The entry's timestamp ignores the wall clock, so a wrong clock cannot affect the vgroup
-    /// through it.
+    /// Proposes an entry that records how far a consumer, such as the WAL archive, has read the log. All replicas then
+    /// know which entries to retain. The entry is timestamped without the wall clock, so that a wrong clock cannot
+    /// advance the vgroup's timestamps.
     pub(crate) async fn propose_reader_ack(&self, heard: ReaderAck, deadline: Instant) -> Result<(), ProposeError> {
         self.propose_internal(DatabaseId::default(), 0, &[Item::Other(&Operation::ReaderAck(heard))], 0, deadline)
             .await
@@ -271,8 +271,8 @@ impl Replica {
 
     /// Proposes a log entry for replication with another cluster, and waits until it is applied.
     ///
-    /// The wall-clock time used for its timestamp is capped at `latest`, a timestamp from that cluster. A local clock
-    /// that runs ahead therefore affects the vgroup's timestamps only through client writes.
+    /// The entry is timestamped from the local clock or from `latest`, a timestamp of the other cluster, whichever is
+    /// earlier. If the local clock runs ahead, these entries therefore do not pull the vgroup's timestamps with it.
     pub(crate) async fn propose_replication(
         &self,
         vgroup: &Vgroup,
@@ -286,12 +286,12 @@ impl Replica {
             ApplyOutcome::Done(_) => Ok(()),
             ApplyOutcome::Rejected(Rejection::OtherRelation(name)) => Err(model::error!(
                 DuplicateTable,
-                "schema conflict between the two clusters on \"{name}\": it belongs to a different table on \
-                     the source"
+                "schema conflict between the two clusters on \"{name}\": the name belongs to a different table or \
+                 super table on the source"
             )
             .with_hint("Drop the table on one of the clusters")),
             ApplyOutcome::Rejected(_) => {
-                Err(model::error!(SerializationFailure, "vgroup {} was changed concurrently", vgroup.id.0))
+                Err(model::error!(SerializationFailure, "vgroup {} or its tables changed concurrently", vgroup.id.0))
             }
         }
     }
@@ -350,8 +350,8 @@ impl Replica {
     /// Returns the timestamp of the last entry, if there is one. After a crash, that entry may be in the log but not
     /// applied yet.
     pub(crate) fn last_stamp(&self) -> Option<u64> {
-        /// How many entries at the end of the log are searched for a timestamp. The last one may not do, because Raft's
-        /// internal entries have none.
+        /// The number of entries at the end of the log that are searched for a timestamp. One is not enough, because
+        /// Raft's internal entries have no timestamp.
         const LOOK_BACK: usize = 16;
         let (vnode, log) = (self.shard.vnode().ok()?, self.group.store.log());
         let pending = vnode.applied().map_or(0, |applied| applied.index + 1)
@@ -408,8 +408,8 @@ impl Replica {
         self.group.propose(bytes).await.map_err(ReplicaError::Unavailable)
     }
 
-    /// Translates the table names of a write to stored ids. Set `reads` for an UPDATE or DELETE, which also reads rows
-    /// from disk and therefore runs on a blocking thread.
+    /// Translates the table names of a write to ids. Set `reads` if that also needs rows from disk, as for an UPDATE or
+    /// DELETE. The work then runs on a blocking thread.
     async fn resolve(
         &self,
         vnode: &Arc<Vnode>,

@@ -64,8 +64,8 @@ impl Shard {
         Arc::clone(&self.reader_watermark)
     }
 
-    /// Recomputes how far all log consumers, such as the WAL archive, have read, from the acknowledgements stored in
-    /// `vnode`. That must be this shard's vnode.
+    /// Recomputes the last log index that every consumer, such as the WAL archive, has read. `vnode` stores the
+    /// position of each consumer, and must be this shard's own vnode.
     pub(crate) fn update_reader_watermark(&self, vnode: &Vnode) {
         self.reader_watermark.store(vnode.bookmarks().min_acked_index(), Ordering::Release);
     }

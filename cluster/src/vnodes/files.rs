@@ -125,9 +125,11 @@ impl VnodeManager {
         futures::future::join_all(parts).await.into_iter().collect()
     }
 
-    /// Creates this dnode's replica of a vgroup that starts with data from a split or restore, unless it already
-    /// exists. `make` writes the vnode's files on a blocking thread, given the directory and the initial log position
-    /// and membership. The caller must hold [`Self::lock_changes`].
+    /// Creates this dnode's replica of a new vgroup, filled with data from a split or restore. Does nothing if the
+    /// replica already exists. The caller must hold [`Self::lock_changes`].
+    ///
+    /// `make` writes the vnode's files on a blocking thread. It receives the directory, the initial log position and
+    /// the encoded Raft membership.
     pub(crate) async fn build_seeded_vnode(
         &self,
         (catalog, database, part): (&Catalog, &Database, &Vgroup),

@@ -27,7 +27,8 @@ use replica_manifest::ReplicaManifest;
 use replica_rebuild::VnodeFault;
 use witnesses::Witness;
 
-/// The number of WAL segments that a vgroup may keep from being reused before it is flushed.
+/// A vgroup is flushed once it pins more than this many WAL segments. A pinned segment cannot be reused, because the
+/// vgroup still needs entries in it.
 pub(crate) const PINNED_SEGMENTS_MAX: u64 = 16;
 
 /// Owns the vnodes and witnesses of this dnode, and keeps them in line with the catalog.

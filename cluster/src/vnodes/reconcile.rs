@@ -94,8 +94,8 @@ impl VnodeManager {
         catalog.replica_at(vgroup, self.context.dnode())
     }
 
-    /// Returns whether a forced quorum recovery has given this dnode's replica, formerly `before`, a new replica id.
-    /// Its files must then be reused and not deleted.
+    /// Returns whether a forced quorum recovery has given this dnode's replica a new id. `before` is the old id. If so,
+    /// the replica's files must be reused and not deleted.
     fn has_forced_successor(&self, catalog: &Catalog, vgroup: &Vgroup, before: u64) -> bool {
         self.assigned_replica(catalog, vgroup).is_some_and(|own| is_recovered_from(own.id, before))
     }
@@ -108,7 +108,7 @@ impl VnodeManager {
     }
 
     /// Returns whether RESTORE VGROUP … ACCEPT DATA LOSS was run for a vgroup since this dnode started. An earlier
-    /// statement does not count, because it cannot have been about the latest power failure.
+    /// statement does not count: a power failure since then may have lost data that the operator did not know about.
     pub(crate) fn is_loss_accepted(&self, vgroup: VgroupId) -> bool {
         let began = self.context.startup_index.load(Ordering::Acquire);
         self.context.catalog().work.accepted_losses.get(&vgroup).is_some_and(|said| *said >= began)
@@ -136,8 +136,8 @@ impl VnodeManager {
         Ok(founder)
     }
 
-    /// Completes a forced quorum recovery, in which the surviving replica gets the new id `replica`: assigns the
-    /// existing files to that id and makes it the only voter. Returns `false` if no such recovery is pending.
+    /// Completes a forced quorum recovery, which has given the surviving replica the new id `replica`. Makes that id
+    /// the only voter and the owner of the existing files. Returns `false` if no such recovery is pending.
     async fn finish_quorum_recovery(
         &self,
         vgroup: VgroupId,
@@ -264,8 +264,9 @@ impl VnodeManager {
         });
     }
 
-    /// Closes a halted replica and reopens it in the background, so that it recovers from its log as after a restart.
-    /// If `lost` is set, it says why reopening cannot help, and the replica stays closed until it is rebuilt from its
+    /// Closes a halted replica and reopens it in the background. It then recovers from its log, as after a restart.
+    ///
+    /// If reopening cannot help, pass the reason in `lost`. The replica then stays closed until it is rebuilt from its
     /// peers.
     pub(crate) fn reopen_replica(self: &Arc<Self>, replica: Arc<Replica>, lost: Option<String>) {
         let vgroup = replica.id();

@@ -120,8 +120,8 @@ impl VnodeManager {
         }
     }
 
-    /// Starts rebuilding a damaged replica or witness by emptying it, so that the leader sends it the data again.
-    /// Returns `false` if that is not possible yet, for example because no leader has all the entries that it had.
+    /// Starts rebuilding a damaged replica or witness: empties it, so that the leader sends the data again. Returns
+    /// `false` if the rebuild must wait, for example for a leader with every entry that this replica acknowledged.
     async fn try_start_rebuild(&self, id: VgroupId) -> io::Result<bool> {
         #[cfg(test)]
         if crate::tests::simulation::rules::SafetyRule::LostReplicasAreRebuilt.is_broken() {
@@ -193,9 +193,10 @@ impl VnodeManager {
         Ok(needed <= free)
     }
 
-    /// Empties a damaged replica for a rebuild: bars it from voting until it has caught up, saves its Raft vote, moves
-    /// its files aside and drops its log. After a crash partway through, the replica still fails to open, so this runs
-    /// again.
+    /// Empties a damaged replica for a rebuild. First bars the replica from voting until it has caught up, and saves
+    /// its Raft vote. Then moves its files aside and drops its log.
+    ///
+    /// A crash partway through is safe. The replica still fails to open afterwards, so the reset runs again.
     async fn reset_replica(&self, id: VgroupId, replica: u64, heir: &RebuildSource) -> io::Result<()> {
         UnsyncedMarker::load(self.storage.boot_files.clone(), replica, true)?;
         if let Some(vote) = &heir.vote {

@@ -153,8 +153,9 @@ impl VnodeManager {
         self.witness(vgroup).and_then(|own| own.group.last_position()).map(|last| last.index)
     }
 
-    /// Runs the periodic maintenance of witnesses. Reopens those that have stopped, purges logs that are long or pin
-    /// WAL segments, and recovers witnesses that may have lost unsynced entries.
+    /// Runs the periodic maintenance of witnesses. Reopens any witness that has stopped. Purges a witness's log if it
+    /// is long or keeps too many WAL segments from being reused. Recovers any witness that may have lost unsynced
+    /// entries.
     pub(crate) async fn maintain_witnesses(&self, pinning: &BTreeMap<VgroupId, u64>) {
         let all: Vec<Arc<Witness>> = self.witnesses.read().values().cloned().collect();
         if all.iter().any(|own| !own.group.is_running()) {

@@ -37,8 +37,8 @@ const BASE_BACKUP_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// The maximum time that a statement waits for a base backup.
 const BASE_BACKUP_WAIT: Duration = Duration::from_secs(5);
 
-/// The last archive segment that this process has seen for a database, with its timeline id. It is kept in a mutex,
-/// which a task must hold to write the next segment.
+/// The last archive segment that this process has seen for a database, as (timeline id, segment). The mutex around this
+/// value also serves as the lock for writing the next segment.
 pub(super) type CachedSegment = Option<(u64, ArchiveSegment)>;
 
 /// The base backup that the archiver last started, with the WAL archive's state at that time. It is used to report a
@@ -51,8 +51,8 @@ pub(super) struct BaseBackupAttempt {
 }
 
 impl BaseBackupAttempt {
-    /// Returns this base backup's error if the WAL archive should be reported as failing because of it. That is the
-    /// case while the archive has no base backup and the retry delay has not passed.
+    /// Returns the error of this base backup, if it has failed and left the WAL archive without any base backup. The
+    /// archive is then reported as failing. Returns `None` once the retry delay has passed.
     fn failure(&self, catalog: &Catalog, own: &ArchiveState) -> Option<Error> {
         let is_awaited = self.timeline == own.timeline
             && own.bases_ms.is_none()
@@ -80,7 +80,7 @@ pub(super) enum SegmentTrigger {
 /// The reason why an archiving round did not complete.
 enum RoundError {
     Failed(Error),
-    /// The catalog has changed, so a new round may succeed.
+    /// The catalog changed during this attempt to write a segment. Another attempt may succeed.
     Retry,
     /// The archive cannot continue from its last segment, for the given reason. It must start over with a new timeline
     /// and base backup.
@@ -114,9 +114,9 @@ impl WalArchiver {
         }
     }
 
-    /// Waits briefly before archiving a newly created database to the cluster's default object store, because its
-    /// CREATE DATABASE may still set a different one. The wait ends early once the store changes or a first segment is
-    /// written.
+    /// Briefly delays the archiving of a new database. The database starts out with the cluster's default object store,
+    /// but its CREATE DATABASE may be about to set another one. The wait ends early once the store changes or a first
+    /// segment is written.
     async fn await_archive_options(&self, database: DatabaseId) {
         let is_decided = |catalog: &Catalog| {
             let own = catalog.recovery.archives.get(&database).zip(catalog.database_by_id(database));
@@ -232,13 +232,13 @@ struct ArchiveRound<'a> {
     catalog: &'a Catalog,
     database: DatabaseId,
     archiving: &'a ArchiveState,
-    /// The time just before this attempt read the catalog. If it finds no changes, the database is recorded as idle up
-    /// to this time.
+    /// The time just before this attempt read the catalog. If there is nothing to archive, the database is recorded as
+    /// idle up to this time.
     began_ms: i64,
 }
 
-/// Returns the log position after which archiving of a vgroup continues, given the `last` archive segment. Fails with
-/// the reason if the vgroup came from a split that was not archived in time.
+/// Returns the position up to which a vgroup's log is archived, according to the `last` archive segment. Fails if the
+/// vgroup was split from another whose log was not archived in time. The error describes that gap.
 pub(super) fn archived_position(last: &ArchiveSegment, vgroup: &Vgroup) -> Result<Position, String> {
     match last.range_continuing(VgroupId::MNODE, vgroup.hash_begin) {
         Some(before) if before.vgroup.id == vgroup.id => Ok(before.end),
@@ -415,8 +415,10 @@ impl ArchiveRound<'_> {
         })
     }
 
-    /// Has one replica of a vgroup upload its log entries from `after` to `reach`. Tries each replica in turn, because
-    /// even the leader may lack them if it was built from a snapshot. Returns the blobs and the last uploaded position.
+    /// Asks a replica to upload its vgroup's log entries from `after` to `reach`. Returns the uploaded blobs and the
+    /// position of the last entry.
+    ///
+    /// Tries each replica in turn. A replica built from a snapshot may lack the entries, even if it is the leader.
     async fn upload_range(
         &self,
         after: Position,

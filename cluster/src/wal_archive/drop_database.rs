@@ -32,8 +32,8 @@ use crate::vnodes::VnodeManager;
 /// writes.
 const FOLLOWER_WAIT: Duration = Duration::from_secs(2);
 
-/// A running DROP DATABASE of an archived database. If this value is dropped while the statement's write lock is still
-/// in the catalog, a background job releases the lock.
+/// A running DROP DATABASE of an archived database. The statement blocks writes with a lock in the catalog. If this
+/// value goes out of scope while the lock is still held, a background job releases the lock.
 struct DatabaseDrop<'a> {
     coordinator: &'a DropCoordinator,
     database: DatabaseId,
@@ -64,9 +64,10 @@ impl<'a> DatabaseDrop<'a> {
         .with_hint("See SHOW WAL ARCHIVE and try again, or turn archiving off with ALTER DATABASE … WAL_ARCHIVE ''")
     }
 
-    /// Checks that the database can be restored from its WAL archive, and returns the archive's timeline id. It runs
-    /// before writes are blocked, so that a failing object store does not stall them and little is left to archive
-    /// afterwards.
+    /// Checks that the database can be restored from its WAL archive, and returns the archive's timeline id.
+    ///
+    /// This runs before DROP DATABASE blocks writes, so that a failing object store does not stall writers. It also
+    /// archives the pending writes, which leaves little to upload while writes are blocked.
     async fn check_archive(&self) -> Result<u64> {
         self.coordinator.archiver.await_segment(self.database).await?;
         self.coordinator.archiver.await_base_backup(self.database).await;
@@ -92,10 +93,10 @@ impl<'a> DatabaseDrop<'a> {
         let limit = Duration::from_millis(self.coordinator.context.settings.leader_wait_ms);
         timeout(limit, cut)
             .await
-            .map_err(|_| error!(IoError, "The last archive segment timed out after {limit:?}."))??;
+            .map_err(|_| error!(IoError, "Writing the last archive segment timed out after {limit:?}."))??;
         let own = self.archive_state().await?;
         if own.timeline != timeline {
-            fail!(ObjectNotInPrerequisiteState, "The WAL archive started a new timeline during the statement.");
+            fail!(ObjectNotInPrerequisiteState, "The WAL archive started over while DROP DATABASE was running.");
         }
         Ok(own)
     }
@@ -178,8 +179,9 @@ impl DropCoordinator {
         })
     }
 
-    /// Runs `dropping`, the future that drops the database from the catalog, once the database's WAL archive holds
-    /// every acknowledged write. Then records the drop in the archive. Without an archive, just runs `dropping`.
+    /// Drops a database once its WAL archive holds every acknowledged write, and then records the drop in the archive.
+    /// `dropping` is the future that removes the database from the catalog. If the database has no archive, only
+    /// `dropping` is run.
     pub(crate) async fn archive_and_drop(
         &self,
         database: DatabaseId,
@@ -239,8 +241,8 @@ impl DropCoordinator {
         self.vnodes.require_replica(vgroup)?.group.read_barrier().await.map(drop).map_err(not_leader_error)
     }
 
-    /// Returns the write lock that an interrupted DROP DATABASE left on a database, if this dnode should release it. A
-    /// dnode releases its own locks, and the mnode leader those of unreachable or dropped dnodes.
+    /// Returns the write lock that an interrupted DROP DATABASE left on a database, if this dnode should release it.
+    /// Each dnode releases its own locks. The mnode leader also releases the locks of unreachable or dropped dnodes.
     pub(crate) fn abandoned_drop_lock(&self, catalog: &Catalog, database: DatabaseId) -> Option<DropLock> {
         let lock = *catalog.archival.drop_locks.get(&database)?;
         let is_abandoned = if lock.dnode == self.context.dnode() {

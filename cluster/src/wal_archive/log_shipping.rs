@@ -141,8 +141,8 @@ impl LogShipper {
         })
     }
 
-    /// Uploads a vgroup's log entries from position `after` (exclusive) to the bound `reach`, as part of archive
-    /// segment number `cut` of `timeline`.
+    /// Uploads one vgroup's log entries for an archive segment. `cut` is the segment's number within `timeline`. The
+    /// upload starts with the entry that follows `after`, and `reach` says where it ends.
     pub(crate) async fn upload_segment_entries(
         &self,
         url: &str,
@@ -156,8 +156,9 @@ impl LogShipper {
         Ok(TaskResponse::Shipped(log, end))
     }
 
-    /// Uploads a vgroup's log entries from position `after` (exclusive) to the bound `reach`, once the local replica
-    /// has applied them. Calls `put` to store each blob. Returns the blobs and the position of the last uploaded entry.
+    /// Uploads a range of a vgroup's log, once the local replica has applied it. The range starts with the entry that
+    /// follows `after`, and `reach` says where it ends. The entries are packed into blobs, which `put` stores. Returns
+    /// the blobs and the position of the last uploaded entry.
     pub(crate) async fn upload_log<F: Future<Output = Result<Blob>>>(
         &self,
         after: Position,
@@ -179,8 +180,8 @@ impl LogShipper {
         error!(CannotConnectNow, "cannot upload WAL: vgroup {} lags on dnode {}", vgroup.0, self.context.dnode().0)
     }
 
-    /// Uploads entries that the replica has already applied, so that its Raft group need not be running. Returns the
-    /// blobs and the position of their last entry.
+    /// Uploads log entries that the replica has already applied. This works even after its Raft group has stopped.
+    /// Returns the uploaded blobs and the position of the last entry.
     pub(super) async fn upload_applied_log<F: Future<Output = Result<Blob>>>(
         &self,
         replica: &Replica,

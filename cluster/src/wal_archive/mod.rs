@@ -76,9 +76,10 @@ impl WalArchiver {
         self.context.catalog().remote_wals.contains_key(&database)
     }
 
-    /// Fails if a remote WAL holds writes that this cluster lacks, as when it runs on an old copy of its data. It is
-    /// called before the archive starts over after a gap, because the new base backup would lose those acknowledged
-    /// writes.
+    /// Fails if the remote WAL holds writes that this cluster lacks. That happens if the cluster was started from an
+    /// old copy of its data.
+    ///
+    /// Call this before the archive starts over after a gap. The new base backup would lack those acknowledged writes.
     async fn reject_older_copy(&self, database: DatabaseId, own: &ArchiveState, gap: &str) -> Result<()> {
         if !self.has_remote_wal(database) {
             return Ok(());

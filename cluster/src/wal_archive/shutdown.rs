@@ -46,16 +46,16 @@ impl WalArchiver {
         *self.stop_author.get_or_init(|| self.context.world.randomness.id())
     }
 
-    /// Returns whether this process still has to register the id with which it marks the archive segments that it
-    /// writes at shutdown. Returns `false` if no WAL archive needs such segments.
+    /// Returns whether [`Self::register_shutdown_author`] still has to run. Returns `false` if no WAL archive needs a
+    /// final segment at shutdown.
     pub(crate) fn needs_shutdown_author(&self, catalog: &Catalog) -> bool {
         catalog.level >= feature_level::FINAL_SEGMENTS
             && async_archives(catalog).next().is_some()
             && !catalog.archival.is_stop_author(self.shutdown_author())
     }
 
-    /// Records in the catalog the id with which this process will mark the archive segments that it writes at shutdown.
-    /// They would otherwise be mistaken for segments from a copy of the cluster.
+    /// Records this process's author id in the catalog. The archive segments that the process writes at shutdown carry
+    /// this id. A segment with an unregistered id would be mistaken for one from a copy of the cluster.
     pub(crate) async fn register_shutdown_author(&self) {
         let change = ArchivalChange::RegisterStopAuthor(self.context.dnode(), self.shutdown_author());
         while self.needs_shutdown_author(&self.context.catalog())
@@ -65,9 +65,10 @@ impl WalArchiver {
         }
     }
 
-    /// Asks the mnode leader to archive pending writes while this dnode still serves requests, so that any time up to
-    /// the shutdown can be restored. Uses at most a third of the shutdown timeout `whole`. If this fails,
-    /// [`Self::write_final_segments`] still saves the writes.
+    /// Asks the mnode leader to archive pending writes while this dnode still serves requests. A restore can then
+    /// target any time up to the shutdown. If archiving fails, [`Self::write_final_segments`] still saves the writes.
+    ///
+    /// `whole` is the timeout of the entire shutdown. This step uses at most a third of it.
     pub(crate) async fn archive_before_shutdown(&self, whole: Duration) {
         let catalog = self.context.catalog();
         if self.context.mnode.leader().is_none() || self.context.removal_reason().is_some() {
@@ -161,7 +162,11 @@ impl FinalSegmentWriter<'_> {
             return complete;
         }
         if !catalog.archival.is_stop_author(author) {
-            fail!(ObjectNotInPrerequisiteState, "cannot archive at shutdown just after startup or during an upgrade");
+            fail!(
+                ObjectNotInPrerequisiteState,
+                "cannot write the final archive segment: this dnode has only just started, or the cluster is being \
+                 upgraded"
+            );
         }
         // Other dnodes may have acknowledged more writes, so do not advance the time up to which the archive is
         // complete.
@@ -199,8 +204,8 @@ impl FinalSegmentWriter<'_> {
         Ok(next)
     }
 
-    /// Uploads the entries that this dnode's replica of a vgroup has applied beyond the end of `stretch`, and extends
-    /// `stretch` to include them. Does nothing without a local replica.
+    /// Uploads the entries that the local replica of a vgroup has applied but the archive lacks. `stretch` is that
+    /// vgroup's log range in the new segment, and is extended to include them. Does nothing without a local replica.
     async fn upload_range(
         &self,
         archive: &Archive,
@@ -232,7 +237,7 @@ async fn read_last_segment(archive: &Archive, catalog: &Catalog, own: &ArchiveSt
     for number in archive.segments_after(TimelinePosition { timeline: own.timeline, cut: known, edited: 0 }).await? {
         last = archive.read_segment(own.timeline, number).await?;
         if !own.authors.contains(&last.author) && !catalog.archival.is_stop_author(last.author) {
-            fail!(ObjectInUse, "archive segment {number} was written by an unknown process");
+            fail!(ObjectInUse, "archive segment {number} was written by an unknown process, perhaps a cluster copy");
         }
     }
     Ok(last)

@@ -179,11 +179,11 @@ impl SinkArgs {
         self.server().execute(statement).await
     }
 
-    /// Finds the clusters that replicate from this server, so that a command can be forwarded to them. Returns the name
-    /// and the sink's hosts for each replication link in `ids`, or for all links if `ids` is empty.
+    /// Returns the outgoing replication links whose sinks a command must be forwarded to, as (link name, sink's hosts).
+    /// `ids` selects links by name, and an empty `ids` selects all.
     ///
-    /// Links into this server take precedence, because commands for them run here. Their names are left out, and if
-    /// there is such a link, an empty `ids` returns nothing.
+    /// A command for an incoming link runs on this server instead. So a name is left out if an incoming link has it
+    /// too. If `ids` is empty and there is any incoming link, the result is empty.
     async fn remote_sinks(&self, ids: &[String]) -> Result<BTreeSet<(String, String)>> {
         let columns = "replica::text, sink::text, status = 'subscribed'";
         let query =
@@ -207,8 +207,8 @@ impl SinkArgs {
         })
     }
 
-    /// Runs a statement about the replication link `id`, or all links, on the receiving cluster (the sink), which
-    /// manages the link. If the given server is the source, the statement is forwarded.
+    /// Runs a statement for the replication link `id`, or for all links if `id` is `None`. A link is managed by its
+    /// sink, the receiving cluster. If the user connected to the source, the statement is forwarded to the sink.
     async fn run_at_owner(
         &self,
         id: Option<&String>,

@@ -171,8 +171,8 @@ fn classify_statement(statement: Statement, escapes: bool) -> Action {
     }
 }
 
-/// Classifies a statement that wraps a query, such as EXPLAIN ANALYZE, given the effect of that `query`. The side
-/// effects are the same, but the proxy cannot read `set_config` values from the result rows.
+/// Classifies a statement that runs a query without returning its rows, such as EXPLAIN ANALYZE. `query` is the effect
+/// of the inner query. Without the rows, the proxy cannot see the values that `set_config` calls return.
 fn read_without_rows(query: Action) -> Action {
     match query {
         Action::Read => Action::Read,

@@ -89,9 +89,10 @@ impl Host {
         let _ = self.health.subscribe().wait_for(|health| health.timed_out).await;
     }
 
-    /// Waits until failed probes show that a connection to this server is dead, although its socket may still be open.
-    /// `heard` is when the connection last received data: a server that is too busy for probes but still sends results
-    /// keeps its connection.
+    /// Waits until failed probes show that a connection to this server is dead, even if its socket is still open.
+    ///
+    /// `heard` is when the connection last received data. It counts as alive for one probe timeout after that, because
+    /// a busy server may miss probes while it still sends results.
     pub(super) async fn until_dead(&self, heard: Instant) {
         let is_dead = |health: &Health| health.timed_out || health.stopped;
         let mut health = self.health.subscribe();

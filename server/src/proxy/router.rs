@@ -90,9 +90,9 @@ impl Router {
         self.current.lock().0
     }
 
-    /// Logs in to a server and restores the session `state` there. It first uses up the configured retries on the
-    /// current site (primary or secondary). It then retries as many times again, now with failover to the other site
-    /// allowed.
+    /// Logs in to a server and restores the session `state` there. Retries in two phases, each with the configured
+    /// number of retries. The first phase waits for the current site (primary or secondary) to become available. The
+    /// second may also fail over to the other site.
     ///
     /// # Errors
     ///
@@ -115,8 +115,8 @@ impl Router {
         }
     }
 
-    /// Returns whether to skip the retries that normally precede a failover from `site`. They are pointless if all its
-    /// servers have already been failing for the whole retry period, or if there is no other site.
+    /// Returns whether to skip the retries on `site` that normally precede a failover. They are skipped if there is no
+    /// other site. They are also skipped if every server of `site` has been failing for as long as they would take.
     fn is_exhausted(&self, site: Site) -> bool {
         let patience = self.interval.saturating_mul(self.retries);
         let has_failed =
@@ -124,8 +124,9 @@ impl Router {
         self.hosts_of(site.other()).next().is_none() || self.hosts_of(site).all(has_failed)
     }
 
-    /// Makes one attempt to log in at the current site (primary or secondary). Also tries the other site, and may fail
-    /// over to it, if the current one is a read-only standby, or if it is unavailable and `may_switch` is set.
+    /// Makes one attempt to log in, starting with the current site (primary or secondary). If that site is a read-only
+    /// standby, the other site is tried too. If the current site is unavailable, the other is tried only with
+    /// `may_switch`. A login at the other site may cause a failover.
     ///
     /// A rejected login never causes a failover: one user's wrong password must not move all sessions.
     pub(super) async fn try_sites(

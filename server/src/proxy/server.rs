@@ -232,9 +232,10 @@ impl ServerConnection {
         self.restore_unnamed(state.statements.get(""), &encoding).await
     }
 
-    /// Recreates the session's unnamed prepared statement on a new server, and then runs `encoding`, the SQL that
-    /// restores `client_encoding`. That SQL runs as a named prepared statement, because a simple Query would discard
-    /// the unnamed one.
+    /// Restores the session's unnamed prepared statement on a new server, and then its `client_encoding`.
+    ///
+    /// `encoding` is the SQL that sets the encoding. It runs as a named prepared statement, because a simple Query
+    /// message would discard the unnamed statement again.
     async fn restore_unnamed(
         &mut self,
         unnamed: Option<&Arc<PreparedStatement>>,
@@ -262,8 +263,10 @@ impl ServerConnection {
     }
 
     /// Reads the server's replies up to ReadyForQuery. Returns `Ok(None)` on success, and `Ok(Some(error))` if the
-    /// statement failed. `Err` means that the server is unusable: the connection broke, or it sent a fatal error or an
-    /// error or warning with 57P03 (cannot connect now).
+    /// statement failed.
+    ///
+    /// Returns `Err` if the server is unusable. That is the case after a broken connection, a fatal error, or any
+    /// message with SQLSTATE 57P03 (cannot connect now), even a warning.
     async fn until_ready(&mut self) -> Result<Option<Error>, ClientError> {
         let mut error = None;
         loop {

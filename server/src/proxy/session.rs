@@ -32,8 +32,8 @@ use crate::wire::output::Output;
 /// The maximum bytes of server replies that the proxy withholds from the client. As long as the client has seen no
 /// reply, its requests can be retried on another server.
 const HELD_BYTES_MAX: usize = 16 << 10;
-/// The maximum bytes of further requests that the proxy keeps in memory for a possible retry while it withholds
-/// replies. At the limit, it forwards the replies, which frees the answered requests.
+/// The maximum bytes of requests that may pile up while the proxy withholds replies from the client. The requests are
+/// kept for a possible retry. At the limit, the proxy forwards the replies and frees the answered requests.
 const RETAINED_BYTES_MAX: usize = 1 << 20;
 /// The maximum bytes queued for the client or the server. Above it, the proxy stops reading from the sending side.
 const UNSENT_BYTES_MAX: usize = 256 << 10;
@@ -58,9 +58,11 @@ impl From<Error> for SessionEnd {
 
 /// Server replies that the proxy withholds from the client, so that it can discard them if the server fails.
 ///
-/// While the requests can still be retried, replies are collected up to a small limit, so that the client gets all of a
-/// short result or none of it. Otherwise only the latest reply is withheld. That lets the proxy report a failed commit
-/// as an error of the pipeline's last statement instead of its Sync, where psycopg cannot handle an error.
+/// While the requests can still be retried, all replies are withheld, up to a small limit. The client then gets all of
+/// a short result or none of it.
+///
+/// Once a retry is impossible, only the latest reply is withheld. If a pipeline's commit fails, the proxy can then
+/// still report the error for the last statement. psycopg cannot handle an error in reply to Sync.
 #[derive(Default)]
 struct HeldReplies {
     replies: Vec<Message>,
@@ -247,8 +249,9 @@ impl Session {
         }
     }
 
-    /// Runs before the first request after ReadyForQuery. If no session state would be lost, it leaves a server that
-    /// may be cut off from its cluster, or moves to one that the router prefers.
+    /// Switches servers, if needed, before the first request after ReadyForQuery. The session leaves a server that may
+    /// be cut off from its cluster. It also moves if the router prefers another server. It never switches if that would
+    /// lose session state.
     async fn start_batch(&mut self) {
         if self.retries == 0 {
             self.cancel.clear();
@@ -427,8 +430,8 @@ impl Session {
     /// Handles the loss of the server connection. The requests in flight are queued for a retry if they cannot have
     /// written anything and the client has seen no results. Otherwise the client gets an error.
     ///
-    /// An open transaction block is lost in both cases. On a retry, [`Session::answer_without_server`] reports that to
-    /// the client.
+    /// An open transaction block is always lost. If its requests are queued for a retry, they do not reach a server:
+    /// [`Session::answer_without_server`] tells the client of the lost transaction instead.
     fn handle_server_loss(&mut self, reason: &str) {
         let Some(server) = self.server.take() else { return };
         tracing::info!(user = self.login.user, server = %server.host().address, reason, "a session lost the connection to its server");

@@ -106,7 +106,7 @@ where
             Message::Execute(execute) => self.execute(&execute).await,
             Message::Close(close) => Ok(self.close(&close)?),
             Message::Flush(_) => self.flush().await,
-            _ => Err(WireError::Fatal(error!(ProtocolViolation, "unexpected message"))),
+            _ => Err(WireError::Fatal(error!(ProtocolViolation, "unexpected message in the extended query protocol"))),
         }
     }
 

@@ -85,8 +85,10 @@ impl StatementGuard {
         in_time && !self.cancel.is_requested() && *self.phase.borrow() < ServerPhase::Stopping
     }
 
-    /// Runs short synchronous `work`, and turns a panic into an error. Returns `None` if `work` does, or without
-    /// running it if a cancel request, timeout or shutdown is pending. The caller then falls back to [`Self::run`].
+    /// Runs short synchronous `work`, and turns a panic into an error.
+    ///
+    /// Returns `None` if the caller must use [`Self::run`] instead. That is the case if `work` returns `None`. It is
+    /// also the case if a cancel request, timeout or shutdown is pending, and `work` is then not run.
     pub(crate) fn run_sync<T>(&self, work: impl FnOnce() -> Option<Result<T, Error>>) -> Option<Result<T, WireError>> {
         if !self.is_uninterrupted() {
             return None;

@@ -12,8 +12,8 @@ use super::encryption::{ENCRYPTION_DECLINED, GSS_REQUEST, SSL_REQUEST};
 use super::frame::Input;
 use super::output::Output;
 
-/// How often to check whether startup is blocked waiting for the cluster, in which case clients are refused. During a
-/// normal startup, they wait in the listen backlog instead.
+/// The interval between checks of whether startup is waiting for the cluster. Clients are refused only during that
+/// wait. For the rest of startup, their connections queue in the listen backlog.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The maximum time spent on telling one client that the server is still starting.
 const REJECT_TIMEOUT: Duration = Duration::from_secs(2);

@@ -16,8 +16,8 @@ use tokio::sync::Notify;
 /// The maximum bytes of a statement that other sessions can see, like PostgreSQL's `track_activity_query_size`.
 const TRACKED_QUERY_BYTES_MAX: usize = 1024;
 
-/// The number of sessions that superusers may open beyond the connection limit, so that other users cannot lock them
-/// out. It does not apply if superusers already hold all sessions.
+/// The number of extra sessions that superusers may open beyond the connection limit. They keep ordinary users from
+/// locking superusers out. There are no extra sessions if all open sessions belong to superusers.
 const RESERVED_SESSIONS: usize = 3;
 
 const NO_REQUEST: u8 = 0;

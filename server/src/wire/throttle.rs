@@ -63,9 +63,10 @@ impl LoginThrottle {
         failures
     }
 
-    /// Records a correct password. Returns `None` if the response can be sent now. If responses to earlier wrong
-    /// guesses are still delayed, returns the time until which this one must wait too, so that timing does not reveal
-    /// the right guess.
+    /// Records a correct password. Returns the time at which to respond, or `None` to respond now.
+    ///
+    /// The response waits behind the delayed responses to earlier wrong passwords. Otherwise a quick response would
+    /// reveal which guess was right.
     pub(super) fn record_success(&self, address: IpAddr, user: &str, now: Instant) -> Option<Instant> {
         let key = self.hasher.hash_one((address, user));
         let mut all = self.failures.lock();

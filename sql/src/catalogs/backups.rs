@@ -55,8 +55,9 @@ struct ArchiveRow<'a> {
     reason: &'a str,
 }
 
-/// Returns the result of SHOW WAL ARCHIVE. An archived database has one row for each gap (a period that cannot be
-/// restored) and one for the restorable range after the gaps. A standby has one row for each database that it follows.
+/// Returns the result of SHOW WAL ARCHIVE. For each archived database, it has one row per gap, a period that cannot be
+/// restored. Another row shows the restorable period since the last gap. On a standby, the result has one row for each
+/// database that the standby follows.
 pub(crate) async fn show_wal_archive(plane: &dyn DataPlane, now_ms: i64) -> Result<RecordBatch> {
     let (catalog, mut stores, mut all) = (plane.catalog(), BTreeMap::new(), Vec::new());
     let deadline = Instant::now() + OBJECT_STORE_TIMEOUT;

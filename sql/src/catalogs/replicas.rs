@@ -10,8 +10,9 @@ use super::rows::{Cell, RowsBuilder};
 
 const ABANDONED: &str = "abandoned: the link had more than replica_deletes_max pending deletes. See SHOW ALERTS";
 
-/// Adds the rows of `ins_replicas`, which lists replication between clusters: one for each database that this cluster
-/// receives, one for each that it sends, and one for each inbound link that has no database or is interrupted.
+/// Adds the rows of `ins_replicas`, which lists replication between clusters. Each database that this cluster receives
+/// gets a row, and so does each database that it sends. An inbound link also gets a row of its own if it is interrupted
+/// or has no database.
 pub(super) fn add_link_rows(context: &CatalogContext, rows: &mut RowsBuilder) {
     let catalog = &context.catalog;
     for (name, replica) in &catalog.replication.replicas {

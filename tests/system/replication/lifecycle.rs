@@ -182,7 +182,7 @@ async fn rows_missed_by_takeover_suspend_sync_and_survive_repair() {
     for side in 0..2 {
         let (code, said) = two.try_cli(side, "verify --repair");
         assert_eq!(column(&both[0], NAMES).await, ["one", "two", "missed"], "{said}");
-        assert!(code != 0 && said.contains("would delete rows that a takeover missed"), "{said}");
+        assert!(code != 0 && said.contains("would delete rows that the other cluster lacked"), "{said}");
     }
     let suspended = "SELECT count(*) FROM information_schema.ins_replicas WHERE note LIKE 'taken over:%'";
     assert_eq!(column(&both[1], suspended).await, ["1"]);

@@ -47,8 +47,8 @@ impl Checksum {
     }
 }
 
-/// Identifies what one checksum covers: the name of a table or view, and a range of its rows. The range is numbered by
-/// the row key divided by [`RowProbe::width`]. The number is 0 for definitions and tags.
+/// Identifies what one checksum covers, as (table or view name, range number). A row belongs to the range with the
+/// number `key / width`: see [`RowProbe::width`]. Checksums of definitions and tags use the number 0.
 pub(super) type ChecksumBucket = (String, i64);
 
 /// Checksums by table name and key range. Ranges without rows have no entry.
@@ -88,8 +88,8 @@ pub(crate) struct RowProbe {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ChecksumPage {
     pub(super) checksums: Checksums,
-    /// The table and key of the last row read, if the scan stopped early. All other tables that have checksums were
-    /// read completely.
+    /// Where the scan stopped, if it stopped early: the table and key of the last row read. Only that table's checksums
+    /// may be incomplete.
     pub(super) stopped_at: Option<(String, i64)>,
 }
 

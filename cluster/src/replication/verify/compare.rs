@@ -126,16 +126,17 @@ fn tables_of(differences: &BucketDifferences) -> Vec<String> {
     tables.into_iter().cloned().collect()
 }
 
-/// Restricts a request for row checksums to the tables and key range that cover `suspects`, each of which must be a
-/// single row. Other kinds of request are returned unchanged.
+/// Narrows a request for row checksums to the tables and the key range of `suspects`, the rows that appear to differ.
+/// Each entry of `suspects` must stand for a single row. Requests for other checksums are returned unchanged.
 fn narrow_probe(probe: &ChecksumProbe, suspects: &BucketDifferences) -> ChecksumProbe {
     let ChecksumProbe::Rows(rows) = probe else { return probe.clone() };
     let range = TimeRange::covering(suspects.keys().map(|(_, key)| *key));
     ChecksumProbe::Rows(RowProbe { relation: rows.relation.clone(), tables: tables_of(suspects), range, width: 1 })
 }
 
-/// Returns finer checksum requests for the key ranges that differ between the clusters, in key order, to locate the
-/// differing rows. Neighboring ranges with few rows are combined into one request for per-row checksums.
+/// Returns the next checksum requests in the search for differing rows, in key order. They divide each key range that
+/// differs between the clusters into smaller ranges. Neighboring ranges with few rows share one request, which asks for
+/// a checksum of each row.
 pub(super) fn refine_probe(probe: &RowProbe, checksums: &[Checksums; 2]) -> Vec<RowProbe> {
     let differing = diff_checksums(checksums);
     let (tables, numbers): (_, BTreeSet<i64>) = (tables_of(&differing), differing.keys().map(|of| of.1).collect());

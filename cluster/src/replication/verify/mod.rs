@@ -226,9 +226,11 @@ impl ReplicaVerifier<'_> {
         Ok(self.comparison.confirm(probe, left).await?.different)
     }
 
-    /// Returns the writes that remove the given differences, each with the cluster that must run it. The source's data
-    /// is authoritative, except for a plain table that this cluster writes. Data that only the non-authoritative
-    /// cluster has is copied over if replication runs in that direction, and deleted otherwise.
+    /// Returns the writes that remove the given differences, each with the cluster that must run it.
+    ///
+    /// The source's data normally wins. This cluster's data wins only for a plain table that it owns under two-way
+    /// replication. Data that only the losing cluster has is deleted. The exception is time-series data under two-way
+    /// replication, which is copied to the winner.
     fn plan_repairs(
         &self,
         shape: &RelationShape,
@@ -258,8 +260,8 @@ impl ReplicaVerifier<'_> {
         Ok(steps.into_iter().filter(|step| !step.1.is_empty()).map(repair).collect())
     }
 
-    /// Recreates the tables, views and columns that were dropped here but still exist at the source. Does nothing if
-    /// replication is two-way, where definitions converge by themselves or the link reports the conflict.
+    /// Recreates the tables, views and columns that were dropped here but still exist at the source. Does nothing under
+    /// two-way replication, which either makes the definitions equal by itself or reports a conflict.
     async fn repair_definitions(&self, different: &BucketDifferences) -> Result<()> {
         if self.two_way {
             return Ok(());

@@ -21,7 +21,7 @@ use super::checksum::{ChecksumReader, RelationShape, row_keys, value_columns};
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum RepairWrite {
     /// Writes the current tags, TTL and comment of these child tables again, so that they replicate to the other
-    /// cluster. A child table whose name now belongs to a relation or a view is dropped instead.
+    /// cluster. If the catalog now has a table or view with the same name, the child table is dropped instead.
     RewriteChildren(Vec<String>),
     /// Writes these rows (table name and key) again with their current values, so that they replicate to the other
     /// cluster.
@@ -65,8 +65,8 @@ impl RepairWrite {
                 {
                     fail!(
                         ObjectNotInPrerequisiteState,
-                        "cannot repair plain table \"{}\": that would delete rows that a takeover missed; SHOW \
-                         REPLICAS explains how to save them",
+                        "cannot repair plain table \"{}\": that would delete rows that the other cluster lacked when \
+                         it took over the table; SHOW REPLICAS explains how to save them",
                         shape.name
                     );
                 }

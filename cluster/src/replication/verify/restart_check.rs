@@ -12,8 +12,8 @@ use crate::catalog::replication::{inbound_links, link_ended_error};
 use crate::replication::link_requests::ClusterHandle;
 use crate::replication::{LINK_RETRY_DELAY, ReplicationService, status};
 
-/// Limits the cost of retrying a failed comparison with the source: the retry waits this many times as long as the
-/// attempt took.
+/// The delay before a failed comparison with the source is retried, as a multiple of the time that the comparison took.
+/// An expensive comparison is therefore retried less often.
 const RETRY_DELAY_FACTOR: u32 = 10;
 
 /// Returns whether a database still has to be compared with its source.
@@ -50,8 +50,9 @@ impl ReplicationService {
         Ok((!status::discards_table_changes(&catalog, database)).then_some(name))
     }
 
-    /// Stores the result of VERIFY REPLICA in the catalog, if the database has not yet passed the comparison that
-    /// follows a restart of replication. `before` is the catalog from before VERIFY REPLICA ran.
+    /// Records the result of VERIFY REPLICA in the catalog as the database's restart check. That is the comparison with
+    /// the source that is due after replication restarts. Does nothing if the check has already passed. `before` is the
+    /// catalog from before VERIFY REPLICA ran.
     pub(super) async fn record_check(
         &self,
         before: &Catalog,

@@ -103,8 +103,8 @@ impl RemoteWal {
         Ok(())
     }
 
-    /// Asks all dnodes to refresh their catalogs, because a dnode makes its clients' writes wait for a remote WAL only
-    /// once it knows of it. Returns a notice for each dnode that did not confirm.
+    /// Tells all dnodes about a new remote WAL, by asking them to refresh their catalogs. Until a dnode has done so, it
+    /// acknowledges writes without waiting for the upload. Returns a notice for each dnode that did not confirm.
     async fn announce_remote_wal(&self) -> Vec<String> {
         let (catalog, deadline) = (self.context.catalog(), self.context.deadline());
         let tell = |dnode| async move {

@@ -20,9 +20,10 @@ fn with_cause(error: Error, why: &Error) -> Error {
 }
 
 impl RemoteWal {
-    /// Runs the write `work`, and then waits until the database's remote WAL, if it has one, has stored it. The wait is
-    /// skipped if `waits` returns `false` for the result, meaning that nothing changed. In any archived database, the
-    /// write also waits for a concurrent DROP DATABASE to end.
+    /// Runs the write `work`. If the database has a remote WAL, then waits until the write is stored there. `waits`
+    /// tells from the result whether anything changed. If nothing did, there is no wait.
+    ///
+    /// If the database has any kind of WAL archive, the write also waits for a concurrent DROP DATABASE to end.
     pub(crate) async fn write_with_commit_wait<T>(
         &self,
         database: DatabaseId,
@@ -48,7 +49,8 @@ impl RemoteWal {
         Ok(done)
     }
 
-    /// Runs the DDL `work`, and waits until every remote WAL that `concern` selects has stored the change.
+    /// Runs the DDL statement `work`, and waits until the affected remote WALs have stored the change. `concern` says
+    /// which are affected.
     pub(crate) async fn define_with_commit_wait(
         &self,
         concern: AffectedArchives,

@@ -60,8 +60,8 @@ impl RemoteWal {
         }
     }
 
-    /// Fails if the database was dropped. An upload to the remote WAL of a dropped database succeeds without storing
-    /// anything, so that success must not acknowledge a write.
+    /// Fails if the database was dropped. Check this before acknowledging a write: for a dropped database, an upload to
+    /// the remote WAL reports success but stores nothing.
     pub(super) fn check_database_exists(&self, database: DatabaseId) -> Result<()> {
         self.context.catalog().database_by_id(database).map(drop).ok_or_else(database_dropped_error)
     }
@@ -123,15 +123,15 @@ impl RemoteWal {
         cut.map(|()| *known = Some(owner))
     }
 
-    /// Checks that the segment just uploaded to the remote WAL could be restored: the archive must have had a base
-    /// backup in its state `before` the upload, and no gap since.
+    /// Checks that a restore could use the segment that was just uploaded to the remote WAL. `before` is the archive's
+    /// state before the upload. The archive must have had a base backup then, and no gap since.
     fn check_restorable(&self, database: DatabaseId, before: &ArchiveState) -> Result<()> {
         let catalog = self.context.catalog();
         let now = catalog.recovery.archives.get(&database);
         if before.bases_ms.is_some() && now.is_none_or(|now| now.timeline == before.timeline) {
             return Ok(());
         }
-        Err(error!(CannotConnectNow, "the remote WAL has a gap until its next base backup")
+        Err(error!(CannotConnectNow, "the remote WAL cannot protect writes until its next base backup is complete")
             .with_hint("See SHOW TRANSACTIONS for the progress of the base backup"))
     }
 }
