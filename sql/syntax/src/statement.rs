@@ -36,7 +36,7 @@ pub struct ParsedStatement {
 /// a database or a schema.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct TableName {
-    /// The database and schema names, as far as they were given.
+    /// The names before the table name, such as `db` and `public` in `db.public.t`. Empty for a bare name.
     pub qualifier: Vec<String>,
     /// The unqualified table name.
     pub name: String,
@@ -188,7 +188,7 @@ pub enum Statement {
     SetTransaction {
         /// The transaction modes that the statement specifies.
         modes: TransactionModes,
-        /// Whether the modes apply to the session's future transactions.
+        /// True for SET SESSION CHARACTERISTICS, which sets the modes of the session's future transactions.
         session: bool,
     },
     /// BEGIN, START TRANSACTION.

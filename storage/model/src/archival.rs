@@ -15,14 +15,14 @@ pub struct Archival {
     pub cluster: Option<ClusterArchive>,
     /// The databases whose writes are blocked while DROP DATABASE writes their last archive segment.
     pub drop_locks: BTreeMap<DatabaseId, DropLock>,
-    /// For each dnode, the random ids of its most recent processes, oldest first. A process puts its id in the archive
-    /// segments that it writes at shutdown, so that the cluster later recognizes them as its own.
+    /// The random ids of each dnode's most recent server processes, oldest first. A process labels the archive segments
+    /// that it writes at shutdown with its id. The cluster uses this list to recognize those segments later.
     pub stop_authors: BTreeMap<DnodeId, Vec<u64>>,
 }
 
 impl Archival {
-    /// Returns whether `author`, the writer id in an archive segment written at shutdown, belongs to a process of this
-    /// cluster. This tells the cluster's own segments from those of a clone started from a copy of its data.
+    /// Returns whether this cluster wrote an archive segment at shutdown, given the process id `author` in that
+    /// segment. The segment could also come from a clone: a cluster started from a copy of this cluster's data.
     #[must_use]
     pub fn is_stop_author(&self, author: u64) -> bool {
         self.stop_authors.values().any(|authors| authors.contains(&author))
@@ -71,7 +71,7 @@ pub enum ArchivalChange {
     /// Registers the random id of a dnode's process. The archive segments that the process writes at shutdown carry
     /// this id, by which the cluster recognizes them as its own.
     RegisterStopAuthor(DnodeId, u64),
-    /// Makes a standby follow the cluster that has taken over the remote WAL of its primary.
+    /// Switches a standby to the cluster with this id. That cluster has taken over the old primary's remote WAL.
     FollowSuccessor(u64),
 }
 

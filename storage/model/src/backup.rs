@@ -63,9 +63,9 @@ pub enum BackupCommand {
     Remote {
         /// The database whose remote WAL is configured.
         database: DatabaseId,
-        /// The URL of the object store. Here an empty URL turns the remote WAL off.
+        /// The URL of the object store. An empty URL turns the remote WAL off; it does not mean `backup_dir`.
         url: Option<String>,
-        /// The minimum time between two archive segments, in milliseconds.
+        /// The LINGER option: the minimum time between two uploads of the remote WAL, in milliseconds.
         linger_ms: Option<u32>,
     },
 }
@@ -97,7 +97,8 @@ pub struct RestoreCommand {
     /// The id of the cluster whose backups to restore, since several clusters can share an object store. `None` selects
     /// this cluster if it has backups there, and otherwise the cluster with the newest backup.
     pub cluster: Option<u64>,
-    /// If set, only this table is restored. The second name in `database` is then the database that receives the table.
+    /// The table of a RESTORE TABLE. If set, `database` names the database in the backup and the database to restore
+    /// the table into.
     pub table: Option<Box<TableRestore>>,
     /// Rewrites the database name in the SQL text of views, for a database that is restored under a new name.
     pub view_rewriter: Option<ViewRewriter>,
@@ -110,7 +111,7 @@ pub struct TableRestore {
     pub name: String,
     /// The name of the restored table.
     pub new_name: String,
-    /// CHILD_PREFIX: a prefix for the names of a super table's child tables.
+    /// The CHILD_PREFIX option. When a super table is restored, this text is put before each child table's name.
     pub child_prefix: Option<String>,
 }
 

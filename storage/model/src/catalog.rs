@@ -184,8 +184,8 @@ impl Replica {
     }
 }
 
-/// Returns whether the ids `replica` and `before` belong to the same replica, after and before a forced quorum
-/// recovery. Each such recovery adds [`Replica::RECOVERY_STEP`] to the id of the surviving replica.
+/// Returns whether `replica` is a later id of the replica that had the id `before`. A replica's id grows by
+/// [`Replica::RECOVERY_STEP`] each time it survives a forced quorum recovery.
 #[must_use]
 pub const fn is_recovered_from(replica: u64, before: u64) -> bool {
     replica > before && replica % Replica::RECOVERY_STEP == before % Replica::RECOVERY_STEP
@@ -375,7 +375,7 @@ pub enum CatalogChange {
         /// The change to make to the relation, such as ADD COLUMN.
         change: RelationChange,
     },
-    /// DROP STABLE or DROP TABLE of a normal or plain table.
+    /// Drops a super table, a normal table or a plain table. Not used for child tables.
     DropRelation {
         /// The relation to drop.
         suid: Suid,
@@ -442,7 +442,7 @@ pub enum CatalogChange {
         suid: Suid,
         /// The SERIAL column.
         column: ColumnId,
-        /// The smallest value that may be allocated: one more than the largest value in the table.
+        /// The smallest SERIAL value that may be allocated. It is the column's largest stored value plus one.
         floor: i64,
         /// The number of values to allocate.
         count: u32,
@@ -501,7 +501,7 @@ pub enum CatalogChange {
         vgroup: VgroupId,
         /// The id of the split, as SHOW TRANSACTIONS lists it.
         transaction: u64,
-        /// The id of the old vgroup's replica that has finished dividing its data.
+        /// The id of the replica that has finished. It belongs to the vgroup that is being split.
         replica: u64,
     },
     /// Sets the LEADER_ZONE of a database: the zone in which its leaders should be.
@@ -519,8 +519,8 @@ pub enum CatalogChange {
         /// The dnodes that have reported support for the level.
         known_by: BTreeSet<DnodeId>,
     },
-    /// RESTORE VGROUP … ACCEPT DATA LOSS after a permanent quorum loss: a forced quorum recovery that makes one replica
-    /// the only voter.
+    /// RESTORE VGROUP … ACCEPT DATA LOSS for a vgroup that has lost its quorum permanently. One surviving replica
+    /// becomes the only voter. This is called a forced quorum recovery.
     Outlive {
         /// The vgroup to recover.
         vgroup: VgroupId,

@@ -41,8 +41,7 @@ pub struct Stamp {
     /// The hybrid logical clock (HLC) timestamp: milliseconds since the epoch << [`COUNTER_BITS`] | counter. It never
     /// decreases within a vgroup.
     pub hlc: u64,
-    /// Unused and always 0. Replication records which cluster made a change in the low bits of the change's version
-    /// instead ([`crate::pair::SITE_BITS`]).
+    /// Unused and always 0. To find out which cluster made a change, see [`crate::pair::SITE_BITS`].
     pub origin: u16,
     /// Identifies the process that submitted the write, on the dnode that the client is connected to. A dnode gets a
     /// new id at every start.
@@ -134,15 +133,15 @@ pub enum Operation {
     /// Records how far a log consumer, such as the WAL archiver, has read. All replicas retain the later entries for
     /// it.
     ReaderAck(ReaderAck),
-    /// Ends an entry that was copied from another log, as on a standby, and gives its position there. The entry is
-    /// skipped if that position was already applied.
+    /// The position that a copied entry had in its original log, such as the log of a standby's primary. This is the
+    /// entry's last operation. The whole entry is skipped if that position was already applied.
     SourcePosition(SourcePosition),
     /// Applies changes from the partner cluster, or records the state of a replication link.
     Replication(ReplicationOp),
 }
 
-/// Identifies a consumer that reads a vgroup's log, such as a WAL archive. A consumer that copies entries into another
-/// log, as a standby does, labels them with this id too.
+/// Identifies a reader of a vgroup's log, such as a WAL archiver or a standby. If the reader copies entries into
+/// another log, the copies carry this id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum LogConsumer {
     /// A WAL archive, identified by its number in the catalog.
@@ -197,8 +196,8 @@ impl Operation {
 }
 
 impl Entry {
-    /// Returns whether the entry only records how far a log has been read or copied, and is marked as such by epoch 0.
-    /// Applying it changes nothing else in a vnode, not even its logical clock.
+    /// Returns whether the entry only records how far a log has been read or copied. Such an entry has `epoch` 0. It
+    /// changes neither the data nor the logical clock of a vnode.
     #[must_use]
     pub fn is_bookkeeping(&self) -> bool {
         self.epoch == 0 && !self.operations.is_empty() && self.operations.iter().all(Operation::is_bookmark)
@@ -227,8 +226,9 @@ pub enum Target {
         /// The table's series id.
         sid: Sid,
     },
-    /// A table to create. If the relation has a table of this name by then, the rows go to that table. The variant is
-    /// rare and every row may have its own target, so it is boxed to keep the enum small.
+    /// A table to create. If the relation already has it when the entry is applied, the existing table gets the rows.
+    ///
+    /// It is boxed to keep the enum small: this variant is rare, and there may be one `Target` for every row.
     Create(Box<TableCreation>),
 }
 
@@ -268,7 +268,8 @@ pub enum Rejection {
     WrongVgroup,
     /// A table of this name exists.
     TableExists(String),
-    /// The table name is taken by a table of another relation, such as a child of a different super table.
+    /// A table with this name exists, but belongs to another relation. For example, it is a child of a different super
+    /// table.
     OtherRelation(String),
     /// No table of this name exists.
     NoTable(String),

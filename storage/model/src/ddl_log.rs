@@ -20,8 +20,9 @@ pub struct DestructiveDdl {
 pub struct PendingDestructiveDdl {
     /// The id of the WAL archive timeline (sequence of segments) to which the statement must be written.
     pub timeline: u64,
-    /// The number of the first archive segment that was unwritten when the statement was recorded. That segment may
-    /// have been under way and miss the statement, so only segment `cut + 1` is certain to contain it.
+    /// The number of the next archive segment at the time the statement was recorded. The archiver may already have
+    /// been writing that segment without the statement. So the statement is certainly archived only once segment
+    /// `cut + 1` is written.
     pub cut: u64,
     /// The text and the time of the DROP or TRUNCATE statement.
     pub erasure: DestructiveDdl,
@@ -46,7 +47,7 @@ pub struct ArchivedDdl {
     /// The time to restore to in order to undo the statement: the last millisecond before it took effect. `None` if a
     /// restore cannot undo it, as for a database rename.
     pub restore_to_ms: Option<i64>,
-    /// The name of the database when the statement ran, according to its backups.
+    /// The name that the database had when the statement ran. The name is taken from the database's backups.
     pub database: String,
     /// The statement text, for display.
     pub statement: String,

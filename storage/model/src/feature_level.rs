@@ -43,9 +43,9 @@ levels! {
     FOLLOWER_READS "0.2.0",
     /// From this level on, the cluster spreads witnesses and mnodes over zones (failure domains).
     ZONED_VOTES "0.2.0",
-    /// Adds four features of WAL archives: a last segment is written at shutdown, DROP DATABASE blocks writes while it
-    /// archives the last ones, `ALTER CLUSTER WAL_ARCHIVE` exists, and a standby switches to a cluster that takes over
-    /// its source's remote WAL.
+    /// Extends WAL archives, and adds `ALTER CLUSTER WAL_ARCHIVE`. A final segment is written at shutdown. DROP
+    /// DATABASE blocks new writes while it archives the remaining ones. If another cluster takes over a primary's
+    /// remote WAL, the standby follows that cluster.
     FINAL_SEGMENTS "0.3.0",
     /// The catalog records the object stores that the cluster has written to.
     STORE_MARKERS "0.3.0",
@@ -57,8 +57,8 @@ levels! {
     /// The catalog keeps more state for replication between clusters: which cluster writes each plain table, when
     /// schemas and users were changed, and when dnodes started, which reveals a rolled-back data directory.
     PARTNERS "0.3.0",
-    /// New vgroups are placed on reachable dnodes where possible. Also adds RENAME of databases and backup schedules,
-    /// and SHOW ARCHIVED DDL lists TRUNCATE and drops of child tables.
+    /// Adds backup schedules and ALTER DATABASE … RENAME TO. SHOW ARCHIVED DDL also lists TRUNCATE and drops of child
+    /// tables. New vgroups are placed on reachable dnodes where possible.
     RESTORES "0.3.0",
     /// Idle vgroups become quiescent: one request for each pair of dnodes replaces their individual heartbeats.
     QUIESCENT_GROUPS "0.3.0",

@@ -35,8 +35,9 @@ pub struct ClusterOperations {
     pub unreachable: BTreeMap<DnodeId, i64>,
     /// The alerts for the operator, oldest first. At most [`ALERTS_MAX`] are kept.
     pub alerts: Vec<Alert>,
-    /// For each vgroup, the catalog's log index at its last RESTORE VGROUP … ACCEPT DATA LOSS. Only dnodes that were
-    /// already running at that index act on the statement, so it does not cover a later power failure.
+    /// When RESTORE VGROUP … ACCEPT DATA LOSS last ran for each vgroup, as an index in the catalog's log. A dnode that
+    /// started after that index ignores the statement. So accepting one loss does not accept the loss from a later
+    /// power failure.
     pub accepted_losses: BTreeMap<VgroupId, u64>,
     /// The zone of each dnode that has one configured.
     pub zones: BTreeMap<DnodeId, String>,

@@ -17,12 +17,11 @@ use crate::types::Value;
 /// that were copied when replication started.
 pub const SITE_BITS: u64 = 3;
 
-/// The id of an extra BIGINT UNSIGNED column in rows sent to another cluster, which holds each row's version (its
-/// logical timestamp). The id of the key column is free for this, because keys are sent separately from the columns.
+/// The id of the column that holds each row's version (logical timestamp). This BIGINT UNSIGNED column is added to rows
+/// that are sent to another cluster. It can reuse the key column's id, because keys are not sent as a column.
 pub const VERSIONS: ColumnId = ColumnId::KEY;
 
-/// Tells apart two clusters that replicate with each other: the one with the lower cluster id and the one with the
-/// higher.
+/// Identifies one of two clusters that replicate with each other, by whether its cluster id is the lower or the higher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Site {
     /// The cluster with the lower id.
@@ -32,15 +31,14 @@ pub enum Site {
 }
 
 impl Site {
-    /// Returns whether the cluster id `own` is the lower or the higher one, compared with that of its replication
-    /// partner `other`.
+    /// Returns `Lower` if this cluster's id `own` is less than its partner's id `other`, and otherwise `Higher`.
     #[must_use]
     pub const fn from_cluster_ids(own: u64, other: u64) -> Self {
         if own < other { Self::Lower } else { Self::Higher }
     }
 
-    /// Returns whether the change with this `version` was made by a client of the cluster that `self` stands for. The
-    /// version's low bits identify the cluster.
+    /// Returns whether a change was first written in the cluster `self`. The low bits of the change's `version`
+    /// identify that cluster.
     #[must_use]
     pub const fn originated(self, version: u64) -> bool {
         version & SITE_BITS == self as u64
@@ -93,7 +91,7 @@ pub struct ReplicationPosition {
     /// The receiving cluster has all changes up to this version (logical timestamp). The source gives all later changes
     /// higher versions.
     pub version: u64,
-    /// The index of the source's log that corresponds to `version`, for display.
+    /// The same position as an index in the source vgroup's log. It is used for display.
     pub index: u64,
 }
 
@@ -106,8 +104,8 @@ pub enum ReplicationOp {
         direction: Direction,
         /// The random id of the link.
         link: u64,
-        /// Whether this cluster has the lower or the higher id of the two. The versions of its changes are marked with
-        /// it.
+        /// Which of the two clusters this one is. The vnode stores this value in the low bits of each local change's
+        /// version.
         site: Site,
     },
     /// Ends the replication link with this id. Once its last link has ended, the vnode no longer takes part in
@@ -117,7 +115,7 @@ pub enum ReplicationOp {
     Confirm {
         /// The id of the link.
         link: u64,
-        /// The range of table name hashes for which the receiving cluster confirms its progress.
+        /// The tables that this confirmation covers, as a range of table name hashes.
         hashes: HashRange,
         /// The position up to which the receiving cluster has stored the changes of the tables in `hashes` on disk.
         /// `None` while it is still copying the rows that existed when the link started.
@@ -132,25 +130,26 @@ pub enum ReplicationOp {
     /// Applies a batch of changes from another cluster. Replaces [`ReplicationOp::Apply`] from feature level
     /// `PAIR_CHECKS` on, and adds two checks.
     ///
-    /// A delete is ignored if its table was dropped here and the sender did not know that yet. The batch is rejected if
-    /// it is so old that the vnode may have forgotten such a DROP.
+    /// First, a delete is ignored if this cluster has dropped the table and the sender did not know of the drop.
+    /// Second, a very old batch is rejected, because the vnode may no longer remember the drops that the first check
+    /// needs.
     ApplyChecked {
         /// The batch of changes received from the other cluster.
         page: Box<Page>,
-        /// The ids of the batch's normal and plain tables, in ascending order. Drops of child tables are tracked by
-        /// name, so this list keeps such a drop from affecting one of these tables that has the same name.
+        /// The ids of the batch's normal and plain tables, in ascending order. The vnode remembers dropped child tables
+        /// by name. Without this list, it could mistake one of these tables for a dropped child table of the same name.
         standalone: Vec<Suid>,
     },
-    /// Raises the version (logical timestamp) at which a new inbound replication link starts. Vgroups set up the link
-    /// at different moments, and this moves the start to the latest of them in either cluster.
+    /// Raises the version (logical timestamp) at which a new inbound replication link starts. Each vgroup of the two
+    /// clusters sets up the link at a different moment. The new start is the moment at which the last one did so.
     RaiseFloor {
         /// The id of the link.
         link: u64,
         /// The version (logical timestamp) from which the inbound replication link now starts.
         floor: u64,
     },
-    /// ACCEPT CLOCK LEAD: advances the vnode's logical clock to this version, which is ahead of real time, so that
-    /// replication with a cluster whose clock ran ahead can continue.
+    /// ACCEPT CLOCK LEAD: advances the vnode's logical clock to this version, which lies in the future. This lets
+    /// replication continue after a cluster's clock has run ahead.
     AcceptClockLead(u64),
 }
 
@@ -165,8 +164,8 @@ pub struct Page {
     /// The replication position after which these changes start. The receiving cluster rejects them if it is at another
     /// position.
     pub after: Option<ReplicationPosition>,
-    /// The version up to which the sender had received the receiver's changes, over the reverse link. It tells the
-    /// receiver which of its table drops the sender already knew of.
+    /// The progress of replication in the opposite direction: the sender had all of the receiver's changes up to this
+    /// version. If the receiver has dropped a table, this shows whether the sender knew of the drop.
     pub seen: u64,
     /// Tables that were created, changed or dropped.
     pub tables: Vec<TableState>,
@@ -180,8 +179,8 @@ pub struct Page {
 }
 
 impl Page {
-    /// Returns the highest version (logical timestamp) among the batch's table changes, deletes and end position. Rows
-    /// are sent separately and do not count.
+    /// Returns the highest version (logical timestamp) in `tables`, `deletes` and `end`. The versions of rows are not
+    /// included, because rows are sent separately.
     #[must_use]
     pub fn max_version(&self) -> u64 {
         let living = self.tables.iter().flat_map(|table| &table.live);
@@ -199,10 +198,10 @@ impl Page {
 pub struct TableState {
     /// The table name.
     pub name: String,
-    /// The version (logical timestamp) of the last DROP of a table with this name. 0 if there was none, or if it is no
-    /// longer tracked because both clusters have long known of it.
+    /// The version (logical timestamp) at which a table with this name was last dropped, or 0 if no drop is on record.
+    /// A drop is forgotten once both clusters have known of it for a long time.
     pub dropped: u64,
-    /// The table that has this name now. `None` only means that no definition is sent; the table may still exist.
+    /// The definition of the table that has this name now, if it is sent. `None` does not imply that the table is gone.
     pub live: Option<LiveTable>,
 }
 
@@ -214,11 +213,11 @@ pub struct LiveTable {
     /// The unique id that the table gets if the receiving cluster has to create it. The receiving vgroup's leader fills
     /// it in.
     pub uid: u64,
-    /// The version of the table's creation, which is also the version of tags that have not been set since.
+    /// The version (logical timestamp) at which the table was created. Tags not in `tag_versions` have this version.
     pub created: u64,
     /// Tags that are not NULL.
     pub tags: Vec<(ColumnId, Value)>,
-    /// The versions of the tags that were set after creation.
+    /// For each tag that was set after the table was created, the version (logical timestamp) of its last change.
     pub tag_versions: Vec<(ColumnId, u64)>,
 }
 
@@ -231,6 +230,6 @@ pub struct Delete {
     pub table: Option<String>,
     /// The range of keys to delete.
     pub range: TimeRange,
-    /// The version of the delete. It hides rows with older versions.
+    /// The version (logical timestamp) of the delete. Only rows with a lower version are deleted.
     pub version: u64,
 }

@@ -65,7 +65,8 @@ pub struct Partner {
 /// rows but not past deletes, so in one-way replication the receiver may keep rows that the source has deleted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ContentCheck {
-    /// No comparison is needed, the two sides were equal, or an operator has accepted the differences.
+    /// Nothing is left to check. Either no comparison was needed, or the two databases were equal, or an operator has
+    /// accepted their differences.
     #[default]
     Done,
     /// The comparison has not finished. Holds the error of the last attempt, if it failed.
@@ -77,19 +78,18 @@ pub enum ContentCheck {
 /// One start of a dnode. Partner clusters use it to detect a data directory that was replaced by an older copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DnodeStart {
-    /// The time at which the dnode started, in milliseconds since the epoch. A cluster that was rolled back to an older
-    /// copy of its data numbers its starts as before, so only the time tells them apart.
+    /// The time at which the dnode started, in milliseconds since the epoch. It distinguishes two starts with the same
+    /// writer id. Writer ids repeat after a cluster is rolled back to an older copy of its data.
     pub time_ms: i64,
-    /// The catalog's log index just before the dnode's start was recorded.
+    /// The index of the catalog's last log entry before the one that recorded this start.
     pub index: u64,
 }
 
-/// A point in the history of a cluster's catalog. It includes the latest dnode start, because log indexes repeat after
-/// a data directory is replaced by an older copy.
+/// A point in the history of a cluster's catalog. A log index alone is ambiguous: indexes repeat after a data directory
+/// is replaced by an older copy. So the position also says which dnode process had started last.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CatalogPosition {
-    /// The most recent start of any dnode at this point in the catalog's history, with the writer id that numbers the
-    /// start.
+    /// The dnode process that had started last at this point: its writer id, and the record of its start.
     pub start: Option<(u64, DnodeStart)>,
     /// The index of the last log entry that the catalog had applied.
     pub index: u64,
@@ -103,19 +103,20 @@ pub struct Ownership {
     pub term: u64,
     /// The id of the cluster that writes the table.
     pub writer: u64,
-    /// The checksum of the table's rows when a cluster took it over with TAKE OVER FORCE. If the former writer's table
-    /// has another checksum, it has changes that were never replicated, possibly only deletes. Cleared when an operator
-    /// resolves those changes.
+    /// The checksum of the rows that the new owner had when it ran TAKE OVER FORCE. It is compared with the former
+    /// owner's checksum. A mismatch reveals changes that were never replicated, even if they were only deletes. The
+    /// field is cleared when an operator resolves the conflict.
     pub inherited: Option<u64>,
     /// Whether this cluster's table is the writable original, a read-only copy, or in transition between the two.
     pub role: TableRole,
-    /// Set if this cluster writes the table but the partner cluster does not apply those writes. Holds the reason: the
-    /// partner also claims the table (`Original`), or has conflicting changes (`Diverged`).
+    /// Why the partner cluster does not apply this cluster's writes to the table, or `None` if there is no conflict.
+    /// `Original` means that the partner also claims to own the table. `Diverged` means that the partner has
+    /// conflicting changes.
     pub dispute: Option<TableRole>,
 }
 
-/// The role of one cluster's instance of a plain table that is replicated between two clusters. Only the original may
-/// be written.
+/// The role of a replicated plain table in one of the two clusters. Clients may write the table only where its role is
+/// `Original`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TableRole {
     /// This cluster writes the table.
@@ -128,7 +129,8 @@ pub enum TableRole {
     /// This cluster has lost the right to write the table. Before the partner cluster's rows replace the local ones,
     /// the two must be compared so that no local change is lost.
     Unchecked,
-    /// The table has changes that the partner's lacks. It stays unchanged until an operator resolves the conflict.
+    /// The local table has changes that never reached the partner cluster. It is left as it is until an operator
+    /// resolves the conflict.
     Diverged,
     /// The local rows are outdated, and will be replaced by a fresh copy from the partner cluster. The number
     /// identifies the attempt to copy them.
@@ -194,13 +196,13 @@ pub struct ColumnDates {
     pub compression_ms: i64,
 }
 
-/// A user as it is replicated to the partner cluster.
+/// The data about one user account that is sent to the partner cluster.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct UserRecord {
     /// The user, and the time of its last change.
     pub state: UserState,
-    /// Whether `state` holds the real time of the user's last change. Older server versions did not record it, and the
-    /// user's creation time then stands in for it.
+    /// Whether the time in `state` is that of the user's last change. If false, it is the user's creation time, because
+    /// an older server version did not record the time of the change.
     pub is_dated: bool,
     /// When a user with this name was last dropped, in milliseconds since the epoch; 0 means never.
     pub dropped_ms: i64,
@@ -217,8 +219,8 @@ pub enum PartnerChange {
     /// Merges schema changes from the source cluster into the local catalog. The number is the id of the replication
     /// link over which they arrived.
     MergeSchema(u64, SchemaChanges),
-    /// Records how far this database has followed the partner cluster's catalog, so that a later rollback of the
-    /// partner can be detected.
+    /// Records the latest position in the partner cluster's catalog that this database has seen. It is used to detect
+    /// that the partner was later rolled back to an older copy of its data.
     Seen(DatabaseId, CatalogPosition),
     /// Changes which of the two clusters may write these plain tables of a database.
     Transfer(DatabaseId, Vec<OwnershipTransfer>),
@@ -242,26 +244,27 @@ impl From<PartnerChange> for CatalogChange {
     }
 }
 
-/// The arguments for starting to replicate a database from another cluster, to it, or both, in one catalog change.
+/// The arguments for starting replication between a local database and one in another cluster. One catalog change can
+/// start either direction or both.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LinkStart {
     /// The local database to replicate.
     pub database: DatabaseId,
     /// The database in the other cluster to replicate with.
     pub other: RemoteDatabase,
-    /// The link to start for receiving changes, if any: its id, and the name of the REPLICA object that it belongs to.
+    /// The new link for receiving changes, if any. Holds the link's id and the name given in CREATE REPLICA.
     pub inbound: Option<(u64, String)>,
     /// The link to start for sending changes to the other cluster, if any. It replaces an existing one.
     pub outbound: Option<Outbound>,
     /// Whether replication is being restarted, so that the new inbound link replaces an existing one instead of
     /// failing.
     pub restarts: bool,
-    /// Whether this cluster has lost changes that the partner has seen.
+    /// Whether this cluster has lost changes that it had already replicated to the partner cluster.
     pub own_loss: bool,
-    /// Whether the partner has lost changes that this cluster has seen.
+    /// Whether the partner cluster has lost changes that it had already replicated to this cluster.
     pub partner_loss: bool,
-    /// Whether the two databases must be compared afterwards, because this cluster may still have rows that the partner
-    /// has deleted. See [`ContentCheck`].
+    /// Whether to compare the two databases once replication has started. The comparison finds rows that the partner
+    /// has deleted but this cluster still has. See [`ContentCheck`].
     pub needs_check: bool,
     /// The new ownership records of the plain tables that this cluster stops writing when the links start.
     pub transfers: Vec<OwnershipTransfer>,
@@ -274,7 +277,7 @@ pub struct SchemaChanges {
     pub position: CatalogPosition,
     /// The source's relations and views that are new, changed or dropped.
     pub joined: Vec<SourceSchemaChange>,
-    /// When the name, comment and columns of each changed relation were last modified, by the relation's id in the
+    /// The modification times of each changed relation's name, comment and columns. The key is the relation's id in the
     /// source cluster.
     pub dates: BTreeMap<Suid, Arc<RelationDates>>,
     /// The SERIAL counters that must be advanced to match the source cluster: local table id, local column id, and next
@@ -290,14 +293,15 @@ pub struct SchemaChanges {
 pub struct OwnershipTransfer {
     /// The table.
     pub suid: Suid,
-    /// The ownership record that the table must still have for the change to apply.
+    /// The expected current ownership record. The transfer fails if the table has a different one.
     pub from: Ownership,
     /// The ownership record that the table gets.
     pub to: Ownership,
 }
 
 impl Catalog {
-    /// Returns the record about the database in another cluster with which `database` is or was replicated.
+    /// Returns what the catalog knows about the partner of `database`. The partner is its current or former replication
+    /// counterpart in another cluster.
     #[must_use]
     pub fn partner(&self, database: DatabaseId) -> Option<&Partner> {
         self.partners.databases.get(&database).map(|partner| &**partner)

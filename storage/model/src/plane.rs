@@ -102,7 +102,8 @@ pub trait DataPlane: Send + Sync {
 pub enum Command {
     /// FLUSH DATABASE: writes every memtable to disk.
     Flush(DatabaseId),
-    /// COMPACT DATABASE: compacts runs and frees the space of deleted rows. Returns when the compaction is done.
+    /// COMPACT DATABASE: merges the sorted data files and frees the space of deleted rows. Returns when the compaction
+    /// is done.
     Compact {
         /// The database to compact.
         database: DatabaseId,

@@ -87,9 +87,9 @@ impl Ttl {
         (days > 0).then_some(Self { days, since_minute })
     }
 
-    /// Returns whether the TTL has run out for a table created at `created_ms`. It counts from the table's creation or
-    /// from when the TTL was set, whichever is later, so that a slow clock at one of the two does not expire the table
-    /// early.
+    /// Returns whether the TTL has run out for a table created at `created_ms`. The TTL starts when the table was
+    /// created or when the TTL was set, whichever is later. So the table does not expire early if one of these times
+    /// came from a slow clock.
     #[must_use]
     pub fn has_expired(self, created_ms: i64, now_ms: i64) -> bool {
         let since_ms = created_ms.max(i64::from(self.since_minute) * MINUTE_MS);

@@ -61,7 +61,7 @@ impl Recovery {
 /// The state of one database's WAL archive.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ArchiveState {
-    /// The archive's id, under which each vgroup tracks how much of its log has been archived. Never reused.
+    /// The archive's id, which is never reused. Each vgroup uses it as the key for its archiving progress.
     pub number: u64,
     /// The URL of the object store.
     pub url: String,
@@ -73,13 +73,14 @@ pub struct ArchiveState {
     /// The number of archive segments written since the archive started or last had a gap. It is also the next
     /// segment's number.
     pub segments: u64,
-    /// The ids of this cluster's processes that may have written the next archive segment without reporting it yet. If
-    /// that segment turns up with another id, a clone of this cluster is writing to the same archive.
+    /// The ids of this cluster's processes that may have written the next archive segment without reporting it yet.
+    /// Each segment names the process that wrote it. An id that is not in this set means that a clone of this cluster
+    /// writes to the same archive.
     pub authors: BTreeSet<u64>,
     /// The object store has all writes that were acknowledged before this millisecond.
     pub until_ms: i64,
-    /// The times of the first and the newest backup on top of which the current archive segments can be replayed.
-    /// `None` until there is such a backup.
+    /// The times of the first and the newest base backup, or `None` if there is none yet. A base backup is one from
+    /// which the current timeline can be replayed.
     pub bases_ms: Option<(i64, i64)>,
     /// The result of the latest attempt to archive new writes.
     pub health: ArchiveHealth,
@@ -128,7 +129,7 @@ pub struct Gap {
 /// The effect of one DDL change on a database, as it is stored in the WAL archive.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DdlEdit {
-    /// The sequence number, consecutive within the archive.
+    /// The sequence number of this DDL change. Each WAL archive numbers its DDL changes consecutively.
     pub number: u64,
     /// The time of the change, in milliseconds since the epoch.
     pub time_ms: i64,
@@ -206,8 +207,8 @@ impl Catalog {
         IdCounters { suid: self.next.suid, serials: serials.map(|((suid, id), next)| (*suid, *id, *next)).collect() }
     }
 
-    /// Returns the unreachable dnodes that a vgroup must wait for, because no majority of its data replicas is
-    /// reachable without them. Empty if a majority is reachable.
+    /// Returns the dnodes that a vgroup is waiting for. If a majority of its data replicas is reachable, there are
+    /// none. Otherwise they are the dnodes of its unreachable data replicas.
     #[must_use]
     pub fn awaited_dnodes(&self, vgroup: &Vgroup) -> Vec<DnodeId> {
         let dnodes = vgroup.vnodes().map(|replica| replica.dnode);
@@ -280,7 +281,7 @@ pub struct Restore {
 /// The state of a standby: a cluster that replays the WAL archives of another cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Standby {
-    /// The object store to follow, and the restore options.
+    /// The options of RESTORE CLUSTER … FOLLOW, including the URL of the object store that the standby reads.
     pub options: RestoreOptions,
     /// The id of the followed cluster. An object store may hold the archives of several.
     pub cluster: u64,
@@ -384,8 +385,8 @@ pub enum RecoveryChange {
         edit: Option<Arc<DdlEdit>>,
         /// The source cluster's next relation id and SERIAL values. The standby advances its own counters to them.
         numbers: IdCounters,
-        /// The highest epoch (generation number) of the database's vgroups in the source cluster. The standby raises
-        /// the epochs of its own vgroups above it.
+        /// The highest [`Vgroup::epoch`] that the database has in the source cluster. The standby gives its own vgroups
+        /// a higher epoch than this.
         epoch: u64,
     },
     /// Records how far a standby has replayed a database's WAL archive.
@@ -416,10 +417,11 @@ pub enum RecoveryChange {
     Remote {
         /// The database whose remote WAL is configured.
         database: DatabaseId,
-        /// The LINGER option: the minimum time between two uploads, in milliseconds. `None` turns the remote WAL off.
+        /// The minimum time between two uploads of the remote WAL (LINGER), in milliseconds. `None` turns the remote
+        /// WAL off.
         linger_ms: Option<u32>,
     },
-    /// A change of the state that all archives share.
+    /// Changes state that is common to all WAL archives of the cluster, such as the default archive URL.
     Archival(crate::archival::ArchivalChange),
     /// Records that the cluster has written its marker object to an object store. If that object is missing later, the
     /// store is known to be unmounted or emptied.
@@ -429,8 +431,9 @@ pub enum RecoveryChange {
     Rename(DatabaseRename, String),
     /// A change of the backup schedules.
     Schedule(ScheduleChange),
-    /// Records the text of a DROP of child tables or a TRUNCATE that is about to run, for SHOW ARCHIVED DDL. For a
-    /// statement replicated from another cluster, the last field is the time at which it ran there.
+    /// Records a statement that is about to drop child tables or truncate tables, so that SHOW ARCHIVED DDL can list
+    /// it. The string is its text. If it was replicated from another cluster, the number is the time at which it ran
+    /// there.
     DestructiveDdl(DatabaseId, String, Option<i64>),
     /// Sets or clears the reason why a dnode cannot use one of the cluster's object stores.
     StoreUnusable(DnodeId, Option<String>),
@@ -439,7 +442,7 @@ pub enum RecoveryChange {
 /// An event that the WAL archiver reports to the catalog.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ArchiveEvent {
-    /// The process with this id is about to write archive segments.
+    /// Registers the id of an archiver process before it writes segments; see [`ArchiveState::authors`].
     Author(u64),
     /// An archive segment has been written to the object store.
     Segment {
@@ -448,10 +451,10 @@ pub enum ArchiveEvent {
         /// With this segment, the archive has all writes that were acknowledged before this time, in milliseconds since
         /// the epoch.
         until_ms: i64,
-        /// The sequence number of the last DDL change that is now archived. The catalog discards its copies up to this
-        /// one.
+        /// The sequence number of the last DDL change that is now archived. This change and all earlier ones are
+        /// removed from [`ArchiveState::edits`].
         edited: u64,
-        /// The id of the archiver process that sends this report. Only it is expected to write the next segment.
+        /// The id of the archiver process that sends this report. The next segment is expected from the same process.
         author: u64,
     },
     /// An attempt to archive wrote no segment, because there was nothing new or because it failed.

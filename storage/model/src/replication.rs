@@ -46,7 +46,7 @@ pub struct Replica {
     pub url: Url,
     /// The hosts of the source, for display.
     pub source: String,
-    /// The name under which this cluster, the receiver of the changes, is displayed.
+    /// The display name of this cluster, which receives the changes.
     pub sink: String,
     /// The cluster id of the source.
     pub cluster: u64,
@@ -58,7 +58,7 @@ pub struct Replica {
     pub new_databases_s: u32,
     /// The names of source databases that must not be replicated. The periodic check for new databases skips them.
     pub excluded: BTreeSet<String>,
-    /// Whether the replication of users and the check for new databases are stopped.
+    /// Whether this cluster has paused copying user accounts and looking for new databases at the source.
     pub stopped: bool,
     /// The error that keeps users or new databases from being replicated.
     pub note: Option<String>,
@@ -138,8 +138,8 @@ pub struct RelationMapping {
     pub local: Suid,
     /// The schema version that the relation had in the source cluster when its definition was last merged here.
     pub version: u32,
-    /// Whether this is a plain table that only the source may write, because both clusters would assign the same row
-    /// ids.
+    /// Whether the local table is a read-only copy of a plain table in the source cluster. If both clusters wrote the
+    /// table, they would assign the same row ids.
     pub copy: bool,
     /// Maps the ids of the source's columns and tags to local ids.
     pub columns: BTreeMap<ColumnId, ColumnId>,
@@ -152,7 +152,7 @@ pub struct Outbound {
     pub link: u64,
     /// The name of the REPLICA object (CREATE REPLICA) in the receiving cluster that this link belongs to.
     pub replica: String,
-    /// The name under which this cluster, the sender of the changes, is displayed.
+    /// The display name of this cluster, which sends the changes.
     pub source: String,
     /// The display name of the sink.
     pub sink: String,
@@ -195,7 +195,7 @@ pub enum ReplicationChange {
     Link(DatabaseId, RemoteDatabase, u64, String),
     /// Makes a local database send its changes to a remote one. The new link replaces an earlier one to that database.
     Subscribe(DatabaseId, RemoteDatabase, Outbound),
-    /// Sets whether writes wait for the receiving cluster of the link with this id, as that cluster has requested.
+    /// Sets the replication mode of the outbound link with this id. The receiving cluster requests this change.
     Mode(u64, Mode),
     /// Removes the replication link with this id, whether it is inbound or outbound.
     Unlink(u64),
@@ -204,8 +204,8 @@ pub enum ReplicationChange {
     /// Sets or clears the error message that explains why a vgroup receives no changes over the replication link with
     /// this id.
     Note(u64, VgroupId, Option<String>),
-    /// Merges one schema change from the source cluster. The numbers are the id of the replication link and the log
-    /// index of the source's catalog.
+    /// Merges one schema change from the source cluster into the local catalog. The first number is the id of the
+    /// replication link. The second is the log index of the source's catalog.
     MergeSchema(u64, u64, SourceSchemaChange),
     /// Copies user accounts from the source cluster where they are newer than the local ones. The [`Site`] identifies
     /// this cluster, and breaks ties between equal times.
@@ -213,8 +213,8 @@ pub enum ReplicationChange {
     /// Copies TTL and KEEP settings from the source cluster where they are newer than the local ones. The relation ids
     /// have already been translated to local ids.
     Lifetimes(DatabaseId, Vec<crate::presets::DatedLifetime>),
-    /// Gives up the stalled replication link with this id. The deletes that wait to be sent over it are no longer kept,
-    /// so it can never continue.
+    /// Gives up the stalled replication link with this id. This cluster stops keeping the deletes that it has not sent
+    /// yet. Without them, the link can never resume.
     Abandon(u64),
     /// A change to what this cluster remembers about a replication partner even after the link is dropped, such as
     /// which cluster writes each plain table.
@@ -254,11 +254,11 @@ pub enum Alteration {
 /// One change of the source's schema that the sink has not merged yet.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum SourceSchemaChange {
-    /// A relation that is new or changed in the source cluster. If the source, replicating in the other direction,
-    /// already maps it to one of this cluster's relations, that mapping is included.
+    /// A relation that is new or changed in the source cluster. In two-way replication, the source may already know
+    /// which relation of this cluster corresponds to it. The second field is then the source's mapping between the two.
     Relation(Arc<Relation>, Option<RelationMapping>),
-    /// A view that is new or changed in the source cluster. If the source received it from this cluster in the first
-    /// place, the id of the local view is included.
+    /// A view that is new or changed in the source cluster. In two-way replication, it may be a copy of a view of this
+    /// cluster. The second field is then the id of that local view.
     View(Arc<View>, Option<Suid>),
     /// The source has dropped the relation or view with this suid.
     Drop(Suid),
@@ -281,8 +281,7 @@ pub struct UserState {
 pub enum ReplicationCommand {
     /// CREATE REPLICA.
     Create {
-        /// The name of the new REPLICA object. With `None`, it is named after the first letter of the alphabet that is
-        /// not in use.
+        /// The name given in CREATE REPLICA. With `None`, the name is the first unused letter of the alphabet.
         name: Option<String>,
         /// The connection string of the source.
         url: Url,
@@ -291,14 +290,13 @@ pub enum ReplicationCommand {
         /// The options of the WITH clause.
         options: Vec<Alteration>,
     },
-    /// ALTER REPLICA or DROP REPLICA, for the named replica or, with `None`, for all.
+    /// ALTER REPLICA or DROP REPLICA. The string is the name given in CREATE REPLICA, and `None` stands for ALL.
     Change(Option<String>, Action),
     /// DROP SUBSCRIBER OF DATABASE: stops sending the named database's changes to another cluster.
     DropSubscriber(String),
     /// TAKE OVER: makes this cluster, instead of its replication partner, the one that writes the plain tables.
     TakeOver {
-        /// The databases whose plain tables this cluster is to write. Empty means all that are replicated with another
-        /// cluster.
+        /// The databases to take over. An empty list means every database that is replicated with another cluster.
         databases: Vec<String>,
         /// Whether to take over without contacting the partner cluster, which may be lost.
         force: bool,
@@ -316,8 +314,8 @@ pub enum Action {
     Stop {
         /// True for STOP, false for RESTART.
         stopped: bool,
-        /// The databases whose replication is paused or resumed; an empty list means all. `None` means the whole
-        /// REPLICA object, which includes the replication of users and the check for new databases.
+        /// The databases whose replication is paused or resumed. An empty list means all databases. `None` means all
+        /// databases, and also the copying of user accounts and the check for new databases.
         databases: Option<Vec<String>>,
     },
     /// ACCEPT CLOCK LEAD: lets replication continue although changes are dated in the future because a clock ran ahead.

@@ -144,7 +144,7 @@ pub struct TagsRequest {
     pub tags: Vec<ColumnId>,
     /// The tables to list.
     pub series: Series,
-    /// Whether to return only each table's series id and tags, without its name, cluster-wide id and creation time.
+    /// Whether to omit each table's name, cluster-wide id and creation time. Only its series id and tags are returned.
     pub bare: bool,
 }
 

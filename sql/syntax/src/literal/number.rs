@@ -165,7 +165,8 @@ pub(crate) fn exceeds_scale(text: &str, scale: i8) -> bool {
     digits.bytes().any(|byte| matches!(byte, b'1'..=b'9')) && fraction - zeros as i64 - exponent > i64::from(scale)
 }
 
-/// Returns the error for a value with more fractional digits than a NUMERIC without precision and scale can store.
+/// Returns the error for a value with more than 19 fractional digits. That is the limit of a column declared as just
+/// `NUMERIC`.
 pub fn scale_overflow() -> model::Error {
     error!(NumericValueOutOfRange, "numeric value has more than 19 digits after the decimal point")
         .with_hint("Round the value, or declare the column with a larger scale, such as NUMERIC(38, 28).")

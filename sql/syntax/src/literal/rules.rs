@@ -4,8 +4,8 @@ use model::{DataType, Precision, Result, SqlState, Value};
 
 use super::{ColumnBuilder, Literal, LiteralContext, number};
 
-/// Selects where literals in VALUES and TAGS follow TDengine instead of PostgreSQL. The default follows PostgreSQL
-/// throughout.
+/// The rules for reading literals in VALUES and TAGS. They are PostgreSQL's by default. Each flag turns on some of
+/// TDengine's rules.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LiteralRules {
     /// Set by `functions = 'tdengine'`. A literal that PostgreSQL would reject is read as TDengine reads it.

@@ -68,9 +68,11 @@ fn implausible_ticks(text: &str, meaning: &str, precision: Precision) -> model::
     ))
 }
 
-/// Detects a digit string that is unlikely to be an epoch time in `precision`: it spells a recent date, or it is long
-/// but still falls in 1970. Returns what it probably is, such as "a date", for an error hint, or `None` if it is
-/// plausible.
+/// Guesses what the user meant by digits that are an unlikely timestamp in `precision`. Returns a phrase for an error
+/// hint, such as "a date", or `None` if the timestamp is plausible.
+///
+/// Two cases are unlikely: digits that spell a date such as `202401311200`, and ten or more digits that give a time
+/// within a year of the epoch.
 fn guess_digits_meaning(digits: &str, ticks: i64, precision: Precision) -> Option<&'static str> {
     let field =
         |at: usize, most: u8| digits.get(at..at + 2).and_then(|two| two.parse().ok()).is_some_and(|n: u8| n <= most);

@@ -329,8 +329,10 @@ const fn is_operator(byte: u8) -> bool {
 }
 
 /// Returns the length of the operator at the start of `bytes`, by PostgreSQL's rule. An operator is as long as possible
-/// but stops before a comment. If it has several characters, it can end in `+` or `-` only if it contains a character
-/// that no standard SQL operator has.
+/// but stops before a comment.
+///
+/// A trailing `+` or `-` is split off, so `<-` is two operators. Operators that contain one of `~!@#%^&|?` are not
+/// split.
 fn operator_length(bytes: &[u8]) -> usize {
     let mut length = bytes.iter().take_while(|byte| is_operator(**byte)).count();
     let comment = (1..length).find(|at| matches!(bytes.get(*at..at + 2), Some(b"--" | b"/*")));

@@ -302,7 +302,7 @@ pub struct TimeJoinClause {
     pub condition: Option<Expr>,
     /// The timestamp column of an ASOF join written with USING, which lists it last: `ts` in `USING (device, ts)`.
     pub time: Option<Ident>,
-    /// The columns that have the same name on both sides and must be equal.
+    /// The equality keys of the join, such as `device` in `USING (device, ts)`. Both tables have these columns.
     pub using_columns: Vec<Ident>,
 }
 

@@ -21,8 +21,9 @@ pub(crate) const DEPTH_MAX: usize = 900;
 /// because such chains are rebuilt as balanced trees.
 pub(crate) const CHAIN_MAX: usize = 20_000;
 
-/// The maximum number of UNION, INTERSECT and EXCEPT operations in a statement. For the separate depth limit, a
-/// sequence of only UNIONs or only INTERSECTs counts as one level.
+/// The maximum number of UNION, INTERSECT and EXCEPT operations in a statement.
+///
+/// Their nesting depth is limited separately. A chain of only UNIONs or only INTERSECTs adds just one level of depth.
 pub(crate) const SET_OPERATIONS_MAX: usize = 4096;
 
 /// The maximum number of consecutive opening parentheses before a table, as in `FROM (((t)))`. It limits backtracking,
@@ -70,8 +71,10 @@ pub(crate) fn resolve_quotes(tokens: &mut [TokenWithSpan], strings: bool) -> Res
 }
 
 /// Implements `double_quotes = 'string'` by turning each `"word"` into a string literal, unless the syntax requires a
-/// name. References to an alias also stay names in ORDER BY and GROUP BY, and anywhere in a query of the system
-/// catalogs.
+/// name.
+///
+/// A word that refers to an alias stays a name in ORDER BY and GROUP BY. In a query of the system catalogs, it stays a
+/// name in every clause.
 fn convert_all_quotes(tokens: &mut [TokenWithSpan]) {
     let of_catalogs = reads_catalogs(tokens);
     let mut aliases = HashSet::new();
@@ -160,7 +163,7 @@ fn rows_end(tokens: &[TokenWithSpan], mut at: usize) -> usize {
     at
 }
 
-/// Converts double-quoted words to strings, except inside a subquery.
+/// Turns each `"word"` in `tokens` into a string literal. Words inside a subquery are left unchanged.
 fn convert_quotes(tokens: &mut [TokenWithSpan]) {
     let mut depth = 0_usize;
     let mut query: Option<usize> = None;
@@ -291,9 +294,10 @@ pub(crate) fn check_depth(tokens: &[TokenWithSpan]) -> Result<usize> {
     Ok(longest)
 }
 
-/// Resets the depth counters between the rows or tables of an INSERT or CREATE, so that a long list of them does not
-/// count as deep nesting. Returns false if `token` starts a query or an expression, after which the caller must stop
-/// resetting.
+/// Resets the depth counters if `token` is outside all parentheses. This keeps a long list of rows or tables in an
+/// INSERT or CREATE from counting as deep nesting.
+///
+/// Returns whether the caller should keep resetting. That ends at a keyword that introduces a query or an expression.
 fn reset_top_level(token: &TokenWithSpan, levels: &mut [NestingLevel]) -> bool {
     let [level] = levels else { return true };
     *level = NestingLevel::default();

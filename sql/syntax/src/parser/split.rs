@@ -70,7 +70,7 @@ fn word_end(bytes: &[u8], at: usize) -> usize {
     end
 }
 
-/// Returns the index just past a run of digits, so that `1$` does not start a dollar quote.
+/// Returns the index just past the digits that start at `at`.
 fn number_end(bytes: &[u8], at: usize) -> usize {
     at + bytes[at..].iter().position(|byte| !byte.is_ascii_digit()).unwrap_or(bytes.len() - at)
 }

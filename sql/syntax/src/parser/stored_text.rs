@@ -8,11 +8,11 @@ use super::labels::Label;
 use super::{lexer, preprocess};
 use crate::statement::ParserOptions;
 
-/// Prepares the SQL of a view or column default for the catalog: `text`, written under the session's `options`, is
-/// rewritten to mean the same under the default options.
+/// Converts the SQL of a view or column default to the form that the catalog stores. The user wrote `text` with the
+/// parser options `options`. The result has the same meaning with the default options.
 ///
-/// `labels` are column names to insert as aliases. They are located by character positions in the whole statement, in
-/// which `text` starts at `position`.
+/// `labels` are column names to insert as aliases. Their positions count from the start of the whole statement.
+/// `position` is where `text` starts in that statement.
 pub(super) fn to_stored_text(text: &str, options: ParserOptions, labels: &[Label], position: u32) -> Result<String> {
     if options == ParserOptions::default() {
         return Ok(text.to_owned());

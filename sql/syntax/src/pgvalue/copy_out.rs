@@ -147,8 +147,8 @@ fn put_escaped(out: &mut BytesMut, text: &[u8], delimiter: u8) {
     out.put_slice(&text[start..]);
 }
 
-/// Appends a CSV value, and quotes it if it would otherwise be misread. `alone` is set if it is the only column of its
-/// line, where `\.` would end the data.
+/// Appends a CSV value, with quotes if it needs them. `alone` says that the row has only one column. The value `\.` is
+/// then quoted, because on a line of its own it marks the end of the COPY data.
 #[allow(clippy::too_many_arguments, reason = "each is an option of the format")]
 fn put_csv(
     out: &mut BytesMut,

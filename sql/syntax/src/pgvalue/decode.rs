@@ -418,7 +418,9 @@ fn build_list(values: Vec<ScalarValue>, element: PgType) -> Result<ScalarValue> 
             InvalidTextRepresentation,
             "multidimensional arrays must have sub-arrays with matching dimensions"
         )),
-        value => value.cast_to(&data_type).map_err(|fault| error!(NumericValueOutOfRange, "{fault}")),
+        value => {
+            value.cast_to(&data_type).map_err(|fault| error!(NumericValueOutOfRange, "invalid array element: {fault}"))
+        }
     });
     let typed = typed.collect::<Result<Vec<_>>>()?;
     Ok(ScalarValue::List(ScalarValue::new_list_nullable(&typed, &data_type)))

@@ -276,7 +276,7 @@ where
         }),
         PgType::OID | PgType::XID => binary!(u32),
         reg if is_oid_alias(reg) => binary!(u32),
-        other => fail!(InternalError, "cannot send {} as {}", array.data_type(), other.name),
+        other => fail!(InternalError, "cannot send Arrow type {} as PostgreSQL type {}", array.data_type(), other.name),
     })
 }
 
@@ -414,7 +414,7 @@ fn text_writer<A: Send + Sync + 'static>(
                     let no_oid = |_| {
                         error!(
                             FeatureNotSupported,
-                            "cannot send a {} value in binary format because it is a name without an OID", reg.name
+                            "cannot send a {} value in binary format: its OID is unknown; cast it to text", reg.name
                         )
                     };
                     out.put_u32(oid.map_err(no_oid)?);

@@ -124,8 +124,10 @@ impl Scientific {
     }
 
     /// Returns whether this decimal number is exactly halfway between the float `mantissa * 2^shift` and a neighboring
-    /// float. The ryu formatter can produce such a number for a whole float with an even mantissa. PostgreSQL never
-    /// does, so the caller must then choose other digits.
+    /// float.
+    ///
+    /// PostgreSQL never prints a halfway number, so the caller must then choose other digits. The `ryu` crate may print
+    /// one if the float is an integer and its mantissa is even.
     fn is_halfway(&self, mantissa: u64, shift: i32) -> bool {
         if !(1..=70).contains(&shift) || mantissa % 2 == 1 {
             return false;

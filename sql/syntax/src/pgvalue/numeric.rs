@@ -67,8 +67,10 @@ impl NumericShape {
         Self { int_digits: whole, scale, display: DisplayScale::Fixed }
     }
 
-    /// Like [`NumericShape::fixed`], but reduces the integer digits `whole` if necessary. The type must fit in a
-    /// Decimal256, and must not be one of the reserved Arrow types that print a varying number of fractional digits.
+    /// Like [`NumericShape::fixed`], but reduces the integer digits `whole` until the type fits in a Decimal256.
+    ///
+    /// The limit is lower for `VARIABLE_SCALE` and `QUOTIENT_SCALE`. At those scales, the highest precisions are
+    /// reserved for types that print a varying number of fractional digits.
     #[must_use]
     pub fn fixed_clamped(whole: u8, scale: u8) -> Self {
         let precision = if matches!(scale, VARIABLE_SCALE | QUOTIENT_SCALE) {

@@ -9,7 +9,7 @@ use super::TimeBound;
 /// A CREATE or DROP BACKUP SCHEDULE statement.
 #[derive(Clone, Debug)]
 pub struct BackupSchedule {
-    /// The backup schedule to create or drop. The time of its AT clause is not included, because it is still unparsed.
+    /// The backup schedule to create or drop. Its AT time is kept in `at` until the session parses it.
     pub change: ScheduleChange,
     /// The time in the AT clause, if any. Backups are due at whole intervals from this time.
     pub at: Option<TimeBound>,

@@ -302,7 +302,7 @@ pub(super) fn integer_in_range(cursor: &mut Cursor<'_>, name: &str, range: &Rang
     let position = cursor.position();
     let value = if cursor.is_string() {
         let text = cursor.string()?;
-        text.parse().map_err(|_| error!(InvalidParameterValue, "invalid value for {name}: \"{text}\"").at(position))?
+        text.parse().map_err(|_| error!(InvalidParameterValue, "{name} is not an integer: \"{text}\"").at(position))?
     } else {
         cursor.integer()?
     };

@@ -138,7 +138,7 @@ fn tags(cursor: &mut Cursor<'_>, create: &CreateTable) -> Result<Vec<Column>> {
         let position = cursor.position();
         let definition = column_definition(cursor, &create.table.name)?;
         if definition.primary_key || definition.serial || definition.column.default.is_some() {
-            return Err(error!(InvalidTableDefinition, "a tag cannot be a key or have a default").at(position));
+            return Err(error!(InvalidTableDefinition, "a tag cannot use PRIMARY KEY, SERIAL or DEFAULT").at(position));
         }
         reject_tag_compression(&definition.column, position)?;
         reject_duplicate_column(&tags, &definition.column, position)?;
