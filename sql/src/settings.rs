@@ -246,7 +246,8 @@ impl Settings {
     /// # Errors
     ///
     /// `UndefinedObject` for an unknown name, `InvalidParameterValue` for an invalid value, `CantChangeRuntimeParam`
-    /// for a read-only setting, `ActiveSqlTransaction` for a characteristic that the transaction has already used.
+    /// for a read-only setting. `ActiveSqlTransaction` if it is too late to change a mode of the transaction, such as
+    /// its isolation level.
     pub fn set(&mut self, name: &str, value: &str, local: bool) -> Result<()> {
         let key = name.to_ascii_lowercase();
         let value = match find(&key) {
@@ -523,8 +524,8 @@ impl SharedSettings {
         }
     }
 
-    /// Records whether the transaction has an open savepoint. If `read_only` is given, also restores
-    /// `transaction_read_only` to that value, because a change to it lasts only until the enclosing savepoint ends.
+    /// Records whether the transaction has an open savepoint (`nested`). Also sets `transaction_read_only` to
+    /// `read_only`, if given. When a savepoint ends, that setting must return to its earlier value.
     pub(super) fn set_savepoint_state(&self, nested: bool, read_only: Option<bool>) {
         let mut now = self.0.lock();
         let now = Arc::make_mut(&mut now);

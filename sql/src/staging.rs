@@ -253,8 +253,8 @@ impl ActiveSpill {
         Ok(Self { layout: shape, schema, tables: Vec::new(), table_indexes: HashMap::new(), file, writer })
     }
 
-    /// Writes `rows` to the temporary file. Table names stay in memory, so this returns the additional bytes needed for
-    /// tables that the file had no rows of before.
+    /// Writes `rows` to the temporary file. The list of their tables stays in memory. Returns the estimated number of
+    /// bytes by which that list grew.
     fn append(&mut self, what: &'static str, rows: RowBatch) -> Result<usize> {
         let count = rows.rows();
         let mut grown = 0;

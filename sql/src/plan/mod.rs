@@ -232,7 +232,8 @@ impl Planner {
         fill::insert_nodes(plan, &lowered.fills).map_err(from_datafusion)
     }
 
-    /// Infers the types of undeclared parameters by planning the query without them.
+    /// Infers the parameter types that are still unknown. Builds a trial plan with those parameters untyped, and takes
+    /// their types from the expressions around them.
     fn infer_parameters(
         &self,
         state: &QueryState,

@@ -33,8 +33,8 @@ pub(super) fn lift(plan: LogicalPlan) -> Result<LogicalPlan> {
     Ok(plan)
 }
 
-/// Prevents the `array_agg` that implements `ARRAY(SELECT …)` from being moved to the enclosing query, as other
-/// aggregates of only outer columns are. Its argument is turned into a column of the subquery.
+/// Keeps the `array_agg` that implements `ARRAY(SELECT …)` inside its subquery. An aggregate that reads only columns of
+/// the enclosing query is normally moved to that query. To prevent this, the argument becomes a column of the subquery.
 fn anchor_array(mut expr: Expr) -> Result<Transformed<Expr>> {
     if let Expr::ScalarFunction(array) = &mut expr
         && array.name() == "pg_array"
@@ -98,8 +98,8 @@ pub(super) fn find_aggregation(input: &LogicalPlan) -> Option<&Aggregate> {
     }
 }
 
-/// Finds aggregates in the subqueries of `node` that read only columns of `node`'s own SELECT, and moves them into the
-/// aggregation of that SELECT.
+/// Moves aggregates out of the subqueries of `node` and into the SELECT that `node` belongs to. An aggregate moves if
+/// it reads only columns of that SELECT.
 fn lift_into(node: LogicalPlan, names: &AliasGenerator) -> Result<Transformed<LogicalPlan>> {
     let input = match &node {
         _ if !node_has_subqueries(&node)? => return Ok(Transformed::no(node)),

@@ -25,8 +25,8 @@ use crate::tables::PlanContext;
 pub(super) struct StatementProvider<'a> {
     /// The query state, which has the functions and options.
     pub state: &'a QueryState,
-    /// The statement's tables, keyed by the unique names that replaced the original ones when it was rewritten to plain
-    /// SQL.
+    /// The statement's tables, keyed by generated unique names. [`crate::lower`] has replaced the table names in the
+    /// statement with these.
     pub tables: &'a HashMap<String, Arc<dyn TableProvider>>,
     /// The expression planners: ours first, then DataFusion's.
     pub expr_planners: Vec<Arc<dyn ExprPlanner>>,

@@ -296,8 +296,10 @@ enum GroupKey {
     Window,
 }
 
-/// Describes how one of DataFusion's partial aggregate state columns is computed from the vgroups' response. The first
-/// field is the index of the requested aggregate. The second, if present, selects one of its state columns.
+/// Tells how to compute one column of DataFusion's partial aggregate state from the vgroups' response.
+///
+/// In each variant, the first number is the index of an aggregate in the request. The response may have several columns
+/// for that aggregate. The second number, if present, selects one of them.
 #[derive(Clone, Copy)]
 enum StateSource {
     Unchanged(usize, usize),

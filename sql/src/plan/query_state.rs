@@ -44,8 +44,8 @@ pub(super) struct QueryState {
 }
 
 impl QueryState {
-    /// Creates the state for one query from the session's settings, which functions also read at run time. `passes`
-    /// limits the number of passes of the logical optimizer.
+    /// Creates the state for one query. The session's settings go into its options, where SQL functions can read them
+    /// at run time. `passes` limits the number of passes of the logical optimizer.
     pub(super) fn new(
         shared: &Arc<SessionState>,
         context: &PlanContext,

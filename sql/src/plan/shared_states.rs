@@ -57,7 +57,7 @@ impl QueryPlanner for ExtendedPlanner {
     );
 }
 
-/// The shared session states from which queries start, one for each set of rules.
+/// The DataFusion session states that all queries share. There is one for each set of optimizer rules ([`RuleSet`]).
 pub(super) struct SharedStates {
     full: Arc<SessionState>,
     /// The state for simple single-table plans; see [`PlanShape`].

@@ -170,8 +170,8 @@ impl PlanTemplate {
         self.scans.iter().map(|scan| scan.bind_filters(values)).collect()
     }
 
-    /// Returns a runnable copy of the first cached physical plan in `frames` that suits the parameter `values`, with
-    /// its scans updated for `filters`. Returns `None` if none suits them.
+    /// Picks the first of the cached physical plans `frames` that fits the parameter `values`, and returns a runnable
+    /// copy. The copy's scans read the data that `filters` select. Returns `None` if no plan fits.
     async fn instantiate_cached(
         &self,
         frames: &[Arc<CachedPhysicalPlan>],
@@ -233,8 +233,10 @@ impl Planner {
         Ok(PlannedQuery { plan, columns, parameters: Vec::new(), context, catalogs, large, lookups })
     }
 
-    /// Builds a template from `planned`, or returns `None` if the plan is not suitable. `original` is the plan of the
-    /// same query with `values` as literals, against which the template is verified.
+    /// Builds a template from the parameterized query `planned`, or returns `None` if the query is not suitable.
+    ///
+    /// `original` is the plan of the same query written with literals, and `values` are those literals. As a check, the
+    /// template must give an equivalent plan when it is bound to `values`.
     pub(crate) fn build_template(
         &self,
         planned: &PlannedQuery,
@@ -384,8 +386,8 @@ impl CachedPhysicalPlan {
     }
 }
 
-/// Returns a fresh copy of a cached plan whose scans read the tables and time ranges in `places`, which has one entry
-/// per scan. Returns `None` if a scan cannot be adapted to its entry.
+/// Copies a cached plan and points its scans at new tables and time ranges. `places` has these targets for each scan.
+/// Returns `None` if a scan cannot be changed to read its new targets.
 fn rebuild_with_targets(
     plan: &Arc<dyn ExecutionPlan>,
     places: &[Option<ScanTargets>],

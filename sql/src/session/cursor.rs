@@ -127,7 +127,7 @@ impl Session {
         Ok("DECLARE CURSOR".to_owned())
     }
 
-    /// Lists a cursor or a portal in `pg_cursors` until the result is dropped.
+    /// Adds a cursor or a portal to `pg_cursors`. It stays listed until the returned handle is dropped.
     #[must_use]
     pub fn register_cursor(
         &self,

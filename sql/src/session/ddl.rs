@@ -362,7 +362,7 @@ impl Session {
             TableOrView::Table(Table::Child(child)) => {
                 return self.alter_child(&found.database, child, table, change).await;
             }
-            TableOrView::View(_) => fail!(WrongObjectType, "\"{}\" is a view", table.name),
+            TableOrView::View(_) => fail!(WrongObjectType, "\"{}\" is a view, not a table", table.name),
         };
         if stable && relation.kind != RelationKind::Super {
             return Err(error!(WrongObjectType, "\"{}\" is not a super table", table.name).at(table.position));
@@ -525,7 +525,7 @@ fn push_create(batch: &mut WriteBatch, change: Change) {
     batch.changes.push(change);
 }
 
-/// Converts `SET TAG a = 1, b = 2` into the tag names and values of a USING clause.
+/// Expresses `SET TAG a = 1, b = 2` as `USING stable (a, b) TAGS (1, 2)`, so that the same code can evaluate both.
 fn set_tags_as_using(
     stable: &Relation,
     table: &TableName,

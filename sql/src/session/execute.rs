@@ -564,8 +564,8 @@ impl Session {
     }
 }
 
-/// Records a type in `types` for each parameter in `expr` that has none yet. The type is `place`, that of the column
-/// which `expr` is assigned to, or text if `place` is `None`.
+/// Gives each untyped parameter in `expr` the type `place`, and records it in `types`. `place` is the type of the
+/// column that receives `expr`. If it is `None`, the parameters become text.
 pub(super) fn infer_parameter_types(expr: &ast::Expr, place: Option<PgType>, types: &mut Vec<Option<PgType>>) {
     let mut note = |name: &str, pg_type: PgType| {
         let Some(n) = name.strip_prefix('$').and_then(|n| n.parse::<usize>().ok()).filter(|n| *n > 0) else { return };

@@ -37,7 +37,7 @@ impl ResolvedObject {
         match &self.object {
             TableOrView::Table(Table::Relation(relation)) => Ok(relation),
             TableOrView::Table(Table::Child(child)) => Ok(&child.parent),
-            TableOrView::View(view) => fail!(WrongObjectType, "\"{}\" is a view", view.name),
+            TableOrView::View(view) => fail!(WrongObjectType, "\"{}\" is a view, not a table", view.name),
         }
     }
 }

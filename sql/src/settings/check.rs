@@ -39,8 +39,8 @@ pub(super) enum Check {
     DateStyle,
     /// A client encoding.
     Encoding,
-    /// The rule for `standard_conforming_strings`: SET can turn it on, but not off. `off` is accepted only if
-    /// `backslashes = 'escape'` has already made it so.
+    /// The value of `standard_conforming_strings`. `on` is always accepted. `off` is accepted only if the setting is
+    /// already off, as a result of `backslashes = 'escape'`.
     Conforming,
     /// The session's role, which can only be `none`.
     Role,

@@ -20,7 +20,7 @@ pub(crate) struct TimeOrderTracker {
 }
 
 impl TimeOrderTracker {
-    /// Creates a tracker that has checked whether the timestamps in `batches` increase within each table.
+    /// Creates a tracker and checks the time order of the rows in `batches`.
     pub(crate) fn from_batches(batches: &[InsertBatch]) -> Self {
         let mut order = Self::default();
         match batches {

@@ -8,10 +8,12 @@ use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use model::schema::Relation;
 use model::{Error, Result};
 
-/// The name of the hidden column that numbers the changed rows. It orders them, and pairs each with its join partners.
+/// The name of the hidden column that numbers the changed rows. RETURNING sorts by it. It also links each changed row
+/// to the matching rows of the tables in FROM or USING.
 pub(crate) const ROW_NUMBER: &str = "\u{1}row";
 
-/// The values that one table of a statement contributes to each changed row.
+/// An in-memory table that RETURNING reads, with one row for each changed row. It stands for either the written table
+/// or a table in FROM or USING.
 #[derive(Clone, Debug)]
 pub(crate) struct ChangedRowsTable {
     /// The name or alias that the table has in the statement.
@@ -36,7 +38,8 @@ impl ChangedRowsTable {
         Self { qualifier: qualifier.to_owned(), target: None, star_columns, schema, batches: Vec::new(), rows: 0 }
     }
 
-    /// Returns the name under which a query reads these rows. A subquery on the real name still reads the stored table.
+    /// Returns the internal table name under which RETURNING reads these rows. It differs from the stored table's name,
+    /// so that subqueries can still read the stored table.
     pub(crate) fn name(&self) -> String {
         format!("\u{1}{}", self.qualifier)
     }

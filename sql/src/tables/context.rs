@@ -51,8 +51,8 @@ pub struct PlanContext {
     /// The timestamp precision of the tables that the statement reads, if they all share one that differs from the
     /// current database's.
     pub(crate) table_precision: Option<Precision>,
-    /// For a query that feeds a write, such as `INSERT … SELECT`, the indexes of the result columns that are stored in
-    /// integer columns. Averages in them are rounded as `numeric` values, as in PostgreSQL.
+    /// The indexes of the query's outputs that will be written to integer columns, as by `INSERT … SELECT`. An average
+    /// in such an output is rounded by the rules for `numeric`, as in PostgreSQL.
     pub(crate) integer_outputs: Vec<usize>,
     /// The value of `search_path`. `public` and `pg_catalog` are always searched.
     pub search_path: Vec<String>,
@@ -86,8 +86,9 @@ pub struct PlanContext {
     pub overlay: HashMap<Suid, Overlay>,
     /// The rows that the statement changes, if this context plans its RETURNING clause.
     pub(crate) changed_rows: Vec<ChangedRowsTable>,
-    /// The session state that system tables and session functions read, such as settings and the client address.
-    /// Planning uses a copy with the statement's catalog version. If `None`, a default is built from this context.
+    /// The session state that system tables and session functions read, such as settings and the client address. The
+    /// planner copies it and sets the copy's catalog version to the statement's. If this is `None`, the planner builds
+    /// the state from the other fields.
     pub catalogs: Option<Arc<CatalogContext>>,
     /// The time at which the statement is cancelled with 57014.
     pub deadline: Option<Instant>,
@@ -128,7 +129,7 @@ impl PlanContext {
         }
     }
 
-    /// Returns the table of changed rows that has this name, if there is one.
+    /// Looks up one of the in-memory tables that RETURNING reads, by its [`ChangedRowsTable::name`].
     pub(crate) fn find_changed_rows(&self, name: &[String]) -> Option<&ChangedRowsTable> {
         self.changed_rows.iter().find(|table| name == [table.name()])
     }

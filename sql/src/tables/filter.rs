@@ -99,8 +99,8 @@ pub fn has_parameter(expr: &Expr) -> bool {
     expr.exists(|expr| Ok(matches!(expr, Expr::Placeholder(_)))).unwrap_or(true)
 }
 
-/// Replaces each parameter with a sample value of its type, so that the filter can be classified before it is bound.
-/// Returns `None` if the classification would depend on the actual value.
+/// Replaces each parameter with a sample value of its type. This lets [`classify`] decide how a scan can use the filter
+/// before the real values are known. Returns `None` if a parameter's type has no representative sample.
 fn bind_sample_values(filter: &Expr) -> Option<Expr> {
     let sampled = filter.clone().transform(|expr| {
         let Expr::Placeholder(parameter) = &expr else { return Ok(Transformed::no(expr)) };

@@ -46,7 +46,7 @@ pub struct RelationTable {
     plane: Arc<dyn DataPlane>,
     relation: Arc<Relation>,
     precision: Precision,
-    /// The name of the only table to read: a child table, or the single series of a normal or plain table.
+    /// The name of the child, normal or plain table to read. `None` when reading a super table.
     single_table: Option<String>,
     /// Whether the scan returns one row per table, built from its tags alone.
     tags_only: bool,
@@ -57,8 +57,8 @@ pub struct RelationTable {
     /// The catalog, which lists the relation's vgroups and maps table names to them.
     catalog: Arc<Catalog>,
     database: Arc<Database>,
-    /// The time of planning, in microseconds since the epoch. It determines which rows have expired under KEEP, unless
-    /// the scan is given its statement's start time.
+    /// The time of planning, in microseconds since the epoch. A scan uses it to skip rows that have expired under KEEP.
+    /// If the scan is given the start time of its statement, it uses that instead.
     now_us: i64,
     overlay: Overlay,
     /// Whether the vgroups apply predicates on numeric columns to every row, so that no filter is needed above the
@@ -213,9 +213,9 @@ impl RelationTable {
         !self.tags_only && self.overlay.is_empty()
     }
 
-    /// Determines the tables, time range and column predicates of a scan with `filters`, applying retention as of
-    /// `now_us`. The flag tells whether it reads few enough tables to run on one thread. Returns `None` if there is
-    /// nothing to read.
+    /// Determines what a scan with `filters` reads: its tables, time range and column predicates. Rows that have
+    /// expired by `now_us` are excluded. The returned boolean is true if there are few enough tables for one thread.
+    /// Returns `None` if there is nothing to read.
     pub(crate) async fn scan_targets(
         &self,
         state: &dyn Session,
@@ -435,7 +435,8 @@ impl ScanRestrictions {
 }
 
 impl RelationTable {
-    /// Returns the time range that retention (KEEP) leaves visible at `now_us`, in microseconds since the epoch.
+    /// Returns the range of timestamps that have not expired under KEEP. `now_us` is the current time in microseconds
+    /// since the epoch.
     fn retention_range(&self, now_us: i64) -> TimeRange {
         if !self.relation.is_time_series() {
             return TimeRange::ALL;

@@ -293,8 +293,8 @@ pub fn arguments(function: &Function) -> Option<Vec<&Expr>> {
 /// The name of the hidden column that holds the whole row of a subquery in FROM. `*` does not expand to it.
 pub const WHOLE_ROW: &str = "#whole_row";
 
-/// The table alias that [`select_from_rows`] gives its subquery. SQL normally lets an alias name fewer columns than a
-/// subquery returns, but with this alias the two counts must be equal.
+/// The table alias that [`select_from_rows`] gives its subquery. The column list of this alias must name every column
+/// of the subquery. Other aliases may list fewer.
 pub const ROWS_ALIAS: &str = "\u{1}rows";
 
 /// Builds a query that selects `item` from the subquery `rows`, whose columns are renamed to `columns`: `SELECT item

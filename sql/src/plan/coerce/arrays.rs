@@ -76,8 +76,8 @@ impl Coercer<'_> {
         args.into_iter().zip(types).map(convert).collect()
     }
 
-    /// Wraps `operand` of `array || operand` in a one-element array, if it is a number and either side has the SQL type
-    /// `numeric`. For that type, DataFusion can only concatenate two arrays.
+    /// Turns the number `operand` of `array || operand` into a one-element array, if either side holds decimals.
+    /// DataFusion can concatenate two arrays of decimals, but cannot append a single value.
     pub(super) fn number_as_array(&self, operand: Expr, array: &Expr) -> Expr {
         let types = self.arrow_type(&operand).filter(DataType::is_numeric).zip(self.arrow_type(array));
         let has_numerics = types.is_some_and(|(number, array)| number.is_decimal() || base_type(&array).is_decimal());

@@ -135,9 +135,9 @@ impl Coercer<'_> {
         })
     }
 
-    /// Converts the operands of an expression such as `x + 5s`. If `x` is an integer literal, or text that is not a
-    /// duration, `x` becomes a timestamp. If it is any other integer, `5s` becomes an integer in the database's time
-    /// unit.
+    /// Converts the operands of an expression such as `x + 5s`. An integer literal `x` becomes a timestamp. So does a
+    /// string literal that is not a duration. If `x` is another integer, such as a column, `5s` becomes an integer in
+    /// the database's time unit.
     fn convert_before_duration(
         &self,
         (left, of): (Expr, ExprType),
@@ -165,10 +165,10 @@ impl Coercer<'_> {
         }
     }
 
-    /// Widens an integer operand, because TDengine's arithmetic does not overflow.
+    /// Casts `left` to a wider type in integer arithmetic, because such arithmetic does not overflow in TDengine.
     ///
-    /// Widening changes the result type, which programs rely on. Unless `results = 'tdengine'` is set, it is therefore
-    /// done only if a literal operand takes up half of the type's range.
+    /// This changes the result type, which programs rely on. Without `results = 'tdengine'`, the cast is therefore
+    /// added only if an operand is a large literal: at least half of its type's maximum.
     fn widen_integers(&self, left: Expr, right: Expr) -> (Expr, Expr) {
         let bytes = |expr| self.expr_type(expr).filter(|of| of.arrow.is_signed_integer())?.arrow.primitive_width();
         let Some(bytes) = bytes(&left).zip(bytes(&right)).map(|(left, right)| left.max(right)) else {

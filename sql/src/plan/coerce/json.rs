@@ -78,8 +78,8 @@ impl Coercer<'_> {
         Ok(expr)
     }
 
-    /// Replaces the operands of a comparison with keys that sort in `jsonb` order. If PostgreSQL would not treat every
-    /// operand as `jsonb`, as in `j->'key' = 5`, the comparison stays as [`crate::lower`] wrote it.
+    /// Replaces the operands of a comparison with keys that sort in `jsonb` order. Returns the comparison unchanged if
+    /// an operand would not be `jsonb` in PostgreSQL, like the 5 in `j->'key' = 5`.
     fn compare_operands(&self, comparison: Expr) -> Result<Expr> {
         let mut operands = Vec::new();
         comparison.apply_children(|operand| {

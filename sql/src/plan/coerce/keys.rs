@@ -67,8 +67,8 @@ impl Coercer<'_> {
         )
     }
 
-    /// Adds a separate sort key for the NULL order of arrays and rows. NULLS FIRST and NULLS LAST apply only to a NULL
-    /// array or row. A NULL inside one is always the largest value, but Arrow would move it too.
+    /// Implements NULLS FIRST and NULLS LAST for arrays and rows by adding an `IS NULL` sort key. Arrow's own option
+    /// would also move the NULLs inside an array or row. In SQL, those always count as the largest value.
     pub(super) fn separate_null_order(&self, order: Vec<Sort>) -> Vec<Sort> {
         let mut keys = Vec::with_capacity(order.len());
         for mut key in order {

@@ -81,8 +81,8 @@ struct NodeContext {
     /// The index in `LabelInference::inputs` at which this node's inputs start. Earlier entries belong to enclosing
     /// queries.
     first_input: usize,
-    /// Whether the node is a join or an aggregate, which read only the tables of FROM. Their column references must not
-    /// be wrapped in a labelling call, so that they can still serve as join or grouping keys.
+    /// Whether the node is a join or an aggregate. Its column references then get no JSON label. A label wraps the
+    /// column in a function call, and the column could no longer serve as a join or grouping key.
     reads_tables: bool,
 }
 

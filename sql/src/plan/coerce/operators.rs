@@ -286,8 +286,9 @@ impl Coercer<'_> {
             || op == Operator::Divide && self.context.double_division
     }
 
-    /// Coerces `__query_start(time, n, bound, …)` or `__query_end`, the internal calls that compute the ends of the
-    /// query's time range. Each `bound` becomes a timestamp, as it would in a comparison with `time`.
+    /// Coerces a call of the internal function `__query_start` or `__query_end`, which computes one end of the query's
+    /// time range. The first argument is the time column. The third, the fifth and so on are bounds. Each bound becomes
+    /// a timestamp, as it would in a comparison with that column.
     pub(super) fn coerce_range_bounds(&self, call: ScalarFunction) -> Result<Expr> {
         let ScalarFunction { func, args } = call;
         let Some(time) = args.first().cloned() else { return Ok(Expr::ScalarFunction(ScalarFunction { func, args })) };

@@ -70,8 +70,8 @@ fn work_schema(first: &LogicalPlan) -> SchemaRef {
     Arc::new(Schema::new(first.schema().fields().iter().map(nullable).collect::<Vec<_>>()))
 }
 
-/// Projects a plan so that its columns have only a type and no other metadata. DataFusion requires both terms to have
-/// the same schema.
+/// Adds a projection that removes all column metadata except the type. DataFusion requires the recursive and the
+/// non-recursive term of a CTE to have the same schema.
 fn strip_metadata(plan: LogicalPlan, of: &[ExprType]) -> Result<LogicalPlan> {
     let exprs = plan.schema().iter().zip(of).map(|((relation, field), of)| {
         let column = Expr::Column(Column::new(relation.cloned(), field.name()));

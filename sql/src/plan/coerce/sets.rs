@@ -251,7 +251,8 @@ fn has_subquery(expr: &Expr) -> bool {
     expr.exists(|expr| Ok(subquery(expr))).unwrap_or(true)
 }
 
-/// Rewrites VALUES as a union of SELECTs without FROM. DataFusion evaluates VALUES before any subquery has run.
+/// Rewrites a VALUES list that contains subqueries as a union with one SELECT per row. DataFusion would otherwise
+/// evaluate the list before its subqueries have run.
 fn values_to_union(rows: Vec<Vec<Expr>>, fields: &[(Option<TableReference>, FieldRef)]) -> Result<LogicalPlan> {
     let one = LogicalPlan::EmptyRelation(EmptyRelation { produce_one_row: true, schema: Arc::new(DFSchema::empty()) });
     let one = Arc::new(one);
@@ -267,7 +268,7 @@ fn values_to_union(rows: Vec<Vec<Expr>>, fields: &[(Option<TableReference>, Fiel
 }
 
 /// Removes the cast that DataFusion adds to an item of VALUES, so that PostgreSQL's rules can choose the column's type.
-/// A cast written by the user survives, because it is inside a wrapper call, which is removed here too.
+/// A cast written by the user is protected by a marker call around it. The marker is removed, and that cast stays.
 fn strip_implicit_cast(expr: Expr) -> Expr {
     let expr = match expr {
         Expr::Cast(Cast { expr, .. }) => *expr,

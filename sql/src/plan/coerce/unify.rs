@@ -78,9 +78,9 @@ fn accepts_numerics(name: &str) -> bool {
         || name.starts_with("to_json")
 }
 
-/// Returns a common numeric type that keeps the scale of the numeric columns in `exprs`, because most result values
-/// come from those columns. Returns `None` if their scales differ, or if the type cannot hold the literals and integers
-/// in `exprs`.
+/// Chooses a common `numeric` type for `exprs` that has the scale of the columns among them. Columns take priority over
+/// literals because they supply most result values. Returns `None` if the columns have no common fixed scale, or if a
+/// literal needs more decimal places.
 fn scale_of_columns(exprs: &[Expr], types: &[ExprType], to: &ExprType) -> Option<DataType> {
     if to.pg != PgType::NUMERIC {
         return None;

@@ -37,7 +37,8 @@ pub(super) struct OuterDomain<'a> {
     names: &'a AliasGenerator,
 }
 
-/// A subquery plan that is computed for all outer rows, with the columns that hold the outer values.
+/// A correlated subquery, rewritten to run once for all rows of the enclosing query. In each result row, the columns
+/// `keys` hold the enclosing query's values for which that row was computed.
 pub(super) struct DecorrelatedPlan {
     pub(super) plan: LogicalPlan,
     pub(super) keys: Vec<Column>,
@@ -209,8 +210,9 @@ impl<'a> OuterDomain<'a> {
         Ok(DecorrelatedPlan { plan, keys: below.keys })
     }
 
-    /// Rewrites an aggregation without plain GROUP BY keys. It must return a row for every outer value, even if its
-    /// input is empty. A left join therefore supplies a placeholder row, which the aggregates ignore.
+    /// Decorrelates an aggregation that returns a row even for empty input, such as `count(*)` without GROUP BY. Every
+    /// row of the enclosing query needs a result. Where no input row matches, a left join supplies a placeholder row,
+    /// which the aggregates ignore.
     fn rewrite_scalar_aggregate(&self, of: &Aggregate) -> Result<DecorrelatedPlan> {
         let present = self.names.next("__present");
         let marked = |plan: &LogicalPlan| {

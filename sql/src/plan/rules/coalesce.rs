@@ -38,11 +38,10 @@ struct BatchCoalescer<E> {
     pending: Option<Result<RecordBatch, E>>,
 }
 
-/// Coalesces the small batches of a stream without adding latency: only batches that are ready immediately are
-/// combined.
+/// Combines the small batches of a stream. It takes only batches that are already available, so it adds no latency.
 ///
-/// An output batch is not filled beyond the number of rows returned so far, because the reader may need only the first
-/// few rows of a very large result.
+/// Output batches start small and grow: the target size is at most the number of rows returned so far. This helps a
+/// reader that needs only the first few rows of a very large result.
 pub(in crate::plan) fn coalesce_rows(rows: RowStream) -> RowStream {
     coalesce_batches(rows, ROWS_MAX, |fault| Error::internal(fault.to_string()))
 }

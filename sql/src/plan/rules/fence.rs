@@ -67,8 +67,8 @@ impl FenceExec {
     }
 }
 
-/// Returns the sort orders that a join or window operator inherits from its first input. `node` is that operator, or a
-/// pass-through operator that a later rule has put above it.
+/// Returns the sort orders that the join or window operator `node` inherits from its first input. A later rule may have
+/// put other operators on top of it. They are skipped if they keep the columns and the row order.
 fn first_child_orders(node: &Arc<dyn ExecutionPlan>) -> Vec<LexOrdering> {
     match node.children().as_slice() {
         _ if node.maintains_input_order().first() != Some(&true) => Vec::new(),

@@ -16,8 +16,9 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::filter::{FilterExec, FilterExecBuilder};
 use datafusion::physical_plan::projection::{ProjectionExec, ProjectionExpr};
 
-/// The rule that splits a filter with a built-in projection into two operators. It runs directly before DataFusion's
-/// second projection pushdown, which can confuse the columns of such a filter, and which merges the two again.
+/// The rule that splits a filter with a built-in projection into a plain filter and a projection. It runs just before
+/// DataFusion's second projection pushdown, which can mix up the columns of the combined form. That pass then merges
+/// the two operators again.
 #[derive(Debug)]
 pub(super) struct SplitFilterProjectionRule;
 

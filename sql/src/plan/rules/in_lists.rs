@@ -34,8 +34,8 @@ fn hide_unsafe_lists(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     })
 }
 
-/// Applies `rewrite` to each expression of a node that has a subexpression for which `matches` is true. The expressions
-/// keep their names.
+/// Applies `rewrite` to the expressions of one plan node, keeping their output names. An expression is skipped unless
+/// `matches` is true for some part of it.
 pub(super) fn rewrite_expressions(
     plan: LogicalPlan,
     matches: fn(&Expr) -> bool,
@@ -66,8 +66,9 @@ struct EqualityTest {
     plain: bool,
 }
 
-/// Identifies the `x` of `x IN (…)` or `x = 1` by the alphabetically first column that it reads, if any. Unlike the
-/// expression itself, that column stays the same when the optimizer removes a cast or swaps two terms.
+/// The key under which tests such as `x IN (…)` and `x = 1` are grouped. It is the alphabetically first column in `x`,
+/// or `None` if `x` reads no column. `x` itself would be an unstable key, because the optimizer may remove its casts or
+/// swap its terms.
 type Operand = Option<Column>;
 
 type EqualityTests = HashMap<Operand, EqualityTest>;
@@ -122,8 +123,9 @@ impl TreeNodeRewriter for InListHider {
     }
 }
 
-/// Wraps the IN lists and equalities on the operands in `lookups`, so that the optimizer cannot merge them. The rest of
-/// `condition` is left unchanged, because it may be a join key or a predicate for a scan.
+/// Wraps each test such as `x IN (…)` or `x = 1` in an identity function, if `lookups` has an entry for `x`. The
+/// optimizer cannot merge wrapped tests. Other parts of `condition` stay unchanged, so that joins and scans can use
+/// them.
 fn hide_tests(condition: Expr, lookups: &EqualityTests) -> Result<Expr> {
     let each = |expr: Expr| {
         Ok(match as_equality_test(&expr) {

@@ -41,8 +41,8 @@ impl PhysicalOptimizerRule for FullMergeOrderRule {
     }
 }
 
-/// Returns the longest sort order of the merge's input that starts with the merge's own keys and has more, such as
-/// `(a, b)` for a merge on `a`. Constants, and columns that are equal in every row, are ignored.
+/// Returns the longest sort order of the input that extends the keys of `merge`. For example, a merge on `a` may have
+/// input sorted by `(a, b)`. Constant keys are ignored, and columns known to equal each other count as one.
 fn find_full_order(merge: &SortPreservingMergeExec) -> Option<LexOrdering> {
     let mut input = merge.input().properties().eq_properties.clone();
     input.clear_per_partition_constants();

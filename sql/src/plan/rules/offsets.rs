@@ -20,8 +20,8 @@ use datafusion::physical_plan::sorts::sort::SortExec;
 use super::fence::{FenceExec, VisibleOrder, remove_fences};
 use super::rule_wrapper::{PhysicalRule, wrap_physical_rule};
 
-/// Wraps DataFusion's rule that inserts sorts, so that it cannot push a sort below an OFFSET, where it would ignore the
-/// skipped rows. Returns other rules unchanged.
+/// Wraps DataFusion's rule that inserts sorts, so that it cannot push a sort below an OFFSET. The rule would give that
+/// sort a row limit that does not count the skipped rows. Returns other rules unchanged.
 pub(super) fn fence_offsets(rule: PhysicalRule) -> PhysicalRule {
     wrap_physical_rule(rule, "EnsureRequirements", |rule, plan, config| {
         let plan = plan.transform_down(push_limit_to_sort)?.data;

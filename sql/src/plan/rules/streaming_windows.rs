@@ -47,9 +47,10 @@ impl PhysicalOptimizerRule for StreamingWindowRule {
     }
 }
 
-/// The rule that finishes our operators after DataFusion's rules have run. A streaming window operator that hid its
-/// input from those rules reports it as a child again. ASOF and WINDOW joins replace the sorts below them with their
-/// own.
+/// The rule that makes two last changes to Marigraph's operators, after DataFusion's rules have run.
+///
+/// A [`WalkExec`] may have hidden its input so that those rules leave it alone. The input now becomes a visible child.
+/// ASOF and WINDOW joins drop the sort operators below them, and sort their inputs themselves.
 #[derive(Debug)]
 pub(super) struct FinalizeInputsRule;
 

@@ -18,8 +18,8 @@ use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties};
 
 type Plan = Arc<dyn ExecutionPlan>;
 
-/// The rule that keeps a parallel top-k sort from losing rows when DataFusion has dropped a sort key that is constant
-/// within each partition but differs between them. It runs after DataFusion's rules.
+/// The rule that keeps a parallel top-k sort from losing rows. DataFusion drops a sort key that is constant within each
+/// partition, even if its value differs between partitions. This rule runs afterwards and repairs such sorts.
 #[derive(Debug)]
 pub(super) struct PartitionedTopKRule;
 
@@ -37,8 +37,8 @@ impl PhysicalOptimizerRule for PartitionedTopKRule {
     }
 }
 
-/// Repairs a top-k sort from which DataFusion may have dropped keys that are constant only within each partition. If
-/// `parent` merges the sorted partitions, its keys are used. Otherwise each partition is sorted in full and then
+/// Repairs `node` if it is a top-k sort that may have lost a key; see [`PartitionedTopKRule`]. If `parent` merges the
+/// sorted partitions, the sort takes over the keys of that merge. Otherwise each partition is sorted in full and then
 /// limited.
 fn correct_sort(node: Plan, parent: &Plan) -> Transformed<Plan> {
     let Some((sort, limit)) = node.downcast_ref::<SortExec>().and_then(|sort| Some((sort, sort.fetch()?))) else {

@@ -74,8 +74,8 @@ impl QueryExecution {
         Ok(Self { rows, spill_guard: spilling, plan, tasks, pool, slot, memory: memory.clone() })
     }
 
-    /// Returns the stream of result rows. Until its first batch, the query may be restarted, to wait for admission or
-    /// to use smaller batches.
+    /// Returns the stream of result rows. The query may restart as long as it has returned no batch. It does so if it
+    /// must queue for an admission slot, or if it needs smaller batches.
     pub(in crate::plan) fn into_stream(mut self) -> RowStream {
         let begun = async move {
             loop {
@@ -110,8 +110,8 @@ impl QueryExecution {
     }
 }
 
-/// Applies a batch size of `rows` to the operators that ignore the session's: those that fixed it during planning, and
-/// those that emit batches of any size.
+/// Limits batches to `rows` rows in the operators that ignore the session's batch size. A filter keeps the size that it
+/// was planned with. Row generators and `unnest` need an operator above them that splits their batches.
 fn apply_batch_size(plan: Arc<dyn ExecutionPlan>, rows: usize) -> datafusion::common::Result<Arc<dyn ExecutionPlan>> {
     plan.transform_up(|node| {
         if let Some(filter) = node.downcast_ref::<FilterExec>() {

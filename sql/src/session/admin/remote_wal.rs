@@ -21,8 +21,8 @@ pub(in crate::session) fn remote_wal_options(given: &[DatabaseOption]) -> (Optio
     })
 }
 
-/// Returns whether WAL_REMOTE and LINGER are the only options. Such a statement must not wait for the object store,
-/// because it may be the one that disables the remote WAL.
+/// Returns whether an ALTER DATABASE sets nothing but WAL_REMOTE and LINGER. Such a statement must not wait for the
+/// object store, so that the remote WAL can be disabled while the store is unreachable.
 pub(in crate::session) fn sets_only_remote_wal(given: &[DatabaseOption]) -> bool {
     given.iter().all(|option| matches!(option, DatabaseOption::WalRemote(_) | DatabaseOption::LingerMs(_)))
 }

@@ -48,9 +48,10 @@ impl Session {
         Ttl::new(days, crate::session::wall_clock_us() / 1000 - self.plane().clock_lead_ms())
     }
 
-    /// Returns whether a TTL or KEEP option takes effect: KEEP does on super tables (`stable`) and TTL on other tables,
-    /// once all dnodes support them. Otherwise sends a NOTICE rather than failing, because older releases accept both
-    /// on any table.
+    /// Returns whether a TTL or KEEP option takes effect on a table. `stable` is true for a super table. KEEP applies
+    /// only to super tables, and TTL only to other tables. Both need support from all dnodes.
+    ///
+    /// An option without effect causes a NOTICE. It is not an error, because older releases accept both on any table.
     fn expiry_applies(&mut self, expiry: Expiry, stable: bool) -> bool {
         let why = match expiry {
             Expiry::TtlDays(_) if stable => "TTL is accepted but has no effect on a super table: use KEEP",

@@ -53,7 +53,7 @@ impl Session {
             let what = if using.values.len() > tags.len() { "more" } else { "fewer" };
             return Err(error!(
                 SyntaxError,
-                "TAGS has {what} values than tags (got {}, expected {})",
+                "the TAGS clause has {what} values than there are tags to set (got {}, expected {})",
                 using.values.len(),
                 tags.len()
             )

@@ -106,8 +106,9 @@ fn plain_columns(relation: &Relation, rows: &RowBatch, precision: Precision) -> 
     relation.columns.iter().map(values).collect()
 }
 
-/// Passes new rows of a time series to RETURNING. They are read back as if they were written, because a row with an
-/// existing timestamp keeps the columns that the INSERT omits, and an existing table keeps its tags.
+/// Passes the new rows of a time series to RETURNING, as they will look once stored. A query merges them with the
+/// stored data first. This is needed because an overwritten row keeps the columns that the INSERT omits, and an
+/// existing table keeps its tags.
 async fn add_series_rows(
     session: &Session,
     table: &ResolvedObject,

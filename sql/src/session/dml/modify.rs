@@ -29,7 +29,7 @@ const KEYS_MAX: usize = 10_000_000;
 /// The bytes that a DELETE reserves for each row that it lists individually. They cover the row's key and table index,
 /// with copies for the log entry and the row locks.
 const DELETE_BYTES: usize = 32;
-/// The memory per row, in bytes, of the set that detects a row with several join partners.
+/// The bytes of memory reserved for each entry of `RowChanges::seen`.
 const SEEN_BYTES: usize = 40;
 
 impl Session {
@@ -69,7 +69,7 @@ impl Session {
     }
 }
 
-/// The changes that one run of a statement's query has found, before they are written.
+/// The rows that an UPDATE or DELETE is about to change, with any new values. They are collected again on each retry.
 struct RowChanges<'a> {
     target: &'a TargetQuery<'a>,
     /// The row id or timestamp of each changed row.
@@ -77,7 +77,8 @@ struct RowChanges<'a> {
     /// For DELETE, the table of each row, as its number in `tables`.
     ordinals: Vec<u32>,
     tables: TableNumbers,
-    /// With FROM or USING, the table number and key of each row found so far.
+    /// The rows found so far, as table number and key. Used to skip repeats, because the join of `UPDATE … FROM` or
+    /// `DELETE … USING` can return a row several times.
     seen: HashSet<(u32, i64)>,
     /// For UPDATE, the new values.
     updated: StagingBuffer,
@@ -86,7 +87,7 @@ struct RowChanges<'a> {
 }
 
 impl<'a> RowChanges<'a> {
-    /// Runs the query and collects the change of each row.
+    /// Runs the query that finds the rows to update or delete. Collects their keys and, for UPDATE, their new values.
     async fn collect(
         session: &Session,
         target: &'a TargetQuery<'a>,
@@ -119,7 +120,8 @@ impl<'a> RowChanges<'a> {
         Ok(changes)
     }
 
-    /// Keeps only the first join partner of each row, so that no row is changed or counted twice.
+    /// Removes target rows that the query has already returned, so that none is changed or counted twice. A row repeats
+    /// if it matches several rows of the tables in FROM or USING.
     fn remove_repeated_rows(&mut self, batch: RecordBatch) -> Result<RecordBatch> {
         if self.target.statement.sources.is_empty() {
             return Ok(batch);

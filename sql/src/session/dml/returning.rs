@@ -24,7 +24,8 @@ use crate::tables::changed_rows::{ChangedRowsTable, ROW_NUMBER};
 use syntax::build;
 use syntax::pgtype::{OutputColumn, PG_OID, PG_TYPMOD, PgType};
 
-/// The prefix of a column name that marks the start of a FROM or USING table's columns. The table's name follows it.
+/// The name prefix of a separator column. The query of an UPDATE or DELETE returns one separator before the columns of
+/// each table in FROM or USING. For table `t`, it is called `#columns of t`.
 pub(super) const SEPARATOR: &str = "#columns of ";
 
 /// A RETURNING clause, with the changed rows collected so far.
@@ -37,7 +38,8 @@ pub(super) struct Returning<'a> {
 }
 
 impl<'a> Returning<'a> {
-    /// Creates the clause of a statement that writes to `table` and calls it `qualifier`.
+    /// Creates the RETURNING state for a statement that writes to `table`. `qualifier` is the table's name or alias in
+    /// that statement.
     pub(super) fn new(
         session: &Session,
         items: &'a [SelectItem],
@@ -65,7 +67,8 @@ impl<'a> Returning<'a> {
         self.tables[0].star_columns = relation.columns.len();
     }
 
-    /// Adds the tables of FROM or USING. In the output of `planned`, the columns of each follow a [`SEPARATOR`].
+    /// Lets RETURNING read the tables of `UPDATE … FROM` or `DELETE … USING`. Their columns are taken from the output
+    /// of `planned`, where a [`SEPARATOR`] column marks the start of each table.
     pub(super) fn add_sources(&mut self, planned: &PlannedQuery) {
         let outputs: Vec<_> = planned.columns.iter().zip(planned.plan.schema().fields()).collect();
         let field = |(column, field): &(&OutputColumn, &FieldRef)| {
@@ -80,8 +83,8 @@ impl<'a> Returning<'a> {
         }
     }
 
-    /// Adds changed rows. `values` has the [`stored_column_names`] of the written table, and then a separator and the
-    /// columns of each other table.
+    /// Adds changed rows, given as one array per column. The columns of the written table come first, in the order of
+    /// [`stored_column_names`]. Each table of FROM or USING follows, preceded by a [`SEPARATOR`] column.
     pub(super) fn push(&mut self, values: &[ArrayRef]) -> Result<()> {
         let (rows, mut start) = (values.first().map_or(0, |first| first.len()), 0);
         for table in &mut self.tables {
@@ -92,7 +95,8 @@ impl<'a> Returning<'a> {
         Ok(())
     }
 
-    /// Checks the clause and describes the statement. `parameters` are the types inferred from its other clauses.
+    /// Validates the RETURNING clause, and returns the statement's parameter types and result columns. `parameters` are
+    /// the types already inferred from the rest of the statement.
     pub(super) async fn describe(&self, session: &Session, parameters: &[PgType]) -> Result<Description> {
         let planned = self.plan(session, parameters).await?;
         check_one_result_per_row(&planned.plan)?;

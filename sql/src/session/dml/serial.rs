@@ -36,9 +36,10 @@ const ATTEMPTS_MAX: usize = 3;
 #[derive(Default)]
 pub(in crate::session) struct SerialCache(Mutex<HashMap<(Suid, ColumnId), UnusedRange>>);
 
-/// A range of allocated but unused SERIAL values, with the table's ownership term at allocation. The term changes when
-/// the right to write the table moves between the clusters of an active-active pair. The range is then discarded,
-/// because the other cluster may have used its values.
+/// An ownership term, and a range of unused SERIAL values that was allocated during that term.
+///
+/// In an active-active pair, the cluster that owns a table may write to it. The term changes when the owner does. A
+/// range from an older term is discarded, because the other cluster may have used its values.
 type UnusedRange = (Option<u64>, Range<i64>);
 
 /// Returns whether a column's default is `nextval(…)`.

@@ -74,7 +74,7 @@ impl<'a> TargetQuery<'a> {
         session.plan_context().with_target_columns(std::iter::repeat_n(None, self.key_columns()).chain(assigned))
     }
 
-    /// Returns the statement's RETURNING clause without any rows yet, if it has one.
+    /// Creates an empty collector for the rows of RETURNING. Returns `None` if the statement has no such clause.
     pub(super) fn returning(&self, session: &Session, planned: &PlannedQuery) -> Result<Option<Returning<'a>>> {
         let Modification { table, returning, .. } = self.statement;
         if returning.is_empty() {

@@ -199,8 +199,8 @@ impl PlanCache {
         entry.plans.push(Arc::new(known));
     }
 
-    /// Counts a cache hit whose preparation took the time `planning`. If the cache key `text` is given, the hit allows
-    /// one more plan to be built for that key.
+    /// Records a cache hit, and the time spent preparing the statement. If the cache key `text` is given, its entry
+    /// earns the credit to build one more plan, up to [`CREDIT_MAX`].
     pub(in crate::session) fn record_hit(&self, text: Option<&str>, planning: Duration) {
         self.hits.add(planning);
         if let Some(text) = text

@@ -276,8 +276,7 @@ enum ParameterizeLevel {
     Texts,
     /// Strings and numbers that are compared with columns become parameters of the cached plan.
     Numbers,
-    /// The LIMIT and OFFSET counts become parameters of the cached plan, as well as strings and numbers that are
-    /// compared with columns.
+    /// Like `Numbers`, but the values of LIMIT and OFFSET also become parameters of the cached plan.
     Counts,
 }
 

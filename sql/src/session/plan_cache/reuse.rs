@@ -115,7 +115,8 @@ impl PlanCell {
         std::mem::replace(&mut plan.has_run, true) && plan.template.is_none() && !plan.template_failed
     }
 
-    /// Keeps a plan only if a later execution can reuse it. A plan that sees uncommitted writes would keep them in memory.
+    /// Stores `planned` if a later execution can reuse it. Other plans are not stored, because they may refer to
+    /// uncommitted writes and would keep those from being freed.
     pub(in crate::session) fn store_if_reusable(&self, planned: &PlannedQuery) {
         if planned.is_cacheable() {
             self.store_plan(planned);
@@ -134,9 +135,10 @@ impl PlanCell {
 }
 
 impl Session {
-    /// Tries to plan a query with the fast planner, which bypasses DataFusion's. Returns `None` if DataFusion's planner
-    /// should be used instead: for an unsupported query, for a repeated one whose plan should be cached, and for an
-    /// invalid one whose error must be reported.
+    /// Tries to plan a query on the fast path, without DataFusion's planner.
+    ///
+    /// Returns `None` if the caller should use DataFusion's planner. That planner handles unsupported queries and
+    /// reports the errors of invalid ones. It also plans repeated queries, so that their plans can be cached.
     ///
     /// # Errors
     ///

@@ -151,7 +151,7 @@ impl Transaction {
         if self.bytes + bytes > BUFFERED_BYTES_MAX {
             fail!(
                 OutOfMemory,
-                "the transaction exceeds the limit of {} MiB of uncommitted writes",
+                "the transaction exceeds the limit of {} MiB of uncommitted writes: use smaller transactions",
                 BUFFERED_BYTES_MAX >> 20
             );
         }

@@ -106,8 +106,8 @@ impl UncommittedRows {
         }
     }
 
-    /// Applies an UPDATE to rows that the same transaction inserted, by overwriting their values in the buffered
-    /// changes `folded`. `new` holds the new values, and `keys` the ids of the rows that they belong to.
+    /// Applies an UPDATE to rows that the same transaction inserted. `keys` are the ids of the updated rows, and `new`
+    /// holds their new values. The rows are overwritten in `folded`, the list of changes to commit.
     fn update(&mut self, new: &RowBatch, keys: &[i64], folded: &mut [Change]) -> Result<()> {
         let mut pairs: HashMap<usize, Vec<(usize, usize)>> = HashMap::new();
         for (from, key) in keys.iter().enumerate().filter(|(_, key)| **key >= UNCOMMITTED_ROW_ID) {
@@ -145,7 +145,7 @@ impl UncommittedRows {
 /// Overwrites cells of `rows` with those of `new`. Each pair `(to, from)` copies row `from` of `new` to row `to` of
 /// `rows`.
 fn overwrite(rows: &mut RowBatch, new: &RowBatch, pairs: &[(usize, usize)]) -> Result<()> {
-    let altered = || error!(SerializationFailure, "the table was altered by another session during this transaction");
+    let altered = || error!(SerializationFailure, "another session altered an updated table: retry the transaction");
     if rows.version != new.version {
         return Err(altered());
     }

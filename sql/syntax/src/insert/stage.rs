@@ -87,7 +87,7 @@ struct StagedRows {
     last_time: (String, i64),
     /// The previous row's index into `tables`. It predicts the next row's table, as tables tend to repeat in order.
     last_table: u32,
-    /// Whether `take` must copy `tables` instead of emptying it, because a [`RowTarget`] holds an index into it.
+    /// Whether a [`RowTarget`] holds an index into `tables`. If so, `tables` must be kept when the rows are taken out.
     keeps_tables: bool,
     /// The approximate memory used by the table names, in bytes.
     table_bytes: usize,
@@ -402,8 +402,8 @@ impl RowStage {
         self.column(target, slot).map(|column| column.data_type)
     }
 
-    /// Preallocates memory for about `rows` rows. Does nothing if the stage has several relations, because it is
-    /// unknown how the rows are divided among them.
+    /// Preallocates memory for about `rows` rows. Does nothing if the statement writes to several relations, because
+    /// each one's share of the rows is unknown.
     pub fn reserve_rows(&mut self, target: &RowTarget, rows: usize) {
         if let ([of], 0) = (&mut self.relations[..], target.relation) {
             of.expected_rows = rows.min(RESERVED_ROWS_MAX);
@@ -432,9 +432,9 @@ impl RowStage {
         }
     }
 
-    /// Adds the leading values of `text` to the current row, starting with the row's value number `from`. Stops at the
-    /// first that is not a short number, a repeated timestamp or a table name, which are the common cases. Returns the
-    /// number of values added, and the byte offset of the comma or parenthesis after the last one.
+    /// Adds values from the start of `text` to the current row, which already has `from` values. Handles only short
+    /// numbers, repeated timestamps and table names, and stops at anything else. Returns the number of values added,
+    /// and the byte offset of the comma or parenthesis after the last one.
     pub fn put_plain(&mut self, target: &RowTarget, from: usize, text: &str) -> (usize, usize) {
         let rows = &mut self.relations[target.relation];
         let (mut taken, mut end, mut at) = (0, 0, 0);

@@ -25,8 +25,8 @@ impl Coercer<'_> {
         self.coerce_time_operand_or(anchor, expr, |time, other| undefined_operator(time, "=", other))
     }
 
-    /// Converts `expr` as [`Self::coerce_time_operand`] does. If the types cannot be compared, `mismatch` builds the
-    /// error from the types of `anchor` and `expr`.
+    /// Converts `expr` for a comparison with the timestamp `anchor`, like [`Self::coerce_time_operand`]. If their types
+    /// cannot be compared, calls `mismatch` with both types to build the error.
     pub(super) fn coerce_time_operand_or(
         &self,
         anchor: &Expr,

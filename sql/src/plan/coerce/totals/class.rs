@@ -47,8 +47,8 @@ impl NumberClass {
         }
     }
 
-    /// Returns the number class of an expression whose operands have `classes`. It is the one declared last in the
-    /// enum: an integer plus a numeric is a numeric.
+    /// Returns the class that results from combining operands of the given `classes`. The greatest of them wins, in the
+    /// order of the enum's variants. For example, an integer plus a numeric is a numeric.
     pub(super) fn common<'a>(classes: impl IntoIterator<Item = &'a Self>) -> Self {
         classes.into_iter().copied().max().unwrap_or(Self::Other)
     }

@@ -15,8 +15,8 @@ use super::exact::{INTEGER, NAME};
 use crate::plan::coerce::cast_to;
 use crate::plan::outer_aggregates::{add_calls, find_aggregation};
 
-/// Replaces each sum or average of bigints that a select list converts to numeric with an aggregate that is computed in
-/// numerics from the start. `class_of` returns the number class of an input column.
+/// Makes sums and averages of bigints accumulate in `numeric`, if the select list converts their results to that type.
+/// This avoids overflow and lost digits. `class_of` returns the [`NumberClass`] of an input column.
 pub(super) fn widen_aggregates(
     mut plan: LogicalPlan,
     class_of: impl Fn(&Column) -> NumberClass,
