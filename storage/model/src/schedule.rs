@@ -90,7 +90,7 @@ pub enum ScheduleChange {
     Advance {
         /// The id of the schedule.
         id: u64,
-        /// The status that the schedule must still have. Otherwise the change is ignored.
+        /// The expected current status. If the schedule has a different status, the update is ignored.
         from: ScheduleStatus,
         /// The new status.
         to: ScheduleStatus,

@@ -36,8 +36,8 @@ const HAS_SUM: u8 = 4;
 const HAS_FIRST: u8 = 8;
 const HAS_LAST: u8 = 16;
 
-/// The number of a block's first chunk (a separately stored group of encoded columns). It holds the row keys
-/// (timestamps), and usually also the row versions, which are stored only if they are not all equal.
+/// The number of a block's first chunk. A chunk is a group of encoded columns that are stored together. The first one
+/// holds the row keys (timestamps), and usually the row versions too; see [`Header::versions_chunk`].
 pub const KEYS_CHUNK: u16 = 0;
 
 /// A decoded block header.

@@ -423,8 +423,8 @@ pub(super) struct CellBitmaps {
     /// The number of cells decoded before the first vector with a NULL or unwritten cell. They need no bitmaps. Usually
     /// this covers the whole column.
     plain: usize,
-    /// One entry for each vector from the first one with a NULL or unwritten cell onwards: its row count, a bitmap of
-    /// the cells with a value (`None` if all have one), and a bitmap of the unwritten cells (`None` if there are none).
+    /// The (row count, validity bitmap, absence bitmap) of each vector after the first `plain` cells. The validity
+    /// bitmap is `None` if all cells have a value. The absence bitmap is `None` if all cells were written.
     rest: Vec<(usize, Bits, Bits)>,
 }
 

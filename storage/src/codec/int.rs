@@ -36,8 +36,8 @@ const CENTRED: u8 = 0x10;
 /// The maximum number of distinct values for dictionary-encoding integers. With more, an index into the dictionary
 /// takes nearly as many bits as a bit-packed value.
 const DICTIONARY_MAX: usize = 64;
-/// The estimated overhead in bits of one patch, which stores the high bits of an outlier that exceeds the bit-packing
-/// width. It covers the outlier's index and the unused bits of a varint.
+/// The estimated overhead of one patch, in bits. A patch stores the high bits of a value that does not fit the
+/// bit-packing width. The overhead consists of that value's index and the unused bits of a varint.
 const PATCH_BITS: usize = 20;
 
 /// The chosen mode, base and bit width for packing a vector, with the estimated size in bits.
@@ -282,9 +282,10 @@ fn plan_mode(values: &[i64], mode: u8, extra: usize) -> PackingPlan {
     plan
 }
 
-/// A shortcut for choosing the bit-packing width. Returns the total bits of packing each `value - min` in `spread`
-/// bits, if so many values need all these bits (as is usual) that a narrower width plus separately stored outliers
-/// cannot be smaller. `None` means that the caller must compare the widths.
+/// Returns the size in bits of packing every `value - min` at the full width, `spread` bits. Returns `None` if a
+/// narrower width with patches for the outliers might be smaller. The caller must then compare the widths.
+///
+/// Usually so many values need the full width that this check saves the comparison.
 fn unpatched_bits(values: &[i64], min: i64, spread: u32) -> Option<usize> {
     let Some(highest) = spread.checked_sub(1) else { return Some(0) };
     let high: usize = values.iter().map(|value| (value.wrapping_sub(min) as u64 >> highest) as usize).sum();

@@ -64,8 +64,8 @@ impl Keys {
         }
     }
 
-    /// Binary-searches `rows`, whose keys must ascend, for the first row whose key fails the predicate `before`. If
-    /// only some keys were decoded, earlier rows count as passing and later rows as failing.
+    /// Returns the first of `rows` whose key makes `before` false, by binary search. The keys must ascend. If only a
+    /// range of keys was decoded, `before` counts as true below that range and as false above it.
     pub fn partition_point(&self, rows: Range<usize>, before: impl Fn(i64) -> bool) -> usize {
         let known = self.rows();
         let (mut low, mut high) = (rows.start.max(known.start), rows.end.min(known.end));

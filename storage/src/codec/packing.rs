@@ -71,8 +71,8 @@ fn unpack_lanes(packed: &[u8], width: usize, values: &mut [i64]) {
     }
 }
 
-/// Unpacks 16 consecutive values, starting at index `16 * step`, into `target`. Each comes from one of the 16
-/// interleaved bit streams (lanes) in `words`.
+/// Unpacks the 16 values that start at index `16 * step` into `target`. `words` holds 16 interleaved bit streams
+/// (lanes), and each lane supplies one value.
 #[inline]
 fn unpack_step(words: &[[u8; 8]], width: usize, step: usize, target: &mut [i64; LANES]) {
     let mask = u64::MAX >> (64 - width);

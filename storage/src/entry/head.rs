@@ -140,8 +140,7 @@ pub(super) mod first {
         columns: Vec<HeadColumn>,
     }
 
-    /// The number of rows in a written batch, and whether their keys are stored in the log entry or assigned later, in
-    /// format version 1.
+    /// The form of [`super::HeadKeys`] in format version 1. Both variants hold the number of rows.
     #[derive(Debug, Deserialize)]
     enum HeadKeys {
         Given(u64),

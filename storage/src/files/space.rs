@@ -23,8 +23,8 @@ const RESERVE: &str = "reserve";
 /// size divided by `RESERVE_DIVISOR`.
 const RESERVE_BYTES: u64 = 32 << 20;
 const RESERVE_DIVISOR: u64 = 32;
-/// The step in bytes by which the reserve file (emergency disk space) grows as unflushed rows accumulate. The reserve
-/// must have room to flush them, because a DROP frees no space before that flush.
+/// The file that reserves emergency disk space grows in steps of this many bytes. It must reserve enough to flush the
+/// rows in memory, because a DROP frees no space until they are flushed.
 const RESERVE_STEP: u64 = 8 << 20;
 /// The free disk space below which writes of rows are rejected. The reserve file does not count as free. The threshold
 /// is capped at the disk size divided by `FREE_DIVISOR`.
@@ -73,7 +73,7 @@ impl DiskSpace {
                 if let Err(fault) = std::fs::remove_file(kept)
                     && fault.kind() != ErrorKind::NotFound
                 {
-                    tracing::warn!(%fault, "could not release the reserved disk space");
+                    tracing::warn!(%fault, "disk is nearly full, and the reserve file could not be deleted");
                 }
             }
             return !self.full.swap(true, Ordering::AcqRel);

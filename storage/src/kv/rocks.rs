@@ -28,8 +28,8 @@ const META_BUFFER_BYTES: usize = 64 << 20;
 /// The size limit of one metadata memtable. It is lowered to an eighth of the limit for all metadata memtables if that
 /// is less.
 const META_WRITE_BUFFER_BYTES: usize = 8 << 20;
-/// The minimum, however small the block cache, for the size limit of one RocksDB metadata memtable and for the limit of
-/// all of them together.
+/// The lower bound for two size limits: that of one RocksDB metadata memtable, and that of all of them together. Both
+/// limits shrink with the block cache, but not below this.
 const META_BUFFER_BYTES_MIN: usize = 1 << 20;
 /// The disk space that RocksDB preallocates for its write-ahead log and its MANIFEST, which hold only a few KB. The
 /// default takes 13 MB per vnode, which prevents a start on a full disk.
@@ -37,8 +37,8 @@ const PREALLOCATION_BYTES: usize = 1 << 20;
 /// The minimum for RocksDB's limit on the open files of one vnode. It applies even if the process has a low file
 /// descriptor limit.
 const OPEN_FILES_MIN: u64 = 256;
-/// Divides the process's file descriptor limit to give the number of files that one vnode may keep open, which is at
-/// least [`OPEN_FILES_MIN`]. With a high limit, reads of old data need not reopen their files.
+/// One vnode may keep `limit / OPEN_FILES_DIVISOR` files open, but at least [`OPEN_FILES_MIN`]. `limit` is the
+/// process's file descriptor limit. If it is high, reads of old data need not reopen their files.
 const OPEN_FILES_DIVISOR: u64 = 256;
 
 /// The maximum time that opening a store waits for its previous instance to finish closing.

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use model::Suid;
 use serde::{Deserialize, Serialize};
 
-/// Maps each relation's current id (suid) to the id that it had before a restore, under which a restored run file still
-/// stores its rows. Stored rows with an id that is not in the map belong to dropped relations.
+/// Maps each relation's current id (suid) to its id before a restore. Restored run files still use the old ids. If a
+/// stored id is not among the map's values, its relation was dropped.
 pub(crate) type SuidMap = Arc<BTreeMap<Suid, Suid>>;
 
 /// The relation id translations needed to read run files written before a restore, which gives relations new ids. There
@@ -23,8 +23,8 @@ impl Aliases {
         self.0.range(run.saturating_add(1)..).next().map(|(_, stored)| stored)
     }
 
-    /// Returns the id translations that apply after another restore, in which `suids` maps each relation's previous id
-    /// to its new one. `runs` are the numbers of the existing run files, and `next` is the first unused number.
+    /// Returns these id translations, updated for a further restore. `suids` maps each relation's id before that
+    /// restore to its new id. `runs` are the numbers of the existing run files, and `next` is the first unused number.
     pub(crate) fn after_restore(
         &self,
         suids: &BTreeMap<Suid, Suid>,

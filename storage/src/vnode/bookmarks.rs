@@ -26,8 +26,8 @@ impl Bookmarks {
         self.acks.values().map(|heard| heard.index).min().unwrap_or(ReaderAck::ALL)
     }
 
-    /// Returns false if `entry` was copied from another log and does not come after the last entry applied from there.
-    /// On a standby it must be the very next entry, because a leader change may have lost one in between.
+    /// Returns whether `entry` arrives in order. Only entries copied from another log are checked: each must come after
+    /// the last entry applied from that log. A standby also rejects gaps, because a leader change can lose an entry.
     pub(super) fn is_in_sequence(&self, entry: &Entry) -> bool {
         let Some(Operation::SourcePosition(new)) = entry.operations.last() else { return true };
         self.sources.get(&(new.source, new.vgroup)).is_none_or(|known| match new.source {

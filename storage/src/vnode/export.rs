@@ -43,14 +43,13 @@ pub struct ExportedRun {
     pub times: Option<TimeRange>,
 }
 
-/// What to replace in a vnode that is restored into another database: its relation ids, and its recorded positions of
-/// log readers and log replay.
+/// The new relation ids and [`Bookmarks`] for a vnode that is restored into another database.
 #[derive(Clone, Debug, Default)]
 pub struct IdRemap {
     /// Maps the old id of each relation to its new id; relations that are not listed are dropped. `None` keeps all
     /// relations with their old ids, so that replay of the original database's log can continue.
     pub suids: Option<BTreeMap<Suid, Suid>>,
-    /// The positions of log readers and log replay that the restored vnode starts with, in place of the exported ones.
+    /// Replaces the exported bookmarks, which tell how far the vnode's log was read and other logs were replayed.
     pub bookmarks: Bookmarks,
 }
 

@@ -98,8 +98,7 @@ pub(crate) struct Changes {
     gaps: BTreeSet<Suid>,
     retries: RetryChanges,
     bookmarks: Option<Bookmarks>,
-    /// A pair of whether the active-active replication state changed since the last flush, and that state (`None`
-    /// without replication).
+    /// The active-active replication state, if any. The flag is true if it changed since the last flush.
     pairing: (bool, Option<ReplicationState>),
     histories: Vec<(Arc<str>, Option<History>)>,
     counters: Counters,
@@ -251,9 +250,10 @@ pub(crate) fn ensure_identity(
     }
 }
 
-/// Returns the metadata changes that turn a copy of a vnode's store into one half of a vgroup split. The new vnode
-/// keeps only the tables in the hash range of `options`, and starts a new log with `membership` applied at `position`.
-/// `inherited` is the first run file number that the original vnode did not use.
+/// Returns the metadata changes that turn a copied store into a new vnode during a vgroup split.
+///
+/// The new vnode keeps only the tables in the hash range of `options`. It starts a new log, with `membership` applied
+/// at `position`. Run files numbered below `inherited` come from the original vnode.
 pub(crate) fn split_batch(
     store: &dyn BlockStore,
     options: &VnodeOptions,
@@ -309,8 +309,8 @@ pub(crate) fn split_batch(
     Ok(batch)
 }
 
-/// Returns the metadata changes that reassign a restored store to another database, and the translations from new to
-/// old relation ids that are needed to read its run files. `runs` are the numbers of these files.
+/// Returns the metadata changes that reassign a restored store to another database. Also returns the maps from new to
+/// old relation ids, because the run files still use the old ids. `runs` are the numbers of these files.
 pub(crate) fn remap_batch(
     store: &dyn BlockStore,
     options: &VnodeOptions,

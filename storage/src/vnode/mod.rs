@@ -154,8 +154,8 @@ struct Inner {
     touched: BTreeMap<i32, u64>,
     /// The version (hybrid logical clock timestamp) of the last log entry that has been flushed.
     durable_clock: u64,
-    /// The value of [`State::horizon`] at the last flush. Every change with a version up to this one is on disk, and
-    /// active-active replication can deliver no more such changes.
+    /// The value of [`State::horizon`] at the last flush. All changes up to this version are on disk. Any change that
+    /// still arrives from the partner cluster has a higher version.
     durable_horizon: u64,
     /// The Raft membership as of the last flush.
     durable_membership: Option<(Position, Bytes)>,
@@ -344,9 +344,9 @@ impl Vnode {
         self.run_compactions(true).map(drop)
     }
 
-    /// Compacts the time buckets that overlap the range of `compaction`, a handle for progress and cancellation. Plain
-    /// (relational) tables are included only if the range is unbounded. Blocks until done, and obeys the compaction
-    /// rate limit.
+    /// Compacts the time buckets that overlap the range of `compaction`. That handle also reports progress and allows
+    /// cancellation. Plain (relational) tables are included only if the range is unbounded. The call obeys the
+    /// compaction rate limit, and blocks until done.
     ///
     /// # Errors
     ///
@@ -615,9 +615,9 @@ impl Inner {
         }
     }
 
-    /// Returns the ranges of row versions that a flush or compaction of `bucket` cannot see, and so must not merge
-    /// across: those of runs other than its inputs, `merged` (empty for a flush), and those above `horizon`, which may
-    /// still arrive.
+    /// Returns the ranges of row versions that a flush or compaction of `bucket` must not merge across. They cover the
+    /// runs that it does not read, and all versions above `horizon`, which may still arrive. `merged` lists the runs
+    /// that it does read, and is empty for a flush.
     fn version_gaps(&self, bucket: i32, merged: &[Arc<Run>], horizon: u64) -> VersionGaps {
         let runs = self.runs.get(&bucket).into_iter().flatten();
         let others = runs.filter(|run| !merged.iter().any(|own| Arc::ptr_eq(own, run)));

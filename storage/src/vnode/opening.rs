@@ -80,16 +80,16 @@ impl StoreContents {
     }
 }
 
-/// Opens the store of a vnode. If the end of RocksDB's log is unreadable, that end is discarded, but only after
-/// checking that no more was lost than an interrupted write explains. Otherwise it fails as damaged.
+/// Opens the store of a vnode. An unreadable tail of RocksDB's log is discarded if an interrupted write can explain the
+/// loss. If more was lost, the store is reported as damaged.
 fn open_store(dir: &Path, options: &VnodeOptions, env: &StorageEnv, place: &str) -> Result<Arc<dyn BlockStore>, Halt> {
     let Some(TornStore { log, store }) = env.open_if_torn(dir)? else { return env.open_store(dir, LogTail::Intact) };
     let found = StoreContents::read(&store, env, place)?;
     let whole = found.check(options.log.as_ref(), place).and_then(|()| found.check_last_flush(place));
     whole.map_err(|halt| Halt::corrupt(format!("{} cannot be read to its end, and {halt}", log.display())))?;
     drop((found, store));
-    tracing::warn!(log = %log.display(), "the end of a RocksDB log is unreadable, probably after a power failure: the lost changes will be \
-         replayed from the vnode's log");
+    tracing::warn!(log = %log.display(), "the end of a RocksDB log is unreadable, probably after a power \
+         failure: the lost changes will be replayed from the vnode's Raft log");
     env.open_store(dir, LogTail::Torn)
 }
 

@@ -52,8 +52,8 @@ pub struct VnodeOptions {
     pub comp: u8,
     /// The compression options of individual columns.
     pub columns: ColumnOptions,
-    /// The Raft vote and entry range that the write-ahead log holds for this vnode. Opening the vnode compares them
-    /// with its flushed state to detect lost data. `None` skips that check.
+    /// The state of this vnode's Raft log: its vote and its range of entries. When the vnode is opened, this is
+    /// compared with the flushed data to detect a loss. `None` skips that check.
     pub log: Option<GroupState>,
     /// How long a time bucket must receive no rows before it is compacted into one run. It is counted in calls of
     /// [`super::Vnode::schedule_compactions`], which come about once a second.
@@ -171,8 +171,8 @@ pub struct EnvOptions {
     pub workers: usize,
     /// The number of compaction threads, which is also the maximum number of concurrent compactions.
     pub merge_workers: usize,
-    /// The rate at which all compactions together may read blocks during ingestion, in bytes per second. The rate is
-    /// lower during a flush, and higher while nothing is ingested or runs pile up. 0 means unlimited.
+    /// The base limit on the bytes per second that all compactions together may read. 0 means unlimited. The actual
+    /// limit is lower during a flush. It is higher while no rows are written, or when run files pile up.
     pub merge_bytes_per_second: u64,
 }
 

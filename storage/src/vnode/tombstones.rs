@@ -33,9 +33,9 @@ impl Tombstones {
         ranges.chain(self.keys.values()).filter(|at| **at > version).count()
     }
 
-    /// Records a delete of the time `range` at `version`, for the series `sids` or for all series if `None`. Existing
-    /// range tombstones of the same series that lie inside `range` are dropped as redundant, unless their version
-    /// exceeds `replaces`.
+    /// Adds a tombstone with `version` for the time `range`. It applies to the series `sids`, or to all for `None`. It
+    /// replaces each range tombstone of the same series that lies inside `range` and whose version is at most
+    /// `replaces`.
     pub(crate) fn delete_range(&mut self, sids: Option<&[u32]>, range: TimeRange, version: u64, replaces: u64) {
         let add = |list: &mut Vec<(TimeRange, u64)>| {
             list.retain(|(old, at)| old.min < range.min || old.max > range.max || *at > replaces);

@@ -79,7 +79,7 @@ impl WriterThread {
             && thread.thread().id() != std::thread::current().id()
             && thread.join().is_err()
         {
-            tracing::error!("the write-ahead log writer thread panicked");
+            tracing::error!("the write-ahead log writer thread panicked: this is a bug in the server");
         }
     }
 }
@@ -431,8 +431,8 @@ impl GroupLog {
         self.group.core.lock().position_at(index)
     }
 
-    /// Returns how many entries this group has after log index `index`, and the number and size of the full segment
-    /// files that keeping them prevents from being reused.
+    /// Returns the cost of keeping this group's entries after log index `index`. The result counts these entries, and
+    /// the full segment files that cannot be reused because of them.
     #[must_use]
     pub fn backlog(&self, index: u64) -> Backlog {
         let (entries, place) = {

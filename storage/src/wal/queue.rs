@@ -84,8 +84,9 @@ impl Op {
     }
 }
 
-/// The number of low bits of a record's serial number that count a group's records. The high bits identify the server
-/// start after which the group was created, so that a recreated group never repeats a number.
+/// The number of low bits in a record's serial number that count the records of its Raft group. The high bits identify
+/// the server run in which the group was created. A group that is recreated after a restart therefore repeats no
+/// number.
 pub(crate) const RUN_SHIFT: u32 = 32;
 
 /// The queued operations, and the error that halted the log.
@@ -105,8 +106,7 @@ pub(crate) struct SharedState {
     pub(crate) capacity: Semaphore,
     pub(crate) groups: Mutex<BTreeMap<VgroupId, Arc<Group>>>,
     pub(crate) segments: Mutex<BTreeMap<u64, Arc<Segment>>>,
-    /// The record serial number from which Raft groups created since this server start begin counting. It exceeds all
-    /// numbers used before that start.
+    /// The initial record serial number for new Raft groups. It exceeds all numbers used before the log was opened.
     serial_base: u64,
     /// The last record serial number of each Raft group dropped since the log was opened. A group that is recreated
     /// continues from there.

@@ -147,8 +147,8 @@ struct SegmentReplay<'a> {
     /// The number of Raft groups identified so far from the records at the start of the segment. If it stays below the
     /// count in the segment header, damage has hidden a group.
     opened: u32,
-    /// The byte range of the write batch being replayed, and the Raft groups with records in it, to which damage in
-    /// that range is attributed. `None` if these are unknown.
+    /// The byte range of the write batch being replayed, and the Raft groups that have records in it. Damage in that
+    /// range is attributed to these groups. `None` if the range or the groups are unknown.
     batch: Option<(Range<u64>, Vec<VgroupId>)>,
 }
 

@@ -124,12 +124,13 @@ impl SegmentPool {
         let pool = Arc::clone(self);
         let prepare = move || {
             if let Err(halt) = pool.create(pool.segment_bytes).and_then(|file| pool.recycle(file)) {
-                tracing::warn!(%halt, "could not create a write-ahead log segment in advance");
+                tracing::warn!(%halt, "could not create a spare write-ahead log segment: will retry when needed");
             }
             pool.preparing.store(false, Ordering::Release);
         };
         if let Err(error) = std::thread::Builder::new().name("wal-prepare".into()).spawn(prepare) {
-            tracing::warn!(%error, "could not start the thread that creates write-ahead log segments in advance");
+            tracing::warn!(%error, "could not start the thread that creates write-ahead log segments in advance: \
+                 the next segment will be created when it is needed");
             self.preparing.store(false, Ordering::Release);
         }
     }

@@ -48,9 +48,10 @@ pub struct GroupState {
 }
 
 impl GroupState {
-    /// Checks that this log can continue from a stored state that has applied the entries up to `applied`. Returns an
-    /// error text if needed entries are missing, and otherwise `None`. A crash cannot cause that: the state or the log
-    /// has lost data or is an old copy.
+    /// Returns an error text if this log lacks entries that the stored state needs, and otherwise `None`. `applied` is
+    /// the last entry that the state includes.
+    ///
+    /// A crash cannot cause such a gap. It means that the state or the log has lost data, or is an old copy.
     #[must_use]
     pub fn describe_gap(&self, applied: Option<Position>) -> Option<String> {
         let has = applied.map_or("no entries".to_owned(), |applied| format!("entries up to {applied}"));
@@ -123,9 +124,9 @@ pub struct Recovery {
     /// The segment file and byte range of the torn, unsynced tail that was discarded, if there was one. This is normal
     /// after a power failure.
     pub torn: Option<(String, Range<u64>)>,
-    /// The file locations of damage that belongs to no single Raft group, because it is in the WAL's bookkeeping
-    /// records or may span records of any group. Groups that may have lost a record are also reported as damaged in
-    /// `groups`.
+    /// The file locations of damage that cannot be attributed to one Raft group. Such damage is in the WAL's own
+    /// bookkeeping records, or may cover records of any group. Each group that may have lost a record is also reported
+    /// as damaged in `groups`.
     pub unattributed_damage: Vec<String>,
 }
 

@@ -46,8 +46,7 @@ struct BatchEntry {
 #[derive(Default)]
 struct PendingBatch {
     bytes: Vec<u8>,
-    /// The number of Raft group ids for which space is reserved in the record that starts the batch and lists its
-    /// groups.
+    /// The number of Raft group ids that fit into the batch's leading record, which lists the groups in the batch.
     group_slots: usize,
     groups: BTreeSet<VgroupId>,
     entries: Vec<BatchEntry>,
@@ -143,7 +142,7 @@ impl Writer {
     pub(crate) fn step(&mut self, now_ms: u64) -> Option<u64> {
         self.ops.append(&mut self.shared.take());
         if let Err(halt) = self.process_queue(now_ms) {
-            tracing::error!(%halt, "write-ahead log halted: every vnode of this dnode must be reopened");
+            tracing::error!(%halt, "write-ahead log halted: this dnode cannot write until the log is reopened");
             self.fail(&halt);
         }
         self.sync_due_ms
@@ -374,8 +373,9 @@ impl Writer {
         Ok(())
     }
 
-    /// Preallocates disk blocks by writing zeros past the end of the log, once the log has outgrown the allocated part
-    /// of the file. The coming sync must allocate blocks anyway, and the following ones then need not.
+    /// Preallocates disk blocks by writing zeros past the end of the log. It does so only when the log has outgrown the
+    /// allocated part of the file. The next sync must then allocate blocks anyway, and allocating extra ones makes
+    /// later syncs cheaper.
     fn allocate_ahead(&mut self) -> Result<(), Halt> {
         let ActiveSegment { segment, end, allocated, .. } = &mut self.active;
         let ahead = ZEROS_AHEAD.min(usize::try_from(segment.length.saturating_sub(*end)).unwrap_or(ZEROS_AHEAD));

@@ -34,8 +34,8 @@ use crate::vnode::{BATCH_ROWS_MAX, Vnode};
 /// too large for one entry of its log.
 const PAGE_BYTES: usize = if cfg!(test) { 600 } else { 2 << 20 };
 
-/// The bytes counted towards a replication batch's size limit for examining a row or table, even if it is not sent.
-/// This bounds the time spent on one batch, however few changes are found.
+/// Each examined row or table counts as this many bytes towards a batch's size limit, even if it is not sent. This
+/// bounds the time spent on a batch when few changes are found.
 const SKIPPED_ITEM_BYTES: usize = 1;
 
 /// The number of rows read at a time when the receiving cluster also asked for table definitions. It is small because
@@ -52,17 +52,17 @@ pub struct PullRequest {
     /// The position up to which the requesting cluster already has the changes to the requested tables. `None` requests
     /// an initial copy of all data.
     pub after: Option<ReplicationPosition>,
-    /// The row version from which the requesting cluster replicates individual changes over this link. Older data is
-    /// transferred as whole rows, by the initial copy.
+    /// The link's starting version in the requesting cluster. Newer changes are replicated individually. Older data is
+    /// sent as whole rows, in the initial copy.
     pub floor: u64,
     /// The cursor returned with the previous batch of changes, to continue that transfer. `None` starts a new transfer
     /// of all changes since `after`.
     pub cursor: Option<Cursor>,
     /// Whether rows must come with the descriptions of their tables, because the sink lacks some of them.
     pub include_tables: bool,
-    /// Whether to also send changes made after this multi-batch transfer (round) began. Otherwise a row that was
-    /// overwritten meanwhile arrives only in the next round. It is set when writers wait for the receiving cluster's
-    /// acknowledgement.
+    /// Whether to include changes made after the current round began. A round is one transfer of several batches. If
+    /// false, a row that is overwritten during a round arrives only in the next one. The flag is set when writers wait
+    /// for the receiving cluster's acknowledgement.
     pub eager: bool,
 }
 
@@ -76,8 +76,8 @@ pub struct Cursor {
     next: RoundPhase,
 }
 
-/// What a transfer of changes to the partner cluster sends next (tables, then rows, then deletes), and where within
-/// that it resumes.
+/// The phase of a transfer to the partner cluster, with the point at which to resume that phase. A transfer sends
+/// tables, then rows, then deletes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum RoundPhase {
     /// Send the definitions of all tables, starting at this series id. This phase occurs only in the initial copy to a
@@ -86,8 +86,8 @@ enum RoundPhase {
     /// Send the tables that were created, dropped or retagged, resuming after this pair of change version and table
     /// name.
     Histories(HistoryKey),
-    /// Send changed rows, starting with this relation and continuing with those of higher ids. The option holds the
-    /// series id and key of the last row already processed in this relation.
+    /// Send changed rows, in order of relation id, starting with this relation. The second field is the (series id,
+    /// key) of its last processed row, if any.
     Rows(Suid, Option<(u32, i64)>),
     Deletes(Option<TombstoneKey>),
     Done,
@@ -122,8 +122,8 @@ struct VersionFilter {
     /// The version given to the rows that this vnode received in the partner cluster's initial copy. The initial copy
     /// in the other direction skips them, so that they are not sent back.
     copied: Option<u64>,
-    /// All rows with a version up to this one came from the partner cluster, so the initial copy does not send them
-    /// back. It is 0 if that is not known of any rows.
+    /// All rows up to this version came from the partner cluster, so the initial copy does not send them back. 0 if no
+    /// such version is known.
     returned: u64,
 }
 
@@ -328,9 +328,9 @@ impl PageBuilder<'_> {
         Ok(RoundPhase::Deletes(None))
     }
 
-    /// Starts reading the rows of `view` that may have to be sent to the partner cluster, and returns the reader and
-    /// its columns. It resumes near `done`, the series id and key of the last row processed. Row versions that the
-    /// partner lacks are returned separately instead of being merged.
+    /// Starts a merge of the rows in `view` that the partner cluster may need. Returns the merge and its columns.
+    /// Reading resumes near `done`, the (series id, key) of the last processed row. The merge does not combine row
+    /// versions that the partner lacks.
     fn start_merge(&self, mut view: View, done: Option<(u32, i64)>) -> Result<(SeriesMerge, Vec<ScanColumn>), Halt> {
         let sieve = self.filter;
         let mut runs: Vec<_> = view.runs.iter().filter(|run| sieve.may_pass(run.header.version_max)).collect();
@@ -429,9 +429,10 @@ impl PageBuilder<'_> {
         columns
     }
 
-    /// Adds the deletes that sort after `done` to the outgoing batch, and returns where to continue. Deletes are sent
-    /// after all rows: a row deleted during the transfer is not sent, so its delete must still remove the receiver's
-    /// older version.
+    /// Adds the deletes that sort after `done` to the outgoing batch, and returns where to continue.
+    ///
+    /// Deletes are sent after all rows. If a row is deleted during the transfer, the row is not sent. The receiver may
+    /// have an older version of it, and so still needs the delete.
     fn export_deletes(&mut self, done: Option<TombstoneKey>) -> RoundPhase {
         let (vnode, sieve) = (self.vnode, VersionFilter { first: false, ..self.filter });
         let all: Vec<_> = {
@@ -466,8 +467,8 @@ impl PageBuilder<'_> {
 }
 
 impl Vnode {
-    /// Returns the ids, from `from` upwards, of the relations that may have rows to replicate. `matters` decides that
-    /// for each memtable chunk and run file, given its newest row version.
+    /// Returns the ids of the relations that may have rows to replicate, starting at id `from`. A memtable chunk or run
+    /// file is considered only if `matters` returns true for its newest row version.
     fn relations_with_rows(&self, from: Suid, matters: impl Fn(u64) -> bool) -> std::collections::BTreeSet<Suid> {
         let inner = self.inner.read();
         let held = inner.frozen.as_deref().into_iter().chain([&inner.active]).flat_map(|of| &of.relations);

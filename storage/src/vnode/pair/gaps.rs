@@ -8,8 +8,8 @@ use std::ops::Range;
 
 use model::pair::SITE_BITS;
 
-/// The number of version jumps that are remembered, to detect that this vnode was rolled back to a machine snapshot.
-/// Only the widest are kept: the jump after a rollback spans the lost time and the restart, so it is among them.
+/// The maximum number of skipped version ranges to remember. Only the widest are kept. That is enough to detect a
+/// rollback to a machine snapshot, which skips a wide range: all the time from the snapshot to the restart.
 const GAPS_MAX: usize = 16;
 
 /// The widest ranges of versions that this vnode has jumped over since it was opened. If the partner cluster's
@@ -21,7 +21,7 @@ pub(crate) struct SkippedPositions {
 }
 
 impl SkippedPositions {
-    /// Records that the latest version jumped from `from` to `to`.
+    /// Records that the vnode's latest version rose from `from` to `to`, skipping the versions in between.
     pub(super) fn advance(&mut self, from: u64, to: u64) {
         let gap = (from | SITE_BITS) + 1..to | SITE_BITS;
         let place = self.gaps.partition_point(|known| known.end - known.start >= gap.end.saturating_sub(gap.start));
@@ -37,8 +37,8 @@ impl SkippedPositions {
         self.gaps.retain(|gap| gap.end > version);
     }
 
-    /// Returns whether this vnode is known to have jumped over `version`, so that it cannot have sent it as a
-    /// replication position.
+    /// Returns whether `version` lies in a remembered range of skipped versions. The vnode cannot have sent such a
+    /// version as a replication position.
     pub(super) fn contains(&self, version: u64) -> bool {
         self.gaps.iter().any(|gap| gap.contains(&version))
     }

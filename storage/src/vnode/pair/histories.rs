@@ -13,9 +13,9 @@ use serde::{Deserialize, Serialize};
 use crate::vnode::state::State;
 use crate::vnode::write::registry::Series;
 
-/// How long the record of a table's creation, DROP and tag changes is kept after both clusters have them: one minute,
-/// in version units. It is needed to judge changes that the partner sent before it learned of a DROP, which may still
-/// be in flight.
+/// How long a table's [`History`] is kept after both clusters have its changes: one minute, as a difference of
+/// versions. Changes that the partner sent before it learned of a DROP may still be in flight. The history is needed to
+/// recognise them.
 pub(super) const MARGIN: u64 = 60_000 << COUNTER_BITS;
 
 /// Records when the table with a given name was last created, dropped and retagged, to resolve conflicts with the
@@ -71,8 +71,8 @@ impl Histories {
         self.by_age.insert((last, name));
     }
 
-    /// Stores the change history of table `name`, and marks it for the next flush. It is skipped if the table has no
-    /// history yet and no change is newer than `horizon`, the version up to which both clusters have all changes.
+    /// Stores the change history of table `name`, and marks it for the next flush. A table's first history is stored
+    /// only if it has a change newer than `horizon`. Both clusters already have all changes up to that version.
     pub(super) fn put(&mut self, name: &str, history: History, horizon: u64) {
         if history.last_version() > horizon || self.by_name.contains_key(name) {
             let name: Arc<str> = name.into();

@@ -26,8 +26,8 @@ pub use export::{Cursor, ExportedPage, PullRequest};
 pub struct ReplicationState {
     /// Identifies this cluster within the pair.
     pub site: Site,
-    /// The vnode's version clock when active-active replication began. In later versions, the low bits tell which of
-    /// the two clusters made the change.
+    /// The row version that the vnode had reached when active-active replication began. In every higher row version,
+    /// the low bits tell which of the two clusters made the change.
     pub paired_at: u64,
     /// The version up to which both clusters have all changes, so that replication can deliver no further change this
     /// old. It never decreases.
@@ -99,9 +99,8 @@ impl ReplicationState {
         }
     }
 
-    /// Returns whether the version from which the inbound link replicates changes ([`VnodeLink::floor`]) may still be
-    /// raised. That is allowed only if the link dates from the start of replication on this vnode and has delivered
-    /// nothing yet.
+    /// Returns whether the inbound link's starting version ([`VnodeLink::floor`]) may still be raised. The link must
+    /// have delivered nothing yet, and its starting version must equal [`ReplicationState::paired_at`].
     #[must_use]
     pub fn may_raise_floor(&self) -> bool {
         let is_new = |flow: &VnodeLink| {
@@ -125,16 +124,15 @@ impl ReplicationState {
 }
 
 impl State {
-    /// Returns the version up to which history is final: no change this old can still arrive from the partner cluster
-    /// or be needed by it, so row versions up to it may be merged. Without active-active replication, it is the newest
-    /// version.
+    /// Returns the version up to which the versions of a row may be merged. The partner cluster will neither send nor
+    /// need a change this old. Without active-active replication, this is the vnode's newest version.
     pub(crate) fn horizon(&self) -> u64 {
         self.pairing.as_ref().map_or(self.clock, |pairing| pairing.horizon)
     }
 
-    /// Returns the version for the changes of a log entry with the clock timestamp `hlc`. It exceeds all earlier
-    /// versions, so that a write overrides everything its client may have seen. `shared` is true for a client's change,
-    /// whose version is marked for replication to the partner cluster.
+    /// Returns the version to assign to a log entry whose clock timestamp is `hlc`. The result exceeds all earlier
+    /// versions, so a write overrides everything that its client may have seen. Set `shared` for a change made by a
+    /// client: this marks the version for replication to the partner cluster.
     pub(crate) fn next_version(&self, hlc: u64, shared: bool) -> u64 {
         let Some(pairing) = &self.pairing else { return hlc.max(self.clock + 1) };
         let step = hlc.max((self.clock | SITE_BITS) + 1).next_multiple_of(SITE_BITS + 1);
@@ -242,9 +240,8 @@ impl State {
 }
 
 impl Vnode {
-    /// Returns whether the replication position `mark`, reported by the receiving cluster, is one that this vnode's
-    /// history does not contain. If so, this vnode has lost changes that it once sent, for example by being restored
-    /// from a machine snapshot.
+    /// Returns whether this vnode has skipped or not yet reached `mark`, the receiving cluster's replication position.
+    /// If so, this vnode has lost changes that it once sent, for example in a restore from a machine snapshot.
     #[must_use]
     pub fn never_exported(&self, mark: ReplicationPosition) -> bool {
         let state = &self.inner.read().state;

@@ -110,8 +110,8 @@ impl MergedRows {
         self.items.iter().map(part).collect()
     }
 
-    /// Returns where each merged row's value of one column is found, as (input segment index, array index). `columns`
-    /// holds that column of every segment. A cell that was never written gets the segment index `self.segments.len()`.
+    /// Locates the values of one column. Returns an (input segment index, array index) pair for each merged row.
+    /// `columns[i]` is that column in segment `i`. An unwritten cell gets the segment index `self.segments.len()`.
     fn cell_positions(&self, columns: &[Option<&Cells>]) -> Vec<(usize, usize)> {
         let find = |segment: u32, row: usize| {
             let cells = columns[segment as usize]?;

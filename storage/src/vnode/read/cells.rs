@@ -29,8 +29,7 @@ pub(crate) struct CellBuffer {
     doubles: NumberBuffer<f64>,
 }
 
-/// Tells which of the typed buffers of a [`CellBuffer`] holds the current values, or holds them itself as an Arrow
-/// array.
+/// Where the current values of a [`CellBuffer`] are: in one of its numeric buffers, or in an Arrow array.
 #[derive(Default)]
 enum Kind {
     /// All cells are NULL.

@@ -320,8 +320,8 @@ impl CacheEntry {
         Ok(())
     }
 
-    /// Builds the result from the cache. Returns `None` if a table's newest row is after the requested range, because
-    /// older rows are needed then.
+    /// Builds the result from the cache. Returns `None` if a table's newest row is after the requested time range. The
+    /// query then needs an older row, which is not cached.
     fn build_result(&self, prepared: &ScanInput, request: &AggregateRequest) -> Option<RecordBatch> {
         let TimeRange { min, max } = request.rows.range;
         let newest = &self.columns[0];
@@ -362,16 +362,16 @@ impl CacheEntry {
     }
 }
 
-/// The tables written since the last-value cache was refreshed. If a table only got newer rows, it maps to its newest
-/// cached timestamp, after which reading can resume. Otherwise it maps to `None` and must be read again completely.
+/// The tables written since the last-value cache was refreshed, by series id. `Some(timestamp)` is the table's newest
+/// cached timestamp, and means that only later rows must be read. `None` means that the whole table must be read again.
 #[derive(Default)]
 struct ChangedTables {
     tables: BTreeMap<u32, Option<i64>>,
 }
 
 impl ChangedTables {
-    /// Notes that table `sid` got rows with timestamps from `key` on. Unless these are after `newest`, its newest
-    /// cached timestamp, the table is marked to be read again completely.
+    /// Records a write to table `sid`. `key` is the oldest written timestamp, and `newest` is the table's newest cached
+    /// one. Unless `key` is after `newest`, the whole table must be read again.
     fn record(&mut self, sid: u32, newest: Option<i64>, key: i64) {
         let append = newest.filter(|newest| key > *newest);
         let known = self.tables.entry(sid).or_insert(append);

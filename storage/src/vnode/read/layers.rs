@@ -17,12 +17,12 @@ pub(crate) struct VersionGaps {
 }
 
 impl VersionGaps {
-    /// Declares that any row version greater than `horizon` may exist outside the merge's inputs.
+    /// Creates a single gap that covers all row versions greater than `horizon`.
     pub(crate) fn above(horizon: u64) -> Self {
         Self { horizon, others: Vec::new() }
     }
 
-    /// Adds inclusive (smallest, greatest) ranges of row versions that may exist outside the merge's inputs.
+    /// Adds more gaps. Each is an inclusive range of row versions, given as (smallest, greatest).
     pub(crate) fn with_ranges(mut self, more: impl IntoIterator<Item = (u64, u64)>) -> Self {
         self.others.extend(more);
         self
@@ -41,8 +41,8 @@ impl RowVersion {
         self.segment.versions.get(self.row)
     }
 
-    /// Returns whether this row version writes a column that no newer version has written. `open` has a flag for each
-    /// column that is still unwritten; the flags of the columns that this version writes are cleared.
+    /// Clears the flags in `open` of the columns that this row version writes. Returns whether any flag changed. On
+    /// entry, `open[i]` is true if no newer version of the row writes column `i`.
     fn fill_columns(&self, open: &mut [bool]) -> bool {
         let (cell, mut any) = (self.segment.cell(self.row), false);
         for (open, cells) in open.iter_mut().zip(&self.segment.columns) {
@@ -55,9 +55,8 @@ impl RowVersion {
 }
 
 impl MergedRows {
-    /// Appends one row to the merge output, given all its `versions`. They are combined, except where `gaps` says that
-    /// a version stored elsewhere may lie between two of them. The row is then output several times, oldest version
-    /// first.
+    /// Combines the `versions` of one row and appends the result to the merge output. Two versions stay separate if one
+    /// of `gaps` lies between them. In that case the row is appended several times, oldest version first.
     pub(crate) fn push_layers(&mut self, versions: &mut Vec<RowVersion>, gaps: &VersionGaps) {
         let numbers = versions.iter().map(RowVersion::number);
         let (oldest, newest) = (numbers.clone().min().unwrap_or(0), numbers.max().unwrap_or(0));

@@ -65,8 +65,8 @@ pub(crate) struct MergedRows {
     /// For each input cursor of the merge, the memory address of the segment that it supplied last, and that segment's
     /// index in `segments`. This avoids adding a segment twice.
     slots: Vec<(usize, u32)>,
-    /// Caches where each output row's values are, as (index into `segments`, array index). It is used only if the
-    /// inputs have no unwritten cells, because the locations are then the same for all columns.
+    /// The cached location of each output row, as (index into `segments`, array index). It is used only if the inputs
+    /// have no unwritten cells. All values of a row then come from the same location.
     pub(super) complete_cells: OnceCell<Vec<(usize, usize)>>,
 }
 
@@ -209,13 +209,12 @@ pub(crate) struct SeriesMerge {
     /// A min-heap of the (series id, key) of each input's next row, with the input's index. If that row is not loaded
     /// yet, a lower bound stands in for it.
     heads: BinaryHeap<Reverse<((u32, i64), usize)>>,
-    /// Counts the reads that found no matching rows in an unfinished input. At [`EMPTY_READS_MAX`], it is reset and the
-    /// merge returns early, so that the scan can be cancelled.
+    /// The number of reads that returned no rows although their input had more data. When it reaches
+    /// [`EMPTY_READS_MAX`], the merge resets it and returns early, so that the scan can be cancelled.
     idle: usize,
     /// The size in bytes at which [`SeriesMerge::next`] ends a batch.
     bytes_max: usize,
-    /// The ranges of row versions that may exist outside this merge's inputs. Versions of a row on either side of such
-    /// a range are output separately. With `None`, all versions are combined.
+    /// Tells which versions of a row must stay separate in the output. With `None`, all versions are combined.
     gaps: Option<VersionGaps>,
 }
 
@@ -358,8 +357,8 @@ impl SeriesMerge {
         self.advance(at, end);
     }
 
-    /// Moves input number `at` to `row` of its current batch, and puts it back on the merge heap. If the batch is used
-    /// up, it is released, and the input is queued by a lower bound for its next batch.
+    /// Moves input `at` to `row` of its current batch, and puts the input back on the merge heap. A batch with no rows
+    /// left is released. The heap entry is then a lower bound for the first row of the next batch.
     fn advance(&mut self, at: usize, row: usize) {
         let cursor = &mut self.cursors[at];
         cursor.row = row;

@@ -109,8 +109,8 @@ impl Source for FilteringSource {
         Some((sid, key.max(self.collector.wanted.range.min)))
     }
 
-    /// Returns the next batch of rows: either the matching rows of several blocks that could be filtered right away, or
-    /// the unfiltered rows of one block. `None` means that the blocks examined had no such rows.
+    /// Returns the next batch of rows. Blocks that overlap no other data are filtered, and their matches share a batch.
+    /// Any other block is returned by itself, unfiltered. `None` means that the examined blocks yielded no rows.
     fn next(&mut self) -> Result<Option<Arc<Segment>>, Halt> {
         for _ in 0..BLOCKS_PER_STEP {
             let Some((block, alone)) = self.blocks.as_slice().first().cloned() else { break };

@@ -211,7 +211,7 @@ impl View {
         Ok(found)
     }
 
-    /// Sets `found` for each of `places` that has a visible row in a run.
+    /// Sets `found[i]` if a run file holds the row `places[i]` and that row is not deleted.
     fn find_in_runs(&self, places: &[RowKey], wanted: &ScanSpec, found: &mut [bool]) -> Result<(), Halt> {
         for (run, blocks) in self.blocks(wanted)? {
             for block in blocks {

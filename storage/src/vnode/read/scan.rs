@@ -428,9 +428,8 @@ enum TagsBatch {
 }
 
 impl TagsBatch {
-    /// Builds a batch from the tables at the indices `places` of `part`, a group of tables with cached tag columns. If
-    /// only a few are selected, their tags are read directly, because the cache may first have to be built for the
-    /// whole group.
+    /// Builds a batch of the tables at the indices `places` in `part`. A small selection reads its tags directly from
+    /// the tables. It avoids the cached tag columns, which might first have to be built for all tables in `part`.
     fn select(part: &Arc<SeriesPart>, places: Vec<u32>) -> Self {
         if places.len() == part.sids().len() {
             Self::Whole(Arc::clone(part))

@@ -24,8 +24,8 @@ pub(crate) struct ScanSteps {
 }
 
 impl ScanSteps {
-    /// Prepares to scan `series` within `range` in parts (steps). The steps are sequenced so that, if each is sorted by
-    /// `order`, their concatenation is too.
+    /// Prepares to scan `series` within `range` in parts (steps). The steps follow `order`, so sorting the rows within
+    /// each step sorts the whole scan.
     pub(crate) fn new(series: SeriesFilter, range: TimeRange, order: Order) -> Self {
         let is_empty = range.is_empty() || matches!(&series, SeriesFilter::Set(sids) if sids.is_empty());
         Self { order, pending: if is_empty { Vec::new() } else { vec![(series, range)] } }
@@ -56,8 +56,8 @@ impl ScanSteps {
         self.pending.iter().map(|(_, range)| *range).reduce(TimeRange::hull).unwrap_or(TimeRange::NONE)
     }
 
-    /// Returns as many of `series` as together have about [`STEP_ROWS`] rows in `range`, and queues the rest to be
-    /// scanned later.
+    /// Returns the subset of `series` to scan now, and queues the rest. The subset is sized to have about [`STEP_ROWS`]
+    /// rows in `range`.
     fn split_series(&mut self, prepared: &ScanInput, series: SeriesFilter, range: TimeRange) -> SeriesFilter {
         let count = prepared.count_series(&series);
         if count == 1 {
@@ -76,9 +76,9 @@ impl ScanSteps {
     }
 }
 
-/// Splits `range` into a part to read now and the rest, if any. The first part covers `count` time slices (groups of
-/// overlapping run files) that may have rows of `series`, taken from the oldest end, or from the newest if
-/// `descending`.
+/// Splits `range` into a part to read now and the rest, if any. The part to read now is the oldest, or the newest if
+/// `descending`. It covers `count` time slices that may have rows of `series`. A time slice is a group of run files
+/// that overlap in time.
 pub(crate) fn split_range(
     prepared: &ScanInput,
     series: &SeriesFilter,

@@ -104,8 +104,8 @@ impl View {
         }
     }
 
-    /// Serves `count(*)` from metadata: removes from this snapshot the run files that lie wholly in the time range of
-    /// `wanted` and overlap no other rows or tombstones, and returns their total row count. `more` holds the
+    /// Removes from this snapshot the run files that `count(*)` need not read, and returns their total row count. Such
+    /// a file lies wholly in the time range of `wanted`, and overlaps no other rows or tombstones. `more` holds the
     /// transaction's uncommitted rows.
     pub(crate) fn remove_whole_runs(&mut self, wanted: &ScanSpec, more: &[Arc<MemChunk>]) -> u64 {
         let is_whole = |slice: &&TimeSlice| {
@@ -258,8 +258,8 @@ impl View {
         Ok(marked)
     }
 
-    /// Returns the blocks that may have rows for the scan `wanted` in `slice`, a group of run files that overlap in
-    /// time. The returned headers may omit columns that neither `wanted` nor `filters` uses.
+    /// Returns the blocks of `slice` that may have rows for the scan `wanted`. A slice is a group of run files that
+    /// overlap in time. The blocks' headers may omit columns that neither `wanted` nor `filters` uses.
     fn slice_blocks(
         &self,
         slice: &TimeSlice,

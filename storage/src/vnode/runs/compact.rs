@@ -503,8 +503,8 @@ impl Inner {
         self.pick_by_tier(options).filter(|choice| self.runs[&choice.bucket].len() >= most)
     }
 
-    /// Chooses a time bucket to compact so that tombstones can be freed: one with rows of a relation that has more than
-    /// [`TOMBSTONES_MAX`] of them in memory.
+    /// Chooses a time bucket to compact in order to free tombstones. The bucket must hold rows of a relation that has
+    /// more than [`TOMBSTONES_MAX`] tombstones in memory.
     fn pick_by_tombstones(&self) -> Option<CompactionChoice> {
         let crowded: Vec<Suid> = self
             .state

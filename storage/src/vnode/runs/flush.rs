@@ -231,8 +231,8 @@ impl Vnode {
 }
 
 impl RunHeader {
-    /// Creates the header of a run file that has no rows yet. `folded` is the version up to which deletes are applied
-    /// to its rows, and `replaces` lists the numbers of the runs that it supersedes.
+    /// Creates the header of a run file that has no rows yet. The run will reflect all deletes up to version `folded`.
+    /// `replaces` lists the numbers of the runs that the new run supersedes.
     pub(crate) fn new(position: Option<Position>, folded: u64, level: u8, replaces: Vec<u32>) -> Self {
         let key_range = model::TimeRange::NONE;
         Self {

@@ -96,8 +96,8 @@ impl HeaderCache {
         Some(Arc::clone(&cached.page))
     }
 
-    /// Caches a group (page) of block headers, replacing the cached pages whose block id ranges lie within its range.
-    /// Returns the bytes that were evicted to make space for it.
+    /// Caches `page`, a group of adjacent block headers. Cached pages that it covers completely are removed. Returns
+    /// the number of bytes evicted to stay within the cache's budget.
     pub(crate) fn insert(&self, run: CacheId, page: Arc<HeaderPage>) -> usize {
         let mut contents = self.contents.lock();
         contents.remove_within(run, page.first, page.last);

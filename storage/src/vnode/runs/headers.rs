@@ -19,8 +19,8 @@ const PAGE_BLOCKS: usize = if cfg!(test) { 3 } else { 64 };
 /// Once a query has evicted more than `capacity / EVICTION_DIVISOR` bytes from the block header cache, it stops adding
 /// to the cache.
 const EVICTION_DIVISOR: usize = 16;
-/// If the series ids that a scan reads are on average further apart than this, it looks up each series' block headers
-/// separately instead of reading the whole id range.
+/// The average distance between series ids above which a scan counts as sparse. A sparse scan looks up the block
+/// headers of each series separately, instead of reading those of the whole id range.
 const SPARSE_SID_DISTANCE: usize = 16;
 
 /// Reads block headers for one query.
@@ -115,8 +115,8 @@ fn sid_ranges(run: &Run, series: &SeriesFilter) -> Result<Vec<(u32, u32)>, Halt>
     }
 }
 
-/// Reads consecutive block headers from disk, starting at the first id of `ids`. It stops after `limit` headers, or
-/// after the first block whose id is at or beyond the end of `ids`.
+/// Reads at most `limit` consecutive block headers from disk, beginning at `ids.start()`. Reading stops after the first
+/// block whose id is at least `ids.end()`.
 fn read_page(
     run: &Run,
     ids: RangeInclusive<BlockId>,
@@ -161,8 +161,8 @@ pub(crate) struct BlockStream {
 }
 
 impl BlockStream {
-    /// Creates a stream over the rows of relation `suid` in `run`. It starts at the block that can hold timestamp `key`
-    /// of the lowest series in `wanted`, and reads only the blocks that `filter` accepts.
+    /// Creates a stream over the rows of relation `suid` in `run`. It reads only the blocks that `filter` accepts. It
+    /// starts at the block that would hold the row (lowest series id in `wanted`, `key`).
     pub(crate) fn new(run: &Arc<Run>, suid: Suid, wanted: &Arc<ScanSpec>, key: i64, filter: BlockFilter) -> Self {
         let next = run.stored_suid(suid).map(|suid| BlockId { suid, sid: wanted.series.bounds().0, key });
         Self { run: Arc::clone(run), wanted: Arc::clone(wanted), filter, blocks: VecDeque::new(), next, page_blocks: 2 }

@@ -86,9 +86,9 @@ fn highest_tier(runs: &[RunSize]) -> u8 {
     runs.iter().map(|run| run.tier).max().unwrap_or(0)
 }
 
-/// Returns whether a time bucket that no longer receives rows is worth compacting into one run. If that was done
-/// before, its size must have doubled since, so that a few late rows do not cause repeated rewrites. With `recode`
-/// (stronger compression), even a single run is worth rewriting.
+/// Returns whether a time bucket that no longer receives rows is worth compacting into one run. After one such
+/// compaction, the bucket must double in size before the next. This keeps a few late rows from causing repeated
+/// rewrites. If `recode` asks for stronger compression, even a single run is worth rewriting.
 pub(crate) fn is_final_compaction_due(runs: &[RunSize], recode: bool) -> bool {
     let bytes = |last: bool| runs.iter().filter(|run| run.is_final == last).map(|run| run.bytes).sum::<u64>();
     let fresh = bytes(false);

@@ -23,8 +23,8 @@ use crate::wal::Position;
 pub(crate) struct RunHeader {
     /// The last log entry whose rows may be in the run.
     pub(crate) position: Option<Position>,
-    /// The version up to which deletes are already reflected in this run's rows, so that the run needs no tombstone
-    /// this old. No delete with such a version can still arrive.
+    /// All deletes up to this version have been applied to the run's rows, so the run does not need their tombstones.
+    /// Any delete that arrives later has a higher version.
     pub(crate) deletes_applied: u64,
     /// The run's size class (tier). Compaction merges runs of one tier into a run of the next.
     pub(crate) level: u8,

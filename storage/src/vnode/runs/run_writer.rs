@@ -327,9 +327,11 @@ fn append_absent(bits: &mut BooleanBufferBuilder, absent: Option<&BooleanBuffer>
     }
 }
 
-/// Divides sorted rows, given by their series ids, into blocks of at most `maxrows`. A series with enough rows gets its
-/// own blocks, and smaller series share one. Returns the blocks' row ranges and the index of the first leftover row:
-/// unless `last` says that no more rows follow, a block that could still grow is left for the next call.
+/// Divides sorted rows into blocks of at most `maxrows` rows. `sids` holds each row's series id. A series with enough
+/// rows gets its own blocks, and smaller series share one.
+///
+/// Returns the blocks' row ranges and the index of the first leftover row. Rows are left for the next call if their
+/// block could still grow. Set `last` if no more rows follow, so that none are left.
 fn split_into_blocks(sids: &[u32], maxrows: usize, last: bool) -> (Vec<(usize, usize)>, usize) {
     let mut cuts = Vec::new();
     // Leave at least this many rows of a series for its last block, because a tiny block costs nearly as much.

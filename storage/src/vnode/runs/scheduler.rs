@@ -70,7 +70,7 @@ impl Scheduler {
             let shared = Arc::clone(&shared);
             match std::thread::Builder::new().name(name).spawn(move || run(&shared)) {
                 Ok(thread) => threads.push(thread),
-                Err(error) => tracing::error!(%error, "could not start a background flush or compaction thread"),
+                Err(error) => tracing::error!(%error, "could not start flush or compaction thread: running without it"),
             }
         };
         let mergers = if flushers == 0 { 0 } else { mergers.max(1) };

@@ -269,8 +269,8 @@ impl Planner<'_> {
         self.steps.push(Step::DropRelation(suid));
     }
 
-    /// Applies a delete to the rows that earlier operations of the same log entry insert, by removing those for which
-    /// `hit(sid, key)` is true. The delete's tombstone would not hide them, because they have the same version.
+    /// Applies a delete to the rows inserted earlier in the same log entry. It removes those for which `hit(sid, key)`
+    /// is true. A tombstone hides only older versions, and these rows have the same version as the delete.
     fn remove_planned_rows(&mut self, suid: Suid, hit: impl Fn(u32, i64) -> bool) {
         for step in &mut self.steps {
             if let Step::Rows { suid: of, chunk } = step

@@ -48,8 +48,8 @@ pub(crate) struct MemChunk {
     bytes: usize,
     level: u8,
     order: OnceLock<Option<Vec<u32>>>,
-    /// A lazily built index for finding rows by time: indices into the sorted row list of [`MemChunk::order`], ordered
-    /// by the timestamps of their rows.
+    /// The ranks of all rows, sorted by timestamp, for finding rows by time. A row's rank is its position in
+    /// [`MemChunk::order`]. The list is built at first use.
     ranks_by_key: OnceLock<Vec<u32>>,
 }
 
@@ -139,9 +139,9 @@ impl MemChunk {
         sorted.as_deref()
     }
 
-    /// Finds the rows in the time `range` with a timestamp index, and returns their ascending indices into the sorted
-    /// row list of [`MemChunk::order`]. Returns `None` if the range is too wide for the index to help (see
-    /// [`NARROW_RANGE_RATIO`]).
+    /// Returns the ranks of the rows in the time `range`, ascending. A row's rank is its position in
+    /// [`MemChunk::order`]. The lookup uses a timestamp index. Returns `None` if the range is too wide for that index
+    /// to help (see [`NARROW_RANGE_RATIO`]).
     ///
     /// A chunk of backfilled rows can span hundreds of buckets. Without this index, a flush or scan would read the
     /// whole chunk for each bucket.

@@ -21,8 +21,9 @@ pub(crate) struct Outcome {
     pub(crate) applied: ApplyOutcome,
 }
 
-/// The highest sequence number among a writer's requests whose outcomes were forgotten, and when that request was
-/// applied. An unknown request up to this number is rejected, because it may be a retry.
+/// Marks how far the outcomes of a writer's requests have been forgotten. `seq` is the highest forgotten sequence
+/// number, and `hlc` is when that request was applied. An unknown request numbered up to `seq` is rejected, because it
+/// may be a retry.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct LowWatermark {
     pub(crate) seq: u64,

@@ -22,9 +22,11 @@ impl Vnode {
         self.budget_usage.budget().is_overfull() && self.inner.read().active.rows > 0
     }
 
-    /// Returns whether [`Vnode::apply`] can proceed without waiting. It must wait while this memtable, or the dnode's
-    /// memtables together, are far over their limit and background flushes are enabled. In that case this requests a
-    /// flush. A caller that must not block should poll this before applying.
+    /// Returns whether [`Vnode::apply`] can proceed without waiting, and requests a flush if not. A caller that must
+    /// not block should poll this first.
+    ///
+    /// `apply` waits while this vnode's memtable, or all memtables of the dnode together, are far over their limit. It
+    /// waits only if background flushes are enabled.
     ///
     /// # Errors
     ///

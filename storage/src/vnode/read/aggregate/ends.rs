@@ -9,8 +9,10 @@ use crate::vnode::read::scan::ScanInput;
 use crate::vnode::read::segment::SeriesFilter;
 use crate::vnode::read::steps::{ScanSteps, split_range};
 
-/// Finds first or last values without a full scan, by reading ever larger time spans (rounds) inwards from one end of
-/// the query's range. A query may run one search from each end; if they overlap, reading a row twice does no harm.
+/// Finds first or last values without a full scan. The search starts at one end of the query's time range and moves
+/// inwards in rounds, reading ever larger time spans.
+///
+/// A query may run one search from each end. Both may read the same row, which does not change the result.
 pub(super) struct EndSearch {
     end: RangeEnd,
     by_series: bool,
@@ -38,8 +40,8 @@ impl EndSearch {
         [RangeEnd::Oldest, RangeEnd::Newest].into_iter().filter(|end| ends.contains(end)).map(search).collect()
     }
 
-    /// Notes the groups whose first or last values are final, because no unread row can replace them, so that the
-    /// search stops reading their series. `sids[i]` is the series id of group `i`.
+    /// Marks the series that the search can stop reading, because no unread row can change their first or last values.
+    /// `sids[i]` is the series id of group `i`.
     pub(super) fn record_complete(&mut self, sids: &[u32], states: &[AggregateStates]) {
         let Some(unread) = self.unread else { return };
         let is_final = |key: i64| if self.end == RangeEnd::Newest { key > unread.max } else { key < unread.min };

@@ -95,9 +95,9 @@ impl Groups {
         (!self.by_series || *known == sid).then_some(self.last)
     }
 
-    /// Returns whether these rows of a block fall into time windows exactly as those of the previous call did, so that
-    /// the caller can reuse its [`GroupSpan`]s. This is common, because devices that are polled together have the same
-    /// timestamps. `offset` is the block's first decoded row.
+    /// Returns whether the caller can reuse the [`GroupSpan`]s of the previous block. For that, `rows` must fall into
+    /// the same time windows as in the previous call. This is common, because devices that are polled together have the
+    /// same timestamps. `offset` is the block's first decoded row.
     pub(super) fn can_reuse_split(&mut self, rows: &[(u32, Range<usize>)], keys: &Keys, offset: usize) -> bool {
         let cut = match (rows, keys) {
             ([(_, rows)], Keys::Even { .. }) if !self.by_series => Some((keys.clone(), rows.clone(), offset)),

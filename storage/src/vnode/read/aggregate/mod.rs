@@ -40,8 +40,7 @@ use crate::vnode::{BATCH_ROWS_MAX, Batches, Vnode};
 const GROUPS_MAX: usize = if cfg!(test) { 7 } else { 65_536 };
 /// The number of rows examined in one step. A scan can be cancelled between steps.
 const STEP_ROWS: usize = 1 << 20;
-/// The number of rows that reading one block header counts as, towards the work limit ([`STEP_ROWS`]) between chances
-/// to cancel a scan.
+/// Reading one block header counts as this many rows towards [`STEP_ROWS`], the work limit of one step.
 const HEADER_COST: usize = 16;
 /// The factor by which a query for the newest N time windows extends its scan into the past, when it found fewer than N
 /// windows with rows.
@@ -173,8 +172,8 @@ impl Aggregation {
         Ok(aggregation)
     }
 
-    /// Narrows the scan where the query allows it: to the newest time windows if only these are wanted, or to the ends
-    /// of the time range for first and last values.
+    /// Narrows the scan where possible. A query for the newest time windows reads only those windows. A query for first
+    /// or last values reads inwards from the ends of its time range.
     fn plan_steps(&mut self) -> Result<(), Halt> {
         let nothing = matches!(&self.wanted.series, SeriesFilter::Set(sids) if sids.is_empty());
         if self.request.rows.range.is_empty() || nothing {
@@ -194,8 +193,8 @@ impl Aggregation {
         Ok(())
     }
 
-    /// Speeds up an unfiltered, ungrouped `count(*)`: adds the stored row counts of the run files that no other data or
-    /// delete overlaps, and excludes these files from the scan.
+    /// Speeds up an unfiltered, ungrouped `count(*)` by taking row counts from run file headers. The counted files are
+    /// excluded from the scan. A file qualifies only if no other rows or tombstones overlap it.
     fn count_whole_runs(&mut self) {
         let (request, wanted) = (&self.request, &self.wanted);
         let counts_all = request.aggregates.iter().all(|one| one.function == Function::Rows)

@@ -51,8 +51,8 @@ struct FirstLastRows {
 }
 
 impl FirstLastRows {
-    /// Records `key` if it is older (for `First`) or newer (otherwise) than the group's current key. Returns whether it
-    /// did, in which case the caller must store the row's cell.
+    /// Makes timestamp `key` the group's chosen one if it is a better match: older for `First`, newer for other
+    /// functions. Returns true if it was chosen. The caller must then store the row's value.
     fn update_key(&mut self, group: usize, function: Function, key: i64) -> bool {
         let better = self.keys[group].is_none_or(|known| match function {
             Function::First => key < known,
