@@ -153,9 +153,10 @@ impl Archive {
         outcome
     }
 
-    /// Writes the lock object (lease) that keeps backups from starting during a deletion. If the store is full, first
-    /// removes expired backups until the lock fits, and returns those. That is safe without the lock, because no backup
-    /// can start in a full store either.
+    /// Writes the lock object (lease) that keeps backups from starting during a deletion.
+    ///
+    /// If the store is full, this first removes expired backups until there is room for the lock. It returns the
+    /// removed backups. Removing them without the lock is safe, because no backup can start in a full store.
     async fn acquire_delete_lease(
         &self,
         kept: RetentionPolicy,
@@ -202,8 +203,10 @@ impl Archive {
         Ok(())
     }
 
-    /// Determines which backups and objects the retention policy `kept` no longer needs. `removed` lists backups whose
-    /// manifests were already deleted to free space; their other objects still have to go.
+    /// Plans which backups and objects to delete under the retention policy `kept`.
+    ///
+    /// `removed` lists backups whose manifests were already deleted to free space. The plan also covers their remaining
+    /// objects.
     async fn plan_delete(
         &self,
         kept: RetentionPolicy,
@@ -281,23 +284,23 @@ impl Archive {
         Ok((complete, leftovers))
     }
 
-    /// Fails if the object store has a manifest that is not among `backups`. A network share that is briefly unmounted
-    /// hides manifests, and their blobs would then appear to be unneeded.
+    /// Lists the manifests again, and fails if one is missing from `backups`. The first listing can miss manifests if a
+    /// network share was briefly unmounted. The blobs of those backups would then be deleted by mistake.
     async fn check_all_read(&self, backups: &[Manifest]) -> Result<()> {
         let read: BTreeSet<String> = backups.iter().map(|backup| manifest_name(&backup.id)).collect();
         let names = self.list("backup", "").await?;
         match names.iter().find(|(name, _)| name.ends_with("/manifest") && !read.contains(name)) {
             Some((name, _)) => Err(error!(
                 ObjectInUse,
-                "cannot delete old backups: new manifest {}/{name} appeared during the check", self.url
+                "cannot delete old backups: another backup ({}/{name}) appeared while listing them", self.url
             )
             .with_hint("Nothing was deleted. Retry the command")),
             None => Ok(()),
         }
     }
 
-    /// Returns whether an old backup must be kept for its WAL archive: the archive reaches a later time than the
-    /// database's newest backup, and cannot be replayed on top of any newer backup.
+    /// Returns whether the old backup `saved` must be kept so that its WAL archive stays usable. Two things must hold:
+    /// the archive ends later than the database's newest backup, and no newer backup can serve as the archive's base.
     async fn timeline_extends_past(&self, saved: &DatabaseBackup, newer: &NewerBackups) -> Result<bool> {
         let Some(link) = saved.link.filter(|link| !newer.timelines.contains(&link.timeline)) else { return Ok(false) };
         match self.timeline_end(link).await {
@@ -325,5 +328,5 @@ fn unlink_deleted_segments(mut backup: Manifest, first_cuts: &BTreeMap<u64, Opti
 
 fn in_progress_error(what: &str) -> model::Error {
     error!(ObjectInUse, "cannot delete old backups: {what} is in progress in the object store")
-        .with_hint(format!("Retry when it has finished, or {} minutes after it was interrupted", EXPIRY.as_secs() / 60))
+        .with_hint(format!("Retry when it ends. If it crashed, its lock expires in {} minutes", EXPIRY.as_secs() / 60))
 }

@@ -20,8 +20,8 @@ pub struct OwnerRecord {
     pub number: u64,
     /// The id of the cluster that made the claim.
     pub cluster: u64,
-    /// The id of the cluster whose backups and archive segments hold the current data. After a takeover this remains
-    /// the previous cluster, until the new one has stored all the data that it took over.
+    /// The id of the cluster whose backups and archive segments a recovery must read. Right after a takeover, this is
+    /// still the previous owner. It changes once the new owner has stored its own copy of all the data.
     pub source: u64,
 }
 
@@ -62,8 +62,10 @@ impl Archive {
         }
     }
 
-    /// Stops other clusters from appending to a WAL archive. It takes the next segment number with an empty segment by
-    /// `cluster`, so that their next write conflicts. Returns the archive's last segment.
+    /// Stops other clusters from appending to a WAL archive, and returns the archive's last segment.
+    ///
+    /// This appends an empty segment with `cluster` as its author. Another cluster's next write then fails, because its
+    /// segment number is already taken.
     pub async fn fence(&self, link: TimelinePosition, cluster: u64) -> Result<ArchiveSegment> {
         let mut last = self.read_segment(link.timeline, *self.segments_after(link).await?.end()).await?;
         while last.author != cluster && !last.dropped {

@@ -162,7 +162,7 @@ impl Manifest {
         self.databases.iter().flat_map(|saved| &saved.parts).flat_map(VgroupBackup::blobs)
     }
 
-    /// Returns the time by which this backup is ordered among the backups of all clusters.
+    /// Returns the timestamp used to sort this backup against the backups of other clusters.
     pub(crate) fn rank_ms(&self) -> i64 {
         self.order_ms.max(self.moment.ended_ms)
     }
@@ -182,13 +182,12 @@ pub struct BackupRank {
     /// The smallest catalog index that a new backup may record in order to sort after all earlier backups of its
     /// cluster.
     pub index: u64,
-    /// The earliest time, in milliseconds since the epoch, that a new backup may use as its sort key in order to sort
-    /// after all backups in the object store.
+    /// The smallest [`Manifest::order_ms`] with which a new backup sorts after all existing ones.
     pub order_ms: i64,
 }
 
 impl BackupRank {
-    /// Returns the lowest rank that sorts a new backup of `cluster` after all backups in `found`.
+    /// Returns the smallest sort keys that place a new backup of `cluster` after all backups in `found`.
     #[must_use]
     pub fn after(found: &[ListedBackup], cluster: u64) -> Self {
         let all = || found.iter().filter_map(ListedBackup::complete);

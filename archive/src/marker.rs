@@ -63,8 +63,9 @@ impl Archive {
         if self.lacks_marker().await? { Err(self.missing_store_error("this cluster's marker")) } else { Ok(()) }
     }
 
-    /// Tells a missing object from an unmounted or emptied store, after a read has found nothing. Fails only if both
-    /// the cluster's marker object and all backups are gone, because backups must stay readable without the marker.
+    /// Fails if the store looks unmounted or emptied: it has neither the cluster's marker object nor any backup. Call
+    /// this after a read has found nothing. A missing marker alone is not an error, because backups must stay readable
+    /// without it.
     pub(crate) async fn check_present(&self) -> Result<()> {
         if self.lacks_marker().await?
             && self.objects.list("backup", "").await.map_err(self.store_error("list objects in"))?.is_empty()

@@ -103,16 +103,15 @@ pub struct RestorePlan {
 /// A range of one vgroup's log entries that a restore replays.
 #[derive(Clone, Copy, Debug)]
 pub struct ReplayRange<'a> {
-    /// The vgroup that logged the entries. It differs from the vgroup of the previously replayed range only after a
-    /// split.
+    /// The vgroup that logged the entries. Consecutive ranges have the same vgroup unless it was split between them.
     pub vgroup: &'a Vgroup,
     /// The blobs that hold the log entries to replay. They may begin with entries that the backup or an earlier range
     /// already includes.
     pub log: &'a [Blob],
     /// Replay stops before the first entry whose timestamp is after this millisecond.
     pub time_ms: Option<i64>,
-    /// The time up to which all acknowledged writes are restored before this range is replayed. If the range is
-    /// damaged, the writes after this time are reported as lost.
+    /// The time that the restore has reached before it replays this range. If the range is damaged, the writes after
+    /// this time are reported as lost.
     pub since_ms: i64,
 }
 
@@ -124,7 +123,7 @@ impl RestorePlan {
         Self { backup, moment, users, base: base.clone(), segments: Vec::new(), time_ms, idle_ms: None, damage: None }
     }
 
-    /// Returns the restore point from which other dnodes can load the same plan.
+    /// Returns a short reference to this plan. Another dnode passes it to [`Archive::load_plan`] to get the same plan.
     #[must_use]
     pub fn point(&self) -> RestorePoint {
         let (database, cut) = (self.base.name().to_owned(), self.segments.last().map(|cut| cut.number));
@@ -151,8 +150,8 @@ impl RestorePlan {
         self.segments.last().is_some_and(|cut| cut.dropped)
     }
 
-    /// Returns whether the database may have had later writes that were never archived: the backup has no WAL archive,
-    /// or archiving was turned off at the plan's last segment.
+    /// Returns whether writes after the end of this plan went unarchived, if there were any. That is so if the backup
+    /// has no WAL archive, or if archiving was turned off at the plan's last segment.
     #[must_use]
     pub fn is_unarchived(&self) -> bool {
         self.base.link.is_none() || self.segments.last().is_some_and(|cut| cut.ended)
@@ -191,8 +190,10 @@ impl RestorePlan {
         times.map(|times| times.min).fold(base, i64::min).max(options.retention_cutoff(self.reached_ms()))
     }
 
-    /// Returns whether the archive segment `cut` ended by the restore's target time, and is therefore replayed in full.
-    /// Its entries' own timestamps are then ignored, because they can stay too high long after a clock was ahead.
+    /// Returns whether all of the archive segment `cut` is replayed, because it ends at or before the target time.
+    ///
+    /// The timestamps of such a segment's entries are not checked. After a clock has run ahead, entry timestamps can
+    /// stay too high for a long time.
     fn is_fully_replayed(&self, cut: &ArchiveSegment) -> bool {
         self.time_ms.is_none_or(|time| cut.moment.ended_ms <= time)
     }
@@ -230,8 +231,10 @@ impl RestorePlan {
         ReplayState { backup: self.backup.clone(), link: self.base.link.map(on), sources, until_ms: self.reached_ms() }
     }
 
-    /// Returns what is needed to restore the vgroup that owns the table name hash `hash`: the vgroup backup to start
-    /// from, and at least one range of log entries to replay on it, following any splits.
+    /// Returns the backup of one vgroup, and the log ranges to replay on top of it. There is at least one range.
+    ///
+    /// `hash` is a table name hash that selects the vgroup. After a split, the ranges come from the new vgroup that
+    /// owns `hash`.
     ///
     /// # Errors
     ///

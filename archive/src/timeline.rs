@@ -95,9 +95,8 @@ impl ArchiveSegment {
         Self { number: self.number + 1, edits: Vec::new(), ..self }
     }
 
-    /// Returns this segment's log entries for the tables of `vgroup` whose names have this `hash`. They come from
-    /// `vgroup` itself, or from a vgroup that a split has replaced it with. Returns `None` if the segment predates the
-    /// split that created `vgroup`.
+    /// Returns the range in this segment that continues the log of `vgroup`. If `vgroup` has been split, the table name
+    /// hash `hash` selects one of the new vgroups. Returns `None` if the segment was written before `vgroup` existed.
     #[must_use]
     pub fn range_continuing(&self, vgroup: VgroupId, hash: u32) -> Option<&LogRange> {
         let at = self.stretches.partition_point(|stretch| stretch.vgroup.hash_end < hash);
@@ -168,13 +167,15 @@ impl Archive {
         cut.ok_or_else(|| self.corruption_error(&name, "is missing"))
     }
 
-    /// Reads the last written archive segment, `number`, so that archiving can continue after it. The inner error
-    /// explains why archiving must start a new timeline instead, for example because the segment is damaged.
+    /// Reads the last written archive segment, `number`, so that archiving can continue after it.
+    ///
+    /// Returns `Ok(Err(reason))` if archiving must start over with a new timeline, for example because the segment is
+    /// damaged.
     ///
     /// # Errors
     ///
-    /// 58030 if the object store has no objects of the timeline, and 55000 if the segment's key is missing. Both
-    /// conditions may be temporary.
+    /// 58030 if the object store has no objects of the timeline. 55000 if the segment's encryption key is not
+    /// available. Both conditions may be temporary.
     pub async fn resume_timeline(&self, timeline: u64, number: u64) -> Result<Result<ArchiveSegment, String>> {
         let name = segment_object_name(timeline, "cut", number);
         match self.get(&name).await? {
@@ -205,8 +206,10 @@ impl Archive {
         stream::iter(numbers).map(move |number| self.read_segment(timeline, number)).buffered(REQUESTS_MAX).boxed()
     }
 
-    /// Returns the numbers of the archive segments after the position `link`. A lost last segment is included if the
-    /// timeline's `idle` object still names it, so that the loss is noticed.
+    /// Returns the numbers of the archive segments after the position `link`.
+    ///
+    /// The result also includes the segment recorded by [`Self::write_idle_note`], even if that segment is missing.
+    /// This lets the caller notice that the last segment was lost.
     pub async fn segments_after(&self, link: TimelinePosition) -> Result<RangeInclusive<u64>> {
         let (cuts, after) =
             (format!("{}/cut", folder(link.timeline)), segment_object_name(link.timeline, "cut", link.cut));
@@ -215,7 +218,8 @@ impl Archive {
         Ok(link.cut + 1..=numbers.fold(link.cut, u64::max))
     }
 
-    /// Returns the numbers of the segments that a restore replays after the base backup at `link`.
+    /// Returns the numbers of the segments that a restore replays on top of a base backup. `link` is that backup's
+    /// position in the WAL archive.
     ///
     /// # Errors
     ///
@@ -249,8 +253,8 @@ impl Archive {
         Ok(self.read_idle_note(timeline).await?.filter(|(of, _)| *of == cut).map(|(_, until_ms)| until_ms))
     }
 
-    /// Returns the latest restorable time of the timeline that contains the position `link`, and whether the database
-    /// was dropped then.
+    /// Returns the latest time to which a WAL archive can restore, and whether the archive ends with DROP DATABASE.
+    /// `link` is a known position in that archive.
     pub(crate) async fn timeline_end(&self, link: TimelinePosition) -> Result<TimelineEnd> {
         let last = self.read_segment(link.timeline, *self.segments_after(link).await?.end()).await?;
         let time_ms = self.idle_until(link.timeline, last.number).await?.unwrap_or(last.moment.began_ms);

@@ -45,8 +45,8 @@ pub(crate) struct DnodeContext {
     /// The fatal error of this dnode, if one has occurred.
     pub(crate) failure: watch::Sender<Option<String>>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
-    /// Keeps other processes out of the data directory. It is released last, because every service declares the
-    /// context as its last field.
+    /// The file lock that keeps other processes out of the data directory. It outlives all other state of the services:
+    /// Rust drops fields in order, and every service has the context as its last field.
     _lock: std::fs::File,
 }
 

@@ -252,7 +252,7 @@ impl PeerService {
                 Response::Failed(error!(StatementCompletionUnknown, "the request's outcome is unknown: {why}").into())
             }
             ProposeError::Stopped(why) => {
-                Response::Failed(error!(CannotConnectNow, "the replica has stopped: {why}").into())
+                Response::Failed(error!(CannotConnectNow, "the contacted Raft replica has stopped: {why}").into())
             }
         }
     }

@@ -107,7 +107,8 @@ impl S3Store {
         store.put_opts(&path, bytes.into(), mode.into()).await.map(drop)
     }
 
-    /// Deletes an object with a presigned `DELETE`: the library itself only sends `DeleteObjects`.
+    /// Deletes one object with a presigned HTTP `DELETE` request. The `object_store` crate only sends the bulk request
+    /// `DeleteObjects`, which some servers reject.
     async fn delete_single(&self, client: &HttpClient, name: &str) -> io::Result<()> {
         let path: Path = self.prefix.parts().chain(Path::from(name).parts()).collect();
         let mut request = HttpRequest::new(HttpRequestBody::empty());

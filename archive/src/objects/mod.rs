@@ -20,9 +20,10 @@ pub trait ObjectStorage: Send + Sync {
     /// Stores an object atomically and durably, replacing any object of the same name.
     async fn put(&self, name: &str, bytes: Bytes) -> io::Result<()>;
 
-    /// Stores an object atomically and durably unless its name is taken, and returns whether it did. After `false`,
-    /// read the object to learn who wrote it: an internal retry of this call may have, or the store may have reported a
-    /// conflict without storing anything.
+    /// Creates an object atomically and durably. Returns `false` if the store reports that the name is taken.
+    ///
+    /// `false` does not prove that another writer was first, so read the object to find out. This call may have written
+    /// it and then retried. The store may also report a conflict without storing anything.
     async fn create(&self, name: &str, bytes: Bytes) -> io::Result<bool>;
 
     /// Returns the content of an object, or `None` if it does not exist.

@@ -73,9 +73,10 @@ impl BackupService {
         }
     }
 
-    /// Opens the object store of a backup, and checks that it has the marker object, which this cluster writes to
-    /// recognize the store. The dnode that started the backup has just found that object. If it is missing here, this
-    /// dnode probably sees a different folder, so the error is not retried.
+    /// Opens the object store of a backup, and fails if this cluster's marker object is missing from it.
+    ///
+    /// The dnode that started the backup has just seen the marker. A dnode that cannot see it is probably using a
+    /// different folder, so the error is not retried.
     async fn open_shared_store(&self, url: &str) -> Result<Archive> {
         let archive = self.stores.open_store(url)?;
         if archive.lacks_marker().await == Ok(true) {
@@ -207,7 +208,7 @@ impl BackupCoordinator<'_> {
             (Some(before), Some(after)) if before.timeline == after.timeline => {
                 Some(TimelinePosition { cut: before.cut, ..after })
             }
-            _ => fail!(SerializationFailure, "the WAL archive started a new timeline during the backup"),
+            _ => fail!(SerializationFailure, "the database's WAL archive started over while the backup was running"),
         };
         let database = resolve_databases(after, &[id])?[0];
         let vgroups = database.vgroups.iter().map(|vgroup| after.vgroups[vgroup].clone()).collect();
@@ -222,9 +223,10 @@ impl BackupCoordinator<'_> {
         })
     }
 
-    /// Returns whether a restore can replay the stored WAL archive on top of the backup `saved`. It cannot if the
-    /// archive is lost or has segments that this cluster does not know as its own. That happens with a copy of the
-    /// cluster, or after an older data directory was put back.
+    /// Returns whether a restore can replay the stored WAL archive on top of the backup `saved`.
+    ///
+    /// Returns `false` if the archive is lost or has segments from an unknown writer. Such segments appear when a copy
+    /// of the cluster has run, or when the data directory was replaced by an older copy.
     async fn archive_continues_from(&self, archive: &Archive, saved: &DatabaseBackup) -> Result<bool> {
         let Some(link) = saved.link else { return Ok(false) };
         let last = *archive.segments_after(link).await?.end();

@@ -166,7 +166,7 @@ impl ProgressTracker {
     pub(crate) async fn await_job_outcome(&self, transaction: u64) -> Result<Vec<String>> {
         let catalog = self.context.await_catalog(|catalog| !catalog.work.transactions.contains_key(&transaction)).await;
         let forgotten =
-            || Err(error!(StatementCompletionUnknown, "the outcome of transaction {transaction} is unknown"));
+            || Err(error!(StatementCompletionUnknown, "transaction {transaction} ended, but its result is unknown"));
         catalog.recovery.outcome(transaction).unwrap_or_else(forgotten)
     }
 

@@ -97,7 +97,7 @@ impl ScheduledRun<'_> {
     /// Fails if a database of the schedule was dropped or renamed.
     fn check_databases(&self) -> Result<()> {
         match self.schedule.databases.iter().find(|name| self.catalog.database(name).is_none()) {
-            Some(name) => Err(error!(InvalidCatalogName, "database \"{name}\" does not exist, and is not backed up")),
+            Some(name) => Err(error!(InvalidCatalogName, "database \"{name}\" does not exist, so it was skipped")),
             None => Ok(()),
         }
     }

@@ -78,8 +78,10 @@ pub(super) fn set_target_replicas(catalog: &mut Catalog, transaction: u64, id: V
     catalog.work.moves.insert(id, Move { transaction, target, created: made });
 }
 
-/// Ends a cluster operation (transaction) once all of its replica moves are done. DROP DNODE, backups and restores have
-/// their own completion step, so they end here only if they were killed.
+/// Removes a cluster transaction from the catalog if all of its replica moves are done.
+///
+/// DROP DNODE, backups and restores normally end in a separate step. This function removes them only after KILL
+/// TRANSACTION.
 pub(super) fn end_transaction_if_done(catalog: &mut Catalog, transaction: u64) {
     let work = &mut catalog.work;
     let open = work.moves.values().any(|own| own.transaction == transaction);

@@ -244,11 +244,12 @@ fn hosts_after_move(vgroup: &Vgroup, from: DnodeId, to: DnodeId) -> Vec<DnodeId>
     vgroup.vnodes().map(|replica| if replica.dnode == from { to } else { replica.dnode }).collect()
 }
 
-/// Finds a vgroup to move off the dnode with the most data, given the vgroups' `sizes` in bytes. Returns the vgroup and
-/// its dnodes after the move.
+/// Finds a vgroup to move off the fullest dnode. `sizes` has each vgroup's size in bytes. Returns the vgroup and its
+/// dnodes after the move.
 ///
-/// The destination must hold less data by more than `apart` bytes and by more than a quarter. The chosen vgroup is the
-/// one that best evens out the two dnodes, provided that it reduces their difference by at least a quarter.
+/// The size gap between the fullest dnode and the destination must exceed `apart` bytes. It must also exceed a quarter
+/// of the fullest dnode's data. The vgroup whose move narrows the gap most is chosen. The gap must shrink by at least a
+/// quarter.
 pub(crate) fn plan_move_by_size(
     catalog: &Catalog,
     sizes: &BTreeMap<VgroupId, u64>,

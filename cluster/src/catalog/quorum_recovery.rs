@@ -31,11 +31,10 @@ pub(crate) fn all_replicas(catalog: &Catalog, own: &Vgroup) -> Vec<Replica> {
     own.replicas.iter().chain(made).copied().collect()
 }
 
-/// Returns the vgroup's lost dnodes, those for which `gone` is true, if the vgroup cannot safely continue without them.
-/// Otherwise returns `None`.
+/// If a vgroup has lost its quorum, returns its lost dnodes. `gone` says whether a dnode is lost.
 ///
-/// That is the case if they hold at least half of its voters, or half of its data replicas. Data replicas are counted
-/// separately because a witness, which stores no rows, does not vote for a replica that lacks entries.
+/// The quorum is lost if at least half of the voters are gone, or at least half of the data replicas. The second rule
+/// is needed because of witnesses. A witness stores no rows, and does not vote for a replica that lacks entries.
 pub(crate) fn missing_quorum_dnodes(
     catalog: &Catalog,
     own: &Vgroup,

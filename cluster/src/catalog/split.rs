@@ -11,8 +11,8 @@ use model::{Catalog, Result, VgroupId, error, fail};
 
 use super::{limits, moves, placement};
 
-/// The amount by which a split advances a vgroup's epoch, the generation number that requests must match. The first
-/// increment makes the old vgroup reject writes, and the second reads too.
+/// The number of times that a split increments a vgroup's epoch, the generation number that requests must match. After
+/// the first increment, the old vgroup rejects writes. After the second, it also rejects reads.
 pub(crate) const EPOCHS: u64 = 2;
 
 /// Starts splitting a vgroup: allocates the two new vgroups and begins the transaction.
@@ -109,8 +109,10 @@ pub(super) fn finish(catalog: &mut Catalog, id: VgroupId, transaction: u64) -> C
     CatalogOutcome::Done
 }
 
-/// Aborts the split of a vgroup, if there is one. The split may already have raised the vgroup's epoch (generation
-/// number) in its log to block requests, so the catalog's epoch is advanced too.
+/// Aborts the split of a vgroup, if there is one.
+///
+/// Also advances the vgroup's epoch (generation number) in the catalog. The split may already have raised the epoch on
+/// the replicas, which would then reject requests that carry the old one.
 pub(super) fn abort(catalog: &mut Catalog, id: VgroupId) {
     let Some((transaction, _)) = catalog.split_of(id) else { return };
     catalog.work.transactions.remove(&transaction);

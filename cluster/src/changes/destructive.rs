@@ -21,7 +21,8 @@ const RESTORE_POINT_DELAY: Duration = Duration::from_millis(2);
 pub(super) struct DestructiveStatement {
     database: DatabaseId,
     statement: String,
-    /// Whether the statement leaves the catalog unchanged, so that it must be recorded in the WAL archive separately.
+    /// Whether the statement deletes data without changing the catalog, as TRUNCATE does. SHOW ARCHIVED DDL lists such
+    /// a statement only if it is recorded explicitly.
     is_data_only: bool,
     /// The time at which the statement ran in the partner cluster, if it was replicated from there.
     origin_ms: Option<i64>,

@@ -33,8 +33,8 @@ fn extrapolate((at, ms): ClockReading, now: Instant) -> i64 {
     ms.saturating_add(i64::try_from(now.saturating_duration_since(at).as_millis()).unwrap_or(i64::MAX))
 }
 
-/// Returns whether the clocks of other dnodes are taken into account. Only a simulation test turns this off, because a
-/// single clock that is ahead would delete rows on all replicas.
+/// Returns whether the time estimate uses the other dnodes' clocks. Always `true`, except in a simulation test. Without
+/// those clocks, one clock that is ahead would expire rows early on all replicas.
 fn uses_peer_clocks() -> bool {
     #[cfg(test)]
     return !crate::tests::simulation::rules::SafetyRule::ClocksAreCompared.is_broken();
@@ -74,8 +74,10 @@ impl TimeEstimator {
     }
 
     /// Sets the estimate to the latest time that a majority of the cluster's clocks have reached. `dnodes` is the
-    /// cluster's size, and `others` holds the known times of the other dnodes. A cluster of one dnode accepts a forward
-    /// jump only after its clock has run steadily for the duration `proven`.
+    /// cluster's size, and `others` holds the known times of the other dnodes.
+    ///
+    /// A single dnode has no other clock to compare with. If its clock jumps forward, the new time is accepted only
+    /// after the duration `proven` has passed without another jump.
     fn update(&self, now: Instant, own_ms: i64, others: &[i64], dnodes: usize, proven: Duration) {
         let (others, dnodes) = if uses_peer_clocks() { (others, dnodes) } else { (&[][..], 1) };
         let state = &mut *self.0.lock();

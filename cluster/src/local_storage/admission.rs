@@ -82,9 +82,11 @@ impl Admission {
         }
     }
 
-    /// Waits until a write of `bytes` fits within the limit on writes in flight to other dnodes. Writes are served in
-    /// arrival order, and one that exceeds the limit runs alone. There is no timeout, although slow links cause long
-    /// waits: every write in flight ends eventually, at the latest when its dnode is gone.
+    /// Waits until a write of `bytes` fits within the limit on bytes in flight to other dnodes. Writes are served in
+    /// arrival order. A write that is larger than the whole limit runs alone.
+    ///
+    /// The wait can be long on a slow network, but needs no timeout. Every write in flight either completes, or fails
+    /// when the receiving dnode is gone.
     pub(crate) async fn reserve_inflight(&self, bytes: u64) -> Option<SemaphorePermit<'_>> {
         let wanted = u32::try_from(bytes.div_ceil(INFLIGHT_UNIT_BYTES)).unwrap_or(u32::MAX);
         // The semaphore is never closed.

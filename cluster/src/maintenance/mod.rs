@@ -38,8 +38,8 @@ const RETENTION_ROUNDS: u32 = 60;
 /// The minimum and maximum delay before reopening a vnode that has halted again. The delay doubles each time.
 const REOPEN_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
-/// Once the delay between reopen attempts has grown to this value, a replica that keeps panicking is rebuilt from its
-/// peers. Reopening it again would only repeat the panic.
+/// The limit on the backoff for reopening a replica that keeps panicking. At this limit, the replica is rebuilt from
+/// its peers instead, because reopening would only repeat the panic.
 const PANIC_BACKOFF_MAX: Duration = Duration::from_secs(4);
 
 /// For each vnode, the time it was last reopened and the delay that applies if it halts again.

@@ -29,9 +29,11 @@ pub(super) struct CleanupProgress {
 }
 
 impl CleanupProgress {
-    /// Deletes orphaned data from a vgroup that this dnode leads, once the entries of earlier terms are applied. Looks
-    /// for dropped relations once per term and catalog version, and for incomplete rows
-    /// ([`MaintenanceService::delete_torn_rows`]) once per term.
+    /// Deletes orphaned data from a vgroup that this dnode leads. First waits until the entries of earlier Raft terms
+    /// are applied.
+    ///
+    /// The search for data of dropped relations is repeated whenever the term or the catalog changes. The search for
+    /// incomplete rows ([`MaintenanceService::delete_torn_rows`]) runs once per term.
     pub(super) async fn clean_vgroup(&mut self, service: &Arc<MaintenanceService>, replica: &Arc<Replica>) {
         let (catalog, id) = (service.context.catalog(), replica.id());
         // On a standby, only entries from the source may change tables.
@@ -79,9 +81,11 @@ impl MaintenanceService {
         false
     }
 
-    /// Deletes incomplete ("torn") rows from plain tables. Such a row was left by an UPDATE that wrote its columns to
-    /// an already deleted row. It is recognized by a NULL in a NOT NULL column, and makes its table unreadable. Current
-    /// leaders create none, because they check UPDATEs against deletes in progress.
+    /// Deletes incomplete ("torn") rows from plain tables. A torn row has a NULL in a NOT NULL column, and makes its
+    /// table unreadable.
+    ///
+    /// Such rows were left by UPDATEs that wrote to an already deleted row. This release creates none, because the
+    /// leader checks UPDATEs against deletes in progress.
     async fn delete_torn_rows(&self, replica: &Replica, vgroup: &Vgroup) -> io::Result<()> {
         let catalog = self.context.catalog();
         let strict = |relation: &&Arc<Relation>| {

@@ -62,9 +62,11 @@ pub(crate) async fn wait_for_invitation(world: &World, settings: &Settings) -> S
 }
 
 impl MembershipService {
-    /// Asks the configured arbitrator to join the cluster, unless it has joined and is reachable. One that has lost its
-    /// data directory is asked too, so that its failed attempt to join reports the problem. `last` is the time of the
-    /// previous request.
+    /// Invites the configured arbitrator to join the cluster, unless it has joined and is reachable. `last` is the time
+    /// of the previous invitation.
+    ///
+    /// An arbitrator that has lost its data directory is invited too. Its attempt to join then fails with an error that
+    /// explains the problem.
     pub(super) fn invite_arbitrator(&self, catalog: &Catalog, last: &mut Option<Instant>) {
         let endpoint = self.context.settings.arbitrator.clone();
         let there = |known: &&model::catalog::Dnode| {

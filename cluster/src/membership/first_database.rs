@@ -13,16 +13,19 @@ const REPLICAS: u8 = 3;
 /// The state that the mnode leader keeps to decide whether the initial database should get more replicas.
 #[derive(Default)]
 pub(super) struct InitialDatabase {
-    /// Whether the initial database has one replica only because the cluster had too few dnodes, and not by a user's
-    /// choice. It is remembered here because the evidence, the catalog's list of newly joined dnodes, is cleared by
-    /// each rebalance.
+    /// Whether the initial database should get more replicas. True if it has one replica for lack of dnodes, rather
+    /// than by a user's choice.
+    ///
+    /// This is derived from the catalog's list of newly joined dnodes. Each rebalance clears that list, so the result
+    /// is kept here.
     needs_replicas: bool,
 }
 
 impl InitialDatabase {
-    /// Works out whether the initial database is still waiting for more replicas. `upgraded` is true if the cluster is
-    /// just being upgraded from the first release, which left that database at one replica however many dnodes there
-    /// were.
+    /// Updates `needs_replicas` from the catalog.
+    ///
+    /// `upgraded` is true during an upgrade from the first release. That release never added replicas to the initial
+    /// database, even in a large cluster.
     pub(super) fn update(&mut self, catalog: &Catalog, upgraded: bool) {
         let old = replica_hosts(catalog).filter(|dnode| !catalog.work.new_dnodes.contains(&dnode.id));
         self.needs_replicas = unreplicated_database(catalog).is_some()

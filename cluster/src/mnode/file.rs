@@ -18,9 +18,10 @@ const MAGIC: &[u8; 6] = b"MGCAT\0";
 const BASE_FORMAT_VERSION: u16 = 5;
 const HEADER_BYTES: usize = 12;
 
-/// Zeros that are appended to a catalog file before decoding, so that a file from an older version can be read. New
-/// catalog fields always go at the end, and decode from zeros as empty. Conversely, an older version can read a newer
-/// file if it supports its feature level.
+/// Zeros that are appended to a catalog file before decoding, so that files from older releases can be read. New
+/// catalog fields always go at the end, and zeros decode as empty values.
+///
+/// An older release can also read a newer file, provided that the release supports the file's feature level.
 const DECODE_PADDING: [u8; 64] = [0; 64];
 
 /// Returns the file format version for a feature level.

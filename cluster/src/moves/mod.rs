@@ -286,9 +286,11 @@ enum MoveStep {
     Done,
 }
 
-/// Chooses the next membership change that moves a vgroup to the `wanted` replicas. `own` is the leader's replica id,
-/// and `ready` are the replicas that are reachable and caught up. Witnesses store no rows, so they do not count when
-/// checking that a majority of the copies is ready.
+/// Chooses the next membership change that moves a vgroup to the `wanted` replicas. `own` is the leader's replica id.
+/// `ready` holds the replicas that are reachable and caught up.
+///
+/// The voters change only when a majority of the wanted data replicas is ready. Witnesses do not count toward that
+/// majority, because they store no rows.
 fn choose_step(members: &Members, wanted: &BTreeSet<u64>, own: u64, ready: &BTreeSet<u64>) -> MoveStep {
     if members.joint {
         return MoveStep::Finish;

@@ -69,8 +69,10 @@ impl ReplicaMover {
         Ok(())
     }
 
-    /// Begins a split by appending the log entry after which the vgroup rejects writes. Only the leader does so, and
-    /// only once enough replicas are nearly caught up. Every replica first flushes its memtable if that is large.
+    /// Runs the first step of a split, which pauses writes to the vgroup.
+    ///
+    /// Every replica flushes its memtable if that is large. Once enough replicas are nearly caught up, the leader
+    /// appends a log entry that makes the vgroup reject later writes.
     async fn pause_writes(&self, replica: &Replica, (catalog, own): (&Catalog, &Vgroup)) -> io::Result<()> {
         // Flush first, so that less is left to flush while writers wait.
         if replica.shard.vnode()?.memtable_rows() > UNFLUSHED_ROWS_MAX {

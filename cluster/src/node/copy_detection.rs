@@ -6,9 +6,10 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
-/// Returns the fingerprint that the directory's lock file should contain but does not: the file's own inode number and
-/// creation time, which copying changes. Returns `None` if the fingerprint is already there or the file cannot be
-/// accessed.
+/// Returns the fingerprint to write to the directory's lock file. Returns `None` if the file already contains it or
+/// cannot be accessed.
+///
+/// The fingerprint is the lock file's inode number and creation time. A copy of the file has a different one.
 fn missing_fingerprint(directory: &Path) -> Option<String> {
     let path = directory.join("lock");
     let metadata = std::fs::metadata(&path).ok()?;
@@ -27,6 +28,6 @@ pub(super) fn is_copy(directory: &Path) -> bool {
 /// directory. If the write fails, for example on a full disk, the directory still counts as a copy.
 pub(super) fn mark_as_original(directory: &Path, lock: &File) {
     if let Some(Err(error)) = missing_fingerprint(directory).map(|text| lock.write_all_at(text.as_bytes(), 0)) {
-        tracing::warn!(%error, "could not write the lock file");
+        tracing::warn!(%error, "could not write the lock file; the data directory may be mistaken for a copy");
     }
 }

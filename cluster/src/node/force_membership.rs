@@ -70,11 +70,13 @@ impl OfflineMnode {
     }
 }
 
-/// Records a changed endpoint in the catalog when the only dnode of a cluster starts at a new address. Does nothing
-/// once another dnode has joined, because peers know this one by its old endpoint.
+/// Updates the endpoint in the catalog when the only dnode of a cluster starts at a new address. Does nothing once
+/// another dnode has joined, because peers know this one by its old endpoint.
 ///
-/// `stored` is the content of the catalog file, which is enough to detect an unchanged endpoint. If the endpoint
-/// changes and the data directory is a copy (`is_copy`), its replication from other clusters is also stopped.
+/// `stored` is the catalog as last saved to its file. If it already has the current endpoint, the log is not read.
+///
+/// `is_copy` says whether the data directory is a copy. A copy that starts at a new address also stops replicating from
+/// other clusters.
 pub(super) async fn update_endpoint(
     stored: &Catalog,
     files: Arc<dyn LogFiles>,

@@ -143,7 +143,7 @@ impl RemoteWalTakeover {
     async fn recover_users(&self, found: &[RecoverableDatabase]) -> Result<()> {
         let known = found.iter().filter_map(|of| Some((&of.plan, of.plan.users()?)));
         let Some((route, users)) = known.max_by_key(|(route, _)| route.reached_ms()) else {
-            tracing::warn!("users were not recovered because archiving them requires backup_key_file: run CREATE USER");
+            tracing::warn!("users were not recovered: only encrypted archives store them; run CREATE USER for each");
             return Ok(());
         };
         self.router.apply_recovery_change(RecoveryChange::Users(users.clone(), route.reached_ms())).await?;
@@ -185,9 +185,10 @@ impl RemoteWalTakeover {
     }
 }
 
-/// Blocks the old cluster from appending to any of its WAL archives in the object store, and returns a restore plan for
-/// each database that has a remote WAL. Ordinary archives are blocked too, because the old cluster could be about to
-/// turn one into a remote WAL.
+/// Stops the old cluster from appending to its WAL archives in the object store. Returns a restore plan for each
+/// database that has a remote WAL.
+///
+/// Archives without WAL_REMOTE are blocked too, because the old cluster could be about to enable that option.
 async fn fence_timelines(archive: &Archive, owner: OwnerRecord) -> Result<Vec<RecoverableDatabase>> {
     let backups = archive.list_backups(Vec::new()).await?;
     let bases =

@@ -189,8 +189,8 @@ impl Node {
             .map_err(io_context("write the identity in", &self.context.settings.data_dir))
     }
 
-    /// Clears the dnode-wide record of a previous crash, unless a vnode failed to open. Each open replica has by now
-    /// recorded for itself whether it may have lost log entries.
+    /// Clears the dnode's record of a previous crash. It is no longer needed: each replica that may have lost log
+    /// entries has stored a marker of its own while opening. If a vnode failed to open, the record is kept.
     fn finish_crash_recovery(&self) -> Result<(), StartError> {
         let policies = self
             .context
@@ -246,8 +246,8 @@ impl Node {
         }
     }
 
-    /// Gets the id that this process puts on its writes from the catalog. It is unique across all dnodes and restarts,
-    /// so that retried writes can be recognized.
+    /// Allocates a writer id for this process in the catalog. The id is unique across all dnodes and restarts. Writes
+    /// carry it so that retries can be recognized.
     async fn allocate_writer_id(&self, waiting: &StartupStatus) -> Result<(), StartError> {
         // A retry may skip an id, which is harmless.
         match self.define_with_retry(CatalogChange::TakeWriter, waiting).await? {

@@ -75,8 +75,10 @@ impl ObjectStores {
         self.write_store_marker(url).await
     }
 
-    /// Opens the object store for a `WAL_ARCHIVE` or `WAL_REMOTE` option. If archiving to it was turned off while
-    /// failing, the store is accepted as a new one and gets a new marker object.
+    /// Opens the object store for a `WAL_ARCHIVE` or `WAL_REMOTE` option.
+    ///
+    /// An operator can start over by turning a failing archive off and on again. In that case, this treats the store as
+    /// new and writes a new marker object.
     pub(crate) async fn open_archive_store(&self, url: &str) -> Result<Archive> {
         let archive = self.open_store(url)?;
         if self.context.catalog().stores.abandoned.contains(archive.url()) {
@@ -86,9 +88,10 @@ impl ObjectStores {
         }
     }
 
-    /// Makes the cluster accept the object store at `url` as it is now, even if earlier contents are missing. Writes
-    /// the marker object by which the cluster recognizes the store, and records the store and the id of this dnode's
-    /// encryption key in the catalog.
+    /// Registers the object store at `url` with this cluster, without checking for earlier contents.
+    ///
+    /// Writes the marker object by which the cluster recognizes the store. Then records the URL and the id of this
+    /// dnode's encryption key in the catalog.
     pub(crate) async fn write_store_marker(&self, url: &str) -> Result<Archive> {
         let (archive, catalog) =
             (self.cache.open(&self.context.world, &self.context.settings, url)?, self.context.catalog());
@@ -111,7 +114,8 @@ impl ObjectStores {
     }
 
     /// Periodically checks that this dnode can write to the object stores in use, and records the result in the
-    /// catalog. A dnode that leads nothing would otherwise notice a problem only when it takes over.
+    /// catalog. Without this check, a dnode that hosts only followers would notice a problem only after becoming a
+    /// leader.
     pub(crate) async fn monitor_stores(&self) {
         loop {
             let (catalog, mut failure) = (self.context.catalog(), None);
@@ -141,11 +145,12 @@ impl ObjectStores {
             Some(last) if last.cluster == self.context.catalog().cluster_id => Ok(last),
             Some(heir) => Err(fenced_error(archive, heir)),
             None => Err(error!(IoError, "the remote WAL is missing from {}", archive.url())
-                .with_hint("Ensure the store is mounted. If it was emptied, set WAL_REMOTE to '', then to its URL")),
+                .with_hint("Mount the object store. If it was emptied, set WAL_REMOTE to '' and back to the URL")),
         }
     }
 
-    /// Returns the timeout for an unresponsive object store. By default it allows 30 s for one blob.
+    /// Returns how long to wait for an object store to respond, for example when transferring one blob. The default is
+    /// 30 s.
     pub(crate) fn store_timeout(&self) -> Duration {
         Duration::from_millis(self.context.settings.leader_wait_ms) * 3
     }
@@ -156,8 +161,11 @@ impl ObjectStores {
     }
 }
 
-/// Checks that an object store without this cluster's marker object still holds the WAL archives that the catalog
-/// records there, or backups with a matching key. Older versions wrote no marker, so the store may already be in use.
+/// Checks an object store that has no marker object of this cluster. Older releases wrote no marker, so the cluster may
+/// already be using the store.
+///
+/// If the catalog lists WAL archives in the store, at least one must still be there. Otherwise, if the cluster has
+/// taken backups, this dnode must have the encryption key of the store's last backup.
 async fn check_unmarked_store(archive: &Archive, catalog: &Catalog) -> Result<()> {
     let mut failure = None;
     for own in catalog.recovery.archives.values().filter(|own| own.url == archive.url() && own.segments > 0) {

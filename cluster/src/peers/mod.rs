@@ -141,8 +141,8 @@ pub struct QuiescentHeartbeat {
     pub group: VgroupId,
     /// The replica id of the follower that receives the heartbeat.
     pub replica: u64,
-    /// The position of the leader's last log entry. The leader wrote it in its current term, so the position's term and
-    /// node also identify the sender.
+    /// The position of the leader's last log entry. The entry is always from the leader's current term, so its position
+    /// also tells the follower the leader's term and replica id.
     pub last: Position,
 }
 

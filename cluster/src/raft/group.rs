@@ -209,10 +209,11 @@ impl Group {
         self.raft.runtime_config().elect(!is_witness(self.replica));
     }
 
-    /// Initializes the membership of a new group. The replicas take turns, and `before` of them come before this one.
+    /// Initializes the membership of a new group. The replicas try one after another. `before` is the number of
+    /// replicas ahead of this one.
     ///
-    /// The first initializes immediately. Each other one waits, and does so only if it has still received no log entry.
-    /// Initializing starts an election, so a late replica would needlessly depose the leader.
+    /// The first replica initializes immediately. The others wait for their turn, and skip it if they have received a
+    /// log entry by then. Initializing starts an election, which would needlessly depose an existing leader.
     pub(crate) async fn bootstrap(self: &Arc<Self>, members: BTreeMap<u64, Member>, before: u32) -> io::Result<()> {
         if self.store.log().state().vote.is_some() {
             return self.initialize(members).await;
@@ -500,8 +501,8 @@ impl Group {
         self.quiescence.contact_ages(&self.raft.metrics().borrow_watched())
     }
 
-    /// Returns the responsive replicas that lag this leader by at most `entries` entries. A witness is delayed on
-    /// purpose, so its lag is ignored.
+    /// Returns the replicas that have responded recently and are at most `entries` entries behind this leader. A
+    /// witness only needs to have responded, because the leader holds entries back from it on purpose.
     pub(crate) fn caught_up_replicas(&self, entries: u64) -> BTreeSet<u64> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -561,11 +562,12 @@ impl Group {
         Ok(bytes.to_vec())
     }
 
-    /// Prepares for a snapshot that ends at `last`: if the local log has a different entry at that index, removes it
-    /// and all later ones, by simulating an empty append from the leader.
+    /// Removes the log entries that conflict with an incoming snapshot, which ends at `last`. If the local entry at
+    /// that index differs, it and all later entries are removed. This is done by simulating an empty append from the
+    /// leader.
     ///
-    /// openraft would instead truncate from the last entry known to be committed, which is far back after a restart. A
-    /// crash before the snapshot is installed would then lose acknowledged entries.
+    /// Without this step, openraft would remove everything after the last entry that it knows to be committed. After a
+    /// restart, that can include acknowledged entries. A crash before the snapshot is installed would lose them.
     async fn truncate_conflicts(&self, vote: Vote, last: Option<LogId>) -> io::Result<()> {
         let says = AppendEntriesRequest { vote, prev_log_id: last, entries: Vec::new(), leader_commit: None };
         self.raft.append_entries(says).await.map(drop).map_err(io::Error::other)
@@ -581,10 +583,10 @@ impl Group {
         self.raft.trigger().elect(true).await.map_err(io::Error::other)
     }
 
-    /// Handles a vote request, or a pre-vote request if `before` is set.
+    /// Handles a vote request. If `before` is true, the request is a pre-vote.
     ///
-    /// A replica that has just started refuses the vote. So does an unsynced replica, unless the candidate has all
-    /// entries that it may have lost (see `recovery_election.rs`).
+    /// A replica that has just started refuses to vote. A replica that may have lost log entries votes only for a
+    /// candidate that has those entries (see `recovery_election.rs`).
     async fn handle_vote(&self, request: VoteRequest<Types>, before: bool) -> io::Result<VoteResponse<Types>> {
         let lacks = || self.vote_floor.lock().is_none_or(|end| request.last_log_id < end);
         let is_led = !request.leadership_transfer && self.quiescence.has_live_leader();

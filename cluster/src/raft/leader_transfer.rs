@@ -38,10 +38,10 @@ impl Group {
         self.raft.trigger().transfer_leader(to).await.map_err(io::Error::other)
     }
 
-    /// Transfers leadership to replica `heir`, which must stay in the group, and waits for it to take over.
+    /// Transfers leadership to replica `heir` and waits for it to take over. `heir` must stay in the group.
     ///
-    /// Fails if that takes longer than a lease. The transfer is then aborted, and all replicas including this one may
-    /// campaign. This continues even if the caller stops waiting.
+    /// If that takes longer than one leader lease, aborts the transfer and fails. Any replica, including this one, may
+    /// then campaign. The work runs in its own task, so it finishes even if the caller stops waiting.
     pub(crate) async fn transfer_leadership(self: &Arc<Self>, heir: u64) -> io::Result<()> {
         let Some(term) = self.leading_term() else { return Err(io::Error::other("this replica is not the leader")) };
         let group = Arc::clone(self);
@@ -60,9 +60,9 @@ impl Group {
 
     /// Aborts a leader transfer that has failed.
     ///
-    /// In openraft, a transferring leader does nothing else until it is deposed, and a leader never campaigns. So this
-    /// replica votes for the transfer target as if it had been asked, which deposes it, and then campaigns like any
-    /// follower. If the target was in fact elected, the campaign fails, as it must.
+    /// In openraft, a leader that has started a transfer is stuck until it steps down. It cannot even campaign. So this
+    /// replica sends itself a vote request in the name of `heir`. Granting that vote makes it a follower, and it then
+    /// campaigns. If `heir` was in fact elected, the campaign fails.
     async fn abort_transfer(&self, term: u64, heir: u64) -> io::Result<()> {
         #[cfg(test)]
         if crate::tests::simulation::rules::SafetyRule::FailedTransfersAbort.is_broken() {

@@ -202,8 +202,10 @@ impl RaftLogReader<Types> for LogStore {
         self.vote()
     }
 
-    /// Reads entries to send to a follower. Returns none if `start` has been purged, because later entries would leave
-    /// a gap in the follower's log. `ReplicaConnection` then ends the outdated replication task that asked for them.
+    /// Reads entries to send to a follower.
+    ///
+    /// Returns an empty list if the entry at `start` has been purged. Sending only the later entries would leave a gap
+    /// in the follower's log. `ReplicaConnection` detects this case and ends the openraft task that asked for them.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let entries = self.read(start, end, SEND_BYTES_MAX)?;
         let begins = entries.first().is_some_and(|first| first.index() == start);

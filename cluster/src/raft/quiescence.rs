@@ -31,8 +31,8 @@ const IDLE_ELECTION_TIMEOUTS: u32 = 3;
 /// Whether a replica's Raft timers are running, and if not, why.
 #[derive(Clone, Copy)]
 enum TimerMode {
-    /// The replica has just started, and its Raft timers run. They must not be stopped before the first call of
-    /// [`Quiescence::poll`], because nothing would restart them.
+    /// The replica has just started, and [`Quiescence::poll`] has not been called yet. The Raft timers must keep
+    /// running in this mode, because nothing would restart them.
     Starting,
     /// Normal operation: Raft's heartbeat and election timers run.
     Awake,
@@ -155,7 +155,8 @@ impl Quiescence {
         }
     }
 
-    /// Returns whether every follower has the whole log and answers Raft's own heartbeats.
+    /// Returns whether every follower has the whole log and has recently answered an ordinary (not quiescent)
+    /// heartbeat.
     fn followers_keep_up(&self, metrics: &RaftMetrics<Types>) -> bool {
         let ages = heartbeat_ages(metrics);
         followers(metrics).all(|(replica, _)| {

@@ -45,9 +45,10 @@ impl Group {
         encode(&standing).to_vec()
     }
 
-    /// Makes one attempt to recover a replica that may have lost acknowledged entries, as after a power failure. It
-    /// catches up with the leader, or, if there is none, helps to elect the replica with the most complete log.
-    /// `carriers` returns the group's replicas according to the catalog.
+    /// Makes one attempt to recover this replica if it may have lost acknowledged entries, as after a power failure.
+    ///
+    /// If the group has a leader, the replica catches up with it. Otherwise the replica helps to elect the member with
+    /// the most complete log. The callback `carriers` lists the group's replicas according to the catalog.
     ///
     /// Returns the unreachable replicas that the recovery is waiting for. The caller retries by calling again.
     pub(crate) async fn recover_unsynced(
@@ -69,8 +70,8 @@ impl Group {
         })
     }
 
-    /// Waits for a replica that may have lost entries to catch up with the leader's current log and sync it. If it
-    /// does, its `unsynced` status is cleared, so that it votes normally again. Returns `false` if there is no leader.
+    /// Waits until this replica has the leader's current log and has synced it to disk. On success, clears the
+    /// `unsynced` marker, so that the replica votes normally again. Returns `false` if no leader can be reached.
     async fn catch_up_with_leader(&self, network: &Arc<dyn Network>) -> io::Result<bool> {
         if !self.unsynced.is_set() {
             return Ok(true);
@@ -108,10 +109,10 @@ impl Group {
     }
 
     /// Asks every other replica where its log ends, and starts an election if this replica's log is the most up to
-    /// date. It asks both the Raft members and `carriers`, the replicas that the catalog lists.
+    /// date. The replicas asked are the Raft members plus `carriers`, which come from the catalog.
     ///
-    /// If some replicas do not respond, returns them and does nothing else. With `loss_accepted` they are ignored
-    /// instead, and a quorum is enough.
+    /// Normally all must respond. If some do not, this returns them and starts no election. If the operator has
+    /// accepted data loss (`loss_accepted`), responses from a quorum are enough.
     async fn run_recovery_election(
         &self,
         network: &Arc<dyn Network>,
@@ -175,11 +176,11 @@ pub(crate) struct RebuildSource {
     pub(crate) vote: Option<Bytes>,
 }
 
-/// Finds a leader among `others` from which the replica `lost`, whose data is gone, can be rebuilt. Returns `None`
-/// unless that leader is known to have every entry that `lost` has acknowledged.
+/// Finds a leader among `others` from which to rebuild a replica that has lost its data. `lost` is that replica's id.
+/// Returns `None` unless the leader is known to have every entry that the replica has acknowledged.
 ///
-/// If the replica's `log` has survived, it shows those entries and the last vote. Otherwise all other replicas must
-/// respond, and the newest log end and vote among them are used instead.
+/// This needs the replica's last entry and last vote. They are read from `log` if the log has survived. Otherwise all
+/// other replicas must respond, and the newest entry and vote among them are used instead.
 pub(crate) async fn find_rebuild_source(
     network: &Arc<dyn Network>,
     group: VgroupId,

@@ -146,9 +146,11 @@ impl WitnessGate {
         let _ = self.view_source.set(look);
     }
 
-    /// Waits until the log entries up to index `last` may be sent to the witness: the healthy data replicas have them,
-    /// or the witness is needed for a quorum. `told` records when entries were last held back, and is used to space the
-    /// batches [`CATCH_UP_INTERVAL`] apart.
+    /// Waits until the log entries up to index `last` may be sent to the witness. That is allowed once the healthy data
+    /// replicas have them, or when a quorum needs the witness.
+    ///
+    /// `told` is the time at which entries were last held back. Unless a quorum needs the witness, nothing is sent for
+    /// [`CATCH_UP_INTERVAL`] after that time.
     ///
     /// Never returns if this replica is no longer the leader; openraft then drops the call.
     pub(super) async fn wait_until_sendable(&self, last: u64, told: &mut Option<Instant>) {

@@ -25,8 +25,8 @@ const STALLED_ROUNDS_MAX: u32 = 60;
 struct LinkProgressSample {
     link: u64,
     reached: u64,
-    /// The point from which the sink last asked to continue a transfer of several pages. It shows progress during a
-    /// long transfer, in which `reached` does not change.
+    /// The paging cursor in the sink's last request for changes. During a long transfer, the cursor advances while
+    /// `reached` stays the same.
     cursor: Option<Cursor>,
 }
 

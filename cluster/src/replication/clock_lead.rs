@@ -20,9 +20,10 @@ const fn version_ms(version: u64) -> i64 {
 }
 
 impl LinkManager {
-    /// Fails if `version`, the timestamp of a change in the partner cluster, is more than [`CLOCK_LEAD_MAX_MS`] ahead
-    /// of the local clock. If the vnode's own latest version is already that far ahead, compares with that instead.
-    /// `role` ("source" or "sink") names the cluster in the message.
+    /// Fails if `version`, the timestamp of a change in the partner cluster, is too far in the future.
+    ///
+    /// The limit is the local time plus [`CLOCK_LEAD_MAX_MS`]. If the vnode's own latest timestamp already exceeds that
+    /// limit, it takes the place of the local time. `role` ("source" or "sink") names the cluster in the error message.
     pub(super) fn check_clock_lead(&self, version: u64, own: &ReplicationState, role: &str) -> Result<()> {
         let (now_ms, own_ms) = (self.context.wall_clock_ms() - self.clock.ahead_ms().min(0), version_ms(own.latest));
         let limit_ms = if own_ms > now_ms + CLOCK_LEAD_MAX_MS { own_ms } else { now_ms } + CLOCK_LEAD_MAX_MS;

@@ -20,11 +20,12 @@ use crate::catalog::replication::{STOPPED_IN_COPY, alter, inbound_links, link_en
 /// The interval in seconds between checks for new databases, if CREATE REPLICA lists none.
 const DISCOVERY_INTERVAL_S: u32 = 1_800;
 
-/// The databases in which a site keeps its own monitoring data. They are replicated only if listed explicitly.
+/// The databases in which each cluster keeps its own monitoring data. They are replicated only if a statement names
+/// them.
 const LOCAL_DATABASES: [&str; 2] = ["audit", "log"];
 
-/// Returns whether a database found at the source should be added to `replica` automatically. Excluded databases and
-/// the monitoring databases are not.
+/// Returns whether a database found at the source cluster should be replicated automatically. False for the databases
+/// that `replica` excludes, and for [`LOCAL_DATABASES`].
 pub(super) fn should_replicate(replica: &Replica, database: &str) -> bool {
     !replica.excluded.contains(database) && !LOCAL_DATABASES.contains(&database)
 }
@@ -37,7 +38,7 @@ fn select_links(catalog: &Catalog, replica: &str, names: &[String]) -> Vec<(Arc<
     all.filter(|(database, _)| names.is_empty() || names.contains(&database.name)).collect()
 }
 
-/// Returns the CREATE REPLICA names of all replication into and out of this cluster.
+/// Returns the names of this cluster's REPLICA objects, and of those through which other clusters pull from it.
 pub(super) fn replica_names(catalog: &Catalog) -> Vec<String> {
     let subscribers = catalog.replication.pairs.values().filter_map(|paired| Some(&paired.outbound.as_ref()?.replica));
     catalog.replication.replicas.keys().chain(subscribers).cloned().collect()
@@ -62,7 +63,8 @@ fn unknown_replica(catalog: &Catalog, name: &str) -> Error {
     }
 }
 
-/// Returns a replica definition with default options.
+/// Returns a REPLICA object, as CREATE REPLICA defines it, with default options. `url` and `cluster` identify its
+/// source.
 pub(super) fn default_replica(url: Url, cluster: u64) -> Replica {
     let (source, sink, unwanted) = Default::default();
     Replica {
@@ -351,8 +353,8 @@ impl ReplicationService {
         }
     }
 
-    /// Validates an ALTER REPLICA option and returns the form to store. A new source URL must lead to the same cluster
-    /// as before, and is stored with its host names.
+    /// Validates an ALTER REPLICA option, and returns the change to record in the catalog. A new source URL must lead
+    /// to the same cluster as the old one. The URL's host names are added to the returned change.
     async fn validate_replica_option(&self, replica: &Replica, option: &Alteration) -> Result<Alteration> {
         let Alteration::Source(url, _) = option else { return Ok(option.clone()) };
         let source = self.partner.source_connector()?.hosts(url)?;
@@ -370,8 +372,8 @@ impl ReplicationService {
         self.partner.connect_source_of(database).await?.request::<Option<SourceSchema>>(question).await.map(drop)
     }
 
-    /// Runs DROP REPLICA: ends replication of the databases for which it is stopped, or of all with `force`. Removes
-    /// the replica's definition if no database remains in it.
+    /// Runs DROP REPLICA. Removes the stopped databases from the REPLICA object, or all databases if `force` is set.
+    /// The object itself is dropped only if no database remains in it.
     pub(super) async fn drop_replica(&self, name: &str, replica: &Replica, force: bool) -> Result<Vec<String>> {
         let catalog = self.context.catalog();
         let may_go =

@@ -96,9 +96,10 @@ impl SchemaSync {
         confirmed_or_empty(replica.id(), self.sync_expired_children(replica, id, names).await)
     }
 
-    /// Waits until a vgroup has all current changes of the source cluster, and returns the child tables in `names` that
-    /// it may drop itself. In one-way replication, this excludes tables with a TTL at the source, because the source
-    /// drops them.
+    /// Returns the expired child tables in `names` that this cluster may drop. Before returning, waits until the vgroup
+    /// has all current changes of the source cluster.
+    ///
+    /// In one-way replication, tables that have a TTL at the source are left out, because the source drops them.
     async fn sync_expired_children(
         &self,
         replica: &Replica,

@@ -74,8 +74,8 @@ impl VgroupLinkState {
 }
 
 impl LinkState {
-    /// Returns the timestamp (version) by which all vgroups of the database had started replicating. Fails if one has
-    /// not started `link` yet.
+    /// Returns the logical timestamp at which the last of the database's vgroups started replicating. Fails if a vgroup
+    /// has not started `link` yet.
     pub(super) fn latest_start(&self, direction: Direction, link: u64) -> Result<u64> {
         self.vgroups.iter().try_fold(0, |latest, vgroup| match (&vgroup.pairing, vgroup.flow(direction)) {
             (Some(pairing), Some(flow)) if flow.link == link => Ok(pairing.paired_at.max(latest)),
@@ -137,11 +137,12 @@ impl<'a> ClusterHandle<'a> {
         }
     }
 
-    /// Waits until this handle's cluster has received every write that `other` accepted before the call. Returns at
-    /// once if it does not replicate from `other`.
+    /// Waits until this handle's cluster has received every write that the cluster `other` accepted before the call.
+    /// Returns at once if nothing is replicated in that direction. Fails if the link makes no progress for
+    /// `leader_wait_ms`.
     ///
-    /// The progress of schema changes is not tracked, so `with_schema` additionally waits until the link runs without
-    /// errors. Fails if the link makes no progress for `leader_wait_ms`.
+    /// Set `with_schema` to wait for schema changes too. Their progress is not tracked, so they count as received once
+    /// the link runs without errors.
     pub(super) async fn catch_up(&self, other: &Self, with_schema: bool) -> Result<()> {
         let target: LinkState = other.request(DatabaseRequest::Links).await?;
         let (mut state, mut deadline): (LinkState, _) =

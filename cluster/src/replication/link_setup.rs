@@ -41,8 +41,9 @@ pub(super) struct LinkRequest {
 /// REPLICA can set up both directions.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum ReverseReplicaStep {
-    /// Creates the reverse replica at the source, without starting it. `name` is the sink's replica that it pairs with.
-    /// The source chooses a name for the new one that is not among the sink's names, `in_use`.
+    /// Creates a stopped REPLICA object at the source, for replication in the reverse direction. `name` is the name of
+    /// the sink's REPLICA object for the forward direction. The source names the new object, and avoids the names in
+    /// `in_use`, which the sink already has.
     Create { replica: Replica, name: String, in_use: Vec<String> },
     /// Starts the replica with this name.
     Start(String),
@@ -53,8 +54,8 @@ pub(super) enum ReverseReplicaStep {
 /// The result of the dry run for a new replication link.
 pub(super) struct LinkDryRun {
     pub(super) schema: SourceSchema,
-    /// What earlier replication between the two databases means for the new link. `None` if either cluster is too old
-    /// to report it.
+    /// Whether the two databases were replicated before, and what must be resolved as a result. `None` if either
+    /// cluster runs a release that does not report this.
     history: Option<LinkHistory>,
 }
 
@@ -96,15 +97,18 @@ fn simulate_link(
     if let Some((table, _)) = drops.first() {
         return Err(error!(
             ObjectNotInPrerequisiteState,
-            "table \"{table}\" of database \"{name}\" was replicated to the source and then dropped there"
+            "table \"{table}\" of database \"{name}\" still exists here, but the source cluster dropped its copy"
         )
         .with_hint("Drop it here too, or remove the database from the source's replica and add it again"));
     }
     Ok((trial, joined))
 }
 
-/// Checks that the source's schema can be merged into the local database when either cluster runs an older version.
-/// Rejects a plain table left from earlier replication, because older versions cannot replace its rows.
+/// Checks that the source's schema can be merged into the local database. Used when either cluster runs an older
+/// release.
+///
+/// Fails if a local plain table is a copy left by earlier replication. Older releases cannot replace the rows of such a
+/// table.
 fn dry_run_legacy_link(catalog: &Catalog, own: &Database, schema: &SourceSchema) -> Result<()> {
     let (mut trial, joined) = simulate_link(catalog, own, schema)?;
     let is_former_copy = |own: &&Arc<model::schema::Relation>| {
@@ -157,9 +161,10 @@ impl ReplicationService {
         })
     }
 
-    /// Resolves a plain table that both clusters have been writing, since only one may once they are linked. Returns
-    /// the ownership change that makes the source its writer, or `None` if there is no such conflict. Fails if linking
-    /// would lose changes to the table.
+    /// Plans to make the source cluster the only writer of a plain table that both clusters have been writing. A
+    /// replicated plain table can have only one writer.
+    ///
+    /// Returns `None` if no handover is needed. Fails if starting replication would lose changes to the table.
     async fn plan_table_handover(
         &self,
         talk: &SourceClient,
@@ -337,8 +342,8 @@ impl ReplicationService {
             .ok_or_else(|| upgrade_required_error("start both directions at once"))
     }
 
-    /// Creates, starts or drops the replica for the opposite direction, at the request of a sink. Returns the name of
-    /// that replica.
+    /// Handles a sink's request to create, start or drop the REPLICA object through which this cluster pulls from that
+    /// sink. Returns the object's name.
     pub(super) async fn handle_reverse_step(&self, catalog: &Catalog, step: ReverseReplicaStep) -> Result<String> {
         match step {
             ReverseReplicaStep::Create { replica, name: opposite, in_use } => {

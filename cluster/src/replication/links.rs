@@ -28,8 +28,10 @@ use crate::tasks::{TaskClient, not_leader_error, unexpected_report};
 use crate::vgroup::{Replica, halt_to_error};
 use crate::vnodes::VnodeManager;
 
-/// Starts and ends replication links in the vgroups as the catalog directs. Also runs client writes, so that it can
-/// reject those to the partner cluster's plain tables and wait for a synchronous sink.
+/// Starts and ends replication links in the vgroups as the catalog directs.
+///
+/// Client writes also pass through it. It rejects writes to plain tables that the partner cluster owns. If replication
+/// is synchronous, it waits for the sink to confirm each write.
 pub(crate) struct LinkManager {
     pub(crate) schemas: Arc<SchemaSync>,
     pub(crate) partner: Arc<PartnerClient>,
@@ -96,9 +98,10 @@ impl LinkManager {
         }
     }
 
-    /// Waits until the sink cluster has received a write that was just applied, if replication is synchronous. In
-    /// `sync` mode, each vgroup's result in `outcome` becomes an error unless the sink confirms it. `before` is the
-    /// catalog by which the write was routed.
+    /// Waits until the sink cluster has received a write that was just applied. Does nothing in [`Mode::Async`].
+    ///
+    /// If the sink does not confirm a vgroup's part of the write, that part of `outcome` becomes an error, but only in
+    /// [`Mode::Sync`]. `before` is the catalog that was used to route the write.
     async fn await_sink(&self, before: &Catalog, database: DatabaseId, outcome: &mut Outcome) {
         #[cfg(test)]
         if crate::tests::simulation::rules::SafetyRule::SyncWritesAwaitTheSink.is_broken() {
@@ -178,7 +181,8 @@ pub(super) fn pending_link_changes(catalog: &Catalog, replica: &Replica) -> Vec<
     [ends, begins].concat()
 }
 
-/// Returns the replication state of a vnode and that of the given link. Fails if the vnode does not have the link.
+/// Returns a vnode's overall replication state, and its state for the link with the id `link`. Fails if the vnode does
+/// not have that link.
 pub(super) fn read_link_state(
     replica: &Replica,
     direction: Direction,

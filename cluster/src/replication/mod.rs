@@ -63,8 +63,8 @@ use verify::restart_check;
 /// The delay before a failed replication step is retried.
 const LINK_RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// The maximum number of pages (batches of changes) that a dnode exports to other clusters at once. Separately, it
-/// limits the pages that a dnode pulls at once during initial copies and other long transfers.
+/// The maximum number of pages (batches of changes) that a dnode handles at once. Exported and pulled pages are counted
+/// separately. Pulled pages count only during long transfers, such as the initial copy.
 const CONCURRENT_PAGES_MAX: usize = 4;
 
 /// A replication job that this dnode runs. Its task may be cancelled at any point.
@@ -140,7 +140,7 @@ impl ReplicationService {
             }
             ReplicationJob::LimitBacklog(vgroup) => {
                 if let Err(error) = self.source.limit_backlog(vgroup).await {
-                    tracing::warn!(%vgroup, %error, "could not limit the deletes retained for a replication link");
+                    tracing::warn!(%vgroup, %error, "could not check or abandon a backlogged replication link");
                 }
             }
             ReplicationJob::PullChanges(vgroup, link) => self.sink.run_change_puller(vgroup, link).await,

@@ -119,12 +119,13 @@ impl<'a> PlainTableReader<'a> {
         Ok(sum)
     }
 
-    /// Returns whether this cluster's plain table can be overwritten with the source's table of the same name without
-    /// losing a local change.
+    /// Returns whether the local plain table can be overwritten with the source cluster's copy without losing a local
+    /// change.
     ///
-    /// If the source took over writing the table, `inherited` is the table's checksum at the takeover. The local rows
-    /// must then match that checksum or equal the source's current rows. Without `inherited`, it is enough that the
-    /// source has every local row.
+    /// `inherited` is set if the source took the table over. It is the table's checksum at that moment. Overwriting is
+    /// then safe if the local rows have that checksum, or if both copies are now equal.
+    ///
+    /// If `inherited` is `None`, overwriting is safe if the source has every local row.
     pub(super) async fn is_replaceable(
         &self,
         talk: &SourceClient,
@@ -163,7 +164,7 @@ impl<'a> PlainTableReader<'a> {
         if self.manager.context.catalog().check_writable(self.database.id, self.relation.suid).is_err() {
             return Err(error!(
                 ObjectNotInPrerequisiteState,
-                "cannot copy plain table \"{}\": the source cluster is not its writer yet", self.relation.name
+                "cannot copy plain table \"{}\": the source cluster does not own it yet", self.relation.name
             ));
         }
         let batch = self.scan(from, Some(PAGE_ROWS)).await?.try_next().await?;

@@ -124,7 +124,7 @@ impl PartnerClient {
         self.connect_source(&self.replica_definition(database)?.url).await
     }
 
-    /// Returns the definition of the replica that pulls a database from its source.
+    /// Returns the REPLICA object (see CREATE REPLICA) through which `database` is pulled from its source cluster.
     pub(super) fn replica_definition(&self, database: model::DatabaseId) -> Result<model::replication::Replica> {
         let catalog = self.context.catalog();
         let replica = catalog.inbound(database).and_then(|inbound| catalog.replication.replicas.get(&inbound.replica));
@@ -159,13 +159,13 @@ impl PartnerClient {
         }
     }
 
-    /// Requests the description of a replica's source. Fails if a different cluster responds.
+    /// Asks the source cluster to describe itself. Fails if its cluster id differs from the one stored in `replica`.
     pub(super) async fn identify_source(&self, talk: &SourceClient, replica: &Replica) -> Result<SourceDescription> {
         let greeting = self.describe_source(talk, replica.users).await?;
         if greeting.hello.cluster != replica.cluster {
             fail!(
                 ObjectNotInPrerequisiteState,
-                "the cluster at {} is not the one that the replica was created for",
+                "the cluster at {} is not this replica's original source: its cluster id differs",
                 replica.source
             );
         }

@@ -37,8 +37,9 @@ pub(super) struct TableResync<'a> {
     database: DatabaseId,
     link: u64,
     hashes: HashRange,
-    /// The plain tables waiting to be copied again. Each has the ownership record with which this task claimed it, and
-    /// the version that replication must reach before the copy may start.
+    /// The plain tables waiting to be copied from the source again. Each value is the ownership record that
+    /// [`Self::claim_stale_tables`] wrote, and a logical timestamp. The copy may start once replication has reached
+    /// that timestamp.
     pending: BTreeMap<Suid, (Ownership, u64)>,
 }
 
@@ -54,8 +55,10 @@ impl<'a> TableResync<'a> {
         Self { sink, replica, database, link, hashes, pending: BTreeMap::new() }
     }
 
-    /// Queues the plain tables that the catalog marks as outdated, and gives each a new random token there, so that an
-    /// earlier vgroup leader can no longer report it as copied. Call this before pulling each batch of changes.
+    /// Queues the plain tables that the catalog marks as outdated. Call this before pulling each batch of changes.
+    ///
+    /// Also writes a new random token into each table's ownership record. A previous vgroup leader still has the old
+    /// token, so it can no longer mark the table as copied.
     pub(super) async fn claim_stale_tables(&mut self) -> Result<()> {
         let catalog = self.sink.context.catalog();
         self.pending.retain(|suid, (record, _)| catalog.ownership(self.database, *suid) == *record);
@@ -75,8 +78,8 @@ impl<'a> TableResync<'a> {
         Ok(())
     }
 
-    /// Copies each queued plain table from the source, once replication has reached the version recorded for it. Must
-    /// not be called partway through a transfer of several pages.
+    /// Copies the queued plain tables from the source. A table stays queued until replication has reached its timestamp
+    /// in `pending`. Call this only between two transfers of changes, never between the pages of one transfer.
     pub(super) async fn run(&mut self, talk: &SourceClient) -> Result<()> {
         for (suid, (from, version)) in self.pending.clone() {
             let mark = read_link_state(self.replica, Direction::In, self.link)?.1.position(self.hashes);
@@ -115,7 +118,7 @@ impl<'a> TableResync<'a> {
             {
                 fail!(
                     SerializationFailure,
-                    "plain table \"{}\" was taken over while it was being replaced",
+                    "plain table \"{}\" was taken over while it was being copied from the source cluster",
                     relation.name
                 );
             }
@@ -162,7 +165,7 @@ impl<'a> TableResync<'a> {
         let Some(Operation::Write(chunk)) = entry.operations.into_iter().next() else { return Ok(None) };
         let catalog = self.sink.context.catalog();
         let altered = || {
-            error!(SerializationFailure, "plain table \"{}\" was altered while it was being replaced", relation.name)
+            error!(SerializationFailure, "plain table \"{}\" was altered while it was being recopied", relation.name)
         };
         let twin = catalog.inbound(self.database).and_then(|inbound| inbound.mappings.get(&chunk.suid));
         let twin = twin.filter(|twin| twin.local == relation.suid).ok_or_else(altered)?;

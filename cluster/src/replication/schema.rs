@@ -40,9 +40,11 @@ impl SchemaSync {
         })
     }
 
-    /// Fetches the source's schema of a database and merges it into the local catalog. `known` is the source's catalog
-    /// log index from the previous call: if that has not advanced, nothing is fetched. Returns the index to pass next
-    /// time. A vgroup passes 0 to force a fetch when rows refer to an unknown relation or column.
+    /// Fetches a database's schema from the source cluster and merges it into the local catalog. Returns the log index
+    /// of the source's catalog.
+    ///
+    /// Pass that index as `known` in the next call, so that an unchanged schema is not fetched again. Pass 0 to force a
+    /// fetch, for example when pulled rows refer to an unknown relation or column.
     pub(super) async fn pull_schema(&self, talk: &SourceClient, id: DatabaseId, link: u64, known: u64) -> Result<u64> {
         let (before, mode) = (self.context.catalog(), self.partner.replica_definition(id)?.mode);
         match self
@@ -60,8 +62,8 @@ impl SchemaSync {
         }
     }
 
-    /// Merges the source's definitions into the catalog. A conflict does not block the other changes, and the first one
-    /// is returned. `before` is the catalog from before the request to the source.
+    /// Merges the source's definitions into the catalog, and skips those that conflict with local ones. Returns the
+    /// first conflict, if any. `before` is the local catalog from before the definitions were requested.
     async fn merge_definitions(
         &self,
         before: &Catalog,

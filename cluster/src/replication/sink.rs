@@ -59,14 +59,14 @@ struct ChangePuller<'a> {
     vgroup: VgroupId,
     database: DatabaseId,
     link: u64,
-    /// For each hash range with an unfinished transfer of several pages, the replication position at which it began and
-    /// the cursor for its next page. This lets it resume after a failure.
+    /// The unfinished transfers of changes, by hash range, so that they can resume after a failure. Each value is the
+    /// transfer's starting position and the cursor for its next page.
     rounds: Mutex<BTreeMap<HashRange, (Option<ReplicationPosition>, Cursor)>>,
     /// The ranges of table name hashes that have had no successful pull since the last failure. The link's error is
     /// cleared when none is left.
     unrecovered: Mutex<BTreeSet<HashRange>>,
-    /// Set when a pull fails, and cleared once pulls from all source vgroups succeed again. Only a failure while it is
-    /// set is reported.
+    /// Set when a pull fails, and cleared once pulls from all source vgroups succeed again. The first failure only sets
+    /// this flag. Further failures are reported.
     failing: AtomicBool,
     /// The relations and columns that pulled rows refer to, but that are no longer in the source's schema.
     dropped: Mutex<BTreeSet<UnmappedId>>,
@@ -182,11 +182,14 @@ impl ChangePuller<'_> {
         Err(Error::internal("the source has no vgroup for these tables"))
     }
 
-    /// Gives a new link the same floor in all vgroups. The floor is the version that separates the initial copy from
-    /// later changes. It is raised to the version by which every vgroup of both clusters had started replicating.
+    /// Gives a new link the same floor in all vgroups. The floor is a logical timestamp: older rows belong to the
+    /// initial copy, and newer ones are replicated as changes. The common floor is the time at which the last vgroup of
+    /// either cluster started replicating.
     ///
-    /// If the floors differed, a delete between them would not be sent, but would still hide the other cluster's copy
-    /// of the row. A common floor also marks all rows of the initial copy as copied, so that they are not sent back.
+    /// With different floors, a delete could have a timestamp between two of them. That delete would not be sent, but
+    /// would still hide the other cluster's copy of the row.
+    ///
+    /// A common floor also marks all rows of the initial copy as copied, so that they are not sent back.
     async fn raise_floor(&self, replica: &Replica, talk: SourceClient) -> Result<()> {
         let (pairing, flow) = read_link_state(replica, Direction::In, self.link)?;
         if self.sink.context.catalog().level < feature_level::PAIR_CHECKS || !pairing.may_raise_floor() {
@@ -376,9 +379,10 @@ fn has_unknown_tables(vnode: &Vnode, page: &Page, rows: &[Chunk]) -> bool {
     })
 }
 
-/// Filters rows from a link's initial copy, leaving out those over which a local row takes precedence. Only the chunk's
-/// keys and table ordinals are filtered. If any row was left out, also returns the indexes of the kept rows in the
-/// unchanged column arrays.
+/// Filters a chunk of a link's initial copy: leaves out the rows that lose a conflict with a local row.
+///
+/// The chunk's keys and table ordinals are filtered, but its column arrays stay unchanged. The second result lists the
+/// indexes of the kept rows in those arrays. It is `None` if all rows are kept.
 fn filter_initial_rows(vnode: &Vnode, mut chunk: Chunk) -> Result<(Chunk, Option<Vec<u32>>), storage::Halt> {
     let picked = vnode.select_winning_rows(&chunk)?;
     if let (Some(picked), Keys::Given(keys)) = (&picked, &mut chunk.keys) {

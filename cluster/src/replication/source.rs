@@ -163,9 +163,10 @@ impl ReplicationSource {
         Ok(ChangePage { latest: read_link_state(&replica, Direction::Out, link)?.0.latest, ..given })
     }
 
-    /// Records in the vgroup's Raft log how far the sink has replicated, so that all replicas know it. Also advances
-    /// the vgroup's logical clock past `above`, the sink's latest version. Fails if the sink's position shows that a
-    /// cluster has lost changes.
+    /// Records in the vgroup's Raft log how far the sink cluster has replicated. Fails if that position shows that
+    /// either cluster has lost changes.
+    ///
+    /// `above` is the sink's latest logical timestamp. The vgroup's logical clock is advanced past it.
     async fn record_sink_position(&self, replica: &Replica, wish: &PullRequest, above: u64) -> Result<()> {
         let PullRequest { link, hashes, after: mark, .. } = *wish;
         let (pairing, flow) = read_link_state(replica, Direction::Out, link)?;
@@ -178,7 +179,7 @@ impl ReplicationSource {
         }
         let vnode = replica.shard.vnode().map_err(halt_to_error)?;
         if mark != flow.position(hashes) && mark.is_some_and(|mark| vnode.never_exported(mark)) {
-            return Err(error!(SnapshotTooOld, "the source has lost changes: an older copy of its data was put back")
+            return Err(error!(SnapshotTooOld, "the source has lost changes: its data was replaced by an older copy")
                 .with_hint("Remove the database from the replica and add it again"));
         }
         self.links.check_clock_lead(above, &pairing, "sink")?;

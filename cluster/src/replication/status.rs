@@ -23,14 +23,15 @@ use crate::vgroup::{Replica, halt_to_error};
 /// The maximum time that a progress query waits for the source.
 const SOURCE_WAIT: Duration = Duration::from_secs(3);
 
-/// Returns whether this sink ignores the source's changes to some plain table, for example because the two copies have
-/// diverged. The link can then look caught up although rows are missing.
+/// Returns whether this cluster discards the source's changes to at least one plain table. That happens, for example,
+/// when the table's two copies have diverged. The link can then look caught up although rows are missing.
 pub(super) fn discards_table_changes(catalog: &Catalog, database: DatabaseId) -> bool {
     catalog.ownerships(database).any(|(_, record)| record.role != TableRole::Original && !record.accepts_partner_rows())
 }
 
 impl ReplicationSink {
-    /// Returns the replication progress, with one row for each local vgroup and source vgroup that share tables.
+    /// Returns the replication progress. There is one row for each pair of a local and a source vgroup whose hash
+    /// ranges overlap.
     pub(crate) async fn replication_progress(&self) -> Result<Vec<LinkProgress>> {
         let catalog = self.context.catalog();
         let taken = catalog.replication.pairs.keys().filter_map(|id| Some((*id, catalog.inbound(*id)?.link)));

@@ -19,7 +19,7 @@ use crate::catalog::replication::link_ended_error;
 use crate::catalog::replication::ownership::{claim, is_disputed};
 use crate::peers::recovery::RecoveryTask;
 
-/// How long a subscriber may take to confirm all writes, and still count as caught up.
+/// A sink cluster counts as caught up if it confirms all earlier writes within this time.
 const CAUGHT_UP_WAIT: Duration = Duration::from_secs(1);
 
 /// Returns the replicated databases in `names`. If `names` is empty, returns all of them, provided that they have the
@@ -207,7 +207,7 @@ impl<'a> PlainTableOwnership<'a> {
                 return Err(error!(StatementCompletionUnknown, "the handover of database \"{name}\" timed out")
                     .with_detail(why)
                     .with_hint(
-                        "It completes when the link recovers. To end it now, run TAKE OVER FORCE on either cluster",
+                        "Wait for the link to recover and complete it, or run TAKE OVER FORCE on either cluster",
                     ));
             }
             tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await;
@@ -231,13 +231,13 @@ impl<'a> PlainTableOwnership<'a> {
             timeout_at(self.manager.context.deadline(), self.manager.context.await_catalog(is_ready)).await
         else {
             return Err(error!(ObjectNotInPrerequisiteState, "plain tables are still being copied from the source")
-                .with_hint("Try again when `marigraph replica diff` shows 0"));
+                .with_hint("Run TAKE OVER again when `marigraph replica diff` shows a difference of 0"));
         };
         let copies = unowned_tables(&catalog, database);
         match catalog.link_failure(database).filter(|_| copies.iter().any(|(_, record)| !record.accepts_partner_rows()))
         {
-            Some(why) => Err(error!(ObjectNotInPrerequisiteState, "the replica is interrupted: {why}")
-                .with_hint("Resolve the interruption, then run TAKE OVER again")),
+            Some(why) => Err(error!(ObjectNotInPrerequisiteState, "cannot take over: replication is failing: {why}")
+                .with_hint("Fix the cause, then run TAKE OVER again")),
             None => Ok(copies.into_iter().map(|(suid, _)| suid).collect()),
         }
     }
@@ -261,9 +261,13 @@ impl<'a> PlainTableOwnership<'a> {
         Ok(())
     }
 
-    /// Completes pending changes of which cluster writes each plain table. A table that the partner handed over becomes
-    /// writable here. One that the partner took is compared with the partner's, and marked either to be overwritten or
-    /// as diverged. With `recheck`, diverged tables are compared again.
+    /// Completes the pending ownership changes of plain tables.
+    ///
+    /// If the partner cluster has handed a table over, the table becomes writable here. If the partner has taken a
+    /// table over, the two copies are compared. The local copy is marked to be overwritten if that loses no local
+    /// change. Otherwise it is marked as diverged.
+    ///
+    /// With `recheck`, diverged tables are compared again.
     pub(super) async fn reconcile(self, talk: &SourceClient, recheck: bool) -> Result<()> {
         let catalog = self.manager.context.catalog();
         let (Some(partner), copies) = (catalog.partner(self.database), unowned_tables(&catalog, self.database)) else {

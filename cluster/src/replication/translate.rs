@@ -19,7 +19,7 @@ pub(super) type UnmappedId = (Suid, Option<ColumnId>);
 
 /// Decodes a page and its rows from the bytes that the source sent.
 pub(super) fn decode_page(entry: Vec<u8>) -> Result<(Page, Vec<Chunk>)> {
-    let damaged = |why: &dyn std::fmt::Display| error!(ProtocolViolation, "could not decode the source's page: {why}");
+    let damaged = |why: &dyn std::fmt::Display| error!(ProtocolViolation, "could not decode pulled changes: {why}");
     let mut operations = storage::entry::decode(entry.into()).map_err(|why| damaged(&why))?.operations.into_iter();
     let Some(Operation::Replication(ReplicationOp::Apply(page))) = operations.next() else {
         return Err(damaged(&"no page header"));

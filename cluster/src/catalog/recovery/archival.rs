@@ -8,13 +8,15 @@ use super::archive::{self, DEFAULT_ARCHIVE_INTERVAL_S};
 use super::{is_empty_initial_database, standby};
 use crate::catalog::database;
 
-/// The number of past process ids remembered per dnode, to recognize the archive segments that those processes wrote at
-/// shutdown. One is not enough: a dnode may restart several times before the object store is reachable and the segment
+/// The number of archive author ids that the catalog remembers per dnode. They let the cluster recognize the archive
+/// segments that the dnode wrote while shutting down.
+///
+/// One id is not enough. While the object store is unreachable, a dnode may restart several times before such a segment
 /// is read.
 const STOP_AUTHORS_MAX: usize = 64;
 
-/// Applies an [`ArchivalChange`] to the catalog, such as ALTER CLUSTER WAL_ARCHIVE or the write lock that DROP DATABASE
-/// takes.
+/// Applies an [`ArchivalChange`] to the catalog. Examples are setting the cluster's WAL_ARCHIVE, and blocking writes to
+/// a database that is being dropped.
 pub(super) fn apply(catalog: &mut Catalog, change: &ArchivalChange, stamp_ms: i64) -> Result<()> {
     match change {
         ArchivalChange::SetClusterArchive { url, interval_s, seed } => {

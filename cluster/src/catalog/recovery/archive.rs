@@ -44,8 +44,8 @@ pub(super) fn configure(
     Ok(())
 }
 
-/// Updates the state of a WAL archive with an event that its archiver reports, such as a written segment or a failure.
-/// Does nothing if `timeline` is no longer the current timeline id of any archive.
+/// Records an event of a WAL archive, such as a written segment or a failure. `timeline` identifies the archive. The
+/// event is ignored if that archive has since been removed or has started a new timeline.
 pub(super) fn record_report(catalog: &mut Catalog, timeline: u64, news: &ArchiveEvent) {
     let Some(own) = catalog.recovery.archives.values_mut().find(|own| own.timeline == timeline) else { return };
     match news {

@@ -47,8 +47,8 @@ pub(crate) enum AffectedArchives {
     Database(DatabaseId),
     /// The change concerns user accounts. It goes to every encrypted WAL archive, because only those store users.
     Users,
-    /// No WAL archive needs an update: the change is not archived at all, or the statement that makes it archives it
-    /// itself.
+    /// No WAL archive needs an update. Either this kind of change is never archived, or its statement has a separate
+    /// archiving step.
     None,
 }
 

@@ -13,8 +13,10 @@ use model::{Catalog, DatabaseId, Result, error, fail};
 use super::{backups, begin_backup, standby};
 use crate::catalog::{FIRST_DATABASE, check_database_name, database};
 
-/// Returns the transaction id of a running backup that includes the database. A rename must wait for it: if it finished
-/// after the backup that records the new name, the object store would show the old name as current.
+/// Returns the transaction id of a running backup that includes the database.
+///
+/// A rename must wait for that backup, which has the old name. Otherwise that backup could finish last, and the object
+/// store would show the old name as current.
 pub(crate) fn running_backup(catalog: &Catalog, id: DatabaseId) -> Option<u64> {
     let includes = |backup: &Backup| backup.databases.is_empty() || backup.databases.contains(&id);
     backups(catalog).find(|(_, backup)| includes(backup)).map(|(transaction, _)| transaction)
@@ -43,8 +45,8 @@ pub(crate) fn check(catalog: &Catalog, rename: &DatabaseRename) -> Result<()> {
     check_database_name(catalog, &rename.name, false)
 }
 
-/// Renames a database. If it has a WAL archive, also starts a base backup with the id `base` and returns its
-/// transaction.
+/// Renames a database. If the database has a WAL archive, also starts a base backup under the new name, and returns the
+/// backup's transaction. `base` is the id for that backup.
 pub(super) fn apply(
     catalog: &mut Catalog,
     rename: &DatabaseRename,

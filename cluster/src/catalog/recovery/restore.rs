@@ -178,7 +178,7 @@ fn check(catalog: &Catalog, restore: &Restore) -> Result<()> {
             fail!(
                 DataCorrupted,
                 "the restored replicas of database \"{name}\" differ: the object store returned different \
-                     data to them"
+                     data to different dnodes"
             );
         }
     }

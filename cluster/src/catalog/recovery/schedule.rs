@@ -68,7 +68,7 @@ fn create(catalog: &mut Catalog, name: &str, schedule: &Schedule) -> Result<()> 
             "backup schedule \"{other}\" already backs up the same databases to {url} with a different retention"
         );
         return Err(error!(InvalidParameterValue, "{message}")
-            .with_hint("Give both the same KEEP_BACKUPS and KEEP_DAYS, or different URLs"));
+            .with_hint("Give both schedules the same KEEP_BACKUPS and KEEP_DAYS, or different URLs"));
     }
     schedules.insert(name.to_owned(), schedule.clone());
     Ok(())

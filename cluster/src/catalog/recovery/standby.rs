@@ -92,8 +92,8 @@ fn database_state_mut(catalog: &mut Catalog, id: DatabaseId) -> Result<&mut Repl
     standby_mut(catalog)?.databases.get_mut(&name).ok_or_else(not_standby_error)
 }
 
-/// Applies a schema change from the source to a standby database, and advances its counters and vgroup epochs. The
-/// standby keeps its own REPLICA and VGROUPS.
+/// Applies a schema change from the source cluster to a standby database. The REPLICA and VGROUPS options keep their
+/// local values. Also advances the id and SERIAL counters to `numbers`, and the vgroups' epochs to `epoch`.
 pub(super) fn apply_source_schema(
     catalog: &mut Catalog,
     id: DatabaseId,
@@ -137,8 +137,8 @@ pub(super) fn record_replay_progress(
     Ok(())
 }
 
-/// Makes the standby follow the cluster with the id `heir`, from which each database is then restored again. An empty
-/// `postgres` database is no longer followed, because the new source may have no backup of it.
+/// Changes the standby's source to the cluster with the id `heir`. Each database is then restored again from the new
+/// source. An empty `postgres` database is left out, because the new source may have no backup of it.
 pub(super) fn switch_source(catalog: &mut Catalog, heir: u64) -> Result<()> {
     let empty = catalog.databases.values().find(|own| is_empty_initial_database(own)).map(|own| own.name.clone());
     let standby = standby_mut(catalog)?;

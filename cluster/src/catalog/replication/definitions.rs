@@ -155,9 +155,10 @@ impl SourceDefinitions {
         shared.collect()
     }
 
-    /// Returns the updates, learned from the source cluster, to which cluster writes each plain table and to SERIAL
-    /// counters. `None` if there are none. The source's definitions in `self` must already have been merged into
-    /// `catalog`.
+    /// Returns the updates that local plain tables need to match the source cluster, or `None` if there are none. An
+    /// update changes a SERIAL counter, or the cluster that may write a table.
+    ///
+    /// The source's definitions in `self` must already have been merged into `catalog`.
     pub(crate) fn plain_table_changes(&self, catalog: &Catalog, id: DatabaseId) -> Option<SchemaChanges> {
         let (cluster, shared, mut step) = (catalog.cluster_id, self.shared_tables(catalog, id), self.empty_batch());
         for SharedTable { own, theirs, record } in &shared {

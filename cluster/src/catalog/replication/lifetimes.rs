@@ -54,8 +54,8 @@ pub(super) fn apply_newer(catalog: &mut Catalog, id: DatabaseId, lifetimes: &[Da
     Ok(())
 }
 
-/// Maintains the modification times of TTL and KEEP settings after a catalog change: records the time when a setting
-/// changes, and forgets it when the relation is dropped.
+/// Runs after a catalog change. Records when a relation's TTL or KEEP was changed, and removes those records for
+/// dropped relations.
 pub(in crate::catalog) fn after_change(catalog: &mut Catalog, change: &CatalogChange, stamp_ms: i64) {
     match change {
         CatalogChange::Preset(PresetChange::Lifetime(suid, _)) if catalog.level >= feature_level::PAIR_CHECKS => {

@@ -22,13 +22,13 @@ const STARTS_MAX: usize = 64;
 pub(crate) struct Lineage {
     starts: BTreeMap<u64, DnodeStart>,
     index: u64,
-    /// The latest point in the receiving cluster's catalog history that the source has seen. If the receiver's history
-    /// lacks it, the receiver was rolled back.
+    /// The latest position of the sink's catalog that the source has seen. If the sink's own history lacks this
+    /// position, the sink was rolled back.
     seen: Option<CatalogPosition>,
 }
 
-/// Adds a dnode start to the catalog's history if the change from `old` to `catalog` allocated a writer id, as every
-/// dnode does when it starts.
+/// Records in the catalog's history that a dnode has started, if one has. Every starting dnode allocates a writer id,
+/// so a start shows as a changed writer counter between `old` and `catalog`.
 pub(super) fn record_start(old: &Catalog, catalog: &mut Catalog, stamp_ms: i64) {
     if catalog.next.writer != old.next.writer {
         let starts = &mut catalog.partners.starts;
@@ -45,8 +45,8 @@ pub(super) fn record_position(partner: &mut Partner, position: CatalogPosition) 
     partner.seen = partner.seen.filter(|seen| seen.index > position.index).or(Some(position));
 }
 
-/// Returns whether a catalog whose history has these dnode `starts` once went through `position`. False means that it
-/// was rolled back. A position older than all remembered starts cannot be checked, and gives true.
+/// Returns whether `position` is part of a catalog's history, which is given as its list of dnode `starts`. If not, the
+/// catalog was rolled back. Also returns `true` if `position` is too old to check against the list.
 fn has_passed(starts: &BTreeMap<u64, DnodeStart>, position: CatalogPosition) -> bool {
     let is_forgotten = |number| starts.len() == STARTS_MAX && starts.range(..=number).next().is_none();
     let number = position.start.map_or(0, |(number, _)| number);
@@ -84,8 +84,8 @@ impl Lineage {
             || last_seen_position(before, database, source).is_some_and(|position| !has_passed(&self.starts, position))
     }
 
-    /// Returns whether this cluster has lost changes that the source cluster has already seen. `after` must be this
-    /// cluster's catalog from after it received the source's history.
+    /// Returns whether this cluster has lost changes that the source cluster has already seen. `after` is the local
+    /// catalog. The caller must read it after receiving `self` from the source.
     pub(crate) fn sink_has_lost(&self, after: &Catalog) -> bool {
         self.seen.is_some_and(|position| !has_passed(&after.partners.starts, position))
     }

@@ -14,8 +14,8 @@ fn all_columns(relation: &Relation) -> impl Iterator<Item = &Column> {
     relation.columns.iter().chain(&relation.tags)
 }
 
-/// Returns the `stored` modification times of a relation, completed with an entry for every column and tag. One that
-/// had no entry counts as created together with the relation, by `cluster`, and never changed.
+/// Returns the modification times of a relation, with defaults for the columns and tags that `stored` lacks. By
+/// default, a column was created by `cluster` together with the relation, and has never changed.
 pub(super) fn with_defaults(relation: &Relation, stored: Option<&Arc<RelationDates>>, cluster: u64) -> RelationDates {
     let stored = stored.map(|dates| RelationDates::clone(dates)).unwrap_or_default();
     let column = |column: &Column| {

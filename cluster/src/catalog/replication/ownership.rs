@@ -41,8 +41,10 @@ pub(super) fn apply(catalog: &mut Catalog, database: DatabaseId, transfers: &[Ow
     Ok(())
 }
 
-/// Gives this cluster's claim to the plain tables that it created a higher priority (term 1), after TAKE OVER FORCE. It
-/// then remains their writer if the lost cluster returns with tables of the same names.
+/// Strengthens this cluster's ownership of the plain tables that it created, after TAKE OVER FORCE.
+///
+/// Each plain table without an ownership record gets one with term 1. The higher term wins a conflict. So this cluster
+/// remains the writer if the lost cluster returns with a table of the same name.
 pub(super) fn raise_local_table_terms(catalog: &mut Catalog, database: DatabaseId) {
     let relations = catalog.database_by_id(database).into_iter().flat_map(|own| own.relations.values());
     let plain: Vec<Suid> = relations.filter(|own| !own.is_time_series()).map(|own| own.suid).collect();
@@ -53,9 +55,11 @@ pub(super) fn raise_local_table_terms(catalog: &mut Catalog, database: DatabaseI
     }
 }
 
-/// Merges the local and the source cluster's records of who may write a plain table, and returns the new local record.
-/// The higher term wins. If both clusters claim the table in the same term, this one gives way only if `yields` is
-/// true.
+/// Decides which cluster may write a plain table, and returns the new local ownership record.
+///
+/// `own` is the local record, and `theirs` is the source cluster's. Each has a term, a counter that grows when the
+/// table changes owner. The higher term wins. If both clusters write the table and the terms are equal, the source wins
+/// only if `yields` is true.
 pub(super) fn reconcile(cluster: u64, own: Ownership, theirs: Ownership, yields: bool) -> Ownership {
     if own.writer == theirs.writer {
         let dispute = match (own.role, theirs.role) {

@@ -108,8 +108,8 @@ fn start_links(catalog: &mut Catalog, beginning: &LinkStart) -> Result<()> {
     ownership::apply(catalog, database, &beginning.transfers)
 }
 
-/// Runs after every catalog change. Ensures that each replicated database has a record about its partner cluster, even
-/// if an older version created the link, and removes the records of dropped objects.
+/// Runs after every catalog change. Adds a [`Partner`] record for each replicated database that lacks one, as happens
+/// when an older release created the link. Also removes the records of dropped objects.
 pub(super) fn after_change(catalog: &mut Catalog, change: &CatalogChange) {
     let is_older_join =
         matches!(change, CatalogChange::Replication(change) if matches!(**change, ReplicationChange::MergeSchema(..)));

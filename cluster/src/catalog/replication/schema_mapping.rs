@@ -54,8 +54,10 @@ fn suids(database: &Database) -> BTreeSet<Suid> {
     relations.chain(database.views.values().map(|view| view.suid)).collect()
 }
 
-/// Compares the local database with the source cluster's schema. Returns two lists: the names and DROP changes of local
-/// objects that the source has dropped, and the source's changes to merge afterwards.
+/// Compares the local database with the source cluster's schema, and returns two lists.
+///
+/// The first lists the local objects that the source has dropped. Each item is a name and the catalog change that drops
+/// the object. The second lists the source's changes to merge after those drops.
 pub(crate) fn diff_schemas(
     own: &Database,
     twins: &BTreeMap<Suid, RelationMapping>,
@@ -142,8 +144,8 @@ pub(crate) fn apply(
     Ok(())
 }
 
-/// Combines two records of which local relation and columns correspond to a source relation: this cluster's (`known`)
-/// and the one that the source sent (`taken`). If they name different relations, `known` wins.
+/// Merges two id mappings for the same source relation. `known` is stored in this cluster, and `taken` was sent by the
+/// source. If they map to different local relations, `taken` is ignored.
 pub(super) fn combine_mappings(
     known: Option<&RelationMapping>,
     taken: Option<&RelationMapping>,

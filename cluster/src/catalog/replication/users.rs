@@ -81,8 +81,8 @@ pub(crate) fn records_differ(one: &UserRecord, other: &UserRecord) -> bool {
     comparable_user(&one.state) != comparable_user(&other.state) || one.settings != other.settings
 }
 
-/// Returns whether the source cluster's version of a user is newer than the local one. At equal times the cluster with
-/// the higher id wins; `site` says whether this cluster is the lower or the higher.
+/// Returns whether the source cluster changed a user more recently than this cluster did. In a tie, the cluster with
+/// the higher id wins. `site` says whether this cluster's id is the lower or the higher one.
 pub(crate) fn is_later(catalog: &Catalog, theirs: &UserState, site: Site) -> bool {
     let own = user_state(catalog, &theirs.name);
     let wins_a_tie = site == Site::Lower && comparable_user(theirs) != comparable_user(&own);

@@ -32,8 +32,8 @@ use crate::tls::PeerTls;
 
 pub use server::serve;
 
-/// The version number of the protocol between dnodes at feature level 0. A request carries this number plus the
-/// cluster's feature level, and a dnode rejects it if it does not support that level.
+/// The version of the protocol between dnodes at feature level 0. The version in a request is the sum of this number
+/// and the cluster's feature level. A dnode rejects requests whose version is too new for it.
 const BASE_PROTOCOL_VERSION: u16 = 1;
 
 /// The maximum size of a message. The largest messages are batches of log entries, each of at most 8 MiB.
