@@ -559,6 +559,8 @@ pub struct Pushdown {
     pub last_cache: bool,
     /// `push_joins`: whether vgroups skip tables and time ranges that have no match on the other side of a join.
     pub joins: bool,
+    /// `use_keys`: whether rows of plain tables are looked up by primary key.
+    pub keys: bool,
     /// `enable_hashjoin`: whether joins may hold one side in memory.
     pub hash_joins: bool,
     /// `optimizer`: whether the planner applies its optional rules.
@@ -574,6 +576,7 @@ impl Default for Pushdown {
             limits: true,
             last_cache: true,
             joins: true,
+            keys: true,
             hash_joins: true,
             optimizer: true,
         }

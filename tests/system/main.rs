@@ -18,6 +18,7 @@ mod final_segments;
 mod follower_reads;
 mod grafana;
 mod hosts;
+mod key_lookups;
 mod large_statements;
 mod large_values;
 mod latency;

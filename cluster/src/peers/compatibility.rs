@@ -11,7 +11,8 @@ use model::command::{ApplyOutcome, Rejection};
 use model::connection::{CancelScope, Connection, State};
 use model::options::DatabaseOptions;
 use model::presets::{Lifetime, PresetChange, Ttl};
-use model::schema::{Column, RelationKind};
+use model::scan::{KeyedRequest, Order, Output, RowsRequest, ScanRequest, Series};
+use model::schema::{Column, Relation, RelationKind};
 use model::write::Effect;
 use model::{ColumnId, DataType, DatabaseId, DnodeId, Suid, TimeRange, Value, VgroupId, error};
 use serde::{Deserialize, Serialize};
@@ -181,6 +182,37 @@ fn responses() -> Vec<Response> {
     ]
 }
 
+fn scans() -> Vec<ScanRequest> {
+    let relation = Relation {
+        suid: Suid(3),
+        name: "t".to_owned(),
+        kind: RelationKind::Plain,
+        version: 2,
+        columns: vec![Column::new(ColumnId(1), "id", DataType::Text)],
+        tags: Vec::new(),
+        next_column: ColumnId(2),
+        primary_key: vec![ColumnId(1)],
+        comment: None,
+        created_ms: 1,
+        altered_ms: 2,
+    };
+    let rows = RowsRequest {
+        relation: relation.into(),
+        precision: model::Precision::Milli,
+        output: vec![Output::Column(ColumnId::KEY)],
+        series: Series::All,
+        range: TimeRange { min: -5, max: 9 },
+        filters: Vec::new(),
+        conditions: Vec::new(),
+        order: Order::SeriesTime,
+        limit: Some(3),
+        overlay: Vec::new(),
+        cachemodel: model::options::CacheModel::None,
+    };
+    let keys = [vec![Value::Text("a".to_owned())]].into();
+    vec![ScanRequest::Rows(rows.clone()), ScanRequest::Keyed(KeyedRequest { rows, columns: vec![ColumnId(1)], keys })]
+}
+
 fn samples() -> BTreeMap<String, Sample> {
     let mut all: BTreeMap<String, Sample> = BTreeMap::new();
     let changes = changes()
@@ -196,7 +228,12 @@ fn samples() -> BTreeMap<String, Sample> {
         written.into_iter().map(|of| (message_name("Written", &of), encode(&of), reencode::<WriteOutcome> as _));
     let applied = ApplyOutcome::Rejected(Rejection::NoTable("t".to_owned()));
     let applied = [(message_name("Applied", &applied), encode(&applied), reencode::<ApplyOutcome> as _)];
-    for (name, bytes, again) in changes.chain(requests).chain(calls).chain(responses).chain(written).chain(applied) {
+    let scans = scans()
+        .into_iter()
+        .map(|scan| (message_name("ScanRequest", &scan), encode(&scan), reencode::<ScanRequest> as _));
+    for (name, bytes, again) in
+        changes.chain(requests).chain(calls).chain(responses).chain(written).chain(applied).chain(scans)
+    {
         assert!(all.insert(name.clone(), (bytes.to_vec(), again)).is_none(), "{name} twice");
     }
     all

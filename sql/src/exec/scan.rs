@@ -25,8 +25,10 @@ use datafusion::physical_plan::{
 };
 use futures::StreamExt;
 use model::aggregate::AggregateRequest;
-use model::scan::{ColumnFilter, Order, Output, RowsRequest, ScanRequest, Series, TagsRequest, cell_bytes};
-use model::{ColumnId, DataPlane, TimeRange, VgroupId};
+use model::scan::{
+    ColumnFilter, KeyedRequest, Order, Output, RowsRequest, ScanRequest, Series, TagsRequest, cell_bytes,
+};
+use model::{ColumnId, DataPlane, TimeRange, Value, VgroupId};
 
 use super::boilerplate::plan_methods;
 use super::end_rows::{EndRows, SeriesEnd};
@@ -223,6 +225,8 @@ pub(crate) struct ScanTargets {
     /// Bounds on column values that the rows must satisfy. When a cached plan is reused, the bounds may change but the
     /// length of this list does not.
     pub(crate) conditions: Vec<ColumnFilter>,
+    /// The primary keys to look up, if the predicates list them.
+    pub(crate) keys: Option<Arc<[Vec<Value>]>>,
 }
 
 impl VgroupScanExec {
@@ -264,6 +268,11 @@ impl VgroupScanExec {
             ScanRequest::Aggregate(request) => {
                 let rows = retarget_request(&request.rows, series, places)?;
                 Some((*vgroup, ScanRequest::Aggregate(AggregateRequest { rows, ..request.clone() })))
+            }
+            ScanRequest::Keyed(request) => {
+                let rows = retarget_request(&request.rows, series, places)?;
+                let (columns, keys) = (request.columns.clone(), places.keys.clone()?);
+                Some((*vgroup, ScanRequest::Keyed(KeyedRequest { rows, columns, keys })))
             }
             ScanRequest::Tags(tags) => {
                 Some((*vgroup, ScanRequest::Tags(TagsRequest { series: series.clone(), ..tags.clone() })))
@@ -330,14 +339,23 @@ impl DisplayAs for VgroupScanExec {
         let vgroups = self.requests.iter().map(|(vgroup, _)| vgroup.to_string()).collect::<Vec<_>>().join(", ");
         write!(f, "VgroupScanExec: {}, vgroups=[{vgroups}]", self.table)?;
         match self.requests.first() {
-            Some((_, ScanRequest::Rows(rows) | ScanRequest::Aggregate(AggregateRequest { rows, .. }))) => {
+            Some((
+                _,
+                request @ (ScanRequest::Rows(rows)
+                | ScanRequest::Aggregate(AggregateRequest { rows, .. })
+                | ScanRequest::Keyed(KeyedRequest { rows, .. })),
+            )) => {
                 let names: Vec<_> = self.schema().fields().iter().map(|field| field.name().clone()).collect();
                 write!(f, ", columns=[{}]", names.join(", "))?;
                 let requests = self.requests.iter().filter_map(|(_, request)| match request {
                     ScanRequest::Rows(rows) | ScanRequest::Aggregate(AggregateRequest { rows, .. }) => Some(rows),
+                    ScanRequest::Keyed(keyed) => Some(&keyed.rows),
                     _ => None,
                 });
                 describe_requests(f, requests)?;
+                if let ScanRequest::Keyed(keyed) = request {
+                    write!(f, ", keys={}", keyed.keys.len())?;
+                }
                 for filter in &rows.filters {
                     write!(f, ", {} in [{:?}, {:?}]", filter.column, filter.min, filter.max)?;
                 }

@@ -43,6 +43,7 @@ impl DerivedSettings {
                 limits: distributed,
                 last_cache: optimizer && is("last_cache", "on"),
                 joins: distributed && is("push_joins", "on"),
+                keys: distributed && is("use_keys", "on"),
                 hash_joins: is("enable_hashjoin", "on"),
                 optimizer,
             },

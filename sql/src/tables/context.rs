@@ -160,7 +160,13 @@ impl PlanContext {
             now_us: self.now_us,
             overlay: self.overlay.get(&relation.suid).cloned().unwrap_or_default(),
             exact_filters: self.pushdown.conditions,
+            use_keys: self.can_look_up_keys(),
         })
+    }
+
+    /// Returns whether the session's settings and the cluster's feature level allow lookups by primary key.
+    pub(crate) fn can_look_up_keys(&self) -> bool {
+        self.pushdown.keys && self.catalog.level >= model::feature_level::KEY_LOOKUPS
     }
 
     /// Returns a copy that shares no mutable state with the session, and has no deadline or statement text.

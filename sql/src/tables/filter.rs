@@ -101,7 +101,7 @@ pub fn has_parameter(expr: &Expr) -> bool {
 
 /// Replaces each parameter with a sample value of its type. This lets [`classify`] decide how a scan can use the filter
 /// before the real values are known. Returns `None` if a parameter's type has no representative sample.
-fn bind_sample_values(filter: &Expr) -> Option<Expr> {
+pub(super) fn bind_sample_values(filter: &Expr) -> Option<Expr> {
     let sampled = filter.clone().transform(|expr| {
         let Expr::Placeholder(parameter) = &expr else { return Ok(Transformed::no(expr)) };
         let sample = match parameter.field.as_ref().map(|field| field.data_type()) {
@@ -138,7 +138,7 @@ fn has_runtime_value(filter: &Expr) -> bool {
 
 /// Returns the column name if `expr` is a column. If `tick` gives the column's time unit in nanoseconds, `expr` may
 /// also be a cast of the column to a timestamp type that is at least as precise.
-fn column_under_cast(expr: &Expr, tick: Option<i64>) -> Option<&str> {
+pub(super) fn column_under_cast(expr: &Expr, tick: Option<i64>) -> Option<&str> {
     match expr {
         Expr::Column(column) => Some(&column.name),
         Expr::Cast(cast) => match (cast.field.data_type(), tick) {
@@ -396,7 +396,7 @@ fn adjacent_value(value: Value, up: bool) -> Option<Value> {
 }
 
 /// Returns the boolean column of the predicate `flag` or `NOT flag`, and the value that it requires.
-fn as_boolean_test(filter: &Expr) -> Option<(&str, bool)> {
+pub(super) fn as_boolean_test(filter: &Expr) -> Option<(&str, bool)> {
     match filter {
         Expr::Column(column) => Some((&column.name, true)),
         Expr::Not(inner) => as_boolean_test(inner).map(|(name, yes)| (name, !yes)),
@@ -433,7 +433,7 @@ fn inexact_bounds(filter: &Expr, relation: &Relation, precision: Precision) -> O
 }
 
 /// Converts a literal to the column's type. Returns `None` if that would change its value.
-fn to_column_value(value: &ScalarValue, column: &Column, precision: Precision) -> Option<Value> {
+pub(super) fn to_column_value(value: &ScalarValue, column: &Column, precision: Precision) -> Option<Value> {
     let arrow = column.data_type.arrow(precision);
     if value.is_null() || (value.data_type() != arrow && !same_kind(&value.data_type(), &arrow)) {
         return None;

@@ -5,6 +5,7 @@
 pub(crate) mod changed_rows;
 pub(crate) mod context;
 pub mod filter;
+pub(crate) mod keys;
 pub(crate) mod layout;
 pub mod names;
 pub(crate) mod query_size;

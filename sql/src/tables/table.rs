@@ -18,12 +18,15 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::empty::EmptyExec;
 use futures::TryStreamExt;
 use model::catalog::{Catalog, Database};
-use model::scan::{ColumnFilter, Order, Output, RowsRequest, ScanRequest, Series, StatisticsRequest, TagsRequest};
+use model::scan::{
+    ColumnFilter, KeyedRequest, Order, Output, RowsRequest, ScanRequest, Series, StatisticsRequest, TagsRequest,
+};
 use model::schema::{Relation, RelationKind};
 use model::write::Overlay;
 use model::{ColumnId, DataPlane, Precision, TimeRange, VgroupId};
 
 use super::filter::{ScanPredicate, classify};
+use super::keys::{KeyList, PrimaryKey};
 use super::layout::{LayoutCache, TableLayout};
 use crate::asynchronous::asynchronous;
 use crate::catalogs::latest_catalog;
@@ -64,6 +67,8 @@ pub struct RelationTable {
     /// Whether the vgroups apply predicates on numeric columns to every row, so that no filter is needed above the
     /// scan.
     exact_filters: bool,
+    /// Whether rows may be looked up by primary key.
+    use_keys: bool,
     layout: Arc<TableLayout>,
 }
 
@@ -88,6 +93,8 @@ pub struct RelationTableArgs<'a> {
     /// Whether the vgroups apply predicates on numeric columns to every row, so that no filter is needed above the
     /// scan.
     pub exact_filters: bool,
+    /// Whether rows may be looked up by primary key.
+    pub use_keys: bool,
 }
 
 impl RelationTable {
@@ -110,6 +117,7 @@ impl RelationTable {
             now_us: origin.now_us,
             overlay: origin.overlay,
             exact_filters: origin.exact_filters,
+            use_keys: origin.use_keys,
             layout: origin.layouts.get_or_build(relation, precision),
         }
     }
@@ -228,8 +236,8 @@ impl RelationTable {
         }
         let narrow = chosen.is_narrow();
         let targets = self.resolve_vgroups(state, chosen.names, chosen.tags).await?;
-        let (range, conditions) = (chosen.range, chosen.conditions);
-        Ok((!targets.is_empty()).then_some((ScanTargets { targets, range, conditions }, narrow)))
+        let (range, conditions, keys) = (chosen.range, chosen.conditions, chosen.keys);
+        Ok((!targets.is_empty()).then_some((ScanTargets { targets, range, conditions, keys }, narrow)))
     }
 
     /// Returns the vgroups to read, with the tables in each. The tables must be among `names`, if given, and their tags
@@ -394,7 +402,11 @@ impl RelationTable {
             return Ok(Arc::new(EmptyExec::new(schema)));
         }
         let estimated = state.config().get_extension::<EstimateRows>().is_some();
-        let estimate = if estimated { self.estimate_rows(&targets, chosen.range).await } else { None };
+        let estimate = match &chosen.keys {
+            _ if !estimated => None,
+            Some(keys) => Some(keys.len()),
+            None => self.estimate_rows(&targets, chosen.range).await,
+        };
         let mut keep: Vec<usize> = (0..wanted.len()).collect();
         let mut requests = Vec::new();
         for (vgroup, series) in targets {
@@ -408,6 +420,10 @@ impl RelationTable {
                     end_rows.build_request(self.rows_request(&wanted, &chosen, None, series), pushdown);
                 keep = columns[..wanted.len()].to_vec();
                 requests.push((vgroup, ScanRequest::Aggregate(request)));
+            } else if let Some(keys) = chosen.keys.clone() {
+                let rows = self.rows_request(&wanted, &chosen, limit, series);
+                let columns = self.relation.primary_key.clone();
+                requests.push((vgroup, ScanRequest::Keyed(KeyedRequest { rows, columns, keys })));
             } else {
                 requests.push((vgroup, ScanRequest::Rows(self.rows_request(&wanted, &chosen, limit, series))));
             }
@@ -426,6 +442,7 @@ struct ScanRestrictions {
     bounds: Vec<ColumnFilter>,
     conditions: Vec<ColumnFilter>,
     tags: Vec<Expr>,
+    keys: Option<KeyList>,
 }
 
 impl ScanRestrictions {
@@ -445,10 +462,17 @@ impl RelationTable {
         TimeRange { min: self.catalog.retention_cutoff(&self.database, self.relation.suid, now_ms), max: i64::MAX }
     }
 
+    /// Returns the primary key, if rows can be looked up by it.
+    fn primary_key(&self) -> Option<PrimaryKey<'_>> {
+        PrimaryKey::new(&self.relation, self.precision).filter(|_| self.use_keys)
+    }
+
     fn collect_restrictions(&self, filters: &[Expr], now_us: i64) -> ScanRestrictions {
         let names = self.single_table.clone().map(|name| vec![name]);
         let (bounds, conditions, tags) = (Vec::new(), Vec::new(), Vec::new());
-        let mut chosen = ScanRestrictions { range: self.retention_range(now_us), names, bounds, conditions, tags };
+        let keys = self.primary_key().and_then(|key| key.extract_keys(filters));
+        let mut chosen =
+            ScanRestrictions { range: self.retention_range(now_us), names, bounds, conditions, tags, keys };
         for filter in filters {
             match self.classify(filter) {
                 ScanPredicate::ExactRange(range) | ScanPredicate::InexactRange(range) => {
@@ -490,6 +514,9 @@ impl TableProvider for RelationTable {
             ScanPredicate::ExactBounds(_) | ScanPredicate::InexactRange(_) | ScanPredicate::InexactBounds(_)
                 if !self.tags_only =>
             {
+                TableProviderFilterPushDown::Inexact
+            }
+            _ if self.primary_key().is_some_and(|key| key.is_restricted_by(filter)) => {
                 TableProviderFilterPushDown::Inexact
             }
             _ => TableProviderFilterPushDown::Unsupported,

@@ -62,6 +62,8 @@ levels! {
     RESTORES "0.3.0",
     /// Idle vgroups become quiescent: one request for each pair of dnodes replaces their individual heartbeats.
     QUIESCENT_GROUPS "0.3.0",
+    /// Lookups by primary key in plain tables, with the request `ScanRequest::Keyed`.
+    KEY_LOOKUPS "0.3.0",
 }
 
 /// The newest feature level that this version supports.

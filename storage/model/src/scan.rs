@@ -46,6 +46,8 @@ pub enum ScanRequest {
     Statistics(StatisticsRequest),
     /// Reads partial aggregates, with the columns of [`AggregateRequest::schema`].
     Aggregate(AggregateRequest),
+    /// Looks up rows of a plain table by key. Requires [`crate::feature_level::KEY_LOOKUPS`].
+    Keyed(KeyedRequest),
 }
 
 /// A type without values. A variant that holds it cannot be constructed or decoded.
@@ -93,6 +95,18 @@ pub struct RowsRequest {
     pub overlay: Overlay,
     /// The database's CACHEMODEL, which determines whether the vgroup may answer from its last-value cache.
     pub cachemodel: CacheModel,
+}
+
+/// A request for the rows of a plain table that have one of the given keys. The keys need not be unique in the table.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct KeyedRequest {
+    /// The scan that the keys restrict. Its limit counts only rows that have one of the keys.
+    pub rows: RowsRequest,
+    /// The columns of the key. There is at least one, and all belong to the relation.
+    pub columns: Vec<ColumnId>,
+    /// The keys to find, each with one value per column, in that column's type. As in SQL, NULL equals nothing, -0
+    /// equals 0, and NaN equals NaN.
+    pub keys: Arc<[Vec<Value>]>,
 }
 
 /// One output column of a scan.

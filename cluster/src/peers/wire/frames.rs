@@ -65,6 +65,7 @@ fn overlay_mut(request: &mut ScanRequest) -> Option<&mut Overlay> {
     match request {
         ScanRequest::Rows(rows) => Some(&mut rows.overlay),
         ScanRequest::Aggregate(aggregate) => Some(&mut aggregate.rows.overlay),
+        ScanRequest::Keyed(keyed) => Some(&mut keyed.rows.overlay),
         ScanRequest::Tags(_) | ScanRequest::Statistics(_) | ScanRequest::Reserved(_) => None,
     }
 }

@@ -12,12 +12,14 @@ use datafusion::arrow::array::{ArrayRef, RecordBatch};
 use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::DataType;
 use datafusion::arrow::row::{RowConverter, SortField};
+use datafusion::common::ScalarValue;
 use datafusion::execution::memory_pool::MemoryReservation;
 use futures::TryStreamExt;
 use model::error::Subject;
+use model::scan::{KeyedRequest, Order, Output, RowsRequest, ScanRequest, Series, column_bytes};
 use model::schema::{Column, Relation, RelationKind};
 use model::write::{Change, Keys, RowBatch, WriteBatch};
-use model::{ColumnId, Result, Suid, error};
+use model::{ColumnId, Result, Suid, TimeRange, VgroupId, error};
 
 use crate::catalogs::names::quote_ident;
 use crate::error::from_datafusion;
@@ -25,8 +27,13 @@ use crate::memory::SqlMemory;
 use crate::session::Session;
 use crate::session::internal_queries::{quote_table_name, to_ticks};
 use crate::session::txn::row_locks::LockTable;
+use crate::tables::PlanContext;
+use crate::tables::keys::{LOOKUP_KEYS_MAX, PrimaryKey};
 use syntax::pgtype::PgType;
 use syntax::pgvalue::value_text;
+
+/// The maximum size of the new keys that are kept for a lookup, in bytes.
+const LOOKUP_BYTES_MAX: usize = 1 << 20;
 
 /// Two 64-bit hashers that together give the 128-bit hash of a primary key. All sessions of a process share them.
 pub(in crate::session) type KeyHashers = Arc<[RandomState; 2]>;
@@ -118,8 +125,12 @@ impl Session {
                 claimed.push(Box::new(self.engine.key_locks.locks.lock(suid, Some(Arc::clone(&keys.hashes))).await));
             }
             let context = if apart { Arc::new(self.committed_context()) } else { self.plan_context() };
-            let mut stored =
-                self.stream_in_context(self.internal_select(&keys.conflict_query())?, Vec::new(), context).await?;
+            let mut stored = match keys.conflict_lookup(&context) {
+                Some((vgroup, request)) => self.engine.plane.scan(vgroup, ScanRequest::Keyed(request)).await?,
+                None => {
+                    self.stream_in_context(self.internal_select(&keys.conflict_query())?, Vec::new(), context).await?
+                }
+            };
             while let Some(batch) = stored.try_next().await? {
                 keys.check_against_stored(&batch)?;
             }
@@ -195,6 +206,10 @@ pub(in crate::session) struct NewKeys {
     /// The minimum and maximum of the first primary key column among the new rows, if it is an integer. Only stored
     /// rows in this range are searched for duplicates.
     range: Option<(i64, i64)>,
+    /// The keys themselves, or `None` once they are too many or too large to look up.
+    values: Option<Vec<Vec<ScalarValue>>>,
+    /// The total size of the keys in bytes.
+    value_bytes: usize,
     /// The hashes of the keys. Sorted once all have been added.
     hashes: Arc<Vec<u128>>,
     /// The ids of the stored rows that are being updated or deleted, whose old keys do not count as duplicates. Sorted
@@ -220,6 +235,8 @@ impl NewKeys {
             types,
             hashers: hashing.clone(),
             range: None,
+            values: Some(Vec::new()),
+            value_bytes: 0,
             hashes: Arc::default(),
             replaced: Vec::new(),
             reserved: memory.query_reservation("the primary key check"),
@@ -229,6 +246,44 @@ impl NewKeys {
     fn columns(&self) -> impl Iterator<Item = &Column> {
         let by_id = |id: &ColumnId| self.relation.columns.iter().find(|column| column.id == *id);
         self.relation.primary_key.iter().filter_map(by_id)
+    }
+
+    /// Returns a lookup of the new keys, with the same output columns as [`Self::conflict_query`]. Returns `None` if
+    /// that query must be used instead.
+    fn conflict_lookup(&self, context: &PlanContext) -> Option<(VgroupId, KeyedRequest)> {
+        let values = self.values.as_ref().filter(|_| context.can_look_up_keys())?;
+        let (database, relation) = context.catalog.relation(self.relation.suid)?;
+        let primary_key = PrimaryKey::new(relation, database.options.precision)?;
+        let keys = values.iter().map(|key| primary_key.convert_key(key)).collect::<Option<_>>()?;
+        let columns = relation.primary_key.clone();
+        let rows = RowsRequest {
+            relation: Arc::clone(relation),
+            precision: database.options.precision,
+            output: std::iter::once(ColumnId::KEY).chain(columns.iter().copied()).map(Output::Column).collect(),
+            series: Series::Named(Arc::from([relation.name.clone()])),
+            range: TimeRange::ALL,
+            filters: Vec::new(),
+            conditions: Vec::new(),
+            order: Order::SeriesTime,
+            limit: None,
+            overlay: context.overlay.get(&relation.suid).cloned().unwrap_or_default(),
+            cachemodel: database.options.cachemodel,
+        };
+        Some((context.catalog.vgroup_of(database, &relation.name).id, KeyedRequest { rows, columns, keys }))
+    }
+
+    /// Keeps the keys in `arrays` for [`Self::conflict_lookup`], while they are within its limits.
+    fn keep_values(&mut self, arrays: &[ArrayRef], rows: usize) -> Result<()> {
+        self.value_bytes += arrays.iter().map(column_bytes).sum::<usize>();
+        if self.hashes.len() + rows > LOOKUP_KEYS_MAX || self.value_bytes > LOOKUP_BYTES_MAX {
+            self.values = None;
+        }
+        let Some(values) = &mut self.values else { return Ok(()) };
+        for row in 0..rows {
+            let key = arrays.iter().map(|array| ScalarValue::try_from_array(array, row).map_err(from_datafusion));
+            values.push(key.collect::<Result<_>>()?);
+        }
+        Ok(())
     }
 
     /// Returns the query for the stored keys that could conflict with the new ones.
@@ -278,6 +333,7 @@ impl NewKeys {
             self.range = numbers.iter().flatten().fold(self.range, joined);
         }
         let hashes = self.hash_keys(&arrays)?;
+        self.keep_values(&arrays, hashes.len())?;
         reserve_and_extend(Arc::make_mut(&mut self.hashes), &hashes, &self.reserved)
     }
 

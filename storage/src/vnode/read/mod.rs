@@ -4,6 +4,8 @@ pub(crate) mod aggregate;
 pub(crate) mod assemble;
 pub(crate) mod cells;
 pub(crate) mod filter;
+pub(crate) mod key_set;
+pub(crate) mod keyed;
 pub(crate) mod last_cache;
 pub(crate) mod layers;
 pub(crate) mod merge;

@@ -5,14 +5,16 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, Int64Array, PrimitiveArray, RecordBatch, RecordBatchOptions, StringArray, UInt32Array};
 use arrow::datatypes::{Int64Type, SchemaRef};
 use model::scan::{
-    ColumnFilter, Order, Output, RowsRequest, ScanRequest, Series, StatisticsRequest, TagsRequest, column_bytes,
-    statistics_schema,
+    ColumnFilter, KeyedRequest, Order, Output, RowsRequest, ScanRequest, Series, StatisticsRequest, TagsRequest,
+    column_bytes, statistics_schema,
 };
 use model::schema::Relation;
 use model::{ColumnId, Precision};
 
 use crate::halt::Halt;
 use crate::vnode::read::assemble::per_series;
+use crate::vnode::read::key_set::KeySet;
+use crate::vnode::read::keyed::find_candidates;
 use crate::vnode::read::merge::{BATCH_BYTES, MergedRows, SeriesMerge};
 use crate::vnode::read::overlay::{self, OverlayData};
 use crate::vnode::read::predicate_pushdown::Conditions;
@@ -40,10 +42,11 @@ impl Vnode {
     /// Starts the scan for a request. The returned iterator keeps the vnode alive.
     pub(crate) fn start_scan(&self, request: ScanRequest) -> Result<Batches, Halt> {
         let batches: Batches = match request {
-            ScanRequest::Rows(request) => Box::new(RowsScan::new(self.prepare_scan(&request), request)),
+            ScanRequest::Rows(request) => Box::new(RowsScan::new(self.prepare_scan(&request), request, None)),
             ScanRequest::Tags(request) => Box::new(self.scan_tags(request)),
             ScanRequest::Statistics(request) => Box::new(std::iter::once(Ok(self.statistics(&request)))),
             ScanRequest::Aggregate(request) => self.aggregate(request)?,
+            ScanRequest::Keyed(request) => Box::new(self.scan_keys(request)?),
         };
         Ok(Box::new(PinnedScan { batches, _vnode: self.weak_self.upgrade() }))
     }
@@ -85,6 +88,16 @@ impl Vnode {
             }
         };
         ScanInput { view, overlay: overlaid, series }
+    }
+
+    /// Starts a scan of only those rows that may have one of the requested keys.
+    fn scan_keys(&self, request: KeyedRequest) -> Result<RowsScan, Halt> {
+        let (input, keys) = (self.prepare_scan(&request.rows), KeySet::new(&request));
+        let candidates = find_candidates(&input, &keys)?;
+        tracing::trace!(ranges = candidates.ranges.len(), rows_hashed = candidates.rows_hashed, "searched for keys");
+        let mut scan = RowsScan::new(input, request.rows, Some(keys));
+        scan.steps.restrict_to(&candidates.ranges);
+        Ok(scan)
     }
 
     fn scan_tags(&self, request: TagsRequest) -> impl Iterator<Item = Result<RecordBatch, Halt>> + Send + use<> {
@@ -209,6 +222,8 @@ struct RowsScan {
     output: Vec<Output>,
     wanted: Arc<ScanSpec>,
     conditions: Arc<Conditions>,
+    /// In a lookup, the keys of the rows to return. Their columns come first in `wanted`.
+    keys: Option<KeySet>,
     schema: SchemaRef,
     tables: TableLookup,
     relation: Arc<model::schema::Relation>,
@@ -259,8 +274,8 @@ impl TableLookup {
 }
 
 impl RowsScan {
-    fn new(prepared: ScanInput, request: RowsRequest) -> Self {
-        let mut columns: Vec<ScanColumn> = Vec::new();
+    fn new(prepared: ScanInput, request: RowsRequest, keys: Option<KeySet>) -> Self {
+        let mut columns = keys.as_ref().map_or_else(Vec::new, |keys| keys.columns.clone());
         for output in &request.output {
             if let Output::Column(id) = output
                 && *id != ColumnId::KEY
@@ -284,6 +299,7 @@ impl RowsScan {
             output: request.output,
             wanted,
             conditions,
+            keys,
             tables: prepared.tables(),
             relation: request.relation,
             precision: request.precision,
@@ -317,6 +333,7 @@ impl RowsScan {
             }
             looked += picks.rows;
             self.apply_conditions(&mut picks);
+            self.apply_keys(&mut picks);
             if picks.rows > 0 || picks.paused || looked >= YIELD_AFTER_ROWS {
                 break picks;
             }
@@ -344,6 +361,14 @@ impl RowsScan {
         let cells = |at: usize| picks.column(at, &self.wanted.columns[at]).values;
         let mask = self.conditions.mask(&self.wanted, picks.rows, cells);
         picks.retain(&mask);
+    }
+
+    /// Removes the rows that have none of the requested keys.
+    fn apply_keys(&self, rows: &mut MergedRows) {
+        let Some(keys) = self.keys.as_ref().filter(|_| rows.rows > 0) else { return };
+        let arrays: Vec<ArrayRef> =
+            keys.columns.iter().enumerate().map(|(index, column)| rows.column(index, column).values).collect();
+        rows.retain(&keys.mask(&arrays));
     }
 
     fn assemble(&self, picks: &MergedRows) -> RecordBatch {

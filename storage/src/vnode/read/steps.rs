@@ -31,6 +31,16 @@ impl ScanSteps {
         Self { order, pending: if is_empty { Vec::new() } else { vec![(series, range)] } }
     }
 
+    /// Restricts a scan of one series to `ranges`, which are ascending and disjoint. Call it before the first step.
+    pub(crate) fn restrict_to(&mut self, ranges: &[TimeRange]) {
+        let Some((series, whole)) = self.pending.pop() else { return };
+        let ranges = ranges.iter().map(|range| range.intersect(whole)).filter(|range| !range.is_empty());
+        self.pending = ranges.map(|range| (series.clone(), range)).collect();
+        if self.order != Order::TimeDescending {
+            self.pending.reverse();
+        }
+    }
+
     /// Returns the next part of the scan, as a copy of `wanted` narrowed to that part's series and time range. Returns
     /// `None` when the scan is complete.
     pub(crate) fn next(&mut self, prepared: &ScanInput, wanted: &ScanSpec) -> Result<Option<Arc<ScanSpec>>, Halt> {

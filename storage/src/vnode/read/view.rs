@@ -231,6 +231,13 @@ impl View {
         Ok(all)
     }
 
+    /// Returns the blocks of one run that may have rows for the scan `spec`.
+    pub(crate) fn run_blocks(&self, run: &Run, spec: &ScanSpec) -> Result<Vec<Arc<Block>>, Halt> {
+        let mut columns: Vec<ColumnId> = spec.columns.iter().map(|column| column.id).collect();
+        columns.sort_unstable();
+        self.headers.find_blocks(run, self.suid, spec, &columns)
+    }
+
     /// Returns the blocks that may have rows for the scan `wanted`. Each has a flag that is true if no other data or
     /// tombstone overlaps it, so that it needs no merge.
     pub(crate) fn marked_blocks(
@@ -334,7 +341,7 @@ impl<'a> OverlapChecker<'a> {
 }
 
 /// Returns whether the block's statistics prove that none of its values satisfies the filter.
-fn statistics_exclude(block: &Block, wanted: &ScanSpec, filter: &ColumnFilter) -> bool {
+pub(crate) fn statistics_exclude(block: &Block, wanted: &ScanSpec, filter: &ColumnFilter) -> bool {
     let Some(column) = block.header.column(filter.column) else {
         // The column is absent in all rows, and NULL satisfies no filter. The key is not a stored column; the time
         // range covers it.

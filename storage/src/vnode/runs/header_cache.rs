@@ -1,7 +1,7 @@
 //! The dnode's cache of decoded block headers, organised in pages of adjacent blocks.
 //!
 //! A page holds all blocks in a range of block ids. Pages have no fixed boundaries, so a lookup of one device loads
-//! only that device's headers. Eviction uses the clock algorithm.
+//! only that device's headers. Eviction uses the clock algorithm. The key indexes of runs share the budget.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,11 +10,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 
 use crate::vnode::keys::BlockId;
+use crate::vnode::runs::key_index::{IndexId, IndexSlot, KeyIndexCache};
 use crate::vnode::runs::run::Block;
 
 /// The bytes charged to the cache for each entry (a page of block headers) in addition to the headers themselves, for
 /// its struct and its slot in the map.
 const PAGE_OVERHEAD: usize = 192;
+/// The percentage of the budget that key indexes may use.
+const KEY_INDEX_PERCENT: usize = 40;
 
 /// A page of the header cache: all blocks of a run whose ids are in `first..=last`, in ascending order.
 pub(crate) struct HeaderPage {
@@ -26,7 +29,7 @@ pub(crate) struct HeaderPage {
 }
 
 /// Identifies an open run among those of all vnodes.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct CacheId(u64);
 
 /// The cache key of a group (page) of adjacent block headers: their run file, and the end of the block id range that
@@ -47,6 +50,7 @@ struct Contents {
     pages: BTreeMap<PageKey, CachedPage>,
     page_bytes: usize,
     reserved_bytes: usize,
+    key_indexes: KeyIndexCache,
     /// The clock hand, which points to the page that was evicted last.
     hand: Option<PageKey>,
 }
@@ -68,7 +72,7 @@ impl HeaderCache {
         self.capacity
     }
 
-    /// Returns the bytes in use by pages and reservations.
+    /// Returns the bytes in use by pages, key indexes and reservations.
     pub(crate) fn bytes(&self) -> usize {
         self.contents.lock().bytes()
     }
@@ -78,9 +82,29 @@ impl HeaderCache {
         CacheId(self.next_id.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Removes all pages of a run.
+    /// Removes all pages and key indexes of a run.
     pub(crate) fn remove_run(&self, run: CacheId) {
-        self.contents.lock().remove_within(run, BlockId::MIN, BlockId::MAX);
+        let mut contents = self.contents.lock();
+        contents.remove_within(run, BlockId::MIN, BlockId::MAX);
+        contents.key_indexes.remove_run(run);
+    }
+
+    /// Returns the bytes that all key indexes together may use.
+    pub(crate) const fn key_index_capacity(&self) -> usize {
+        self.capacity / 100 * KEY_INDEX_PERCENT
+    }
+
+    /// Returns the slot of a key index, or `None` on a cache miss.
+    pub(crate) fn find_key_index(&self, id: &IndexId) -> Option<Arc<IndexSlot>> {
+        self.contents.lock().key_indexes.get(id)
+    }
+
+    /// Makes room for a key index, and returns its slot. `bytes` must not exceed [`Self::key_index_capacity`].
+    pub(crate) fn reserve_key_index(&self, id: IndexId, bytes: usize) -> Arc<IndexSlot> {
+        let mut contents = self.contents.lock();
+        let slot = contents.key_indexes.get_or_insert(id, bytes, self.key_index_capacity());
+        contents.evict(self.capacity);
+        slot
     }
 
     /// Returns the cached group (page) of block headers of `run` whose id range contains `id`, or `None` on a cache
@@ -110,7 +134,7 @@ impl HeaderCache {
 
 impl Contents {
     const fn bytes(&self) -> usize {
-        self.page_bytes + self.reserved_bytes
+        self.page_bytes + self.reserved_bytes + self.key_indexes.bytes()
     }
 
     fn remove(&mut self, key: PageKey) {

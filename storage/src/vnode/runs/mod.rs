@@ -7,6 +7,7 @@ pub(crate) mod flush;
 pub(crate) mod header_cache;
 pub(crate) mod headers;
 pub(crate) mod index;
+pub(crate) mod key_index;
 pub(crate) mod policy;
 pub(crate) mod rate_limit;
 pub(crate) mod run;

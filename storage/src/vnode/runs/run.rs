@@ -127,8 +127,8 @@ pub(crate) struct Run {
     /// use. The ids in `header` are already translated.
     stored_suids: Option<aliases::SuidMap>,
     store: Arc<dyn BlockStore>,
-    pub(super) cache: Arc<HeaderCache>,
-    pub(super) cache_id: CacheId,
+    pub(crate) cache: Arc<HeaderCache>,
+    pub(crate) cache_id: CacheId,
     place: String,
     /// The ids of the series with rows in this run, loaded at first use so that scans of other series can skip the run.
     /// It holds `None` if the header cache's memory budget had no room for them.

@@ -8,6 +8,7 @@ mod concurrency;
 #[cfg(feature = "failpoints")]
 mod crash;
 mod history;
+mod keyed;
 mod pairs;
 mod random;
 mod restoring;

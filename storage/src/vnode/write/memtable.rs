@@ -13,6 +13,8 @@ use model::scan::column_bytes;
 use model::write::WriteColumn;
 use model::{ColumnId, Precision, Suid, TimeRange};
 
+use crate::vnode::runs::key_index::IndexSlot;
+
 /// The number of small memtable chunks that are concatenated into one, so that single-row inserts do not create
 /// millions of chunks. The results are concatenated again in the same way while they are still small.
 const FAN_IN: usize = 32;
@@ -51,6 +53,8 @@ pub(crate) struct MemChunk {
     /// The ranks of all rows, sorted by timestamp, for finding rows by time. A row's rank is its position in
     /// [`MemChunk::order`]. The list is built at first use.
     ranks_by_key: OnceLock<Vec<u32>>,
+    /// A lazily built index for finding the rows of a plain table by primary key.
+    pub(crate) key_index: IndexSlot,
 }
 
 /// The versions of a batch of rows.
@@ -109,6 +113,7 @@ impl MemChunk {
             level,
             order: OnceLock::new(),
             ranks_by_key: OnceLock::new(),
+            key_index: IndexSlot::default(),
         }
     }
 

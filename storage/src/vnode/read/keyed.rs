@@ -1,0 +1,201 @@
+//! Finds the rows of a plain table that may have one of the requested keys.
+//!
+//! Each run and memtable chunk proposes the rows to which it wrote such a key, or a part of any key. An ordinary scan
+//! then reads only these row ids, merges their versions, applies tombstones and compares the keys. A needless proposal
+//! therefore costs time, but never changes the result.
+
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef};
+use model::TimeRange;
+use model::scan::ColumnFilter;
+
+use crate::halt::Halt;
+use crate::vnode::read::key_set::{KeySet, hash_rows};
+use crate::vnode::read::scan::ScanInput;
+use crate::vnode::read::segment::{Cells, ScanSpec, Segment, SeriesFilter};
+use crate::vnode::read::view::{View, statistics_exclude};
+use crate::vnode::runs::key_index::{IndexColumns, IndexSlot, KeyIndex};
+use crate::vnode::runs::run::{Block, Run};
+use crate::vnode::write::memtable::{MemChunk, as_type};
+
+/// A large run needs no index if its statistics leave at most this many blocks, as they do for ascending keys.
+const SEARCHED_BLOCKS_MAX: usize = 4;
+/// A memtable chunk with fewer rows is searched without an index.
+const INDEXED_ROWS_MIN: usize = 16;
+/// Row ids that are at most this far apart are read as one range, so that a block is not decoded once for each row.
+const ROW_GAP_MAX: i64 = if cfg!(test) { 2 } else { 1024 };
+
+/// The result of a search for keys.
+#[derive(Default)]
+pub(crate) struct Candidates {
+    /// Ascending, disjoint ranges of row ids that contain every row with one of the keys.
+    pub(crate) ranges: Vec<TimeRange>,
+    /// The number of stored rows whose keys were read, either to search them or to build an index.
+    pub(crate) rows_hashed: usize,
+}
+
+/// Searches the runs, the memtable and the uncommitted rows of a scan for `keys`.
+pub(crate) fn find_candidates(input: &ScanInput, keys: &KeySet) -> Result<Candidates, Halt> {
+    let columns = keys.columns.clone();
+    let mut search = KeySearch {
+        view: &input.view,
+        keys,
+        bounds: keys.bounds(),
+        index_columns: columns.iter().map(|column| (column.id, column.data_type)).collect(),
+        spec: ScanSpec { columns, series: SeriesFilter::All, range: TimeRange::ALL, tombstones: Vec::new() },
+        index_bytes: 0,
+        found: Candidates::default(),
+    };
+    for run in input.view.runs.iter() {
+        search.search_run(run)?;
+    }
+    for chunk in &input.view.chunks {
+        search.search_chunk(chunk, chunk.rows() >= INDEXED_ROWS_MIN);
+    }
+    // These chunks last for only one scan, so an index would never be used again.
+    for chunk in &input.overlay.chunks {
+        search.search_chunk(chunk, false);
+    }
+    let mut found = search.found;
+    found.ranges.sort_unstable_by_key(|range| range.min);
+    found.ranges.dedup_by(|next, previous| {
+        let is_near = next.min <= previous.max.saturating_add(ROW_GAP_MAX);
+        if is_near {
+            previous.max = previous.max.max(next.max);
+        }
+        is_near
+    });
+    Ok(found)
+}
+
+/// The state of [`find_candidates`].
+struct KeySearch<'a> {
+    view: &'a View,
+    keys: &'a KeySet,
+    bounds: Vec<ColumnFilter>,
+    index_columns: IndexColumns,
+    /// Selects the key columns of all rows. It has no tombstones, because an index also serves other snapshots.
+    spec: ScanSpec,
+    /// The size of the run indexes used so far. A search stays within the cache's capacity, or it would evict its own
+    /// indexes and rebuild them every time.
+    index_bytes: usize,
+    found: Candidates,
+}
+
+impl KeySearch<'_> {
+    fn search_run(&mut self, run: &Run) -> Result<(), Halt> {
+        let Some((rows, _)) = run.relation_size(self.view.suid) else { return Ok(()) };
+        let rows = rows as usize;
+        let id = (run.cache_id, self.view.suid, Arc::clone(&self.index_columns));
+        if let Some(slot) = run.cache.find_key_index(&id) {
+            return self.search_run_index(run, rows, &slot);
+        }
+        let mut blocks = self.view.run_blocks(run, &self.spec)?;
+        let is_small = blocks.len() <= SEARCHED_BLOCKS_MAX;
+        blocks.retain(|block| self.may_have_keys(block));
+        let bytes = KeyIndex::bytes_for(rows);
+        let has_many_blocks = blocks.len() > SEARCHED_BLOCKS_MAX;
+        let needs_index = has_many_blocks || (is_small && !blocks.is_empty());
+        if needs_index && self.index_bytes + bytes <= run.cache.key_index_capacity() {
+            return self.search_run_index(run, rows, &run.cache.reserve_key_index(id, bytes));
+        }
+        for block in blocks {
+            if has_many_blocks {
+                // Leave the work to the scan, which can be cancelled.
+                self.found.ranges.push(block.keys());
+            } else if let Some(segment) = run.read(&block, &self.spec)? {
+                self.search_segment(&segment);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns false if the block's header proves that it has no rows to propose.
+    fn may_have_keys(&self, block: &Block) -> bool {
+        let mut written = self.bounds.iter().filter(|bounds| block.header.column(bounds.column).is_some()).peekable();
+        written.peek().is_some() && !written.any(|bounds| statistics_exclude(block, &self.spec, bounds))
+    }
+
+    /// Searches the index of a run with `rows` rows, after building it if `slot` is empty.
+    fn search_run_index(&mut self, run: &Run, rows: usize, slot: &IndexSlot) -> Result<(), Halt> {
+        self.index_bytes += KeyIndex::bytes_for(rows);
+        let mut slot = slot.lock();
+        let index = match slot.clone() {
+            Some(index) => index,
+            None => Arc::clone(slot.insert(self.build_run_index(run, rows)?)),
+        };
+        drop(slot);
+        self.search_index(&index);
+        Ok(())
+    }
+
+    fn build_run_index(&mut self, run: &Run, rows: usize) -> Result<Arc<KeyIndex>, Halt> {
+        let mut index = KeyIndex::new(Arc::clone(&self.index_columns), run.header.key_range, rows);
+        for block in self.view.run_blocks(run, &self.spec)? {
+            if let Some(segment) = run.read(&block, &self.spec)? {
+                self.hash_segment(&segment, |row_id, hash| index.add(row_id, hash));
+            }
+        }
+        Ok(index.finish())
+    }
+
+    fn search_chunk(&mut self, chunk: &MemChunk, use_index: bool) {
+        if !chunk.columns.iter().any(|column| self.index_columns.iter().any(|(id, _)| *id == column.id)) {
+            return;
+        }
+        if use_index {
+            let index = self.chunk_index(chunk);
+            self.search_index(&index);
+        } else if let Some(segment) = Segment::from_chunk(chunk, &self.spec) {
+            self.search_segment(&segment);
+        }
+    }
+
+    /// Returns the index of a memtable chunk, building it if necessary.
+    fn chunk_index(&mut self, chunk: &MemChunk) -> Arc<KeyIndex> {
+        let mut slot = chunk.key_index.lock();
+        if let Some(index) = slot.as_ref().filter(|index| index.columns == self.index_columns) {
+            return Arc::clone(index);
+        }
+        let mut index = KeyIndex::new(Arc::clone(&self.index_columns), chunk.key_range, chunk.rows());
+        if let Some(segment) = Segment::from_chunk(chunk, &self.spec) {
+            self.hash_segment(&segment, |row_id, hash| index.add(row_id, hash));
+        }
+        Arc::clone(slot.insert(index.finish()))
+    }
+
+    fn search_index(&mut self, index: &KeyIndex) {
+        self.found.ranges.extend(index.find(self.keys.hashes()).map(|row_id| TimeRange { min: row_id, max: row_id }));
+    }
+
+    fn search_segment(&mut self, segment: &Segment) {
+        let (keys, mut ranges) = (self.keys, Vec::new());
+        self.hash_segment(segment, |row_id, hash| {
+            if hash.is_none_or(|hash| keys.with_hash(hash).next().is_some()) {
+                ranges.push(TimeRange { min: row_id, max: row_id });
+            }
+        });
+        self.found.ranges.extend(ranges);
+    }
+
+    /// Calls `visit` with the id and key hash of each row that has a value in a key column. The hash is `None` unless
+    /// the row has values in all of them.
+    fn hash_segment(&mut self, segment: &Segment, mut visit: impl FnMut(i64, Option<u64>)) {
+        self.found.rows_hashed += segment.rows();
+        let columns = segment.columns.iter().zip(&self.spec.columns);
+        let arrays: Vec<ArrayRef> =
+            columns.filter_map(|(cells, column)| Some(as_type(&cells.as_ref()?.values, &column.arrow))).collect();
+        let hashes = hash_rows(&arrays);
+        for (row, row_id) in segment.keys.iter().enumerate() {
+            let cell = segment.cell(row);
+            let has_value = |cells: &&Cells| {
+                cells.values.is_valid(cell) && cells.absent.as_ref().is_none_or(|absent| !absent.value(cell))
+            };
+            let values = segment.columns.iter().flatten().filter(has_value).count();
+            if values > 0 {
+                visit(*row_id, (values == segment.columns.len()).then(|| hashes[cell]));
+            }
+        }
+    }
+}

@@ -1,0 +1,215 @@
+//! Tests that lookups by key return the same rows as a scan, and that they read little.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use model::command::{Chunk, Operation, Target};
+use model::scan::{KeyedRequest, Order, ScanRequest};
+use model::schema::RelationKind;
+use model::write::{Change, Keys, RowBatch, TableRef};
+use model::{ColumnId, DataType, Suid, TimeRange, Value};
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+
+use crate::vnode::read::key_set::KeySet;
+use crate::vnode::read::keyed::find_candidates;
+use crate::vnode::tests::{Cell, TestVnode, chunk, columns, creation, relation, request};
+use crate::vnode::{EnvOptions, StorageEnv};
+
+const SUID: Suid = Suid(5);
+const FLOATS: [f64; 6] = [0.0, -0.0, f64::NAN, -f64::NAN, 1.5, f64::INFINITY];
+const LARGE_TABLE_ROWS: usize = 4000;
+
+fn targets() -> Vec<Target> {
+    vec![Target::Create(creation("t", 0).into())]
+}
+
+fn insert(bench: &mut TestVnode, rows: &[[Cell; 3]]) {
+    let (keys, columns) = (Keys::Assigned(rows.len()), columns(rows));
+    let chunk = Chunk { suid: SUID, version: 1, targets: targets(), ordinals: Vec::new(), keys, columns };
+    bench.apply(vec![Operation::Write(chunk)]);
+}
+
+fn update(bench: &mut TestVnode, row_ids: Vec<i64>, rows: &[[Cell; 3]]) {
+    bench.apply(vec![chunk(SUID.0, targets(), Vec::new(), row_ids, rows)]);
+}
+
+fn delete(bench: &mut TestVnode, row_ids: &[i64]) {
+    let found = bench.vnode().resolve_keys(SUID, &["t".into()], &[], row_ids).expect("resolve");
+    bench.apply(vec![Operation::DeleteKeys { suid: SUID, sids: found.sids, keys: found.keys, counted: found.counted }]);
+}
+
+/// Builds a lookup of the values that `rows` have in the given columns.
+fn lookup(column_ids: &[u16], rows: &[[Cell; 3]]) -> KeyedRequest {
+    let to_value = |cell: &Cell| match cell {
+        Cell::Absent | Cell::Null => Value::Null,
+        Cell::Int(number) => Value::Int((*number).into()),
+        Cell::Float(number) => Value::Float(*number),
+        Cell::Text(text) => Value::Text(text.clone()),
+    };
+    KeyedRequest {
+        rows: request(&relation(SUID.0, RelationKind::Plain), Order::SeriesTime),
+        columns: column_ids.iter().copied().map(ColumnId).collect(),
+        keys: rows
+            .iter()
+            .map(|row| column_ids.iter().map(|id| to_value(&row[usize::from(id - 1)])).collect())
+            .collect(),
+    }
+}
+
+/// Asserts that a lookup returns the same as a filtered scan. Returns the number of rows.
+fn compare_with_scan(bench: &TestVnode, request: &KeyedRequest) -> usize {
+    let is_equal = |text: &str, value: &Value| match value {
+        Value::Int(number) => text == number.to_string(),
+        Value::Float(number) => text == number.to_string() || text.parse() == Ok(*number),
+        Value::Text(other) => text == other,
+        _ => false,
+    };
+    let mut expected = bench.scan(ScanRequest::Rows(request.rows.clone()));
+    expected.retain(|row| {
+        let cells = || request.columns.iter().map(|id| &row[usize::from(id.0) + 1]);
+        request.keys.iter().any(|key| cells().zip(key).all(|(text, value)| is_equal(text, value)))
+    });
+    assert_eq!(bench.scan(ScanRequest::Keyed(request.clone())), expected, "{:?}", request.keys);
+    expected.len()
+}
+
+fn random_rows(rng: &mut StdRng, count: usize) -> Vec<[Cell; 3]> {
+    let random_row = |_| {
+        let mut row = [
+            Cell::Int(rng.random_range(-5..5)),
+            Cell::Text(format!("device number {}", rng.random_range(0..10))),
+            Cell::Float(FLOATS[rng.random_range(0..FLOATS.len())]),
+        ];
+        for replacement in [Cell::Absent, Cell::Absent, Cell::Null] {
+            if rng.random_bool(0.2) {
+                row[rng.random_range(0..3)] = replacement;
+            }
+        }
+        row
+    };
+    (0..count).map(random_row).collect()
+}
+
+/// Builds an uncommitted insert, an update of the first of `row_ids`, and a delete of the others.
+fn random_overlay(rng: &mut StdRng, row_ids: &[i64]) -> Vec<Arc<Change>> {
+    let [inserted, updated] = [Keys::Assigned(1), Keys::Given(vec![row_ids[0]])].map(|keys| {
+        let (tables, columns) = (vec![TableRef { name: "t".into(), create: None }], columns(&random_rows(rng, 1)));
+        Change::Rows(RowBatch { suid: SUID, version: 1, tables, ordinals: vec![0], keys, columns })
+    });
+    let deleted = Change::DeleteKeys {
+        suid: SUID,
+        ordinals: Vec::new(),
+        names: vec!["t".to_owned()],
+        keys: row_ids[1..].to_vec(),
+    };
+    [inserted, updated, deleted].map(Arc::new).into()
+}
+
+#[test]
+fn lookups_match_scans_over_random_histories() {
+    let mut matches = 0;
+    for seed in 0..10 {
+        println!("seed {seed}");
+        let rng = &mut StdRng::seed_from_u64(seed);
+        let column_ids = [&[1][..], &[2], &[3], &[2, 1], &[1, 2, 3]][seed as usize % 5];
+        let mut bench = TestVnode::new(StorageEnv::in_memory(), Path::new("/memory/vnode"));
+        let initial_rows = if seed < 5 { 20 } else { 600 };
+        insert(&mut bench, &random_rows(rng, initial_rows));
+        for step in 0..40 {
+            let count = rng.random_range(1..20);
+            let row_ids: Vec<i64> = (0..count).map(|_| rng.random_range(1..=initial_rows as i64)).collect();
+            let rows = random_rows(rng, count);
+            match rng.random_range(0..20) {
+                0..3 => insert(&mut bench, &rows),
+                3..10 => update(&mut bench, row_ids.clone(), &rows),
+                10..12 => delete(&mut bench, &row_ids),
+                12 => bench.reopen(),
+                13 => bench.move_to_snapshot(),
+                14 => bench.vnode().compact().expect("compact"),
+                15 if step > 30 => {
+                    bench.apply(vec![Operation::DeleteRange {
+                        suid: SUID,
+                        sids: None,
+                        range: TimeRange::ALL,
+                        counted: 0,
+                    }]);
+                }
+                _ => bench.vnode().flush().map(drop).expect("flush"),
+            }
+            let mut request = lookup(column_ids, &rows[..count.min(3)]);
+            if rng.random_bool(0.3) {
+                request.rows.overlay = random_overlay(rng, &row_ids);
+            }
+            if rng.random_bool(0.2) {
+                request.rows.order = Order::TimeDescending;
+            }
+            if step >= 20 {
+                Arc::make_mut(&mut request.rows.relation).columns[0].data_type = DataType::BigInt;
+            }
+            matches += compare_with_scan(&bench, &request);
+        }
+    }
+    assert!(matches > 1000, "only {matches} rows matched");
+}
+
+/// Builds a row whose first column ascends with `number`, while the others are scattered.
+fn numbered_row(number: usize) -> [Cell; 3] {
+    let scattered = number * 7919 % 10_007;
+    [Cell::Int(number as i32), Cell::Text(format!("key {scattered}")), Cell::Float(scattered as f64)]
+}
+
+fn large_table(env: Arc<StorageEnv>, dir: &Path) -> TestVnode {
+    let mut bench = TestVnode::new(env, dir);
+    insert(&mut bench, &(0..LARGE_TABLE_ROWS).map(numbered_row).collect::<Vec<_>>());
+    bench
+}
+
+/// Looks up one numbered row. Returns how many rows were hashed, proposed and found.
+fn measure(bench: &TestVnode, column_ids: &[u16], number: usize) -> (usize, i64, usize) {
+    let request = lookup(column_ids, &[numbered_row(number)]);
+    let candidates =
+        find_candidates(&bench.vnode().prepare_scan(&request.rows), &KeySet::new(&request)).expect("search");
+    let proposed = candidates.ranges.iter().map(|range| range.max - range.min + 1).sum();
+    (candidates.rows_hashed, proposed, compare_with_scan(bench, &request))
+}
+
+#[test]
+fn only_the_first_lookup_reads_all_keys() {
+    for column_ids in [&[2][..], &[3, 2]] {
+        let mut bench = large_table(StorageEnv::in_memory(), Path::new("/memory/vnode"));
+        for place in ["memtable", "run"] {
+            assert_eq!(measure(&bench, column_ids, 7), (LARGE_TABLE_ROWS, 1, 1), "{place}");
+            assert_eq!(measure(&bench, column_ids, 2000), (0, 1, 1), "{place}");
+            assert_eq!(measure(&bench, column_ids, 5000), (0, 0, 0), "{place}");
+            bench.vnode().flush().expect("flush");
+        }
+        // Row ids start at 1, and the numbers at 0.
+        update(&mut bench, vec![1, 4000], &[numbered_row(5000), numbered_row(5001)]);
+        delete(&mut bench, &[2001]);
+        bench.vnode().flush().expect("flush");
+        assert_eq!(measure(&bench, column_ids, 5000), (2, 1, 1));
+        assert_eq!(measure(&bench, column_ids, 3999), (0, 1, 0));
+        assert_eq!(measure(&bench, column_ids, 2000), (0, 1, 0));
+        let (hashed, proposed, found) = measure(&bench, &[1], 1000);
+        assert!(hashed <= 128 && (proposed, found) == (1, 1), "an ascending key needs one block, not {hashed} rows");
+    }
+}
+
+#[test]
+fn indexes_stay_within_the_cache() {
+    // The first cache has room for one index, and the second for none.
+    for (header_bytes_max, hashed) in [(100_000, LARGE_TABLE_ROWS), (20_000, 0)] {
+        let root = tempfile::tempdir().expect("a temporary directory");
+        let options = EnvOptions { header_bytes_max, workers: 0, ..EnvOptions::default() };
+        let mut bench = large_table(StorageEnv::new(&options).expect("environment"), root.path());
+        bench.vnode().flush().expect("flush");
+        for column_id in [2, 3, 2] {
+            let (rows_hashed, _, found) = measure(&bench, &[column_id], 7);
+            assert_eq!((rows_hashed, found), (hashed, 1));
+            assert!(bench.env.headers().bytes() <= header_bytes_max);
+        }
+        bench.vnode = None;
+        assert_eq!(bench.env.header_bytes(), 0, "the indexes of a closed vnode are freed");
+    }
+}
