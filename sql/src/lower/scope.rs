@@ -505,32 +505,7 @@ impl Lowering<'_> {
                 };
                 Ok((factor, derived_item(qualifier, &outs)))
             }
-            ResolvedTable::System(schema, table) => {
-                let schema_name = schema.clone();
-                let provider = crate::tables::system::table_provider(&schema, &table, self.catalogs)?;
-                let schema = provider.schema();
-                let columns = schema.fields().iter().map(|field| ScopeColumn {
-                    name: field.name().clone(),
-                    role: ColumnRole::Data,
-                    is_time: false,
-                    is_nchar: false,
-                    in_star: true,
-                    sort_key: None,
-                });
-                let oid = relations::find(&schema_name, &own).map(|of| of.oid);
-                let mut item = FromItem {
-                    qualifier,
-                    database: None,
-                    columns: columns.collect(),
-                    relation: None,
-                    oid,
-                    nullable: false,
-                };
-                alias_columns(&mut item, &mut alias)?;
-                let unique = self.unique_name(&own);
-                self.tables.insert(unique.clone(), provider);
-                Ok((named_table(&unique, alias), item))
-            }
+            ResolvedTable::System(schema, table) => self.lower_system_table(&schema, &table, qualifier, alias),
             ResolvedTable::Relation(database, relation) => {
                 self.lower_relation(&database, &relation, None, qualifier, alias)
             }
@@ -538,6 +513,32 @@ impl Lowering<'_> {
                 self.lower_relation(&database, &child.parent, Some(&child.name), qualifier, alias)
             }
         }
+    }
+
+    fn lower_system_table(
+        &mut self,
+        schema_name: &str,
+        table: &str,
+        qualifier: String,
+        mut alias: TableAlias,
+    ) -> Result<(TableFactor, FromItem)> {
+        let provider = crate::tables::system::table_provider(schema_name, table, self.catalogs)?;
+        let schema = provider.schema();
+        let columns = schema.fields().iter().map(|field| ScopeColumn {
+            name: field.name().clone(),
+            role: ColumnRole::Data,
+            is_time: false,
+            is_nchar: false,
+            in_star: true,
+            sort_key: None,
+        });
+        let oid = relations::find(schema_name, table).map(|of| of.oid);
+        let mut item =
+            FromItem { qualifier, database: None, columns: columns.collect(), relation: None, oid, nullable: false };
+        alias_columns(&mut item, &mut alias)?;
+        let unique = self.unique_name(table);
+        self.tables.insert(unique.clone(), provider);
+        Ok((named_table(&unique, alias), item))
     }
 
     fn lower_relation(
