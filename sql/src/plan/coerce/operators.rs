@@ -200,6 +200,7 @@ impl Coercer<'_> {
                 Expr::Literal(ScalarValue::Utf8(Some(text)), metadata) if of.is_unknown() => {
                     Expr::Literal(ScalarValue::from(text.trim_end_matches(' ')), metadata)
                 }
+                expr @ Expr::Placeholder(_) if of.arrow.is_string() => super::padding::unpad(expr),
                 expr if of.pg == PgType::BPCHAR => call(text_function(), vec![expr]),
                 expr => expr,
             };

@@ -67,6 +67,7 @@ impl Coercer<'_> {
         }
         let trim = |operand| match operand {
             Expr::Literal(ScalarValue::Utf8(Some(text)), None) => lit(text.trim_end_matches(' ')),
+            Expr::Placeholder(_) if self.arrow_type(&operand).is_some_and(|of| of.is_string()) => unpad(operand),
             other => self.without_padding(other),
         };
         expr.map_children(|operand| Ok(Transformed::yes(trim(operand)))).data()
