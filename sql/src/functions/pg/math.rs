@@ -119,7 +119,7 @@ pub(crate) fn float_negation() -> &'static Arc<ScalarUDF> {
 }
 
 /// Clears the sign of every NaN, because Arrow treats NaNs with different signs as different.
-fn normalize_nan(array: ArrayRef) -> ArrayRef {
+pub(crate) fn normalize_nan(array: ArrayRef) -> ArrayRef {
     match (array.as_primitive_opt::<Float64Type>(), array.as_primitive_opt::<Float32Type>()) {
         (Some(doubles), _) => Arc::new(doubles.unary::<_, Float64Type>(|x| if x.is_nan() { f64::NAN } else { x })),
         (_, Some(reals)) => Arc::new(reals.unary::<_, Float32Type>(|x| if x.is_nan() { f32::NAN } else { x })),

@@ -22,7 +22,7 @@ pub(crate) mod interval_compare;
 mod json;
 mod jsonb;
 mod lag_lead;
-mod math;
+pub(crate) mod math;
 mod number_pattern;
 pub(crate) mod numeric;
 mod percentile;

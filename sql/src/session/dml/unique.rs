@@ -13,6 +13,7 @@ use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::DataType;
 use datafusion::arrow::row::{RowConverter, SortField};
 use datafusion::common::ScalarValue;
+use datafusion::common::utils::normalize_float_zero;
 use datafusion::execution::memory_pool::MemoryReservation;
 use futures::TryStreamExt;
 use model::error::Subject;
@@ -23,6 +24,7 @@ use model::{ColumnId, Result, Suid, TimeRange, VgroupId, error};
 
 use crate::catalogs::names::quote_ident;
 use crate::error::from_datafusion;
+use crate::functions::pg::math::normalize_nan;
 use crate::memory::SqlMemory;
 use crate::session::Session;
 use crate::session::internal_queries::{quote_table_name, to_ticks};
@@ -318,7 +320,9 @@ impl NewKeys {
     }
 
     fn hash_keys(&self, keys: &[ArrayRef]) -> Result<Vec<u128>> {
-        let keys = self.converter.convert_columns(keys).map_err(model::Error::internal)?;
+        // 0 equals -0, and all NaNs are equal.
+        let keys: Vec<_> = keys.iter().map(|values| normalize_nan(normalize_float_zero(values))).collect();
+        let keys = self.converter.convert_columns(&keys).map_err(model::Error::internal)?;
         let half = |state: &RandomState, key: &[u8]| u128::from(state.hash_one(key));
         let [high, low] = &*self.hashers;
         Ok(keys.iter().map(|key| half(high, key.as_ref()) << 64 | half(low, key.as_ref())).collect())
