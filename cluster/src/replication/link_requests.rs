@@ -29,8 +29,8 @@ pub(super) const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub(super) enum DatabaseRequest {
     /// Requests the state of the database's replication links. The response is a [`LinkState`].
     Links,
-    /// Advances the logical clocks of the database's vgroups to this timestamp, for ACCEPT CLOCK LEAD. The response is
-    /// empty.
+    /// Advances the logical clocks of the database's vgroups to this timestamp, so that they accept changes that were
+    /// written while a clock ran ahead. The response is empty.
     AcceptLead(u64),
     /// Requests the TTL and KEEP of each relation. The response is a `Vec<DatedLifetime>`.
     Lifetimes,

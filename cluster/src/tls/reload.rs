@@ -20,7 +20,7 @@ pub(super) struct Reloadable<T> {
     cached: Mutex<CachedValue<T>>,
 }
 
-/// The current value and the result of the last check of its files.
+/// A TLS configuration loaded from files, with the result of the last check for changes to those files.
 struct CachedValue<T> {
     value: Arc<T>,
     /// The file contents at the last check, whether or not they were valid.

@@ -77,7 +77,7 @@ struct TrailingNumbers {
     widths: Vec<usize>,
     /// The total size of the trailing numeric columns in one row, including the length prefixes.
     bytes: usize,
-    /// For each row that has not been copied yet, the offset at which its trailing numeric columns start.
+    /// For each row still to be decoded, the byte offset in the COPY data at which its trailing numeric columns start.
     starts: Vec<usize>,
 }
 

@@ -47,10 +47,10 @@ impl PhysicalOptimizerRule for StreamingWindowRule {
     }
 }
 
-/// The rule that makes two last changes to Marigraph's operators, after DataFusion's rules have run.
+/// The optimizer rule that runs last and sets the final inputs of Marigraph's own operators.
 ///
-/// A [`WalkExec`] may have hidden its input so that those rules leave it alone. The input now becomes a visible child.
-/// ASOF and WINDOW joins drop the sort operators below them, and sort their inputs themselves.
+/// It makes the input of a [`WalkExec`] a child in the plan again, if it was left out to protect it from other rules.
+/// It also removes the sort operators below ASOF and WINDOW joins, which sort their inputs themselves.
 #[derive(Debug)]
 pub(super) struct FinalizeInputsRule;
 

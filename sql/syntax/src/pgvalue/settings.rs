@@ -46,7 +46,7 @@ pub trait OidNames: Send + Sync {
     /// Returns the name to print for `oid` as a value of the type `kind`, or `None` to print the number.
     fn name(&self, kind: PgType, oid: u32) -> Option<String>;
 
-    /// Returns the OID of the object that `name` refers to as a value of the type `kind`.
+    /// Returns the OID of the object called `name`. `kind` says what to look for, such as `regclass` for a table.
     ///
     /// # Errors
     ///
