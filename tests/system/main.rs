@@ -8,6 +8,7 @@ mod access_control;
 mod arbitrator;
 mod backup;
 mod backup_schedules;
+mod catalogs;
 mod clients;
 mod cluster;
 mod dialect;

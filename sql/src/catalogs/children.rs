@@ -106,8 +106,14 @@ async fn scan_children(
         series: named.map_or(Series::All, |name| Series::Named(Arc::from([name]))),
         bare: false,
     };
-    let stream = context.plane.scan(vgroup, ScanRequest::Tags(request)).await?;
+    let scan = context.plane.scan(vgroup, ScanRequest::Tags(request)).await;
+    let stream = scan.unwrap_or_else(|error| futures::stream::iter([Err(error)]).boxed());
+    // A database that is dropped meanwhile has no more tables to list, and must not fail the listing of the others.
+    let id = database.id;
     Ok(stream
+        .take_while(move |batch| {
+            std::future::ready(batch.is_ok() || context.plane.catalog().database_by_id(id).is_some())
+        })
         .map(move |batch| {
             let batch = batch?;
             let mut rows = RowsBuilder::new(system);
