@@ -15,7 +15,7 @@ use rand::seq::IndexedRandom;
 use super::{DNODES, Driver, SimResult, Simulation};
 use crate::Settings;
 use crate::peers::local::LocalNetwork;
-use crate::tests::dnode::read;
+use crate::tests::dnode::{read, try_read};
 use crate::tests::simulation::dnode::Dnode;
 use crate::tests::simulation::ledger::{DATABASE, METERS, Row};
 use crate::tests::simulation::store::SimulatedStore;
@@ -177,7 +177,13 @@ impl Simulation {
     /// Reads all rows of a database through one dnode.
     pub(super) fn read_all(&mut self, at: usize, database: &'static str) -> SimResult<Vec<Row>> {
         self.run_on(at, "everything is read", |node| async move {
-            read(&*node.plane(), &node.catalog().databases[database].relations[METERS]).await
+            let (plane, catalog) = (node.plane(), node.catalog());
+            let relation = &catalog.databases[database].relations[METERS];
+            match try_read(&*plane, relation).await {
+                // The dnode learned of a split only during the read. A SQL query starts again in this case too.
+                Err(error) if error.state() == SqlState::SerializationFailure => read(&*plane, relation).await,
+                rows => rows.expect("reads"),
+            }
         })
     }
 }
