@@ -13,7 +13,7 @@ use crate::Archive;
 const START_OVER_HINT: &str =
     "To start over, set WAL_ARCHIVE or WAL_REMOTE to '' and then to the URL again, or use BACKUP … WITH (NEW_STORE)";
 
-/// What a cluster expects of an object store that it has used before: that its marker object is still there, and that
+/// A cluster's expectations of an object store that it has used before: that its marker object is still there, and that
 /// writers use the same encryption key.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ExpectedMarker {

@@ -11,8 +11,8 @@ use crate::manifest::{DatabaseKey, sort_newest_first};
 use crate::timeline::TimelineEnd;
 use crate::{Archive, DatabaseBackup, ListedBackup, Manifest, total_blob_bytes};
 
-/// How far each WAL archive timeline (unbroken sequence of segments) can be restored, by timeline id. `None` if its
-/// last segment cannot be read.
+/// The point up to which each WAL archive timeline (unbroken sequence of segments) can be restored, by timeline id.
+/// `None` if its last segment cannot be read.
 type TimelineEnds = BTreeMap<u64, Option<TimelineEnd>>;
 
 impl Archive {

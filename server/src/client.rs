@@ -28,7 +28,7 @@ use probe::ProbeError;
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum time to wait for a replication source to answer one request for changes, with up to about 2 MiB of data.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a host may take to answer a liveness probe before the client gives up on that host.
+/// The time that a host may take to answer a liveness probe before the client gives up on that host.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The timeout of liveness probes while a command-line statement runs. It is longer than [`PROBE_TIMEOUT`], because
 /// giving up leaves the statement's outcome unknown.

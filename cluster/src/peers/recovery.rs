@@ -97,8 +97,8 @@ pub struct ChangePage {
 /// The replication progress of a sink vgroup for a range of tables.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct SinkProgress {
-    /// How far the vgroup has applied the source cluster's changes. `None` while it is still copying the rows that
-    /// existed when replication started.
+    /// The point up to which the vgroup has applied the source cluster's changes. `None` while it is still copying the
+    /// rows that existed when replication started.
     pub mark: Option<ReplicationPosition>,
     /// The replication lag in milliseconds: the sink has all writes that were acknowledged longer ago than this.
     pub lag_ms: Option<i64>,

@@ -41,7 +41,8 @@ const CAMPAIGN_PAUSE_MIN: Duration = Duration::from_millis(50);
 /// The maximum backoff between the election attempts of a new group.
 const CAMPAIGN_PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// How long each replica of a new group waits after the previous one before it tries to initialize the group itself.
+/// The time that each replica of a new group waits after the previous one before it tries to initialize the group
+/// itself.
 const BOOTSTRAP_STAGGER: Duration = Duration::from_secs(3);
 
 /// The reason why a proposal or a read barrier failed.

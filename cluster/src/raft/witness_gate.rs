@@ -77,11 +77,11 @@ pub(super) type ViewSource = Box<dyn Fn() -> Option<LeaderView> + Send + Sync>;
 /// The timeouts after which the leader stops waiting for a replica and relies on the witness instead.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct GateTimeouts {
-    /// How long a new leader waits for a data replica's first response before it commits with the witness instead.
+    /// The time that a new leader waits for a data replica's first response before it commits with the witness instead.
     pub(super) first_response: Duration,
-    /// How long a data replica may be silent before the leader commits with the witness instead.
+    /// The time that a data replica may be silent before the leader commits with the witness instead.
     pub(super) no_response: Duration,
-    /// How long a data replica that still responds may fail to catch up before the leader commits with the witness
+    /// The time that a data replica that still responds may fail to catch up before the leader commits with the witness
     /// instead.
     pub(super) no_progress: Duration,
 }

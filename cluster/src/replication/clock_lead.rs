@@ -11,8 +11,8 @@ use super::link_requests::{ClusterHandle, DatabaseRequest, LinkState};
 use super::links::LinkManager;
 use crate::catalog::replication::inbound_links;
 
-/// How far the partner cluster's clock may be ahead of the local one before replication pauses. The later timestamp
-/// wins a conflict, so a write from a fast clock overrides local writes made up to this much later.
+/// The time by which the partner cluster's clock may be ahead of the local one before replication pauses. The later
+/// timestamp wins a conflict, so a write from a fast clock overrides local writes made up to this much later.
 const CLOCK_LEAD_MAX_MS: i64 = 60_000;
 
 const fn version_ms(version: u64) -> i64 {

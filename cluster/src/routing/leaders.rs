@@ -17,8 +17,8 @@ use super::{LEADER_CHECK_INTERVAL, Router};
 use crate::peers::{Request, Response};
 use crate::raft::types::Member;
 
-/// How long to wait for the presumed leader's response before asking the other replicas whether one of them leads. They
-/// are then asked again at this interval.
+/// The time that to wait for the presumed leader's response before asking the other replicas whether one of them leads.
+/// They are then asked again at this interval.
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The cached information about the leader of one vgroup.

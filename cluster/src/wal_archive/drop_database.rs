@@ -28,7 +28,7 @@ use crate::routing::Router;
 use crate::tasks::{TaskClient, not_leader_error};
 use crate::vnodes::VnodeManager;
 
-/// How long DROP DATABASE waits for each dnode with a replica to confirm that it has seen the lock that blocks new
+/// The time that DROP DATABASE waits for each dnode with a replica to confirm that it has seen the lock that blocks new
 /// writes.
 const FOLLOWER_WAIT: Duration = Duration::from_secs(2);
 

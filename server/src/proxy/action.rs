@@ -12,7 +12,7 @@ use syntax::pgtype::PgType;
 use syntax::side_effects::{Argument, SetConfig, side_effects};
 use syntax::statement::{ParserOptions, Statement};
 
-/// What a statement changes. The proxy uses it to decide whether a retry is safe, and which session state to restore
+/// The effect of a statement. The proxy uses it to decide whether a retry is safe, and which session state to restore
 /// after a failover.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Action {

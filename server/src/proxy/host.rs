@@ -9,8 +9,8 @@ use super::router::Site;
 use crate::client::probe::{PROBE_INTERVAL, ProbeError};
 use crate::client::{Address, TlsConfig};
 
-/// How long a server may refuse new connections before the proxy considers its existing connections dead too. The delay
-/// lets a server that is shutting down finish its statements.
+/// The time that a server may refuse new connections before the proxy considers its existing connections dead too. The
+/// delay lets a server that is shutting down finish its statements.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// One server that the proxy can connect to, with its current health.

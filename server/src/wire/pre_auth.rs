@@ -20,8 +20,8 @@ use super::guard::WireError;
 
 /// The maximum number of connections that may be logging in at the same time. A low open file limit reduces it.
 const SLOTS_MAX: usize = 256;
-/// How long a client must be silent during login before its connection may be closed to make room for a new one. The
-/// delay protects a client whose data has arrived, but has not been read yet by a busy server.
+/// The time that a client must be silent during login before its connection may be closed to make room for a new one.
+/// The delay protects a client whose data has arrived, but has not been read yet by a busy server.
 const EVICTION_GRACE: Duration = Duration::from_millis(250);
 /// The advice for running out of file descriptors.
 const FILE_LIMIT_HINT: &str = "raise the open file limit (ulimit -n, LimitNOFILE) and restart the server";

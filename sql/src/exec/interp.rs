@@ -30,12 +30,12 @@ const LINES: usize = 3;
 #[derive(Clone, Copy)]
 struct Sample {
     time: i64,
-    /// Where the sample's value is stored: which array ([`FIRSTS`] or [`LASTS`]), and the row in it.
+    /// The location of the sample's value: which array ([`FIRSTS`] or [`LASTS`]), and the row in it.
     location: (usize, usize),
 }
 
-/// How INTERP obtains its value for one output time: not at all, from the FILL constant, from one input row, or by
-/// linear interpolation between two.
+/// The method by which INTERP obtains its value for one output time: not at all, from the FILL constant, from one input
+/// row, or by linear interpolation between two.
 #[derive(Clone, Copy)]
 enum PointSource {
     Nothing,

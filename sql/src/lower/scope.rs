@@ -113,7 +113,8 @@ enum StarEntry {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Scope {
     pub(super) items: Vec<FromItem>,
-    /// What `*` expands to, in output order. The columns of USING or NATURAL precede the other columns of their join.
+    /// The columns that `*` expands to, in output order. The columns of USING or NATURAL precede the other columns of
+    /// their join.
     order: Vec<StarEntry>,
     /// The ASOF and WINDOW joins of the FROM clause.
     pub(super) asof_joins: Vec<AsofJoinInfo>,
@@ -130,7 +131,7 @@ pub(super) struct LeftSide {
     order: usize,
 }
 
-/// What an unqualified column name matches in FROM: nothing, one table's column, one join column of USING or NATURAL,
+/// The match for an unqualified column name in FROM: nothing, one table's column, one join column of USING or NATURAL,
 /// or several columns.
 enum NameMatch<'s> {
     NotFound,

@@ -231,7 +231,7 @@ struct IntervalSpec {
 /// The resolved window clause of one SELECT.
 pub(super) struct WindowClause {
     spec: IntervalSpec,
-    /// How rows are assigned to the windows of SESSION, STATE_WINDOW, EVENT_WINDOW or COUNT_WINDOW. `None` for
+    /// The rule that assigns rows to the windows of SESSION, STATE_WINDOW, EVENT_WINDOW or COUNT_WINDOW. `None` for
     /// INTERVAL.
     numbering: Option<WindowNumbering>,
     /// The time column of the rows.
@@ -595,7 +595,7 @@ pub(super) fn replace_exprs(expr: &mut Expr, with: &dyn Fn(&Expr) -> Option<Expr
     struct Replacer<'f> {
         with: &'f dyn Fn(&Expr) -> Option<Expr>,
         queries: usize,
-        /// How many levels deep the visitor is inside an expression that it has just substituted. Nothing is replaced
+        /// The visitor's depth inside an expression that it has just substituted. Nothing is replaced
         /// unless this is 0.
         inside: usize,
     }

@@ -22,7 +22,7 @@ use syntax::pgvalue::{DateOrder, IntervalStyle, TimeZone, ValueSettings};
 /// The settings of a follower read, which may miss the most recent writes.
 #[derive(Clone)]
 pub struct FollowerRead {
-    /// How far a replica may lag behind its leader and still serve the read: the `max_staleness` setting.
+    /// The time by which a replica may lag behind its leader and still serve the read: the `max_staleness` setting.
     pub staleness: Duration,
     /// The handle for reading from replicas that lag by at most `staleness`. It comes from
     /// [`DataPlane::with_follower_reads`].

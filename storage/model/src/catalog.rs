@@ -73,7 +73,7 @@ pub struct Catalog {
     /// The ids of the replication links that were given up because too many deletes were waiting to be sent. This
     /// cluster no longer keeps deletes for them, so they cannot continue.
     pub abandoned_links: BTreeSet<u64>,
-    /// What this cluster remembers about the clusters that it replicates with, such as which of the two writes each
+    /// This cluster's stored state about the clusters that it replicates with, such as which of the two writes each
     /// plain table. It is kept after a replication link is dropped.
     pub partners: crate::partner::Partners,
     /// Backup schedules, by name.

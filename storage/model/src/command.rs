@@ -127,7 +127,7 @@ pub enum Operation {
         sids: Vec<Sid>,
         /// For each row to delete, its timestamp, or its row id in a plain table.
         keys: Vec<i64>,
-        /// How many of the rows to delete existed when the leader prepared this entry.
+        /// The number of rows to delete that existed when the leader prepared this entry.
         counted: u64,
     },
     /// Records how far a log consumer, such as the WAL archiver, has read. All replicas retain the later entries for

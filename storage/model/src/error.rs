@@ -23,7 +23,7 @@ pub struct Fields {
     pub hint: Option<String>,
     /// The character offset of the error in the SQL text, starting at 1.
     pub position: Option<u32>,
-    /// Where in the input data the error occurred, such as `COPY meters, line 7, column voltage`.
+    /// The position in the input data at which the error occurred, such as `COPY meters, line 7, column voltage`.
     pub context: Option<String>,
     /// The database objects that the error is about.
     pub subject: Subject,

@@ -104,7 +104,7 @@ pub enum ReplicationOp {
         direction: Direction,
         /// The random id of the link.
         link: u64,
-        /// Which of the two clusters this one is. The vnode stores this value in the low bits of each local change's
+        /// This cluster's side of the pair. The vnode stores this value in the low bits of each local change's
         /// version.
         site: Site,
     },
@@ -192,8 +192,8 @@ impl Page {
     }
 }
 
-/// What one cluster tells the other about a table name: when a table of that name was last dropped, and which table has
-/// the name now.
+/// The state that one cluster sends the other about a table name: when a table of that name was last dropped, and which
+/// table has the name now.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TableState {
     /// The table name.

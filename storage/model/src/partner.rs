@@ -15,7 +15,7 @@ use crate::presets::SettingValues;
 use crate::replication::{Outbound, RemoteDatabase, ReplicationChange, SourceSchemaChange, UserState};
 use crate::{Result, error};
 
-/// What the catalog remembers about partners: the databases in other clusters with which local databases are or were
+/// The catalog's records of partners: the databases in other clusters with which local databases are or were
 /// replicated. Empty below feature level [`crate::feature_level::PARTNERS`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Partners {
@@ -34,7 +34,7 @@ pub struct Partners {
     pub reverse_replicas: BTreeMap<String, String>,
 }
 
-/// What this cluster remembers about a partner: the database in another cluster with which a local database is or was
+/// This cluster's record of a partner: the database in another cluster with which a local database is or was
 /// replicated.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Partner {

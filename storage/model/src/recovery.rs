@@ -298,8 +298,8 @@ pub struct Standby {
 pub struct ReplayState {
     /// The backup that the database was restored from.
     pub backup: String,
-    /// How far the standby has replayed the database's WAL archive. `None` if there is no archive, so that only a newer
-    /// backup can update the database.
+    /// The point up to which the standby has replayed the database's WAL archive. `None` if there is no archive, so
+    /// that only a newer backup can update the database.
     pub link: Option<TimelinePosition>,
     /// For each vgroup of the standby's database, in order, the source cluster's vgroup whose log it replays.
     pub sources: Vec<VgroupId>,

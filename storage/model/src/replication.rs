@@ -264,8 +264,8 @@ pub enum SourceSchemaChange {
     Drop(Suid),
 }
 
-/// What one cluster tells another about a user: the current account or the fact that it was dropped, and when that last
-/// changed.
+/// The state that one cluster sends another about a user: the current account or the fact that it was dropped, and when
+/// that last changed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct UserState {
     /// The user name.

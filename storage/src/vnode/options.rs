@@ -44,8 +44,8 @@ pub struct VnodeOptions {
     pub merge_trigger: usize,
     /// The maximum number of write requests whose outcome is remembered, so that a retry is not applied twice.
     pub retries_max: usize,
-    /// How long the outcome of a write request is remembered, so that a retry is not applied twice. It is measured in
-    /// milliseconds between the timestamps of log entries.
+    /// The time that the outcome of a write request is remembered, so that a retry is not applied twice. It is measured
+    /// in milliseconds between the timestamps of log entries.
     pub retry_window_ms: i64,
     /// The database's COMP option: 0 disables compression, 1 uses lightweight encodings, and 2 adds general-purpose
     /// compression for cold buckets.
@@ -55,7 +55,7 @@ pub struct VnodeOptions {
     /// The state of this vnode's Raft log: its vote and its range of entries. When the vnode is opened, this is
     /// compared with the flushed data to detect a loss. `None` skips that check.
     pub log: Option<GroupState>,
-    /// How long a time bucket must receive no rows before it is compacted into one run. It is counted in calls of
+    /// The time that a time bucket must receive no rows before it is compacted into one run. It is counted in calls of
     /// [`super::Vnode::schedule_compactions`], which come about once a second.
     pub cold_rounds: u64,
 }

@@ -12,7 +12,7 @@ const TABLES: [&str; 2] = ["/proc/self/net/tcp", "/proc/self/net/tcp6"];
 const READS_MAX: usize = 3;
 
 /// The state code of an established connection in `/proc/net/tcp`. Sockets in other states are ignored, because Linux
-/// lists a closed socket as owned by root, whoever opened it.
+/// lists a closed socket as owned by root, regardless of the user that opened it.
 const ESTABLISHED: &str = "01";
 
 /// Returns the id of the user who owns the socket that connects `client` to `server`. Blocks while it reads.

@@ -88,8 +88,8 @@ pub(crate) struct RowProbe {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ChecksumPage {
     pub(super) checksums: Checksums,
-    /// Where the scan stopped, if it stopped early: the table and key of the last row read. Only that table's checksums
-    /// may be incomplete.
+    /// The position at which the scan stopped, if it stopped early: the table and key of the last row read. Only that
+    /// table's checksums may be incomplete.
     pub(super) stopped_at: Option<(String, i64)>,
 }
 

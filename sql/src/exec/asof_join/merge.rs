@@ -65,8 +65,8 @@ struct MatchedRow {
     row: usize,
 }
 
-/// What the caller must do before the merge join can continue: read a batch from the outer (preserved) input, read one
-/// from the other input, or emit the full output batch.
+/// The step that the caller must take before the merge join can continue: read a batch from the outer (preserved)
+/// input, read one from the other input, or emit the full output batch.
 enum PauseReason {
     NeedsPreserved,
     NeedsOther,

@@ -33,8 +33,8 @@ use syntax::pgvalue::{TimeZone, unit_nanos};
 pub(super) const DAY_NS: i64 = 86_400_000_000_000;
 pub(super) const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
 
-/// What `+`, `-`, `*` or `/` means for a given pair of date, time, interval or number operands. Each operation expects
-/// its operands in one order, so `interval + date` is evaluated as `date + interval`.
+/// The meaning of `+`, `-`, `*` or `/` for a given pair of date, time, interval or number operands. Each operation
+/// expects its operands in one order, so `interval + date` is evaluated as `date + interval`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum DatetimeOperation {
     /// Adds an interval to a timestamp or date. A date becomes a timestamp.

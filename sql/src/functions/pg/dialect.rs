@@ -138,7 +138,7 @@ fn list_type(args: &[FieldRef]) -> Result<FieldRef> {
 
 /// Parses the number at the start of each string. A string without one yields 0.
 fn parse_leading_numbers<T: std::str::FromStr + Default, A: FromIterator<Option<T>>>(texts: &ArrayRef) -> Result<A> {
-    /// How many bytes at the start of a string are examined for a number. This is enough for any double.
+    /// The number of bytes at the start of a string that are examined for a number. This is enough for any double.
     const LENGTH_MAX: usize = 400;
     let read = |text: &str| {
         let text = text.trim_start();

@@ -75,7 +75,7 @@ struct LabelInference {
     recursions: Vec<(String, Labels)>,
 }
 
-/// What JSON type inference needs to know about the plan node whose expressions it is visiting.
+/// The facts that JSON type inference needs about the plan node whose expressions it is visiting.
 struct NodeContext {
     schema: DFSchema,
     /// The index in `LabelInference::inputs` at which this node's inputs start. Earlier entries belong to enclosing

@@ -28,8 +28,8 @@ const LARGE_BATCH_BYTES: usize = 2 << 20;
 /// The size in bytes above which a queued batch counts against query memory. Twice its size is reserved, because it is
 /// also encoded into a message.
 const ACCOUNTED_BATCH_BYTES: usize = 64 << 10;
-/// How long a memory-intensive query waits for its client to read results before it gives up its admission slot, so
-/// that a queued query can run.
+/// The time that a memory-intensive query waits for its client to read results before it gives up its admission slot,
+/// so that a queued query can run.
 const READER_WAIT_MAX: Duration = Duration::from_secs(1);
 /// The maximum time that a result batch waits for query memory, which the unread results of other queries may occupy.
 const MEMORY_WAIT_MAX: Duration = Duration::from_secs(10);

@@ -316,7 +316,7 @@ impl Session {
         LiteralRules { is_lenient: settings.tdengine_functions(), tdengine_results: settings.tdengine_results() }
     }
 
-    /// Writes or buffers the rows of one statement, and returns the command tag.
+    /// Writes or buffers the rows of one statement.
     pub(super) async fn write_rows(&mut self, batches: Vec<InsertBatch>) -> Result<Outcome> {
         let rows: usize = batches.iter().map(|batch| batch.rows.rows()).sum();
         let replaced =

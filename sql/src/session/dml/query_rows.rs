@@ -14,8 +14,8 @@ use syntax::insert::stage::not_null_violation;
 use syntax::insert::{InsertBatch, ResolvedTable, TableResolver};
 use syntax::statement::InsertTarget;
 
-/// Where INSERT … SELECT puts one output column of its query: in a column, in a tag, or in `tbname` to choose the child
-/// table.
+/// The place where INSERT … SELECT puts one output column of its query: in a column, in a tag, or in `tbname` to choose
+/// the child table.
 enum Destination<'a> {
     Column(&'a Column),
     Tag(&'a Column),

@@ -174,8 +174,8 @@ impl Session {
 
 /// The primary keys that a transaction has inserted into a table.
 pub(in crate::session) struct InsertedKeys {
-    /// How many of the transaction's buffered changes have already been scanned for inserted keys. The next uniqueness
-    /// check resumes after them.
+    /// The number of the transaction's buffered changes that have already been scanned for inserted keys. The next
+    /// uniqueness check resumes after them.
     pub(in crate::session) covered: usize,
     /// Whether the transaction has also updated or deleted rows.
     has_updates_or_deletes: bool,

@@ -88,8 +88,8 @@ pub(in crate::session) enum CacheLookup {
 /// The cached plans for queries whose text is the same apart from its literals.
 struct CacheEntry {
     plans: Vec<Arc<CachedPlan>>,
-    /// How many more plans may be built for this query text. Building one costs 1 and a cache hit refunds 1, which
-    /// limits the work spent on plans that are never reused.
+    /// The number of plans that may still be built for this query text. Building one costs 1 and a cache hit refunds 1,
+    /// which limits the work spent on plans that are never reused.
     credit: u32,
     /// The value of the cache's access counter when this entry was last used. The entry with the lowest value is
     /// evicted first.

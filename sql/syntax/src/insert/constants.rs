@@ -17,7 +17,7 @@ pub struct ConstantReader {
     pub precision: Precision,
     /// The statement's current time and time zone.
     pub context: LiteralContext,
-    /// Which of TDengine's additional literal formats are accepted, beyond those of PostgreSQL.
+    /// The subset of TDengine's additional literal formats that is accepted, beyond those of PostgreSQL.
     pub rules: LiteralRules,
 }
 

@@ -25,7 +25,7 @@ const RESERVED_ROWS_MAX: usize = 16_384;
 /// The maximum length of a table name in bytes, as in TDengine.
 const TABLE_NAME_BYTES_MAX: usize = 192;
 
-/// What one value of an inserted row supplies: the timestamp, a column, a tag or the table name.
+/// The target of one value of an inserted row: the timestamp, a column, a tag or the table name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Slot {
     /// The timestamp key of a time series.
@@ -38,7 +38,7 @@ pub enum Slot {
     TableName,
 }
 
-/// Where the rows of one VALUES clause or COPY go: the table, and the column that each value fills.
+/// The destination of the rows of one VALUES clause or COPY: the table, and the column that each value fills.
 #[derive(Clone, Debug)]
 pub struct RowTarget {
     /// The index in `RowStage::relations` of the buffer that receives the rows.

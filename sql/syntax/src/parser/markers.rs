@@ -198,7 +198,7 @@ impl std::fmt::Display for Duration {
     }
 }
 
-/// How a FILL clause produces values for time windows that have no rows.
+/// The method by which a FILL clause produces values for time windows that have no rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum FillMode {
     /// `FILL(NONE)`: windows without rows are omitted.

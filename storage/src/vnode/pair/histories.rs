@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::vnode::state::State;
 use crate::vnode::write::registry::Series;
 
-/// How long a table's [`History`] is kept after both clusters have its changes: one minute, as a difference of
+/// The time that a table's [`History`] is kept after both clusters have its changes: one minute, as a difference of
 /// versions. Changes that the partner sent before it learned of a DROP may still be in flight. The history is needed to
 /// recognise them.
 pub(super) const MARGIN: u64 = 60_000 << COUNTER_BITS;

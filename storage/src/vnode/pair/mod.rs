@@ -54,8 +54,8 @@ pub struct VnodeLink {
     pub floor: u64,
     /// The number of rows received over the link.
     pub rows: u64,
-    /// How far the receiving cluster has replicated each range of table name hashes (`None` until the initial copy is
-    /// complete). A map key is the first hash of its range, which extends up to the next map key.
+    /// The point up to which the receiving cluster has replicated each range of table name hashes (`None` until the
+    /// initial copy is complete). A map key is the first hash of its range, which extends up to the next map key.
     positions: BTreeMap<u32, Option<ReplicationPosition>>,
 }
 

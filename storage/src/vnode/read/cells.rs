@@ -29,7 +29,7 @@ pub(crate) struct CellBuffer {
     doubles: NumberBuffer<f64>,
 }
 
-/// Where the current values of a [`CellBuffer`] are: in one of its numeric buffers, or in an Arrow array.
+/// The location of the current values of a [`CellBuffer`]: in one of its numeric buffers, or in an Arrow array.
 #[derive(Default)]
 enum Kind {
     /// All cells are NULL.

@@ -80,7 +80,8 @@ struct CachedColumn {
     /// The timestamp of each table's cached value, indexed by series id. It is meaningless for a table without a cached
     /// value.
     keys: Vec<i64>,
-    /// Where each table's cached value is, indexed by series id: an index into `arrays`, and the row in that array.
+    /// The location of each table's cached value, indexed by series id: an index into `arrays`, and the row in that
+    /// array.
     locations: Vec<(u32, u32)>,
     arrays: Vec<ArrayRef>,
 }

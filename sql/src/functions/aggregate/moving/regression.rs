@@ -175,7 +175,7 @@ impl Accumulator for PairAccumulator {
 struct PairStatistic {
     /// DataFusion's function, which provides the name, aliases and signature.
     builtin: Arc<AggregateUDF>,
-    /// Which statistic this function computes, as an index into [`FORMULAS`].
+    /// The statistic that this function computes, as an index into [`FORMULAS`].
     formula: usize,
 }
 

@@ -51,8 +51,8 @@ struct FieldReader<'a> {
     /// Whether the pattern's `FX` (fixed format) keyword is in effect. Extra spaces in the input are then not skipped,
     /// and each separator in the pattern consumes exactly one character.
     exact: bool,
-    /// How far the input is ahead of the pattern since the last field. Each extra space skipped in the input adds one.
-    /// Each separator missing from the input subtracts one.
+    /// The distance by which the input is ahead of the pattern since the last field. Each extra space skipped in the
+    /// input adds one. Each separator missing from the input subtracts one.
     ///
     /// While the count is positive, a literal character in the pattern decrements it instead of consuming input.
     surplus: isize,

@@ -74,7 +74,7 @@ pub(super) struct Rows<'a> {
     pub(super) cells: ColumnView<'a>,
 }
 
-/// What a block header tells about one column, for aggregating the whole block into one group without decoding it.
+/// A block header's statistics for one column, for aggregating the whole block into one group without decoding it.
 pub(super) struct BlockSummary<'a> {
     pub(super) rows: usize,
     /// The keys of the first and the last row, or `None` if the block has several series.
