@@ -182,6 +182,12 @@ impl Settings {
         self.derived.caches_plans
     }
 
+    /// Returns whether plain tables follow PostgreSQL even where that changes the behavior of earlier releases.
+    #[must_use]
+    pub fn postgres_tables(&self) -> bool {
+        self.value("postgres_tables") == "on"
+    }
+
     /// Returns whether the most common queries are planned without DataFusion's planner.
     #[must_use]
     pub fn plans_directly(&self) -> bool {

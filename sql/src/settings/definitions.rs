@@ -90,6 +90,7 @@ settings! {
          leaders.";
     "optimizer" = "on", Check::Bool, false, "Whether queries are optimized. Off is for comparisons: there are then no optional rules, pushdowns, \
          direct plans or cached plans, and queries read whole tables.";
+    "postgres_tables" = "off", Check::Bool, false, "Whether plain tables follow PostgreSQL where earlier releases differ. Turn on for ORMs and dumps.";
     "push_aggregates" = "on", Check::Bool, false, "Whether vgroups aggregate their rows before sending them. Turn off to compare.";
     "push_conditions" = "on", Check::Bool, false, "Whether vgroups evaluate numeric conditions themselves. Turn off to compare.";
     "push_joins" = "on", Check::Bool, false, "Whether vgroups skip tables and time ranges that have no match on the other side of a join. Turn off to \

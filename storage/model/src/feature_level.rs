@@ -64,6 +64,16 @@ levels! {
     QUIESCENT_GROUPS "0.3.0",
     /// Lookups by primary key in plain tables, with the request `ScanRequest::Keyed`.
     KEY_LOOKUPS "0.3.0",
+    /// Row, key, table and advisory locks on the leaders of vgroups.
+    ROW_LOCKS "0.3.0",
+    /// Constraints, indexes and other properties of plain tables, and the ALTER TABLE forms that change them.
+    TABLE_PROPERTIES "0.3.0",
+    /// PostgreSQL's column types in plain tables, such as `uuid`, `time`, `interval` and arrays.
+    COLUMN_TYPES "0.3.0",
+    /// Schemas, temporary tables and sequences.
+    SCHEMAS "0.3.0",
+    /// LISTEN and NOTIFY between dnodes.
+    NOTIFICATIONS "0.3.0",
 }
 
 /// The newest feature level that this version supports.
