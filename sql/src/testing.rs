@@ -132,6 +132,7 @@ impl FakePlane {
                 comment: None,
                 created_ms: 0,
                 altered_ms: 0,
+                properties: Vec::new(),
             };
             let database = catalog.databases.get_mut(database).expect("the database was made first");
             Arc::make_mut(database).relations.insert(name.to_owned(), Arc::new(relation));

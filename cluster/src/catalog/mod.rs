@@ -13,6 +13,7 @@ pub(crate) mod presets;
 pub(crate) mod quorum_recovery;
 pub(crate) mod recovery;
 mod relation;
+mod relation_edit;
 pub(crate) mod replication;
 mod serial;
 pub(crate) mod split;
@@ -61,6 +62,7 @@ pub fn apply(catalog: &Catalog, change: &CatalogChange, stamp_ms: i64) -> Result
         CatalogChange::AlterRelation { suid, version, change } => {
             relation::alter(&mut next, *suid, *version, change, stamp_ms)?
         }
+        CatalogChange::PutRelations { database, edit } => relation_edit::apply(&mut next, *database, edit, stamp_ms)?,
         CatalogChange::DropRelation { suid } => relation::drop(&mut next, *suid)?,
         CatalogChange::CreateView { database, name, query, or_replace } => {
             create_view(&mut next, *database, name, query, *or_replace, stamp_ms)?

@@ -48,6 +48,7 @@ pub(super) fn create(catalog: &mut Catalog, change: &CatalogChange, stamp_ms: i6
         comment: comment.clone(),
         created_ms: stamp_ms,
         altered_ms: stamp_ms,
+        properties: Vec::new(),
     };
     owner.relations.insert(name.clone(), Arc::new(relation));
     catalog.next.suid = suid.next();

@@ -15,7 +15,8 @@ pub(super) fn allocate(
     count: u32,
 ) -> Result<CatalogOutcome> {
     let relation = catalog.relation(suid).map(|(_, relation)| relation);
-    let name = relation.and_then(|relation| relation.columns.iter().find(|known| known.id == column));
+    let name = relation
+        .and_then(|relation| relation.columns.iter().chain(relation.hidden_columns()).find(|known| known.id == column));
     let Some(name) = name.map(|column| column.name.clone()) else {
         return Err(error!(UndefinedColumn, "a SERIAL column of the table no longer exists")
             .with_detail("It was dropped while the statement was running"));
@@ -32,13 +33,18 @@ pub(super) fn allocate(
 pub(super) fn prune_counters(catalog: &mut Catalog, change: &CatalogChange) {
     let drops = matches!(
         change,
-        CatalogChange::DropDatabase { .. } | CatalogChange::DropRelation { .. } | CatalogChange::AlterRelation { .. }
+        CatalogChange::DropDatabase { .. }
+            | CatalogChange::DropRelation { .. }
+            | CatalogChange::AlterRelation { .. }
+            | CatalogChange::PutRelations { .. }
     );
     if drops {
         let mut serials = std::mem::take(&mut catalog.serials);
         serials.retain(|(suid, column), _| {
             let relation = catalog.relation(*suid).map(|(_, relation)| relation);
-            relation.is_some_and(|relation| relation.columns.iter().any(|known| known.id == *column))
+            relation.is_some_and(|relation| {
+                relation.columns.iter().chain(relation.hidden_columns()).any(|known| known.id == *column)
+            })
         });
         catalog.serials = serials;
     }

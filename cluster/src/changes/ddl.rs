@@ -1,9 +1,10 @@
 //! Executes DDL: applies a change to the catalog, and then does the related work in the vgroups.
 
 use model::catalog::{CatalogChange, CatalogOutcome, User};
-use model::schema::{RelationKind, Table};
+use model::relations::RelationEdit;
+use model::schema::{Relation, RelationKind, Table};
 use model::write::{Change, NewTable, WriteBatch};
-use model::{DatabaseId, Result, Suid, fail};
+use model::{DatabaseId, Result, Suid, fail, feature_level};
 
 use super::ChangeExecutor;
 use crate::catalog::recovery::standby;
@@ -44,6 +45,7 @@ impl ChangeExecutor {
                 self.drop_series(owner, suid).await;
                 Ok(defined)
             }
+            CatalogChange::PutRelations { database, edit } => Box::pin(self.put_relations(*database, edit)).await,
             CatalogChange::DropDatabase { database } => {
                 Box::pin(self.drops.archive_and_drop(*database, self.router.commit_change(change.clone()))).await
             }
@@ -56,6 +58,30 @@ impl ChangeExecutor {
             CatalogChange::AcceptLoss(vgroup) => self.restore_vgroup(*vgroup).await,
             _ => self.router.commit_change(change).await,
         }
+    }
+
+    /// Commits `edit`, creates the series of its new tables, and deletes the rows of the tables that it drops.
+    async fn put_relations(&self, database: DatabaseId, edit: &RelationEdit) -> Result<CatalogOutcome> {
+        let catalog = self.context.catalog();
+        if catalog.level < edit.relations.iter().map(Relation::level).fold(feature_level::TABLE_PROPERTIES, u32::max) {
+            return Err(feature_level::upgrade_required("does not support this schema change"));
+        }
+        for name in edit.relations.iter().map(|relation| &relation.name).chain(edit.views.iter().map(|view| &view.name))
+        {
+            self.check_no_child_named(database, name).await?;
+        }
+        let defined = self.router.commit_change(CatalogChange::PutRelations { database, edit: edit.clone() }).await?;
+        for suid in edit.dropped.iter().filter(|suid| catalog.relation(**suid).is_some()) {
+            self.drop_series(Some(database), *suid).await;
+        }
+        if let CatalogOutcome::Relation(first) = defined {
+            let created = edit.relations.iter().filter(|relation| relation.suid == Suid::NEW);
+            // A new relation without a series name has no rows of its own.
+            for (relation, suid) in created.zip(first.0..).filter(|(relation, _)| relation.series() != relation.name) {
+                self.create_series(database, Suid(suid), relation.series()).await?;
+            }
+        }
+        Ok(defined)
     }
 
     /// Rejects a new relation or view that has the name of a child table, because it would hide that table.

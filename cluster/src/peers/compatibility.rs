@@ -195,6 +195,7 @@ fn scans() -> Vec<ScanRequest> {
         comment: None,
         created_ms: 1,
         altered_ms: 2,
+        properties: Vec::new(),
     };
     let rows = RowsRequest {
         relation: relation.into(),

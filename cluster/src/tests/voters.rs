@@ -182,6 +182,7 @@ fn relation() -> Arc<Relation> {
         comment: None,
         created_ms: 0,
         altered_ms: 0,
+        properties: Vec::new(),
     })
 }
 

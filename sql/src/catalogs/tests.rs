@@ -48,6 +48,7 @@ fn relation(suid: u32, name: &str, kind: RelationKind, columns: Vec<Column>, tag
         comment: None,
         created_ms: 1_500_000_000_000,
         altered_ms: 1_500_000_000_000,
+        properties: Vec::new(),
     }
 }
 

@@ -15,7 +15,7 @@ use crate::moves::ClusterOperations;
 use crate::options::DatabaseOptions;
 use crate::presets::{PresetChange, Presets};
 use crate::recovery::{Recovery, RecoveryChange};
-use crate::relations::Relations;
+use crate::relations::{RelationEdit, Relations};
 use crate::replication::{Replication, ReplicationChange};
 use crate::schedule::Schedule;
 use crate::schema::{Column, Relation, RelationKind};
@@ -550,6 +550,38 @@ pub enum CatalogChange {
         /// The user attributes that ALTER USER specifies, with their new values.
         fields: crate::user::UserFields,
     },
+    /// Creates, replaces and drops whole definitions of relations and views. The outcome names the first one created;
+    /// the others get the following ids.
+    PutRelations {
+        /// The database of the relations and views.
+        database: DatabaseId,
+        /// The changes.
+        edit: RelationEdit,
+    },
+}
+
+impl CatalogChange {
+    /// Returns the relations that this change drops individually. The list may also contain views.
+    #[must_use]
+    pub fn dropped_relations(&self) -> &[Suid] {
+        match self {
+            Self::DropRelation { suid } => std::slice::from_ref(suid),
+            Self::PutRelations { edit, .. } => &edit.dropped,
+            _ => &[],
+        }
+    }
+
+    /// Returns the existing relations whose definitions this change alters.
+    #[must_use]
+    pub fn altered_relations(&self) -> Vec<Suid> {
+        match self {
+            Self::AlterRelation { suid, .. } => vec![*suid],
+            Self::PutRelations { edit, .. } => {
+                edit.relations.iter().map(|relation| relation.suid).filter(|suid| *suid != Suid::NEW).collect()
+            }
+            _ => Vec::new(),
+        }
+    }
 }
 
 /// One ALTER of a relation.

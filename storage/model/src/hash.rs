@@ -1,5 +1,9 @@
 //! Hashes table names, which determines the vgroup that a table belongs to.
 
+/// The first character of the series name of a plain table in the home vgroup. Such names hash to 0, so they stay
+/// together in the first vgroup after any split. No table name can contain the character.
+pub const HOME_PREFIX: char = '\0';
+
 /// Returns the hash of an unqualified table name: MurmurHash3-32 with seed 0.
 ///
 /// The database name is not hashed, so that a restore under another name needs no resharding.
@@ -8,6 +12,9 @@
 /// from a stream.
 #[must_use]
 pub fn table_hash(name: &str) -> u32 {
+    if name.starts_with(HOME_PREFIX) {
+        return 0;
+    }
     let (blocks, rest) = name.as_bytes().as_chunks::<4>();
     let mix = |block: u32| block.wrapping_mul(0xcc9e_2d51).rotate_left(15).wrapping_mul(0x1b87_3593);
     let mut hash = 0_u32;

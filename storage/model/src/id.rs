@@ -64,6 +64,11 @@ impl VgroupId {
     pub const MNODE: Self = Self(0);
 }
 
+impl Suid {
+    /// The id of a relation or view that is not in the catalog yet.
+    pub const NEW: Self = Self(0);
+}
+
 impl ColumnId {
     /// The id of the column that identifies a row: the timestamp of a time series, or the hidden row id of a plain
     /// table.

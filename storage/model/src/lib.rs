@@ -22,6 +22,7 @@ pub mod pair;
 pub mod partner;
 pub mod plane;
 pub mod presets;
+pub mod property;
 pub mod recovery;
 pub mod relations;
 pub mod remote_error;

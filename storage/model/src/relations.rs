@@ -7,7 +7,9 @@ use std::sync::{Arc, OnceLock};
 
 use serde::{Deserialize, Serialize};
 
+use crate::catalog::View;
 use crate::id::Suid;
+use crate::property::ForeignKey;
 use crate::schema::Relation;
 
 /// A database's relations, which can be looked up by name or by id. Only the map by name is serialized.
@@ -15,19 +17,67 @@ use crate::schema::Relation;
 #[serde(transparent)]
 pub struct Relations {
     by_name: BTreeMap<String, Arc<Relation>>,
-    /// A cached index of the relations by id. It is built at the first lookup, and discarded whenever the relations are
-    /// borrowed mutably.
+    /// Built at the first lookup, and discarded whenever the relations are borrowed mutably.
     #[serde(skip)]
-    by_suid: OnceLock<Arc<BTreeMap<Suid, Arc<Relation>>>>,
+    lookups: OnceLock<Arc<LookupMaps>>,
+}
+
+/// The maps that find relations by something other than their name.
+#[derive(Default)]
+struct LookupMaps {
+    by_suid: BTreeMap<Suid, Arc<Relation>>,
+    /// The relations whose series name differs from their name.
+    by_series: BTreeMap<String, Arc<Relation>>,
+    /// The foreign keys with their tables, by the series that they reference.
+    references: BTreeMap<String, Vec<(Arc<Relation>, ForeignKey)>>,
 }
 
 impl Relations {
+    fn lookups(&self) -> &LookupMaps {
+        self.lookups.get_or_init(|| {
+            let mut maps = LookupMaps::default();
+            for relation in self.values() {
+                maps.by_suid.insert(relation.suid, Arc::clone(relation));
+                if relation.series() != relation.name {
+                    maps.by_series.insert(relation.series().to_owned(), Arc::clone(relation));
+                }
+                for key in relation.foreign_keys().filter(|_| !relation.is_hidden()) {
+                    let references = maps.references.entry(key.parent_series.clone()).or_default();
+                    references.push((Arc::clone(relation), key.clone()));
+                }
+            }
+            Arc::new(maps)
+        })
+    }
+
     /// Returns the relation with this id.
     #[must_use]
     pub fn get_by_suid(&self, suid: Suid) -> Option<&Arc<Relation>> {
-        let build = || Arc::new(self.values().map(|relation| (relation.suid, Arc::clone(relation))).collect());
-        self.by_suid.get_or_init(build).get(&suid)
+        self.lookups().by_suid.get(&suid)
     }
+
+    /// Returns the relation with this series name.
+    #[must_use]
+    pub fn get_by_series(&self, series: &str) -> Option<&Arc<Relation>> {
+        self.get(series).filter(|named| named.series() == series).or_else(|| self.lookups().by_series.get(series))
+    }
+
+    /// Returns the foreign keys that reference the table with this series name, each with its table.
+    pub(crate) fn references_to(&self, series: &str) -> &[(Arc<Relation>, ForeignKey)] {
+        self.lookups().references.get(series).map_or(&[], Vec::as_slice)
+    }
+}
+
+/// Changes to several relations and views of one database, which take effect together or not at all.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct RelationEdit {
+    /// The new definitions. One with [`Suid::NEW`] is created. Any other replaces the relation with its suid, which
+    /// must still have the same `version`. The catalog assigns the next version and the times.
+    pub relations: Vec<Relation>,
+    /// The views to create or replace, identified in the same way.
+    pub views: Vec<View>,
+    /// The relations and views to drop.
+    pub dropped: Vec<Suid>,
 }
 
 impl Deref for Relations {
@@ -40,14 +90,14 @@ impl Deref for Relations {
 
 impl DerefMut for Relations {
     fn deref_mut(&mut self) -> &mut Self::Target {
-        self.by_suid.take();
+        self.lookups.take();
         &mut self.by_name
     }
 }
 
 impl FromIterator<(String, Arc<Relation>)> for Relations {
     fn from_iter<I: IntoIterator<Item = (String, Arc<Relation>)>>(relations: I) -> Self {
-        Self { by_name: relations.into_iter().collect(), by_suid: OnceLock::new() }
+        Self { by_name: relations.into_iter().collect(), lookups: OnceLock::new() }
     }
 }
 
@@ -66,23 +116,10 @@ impl fmt::Debug for Relations {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ColumnId;
     use crate::schema::RelationKind;
 
     fn relation(suid: u32) -> Arc<Relation> {
-        Arc::new(Relation {
-            suid: Suid(suid),
-            name: "t".to_owned(),
-            kind: RelationKind::Plain,
-            version: 1,
-            columns: Vec::new(),
-            tags: Vec::new(),
-            next_column: ColumnId(1),
-            primary_key: Vec::new(),
-            comment: None,
-            created_ms: 0,
-            altered_ms: 0,
-        })
+        Arc::new(Relation { suid: Suid(suid), ..Relation::new("t", RelationKind::Plain) })
     }
 
     #[test]

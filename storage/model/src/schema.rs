@@ -1,5 +1,7 @@
 //! The schema of a relation: its kind, its columns and its tags.
 
+mod stored;
+
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -8,6 +10,7 @@ use crate::error;
 use crate::error::Result;
 use crate::id::{ColumnId, Suid};
 use crate::presets::Ttl;
+use crate::property::Property;
 use crate::text_types;
 use crate::types::{DataType, Value};
 
@@ -131,7 +134,7 @@ impl Column {
 ///
 /// In a time series, the first column is the key (`TIMESTAMP`, id [`ColumnId::KEY`]). In a plain table no column has
 /// that id: the key is a hidden row id that increases with every insert.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Relation {
     /// The relation id, unique in the cluster.
     pub suid: Suid,
@@ -155,9 +158,36 @@ pub struct Relation {
     pub created_ms: i64,
     /// The time of the last ALTER, in milliseconds since the epoch.
     pub altered_ms: i64,
+    /// The series name, indexes, constraints and other properties.
+    pub properties: Vec<Property>,
 }
 
 impl Relation {
+    /// Returns a relation without columns that is not in the catalog yet.
+    #[must_use]
+    pub fn new(name: impl Into<String>, kind: RelationKind) -> Self {
+        Self {
+            suid: Suid::NEW,
+            name: name.into(),
+            kind,
+            version: 0,
+            columns: Vec::new(),
+            tags: Vec::new(),
+            next_column: if kind == RelationKind::Plain { ColumnId::KEY.next() } else { ColumnId::KEY },
+            primary_key: Vec::new(),
+            comment: None,
+            created_ms: 0,
+            altered_ms: 0,
+            properties: Vec::new(),
+        }
+    }
+
+    /// Returns the column with this id.
+    #[must_use]
+    pub fn column_by_id(&self, id: ColumnId) -> Option<&Column> {
+        self.columns.iter().find(|column| column.id == id)
+    }
+
     /// Returns the column with this name.
     #[must_use]
     pub fn column(&self, name: &str) -> Option<&Column> {

@@ -104,6 +104,10 @@ sql_states! {
     NotNullViolation = "23502", Never;
     /// A row with the same primary key already exists.
     UniqueViolation = "23505", Never;
+    /// A row references a key that does not exist, or a referenced key is removed.
+    ForeignKeyViolation = "23503", Never;
+    /// A row fails a CHECK constraint.
+    CheckViolation = "23514", Never;
     /// A portal or prepared statement is in the wrong state for the operation.
     InvalidCursorState = "24000", Never;
     /// The statement cannot run inside a transaction block.
@@ -122,6 +126,8 @@ sql_states! {
     InvalidAuthorizationSpecification = "28000", Never;
     /// The password is wrong.
     InvalidPassword = "28P01", Never;
+    /// Other objects depend on the object to drop.
+    DependentObjectsStillExist = "2BP01", Never;
     /// A cursor or portal does not exist.
     InvalidCursorName = "34000", Never;
     /// A database does not exist.
@@ -161,6 +167,8 @@ sql_states! {
     DatatypeMismatch = "42804", Never;
     /// The object is of the wrong kind for the operation.
     WrongObjectType = "42809", Never;
+    /// A foreign key does not match a unique key of the referenced table.
+    InvalidForeignKey = "42830", Never;
     /// There is no cast between two types.
     CannotCoerce = "42846", Never;
     /// A function or operator does not exist for these types.
@@ -181,6 +189,8 @@ sql_states! {
     InvalidColumnReference = "42P10", Never;
     /// A table definition is invalid.
     InvalidTableDefinition = "42P16", Never;
+    /// The expression of an index or generated column is not allowed there.
+    InvalidObjectDefinition = "42P17", Never;
     /// The type of a parameter cannot be inferred.
     IndeterminateDatatype = "42P18", Never;
     /// A recursive query does not have the required form.

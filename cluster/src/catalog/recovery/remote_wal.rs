@@ -62,6 +62,7 @@ impl AffectedArchives {
             AlterDatabase { database, .. }
             | CreateRelation { database, .. }
             | CreateView { database, .. }
+            | CatalogChange::PutRelations { database, .. }
             | DropView { database, .. } => Some(*database),
             AlterRelation { suid, .. } | DropRelation { suid } | Preset(PresetChange::Lifetime(suid, _)) => {
                 catalog.relation(*suid).map(|(database, _)| database.id)

@@ -32,7 +32,7 @@ pub(in crate::catalog) fn check_change(catalog: &Catalog, change: &CatalogChange
     };
     let differs = matches!(change, CreateDatabase { .. } | DropDatabase { .. } | Split(_))
         || matches!(change, CreateRelation { .. } | AlterRelation { .. } | DropRelation { .. })
-        || matches!(change, CreateView { .. } | DropView { .. });
+        || matches!(change, CreateView { .. } | DropView { .. } | CatalogChange::PutRelations { .. });
     if differs && catalog.is_standby() { Err(read_only_error()) } else { Ok(()) }
 }
 

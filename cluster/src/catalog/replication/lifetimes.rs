@@ -62,12 +62,11 @@ pub(in crate::catalog) fn after_change(catalog: &mut Catalog, change: &CatalogCh
             let time_ms = catalog.lifetimes_ms.entry(*suid).or_default();
             *time_ms = stamp_ms.max(*time_ms + 1);
         }
-        CatalogChange::DropRelation { suid } => _ = catalog.lifetimes_ms.remove(suid),
         CatalogChange::DropDatabase { .. } if !catalog.lifetimes_ms.is_empty() => {
             let relations = catalog.databases.values().flat_map(|database| database.relations.values());
             let suids: BTreeSet<Suid> = relations.map(|relation| relation.suid).collect();
             catalog.lifetimes_ms.retain(|suid, _| suids.contains(suid));
         }
-        _ => {}
+        _ => change.dropped_relations().iter().for_each(|suid| _ = catalog.lifetimes_ms.remove(suid)),
     }
 }

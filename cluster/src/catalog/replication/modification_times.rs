@@ -37,20 +37,16 @@ pub(super) fn store(catalog: &mut Catalog, suid: Suid, dates: RelationDates) {
 
 /// Records the modification times after an ALTER, and removes those of dropped relations.
 pub(super) fn after_change(old: &Catalog, catalog: &mut Catalog, change: &CatalogChange, stamp_ms: i64) {
-    let mut dropped: Vec<Suid> = Vec::new();
-    match change {
-        CatalogChange::AlterRelation { suid, .. } => {
-            if let Some(((_, before), (_, after))) = old.relation(*suid).zip(catalog.relation(*suid)) {
-                let dates = times_after_alter(before, after, for_relation(old, before), (stamp_ms, catalog.cluster_id));
-                store(catalog, *suid, dates);
-            }
+    for suid in change.altered_relations() {
+        if let Some(((_, before), (_, after))) = old.relation(suid).zip(catalog.relation(suid)) {
+            let dates = times_after_alter(before, after, for_relation(old, before), (stamp_ms, catalog.cluster_id));
+            store(catalog, suid, dates);
         }
-        CatalogChange::DropRelation { suid } => dropped.push(*suid),
-        CatalogChange::DropDatabase { database } => {
-            let relations = old.database_by_id(*database).into_iter().flat_map(|database| database.relations.values());
-            dropped.extend(relations.map(|relation| relation.suid));
-        }
-        _ => {}
+    }
+    let mut dropped = change.dropped_relations().to_vec();
+    if let CatalogChange::DropDatabase { database } = change {
+        let relations = old.database_by_id(*database).into_iter().flat_map(|database| database.relations.values());
+        dropped.extend(relations.map(|relation| relation.suid));
     }
     for suid in dropped {
         if catalog.partners.dates.contains_key(&suid) {

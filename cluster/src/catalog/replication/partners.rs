@@ -128,7 +128,7 @@ pub(super) fn after_change(catalog: &mut Catalog, change: &CatalogChange) {
             partner.tables.entry(suid).or_insert(Ownership::new(paired.other.cluster, TableRole::Copy));
         }
     }
-    if let CatalogChange::CreateRelation { database, .. } = change
+    if let CatalogChange::CreateRelation { database, .. } | CatalogChange::PutRelations { database, .. } = change
         && catalog.is_sync_suspended(*database)
     {
         ownership::raise_local_table_terms(catalog, *database);
@@ -140,10 +140,10 @@ pub(super) fn after_change(catalog: &mut Catalog, change: &CatalogChange) {
         if partner.sync_suspended && replication.pairs.get(id).is_none_or(|paired| paired.outbound.is_none()) {
             Arc::make_mut(partner).sync_suspended = false;
         }
-        if let CatalogChange::DropRelation { suid } = change
-            && partner.tables.contains_key(suid)
-        {
-            Arc::make_mut(partner).tables.remove(suid);
+        for suid in change.dropped_relations() {
+            if partner.tables.contains_key(suid) {
+                Arc::make_mut(partner).tables.remove(suid);
+            }
         }
     }
 }

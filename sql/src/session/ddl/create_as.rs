@@ -83,6 +83,7 @@ impl Session {
             comment: None,
             created_ms: 0,
             altered_ms: 0,
+            properties: Vec::new(),
         };
         Ok(InsertTables::single(&create.table, self.table_with_rules(&database, Table::Relation(Arc::new(relation)))))
     }

@@ -138,6 +138,7 @@ fn relation(
         comment: None,
         created_ms: 0,
         altered_ms: 0,
+        properties: Vec::new(),
     }
 }
 

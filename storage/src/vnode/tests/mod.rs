@@ -68,6 +68,7 @@ fn relation(suid: u32, kind: RelationKind) -> Arc<Relation> {
         comment: None,
         created_ms: 0,
         altered_ms: 0,
+        properties: Vec::new(),
     })
 }
 

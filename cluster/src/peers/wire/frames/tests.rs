@@ -24,6 +24,7 @@ fn request(overlay: Overlay) -> ScanRequest {
         comment: None,
         created_ms: 1,
         altered_ms: 2,
+        properties: Vec::new(),
     };
     ScanRequest::Rows(RowsRequest {
         relation: Arc::new(relation),

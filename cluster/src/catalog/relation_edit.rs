@@ -1,0 +1,90 @@
+//! Applies `PutRelations`, which creates, replaces and drops several relations and views in one step.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use model::catalog::{CatalogOutcome, Database, View};
+use model::relations::RelationEdit;
+use model::schema::Relation;
+use model::{Catalog, DatabaseId, Result, Suid, fail};
+
+use super::relation::{check_definition, check_name_available, table_dropped_error};
+use super::{database, database_mut, limits};
+
+/// Applies `edit` to the database `id`. Fails with 40001 if another session has altered one of its relations.
+pub(super) fn apply(
+    catalog: &mut Catalog,
+    id: DatabaseId,
+    edit: &RelationEdit,
+    stamp_ms: i64,
+) -> Result<CatalogOutcome> {
+    let before = Arc::clone(database(catalog, id)?);
+    let first = catalog.next.suid;
+    let mut next = first;
+    let mut allocate_suid = || {
+        let suid = next;
+        next = suid.next();
+        suid
+    };
+    let after = database_mut(catalog, id)?;
+    // Free all old names first, so that two tables can swap theirs.
+    let replaced = edit.relations.iter().map(|relation| relation.suid).chain(edit.views.iter().map(|view| view.suid));
+    let removed: BTreeSet<Suid> = replaced.chain(edit.dropped.iter().copied()).collect();
+    after.relations.retain(|_, relation| !removed.contains(&relation.suid));
+    after.views.retain(|_, view| !removed.contains(&view.suid));
+    for relation in &edit.relations {
+        check_relation(after, relation)?;
+        let (suid, version, created_ms, altered_ms) = match relation.suid {
+            Suid::NEW => (allocate_suid(), 1, stamp_ms, stamp_ms),
+            suid => {
+                let old = before.relations.get_by_suid(suid).ok_or_else(|| table_dropped_error(suid))?;
+                if old.version != relation.version {
+                    fail!(SerializationFailure, "table \"{}\" was altered by another session", old.name);
+                }
+                (suid, old.version + 1, old.created_ms, stamp_ms.max(old.altered_ms + 1))
+            }
+        };
+        let relation = Relation { suid, version, created_ms, altered_ms, ..relation.clone() };
+        after.relations.insert(relation.name.clone(), Arc::new(relation));
+    }
+    for view in &edit.views {
+        limits::check_name("view", &view.name, limits::TABLE_NAME_BYTES)?;
+        check_name_available(after, &view.name)?;
+        let view = match view.suid {
+            Suid::NEW => View { suid: allocate_suid(), created_ms: stamp_ms, ..view.clone() },
+            suid if before.views.values().any(|old| old.suid == suid) => view.clone(),
+            _ => fail!(SerializationFailure, "view \"{}\" was changed by another session", view.name),
+        };
+        after.views.insert(view.name.clone(), Arc::new(view));
+    }
+    check_foreign_keys(&before, after, edit, &removed)?;
+    catalog.next.suid = next;
+    Ok(if next == first { CatalogOutcome::Done } else { CatalogOutcome::Relation(first) })
+}
+
+/// Checks that `relation` is valid and that its name is free.
+fn check_relation(database: &Database, relation: &Relation) -> Result<()> {
+    if !relation.is_hidden() {
+        super::check_table_name(&relation.name)?;
+    }
+    check_name_available(database, &relation.name)?;
+    limits::check_comment_length(relation.comment.as_ref())?;
+    check_definition(relation.kind, &relation.columns, &relation.tags)
+}
+
+/// Checks that the foreign keys from and to the edited tables still reference a key. The session has checked that too,
+/// so a failure means that it raced with another.
+fn check_foreign_keys(
+    before: &Database,
+    after: &Database,
+    edit: &RelationEdit,
+    removed: &BTreeSet<Suid>,
+) -> Result<()> {
+    let parents = removed.iter().filter_map(|suid| before.relations.get_by_suid(*suid));
+    let incoming = parents.flat_map(|parent| after.references_to(parent)).map(|(_, key)| key);
+    let outgoing = edit.relations.iter().filter(|relation| !relation.is_hidden()).flat_map(Relation::foreign_keys);
+    match incoming.chain(outgoing.cloned()).find(|key| after.parent_of(key).is_none()) {
+        Some(key) => fail!(DependentObjectsStillExist, "constraint {} depends on a key that is dropped", key.name),
+        None => Ok(()),
+    }
+}

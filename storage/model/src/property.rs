@@ -1,0 +1,300 @@
+//! The properties of a plain table: its series name, indexes, constraints and generated columns.
+//!
+//! Properties are part of the [`Relation`], so backups, WAL archives, standbys and pairs carry them. None of them holds
+//! a suid, because restores and pairs renumber relations. Expressions are SQL text over the current, unqualified column
+//! names.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::catalog::Database;
+use crate::feature_level;
+use crate::id::ColumnId;
+use crate::schema::{Column, Relation};
+
+/// One property of a relation. New variants go at the end.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Property {
+    /// The name under which the vgroup stores the table's rows, if it differs from the table's name.
+    Series(String),
+    /// An index, a UNIQUE constraint or the primary key.
+    Index(Index),
+    /// A CHECK constraint.
+    Check(Check),
+    /// A FOREIGN KEY constraint.
+    ForeignKey(ForeignKey),
+    /// The expression of a generated column.
+    Generated(Generated),
+    /// Marks a table whose CREATE TABLE is not committed yet. Only its owner sees it.
+    Hidden,
+    /// A column that an uncommitted ALTER TABLE is filling. It has cells, but is not in [`Relation::columns`].
+    HiddenColumn(Column),
+    /// The session that the relation belongs to. The relation is dropped when that session has ended.
+    Owner(Owner),
+}
+
+impl Property {
+    /// Returns the feature level that a cluster needs to store this property.
+    #[must_use]
+    pub const fn level(&self) -> u32 {
+        feature_level::TABLE_PROPERTIES
+    }
+
+    /// Returns the id and name of an index or constraint, or `None` for other properties.
+    #[must_use]
+    pub fn label(&self) -> Option<(u32, &str)> {
+        match self {
+            Self::Index(Index { id, name, .. })
+            | Self::Check(Check { id, name, .. })
+            | Self::ForeignKey(ForeignKey { id, name, .. }) => Some((*id, name)),
+            _ => None,
+        }
+    }
+}
+
+/// An index, a UNIQUE constraint or a primary key.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Index {
+    /// A small number that is unique among the table's indexes and constraints. The primary key has 0.
+    pub id: u32,
+    /// The name, without a schema.
+    pub name: String,
+    /// The indexed columns and expressions.
+    pub keys: Vec<IndexKey>,
+    /// The options of each key as SQL text, such as `text_pattern_ops DESC NULLS LAST`. Empty if no key has any.
+    pub key_options: Vec<String>,
+    /// The columns of the INCLUDE clause.
+    pub included: Vec<ColumnId>,
+    /// The access method, or `None` for `btree`.
+    pub method: Option<String>,
+    /// Whether two rows must not have equal keys.
+    pub unique: bool,
+    /// Whether this is the primary key.
+    pub primary: bool,
+    /// Whether this was declared as a constraint, rather than by CREATE INDEX.
+    pub is_constraint: bool,
+    /// The WHERE clause of a partial index.
+    pub predicate: Option<String>,
+    /// The time at which uniqueness is checked.
+    pub deferral: Deferral,
+    /// The text of COMMENT ON INDEX or COMMENT ON CONSTRAINT.
+    pub comment: Option<String>,
+}
+
+impl Index {
+    /// Returns the key columns, or `None` if a key is an expression.
+    #[must_use]
+    pub fn columns(&self) -> Option<Vec<ColumnId>> {
+        self.keys.iter().map(|key| if let IndexKey::Column(id) = key { Some(*id) } else { None }).collect()
+    }
+}
+
+/// One key of an index.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum IndexKey {
+    /// A column.
+    Column(ColumnId),
+    /// An expression, such as `lower(email)`.
+    Expression(String),
+}
+
+/// A CHECK constraint.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Check {
+    /// A small number that is unique among the table's indexes and constraints.
+    pub id: u32,
+    /// The constraint name.
+    pub name: String,
+    /// The condition, which must not be false for any row.
+    pub expression: String,
+    /// False if the constraint was added as NOT VALID, so that it holds only for rows written since.
+    pub validated: bool,
+    /// The text of COMMENT ON CONSTRAINT.
+    pub comment: Option<String>,
+}
+
+/// A FOREIGN KEY constraint. [`Database::parent_of`] resolves the table and the columns that it references.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ForeignKey {
+    /// A small number that is unique among the table's indexes and constraints.
+    pub id: u32,
+    /// The constraint name.
+    pub name: String,
+    /// The referencing columns.
+    pub columns: Vec<ColumnId>,
+    /// The series name of the referenced table.
+    pub parent_series: String,
+    /// The id of the referenced unique index.
+    pub parent_key: u32,
+    /// For each referencing column, the position of the referenced column in that index.
+    pub key_positions: Vec<u16>,
+    /// MATCH FULL: whether the columns must be either all NULL or all not NULL.
+    pub match_full: bool,
+    /// The action when a referenced row is deleted.
+    pub on_delete: ReferentialAction,
+    /// The action when a referenced key is updated.
+    pub on_update: ReferentialAction,
+    /// The time at which the constraint is checked.
+    pub deferral: Deferral,
+    /// False if the constraint was added as NOT VALID, so that it holds only for rows written since.
+    pub validated: bool,
+    /// The text of COMMENT ON CONSTRAINT.
+    pub comment: Option<String>,
+}
+
+/// The effect on referencing rows when a referenced key is deleted or updated.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReferentialAction {
+    /// Fails if referencing rows remain when the constraint is checked.
+    #[default]
+    NoAction,
+    /// Fails at once, even if the constraint is deferred.
+    Restrict,
+    /// Deletes or updates the referencing rows.
+    Cascade,
+    /// Sets the referencing columns to NULL.
+    SetNull,
+    /// Sets the referencing columns to their defaults.
+    SetDefault,
+}
+
+/// The time at which a constraint is checked.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Deferral {
+    /// At the end of each statement.
+    #[default]
+    NotDeferrable,
+    /// DEFERRABLE INITIALLY IMMEDIATE: at the end of each statement, unless SET CONSTRAINTS defers it.
+    Immediate,
+    /// DEFERRABLE INITIALLY DEFERRED: at COMMIT, unless SET CONSTRAINTS says otherwise.
+    Deferred,
+}
+
+/// A column that is GENERATED ALWAYS AS an expression, and stored.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Generated {
+    /// The generated column.
+    pub column: ColumnId,
+    /// The expression, over columns that are not generated.
+    pub expression: String,
+}
+
+/// A session, identified among all clusters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Owner {
+    /// The id of the cluster.
+    pub cluster: u64,
+    /// The writer id of the dnode process.
+    pub writer: u64,
+    /// The number of the session in that process.
+    pub session: u64,
+}
+
+/// Iterates over the contents of a relation's properties of one variant.
+macro_rules! properties {
+    ($relation:expr, $variant:ident) => {
+        $relation.properties.iter().filter_map(|of| if let Property::$variant(it) = of { Some(it) } else { None })
+    };
+}
+
+impl Relation {
+    /// Returns the name under which a vgroup stores the rows of a normal or plain table. It never changes.
+    #[must_use]
+    pub fn series(&self) -> &str {
+        properties!(self, Series).next().unwrap_or(&self.name)
+    }
+
+    /// Returns whether the table is stored in the home vgroup, which is the first of its database.
+    #[must_use]
+    pub fn is_at_home(&self) -> bool {
+        self.series().starts_with(crate::hash::HOME_PREFIX)
+    }
+
+    /// Returns the stored indexes. The primary key of a table from an earlier release is not among them.
+    pub fn indexes(&self) -> impl Iterator<Item = &Index> {
+        properties!(self, Index)
+    }
+
+    /// Returns the CHECK constraints.
+    pub fn checks(&self) -> impl Iterator<Item = &Check> {
+        properties!(self, Check)
+    }
+
+    /// Returns the foreign keys from this table to others.
+    pub fn foreign_keys(&self) -> impl Iterator<Item = &ForeignKey> {
+        properties!(self, ForeignKey)
+    }
+
+    /// Returns the generated columns.
+    pub fn generated_columns(&self) -> impl Iterator<Item = &Generated> {
+        properties!(self, Generated)
+    }
+
+    /// Returns the columns that an uncommitted ALTER TABLE has added.
+    pub fn hidden_columns(&self) -> impl Iterator<Item = &Column> {
+        properties!(self, HiddenColumn)
+    }
+
+    /// Returns the session that the relation belongs to.
+    #[must_use]
+    pub fn owner(&self) -> Option<Owner> {
+        properties!(self, Owner).next().copied()
+    }
+
+    /// Returns whether the table's CREATE TABLE is not committed yet.
+    #[must_use]
+    pub fn is_hidden(&self) -> bool {
+        self.properties.contains(&Property::Hidden)
+    }
+
+    /// Returns all indexes, starting with the primary key, even that of a table from an earlier release.
+    #[must_use]
+    pub fn all_indexes(&self) -> Vec<Index> {
+        let mut indexes: Vec<Index> = self.implicit_primary_key().into_iter().chain(self.indexes().cloned()).collect();
+        indexes.sort_by_key(|index| !index.primary);
+        indexes
+    }
+
+    /// Returns the unique indexes, starting with the primary key.
+    #[must_use]
+    pub fn unique_keys(&self) -> Vec<Index> {
+        self.all_indexes().into_iter().filter(|index| index.unique).collect()
+    }
+
+    /// Returns the index of a primary key that has no property, as in tables from earlier releases.
+    #[must_use]
+    pub fn implicit_primary_key(&self) -> Option<Index> {
+        (!self.primary_key.is_empty() && !self.indexes().any(|index| index.primary)).then(|| Index {
+            name: format!("{}_pkey", self.name),
+            keys: self.primary_key.iter().copied().map(IndexKey::Column).collect(),
+            unique: true,
+            primary: true,
+            is_constraint: true,
+            ..Index::default()
+        })
+    }
+
+    /// Returns the feature level that a cluster needs to store this relation.
+    #[must_use]
+    pub fn level(&self) -> u32 {
+        self.properties.iter().map(Property::level).max().unwrap_or(0)
+    }
+}
+
+impl Database {
+    /// Returns the table that a foreign key references, and the referenced columns in the order of `key.columns`.
+    #[must_use]
+    pub fn parent_of(&self, key: &ForeignKey) -> Option<(Arc<Relation>, Vec<ColumnId>)> {
+        let parent = self.relations.get_by_series(&key.parent_series)?;
+        let indexed = parent.indexes().find(|index| index.id == key.parent_key && index.unique)?.columns()?;
+        let columns = key.key_positions.iter().map(|at| indexed.get(usize::from(*at)).copied());
+        Some((Arc::clone(parent), columns.collect::<Option<_>>()?))
+    }
+
+    /// Returns the foreign keys that reference `parent`, each with its table.
+    #[must_use]
+    pub fn references_to(&self, parent: &Relation) -> Vec<(Arc<Relation>, ForeignKey)> {
+        self.relations.references_to(parent.series()).to_vec()
+    }
+}
