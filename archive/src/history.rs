@@ -142,18 +142,16 @@ fn describe_edit(edit: &DdlEdit, before: &Database) -> Vec<String> {
     let mut statements: Vec<String> = edit.options.iter().map(|_| "ALTER DATABASE".to_owned()).collect();
     let defined = || edit.relations.iter().filter_map(|(_, relation)| relation.as_ref());
     for (name, relation) in &edit.relations {
-        let (old, name) = (before.relations.get(name), quote_name(name));
-        statements.extend(match (old, relation) {
-            (Some(old), None) => Some(match defined().find(|new| new.suid == old.suid) {
-                Some(new) => format!("ALTER {} {name} RENAME TO {}", old.keyword(), quote_name(&new.name)),
-                None => format!("DROP {} {name}", old.keyword()),
-            }),
-            (Some(old), Some(new)) => Some(format!("ALTER {} {name}{}", old.keyword(), alter_clauses(old, new))),
-            (None, Some(new)) if before.relations.values().all(|old| old.suid != new.suid) => {
-                Some(format!("CREATE {} {name}", new.keyword()))
-            }
-            (None, _) => None,
-        });
+        // A table is created, as far as users can tell, when it stops being hidden.
+        let old = before.relations.get(name).filter(|old| !old.is_hidden());
+        let (new, name) = (relation.as_ref().filter(|new| !new.is_hidden()), quote_name(name));
+        statements.extend(old.map(|old| match defined().find(|new| new.suid == old.suid) {
+            Some(new) if new.name == old.name => format!("ALTER {} {name}{}", old.keyword(), alter_clauses(old, new)),
+            Some(new) => format!("ALTER {} {name} RENAME TO {}", old.keyword(), quote_name(&new.name)),
+            None => format!("DROP {} {name}", old.keyword()),
+        }));
+        let created = new.filter(|new| before.relations.values().all(|old| old.suid != new.suid || old.is_hidden()));
+        statements.extend(created.map(|new| format!("CREATE {} {name}", new.keyword())));
     }
     for (name, view) in &edit.views {
         let verb = match view {

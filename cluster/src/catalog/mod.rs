@@ -13,7 +13,7 @@ pub(crate) mod presets;
 pub(crate) mod quorum_recovery;
 pub(crate) mod recovery;
 mod relation;
-mod relation_edit;
+pub(crate) mod relation_edit;
 pub(crate) mod replication;
 mod serial;
 pub(crate) mod split;

@@ -22,6 +22,10 @@ pub(super) fn create(catalog: &mut Catalog, change: &CatalogChange, stamp_ms: i6
         return Ok(CatalogOutcome::Existed);
     }
     check_name_available(owner, name)?;
+    if let Some(renamed) = owner.relations.get_by_series(name) {
+        return Err(error!(DuplicateTable, "the name \"{name}\" is not available for this kind of table")
+            .with_detail(format!("The rows of table \"{}\" are still stored under it.", renamed.name)));
+    }
     limits::check_comment_length(comment.as_ref())?;
     check_definition(*kind, columns, tags)?;
     let supers = || owner.relations.values().any(|relation| relation.kind == RelationKind::Super);

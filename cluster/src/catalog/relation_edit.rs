@@ -3,13 +3,45 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use model::catalog::{CatalogOutcome, Database, View};
+use model::catalog::{CatalogChange, CatalogOutcome, Database, View};
+use model::recovery::RecoveryChange;
 use model::relations::RelationEdit;
 use model::schema::Relation;
-use model::{Catalog, DatabaseId, Result, Suid, fail};
+use model::{Catalog, DatabaseId, Result, Suid, fail, feature_level};
 
 use super::relation::{check_definition, check_name_available, table_dropped_error};
 use super::{database, database_mut, limits};
+
+/// Rejects a change with definitions that some dnode, or the database's replication sink, could not decode. Called
+/// before the change is proposed.
+pub(crate) fn check_feature_level(catalog: &Catalog, change: &CatalogChange) -> Result<()> {
+    match change {
+        CatalogChange::PutRelations { .. } if catalog.level < feature_level::TABLE_PROPERTIES => {
+            Err(feature_level::upgrade_required("does not support this schema change"))
+        }
+        CatalogChange::PutRelations { database, edit } => {
+            check_relation_levels(catalog.database_level(*database), edit.relations.iter())
+        }
+        CatalogChange::Recovery(change) => match &**change {
+            RecoveryChange::Restore(restore) | RecoveryChange::RestoreWithPresets(restore, _) => {
+                check_relation_levels(catalog.level, restore.slice.database.relations.values().map(|of| &**of))
+            }
+            RecoveryChange::ReplayMetadata { edit: Some(edit), .. } => {
+                check_relation_levels(catalog.level, edit.relations.iter().filter_map(|(_, of)| of.as_deref()))
+            }
+            _ => Ok(()),
+        },
+        _ => Ok(()),
+    }
+}
+
+/// Fails if one of the relations needs a feature level above `level`.
+pub(crate) fn check_relation_levels<'a>(level: u32, mut relations: impl Iterator<Item = &'a Relation>) -> Result<()> {
+    match relations.find(|relation| relation.level() > level) {
+        Some(newer) => Err(feature_level::upgrade_required(&format!("cannot store table \"{}\"", newer.name))),
+        None => Ok(()),
+    }
+}
 
 /// Applies `edit` to the database `id`. Fails with 40001 if another session has altered one of its relations.
 pub(super) fn apply(
@@ -35,6 +67,12 @@ pub(super) fn apply(
     for relation in &edit.relations {
         check_relation(after, relation)?;
         let (suid, version, created_ms, altered_ms) = match relation.suid {
+            Suid::NEW
+                if relation.series() != relation.name
+                    && before.relations.get_by_series(relation.series()).is_some() =>
+            {
+                fail!(DuplicateTable, "another session has just created a table of this name")
+            }
             Suid::NEW => (allocate_suid(), 1, stamp_ms, stamp_ms),
             suid => {
                 let old = before.relations.get_by_suid(suid).ok_or_else(|| table_dropped_error(suid))?;

@@ -2,9 +2,9 @@
 
 use model::catalog::{CatalogChange, CatalogOutcome, User};
 use model::relations::RelationEdit;
-use model::schema::{Relation, RelationKind, Table};
+use model::schema::{RelationKind, Table};
 use model::write::{Change, NewTable, WriteBatch};
-use model::{DatabaseId, Result, Suid, fail, feature_level};
+use model::{DatabaseId, Result, Suid, fail};
 
 use super::ChangeExecutor;
 use crate::catalog::recovery::standby;
@@ -63,9 +63,7 @@ impl ChangeExecutor {
     /// Commits `edit`, creates the series of its new tables, and deletes the rows of the tables that it drops.
     async fn put_relations(&self, database: DatabaseId, edit: &RelationEdit) -> Result<CatalogOutcome> {
         let catalog = self.context.catalog();
-        if catalog.level < edit.relations.iter().map(Relation::level).fold(feature_level::TABLE_PROPERTIES, u32::max) {
-            return Err(feature_level::upgrade_required("does not support this schema change"));
-        }
+
         for name in edit.relations.iter().map(|relation| &relation.name).chain(edit.views.iter().map(|view| &view.name))
         {
             self.check_no_child_named(database, name).await?;
@@ -78,10 +76,24 @@ impl ChangeExecutor {
             let created = edit.relations.iter().filter(|relation| relation.suid == Suid::NEW);
             // A new relation without a series name has no rows of its own.
             for (relation, suid) in created.zip(first.0..).filter(|(relation, _)| relation.series() != relation.name) {
+                self.drop_previous_holder(database, Suid(suid), relation.series()).await;
                 self.create_series(database, Suid(suid), relation.series()).await?;
             }
         }
         Ok(defined)
+    }
+
+    /// Finishes the DROP of a table that had the series name of the new table `suid`, if it is still in progress.
+    async fn drop_previous_holder(&self, database: DatabaseId, suid: Suid, series: &str) {
+        let catalog = self.context.catalog();
+        let Some(own) = catalog.database_by_id(database) else { return };
+        let found = self.router.look_up_on_leader(catalog.vgroup_of(own, series).id, vec![series.to_owned()]).await;
+        if let Some(holder) = found.ok().and_then(|mut found| found.pop().flatten())
+            && holder.suid < suid
+            && catalog.relation(holder.suid).is_none()
+        {
+            self.drop_series(Some(database), holder.suid).await;
+        }
     }
 
     /// Rejects a new relation or view that has the name of a child table, because it would hide that table.

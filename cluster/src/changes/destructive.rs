@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use model::catalog::{CatalogChange, RelationChange};
+use model::catalog::{CatalogChange, Database, RelationChange};
 use model::ddl_log::quote_name;
 use model::recovery::RecoveryChange;
+use model::relations::RelationEdit;
 use model::write::{Change, Tables};
 use model::{Catalog, DatabaseId, TimeRange, feature_level};
 
@@ -39,6 +40,9 @@ impl DestructiveStatement {
                 let (database, relation) = catalog.relation(*suid)?;
                 (database.id, format!("DROP {} {}", relation.keyword(), quote_name(&relation.name)))
             }
+            CatalogChange::PutRelations { database, edit } => {
+                (*database, describe_drops(catalog.database_by_id(*database)?, edit)?)
+            }
             CatalogChange::AlterRelation { suid, change, .. } => {
                 let (database, relation) = catalog.relation(*suid)?;
                 let (kind, id, columns) = match change {
@@ -60,7 +64,11 @@ impl DestructiveStatement {
         let (verb, names) = match change {
             Change::DropTables { names, .. } => ("DROP TABLE", names.as_slice()),
             Change::DeleteRange { range, .. } if *range != TimeRange::ALL => return None,
-            Change::DeleteRange { tables: Tables::Named(names), .. } => ("TRUNCATE", names.as_slice()),
+            Change::DeleteRange { suid, tables: Tables::Named(names), .. }
+                if catalog.relation(*suid)?.1.is_time_series() =>
+            {
+                ("TRUNCATE", names.as_slice())
+            }
             Change::DeleteRange { suid, .. } => ("TRUNCATE", std::slice::from_ref(&catalog.relation(*suid)?.1.name)),
             _ => return None,
         };
@@ -71,6 +79,27 @@ impl DestructiveStatement {
         }
         (!names.is_empty()).then_some(Self { database, statement, is_data_only: true, origin_ms: None })
     }
+}
+
+/// Describes the tables, views and columns that `edit` drops. Temporary and uncommitted tables do not count.
+fn describe_drops(database: &Database, edit: &RelationEdit) -> Option<String> {
+    let permanent = |suid| database.relations.get_by_suid(suid).filter(|old| old.owner().is_none() && !old.is_hidden());
+    let tables = edit.dropped.iter().filter_map(|suid| permanent(*suid));
+    let mut statements: Vec<_> =
+        tables.map(|old| format!("DROP {} {}", old.keyword(), quote_name(&old.name))).collect();
+    let views = database.views.values().filter(|view| edit.dropped.contains(&view.suid));
+    statements.extend(views.map(|view| format!("DROP VIEW {}", quote_name(&view.name))));
+    for (old, new) in edit.relations.iter().filter_map(|new| Some((permanent(new.suid)?, new))) {
+        for column in old.columns.iter().filter(|column| new.column_by_id(column.id).is_none()) {
+            let verb = if new.column(&column.name).is_some() { "ALTER" } else { "DROP" };
+            statements.push(format!(
+                "ALTER TABLE {} {verb} COLUMN {}",
+                quote_name(&old.name),
+                quote_name(&column.name)
+            ));
+        }
+    }
+    (!statements.is_empty()).then(|| statements.join("; "))
 }
 
 impl ChangeExecutor {

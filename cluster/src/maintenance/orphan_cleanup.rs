@@ -89,7 +89,9 @@ impl MaintenanceService {
     async fn delete_torn_rows(&self, replica: &Replica, vgroup: &Vgroup) -> io::Result<()> {
         let catalog = self.context.catalog();
         let strict = |relation: &&Arc<Relation>| {
-            relation.kind == RelationKind::Plain && relation.columns.iter().any(|column| !column.nullable)
+            relation.kind == RelationKind::Plain
+                && relation.has_original_nullability()
+                && relation.columns.iter().any(|column| !column.nullable)
         };
         let mut steps = Vec::new();
         let relations = replica.shard.vnode()?.relations();
@@ -99,6 +101,11 @@ impl MaintenanceService {
             if keys.is_empty() {
                 continue;
             }
+            // The NULLs are legitimate if the table was altered before or during the search.
+            let newest = self.router.refresh().await.map_err(|error| io::Error::other(error.to_string()))?;
+            if newest.relation(relation.suid).is_none_or(|(_, now)| now.version != relation.version) {
+                continue;
+            }
             tracing::warn!(
                 table = relation.name,
                 rows = keys.len(),
@@ -106,7 +113,7 @@ impl MaintenanceService {
             );
             let operation =
                 Operation::DeleteKeys { suid: relation.suid, sids: vec![Sid(0); keys.len()], keys, counted: 0 };
-            steps.push(BatchStep::new(operation, vec![relation.name.as_str().into()]));
+            steps.push(BatchStep::new(operation, vec![relation.series().into()]));
         }
         for steps in split_into_entries(steps, ENTRY_BATCH_BYTES_MAX) {
             self.propose_cleanup(replica, vgroup, steps).await?;

@@ -19,6 +19,7 @@ use super::commands::{default_replica, should_replicate, unused_replica_name};
 use super::partner::{PartnerRequest, upgrade_required_error};
 use super::plain_rows::PlainTableReader;
 use super::protocol::{SourceClient, SourceRequest};
+use crate::catalog::relation_edit::check_relation_levels;
 use crate::catalog::replication::definitions::{SharedTable, SourceDefinitions};
 use crate::catalog::replication::schema_mapping::{SourceSchema, conflict_error, diff_schemas};
 use crate::catalog::replication::{link_ended_error, merge, schema_mapping, unknown_replica_error};
@@ -127,6 +128,7 @@ impl ReplicationService {
         let before = self.context.catalog();
         let database = before.database(name).map(|own| own.id).unwrap_or_default();
         let sink = RemoteDatabase { cluster: before.cluster_id, database };
+        self.partner.report_level(talk).await?;
         let described: Option<SourceDefinitions> =
             self.partner.send_partner_request(talk, PartnerRequest::Describe(name.to_owned(), sink)).await?;
         let Some(mut definitions) = described else {
@@ -134,6 +136,7 @@ impl ReplicationService {
             before.database(name).map_or(Ok(()), |own| dry_run_legacy_link(&before, own, &schema))?;
             return Ok(LinkDryRun { schema, history: None });
         };
+        check_relation_levels(before.level, definitions.schema.database.relations.values().map(|of| &**of))?;
         let catalog = self.router.refresh().await?;
         let Some(own) = catalog.database(name) else {
             return Ok(LinkDryRun { schema: definitions.schema, history: Some(LinkHistory::default()) });

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use model::partner::UserRecord;
+use model::partner::{PartnerChange, UserRecord};
 use model::replication::{Mode, RemoteDatabase};
 use model::{Catalog, DatabaseId, Error, Result, Suid, error, feature_level};
 use serde::{Deserialize, Serialize};
@@ -54,6 +54,9 @@ pub(super) enum PartnerRequest {
     /// Requests a batch of a plain table's rows, starting at the row id `from`. The response is a `Vec<u8>` with an
     /// encoded log entry, which contains no operations once no rows are left.
     Rows { database: DatabaseId, table: String, from: i64 },
+    /// Reports the sink's feature level, so that the source stores no definitions that the sink cannot read. The
+    /// response is empty.
+    Level { cluster: u64, level: u32 },
 }
 
 /// A source's description of itself: its identity, databases, replicas and users.
@@ -110,6 +113,13 @@ impl ReplicationService {
             PartnerRequest::Lineage(link) => {
                 let (sink, database) = linked(catalog, link)?;
                 encode(&Lineage::for_sink(catalog, database.id, sink))
+            }
+            PartnerRequest::Level { cluster, level } => {
+                let is_news = catalog.sink_levels.get(&cluster) != Some(&level);
+                if is_news && catalog.level >= feature_level::TABLE_PROPERTIES && !catalog.is_standby() {
+                    self.changes.define(PartnerChange::SinkLevel(cluster, level).into()).await?;
+                }
+                encode(&())
             }
             PartnerRequest::Link(request) => encode(&self.accept_link(catalog, request).await?),
             PartnerRequest::Opposite(step) => encode(&self.handle_reverse_step(catalog, step).await?),

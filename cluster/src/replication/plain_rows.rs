@@ -87,7 +87,7 @@ impl<'a> PlainTableReader<'a> {
         let batches = self
             .manager
             .router
-            .scan(catalog.vgroup_of(database, &self.relation.name).id, ScanRequest::Rows(request))
+            .scan(catalog.vgroup_of(database, self.relation.series()).id, ScanRequest::Rows(request))
             .await?;
         Ok(Box::pin(batches.try_filter(|batch| std::future::ready(batch.num_rows() > 0))))
     }
@@ -183,7 +183,7 @@ impl<'a> PlainTableReader<'a> {
             values: Arc::clone(values),
             absent: None,
         });
-        let table = TableCreation { name: self.relation.name.clone(), uid: 0, tags: Vec::new() };
+        let table = TableCreation { name: self.relation.series().to_owned(), uid: 0, tags: Vec::new() };
         Chunk {
             suid: self.relation.suid,
             version: 0,

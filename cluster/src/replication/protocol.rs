@@ -146,6 +146,13 @@ impl PartnerClient {
         }
     }
 
+    /// Tells the source which feature level this cluster has. An older source ignores it.
+    pub(super) async fn report_level(&self, talk: &SourceClient) -> Result<()> {
+        let catalog = self.context.catalog();
+        let request = PartnerRequest::Level { cluster: catalog.cluster_id, level: catalog.level };
+        self.send_partner_request::<()>(talk, request).await.map(drop)
+    }
+
     /// Requests a source cluster's id, databases and optionally users. Falls back to [`SourceRequest::Hello`] if either
     /// cluster runs an older version.
     pub(super) async fn describe_source(&self, talk: &SourceClient, users: bool) -> Result<SourceDescription> {

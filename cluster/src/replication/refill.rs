@@ -68,7 +68,7 @@ impl<'a> TableResync<'a> {
             .collect();
         for (suid, from) in stale {
             let is_here =
-                || catalog.relation(suid).is_some_and(|(_, relation)| self.hashes.contains_table(&relation.name));
+                || catalog.relation(suid).is_some_and(|(_, relation)| self.hashes.contains_table(relation.series()));
             if !self.pending.contains_key(&suid) && is_here() {
                 let to = Ownership { role: TableRole::Stale(self.sink.context.world.randomness.id()), ..from };
                 PlainTableOwnership::new(&self.sink.links, self.database).transfer(suid, from, to).await?;
@@ -142,7 +142,8 @@ impl<'a> TableResync<'a> {
     }
 
     fn build_page(&self, relation: &Relation, mark: ReplicationPosition, last: i64) -> Page {
-        let (suid, name, range) = (relation.suid, relation.name.clone(), TimeRange { max: last, ..TimeRange::ALL });
+        let (suid, name, range) =
+            (relation.suid, relation.series().to_owned(), TimeRange { max: last, ..TimeRange::ALL });
         let (uid, created) = (self.sink.context.uids.read().next(), relation.created_ms.unsigned_abs() << COUNTER_BITS);
         let living = LiveTable { suid, uid, created, tags: Vec::new(), tag_versions: Vec::new() };
         Page {

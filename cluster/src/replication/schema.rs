@@ -9,6 +9,7 @@ use model::{Catalog, DatabaseId, Result, SqlState};
 
 use super::partner::PartnerRequest;
 use super::protocol::{PartnerClient, SourceClient, SourceRequest};
+use crate::catalog::relation_edit::check_relation_levels;
 use crate::catalog::replication::definitions::{SchemaDiff, SourceDefinitions};
 use crate::catalog::replication::lineage::Lineage;
 use crate::catalog::replication::schema_mapping::{SourceSchema, check_schema_order, diff_schemas};
@@ -46,6 +47,7 @@ impl SchemaSync {
     /// Pass that index as `known` in the next call, so that an unchanged schema is not fetched again. Pass 0 to force a
     /// fetch, for example when pulled rows refer to an unknown relation or column.
     pub(super) async fn pull_schema(&self, talk: &SourceClient, id: DatabaseId, link: u64, known: u64) -> Result<u64> {
+        self.partner.report_level(talk).await?;
         let (before, mode) = (self.context.catalog(), self.partner.replica_definition(id)?.mode);
         match self
             .partner
@@ -72,6 +74,7 @@ impl SchemaSync {
         definitions: &SourceDefinitions,
     ) -> Result<Option<model::Error>> {
         let schema = &definitions.schema;
+        check_relation_levels(before.level, schema.database.relations.values().map(|of| &**of))?;
         definitions.lineage.check(before, &*self.router.refresh().await?, id)?;
         let conflict = 'join: loop {
             let catalog = self.context.catalog();

@@ -77,7 +77,7 @@ impl<'a> IdTranslator<'a> {
         let Some((twin, relation)) = self.local_relation(chunk.suid) else { return Ok(None) };
         let (mut columns, precision) = (Vec::new(), self.database.options.precision);
         for column in chunk.columns {
-            match local_column(twin, &relation.columns, column.id) {
+            match local_column(twin, relation.columns.iter().chain(relation.hidden_columns()), column.id) {
                 _ if column.id == VERSIONS => columns.push(column),
                 Some(own) if own.data_type.arrow(precision) == column.data_type.arrow(precision) => {
                     columns.push(WriteColumn { id: own.id, ..column });
@@ -138,7 +138,11 @@ impl<'a> IdTranslator<'a> {
 }
 
 /// Returns the local column or tag among `columns` that corresponds to the source's `id`.
-fn local_column<'a>(twin: &RelationMapping, columns: &'a [Column], id: ColumnId) -> Option<&'a Column> {
+fn local_column<'a>(
+    twin: &RelationMapping,
+    columns: impl IntoIterator<Item = &'a Column>,
+    id: ColumnId,
+) -> Option<&'a Column> {
     let id = twin.columns.get(&id)?;
-    columns.iter().find(|column| column.id == *id)
+    columns.into_iter().find(|column| column.id == *id)
 }

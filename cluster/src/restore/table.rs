@@ -14,7 +14,9 @@ use futures::future::BoxFuture;
 use model::backup::{RestoreOptions, TableRestore};
 use model::catalog::{CatalogChange, CatalogOutcome, Database, RelationChange, Vgroup};
 use model::options::CacheModel;
+use model::property::Property;
 use model::recovery::{DatabaseMetadata, Restore};
+use model::relations::RelationEdit;
 use model::scan::{Order, Output, RowsRequest, ScanRequest, Series, TagsRequest};
 use model::schema::{ChildTable, Column, Relation, RelationKind};
 use model::write::{Change, Keys, NewTable, RowBatch, TableRef, WriteBatch, WriteColumn};
@@ -146,7 +148,8 @@ impl TableRestorer<'_> {
     async fn run(&mut self, builder: &VnodeRestorer<'_>) -> Result<()> {
         let (slice, table) = (self.slice, self.table);
         let is_super = slice.database.relations.get(&table.name).is_some_and(|of| of.kind == RelationKind::Super);
-        let hash = model::hash::table_hash(&table.name);
+        let hash =
+            model::hash::table_hash(slice.database.relations.get(&table.name).map_or(&table.name, |of| of.series()));
         let (mut known, mut rows, mut expired) = (None, 0, 0);
         for vgroup in &slice.vgroups {
             if !is_super && !(vgroup.hash_begin..=vgroup.hash_end).contains(&hash) {
@@ -190,7 +193,7 @@ impl TableRestorer<'_> {
         let TableRestore { name, new_name, child_prefix } = self.table;
         let relations = &self.slice.database.relations;
         let child = vnode.lookup(std::slice::from_ref(name)).pop().flatten();
-        let parent = || relations.get_by_suid(child.as_ref()?.suid);
+        let parent = || relations.get_by_suid(child.as_ref()?.suid).filter(|of| of.kind == RelationKind::Super);
         let Some(source) = relations.get(name).or_else(parent).cloned() else {
             let (database, then) = (&self.slice.database.name, format_time_ms(self.reached_ms));
             return Err(error!(UndefinedTable, "database \"{database}\" had no table \"{name}\" as of {then}")
@@ -230,15 +233,20 @@ impl TableRestorer<'_> {
     /// Creates a relation with the definition of `source`. Its SERIAL columns continue from the values in the backup.
     async fn create_relation(&mut self, source: &Relation, name: &str) -> Result<Arc<Relation>> {
         let position = |id: &ColumnId| u16::try_from(source.columns.iter().position(|column| column.id == *id)?).ok();
-        let change = CatalogChange::CreateRelation {
-            database: self.database.id,
-            name: name.to_owned(),
-            kind: source.kind,
-            columns: source.columns.clone(),
-            tags: source.tags.clone(),
-            primary_key: source.primary_key.iter().filter_map(position).collect(),
-            comment: source.comment.clone(),
-            if_not_exists: false,
+        let change = if source.properties.is_empty() {
+            CatalogChange::CreateRelation {
+                database: self.database.id,
+                name: name.to_owned(),
+                kind: source.kind,
+                columns: source.columns.clone(),
+                tags: source.tags.clone(),
+                primary_key: source.primary_key.iter().filter_map(position).collect(),
+                comment: source.comment.clone(),
+                if_not_exists: false,
+            }
+        } else {
+            let edit = RelationEdit { relations: vec![self.copy_definition(source, name)], ..RelationEdit::default() };
+            CatalogChange::PutRelations { database: self.database.id, edit }
         };
         let CatalogOutcome::Relation(suid) = self.service.changes.define(change).await? else {
             return Err(Error::internal("CREATE TABLE did not return a relation"));
@@ -259,6 +267,28 @@ impl TableRestorer<'_> {
             }
         }
         Ok(target)
+    }
+
+    /// Returns the definition of a new plain table with the columns, indexes and checks of `source`. Foreign keys are
+    /// left out, because the referenced rows may have changed since the backup.
+    fn copy_definition(&mut self, source: &Relation, name: &str) -> Relation {
+        let mut copy = Relation { suid: model::Suid::NEW, name: name.to_owned(), ..source.clone() };
+        self.notes.extend(source.foreign_keys().map(|key| format!("skipped foreign key \"{}\"", key.name)));
+        copy.properties.retain(|of| !matches!(of, Property::ForeignKey(_) | Property::HiddenColumn(_)));
+        let taken: std::collections::BTreeSet<String> =
+            self.database.relations.values().flat_map(|of| of.all_indexes()).map(|index| index.name).collect();
+        for property in &mut copy.properties {
+            match property {
+                Property::Series(series) => *series = self.database.choose_series(name, source.is_at_home()),
+                Property::Index(index) => {
+                    let mut names =
+                        (0..u32::MAX).map(|n| if n == 0 { index.name.clone() } else { format!("{}{n}", index.name) });
+                    index.name = names.find(|name| !taken.contains(name)).unwrap_or_default();
+                }
+                _ => {}
+            }
+        }
+        copy
     }
 
     /// Pairs each backed-up column or tag with the destination table's column that receives its values. They can
@@ -292,6 +322,9 @@ impl TableRestorer<'_> {
     }
 
     fn new_name(&self, mapping: &RestoreMapping, old: &str) -> String {
+        if !mapping.target.is_time_series() {
+            return mapping.target.series().to_owned();
+        }
         mapping.child_prefix.as_ref().map_or_else(|| self.table.new_name.clone(), |prefix| format!("{prefix}{old}"))
     }
 

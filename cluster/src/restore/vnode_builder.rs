@@ -287,13 +287,13 @@ impl RestoringVnode {
     fn delete_torn_rows(&self, restore: &Restore) -> Result<(), Halt> {
         let old: BTreeMap<Suid, Suid> = restore.suids.iter().map(|(old, new)| (*new, *old)).collect();
         for relation in restore.slice.database.relations.values().filter(|of| of.kind == RelationKind::Plain) {
-            let Some(&suid) = old.get(&relation.suid) else { continue };
+            let Some(&suid) = old.get(&relation.suid).filter(|_| relation.has_original_nullability()) else { continue };
             let keys = self.vnode.torn_rows(&Relation { suid, ..Relation::clone(relation) })?;
             if keys.is_empty() {
                 continue;
             }
             let ResolvedKeys { sids, keys, counted } =
-                self.vnode.resolve_keys(suid, &[relation.name.as_str().into()], &[], &keys)?;
+                self.vnode.resolve_keys(suid, &[relation.series().into()], &[], &keys)?;
             let entry = Entry {
                 stamp: Stamp::default(),
                 database: self.options.database,

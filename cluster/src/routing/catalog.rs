@@ -15,6 +15,7 @@ impl Router {
     /// Commits one catalog change through the mnode leader, and waits until the local catalog has it.
     pub(crate) async fn commit_change(&self, change: CatalogChange) -> Result<CatalogOutcome> {
         crate::catalog::presets::check_feature_level(&self.context.catalog(), &change)?;
+        crate::catalog::relation_edit::check_feature_level(&self.context.catalog(), &change)?;
         let deadline = self.context.deadline();
         loop {
             let lost = match self.context.propose_change(change.clone()).await {

@@ -60,8 +60,10 @@ impl Router {
                 if find_relation(&catalog, id, found.suid).is_none() {
                     catalog = self.sync_catalog().await?;
                 }
-                answer[at] =
-                    find_relation(&catalog, id, found.suid).map(|parent| to_table(parent, &names[at], vgroup, found));
+                // A renamed plain table keeps its old name in the vgroup.
+                answer[at] = find_relation(&catalog, id, found.suid)
+                    .filter(|of| of.is_time_series() || of.name == names[at])
+                    .map(|parent| to_table(parent, &names[at], vgroup, found));
             }
         }
         Ok(answer)

@@ -159,12 +159,16 @@ impl ShardRouter<'_> {
     /// Checks that a table called `name` may be created in a vgroup for the relation `suid`. Fails if the catalog has a
     /// view or relation of that name. The exception is `suid` itself, if it is a normal or plain table.
     fn check_name_available(&self, suid: Suid, name: &str) -> Result<()> {
-        let other = self
-            .database
-            .relations
-            .get(name)
-            .is_some_and(|relation| relation.suid != suid || relation.kind == RelationKind::Super);
-        if other || self.database.views.contains_key(name) {
+        let relations = &self.database.relations;
+        let is_own =
+            relations.get_by_suid(suid).is_some_and(|own| own.kind != RelationKind::Super && own.series() == name);
+        if is_own {
+            return Ok(());
+        }
+        if relations.contains_key(name)
+            || relations.get_by_series(name).is_some()
+            || self.database.views.contains_key(name)
+        {
             fail!(DuplicateTable, "relation \"{name}\" already exists");
         }
         Ok(())

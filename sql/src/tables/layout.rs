@@ -36,7 +36,8 @@ impl TableLayout {
         let oid = table_oid(relation.suid);
         let (mut fields, mut outputs) = (Vec::new(), Vec::new());
         for column in &relation.columns {
-            let nullable = column.id != ColumnId::KEY && column.nullable;
+            // A query that runs during ALTER TABLE may meet rows that were written under the next definition.
+            let nullable = column.id != ColumnId::KEY && (column.nullable || !relation.properties.is_empty());
             fields.push(build_field(column, precision, oid, fields.len() + 1, nullable));
             outputs.push(Output::Column(column.id));
         }

@@ -103,7 +103,7 @@ impl RelationTable {
     pub fn new(origin: RelationTableArgs<'_>) -> Self {
         let relation = origin.relation;
         let precision = origin.database.options.precision;
-        let single = (relation.kind != RelationKind::Super).then_some(relation.name.as_str());
+        let single = (relation.kind != RelationKind::Super).then_some(relation.series());
         Self {
             plane: Arc::clone(origin.plane),
             relation: Arc::clone(relation),
@@ -428,7 +428,7 @@ impl RelationTable {
                 requests.push((vgroup, ScanRequest::Rows(self.rows_request(&wanted, &chosen, limit, series))));
             }
         }
-        let name = self.single_table.clone().unwrap_or_else(|| self.relation.name.clone());
+        let name = self.single_table.clone().unwrap_or_else(|| self.relation.series().to_owned());
         let scan = VgroupScanExec::new(Arc::clone(&self.plane), name, requests, keep, schema);
         Ok(Arc::new(scan.with_estimate(estimate).with_number(self.scan_number).with_end_rows(self.end_rows.clone())))
     }

@@ -81,6 +81,8 @@ pub struct Catalog {
     /// For each database, the statements that dropped child tables or truncated tables. They are kept here until they
     /// are certain to be in its WAL archive, from which SHOW ARCHIVED DDL lists them.
     pub erasures: BTreeMap<DatabaseId, Vec<Arc<PendingDestructiveDdl>>>,
+    /// The feature levels that the clusters which replicate from this one have reported, by cluster id.
+    pub sink_levels: BTreeMap<u64, u32>,
 }
 
 /// The ids to assign to the next objects that are created.

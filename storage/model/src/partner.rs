@@ -236,6 +236,8 @@ pub enum PartnerChange {
     LostRows(u64),
     /// Records whether a database's rows match those of its source. The number is the id of the replication link.
     Checked(u64, ContentCheck),
+    /// Records the feature level of the cluster with this id, which replicates from this one.
+    SinkLevel(u64, u32),
 }
 
 impl From<PartnerChange> for CatalogChange {

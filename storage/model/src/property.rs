@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::catalog::Database;
 use crate::feature_level;
-use crate::id::ColumnId;
+use crate::hash::{HOME_PREFIX, table_hash};
+use crate::id::{ColumnId, DnodeId};
 use crate::schema::{Column, Relation};
 
 /// One property of a relation. New variants go at the end.
@@ -39,6 +40,48 @@ impl Property {
     #[must_use]
     pub const fn level(&self) -> u32 {
         feature_level::TABLE_PROPERTIES
+    }
+
+    /// Returns the column ids in this property, for renumbering.
+    pub fn column_ids_mut(&mut self) -> Vec<&mut ColumnId> {
+        match self {
+            Self::Index(index) => {
+                let keys = index
+                    .keys
+                    .iter_mut()
+                    .filter_map(|key| if let IndexKey::Column(id) = key { Some(id) } else { None });
+                keys.chain(&mut index.included).collect()
+            }
+            Self::ForeignKey(key) => key.columns.iter_mut().collect(),
+            Self::Generated(generated) => vec![&mut generated.column],
+            Self::HiddenColumn(column) => vec![&mut column.id],
+            Self::Series(_) | Self::Check(_) | Self::Hidden | Self::Owner(_) => Vec::new(),
+        }
+    }
+
+    /// Returns the expressions in this property, for rewriting.
+    pub fn expressions_mut(&mut self) -> Vec<&mut String> {
+        match self {
+            Self::Index(index) => {
+                let keys = index
+                    .keys
+                    .iter_mut()
+                    .filter_map(|key| if let IndexKey::Expression(text) = key { Some(text) } else { None });
+                keys.chain(&mut index.predicate).collect()
+            }
+            Self::Check(Check { expression, .. }) | Self::Generated(Generated { expression, .. }) => vec![expression],
+            _ => Vec::new(),
+        }
+    }
+
+    /// Returns the name and the comment of an index or constraint, or `None` for other properties.
+    pub fn name_and_comment_mut(&mut self) -> Option<(&mut String, &mut Option<String>)> {
+        match self {
+            Self::Index(Index { name, comment, .. })
+            | Self::Check(Check { name, comment, .. })
+            | Self::ForeignKey(ForeignKey { name, comment, .. }) => Some((name, comment)),
+            _ => None,
+        }
     }
 
     /// Returns the id and name of an index or constraint, or `None` for other properties.
@@ -185,10 +228,12 @@ pub struct Generated {
 pub struct Owner {
     /// The id of the cluster.
     pub cluster: u64,
+    /// The dnode that the client is connected to.
+    pub dnode: DnodeId,
     /// The writer id of the dnode process.
     pub writer: u64,
-    /// The number of the session in that process.
-    pub session: u64,
+    /// The backend id of the session in that process.
+    pub session: i32,
 }
 
 /// Iterates over the contents of a relation's properties of one variant.
@@ -208,7 +253,7 @@ impl Relation {
     /// Returns whether the table is stored in the home vgroup, which is the first of its database.
     #[must_use]
     pub fn is_at_home(&self) -> bool {
-        self.series().starts_with(crate::hash::HOME_PREFIX)
+        self.series().starts_with(HOME_PREFIX)
     }
 
     /// Returns the stored indexes. The primary key of a table from an earlier release is not among them.
@@ -248,6 +293,19 @@ impl Relation {
         self.properties.contains(&Property::Hidden)
     }
 
+    /// Returns whether no statement can have stored a NULL in a column that is NOT NULL in this definition. ALTER TABLE
+    /// makes that false before it writes any rows.
+    #[must_use]
+    pub fn has_original_nullability(&self) -> bool {
+        self.properties.is_empty() || (self.version == 1 && !self.is_hidden())
+    }
+
+    /// Replaces the column ids in the primary key and in the properties.
+    pub fn remap_columns(&mut self, new_id: impl Fn(ColumnId) -> ColumnId) {
+        let ids = self.properties.iter_mut().flat_map(Property::column_ids_mut).chain(&mut self.primary_key);
+        ids.for_each(|id| *id = new_id(*id));
+    }
+
     /// Returns all indexes, starting with the primary key, even that of a table from an earlier release.
     #[must_use]
     pub fn all_indexes(&self) -> Vec<Index> {
@@ -283,6 +341,16 @@ impl Relation {
 }
 
 impl Database {
+    /// Returns an unused series name for a new plain table. It depends on the table's name, so that two clusters that
+    /// have run the same DDL can be paired.
+    #[must_use]
+    pub fn choose_series(&self, table: &str, at_home: bool) -> String {
+        // No child table has a name with either prefix.
+        let (prefix, hash) = (if at_home { HOME_PREFIX } else { '.' }, table_hash(table));
+        let mut names = (0..u32::MAX).map(|number| format!("{prefix}{hash:08x}{number:08x}"));
+        names.find(|name| self.relations.get_by_series(name).is_none()).unwrap_or_default()
+    }
+
     /// Returns the table that a foreign key references, and the referenced columns in the order of `key.columns`.
     #[must_use]
     pub fn parent_of(&self, key: &ForeignKey) -> Option<(Arc<Relation>, Vec<ColumnId>)> {

@@ -173,6 +173,18 @@ impl Catalog {
         self.replication.pairs.get(&database)?.outbound.as_ref()
     }
 
+    /// Returns the feature level that definitions in a database may use: that of this cluster, or that of its
+    /// replication sink if it is lower.
+    #[must_use]
+    pub fn database_level(&self, database: DatabaseId) -> u32 {
+        let Some(paired) = self.replication.pairs.get(&database).filter(|paired| paired.outbound.is_some()) else {
+            return self.level;
+        };
+        // Sinks have reported their level since the version that introduced properties.
+        let unreported = crate::feature_level::TABLE_PROPERTIES - 1;
+        self.level.min(self.sink_levels.get(&paired.other.cluster).map_or(unreported, |level| unreported.max(*level)))
+    }
+
     /// Returns whether this cluster's id is lower or higher than that of the cluster with which `database` is
     /// replicated. `None` if the database is not replicated.
     #[must_use]

@@ -142,9 +142,8 @@ impl SourceDefinitions {
         let Some((database, inbound)) = catalog.database_by_id(id).zip(catalog.inbound(id)) else { return Vec::new() };
         let plain = self.schema.database.relations.values().filter(|theirs| !theirs.is_time_series());
         let shared = plain.filter_map(|theirs| {
-            // Plain tables are never renamed.
             let twin = inbound.mappings.get(&theirs.suid)?;
-            let own = database.relations.get(&theirs.name).filter(|own| own.suid == twin.local)?;
+            let own = database.relations.get_by_suid(twin.local)?;
             let record = self.owners.get(&theirs.suid).copied();
             Some(SharedTable {
                 own,

@@ -14,6 +14,7 @@ use model::{Catalog, DatabaseId, Error, Result, Suid};
 
 use super::modification_times::{self, RelationVersion};
 use super::partners::partner_mut;
+use super::properties::PropertyMerge;
 use super::schema_mapping::{self, conflict_error};
 use super::{database_of_link, inbound_mut, lineage, link_ended_error, ownership};
 use crate::catalog::{database, database_mut, relation};
@@ -111,6 +112,9 @@ impl<'a> SchemaMerger<'a> {
                 Some(own) if paired.contains(&own.suid) => Err(name_in_use_error(&own.name)),
                 Some(own) => map_by_name(own, theirs).and_then(|twin| self.merge(own, theirs, twin)),
                 None if owner.views.contains_key(&theirs.name) => Err(name_in_use_error(&theirs.name)),
+                None if owner.relations.get_by_series(theirs.series()).is_some() => {
+                    Err(conflict_error(&theirs.name, "another table on this cluster was created under the same name"))
+                }
                 None => self.create(theirs, stamp_ms),
             };
             match merged {
@@ -142,11 +146,17 @@ impl<'a> SchemaMerger<'a> {
         // The time of the last ALTER is only a fallback for changes without their own modification time, such as those
         // made by an older version.
         let is_later = schema_mapping::is_later(self.catalog, self.database, theirs.altered_ms, own.altered_ms);
-        let mut merged = schema_mapping::merge_relation(own, theirs, &mut twin.columns, is_later)?;
-        let (here, there) = (modification_times::for_relation(self.catalog, own), self.source_times(theirs));
+        let is_copy = self.catalog.ownership(self.database, own.suid).role != TableRole::Original;
+        let properties = PropertyMerge::new(own, theirs, &twin.columns, is_copy);
+        let (local, remote) = properties.as_ref().map_or((own, theirs), |prepared| (&prepared.own, &prepared.theirs));
+        let mut merged = schema_mapping::merge_relation(local, remote, &mut twin.columns, is_later)?;
+        let (here, there) = (modification_times::for_relation(self.catalog, local), self.source_times(remote));
         let (here, there) =
-            (RelationVersion { relation: own, dates: &here }, RelationVersion { relation: theirs, dates: &there });
+            (RelationVersion { relation: local, dates: &here }, RelationVersion { relation: remote, dates: &there });
         let dates = modification_times::resolve(&mut merged, here, there, &twin.columns);
+        if let Some(properties) = properties {
+            properties.finish(&mut merged, &twin.columns);
+        }
         relation::check_definition(merged.kind, &merged.columns, &merged.tags)
             .map_err(|error| conflict_error(&theirs.name, error))?;
         let is_changed = Relation { version: own.version, altered_ms: own.altered_ms, ..merged.clone() } != *own;
@@ -203,6 +213,12 @@ fn map_by_name(own: &Relation, theirs: &Relation) -> Result<RelationMapping> {
         let is_key = |id| relation.primary_key.contains(id);
         columns.map(|of| (of.name.clone(), of.nullable, of.default.clone(), is_key(&of.id))).collect()
     };
+    if own.series() != theirs.series() {
+        return Err(conflict_error(
+            &own.name,
+            "it was created by another version, with another placement or under another name on the source",
+        ));
+    }
     if constraints(own) != constraints(theirs) {
         return Err(conflict_error(&own.name, "it has a different PRIMARY KEY, NOT NULL or DEFAULT on the source"));
     }

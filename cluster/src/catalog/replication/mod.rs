@@ -9,6 +9,7 @@ pub(crate) mod merge;
 mod modification_times;
 pub(crate) mod ownership;
 mod partners;
+mod properties;
 pub(crate) mod schema_mapping;
 pub(crate) mod users;
 

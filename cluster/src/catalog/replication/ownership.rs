@@ -36,7 +36,12 @@ pub(super) fn apply(catalog: &mut Catalog, database: DatabaseId, transfers: &[Ow
         return Ok(());
     };
     for twin in Arc::make_mut(paired).inbound.iter_mut().flat_map(|inbound| inbound.mappings.values_mut()) {
+        let was_copy = twin.copy;
         twin.copy = partner.tables.get(&twin.local).is_some_and(Ownership::accepts_partner_rows);
+        // Merge the definition again, because a copy takes the properties of its original.
+        if twin.copy && !was_copy && catalog.level >= model::feature_level::TABLE_PROPERTIES {
+            twin.version = 0;
+        }
     }
     Ok(())
 }

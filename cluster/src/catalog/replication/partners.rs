@@ -29,6 +29,7 @@ pub(super) fn apply(catalog: &mut Catalog, change: &PartnerChange, stamp_ms: i64
         PartnerChange::ReverseReplica(own, theirs) => {
             drop(catalog.partners.reverse_replicas.insert(own.clone(), theirs.clone()))
         }
+        PartnerChange::SinkLevel(cluster, level) => _ = catalog.sink_levels.insert(*cluster, *level),
         PartnerChange::LostRows(link) => linked_partner(catalog, *link)?.has_lost_rows = true,
         PartnerChange::Checked(link, check) => linked_partner(catalog, *link)?.check = check.clone(),
     }

@@ -230,7 +230,13 @@ fn import_relation(
 /// Creates the local definition, with the id `suid`, of a relation that only the source cluster has. Also returns the
 /// mapping from the source's ids to the local ones.
 pub(super) fn copy_relation(theirs: &Relation, suid: Suid, stamp_ms: i64) -> (Relation, RelationMapping) {
-    let columns = theirs.columns.iter().chain(&theirs.tags).map(|column| (column.id, column.id)).collect();
+    let columns = theirs
+        .columns
+        .iter()
+        .chain(&theirs.tags)
+        .chain(theirs.hidden_columns())
+        .map(|column| (column.id, column.id))
+        .collect();
     let relation = Relation { suid, version: 1, created_ms: stamp_ms, ..theirs.clone() };
     (relation, RelationMapping { local: suid, version: 0, copy: theirs.kind == RelationKind::Plain, columns })
 }

@@ -96,6 +96,13 @@ impl Findings {
         }
     }
 
+    /// Replaces the series name of `relation` with its name in the findings about its rows, which were added last.
+    pub(super) fn name_table(&mut self, relation: &model::schema::Relation) {
+        let own =
+            self.listed.iter_mut().rev().take_while(|finding| finding.table.as_deref() == Some(relation.series()));
+        own.for_each(|finding| finding.table = Some(relation.name.clone()));
+    }
+
     /// Returns the result rows. The last one summarizes the database.
     pub(super) fn finish(mut self) -> Vec<Finding> {
         for (status, count) in self.counts.iter().filter(|(_, count)| **count > LISTED_MAX) {

@@ -121,7 +121,10 @@ impl ReplicaVerifier<'_> {
 
     async fn verify_relation(&mut self, catalog: &Catalog, relation: &Relation, shape: &RelationShape) -> Result<()> {
         if relation.kind != RelationKind::Super {
-            return self.verify_rows(relation, shape, vec![relation.name.clone()]).await;
+            return self
+                .verify_rows(relation, shape, vec![relation.series().to_owned()])
+                .await
+                .map(|()| self.findings.name_table(relation));
         }
         for vgroup in catalog.vgroups.values() {
             if vgroup.database != self.database.id {

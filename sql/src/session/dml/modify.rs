@@ -218,7 +218,7 @@ impl TableNumbers {
     /// Returns the table number of each row that the query of `target` returned in `batch`.
     fn number_rows(&mut self, target: &TargetQuery<'_>, batch: &RecordBatch) -> Result<Vec<u32>> {
         if !target.relation.is_time_series() {
-            return Ok(vec![self.number(target.relation.name.clone()); batch.num_rows()]);
+            return Ok(vec![self.number(target.relation.series().to_owned()); batch.num_rows()]);
         }
         Ok(to_strings(batch.column(1))?.into_iter().map(|name| self.number(name)).collect())
     }

@@ -79,7 +79,7 @@ impl Session {
         let (tables, ordinals) = match (&resolved.table, names) {
             (Table::Child(child), _) => (vec![TableRef { name: child.name.as_str().into(), create: None }], Vec::new()),
             (Table::Relation(of), _) if of.kind != RelationKind::Super => {
-                (vec![TableRef { name: of.name.as_str().into(), create: None }], Vec::new())
+                (vec![TableRef { name: of.series().into(), create: None }], Vec::new())
             }
             (Table::Relation(_), Some(names)) => distinct_tables(&names, &tags)?,
             (Table::Relation(_), None) => unreachable!("the target columns of a super table always include tbname"),

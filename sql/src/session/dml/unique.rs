@@ -262,7 +262,7 @@ impl NewKeys {
             relation: Arc::clone(relation),
             precision: database.options.precision,
             output: std::iter::once(ColumnId::KEY).chain(columns.iter().copied()).map(Output::Column).collect(),
-            series: Series::Named(Arc::from([relation.name.clone()])),
+            series: Series::Named(Arc::from([relation.series().to_owned()])),
             range: TimeRange::ALL,
             filters: Vec::new(),
             conditions: Vec::new(),
@@ -271,7 +271,7 @@ impl NewKeys {
             overlay: context.overlay.get(&relation.suid).cloned().unwrap_or_default(),
             cachemodel: database.options.cachemodel,
         };
-        Some((context.catalog.vgroup_of(database, &relation.name).id, KeyedRequest { rows, columns, keys }))
+        Some((context.catalog.vgroup_of(database, relation.series()).id, KeyedRequest { rows, columns, keys }))
     }
 
     /// Keeps the keys in `arrays` for [`Self::conflict_lookup`], while they are within its limits.

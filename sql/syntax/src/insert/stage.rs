@@ -335,7 +335,7 @@ impl RowStage {
         let (relation, name) = match (&resolved.table, &child) {
             (Table::Relation(relation), Some((name, _))) => (relation, Some((*name).to_owned())),
             (Table::Relation(relation), None) if relation.kind == RelationKind::Super => (relation, None),
-            (Table::Relation(relation), None) => (relation, Some(relation.name.clone())),
+            (Table::Relation(relation), None) => (relation, Some(relation.series().to_owned())),
             (Table::Child(child), _) => (&child.parent, Some(child.name.clone())),
         };
         let slots = map_slots(relation, columns, name.is_none(), table)?;
