@@ -107,14 +107,21 @@ pub fn apply(catalog: &Catalog, change: &CatalogChange, stamp_ms: i64) -> Result
         CatalogChange::Preset(change) => presets::apply(&mut next, change)?,
         CatalogChange::Replication(change) => replication::apply(&mut next, change, stamp_ms)?,
     };
-    recovery::after_change(catalog, &mut next, stamp_ms);
-    recovery::remote_wal::check(catalog, &next)?;
-    presets::after_change(catalog, &mut next, stamp_ms);
-    replication::after_change(catalog, &mut next, change, stamp_ms);
-    if !next.serials.is_empty() {
-        serial::prune_counters(&mut next, change);
-    }
+
+    after_change(catalog, &mut next, change, stamp_ms)?;
     Ok((next, defined))
+}
+
+/// Updates the state that depends on the rest of the catalog, after `change` has turned `catalog` into `next`.
+fn after_change(catalog: &Catalog, next: &mut Catalog, change: &CatalogChange, stamp_ms: i64) -> Result<()> {
+    recovery::after_change(catalog, next, stamp_ms);
+    recovery::remote_wal::check(catalog, next)?;
+    presets::after_change(catalog, next, stamp_ms);
+    replication::after_change(catalog, next, change, stamp_ms);
+    if !next.serials.is_empty() {
+        serial::prune_counters(next, change);
+    }
+    Ok(())
 }
 
 fn create_cluster(
