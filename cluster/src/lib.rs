@@ -15,6 +15,7 @@ mod hlc;
 pub mod identity;
 mod jobs;
 mod local_storage;
+mod locks;
 mod maintenance;
 mod membership;
 mod mnode;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::future::join_all;
 use model::catalog::{CatalogChange, CatalogOutcome};
+use model::lock::LeaseId;
 use model::scan::{RowStream, ScanRequest};
 use model::{Error, Result, VgroupId, error};
 
@@ -14,10 +15,12 @@ use crate::context::DnodeContext;
 use crate::identity::Identity;
 use crate::jobs::JobRunner;
 use crate::local_storage::LocalStorage;
+use crate::locks::LockService;
 use crate::maintenance::MaintenanceService;
 use crate::membership::MembershipService;
 use crate::moves::ReplicaMover;
 use crate::peer_status::PeerMonitor;
+use crate::peers::locks::LockRequest;
 use crate::peers::{Caller, FollowerReadTarget, Heartbeat, RaftCall, Request, Response, Service, WriteOutcome};
 use crate::raft::group::ProposeError;
 use crate::routing::Router;
@@ -40,6 +43,7 @@ pub(crate) struct PeerService {
     pub(crate) mover: Arc<ReplicaMover>,
     pub(crate) jobs: Arc<JobRunner>,
     pub(crate) drops: Arc<DropCoordinator>,
+    pub(crate) locks: Arc<LockService>,
     pub(crate) router: Arc<Router>,
     pub(crate) vnodes: Arc<VnodeManager>,
     pub(crate) peers: Arc<PeerMonitor>,
@@ -79,7 +83,9 @@ impl Service for PeerService {
             }
             Request::Lookup { vgroup, names } => self.answer_lookup(vgroup, None, &names).await,
             Request::LookupNear { vgroup, reached, names } => self.answer_lookup(vgroup, Some(reached), &names).await,
-            Request::Write { vgroup, share } => self.write_forwarded(vgroup, &share).await,
+            Request::Write { vgroup, share } => self.write_forwarded(vgroup, &share, None).await,
+            Request::GuardedWrite { vgroup, share, lease } => self.write_forwarded(vgroup, &share, Some(lease)).await,
+            Request::Lock(vgroup, request) => self.answer_lock_request(vgroup, &request).await,
             Request::Maintain { vgroup, work } => match self.maintenance.maintain(vgroup, work).await {
                 Ok(()) => Response::Maintained,
                 Err(error) => Response::Failed(error.into()),
@@ -196,6 +202,10 @@ impl PeerService {
         found.map_or_else(|why| self.read_error_response(why), Response::Found)
     }
 
+    async fn answer_lock_request(&self, vgroup: VgroupId, request: &LockRequest) -> Response {
+        self.locks.serve(vgroup, request).await.map_or_else(|why| self.read_error_response(why), Response::Lock)
+    }
+
     fn read_error_response(&self, why: ReplicaError) -> Response {
         match why {
             ReplicaError::Unavailable(lost) => self.propose_error_response(lost),
@@ -203,10 +213,10 @@ impl PeerService {
         }
     }
 
-    async fn write_forwarded(&self, vgroup: VgroupId, share: &[u8]) -> Response {
+    async fn write_forwarded(&self, vgroup: VgroupId, share: &[u8], lease: Option<LeaseId>) -> Response {
         let Some(replica) = self.vnodes.replica(vgroup) else { return Response::NotLeader(None) };
         let part = match EntryBatch::decode(share) {
-            Ok(part) => part,
+            Ok(part) => EntryBatch { lease, ..part },
             Err(error) => return Response::Failed(Error::internal(error).into()),
         };
         let room = match self.storage.check_disk_space(&part.steps) {

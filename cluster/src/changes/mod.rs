@@ -8,6 +8,7 @@ mod quorum_recovery;
 use std::sync::Arc;
 
 use model::catalog::{CatalogChange, CatalogOutcome};
+use model::lock::WriteGuard;
 use model::replication::ReplicationChange;
 use model::write::{Outcome, WriteBatch};
 use model::{Catalog, Result};
@@ -83,7 +84,7 @@ impl ChangeExecutor {
 
     /// Applies a write in this cluster, and waits for the database's remote WAL if it has one. Any check or wait that a
     /// replication link needs is left to the caller. `catalog` comes from [`Self::writable_catalog`].
-    pub(crate) async fn write(&self, catalog: &Catalog, batch: WriteBatch) -> Result<Outcome> {
+    pub(crate) async fn write(&self, catalog: &Catalog, batch: WriteBatch, guards: &[WriteGuard]) -> Result<Outcome> {
         let database = batch.database;
         for change in &batch.changes {
             if let Some(destructive) = DestructiveStatement::from_write(catalog, database, change) {
@@ -94,6 +95,6 @@ impl ChangeExecutor {
         // A session sends an empty write to wait for its earlier writes, so that waits too.
         let waits =
             |Outcome { shards: shares }: &Outcome| shares.is_empty() || shares.iter().any(|share| share.result.is_ok());
-        self.remote_wal.write_with_commit_wait(database, self.router.execute_write(batch), waits).await
+        self.remote_wal.write_with_commit_wait(database, self.router.execute_guarded_write(batch, guards), waits).await
     }
 }

@@ -124,7 +124,7 @@ impl MaintenanceService {
     async fn propose_cleanup(&self, replica: &Replica, vgroup: &Vgroup, steps: Vec<BatchStep>) -> io::Result<()> {
         let (writer, seq) = self.context.next_write_id();
         let stamp = Stamp { hlc: 0, origin: 0, writer, seq };
-        let part = EntryBatch { stamp, database: vgroup.database, epoch: vgroup.epoch, steps };
+        let part = EntryBatch { stamp, database: vgroup.database, epoch: vgroup.epoch, steps, lease: None };
         let pending = replica
             .propose(&part, self.router.retention_cutoffs(&part))
             .await

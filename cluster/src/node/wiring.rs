@@ -15,6 +15,7 @@ use crate::clock::ClusterClock;
 use crate::context::DnodeContext;
 use crate::jobs::JobRunner;
 use crate::local_storage::LocalStorage;
+use crate::locks::LockService;
 use crate::maintenance::MaintenanceService;
 use crate::membership::MembershipService;
 use crate::moves::ReplicaMover;
@@ -132,6 +133,7 @@ pub(super) fn assemble(core: &CoreServices) -> Node {
         clock: core.clock.clone(),
         router: core.router.clone(),
         read_indexes: core.read_indexes.clone(),
+        locks: LockService::new(&core.context, &core.vnodes, &core.router),
         changes: core.changes.clone(),
         links: replication.links.clone(),
         sink: replication.sink.clone(),
@@ -274,6 +276,7 @@ fn create_peer_service(core: &CoreServices, plane: &Plane, mover: &Arc<ReplicaMo
         vnodes: core.vnodes.clone(),
         router: core.router.clone(),
         drops: core.drops.clone(),
+        locks: plane.locks.clone(),
         jobs: plane.jobs.clone(),
         mover: mover.clone(),
         status: plane.status.clone(),

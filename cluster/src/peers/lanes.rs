@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
 
+use super::locks::{LockAction, LockRequest};
 use super::recovery::RecoveryTask;
 use super::{RaftCall, Request, Response, Unreachable};
 
@@ -73,6 +74,8 @@ fn lane_and_timeout(request: &Request) -> (Lane, Option<Duration>) {
         }
         Request::Raft { call: RaftCall::SnapshotPart(_), .. }
         | Request::Write { .. }
+        | Request::GuardedWrite { .. }
+        | Request::Lock(_, LockRequest { action: LockAction::Acquire { .. } | LockAction::Reclaim(_), .. })
         | Request::Lookup { .. }
         | Request::LookupNear { .. } => {
             return (Lane::Bulk, None);
@@ -91,6 +94,7 @@ fn lane_and_timeout(request: &Request) -> (Lane, Option<Duration>) {
         | Request::Stop { .. }
         | Request::Invite { .. }
         | Request::Hello
+        | Request::Lock(..)
         | Request::Recovery(RecoveryTask::Progress) => 2,
         Request::Recovery(RecoveryTask::InspectLog(..) | RecoveryTask::AckReader(..) | RecoveryTask::Refresh) => 5,
         Request::Recovery(_) => return (Lane::Bulk, None),

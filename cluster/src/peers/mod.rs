@@ -9,6 +9,7 @@ mod compatibility;
 pub(crate) mod lanes;
 #[cfg(test)]
 pub mod local;
+pub mod locks;
 pub mod recovery;
 pub mod wire;
 
@@ -132,6 +133,17 @@ pub enum Request {
     },
     /// The heartbeats of all quiescent vgroups that the caller leads and that have a replica on the receiving dnode.
     QuietHeartbeats(Vec<QuiescentHeartbeat>),
+    /// Takes, renews or releases locks on the leader of a vgroup.
+    Lock(VgroupId, locks::LockRequest),
+    /// Writes like [`Request::Write`], but only if the leader still has the writer's locks.
+    GuardedWrite {
+        /// The vgroup to write to.
+        vgroup: VgroupId,
+        /// The encoded changes to write.
+        share: Vec<u8>,
+        /// The lease of the writer's locks.
+        lease: model::lock::LeaseId,
+    },
 }
 
 /// Informs a follower that the leader of its quiescent vgroup is alive and has no new entries.
@@ -280,6 +292,8 @@ pub enum Response {
     Mark(ReadIndex),
     /// The response to [`Request::QuietHeartbeats`]: whether each heartbeat was accepted, in order.
     QuietHeartbeats(Vec<bool>),
+    /// The response to [`Request::Lock`], or `None` if the lease has ended.
+    Lock(Option<locks::LockReply>),
 }
 
 /// The version and the clock reading that a dnode reports to its peers.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use model::catalog::{Catalog, CatalogChange, CatalogOutcome};
+use model::lock::{LockHolder, LockScope, WriteGuard};
 use model::plane::{Command, Reply};
 use model::scan::{RowStream, ScanRequest};
 use model::schema::Table;
@@ -18,6 +19,7 @@ use crate::changes::ChangeExecutor;
 use crate::clock::ClusterClock;
 use crate::context::DnodeContext;
 use crate::jobs::JobRunner;
+use crate::locks::LockService;
 use crate::maintenance::MaintenanceService;
 use crate::membership::MembershipService;
 use crate::peer_status::PeerMonitor;
@@ -46,6 +48,7 @@ pub(crate) struct Plane {
     pub(crate) links: Arc<LinkManager>,
     pub(crate) changes: Arc<ChangeExecutor>,
     pub(crate) read_indexes: Arc<ReadIndexCache>,
+    pub(crate) locks: Arc<LockService>,
     pub(crate) router: Arc<Router>,
     pub(crate) clock: Arc<ClusterClock>,
     pub(crate) peers: Arc<PeerMonitor>,
@@ -76,6 +79,14 @@ impl DataPlane for Plane {
 
     async fn write(&self, batch: WriteBatch) -> Result<Outcome> {
         self.links.write(batch).await
+    }
+
+    async fn write_guarded(&self, batch: WriteBatch, guards: &[WriteGuard]) -> Result<Outcome> {
+        self.links.write_guarded(batch, guards).await
+    }
+
+    fn lock_holder(&self, session: i32, scope: LockScope) -> Option<Arc<dyn LockHolder>> {
+        Some(self.locks.create_holder(session, scope))
     }
 
     async fn scan(&self, vgroup: VgroupId, request: ScanRequest) -> Result<RowStream> {

@@ -1,6 +1,8 @@
 //! The handle to one replica of a Raft group, through which the rest of the crate proposes, reads and changes
 //! membership.
 
+mod proposal;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::io;
@@ -8,12 +10,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use model::VgroupId;
 use model::catalog::is_witness;
 use openraft::async_runtime::WatchReceiver;
-use openraft::errors::{ClientWriteError, InitializeError, LinearizableReadError, RaftError};
-use openraft::impls::ProgressResponder;
+use openraft::errors::{InitializeError, LinearizableReadError, RaftError};
 use openraft::raft::{AppendEntriesRequest, ClientWriteResult, VoteRequest, VoteResponse};
 use openraft::{LinearizerOption, Raft, ServerState};
 use parking_lot::Mutex;
@@ -24,7 +24,7 @@ use super::log_store::LogStore;
 use super::machine::{MachineAdapter, SnapshotWithMeta, StateMachine};
 use super::network::{ConnectionFactory, ReceivedSnapshot, Snapshot, SnapshotTransfers};
 use super::quiescence::Quiescence;
-use super::types::{ApplyResult, Command, LogId, Member, SnapshotMeta, Types, Vote};
+use super::types::{LogId, Member, SnapshotMeta, Types, Vote};
 use super::witness_gate::{GateTimeouts, LeaderView, WitnessGate};
 use crate::Settings;
 use crate::codec::{decode, encode};
@@ -292,48 +292,6 @@ impl Group {
             Box::pin(self.read_barrier()).await?;
         }
         Ok(())
-    }
-
-    /// Proposes a log entry. The proposals of one caller keep their order. An error means that nothing was proposed.
-    pub(crate) async fn propose(&self, command: Bytes) -> Result<PendingProposal, ProposeError> {
-        self.wake_for_write().await?;
-        let (responder, answer) = ProgressResponder::complete_only();
-        match self.raft.client_write_ff(Command(command), Some(responder)).await {
-            Ok(()) => Ok(PendingProposal(answer)),
-            Err(fatal) => Err(ProposeError::Stopped(fatal.to_string())),
-        }
-    }
-
-    /// Waits for the result of a proposal, and returns its log index and the state machine's answer.
-    ///
-    /// A slow proposal is awaited past `deadline` as long as a quorum responds. Without a quorum the wait could last
-    /// forever, so after `deadline` it fails with [`ProposeError::Unknown`].
-    pub(crate) async fn await_proposal(
-        &self,
-        pending: PendingProposal,
-        deadline: Instant,
-    ) -> Result<(u64, ApplyResult), ProposeError> {
-        let mut answer = std::pin::pin!(pending.wait());
-        let mut look = deadline;
-        loop {
-            match tokio::time::timeout_at(look, &mut answer).await {
-                // Do not acknowledge: the final archive segment contains only what was applied before the shutdown
-                // began.
-                Ok(Ok(_)) if self.stopping.load(Ordering::Acquire) => {
-                    return Err(ProposeError::Unknown("the replica has stopped".to_owned()));
-                }
-                Ok(answer) => return answer,
-                Err(_) if self.has_quorum_contact() => look = Instant::now() + self.lease,
-                Err(_) => return Err(ProposeError::Unknown("no quorum of the replicas is reachable".to_owned())),
-            }
-        }
-    }
-
-    /// Returns whether this replica is the leader and a quorum has responded recently.
-    fn has_quorum_contact(&self) -> bool {
-        let metrics = self.raft.metrics();
-        let acked = metrics.borrow_watched().last_quorum_acked;
-        self.is_sole_voter() || acked.is_some_and(|acked| openraft::Instant::elapsed(&*acked) < self.lease * 2)
     }
 
     /// Waits until this replica has applied everything that was committed before the call, and returns that read index.
@@ -665,17 +623,5 @@ impl Group {
     #[cfg(test)]
     pub(crate) fn last_purged(&self) -> Option<storage::wal::Position> {
         self.raft.metrics().borrow_watched().purged.as_ref().map(super::types::position)
-    }
-}
-
-impl PendingProposal {
-    /// Waits for the proposal's log index and the state machine's answer.
-    pub(crate) async fn wait(self) -> Result<(u64, ApplyResult), ProposeError> {
-        match self.0.await {
-            Ok(Ok(response)) => Ok((response.log_id.index, response.data)),
-            Ok(Err(ClientWriteError::ForwardToLeader(forward))) => Err(ProposeError::NotLeader(forward.leader_node)),
-            Ok(Err(error)) => Err(ProposeError::Unknown(error.to_string())),
-            Err(_) => Err(ProposeError::Unknown("the replica stopped before the entry was applied".to_owned())),
-        }
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use futures::future::{join_all, try_join_all};
 use model::catalog::Vgroup;
 use model::command::Operation;
+use model::lock::WriteGuard;
 use model::pair::{Direction, ReplicationOp};
 use model::replication::{Mode, ReplicationChange};
 use model::write::{Outcome, WriteBatch};
@@ -145,12 +146,17 @@ impl LinkManager {
     /// Executes a client's write. In a replicated database, also checks that this cluster owns the plain tables
     /// involved, and waits for the sink if the link is synchronous.
     pub(crate) async fn write(&self, batch: WriteBatch) -> Result<Outcome> {
+        self.write_guarded(batch, &[]).await
+    }
+
+    /// Executes a write like [`Self::write`], but only if the locks of `guards` are still held.
+    pub(crate) async fn write_guarded(&self, batch: WriteBatch, guards: &[WriteGuard]) -> Result<Outcome> {
         let (catalog, database) = (self.changes.writable_catalog()?, batch.database);
         let guard = OwnershipGuard::new(&catalog, &batch);
         if let Some(guard) = &guard {
             guard.check_before_write(self).await?;
         }
-        let mut outcome = self.changes.write(&catalog, batch).await?;
+        let mut outcome = self.changes.write(&catalog, batch, guards).await?;
         if let Some(guard) = &guard {
             guard.check_after_write(self).await?;
         }

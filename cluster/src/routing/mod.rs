@@ -185,7 +185,22 @@ impl Router {
     /// Sends an idempotent request to the leader of a vgroup on another dnode, and retries until `deadline`. Never
     /// returns `NotLeader`. Fails if the leader rejects the request or no leader is reached.
     async fn call_leader(&self, vgroup: VgroupId, request: &Request, deadline: Instant) -> Result<Response> {
+        self.run_on_leader(vgroup, request, deadline, || std::future::ready(None)).await
+    }
+
+    /// Works like [`Self::call_leader`], but starts each attempt with `run_locally`, which returns `None` unless this
+    /// dnode is the leader.
+    pub(crate) async fn run_on_leader<F: Future<Output = Option<Result<Response>>>>(
+        &self,
+        vgroup: VgroupId,
+        request: &Request,
+        deadline: Instant,
+        run_locally: impl Fn() -> F,
+    ) -> Result<Response> {
         for tried in 0.. {
+            if let Some(response) = run_locally().await {
+                return response;
+            }
             if let Some(member) = self.leader_of(vgroup, tried) {
                 let asked = self.context.world.network.call(&member.endpoint, request.clone());
                 match self.await_while_leader(vgroup, &member, asked).await {

@@ -349,7 +349,8 @@ mod tests {
         for (vgroup, steps) in shares.steps {
             let here = rows(&split_into_entries(steps.clone(), 1 << 20));
             assert_eq!(rows(&split_into_entries(steps.clone(), 700)), here, "split into entries");
-            let part = EntryBatch { stamp: Stamp::default(), database: model::DatabaseId(3), epoch: 4, steps };
+            let part =
+                EntryBatch { stamp: Stamp::default(), database: model::DatabaseId(3), epoch: 4, steps, lease: None };
             assert_eq!(rows(&[EntryBatch::decode(&part.encode()).expect("decodes").steps]), here, "after encoding");
             assert!(here.iter().all(|(name, ..)| vgroups[name[1..].parse::<usize>().expect("t…")] == vgroup));
             all.extend(here);

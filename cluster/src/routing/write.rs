@@ -9,8 +9,9 @@ use std::time::Duration;
 use futures::future::join_all;
 use model::catalog::Vgroup;
 use model::command::{ApplyOutcome, Operation, Rejection, Stamp};
+use model::lock::{LeaseId, WriteGuard};
 use model::write::{Effect, Outcome, ShardOutcome, WriteBatch};
-use model::{Catalog, DatabaseId, Error, Result, Suid, VgroupId, error};
+use model::{Catalog, DatabaseId, Error, Result, SqlState, Suid, VgroupId, error};
 use tokio::time::Instant;
 
 use super::sharding::{reroute_batch, split_by_vgroup};
@@ -20,7 +21,7 @@ use crate::peers::{Request, Response, WriteOutcome};
 use crate::raft::group::{PendingProposal, ProposeError};
 use crate::vgroup::Replica;
 use crate::vgroup::entry_batch::{BatchStep, ENTRY_BATCH_BYTES_MAX, EntryBatch, estimate_bytes, split_into_entries};
-use crate::vgroup::replica::{ReplicaError, into_applied};
+use crate::vgroup::replica::{ReplicaError, into_applied, locks_lost};
 
 /// The maximum number of retries for a write whose table was dropped after the leader looked it up. A few are enough,
 /// because a retry is rejected in the same way only if another drop races with it.
@@ -64,6 +65,12 @@ impl Router {
     /// Writes a batch to all vgroups concerned, concurrently and with backpressure. Returns the outcome for each
     /// vgroup.
     pub(crate) async fn execute_write(&self, batch: WriteBatch) -> Result<Outcome> {
+        self.execute_guarded_write(batch, &[]).await
+    }
+
+    /// Writes a batch if the locks of `guards` are still held. The guarded vgroups are written first, so that a refusal
+    /// leaves the others unchanged.
+    pub(crate) async fn execute_guarded_write(&self, batch: WriteBatch, guards: &[WriteGuard]) -> Result<Outcome> {
         // Wait for a split before reserving memory. A write that waits while it holds a reservation blocks other
         // writes.
         let begun = Instant::now();
@@ -72,7 +79,37 @@ impl Router {
         }
         let catalog = self.context.catalog();
         let database = batch.database;
-        let shares = split_by_vgroup(&catalog, batch)?;
+        let mut shares = split_by_vgroup(&catalog, batch)?;
+        if let Some(split) = guards.iter().find(|guard| !catalog.vgroups.contains_key(&guard.vgroup)) {
+            return Err(locks_lost(split.vgroup));
+        }
+        let guarded: BTreeMap<_, _> = guards.iter().filter_map(|guard| shares.remove_entry(&guard.vgroup)).collect();
+        if guarded.is_empty() {
+            return self.write_shares(&catalog, database, shares, &[]).await;
+        }
+        let mut outcome = self.write_shares(&catalog, database, guarded, guards).await?;
+        if let (Ok(_), Some(vgroup)) = (outcome.total(), shares.keys().next().copied()) {
+            match self.write_shares(&catalog, database, shares, &[]).await {
+                Ok(others) => outcome.shards.extend(others.shards),
+                Err(error) => outcome.shards.push(ShardOutcome { vgroup, result: Err(error) }),
+            }
+        }
+        if outcome.shards.iter().any(|shard| shard.result.is_ok()) {
+            for error in outcome.shards.iter_mut().filter_map(|shard| shard.result.as_mut().err()) {
+                *error = error.clone().after_partial_write();
+            }
+        }
+        Ok(outcome)
+    }
+
+    /// Reserves memory for shard batches and writes them concurrently.
+    async fn write_shares(
+        &self,
+        catalog: &Catalog,
+        database: DatabaseId,
+        shares: BTreeMap<VgroupId, Vec<BatchStep>>,
+        guards: &[WriteGuard],
+    ) -> Result<Outcome> {
         let led_here = |vgroup: &VgroupId| self.vnodes.replica(*vgroup).is_some_and(|own| own.group.is_leader());
         let (here, there): (Vec<_>, Vec<_>) = shares.into_iter().partition(|(vgroup, _)| led_here(vgroup));
         here.iter().try_for_each(|(_, steps)| self.storage.check_disk_space(steps))?;
@@ -89,12 +126,12 @@ impl Router {
         // Release each reservation as soon as its own shard batches are done. A write must not hold memtable space here
         // while it waits for space on another dnode.
         let here = async {
-            let shares = self.write_shard_batches(&catalog, database, here).await;
+            let shares = self.write_shard_batches(catalog, database, here, guards).await;
             drop(room);
             shares
         };
         let there = async {
-            let shares = self.write_shard_batches(&catalog, database, there).await;
+            let shares = self.write_shard_batches(catalog, database, there, guards).await;
             drop(passage);
             shares
         };
@@ -109,9 +146,11 @@ impl Router {
         catalog: &Catalog,
         database: DatabaseId,
         shares: Vec<(VgroupId, Vec<BatchStep>)>,
+        guards: &[WriteGuard],
     ) -> Vec<ShardOutcome> {
         let writes = shares.into_iter().map(|(vgroup, steps)| async move {
-            ShardOutcome { vgroup, result: self.write_shard_batch(catalog, database, vgroup, steps).await }
+            let lease = guards.iter().find(|guard| guard.vgroup == vgroup).map(|guard| guard.lease);
+            ShardOutcome { vgroup, result: self.write_shard_batch(catalog, database, vgroup, steps, lease).await }
         });
         join_all(writes).await
     }
@@ -122,9 +161,10 @@ impl Router {
         database: DatabaseId,
         vgroup: VgroupId,
         steps: Vec<BatchStep>,
+        lease: Option<LeaseId>,
     ) -> Result<Effect> {
         let Some(own) = catalog.vgroups.get(&vgroup) else { return Err(vgroup_gone_error(vgroup)) };
-        let part = |steps| EntryBatch { stamp: self.next_stamp(), database, epoch: own.epoch, steps };
+        let part = |steps| EntryBatch { stamp: self.next_stamp(), database, epoch: own.epoch, steps, lease };
         let parts: Vec<EntryBatch> = split_into_entries(steps, ENTRY_BATCH_BYTES_MAX).into_iter().map(part).collect();
         let of = parts.len();
         let mut total = Effect::default();
@@ -144,7 +184,8 @@ impl Router {
                          before this error",
                         total.written
                     );
-                    return Err(if error.fields().detail.is_some() { error } else { error.with_detail(message) });
+                    let error = if done > 0 { error.after_partial_write() } else { error };
+                    return Err(error.add_detail(&message));
                 }
             }
         }
@@ -202,6 +243,10 @@ impl Router {
                     return self.reroute_after_split(own, part).await;
                 }
                 Attempt::Applied(ApplyOutcome::Rejected(rejection)) => return Err(rejection_error(vgroup, rejection)),
+                // A leader refuses a guard only if no earlier attempt was applied.
+                Attempt::Rejected(error) if part.lease.is_some() && error.state() == SqlState::SerializationFailure => {
+                    return Err(error);
+                }
                 Attempt::Rejected(error) => return Err(doubt.map_or(error, |why| outcome_unknown(vgroup, &why))),
                 Attempt::Unknown(why) => doubt = Some(why),
                 Attempt::NoLeader => {}
@@ -232,8 +277,11 @@ impl Router {
         let waiting = SplitWaitGuard::new(self, old);
         let catalog = self.wait_for_split(old.id, part.epoch).await?;
         drop(waiting);
+        if part.lease.is_some() {
+            return Err(locks_lost(old.id));
+        }
         let shares = reroute_batch(&catalog, old, &part)?.into_iter().collect();
-        Outcome { shards: Box::pin(self.write_shard_batches(&catalog, part.database, shares)).await }.total()
+        Outcome { shards: Box::pin(self.write_shard_batches(&catalog, part.database, shares, &[])).await }.total()
     }
 
     /// Waits until a vgroup's split has finished or was aborted, and returns the catalog that shows it. `epoch` is the
@@ -260,7 +308,7 @@ impl Router {
         let catalog = self.context.catalog();
         let heir = catalog.vgroups.values().find(|of| of.database == old.database && of.hash_begin == old.hash_begin);
         let Some(heir) = heir else { return Err(outcome_unknown(old.id, why)) };
-        let nothing = EntryBatch { epoch: heir.epoch, steps: Vec::new(), ..part.clone() };
+        let nothing = EntryBatch { epoch: heir.epoch, steps: Vec::new(), lease: None, ..part.clone() };
         match Box::pin(self.write_with_retry(heir, nothing, None)).await? {
             // The new vgroup has no record of the batch, so it was never applied.
             effect if effect == Effect::default() => self.reroute_after_split(old, part).await,
@@ -276,7 +324,10 @@ impl Router {
         let Some(member) = self.leader_of(vgroup, tried).filter(|member| member.dnode != self.context.dnode()) else {
             return Attempt::NoLeader;
         };
-        let request = Request::Write { vgroup, share: part.encode() };
+        let request = match part.lease {
+            Some(lease) => Request::GuardedWrite { vgroup, share: part.encode(), lease },
+            None => Request::Write { vgroup, share: part.encode() },
+        };
         let asked = self.context.world.network.call(&member.endpoint, request);
         match self.await_while_leader(vgroup, &member, asked).await {
             Ok(Response::Written(WriteOutcome::Applied(applied))) => Attempt::Applied(applied),

@@ -206,7 +206,7 @@ fn make_batch(seq: u64) -> EntryBatch {
     };
     let stamp = Stamp { hlc: 0, origin: 0, writer: 7, seq };
     let steps = vec![BatchStep::new(Operation::Write(chunk), names)];
-    EntryBatch { stamp, database: DATABASE, epoch: 1, steps }
+    EntryBatch { stamp, database: DATABASE, epoch: 1, steps, lease: None }
 }
 
 /// Three voters on one network.

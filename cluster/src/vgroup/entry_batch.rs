@@ -25,6 +25,8 @@ pub(crate) struct EntryBatch {
     pub(crate) database: model::DatabaseId,
     pub(crate) epoch: u64,
     pub(crate) steps: Vec<BatchStep>,
+    /// The locks that the leader must still have. The lease is sent beside the encoded batch.
+    pub(crate) lease: Option<model::lock::LeaseId>,
 }
 
 /// One operation of an entry batch, which still refers to its tables by name.
@@ -107,7 +109,7 @@ impl EntryBatch {
         if !steps.iter().all(BatchStep::has_all_names) {
             return Err(std::io::Error::other("invalid write batch: some rows have no table name"));
         }
-        Ok(Self { stamp: entry.stamp, database: entry.database, epoch: entry.epoch, steps })
+        Ok(Self { stamp: entry.stamp, database: entry.database, epoch: entry.epoch, steps, lease: None })
     }
 }
 
@@ -326,7 +328,7 @@ pub(crate) mod tests {
         let names = vec!["a".into(), "b".into()];
         let steps = vec![step(10, 3), BatchStep::new(delete, names)];
         let stamp = Stamp { hlc: 0, origin: 0, writer: 1 << 70, seq: 9 };
-        let part = EntryBatch { stamp, database: model::DatabaseId(3), epoch: 4, steps };
+        let part = EntryBatch { stamp, database: model::DatabaseId(3), epoch: 4, steps, lease: None };
         let back = EntryBatch::decode(&part.encode()).expect("decodes");
         assert_eq!((back.stamp, back.database, back.epoch), (part.stamp, part.database, part.epoch));
         assert_eq!(rows(&[back.steps[..1].to_vec()]), rows(&[part.steps[..1].to_vec()]));

@@ -3,9 +3,10 @@
 //! A write arrives as entry batches ([`entry_batch`]). [`Replica`] proposes writes and serves reads, [`resolve`]
 //! translates table names to series ids (sids), and [`VnodeMachine`] applies committed entries. [`Shard`] holds the
 //! vnode and lets a snapshot replace it. [`pending_deletes`] keeps an UPDATE from recreating rows that are being
-//! deleted. [`witness`] is the state machine of a replica that only votes.
+//! deleted. [`witness`] is the state machine of a replica that only votes. [`lock_table`] has the leader's locks.
 
 pub(crate) mod entry_batch;
+pub(crate) mod lock_table;
 mod machine;
 mod pending_deletes;
 pub(crate) mod replica;

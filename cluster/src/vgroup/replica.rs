@@ -10,6 +10,7 @@ use arrow::array::RecordBatch;
 use futures::stream;
 use model::catalog::Vgroup;
 use model::command::{ApplyOutcome, COUNTER_BITS, Operation, ReaderAck, Rejection, Stamp};
+use model::lock::LeaseId;
 use model::presets::Ttl;
 use model::scan::{RowStream, ScanRequest, cell_bytes};
 use model::{DatabaseId, Suid, VgroupId};
@@ -21,6 +22,7 @@ use tokio::time::Instant;
 
 use super::Shard;
 use super::entry_batch::EntryBatch;
+use super::lock_table::{LockTable, WritePin};
 use super::pending_deletes::PendingDeletes;
 use super::resolve::{self, ResolvedStep, halt_to_error};
 use crate::catalog::split::EPOCHS;
@@ -43,6 +45,9 @@ const PREFETCH_BYTES_MAX: usize = 4 * SCAN_TASK_BYTES;
 /// row's table and version when it logs the row, and the result must still fit in one entry.
 const REPLICATION_RESERVE_BYTES: usize = 2048;
 
+/// The time that a request for locks waits for a new leader to apply its log. After that, the request is retried.
+const LOG_APPLY_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// The replica of one vgroup on this dnode: its Raft group and its vnode.
 pub(crate) struct Replica {
     pub(crate) group: Arc<Group>,
@@ -57,6 +62,8 @@ pub(crate) struct Replica {
     /// order.
     hlc: Mutex<Hlc>,
     pending_deletes: PendingDeletes,
+    /// The locks of the last term in which this replica granted any.
+    locks: parking_lot::Mutex<Option<Arc<LockTable>>>,
     /// The last Raft term in which this replica, as leader, confirmed that it has applied all entries of earlier terms.
     /// Until it has, table name lookups for writes could be stale.
     ready_term: AtomicU64,
@@ -110,6 +117,7 @@ impl Replica {
             uids,
             hlc: order,
             pending_deletes: removals,
+            locks: parking_lot::Mutex::default(),
             ready_term,
             epoch,
             splitting,
@@ -147,6 +155,42 @@ impl Replica {
         // the split is about to arrive.
         let left = self.shard.vnode().is_ok_and(|vnode| vnode.epoch() >= self.epoch.load(Ordering::Acquire) + EPOCHS);
         if left { Err(ReplicaError::Unavailable(ProposeError::NotLeader(None))) } else { Ok(()) }
+    }
+
+    /// Returns the locks of the current term, if this replica is the leader and has granted any.
+    pub(crate) fn current_locks(&self) -> Option<Arc<LockTable>> {
+        self.locks.lock().clone().filter(|table| Some(table.term) == self.group.leading_term())
+    }
+
+    /// Confirms that this replica is the leader, and returns its locks. All writes that relied on the locks of earlier
+    /// leaders have then been applied, or never will be.
+    pub(crate) async fn lock_table(&self) -> Result<Arc<LockTable>, ReplicaError> {
+        let term = self.wait_term_ready().await.map_err(ReplicaError::Unavailable)?;
+        self.read_barrier().await?;
+        if let Some(table) = self.current_locks().filter(|table| table.term == term) {
+            return Ok(table);
+        }
+        // A restarted leader may resume its term, so the barrier does not cover the entries from before the restart.
+        let last = self.group.last_position().map_or(0, |last| last.index);
+        if !self.group.wait_applied(last.min(self.start_index), LOG_APPLY_TIMEOUT).await {
+            return Err(ReplicaError::Unavailable(ProposeError::NotLeader(None)));
+        }
+        let mut locks = self.locks.lock();
+        locks.take_if(|table| table.term < term);
+        Ok(Arc::clone(locks.get_or_insert_with(|| LockTable::new(term))))
+    }
+
+    /// Pins the locks that a write relies on. Returns `None` if they are lost but the write is a retry, which only
+    /// fetches its first outcome.
+    async fn pin_locks(&self, lease: LeaseId, stamp: Stamp, term: u64) -> Result<Option<WritePin>, ReplicaError> {
+        let table = self.lock_table().await?;
+        if table.term != term {
+            return Err(ReplicaError::Unavailable(ProposeError::NotLeader(None)));
+        }
+        match table.pin(lease) {
+            None if self.shard.vnode()?.is_new_request(stamp) => Err(ReplicaError::Rejected(locks_lost(self.id()))),
+            pin => Ok(pin),
+        }
     }
 
     /// Updates this replica's copy of the vgroup's epoch, the counter that a split advances, to the value in the
@@ -375,6 +419,10 @@ impl Replica {
         keep_floors: BTreeMap<Suid, i64>,
     ) -> Result<PendingProposal, ReplicaError> {
         let term = self.wait_term_ready().await.map_err(ReplicaError::Unavailable)?;
+        let pin = match part.lease {
+            Some(lease) => Box::pin(self.pin_locks(lease, part.stamp, term)).await?,
+            None => None,
+        };
         let vnode = self.shard.vnode().map_err(ReplicaError::from)?;
         let (updates, deletes) = (resolve::updates_rows(&vnode, part), resolve::deletes_rows(part));
         let reader = updates.then(|| self.pending_deletes.register_update(term, || self.shard.hlc()));
@@ -405,7 +453,11 @@ impl Replica {
         }
         // A quiescent leader may wait for its lease, and must not block a snapshot installation meanwhile.
         drop(vnode);
-        self.group.propose(bytes).await.map_err(ReplicaError::Unavailable)
+        let proposed = match pin {
+            Some(pin) => self.group.propose_in_term(bytes, term, pin).await,
+            None => self.group.propose(bytes).await,
+        };
+        proposed.map_err(ReplicaError::Unavailable)
     }
 
     /// Translates the table names of a write to ids. Set `reads` if that also needs rows from disk, as for an UPDATE or
@@ -546,4 +598,11 @@ pub(crate) fn into_applied(answer: ApplyResult) -> model::Result<ApplyOutcome> {
         ApplyResult::Applied(applied) => Ok(applied),
         other => Err(model::Error::internal(format!("unexpected result from a vgroup: {other:?}"))),
     }
+}
+
+/// Returns the error for a transaction whose locks in `vgroup` are gone.
+pub(crate) fn locks_lost(vgroup: VgroupId) -> model::Error {
+    model::error!(SerializationFailure, "the transaction lost its locks in vgroup {}", vgroup.0)
+        .with_detail("The vgroup was split, changed its leader or was unreachable.")
+        .with_hint("Retry the transaction.")
 }

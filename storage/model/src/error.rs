@@ -70,6 +70,24 @@ impl Error {
         self
     }
 
+    /// Appends a sentence to the error's detail.
+    #[must_use]
+    pub fn add_detail(self, sentence: &str) -> Self {
+        let before = self.0.detail.as_ref().map(|detail| format!("{}. ", detail.trim_end_matches('.')));
+        self.with_detail(before.unwrap_or_default() + sentence)
+    }
+
+    /// Adapts the error to a write that was partly applied. Clients retry after a serialization failure, so that becomes
+    /// an unknown outcome.
+    #[must_use]
+    pub fn after_partial_write(mut self) -> Self {
+        if self.0.state != SqlState::SerializationFailure {
+            return self;
+        }
+        self.0.state = SqlState::StatementCompletionUnknown;
+        self.with_hint("A part of the rows was written. Check which ones before you retry.")
+    }
+
     /// Adds a hint on how to fix the problem.
     #[must_use]
     pub fn with_hint(mut self, hint: impl Into<String>) -> Self {

@@ -12,6 +12,7 @@ use crate::catalog::{Catalog, CatalogChange, CatalogOutcome};
 use crate::connection::{CancelScope, Connection};
 use crate::error::{Error, Result};
 use crate::id::{DatabaseId, DnodeId, VgroupId};
+use crate::lock::{LockHolder, LockScope, WriteGuard};
 use crate::moves::Alert;
 use crate::replication;
 use crate::scan::{RowStream, ScanRequest};
@@ -62,6 +63,22 @@ pub trait DataPlane: Send + Sync {
     ///
     /// Only if nothing was proposed to any vgroup.
     async fn write(&self, batch: WriteBatch) -> Result<Outcome>;
+
+    /// Writes a batch only if the locks of `guards` are still held. If they are not, nothing is written, and the
+    /// outcome is a `SerializationFailure`.
+    ///
+    /// # Errors
+    ///
+    /// As [`DataPlane::write`].
+    async fn write_guarded(&self, batch: WriteBatch, _guards: &[WriteGuard]) -> Result<Outcome> {
+        self.write(batch).await
+    }
+
+    /// Creates a holder for locks of the session with the backend id `session`. Returns `None` if this data plane has
+    /// no locks.
+    fn lock_holder(&self, _session: i32, _scope: LockScope) -> Option<Arc<dyn LockHolder>> {
+        None
+    }
 
     /// Reads one vgroup, reflecting every write that was acknowledged before the call.
     ///

@@ -54,6 +54,8 @@ macro_rules! sql_states {
 sql_states! {
     /// A protocol message is malformed or arrived out of order.
     ProtocolViolation = "08P01", Never;
+    /// The session has lost an advisory lock, so its connection is closed.
+    ConnectionFailure = "08006", Never;
     /// The statement is valid SQL, but uses a feature that this server does not support.
     FeatureNotSupported = "0A000", Never;
     /// A string is too long for its column.
@@ -136,11 +138,13 @@ sql_states! {
     InvalidSchemaName = "3F000", Never;
     /// A savepoint does not exist.
     InvalidSavepoint = "3B001", Never;
-    /// The statement conflicted with a concurrent change of the catalog.
+    /// The statement conflicted with a concurrent change of the catalog, or lost its locks in a failover.
     SerializationFailure = "40001", Later;
     /// The outcome of a write is unknown, for example after a timeout or a failover. It may or may not have been
     /// applied.
     StatementCompletionUnknown = "40003", Unknown;
+    /// Transactions waited for each other's locks, and this one was aborted.
+    DeadlockDetected = "40P01", Later;
     /// The user lacks the required privilege.
     InsufficientPrivilege = "42501", Never;
     /// The statement has a syntax error.
@@ -217,6 +221,8 @@ sql_states! {
     ObjectInUse = "55006", Later;
     /// A setting cannot be changed now.
     CantChangeRuntimeParam = "55P02", Never;
+    /// Another transaction holds a lock, and NOWAIT or `lock_timeout` ended the wait.
+    LockNotAvailable = "55P03", Later;
     /// The statement was cancelled, by the user or by `statement_timeout`.
     QueryCanceled = "57014", Never;
     /// The server is shutting down.

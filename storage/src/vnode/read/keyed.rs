@@ -154,15 +154,17 @@ impl KeySearch<'_> {
 
     /// Returns the index of a memtable chunk, building it if necessary.
     fn chunk_index(&mut self, chunk: &MemChunk) -> Arc<KeyIndex> {
-        let mut slot = chunk.key_index.lock();
-        if let Some(index) = slot.as_ref().filter(|index| index.columns == self.index_columns) {
+        let mut indexes = chunk.key_indexes.lock();
+        if let Some(index) = indexes.iter().find(|index| index.columns == self.index_columns) {
             return Arc::clone(index);
         }
         let mut index = KeyIndex::new(Arc::clone(&self.index_columns), chunk.key_range, chunk.rows());
         if let Some(segment) = Segment::from_chunk(chunk, &self.spec) {
             self.hash_segment(&segment, |row_id, hash| index.add(row_id, hash));
         }
-        Arc::clone(slot.insert(index.finish()))
+        let index = index.finish();
+        indexes.push(Arc::clone(&index));
+        index
     }
 
     fn search_index(&mut self, index: &KeyIndex) {

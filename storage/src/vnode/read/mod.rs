@@ -13,6 +13,7 @@ pub(crate) mod overlay;
 pub(crate) mod predicate_pushdown;
 pub(crate) mod readahead;
 pub(crate) mod resolve;
+mod row_changes;
 pub(crate) mod scan;
 pub(crate) mod segment;
 pub(crate) mod selection;

@@ -13,7 +13,7 @@ use model::scan::column_bytes;
 use model::write::WriteColumn;
 use model::{ColumnId, Precision, Suid, TimeRange};
 
-use crate::vnode::runs::key_index::IndexSlot;
+use crate::vnode::runs::key_index::KeyIndex;
 
 /// The number of small memtable chunks that are concatenated into one, so that single-row inserts do not create
 /// millions of chunks. The results are concatenated again in the same way while they are still small.
@@ -53,8 +53,8 @@ pub(crate) struct MemChunk {
     /// The ranks of all rows, sorted by timestamp, for finding rows by time. A row's rank is its position in
     /// [`MemChunk::order`]. The list is built at first use.
     ranks_by_key: OnceLock<Vec<u32>>,
-    /// A lazily built index for finding the rows of a plain table by primary key.
-    pub(crate) key_index: IndexSlot,
+    /// Lazily built indexes for finding the rows of a plain table, one for each key that was looked up.
+    pub(crate) key_indexes: parking_lot::Mutex<Vec<Arc<KeyIndex>>>,
 }
 
 /// The versions of a batch of rows.
@@ -113,7 +113,7 @@ impl MemChunk {
             level,
             order: OnceLock::new(),
             ranks_by_key: OnceLock::new(),
-            key_index: IndexSlot::default(),
+            key_indexes: parking_lot::Mutex::default(),
         }
     }
 

@@ -62,6 +62,14 @@ pub(crate) struct RetryChanges {
     pub(crate) watermarks: Vec<(u128, Option<LowWatermark>)>,
 }
 
+impl crate::vnode::Vnode {
+    /// Returns whether the request with the writer and sequence number of `stamp` has certainly not been applied.
+    #[must_use]
+    pub fn is_new_request(&self, stamp: Stamp) -> bool {
+        self.inner.read().state.retries.find((stamp.writer, stamp.seq)) == RetryLookup::New
+    }
+}
+
 impl RetryTable {
     /// Looks up whether a request was applied before, and with which outcome.
     pub(crate) fn find(&self, request: RequestId) -> RetryLookup {

@@ -1,0 +1,397 @@
+//! The client side of locks. An owner remembers its locks, renews one lease per vgroup, and reclaims the locks of a
+//! lease that a failover or split has ended.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures::FutureExt;
+use futures::future::{BoxFuture, join_all};
+use model::lock::{Grant, LeaseId, Lock, LockAddress, LockHolder, LockTarget, WaitPolicy, WriteGuard};
+use model::{DatabaseId, Error, Result, VgroupId, error, feature_level};
+use parking_lot::Mutex;
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+use super::{LockService, RENEWAL_INTERVAL};
+use crate::peers::locks::{LockAction, LockOutcome, LockOwner, LockReply, LockRequest};
+use crate::routing::find_database;
+use crate::vgroup::replica::locks_lost;
+
+/// The wait after which an owner with locks in another vgroup assumes a deadlock, because no leader sees such a cycle.
+/// It exceeds the lease of a crashed owner.
+const CROSS_VGROUP_WAIT_MAX: Duration = Duration::from_secs(15);
+/// The longest time for which a session waits until its release is confirmed.
+const RELEASE_WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// A [`LockHolder`] whose leases are renewed by a background task.
+pub(super) struct LeasedLocks {
+    client: Arc<LockClient>,
+    renewal: JoinHandle<()>,
+}
+
+/// The part of [`LeasedLocks`] that its background tasks share.
+struct LockClient {
+    service: Arc<LockService>,
+    owner: LockOwner,
+    /// Whether the cluster's feature level limits the locks to this process.
+    is_process_local: bool,
+    state: Mutex<ClientState>,
+    /// Allows one request for a lock at a time.
+    acquiring: tokio::sync::Mutex<()>,
+    /// Allows one recovery at a time.
+    recovering: tokio::sync::Mutex<()>,
+}
+
+#[derive(Default)]
+struct ClientState {
+    next_number: u64,
+    locks: BTreeMap<u64, HeldLock>,
+    leases: BTreeMap<VgroupId, Lease>,
+    was_interrupted: bool,
+    /// The reason why the locks are lost for good.
+    failure: Option<Error>,
+}
+
+#[derive(Clone)]
+struct HeldLock {
+    address: LockAddress,
+    vgroup: VgroupId,
+    lock: Lock,
+    /// For a table lock, the table's version when it was granted.
+    table_version: Option<u32>,
+}
+
+#[derive(Clone, Default)]
+struct Lease {
+    database: DatabaseId,
+    /// `None` until the leader has replied.
+    id: Option<LeaseId>,
+    /// The vnode's clock up to which the locks are known to have been held.
+    clock: u64,
+    /// Releases that the leader has not confirmed. Every request repeats them.
+    released: Vec<Range<u64>>,
+    is_lost: bool,
+}
+
+/// Withdraws a request that is cancelled or fails, because the leader may have queued or granted it.
+struct PendingRequest<'a> {
+    holder: &'a LeasedLocks,
+    number: u64,
+}
+
+impl Drop for PendingRequest<'_> {
+    fn drop(&mut self) {
+        if !self.holder.client.state.lock().locks.contains_key(&self.number) {
+            drop(self.holder.release(self.number..self.number + 1));
+        }
+    }
+}
+
+impl LeasedLocks {
+    pub(super) fn new(service: Arc<LockService>, owner: LockOwner) -> Self {
+        let is_process_local = service.context.catalog().level < feature_level::ROW_LOCKS;
+        let (state, acquiring, recovering) = Default::default();
+        let client = Arc::new(LockClient { service, owner, is_process_local, state, acquiring, recovering });
+        Self { renewal: tokio::spawn(Arc::clone(&client).keep_renewing()), client }
+    }
+}
+
+impl Drop for LeasedLocks {
+    fn drop(&mut self) {
+        drop(self.close());
+    }
+}
+
+#[async_trait]
+impl LockHolder for LeasedLocks {
+    async fn acquire(&self, address: LockAddress, lock: Lock, policy: WaitPolicy) -> Result<Option<Grant>> {
+        let _turn = self.client.acquiring.lock().await;
+        let request = PendingRequest { holder: self, number: self.next_number() };
+        self.client.state.lock().next_number += 1;
+        self.client.acquire(request.number, address, lock, policy).await
+    }
+
+    async fn read_clock(&self, address: LockAddress) -> Result<u64> {
+        loop {
+            let vgroup = self.client.open_lease(address)?;
+            if let Some(reply) = self.client.call(vgroup, LockAction::Renew).await? {
+                return Ok(reply.clock);
+            }
+        }
+    }
+
+    fn next_number(&self) -> u64 {
+        self.client.state.lock().next_number
+    }
+
+    fn release(&self, numbers: Range<u64>) -> BoxFuture<'static, ()> {
+        if numbers.is_empty() {
+            return std::future::ready(()).boxed();
+        }
+        let mut state = self.client.state.lock();
+        state.locks.extract_if(numbers.clone(), |_, _| true).for_each(drop);
+        state.leases.values_mut().for_each(|lease| lease.released.push(numbers.clone()));
+        drop(state);
+        let client = Arc::clone(&self.client);
+        // After a failure, the next renewal repeats the release.
+        run_detached(async move { drop(client.renew_all().await) }.boxed())
+    }
+
+    fn close(&self) -> BoxFuture<'static, ()> {
+        self.renewal.abort();
+        self.client.close()
+    }
+
+    async fn verify(&self) -> Result<()> {
+        self.client.renew_all().await
+    }
+
+    fn guards(&self) -> Result<Vec<WriteGuard>> {
+        let state = self.client.state.lock();
+        state.check_failure()?;
+        let guard = |(vgroup, lease): (&VgroupId, &Lease)| {
+            Some(WriteGuard { database: lease.database, vgroup: *vgroup, lease: lease.id? })
+        };
+        Ok(state.leases.iter().filter(|_| !self.client.is_process_local).filter_map(guard).collect())
+    }
+
+    fn was_interrupted(&self) -> bool {
+        self.client.is_process_local || self.client.state.lock().was_interrupted
+    }
+}
+
+impl LockClient {
+    async fn acquire(
+        &self,
+        number: u64,
+        address: LockAddress,
+        lock: Lock,
+        policy: WaitPolicy,
+    ) -> Result<Option<Grant>> {
+        let started = Instant::now();
+        // No write detects a stolen advisory lock, so its previous holder always goes first.
+        let mut yields = matches!(lock.target, LockTarget::Advisory { .. });
+        loop {
+            let vgroup = self.open_lease(address)?;
+            let remaining = match policy {
+                WaitPolicy::Wait(Some(limit)) => WaitPolicy::Wait(Some(limit.saturating_sub(started.elapsed()))),
+                other => other,
+            };
+            yields &= self.service.context.catalog().dnodes.len() > 1;
+            let action = LockAction::Acquire { number, lock: lock.clone(), policy: remaining, yields };
+            let Some(reply) = self.call(vgroup, action).await? else {
+                yields = true;
+                continue;
+            };
+            match (reply.outcome, policy) {
+                (LockOutcome::Granted { chosen, is_stale }, _) => {
+                    self.wait_for_catalog(reply.catalog_index).await?;
+                    let ids = chosen.unwrap_or_else(|| Arc::clone(&lock.ids));
+                    let lock = Lock { ids: Arc::clone(&ids), ..lock.clone() };
+                    let held = HeldLock { address, vgroup, table_version: self.table_version(&lock), lock };
+                    let mut state = self.state.lock();
+                    if state.valid_lease(vgroup, reply.lease).is_some() {
+                        state.locks.insert(number, held);
+                        return Ok(Some(Grant { number, ids, is_stale, clock: reply.clock }));
+                    }
+                }
+                (LockOutcome::Deadlock, _) => {
+                    return Err(error!(DeadlockDetected, "deadlock detected")
+                        .with_detail("This transaction and another one were waiting for each other's locks."));
+                }
+                (LockOutcome::Busy, WaitPolicy::Wait(limit)) if limit.is_none_or(|limit| started.elapsed() < limit) => {
+                    self.check_cross_vgroup_wait(vgroup, started)?;
+                }
+                (LockOutcome::Busy, _) => return Ok(None),
+            }
+        }
+    }
+
+    fn check_cross_vgroup_wait(&self, vgroup: VgroupId, started: Instant) -> Result<()> {
+        if started.elapsed() < CROSS_VGROUP_WAIT_MAX
+            || self.state.lock().locks.values().all(|held| held.vgroup == vgroup)
+        {
+            return Ok(());
+        }
+        let seconds = CROSS_VGROUP_WAIT_MAX.as_secs();
+        Err(error!(DeadlockDetected, "possible deadlock between vgroups").with_detail(format!(
+            "The transaction waited {seconds} s for a lock while it held locks in another vgroup."
+        )))
+    }
+
+    fn find_vgroup(&self, address: LockAddress) -> Result<VgroupId> {
+        let catalog = self.service.context.catalog();
+        let vgroups = &find_database(&catalog, address.database)?.vgroups;
+        Ok(vgroups[vgroups.partition_point(|id| catalog.vgroups[id].hash_end < address.hash)])
+    }
+
+    /// Returns the vgroup at `address`, and remembers to close the lease that it is about to grant.
+    fn open_lease(&self, address: LockAddress) -> Result<VgroupId> {
+        let (vgroup, mut state) = (self.find_vgroup(address)?, self.state.lock());
+        state.check_failure()?;
+        state.leases.entry(vgroup).or_default().database = address.database;
+        Ok(vgroup)
+    }
+
+    fn table_version(&self, lock: &Lock) -> Option<u32> {
+        let LockTarget::Table(suid) = lock.target else { return None };
+        self.service.context.catalog().relation(suid).map(|(_, relation)| relation.version)
+    }
+
+    async fn wait_for_catalog(&self, index: u64) -> Result<()> {
+        if self.service.context.catalog().index < index {
+            self.service.router.sync_catalog().await?;
+        }
+        Ok(())
+    }
+
+    async fn send(&self, vgroup: VgroupId, lease: &Lease, action: LockAction) -> Result<Option<LockReply>> {
+        let (released, catalog_index) = (lease.released.clone(), self.service.context.catalog().index);
+        let request = LockRequest { owner: self.owner, lease: lease.id, released, catalog_index, action };
+        match self.is_process_local {
+            true => Ok(self.service.serve_in_process(vgroup, &request).await),
+            false => Box::pin(self.service.send(vgroup, &request)).await,
+        }
+    }
+
+    /// Sends an action under the lease for `vgroup`. If that has ended, reclaims its locks and returns `None`.
+    async fn call(&self, vgroup: VgroupId, action: LockAction) -> Result<Option<LockReply>> {
+        let Some(sent) = self.state.lock().leases.get(&vgroup).cloned() else { return Ok(None) };
+        if let Some(reply) = self.send(vgroup, &sent, action).await?
+            && let Some(lease) = self.state.lock().valid_lease(vgroup, reply.lease)
+        {
+            lease.clock = lease.clock.max(reply.clock);
+            lease.released.retain(|numbers| !sent.released.contains(numbers));
+            return Ok(Some(reply));
+        }
+        Box::pin(self.recover(vgroup, sent.id)).await?;
+        Ok(None)
+    }
+
+    async fn keep_renewing(self: Arc<Self>) {
+        while self.state.lock().failure.is_none() {
+            tokio::time::sleep(RENEWAL_INTERVAL).await;
+            if self.service.context.check_running().is_err() {
+                return;
+            }
+            if let Err(error) = self.renew_all().await {
+                tracing::debug!(%error, "could not renew locks");
+            }
+        }
+        // The transaction can only roll back now, so others need not wait for its remaining locks.
+        self.close().await;
+    }
+
+    async fn renew_all(&self) -> Result<()> {
+        let vgroups: Vec<VgroupId> = self.state.lock().leases.keys().copied().collect();
+        for renewed in join_all(vgroups.into_iter().map(|vgroup| self.call(vgroup, LockAction::Renew))).await {
+            renewed?;
+        }
+        self.state.lock().check_failure()
+    }
+
+    /// Reclaims the locks of a lease that has ended, unless another task has done so. Can be cancelled and repeated.
+    async fn recover(&self, old: VgroupId, ended: Option<LeaseId>) -> Result<()> {
+        let _turn = self.recovering.lock().await;
+        let mut lost = self.state.lock().mark_lost(old, ended);
+        // The locks of a dropped database are not needed any more.
+        while let Some(vgroup) = lost.values().find_map(|held| self.find_vgroup(held.address).ok()) {
+            let is_there = |held: &HeldLock| self.find_vgroup(held.address).is_ok_and(|found| found == vgroup);
+            let locks =
+                lost.iter().filter(|(_, held)| is_there(held)).map(|(number, held)| (*number, held.lock.clone()));
+            let locks: Vec<(u64, Lock)> = locks.collect();
+            let action = LockAction::Reclaim(locks.clone());
+            let Some(reply) = self.send(vgroup, &Lease::default(), action).await? else { continue };
+            self.wait_for_catalog(reply.catalog_index).await?;
+            let is_intact = matches!(reply.outcome, LockOutcome::Granted { is_stale: false, .. })
+                && locks.iter().all(|(number, lock)| lost[number].table_version == self.table_version(lock));
+            if !is_intact || !self.state.lock().move_locks(old, vgroup, &locks, &reply) {
+                let error =
+                    locks_lost(old).add_detail("Meanwhile, another transaction locked or changed the same data.");
+                self.state.lock().failure = Some(error.clone());
+                self.state.lock().leases.entry(vgroup).or_default();
+                return Err(error);
+            }
+            locks.iter().for_each(|(number, _)| drop(lost.remove(number)));
+        }
+        let mut state = self.state.lock();
+        state.leases.retain(|vgroup, lease| *vgroup != old || !lease.is_lost || lease.id != ended);
+        state.check_failure()
+    }
+
+    /// Ends all leases. Later requests fail.
+    fn close(self: &Arc<Self>) -> BoxFuture<'static, ()> {
+        let mut state = self.state.lock();
+        state.failure.get_or_insert_with(|| error!(ObjectNotInPrerequisiteState, "the locks were already released"));
+        let mut remote = Vec::new();
+        for vgroup in std::mem::take(&mut state.leases).into_keys() {
+            match self.service.vnodes.replica(vgroup).and_then(|replica| replica.current_locks()) {
+                Some(table) if !self.is_process_local => table.close(self.owner, self.service.context.catalog().index),
+                _ => remote.push(vgroup),
+            }
+        }
+        drop(state);
+        if remote.is_empty() {
+            return std::future::ready(()).boxed();
+        }
+        let client = Arc::clone(self);
+        // After a failure, the leases expire.
+        run_detached(Box::pin(async move {
+            let any_lease = Lease::default();
+            join_all(remote.into_iter().map(|vgroup| client.send(vgroup, &any_lease, LockAction::Close))).await;
+        }))
+    }
+}
+
+impl ClientState {
+    fn check_failure(&self) -> Result<()> {
+        self.failure.clone().map_or(Ok(()), Err)
+    }
+
+    /// Returns the lease for `vgroup` if a reply with `id` belongs to it. The first reply sets the id.
+    fn valid_lease(&mut self, vgroup: VgroupId, id: LeaseId) -> Option<&mut Lease> {
+        let lease = self.leases.get_mut(&vgroup).filter(|lease| !lease.is_lost)?;
+        (*lease.id.get_or_insert(id) == id).then_some(lease)
+    }
+
+    /// Marks a lease as lost and returns its locks. Returns none if it has been replaced or cannot be.
+    fn mark_lost(&mut self, vgroup: VgroupId, id: Option<LeaseId>) -> BTreeMap<u64, HeldLock> {
+        let lease = self.leases.get_mut(&vgroup).filter(|lease| lease.id == id && self.failure.is_none());
+        let Some(lease) = lease else { return BTreeMap::new() };
+        lease.is_lost = true;
+        let mut locks = self.locks.clone();
+        locks.retain(|_, held| held.vgroup == vgroup);
+        locks.values_mut().for_each(|held| held.lock.read_at = lease.clock);
+        self.was_interrupted |= !locks.is_empty();
+        locks
+    }
+
+    /// Records that `new` has granted locks of `old` again. Returns false if another lease for `new` was lost too.
+    fn move_locks(&mut self, old: VgroupId, new: VgroupId, locks: &[(u64, Lock)], reply: &LockReply) -> bool {
+        let Some(Lease { database, released, .. }) = self.leases.get(&old).cloned() else { return false };
+        if old == new {
+            self.leases.remove(&old);
+        }
+        self.leases.entry(new).or_default().database = database;
+        let Some(lease) = self.valid_lease(new, reply.lease) else { return false };
+        lease.clock = lease.clock.max(reply.clock);
+        lease.released.extend(released);
+        for (number, _) in locks {
+            self.locks.entry(*number).and_modify(|held| held.vgroup = new);
+        }
+        true
+    }
+}
+
+/// Runs `work` in the background, and returns a future that waits a short time for its end.
+fn run_detached(work: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
+    let task = tokio::runtime::Handle::try_current().map(|runtime| runtime.spawn(work));
+    Box::pin(async move {
+        if let Ok(task) = task {
+            tokio::time::timeout(RELEASE_WAIT_MAX, task).await.ok();
+        }
+    })
+}

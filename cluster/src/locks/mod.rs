@@ -1,0 +1,207 @@
+//! Cluster-wide locks. [`LockService`] routes the requests of this dnode's sessions to the leaders of the vgroups, and
+//! serves those for the vgroups that this dnode leads. [`holder`] is the client side.
+
+mod holder;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use model::lock::{LeaseId, Lock, LockHolder, LockMode, LockScope, LockTarget, WaitPolicy};
+use model::{Error, Result, VgroupId};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::context::DnodeContext;
+use crate::peers::locks::{LockAction, LockOutcome, LockOwner, LockReply, LockRequest};
+use crate::peers::{Request, Response};
+use crate::raft::group::ProposeError;
+use crate::routing::Router;
+use crate::vgroup::Replica;
+use crate::vgroup::lock_table::LockTable;
+use crate::vgroup::replica::ReplicaError;
+use crate::vnodes::VnodeManager;
+use crate::world::run_blocking;
+
+/// The interval at which an owner renews its leases, and so notices that they are lost.
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(400);
+/// The time for which a new leader reserves locks for their previous holders.
+const RECLAIM_PERIOD: Duration = Duration::from_secs(1);
+/// The longest wait of one request. After it, the leader looks for a deadlock and the owner asks again.
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Sends and serves lock requests.
+pub(crate) struct LockService {
+    /// The locks among the sessions of this process, while other dnodes run a version without locks.
+    process_locks: Mutex<BTreeMap<VgroupId, Arc<LockTable>>>,
+    router: Arc<Router>,
+    vnodes: Arc<VnodeManager>,
+    context: Arc<DnodeContext>,
+}
+
+impl LockService {
+    pub(crate) fn new(context: &Arc<DnodeContext>, vnodes: &Arc<VnodeManager>, router: &Arc<Router>) -> Arc<Self> {
+        let (router, vnodes, context) = (Arc::clone(router), Arc::clone(vnodes), Arc::clone(context));
+        Arc::new(Self { process_locks: Mutex::default(), router, vnodes, context })
+    }
+
+    /// Creates a holder without locks for the session with this backend id.
+    pub(crate) fn create_holder(self: &Arc<Self>, session: i32, scope: LockScope) -> Arc<dyn LockHolder> {
+        let (writer, number) = self.context.next_write_id();
+        let owner = LockOwner { session: (writer as u64, session), number, scope };
+        Arc::new(holder::LeasedLocks::new(Arc::clone(self), owner))
+    }
+
+    /// Sends a request to the leader of a vgroup. Returns `None` if the lease or the vgroup has ended.
+    async fn send(&self, vgroup: VgroupId, request: &LockRequest) -> Result<Option<LockReply>> {
+        let serve_locally = || async {
+            match self.serve(vgroup, request).await {
+                Ok(reply) => Some(Ok(Response::Lock(reply))),
+                Err(ReplicaError::Rejected(error)) => Some(Err(error)),
+                Err(ReplicaError::Unavailable(_)) => None,
+            }
+        };
+        let message = Request::Lock(vgroup, request.clone());
+        match self.router.run_on_leader(vgroup, &message, self.context.deadline(), serve_locally).await {
+            Ok(Response::Lock(reply)) => Ok(reply),
+            Ok(other) => Err(Error::internal(format!("unexpected response to a lock request: {other:?}"))),
+            Err(_) if self.router.check_vgroup_exists(vgroup).is_err() => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Serves a request if this dnode leads the vgroup. Returns `None` if the lease has ended.
+    pub(crate) async fn serve(
+        &self,
+        vgroup: VgroupId,
+        request: &LockRequest,
+    ) -> Result<Option<LockReply>, ReplicaError> {
+        let replica = self.vnodes.replica(vgroup).ok_or(ReplicaError::Unavailable(ProposeError::NotLeader(None)))?;
+        if let Some(error) = replica.sole_voter_error() {
+            return Err(ReplicaError::Rejected(error));
+        }
+        let table = replica.lock_table().await?;
+        let Some(mut reply) = self.execute(&table, Some(&replica), request).await? else { return Ok(None) };
+        if locks_table(&request.action) {
+            reply.catalog_index = match table.catalog_index() {
+                Some(index) => index,
+                None => {
+                    let index = self.router.sync_catalog().await.map_err(ReplicaError::Rejected)?.index;
+                    table.set_catalog_index(index);
+                    index
+                }
+            };
+        }
+        // The leadership may have ended during the wait, and the clock may then include writes under other locks.
+        Ok(replica.current_locks().is_some_and(|current| Arc::ptr_eq(&current, &table)).then_some(reply))
+    }
+
+    /// Serves a request from the locks of this process.
+    async fn serve_in_process(&self, vgroup: VgroupId, request: &LockRequest) -> Option<LockReply> {
+        let table = Arc::clone(self.process_locks.lock().entry(vgroup).or_insert_with(|| LockTable::new(0)));
+        self.execute(&table, None, request).await.ok().flatten()
+    }
+
+    async fn execute(
+        &self,
+        table: &LockTable,
+        replica: Option<&Replica>,
+        request: &LockRequest,
+    ) -> Result<Option<LockReply>, ReplicaError> {
+        let owner = request.owner;
+        let new_lease = || LeaseId(self.context.world.randomness.id());
+        let Some(lease) = table.renew(request, new_lease) else { return Ok(None) };
+        let granter = LockGranter { table, replica, owner };
+        let outcome = match &request.action {
+            LockAction::Renew => LockOutcome::Granted { chosen: None, is_stale: false },
+            LockAction::Acquire { number, lock, policy, yields } => {
+                if *yields && table.created + RECLAIM_PERIOD > Instant::now() {
+                    tokio::time::sleep_until(table.created + RECLAIM_PERIOD).await;
+                }
+                granter.acquire(*number, lock, *policy).await?
+            }
+            LockAction::Reclaim(locks) => granter.reclaim(locks).await?,
+            LockAction::Close => {
+                table.close(owner, request.catalog_index);
+                return Ok(None);
+            }
+        };
+        let clock = replica.map(|replica| replica.shard.vnode()).transpose()?.map_or(0, |vnode| vnode.clock());
+        Ok(table.has_lease(owner, lease).then_some(LockReply { lease, clock, catalog_index: 0, outcome }))
+    }
+}
+
+/// Returns whether an action takes a table lock, after which the owner relies on the table's definition.
+fn locks_table(action: &LockAction) -> bool {
+    let is_table = |lock: &Lock| matches!(lock.target, LockTarget::Table(_));
+    match action {
+        LockAction::Acquire { lock, .. } => is_table(lock),
+        LockAction::Reclaim(locks) => locks.iter().any(|(_, lock)| is_table(lock)),
+        LockAction::Renew | LockAction::Close => false,
+    }
+}
+
+/// Grants locks to one owner, and compares locked rows with the vnode.
+struct LockGranter<'a> {
+    table: &'a LockTable,
+    /// The leader's replica. Without one, every row may have changed.
+    replica: Option<&'a Replica>,
+    owner: LockOwner,
+}
+
+impl LockGranter<'_> {
+    async fn acquire(&self, number: u64, lock: &Lock, policy: WaitPolicy) -> Result<LockOutcome, ReplicaError> {
+        let limit = match policy {
+            WaitPolicy::Skip(count) => return self.acquire_unchanged(number, lock.clone(), count).await,
+            WaitPolicy::Wait(limit) => Some(limit.map_or(POLL_TIMEOUT, |limit| limit.min(POLL_TIMEOUT))),
+            WaitPolicy::NoWait => None,
+        };
+        if self.table.acquire(self.owner, number, lock, limit).await {
+            let is_stale = self.replica.is_none() || !self.find_changed_rows(lock).await?.is_empty();
+            return Ok(LockOutcome::Granted { chosen: None, is_stale });
+        }
+        let is_deadlocked = limit == Some(POLL_TIMEOUT) && self.table.break_deadlock(self.owner);
+        Ok(if is_deadlocked { LockOutcome::Deadlock } else { LockOutcome::Busy })
+    }
+
+    /// Locks the first `count` rows of `lock` that are neither locked nor changed.
+    async fn acquire_unchanged(&self, number: u64, mut lock: Lock, count: usize) -> Result<LockOutcome, ReplicaError> {
+        let mut is_stale = false;
+        loop {
+            let chosen = Lock { ids: self.table.acquire_free(self.owner, number, &lock, count), ..lock.clone() };
+            let changed = self.find_changed_rows(&chosen).await?;
+            if changed.is_empty() {
+                return Ok(LockOutcome::Granted { chosen: Some(chosen.ids), is_stale });
+            }
+            is_stale = true;
+            self.table.release(self.owner, number..number + 1);
+            Arc::make_mut(&mut lock.ids).retain(|id| changed.binary_search(id).is_err());
+        }
+    }
+
+    async fn reclaim(&self, locks: &[(u64, Lock)]) -> Result<LockOutcome, ReplicaError> {
+        if !self.table.reclaim(self.owner, locks) {
+            return Ok(LockOutcome::Busy);
+        }
+        let mut is_stale = false;
+        for (_, lock) in locks {
+            is_stale |= match (lock.target, self.replica) {
+                (LockTarget::Table(suid), Some(replica)) if lock.mode != LockMode::Intent => {
+                    replica.shard.vnode()?.may_have_changed(suid, lock.read_at)
+                }
+                _ => !self.find_changed_rows(lock).await?.is_empty(),
+            };
+        }
+        Ok(LockOutcome::Granted { chosen: None, is_stale })
+    }
+
+    async fn find_changed_rows(&self, lock: &Lock) -> Result<Vec<i64>, ReplicaError> {
+        let (LockTarget::Rows(suid), Some(replica)) = (lock.target, self.replica) else { return Ok(Vec::new()) };
+        let (vnode, lock) = (replica.shard.vnode()?, lock.clone());
+        if vnode.clock() == lock.read_at || lock.ids.is_empty() {
+            return Ok(Vec::new());
+        }
+        let changed = run_blocking(move || vnode.find_changed_rows(suid, &lock.ids, lock.read_at)).await;
+        Ok(changed.map_err(|error| ReplicaError::Rejected(Error::internal(error)))??)
+    }
+}

@@ -1,0 +1,82 @@
+//! Tests of the lock table's queue, leases and deadlock detection.
+
+use model::Suid;
+use model::lock::LockMode::{Exclusive, Shared};
+
+use super::*;
+use crate::peers::locks::LockAction;
+
+const WAIT: Option<Duration> = Some(Duration::from_millis(1));
+
+fn request(number: u64) -> LockRequest {
+    let owner = LockOwner { session: (1, number as i32), number, scope: LockScope::Transaction };
+    LockRequest { owner, lease: None, released: Vec::new(), catalog_index: 0, action: LockAction::Renew }
+}
+
+fn table_with_owners() -> (Arc<LockTable>, [LockOwner; 3]) {
+    let table = LockTable::new(1);
+    let owners = [0, 1, 2].map(|number| {
+        assert_eq!(table.renew(&request(number), || LeaseId(number)), Some(LeaseId(number)));
+        request(number).owner
+    });
+    (table, owners)
+}
+
+fn row(mode: LockMode, id: i64) -> Lock {
+    Lock::single(LockTarget::Rows(Suid(1)), mode, id)
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiters_are_served_in_order_but_a_holder_may_upgrade() {
+    let (table, [a, b, c]) = table_with_owners();
+    assert!(table.acquire(a, 0, &row(Shared, 7), WAIT).await);
+    assert!(!table.acquire(b, 0, &row(Exclusive, 7), WAIT).await);
+    assert!(!table.acquire(c, 0, &row(Shared, 7), WAIT).await, "readers must not starve a writer");
+    assert!(table.acquire(a, 1, &row(Exclusive, 7), WAIT).await);
+    table.close(a, 0);
+    assert!(!table.acquire(c, 0, &row(Shared, 7), WAIT).await);
+    assert!(table.acquire(b, 0, &row(Exclusive, 7), WAIT).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cycle_has_one_victim() {
+    let (table, owners) = table_with_owners();
+    for (number, is_granted) in [(0, true), (1, false)] {
+        for owner in owners {
+            assert!(!table.break_deadlock(owners[0]));
+            let lock = row(Exclusive, (owner.number + number) as i64 % 3);
+            assert_eq!(table.acquire(owner, number, &lock, WAIT).await, is_granted);
+        }
+    }
+    assert_eq!(owners.map(|owner| table.break_deadlock(owner)), [true, false, false]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pending_write_keeps_the_locks_of_a_closed_owner() {
+    let (table, [a, b, _]) = table_with_owners();
+    assert!(table.acquire(a, 0, &row(Exclusive, 7), None).await);
+    let pin = table.pin(LeaseId(0));
+    table.close(a, 0);
+    assert!(!table.acquire(b, 0, &row(Exclusive, 7), None).await);
+    drop(pin);
+    assert!(table.acquire(b, 0, &row(Exclusive, 7), None).await);
+    assert!(table.pin(LeaseId(0)).is_none(), "a delayed write must be refused");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_expired_lease_is_not_revived() {
+    let (table, [a, ..]) = table_with_owners();
+    table.set_catalog_index(5);
+    assert!(table.acquire(a, 0, &Lock::single(LockTarget::Table(Suid(1)), Exclusive, 0), None).await);
+    tokio::time::advance(LEASE_DURATION).await;
+    assert_eq!(table.renew(&LockRequest { lease: Some(LeaseId(0)), ..request(0) }, || LeaseId(9)), None);
+    assert_eq!(table.catalog_index(), None, "the owner may have altered the table");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_that_arrives_after_its_release_is_ignored() {
+    let (table, [a, b, _]) = table_with_owners();
+    table.renew(&LockRequest { released: std::iter::once(0..1).collect(), ..request(0) }, || LeaseId(9));
+    assert!(!table.acquire(a, 0, &row(Exclusive, 7), WAIT).await);
+    assert!(table.acquire(b, 0, &row(Exclusive, 7), None).await);
+}
