@@ -15,6 +15,7 @@ pub mod copy;
 pub mod error;
 pub mod exec;
 pub mod functions;
+mod locks;
 pub mod lower;
 pub mod memory;
 pub mod plan;

@@ -27,6 +27,8 @@ pub(super) enum Action {
     /// A statement that may make a durable change without waiting for COMMIT: DDL, administration, and anything that
     /// the proxy does not recognize.
     Immediate,
+    /// A query that takes an advisory lock for the session.
+    LockSession,
     Begin,
     Commit {
         chain: bool,
@@ -116,6 +118,7 @@ fn classify_statement(statement: Statement, escapes: bool) -> Action {
     match statement {
         Statement::Empty => Action::Empty,
         Statement::Query(query) => match side_effects(&query) {
+            effects if effects.locks_session => Action::LockSession,
             effects if effects.writes => Action::Immediate,
             effects if effects.settings.is_empty() => Action::Read,
             effects => Action::SetConfig(effects.settings),
@@ -137,9 +140,18 @@ fn classify_statement(statement: Statement, escapes: bool) -> Action {
         | Statement::ShowSetting(_)
         | Statement::Fetch { .. }
         | Statement::Accepted(_)
+        | Statement::Lock(_)
+        | Statement::SetConstraints(..)
         | Statement::Set { local: true, .. }
         | Statement::SetTransaction { session: false, .. } => Action::Read,
-        Statement::Insert(_) | Statement::Modify(_) | Statement::Truncate(_) => Action::WriteRows,
+        Statement::Compound(compound) if compound.common_tables.is_empty() => {
+            classify_statement(compound.body, escapes)
+        }
+        Statement::Compound(_)
+        | Statement::Merge(_)
+        | Statement::Insert(_)
+        | Statement::Modify(_)
+        | Statement::Truncate(_) => Action::WriteRows,
         Statement::Begin { .. } => Action::Begin,
         Statement::Commit { chain } => Action::Commit { chain },
         Statement::Rollback { chain } => Action::Rollback { chain },

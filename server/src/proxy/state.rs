@@ -28,6 +28,8 @@ pub(super) struct SessionState {
     /// The names of the open cursors declared WITH HOLD. They outlive their transaction, but cannot be restored after a
     /// failover.
     held_cursors: BTreeSet<String>,
+    /// Whether the session has taken advisory locks. It must then end with its server, as these locks do.
+    pub(super) may_hold_locks: bool,
 }
 
 /// The session settings that the client has changed since its login, which the proxy replays after a failover.
@@ -65,6 +67,7 @@ impl SessionState {
             savepoints: Vec::new(),
             statements: BTreeMap::new(),
             held_cursors: BTreeSet::new(),
+            may_hold_locks: false,
         }
     }
 
@@ -96,7 +99,9 @@ impl SessionState {
             Action::Set(settings) => settings.into_iter().for_each(|setting| self.settings.set(setting)),
             Action::SetConfig(calls) => self.settings.incomplete |= calls.iter().any(is_untracked),
             Action::ResetAll => (self.settings, self.database) = Default::default(),
+            Action::LockSession => self.may_hold_locks = true,
             Action::DiscardAll => {
+                self.may_hold_locks = false;
                 for action in [Action::ResetAll, Action::Deallocate(None), Action::CloseCursor(None)] {
                     self.record_success(action);
                 }
@@ -177,7 +182,7 @@ impl SessionState {
 
     /// Returns whether another server can take the session over without losing anything.
     pub(super) fn is_movable(&self) -> bool {
-        !self.in_block() && self.held_cursors.is_empty() && !self.committed.incomplete
+        !self.in_block() && self.held_cursors.is_empty() && !self.committed.incomplete && !self.may_hold_locks
     }
 
     /// Discards the state that cannot be restored on a new server, and returns a warning for each loss.

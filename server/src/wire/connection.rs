@@ -122,7 +122,7 @@ where
         };
         match done {
             Ok(()) => {}
-            Err(WireError::Statement(error)) => {
+            Err(WireError::Statement(error)) if error.state() != SqlState::ConnectionFailure => {
                 self.report_error(&error);
                 self.skipping = !simple;
             }

@@ -81,6 +81,8 @@ pub struct CatalogContext {
     pub observer: Option<Arc<dyn SessionObserver>>,
     /// The configuration of this server process.
     pub variables: Option<Variables>,
+    /// The locks of the session. A plan that outlives the session must not keep them.
+    pub(crate) locks: std::sync::Weak<crate::locks::SessionLocks>,
     /// The columns of the current database's views. Filled in only if the statement reads them.
     pub views: Arc<ViewColumns>,
     /// The cursors and prepared statements of the session.
@@ -120,6 +122,7 @@ impl CatalogContext {
             started_ms: 0,
             observer: None,
             variables: None,
+            locks: std::sync::Weak::new(),
             views: Arc::default(),
             objects: None,
         }

@@ -225,8 +225,8 @@ pub(crate) struct ScanTargets {
     /// Bounds on column values that the rows must satisfy. When a cached plan is reused, the bounds may change but the
     /// length of this list does not.
     pub(crate) conditions: Vec<ColumnFilter>,
-    /// The primary keys to look up, if the predicates list them.
-    pub(crate) keys: Option<Arc<[Vec<Value>]>>,
+    /// The keys to look up, if the predicates list them.
+    pub(crate) keys: Option<KeyList>,
 }
 
 impl VgroupScanExec {
@@ -271,7 +271,7 @@ impl VgroupScanExec {
             }
             ScanRequest::Keyed(request) => {
                 let rows = retarget_request(&request.rows, series, places)?;
-                let (columns, keys) = (request.columns.clone(), places.keys.clone()?);
+                let (columns, keys) = places.keys.clone()?;
                 Some((*vgroup, ScanRequest::Keyed(KeyedRequest { rows, columns, keys })))
             }
             ScanRequest::Tags(tags) => {
@@ -513,3 +513,6 @@ impl ExecutionPlan for VgroupScanExec {
         Ok(propagation.with_updated_node(Arc::new(self.with_dynamic_filters(awaited))))
     }
 }
+
+/// The columns of a key, and the keys to look up, each with one value per column.
+pub(crate) type KeyList = (Vec<ColumnId>, Arc<[Vec<Value>]>);

@@ -1,19 +1,33 @@
-//! Brings the rows that a statement changes into the scope of its RETURNING clause.
+//! Brings in-memory tables of changed rows and of earlier steps into the scope of a query.
 
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, FieldRef};
 use datafusion::catalog::MemTable;
 use model::Result;
-use sqlparser::ast::TableFactor;
+use sqlparser::ast::{TableAlias, TableFactor};
 
-use super::Lowering;
 use super::scope::{ColumnRole, FromItem, ScopeColumn};
+use super::{Env, Lowering};
 use crate::error::from_datafusion;
 use crate::tables::changed_rows::ChangedRowsTable;
 use syntax::build;
 
 impl Lowering<'_> {
+    /// Returns the FROM item that reads the result of an earlier step under `alias`.
+    pub(super) fn lower_step_result(
+        &mut self,
+        rows: &ChangedRowsTable,
+        mut alias: TableAlias,
+        env: &Env,
+    ) -> Result<(TableFactor, FromItem)> {
+        let mut subquery = Box::new(rows.result_query());
+        super::prepare_query(&mut subquery, self.context)?;
+        let columns = super::apply_column_aliases(self.lower_derived_table(&mut subquery, env)?, &mut alias)?;
+        let item = super::derived_item(build::fold_ident(&alias.name), &columns);
+        Ok((TableFactor::Derived { lateral: false, subquery, alias: Some(alias), sample: None }, item))
+    }
+
     /// Registers `rows` as an in-memory table, and returns the FROM item that reads it.
     pub(super) fn lower_changed_rows(&mut self, rows: &ChangedRowsTable) -> Result<(TableFactor, FromItem)> {
         let provider =

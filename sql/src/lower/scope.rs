@@ -485,6 +485,9 @@ impl Lowering<'_> {
         if let Some(rows) = self.context.find_changed_rows(&parts) {
             return self.lower_changed_rows(rows);
         }
+        if let Some(rows) = self.context.find_step_result(&parts).filter(|_| self.view_depth == 0) {
+            return self.lower_step_result(rows, alias.unwrap_or_else(|| build::alias(&qualifier)), env);
+        }
         let resolved = self.names.get(&env.database, &parts).cloned().or_else(|| {
             // A function in FROM may have been rewritten to a system table, which name resolution has not seen.
             let [schema, table] = parts.as_slice() else { return None };

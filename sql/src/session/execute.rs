@@ -15,6 +15,7 @@ use sqlparser::ast;
 use tokio::time::Instant;
 
 use super::dml::insert::{BoundParameters, column_type};
+use super::dml::{compound, merge};
 use super::{Outcome, Parameter, PreparedStatement, Rows, Session};
 use crate::copy::CopyIn;
 use crate::plan::{ExplainOptions, PlannedQuery};
@@ -45,7 +46,7 @@ impl Session {
     }
 
     /// Prepares a statement. `once` is true if it will run only once, immediately.
-    async fn prepare_statement(
+    pub(super) async fn prepare_statement(
         &mut self,
         parsed: ParsedStatement,
         types: &[u32],
@@ -143,6 +144,8 @@ impl Session {
                 let parameters = self.infer_insert_parameters(insert, &given).await?;
                 self.describe_insert(insert, parameters).await
             }
+            Statement::Merge(statement) => Ok((merge::describe(self, statement, given).await?, None)),
+            Statement::Compound(statement) => compound::describe(self, statement, types).await,
             Statement::Fetch { cursor, only_move: false, .. } => {
                 Ok((Vec::new(), self.describe_cursor(cursor).map(|(columns, _)| columns)))
             }
@@ -208,7 +211,7 @@ impl Session {
         }
         self.begin_data_access(&prepared.parsed.statement)?;
         let timeout = self.settings.snapshot().statement_timeout();
-        let running = self.run(prepared, parameters, described);
+        let running = self.run_and_finish(prepared, parameters, described);
         let outcome = match timeout {
             Some(timeout) => match tokio::time::timeout(timeout, running).await {
                 Ok(outcome) => outcome,
@@ -219,7 +222,7 @@ impl Session {
         outcome.map_err(|error| shift_position(error, prepared.parsed.offset))
     }
 
-    async fn run(
+    pub(super) async fn run(
         &mut self,
         prepared: &PreparedStatement,
         mut parameters: Vec<Parameter>,
@@ -246,6 +249,8 @@ impl Session {
             Statement::Modify(modification) => {
                 return Box::pin(self.modify(modification, &bound, &prepared.plan)).await;
             }
+            Statement::Merge(statement) => return merge::run(self, statement, &bound).await,
+            Statement::Compound(statement) => return compound::run(self, statement, &bound).await,
             _ => {}
         }
         let statement = prepared.parsed.statement.clone();
@@ -286,6 +291,8 @@ impl Session {
             | Statement::Savepoint(_)
             | Statement::Release(_)
             | Statement::RollbackTo(_) => self.run_transaction_control(statement).await,
+            Statement::Lock(statement) => self.lock_tables(&statement).await,
+            Statement::SetConstraints(names, is_deferred) => self.set_constraints(&names, is_deferred),
             Statement::Close(name) => self.close_cursor(name.as_deref()),
             Statement::Prepare { name, types, text } => self.prepare_sql(name, &types, text).await,
             Statement::Deallocate(name) => self.deallocate(name.as_deref()),
@@ -432,7 +439,7 @@ impl Session {
             return Ok(Outcome::CopyOut(rows, format, encoding));
         }
         let Some(table) = table else { fail!(SyntaxError, "COPY FROM needs a table") };
-        let found = super::resolve::table(self.plane(), &self.database, &table).await?;
+        let found = self.lock_by_name(&table, model::lock::LockMode::Intent, true).await?;
         let super::resolve::TableOrView::Table(what) = found.object else {
             return Err(error!(WrongObjectType, "cannot copy to view \"{}\"", table.name).at(table.position));
         };
@@ -462,6 +469,7 @@ impl Session {
         }
         let rows = whole.rows();
         self.write_staged(whole, false).await?;
+        self.finish_statement().await?;
         Ok(format!("COPY {rows}"))
     }
 

@@ -99,10 +99,9 @@ impl Session {
     }
 
     /// Returns `expr` with its parameters replaced by typed literals.
-    pub(super) fn inline_parameters(&self, expr: Option<Expr>, bound: &BoundParameters<'_>) -> Result<Option<Expr>> {
-        let Some(mut expr) = expr else { return Ok(None) };
+    pub(super) fn inline_parameters(&self, mut expr: Expr, bound: &BoundParameters<'_>) -> Result<Expr> {
         if bound.values.is_empty() {
-            return Ok(Some(expr));
+            return Ok(expr);
         }
         let settings = std::sync::Arc::new(self.value_settings());
         let mut failure = None;
@@ -119,7 +118,7 @@ impl Session {
             }
             std::ops::ControlFlow::Continue(())
         });
-        failure.map_or(Ok(Some(expr)), Err)
+        failure.map_or(Ok(expr), Err)
     }
 }
 

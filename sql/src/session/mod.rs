@@ -4,6 +4,7 @@
 //! each statement. This module does not deal with sockets or protocol messages. Start reading at [`Session::execute`].
 
 mod admin;
+mod constraints;
 mod cursor;
 mod ddl;
 mod dml;
@@ -13,6 +14,7 @@ mod internal_queries;
 mod plan_cache;
 mod resolve;
 mod role;
+mod row_query;
 mod show;
 #[cfg(test)]
 mod tests;
@@ -35,6 +37,7 @@ pub use plan_cache::PlanCounts;
 pub use txn::transaction::BUFFERED_BYTES_MAX;
 
 use crate::catalogs::{SessionObserver, Variables};
+use crate::locks::SessionLocks;
 use crate::memory::SqlMemory;
 use crate::plan::Planner;
 use crate::settings::{Settings, SharedSettings};
@@ -65,9 +68,8 @@ pub struct Engine {
     started_ms: i64,
     /// The next values of SERIAL columns.
     serials: dml::serial::SerialCache,
-    /// Locks on the rows of plain tables that sessions are about to change.
+    /// Locks on the rows of time series that sessions are about to change.
     row_locks: txn::row_locks::LockTable<i64>,
-    key_locks: dml::unique::PrimaryKeyLocks,
     /// Lists the server's client sessions for system tables such as `pg_stat_activity`.
     observer: OnceLock<Arc<dyn SessionObserver>>,
     /// Cached plans for frequently repeated query texts.
@@ -86,11 +88,7 @@ impl Engine {
     #[must_use]
     pub fn new(plane: Arc<dyn DataPlane>, planner: Planner, scram: ScramHasher) -> Arc<Self> {
         let (started_ms, serials) = (wall_clock_us() / 1000, dml::serial::SerialCache::default());
-        let (rows, keys, plans) = (
-            txn::row_locks::LockTable::default(),
-            dml::unique::PrimaryKeyLocks::default(),
-            plan_cache::PlanCache::default(),
-        );
+        let (rows, plans) = (txn::row_locks::LockTable::default(), plan_cache::PlanCache::default());
         let (observer, stated) = (OnceLock::new(), OnceLock::new());
         Arc::new(Self {
             plane,
@@ -99,7 +97,6 @@ impl Engine {
             started_ms,
             serials,
             row_locks: rows,
-            key_locks: keys,
             observer,
             plans,
             server_settings: stated,
@@ -182,6 +179,10 @@ impl Engine {
             reported_settings: settings.snapshot(),
             rollback_settings: settings.snapshot(),
             engine: self.clone(),
+            locks: SessionLocks::new(&self.plane, login.backend, &settings),
+            keys: Default::default(),
+            partial_write_guards: None,
+            steps: Default::default(),
             login,
             role_created_ms,
             login_database: database.clone(),
@@ -245,6 +246,14 @@ pub struct Session {
     /// The settings at the start of the transaction, which ROLLBACK restores.
     rollback_settings: Arc<Settings>,
     transaction: txn::transaction::Transaction,
+    locks: Arc<SessionLocks>,
+    /// The transaction's changes to unique and foreign keys.
+    keys: tokio::sync::Mutex<constraints::KeyTracker>,
+    /// The guards under which a large statement has stored its first rows. Its keys cannot be checked again after that,
+    /// so the other rows need the same guards.
+    partial_write_guards: Option<Vec<model::lock::WriteGuard>>,
+    /// The state of a running statement that has several steps.
+    steps: dml::compound::Steps,
     /// Rows from prepared INSERTs that have not been added to the transaction's buffered writes yet.
     pending_rows: Option<syntax::insert::template::InsertBuffer>,
     cursors: HashMap<String, cursor::Cursor>,
@@ -416,7 +425,8 @@ impl Session {
 
     fn plan_context(&self) -> Arc<PlanContext> {
         let mut context = self.committed_context();
-        context.overlay = self.transaction.overlays();
+        context.overlay = self.transaction.overlays(self.steps.visible_changes);
+        context.changed_rows.clone_from(&self.steps.results);
         Arc::new(context)
     }
 
@@ -449,7 +459,7 @@ impl Session {
             self.transaction.buffer_write(batch)?;
             return Ok(model::write::Effect::default());
         }
-        self.engine.plane.write(batch).await?.total()
+        self.store(batch).await
     }
 }
 

@@ -21,8 +21,9 @@ impl Session {
         Ok(user)
     }
 
-    /// Fails if the session's user was dropped or disabled.
+    /// Fails if the session's user was dropped or disabled, or if the session has lost an advisory lock.
     pub(super) fn check_role(&self) -> Result<()> {
+        self.locks.check_advisory()?;
         self.role(&self.engine.plane.catalog()).map(drop)
     }
 

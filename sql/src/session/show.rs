@@ -29,6 +29,7 @@ impl Session {
             return Ok("SET".to_owned());
         }
         self.settings.update(|settings| settings.set_list(name, values, local))?;
+        values.into_iter().flatten().for_each(|value| self.warn_about_isolation(name, value));
         Ok("SET".to_owned())
     }
 
@@ -56,6 +57,7 @@ impl Session {
                 }
                 self.cursors.clear();
                 self.prepared.clear();
+                drop(self.locks.unlock_all_advisory());
                 self.reset("all")?;
                 Ok("DISCARD ALL".to_owned())
             }
@@ -191,6 +193,7 @@ impl Session {
         context.settings = self.settings.clone();
         context.objects = Some(Arc::clone(&self.objects));
         context.backend = self.login.backend;
+        context.locks = Arc::downgrade(&self.locks);
         context.address.clone_from(&self.login.address);
         context.now_us = self.now_us();
         context.started_ms = self.engine.started_ms;

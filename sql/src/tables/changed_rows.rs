@@ -1,4 +1,5 @@
-//! In-memory tables of the rows that a statement changes, over which its RETURNING clause is evaluated.
+//! In-memory tables of the rows that a statement changes or has computed in an earlier step. RETURNING, constraints and
+//! the later steps read them.
 
 use std::sync::Arc;
 
@@ -7,6 +8,9 @@ use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use model::schema::Relation;
 use model::{Error, Result};
+use sqlparser::ast;
+
+use syntax::build;
 
 /// The name of the hidden column that numbers the changed rows. RETURNING sorts by it. It also links each changed row
 /// to the matching rows of the tables in FROM or USING.
@@ -26,6 +30,8 @@ pub(crate) struct ChangedRowsTable {
     pub(crate) schema: SchemaRef,
     pub(crate) batches: Vec<RecordBatch>,
     pub(crate) rows: usize,
+    /// The column names, if this is the result of an earlier step. Queries then read it like a view called `qualifier`.
+    pub(crate) result_names: Option<Vec<String>>,
 }
 
 impl ChangedRowsTable {
@@ -35,13 +41,37 @@ impl ChangedRowsTable {
         let star_columns = fields.len();
         fields.push(Field::new(ROW_NUMBER, DataType::Int64, false));
         let schema = Arc::new(Schema::new(fields));
-        Self { qualifier: qualifier.to_owned(), target: None, star_columns, schema, batches: Vec::new(), rows: 0 }
+        Self {
+            qualifier: qualifier.to_owned(),
+            target: None,
+            star_columns,
+            schema,
+            batches: Vec::new(),
+            rows: 0,
+            result_names: None,
+        }
     }
 
     /// Returns the internal table name under which RETURNING reads these rows. It differs from the stored table's name,
     /// so that subqueries can still read the stored table.
     pub(crate) fn name(&self) -> String {
-        format!("\u{1}{}", self.qualifier)
+        format!("\u{1}{}{}", self.qualifier, if self.result_names.is_some() { "\u{1}" } else { "" })
+    }
+
+    /// Builds the query that returns the result of an earlier step, with its names and in its order.
+    pub(crate) fn result_query(&self) -> ast::Query {
+        let mut select = build::select_star(vec![build::ident(&self.name())]);
+        let columns = self.schema.fields().iter().zip(self.result_names.iter().flatten());
+        select.projection =
+            columns.map(|(field, name)| build::aliased_item(build::column(field.name()), name)).collect();
+        ast::Query { order_by: self.order_by(), ..build::query(select) }
+    }
+
+    /// Returns the ORDER BY clause that keeps the order of the rows, if one is needed.
+    pub(crate) fn order_by(&self) -> Option<ast::OrderBy> {
+        let row_number = build::ordered(build::qualified(&self.qualifier, ROW_NUMBER), true);
+        (self.rows > 1)
+            .then(|| ast::OrderBy { kind: ast::OrderByKind::Expressions(vec![row_number]), interpolate: None })
     }
 
     /// Returns the number of columns, not counting [`ROW_NUMBER`].

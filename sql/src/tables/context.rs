@@ -134,6 +134,11 @@ impl PlanContext {
         self.changed_rows.iter().find(|table| name == [table.name()])
     }
 
+    /// Looks up the result of an earlier step of the statement, by its name in the WITH clause.
+    pub(crate) fn find_step_result(&self, name: &[String]) -> Option<&ChangedRowsTable> {
+        self.changed_rows.iter().find(|table| table.result_names.is_some() && name == [table.qualifier.as_str()])
+    }
+
     /// Returns the handle through which table names are looked up in vgroups: one that may read from followers if the
     /// session allows that, and `plane` otherwise.
     pub(crate) fn lookup_plane<'a>(&'a self, plane: &'a dyn DataPlane) -> &'a dyn DataPlane {

@@ -1,8 +1,6 @@
-//! Derives from WHERE the primary keys that a scan of a plain table can look up.
+//! Derives from WHERE the keys that a scan of a plain table can look up.
 //!
 //! The keys only narrow the scan. The predicates are still evaluated, so a list may have more keys than necessary.
-
-use std::sync::Arc;
 
 use datafusion::arrow::array::Array;
 use datafusion::arrow::datatypes::DataType as Arrow;
@@ -10,36 +8,44 @@ use datafusion::common::ScalarValue;
 use datafusion::logical_expr::expr::InList;
 use datafusion::logical_expr::{BinaryExpr, Expr, Operator};
 use model::schema::{Column, Relation};
-use model::{Precision, Value};
+use model::{ColumnId, Precision, Value};
 
 use super::filter::{as_boolean_test, bind_sample_values, column_under_cast, to_column_value};
+use crate::exec::scan::KeyList;
 use crate::functions::pg::any::in_set_values;
 
 /// The maximum number of keys in one lookup. With more, the table is scanned.
-pub(crate) const LOOKUP_KEYS_MAX: usize = 1024;
+const LOOKUP_KEYS_MAX: usize = 1024;
 /// The maximum length of a value in a lookup, in bytes. It bounds the size of the request.
 const VALUE_BYTES_MAX: usize = 1024;
 
-/// Keys to look up, each with one value per column of the primary key.
-pub(crate) type KeyList = Arc<[Vec<Value>]>;
-
-/// The value that each column of the primary key must have, or `None` if it may have any.
+/// The value that each column of a key must have, or `None` if it may have any.
 type KeyPattern = Vec<Option<Value>>;
 
-/// The primary key of a plain table.
-pub(crate) struct PrimaryKey<'a> {
+/// Columns by which rows of a plain table can be looked up.
+pub(crate) struct LookupKey<'a> {
     columns: Vec<&'a Column>,
     precision: Precision,
 }
 
-impl<'a> PrimaryKey<'a> {
-    /// Returns `None` unless `relation` is a plain table with a primary key.
-    pub(crate) fn new(relation: &'a Relation, precision: Precision) -> Option<Self> {
-        if relation.is_time_series() || relation.primary_key.is_empty() {
-            return None;
+impl<'a> LookupKey<'a> {
+    /// Returns `None` if `relation` lacks one of the columns.
+    pub(crate) fn new(relation: &'a Relation, columns: &[ColumnId], precision: Precision) -> Option<Self> {
+        Some(Self { columns: columns.iter().map(|id| relation.column_by_id(*id)).collect::<Option<_>>()?, precision })
+    }
+
+    /// Returns the keys of a plain table, the most selective first: unique indexes, other indexes and foreign keys, and
+    /// then the first column of each.
+    pub(super) fn list(relation: &'a Relation, precision: Precision) -> Vec<Self> {
+        if relation.is_time_series() {
+            return Vec::new();
         }
-        let columns = relation.primary_key.iter().map(|id| relation.columns.iter().find(|column| column.id == *id));
-        Some(Self { columns: columns.collect::<Option<_>>()?, precision })
+        let mut indexes = relation.all_indexes();
+        indexes.sort_by_key(|index| !index.unique);
+        let foreign = relation.foreign_keys().map(|key| key.columns.clone());
+        let keys: Vec<Vec<ColumnId>> = indexes.iter().filter_map(|index| index.columns()).chain(foreign).collect();
+        let prefixes = keys.iter().filter(|columns| columns.len() > 1).map(|columns| &columns[..1]);
+        keys.iter().map(Vec::as_slice).chain(prefixes).filter_map(|ids| Self::new(relation, ids, precision)).collect()
     }
 
     /// Returns whether `filter` limits a key column to a list of literals or parameters.
@@ -50,7 +56,8 @@ impl<'a> PrimaryKey<'a> {
     /// Returns the keys that a row can have if it satisfies all `filters`, or `None` if they cannot be listed.
     pub(super) fn extract_keys(&self, filters: &[Expr]) -> Option<KeyList> {
         let patterns = filters.iter().filter_map(|filter| self.patterns(filter)).reduce(intersect)?;
-        patterns.into_iter().map(|pattern| pattern.into_iter().collect::<Option<Vec<_>>>()).collect()
+        let keys = patterns.into_iter().map(|pattern| pattern.into_iter().collect::<Option<Vec<_>>>());
+        Some((self.columns.iter().map(|column| column.id).collect(), keys.collect::<Option<_>>()?))
     }
 
     /// Converts one value per key column to a key. Returns `None` if a value cannot be looked up.

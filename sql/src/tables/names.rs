@@ -97,6 +97,14 @@ impl ResolvedNames {
         self.tables.get(&(database.to_owned(), parts.to_vec()))
     }
 
+    /// Returns the plain tables that the statement reads, also through views.
+    pub(crate) fn plain_tables(&self) -> impl Iterator<Item = crate::locks::PlainTable> {
+        self.tables.values().filter_map(|found| match found {
+            ResolvedTable::Relation(database, relation) => crate::locks::PlainTable::new(database, relation),
+            _ => None,
+        })
+    }
+
     /// Returns whether the statement reads a system table that lists the columns of views.
     pub(crate) fn lists_columns(&self) -> bool {
         self.tables.values().any(|found| match found {
@@ -161,7 +169,8 @@ async fn try_resolve(
         views: Arc::default(),
     };
     let mut missing = BTreeSet::new();
-    let root = collect_references(query);
+    let mut root = collect_references(query);
+    root.tables.retain(|parts| context.find_step_result(parts).is_none());
     let mut views: HashMap<ScopedName, (String, ReferenceCounts)> = HashMap::new();
     let counts = root.counts.clone();
     let mut open = vec![(context.database.clone(), root)];

@@ -26,13 +26,13 @@ use model::write::Overlay;
 use model::{ColumnId, DataPlane, Precision, TimeRange, VgroupId};
 
 use super::filter::{ScanPredicate, classify};
-use super::keys::{KeyList, PrimaryKey};
+use super::keys::LookupKey;
 use super::layout::{LayoutCache, TableLayout};
 use crate::asynchronous::asynchronous;
 use crate::catalogs::latest_catalog;
 use crate::exec::end_rows::EndRows;
 use crate::exec::join_filter;
-use crate::exec::scan::{ScanTargets, VgroupScanExec};
+use crate::exec::scan::{KeyList, ScanTargets, VgroupScanExec};
 use crate::settings::Pushdown;
 
 /// A marker in a query's configuration that makes scans estimate their row counts. The estimates determine the side
@@ -404,8 +404,8 @@ impl RelationTable {
         let estimated = state.config().get_extension::<EstimateRows>().is_some();
         let estimate = match &chosen.keys {
             _ if !estimated => None,
-            Some(keys) => Some(keys.len()),
-            None => self.estimate_rows(&targets, chosen.range).await,
+            Some((columns, keys)) if *columns == self.relation.primary_key => Some(keys.len()),
+            _ => self.estimate_rows(&targets, chosen.range).await,
         };
         let mut keep: Vec<usize> = (0..wanted.len()).collect();
         let mut requests = Vec::new();
@@ -420,9 +420,8 @@ impl RelationTable {
                     end_rows.build_request(self.rows_request(&wanted, &chosen, None, series), pushdown);
                 keep = columns[..wanted.len()].to_vec();
                 requests.push((vgroup, ScanRequest::Aggregate(request)));
-            } else if let Some(keys) = chosen.keys.clone() {
+            } else if let Some((columns, keys)) = chosen.keys.clone() {
                 let rows = self.rows_request(&wanted, &chosen, limit, series);
-                let columns = self.relation.primary_key.clone();
                 requests.push((vgroup, ScanRequest::Keyed(KeyedRequest { rows, columns, keys })));
             } else {
                 requests.push((vgroup, ScanRequest::Rows(self.rows_request(&wanted, &chosen, limit, series))));
@@ -462,15 +461,15 @@ impl RelationTable {
         TimeRange { min: self.catalog.retention_cutoff(&self.database, self.relation.suid, now_ms), max: i64::MAX }
     }
 
-    /// Returns the primary key, if rows can be looked up by it.
-    fn primary_key(&self) -> Option<PrimaryKey<'_>> {
-        PrimaryKey::new(&self.relation, self.precision).filter(|_| self.use_keys)
+    /// Returns the keys by which rows can be looked up.
+    fn lookup_keys(&self) -> Vec<LookupKey<'_>> {
+        if self.use_keys { LookupKey::list(&self.relation, self.precision) } else { Vec::new() }
     }
 
     fn collect_restrictions(&self, filters: &[Expr], now_us: i64) -> ScanRestrictions {
         let names = self.single_table.clone().map(|name| vec![name]);
         let (bounds, conditions, tags) = (Vec::new(), Vec::new(), Vec::new());
-        let keys = self.primary_key().and_then(|key| key.extract_keys(filters));
+        let keys = self.lookup_keys().iter().find_map(|key| key.extract_keys(filters));
         let mut chosen =
             ScanRestrictions { range: self.retention_range(now_us), names, bounds, conditions, tags, keys };
         for filter in filters {
@@ -516,7 +515,7 @@ impl TableProvider for RelationTable {
             {
                 TableProviderFilterPushDown::Inexact
             }
-            _ if self.primary_key().is_some_and(|key| key.is_restricted_by(filter)) => {
+            _ if self.lookup_keys().iter().any(|key| key.is_restricted_by(filter)) => {
                 TableProviderFilterPushDown::Inexact
             }
             _ => TableProviderFilterPushDown::Unsupported,

@@ -10,6 +10,9 @@ use crate::visit::{Visit, Visitor, visit_expressions};
 /// Functions that change something outside their session.
 const WRITING_FUNCTIONS: [&str; 4] = ["nextval", "pg_cancel_backend", "pg_terminate_backend", "setval"];
 const SET_CONFIG: &str = "set_config";
+/// Functions that take an advisory lock for the session.
+const SESSION_LOCKS: [&str; 4] =
+    ["pg_advisory_lock", "pg_advisory_lock_shared", "pg_try_advisory_lock", "pg_try_advisory_lock_shared"];
 
 /// The side effects of a query.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -17,6 +20,8 @@ pub struct SideEffects {
     /// Whether the query contains a statement that writes, or calls a function that changes something outside the
     /// session.
     pub writes: bool,
+    /// Whether the query takes an advisory lock that outlasts its transaction.
+    pub locks_session: bool,
     /// The query's calls of `set_config`, except those known to be local to the transaction.
     pub settings: Vec<SetConfig>,
 }
@@ -51,10 +56,11 @@ pub fn side_effects(query: &Query) -> SideEffects {
         SetExpr::Select(select) => select.projection.iter().map_while(item_expr).collect(),
         _ => Vec::new(),
     };
-    let mut effects = SideEffects { writes: query.visit(&mut WriteFinder).is_break(), settings: Vec::new() };
+    let mut effects = SideEffects { writes: query.visit(&mut WriteFinder).is_break(), ..SideEffects::default() };
     let _ = visit_expressions(query, |expr| {
         if let Expr::Function(function) = expr {
             effects.writes |= WRITING_FUNCTIONS.iter().any(|name| is_named(function, name));
+            effects.locks_session |= SESSION_LOCKS.iter().any(|name| is_named(function, name));
             if is_named(function, SET_CONFIG) {
                 let given = arguments(function).unwrap_or_default();
                 let [name, is_local] =

@@ -3,6 +3,7 @@
 //!
 //! Options and similar values are stored in types defined here. Expressions remain in sqlparser's AST.
 
+mod compound;
 mod database;
 mod insert;
 mod modify;
@@ -15,9 +16,10 @@ use sqlparser::ast;
 
 use crate::kill::Target;
 use crate::pgvalue::CopyFormat;
+pub use compound::{CommonTable, CompoundStatement, LockTables};
 pub use database::DatabaseOption;
-pub use insert::{Insert, InsertRow, InsertSource, InsertTarget, Using};
-pub use modify::{Modification, RowAction, TargetTable};
+pub use insert::{ConflictTarget, Insert, InsertRow, InsertSource, InsertTarget, OnConflict, Using};
+pub use modify::{Merge, MergeAction, MergeClause, Modification, RowAction, TargetTable};
 pub use options::ParserOptions;
 pub use recovery::{BackupSchedule, ShowArchivedDdl};
 
@@ -78,6 +80,14 @@ pub enum Statement {
     Insert(Box<Insert>),
     /// UPDATE or DELETE.
     Modify(Box<Modification>),
+    /// MERGE.
+    Merge(Box<Merge>),
+    /// A statement with FOR UPDATE or FOR SHARE, or with WITH and a write.
+    Compound(Box<CompoundStatement>),
+    /// LOCK TABLE.
+    Lock(LockTables),
+    /// SET CONSTRAINTS: their names, or none for ALL, and whether they become deferred.
+    SetConstraints(Vec<String>, bool),
     /// COPY.
     Copy(Box<CopyStatement>),
     /// CREATE DATABASE.

@@ -122,7 +122,7 @@ pub(crate) fn version() -> String {
 fn server_functions() -> Vec<RowFunction> {
     let pretty = |_: &Call<'_>, args: &[Cell]| Ok(pretty_size(int(&args[0])?).into());
     let zero = |_: &Call<'_>, _: &[Cell]| Ok(Cell::Int(0));
-    let nothing = |_: &Call<'_>, _: &[Cell]| Ok(Cell::Null);
+
     vec![
         RowFunction::new("version", "", PgType::TEXT, |_, _| Ok(version().into())),
         RowFunction::new("server_version", "", PgType::TEXT, |_, _| Ok(env!("CARGO_PKG_VERSION").into())),
@@ -162,12 +162,6 @@ fn server_functions() -> Vec<RowFunction> {
             let name = text(&args[0])?.to_ascii_lowercase();
             Ok(if matches!(name.as_str(), "utf8" | "utf-8" | "unicode") { 6 } else { -1 }.into())
         }),
-        RowFunction::new("pg_advisory_unlock_all", "", PgType::VOID, nothing).non_strict(),
-        RowFunction::new("pg_advisory_lock", "i?i", PgType::VOID, nothing)
-            .aliased_as(&["pg_advisory_xact_lock"])
-            .non_strict(),
-        RowFunction::new("pg_advisory_unlock", "i?i", PgType::BOOL, |_, _| Ok(true.into()))
-            .aliased_as(&["pg_try_advisory_lock", "pg_try_advisory_xact_lock"]),
     ]
 }
 

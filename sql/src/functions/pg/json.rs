@@ -29,7 +29,7 @@ use super::batch_function::BatchFunction;
 use super::scalar::{Call, Cell, RowFunction, text};
 use crate::catalogs::relations::field;
 use crate::error::to_datafusion;
-pub(crate) use ordering::{jsonb_extreme, ordering_key};
+pub(crate) use ordering::{encode_key, jsonb_extreme, ordering_key};
 use syntax::pgtype::PgType;
 
 /// Returns the JSON access functions, including those of the submodules.

@@ -6,6 +6,7 @@
 //! Start reading at [`scalar::RowFunction`], which turns a row-wise function into a DataFusion function.
 
 mod acl;
+mod advisory;
 pub(crate) mod any;
 mod arrays;
 mod batch_function;
@@ -56,7 +57,7 @@ use datafusion::logical_expr::ScalarUDF;
 pub(crate) use dialect::{as_decimal, as_double};
 pub(crate) use format::{octet_length, to_nanosecond_timestamp};
 pub(crate) use infinity::difference;
-pub(crate) use json::{json_field, jsonb_extreme, ordering_key};
+pub(crate) use json::{encode_key as jsonb_ordering_key, json_field, jsonb_extreme, ordering_key};
 pub(crate) use jsonb::{jsonb_scalar, operators as json_operators};
 pub(crate) use lag_lead::varying_lag_lead;
 pub(crate) use math::{NORMALIZE_FLOAT, float_negation, float_normalizer, float_nullif};
@@ -96,6 +97,7 @@ fn all() -> Vec<ScalarUDF> {
         finalizers::functions(),
         series::functions(),
         sleep::functions(),
+        advisory::functions(),
         precision::functions(),
         text_casts::functions(),
         regexp::functions(),

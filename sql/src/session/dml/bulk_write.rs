@@ -11,6 +11,7 @@ use sqlparser::ast;
 
 use super::insert::InsertTables;
 use crate::session::Session;
+use crate::session::constraints::{CheckTime, check_new_rows};
 use crate::staging::{StagedRows, StagingBuffer};
 use syntax::insert::InsertBatch;
 use syntax::pgtype::PgType;
@@ -47,10 +48,17 @@ impl Session {
     }
 
     /// Checks the constraints on a statement's collected rows, and then writes them or adds them to the open
-    /// transaction. `replaced` is true for an UPDATE. Returns the row count, which for an UPDATE excludes rows that
+    /// transaction. `replaced` is true for an UPDATE, whose rows are checked already.
+    /// Returns the row count, which for an UPDATE excludes rows that
     /// were deleted in the meantime.
     pub(in crate::session) async fn write_staged(&mut self, mut whole: StagedRows, replaced: bool) -> Result<u64> {
-        let _claimed = self.check_staged_rows(&whole, replaced).await?;
+        if !replaced && whole.relations().any(|suid| self.is_plain_table(suid)) {
+            Box::pin(check_new_rows(self, whole.memory_batches(), Some(whole.read_spilled()))).await?;
+        }
+        self.partial_write_guards = None;
+        if !self.transaction.is_open() && self.locks.is_in_use() {
+            self.check_keys(CheckTime::Commit).await?;
+        }
         let mut twice = (!replaced && !whole.is_ordered()).then(|| self.duplicate_counter(whole.memory_batches()));
         if whole.is_in_memory() {
             let effective = self.write_checked(whole.take_memory_batches()).await?;
@@ -73,15 +81,19 @@ impl Session {
         Ok(effective)
     }
 
+    /// Returns whether a relation is a plain table, the only kind with constraints.
+    pub(super) fn is_plain_table(&self, suid: model::Suid) -> bool {
+        self.plane().catalog().relation(suid).is_some_and(|(_, relation)| !relation.is_time_series())
+    }
+
     /// Adds a detail to `error` that reports how many rows were written before it.
     fn partial_write_error(&self, error: model::Error, written: u64, rows: u64) -> model::Error {
         if self.transaction.is_open() {
             return error;
         }
-        let before = error.fields().detail.clone().map_or_else(String::new, |detail| format!("{detail}. "));
-        error.with_detail(format!(
-            "{before}Large statements are written in groups: {written} of {rows} rows were written before \
-                 the error"
+        let error = if written > 0 { error.after_partial_write() } else { error };
+        error.add_detail(&format!(
+            "Large statements are written in groups: {written} of {rows} rows were written before the error"
         ))
     }
 

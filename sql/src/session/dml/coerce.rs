@@ -252,7 +252,7 @@ fn check_length(values: &ArrayRef, column: &Column) -> Result<()> {
 /// # Errors
 ///
 /// `InternalError` if the array's type is not a column type.
-pub(super) fn value_at(values: &ArrayRef, row: usize) -> Result<Value> {
+pub(in crate::session) fn value_at(values: &ArrayRef, row: usize) -> Result<Value> {
     if values.is_null(row) {
         return Ok(Value::Null);
     }

@@ -88,7 +88,7 @@ impl Session {
 
     /// Evaluates a column's default for `rows` rows. A constant is evaluated once, and any other expression once per
     /// row.
-    async fn evaluate_default(
+    pub(super) async fn evaluate_default(
         &self,
         database: &Database,
         relation: &Relation,

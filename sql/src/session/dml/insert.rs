@@ -11,7 +11,9 @@ use model::fast_hash::FastMap;
 use model::{DataType, Precision, Result, Value, error, fail};
 use sqlparser::ast::{self, Expr};
 
+use super::upsert;
 use crate::compat;
+use crate::session::constraints::check_new_rows;
 use crate::session::resolve::{self, TableOrView};
 use crate::session::{Outcome, Parameter, Session};
 use crate::staging::TimeOrderTracker;
@@ -75,6 +77,9 @@ impl Session {
             return Err(model::Error::internal("an INSERT without a dollar sign unexpectedly has parameters"));
         }
         let inserted = match &prepared.parsed.statement {
+            Statement::Compound(statement) => {
+                super::compound::run(self, statement, &BoundParameters { values: &[], types: &[] }).await
+            }
             Statement::InsertValues => self.parse_and_insert(&prepared.parsed.text).await,
             Statement::Insert(insert) => {
                 self.insert(Insert::clone(insert), &BoundParameters { values: &[], types: &prepared.parameters }).await
@@ -216,11 +221,18 @@ impl Session {
         let names: Vec<TableName> = table_names(&insert);
         let tables = self.resolve_insert_tables(&names).await?;
         self.resolve_nextval(&mut insert, &tables).await?;
+        let has_conflict_clause = upsert::is_needed(&insert, &tables);
         if let [target] = insert.targets.as_slice()
             && let InsertSource::Query(query) = &target.source
         {
             let values = self.parameter_values(bound)?;
             let whole = self.stage_query(target, &tables, query, values, bound.types).await?;
+            if has_conflict_clause {
+                let reserved = self.engine.memory().query_reservation("the rows of ON CONFLICT");
+                let batches = super::inserted_rows::load_staged_rows(&whole, &reserved).await?;
+                drop(whole);
+                return upsert::run(self, &insert, batches, bound).await;
+            }
             let rows = whole.rows();
             let returned = Box::pin(self.return_staged_rows(&insert, &whole, bound)).await?;
             self.write_staged(whole, false).await?;
@@ -240,12 +252,15 @@ impl Session {
         };
         let reading = self.literal_context();
         let batches = insert::from_ast(&insert, &tables, &reading, &mut evaluate)?;
-        if insert.returning.is_empty() {
-            return self.write_rows(batches).await;
-        }
         let batches = self.fill_all_defaults(batches).await?;
+        if has_conflict_clause {
+            return upsert::run(self, &insert, batches, bound).await;
+        }
+        if insert.returning.is_empty() {
+            return self.write_complete_rows(batches).await;
+        }
         let returned = Box::pin(self.return_inserted_rows(&insert, &batches, bound)).await?;
-        self.write_rows(batches).await?;
+        self.write_complete_rows(batches).await?;
         Ok(Outcome::Rows(returned))
     }
 
@@ -275,12 +290,16 @@ impl Session {
         Ok(())
     }
 
-    /// Resolves the tables of an INSERT. A table that does not exist is left out, because USING may create it.
+    /// Resolves the tables of an INSERT and locks the plain ones. A table that does not exist is left out, because USING
+    /// may create it.
     pub(super) async fn resolve_insert_tables(&self, names: &[TableName]) -> Result<InsertTables> {
         let found = resolve::tables(self.plane(), &self.database, names).await?;
         let mut tables = InsertTables::default();
         for (name, found) in names.iter().zip(found) {
-            let Some(found) = found else { continue };
+            let Some(mut found) = found else { continue };
+            if found.plain_table().is_some() {
+                found = Box::pin(self.lock_by_name(name, model::lock::LockMode::Intent, true)).await?;
+            }
             let TableOrView::Table(table) = found.object else {
                 return Err(error!(WrongObjectType, "cannot insert into view \"{}\"", name.name).at(name.position));
             };
@@ -318,6 +337,12 @@ impl Session {
 
     /// Writes or buffers the rows of one statement.
     pub(super) async fn write_rows(&mut self, batches: Vec<InsertBatch>) -> Result<Outcome> {
+        let batches = self.fill_all_defaults(batches).await?;
+        self.write_complete_rows(batches).await
+    }
+
+    /// Checks the constraints of rows that have their defaults, and then writes or buffers them.
+    pub(super) async fn write_complete_rows(&mut self, batches: Vec<InsertBatch>) -> Result<Outcome> {
         let rows: usize = batches.iter().map(|batch| batch.rows.rows()).sum();
         let replaced =
             TimeOrderTracker::from_batches(&batches).may_have_duplicates().then(|| self.duplicate_counter(&batches));
@@ -326,10 +351,10 @@ impl Session {
         Ok(Outcome::Command(format!("INSERT 0 {rows}")))
     }
 
-    /// Fills in defaults, checks constraints, and then writes or buffers the batches.
-    pub(super) async fn write_batches(&mut self, batches: Vec<InsertBatch>) -> Result<()> {
-        let batches = self.fill_all_defaults(batches).await?;
-        let _claimed = self.check_batches(&batches).await?;
+    async fn write_batches(&mut self, batches: Vec<InsertBatch>) -> Result<()> {
+        if batches.iter().any(|batch| self.is_plain_table(batch.rows.suid)) {
+            Box::pin(check_new_rows(self, &batches, None)).await?;
+        }
         self.write_checked(batches).await.map(drop)
     }
 
@@ -355,8 +380,7 @@ impl Session {
             let mut select = self.internal_select("SELECT 1")?;
             let mut items = Vec::with_capacity(some.len());
             for expr in some {
-                let expr = self.inline_parameters(Some((*expr).clone()), bound)?;
-                items.extend(expr.map(ast::SelectItem::UnnamedExpr));
+                items.push(ast::SelectItem::UnnamedExpr(self.inline_parameters((*expr).clone(), bound)?));
             }
             select.projection = items;
             let batches = self.run_internal(select, Vec::new()).await?;
@@ -519,7 +543,7 @@ fn is_literal(expr: &Expr) -> bool {
 }
 
 /// Returns `n` if `expr` is the parameter `$n`.
-fn parameter_number(expr: &Expr) -> Option<usize> {
+pub(super) fn parameter_number(expr: &Expr) -> Option<usize> {
     let Expr::Value(value) = expr else { return None };
     let ast::Value::Placeholder(name) = &value.value else { return None };
     name.strip_prefix('$')?.parse().ok()
@@ -535,10 +559,6 @@ fn table_names(insert: &Insert) -> Vec<TableName> {
 }
 
 fn reject_unsupported_clauses(insert: &Insert) -> Result<()> {
-    if insert.on_conflict.is_some() {
-        return Err(error!(FeatureNotSupported, "INSERT … ON CONFLICT is not supported")
-            .with_hint("In a time series, a row with an existing timestamp updates the old row without ON CONFLICT."));
-    }
     for target in &insert.targets {
         if let InsertSource::File(_) = target.source {
             return Err(error!(

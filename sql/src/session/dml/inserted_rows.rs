@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use datafusion::arrow::array::{ArrayRef, BooleanArray, RecordBatch, new_null_array};
 use datafusion::arrow::compute::{filter_record_batch, interleave_record_batch};
+use datafusion::execution::memory_pool::MemoryReservation;
 use futures::TryStreamExt;
 use model::schema::{Column, Relation};
 use model::write::{Change, Keys, RowBatch};
@@ -12,10 +13,11 @@ use model::{Error, Precision, Result, TimeRange, error};
 use sqlparser::ast::{self, BinaryOperator, Expr, SelectItem};
 
 use super::insert::BoundParameters;
-use super::returning::{Returning, reserve, stored_column_names};
+use super::returning::{Returning, reserve};
 use crate::session::execute::Description;
 use crate::session::internal_queries::{to_strings, to_ticks};
 use crate::session::resolve::{self, ResolvedObject};
+use crate::session::row_query::stored_column_names;
 use crate::session::{Rows, Session};
 use crate::staging::StagedRows;
 use syntax::build;
@@ -33,6 +35,10 @@ impl Session {
         insert: &Insert,
         parameters: Vec<PgType>,
     ) -> Result<Description> {
+        let parameters = match &insert.on_conflict {
+            Some(clause) => Box::pin(super::upsert::describe(self, insert, clause, parameters)).await?,
+            None => parameters,
+        };
         if insert.returning.is_empty() {
             return Ok((parameters, None));
         }
@@ -51,11 +57,7 @@ impl Session {
             return Ok(None);
         }
         let reserved = self.engine.memory().query_reservation("the rows of RETURNING");
-        let (mut batches, mut spilled) = (staged.memory_batches().to_vec(), staged.read_spilled());
-        while let Some(group) = spilled.next().await? {
-            reserve(&reserved, group.iter().map(|batch| batch.rows.bytes()).sum())?;
-            batches.extend(group);
-        }
+        let batches = load_staged_rows(staged, &reserved).await?;
         self.return_inserted_rows(insert, &batches, bound).await.map(Some)
     }
 
@@ -85,7 +87,10 @@ impl Session {
 
 /// Returns the table of an INSERT and its RETURNING clause. With USING that is the super table, because the child table
 /// may not exist yet.
-async fn resolve_returning<'a>(session: &Session, insert: &'a Insert) -> Result<(ResolvedObject, Returning<'a>)> {
+pub(super) async fn resolve_returning<'a>(
+    session: &Session,
+    insert: &'a Insert,
+) -> Result<(ResolvedObject, Returning<'a>)> {
     let target = &insert.targets[0];
     let name = target.using.as_ref().map_or(&target.table, |using| &using.stable);
     let table = resolve::table(session.plane(), &session.database, name).await?;
@@ -180,4 +185,14 @@ fn covering_query(database: &str, relation: &Relation, batches: &[&RowBatch]) ->
 fn concurrent_change(relation: &Relation) -> Error {
     error!(SerializationFailure, "table \"{}\" was dropped or altered during the INSERT", relation.name)
         .with_hint("Nothing was written. Run the statement again.")
+}
+
+/// Reads all staged rows into memory.
+pub(super) async fn load_staged_rows(staged: &StagedRows, reserved: &MemoryReservation) -> Result<Vec<InsertBatch>> {
+    let (mut batches, mut spilled) = (staged.memory_batches().to_vec(), staged.read_spilled());
+    while let Some(group) = spilled.next().await? {
+        reserve(reserved, group.iter().map(|batch| batch.rows.bytes()).sum())?;
+        batches.extend(group);
+    }
+    Ok(batches)
 }

@@ -1,17 +1,21 @@
-//! Statements that write rows (INSERT, UPDATE, DELETE), with the defaults, conversions and constraints that apply to
-//! them.
+//! Statements that write rows (INSERT, UPDATE, DELETE, MERGE), with the defaults and conversions that apply to them.
 
 mod bulk_write;
-mod coerce;
-mod constraints;
+pub(super) mod cascade;
+pub(super) mod coerce;
+pub(super) mod compound;
 mod defaults;
 mod duplicates;
 pub(super) mod insert;
 mod inserted_rows;
+mod locking_query;
+pub(super) mod merge;
 mod modify;
 mod query_rows;
 mod range_delete;
 mod returning;
+mod row_editor;
+mod row_locker;
 pub(super) mod serial;
 mod target_query;
-pub(super) mod unique;
+mod upsert;

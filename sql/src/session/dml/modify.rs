@@ -8,14 +8,18 @@ use datafusion::arrow::array::{BooleanArray, RecordBatch};
 use datafusion::arrow::compute::filter_record_batch;
 use datafusion::execution::memory_pool::MemoryReservation;
 use futures::TryStreamExt;
+use model::lock::LockMode;
 use model::write::{Change, Keys, RowBatch, TableRef, WriteBatch, WriteColumn};
 use model::{Result, error};
 
 use super::insert::BoundParameters;
 use super::returning::Returning;
-use super::target_query::TargetQuery;
+use super::row_editor::RowEditor;
+use super::row_locker::RowLocker;
+use super::target_query::{TargetQuery, assigned_columns, assigned_values};
 use crate::error::from_datafusion;
 use crate::plan::PlannedQuery;
+use crate::session::constraints::rows::row_values;
 use crate::session::internal_queries::{to_strings, to_ticks};
 use crate::session::plan_cache::reuse::PlanCell;
 use crate::session::{Outcome, Session};
@@ -28,7 +32,7 @@ use syntax::statement::{Modification, RowAction};
 const KEYS_MAX: usize = 10_000_000;
 /// The bytes that a DELETE reserves for each row that it lists individually. They cover the row's key and table index,
 /// with copies for the log entry and the row locks.
-const DELETE_BYTES: usize = 32;
+pub(super) const DELETE_BYTES: usize = 32;
 /// The bytes of memory reserved for each entry of `RowChanges::seen`.
 const SEEN_BYTES: usize = 40;
 
@@ -40,17 +44,30 @@ impl Session {
         bound: &BoundParameters<'_>,
         cell: &PlanCell,
     ) -> Result<Outcome> {
-        let (target, command) = (TargetQuery::build(self, statement).await?, statement.command());
+        let empties_table = self.is_simple_delete(statement) && statement.condition.is_none();
+        let mode = if empties_table { LockMode::Exclusive } else { LockMode::Intent };
+        let table = self.lock_by_name(&statement.table.name, mode, true).await?;
+        let (target, command) = (TargetQuery::build(self, statement, table)?, statement.command());
         let mut planned = self.reuse_or_plan(cell, &target.query, target.context(self), bound.types).await?;
         if let Some(rows) = self.try_range_delete(&target, &planned, bound).await? {
             return Ok(Outcome::Command(format!("{command} {rows}")));
         }
         let engine = Arc::clone(&self.engine);
         let mut lock = engine.row_locks.optimistic_lock(target.relation.suid);
+        let mut locker = match target.table.plain_table() {
+            Some(table) => Some(RowLocker::new(self, table).await?),
+            None => None,
+        };
         let mut changes = loop {
-            lock.begin_read();
-            let mut changes = RowChanges::collect(self, &target, &planned, bound).await?;
-            if self.transaction.is_open() || lock.lock_and_validate(changes.keys_to_lock()).await {
+            if locker.is_none() {
+                lock.begin_read();
+            }
+            let mut changes = RowChanges::collect(self, &target, &planned, bound, locker.as_mut()).await?;
+            let is_current = match &mut locker {
+                Some(locker) => locker.confirm(self).await?,
+                None => self.transaction.is_open() || lock.lock_and_validate(changes.keys_to_lock()).await,
+            };
+            if is_current {
                 break changes;
             }
             // Plan again, because the parts that a plan computes only once would be based on the old rows.
@@ -72,7 +89,9 @@ impl Session {
 /// The rows that an UPDATE or DELETE is about to change, with any new values. They are collected again on each retry.
 struct RowChanges<'a> {
     target: &'a TargetQuery<'a>,
-    /// The row id or timestamp of each changed row.
+    /// The changes to a plain table. The next two fields and `updated` are for time series.
+    editor: Option<RowEditor>,
+    /// The timestamp of each changed row.
     keys: Vec<i64>,
     /// For DELETE, the table of each row, as its number in `tables`.
     ordinals: Vec<u32>,
@@ -93,6 +112,7 @@ impl<'a> RowChanges<'a> {
         target: &'a TargetQuery<'a>,
         planned: &PlannedQuery,
         bound: &BoundParameters<'_>,
+        mut locker: Option<&mut RowLocker>,
     ) -> Result<Self> {
         let purpose = match target.statement.action {
             RowAction::Update(_) => "the rows to update",
@@ -100,6 +120,10 @@ impl<'a> RowChanges<'a> {
         };
         let mut changes = Self {
             target,
+            editor: target
+                .table
+                .plain_table()
+                .map(|table| RowEditor::new(session, table, assigned_columns(&target.assignments))),
             keys: Vec::new(),
             ordinals: Vec::new(),
             tables: TableNumbers::default(),
@@ -110,9 +134,13 @@ impl<'a> RowChanges<'a> {
         };
         let (_, mut batches) = session.engine.planner.execute(planned, session.parameter_values(bound)?).await?;
         while let Some(batch) = batches.try_next().await? {
-            let batch = changes.remove_repeated_rows(batch)?;
+            let mut batch = changes.remove_repeated_rows(batch)?;
+            if let Some(locker) = &mut locker {
+                batch = locker.admit(&batch, 0)?;
+            }
             match target.statement.action {
                 _ if batch.num_rows() == 0 => {}
+                _ if changes.editor.is_some() => changes.add_plain_rows(session, &batch).await?,
                 RowAction::Update(_) => changes.add_updates(session, &batch).await?,
                 RowAction::Delete => changes.add_deletes(&batch)?,
             }
@@ -133,6 +161,16 @@ impl<'a> RowChanges<'a> {
         filter_record_batch(&batch, &is_first).map_err(model::Error::internal)
     }
 
+    async fn add_plain_rows(&mut self, session: &Session, batch: &RecordBatch) -> Result<()> {
+        let Some(editor) = &mut self.editor else { return Ok(()) };
+        let (values, others) = batch.columns()[1..].split_at(self.target.assignments.len());
+        let old = editor.table().rows_from_query(session, batch.column(0), others)?;
+        let assigned = assigned_values(session, &self.target.assignments, values, editor.table().precision())?;
+        let rows = editor.change(session, &old, &assigned).await?;
+        let Some(returning) = &mut self.returning else { return Ok(()) };
+        returning.push(&[row_values(&rows), &others[self.target.relation.columns.len()..]].concat())
+    }
+
     fn add_deletes(&mut self, batch: &RecordBatch) -> Result<()> {
         self.reserved.try_grow(batch.num_rows() * DELETE_BYTES).map_err(from_datafusion)?;
         self.keys.extend_from_slice(to_ticks(batch.column(0))?.values());
@@ -146,11 +184,8 @@ impl<'a> RowChanges<'a> {
         self.reserved.try_grow(batch.num_rows() * size_of::<i64>()).map_err(from_datafusion)?;
         let keys = to_ticks(batch.column(0))?.values().to_vec();
         self.keys.extend_from_slice(&keys);
-        let mut columns = Vec::with_capacity(assignments.len());
-        for ((column, _), values) in assignments.iter().zip(&batch.columns()[self.target.key_columns()..]) {
-            let values = session.coerce_to_column(values, column, table.database.options.precision)?;
-            columns.push(WriteColumn { id: column.id, data_type: column.data_type, values, absent: None });
-        }
+        let values = &batch.columns()[self.target.key_columns()..];
+        let columns = assigned_values(session, assignments, values, table.database.options.precision)?;
         self.add_returned_rows(batch, &columns)?;
         let mut tables = TableNumbers::default();
         let ordinals = tables.number_rows(self.target, batch)?;
@@ -182,7 +217,7 @@ impl<'a> RowChanges<'a> {
         let mut keys = match self.target.statement.action {
             RowAction::Update(_) => std::mem::take(&mut self.keys),
             // A time series is locked only so that two statements do not return the same deleted row.
-            RowAction::Delete if self.target.relation.is_time_series() && self.returning.is_none() => Vec::new(),
+            RowAction::Delete if self.returning.is_none() => Vec::new(),
             RowAction::Delete => self.keys.clone(),
         };
         keys.sort_unstable();
@@ -193,6 +228,9 @@ impl<'a> RowChanges<'a> {
 
     /// Writes the changes, or buffers them in a transaction. Returns the number of rows.
     async fn write(self, session: &mut Session) -> Result<u64> {
+        if let Some(editor) = self.editor {
+            return editor.write(session).await;
+        }
         let Self { target, keys, ordinals, tables, updated, reserved: _reserved, .. } = self;
         match target.statement.action {
             RowAction::Update(_) => session.write_staged(updated.finish().await?, true).await,
@@ -231,7 +269,7 @@ impl TableNumbers {
     }
 }
 
-fn check_count(rows: usize) -> Result<()> {
+pub(super) fn check_count(rows: usize) -> Result<()> {
     if rows > KEYS_MAX {
         return Err(error!(OutOfMemory, "a DELETE with this condition can remove at most {KEYS_MAX} rows").with_hint(
             "Split the statement by time. A DELETE whose condition uses only a time range and tags has no \

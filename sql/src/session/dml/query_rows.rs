@@ -6,7 +6,7 @@ use datafusion::arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
 use datafusion::arrow::datatypes::Int64Type;
 use model::schema::{Column, Relation, RelationKind, Table};
 use model::write::{Keys, RowBatch, TableRef, WriteColumn};
-use model::{ColumnId, Result, Value, error, fail};
+use model::{ColumnId, Precision, Result, Value, error, fail};
 
 use super::insert::InsertTables;
 use crate::session::{Session, resolve};
@@ -23,6 +23,16 @@ enum Destination<'a> {
 }
 
 impl Session {
+    /// Converts an array to the type of `column`. Ranges and lengths are checked, and nothing is truncated.
+    pub(in crate::session) fn coerce_to_column(
+        &self,
+        values: &ArrayRef,
+        column: &Column,
+        precision: Precision,
+    ) -> Result<ArrayRef> {
+        super::coerce::coerce(values, column, precision, &self.literal_context())
+    }
+
     /// Converts `batches` into rows for the table of `target`.
     pub(super) fn convert_query_rows(
         &self,

@@ -15,6 +15,12 @@ use syntax::build;
 use syntax::statement::{Modification, RowAction, TargetTable};
 
 impl Session {
+    /// Returns whether a statement is a DELETE that involves no other tables and returns nothing.
+    pub(super) fn is_simple_delete(&self, statement: &Modification) -> bool {
+        let is_alone = statement.sources.is_empty() && !self.steps.is_running();
+        matches!(statement.action, RowAction::Delete) && is_alone && statement.returning.is_empty()
+    }
+
     /// Runs a DELETE as a range delete and returns the number of rows. Returns `None`, without any effect, if the
     /// statement needs to read its rows.
     pub(super) async fn try_range_delete(
@@ -23,11 +29,13 @@ impl Session {
         planned: &PlannedQuery,
         bound: &BoundParameters<'_>,
     ) -> Result<Option<u64>> {
-        let Modification { table, action, sources, condition, returning } = target.statement;
-        let is_simple = matches!(action, RowAction::Delete) && sources.is_empty() && returning.is_empty();
-        if !is_simple || (condition.is_some() && !target.relation.is_time_series()) {
+        let Modification { table, condition, .. } = target.statement;
+        let is_referenced = || !target.table.database.references_to(&target.relation).is_empty();
+        let needs_rows = !target.relation.is_time_series() && (condition.is_some() || is_referenced());
+        if needs_rows || !self.is_simple_delete(target.statement) {
             return Ok(None);
         }
+        self.lock_table_exclusive(&target.relation).await?;
         let values = self.parameter_values(bound)?;
         let Some((tables, range)) = self.engine.planner.plan_range_delete(planned, values).await? else {
             return Ok(None);

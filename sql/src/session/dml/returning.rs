@@ -3,25 +3,23 @@
 //! It is evaluated completely before the write. An error in it therefore changes nothing, and its subqueries see the
 //! tables as they were before the statement. The client receives the rows only after the write has succeeded.
 
-use std::sync::Arc;
-
 use datafusion::arrow::array::ArrayRef;
-use datafusion::arrow::datatypes::{Field, FieldRef};
+use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::execution::memory_pool::MemoryReservation;
 use datafusion::logical_expr::LogicalPlan;
 use futures::{StreamExt, TryStreamExt};
 use model::scan::cell_bytes;
 use model::schema::{Relation, Table};
-use model::{Precision, Result, error, fail};
-use sqlparser::ast::{self, BinaryOperator, SelectItem};
+use model::{Result, error, fail};
+use sqlparser::ast::SelectItem;
 
 use super::insert::BoundParameters;
 use crate::plan::PlannedQuery;
 use crate::session::execute::Description;
 use crate::session::resolve::{ResolvedObject, TableOrView};
+use crate::session::row_query::{RowQuery, empty_table_like};
 use crate::session::{Rows, Session};
-use crate::tables::changed_rows::{ChangedRowsTable, ROW_NUMBER};
-use syntax::build;
+use crate::tables::changed_rows::ChangedRowsTable;
 use syntax::pgtype::{OutputColumn, PG_OID, PG_TYPMOD, PgType};
 
 /// The name prefix of a separator column. The query of an UPDATE or DELETE returns one separator before the columns of
@@ -32,8 +30,7 @@ pub(super) const SEPARATOR: &str = "#columns of ";
 pub(super) struct Returning<'a> {
     items: &'a [SelectItem],
     /// The written table, followed by those of FROM or USING. Each has one row for each changed row.
-    tables: Vec<ChangedRowsTable>,
-    precision: Precision,
+    query: RowQuery,
     reserved: MemoryReservation,
 }
 
@@ -47,15 +44,9 @@ impl<'a> Returning<'a> {
         table: &ResolvedObject,
     ) -> Result<Self> {
         let (relation, precision) = (table.relation()?, table.database.options.precision);
-        let layout = session.engine.planner.layouts().get_or_build(relation, precision);
-        let fields = layout.schema.fields().iter().take(stored_column_names(relation).count());
-        let rows = ChangedRowsTable {
-            target: Some((table.database.name.clone(), Arc::clone(relation))),
-            star_columns: relation.columns.len() + relation.tags.len(),
-            ..ChangedRowsTable::new(qualifier, fields.map(|field| Field::clone(field)))
-        };
+        let rows = empty_table_like(session, &table.database, relation, qualifier);
         let reserved = session.engine.memory().query_reservation("the rows of RETURNING");
-        let mut returning = Self { items, tables: vec![rows], precision, reserved };
+        let mut returning = Self { items, query: RowQuery { tables: vec![rows], precision }, reserved };
         if matches!(table.object, TableOrView::Table(Table::Child(_))) {
             returning.hide_tags(relation);
         }
@@ -64,21 +55,17 @@ impl<'a> Returning<'a> {
 
     /// Leaves the tags out of `*`, as a query on a child table does.
     pub(super) fn hide_tags(&mut self, relation: &Relation) {
-        self.tables[0].star_columns = relation.columns.len();
+        self.query.tables[0].star_columns = relation.columns.len();
     }
 
     /// Lets RETURNING read the tables of `UPDATE … FROM` or `DELETE … USING`. Their columns are taken from the output
     /// of `planned`, where a [`SEPARATOR`] column marks the start of each table.
     pub(super) fn add_sources(&mut self, planned: &PlannedQuery) {
         let outputs: Vec<_> = planned.columns.iter().zip(planned.plan.schema().fields()).collect();
-        let field = |(column, field): &(&OutputColumn, &FieldRef)| {
-            let metadata = [(PG_OID, column.pg_type.oid.to_string()), (PG_TYPMOD, column.typmod.to_string())];
-            let metadata = metadata.map(|(key, value)| (key.to_owned(), value));
-            Field::new(&column.name, field.data_type().clone(), true).with_metadata(metadata.into())
-        };
+        let field = |(column, field): &(&OutputColumn, &FieldRef)| typed_field(column, field.data_type());
         for group in outputs.chunk_by(|_, (next, _)| !next.name.starts_with(SEPARATOR)) {
             if let Some(qualifier) = group[0].0.name.strip_prefix(SEPARATOR) {
-                self.tables.push(ChangedRowsTable::new(qualifier, group[1..].iter().map(field)));
+                self.query.tables.push(ChangedRowsTable::new(qualifier, group[1..].iter().map(field)));
             }
         }
     }
@@ -87,7 +74,7 @@ impl<'a> Returning<'a> {
     /// [`stored_column_names`]. Each table of FROM or USING follows, preceded by a [`SEPARATOR`] column.
     pub(super) fn push(&mut self, values: &[ArrayRef]) -> Result<()> {
         let (rows, mut start) = (values.first().map_or(0, |first| first.len()), 0);
-        for table in &mut self.tables {
+        for table in &mut self.query.tables {
             let end = start + table.width();
             reserve(&self.reserved, table.push(&values[start..end], rows)?)?;
             start = end + 1;
@@ -103,7 +90,7 @@ impl<'a> Returning<'a> {
         Ok((planned.parameters, Some(planned.columns)))
     }
 
-    /// Computes the whole result. Its memory stays reserved until the client has read it.
+    /// Computes the whole result, in the order of the rows, because ORMs match returned ids to objects by position.
     pub(super) async fn evaluate(
         self,
         session: &Session,
@@ -111,51 +98,22 @@ impl<'a> Returning<'a> {
         tag: &'static str,
     ) -> Result<Rows> {
         let planned = self.plan(session, bound.types).await?;
-        let mut rows = session.run_planned(&planned, session.parameter_values(bound)?).await?;
-        let (mut batches, reserved) = (Vec::new(), self.reserved.new_empty());
-        while let Some(batch) = rows.stream.try_next().await? {
-            reserve(&reserved, cell_bytes(&batch))?;
-            batches.push(batch);
-        }
-        let stream = futures::stream::iter(batches).inspect(move |batch| reserved.shrink(cell_bytes(batch)));
-        Ok(Rows { stream: stream.map(Ok).boxed(), tag, ..rows })
+        let rows = session.run_planned(&planned, session.parameter_values(bound)?).await?;
+        buffer_rows(Rows { tag, ..rows }, self.reserved.new_empty()).await
     }
 
     async fn plan(&self, session: &Session, parameters: &[PgType]) -> Result<PlannedQuery> {
-        let row_number = |table: &ChangedRowsTable| build::qualified(&table.qualifier, ROW_NUMBER);
-        let (target, mut select) = (&self.tables[0], build::empty_select());
-        select.projection = self.items.to_vec();
-        for table in &self.tables {
-            let name = vec![build::ident(&table.name())].into();
-            select.from.extend(build::from(build::table(name, Some(build::alias(&table.qualifier)))));
-        }
-        let is_partner = |source| build::binary(row_number(target), BinaryOperator::Eq, row_number(source));
-        select.selection = build::all_of(self.tables[1..].iter().map(is_partner).collect());
-        let mut query = build::query(select);
-        // ORMs match the returned ids to their objects by position.
-        if target.rows > 1 {
-            let kind = ast::OrderByKind::Expressions(vec![build::ordered(row_number(target), true)]);
-            query.order_by = Some(ast::OrderBy { kind, interpolate: None });
-        }
-        let mut context = session.plan_context().with_precision(Some(self.precision));
-        Arc::make_mut(&mut context).changed_rows.clone_from(&self.tables);
         let types: Vec<_> = parameters.iter().copied().map(Some).collect();
-        session.engine.planner.plan_query(&query, context, &types).await
+        self.query.plan(session, self.items.to_vec(), None, session.plan_context(), &types).await
     }
 }
 
-/// Returns the names of the values that RETURNING can read from a written row: its columns, its tags and `tbname`.
-pub(super) fn stored_column_names(relation: &Relation) -> impl Iterator<Item = &str> {
-    let names = relation.columns.iter().chain(&relation.tags).map(|column| column.name.as_str());
-    names.chain(relation.is_time_series().then_some("tbname"))
-}
-
-/// Reserves memory for rows that RETURNING needs. Fails with 53200 if there is not enough.
+/// Reserves memory for rows that a statement must keep until it writes. Fails with 53200 if there is not enough.
 pub(super) fn reserve(reserved: &MemoryReservation, bytes: usize) -> Result<()> {
     reserved.try_grow(bytes).map_err(|cause| {
-        error!(OutOfMemory, "not enough memory for the rows of RETURNING, so nothing was written")
+        error!(OutOfMemory, "not enough memory for {}, so nothing was written", reserved.consumer().name())
             .with_detail(cause.strip_backtrace())
-            .with_hint("Change fewer rows in each statement, or leave out RETURNING.")
+            .with_hint("Change fewer rows in each statement.")
     })
 }
 
@@ -167,4 +125,22 @@ fn check_one_result_per_row(plan: &LogicalPlan) -> Result<()> {
         LogicalPlan::Unnest(_) => fail!(FeatureNotSupported, "set-returning functions are not allowed in RETURNING"),
         _ => plan.inputs().into_iter().try_for_each(check_one_result_per_row),
     }
+}
+
+/// Returns the field of an in-memory table that has the name and the PostgreSQL type of a result column.
+pub(super) fn typed_field(column: &OutputColumn, data_type: &DataType) -> Field {
+    let metadata = [(PG_OID, column.pg_type.oid.to_string()), (PG_TYPMOD, column.typmod.to_string())];
+    let metadata = metadata.map(|(key, value)| (key.to_owned(), value));
+    Field::new(&column.name, data_type.clone(), true).with_metadata(metadata.into())
+}
+
+/// Computes a whole result now. Its memory stays reserved until the client has read it.
+pub(super) async fn buffer_rows(mut rows: Rows, reserved: MemoryReservation) -> Result<Rows> {
+    let mut batches = Vec::new();
+    while let Some(batch) = rows.stream.try_next().await? {
+        reserve(&reserved, cell_bytes(&batch))?;
+        batches.push(batch);
+    }
+    let stream = futures::stream::iter(batches).inspect(move |batch| reserved.shrink(cell_bytes(batch)));
+    Ok(Rows { stream: stream.map(Ok).boxed(), ..rows })
 }

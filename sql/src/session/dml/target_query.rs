@@ -4,23 +4,28 @@
 //!
 //! 1. the row's key: its row id, or its timestamp and table name;
 //! 2. for UPDATE, the new value of each assigned column;
-//! 3. with RETURNING, all columns of the row, and then those of each table in FROM or USING, each after a separator.
+//! 3. with RETURNING or in a plain table, all columns of the row, with NULL for those that no constraint needs;
+//! 4. with RETURNING, the columns of each table in FROM or USING, each after a separator.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use datafusion::arrow::array::ArrayRef;
 use model::schema::{Column, Relation};
-use model::{ColumnId, Result, error, fail};
+use model::write::WriteColumn;
+use model::{ColumnId, Precision, Result, error, fail};
 use sqlparser::ast::{self, Expr, SelectItem, SelectItemQualifiedWildcardKind, TableFactor, TableWithJoins};
 
-use super::constraints::expand_default_keyword;
 use super::insert::column_type;
-use super::returning::{Returning, SEPARATOR, stored_column_names};
+use super::returning::{Returning, SEPARATOR};
 use crate::plan::PlannedQuery;
 use crate::session::Session;
+use crate::session::constraints::RowChecker;
+use crate::session::constraints::rows::write_column;
 use crate::session::execute::{Description, infer_parameter_types};
 use crate::session::plan_cache::reuse::PlanCell;
 use crate::session::resolve::{self, ResolvedObject};
+use crate::session::row_query::{numbered_items, stored_column_names};
 use crate::tables::PlanContext;
 use syntax::build;
 use syntax::pgtype::PgType;
@@ -38,11 +43,13 @@ pub(super) struct TargetQuery<'a> {
 }
 
 impl<'a> TargetQuery<'a> {
-    /// Resolves the statement's table and columns, and builds the query.
-    pub(super) async fn build(session: &Session, statement: &'a Modification) -> Result<Self> {
-        let table = resolve::table(session.plane(), &session.database, &statement.table.name).await?;
+    /// Resolves the statement's columns in its `table`, and builds the query.
+    pub(super) fn build(session: &Session, statement: &'a Modification, table: ResolvedObject) -> Result<Self> {
         let (relation, qualifier) = (Arc::clone(table.relation()?), statement.table.qualifier());
-        let assignments = resolve_assignments(statement, &relation)?;
+        let assignments = match &statement.action {
+            RowAction::Update(written) => resolve_assignments(written, &table)?,
+            RowAction::Delete => Vec::new(),
+        };
         let mut values: Vec<Expr> = key_names(&relation).iter().map(|name| build::qualified(qualifier, name)).collect();
         values.extend(assignments.iter().map(|(_, value)| value.clone()));
         let mut returned_sources = Vec::new();
@@ -50,10 +57,15 @@ impl<'a> TargetQuery<'a> {
             reject_star_over_merged_columns(statement)?;
             values.extend(stored_column_names(&relation).map(|name| build::qualified(qualifier, name)));
             returned_sources = statement.sources.iter().flat_map(qualifiers).collect();
+        } else if let Some(plain) = table.plain_table() {
+            let needed = RowChecker::new(session, plain, assigned_columns(&assignments)).input_columns();
+            values.extend(relation.columns.iter().map(|column| match needed.contains(&column.id) {
+                true => build::qualified(qualifier, &column.name),
+                false => build::null(),
+            }));
         }
         let mut select = select_from_tables(session, statement)?;
-        let name = |(index, value)| build::aliased_item(value, format!("__value{index}"));
-        select.projection = values.into_iter().enumerate().map(name).collect();
+        select.projection = numbered_items(values);
         for source in returned_sources {
             let table = SelectItemQualifiedWildcardKind::ObjectName(vec![build::ident(&source)].into());
             select.projection.push(build::aliased_item(build::boolean(true), format!("{SEPARATOR}{source}")));
@@ -95,11 +107,10 @@ impl Session {
         declared: &[u32],
         cell: &PlanCell,
     ) -> Result<Description> {
-        let target = TargetQuery::build(self, statement).await?;
+        let table = resolve::table(self.plane(), &self.database, &statement.table.name).await?;
+        let target = TargetQuery::build(self, statement, table)?;
         let mut types: Vec<Option<PgType>> = declared.iter().map(|oid| PgType::from_oid(*oid)).collect();
-        for (column, value) in target.assignments.iter().filter(|(_, value)| build::is_placeholder(value)) {
-            infer_parameter_types(value, Some(column_type(column.data_type)), &mut types);
-        }
+        infer_assigned_parameters(&target.assignments, &mut types);
         for (_, value) in target.assignments.iter().filter(|_| target.relation.is_time_series()) {
             self.reject_multi_row_value(statement, value, &types).await?;
         }
@@ -151,7 +162,7 @@ fn select_from_tables(session: &Session, statement: &Modification) -> Result<ast
 }
 
 /// Returns the name or alias of each table in one item of a FROM list.
-fn qualifiers(item: &TableWithJoins) -> Vec<String> {
+pub(super) fn qualifiers(item: &TableWithJoins) -> Vec<String> {
     let names = |table: &TableFactor| match table {
         TableFactor::Table { alias: Some(alias), .. }
         | TableFactor::Derived { alias: Some(alias), .. }
@@ -194,10 +205,9 @@ fn merges_columns(item: &TableWithJoins) -> bool {
     merges_inside(&item.relation) || item.joins.iter().any(|join| merges(join) || merges_inside(&join.relation))
 }
 
-/// Resolves the SET clause. If it sets part of the primary key, the other parts are set to their old values, so that the
-/// uniqueness check sees whole keys.
-fn resolve_assignments(statement: &Modification, relation: &Relation) -> Result<Vec<(Column, Expr)>> {
-    let RowAction::Update(written) = &statement.action else { return Ok(Vec::new()) };
+/// Resolves a SET clause.
+pub(super) fn resolve_assignments(written: &[(String, Expr)], table: &ResolvedObject) -> Result<Vec<(Column, Expr)>> {
+    let relation = table.relation()?;
     let mut assignments: Vec<(Column, Expr)> = Vec::new();
     for (name, value) in written {
         let column = resolve_set_column(relation, name)?;
@@ -206,13 +216,32 @@ fn resolve_assignments(statement: &Modification, relation: &Relation) -> Result<
         }
         assignments.push((column.clone(), expand_default_keyword(value.clone(), column)?));
     }
-    let key = relation.columns.iter().filter(|column| relation.primary_key.contains(&column.id));
-    let (set, unset): (Vec<_>, Vec<_>) = key.partition(|column| written.iter().any(|(name, _)| *name == column.name));
-    if !set.is_empty() {
-        let keep = |column: &Column| (column.clone(), build::qualified(statement.table.qualifier(), &column.name));
-        assignments.extend(unset.into_iter().map(keep));
-    }
     Ok(assignments)
+}
+
+/// Returns the ids of the assigned columns, or `None` if there are none, as in a DELETE.
+pub(super) fn assigned_columns(assignments: &[(Column, Expr)]) -> Option<Vec<ColumnId>> {
+    (!assignments.is_empty()).then(|| assignments.iter().map(|(column, _)| column.id).collect())
+}
+
+/// Gives each untyped parameter that is assigned to a column the type of that column.
+pub(super) fn infer_assigned_parameters(assignments: &[(Column, Expr)], types: &mut Vec<Option<PgType>>) {
+    for (column, value) in assignments.iter().filter(|(_, value)| build::is_placeholder(value)) {
+        infer_parameter_types(value, Some(column_type(column.data_type)), types);
+    }
+}
+
+/// Converts the computed `values` of assignments to the types of their columns.
+pub(super) fn assigned_values(
+    session: &Session,
+    assignments: &[(Column, Expr)],
+    values: &[ArrayRef],
+    precision: Precision,
+) -> Result<Vec<WriteColumn>> {
+    let pairs = assignments.iter().zip(values);
+    pairs
+        .map(|((column, _), values)| Ok(write_column(column, session.coerce_to_column(values, column, precision)?)))
+        .collect()
 }
 
 /// Returns the column that SET refers to. Fails for the timestamp and for tags.
@@ -225,4 +254,15 @@ fn resolve_set_column<'a>(relation: &'a Relation, name: &str) -> Result<&'a Colu
     };
     Err(error!(FeatureNotSupported, "cannot update \"{name}\" because it is {what} of \"{}\"", relation.name)
         .with_hint(way))
+}
+
+/// Replaces the keyword `DEFAULT` by the column's default expression, or by NULL if it has none. Returns other
+/// expressions unchanged.
+fn expand_default_keyword(expr: ast::Expr, column: &Column) -> Result<ast::Expr> {
+    let word = matches!(&expr, ast::Expr::Identifier(word) if word.quote_style.is_none() && word.value.eq_ignore_ascii_case("default"));
+    match &column.default {
+        _ if !word => Ok(expr),
+        None => Ok(ast::Expr::Value(ast::Value::Null.with_empty_span())),
+        Some(text) => syntax::parser::parse_expression(text),
+    }
 }

@@ -7,6 +7,8 @@ use std::sync::Arc;
 
 use model::{Result, fail};
 
+use crate::locks::Release;
+use crate::session::constraints::CheckTime;
 use crate::session::{Notice, Session, TransactionStatus};
 use syntax::statement::{ParsedStatement, Statement, TransactionModes, UnimplementedStatement};
 
@@ -16,16 +18,25 @@ impl Session {
     pub fn abort_transaction(&mut self) {
         // The pending rows are all newer than the last savepoint, because creating a savepoint flushes them.
         self.pending_rows = None;
+        self.steps = Default::default();
         self.transaction.fail();
         if !self.transaction.is_block() {
             self.end_transaction(false);
             return;
         }
+        drop(self.roll_back_locks());
         // Settings changed since the last savepoint are reverted immediately.
         match self.transaction.last_savepoint() {
             Some(before) => self.settings.restore(before),
             None => self.settings.restore(self.rollback_settings.clone()),
         }
+    }
+
+    /// Releases the locks and forgets the key changes since the last savepoint.
+    fn roll_back_locks(&mut self) -> Release {
+        let (first_lock, keys) = self.transaction.last_marks();
+        self.keys.get_mut().roll_back_to(keys);
+        self.locks.release_since(first_lock)
     }
 
     /// Starts the implicit transaction that groups the statements of one message or pipeline, unless a transaction is
@@ -54,6 +65,7 @@ impl Session {
             self.transaction.clear();
         }
         self.end_transaction(committed.is_ok());
+        self.locks.take_last_release().await;
         committed
     }
 
@@ -79,6 +91,7 @@ impl Session {
     /// Ends a transaction, reverting SET LOCAL and closing cursors without HOLD. If `kept` is false, the transaction
     /// did not commit, so its SETs and all its cursors are discarded too.
     fn end_transaction(&mut self, kept: bool) {
+        self.release_transaction_locks();
         let first = self.first_cursor;
         self.cursors.retain(|_, cursor| cursor.hold && (kept || cursor.number < first));
         if !kept {
@@ -93,6 +106,7 @@ impl Session {
     /// Ends the single-statement transaction of a statement that ran in autocommit mode.
     pub(in crate::session) fn end_statement(&mut self) {
         if !self.transaction.is_open() {
+            self.release_transaction_locks();
             self.settings.end_transaction();
             self.rollback_settings = self.settings.snapshot();
             self.first_cursor = self.cursors_declared;
@@ -103,6 +117,7 @@ impl Session {
     pub(in crate::session) async fn run_transaction_control(&mut self, statement: Statement) -> Result<String> {
         match statement {
             Statement::Begin { modes, start } => {
+                modes.iter().for_each(|(name, value)| self.warn_about_isolation(name, value));
                 if !self.transaction.begin() {
                     self.warn("25001", "there is already a transaction in progress");
                 }
@@ -117,7 +132,8 @@ impl Session {
             Statement::SetTransaction { modes, session } => self.set_transaction(&modes, session),
             Statement::Savepoint(name) => {
                 self.require_block("SAVEPOINT")?;
-                self.transaction.savepoint(name, self.settings.snapshot(), self.cursors_declared);
+                let marks = (self.locks.next_number(), self.keys.get_mut().mark());
+                self.transaction.savepoint(name, self.settings.snapshot(), self.cursors_declared, marks);
                 self.settings.set_savepoint_state(true, None);
                 Ok("SAVEPOINT".to_owned())
             }
@@ -133,6 +149,7 @@ impl Session {
                 self.settings.restore(settings);
                 self.settings.set_savepoint_state(true, None);
                 self.cursors.retain(|_, cursor| cursor.number < first);
+                self.roll_back_locks().await;
                 Ok("ROLLBACK".to_owned())
             }
             other => fail!(InternalError, "{other:?} is not a transaction control statement"),
@@ -153,11 +170,16 @@ impl Session {
     }
 
     /// Sends the transaction's buffered writes to the cluster. The transaction ends even if they fail.
-    async fn commit_buffered_writes(&mut self) -> Result<()> {
+    pub(super) async fn commit_buffered_writes(&mut self) -> Result<()> {
+        if self.locks.is_in_use() {
+            self.check_keys(CheckTime::Commit).await.inspect_err(|_| self.transaction.clear())?;
+        }
         let (batches, _reserved) = self.transaction.finish()?;
-        let _claimed = self.check_buffered_keys(&batches).await?;
-        for batch in batches {
-            self.engine.plane.write(batch).await?.total()?;
+        if batches.is_empty() && self.locks.excludes_writers() {
+            self.locks.verify().await?;
+        }
+        for (index, batch) in batches.into_iter().enumerate() {
+            self.store(batch).await.map_err(|error| if index > 0 { error.after_partial_write() } else { error })?;
         }
         Ok(())
     }
@@ -209,6 +231,7 @@ impl Session {
     }
 
     fn set_transaction(&mut self, modes: &TransactionModes, session: bool) -> Result<String> {
+        modes.iter().for_each(|(name, value)| self.warn_about_isolation(name, value));
         if session {
             self.settings.update(|settings| {
                 modes.iter().try_for_each(|(name, value)| settings.set(&format!("default_{name}"), value, false))
@@ -226,6 +249,19 @@ impl Session {
             fail!(NoActiveSqlTransaction, "{what} can only be used in transaction blocks");
         }
         Ok(())
+    }
+
+    /// Warns if a setting asks for a stricter isolation level than the server provides.
+    pub(in crate::session) fn warn_about_isolation(&mut self, setting: &str, value: &str) {
+        let level = value.to_ascii_uppercase();
+        if matches!(setting, "transaction_isolation" | "default_transaction_isolation")
+            && matches!(level.as_str(), "REPEATABLE READ" | "SERIALIZABLE")
+        {
+            self.warn(
+                "01000",
+                &format!("isolation level {level} is not supported, so transactions run as READ COMMITTED"),
+            );
+        }
     }
 
     /// Queues a WARNING for the client.
@@ -278,6 +314,8 @@ fn accesses_data(statement: &Statement) -> bool {
             | Statement::Close(_)
             | Statement::Deallocate(_)
             | Statement::Discard(_)
+            | Statement::Lock(_)
+            | Statement::SetConstraints(..)
             | Statement::Accepted(_)
             | Statement::Other(UnimplementedStatement::Refuse(_))
     )

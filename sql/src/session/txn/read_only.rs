@@ -1,16 +1,12 @@
 //! Decides which statements a read-only transaction rejects, using PostgreSQL's command names, and when a whole session
 //! is read-only.
 
-use std::ops::ControlFlow;
-
 use model::{DataPlane, Result, error};
-use sqlparser::ast::{LockType, Query};
 
 use crate::session::Session;
 use crate::session::admin::{default_settings, replication};
 use crate::settings::ReadOnlyReason;
 use syntax::statement::{Statement, UnimplementedStatement};
-use syntax::visit::{Visit, Visitor};
 
 /// Returns why a session must be read-only now, if at all: the cluster is a standby, or the mnode group has had no
 /// leader since the session began. Sessions that began earlier may keep writing, because vgroups do not need that
@@ -53,10 +49,11 @@ impl Session {
 /// nothing.
 pub(super) fn write_command_name(statement: &Statement) -> Option<&'static str> {
     Some(match statement {
-        Statement::Query(query) => return locking_command_name(query),
         Statement::Explain { analyze: true, statement, .. } => return write_command_name(statement),
         Statement::InsertUnparsed | Statement::InsertValues | Statement::Insert(_) => "INSERT",
         Statement::Modify(modification) => modification.command(),
+        Statement::Merge(_) => "MERGE",
+        Statement::Compound(compound) => compound.command,
         Statement::Copy(copy) if copy.is_from => "COPY FROM",
         Statement::Truncate(_) => "TRUNCATE TABLE",
         Statement::CreateDatabase { .. } => "CREATE DATABASE",
@@ -100,24 +97,4 @@ fn is_administrative(statement: &Statement) -> bool {
     use Statement::{AlterUser, ArchiveCluster, Cluster, CreateDnode, CreateMnode, CreateUser, DropUser, Promote};
     matches!(statement, CreateDnode { .. } | CreateMnode { .. } | Cluster(_) | ArchiveCluster(_) | Promote { .. })
         || matches!(statement, CreateUser { .. } | AlterUser { .. } | DropUser { .. })
-}
-
-/// Returns the command name if the query has FOR UPDATE or FOR SHARE at any depth.
-fn locking_command_name(query: &Query) -> Option<&'static str> {
-    /// A visitor that stops at the first locking clause.
-    struct Locks;
-    impl Visitor for Locks {
-        type Break = &'static str;
-        fn pre_visit_query(&mut self, query: &Query) -> ControlFlow<&'static str> {
-            match query.locks.first().map(|lock| &lock.lock_type) {
-                Some(LockType::Update) => ControlFlow::Break("SELECT FOR UPDATE"),
-                Some(LockType::Share) => ControlFlow::Break("SELECT FOR SHARE"),
-                None => ControlFlow::Continue(()),
-            }
-        }
-    }
-    match query.visit(&mut Locks) {
-        ControlFlow::Break(command) => Some(command),
-        ControlFlow::Continue(()) => None,
-    }
 }

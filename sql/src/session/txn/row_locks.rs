@@ -1,13 +1,8 @@
-//! Process-local locks on the rows and keys that statements are about to write, so that concurrent statements do not
-//! miss each other's changes.
+//! Process-local locks on the rows of time series that statements are about to update or delete.
 //!
-//! The cluster has no locks, so what a statement has read may be stale by the time it writes. UPDATE and DELETE use a
-//! [`OptimisticLock`]: they lock the rows that they have read, and read again if another statement has written one of
-//! them in the meantime. A statement that adds primary keys locks them before it checks whether they are already
-//! stored.
-//!
-//! A lock lasts for one write, never for a transaction. Deadlocks are impossible, because rows are locked before keys,
-//! and relations are locked in order.
+//! Time series have no cluster-wide locks, so what a statement has read may be stale by the time it writes. UPDATE and
+//! DELETE use an [`OptimisticLock`]: they lock the rows that they have read, and read again if another statement has
+//! written one of them in the meantime. A lock lasts for one write, so deadlocks are impossible.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::Hash;

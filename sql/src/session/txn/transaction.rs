@@ -6,17 +6,16 @@
 //!
 //! [`Outcome::total`]: model::write::Outcome::total
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use datafusion::execution::memory_pool::MemoryReservation;
 use model::write::{Change, Overlay, WriteBatch};
 use model::{DatabaseId, Result, Suid, error, fail};
-use parking_lot::Mutex;
 
 use super::uncommitted_rows;
 use crate::session::TransactionStatus;
-use crate::session::dml::unique::InsertedKeys;
+use crate::session::constraints::TrackerMark;
 use crate::settings::Settings;
 
 /// The most bytes of writes that one transaction may buffer. Beyond that it fails with 53200.
@@ -30,8 +29,6 @@ pub(crate) struct Transaction {
     /// The memory reserved for the buffered writes. Its size matches [`Self::bytes`].
     reserved: MemoryReservation,
     savepoints: Vec<Savepoint>,
-    /// The primary keys of the inserted rows, by relation. Collected lazily, when a uniqueness check needs them.
-    pub(in crate::session) inserted: Mutex<BTreeMap<Suid, InsertedKeys>>,
 }
 
 /// The kind of transaction that is open.
@@ -40,6 +37,8 @@ enum TransactionState {
     /// No transaction is open, and each statement commits on its own.
     #[default]
     None,
+    /// One statement buffers its several writes, so that they are committed together.
+    Statement,
     /// The statements of one message or pipeline run as one transaction, without BEGIN.
     Implicit,
     /// An explicit transaction block, opened by BEGIN.
@@ -63,25 +62,22 @@ struct Savepoint {
     settings: Arc<Settings>,
     /// The sequence number of the first cursor declared after the savepoint. ROLLBACK TO closes it and all later ones.
     first_cursor: u64,
+    /// The number of the first lock taken after the savepoint, and the state of the key checks.
+    marks: (u64, TrackerMark),
 }
 
 impl Transaction {
     /// Creates the state of a session with no open transaction. `reserved` accounts for the writes that it will buffer.
     pub(crate) fn new(reserved: MemoryReservation) -> Self {
-        Self {
-            state: TransactionState::None,
-            buffered: Vec::new(),
-            bytes: 0,
-            reserved,
-            savepoints: Vec::new(),
-            inserted: Mutex::default(),
-        }
+        Self { state: TransactionState::None, buffered: Vec::new(), bytes: 0, reserved, savepoints: Vec::new() }
     }
 
     /// Returns the status that is reported to the client.
     pub(crate) fn status(&self) -> TransactionStatus {
         match self.state {
-            TransactionState::None | TransactionState::Implicit => TransactionStatus::Idle,
+            TransactionState::None | TransactionState::Statement | TransactionState::Implicit => {
+                TransactionStatus::Idle
+            }
             TransactionState::Block => TransactionStatus::InBlock,
             TransactionState::Failed => TransactionStatus::Failed,
         }
@@ -113,6 +109,18 @@ impl Transaction {
         }
     }
 
+    /// Opens a transaction that ends with the current statement, unless one is already open.
+    pub(crate) fn begin_single_statement(&mut self) {
+        if self.state == TransactionState::None {
+            self.state = TransactionState::Statement;
+        }
+    }
+
+    /// Returns whether the transaction was opened by [`Self::begin_single_statement`].
+    pub(crate) fn is_single_statement(&self) -> bool {
+        self.state == TransactionState::Statement
+    }
+
     /// Handles an error. A block enters the failed state until ROLLBACK, and an implicit transaction ends.
     pub(crate) fn fail(&mut self) {
         match self.state {
@@ -122,7 +130,7 @@ impl Transaction {
                     self.discard();
                 }
             }
-            TransactionState::Implicit => self.clear(),
+            TransactionState::Statement | TransactionState::Implicit => self.clear(),
             TransactionState::None | TransactionState::Failed => {}
         }
     }
@@ -136,7 +144,6 @@ impl Transaction {
 
     fn discard(&mut self) {
         self.buffered.clear();
-        self.inserted.get_mut().clear();
         self.bytes = 0;
         self.reserved.free();
     }
@@ -168,9 +175,10 @@ impl Transaction {
     }
 
     /// Returns the changes that this transaction's reads of each relation must see in addition to the stored rows.
-    pub(crate) fn overlays(&self) -> HashMap<Suid, Overlay> {
+    /// `visible` limits them to the first changes.
+    pub(crate) fn overlays(&self, visible: Option<usize>) -> HashMap<Suid, Overlay> {
         let mut overlays = HashMap::<Suid, Overlay>::new();
-        for held in &self.buffered {
+        for held in self.buffered.iter().take(visible.unwrap_or(usize::MAX)) {
             let suid = match held.change.as_ref() {
                 Change::Rows(rows) => rows.suid,
                 Change::DeleteRange { suid, .. } | Change::DeleteKeys { suid, .. } => *suid,
@@ -179,6 +187,11 @@ impl Transaction {
             overlays.entry(suid).or_default().push(Arc::clone(&held.change));
         }
         overlays
+    }
+
+    /// Returns all buffered changes to one relation.
+    pub(crate) fn overlay(&self, suid: Suid) -> Overlay {
+        self.buffered.iter().filter(|held| held.change.suid() == suid).map(|held| Arc::clone(&held.change)).collect()
     }
 
     /// Returns the buffered changes from index `change` on.
@@ -216,9 +229,20 @@ impl Transaction {
     }
 
     /// Creates a savepoint at the current position in the buffered writes.
-    pub(crate) fn savepoint(&mut self, name: String, settings: Arc<Settings>, first_cursor: u64) {
+    pub(in crate::session) fn savepoint(
+        &mut self,
+        name: String,
+        settings: Arc<Settings>,
+        first_cursor: u64,
+        marks: (u64, TrackerMark),
+    ) {
         let (held, bytes) = (self.buffered.len(), self.bytes);
-        self.savepoints.push(Savepoint { name, change_count: held, bytes, settings, first_cursor });
+        self.savepoints.push(Savepoint { name, change_count: held, bytes, settings, first_cursor, marks });
+    }
+
+    /// Returns the lock number and the state of the key checks at the last savepoint, or at the start.
+    pub(in crate::session) fn last_marks(&self) -> (u64, TrackerMark) {
+        self.savepoints.last().map(|savepoint| savepoint.marks).unwrap_or_default()
     }
 
     /// Returns the settings at the last savepoint, if there is one.
@@ -243,7 +267,6 @@ impl Transaction {
         self.savepoints.truncate(at + 1);
         let savepoint = &self.savepoints[at];
         self.buffered.truncate(savepoint.change_count);
-        self.inserted.get_mut().retain(|_, keys| keys.covered <= savepoint.change_count);
         self.bytes = savepoint.bytes;
         self.reserved.resize(self.bytes);
         self.state = TransactionState::Block;

@@ -22,6 +22,8 @@ const RECURSION_MAX: usize = 5_000;
 pub(crate) struct Cursor<'a> {
     parser: Parser<'a>,
     pub text: &'a str,
+    /// The command name if the statement locks rows or combines WITH and a write.
+    pub compound_command: Option<&'static str>,
     /// Whether the statement has long chains of AND and OR that must be rebalanced.
     has_long_chains: bool,
     options: ParserOptions,
@@ -44,11 +46,21 @@ impl<'a> Cursor<'a> {
         options: ParserOptions,
         labels: Labels,
     ) -> Self {
+        let compound_command = super::locking::find_compound_command(&tokens);
         let parser = Parser::new(dialect).with_recursion_limit(RECURSION_MAX).with_tokens_with_locations(tokens);
         let searched = if options.double_quotes_are_strings { text } else { "" };
         let double_quotes =
             (1..).zip(searched.chars()).filter_map(|(at, letter)| (letter == '"').then_some(at)).collect();
-        Self { parser, text, has_long_chains: chains, options, labels, double_quotes, unread: (1, text) }
+        Self {
+            parser,
+            text,
+            compound_command,
+            has_long_chains: chains,
+            options,
+            labels,
+            double_quotes,
+            unread: (1, text),
+        }
     }
 
     // ---- Looking ahead ----

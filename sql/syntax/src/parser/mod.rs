@@ -16,6 +16,7 @@ mod grammar;
 mod in_lists;
 mod labels;
 mod lexer;
+mod locking;
 pub mod markers;
 mod preprocess;
 mod requalify;
@@ -84,6 +85,7 @@ fn with_cursor<T>(text: &str, options: &ParserOptions, read: impl FnOnce(&mut Cu
     preprocess::resolve_quotes(&mut tokens, options.double_quotes_are_strings)?;
     let labels =
         if options.written_names { labels::Labels::from_tokens(text, &tokens) } else { labels::Labels::default() };
+    locking::simplify_locking_clauses(&mut tokens);
     preprocess::strip_user_parentheses(&mut tokens);
     preprocess::unwrap_quantified_operators(&mut tokens);
     let tokens = select_clauses::rewrite(text, in_lists::rewrite_in_lists(tokens))?;

@@ -185,7 +185,11 @@ fn print_using(using: &Using) -> String {
 }
 
 fn print_insert(insert: &Insert) -> String {
-    let mut out = format!("insert on_conflict={:?} returning={}", insert.on_conflict, !insert.returning.is_empty());
+    let mut out = format!(
+        "insert on_conflict={:?} returning={}",
+        insert.on_conflict.as_ref().map(|clause| clause.assignments.is_empty()),
+        !insert.returning.is_empty()
+    );
     for target in &insert.targets {
         write!(out, "\n  into {:?}", target.table).expect("writes to memory");
         if let Some(using) = &target.using {

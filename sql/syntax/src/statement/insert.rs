@@ -12,8 +12,30 @@ pub struct Insert {
     pub targets: Vec<InsertTarget>,
     /// The items of the RETURNING clause. Empty if there is no such clause.
     pub returning: Vec<ast::SelectItem>,
-    /// The ON CONFLICT clause, if any: true for `DO NOTHING` and false for `DO UPDATE`.
-    pub on_conflict: Option<bool>,
+    /// The ON CONFLICT clause, if any.
+    pub on_conflict: Option<OnConflict>,
+}
+
+/// The ON CONFLICT clause of an INSERT.
+#[derive(Clone, Debug)]
+pub struct OnConflict {
+    /// The unique keys that the clause applies to.
+    pub target: ConflictTarget,
+    /// The assignments of DO UPDATE. Empty for DO NOTHING.
+    pub assignments: Vec<(String, ast::Expr)>,
+    /// The WHERE clause of DO UPDATE.
+    pub condition: Option<ast::Expr>,
+}
+
+/// The unique keys that an ON CONFLICT clause applies to.
+#[derive(Clone, Debug)]
+pub enum ConflictTarget {
+    /// All of them.
+    Any,
+    /// Those with these columns or expressions, and with the predicate if they are partial.
+    Keys(Vec<ast::Expr>, Option<Box<ast::Expr>>),
+    /// The constraint with this name.
+    Constraint(String),
 }
 
 /// One target table of an INSERT, with the rows for it.

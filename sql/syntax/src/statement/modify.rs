@@ -1,4 +1,4 @@
-//! The parsed form of UPDATE and DELETE.
+//! The parsed form of UPDATE, DELETE and MERGE.
 
 use sqlparser::ast;
 
@@ -61,4 +61,41 @@ impl TargetTable {
     pub fn qualifier(&self) -> &str {
         self.alias.as_ref().unwrap_or(&self.name.name)
     }
+}
+
+/// A MERGE statement.
+#[derive(Clone, Debug)]
+pub struct Merge {
+    /// The table whose rows are changed.
+    pub table: TargetTable,
+    /// The rows after USING.
+    pub source: ast::TableWithJoins,
+    /// The join condition after ON.
+    pub condition: ast::Expr,
+    /// The WHEN clauses. The first one that applies to a row counts.
+    pub clauses: Vec<MergeClause>,
+}
+
+/// One WHEN clause of MERGE.
+#[derive(Clone, Debug)]
+pub struct MergeClause {
+    /// Whether the clause is for source rows that have a partner in the table.
+    pub is_matched: bool,
+    /// The condition after AND.
+    pub condition: Option<ast::Expr>,
+    /// The action after THEN.
+    pub action: MergeAction,
+}
+
+/// The action of a WHEN clause of MERGE.
+#[derive(Clone, Debug)]
+pub enum MergeAction {
+    /// UPDATE SET.
+    Update(Vec<(String, ast::Expr)>),
+    /// DELETE.
+    Delete,
+    /// INSERT, with its column list and values. Both may be empty.
+    Insert(Vec<String>, Vec<ast::Expr>),
+    /// DO NOTHING.
+    Nothing,
 }

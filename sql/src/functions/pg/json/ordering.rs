@@ -112,7 +112,7 @@ fn choose_extreme(args: &[ArrayRef], count: usize, greatest: bool) -> Result<Arr
     Ok(Arc::new((0..count).map(choose).collect::<Result<StringArray>>()?))
 }
 
-fn encode_key(text: &str) -> Result<String> {
+pub(crate) fn encode_key(text: &str) -> Result<String> {
     let mut key = String::with_capacity(text.len());
     match Json::parse(text).map_err(to_datafusion)? {
         // An empty array at the top sorts before everything, even null.

@@ -1,14 +1,15 @@
 //! The general parser for INSERT, which handles expressions, parameters and SELECT. An INSERT of plain literals takes
 //! the fast path in [`crate::insert`] instead.
 
-use model::Result;
+use model::{Result, error};
 use sqlparser::ast::{Expr, Ident, Value};
 use sqlparser::tokenizer::Token;
 
+use super::modify::{set_clause, where_clause};
 use super::query;
 use crate::parser::cursor::Cursor;
 use crate::parser::scan::radix_prefix;
-use crate::statement::{ColumnName, Insert, InsertRow, InsertSource, InsertTarget, Using};
+use crate::statement::{ColumnName, ConflictTarget, Insert, InsertRow, InsertSource, InsertTarget, OnConflict, Using};
 
 /// Parses `INSERT INTO target … [target …] [ON CONFLICT …] [RETURNING …]`.
 pub(crate) fn insert(cursor: &mut Cursor<'_>) -> Result<Insert> {
@@ -134,24 +135,28 @@ pub(super) fn expr_as_written(cursor: &mut Cursor<'_>) -> Result<Expr> {
     Ok(Expr::Value(Value::Number(written, false).into()))
 }
 
-/// Parses an optional ON CONFLICT clause. Returns `Some(true)` for DO NOTHING, `Some(false)` for DO UPDATE, and `None`
-/// if there is no such clause.
-fn on_conflict(cursor: &mut Cursor<'_>) -> Result<Option<bool>> {
+/// Parses an optional ON CONFLICT clause.
+fn on_conflict(cursor: &mut Cursor<'_>) -> Result<Option<OnConflict>> {
+    let position = cursor.position();
     if !cursor.eat_all(&["ON", "CONFLICT"]) {
         return Ok(None);
     }
-    if cursor.is_token(&Token::LParen) {
-        cursor.parenthesized(Cursor::expr)?;
+    let target = if cursor.is_token(&Token::LParen) {
+        ConflictTarget::Keys(cursor.parenthesized(Cursor::expr)?, where_clause(cursor)?.map(Box::new))
     } else if cursor.eat_all(&["ON", "CONSTRAINT"]) {
-        cursor.identifier()?;
-    }
+        ConflictTarget::Constraint(cursor.identifier()?)
+    } else {
+        ConflictTarget::Any
+    };
     cursor.expect("DO")?;
     if cursor.eat("NOTHING") {
-        return Ok(Some(true));
+        return Ok(Some(OnConflict { target, assignments: Vec::new(), condition: None }));
     }
     cursor.expect("UPDATE")?;
-    while !cursor.at_end() && !cursor.is(0, "RETURNING") {
-        cursor.skip();
+    if matches!(target, ConflictTarget::Any) {
+        return Err(error!(SyntaxError, "ON CONFLICT DO UPDATE requires inference specification or constraint name")
+            .with_hint("Name the key, as in ON CONFLICT (id).")
+            .at(position));
     }
-    Ok(Some(false))
+    Ok(Some(OnConflict { target, assignments: set_clause(cursor)?, condition: where_clause(cursor)? }))
 }

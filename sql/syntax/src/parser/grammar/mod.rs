@@ -2,6 +2,7 @@
 
 mod alter;
 mod backup;
+mod compound;
 mod copy;
 mod database;
 mod dnode;
@@ -29,7 +30,10 @@ pub(crate) use insert::insert;
 ///
 /// 42601, 22023 or 0A000, with a position in the statement.
 pub(crate) fn statement(cursor: &mut Cursor<'_>) -> Result<Statement> {
-    let statement = dispatch_statement(cursor)?;
+    let statement = match cursor.compound_command {
+        Some(command) => compound::compound(cursor, command)?,
+        None => dispatch_statement(cursor)?,
+    };
     cursor.expect_end()?;
     Ok(statement)
 }
@@ -48,6 +52,8 @@ fn dispatch_statement(cursor: &mut Cursor<'_>) -> Result<Statement> {
         "INSERT" => Ok(Statement::Insert(Box::new(insert::insert(cursor)?))),
         "DELETE" => modify::delete(cursor),
         "UPDATE" => modify::update(cursor),
+        "MERGE" if cursor.is(1, "INTO") => modify::merge(cursor),
+        "LOCK" => compound::lock_tables(cursor),
         "COPY" => copy::copy(cursor),
         "CREATE" => create(cursor),
         "ALTER" => alter::alter(cursor),
@@ -190,7 +196,6 @@ fn unimplemented_statement(cursor: &mut Cursor<'_>, word: &str) -> Result<Statem
         "LISTEN" => Statement::Accepted("LISTEN"),
         "UNLISTEN" => Statement::Accepted("UNLISTEN"),
         "NOTIFY" => Statement::Accepted("NOTIFY"),
-        "LOCK" => Statement::Accepted("LOCK TABLE"),
         "CHECKPOINT" => Statement::Accepted("CHECKPOINT"),
         "VACUUM" => Statement::Other(UnimplementedStatement::Accept("VACUUM")),
         "ANALYZE" | "ANALYSE" => Statement::Other(UnimplementedStatement::Accept("ANALYZE")),

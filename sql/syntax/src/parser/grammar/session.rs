@@ -22,8 +22,9 @@ pub(super) fn set(cursor: &mut Cursor<'_>) -> Result<Statement> {
         };
     }
     if cursor.eat("CONSTRAINTS") {
-        super::skip_rest(cursor);
-        return Ok(Statement::Accepted("SET CONSTRAINTS"));
+        let names = if cursor.eat("ALL") { Vec::new() } else { cursor.list(|cursor| Ok(cursor.table()?.name))? };
+        let timing = cursor.eat_any(&["DEFERRED", "IMMEDIATE"]).ok_or_else(|| cursor.unexpected())?;
+        return Ok(Statement::SetConstraints(names, timing == "DEFERRED"));
     }
     if cursor.is(0, "SESSION") && cursor.is(1, "AUTHORIZATION") {
         if cursor.is(2, "DEFAULT") {

@@ -1,0 +1,80 @@
+//! The errors for violated constraints. They have PostgreSQL's form, because ORMs parse them.
+
+use std::sync::Arc;
+
+use datafusion::arrow::array::RecordBatch;
+use datafusion::common::ScalarValue;
+use model::error::Subject;
+use model::property::IndexKey;
+use model::{Error, error};
+
+use super::keys::{KeyConstraint, KeySet};
+use super::rows::row_values;
+use crate::catalogs::names::quote_ident;
+use crate::locks::PlainTable;
+use syntax::pgvalue::scalar_text;
+
+/// The most characters of one value that an error shows.
+const VALUE_CHARS_MAX: usize = 256;
+
+pub(super) fn check_violation(table: &PlainTable, name: &str, rows: &RecordBatch, row: usize) -> Error {
+    let values: Vec<_> = row_values(rows).iter().flat_map(|array| ScalarValue::try_from_array(array, row)).collect();
+    error!(CheckViolation, "new row for relation \"{}\" violates check constraint \"{name}\"", table_name(table))
+        .with_detail(format!("Failing row contains ({}).", format_values(&values)))
+        .with_subject(subject(table, name))
+}
+
+pub(super) fn duplicate_key(unique: &KeyConstraint, keys: &KeySet) -> Error {
+    error!(UniqueViolation, "duplicate key value violates unique constraint \"{}\"", unique.index.name)
+        .with_detail(format!("{} already exists.", format_key(unique, keys)))
+        .with_subject(subject(&unique.table, &unique.index.name))
+}
+
+/// Returns the error, without a detail, for a new row that violates its foreign key.
+pub(super) fn invalid_reference(foreign: &KeyConstraint) -> Error {
+    let (table, name) = (table_name(&foreign.table), &foreign.index.name);
+    error!(ForeignKeyViolation, "insert or update on table \"{table}\" violates foreign key constraint \"{name}\"")
+        .with_subject(subject(&foreign.table, name))
+}
+
+pub(super) fn missing_parent(foreign: &KeyConstraint, parent: &KeyConstraint, keys: &KeySet) -> Error {
+    let detail = format!("{} is not present in table \"{}\".", format_key(foreign, keys), table_name(&parent.table));
+    invalid_reference(foreign).with_detail(detail)
+}
+
+pub(super) fn remaining_child(foreign: &KeyConstraint, parent: &KeyConstraint, keys: &KeySet) -> Error {
+    let (table, child, name) = (table_name(&parent.table), table_name(&foreign.table), &foreign.index.name);
+    error!(
+        ForeignKeyViolation,
+        "update or delete on table \"{table}\" violates foreign key constraint \"{name}\" on table \"{child}\""
+    )
+    .with_detail(format!("{} is still referenced from table \"{child}\".", format_key(parent, keys)))
+    .with_subject(subject(&foreign.table, name))
+}
+
+fn table_name(table: &PlainTable) -> &str {
+    &table.relation.name
+}
+
+fn subject(table: &PlainTable, constraint: &str) -> Subject {
+    Subject { table: Some(table.relation.name.clone()), constraint: Some(constraint.to_owned()), ..Subject::default() }
+}
+
+/// Formats one of `keys` as `Key (id)=(1)`. The values are left out if none were kept.
+fn format_key(constraint: &KeyConstraint, keys: &KeySet) -> String {
+    let name = |key: &IndexKey| match key {
+        IndexKey::Column(id) => Some(quote_ident(&constraint.table.relation.column_by_id(*id)?.name).to_string()),
+        IndexKey::Expression(text) => Some(text.clone()),
+    };
+    let names: Vec<String> = constraint.index.keys.iter().filter_map(name).collect();
+    let values = keys.values.values().next().map(|key| format!("=({})", format_values(key)));
+    format!("Key ({}){}", names.join(", "), values.unwrap_or_default())
+}
+
+fn format_values(values: &[ScalarValue]) -> String {
+    let format = |value| {
+        let text = scalar_text(value, &Arc::default()).ok().flatten().unwrap_or_else(|| "null".to_owned());
+        text.char_indices().nth(VALUE_CHARS_MAX).map(|(end, _)| format!("{}...", &text[..end])).unwrap_or(text)
+    };
+    values.iter().map(format).collect::<Vec<_>>().join(", ")
+}

@@ -1,0 +1,50 @@
+//! Passes over the tokens that find locking clauses and writes in WITH, and adapt the former to sqlparser.
+
+use sqlparser::tokenizer::{Token, TokenWithSpan};
+
+use super::preprocess::is_word;
+
+fn starts_with(tokens: &[TokenWithSpan], words: &[&str]) -> bool {
+    tokens.len() >= words.len() && tokens.iter().zip(words).all(|(token, word)| is_word(token, word))
+}
+
+/// Rewrites FOR NO KEY UPDATE and FOR KEY SHARE to FOR UPDATE and FOR SHARE. Joins the list after OF into one dotted
+/// name, because sqlparser reads only one.
+pub(super) fn simplify_locking_clauses(tokens: &mut Vec<TokenWithSpan>) {
+    if !tokens.iter().any(|token| is_word(token, "FOR")) {
+        return;
+    }
+    let mut is_kept = vec![true; tokens.len()];
+    for start in 0..tokens.len() {
+        let clauses: [&[&str]; 4] =
+            [&["FOR", "UPDATE"], &["FOR", "SHARE"], &["FOR", "NO", "KEY", "UPDATE"], &["FOR", "KEY", "SHARE"]];
+        let Some(clause) = clauses.iter().find(|clause| starts_with(&tokens[start..], clause)) else { continue };
+        let end = start + clause.len();
+        is_kept[start + 1..end - 1].fill(false);
+        if starts_with(&tokens[end..], &["OF"]) {
+            let separators = tokens[end..].iter_mut().skip(2).step_by(2);
+            separators.take_while(|next| next.token == Token::Comma).for_each(|comma| comma.token = Token::Period);
+        }
+    }
+    let mut is_kept = is_kept.into_iter();
+    tokens.retain(|_| is_kept.next() == Some(true));
+}
+
+/// Returns a command name if the statement has a locking clause, or starts with WITH and writes.
+pub(super) fn find_compound_command(tokens: &[TokenWithSpan]) -> Option<&'static str> {
+    let contains = |words: &[&str]| (0..tokens.len()).any(|start| starts_with(&tokens[start..], words));
+    if contains(&["FOR", "UPDATE"]) {
+        return Some("SELECT FOR UPDATE");
+    }
+    if contains(&["FOR", "SHARE"]) {
+        return Some("SELECT FOR SHARE");
+    }
+    if !starts_with(tokens, &["WITH"]) {
+        return None;
+    }
+    let follows_parenthesis = |start: &usize| matches!(tokens[start - 1].token, Token::LParen | Token::RParen);
+    (1..tokens.len()).filter(follows_parenthesis).find_map(|start| {
+        let writes: [&[&str]; 4] = [&["INSERT", "INTO"], &["DELETE", "FROM"], &["MERGE", "INTO"], &["UPDATE"]];
+        writes.iter().find(|words| starts_with(&tokens[start..], words)).map(|words| words[0])
+    })
+}
