@@ -48,6 +48,7 @@ mod resource_exhaustion;
 mod restore;
 mod returning;
 mod s3;
+mod schema_changes;
 mod series_queries;
 mod session;
 mod session_termination;

@@ -1,15 +1,12 @@
 //! Limits on names, tables and database options. The values match TDengine's.
 
 use model::options::DatabaseOptions;
+pub(super) use model::schema::{COLUMN_NAME_BYTES, TABLE_NAME_BYTES};
 use model::schema::{Column, RelationKind};
 use model::{DataType, Result, fail};
 
 /// The maximum length of a database name, in bytes.
 pub(super) const DATABASE_NAME_BYTES: usize = 64;
-/// The maximum length of a table, super table or view name, in bytes.
-pub(super) const TABLE_NAME_BYTES: usize = 192;
-/// The maximum length of a column or tag name, in bytes.
-pub(super) const COLUMN_NAME_BYTES: usize = 64;
 /// The maximum length of a zone name, in bytes.
 pub(super) const ZONE_NAME_BYTES: usize = 64;
 /// The maximum length of a user name, in bytes.

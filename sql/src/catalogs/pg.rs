@@ -51,7 +51,7 @@ pub(super) fn add_rows(context: &CatalogContext, rows: &mut RowsBuilder) {
 
 /// Returns the relations of the current database, sorted by name.
 pub(super) fn current_relations(context: &CatalogContext) -> impl Iterator<Item = &Arc<Relation>> {
-    context.current_database().into_iter().flat_map(|database| database.relations.values())
+    context.current_database().into_iter().flat_map(|database| database.relations.values()).filter(|of| !of.is_hidden())
 }
 
 /// Returns the views of the current database, sorted by name.

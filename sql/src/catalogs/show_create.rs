@@ -1,6 +1,8 @@
 //! SHOW CREATE: generates the statement that recreates a table, view or database, in the dialect of the current
 //! session.
 
+mod constraints;
+
 use std::fmt::Write as _;
 use std::sync::Arc;
 
@@ -29,9 +31,14 @@ pub(crate) struct DefinitionWriter {
 impl DefinitionWriter {
     /// Returns the result of SHOW CREATE TABLE: one row with the columns `Table` and `Create Table`. `lifetime` is the
     /// TTL or KEEP option to print. It is ignored for a child table, which carries its own TTL.
-    pub(crate) fn show_table(self, table: &Table, lifetime: Option<Lifetime>) -> Result<RecordBatch> {
+    pub(crate) fn show_table(
+        self,
+        database: &Database,
+        table: &Table,
+        lifetime: Option<Lifetime>,
+    ) -> Result<RecordBatch> {
         let (name, text) = match table {
-            Table::Relation(relation) => (&relation.name, self.create_relation(relation)?),
+            Table::Relation(relation) => (&relation.name, self.create_relation(database, relation)?),
             Table::Child(child) => {
                 let tags: Vec<_> = child.parent.tags.iter().map(|tag| self.quote_name(&tag.name)).collect();
                 let pairs = child.parent.tags.iter().zip(&child.tags);
@@ -53,6 +60,10 @@ impl DefinitionWriter {
             Some(Lifetime::Ttl(ttl)) => format!("{text} TTL {}", ttl.days),
             Some(Lifetime::KeepMinutes(minutes)) => format!("{text} KEEP {minutes}m"),
             None => text,
+        };
+        let text = match table {
+            Table::Relation(relation) => text + &self.format_indexes(relation)?,
+            Table::Child(_) => text,
         };
         definition_batch("Table", "Create Table", name, text)
     }
@@ -119,16 +130,11 @@ impl DefinitionWriter {
         )
     }
 
-    fn create_relation(self, relation: &Relation) -> Result<String> {
+    fn create_relation(self, database: &Database, relation: &Relation) -> Result<String> {
         let word = if relation.kind == RelationKind::Super { "STABLE" } else { "TABLE" };
         let mut columns: Vec<_> =
             relation.columns.iter().map(|column| self.create_column(relation, column)).collect::<Result<_>>()?;
-        if relation.kind == RelationKind::Plain && !relation.primary_key.is_empty() {
-            let of = |id| relation.columns.iter().find(|column| column.id == id);
-            let keys: Vec<_> =
-                relation.primary_key.iter().filter_map(|id| of(*id)).map(|of| self.quote_name(&of.name)).collect();
-            columns.push(format!("PRIMARY KEY ({})", keys.join(", ")));
-        }
+        columns.extend(self.format_constraints(database, relation)?);
         let mut text = format!("CREATE {word} {} ({})", self.quote_name(&relation.name), columns.join(", "));
         if !relation.tags.is_empty() {
             let tags: Vec<_> =
@@ -136,7 +142,9 @@ impl DefinitionWriter {
             let _ = write!(text, " TAGS ({})", tags.join(", "));
         }
         let first_is_time = relation.columns.first().is_some_and(|of| of.data_type == DataType::Timestamp);
-        if relation.kind == RelationKind::Plain && relation.primary_key.is_empty() && first_is_time {
+        if relation.series().starts_with('.') {
+            text.push_str(" WITH (kind = 'plain', placement = 'spread')");
+        } else if relation.kind == RelationKind::Plain && relation.primary_key.is_empty() && first_is_time {
             text.push_str(" WITH (kind = 'plain')");
         }
         if let Some(comment) = &relation.comment {
@@ -159,6 +167,13 @@ impl DefinitionWriter {
             }
         } else if !column.nullable && !relation.primary_key.contains(&column.id) {
             text.push_str(" NOT NULL");
+        }
+        if let Some(generated) = relation.generated_columns().find(|generated| generated.column == column.id) {
+            let _ = write!(
+                text,
+                " GENERATED ALWAYS AS ({}) STORED",
+                from_stored_text(&generated.expression, self.parser_options)?
+            );
         }
         if let Some(default) = &column.default {
             let _ = write!(text, " DEFAULT {}", from_stored_text(default, self.parser_options)?);

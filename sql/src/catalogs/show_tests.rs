@@ -92,7 +92,7 @@ async fn run_script() -> String {
     let writer = DefinitionWriter::default();
     for name in ["meters", "t2", "log"] {
         let of = Table::Relation(power.relations[name].clone());
-        for (word, batch) in [("DESCRIBE", describe(&of)), ("SHOW CREATE TABLE", writer.show_table(&of, None))] {
+        for (word, batch) in [("DESCRIBE", describe(&of)), ("SHOW CREATE TABLE", writer.show_table(power, &of, None))] {
             let rows = print(&[batch.expect("it is a relation")], &context, "UTC");
             let _ = writeln!(out, "> {word} {name}\n{rows}");
         }
@@ -108,7 +108,7 @@ async fn run_script() -> String {
         created_ms: 0,
     });
     for batch in [
-        writer.show_table(&child, None),
+        writer.show_table(power, &child, None),
         writer.show_database(power, &model::Catalog::default()),
         writer.show_view(&power.views["v1"]),
     ] {

@@ -133,7 +133,9 @@ fn count_tables(status: &Status, vgroup: VgroupId) -> u64 {
 /// Returns every relation of every database, each with its database.
 pub(super) fn all_relations(context: &CatalogContext) -> impl Iterator<Item = (&Arc<Database>, &Arc<Relation>)> {
     let databases = context.catalog.databases.values();
-    databases.flat_map(|database| database.relations.values().map(move |relation| (database, relation)))
+    databases.flat_map(|database| {
+        database.relations.values().filter(|of| !of.is_hidden()).map(move |relation| (database, relation))
+    })
 }
 
 fn stables(context: &CatalogContext, rows: &mut RowsBuilder) {

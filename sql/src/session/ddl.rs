@@ -1,21 +1,24 @@
-//! DDL for databases, tables and views. Each statement takes effect immediately. Inside a transaction block it also
-//! sends a NOTICE about that.
+//! DDL for databases, tables and views. A statement takes effect immediately, unless [`transactional`] defers it.
 
+mod alter;
 pub(super) mod create_as;
 mod lifetime;
+mod overlay;
+pub(super) mod plain;
 mod rename;
 mod tags;
+pub(super) mod transactional;
 mod views;
 
-use model::catalog::{CatalogChange, CatalogOutcome, Database, RelationChange};
+use model::catalog::{CatalogChange, CatalogOutcome, Database};
 use model::options::DatabaseOptions;
-use model::schema::{ChildTable, Column, Relation, RelationKind, Table};
+use model::schema::{Column, Relation, RelationKind, Table};
 use model::write::{Change, NewTable, TableRef, WriteBatch};
 use model::{DataType, Precision, Result, SqlState, error, fail, feature_level};
 
 use super::resolve::{self, ResolvedObject, TableOrView};
 use super::{Notice, Session};
-use syntax::statement::{AlterTable, CreateChild, CreateTable, DatabaseOption, TableName, Using};
+use syntax::statement::{Constraint, CreateChild, CreateTable, DatabaseOption, DropBehavior, TableName};
 
 impl Session {
     /// Runs CREATE DATABASE, and then applies its leader zone, WAL archive and remote WAL options.
@@ -133,7 +136,12 @@ impl Session {
     }
 
     /// Runs CREATE TABLE or CREATE STABLE, for any table but a child table.
-    pub(super) async fn create_table(&mut self, mut create: CreateTable) -> Result<String> {
+    pub(super) async fn create_table(&mut self, create: CreateTable) -> Result<String> {
+        self.create_table_in(create, None).await
+    }
+
+    /// Creates a table. `series` is the series name of a plain table whose rows are already staged.
+    async fn create_table_in(&mut self, mut create: CreateTable, series: Option<String>) -> Result<String> {
         if create.temporary {
             return Err(error!(FeatureNotSupported, "temporary tables are not supported")
                 .with_hint("CREATE TABLE … WITH (kind = 'plain') makes an ordinary relational table"));
@@ -162,7 +170,33 @@ impl Session {
             self.notice("00000", format!("option {option} is accepted but has no effect"));
         }
         self.downgrade_types(kind, create.columns.iter_mut().chain(create.tags.iter_mut().flatten()));
-        let name = create.table.name.clone();
+        let (name, expiries) = (create.table.name.clone(), std::mem::take(&mut create.expiries));
+        let defined = match series.or_else(|| plain::create::choose_series(self, database.id, &create, kind)) {
+            Some(series) => Box::pin(plain::create::create_table(self, &database, create, series)).await?,
+            None => self.create_relation(&database, kind, create).await?,
+        };
+        if let CatalogOutcome::Relation(suid) = defined {
+            for expiry in expiries {
+                self.set_lifetime(&database, suid, kind, expiry).await?;
+            }
+        } else {
+            self.notice("42P07", format!("relation \"{name}\" already exists, skipping"));
+        }
+        Ok(tag.to_owned())
+    }
+
+    /// Creates a relation without properties: a time series, or a plain table during an upgrade.
+    async fn create_relation(
+        &self,
+        database: &Database,
+        kind: RelationKind,
+        create: CreateTable,
+    ) -> Result<CatalogOutcome> {
+        let name = create.table.name;
+        if !create.likes.is_empty() || !create.constraints.iter().all(Constraint::is_simple_primary_key) {
+            plain::check_editable(self, database, &Relation::new(&name, kind))?;
+            fail!(SerializationFailure, "the cluster was upgraded while table \"{name}\" was being created");
+        }
         let change = CatalogChange::CreateRelation {
             database: database.id,
             name: name.clone(),
@@ -174,28 +208,21 @@ impl Session {
             if_not_exists: create.if_not_exists,
         };
         let defined = self.engine.plane.change_catalog(change).await?;
-        match defined {
-            CatalogOutcome::Relation(suid) if kind != RelationKind::Super => {
-                let tables = vec![NewTable { name, tags: Vec::new() }];
-                let change = Change::CreateTables { suid, tables, if_not_exists: false };
-                let batch = WriteBatch { database: database.id, changes: vec![change] };
-                let written = self.engine.plane.write(batch).await.and_then(|outcome| outcome.total());
-                if let Err(error) = written {
-                    // A child table has taken the name in the meantime. Do not leave the relation behind without its
-                    // series.
-                    self.engine.plane.change_catalog(CatalogChange::DropRelation { suid }).await?;
-                    return Err(error);
-                }
-            }
-            CatalogOutcome::Existed => self.notice("42P07", format!("relation \"{name}\" already exists, skipping")),
-            _ => {}
-        }
-        if let CatalogOutcome::Relation(suid) = defined {
-            for expiry in create.expiries {
-                self.set_lifetime(&database, suid, kind, expiry).await?;
+        if let CatalogOutcome::Relation(suid) = defined
+            && kind != RelationKind::Super
+        {
+            let tables = vec![NewTable { name, tags: Vec::new() }];
+            let change = Change::CreateTables { suid, tables, if_not_exists: false };
+            let batch = WriteBatch { database: database.id, changes: vec![change] };
+            let written = self.engine.plane.write(batch).await.and_then(|outcome| outcome.total());
+            if let Err(error) = written {
+                // A child table has taken the name in the meantime. Do not leave the relation behind without its
+                // series.
+                self.engine.plane.change_catalog(CatalogChange::DropRelation { suid }).await?;
+                return Err(error);
             }
         }
-        Ok(tag.to_owned())
+        Ok(defined)
     }
 
     /// Rejects `CREATE TABLE t (ts TIMESTAMP, id INT PRIMARY KEY, …)` in a TDengine dialect, where it means the
@@ -325,149 +352,14 @@ impl Session {
         }
     }
 
-    /// Runs ALTER TABLE or ALTER STABLE, applying `changes` one at a time.
-    pub(super) async fn alter_table(
-        &mut self,
-        table: &TableName,
-        changes: Vec<AlterTable>,
-        stable: bool,
-        if_exists: bool,
-    ) -> Result<String> {
-        let tag = if stable { "ALTER STABLE" } else { "ALTER TABLE" };
-        let found = resolve::tables(self.plane(), &self.database, std::slice::from_ref(table)).await?.pop().flatten();
-        let Some(found) = found else {
-            if if_exists {
-                self.notice("00000", format!("relation \"{}\" does not exist, skipping", table.name));
-                return Ok(tag.to_owned());
-            }
-            return Err(resolve::undefined_table(table));
-        };
-        for change in changes {
-            // Resolve the table again, so that each change sees the result of the previous one.
-            let found = resolve::table(self.plane(), &self.database, table).await.unwrap_or(found.clone());
-            self.alter_one(&found, table, change, stable).await?;
-        }
-        Ok(tag.to_owned())
-    }
-
-    async fn alter_one(
-        &mut self,
-        found: &ResolvedObject,
-        table: &TableName,
-        change: AlterTable,
-        stable: bool,
-    ) -> Result<()> {
-        let relation = match &found.object {
-            TableOrView::Table(Table::Relation(relation)) => relation.clone(),
-            TableOrView::Table(Table::Child(child)) => {
-                return self.alter_child(&found.database, child, table, change).await;
-            }
-            TableOrView::View(_) => fail!(WrongObjectType, "\"{}\" is a view, not a table", table.name),
-        };
-        if stable && relation.kind != RelationKind::Super {
-            return Err(error!(WrongObjectType, "\"{}\" is not a super table", table.name).at(table.position));
-        }
-        if let AlterTable::Expiry(expiry) = change {
-            return self.set_lifetime(&found.database, relation.suid, relation.kind, expiry).await;
-        }
-        let Some(change) = self.relation_change(&relation, change)? else { return Ok(()) };
-        let change = CatalogChange::AlterRelation { suid: relation.suid, version: relation.version, change };
-        self.engine.plane.change_catalog(change).await?;
-        Ok(())
-    }
-
-    async fn alter_child(
-        &mut self,
-        database: &Database,
-        child: &ChildTable,
-        table: &TableName,
-        change: AlterTable,
-    ) -> Result<()> {
-        let values = match change {
-            AlterTable::SetTags(values) => {
-                let using = set_tags_as_using(&child.parent, table, values);
-                self.tag_assignments(&child.parent, &using, database.options.precision).await?
-            }
-            AlterTable::Expiry(expiry) => self.lifetime_tag(expiry).into_iter().collect(),
-            AlterTable::Comment(text) => vec![tags::comment_tag(&text)?],
-            AlterTable::Ignored(name) => {
-                self.notice("00000", format!("{name} is accepted but has no effect"));
-                return Ok(());
-            }
-            _ => {
-                return Err(error!(
-                    WrongObjectType,
-                    "\"{}\" is a child table: only its tags can be changed", table.name
-                )
-                .with_hint(format!("ALTER STABLE {} changes the schema of all its child tables", child.parent.name))
-                .at(table.position));
-            }
-        };
-        let change = Change::SetTags { suid: child.parent.suid, name: child.name.clone(), values };
-        self.engine.plane.write(WriteBatch { database: database.id, changes: vec![change] }).await?.total().map(drop)
-    }
-
-    /// Converts one ALTER TABLE action into a catalog change. Returns `None` if the relation stays as it is.
-    fn relation_change(&mut self, relation: &Relation, change: AlterTable) -> Result<Option<RelationChange>> {
-        let column = |name: &str| {
-            relation.column(name).map(|column| column.id).ok_or_else(|| undefined_column(relation, "column", name))
-        };
-        let tag =
-            |name: &str| relation.tag(name).map(|tag| tag.id).ok_or_else(|| undefined_column(relation, "tag", name));
-        Ok(Some(match change {
-            AlterTable::AddColumn(mut column) => {
-                self.downgrade_types(relation.kind, [&mut column]);
-                RelationChange::AddColumn(column)
-            }
-            AlterTable::DropColumn(name) => RelationChange::DropColumn(column(&name)?),
-            AlterTable::ModifyColumn(mut changed) => {
-                let before = relation
-                    .column(&changed.name)
-                    .ok_or_else(|| undefined_column(relation, "column", &changed.name))?;
-                changed.id = before.id;
-                if before.data_type == before.data_type.fallback_type() {
-                    changed.data_type = changed.data_type.fallback_type();
-                }
-                changed.compression = changed.compression.with_defaults(&before.compression);
-                RelationChange::ModifyColumn(changed)
-            }
-            AlterTable::ModifyCompression(name, compression) => {
-                let mut changed =
-                    relation.column(&name).cloned().ok_or_else(|| undefined_column(relation, "column", &name))?;
-                changed.compression = compression.with_defaults(&changed.compression);
-                changed.compression.check(&name, changed.data_type)?;
-                RelationChange::ModifyColumn(changed)
-            }
-            AlterTable::RenameColumn(from, to) => RelationChange::RenameColumn(column(&from)?, to),
-            AlterTable::AddTag(mut tag) => {
-                self.downgrade_types(relation.kind, [&mut tag]);
-                RelationChange::AddTag(tag)
-            }
-            AlterTable::DropTag(name) => RelationChange::DropTag(tag(&name)?),
-            AlterTable::ModifyTag(mut changed) => {
-                self.downgrade_types(relation.kind, [&mut changed]);
-                changed.id = tag(&changed.name)?;
-                RelationChange::ModifyTag(changed)
-            }
-            AlterTable::RenameTag(from, to) => RelationChange::RenameTag(tag(&from)?, to),
-            AlterTable::Comment(text) => RelationChange::Comment((!text.is_empty()).then_some(text)),
-            AlterTable::Rename(to) => RelationChange::Rename(to),
-            AlterTable::Expiry(_) => return Ok(None),
-            AlterTable::SetTags(_) => {
-                return Err(error!(
-                    WrongObjectType,
-                    "\"{}\" is not a child table: it has no tag values", relation.name
-                ));
-            }
-            AlterTable::Ignored(name) => {
-                self.notice("00000", format!("{name} is accepted but has no effect"));
-                return Ok(None);
-            }
-        }))
-    }
-
     /// Runs DROP TABLE or DROP STABLE.
-    pub(super) async fn drop_tables(&mut self, names: &[TableName], if_exists: bool, stable: bool) -> Result<String> {
+    pub(super) async fn drop_tables(
+        &mut self,
+        names: &[TableName],
+        if_exists: bool,
+        stable: bool,
+        behavior: Option<DropBehavior>,
+    ) -> Result<String> {
         let tag = if stable { "DROP STABLE" } else { "DROP TABLE" };
         let found = resolve::tables(self.plane(), &self.database, names).await?;
         // Check all names before dropping the first table.
@@ -483,6 +375,12 @@ impl Session {
                 _ => {}
             }
         }
+        let upgraded = found.iter().flatten().filter(|found| self.has_properties(found.database.id));
+        let plain: Vec<_> =
+            upgraded.filter_map(|found| found.relation().ok()).filter(|of| !of.is_time_series()).cloned().collect();
+        for (database, edit) in plain::drop::plan_drops(self, &plain, behavior == Some(DropBehavior::Cascade)).await? {
+            self.put_relations(database, edit).await?;
+        }
         for (name, found) in names.iter().zip(found) {
             let Some(found) = found else {
                 self.await_remote_wal(name).await?;
@@ -495,6 +393,7 @@ impl Session {
                     let batch = WriteBatch { database: found.database.id, changes: vec![change] };
                     self.engine.plane.write(batch).await?.total()?;
                 }
+                TableOrView::Table(Table::Relation(relation)) if plain.iter().any(|of| of.suid == relation.suid) => {}
                 TableOrView::Table(Table::Relation(relation)) => {
                     self.engine.plane.change_catalog(CatalogChange::DropRelation { suid: relation.suid }).await?;
                 }
@@ -523,26 +422,6 @@ fn push_create(batch: &mut WriteBatch, change: Change) {
         return;
     }
     batch.changes.push(change);
-}
-
-/// Expresses `SET TAG a = 1, b = 2` as `USING stable (a, b) TAGS (1, 2)`, so that the same code can evaluate both.
-fn set_tags_as_using(
-    stable: &Relation,
-    table: &TableName,
-    values: Vec<(syntax::statement::ColumnName, sqlparser::ast::Expr)>,
-) -> Using {
-    let (tags, values) = values.into_iter().unzip();
-    let stable = TableName { qualifier: Vec::new(), name: stable.name.clone(), position: table.position };
-    Using {
-        stable,
-        tags: Some(tags),
-        values,
-        positions: Vec::new(),
-        values_position: table.position,
-        ttl_days: 0,
-        comment: String::new(),
-        hidden_tags: Vec::new(),
-    }
 }
 
 fn undefined_column(relation: &Relation, what: &str, name: &str) -> model::Error {

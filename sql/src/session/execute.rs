@@ -303,20 +303,16 @@ impl Session {
             Statement::Other(UnimplementedStatement::Refuse(reason)) => {
                 Err(super::unsupported::unsupported_statement(&reason))
             }
-            other => {
-                // TRUNCATE runs as a DELETE, which ROLLBACK does undo.
-                if self.transaction.is_block() && !matches!(other, Statement::Truncate(_)) {
-                    self.notice(
-                        "00000",
-                        "DDL inside a transaction takes effect at once and is not undone by ROLLBACK".to_owned(),
-                    );
-                }
-                self.run_ddl(other).await
+            // TRUNCATE runs as a DELETE, which ROLLBACK does undo.
+            other if self.transaction.is_block() && !matches!(other, Statement::Truncate(_)) => {
+                Box::pin(self.run_ddl_in_block(other)).await
             }
+            other => Box::pin(self.run_ddl(other)).await,
         }
     }
 
-    async fn run_ddl(&mut self, statement: Statement) -> Result<String> {
+    /// Runs DDL or an administrative statement.
+    pub(super) async fn run_ddl(&mut self, statement: Statement) -> Result<String> {
         self.check_privilege(&statement)?;
         match statement {
             Statement::CreateDatabase { name, options, if_not_exists } => {
@@ -332,7 +328,11 @@ impl Session {
             Statement::AlterTable { table, changes, stable, if_exists } => {
                 self.alter_table(&table, changes, stable, if_exists).await
             }
-            Statement::DropTable { tables, if_exists, stable } => self.drop_tables(&tables, if_exists, stable).await,
+            Statement::DropTable { tables, if_exists, stable, behavior } => {
+                self.drop_tables(&tables, if_exists, stable, behavior).await
+            }
+            Statement::Index(statement) => super::ddl::plain::index::run(self, statement).await,
+            Statement::Comment(target, text) => super::ddl::plain::comment::run(self, target, text).await,
             Statement::Truncate(tables) => {
                 for name in tables {
                     let bound = BoundParameters { values: &[], types: &[] };

@@ -20,7 +20,10 @@ impl Session {
     pub(super) fn client_query_context(&self) -> Arc<PlanContext> {
         let mut context = self.plan_context();
         // A transaction's buffered writes were computed from the newest rows, so they must be overlaid on those.
-        let needs_newest_rows = self.transaction.is_dirty() || self.locks.is_in_use() || self.steps.is_running();
+        let needs_newest_rows = self.transaction.is_dirty()
+            || self.locks.is_in_use()
+            || self.steps.is_running()
+            || self.pending_ddl.is_some();
         if let Some(staleness) = self.settings.snapshot().max_staleness().filter(|_| !needs_newest_rows) {
             Arc::make_mut(&mut context).follower_read =
                 self.engine.plane.with_follower_reads(staleness).map(|plane| FollowerRead { staleness, plane });

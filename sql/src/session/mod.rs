@@ -192,6 +192,7 @@ impl Engine {
                 self.memory().staging_reservation("the writes of a transaction"),
             ),
             pending_rows: None,
+            pending_ddl: None,
             cursors: HashMap::new(),
             prepared: HashMap::new(),
             objects: Arc::default(),
@@ -256,6 +257,7 @@ pub struct Session {
     steps: dml::compound::Steps,
     /// Rows from prepared INSERTs that have not been added to the transaction's buffered writes yet.
     pending_rows: Option<syntax::insert::template::InsertBuffer>,
+    pending_ddl: Option<ddl::transactional::PendingDdl>,
     cursors: HashMap<String, cursor::Cursor>,
     prepared: HashMap<String, NamedStatement>,
     /// The rows of `pg_cursors` and `pg_prepared_statements`.
@@ -396,8 +398,16 @@ impl Session {
         now.reported().into_iter().filter(|setting| !before.contains(setting)).collect()
     }
 
+    /// Returns the data plane, with the transaction's uncommitted DDL applied to its catalog.
     fn plane(&self) -> &dyn DataPlane {
-        &*self.engine.plane
+        self.pending_ddl.as_ref().map_or(&*self.engine.plane, |pending| &*pending.0)
+    }
+
+    fn shared_plane(&self) -> Arc<dyn DataPlane> {
+        match &self.pending_ddl {
+            Some(pending) => pending.0.clone(),
+            None => Arc::clone(&self.engine.plane),
+        }
     }
 
     fn parser_options(&self) -> ParserOptions {
@@ -432,7 +442,7 @@ impl Session {
 
     /// Returns a planning context that sees only stored data, without the buffered writes of this transaction.
     fn committed_context(&self) -> PlanContext {
-        let catalog = self.engine.plane.catalog();
+        let catalog = self.plane().catalog();
         let settings = self.settings.snapshot();
         let mut context = PlanContext::new(catalog, &self.database, self.now_us());
         context.timezone = settings.zone();
@@ -446,6 +456,8 @@ impl Session {
         context.pushdown = settings.pushdown();
         context.deadline = settings.statement_timeout().map(|timeout| Instant::now() + timeout);
         context.text = self.text.clone();
+        context.ddl_overlay =
+            self.pending_ddl.as_ref().map(|_| crate::tables::context::DdlOverlay(self.shared_plane()));
         context.catalogs = Some(Arc::new(self.catalog_context()));
         context.layouts = Arc::clone(self.engine.planner.layouts());
         context

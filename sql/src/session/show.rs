@@ -135,7 +135,7 @@ impl Session {
                     TableOrView::Table(table) => {
                         let lifetime =
                             self.plane().catalog().presets.lifetime(found.database.id, found.relation()?.suid);
-                        writer.show_table(table, lifetime)?
+                        writer.show_table(&found.database, table, lifetime)?
                     }
                     TableOrView::View(view) => writer.show_view(view)?,
                 }
@@ -188,7 +188,7 @@ impl Session {
 
     /// Returns the context in which this session reads the system catalogs.
     pub(super) fn catalog_context(&self) -> CatalogContext {
-        let plane = self.engine.plane.clone();
+        let plane = self.shared_plane();
         let mut context = CatalogContext::new(plane.catalog(), plane, &self.database, &self.login.user);
         context.settings = self.settings.clone();
         context.objects = Some(Arc::clone(&self.objects));

@@ -41,6 +41,16 @@ impl std::fmt::Debug for FollowerRead {
     }
 }
 
+/// A data plane whose catalog includes the uncommitted DDL of the session's transaction.
+#[derive(Clone)]
+pub(crate) struct DdlOverlay(pub(crate) Arc<dyn DataPlane>);
+
+impl std::fmt::Debug for DdlOverlay {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("DdlOverlay")
+    }
+}
+
 /// The session state on which planning depends.
 #[derive(Clone, Debug)]
 pub struct PlanContext {
@@ -82,6 +92,8 @@ pub struct PlanContext {
     pub pushdown: Pushdown,
     /// The follower read settings, or `None` to read from the leaders.
     pub follower_read: Option<FollowerRead>,
+    /// The data plane that resolves names while the transaction has uncommitted DDL.
+    pub(crate) ddl_overlay: Option<DdlOverlay>,
     /// The transaction's uncommitted writes, which its own reads must see.
     pub overlay: HashMap<Suid, Overlay>,
     /// The rows that the statement changes, if this context plans its RETURNING clause.
@@ -120,6 +132,7 @@ impl PlanContext {
             tdengine_results: false,
             pushdown: Pushdown::default(),
             follower_read: None,
+            ddl_overlay: None,
             overlay: HashMap::new(),
             changed_rows: Vec::new(),
             catalogs: None,
@@ -142,7 +155,12 @@ impl PlanContext {
     /// Returns the handle through which table names are looked up in vgroups: one that may read from followers if the
     /// session allows that, and `plane` otherwise.
     pub(crate) fn lookup_plane<'a>(&'a self, plane: &'a dyn DataPlane) -> &'a dyn DataPlane {
-        self.follower_read.as_ref().map_or(plane, |near| near.plane.as_ref())
+        self.follower_read.as_ref().map_or(self.catalog_plane(plane), |near| near.plane.as_ref())
+    }
+
+    /// Returns the data plane whose catalog the statement must use.
+    pub(crate) fn catalog_plane<'a>(&'a self, plane: &'a dyn DataPlane) -> &'a dyn DataPlane {
+        self.ddl_overlay.as_ref().map_or(plane, |overlay| &*overlay.0)
     }
 
     /// Returns the table provider through which this statement reads `relation`, or only its child table `child`.
@@ -258,6 +276,7 @@ impl PlanContext {
             tdengine_results,
             pushdown,
             follower_read: near,
+            ddl_overlay: _,
             overlay,
             changed_rows,
             catalogs: _,

@@ -126,7 +126,7 @@ pub async fn resolve(plane: &dyn DataPlane, query: &Query, context: &PlanContext
     if first.1.is_empty() {
         return Ok(first.0);
     }
-    let refreshed = plane.refresh().await?;
+    let refreshed = context.catalog_plane(plane).refresh().await?;
     Ok(try_resolve(plane, query, context, refreshed).await?.0)
 }
 

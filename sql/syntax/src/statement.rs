@@ -9,6 +9,7 @@ mod insert;
 mod modify;
 mod options;
 mod recovery;
+mod table;
 
 use model::connection::CancelScope;
 use model::schema::Column;
@@ -22,6 +23,10 @@ pub use insert::{ConflictTarget, Insert, InsertRow, InsertSource, InsertTarget, 
 pub use modify::{Merge, MergeAction, MergeClause, Modification, RowAction, TargetTable};
 pub use options::ParserOptions;
 pub use recovery::{BackupSchedule, ShowArchivedDdl};
+pub use table::{
+    AlterColumn, AlterTable, CommentTarget, Constraint, ConstraintKind, CreateIndex, DropBehavior, DropOptions,
+    IndexStatement, LikeClause, Reference,
+};
 
 /// A parsed statement with its text and its position in the client's message.
 #[derive(Clone, Debug)]
@@ -134,6 +139,10 @@ pub enum Statement {
         /// IF EXISTS.
         if_exists: bool,
     },
+    /// CREATE, ALTER or DROP INDEX.
+    Index(IndexStatement),
+    /// COMMENT ON, with the text or `None` to remove it.
+    Comment(CommentTarget, Option<String>),
     /// DROP TABLE, DROP STABLE.
     DropTable {
         /// The tables to drop.
@@ -142,6 +151,8 @@ pub enum Statement {
         if_exists: bool,
         /// Whether the statement was written as DROP STABLE.
         stable: bool,
+        /// CASCADE or RESTRICT, if given.
+        behavior: Option<DropBehavior>,
     },
     /// TRUNCATE.
     Truncate(Vec<TableName>),
@@ -467,6 +478,12 @@ pub struct CreateTable {
     pub tags: Option<Vec<Column>>,
     /// The indices of the PRIMARY KEY columns.
     pub primary_key: Vec<u16>,
+    /// The column constraints and table constraints, including the primary key.
+    pub constraints: Vec<Constraint>,
+    /// The LIKE clauses.
+    pub likes: Vec<LikeClause>,
+    /// `WITH (placement = 'spread')`: whether a plain table may be stored in any vgroup, rather than the first.
+    pub spread: bool,
     /// Whether any column was declared as `SERIAL`.
     pub serial: bool,
     /// Whether the first column is declared as just `TIMESTAMP`, without a precision or a time zone clause. Only then
@@ -502,39 +519,6 @@ pub struct CreateTableAs {
     pub query: Box<ast::Query>,
     /// Whether WITH NO DATA was given, which creates the table without the query's rows.
     pub no_data: bool,
-}
-
-/// One change in an ALTER TABLE statement. Columns are identified by name, and the session looks them up.
-#[derive(Clone, Debug)]
-pub enum AlterTable {
-    /// ADD COLUMN.
-    AddColumn(Column),
-    /// DROP COLUMN.
-    DropColumn(String),
-    /// MODIFY COLUMN.
-    ModifyColumn(Column),
-    /// MODIFY COLUMN with only ENCODE, COMPRESS or LEVEL. Parts that are `None` stay unchanged.
-    ModifyCompression(String, model::schema::Compression),
-    /// RENAME COLUMN, with the old and the new name.
-    RenameColumn(String, String),
-    /// ADD TAG.
-    AddTag(Column),
-    /// DROP TAG.
-    DropTag(String),
-    /// MODIFY TAG.
-    ModifyTag(Column),
-    /// RENAME TAG, with the old and the new name.
-    RenameTag(String, String),
-    /// SET TAG of a child table.
-    SetTags(Vec<(ColumnName, ast::Expr)>),
-    /// COMMENT, which sets the table's comment to this text.
-    Comment(String),
-    /// RENAME TO, with the table's new name.
-    Rename(String),
-    /// Changes the table's time to live (TTL) or the retention period of its rows (KEEP).
-    Expiry(Expiry),
-    /// An ALTER TABLE action that has no effect, such as OWNER. Holds its keyword, which a NOTICE reports.
-    Ignored(String),
 }
 
 /// The time to live of a table, or the retention period of its rows. 0 means no limit.

@@ -14,6 +14,11 @@ use crate::property::Property;
 use crate::text_types;
 use crate::types::{DataType, Value};
 
+/// The maximum length of a table, super table or view name, in bytes.
+pub const TABLE_NAME_BYTES: usize = 192;
+/// The maximum length of a column or tag name, in bytes.
+pub const COLUMN_NAME_BYTES: usize = 64;
+
 /// The kind of a relation, which is a table defined in the catalog. Child tables are not relations: their definitions
 /// are stored in the vgroups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -5,9 +5,11 @@ use std::sync::Arc;
 
 use datafusion::arrow::datatypes::DataType as Arrow;
 use model::catalog::CatalogChange;
+use model::property::Property;
 use model::schema::{Column, Relation, RelationKind, Table};
-use model::{ColumnId, DataType, Result, Suid, error};
+use model::{ColumnId, DataType, Result, error};
 
+use crate::session::dml::bulk_write::group_by_database;
 use crate::session::dml::insert::InsertTables;
 use crate::session::{Session, resolve};
 use syntax::pgtype::PgType;
@@ -43,16 +45,26 @@ impl Session {
             return Ok(done);
         }
         let table = create.table.clone();
-        let coming = self.provisional_table(&create).await?;
+        let (coming, series) = self.provisional_table(&create).await?;
         let source = InsertSource::Query(query.clone());
         let target = InsertTarget { alias: None, table: table.clone(), using: None, columns: None, source };
         let mut whole = self.stage_query(&target, &coming, &query, Vec::new(), &[]).await?;
         let count = whole.rows();
-        self.create_table(create).await?;
+        self.create_table_in(create, series).await?;
         let found = resolve::table(self.plane(), &self.database, &table).await?;
         let relation = found.relation()?;
         whole.assign_relation(relation.suid, relation.version)?;
-        if let Err(error) = self.write_staged(whole, false).await {
+        if self.has_created(relation.suid) {
+            // No other session sees the table yet, so its rows need not wait for COMMIT.
+            let mut group = Some(whole.take_memory_batches());
+            let mut spilled = whole.read_spilled();
+            while let Some(batches) = group {
+                for batch in group_by_database(batches) {
+                    self.write_under_locks(batch, false).await?;
+                }
+                group = spilled.next().await?;
+            }
+        } else if let Err(error) = self.write_staged(whole, false).await {
             self.engine.plane.change_catalog(CatalogChange::DropRelation { suid: relation.suid }).await?;
             return Err(error);
         }
@@ -60,8 +72,8 @@ impl Session {
     }
 
     /// Builds the schema that the table of CREATE TABLE AS will have, so that the query's rows can be converted and
-    /// buffered before the table is created.
-    async fn provisional_table(&self, create: &CreateTable) -> Result<InsertTables> {
+    /// buffered before the table is created. Also returns the series name of a plain table.
+    async fn provisional_table(&self, create: &CreateTable) -> Result<(InsertTables, Option<String>)> {
         let kind = super::relation_kind(create)?;
         let database = resolve::database_of(self.plane(), &self.database, &create.table).await?;
         // Number the columns as the catalog will.
@@ -71,21 +83,11 @@ impl Session {
             column.id = id;
             id = id.next();
         }
-        let relation = Relation {
-            suid: Suid(0),
-            name: create.table.name.clone(),
-            kind,
-            version: 0,
-            columns,
-            tags: Vec::new(),
-            next_column: id,
-            primary_key: Vec::new(),
-            comment: None,
-            created_ms: 0,
-            altered_ms: 0,
-            properties: Vec::new(),
-        };
-        Ok(InsertTables::single(&create.table, self.table_with_rules(&database, Table::Relation(Arc::new(relation)))))
+        let series = super::plain::create::choose_series(self, database.id, create, kind);
+        let properties = series.iter().cloned().map(Property::Series).collect();
+        let relation = Relation { columns, next_column: id, properties, ..Relation::new(&create.table.name, kind) };
+        let table = self.table_with_rules(&database, Table::Relation(Arc::new(relation)));
+        Ok((InsertTables::single(&create.table, table), series))
     }
 }
 

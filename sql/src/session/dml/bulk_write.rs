@@ -110,7 +110,7 @@ impl Session {
 }
 
 /// Groups batches into one write for each database, preserving their order.
-pub(super) fn group_by_database(batches: Vec<InsertBatch>) -> Vec<WriteBatch> {
+pub(in crate::session) fn group_by_database(batches: Vec<InsertBatch>) -> Vec<WriteBatch> {
     let mut writes: Vec<WriteBatch> = Vec::new();
     for InsertBatch { database, rows } in batches {
         let change = Change::Rows(rows);

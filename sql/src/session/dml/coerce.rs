@@ -107,7 +107,7 @@ fn check_digits(values: &ArrayRef) -> Result<()> {
 }
 
 /// Returns whether a column of this type accepts arbitrary text.
-pub(super) fn is_plain_text(data_type: DataType) -> bool {
+pub(in crate::session) fn is_plain_text(data_type: DataType) -> bool {
     matches!(data_type, DataType::Varchar(_) | DataType::NChar(_) | DataType::Text)
 }
 

@@ -35,7 +35,7 @@ impl Session {
 
     /// Returns the batch with all its defaults filled in.
     pub(super) async fn fill_defaults(&self, mut batch: InsertBatch) -> Result<InsertBatch> {
-        let catalog = self.engine.plane.catalog();
+        let catalog = self.plane().catalog();
         let Some((database, relation)) = catalog.relation(batch.rows.suid) else { return Ok(batch) };
         let rows = batch.rows.rows();
         if relation.kind != RelationKind::Plain || matches!(batch.rows.keys, Keys::Given(_)) || rows == 0 {
@@ -81,14 +81,14 @@ impl Session {
 
     /// Returns whether the relation is a plain table with a DEFAULT on at least one column.
     pub(super) fn has_defaults(&self, suid: Suid) -> bool {
-        let catalog = self.engine.plane.catalog();
+        let catalog = self.plane().catalog();
         let plain = catalog.relation(suid).filter(|(_, relation)| relation.kind == RelationKind::Plain);
         plain.is_some_and(|(_, relation)| relation.columns.iter().any(|column| column.default.is_some()))
     }
 
     /// Evaluates a column's default for `rows` rows. A constant is evaluated once, and any other expression once per
     /// row.
-    pub(super) async fn evaluate_default(
+    pub(in crate::session) async fn evaluate_default(
         &self,
         database: &Database,
         relation: &Relation,

@@ -133,7 +133,7 @@ impl Session {
         template: &Arc<InsertTemplate>,
         bound: &BoundParameters<'_>,
     ) -> Result<Option<String>> {
-        let catalog = self.engine.plane.catalog();
+        let catalog = self.plane().catalog();
         if !self.pending_rows.as_ref().is_some_and(|open| open.matches_catalog(&catalog)) {
             self.flush_pending_rows().await?;
         }
@@ -174,7 +174,7 @@ impl Session {
     ) -> Option<Result<String>> {
         let mut open = self.pending_rows.take()?;
         let known = if self.transaction.is_open() && !open.is_large() { open.find_template(template) } else { None };
-        let Some(at) = known.filter(|_| open.matches_catalog(&self.engine.plane.catalog())) else {
+        let Some(at) = known.filter(|_| open.matches_catalog(&self.plane().catalog())) else {
             self.pending_rows = Some(open);
             return None;
         };

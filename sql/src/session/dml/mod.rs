@@ -1,6 +1,6 @@
 //! Statements that write rows (INSERT, UPDATE, DELETE, MERGE), with the defaults and conversions that apply to them.
 
-mod bulk_write;
+pub(super) mod bulk_write;
 pub(super) mod cascade;
 pub(super) mod coerce;
 pub(super) mod compound;

@@ -50,7 +50,7 @@ pub(super) fn is_serial(column: &Column) -> bool {
 impl Session {
     /// Replaces each `nextval(…)` that an INSERT gives for a SERIAL column by the next number.
     pub(super) async fn resolve_nextval(&self, insert: &mut Insert, tables: &InsertTables) -> Result<()> {
-        let catalog = self.engine.plane.catalog();
+        let catalog = self.plane().catalog();
         for target in &mut insert.targets {
             let Some(resolved) = tables.resolve(&target.table) else { continue };
             let Table::Relation(relation) = &resolved.table else { continue };
@@ -87,7 +87,7 @@ impl Session {
         column: &Column,
         count: usize,
     ) -> Result<i64> {
-        let catalog = self.engine.plane.catalog();
+        let catalog = self.plane().catalog();
         let id = catalog.database(database).map(|database| database.id).unwrap_or_default();
         catalog.check_writable(id, relation.suid)?;
         let ownership = catalog.ownership(id, relation.suid);

@@ -92,6 +92,7 @@ impl Session {
     /// did not commit, so its SETs and all its cursors are discarded too.
     fn end_transaction(&mut self, kept: bool) {
         self.release_transaction_locks();
+        self.pending_ddl = None;
         let first = self.first_cursor;
         self.cursors.retain(|_, cursor| cursor.hold && (kept || cursor.number < first));
         if !kept {
@@ -140,12 +141,14 @@ impl Session {
             Statement::Release(name) => {
                 self.require_block("RELEASE SAVEPOINT")?;
                 let before = self.transaction.release(&name)?;
+                self.pending_ddl.iter().for_each(|pending| pending.0.release_to(self.transaction.savepoint_count()));
                 self.settings.set_savepoint_state(self.transaction.has_savepoint(), Some(before.is_read_only()));
                 Ok("RELEASE".to_owned())
             }
             Statement::RollbackTo(name) => {
                 self.require_block("ROLLBACK TO SAVEPOINT")?;
                 let (settings, first) = self.transaction.rollback_to(&name)?;
+                self.pending_ddl.iter().for_each(|pending| pending.0.roll_back_to(self.transaction.savepoint_count()));
                 self.settings.restore(settings);
                 self.settings.set_savepoint_state(true, None);
                 self.cursors.retain(|_, cursor| cursor.number < first);
@@ -174,12 +177,17 @@ impl Session {
         if self.locks.is_in_use() {
             self.check_keys(CheckTime::Commit).await.inspect_err(|_| self.transaction.clear())?;
         }
-        let (batches, _reserved) = self.transaction.finish()?;
-        if batches.is_empty() && self.locks.excludes_writers() {
+        let (mut batches, _reserved) = self.transaction.finish()?;
+        let has_ddl = self.pending_ddl.is_some();
+        if let Some(pending) = self.pending_ddl.take() {
+            Box::pin(pending.commit(self, &mut batches)).await?;
+        } else if batches.is_empty() && self.locks.excludes_writers() {
             self.locks.verify().await?;
         }
         for (index, batch) in batches.into_iter().enumerate() {
-            self.store(batch).await.map_err(|error| if index > 0 { error.after_partial_write() } else { error })?;
+            self.store(batch)
+                .await
+                .map_err(|error| if index > 0 || has_ddl { error.after_partial_write() } else { error })?;
         }
         Ok(())
     }

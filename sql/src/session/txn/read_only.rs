@@ -66,6 +66,8 @@ pub(super) fn write_command_name(statement: &Statement) -> Option<&'static str> 
         Statement::AlterTable { .. } => "ALTER TABLE",
         Statement::DropTable { stable: true, .. } => "DROP STABLE",
         Statement::DropTable { .. } => "DROP TABLE",
+        Statement::Index(statement) => statement.command_tag(),
+        Statement::Comment(..) => "COMMENT",
         Statement::CreateView { .. } => "CREATE VIEW",
         Statement::DropView { .. } => "DROP VIEW",
         Statement::CreateDnode { .. } => "CREATE DNODE",

@@ -250,6 +250,11 @@ impl Transaction {
         self.savepoints.last().map(|savepoint| savepoint.settings.clone())
     }
 
+    /// Returns the number of open savepoints.
+    pub(crate) fn savepoint_count(&self) -> usize {
+        self.savepoints.len()
+    }
+
     /// Returns whether the transaction has a savepoint.
     pub(crate) fn has_savepoint(&self) -> bool {
         !self.savepoints.is_empty()

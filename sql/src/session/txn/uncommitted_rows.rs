@@ -146,9 +146,7 @@ impl UncommittedRows {
 /// `rows`.
 fn overwrite(rows: &mut RowBatch, new: &RowBatch, pairs: &[(usize, usize)]) -> Result<()> {
     let altered = || error!(SerializationFailure, "another session altered an updated table: retry the transaction");
-    if rows.version != new.version {
-        return Err(altered());
-    }
+
     for column in &new.columns {
         let given = |from: usize| column.absent.as_ref().is_none_or(|absent| !absent.value(from));
         let pairs = || pairs.iter().filter(|(_, from)| given(*from));

@@ -24,6 +24,7 @@ pub mod scan;
 mod select_clauses;
 pub mod split;
 mod stored_text;
+pub mod table_expression;
 #[cfg(test)]
 mod tests;
 

@@ -3,10 +3,11 @@
 use model::{Result, error};
 use sqlparser::tokenizer::Token;
 
-use super::types::{column_definition, compression};
+use super::constraint::{deferral, expression, is_table_constraint, storage_parameters, table_constraint};
+use super::types::{column_definition, compression, data_type};
 use super::{database, dnode, reject_cluster_ddl, reject_object, replica, user};
 use crate::parser::cursor::Cursor;
-use crate::statement::{AlterTable, ColumnName, Statement, UnimplementedStatement};
+use crate::statement::{AlterColumn, AlterTable, ColumnName, DropBehavior, DropOptions, Statement};
 
 /// Parses an ALTER statement of any kind.
 pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
@@ -15,6 +16,7 @@ pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
         Some("DATABASE") => database::alter(cursor),
         Some("STABLE" | "TABLE") => table(cursor),
         Some("USER" | "ROLE") => user::alter(cursor),
+        Some("INDEX") => super::index::alter(cursor),
         Some("REPLICA") => replica::alter(cursor),
         Some("CLUSTER") if cursor.is(1, "WAL_ARCHIVE") || cursor.is(1, "ARCHIVE_INTERVAL") => {
             super::backup::archive_cluster(cursor)
@@ -47,7 +49,7 @@ fn change(cursor: &mut Cursor<'_>, table: &str, changes: &mut Vec<AlterTable>) -
     let Some(word) = cursor.word_ahead() else { return Err(cursor.unexpected()) };
     let change = match word.as_str() {
         "ADD" => add(cursor, table)?,
-        "DROP" => drop_column_or_tag(cursor)?,
+        "DROP" => drop_part(cursor)?,
         "MODIFY" => modify(cursor, table)?,
         "RENAME" => rename(cursor)?,
         "SET" if cursor.is(1, "TAG") => {
@@ -66,36 +68,121 @@ fn change(cursor: &mut Cursor<'_>, table: &str, changes: &mut Vec<AlterTable>) -
             cursor.identifier()?;
             AlterTable::Ignored(word)
         }
-        "ALTER" => return Err(cursor.unsupported("ALTER TABLE … ALTER COLUMN")),
-        "SET" | "RESET" | "ENABLE" | "DISABLE" | "INHERIT" | "ATTACH" | "DETACH" | "VALIDATE" | "REPLICA"
-        | "CLUSTER" => return Err(cursor.unsupported(&format!("ALTER TABLE … {word}"))),
+        "ALTER" if cursor.eat_all(&["ALTER", "CONSTRAINT"]) => {
+            AlterTable::AlterConstraint(cursor.identifier()?, deferral(cursor)?)
+        }
+        "ALTER" => alter_column(cursor)?,
+        "VALIDATE" if cursor.eat_all(&["VALIDATE", "CONSTRAINT"]) => {
+            AlterTable::ValidateConstraint(cursor.identifier()?)
+        }
+        _ if skip_storage_option(cursor)? => AlterTable::Ignored("the storage option".to_owned()),
+        "SET" | "RESET" | "ENABLE" | "DISABLE" | "INHERIT" | "ATTACH" | "DETACH" | "REPLICA" | "CLUSTER" => {
+            return Err(cursor.unsupported(&format!("ALTER TABLE … {word}")));
+        }
         _ => return Err(cursor.unexpected()),
     };
     changes.push(change);
     Ok(())
 }
 
+/// Skips an action that only tunes PostgreSQL's storage or planner. Returns whether one came next.
+fn skip_storage_option(cursor: &mut Cursor<'_>) -> Result<bool> {
+    const WITH_NAME: [&[&str]; 7] = [
+        &["SET", "STORAGE"],
+        &["SET", "COMPRESSION"],
+        &["SET", "TABLESPACE"],
+        &["SET", "WITHOUT"],
+        &["CLUSTER", "ON"],
+        &["REPLICA", "IDENTITY", "USING", "INDEX"],
+        &["REPLICA", "IDENTITY"],
+    ];
+    if cursor.peek(1).token == Token::LParen && cursor.eat_any(&["SET", "RESET"]).is_some() {
+        if storage_parameters(cursor)?.iter().any(|(option, _)| matches!(option.name.as_str(), "kind" | "placement")) {
+            return Err(cursor.unsupported("changing the kind or placement of a table"));
+        }
+    } else if cursor.eat_all(&["SET", "STATISTICS"]) {
+        cursor.integer()?;
+    } else if WITH_NAME.iter().any(|words| cursor.eat_all(words)) {
+        cursor.identifier()?;
+    } else {
+        return Ok(cursor.eat_all(&["SET", "LOGGED"]) || cursor.eat_all(&["SET", "UNLOGGED"]));
+    }
+    Ok(true)
+}
+
+fn alter_column(cursor: &mut Cursor<'_>) -> Result<AlterTable> {
+    cursor.expect("ALTER")?;
+    cursor.eat("COLUMN");
+    let name = cursor.identifier()?;
+    let change = if cursor.eat("TYPE") || cursor.eat_all(&["SET", "DATA", "TYPE"]) {
+        let position = cursor.position();
+        let (data_type, false) = data_type(cursor)? else {
+            return Err(error!(UndefinedObject, "SERIAL is allowed only for a new column").at(position));
+        };
+        if cursor.eat("COLLATE") {
+            cursor.table()?;
+        }
+        AlterColumn::Type(data_type, cursor.eat("USING").then(|| expression(cursor)).transpose()?)
+    } else if cursor.eat_all(&["SET", "DEFAULT"]) {
+        AlterColumn::Default(Some(expression(cursor)?).filter(|text| !text.eq_ignore_ascii_case("NULL")))
+    } else if cursor.eat_all(&["DROP", "DEFAULT"]) {
+        AlterColumn::Default(None)
+    } else if cursor.eat_all(&["SET", "NOT", "NULL"]) {
+        AlterColumn::Nullable(false)
+    } else if cursor.eat_all(&["DROP", "NOT", "NULL"]) {
+        AlterColumn::Nullable(true)
+    } else if cursor.eat_all(&["DROP", "EXPRESSION"]) {
+        AlterColumn::DropExpression { if_exists: cursor.if_exists() }
+    } else if skip_storage_option(cursor)? {
+        return Ok(AlterTable::Ignored("the storage option".to_owned()));
+    } else {
+        return Err(cursor.unexpected());
+    };
+    Ok(AlterTable::AlterColumn(name, change))
+}
+
+/// Parses `[IF EXISTS] object [CASCADE | RESTRICT]`.
+pub(super) fn with_drop_options<'a, T>(
+    cursor: &mut Cursor<'a>,
+    object: impl FnOnce(&mut Cursor<'a>) -> Result<T>,
+) -> Result<(T, DropOptions)> {
+    let (if_exists, object) = (cursor.if_exists(), object(cursor)?);
+    Ok((object, DropOptions { if_exists, cascade: drop_behavior(cursor) == Some(DropBehavior::Cascade) }))
+}
+
+/// Parses an optional CASCADE or RESTRICT.
+pub(super) fn drop_behavior(cursor: &mut Cursor<'_>) -> Option<DropBehavior> {
+    if cursor.eat("CASCADE") {
+        Some(DropBehavior::Cascade)
+    } else {
+        cursor.eat("RESTRICT").then_some(DropBehavior::Restrict)
+    }
+}
+
 fn add(cursor: &mut Cursor<'_>, table: &str) -> Result<AlterTable> {
     cursor.expect("ADD")?;
-    if cursor.is_any(&["CONSTRAINT", "PRIMARY", "UNIQUE", "CHECK", "FOREIGN", "EXCLUDE"]) {
-        return Err(cursor.unsupported("ALTER TABLE … ADD CONSTRAINT"));
+    if is_table_constraint(cursor) {
+        return table_constraint(cursor).map(AlterTable::AddConstraint);
     }
     let tag = eat_tag_keyword(cursor);
     if !tag {
         cursor.eat("COLUMN");
     }
-    if cursor.is(0, "IF") && cursor.is(1, "NOT") {
-        return Err(cursor.unsupported("ADD COLUMN IF NOT EXISTS"));
-    }
+    let if_not_exists = !tag && cursor.if_not_exists();
     let position = cursor.position();
     let definition = column_definition(cursor, table)?;
-    if definition.primary_key || definition.serial {
-        return Err(error!(FeatureNotSupported, "cannot add a PRIMARY KEY or SERIAL column to a table").at(position));
+    if !tag {
+        return Ok(AlterTable::AddColumn {
+            column: definition.column,
+            constraints: definition.constraints,
+            if_not_exists,
+        });
     }
-    if tag {
-        super::table::reject_tag_compression(&definition.column, position)?;
+    if !definition.constraints.is_empty() || definition.serial {
+        return Err(error!(FeatureNotSupported, "a tag cannot use constraints or SERIAL").at(position));
     }
-    Ok(if tag { AlterTable::AddTag(definition.column) } else { AlterTable::AddColumn(definition.column) })
+    super::table::reject_tag_compression(&definition.column, position)?;
+    Ok(AlterTable::AddTag(definition.column))
 }
 
 /// Consumes the keyword TAG, unless it is the column's own name. Returns whether it was consumed.
@@ -103,21 +190,16 @@ fn eat_tag_keyword(cursor: &mut Cursor<'_>) -> bool {
     cursor.is_name(1) && cursor.eat("TAG")
 }
 
-fn drop_column_or_tag(cursor: &mut Cursor<'_>) -> Result<AlterTable> {
+fn drop_part(cursor: &mut Cursor<'_>) -> Result<AlterTable> {
     cursor.expect("DROP")?;
-    if cursor.is(0, "CONSTRAINT") {
-        return Err(cursor.unsupported("ALTER TABLE … DROP CONSTRAINT"));
-    }
     let tag = eat_tag_keyword(cursor);
-    if !tag {
-        cursor.eat("COLUMN");
+    let constraint = !tag && cursor.eat_any(&["COLUMN", "CONSTRAINT"]) == Some("CONSTRAINT");
+    match with_drop_options(cursor, Cursor::identifier)? {
+        (_, options) if tag && options.if_exists => Err(cursor.unsupported("DROP TAG IF EXISTS")),
+        (name, _) if tag => Ok(AlterTable::DropTag(name)),
+        (name, options) if constraint => Ok(AlterTable::DropConstraint(name, options)),
+        (name, options) => Ok(AlterTable::DropColumn(name, options)),
     }
-    if cursor.is(0, "IF") && cursor.is(1, "EXISTS") {
-        return Err(cursor.unsupported("DROP COLUMN IF EXISTS"));
-    }
-    let name = cursor.identifier()?;
-    cursor.eat_any(&["RESTRICT", "CASCADE"]);
-    Ok(if tag { AlterTable::DropTag(name) } else { AlterTable::DropColumn(name) })
 }
 
 fn modify(cursor: &mut Cursor<'_>, table: &str) -> Result<AlterTable> {
@@ -140,6 +222,9 @@ fn modify(cursor: &mut Cursor<'_>, table: &str) -> Result<AlterTable> {
     if tag {
         super::table::reject_tag_compression(&definition.column, position)?;
     }
+    if !definition.constraints.iter().all(crate::statement::Constraint::is_simple_primary_key) {
+        return Err(cursor.unsupported("a constraint in MODIFY").with_hint("Use ADD CONSTRAINT."));
+    }
     Ok(if tag { AlterTable::ModifyTag(definition.column) } else { AlterTable::ModifyColumn(definition.column) })
 }
 
@@ -147,6 +232,11 @@ fn rename(cursor: &mut Cursor<'_>) -> Result<AlterTable> {
     cursor.expect("RENAME")?;
     if cursor.eat("TO") {
         return Ok(AlterTable::Rename(cursor.identifier()?));
+    }
+    if cursor.eat("CONSTRAINT") {
+        let from = cursor.identifier()?;
+        cursor.expect("TO")?;
+        return Ok(AlterTable::RenameConstraint(from, cursor.identifier()?));
     }
     let tag = eat_tag_keyword(cursor);
     if !tag {
@@ -199,8 +289,7 @@ pub(super) fn drop(cursor: &mut Cursor<'_>) -> Result<Statement> {
                 if_exists |= cursor.if_exists();
                 cursor.table()
             })?;
-            cursor.eat_any(&["CASCADE", "RESTRICT"]);
-            Ok(Statement::DropTable { tables, if_exists, stable: word == "STABLE" })
+            Ok(Statement::DropTable { behavior: drop_behavior(cursor), tables, if_exists, stable: word == "STABLE" })
         }
         "VIEW" => {
             cursor.skip();
@@ -213,10 +302,7 @@ pub(super) fn drop(cursor: &mut Cursor<'_>) -> Result<Statement> {
             Ok(Statement::DropView { view, if_exists })
         }
         "USER" | "ROLE" => user::drop(cursor),
-        "INDEX" => {
-            super::skip_rest(cursor);
-            Ok(Statement::Other(UnimplementedStatement::Accept("DROP INDEX")))
-        }
+        "INDEX" => super::index::drop(cursor),
         "REPLICA" | "SUBSCRIBER" => replica::drop(cursor),
         "BACKUP" => super::schedule::drop(cursor),
         "DNODE" => dnode::drop_dnode(cursor),

@@ -2,10 +2,13 @@
 
 mod alter;
 mod backup;
+mod comment;
 mod compound;
+mod constraint;
 mod copy;
 mod database;
 mod dnode;
+mod index;
 mod insert;
 mod modify;
 mod query;
@@ -54,6 +57,7 @@ fn dispatch_statement(cursor: &mut Cursor<'_>) -> Result<Statement> {
         "UPDATE" => modify::update(cursor),
         "MERGE" if cursor.is(1, "INTO") => modify::merge(cursor),
         "LOCK" => compound::lock_tables(cursor),
+        "COMMENT" => comment::comment(cursor),
         "COPY" => copy::copy(cursor),
         "CREATE" => create(cursor),
         "ALTER" => alter::alter(cursor),
@@ -110,7 +114,7 @@ fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
                 None => Err(cursor.unexpected()),
             }
         }
-        Some("INDEX") => Ok(accept_as_noop(cursor, "CREATE INDEX")),
+        Some("INDEX" | "UNIQUE") => index::create(cursor),
         Some("REPLICA") => replica::create(cursor),
         Some("BACKUP") => schedule::create(cursor),
         Some("DNODE") => dnode::create_dnode(cursor),
@@ -161,14 +165,12 @@ const UNSUPPORTED_OBJECTS: &[&str] = &[
     "TRIGGER",
     "TSMA",
     "TYPE",
-    "UNIQUE",
     "VTABLE",
     "RSMA",
     "DEFAULT",
     "LARGE",
     "OWNED",
     "ROUTINE",
-    "INDEX",
     "VIEW",
     "ROLE",
 ];
@@ -201,7 +203,7 @@ fn unimplemented_statement(cursor: &mut Cursor<'_>, word: &str) -> Result<Statem
         "ANALYZE" | "ANALYSE" => Statement::Other(UnimplementedStatement::Accept("ANALYZE")),
         "REINDEX" => Statement::Other(UnimplementedStatement::Accept("REINDEX")),
         "CLUSTER" => Statement::Other(UnimplementedStatement::Accept("CLUSTER")),
-        "COMMENT" => Statement::Other(UnimplementedStatement::Accept("COMMENT")),
+
         "BALANCE" | "REDISTRIBUTE" | "SPLIT" | "MERGE" | "RESTORE" | "ASSIGN" | "OPEN" => {
             cursor.skip();
             let what = cursor.word_ahead().unwrap_or_default();
@@ -220,11 +222,6 @@ fn unimplemented_statement(cursor: &mut Cursor<'_>, word: &str) -> Result<Statem
     };
     skip_rest(cursor);
     Ok(statement)
-}
-
-fn accept_as_noop(cursor: &mut Cursor<'_>, tag: &'static str) -> Statement {
-    skip_rest(cursor);
-    Statement::Other(UnimplementedStatement::Accept(tag))
 }
 
 /// Discards all remaining tokens without checking their syntax. Used for statements that are ignored or unsupported,

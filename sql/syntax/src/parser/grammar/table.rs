@@ -4,10 +4,13 @@ use model::schema::{Column, Compression};
 use model::{Result, error};
 use sqlparser::tokenizer::Token;
 
+use super::constraint::{is_table_constraint, storage_parameters, table_constraint};
 use super::types::{ColumnDefinition, column_definition};
 use super::{database, insert, query};
 use crate::parser::cursor::Cursor;
-use crate::statement::{CreateChild, CreateTable, CreateTableAs, Expiry, Statement, TableName};
+use crate::statement::{
+    Constraint, ConstraintKind, CreateChild, CreateTable, CreateTableAs, Expiry, LikeClause, Statement, TableName,
+};
 
 /// Parses CREATE STABLE or CREATE TABLE, starting after the keyword CREATE.
 pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
@@ -36,6 +39,9 @@ pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
         columns: Vec::new(),
         tags: None,
         primary_key: Vec::new(),
+        constraints: Vec::new(),
+        likes: Vec::new(),
+        spread: false,
         serial: false,
         starts_with_timestamp: false,
         kind: None,
@@ -66,19 +72,21 @@ pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
 /// Parses the column definitions and table constraints: `(column, …, PRIMARY KEY (…))`.
 fn elements(cursor: &mut Cursor<'_>, create: &mut CreateTable) -> Result<()> {
     cursor.expect_token(&Token::LParen)?;
-    let mut key: Vec<(String, u32)> = Vec::new();
+
     loop {
         let position = cursor.position();
-        if !constraint(cursor, &mut key)? {
+        if is_table_constraint(cursor) {
+            create.constraints.push(table_constraint(cursor)?);
+        } else if cursor.is_name(1) && cursor.peek(2).token != Token::LParen && cursor.eat("LIKE") {
+            create.likes.push(like(cursor, create.columns.len())?);
+        } else {
             if create.columns.is_empty() {
                 let zoned = cursor.is(2, "WITH") || cursor.is(2, "WITHOUT") || cursor.peek(2).token == Token::LParen;
                 create.starts_with_timestamp = cursor.is(1, "TIMESTAMP") && !zoned;
             }
-            let ColumnDefinition { column, primary_key, serial } = column_definition(cursor, &create.table.name)?;
+            let ColumnDefinition { column, constraints, serial } = column_definition(cursor, &create.table.name)?;
             reject_duplicate_column(&create.columns, &column, position)?;
-            if primary_key {
-                create.primary_key.push(create.columns.len() as u16);
-            }
+            create.constraints.extend(constraints);
             create.serial |= serial;
             create.columns.push(column);
         }
@@ -87,13 +95,21 @@ fn elements(cursor: &mut Cursor<'_>, create: &mut CreateTable) -> Result<()> {
             break;
         }
     }
-    for (name, position) in key {
-        let Some(at) = create.columns.iter().position(|column| column.name == name) else {
-            return Err(error!(UndefinedColumn, "column \"{name}\" named in key does not exist").at(position));
-        };
-        create.columns[at].nullable = false;
-        create.primary_key.push(at as u16);
+    for constraint in create.constraints.iter().filter(|_| create.likes.is_empty()) {
+        let ConstraintKind::Key { primary: true, columns, .. } = &constraint.kind else { continue };
+        for key in columns {
+            let Some(at) = create.columns.iter().position(|column| column.name == key.name) else {
+                return Err(
+                    error!(UndefinedColumn, "column \"{}\" named in key does not exist", key.name).at(key.position)
+                );
+            };
+            create.columns[at].nullable = false;
+            create.primary_key.push(at as u16);
+        }
     }
+    // Only a plain table can have these clauses.
+    create.starts_with_timestamp &=
+        create.likes.is_empty() && create.constraints.iter().all(Constraint::is_simple_primary_key);
     Ok(())
 }
 
@@ -104,31 +120,31 @@ fn reject_duplicate_column(columns: &[Column], column: &Column, position: u32) -
     Ok(())
 }
 
-/// Parses a table constraint if one comes next, and returns whether it did.
-fn constraint(cursor: &mut Cursor<'_>, key: &mut Vec<(String, u32)>) -> Result<bool> {
-    if cursor.is(0, "CONSTRAINT") {
-        cursor.skip();
-        cursor.identifier()?;
+/// Parses the rest of a LIKE clause that follows `position` column definitions.
+fn like(cursor: &mut Cursor<'_>, position: usize) -> Result<LikeClause> {
+    const PARTS: [&str; 9] = [
+        "COMMENTS",
+        "COMPRESSION",
+        "CONSTRAINTS",
+        "DEFAULTS",
+        "GENERATED",
+        "IDENTITY",
+        "INDEXES",
+        "STATISTICS",
+        "STORAGE",
+    ];
+    let (source, mut including) = (cursor.table()?, Vec::new());
+    while let Some(verb) = cursor.eat_any(&["INCLUDING", "EXCLUDING"]) {
+        let parts = match cursor.eat_any(&PARTS) {
+            Some(part) => vec![part],
+            None => cursor.expect("ALL").map(|()| PARTS.to_vec())?,
+        };
+        including.retain(|part| !parts.contains(part));
+        if verb == "INCLUDING" {
+            including.extend(parts);
+        }
     }
-    let opens = |n| cursor.peek(n).token == Token::LParen;
-    if cursor.is(0, "PRIMARY") && cursor.is(1, "KEY") && opens(2) {
-        cursor.skip();
-        cursor.skip();
-        let columns = cursor.parenthesized(Cursor::column)?;
-        key.extend(columns.into_iter().map(|column| (column.name, column.position)));
-        return Ok(true);
-    }
-    let refused = (cursor.is_any(&["UNIQUE", "CHECK"]) && opens(1))
-        || (cursor.is(0, "FOREIGN") && cursor.is(1, "KEY"))
-        || (cursor.is(0, "EXCLUDE") && (opens(1) || cursor.is(1, "USING")));
-    if refused {
-        let word = cursor.word_ahead().unwrap_or_default();
-        return Err(cursor.unsupported(&format!("the constraint {word}")));
-    }
-    if cursor.is(0, "LIKE") && matches!(cursor.peek(1).token, Token::Word(_)) && !opens(2) {
-        return Err(cursor.unsupported("CREATE TABLE … (LIKE …)"));
-    }
-    Ok(false)
+    Ok(LikeClause { source, position, including })
 }
 
 fn tags(cursor: &mut Cursor<'_>, create: &CreateTable) -> Result<Vec<Column>> {
@@ -137,8 +153,8 @@ fn tags(cursor: &mut Cursor<'_>, create: &CreateTable) -> Result<Vec<Column>> {
     loop {
         let position = cursor.position();
         let definition = column_definition(cursor, &create.table.name)?;
-        if definition.primary_key || definition.serial || definition.column.default.is_some() {
-            return Err(error!(InvalidTableDefinition, "a tag cannot use PRIMARY KEY, SERIAL or DEFAULT").at(position));
+        if !definition.constraints.is_empty() || definition.serial || definition.column.default.is_some() {
+            return Err(error!(InvalidTableDefinition, "a tag cannot use constraints, SERIAL or DEFAULT").at(position));
         }
         reject_tag_compression(&definition.column, position)?;
         reject_duplicate_column(&tags, &definition.column, position)?;
@@ -225,26 +241,18 @@ pub(super) fn ttl(cursor: &mut Cursor<'_>) -> Result<u32> {
 /// Parses `WITH (kind = 'plain', …)`. PostgreSQL's storage parameters are accepted but have no effect.
 fn with_options(cursor: &mut Cursor<'_>, create: &mut CreateTable) -> Result<()> {
     cursor.expect("WITH")?;
-    let parameters = cursor.parenthesized(|cursor| {
-        let name = cursor.column()?;
-        let mut value = None;
-        if cursor.eat_token(&Token::Eq) {
-            value = Some(cursor.option_value()?);
-        }
-        Ok((name, value))
-    })?;
-    for (name, value) in parameters {
-        if name.name != "kind" {
-            create.ignored.push(name.name.to_ascii_uppercase());
-            continue;
-        }
-        match value.as_deref() {
-            Some("plain" | "series") => create.kind = value,
-            _ => {
-                return Err(error!(InvalidParameterValue, "invalid value for table option \"kind\"")
-                    .with_hint("kind must be 'plain' or 'series'")
-                    .at(name.position));
-            }
+    for (name, value) in storage_parameters(cursor)? {
+        let invalid = |valid: &str| {
+            Err(error!(InvalidParameterValue, "invalid value for table option \"{}\"", name.name)
+                .with_hint(format!("{} must be {valid}", name.name))
+                .at(name.position))
+        };
+        match (name.name.as_str(), value.as_deref()) {
+            ("kind", Some("plain" | "series")) => create.kind = value,
+            ("kind", _) => return invalid("'plain' or 'series'"),
+            ("placement", Some(placement @ ("home" | "spread"))) => create.spread = placement == "spread",
+            ("placement", _) => return invalid("'home' or 'spread'"),
+            _ => create.ignored.push(name.name.to_ascii_uppercase()),
         }
     }
     Ok(())

@@ -4,7 +4,9 @@ use model::schema::{Column, Compression};
 use model::{ColumnId, DataType, Result, error};
 use sqlparser::tokenizer::Token;
 
+use super::constraint;
 use crate::parser::cursor::Cursor;
+use crate::statement::{Constraint, ConstraintKind};
 
 /// The maximum length of a string column in bytes: the maximum row length minus the row header.
 const STRING_BYTES_MAX: u32 = 65_517;
@@ -12,10 +14,10 @@ const STRING_BYTES_MAX: u32 = 65_517;
 /// The maximum length of an NCHAR column in characters, at four bytes each.
 const NCHAR_CHARACTERS_MAX: u32 = 16_379;
 
-/// A parsed column definition, and whether it was declared PRIMARY KEY or SERIAL.
+/// A parsed column definition, with its constraints and whether it was declared SERIAL.
 pub(super) struct ColumnDefinition {
     pub(super) column: Column,
-    pub(super) primary_key: bool,
+    pub(super) constraints: Vec<Constraint>,
     pub(super) serial: bool,
 }
 
@@ -171,7 +173,7 @@ pub(super) fn column_definition(cursor: &mut Cursor<'_>, table: &str) -> Result<
     let name = cursor.identifier()?;
     let (data_type, serial) = data_type(cursor)?;
     let mut definition =
-        ColumnDefinition { column: Column::new(ColumnId(0), name, data_type), primary_key: false, serial };
+        ColumnDefinition { column: Column::new(ColumnId(0), name, data_type), constraints: Vec::new(), serial };
     while modifier(cursor, &mut definition)? {}
     if definition.serial {
         let column = &mut definition.column;
@@ -195,15 +197,14 @@ fn modifier(cursor: &mut Cursor<'_>, definition: &mut ColumnDefinition) -> Resul
             cursor.skip();
             column.default = Some(default(cursor)?);
         }
-        "PRIMARY" | "COMPOSITE" => {
-            cursor.skip();
-            cursor.expect("KEY")?;
-            column.nullable = false;
-            definition.primary_key = true;
+        "CONSTRAINT" | "PRIMARY" | "COMPOSITE" | "UNIQUE" | "CHECK" | "REFERENCES" => {
+            if let Some(constraint) = constraint::constraint(cursor, Some(&column.name))? {
+                column.nullable &= !matches!(constraint.kind, ConstraintKind::Key { primary: true, .. });
+                definition.constraints.push(constraint);
+            }
         }
-        "CONSTRAINT" => {
-            cursor.skip();
-            cursor.identifier()?;
+        "GENERATED" if cursor.peek(3).token == Token::LParen && cursor.eat_all(&["GENERATED", "ALWAYS", "AS"]) => {
+            definition.constraints.push(constraint::generated(cursor, &column.name)?);
         }
         "COLLATE" => {
             cursor.skip();
@@ -224,11 +225,10 @@ fn modifier(cursor: &mut Cursor<'_>, definition: &mut ColumnDefinition) -> Resul
                 cursor.expect("DEFAULT")?;
             }
             if !cursor.eat_all(&["AS", "IDENTITY"]) {
-                return Err(cursor.unsupported("a generated column"));
+                return Err(cursor.unexpected());
             }
             definition.serial = true;
         }
-        "UNIQUE" | "CHECK" | "REFERENCES" => return Err(cursor.unsupported(&format!("the constraint {word}"))),
         _ => return Ok(false),
     }
     Ok(true)

@@ -1,0 +1,109 @@
+//! CREATE TABLE of a plain table.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use model::catalog::{CatalogOutcome, Database};
+use model::property::{Index, Property};
+use model::schema::{Relation, RelationKind};
+use model::{DatabaseId, Result, SqlState};
+
+use super::{TableEditor, with_explicit_properties};
+use crate::session::{Session, resolve};
+use syntax::statement::{Constraint, ConstraintKind, CreateTable, LikeClause};
+
+/// Returns the series name for a new table, or `None` if the table cannot have properties.
+pub(in crate::session::ddl) fn choose_series(
+    session: &Session,
+    database: DatabaseId,
+    create: &CreateTable,
+    kind: RelationKind,
+) -> Option<String> {
+    // The stored catalog still has the tables that the transaction has dropped.
+    let stored = session.engine.plane.catalog();
+    let database =
+        stored.database_by_id(database).filter(|_| kind == RelationKind::Plain && session.has_properties(database))?;
+    Some(database.choose_series(&create.table.name, !create.spread))
+}
+
+/// Creates a plain table whose rows are stored under `series`.
+pub(in crate::session::ddl) async fn create_table(
+    session: &mut Session,
+    database: &Arc<Database>,
+    create: CreateTable,
+    series: String,
+) -> Result<CatalogOutcome> {
+    let CreateTable { table: name, columns, mut constraints, likes, comment, if_not_exists, .. } = create;
+    let table = Relation {
+        comment,
+        properties: vec![Property::Series(series)],
+        ..Relation::new(&name.name, RelationKind::Plain)
+    };
+    let mut editor = TableEditor::new(session, Arc::clone(database), table);
+    editor.check_table_name(&name.name)?;
+    let (mut columns, mut done) = (columns.into_iter(), 0);
+    for like in &likes {
+        columns.by_ref().take(like.position - done).try_for_each(|column| editor.push_column(column).map(drop))?;
+        editor.copy_table(like).await?;
+        done = like.position;
+    }
+    columns.try_for_each(|column| editor.push_column(column).map(drop))?;
+    if !editor.session.settings.snapshot().postgres_tables() {
+        editor.relax_primary_key(&mut constraints);
+    }
+    editor.add_constraints(constraints).await?;
+    match editor.finish().await {
+        Err(error) if if_not_exists && error.state() == SqlState::DuplicateTable && !session.defers_ddl() => {
+            resolve::table(session.plane(), &session.database, &name)
+                .await
+                .map(|_| CatalogOutcome::Existed)
+                .or(Err(error))
+        }
+        outcome => outcome,
+    }
+}
+
+impl TableEditor<'_> {
+    /// Accepts what earlier releases did: several PRIMARY KEY clauses form one key, and its name need not be free.
+    fn relax_primary_key(&self, constraints: &mut Vec<Constraint>) {
+        let merged =
+            constraints.extract_if(.., |constraint| constraint.is_simple_primary_key()).reduce(|mut first, next| {
+                if let (ConstraintKind::Key { columns, .. }, ConstraintKind::Key { columns: mut more, .. }) =
+                    (&mut first.kind, next.kind)
+                {
+                    more.retain(|new| columns.iter().all(|old| old.name != new.name));
+                    columns.extend(more);
+                }
+                first
+            });
+        constraints
+            .extend(merged.map(|key| Constraint { name: key.name.filter(|name| !self.is_relation_name(name)), ..key }));
+    }
+
+    /// Appends the columns of a LIKE clause, with the parts that it includes.
+    async fn copy_table(&mut self, like: &LikeClause) -> Result<()> {
+        let found = resolve::table(self.session.plane(), &self.session.database, &like.source).await?;
+        let (mut source, mut ids) = (with_explicit_properties(found.relation()?), BTreeMap::new());
+        let includes = |part: &str| like.including.contains(&part);
+        for mut column in source.columns.iter().chain(&source.tags).cloned() {
+            column.default.take_if(|_| !includes("DEFAULTS"));
+            column.comment.take_if(|_| !includes("COMMENTS"));
+            ids.insert(column.id, self.push_column(column)?);
+        }
+        source.remap_columns(|id| ids.get(&id).copied().unwrap_or(id));
+        for property in source.properties {
+            match property {
+                Property::Index(index) if includes("INDEXES") => {
+                    self.add_index(None, Index { comment: index.comment.filter(|_| includes("COMMENTS")), ..index })?;
+                }
+                Property::Check(check) if includes("CONSTRAINTS") => {
+                    self.add_check(Some(check.name), &check.expression, true).await?;
+                    self.set_comment(self.table.properties.len() - 1, check.comment.filter(|_| includes("COMMENTS")));
+                }
+                Property::Generated(_) if includes("GENERATED") => self.table.properties.push(property),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}

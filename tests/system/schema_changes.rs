@@ -1,0 +1,156 @@
+//! Tests that renamed and altered plain tables keep their rows and definitions through restarts, splits, restores,
+//! standbys and pairs.
+
+use tests::{Options, Server, column, root, sqlstate, wait_for};
+use tokio_postgres::Client;
+
+use crate::backup::{Site, now, query_lines, wait_for_row};
+use crate::replication::{ClusterPair, wait_caught_up};
+use crate::restore::run;
+use crate::switchover::notices;
+
+const SCHEMA: &str = "CREATE TABLE site (id serial PRIMARY KEY, size int NOT NULL CHECK (size > 0), code text UNIQUE);
+    CREATE TABLE device (id int PRIMARY KEY, site int REFERENCES site ON DELETE CASCADE);
+    INSERT INTO site (size, code) VALUES (10, 'a'), (20, 'b');
+    INSERT INTO device VALUES (1, 2)";
+
+/// A migration that is left uncommitted.
+const MIGRATION: &str = "SET postgres_tables = on; BEGIN;
+    ALTER TABLE site ADD kind text DEFAULT 'x' NOT NULL, ALTER size TYPE bigint USING size * 2, ALTER size DROP NOT NULL;
+    ALTER TABLE site RENAME size TO area;
+    ALTER TABLE site RENAME TO place;
+    INSERT INTO place (id, code) VALUES (100, 'c');
+    CREATE UNIQUE INDEX ON place (lower(code)) WHERE area > 0;
+    CREATE TABLE site WITH (placement = 'spread') AS SELECT 7 AS id";
+
+const PLACES: [&str; 3] = ["1|20|a|x", "2|40|b|x", "100||c|x"];
+
+/// Returns the definitions and the rows of all tables.
+async fn dump(client: &Client) -> Vec<String> {
+    let mut lines = Vec::new();
+    for table in column(client, "SELECT tablename FROM pg_tables WHERE schemaname = 'public' ORDER BY 1").await {
+        lines
+            .extend(query_lines(client, &format!("SHOW CREATE TABLE {table}; SELECT * FROM {table} ORDER BY 1")).await);
+    }
+    lines
+}
+
+async fn assert_places(client: &Client, table: &str) {
+    let query = format!("SELECT id, coalesce(area::text, ''), code, kind FROM {table} ORDER BY id");
+    assert_eq!(query_lines(client, &query).await, PLACES);
+}
+
+async fn create_database(server: &Server, options: &str) -> Client {
+    run(&server.connect("postgres").await, &format!("CREATE DATABASE d VGROUPS 3 {options}")).await;
+    let client = server.connect("d").await;
+    wait_for(&client, "SELECT count(*) FROM information_schema.ins_transactions", 0).await;
+    run(&client, SCHEMA).await;
+    client
+}
+
+#[tokio::test]
+async fn a_migration_is_invisible_until_commit_and_survives_a_crash_and_a_split() {
+    let site = Site::new();
+    let mut server = site.start("one", &[]).await;
+    let mut client = create_database(&server, "").await;
+    let mut expected = dump(&client).await;
+    for commits in [false, true] {
+        run(&client, MIGRATION).await;
+        assert_eq!(dump(&server.connect("d").await).await, expected);
+        if commits {
+            expected = dump(&client).await;
+            run(&client, "COMMIT").await;
+        }
+        server.kill();
+        server = site.start("one", &[]).await;
+        client = server.connect("d").await;
+        assert_eq!(dump(&client).await, expected);
+    }
+    let home = column(&client, "SHOW VGROUPS").await.remove(0);
+    run(&client, &format!("FLUSH DATABASE d; COMPACT DATABASE d; SPLIT VGROUP {home}")).await;
+    wait_for(&client, "SELECT count(*) FROM information_schema.ins_vgroups WHERE db_name = 'd'", 4).await;
+    assert_places(&client, "place").await;
+    assert!(notices(&server, "BEGIN; CREATE TABLE t (a int)").contains("postgres_tables"));
+    assert!(!notices(&server, "SET postgres_tables = on; BEGIN; DROP TABLE t").contains("notice"));
+}
+
+#[tokio::test]
+async fn restores_and_a_standby_have_the_migration() {
+    let site = Site::new();
+    let (first, second) = (site.start("one", &[]).await, site.start("two", &[]).await);
+    let client = create_database(&first, &format!("WAL_ARCHIVE '{}' ARCHIVE_INTERVAL 1", site.url())).await;
+    run(&second.connect("postgres").await, "RESTORE CLUSTER FROM '' FOLLOW").await;
+    let before = dump(&client).await;
+    run(&client, MIGRATION).await;
+    let during = now(&first.connect("d").await).await;
+    run(&client, "COMMIT; INSERT INTO device VALUES (2, 100)").await;
+    let (after, later) = (dump(&client).await, now(&client).await);
+    wait_for_row(&client, "SHOW ARCHIVED DDL", "ALTER TABLE site RENAME TO place").await;
+    let standby = second.connect("d").await;
+    wait_for(&standby, "SELECT count(*) FROM device", 2).await;
+    wait_for(&standby, "SELECT max(id) FROM site", 7).await;
+    assert_eq!(dump(&standby).await, after);
+    assert_eq!(sqlstate(&standby, "ALTER TABLE place ADD UNIQUE (area)").await, "25006");
+    for (name, time, expected) in [("early", &during, before), ("late", &later, after)] {
+        run(&client, &format!("RESTORE DATABASE d FROM '' AS {name} TO TIMESTAMP '{time}'")).await;
+        assert_eq!(dump(&first.connect(name).await).await, expected, "{name}");
+    }
+    run(&client, &format!("RESTORE TABLE place FROM '' AS saved TO TIMESTAMP '{later}'")).await;
+    assert_places(&client, "saved").await;
+    run(&client, "ALTER TABLE saved DROP CONSTRAINT site_size_check, DROP CONSTRAINT site_code_key1").await;
+    let restore = format!("RESTORE TABLE d.device FROM '' AS d.loose TO TIMESTAMP '{later}'");
+    assert!(notices(&first, &restore).contains("skipped foreign key"));
+}
+
+#[tokio::test]
+async fn a_copy_in_a_pair_follows_its_original() {
+    let pair = ClusterPair::start(&Options::default()).await;
+    let [original, copy] = &pair.link_both_ways(SCHEMA).await;
+    // Concurrent ALTERs give the same columns different ids in the two clusters.
+    run(copy, "ALTER TABLE site ADD brief int, DROP brief").await;
+    for sql in
+        ["ALTER TABLE site ADD UNIQUE (size)", "ALTER TABLE site DROP code", "CREATE TABLE own (a int REFERENCES site)"]
+    {
+        assert_eq!(sqlstate(copy, sql).await, "25006", "{sql}");
+    }
+    run(copy, "CREATE TABLE marker (a int)").await;
+    wait_for(original, "SELECT count(*) FROM pg_tables WHERE tablename = 'marker'", 1).await;
+    let before = dump(copy).await;
+    run(original, MIGRATION).await;
+    wait_caught_up(std::slice::from_ref(copy)).await;
+    assert_eq!(dump(copy).await, before);
+    run(original, "COMMIT").await;
+    wait_for(copy, "SELECT max(id) FROM site", 7).await;
+    wait_caught_up(std::slice::from_ref(copy)).await;
+    assert_places(copy, "place").await;
+    assert_eq!(dump(copy).await, dump(original).await);
+    pair.run_on_both("verify");
+    run(copy, "TAKE OVER; ALTER TABLE place ALTER code TYPE varchar(3), ADD UNIQUE (kind, id)").await;
+    wait_for_row(original, "SHOW CREATE TABLE place", "place_kind_id_key").await;
+    wait_for(original, "SELECT count(code) FROM place", 3).await;
+    assert_eq!(dump(original).await, dump(copy).await);
+}
+
+#[tokio::test]
+async fn a_table_of_a_release_is_renamed_and_altered_in_place() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    crate::released::unpack(&root().join("tests/data/released/7503629/clean.tar.zst"), folder.path());
+    let mut server = Server::start(folder.path(), &Options::default()).await;
+    let client = server.connect("postgres").await;
+    wait_for(&client, "SELECT bool_and(level = cluster_level) FROM information_schema.ins_versions", "t").await;
+    run(&client, "ALTER TABLE shop RENAME TO store").await;
+    for (sql, state) in [
+        ("SELECT * FROM shop", "42P01"),
+        ("CREATE TABLE shop (ts TIMESTAMP, v INT)", "42P07"),
+        ("CREATE TABLE shelf (store int REFERENCES store)", "0A000"),
+    ] {
+        assert_eq!(sqlstate(&client, sql).await, state, "{sql}");
+    }
+    run(&client, "CREATE TABLE shop (LIKE store INCLUDING ALL); INSERT INTO shop SELECT * FROM store").await;
+    run(&client, "ALTER TABLE store DROP CONSTRAINT shop_pkey, ALTER id DROP NOT NULL; UPDATE store SET id = NULL")
+        .await;
+    server.kill();
+    let server = Server::start(folder.path(), &Options::default()).await;
+    let same = "SELECT count(*) > 0 AND count(*) = (SELECT count(id) FROM shop) FROM store WHERE id IS NULL";
+    assert_eq!(column(&server.connect("postgres").await, same).await, ["t"]);
+}
