@@ -11,6 +11,7 @@ mod backup_schedules;
 mod catalogs;
 mod clients;
 mod cluster;
+mod column_types;
 mod dialect;
 mod disk_space;
 mod drills;

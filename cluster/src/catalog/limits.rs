@@ -97,6 +97,7 @@ pub(super) fn check_column(what: &str, column: &Column) -> Result<()> {
     check_name(what, &column.name, COLUMN_NAME_BYTES)?;
     check_comment_length(column.comment.as_ref())?;
     let (length, most) = match column.data_type {
+        DataType::BYTEA => return Ok(()),
         DataType::Varchar(n) | DataType::Varbinary(n) | DataType::Geometry(n) | DataType::Char(n) => (n, VARCHAR_MAX),
         DataType::NChar(n) => (n, NCHAR_MAX),
         DataType::Decimal(precision, scale) => {

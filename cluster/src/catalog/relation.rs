@@ -103,7 +103,7 @@ fn check_column_type(kind: RelationKind, what: &str, column: &Column) -> Result<
         )
         .with_hint("JSON can be the only tag of a super table, or a column of a plain table"));
     }
-    if kind != RelationKind::Plain && column.data_type != column.data_type.fallback_type() {
+    if kind != RelationKind::Plain && column.data_type.feature_level().is_some() {
         fail!(
             InvalidTableDefinition,
             "{what} \"{}\" of a time-series table cannot have type {}",
@@ -318,6 +318,7 @@ const fn lengths(one: DataType, other: DataType) -> Option<(u32, u32)> {
         (DataType::Varchar(one), DataType::Varchar(other))
         | (DataType::NChar(one), DataType::NChar(other))
         | (DataType::Char(one), DataType::Char(other))
+        | (DataType::CharacterVarying(one), DataType::CharacterVarying(other))
         | (DataType::Varbinary(one), DataType::Varbinary(other))
         | (DataType::Geometry(one), DataType::Geometry(other)) => Some((one, other)),
         _ => None,

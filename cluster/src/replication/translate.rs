@@ -79,7 +79,7 @@ impl<'a> IdTranslator<'a> {
         for column in chunk.columns {
             match local_column(twin, relation.columns.iter().chain(relation.hidden_columns()), column.id) {
                 _ if column.id == VERSIONS => columns.push(column),
-                Some(own) if own.data_type.arrow(precision) == column.data_type.arrow(precision) => {
+                Some(own) if own.data_type.query_arrow(precision) == column.data_type.query_arrow(precision) => {
                     columns.push(WriteColumn { id: own.id, ..column });
                 }
                 Some(own) => fail!(

@@ -309,7 +309,10 @@ impl TableRestorer<'_> {
                 continue;
             };
             let (was, is) = (column.data_type, now.data_type);
-            if was.name() != is.name() || was.arrow(precision) != is.arrow(precision) || was.length() > is.length() {
+            if was.name() != is.name()
+                || was.query_arrow(precision) != is.query_arrow(precision)
+                || was.length_limit() > is.length_limit()
+            {
                 return Err(error!(
                     DatatypeMismatch,
                     "column \"{}\" of \"{}\" is {was} in the backup, but is now {is}", now.name, target.name

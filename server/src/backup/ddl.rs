@@ -28,8 +28,7 @@ pub(crate) struct DdlArgs {
 impl DdlArgs {
     /// Returns the matching DDL statements, formatted as a table.
     pub(super) async fn list(self) -> Result<CommandOutput> {
-        let reading =
-            LiteralContext { timezone: TimeZone::UTC, now_nanos: SystemClock.now_ms() * 1_000_000, date_order: None };
+        let reading = LiteralContext::new(TimeZone::UTC, SystemClock.now_ms() * 1_000_000);
         let since_ms = self.since.map(|since| parse_timestamp(&since, Precision::Milli, &reading)).transpose()?;
         let (archive, found) = self.store.open().await?;
         let rows = archive.ddl_log(&found, &DdlFilter { url: None, database: self.database, since_ms }).await?;

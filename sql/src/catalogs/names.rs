@@ -4,6 +4,7 @@
 
 use model::catalog::{Database, User};
 use model::schema::{Column, Relation};
+use model::types::IntervalFields;
 use model::{DataType, DatabaseId, Result, Suid, error};
 
 use super::{CatalogContext, relations, static_rows};
@@ -68,25 +69,7 @@ pub fn numbered_columns(relation: &Relation) -> impl Iterator<Item = (i16, &Colu
 /// Returns the PostgreSQL type and type modifier for a column type.
 #[must_use]
 pub fn column_type(of: DataType) -> (PgType, i32) {
-    match of {
-        DataType::Timestamp => (PgType::TIMESTAMPTZ, -1),
-        DataType::Bool => (PgType::BOOL, -1),
-        DataType::TinyInt | DataType::SmallInt | DataType::UTinyInt => (PgType::INT2, -1),
-        DataType::Int | DataType::USmallInt => (PgType::INT4, -1),
-        DataType::BigInt | DataType::UInt => (PgType::INT8, -1),
-        DataType::UBigInt => (PgType::NUMERIC, -1),
-        DataType::Float => (PgType::FLOAT4, -1),
-        DataType::Double => (PgType::FLOAT8, -1),
-        DataType::Varchar(n) | DataType::NChar(n) => (PgType::VARCHAR, i32::try_from(n).map_or(-1, |n| n + 4)),
-        DataType::Varbinary(_) | DataType::Geometry(_) => (PgType::BYTEA, -1),
-        DataType::Char(n) => (PgType::BPCHAR, i32::try_from(n).map_or(-1, |n| n + 4)),
-        DataType::Json => (PgType::JSON, -1),
-        DataType::Jsonb => (PgType::JSONB, -1),
-        DataType::NUMERIC => (PgType::NUMERIC, -1),
-        DataType::Decimal(p, s) => (PgType::NUMERIC, ((i32::from(p) << 16) | (i32::from(s) & 0x7ff)) + 4),
-        DataType::Text => (PgType::TEXT, -1),
-        DataType::Date => (PgType::DATE, -1),
-    }
+    PgType::from_column_type(of)
 }
 
 /// Returns the SQL name of a type as PostgreSQL's `format_type(oid, typmod)` does. `typmod` encodes a length or
@@ -120,6 +103,10 @@ pub fn format_type(oid: u32, typmod: Option<i32>) -> String {
             _ => "bpchar".into(),
         },
         PgType::NUMERIC => with("numeric", "", modifier.map(numeric_modifier)),
+        PgType::INTERVAL if let Some(typmod) = modifier => {
+            let (fields, digits) = (IntervalFields((typmod >> 16) as u16), u8::try_from(typmod & 0xffff).ok());
+            DataType::Interval(fields, digits).to_string().to_lowercase()
+        }
         PgType::TIME => with("time", " without time zone", modifier.map(|n| n.to_string())),
         PgType::TIMESTAMP => with("timestamp", " without time zone", modifier.map(|n| n.to_string())),
         PgType::TIMESTAMPTZ => with("timestamp", " with time zone", modifier.map(|n| n.to_string())),

@@ -141,7 +141,7 @@ impl DefinitionWriter {
                 relation.tags.iter().map(|tag| self.create_column(relation, tag)).collect::<Result<_>>()?;
             let _ = write!(text, " TAGS ({})", tags.join(", "));
         }
-        let first_is_time = relation.columns.first().is_some_and(|of| of.data_type == DataType::Timestamp);
+        let first_is_time = relation.columns.first().is_some_and(|of| of.data_type.is_timestamp());
         if relation.series().starts_with('.') {
             text.push_str(" WITH (kind = 'plain', placement = 'spread')");
         } else if relation.kind == RelationKind::Plain && relation.primary_key.is_empty() && first_is_time {
@@ -154,7 +154,12 @@ impl DefinitionWriter {
     }
 
     fn create_column(self, relation: &Relation, column: &Column) -> Result<String> {
-        let mut text = format!("{} {}", self.quote_name(&column.name), column.data_type);
+        let data_type = match column.data_type {
+            // FLOAT would make a double in a new plain table.
+            DataType::Float if !relation.is_time_series() => "REAL".to_owned(),
+            other => other.to_string(),
+        };
+        let mut text = format!("{} {data_type}", self.quote_name(&column.name));
         let of = &column.compression;
         for (word, given) in [("ENCODE", &of.encode), ("COMPRESS", &of.compress), ("LEVEL", &of.level)] {
             if let Some(given) = given {

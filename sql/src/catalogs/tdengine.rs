@@ -160,6 +160,8 @@ pub(super) fn type_name(of: DataType) -> String {
         | DataType::NChar(_)
         | DataType::Varbinary(_)
         | DataType::Decimal(..)
+        | DataType::CharacterVarying(_)
+        | DataType::Array(_)
         | DataType::Char(_) => of.to_string(),
         _ => of.name().to_owned(),
     }

@@ -151,7 +151,7 @@ pub(super) fn text_cast_function(data_type: &DataType) -> Option<(&'static str, 
 }
 
 fn rewrite_array_cast(inner: &mut Expr, element: &mut Box<DataType>) -> Option<Expr> {
-    if let Some((function @ ("pg_json" | "pg_jsonb"), _)) = text_cast_function(element) {
+    if let Some((function @ ("pg_json" | "pg_jsonb" | "pg_uuid"), _)) = text_cast_function(element) {
         return Some(call(&format!("{function}_array"), vec![take(inner)]));
     }
     let name = type_name(element)?;

@@ -178,7 +178,7 @@ fn operator_function(op: &BinaryOperator) -> Option<&'static str> {
     match op {
         BinaryOperator::HashArrow => Some("pg_json_path"),
         BinaryOperator::HashLongArrow => Some("pg_json_path_text"),
-        BinaryOperator::PGOverlap => Some("array_has_any"),
+
         BinaryOperator::PGStartsWith => Some("starts_with"),
         BinaryOperator::QuestionPipe => Some("pg_json_has_any"),
         BinaryOperator::QuestionAnd => Some("pg_json_has_all"),
@@ -284,12 +284,9 @@ fn rewrite_function(function: &mut Function) -> Option<Expr> {
         .ok(),
         "aclexplode" => unnest("pg_aclexplode"),
         "generate_series" => Some(super::series::unnest_series(args()?)),
-        "variance" | "every" | "gen_random_uuid" => {
-            let other = match name.as_str() {
-                "variance" => "var_samp",
-                "every" => "bool_and",
-                _ => "uuid",
-            };
+        "gen_random_uuid" => Some(call("pg_uuid", vec![call("uuid", args()?)])),
+        "variance" | "every" => {
+            let other = if name == "variance" { "var_samp" } else { "bool_and" };
             function.name = ObjectName::from(vec![Ident::new(other)]);
             None
         }

@@ -467,7 +467,10 @@ impl ExecutionPlan for VgroupScanExec {
         let batches = rows.map(move |batch| {
             let batch = batch?;
             baseline.record_output(batch.num_rows());
-            let columns = keep.iter().map(|at| copy_small_slice(batch.column(*at))).collect();
+            let columns = keep.iter().zip(schema.fields()).map(|(at, field)| {
+                syntax::literal::to_query_array(&copy_small_slice(batch.column(*at)), field.data_type())
+            });
+            let columns = columns.collect::<model::Result<_>>().map_err(crate::error::to_datafusion)?;
             let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
             let batch = RecordBatch::try_new_with_options(Arc::clone(&schema), columns, &options)?;
             if any_width {

@@ -562,7 +562,7 @@ impl Lowering<'_> {
         let column = |(at, of): (usize, &model::schema::Column)| ScopeColumn {
             name: of.name.clone(),
             role: if at == 0 && time_series { ColumnRole::Key } else { ColumnRole::Data },
-            is_time: of.data_type == model::DataType::Timestamp,
+            is_time: of.data_type.is_timestamp(),
             is_nchar: matches!(of.data_type, model::DataType::NChar(_)),
             in_star: true,
             sort_key: None,

@@ -8,13 +8,15 @@ use datafusion::common::ScalarValue;
 use super::coerce::parse_instant;
 use crate::tables::PlanContext;
 use syntax::pgtype::PgType;
-use syntax::pgvalue::{timestamp_scalar, unit_nanos};
+use syntax::pgvalue::{ValueSettings, decode, timestamp_scalar, unit_nanos};
 
 /// The type in which a literal is interpreted.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum LiteralType {
     /// A value for a text column.
     Text,
+    /// A value for a `uuid` column.
+    Uuid,
     /// A value for a timestamp column, with the column's unit and time zone.
     Time(TimeUnit, Arc<str>),
     /// A value for a numeric column of this type.
@@ -32,6 +34,7 @@ impl LiteralType {
             DataType::Utf8 if quoted && matches!(PgType::from_field(column), PgType::VARCHAR | PgType::TEXT) => {
                 Self::Text
             }
+            DataType::Utf8 if quoted && PgType::from_field(column) == PgType::UUID => Self::Uuid,
             DataType::Timestamp(unit, Some(zone)) if quoted => Self::Time(*unit, Arc::clone(zone)),
             _ => return None,
         })
@@ -42,6 +45,7 @@ impl LiteralType {
     pub(crate) fn parse(&self, text: &str, context: &PlanContext) -> Option<ScalarValue> {
         match self {
             Self::Text => Some(ScalarValue::from(text)),
+            Self::Uuid => decode(PgType::UUID, false, text.as_bytes(), &ValueSettings::default()).ok(),
             Self::Time(unit, zone) => parse_timestamp(text, *unit, zone, context),
             Self::Number(data_type) => parse_number(text, data_type),
             Self::Count => text.parse::<u32>().ok().map(|rows| ScalarValue::from(i64::from(rows))),

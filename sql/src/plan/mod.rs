@@ -174,7 +174,7 @@ impl Planner {
         context: Arc<PlanContext>,
         parameter_types: &[Option<PgType>],
     ) -> Result<PlannedQuery> {
-        let context = context.with_precision(names.common_precision());
+        let context = context.with_precision(names.table_precision());
         let mut catalogs = system::catalog_context(&self.plane, &names.catalog, &context);
         if !names.views.is_empty() {
             Arc::make_mut(&mut catalogs).views = Arc::clone(&names.views);

@@ -435,7 +435,7 @@ impl RequestBuilder<'_> {
                     vec![StateSource::FloatSum(sum), StateSource::RoundingError(sum), StateSource::Unchanged(count, 0)]
                 }
             }
-            "first" | "last" | "last_row" if args.len() == 2 => {
+            "first" | "last" | "last_row" if args.len() == 2 && takes(Function::First) => {
                 if self.scan_output(&args[1]) != Some(Output::Column(ColumnId::KEY)) {
                     return None;
                 }

@@ -2,6 +2,7 @@
 
 pub(super) mod coalesce;
 pub(super) mod duplicates;
+mod equal_literals;
 mod false_orders;
 mod fence;
 mod filters;
@@ -105,6 +106,7 @@ impl RuleSet {
         let rules = rules
             .map(asof_join::preserve_outer_joins)
             .map(in_lists::prevent_unsafe_merges)
+            .map(equal_literals::remove_metadata)
             .map(pinned_filters::pin_conditions);
         let rules = rules.map(duplicates::remove_repeated_keys).chain([Arc::new(per_row::PerRowListRule) as Rule]);
         rules.map(|rule| Arc::new(CancellableRule(rule)) as _).collect()

@@ -222,7 +222,7 @@ impl Planner {
         fields: Vec<FieldRef>,
     ) -> Result<PlannedQuery> {
         let names = crate::tables::names::resolve(self.plane.as_ref(), query, &context).await?;
-        let context = context.with_precision(names.common_precision());
+        let context = context.with_precision(names.table_precision());
         let catalogs = crate::tables::system::catalog_context(&self.plane, &names.catalog, &context);
         let lowered = crate::lower::lower(query, &names, &context, &catalogs)?;
         let state = self.states.for_planning(&context, &catalogs);

@@ -1,6 +1,7 @@
 //! DDL for databases, tables and views. A statement takes effect immediately, unless [`transactional`] defers it.
 
 mod alter;
+mod column_types;
 pub(super) mod create_as;
 mod lifetime;
 mod overlay;
@@ -12,9 +13,9 @@ mod views;
 
 use model::catalog::{CatalogChange, CatalogOutcome, Database};
 use model::options::DatabaseOptions;
-use model::schema::{Column, Relation, RelationKind, Table};
+use model::schema::{Relation, RelationKind, Table};
 use model::write::{Change, NewTable, TableRef, WriteBatch};
-use model::{DataType, Precision, Result, SqlState, error, fail, feature_level};
+use model::{Result, SqlState, error, fail};
 
 use super::resolve::{self, ResolvedObject, TableOrView};
 use super::{Notice, Session};
@@ -126,15 +127,6 @@ impl Session {
         Ok(done)
     }
 
-    /// Replaces newer column types, such as JSONB, with the older types that stand in for them. A plain table keeps the
-    /// newer types once all dnodes support them. A time-series table never does.
-    fn downgrade_types<'a>(&self, kind: RelationKind, columns: impl IntoIterator<Item = &'a mut Column>) {
-        let all = kind == RelationKind::Plain && self.plane().catalog().level >= feature_level::TEXTS;
-        for column in columns.into_iter().filter(|_| !all) {
-            column.data_type = column.data_type.fallback_type();
-        }
-    }
-
     /// Runs CREATE TABLE or CREATE STABLE, for any table but a child table.
     pub(super) async fn create_table(&mut self, create: CreateTable) -> Result<String> {
         self.create_table_in(create, None).await
@@ -147,7 +139,7 @@ impl Session {
                 .with_hint("CREATE TABLE … WITH (kind = 'plain') makes an ordinary relational table"));
         }
         let tag = if create.stable { "CREATE STABLE" } else { "CREATE TABLE" };
-        let kind = relation_kind(&create)?;
+        let kind = self.relation_kind(&create)?;
         self.reject_composite_key(&create)?;
         let with_default = create.columns.iter().find(|column| column.default.is_some());
         if let (true, Some(column)) = (kind != RelationKind::Plain, with_default) {
@@ -169,7 +161,7 @@ impl Session {
         for option in &create.ignored {
             self.notice("00000", format!("option {option} is accepted but has no effect"));
         }
-        self.downgrade_types(kind, create.columns.iter_mut().chain(create.tags.iter_mut().flatten()));
+        self.resolve_column_types(kind, create.columns.iter_mut().chain(create.tags.iter_mut().flatten()))?;
         let (name, expiries) = (create.table.name.clone(), std::mem::take(&mut create.expiries));
         let defined = match series.or_else(|| plain::create::choose_series(self, database.id, &create, kind)) {
             Some(series) => Box::pin(plain::create::create_table(self, &database, create, series)).await?,
@@ -249,33 +241,6 @@ impl Session {
                 Ok(true)
             }
             Some(_) => Err(error!(DuplicateTable, "relation \"{}\" already exists", table.name).at(table.position)),
-        }
-    }
-
-    /// Warns the client about a new table's surprising behaviour: a time-series table keeps only one row per timestamp,
-    /// and a relational table in a millisecond database rounds away microseconds.
-    fn send_table_notices(&mut self, kind: RelationKind, create: &CreateTable, precision: Precision) {
-        let time = create.columns.iter().find(|column| column.data_type == DataType::Timestamp);
-        if let (RelationKind::Plain, Precision::Milli, Some(column)) = (kind, precision, time) {
-            // Use a warning, because restoring a dump hides notices and the microseconds would be lost silently.
-            self.warn(
-                "01000",
-                &format!(
-                    "column \"{}\" stores milliseconds and rounds microseconds, because the database has \
-                         PRECISION 'ms'; CREATE DATABASE … PRECISION 'us' keeps them",
-                    column.name
-                ),
-            );
-        }
-        if kind == RelationKind::Normal {
-            self.notice(
-                "00000",
-                format!(
-                    "\"{}\" is a time series: a second row at the same time replaces the first; WITH (kind = 'plain') \
-                     makes an ordinary relational table, which keeps both",
-                    create.table.name
-                ),
-            );
         }
     }
 
@@ -426,36 +391,6 @@ fn push_create(batch: &mut WriteBatch, change: Change) {
 
 fn undefined_column(relation: &Relation, what: &str, name: &str) -> model::Error {
     error!(UndefinedColumn, "{what} \"{name}\" of relation \"{}\" does not exist", relation.name)
-}
-
-/// Decides whether a CREATE statement makes a super table, a normal time-series table or a plain relational table.
-///
-/// Without TAGS or `WITH (kind = …)`, a time series needs a first column declared as just `TIMESTAMP`, as in TDengine.
-/// PostgreSQL programs write `timestamptz` or `timestamp without time zone`. They get a plain table, because they
-/// expect rows with equal timestamps to be kept.
-pub(super) fn relation_kind(create: &CreateTable) -> Result<RelationKind> {
-    if create.tags.is_some() {
-        return Ok(RelationKind::Super);
-    }
-    if create.stable {
-        return Err(error!(SyntaxError, "CREATE STABLE requires a TAGS (…) clause").at(create.table.position));
-    }
-    let timed = create.columns.first().is_some_and(|column| column.data_type == model::DataType::Timestamp);
-    match create.kind.as_deref() {
-        Some("plain") => Ok(RelationKind::Plain),
-        Some("series") if timed => Ok(RelationKind::Normal),
-        Some("series") => Err(error!(InvalidTableDefinition, "the first column of a time series must be a TIMESTAMP")),
-        Some(other) => Err(error!(InvalidParameterValue, "unknown kind of table '{other}'")
-            .with_hint("The kind must be 'plain' or 'series'.")),
-        None if create.starts_with_timestamp
-            && create.columns.len() > 1
-            && create.primary_key.is_empty()
-            && !create.serial =>
-        {
-            Ok(RelationKind::Normal)
-        }
-        None => Ok(RelationKind::Plain),
-    }
 }
 
 /// Returns the last LEADER_ZONE among the options.

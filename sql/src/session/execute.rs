@@ -575,6 +575,10 @@ impl Session {
 /// Gives each untyped parameter in `expr` the type `place`, and records it in `types`. `place` is the type of the
 /// column that receives `expr`. If it is `None`, the parameters become text.
 pub(super) fn infer_parameter_types(expr: &ast::Expr, place: Option<PgType>, types: &mut Vec<Option<PgType>>) {
+    if let ast::Expr::Array(array) = expr {
+        let element = place.and_then(|place| PgType::from_oid(place.element));
+        return array.elem.iter().for_each(|expr| infer_parameter_types(expr, element, types));
+    }
     let mut note = |name: &str, pg_type: PgType| {
         let Some(n) = name.strip_prefix('$').and_then(|n| n.parse::<usize>().ok()).filter(|n| *n > 0) else { return };
         if types.len() < n {

@@ -143,8 +143,20 @@ fn parameter_to_literal(
     {
         return Ok(Expr::Value(ast::Value::Number(text, false).with_empty_span()));
     }
-    let name = ast::ObjectName::from(vec![ast::Ident::new(pg_type.name)]);
-    let data_type = match pg_type {
+    Ok(syntax::build::cast(literal, sql_type(pg_type)))
+}
+
+/// Returns a type as a cast names it.
+fn sql_type(pg_type: PgType) -> ast::DataType {
+    if let Some(element) = PgType::from_oid(pg_type.element) {
+        return ast::DataType::Array(ast::ArrayElemTypeDef::SquareBracket(Box::new(sql_type(element)), None));
+    }
+    match pg_type {
+        PgType::TIME => ast::DataType::Time(None, ast::TimezoneInfo::None),
+        PgType::INTERVAL => ast::DataType::Interval { fields: None, precision: None },
+        PgType::UUID => ast::DataType::Uuid,
+        PgType::JSON => ast::DataType::JSON,
+        PgType::JSONB => ast::DataType::JSONB,
         PgType::TIMESTAMPTZ => ast::DataType::Timestamp(None, ast::TimezoneInfo::WithTimeZone),
         PgType::TIMESTAMP => ast::DataType::Timestamp(None, ast::TimezoneInfo::None),
         PgType::INT2 => ast::DataType::SmallInt(None),
@@ -156,9 +168,8 @@ fn parameter_to_literal(
         PgType::DATE => ast::DataType::Date,
         PgType::BYTEA => ast::DataType::Bytea,
         PgType::NUMERIC => ast::DataType::Numeric(ast::ExactNumberInfo::None),
-        _ => ast::DataType::Custom(name, Vec::new()),
-    };
-    Ok(Expr::Cast { kind: ast::CastKind::Cast, expr: Box::new(literal), data_type, array: false, format: None })
+        _ => ast::DataType::Custom(vec![ast::Ident::new(pg_type.name)].into(), Vec::new()),
+    }
 }
 
 /// Formats a quoted, qualified table name: `"db"."table"`.

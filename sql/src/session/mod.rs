@@ -422,7 +422,12 @@ impl Session {
     fn literal_context(&self) -> LiteralContext {
         let settings = self.settings.snapshot();
         let now_nanos = self.now_us().saturating_mul(1000);
-        LiteralContext { timezone: settings.zone(), now_nanos, date_order: settings.date_order() }
+        LiteralContext {
+            timezone: settings.zone(),
+            now_nanos,
+            date_order: settings.date_order(),
+            interval_style: settings.values().interval_style,
+        }
     }
 
     /// Returns the session's settings for formatting and parsing values.

@@ -20,6 +20,7 @@ use crate::locks::PlainTable;
 use crate::plan::PlannedQuery;
 use crate::tables::PlanContext;
 use crate::tables::changed_rows::{ChangedRowsTable, ROW_NUMBER};
+use crate::tables::context::TablePrecision;
 use syntax::build;
 use syntax::pgtype::PgType;
 
@@ -75,7 +76,11 @@ impl RowQuery {
         let is_partner = |other| build::binary(row_number(first), BinaryOperator::Eq, row_number(other));
         select.selection = build::all_of(self.tables[1..].iter().map(is_partner).chain(condition).collect());
         let query = Box::new(ast::Query { order_by: first.order_by(), ..build::query(select) });
-        let mut context = context.with_precision(Some(self.precision));
+        let precision = match &first.target {
+            Some((_, relation)) => TablePrecision::new(relation, self.precision),
+            None => TablePrecision { common: Some(self.precision), has_finer_columns: false },
+        };
+        let mut context = context.with_precision(precision);
         Arc::make_mut(&mut context).changed_rows.extend_from_slice(&self.tables);
         Box::pin(session.engine.planner.plan_query(&query, context, types)).await
     }

@@ -4,13 +4,13 @@
 use std::sync::Arc;
 
 use datafusion::arrow::array::{ArrayRef, Int64Array, RecordBatch};
-use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use model::schema::Relation;
 use model::{Error, Result};
 use sqlparser::ast;
 
 use syntax::build;
+use syntax::literal::to_query_array;
 
 /// The name of the hidden column that numbers the changed rows. RETURNING sorts by it. It also links each changed row
 /// to the matching rows of the tables in FROM or USING.
@@ -81,8 +81,9 @@ impl ChangedRowsTable {
 
     /// Appends `rows` rows, given as one array for each column. Returns their size in bytes.
     pub(crate) fn push(&mut self, columns: &[ArrayRef], rows: usize) -> Result<usize> {
-        let typed = columns.iter().zip(self.schema.fields()).map(|(values, field)| cast(values, field.data_type()));
-        let mut columns = typed.collect::<std::result::Result<Vec<_>, _>>().map_err(Error::internal)?;
+        let typed =
+            columns.iter().zip(self.schema.fields()).map(|(values, field)| to_query_array(values, field.data_type()));
+        let mut columns = typed.collect::<Result<Vec<_>>>()?;
         columns.push(Arc::new(Int64Array::from_iter_values(self.rows as i64..(self.rows + rows) as i64)));
         let batch = RecordBatch::try_new(Arc::clone(&self.schema), columns).map_err(Error::internal)?;
         let bytes = model::scan::cell_bytes(&batch);

@@ -19,6 +19,32 @@ use crate::catalogs::CatalogContext;
 use crate::settings::Pushdown;
 use syntax::pgvalue::{DateOrder, IntervalStyle, TimeZone, ValueSettings};
 
+/// The timestamp precision of the tables that a statement reads.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct TablePrecision {
+    /// The precision of their databases, if all have the same one.
+    pub(crate) common: Option<Precision>,
+    /// Whether a plain table has a timestamp column that is finer than the precision of its database.
+    pub(crate) has_finer_columns: bool,
+}
+
+impl TablePrecision {
+    /// Describes one table, whose database has the given precision.
+    pub(crate) fn new(relation: &Relation, precision: Precision) -> Self {
+        let has_finer_columns =
+            relation.columns.iter().any(|column| column.data_type.precision(precision) != precision);
+        Self { common: Some(precision), has_finer_columns }
+    }
+
+    /// Describes the tables of both arguments together.
+    pub(crate) fn merge(self, other: Self) -> Self {
+        Self {
+            common: self.common.filter(|_| self.common == other.common),
+            has_finer_columns: self.has_finer_columns || other.has_finer_columns,
+        }
+    }
+}
+
 /// The settings of a follower read, which may miss the most recent writes.
 #[derive(Clone)]
 pub struct FollowerRead {
@@ -58,9 +84,8 @@ pub struct PlanContext {
     pub catalog: Arc<Catalog>,
     /// The current database.
     pub database: String,
-    /// The timestamp precision of the tables that the statement reads, if they all share one that differs from the
-    /// current database's.
-    pub(crate) table_precision: Option<Precision>,
+    /// The timestamp precision of the tables that the statement reads, unless it is simply the current database's.
+    pub(crate) table_precision: TablePrecision,
     /// The indexes of the query's outputs that will be written to integer columns, as by `INSERT … SELECT`. An average
     /// in such an output is rounded by the rules for `numeric`, as in PostgreSQL.
     pub(crate) integer_outputs: Vec<usize>,
@@ -117,7 +142,7 @@ impl PlanContext {
         Self {
             catalog,
             database: database.into(),
-            table_precision: None,
+            table_precision: TablePrecision::default(),
             integer_outputs: Vec::new(),
             search_path: vec!["public".into()],
             timezone: TimeZone::UTC,
@@ -211,14 +236,15 @@ impl PlanContext {
     /// unit.
     pub(crate) fn precision(&self) -> Precision {
         self.table_precision
+            .common
             .or_else(|| Some(self.catalog.database(&self.database)?.options.precision))
             .unwrap_or_default()
     }
 
     /// Returns this context with `precision`, the timestamp precision of the statement's tables, overriding that of the
-    /// current database. `None` changes nothing.
-    pub(crate) fn with_precision(mut self: Arc<Self>, precision: Option<Precision>) -> Arc<Self> {
-        if precision.is_some_and(|precision| precision != self.precision()) {
+    /// current database.
+    pub(crate) fn with_precision(mut self: Arc<Self>, precision: TablePrecision) -> Arc<Self> {
+        if precision.has_finer_columns || precision.common.is_some_and(|precision| precision != self.precision()) {
             Arc::make_mut(&mut self).table_precision = precision;
         }
         self

@@ -296,7 +296,7 @@ fn text_of(value: &ScalarValue) -> Option<String> {
 fn exact_bounds(filter: &Expr, relation: &Relation, precision: Precision) -> Option<ColumnFilter> {
     let exact = |name: &str| {
         let column = relation.column(name)?;
-        let counts = supports_exact_filter(column.data_type) || column.data_type == DataType::Timestamp;
+        let counts = supports_exact_filter(column.data_type) || column.data_type.is_timestamp();
         (counts && column.id != ColumnId::KEY).then_some(column)
     };
     if let Expr::IsNotNull(operand) = filter {
@@ -456,7 +456,11 @@ pub(super) fn to_column_value(value: &ScalarValue, column: &Column, precision: P
         ScalarValue::Float64(Some(n)) if !n.is_nan() => Some(Value::Float(n)),
         ScalarValue::TimestampMillisecond(Some(n), _)
         | ScalarValue::TimestampMicrosecond(Some(n), _)
+        | ScalarValue::Time64Microsecond(Some(n))
         | ScalarValue::TimestampNanosecond(Some(n), _) => Some(Value::Int(n)),
+        ScalarValue::IntervalMonthDayNano(Some(value)) => {
+            Some(Value::Decimal(model::types::interval::length_nanos(value)))
+        }
         ScalarValue::Date32(Some(days)) => Some(Value::Int(days.into())),
         ScalarValue::Boolean(Some(yes)) => Some(Value::Bool(yes)),
         ScalarValue::Decimal128(Some(unscaled), ..) => Some(Value::Decimal(unscaled)),
@@ -471,9 +475,10 @@ pub(super) fn to_column_value(value: &ScalarValue, column: &Column, precision: P
 fn same_kind(left: &Arrow, right: &Arrow) -> bool {
     let text = |t: &Arrow| matches!(t, Arrow::Utf8 | Arrow::Utf8View | Arrow::LargeUtf8);
     let time = |t: &Arrow| matches!(t, Arrow::Timestamp(_, Some(_)));
+    let local = |t: &Arrow| matches!(t, Arrow::Timestamp(_, None));
     let decimal = |t: &Arrow| matches!(t, Arrow::Decimal128(..));
     let alike = |kind: &dyn Fn(&Arrow) -> bool| kind(left) && kind(right);
-    alike(&Arrow::is_integer) || alike(&text) || alike(&time) || alike(&decimal)
+    alike(&Arrow::is_integer) || alike(&text) || alike(&time) || alike(&local) || alike(&decimal)
 }
 
 /// Removes the table qualifiers from all column references in `expr`.

@@ -93,7 +93,7 @@ impl LayoutCache {
 
 /// Builds the Arrow field for a column, with its PostgreSQL type and its source table in the metadata.
 fn build_field(column: &Column, precision: Precision, oid: u32, attnum: usize, nullable: bool) -> Field {
-    let (pg_type, typmod) = wire_type(column.data_type);
+    let (pg_type, typmod) = PgType::from_column_type(column.data_type);
     let said = [
         (PG_OID, pg_type.oid.to_string()),
         (PG_TYPMOD, typmod.to_string()),
@@ -101,21 +101,7 @@ fn build_field(column: &Column, precision: Precision, oid: u32, attnum: usize, n
         (ATTNUM, attnum.to_string()),
     ];
     let metadata = said.into_iter().map(|(key, value)| (key.to_owned(), value)).collect();
-    Field::new(&column.name, column.data_type.arrow(precision), nullable).with_metadata(metadata)
-}
-
-/// Returns the PostgreSQL type and type modifier for a column type.
-fn wire_type(data_type: DataType) -> (PgType, i32) {
-    match data_type {
-        DataType::Char(n) => (PgType::BPCHAR, i32::try_from(n).unwrap_or(i32::MAX - 4) + 4),
-        DataType::Jsonb => (PgType::JSONB, -1),
-        DataType::Varchar(n) | DataType::NChar(n) => (PgType::VARCHAR, i32::try_from(n).unwrap_or(i32::MAX - 4) + 4),
-        DataType::Json => (PgType::JSON, -1),
-        DataType::Decimal(precision, scale) => {
-            (PgType::NUMERIC, ((i32::from(precision) << 16) | (i32::from(scale) & 0x7ff)) + 4)
-        }
-        other => (PgType::from_arrow(&other.arrow(Precision::Milli)), -1),
-    }
+    Field::new(&column.name, column.data_type.query_arrow(precision), nullable).with_metadata(metadata)
 }
 
 #[cfg(test)]

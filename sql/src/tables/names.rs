@@ -15,6 +15,7 @@ use model::{DataPlane, DatabaseId, Result};
 use sqlparser::ast::{ObjectName, Query};
 
 use super::PlanContext;
+use super::context::TablePrecision;
 use super::query_size::{QuerySize, ReferenceCounts, TableReferences, collect_references};
 use syntax::build::fold_name_parts;
 
@@ -80,15 +81,18 @@ impl TableLookup {
 }
 
 impl ResolvedNames {
-    /// Returns the timestamp precision of the statement's tables, if they all have the same one.
-    pub(crate) fn common_precision(&self) -> Option<model::Precision> {
-        let mut precisions = self.tables.values().filter_map(|found| match found {
-            ResolvedTable::Relation(database, _) | ResolvedTable::Child(database, _) => {
-                Some(database.options.precision)
+    /// Returns the timestamp precision of the statement's tables.
+    pub(crate) fn table_precision(&self) -> TablePrecision {
+        let precisions = self.tables.values().filter_map(|found| match found {
+            ResolvedTable::Relation(database, relation) => {
+                Some(TablePrecision::new(relation, database.options.precision))
+            }
+            ResolvedTable::Child(database, child) => {
+                Some(TablePrecision::new(&child.parent, database.options.precision))
             }
             ResolvedTable::View(..) | ResolvedTable::System(..) => None,
         });
-        precisions.next().filter(|first| precisions.all(|other| other == *first))
+        precisions.reduce(TablePrecision::merge).unwrap_or_default()
     }
 
     /// Returns the object that the name `parts` refers to when `database` is the current database.

@@ -7,6 +7,8 @@
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, IntervalUnit, TimeUnit};
+use model::types::IntervalFields;
+use model::{DataType as ColumnType, Precision};
 
 /// The Arrow field metadata key that holds the OID of the field's PostgreSQL type, in decimal.
 pub const PG_OID: &str = "pg.oid";
@@ -159,6 +161,38 @@ impl PgType {
             _ => !values.is_primitive(),
         };
         Self::from_metadata(field).filter(is_current).unwrap_or(plain)
+    }
+
+    /// Returns the type and the type modifier that clients see for a column type. The modifier is -1 if there is none.
+    #[must_use]
+    pub fn from_column_type(data_type: ColumnType) -> (Self, i32) {
+        // The modifier of a length or a numeric counts a header of four bytes.
+        let length = |length: u32| i32::try_from(length).map_or(-1, |length| length + 4);
+        let natural = || Self::from_arrow(&data_type.arrow(Precision::Micro));
+        match data_type {
+            ColumnType::Varchar(n) | ColumnType::NChar(n) | ColumnType::CharacterVarying(n) => {
+                (Self::VARCHAR, length(n))
+            }
+            ColumnType::Char(n) => (Self::BPCHAR, length(n)),
+            ColumnType::Json => (Self::JSON, -1),
+            ColumnType::Jsonb => (Self::JSONB, -1),
+            ColumnType::Uuid => (Self::UUID, -1),
+            ColumnType::NUMERIC | ColumnType::Interval(IntervalFields::ALL, None) => (natural(), -1),
+            ColumnType::Decimal(digits, scale) => {
+                (Self::NUMERIC, ((i32::from(digits) << 16) | (i32::from(scale) & 0x7ff)) + 4)
+            }
+            ColumnType::Interval(fields, digits) => {
+                (Self::INTERVAL, (i32::from(fields.0) << 16) | digits.map_or(0xffff, i32::from))
+            }
+            ColumnType::Time(Some(digits))
+            | ColumnType::TimestampTz(Some(digits))
+            | ColumnType::LocalTimestamp(Some(digits)) => (natural(), digits.into()),
+            ColumnType::Array(element) => {
+                let (element, typmod) = Self::from_column_type(element.data_type());
+                (element.array_type().unwrap_or(element), typmod)
+            }
+            _ => (natural(), -1),
+        }
     }
 
     /// Returns the type declared in a field's metadata, if any.

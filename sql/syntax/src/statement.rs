@@ -486,8 +486,8 @@ pub struct CreateTable {
     pub spread: bool,
     /// Whether any column was declared as `SERIAL`.
     pub serial: bool,
-    /// Whether the first column is declared as just `TIMESTAMP`, without a precision or a time zone clause. Only then
-    /// can a table without tags be a time series by default.
+    /// Whether the first column is declared as just `TIMESTAMP`, without a precision or a time zone clause, and the
+    /// name is not spelled `"public"."t"`. Only then can a table without tags be a time series by default.
     pub starts_with_timestamp: bool,
     /// The table kind requested by `WITH (kind = …)`: `plain` for a relational table, or `series` for a time series.
     /// With `None`, it is inferred from the definition.

@@ -106,7 +106,10 @@ impl Function {
         let number = data_type.is_integer() || data_type.is_float();
         match self {
             Self::Sum => number,
-            Self::Min | Self::Max => number || matches!(data_type, DataType::Timestamp | DataType::Date),
+            Self::Min | Self::Max => number || data_type.is_timestamp() || matches!(data_type, DataType::Date),
+            Self::First | Self::Last | Self::LastRow => {
+                !matches!(data_type, DataType::Interval(..) | DataType::Array(_))
+            }
             _ => true,
         }
     }

@@ -336,7 +336,13 @@ impl Relation {
     /// Returns the feature level that a cluster needs to store this relation.
     #[must_use]
     pub fn level(&self) -> u32 {
-        self.properties.iter().map(Property::level).max().unwrap_or(0)
+        let types = self.columns.iter().filter_map(|column| column.data_type.feature_level());
+        self.properties
+            .iter()
+            .map(Property::level)
+            .chain(types.filter(|level| *level >= feature_level::COLUMN_TYPES))
+            .max()
+            .unwrap_or(0)
     }
 }
 

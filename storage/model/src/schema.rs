@@ -11,8 +11,8 @@ use crate::error::Result;
 use crate::id::{ColumnId, Suid};
 use crate::presets::Ttl;
 use crate::property::Property;
-use crate::text_types;
 use crate::types::{DataType, Value};
+use crate::{binary_types, text_types, timestamp_types};
 
 /// The maximum length of a table, super table or view name, in bytes.
 pub const TABLE_NAME_BYTES: usize = 192;
@@ -99,19 +99,19 @@ impl Compression {
     pub const fn choices(data_type: DataType) -> (&'static [&'static str], &'static [&'static str]) {
         let general: &[&str] = &["lz4", "zlib", "zstd", "xz", "disabled"];
         match data_type {
-            DataType::Timestamp | DataType::BigInt | DataType::UBigInt => {
+            timestamp_types!() | DataType::Time(_) | DataType::BigInt | DataType::UBigInt => {
                 (&["delta-i", "simple8b", "disabled"], general)
             }
             DataType::TinyInt | DataType::SmallInt | DataType::Int | DataType::Date => {
                 (&["simple8b", "disabled"], general)
             }
             DataType::UTinyInt | DataType::USmallInt | DataType::UInt => (&["simple8b", "disabled"], general),
-            DataType::Float | DataType::Double => {
+            DataType::Float | DataType::Double | DataType::UnsizedFloat => {
                 (&["delta-d", "disabled"], &["lz4", "zlib", "zstd", "xz", "tsz", "disabled"])
             }
             DataType::Bool => (&["bit-packing", "disabled"], general),
             text_types!() => (&["disabled"], general),
-            DataType::Varbinary(_) | DataType::Geometry(_) | DataType::Decimal(..) => (&["disabled"], general),
+            binary_types!() | DataType::Interval(..) | DataType::Decimal(..) => (&["disabled"], general),
         }
     }
 }

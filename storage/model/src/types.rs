@@ -3,12 +3,18 @@
 //! Ranges and literals follow TDengine. In memory and between crates, every column is an Arrow array of type
 //! [`DataType::arrow`].
 
+mod element;
+pub mod interval;
+
 use std::sync::Arc;
 
-use arrow::datatypes::DataType as Arrow;
+use arrow::datatypes::{DataType as Arrow, IntervalUnit, TimeUnit};
 use serde::{Deserialize, Serialize};
 
+use crate::feature_level;
 use crate::time::Precision;
+pub use element::ElementType;
+pub use interval::IntervalFields;
 
 /// The type of a column or tag. Lengths of strings are in bytes for VARCHAR and VARBINARY, in characters for NCHAR.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -57,6 +63,23 @@ pub enum DataType {
     Char(u32),
     /// PostgreSQL's `jsonb`, stored in a normalized form so that equal values have equal text. Used in plain tables.
     Jsonb,
+    /// PostgreSQL's `uuid`, stored as its canonical text. This and the following types are used in plain tables.
+    Uuid,
+    /// PostgreSQL's `time(n)`: microseconds since midnight, rounded to n fractional digits if n is given.
+    Time(Option<u8>),
+    /// PostgreSQL's `interval fields(n)`: months, days and microseconds.
+    Interval(IntervalFields, Option<u8>),
+    /// PostgreSQL's `timestamp(n) with time zone`. Its unit is given by [`DataType::precision`].
+    TimestampTz(Option<u8>),
+    /// PostgreSQL's `timestamp(n) without time zone`. Its unit is given by [`DataType::precision`].
+    LocalTimestamp(Option<u8>),
+    /// PostgreSQL's `character varying(n)`: text of at most n characters. n may be [`DataType::UNLIMITED`].
+    CharacterVarying(u32),
+    /// A one-dimensional array. It is stored as bytes, and becomes an Arrow list in queries.
+    Array(ElementType),
+    /// `FLOAT` without a size, as it was parsed. The table's kind and the dialect decide whether the column becomes
+    /// [`DataType::Float`] or [`DataType::Double`].
+    UnsizedFloat,
 }
 
 /// Expands to a pattern that matches all types whose values are text.
@@ -69,6 +92,24 @@ macro_rules! text_types {
             | $crate::DataType::Text
             | $crate::DataType::Char(_)
             | $crate::DataType::Jsonb
+            | $crate::DataType::Uuid
+            | $crate::DataType::CharacterVarying(_)
+    };
+}
+
+/// Expands to a pattern that matches all types whose values are stored as bytes.
+#[macro_export]
+macro_rules! binary_types {
+    () => {
+        $crate::DataType::Varbinary(_) | $crate::DataType::Geometry(_) | $crate::DataType::Array(_)
+    };
+}
+
+/// Expands to a pattern that matches all timestamp types.
+#[macro_export]
+macro_rules! timestamp_types {
+    () => {
+        $crate::DataType::Timestamp | $crate::DataType::TimestampTz(_) | $crate::DataType::LocalTimestamp(_)
     };
 }
 
@@ -77,14 +118,65 @@ impl DataType {
     /// point, so every BIGINT fits. Values with more digits are rejected.
     pub const NUMERIC: Self = Self::Decimal(38, 19);
 
-    /// Returns VARCHAR for CHAR, JSON for JSONB, and any other type unchanged. The substitute is used where those two
-    /// are not supported: in time-series tables, and in a cluster with older dnodes.
+    /// The length of a `varchar` or `bytea` that has no limit.
+    pub const UNLIMITED: u32 = u32::MAX;
+
+    /// PostgreSQL's `bytea`, without a length limit.
+    pub const BYTEA: Self = Self::Varbinary(Self::UNLIMITED);
+
+    /// The maximum declared length of a string: the maximum row length in bytes minus the row header.
+    pub const STRING_LENGTH_MAX: u32 = 65_517;
+
+    /// Returns the TDengine type that stands in for a PostgreSQL type in time-series tables, and in a cluster with
+    /// older dnodes. A type that has no substitute, or needs none, is returned unchanged.
     #[must_use]
     pub const fn fallback_type(self) -> Self {
         match self {
-            Self::Char(n) => Self::Varchar(n),
+            Self::CharacterVarying(Self::UNLIMITED) => Self::Text,
+            Self::Char(n) | Self::CharacterVarying(n) => Self::Varchar(n),
+            Self::BYTEA => Self::Varbinary(Self::STRING_LENGTH_MAX),
             Self::Jsonb => Self::Json,
+            Self::UnsizedFloat => Self::Float,
+            timestamp_types!() => Self::Timestamp,
             other => other,
+        }
+    }
+
+    /// Returns the feature level from which plain tables can have this type. Returns `None` for TDengine's types and
+    /// others that every table can have.
+    #[must_use]
+    pub const fn feature_level(self) -> Option<u32> {
+        match self {
+            Self::Char(_) | Self::Jsonb => Some(feature_level::TEXTS),
+            Self::Uuid
+            | Self::Time(_)
+            | Self::Interval(..)
+            | Self::TimestampTz(_)
+            | Self::LocalTimestamp(_)
+            | Self::CharacterVarying(_)
+            | Self::Array(_)
+            | Self::UnsizedFloat
+            | Self::BYTEA => Some(feature_level::COLUMN_TYPES),
+            _ => None,
+        }
+    }
+
+    /// Returns the unit in which a timestamp column is stored, given the precision of its database. PostgreSQL's
+    /// timestamp types keep at least microseconds.
+    #[must_use]
+    pub const fn precision(self, database: Precision) -> Precision {
+        match (self, database) {
+            (Self::TimestampTz(_) | Self::LocalTimestamp(_), Precision::Milli) => Precision::Micro,
+            _ => database,
+        }
+    }
+
+    /// Returns the Arrow type under which queries see a column. It differs from [`Self::arrow`] only for arrays.
+    #[must_use]
+    pub fn query_arrow(self, precision: Precision) -> Arrow {
+        match self {
+            Self::Array(element) => Arrow::new_list(element.data_type().arrow(precision), true),
+            other => other.arrow(precision),
         }
     }
 
@@ -92,7 +184,12 @@ impl DataType {
     #[must_use]
     pub fn arrow(self, precision: Precision) -> Arrow {
         match self {
-            Self::Timestamp => Arrow::Timestamp(precision.unit(), Some(Arc::from("UTC"))),
+            Self::Timestamp | Self::TimestampTz(_) => {
+                Arrow::Timestamp(self.precision(precision).unit(), Some(Arc::from("UTC")))
+            }
+            Self::LocalTimestamp(_) => Arrow::Timestamp(self.precision(precision).unit(), None),
+            Self::Time(_) => Arrow::Time64(TimeUnit::Microsecond),
+            Self::Interval(..) => Arrow::Interval(IntervalUnit::MonthDayNano),
             Self::Bool => Arrow::Boolean,
             Self::TinyInt => Arrow::Int8,
             Self::SmallInt => Arrow::Int16,
@@ -102,10 +199,10 @@ impl DataType {
             Self::USmallInt => Arrow::UInt16,
             Self::UInt => Arrow::UInt32,
             Self::UBigInt => Arrow::UInt64,
-            Self::Float => Arrow::Float32,
+            Self::Float | Self::UnsizedFloat => Arrow::Float32,
             Self::Double => Arrow::Float64,
             text_types!() => Arrow::Utf8,
-            Self::Varbinary(_) | Self::Geometry(_) => Arrow::Binary,
+            binary_types!() => Arrow::Binary,
             Self::Decimal(precision, scale) => Arrow::Decimal128(precision, scale),
             Self::Date => Arrow::Date32,
         }
@@ -115,7 +212,7 @@ impl DataType {
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
-            Self::Timestamp => "TIMESTAMP",
+            timestamp_types!() => "TIMESTAMP",
             Self::Bool => "BOOL",
             Self::TinyInt => "TINYINT",
             Self::SmallInt => "SMALLINT",
@@ -125,9 +222,9 @@ impl DataType {
             Self::USmallInt => "SMALLINT UNSIGNED",
             Self::UInt => "INT UNSIGNED",
             Self::UBigInt => "BIGINT UNSIGNED",
-            Self::Float => "FLOAT",
+            Self::Float | Self::UnsizedFloat => "FLOAT",
             Self::Double => "DOUBLE",
-            Self::Varchar(_) => "VARCHAR",
+            Self::Varchar(_) | Self::CharacterVarying(_) => "VARCHAR",
             Self::NChar(_) => "NCHAR",
             Self::Varbinary(_) => "VARBINARY",
             Self::Geometry(_) => "GEOMETRY",
@@ -137,6 +234,10 @@ impl DataType {
             Self::Date => "DATE",
             Self::Char(_) => "CHAR",
             Self::Jsonb => "JSONB",
+            Self::Uuid => "UUID",
+            Self::Time(_) => "TIME",
+            Self::Interval(..) => "INTERVAL",
+            Self::Array(_) => "ARRAY",
         }
     }
 
@@ -147,9 +248,16 @@ impl DataType {
         match self {
             Self::Bool | Self::TinyInt | Self::UTinyInt => 1,
             Self::SmallInt | Self::USmallInt => 2,
-            Self::Int | Self::UInt | Self::Float | Self::Date => 4,
-            Self::Timestamp | Self::BigInt | Self::UBigInt | Self::Double => 8,
-            Self::Varchar(n) | Self::NChar(n) | Self::Varbinary(n) | Self::Geometry(n) | Self::Char(n) => n,
+            Self::Int | Self::UInt | Self::Float | Self::UnsizedFloat | Self::Date => 4,
+            timestamp_types!() | Self::Time(_) | Self::BigInt | Self::UBigInt | Self::Double => 8,
+            Self::Uuid | Self::Interval(..) => 16,
+            Self::Text | Self::Array(_) | Self::BYTEA | Self::CharacterVarying(Self::UNLIMITED) => 0,
+            Self::Varchar(n)
+            | Self::NChar(n)
+            | Self::Varbinary(n)
+            | Self::Geometry(n)
+            | Self::Char(n)
+            | Self::CharacterVarying(n) => n,
             Self::Json | Self::Jsonb => 4095,
             Self::Decimal(precision, _) => {
                 if precision <= 18 {
@@ -158,14 +266,25 @@ impl DataType {
                     16
                 }
             }
-            Self::Text => 0,
         }
+    }
+
+    /// Returns [`Self::length`], or [`Self::UNLIMITED`] for a type whose values can have any length.
+    #[must_use]
+    pub const fn length_limit(self) -> u32 {
+        if self.length() == 0 { Self::UNLIMITED } else { self.length() }
     }
 
     /// Returns whether values are text.
     #[must_use]
     pub const fn is_text(self) -> bool {
         matches!(self, text_types!())
+    }
+
+    /// Returns whether values are timestamps, with or without a time zone.
+    #[must_use]
+    pub const fn is_timestamp(self) -> bool {
+        matches!(self, timestamp_types!())
     }
 
     /// Returns whether values are integers.
@@ -194,8 +313,24 @@ impl DataType {
 impl std::fmt::Display for DataType {
     /// Formats the type as it is written in CREATE TABLE: `VARCHAR(16)`, `DECIMAL(10,2)`, `INT UNSIGNED`.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Varchar(n) | Self::NChar(n) | Self::Varbinary(n) | Self::Geometry(n) | Self::Char(n) => {
+        let suffix = |digits: Option<u8>| digits.map(|digits| format!("({digits})")).unwrap_or_default();
+        match *self {
+            Self::BYTEA => f.write_str("BYTEA"),
+            Self::CharacterVarying(Self::UNLIMITED) => f.write_str("VARCHAR"),
+            Self::Array(ElementType::Float) => f.write_str("REAL[]"),
+            Self::Array(element) => write!(f, "{}[]", element.data_type()),
+            Self::Time(digits) | Self::LocalTimestamp(digits) => write!(f, "{}{}", self.name(), suffix(digits)),
+            Self::TimestampTz(digits) => write!(f, "TIMESTAMPTZ{}", suffix(digits)),
+            Self::Interval(fields, digits) => match fields.name() {
+                Some(fields) => write!(f, "INTERVAL {fields}{}", suffix(digits)),
+                None => write!(f, "INTERVAL{}", suffix(digits)),
+            },
+            Self::CharacterVarying(n)
+            | Self::Varchar(n)
+            | Self::NChar(n)
+            | Self::Varbinary(n)
+            | Self::Geometry(n)
+            | Self::Char(n) => {
                 write!(f, "{}({n})", self.name())
             }
             Self::Decimal(precision, scale) => write!(f, "DECIMAL({precision},{scale})"),
@@ -211,14 +346,14 @@ pub enum Value {
     Null,
     /// A boolean.
     Bool(bool),
-    /// A signed integer of any size. Also holds a timestamp in the database's precision, or a date as days since the
-    /// epoch.
+    /// A signed integer of any size. Also holds a timestamp in its column's precision, a time in microseconds, or a
+    /// date as days since the epoch.
     Int(i64),
     /// Any unsigned integer.
     UInt(u64),
     /// A DOUBLE, or a FLOAT converted to 64 bits.
     Float(f64),
-    /// The unscaled digits of a DECIMAL.
+    /// The unscaled digits of a DECIMAL, or the [length](interval::length_nanos) of an interval.
     Decimal(i128),
     /// Text of any kind.
     Text(String),

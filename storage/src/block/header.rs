@@ -437,7 +437,7 @@ fn put_type(out: &mut Vec<u8>, data_type: DataType) {
         DataType::USmallInt => (7, None),
         DataType::UInt => (8, None),
         DataType::UBigInt => (9, None),
-        DataType::Float => (10, None),
+        DataType::Float | DataType::UnsizedFloat => (10, None),
         DataType::Double => (11, None),
         DataType::Varchar(length) => (12, Some(length)),
         // A block stores NCHAR and CHAR values in the same way.
@@ -447,6 +447,18 @@ fn put_type(out: &mut Vec<u8>, data_type: DataType) {
         DataType::Json | DataType::Jsonb => (16, None),
         DataType::Text => (17, None),
         DataType::Date => (18, None),
+        DataType::Uuid
+        | DataType::Time(_)
+        | DataType::Interval(..)
+        | DataType::TimestampTz(_)
+        | DataType::LocalTimestamp(_)
+        | DataType::CharacterVarying(_)
+        | DataType::Array(_) => {
+            let encoded = postcard::to_stdvec(&data_type).expect("a type can be serialized");
+            out.extend_from_slice(&[20, encoded.len() as u8]);
+            out.extend_from_slice(&encoded);
+            return;
+        }
         DataType::Decimal(digits, scale) => {
             out.extend_from_slice(&[19, digits, scale as u8]);
             return;
@@ -481,6 +493,11 @@ fn take_type(reader: &mut Reader<'_>) -> Result<DataType, Corrupt> {
         17 => DataType::Text,
         18 => DataType::Date,
         19 => DataType::Decimal(reader.u8()?, reader.u8()? as i8),
+        20 => {
+            let bytes = usize::from(reader.u8()?);
+            postcard::from_bytes(reader.take(bytes)?)
+                .map_err(|_| Corrupt::Encoding { place: "column type", found: 20 })?
+        }
         found => return Err(Corrupt::Encoding { place: "column type", found }),
     })
 }

@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::ArrowNativeType;
-use model::{DataType, Value, text_types};
+use model::{DataType, Value, binary_types, text_types, timestamp_types};
 
 use crate::codec::{native_values, valid_cells};
 
@@ -112,7 +112,7 @@ pub(super) fn compute(
     };
     let mut cells = StatisticsCollector { values, valid, single, statistics: &mut statistics };
     match data_type {
-        DataType::Timestamp => cells.add_integers(false, |v: i64| Value::Int(v), i128::from),
+        timestamp_types!() | DataType::Time(_) => cells.add_integers(false, |v: i64| Value::Int(v), i128::from),
         DataType::Date => cells.add_integers(false, |v: i32| Value::Int(i64::from(v)), i128::from),
         DataType::TinyInt => cells.add_integers(true, |v: i8| Value::Int(i64::from(v)), i128::from),
         DataType::SmallInt => cells.add_integers(true, |v: i16| Value::Int(i64::from(v)), i128::from),
@@ -123,14 +123,16 @@ pub(super) fn compute(
         DataType::UInt => cells.add_integers(true, |v: u32| Value::UInt(u64::from(v)), i128::from),
         DataType::UBigInt => cells.add_integers(true, |v: u64| Value::UInt(v), i128::from),
         DataType::Decimal(..) => cells.add_integers(true, Value::Decimal, |v: i128| v),
-        DataType::Float => cells.add_floats(|v: f32| f64::from(v)),
+        DataType::Float | DataType::UnsizedFloat => cells.add_floats(|v: f32| f64::from(v)),
         DataType::Double => cells.add_floats(|v: f64| v),
+        // Intervals do not sort by their fields, so they have no minimum and maximum.
+        DataType::Interval(..) => {}
         DataType::Bool => cells.add_bools(),
         text_types!() => {
             let texts = values.as_string::<i32>();
             cells.add_strings(|row| texts.value(row).as_bytes(), |row| Value::Text(texts.value(row).to_owned()));
         }
-        DataType::Varbinary(_) | DataType::Geometry(_) => {
+        binary_types!() => {
             let blobs = values.as_binary::<i32>();
             cells.add_strings(|row| blobs.value(row), |row| Value::Bytes(blobs.value(row).to_vec()));
         }

@@ -116,7 +116,7 @@ impl Coding {
 
 /// Returns whether values of this type are encoded as integers of up to 64 bits.
 fn is_integer(data_type: DataType) -> bool {
-    data_type.is_integer() || matches!(data_type, DataType::Timestamp | DataType::Date)
+    data_type.is_integer() || data_type.is_timestamp() || matches!(data_type, DataType::Date | DataType::Time(_))
 }
 
 /// Returns the zstd level that substitutes for the compressor `name` (such as `lz4`) at `level` (`low`, `medium` or

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayData, ArrayRef, AsArray, BinaryArray, BooleanArray, StringArray, make_array};
 use arrow::buffer::{BooleanBuffer, Buffer, NullBuffer, OffsetBuffer, ScalarBuffer};
 use arrow::datatypes::ArrowNativeType;
-use model::{DataType, Precision, text_types};
+use model::types::interval;
+use model::{DataType, Precision, binary_types, text_types, timestamp_types};
 
 use crate::codec::bytes::{Reader, put_varint};
 use crate::codec::coding::LightEncoding;
@@ -158,8 +159,8 @@ pub fn describe_column(bytes: &[u8], data_type: DataType, total: usize) -> Resul
             _ if count == 0 => "nothing".to_owned(),
             DataType::Bool => bitset::describe(rest),
             DataType::Float | DataType::Double => float::describe(rest),
-            DataType::Decimal(..) => wide::describe(rest),
-            text_types!() | DataType::Varbinary(_) | DataType::Geometry(_) => text::describe(rest),
+            DataType::Decimal(..) | DataType::Interval(..) => wide::describe(rest),
+            text_types!() | binary_types!() => text::describe(rest),
             _ => int::describe(rest.first().copied().unwrap_or(0xff)).to_owned(),
         };
         described.push(format!("{encoding}{zstd} {size}B"));
@@ -259,7 +260,7 @@ fn unsigned(bits: u32) -> Width {
 }
 
 fn is_text(data_type: DataType) -> bool {
-    data_type.is_text() || matches!(data_type, DataType::Varbinary(_) | DataType::Geometry(_) | DataType::Json)
+    data_type.is_text() || matches!(data_type, binary_types!() | DataType::Json)
 }
 
 /// Encodes the non-null `values` of `rows` and appends them to `out`. Returns whether the chosen encoding requires the
@@ -271,7 +272,9 @@ fn encode_values(values: &dyn Array, data_type: DataType, rows: &Rows, coding: C
     }
     let mut ints = |values: &[i64], width: Width| int::encode_as(values, width, coding, out);
     match data_type {
-        DataType::Timestamp | DataType::BigInt => return ints(&rows.pick(&native_values::<i64>(values), |v| v), LONG),
+        timestamp_types!() | DataType::Time(_) | DataType::BigInt => {
+            return ints(&rows.pick(&native_values::<i64>(values), |v| v), LONG);
+        }
         DataType::TinyInt => return ints(&rows.pick(&native_values::<i8>(values), i64::from), signed(8)),
         DataType::SmallInt => return ints(&rows.pick(&native_values::<i16>(values), i64::from), signed(16)),
         DataType::Int | DataType::Date => {
@@ -281,10 +284,15 @@ fn encode_values(values: &dyn Array, data_type: DataType, rows: &Rows, coding: C
         DataType::USmallInt => return ints(&rows.pick(&native_values::<u16>(values), i64::from), unsigned(16)),
         DataType::UInt => return ints(&rows.pick(&native_values::<u32>(values), i64::from), unsigned(32)),
         DataType::UBigInt => return ints(&rows.pick(&native_values::<u64>(values), |v| v as i64), LONG),
-        DataType::Float => float::encode(&rows.pick(&native_values::<f32>(values), |v| v), coding, out),
+        DataType::Float | DataType::UnsizedFloat => {
+            float::encode(&rows.pick(&native_values::<f32>(values), |v| v), coding, out)
+        }
         DataType::Double => float::encode(&rows.pick(&native_values::<f64>(values), |v| v), coding, out),
         DataType::Decimal(..) => {
             wide::encode(&rows.pick(&native_values::<i128>(values), |v| v), coding.light == LightEncoding::Off, out);
+        }
+        DataType::Interval(..) => {
+            wide::encode(&rows.pick(&native_values(values), interval::pack), coding.light == LightEncoding::Off, out);
         }
         DataType::Bool => {
             let bits = values.as_boolean().values().slice(rows.start, rows.len);
@@ -303,7 +311,7 @@ fn encode_values(values: &dyn Array, data_type: DataType, rows: &Rows, coding: C
             let picked: Vec<&[u8]> = rows.indices().into_iter().map(|row| texts.value(row).as_bytes()).collect();
             text::encode(&picked, coding, out);
         }
-        DataType::Varbinary(_) | DataType::Geometry(_) => {
+        binary_types!() => {
             let blobs = values.as_binary::<i32>();
             let picked: Vec<&[u8]> = rows.indices().into_iter().map(|row| blobs.value(row)).collect();
             text::encode(&picked, coding, out);
@@ -469,7 +477,9 @@ fn decode_values(
     cells: &mut CellBitmaps,
 ) -> Result<DecodedValues, Corrupt> {
     Ok(match data_type {
-        DataType::Timestamp | DataType::BigInt => fixed(decode_fixed(vectors, cells, int::decode_first)?),
+        timestamp_types!() | DataType::Time(_) | DataType::BigInt => {
+            fixed(decode_fixed(vectors, cells, int::decode_first)?)
+        }
         DataType::TinyInt => fixed(decode_ints(vectors, cells, |value| value as i8)?),
         DataType::SmallInt => fixed(decode_ints(vectors, cells, |value| value as i16)?),
         DataType::Int | DataType::Date => fixed(decode_ints(vectors, cells, |value| value as i32)?),
@@ -477,12 +487,16 @@ fn decode_values(
         DataType::USmallInt => fixed(decode_ints(vectors, cells, |value| value as u16)?),
         DataType::UInt => fixed(decode_ints(vectors, cells, |value| value as u32)?),
         DataType::UBigInt => fixed(decode_ints(vectors, cells, |value| value as u64)?),
-        DataType::Float => fixed(decode_fixed(vectors, cells, float::decode::<f32>)?),
+        DataType::Float | DataType::UnsizedFloat => fixed(decode_fixed(vectors, cells, float::decode::<f32>)?),
         DataType::Double => fixed(decode_fixed(vectors, cells, float::decode::<f64>)?),
         DataType::Decimal(..) => fixed(decode_fixed(vectors, cells, |reader, _, values| wide::decode(reader, values))?),
+        DataType::Interval(..) => {
+            let packed = decode_fixed(vectors, cells, |reader, _, values| wide::decode(reader, values))?;
+            fixed(packed.into_iter().map(interval::unpack).collect())
+        }
         DataType::Bool => DecodedValues::Bits(decode_bools(vectors, cells)?),
         text_types!() => DecodedValues::Text(decode_texts(vectors, cells)?),
-        DataType::Varbinary(_) | DataType::Geometry(_) => DecodedValues::Text(decode_texts(vectors, cells)?),
+        binary_types!() => DecodedValues::Text(decode_texts(vectors, cells)?),
     })
 }
 
@@ -652,7 +666,7 @@ fn build_array(
         DecodedValues::Text(text) => {
             let offsets = OffsetBuffer::new(ScalarBuffer::from(text.offsets));
             let bytes = Buffer::from_vec(text.bytes);
-            if matches!(data_type, DataType::Varbinary(_) | DataType::Geometry(_)) {
+            if matches!(data_type, binary_types!()) {
                 Arc::new(BinaryArray::try_new(offsets, bytes, nulls).map_err(refused)?)
             } else {
                 Arc::new(StringArray::try_new(offsets, bytes, nulls).map_err(refused)?)

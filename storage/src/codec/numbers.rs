@@ -47,7 +47,8 @@ pub(crate) trait Number: Copy + Default {
 impl Number for i64 {
     fn supports(data_type: DataType) -> bool {
         data_type.is_integer() && data_type != DataType::UBigInt
-            || matches!(data_type, DataType::Timestamp | DataType::Date)
+            || data_type.is_timestamp()
+            || matches!(data_type, DataType::Date | DataType::Time(_))
     }
     fn decode(reader: &mut Reader<'_>, total: usize, values: &mut [Self]) -> Result<(), Corrupt> {
         int::decode_first(reader, total, values)

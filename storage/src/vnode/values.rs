@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use arrow::array::{
     Array, ArrayRef, AsArray, BinaryArray, BooleanArray, Date32Array, Decimal128Array, Float32Array, Float64Array,
-    Int8Array, Int16Array, Int32Array, Int64Array, StringArray, UInt8Array, UInt16Array, UInt32Array, UInt64Array,
+    Int8Array, Int16Array, Int32Array, Int64Array, IntervalMonthDayNanoArray, StringArray, UInt8Array, UInt16Array,
+    UInt32Array, UInt64Array,
 };
 use arrow::datatypes::ArrowNativeType;
-use model::types::Value;
-use model::{DataType, Precision, text_types};
+use model::types::{Value, interval};
+use model::{DataType, Precision, binary_types, text_types, timestamp_types};
 
 use crate::codec::native_values;
 
@@ -21,7 +22,7 @@ pub(crate) fn array_of<'a>(
 ) -> ArrayRef {
     let wanted = data_type.arrow(precision);
     match data_type {
-        DataType::Timestamp => {
+        timestamp_types!() | DataType::Time(_) => {
             let ticks: Int64Array = values.map(int).collect();
             arrow::compute::cast(&ticks, &wanted).expect("a timestamp is an integer")
         }
@@ -34,15 +35,20 @@ pub(crate) fn array_of<'a>(
         DataType::USmallInt => Arc::new(values.map(|value| narrow(uint(value))).collect::<UInt16Array>()),
         DataType::UInt => Arc::new(values.map(|value| narrow(uint(value))).collect::<UInt32Array>()),
         DataType::UBigInt => Arc::new(values.map(uint).collect::<UInt64Array>()),
-        DataType::Float => Arc::new(values.map(|value| float(value).map(|x| x as f32)).collect::<Float32Array>()),
+        DataType::Float | DataType::UnsizedFloat => {
+            Arc::new(values.map(|value| float(value).map(|x| x as f32)).collect::<Float32Array>())
+        }
         DataType::Double => Arc::new(values.map(float).collect::<Float64Array>()),
         DataType::Date => Arc::new(values.map(|value| narrow(int(value))).collect::<Date32Array>()),
         DataType::Decimal(digits, scale) => {
             let array: Decimal128Array = values.map(decimal).collect();
             Arc::new(array.with_precision_and_scale(digits, scale).expect("the schema has a valid precision"))
         }
+        DataType::Interval(..) => Arc::new(
+            values.map(|value| decimal(value).map(interval::from_length)).collect::<IntervalMonthDayNanoArray>(),
+        ),
         text_types!() => Arc::new(values.map(text).collect::<StringArray>()),
-        DataType::Varbinary(_) | DataType::Geometry(_) => Arc::new(values.map(bytes).collect::<BinaryArray>()),
+        binary_types!() => Arc::new(values.map(bytes).collect::<BinaryArray>()),
     }
 }
 
@@ -55,7 +61,7 @@ pub(crate) fn value_at(cells: &ArrayRef, row: usize, data_type: DataType) -> Val
         return Value::Null;
     }
     match data_type {
-        DataType::Timestamp | DataType::BigInt => Value::Int(native(cells, row)),
+        timestamp_types!() | DataType::Time(_) | DataType::BigInt => Value::Int(native(cells, row)),
         DataType::Bool => Value::Bool(cells.as_boolean().value(row)),
         DataType::TinyInt => Value::Int(i64::from(native::<i8>(cells, row))),
         DataType::SmallInt => Value::Int(i64::from(native::<i16>(cells, row))),
@@ -64,11 +70,12 @@ pub(crate) fn value_at(cells: &ArrayRef, row: usize, data_type: DataType) -> Val
         DataType::USmallInt => Value::UInt(u64::from(native::<u16>(cells, row))),
         DataType::UInt => Value::UInt(u64::from(native::<u32>(cells, row))),
         DataType::UBigInt => Value::UInt(native(cells, row)),
-        DataType::Float => Value::Float(f64::from(native::<f32>(cells, row))),
+        DataType::Float | DataType::UnsizedFloat => Value::Float(f64::from(native::<f32>(cells, row))),
         DataType::Double => Value::Float(native(cells, row)),
         DataType::Decimal(..) => Value::Decimal(native(cells, row)),
+        DataType::Interval(..) => Value::Decimal(interval::length_nanos(native(cells, row))),
         text_types!() => Value::Text(cells.as_string::<i32>().value(row).to_owned()),
-        DataType::Varbinary(_) | DataType::Geometry(_) => Value::Bytes(cells.as_binary::<i32>().value(row).to_vec()),
+        binary_types!() => Value::Bytes(cells.as_binary::<i32>().value(row).to_vec()),
     }
 }
 

@@ -21,8 +21,11 @@ pub(super) struct NumericAverage {
     count: u64,
 }
 
-/// Returns the result type of `avg` for the decimal type `input`.
+/// Returns the result type of `avg` for the decimal or interval type `input`.
 pub(super) fn average_type(input: &DataType) -> DataType {
+    if matches!(input, DataType::Interval(_)) {
+        return input.clone();
+    }
     let own = NumericShape::from_arrow(input).unwrap_or(NumericShape::VARIABLE);
     // The count has no digits after the decimal point.
     own.quotient(NumericShape::fixed(19, 0)).arrow()
@@ -40,6 +43,7 @@ fn sum_type(input: &DataType) -> DataType {
         | DataType::Decimal64(_, scale)
         | DataType::Decimal128(_, scale)
         | DataType::Decimal256(_, scale) => DataType::Decimal256(76, *scale),
+        DataType::Interval(_) => input.clone(),
         _ => DataType::Decimal256(76, 0),
     }
 }

@@ -4,6 +4,7 @@
 mod average;
 mod distinct;
 pub(crate) mod histogram;
+mod interval_average;
 mod mode;
 pub(crate) mod moving;
 pub mod selection;

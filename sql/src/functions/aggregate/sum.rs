@@ -46,6 +46,11 @@ impl Sum {
     fn has_custom_accumulator(&self, input: &DataType) -> bool {
         matches!(input, DataType::Float64 | DataType::Int64 | DataType::UInt64)
     }
+
+    /// Returns whether this is an average that divides an exact sum: that of numerics or of intervals.
+    fn is_exact_average(&self, input: &DataType) -> bool {
+        self.average && (input.is_decimal() || matches!(input, DataType::Interval(_)))
+    }
 }
 
 impl AggregateUDFImpl for Sum {
@@ -84,7 +89,7 @@ impl AggregateUDFImpl for Sum {
     }
 
     fn return_type(&self, args: &[DataType]) -> Result<DataType> {
-        if self.average && args[0].is_decimal() {
+        if self.is_exact_average(&args[0]) {
             return Ok(average_type(&args[0]));
         }
         if self.has_custom_accumulator(&args[0]) {
@@ -96,10 +101,10 @@ impl AggregateUDFImpl for Sum {
 
     fn state_fields(&self, args: StateFieldsArgs) -> Result<Vec<FieldRef>> {
         let input = args.input_fields[0].data_type().clone();
-        if args.is_distinct && (self.has_custom_accumulator(&input) || self.average && input.is_decimal()) {
+        if args.is_distinct && (self.has_custom_accumulator(&input) || self.is_exact_average(&input)) {
             return Ok(vec![DistinctAccumulator::state_field(format_state_name(args.name, "distinct"), input)]);
         }
-        if self.average && input.is_decimal() {
+        if self.is_exact_average(&input) {
             return Ok(average::state_fields(|part| format_state_name(args.name, part), &input));
         }
         if !self.has_custom_accumulator(&input) {
@@ -116,7 +121,7 @@ impl AggregateUDFImpl for Sum {
 
     fn accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
         let input = args.expr_fields[0].data_type();
-        let ours = self.has_custom_accumulator(input) || self.average && input.is_decimal();
+        let ours = self.has_custom_accumulator(input) || self.is_exact_average(input);
         match (ours, args.is_distinct) {
             (true, true) => Ok(Box::new(DistinctAccumulator::new(self.average, input.clone(), new_accumulator))),
             (true, false) => new_accumulator(self.average, input),
@@ -126,7 +131,7 @@ impl AggregateUDFImpl for Sum {
 
     fn create_sliding_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
         let input = args.expr_fields[0].data_type();
-        if self.average && input.is_decimal() && !args.is_distinct {
+        if self.is_exact_average(input) && !args.is_distinct {
             return new_accumulator(true, input);
         }
         if *input == DataType::Float64 && !args.is_distinct {
@@ -140,7 +145,7 @@ impl AggregateUDFImpl for Sum {
         if self.has_custom_accumulator(input) {
             return !args.is_distinct;
         }
-        !(self.average && input.is_decimal()) && self.builtin().inner().groups_accumulator_supported(args)
+        !self.is_exact_average(input) && self.builtin().inner().groups_accumulator_supported(args)
     }
 
     fn create_groups_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
@@ -159,6 +164,7 @@ fn new_accumulator(average: bool, input: &DataType) -> Result<Box<dyn Accumulato
         DataType::Float64 => Box::new(SingleGroup(CompensatedSums { average, ..CompensatedSums::default() })),
         DataType::Int64 => Box::new(SingleGroup(Signed::default())),
         DataType::UInt64 => Box::new(SingleGroup(Unsigned::default())),
+        DataType::Interval(_) => Box::new(super::interval_average::IntervalAverage::default()),
         decimal => Box::new(NumericAverage::new(decimal.clone())),
     })
 }

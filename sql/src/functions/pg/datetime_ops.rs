@@ -213,7 +213,7 @@ fn times_to_intervals(array: &ArrayRef) -> Result<IntervalMonthDayNanoArray> {
 }
 
 /// Returns the error (22008) for a value of the type named `what` that is out of range.
-pub(super) fn out_of_range(what: &str) -> DataFusionError {
+pub(crate) fn out_of_range(what: &str) -> DataFusionError {
     to_datafusion(error!(DatetimeFieldOverflow, "{what} out of range"))
 }
 
@@ -355,7 +355,7 @@ fn scale_intervals(lengths: &IntervalMonthDayNanoArray, factors: &ArrayRef, divi
 
 /// Scales an interval as PostgreSQL's `interval_mul` does. Fractions of a month or day carry into the smaller fields,
 /// at 30 days per month and 24 hours per day. The result is rounded to microseconds.
-fn scale_interval(of: IntervalMonthDayNano, by: impl Fn(f64) -> f64) -> Result<IntervalMonthDayNano> {
+pub(crate) fn scale_interval(of: IntervalMonthDayNano, by: impl Fn(f64) -> f64) -> Result<IntervalMonthDayNano> {
     let overflow = || out_of_range("interval");
     let rounded = |seconds: f64| (seconds * 1e6).round() / 1e6;
     let whole = |value: f64| {

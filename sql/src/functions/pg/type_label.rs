@@ -1,4 +1,4 @@
-//! Type labels, which record that a text value is JSON.
+//! Type labels, which record that a text value is JSON or a UUID.
 //!
 //! A label is stored in the metadata of the value's own field. It is never part of the Arrow type, because DataFusion's
 //! array and row functions would not preserve it there. The planner inserts [`attach_label`], which cannot be called by
@@ -35,17 +35,20 @@ pub(crate) enum TypeLabel {
 impl TypeLabel {
     pub(crate) const JSON: Self = Self::Scalar(PgType::JSON);
     pub(crate) const JSONB: Self = Self::Scalar(PgType::JSONB);
+    pub(crate) const UUID: Self = Self::Scalar(PgType::UUID);
     pub(crate) const TEXT: Self = Self::Scalar(PgType::TEXT);
 
     /// Reads the PostgreSQL type recorded in the metadata of an Arrow field. Returns `None` unless the field holds
-    /// json, jsonb or a composite value with recorded field types.
+    /// json, jsonb, uuid or a composite value with recorded field types.
     pub(crate) fn from_field(field: &Field) -> Option<Self> {
         if let Some(fields) = field.metadata().get(PG_FIELDS) {
             return Self::decode(&serde_json::from_str(fields).ok()?);
         }
         let pg = PgType::from_field(field);
-        let json = [PgType::JSON, PgType::JSONB].into_iter().find(|json| [pg.oid, pg.element].contains(&json.oid))?;
-        base_type(field.data_type()).is_string().then_some(Self::Scalar(json))
+        let scalar = [PgType::JSON, PgType::JSONB, PgType::UUID]
+            .into_iter()
+            .find(|scalar| [pg.oid, pg.element].contains(&scalar.oid))?;
+        base_type(field.data_type()).is_string().then_some(Self::Scalar(scalar))
     }
 
     /// Returns the label that `expr` assigns, if it is a call built by [`attach_label`].

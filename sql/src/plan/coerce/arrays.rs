@@ -3,10 +3,12 @@
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::utils::{base_type, list_ndims};
 use datafusion::common::{Result, ScalarValue};
-use datafusion::functions_nested::expr_fn::make_array;
+use datafusion::functions_nested::expr_fn::{array_has_any, make_array};
 use datafusion::logical_expr::expr::ScalarFunction;
+use datafusion::logical_expr::planner::{PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::{Expr, Operator, lit};
 use model::error;
+use sqlparser::ast::BinaryOperator;
 
 use super::operators::call;
 use super::{Coercer, narrow_literal};
@@ -82,6 +84,25 @@ impl Coercer<'_> {
         let types = self.arrow_type(&operand).filter(DataType::is_numeric).zip(self.arrow_type(array));
         let has_numerics = types.is_some_and(|(number, array)| number.is_decimal() || base_type(&array).is_decimal());
         if has_numerics { make_array(vec![operand]) } else { operand }
+    }
+
+    /// Plans `@>`, `<@` or `&&`. An untyped literal or parameter gets the type of the array beside it.
+    pub(super) fn plan_containment(
+        &self,
+        RawBinaryExpr { op, left, right }: RawBinaryExpr,
+    ) -> Result<PlannerResult<RawBinaryExpr>> {
+        let adopt = |operand: Expr, beside: &Expr| match (self.expr_type(&operand), self.expr_type(beside)) {
+            (Some(own), Some(array)) if own.is_unknown() && list_ndims(&array.arrow) > 0 => {
+                self.convert(operand, &own, &array)
+            }
+            _ => Ok(operand),
+        };
+        let left = adopt(left, &right)?;
+        let right = adopt(right, &left)?;
+        Ok(match op {
+            BinaryOperator::PGOverlap => PlannerResult::Planned(array_has_any(left, right)),
+            op => PlannerResult::Original(RawBinaryExpr { op, left, right }),
+        })
     }
 
     /// Parses a literal in braces as an array of the same type as the other operand, `beside`.

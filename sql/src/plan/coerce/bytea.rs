@@ -15,12 +15,11 @@ impl Coercer<'_> {
     /// Decodes the hexadecimal literals in a comparison, BETWEEN or IN list that has a `bytea` operand. DataFusion would
     /// compare the characters of the literal instead.
     pub(super) fn decode_hex_operands(&self, expr: Expr) -> Result<Expr> {
-        let compares = match &expr {
-            Expr::BinaryExpr(binary) => is_comparison(binary.op),
-            other => matches!(other, Expr::Between(_) | Expr::InList(_)),
-        };
         let is_bytea = |operand: &Expr| self.arrow_type(operand) == Some(DataType::Binary);
-        if !compares || !any_operand(&expr, |operand| as_hex(operand).is_some())? || !any_operand(&expr, is_bytea)? {
+        if !compares_operands(&expr)
+            || !any_operand(&expr, |operand| as_hex(operand).is_some())?
+            || !any_operand(&expr, is_bytea)?
+        {
             return Ok(expr);
         }
         let decode = |operand: Expr| {
@@ -39,7 +38,16 @@ fn as_hex(expr: &Expr) -> Option<&str> {
     }
 }
 
-fn any_operand(expr: &Expr, matches: impl Fn(&Expr) -> bool) -> Result<bool> {
+/// Returns whether `expr` is a comparison, a BETWEEN or an IN list.
+pub(super) fn compares_operands(expr: &Expr) -> bool {
+    match expr {
+        Expr::BinaryExpr(binary) => is_comparison(binary.op),
+        other => matches!(other, Expr::Between(_) | Expr::InList(_)),
+    }
+}
+
+/// Returns whether a direct operand of `expr` satisfies `matches`.
+pub(super) fn any_operand(expr: &Expr, matches: impl Fn(&Expr) -> bool) -> Result<bool> {
     let visit =
         |operand: &Expr| Ok(if matches(operand) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue });
     Ok(expr.apply_children(visit)? == TreeNodeRecursion::Stop)

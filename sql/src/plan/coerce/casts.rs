@@ -16,6 +16,7 @@ use crate::functions::floats::{nearest_literal, rounds_twice};
 use crate::functions::pg::numeric::parse_literal;
 use crate::functions::pg::type_label::{TypeLabel, attach_label};
 use crate::functions::pg::{conversion, to_nanosecond_timestamp, with_element_type};
+use crate::functions::window::to_ticks;
 use crate::plan::types::{ExprType, category, has_explicit_cast};
 use syntax::pgtype::PgType;
 use syntax::pgvalue::decode;
@@ -68,6 +69,10 @@ impl Coercer<'_> {
         }
         if let (DataType::List(_), DataType::List(_)) = (&from.arrow, &to.arrow) {
             return Ok(cast_array(cast, &from, &to));
+        }
+        if to.arrow.is_integer() && self.has_coarser_ticks(&cast.expr) {
+            let tick_type = self.tick_type(&cast.expr, from.arrow);
+            return Ok(conversion(to_ticks(*cast.expr, &tick_type), to.pg, to.arrow));
         }
         let float_or_decimal = from.arrow.is_floating() || from.arrow.is_decimal();
         let text = from.arrow.is_string() && !to.arrow.is_string() && !is_oid_alias(to.pg);
@@ -132,6 +137,7 @@ impl Coercer<'_> {
         {
             *time = cast_to(std::mem::take(time), DataType::Timestamp(self.context.precision().unit(), zone));
         }
+        self.cast_to_tick_unit(call.func.name(), &mut call.args);
         let times = match call.name() {
             "timediff" => 2,
             "to_iso8601" | "timetruncate" | "week" | "weekday" | "weekofyear" | "dayofweek" => 1,
@@ -227,9 +233,13 @@ impl Coercer<'_> {
             Expr::Placeholder(Placeholder { id, field: None }) => {
                 let arrow = if to.arrow.is_null() { DataType::Utf8 } else { to.arrow.clone() };
                 let arrow = if to.pg == PgType::NUMERIC { PgType::NUMERIC.arrow() } else { arrow };
-                let is_json = TypeLabel::Scalar(to.pg).is_json();
-                let field =
-                    Arc::new(if is_json { relations::field(&id, to.pg, true) } else { Field::new(&id, arrow, true) });
+                let is_labelled =
+                    TypeLabel::Scalar(to.pg).is_json() || [to.pg.oid, to.pg.element].contains(&PgType::UUID.oid);
+                let field = Arc::new(if is_labelled {
+                    relations::field(&id, to.pg, true)
+                } else {
+                    Field::new(&id, arrow, true)
+                });
                 Ok(Expr::Placeholder(Placeholder { id, field: Some(field) }))
             }
             Expr::Literal(value, metadata) if value.is_null() => {

@@ -80,7 +80,7 @@ impl Coercer<'_> {
             DataType::Timestamp(_, zone) if !time.any_column_refs() => {
                 DataType::Timestamp(self.context.precision().unit(), zone)
             }
-            own => own,
+            own => self.tick_type(time, own),
         }
     }
 

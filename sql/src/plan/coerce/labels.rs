@@ -1,4 +1,4 @@
-//! Tracks which text values are `json` or `jsonb`, so that they do not decay to `text`.
+//! Tracks which text values are `json`, `jsonb` or `uuid`, so that they do not decay to `text`.
 //!
 //! Only a [`TypeLabel`] distinguishes these types, and DataFusion drops it in CASE, rows, arrays, aggregates, unnest
 //! and elsewhere. Before coercion, one pass therefore infers the labels from the tables upwards, and attaches them
@@ -29,19 +29,19 @@ use syntax::pgtype::PgType;
 /// For each output column of a plan node, the label that marks it as holding `json` or `jsonb`, or `None`.
 type Labels = Vec<Option<TypeLabel>>;
 
-/// Infers the JSON type labels in a plan and attaches them to its expressions. A plan without JSON is returned
+/// Infers the type labels in a plan and attaches them to its expressions. A plan without any is returned
 /// unchanged.
 pub(super) fn infer(plan: LogicalPlan) -> Result<LogicalPlan> {
-    if !has_json(&plan)? {
+    if !has_labels(&plan)? {
         return Ok(plan);
     }
     Ok(LabelInference::default().label_plan(plan)?.0)
 }
 
-fn has_json(plan: &LogicalPlan) -> Result<bool> {
+fn has_labels(plan: &LogicalPlan) -> Result<bool> {
     let stop_if = |found| if found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue };
-    let is_json = |expr: &Expr| match expr {
-        Expr::ScalarFunction(call) => is_json_function(call),
+    let is_labelled = |expr: &Expr| match expr {
+        Expr::ScalarFunction(call) => declares_label(call),
         Expr::Placeholder(parameter) => parameter.field.as_deref().and_then(TypeLabel::from_field).is_some(),
         _ => false,
     };
@@ -49,16 +49,21 @@ fn has_json(plan: &LogicalPlan) -> Result<bool> {
         LogicalPlan::TableScan(_) => {
             Ok(stop_if(node.schema().fields().iter().any(|of| TypeLabel::from_field(of).is_some())))
         }
-        _ => node.apply_expressions(|expr| expr.apply(|part| Ok(stop_if(is_json(part))))),
+        _ => node.apply_expressions(|expr| expr.apply(|part| Ok(stop_if(is_labelled(part))))),
     })?;
     Ok(search == TreeNodeRecursion::Stop)
+}
+
+/// Returns whether the result field of a call may have a label of its own.
+fn declares_label(call: &ScalarFunction) -> bool {
+    is_json_function(call) || call.name().starts_with("pg_uuid")
 }
 
 fn is_json_function(call: &ScalarFunction) -> bool {
     call.name().contains("json")
 }
 
-/// The schema of one input of a plan node, with the JSON type label of each column.
+/// The schema of one input of a plan node, with the type label of each column.
 struct LabelledInput {
     schema: DFSchemaRef,
     labels: Labels,
@@ -70,7 +75,7 @@ struct LabelInference {
     /// The plan inputs whose columns are in scope, as a stack: first those of enclosing queries, then those of the
     /// current node.
     inputs: Vec<LabelledInput>,
-    /// The name of each recursive CTE that encloses the current node, with the JSON type labels of its columns. The
+    /// The name of each recursive CTE that encloses the current node, with the type labels of its columns. The
     /// labels come from its non-recursive term.
     recursions: Vec<(String, Labels)>,
 }
@@ -153,7 +158,7 @@ impl LabelInference {
         })
     }
 
-    /// Attaches a JSON type label to `expr` if its value holds JSON. Its subexpressions must have been processed
+    /// Attaches a type label to `expr` if its value holds JSON. Its subexpressions must have been processed
     /// already.
     fn label_expr(&mut self, mut expr: Expr, site: &NodeContext) -> Result<Expr> {
         if let Some(label) = TypeLabel::from_expr(&expr).cloned()
@@ -184,7 +189,7 @@ impl LabelInference {
         Ok(with_label(expr, label))
     }
 
-    /// Returns the JSON type label that inference has already assigned to `expr`, if any.
+    /// Returns the type label that inference has already assigned to `expr`, if any.
     fn existing_label(&self, expr: &Expr, site: &NodeContext) -> Option<TypeLabel> {
         let can_hold_json = || type_of(expr, &site.schema).is_ok_and(|of| can_hold_json(&of));
         match expr {
@@ -203,7 +208,7 @@ impl LabelInference {
         }
     }
 
-    /// Derives the JSON type label that must be attached to `expr`. Returns `None` if it needs none.
+    /// Derives the type label that must be attached to `expr`. Returns `None` if it needs none.
     fn derive_label(&self, expr: &Expr, site: &NodeContext) -> Option<TypeLabel> {
         let declared = || TypeLabel::from_field(field_of(expr, &site.schema).ok()?.as_ref());
         match expr {
@@ -219,13 +224,13 @@ impl LabelInference {
                 self.concatenation_label([&*binary.left, &*binary.right].into_iter(), site)
             }
             Expr::ScalarFunction(call) => {
-                self.call_label(call, site).or_else(|| is_json_function(call).then(declared)?)
+                self.call_label(call, site).or_else(|| declares_label(call).then(declared)?)
             }
             _ => None,
         }
     }
 
-    /// Returns the JSON type label that a function's result inherits from its arguments. For example, `coalesce` of
+    /// Returns the type label that a function's result inherits from its arguments. For example, `coalesce` of
     /// `jsonb` values is `jsonb`.
     fn call_label(&self, call: &ScalarFunction, site: &NodeContext) -> Option<TypeLabel> {
         let mut args = call.args.iter().map(|arg| self.existing_label(arg, site));

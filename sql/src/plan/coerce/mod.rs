@@ -5,7 +5,7 @@
 //!   [`lists`], [`unify`], [`sets`].
 //! - Casts round, fail and parse text as in PostgreSQL: [`casts`].
 //! - A quoted string that is combined with a timestamp is a time in the session's time zone. A number is a count of
-//!   ticks in the timestamp's precision.
+//!   [`ticks`] in the precision of the timestamp's database.
 //! - A timestamp without time zone that is combined with one that has a zone is a local time in the session's time
 //!   zone.
 //! - JSON values keep their type: [`labels`], [`json`]. `jsonb` values and intervals compare by value: [`keys`].
@@ -34,9 +34,11 @@ mod operators;
 mod padding;
 mod recursion;
 mod sets;
+mod ticks;
 mod times;
 pub(super) mod totals;
 mod unify;
+mod uuids;
 mod zeros;
 
 use std::sync::Arc;
@@ -148,6 +150,9 @@ impl ExprPlanner for EarlyCoercion {
             BinaryOperator::StringConcat => Operator::StringConcat,
             BinaryOperator::And => Operator::And,
             BinaryOperator::Or => Operator::Or,
+            BinaryOperator::AtArrow | BinaryOperator::ArrowAt | BinaryOperator::PGOverlap => {
+                return Coercer { schema, context: &self.0 }.plan_containment(raw);
+            }
             _ => return Ok(PlannerResult::Original(raw)),
         };
         let rewriter = Coercer { schema, context: &self.0 };
@@ -226,57 +231,52 @@ struct Coercer<'a> {
 impl Coercer<'_> {
     fn rewrite(&self, expr: Expr) -> Result<Transformed<Expr>> {
         expr.transform_up(|expr| {
-            Ok(
-                match self.apply_dialect(self.ignore_padding(self.compare_jsonb(self.decode_hex_operands(expr)?)?)?)? {
-                    Expr::BinaryExpr(binary) => {
-                        let operated = self.coerce_binary(*binary.left, binary.op, *binary.right)?;
-                        Transformed::yes(operators::put_column_first(operated))
+            let expr = self.normalize_uuid_operands(self.decode_hex_operands(expr)?)?;
+            Ok(match self.apply_dialect(self.ignore_padding(self.compare_jsonb(expr)?)?)? {
+                Expr::BinaryExpr(binary) => {
+                    let operated = self.coerce_binary(*binary.left, binary.op, *binary.right)?;
+                    Transformed::yes(operators::put_column_first(operated))
+                }
+                Expr::Between(between) => Transformed::yes(self.coerce_between(between)?),
+                Expr::InList(list) => Transformed::yes(self.coerce_in_list(list)?),
+                Expr::InSubquery(subquery) => Transformed::yes(self.coerce_in_subquery(subquery)?),
+                Expr::Like(like) => Transformed::yes(Expr::Like(self.coerce_like(like)?)),
+                Expr::Case(case) => Transformed::yes(self.coerce_case(case)?),
+                Expr::Not(inner) => Transformed::yes(Expr::Not(Box::new(self.coerce_to_boolean(*inner, "NOT")?))),
+                Expr::Negative(inner) => Transformed::yes(self.coerce_negation(*inner)?),
+                Expr::Literal(value, metadata) => coerce_number_literal(value, metadata),
+                Expr::Cast(cast) => Transformed::yes(self.coerce_cast(cast)?),
+                Expr::ScalarFunction(call) => Transformed::yes(self.coerce_call(self.coerce_tick_arguments(call))?),
+                // DataFusion assumes that a scalar subquery always returns a row, and so is never NULL.
+                Expr::ScalarSubquery(query) if may_appear_non_null(&query) => {
+                    let query = vec![Expr::ScalarSubquery(query)];
+                    Transformed::yes(Expr::ScalarFunction(ScalarFunction::new_udf(Arc::clone(as_nullable()), query)))
+                }
+                Expr::AggregateFunction(mut call) => {
+                    let name = call.func.name().to_owned();
+                    call.params.args = self.decimals_to_doubles(&name, std::mem::take(&mut call.params.args));
+                    self.normalize_aggregate_zeros(&mut call.params);
+                    Transformed::yes(Expr::AggregateFunction(self.coerce_aggregate_keys(call)))
+                }
+                Expr::WindowFunction(mut call) => {
+                    self.cast_to_tick_unit(call.fun.name(), &mut call.params.args);
+                    if matches!(call.fun.name(), "lag" | "lead") {
+                        self.unify_lag_lead(&mut call)?;
                     }
-                    Expr::Between(between) => Transformed::yes(self.coerce_between(between)?),
-                    Expr::InList(list) => Transformed::yes(self.coerce_in_list(list)?),
-                    Expr::InSubquery(subquery) => Transformed::yes(self.coerce_in_subquery(subquery)?),
-                    Expr::Like(like) => Transformed::yes(Expr::Like(self.coerce_like(like)?)),
-                    Expr::Case(case) => Transformed::yes(self.coerce_case(case)?),
-                    Expr::Not(inner) => Transformed::yes(Expr::Not(Box::new(self.coerce_to_boolean(*inner, "NOT")?))),
-                    Expr::Negative(inner) => Transformed::yes(self.coerce_negation(*inner)?),
-                    Expr::Literal(value, metadata) => coerce_number_literal(value, metadata),
-                    Expr::Cast(cast) => Transformed::yes(self.coerce_cast(cast)?),
-                    Expr::ScalarFunction(call) => Transformed::yes(self.coerce_call(self.coerce_tick_arguments(call))?),
-                    // DataFusion assumes that a scalar subquery always returns a row, and so is never NULL.
-                    Expr::ScalarSubquery(query) if may_appear_non_null(&query) => {
-                        let query = vec![Expr::ScalarSubquery(query)];
-                        Transformed::yes(Expr::ScalarFunction(ScalarFunction::new_udf(
-                            Arc::clone(as_nullable()),
-                            query,
-                        )))
+                    if ["stddev", "var", "covar_", "regr_", "corr"].iter().any(|kind| call.fun.name().starts_with(kind))
+                    {
+                        call.params.args =
+                            self.decimals_to_doubles(call.fun.name(), std::mem::take(&mut call.params.args));
                     }
-                    Expr::AggregateFunction(mut call) => {
-                        let name = call.func.name().to_owned();
-                        call.params.args = self.decimals_to_doubles(&name, std::mem::take(&mut call.params.args));
-                        self.normalize_aggregate_zeros(&mut call.params);
-                        Transformed::yes(Expr::AggregateFunction(self.coerce_aggregate_keys(call)))
-                    }
-                    Expr::WindowFunction(mut call) => {
-                        if matches!(call.fun.name(), "lag" | "lead") {
-                            self.unify_lag_lead(&mut call)?;
-                        }
-                        if ["stddev", "var", "covar_", "regr_", "corr"]
-                            .iter()
-                            .any(|kind| call.fun.name().starts_with(kind))
-                        {
-                            call.params.args =
-                                self.decimals_to_doubles(call.fun.name(), std::mem::take(&mut call.params.args));
-                        }
-                        let params = &mut call.params;
-                        self.normalize_window_zeros(params);
-                        params.order_by = self.sort_keys(std::mem::take(&mut params.order_by));
-                        let parts = std::mem::take(&mut params.partition_by);
-                        params.partition_by = parts.into_iter().map(|part| self.sort_key(part)).collect();
-                        Transformed::yes(Expr::WindowFunction(call))
-                    }
-                    other => Transformed::no(other),
-                },
-            )
+                    let params = &mut call.params;
+                    self.normalize_window_zeros(params);
+                    params.order_by = self.sort_keys(std::mem::take(&mut params.order_by));
+                    let parts = std::mem::take(&mut params.partition_by);
+                    params.partition_by = parts.into_iter().map(|part| self.sort_key(part)).collect();
+                    Transformed::yes(Expr::WindowFunction(call))
+                }
+                other => Transformed::no(other),
+            })
         })
     }
 

@@ -195,16 +195,7 @@ impl Coercer<'_> {
             return Ok(self.compare_timestamps(left, op, right));
         }
         if left_type.pg == PgType::BPCHAR || right_type.pg == PgType::BPCHAR {
-            // Trailing spaces of a character(n) are ignored.
-            let text = |expr, of: &ExprType| match expr {
-                Expr::Literal(ScalarValue::Utf8(Some(text)), metadata) if of.is_unknown() => {
-                    Expr::Literal(ScalarValue::from(text.trim_end_matches(' ')), metadata)
-                }
-                expr @ Expr::Placeholder(_) if of.arrow.is_string() => super::padding::unpad(expr),
-                expr if of.pg == PgType::BPCHAR => call(text_function(), vec![expr]),
-                expr => expr,
-            };
-            return Ok(binary(text(left, &left_type), op, text(right, &right_type)));
+            return Ok(binary(self.char_operand(left, &left_type), op, self.char_operand(right, &right_type)));
         }
         let as_is = |of: &ExprType| of.is_unknown() || matches!(category(of.pg), 'S' | 'U');
         if left_type.is_unknown() || right_type.is_unknown() {
@@ -232,6 +223,9 @@ impl Coercer<'_> {
             return Ok(binary(of(left), op, of(right)));
         }
         match (category(left_type.pg), category(right_type.pg)) {
+            _ if let Some(to) = super::times::common_time_type(&left_type, &right_type) => {
+                Ok(binary(self.convert(left, &left_type, &to)?, op, self.convert(right, &right_type, &to)?))
+            }
             ('N', 'N') => {
                 let [left, right] = self.unify_numbers([(left, left_type), (right, right_type)])?;
                 Ok(binary(left, op, right))
@@ -246,6 +240,8 @@ impl Coercer<'_> {
                     Err(_) => Err(undefined_operator(&left_type, &op.to_string(), &right_type)),
                 }
             }
+            ('D', 'N') if self.has_coarser_ticks(&left) => self.coerce_binary(self.at_session_zone(left), op, right),
+            ('N', 'D') if self.has_coarser_ticks(&right) => self.coerce_binary(left, op, self.at_session_zone(right)),
             // DataFusion compares ticks with timestamps, and the types that PostgreSQL does not have.
             ('D', 'N') | ('N', 'D') | ('U', _) | (_, 'U') => Ok(binary(left, op, right)),
             (a, b) if a == b => Ok(binary(left, op, right)),
@@ -383,8 +379,11 @@ impl Coercer<'_> {
             {
                 // Literals have no precision of their own, so use that of the database.
                 let same = left_arrow == right_arrow && left.any_column_refs() && right.any_column_refs();
-                let time =
-                    if same { left_arrow } else { DataType::Timestamp(self.context.precision().unit(), zone.clone()) };
+                let time = if same {
+                    self.tick_type(&left, left_arrow)
+                } else {
+                    DataType::Timestamp(self.context.precision().unit(), zone.clone())
+                };
                 let ticks = |expr| cast_to(cast_to(expr, time.clone()), DataType::Int64);
                 return Ok(binary(ticks(left), op, ticks(right)));
             }
@@ -454,7 +453,8 @@ impl Coercer<'_> {
 
     /// Builds an expression such as `ts + 1000`, which shifts a timestamp by `n` of its own units (ms, µs or ns).
     fn tick_arithmetic(&self, left: Expr, op: Operator, n: i64, unit: TimeUnit) -> Expr {
-        let nanos = i64::try_from(i128::from(n) * i128::from(unit_nanos(unit))).unwrap_or(i64::MAX);
+        let nanos =
+            i64::try_from(i128::from(n) * i128::from(unit_nanos(self.tick_unit(&left, unit)))).unwrap_or(i64::MAX);
         let length = Expr::Literal(ScalarValue::new_interval_mdn(0, 0, nanos), None);
         let interval = DataType::Interval(datafusion::arrow::datatypes::IntervalUnit::MonthDayNano);
         let zoned = DataType::Timestamp(unit, Some(Arc::from("UTC")));

@@ -4,15 +4,18 @@
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{Field, FieldRef};
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::functions::string::expr_fn::rtrim;
 use datafusion::logical_expr::{Expr, LogicalPlan, Projection, lit};
 
 use super::Coercer;
+use super::bytea::any_operand;
 use super::fields::field_of;
 use super::operators::is_comparison;
+use crate::functions::pg::text_function;
 use crate::functions::pg::type_label::{TypeLabel, attach_label};
+use crate::plan::types::ExprType;
 use crate::tables::layout::ATTNUM;
 use syntax::pgtype::PgType;
 
@@ -59,17 +62,24 @@ impl Coercer<'_> {
             }
             _ => return Ok(expr),
         }
-        let stop_at_char = |operand: &Expr| {
-            Ok(self.char_field(operand).map_or(TreeNodeRecursion::Continue, |_| TreeNodeRecursion::Stop))
-        };
-        if expr.apply_children(stop_at_char)? != TreeNodeRecursion::Stop {
+        if !any_operand(&expr, |operand| self.char_field(operand).is_some())? {
             return Ok(expr);
         }
-        let trim = |operand| match operand {
+        expr.map_children(|operand| Ok(Transformed::yes(self.trim_operand(operand)))).data()
+    }
+
+    /// Converts an operand of type `of` for a comparison in which one side is a CHAR(n).
+    pub(super) fn char_operand(&self, operand: Expr, of: &ExprType) -> Expr {
+        let is_char = of.pg == PgType::BPCHAR && !matches!(operand, Expr::Placeholder(_));
+        if is_char { text_function().call(vec![operand]) } else { self.trim_operand(operand) }
+    }
+
+    /// Removes the trailing spaces of a literal, parameter or CHAR(n) that is compared with a CHAR(n).
+    fn trim_operand(&self, operand: Expr) -> Expr {
+        match operand {
             Expr::Literal(ScalarValue::Utf8(Some(text)), None) => lit(text.trim_end_matches(' ')),
             Expr::Placeholder(_) if self.arrow_type(&operand).is_some_and(|of| of.is_string()) => unpad(operand),
             other => self.without_padding(other),
-        };
-        expr.map_children(|operand| Ok(Transformed::yes(trim(operand)))).data()
+        }
     }
 }

@@ -7,6 +7,7 @@ use datafusion::common::ScalarValue;
 use datafusion::logical_expr::{Expr, Operator};
 use model::{Precision, error};
 
+use crate::plan::types::ExprType;
 use crate::tables::PlanContext;
 use syntax::literal::{LiteralContext, midnight};
 use syntax::pgtype::PgType;
@@ -15,6 +16,13 @@ use syntax::pgvalue::{decode, instant_nanos, unit_nanos};
 /// Returns error 22008 for a time that is outside the range of timestamps.
 pub(super) fn out_of_range(text: &str) -> model::Error {
     error!(DatetimeFieldOverflow, "timestamp out of range: \"{text}\"")
+}
+
+/// Returns the type in which to compare two times of day, or arrays of them, whose units differ. Columns and parameters
+/// have microseconds, whereas DataFusion's casts give nanoseconds.
+pub(super) fn common_time_type(left: &ExprType, right: &ExprType) -> Option<ExprType> {
+    let are_times = left.pg == right.pg && [left.pg.oid, left.pg.element].contains(&PgType::TIME.oid);
+    (are_times && left.arrow != right.arrow).then(|| ExprType::from_arrow(left.pg.arrow()))
 }
 
 /// Returns whether `expr` is a timestamp literal with a finer precision than the timestamp type `arrow`.
@@ -85,7 +93,7 @@ pub(super) const INFINITY_NANOS: i128 = i64::MAX as i128 * 1000;
 pub fn parse_instant(text: &str, context: &PlanContext) -> model::Result<i128> {
     let day = |days: i64| {
         let now_nanos = context.now().saturating_mul(1000);
-        let reading = LiteralContext { timezone: context.timezone, now_nanos, date_order: Some(context.date_order) };
+        let reading = LiteralContext::new(context.timezone, now_nanos);
         i128::from(midnight(days, Precision::Micro, &reading)) * 1000
     };
     let word = text.trim();

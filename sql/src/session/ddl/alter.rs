@@ -130,7 +130,7 @@ impl Session {
                 if self.skip_existing_column(relation, &column.name, if_not_exists) {
                     return Ok(None);
                 }
-                self.downgrade_types(relation.kind, [&mut column]);
+                self.resolve_column_types(relation.kind, [&mut column])?;
                 RelationChange::AddColumn(column)
             }
             AlterTable::DropColumn(name, options) if self.skip_missing_column(relation, &name, options.if_exists) => {
@@ -142,9 +142,8 @@ impl Session {
                     .column(&changed.name)
                     .ok_or_else(|| undefined_column(relation, "column", &changed.name))?;
                 changed.id = before.id;
-                if before.data_type == before.data_type.fallback_type() {
-                    changed.data_type = changed.data_type.fallback_type();
-                }
+                changed.data_type =
+                    self.type_rules(relation.kind).resolve_modified(changed.data_type, before.data_type)?;
                 changed.compression = changed.compression.with_defaults(&before.compression);
                 RelationChange::ModifyColumn(changed)
             }
@@ -157,12 +156,12 @@ impl Session {
             }
             AlterTable::RenameColumn(from, to) => RelationChange::RenameColumn(column(&from)?, to),
             AlterTable::AddTag(mut tag) => {
-                self.downgrade_types(relation.kind, [&mut tag]);
+                self.resolve_column_types(relation.kind, [&mut tag])?;
                 RelationChange::AddTag(tag)
             }
             AlterTable::DropTag(name) => RelationChange::DropTag(tag(&name)?),
             AlterTable::ModifyTag(mut changed) => {
-                self.downgrade_types(relation.kind, [&mut changed]);
+                self.resolve_column_types(relation.kind, [&mut changed])?;
                 changed.id = tag(&changed.name)?;
                 RelationChange::ModifyTag(changed)
             }

@@ -7,6 +7,7 @@ use datafusion::arrow::datatypes::DataType as Arrow;
 use model::catalog::CatalogChange;
 use model::property::Property;
 use model::schema::{Column, Relation, RelationKind, Table};
+use model::types::{ElementType, IntervalFields};
 use model::{ColumnId, DataType, Result, error};
 
 use crate::session::dml::bulk_write::group_by_database;
@@ -74,11 +75,12 @@ impl Session {
     /// Builds the schema that the table of CREATE TABLE AS will have, so that the query's rows can be converted and
     /// buffered before the table is created. Also returns the series name of a plain table.
     async fn provisional_table(&self, create: &CreateTable) -> Result<(InsertTables, Option<String>)> {
-        let kind = super::relation_kind(create)?;
+        let kind = self.relation_kind(create)?;
         let database = resolve::database_of(self.plane(), &self.database, &create.table).await?;
         // Number the columns as the catalog will.
         let mut id = if kind == RelationKind::Plain { ColumnId::KEY.next() } else { ColumnId::KEY };
         let mut columns = create.columns.clone();
+        self.resolve_column_types(kind, &mut columns)?;
         for column in &mut columns {
             column.id = id;
             id = id.next();
@@ -100,18 +102,29 @@ pub(in crate::session) fn output_column_type(pg_type: PgType, arrow: &Arrow) -> 
         PgType::INT8 | PgType::OID => DataType::BigInt,
         PgType::FLOAT4 => DataType::Float,
         PgType::FLOAT8 => DataType::Double,
-        PgType::TIMESTAMPTZ | PgType::TIMESTAMP => DataType::Timestamp,
+        PgType::TIMESTAMPTZ => DataType::TimestampTz(None),
+        PgType::TIMESTAMP => DataType::LocalTimestamp(None),
+        PgType::TIME => DataType::Time(None),
+        PgType::INTERVAL => DataType::Interval(IntervalFields::ALL, None),
+        PgType::UUID => DataType::Uuid,
         PgType::DATE => DataType::Date,
-        PgType::BYTEA => DataType::Varbinary(16_382),
+        PgType::BYTEA => DataType::BYTEA,
         PgType::JSON => DataType::Json,
         PgType::JSONB => DataType::Jsonb,
         PgType::NUMERIC => numeric_column_type(arrow),
         PgType::TEXT | PgType::VARCHAR | PgType::NAME | PgType::BPCHAR | PgType::UNKNOWN => DataType::Text,
+        _ if let Some(element) = element_type(pg_type, arrow) => DataType::Array(element),
         other => {
             return Err(error!(FeatureNotSupported, "a column cannot have the type {}", other.name)
                 .with_hint("Cast the expression to another type."));
         }
     })
+}
+
+/// Returns the element type for an output that is an array, if a column can store it.
+fn element_type(pg_type: PgType, arrow: &Arrow) -> Option<ElementType> {
+    let elements = datafusion::common::utils::base_type(arrow);
+    ElementType::new(output_column_type(PgType::from_oid(pg_type.element)?, &elements).ok()?)
 }
 
 /// Returns the column type for a numeric output. Values with a fixed scale keep it, so that they print the same. Others

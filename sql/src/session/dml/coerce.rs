@@ -1,18 +1,25 @@
 //! Converts query results to the type of a column, for INSERT … SELECT, UPDATE and tag values.
 
-use datafusion::arrow::array::{Array, ArrayRef, AsArray, Decimal256Array, Int64Array, make_array};
+use std::sync::Arc;
+
+use datafusion::arrow::array::{
+    Array, ArrayRef, AsArray, Decimal256Array, Int64Array, ListArray, StringArray, make_array,
+};
 use datafusion::arrow::compute::{CastOptions, cast_with_options};
 use datafusion::arrow::datatypes::{
     DataType as Arrow, Date32Type, Decimal128Type, Decimal256Type, Float32Type, Float64Type, Int8Type, Int16Type,
-    Int32Type, Int64Type, TimeUnit, UInt8Type, UInt16Type, UInt32Type, UInt64Type, i256,
+    Int32Type, Int64Type, IntervalMonthDayNanoType, UInt8Type, UInt16Type, UInt32Type, UInt64Type, i256,
 };
 use datafusion::common::ScalarValue;
 use model::schema::Column;
+use model::types::interval;
 use model::{DataType, Precision, Result, Value, error, fail};
 
 use syntax::insert::CellValue;
-use syntax::literal::{self, Literal, LiteralContext};
+use syntax::literal::{self, Literal, LiteralContext, TimestampConverter};
+use syntax::pgtype::PgType;
 use syntax::pgvalue::numeric::{self, DisplayScale, NumericShape};
+use syntax::pgvalue::{self, ValueSettings};
 
 /// Converts `values` to the type of `column`. Ranges and lengths are checked, and nothing is truncated. Text is parsed
 /// like a literal.
@@ -25,6 +32,7 @@ pub(super) fn coerce(
     column: &Column,
     precision: Precision,
     reading: &LiteralContext,
+    settings: impl FnOnce() -> ValueSettings,
 ) -> Result<ArrayRef> {
     let to = column.data_type.arrow(precision);
     if values.data_type() == &Arrow::Null {
@@ -34,21 +42,19 @@ pub(super) fn coerce(
     if text && !is_plain_text(column.data_type) {
         return parse_text(values, column, precision, reading);
     }
+    if column.data_type.is_timestamp() {
+        return convert_timestamps(
+            values,
+            column,
+            TimestampConverter { data_type: column.data_type, precision, context: reading },
+        );
+    }
+    if !has_direct_cast(values.data_type(), column.data_type, &to) {
+        let texts: ArrayRef = Arc::new(assignment_text(values, column, &Arc::new(settings()))?);
+        return parse_text(&texts, column, precision, reading);
+    }
     if values.data_type() == &to && !column.data_type.is_text() {
         return Ok(values.clone());
-    }
-    if let (Arrow::Timestamp(unit, _), Arrow::Timestamp(..)) = (values.data_type(), &to) {
-        return rescale_timestamps(values, *unit, precision);
-    }
-    if !is_assignable(values.data_type(), &to) {
-        return Err(error!(
-            DatatypeMismatch,
-            "column \"{}\" is of type {} but expression is of type {}",
-            column.name,
-            column.data_type,
-            syntax::pgtype::PgType::from_arrow(values.data_type()).name
-        )
-        .with_hint("You will need to rewrite or cast the expression."));
     }
     let strict = CastOptions { safe: false, ..CastOptions::default() };
     let rounded = round_for_column(values, &to)?;
@@ -85,7 +91,7 @@ fn round_for_column(values: &ArrayRef, to: &Arrow) -> Result<ArrayRef> {
         let decimals = decimals.with_data_type(NumericShape::VARIABLE.arrow());
         return cast_with_options(&decimals, to, &strict).map_err(|_| out_of_range());
     }
-    Ok(std::sync::Arc::new(wide.as_primitive::<Float64Type>().unary::<_, Float64Type>(f64::round_ties_even)))
+    Ok(Arc::new(wide.as_primitive::<Float64Type>().unary::<_, Float64Type>(f64::round_ties_even)))
 }
 
 /// Rejects values with more decimal places than a column declared as just `NUMERIC` can store. Results of a division
@@ -108,7 +114,7 @@ fn check_digits(values: &ArrayRef) -> Result<()> {
 
 /// Returns whether a column of this type accepts arbitrary text.
 pub(in crate::session) fn is_plain_text(data_type: DataType) -> bool {
-    matches!(data_type, DataType::Varchar(_) | DataType::NChar(_) | DataType::Text)
+    matches!(data_type, DataType::Varchar(_) | DataType::NChar(_) | DataType::Text | DataType::CharacterVarying(_))
 }
 
 /// Converts a number or boolean for a column of another type, as PostgreSQL's assignment casts do. Returns `None` if it
@@ -183,35 +189,98 @@ pub(super) fn assignment_cast(value: &ScalarValue, column: &Column) -> Result<Op
     }
 }
 
-fn is_assignable(from: &Arrow, to: &Arrow) -> bool {
-    let numeric = |of: &Arrow| of.is_numeric();
+/// Returns whether Arrow can cast values of type `from` for a column whose type is `data_type`, stored as `to`.
+fn has_direct_cast(from: &Arrow, data_type: DataType, to: &Arrow) -> bool {
     let binary = |of: &Arrow| matches!(of, Arrow::Binary | Arrow::LargeBinary | Arrow::BinaryView);
-    let text = |of: &Arrow| matches!(of, Arrow::Utf8 | Arrow::LargeUtf8 | Arrow::Utf8View);
-    from == to
-        || (numeric(from) && numeric(to))
-        || (binary(from) && binary(to))
-        || (text(from) && text(to))
-        || matches!((from, to), (Arrow::Date32, Arrow::Timestamp(..)) | (Arrow::Int64, Arrow::Timestamp(..)))
+    !matches!(data_type, DataType::Array(_) | DataType::Interval(..) | DataType::Time(Some(_)))
+        && (from == to
+            || (from.is_numeric() && to.is_numeric())
+            || (binary(from) && binary(to))
+            || (from.is_string() && to.is_string()))
 }
 
-/// Converts timestamps from `unit` to the database's `precision`. Rounds to the nearest value, and ties to the later
-/// one.
-fn rescale_timestamps(values: &ArrayRef, unit: TimeUnit, precision: Precision) -> Result<ArrayRef> {
-    let from = match unit {
-        TimeUnit::Second => 1_000_000_000_i128,
-        TimeUnit::Millisecond => 1_000_000,
-        TimeUnit::Microsecond => 1_000,
-        TimeUnit::Nanosecond => 1,
+/// Returns whether values of type `from` can be assigned to a column of type `to`.
+fn has_assignment_cast(from: &Arrow, to: DataType) -> bool {
+    let stored = to.arrow(Precision::Micro);
+    match (from, to) {
+        (Arrow::List(item), DataType::Array(element)) => {
+            has_assignment_cast(&datafusion::common::utils::base_type(item.data_type()), element.data_type())
+        }
+        (Arrow::Null, _) | (_, DataType::Char(_)) => true,
+        (Arrow::Timestamp(..) | Arrow::Date32, model::timestamp_types!() | DataType::Date) => true,
+        (Arrow::Timestamp(..) | Arrow::Time32(_) | Arrow::Time64(_), DataType::Time(_)) => true,
+        (Arrow::Interval(_) | Arrow::Duration(_) | Arrow::Time32(_) | Arrow::Time64(_), DataType::Interval(..)) => true,
+        _ => from.is_string() || is_plain_text(to) || has_direct_cast(from, to, &stored),
+    }
+}
+
+/// Returns the text that, read as a literal of `column`, gives the result of PostgreSQL's assignment cast.
+///
+/// # Errors
+///
+/// `DatatypeMismatch` if there is no such cast.
+pub(super) fn assignment_text(
+    values: &ArrayRef,
+    column: &Column,
+    settings: &Arc<ValueSettings>,
+) -> Result<StringArray> {
+    if !has_assignment_cast(values.data_type(), column.data_type) {
+        return Err(type_mismatch(values, column));
+    }
+    let prepare = |values: &ArrayRef, to: DataType| match values.data_type() {
+        // The cast gives `true`, whereas clients receive `t`.
+        Arrow::Boolean => datafusion::arrow::compute::cast(values, &Arrow::Utf8).map_err(model::Error::internal),
+        _ => round_for_column(values, &to.arrow(Precision::Micro)),
     };
-    let per_tick = i128::from(precision.nanos_per_tick());
-    let ticks = datafusion::arrow::compute::cast(values, &Arrow::Int64).map_err(model::Error::internal)?;
-    let rescale = |tick: i64| {
-        let nanos = i128::from(tick) * from;
-        i64::try_from((nanos + per_tick / 2).div_euclid(per_tick))
-            .map_err(|_| error!(DatetimeFieldOverflow, "timestamp out of range"))
+    let values: ArrayRef = match (values.as_list_opt::<i32>(), column.data_type) {
+        (Some(lists), DataType::Array(element)) => {
+            let elements = prepare(lists.values(), element.data_type())?;
+            let item =
+                Arc::new(datafusion::arrow::datatypes::Field::new_list_field(elements.data_type().clone(), true));
+            Arc::new(ListArray::new(item, lists.offsets().clone(), elements, lists.nulls().cloned()))
+        }
+        _ => prepare(values, column.data_type)?,
     };
-    let ticks: Int64Array = ticks.as_primitive::<Int64Type>().try_unary(rescale)?;
-    datafusion::arrow::compute::cast(&ticks, &DataType::Timestamp.arrow(precision)).map_err(model::Error::internal)
+    // Only text columns show the session's styles. Other types need text that loses no digits.
+    let exact = Arc::new(ValueSettings {
+        time_zone: settings.time_zone,
+        interval_style: settings.interval_style,
+        ..ValueSettings::default()
+    });
+    pgvalue::column_text(
+        &values,
+        PgType::from_arrow(values.data_type()),
+        if column.data_type.is_text() { settings } else { &exact },
+    )
+}
+
+fn type_mismatch(values: &ArrayRef, column: &Column) -> model::Error {
+    let (name, wanted, given) = (&column.name, column.data_type, PgType::from_arrow(values.data_type()).name);
+    error!(DatatypeMismatch, "column \"{name}\" is of type {wanted} but expression is of type {given}")
+        .with_hint("You will need to rewrite or cast the expression.")
+}
+
+/// Converts timestamps, dates or ticks of the database's precision for a timestamp column.
+fn convert_timestamps(values: &ArrayRef, column: &Column, converter: TimestampConverter<'_>) -> Result<ArrayRef> {
+    let to = column.data_type.arrow(converter.precision);
+    let cast = |values: &dyn Array, to| datafusion::arrow::compute::cast(values, to).map_err(model::Error::internal);
+    let (unit_nanos, has_zone, infinity) = match values.data_type() {
+        from if column.data_type == DataType::Timestamp && (*from == to || *from == Arrow::Int64) => {
+            return cast(values, &to);
+        }
+        Arrow::Timestamp(unit, zone) => (pgvalue::unit_nanos(*unit), zone.is_some(), i64::MAX),
+        Arrow::Date32 => (86_400_000_000_000, false, i32::MAX.into()),
+        Arrow::Int64 => (converter.precision.nanos_per_tick(), true, i64::MAX),
+        _ => return Err(type_mismatch(values, column)),
+    };
+    let convert = |ticks: i64| {
+        if ticks.saturating_abs() >= infinity {
+            fail!(DatetimeFieldOverflow, "timestamps cannot be infinite");
+        }
+        converter.convert(i128::from(ticks) * i128::from(unit_nanos), has_zone)
+    };
+    let ticks: Int64Array = cast(values, &Arrow::Int64)?.as_primitive::<Int64Type>().try_unary(convert)?;
+    cast(&ticks, &to)
 }
 
 fn parse_text(values: &ArrayRef, column: &Column, precision: Precision, reading: &LiteralContext) -> Result<ArrayRef> {
@@ -227,7 +296,7 @@ fn parse_text(values: &ArrayRef, column: &Column, precision: Precision, reading:
 fn check_length(values: &ArrayRef, column: &Column) -> Result<()> {
     let (too_long, limit) = match column.data_type {
         DataType::Varchar(n) => (values.as_string::<i32>().iter().flatten().any(|text| text.len() > n as usize), n),
-        DataType::NChar(n) => {
+        DataType::NChar(n) | DataType::CharacterVarying(n) => {
             (values.as_string::<i32>().iter().flatten().any(|text| text.chars().count() > n as usize), n)
         }
         DataType::Varbinary(n) | DataType::Geometry(n) => {
@@ -277,7 +346,10 @@ pub(in crate::session) fn value_at(values: &ArrayRef, row: usize) -> Result<Valu
         Arrow::Decimal128(..) => Value::Decimal(values.as_primitive::<Decimal128Type>().value(row)),
         Arrow::Utf8 => Value::Text(values.as_string::<i32>().value(row).to_owned()),
         Arrow::Binary => Value::Bytes(values.as_binary::<i32>().value(row).to_vec()),
-        Arrow::Timestamp(..) => {
+        Arrow::Interval(_) => {
+            Value::Decimal(interval::length_nanos(values.as_primitive::<IntervalMonthDayNanoType>().value(row)))
+        }
+        Arrow::Time64(_) | Arrow::Timestamp(..) => {
             let ticks = make_array(
                 values.to_data().into_builder().data_type(Arrow::Int64).build().map_err(model::Error::internal)?,
             );

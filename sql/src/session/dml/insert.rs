@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use datafusion::common::ScalarValue;
 use model::fast_hash::FastMap;
-use model::{DataType, Precision, Result, Value, error, fail};
+use model::{DataType, Result, Value, error, fail};
 use sqlparser::ast::{self, Expr};
 
 use super::upsert;
@@ -471,6 +471,7 @@ impl BoundParameters<'_> {
         let text = matches!(to, PgType::VARCHAR | PgType::TEXT);
         match given {
             PgType::BOOL => text,
+            PgType::TIMESTAMPTZ => matches!(to, PgType::TIMESTAMP | PgType::TIME),
             PgType::NUMERIC => whole,
             PgType::FLOAT4 | PgType::FLOAT8 => {
                 given != to && (whole || text || matches!(to, PgType::FLOAT4 | PgType::FLOAT8 | PgType::NUMERIC))
@@ -482,13 +483,7 @@ impl BoundParameters<'_> {
 
 /// Returns the PostgreSQL type that clients see for a column type.
 pub(in crate::session) fn column_type(data_type: DataType) -> PgType {
-    match data_type {
-        DataType::Varchar(_) | DataType::NChar(_) => PgType::VARCHAR,
-        DataType::Char(_) => PgType::BPCHAR,
-        DataType::Json => PgType::JSON,
-        DataType::Jsonb => PgType::JSONB,
-        other => PgType::from_arrow(&other.arrow(Precision::Micro)),
-    }
+    PgType::from_column_type(data_type).0
 }
 
 /// Converts a value computed by a query into a cell of `column`.
@@ -518,6 +513,11 @@ pub(super) fn scalar_to_cell(
         }
         ScalarValue::Binary(Some(bytes)) | ScalarValue::BinaryView(Some(bytes)) => {
             CellValue::Value(Value::Bytes(bytes.clone()))
+        }
+        ScalarValue::List(_) if matches!(column.data_type, DataType::Array(_)) => {
+            let texts =
+                super::coerce::assignment_text(&value.to_array().map_err(model::Error::internal)?, column, settings)?;
+            CellValue::Text(texts.value(0).into())
         }
         other => match pgvalue::scalar_text(other, settings)? {
             Some(text) => CellValue::Text(text.into_bytes()),

@@ -30,7 +30,7 @@ impl Session {
         column: &Column,
         precision: Precision,
     ) -> Result<ArrayRef> {
-        super::coerce::coerce(values, column, precision, &self.literal_context())
+        super::coerce::coerce(values, column, precision, &self.literal_context(), || self.value_settings())
     }
 
     /// Converts `batches` into rows for the table of `target`.

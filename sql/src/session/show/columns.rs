@@ -55,6 +55,7 @@ fn computed_type(output: &OutputColumn, arrow: &Arrow) -> Option<DataType> {
     // PostgreSQL's type modifier counts a header of four bytes.
     match (arrow, u32::try_from(output.typmod - 4)) {
         (_, Ok(length)) if output.pg_type == PgType::VARCHAR => Some(DataType::Varchar(length)),
+        (Arrow::List(_), _) => None,
         (Arrow::Int8, _) => Some(DataType::TinyInt),
         (Arrow::UInt8, _) => Some(DataType::UTinyInt),
         (Arrow::UInt16, _) => Some(DataType::USmallInt),

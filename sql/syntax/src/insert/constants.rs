@@ -48,7 +48,7 @@ impl ConstantReader {
         scratch: &'e mut String,
     ) -> Option<Literal<'e>> {
         match (expr, data_type) {
-            (_, Some(DataType::Timestamp)) => self.find_time(expr, scratch),
+            (_, Some(data_type)) if data_type.is_timestamp() => self.find_time(expr, data_type, scratch),
             // TDengine stores the bare words NOW and TODAY in a text column.
             (Expr::Identifier(_), Some(data_type)) if self.rules.is_lenient && is_string(data_type) => {
                 clock_word(expr).map(Literal::Text)
@@ -57,11 +57,12 @@ impl ConstantReader {
         }
     }
 
-    fn find_time<'e>(&self, expr: &'e Expr, scratch: &'e mut String) -> Option<Literal<'e>> {
+    fn find_time<'e>(&self, expr: &'e Expr, data_type: DataType, scratch: &'e mut String) -> Option<Literal<'e>> {
         let (start, steps) = split_durations(expr)?;
+        let precision = data_type.precision(self.precision);
         if let Some(word) = clock_word(start) {
             let clock = if word == "now" { now } else { today };
-            return add_durations(clock(self.precision, &self.context), &steps, self.precision).map(Literal::Ticks);
+            return add_durations(clock(precision, &self.context), &steps, precision).map(Literal::Ticks);
         }
         let literal = plain_literal(start, scratch)?;
         if steps.is_empty() {
@@ -70,10 +71,11 @@ impl ConstantReader {
         if !is_literal_with_durations(expr) {
             return None;
         }
+        let instant = if precision == self.precision { DataType::Timestamp } else { DataType::TimestampTz(None) };
         // If the base value is not a timestamp, pass it on so that the column reports the error.
-        let Ok(Value::Int(start)) = self.read_literal(literal, DataType::Timestamp) else { return Some(literal) };
+        let Ok(Value::Int(start)) = self.read_literal(literal, instant) else { return Some(literal) };
         let nanos = steps.iter().map(|step| Some(i128::from(step.count) * i128::from(step.unit.nanos()?)));
-        let tick = i128::from(self.precision.nanos_per_tick());
+        let tick = i128::from(precision.nanos_per_tick());
         let ticks = i128::from(start) + (nanos.sum::<Option<i128>>()? + tick / 2).div_euclid(tick);
         i64::try_from(ticks).ok().map(Literal::Ticks)
     }

@@ -626,10 +626,9 @@ impl<'a> InsertReader<'a> {
             RawLiteral::Text(text) => Literal::Text(text),
             RawLiteral::Number(digits) => Literal::Number(digits),
             RawLiteral::Bool(value) => Literal::Bool(*value),
-            RawLiteral::Time { .. } if data_type != Some(DataType::Timestamp) => {
-                return Err(FastPathError::Unrecognized);
-            }
             RawLiteral::Time { today: is_today, steps } => {
+                let data_type = data_type.filter(|data_type| data_type.is_timestamp());
+                let precision = data_type.ok_or(FastPathError::Unrecognized)?.precision(precision);
                 let start = if *is_today { today(precision, reading) } else { now(precision, reading) };
                 Literal::Ticks(add_durations(start, steps, precision).ok_or(FastPathError::Unrecognized)?)
             }

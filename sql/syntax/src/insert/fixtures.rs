@@ -144,7 +144,7 @@ fn relation(
 
 /// Returns the time zone and current time used in tests: 2023-11-14 22:13:20.123456789 UTC.
 pub(crate) fn reading() -> LiteralContext {
-    LiteralContext { timezone: TimeZone::UTC, now_nanos: 1_700_000_000_123_456_789, date_order: None }
+    LiteralContext::new(TimeZone::UTC, 1_700_000_000_123_456_789)
 }
 
 /// Formats batches as text, with one line per row.

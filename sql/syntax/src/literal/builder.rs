@@ -1,22 +1,24 @@
 //! Builds a typed column from literals, one value at a time.
 
+mod convert;
+mod postgres_types;
+
 use std::sync::Arc;
 
 use arrow::array::{
     ArrayRef, BinaryArray, BooleanArray, BooleanBufferBuilder, Date32Array, Decimal128Array, PrimitiveArray,
-    StringArray, TimestampMicrosecondArray, TimestampMillisecondArray, TimestampNanosecondArray,
+    StringArray,
 };
 use arrow::buffer::{BooleanBuffer, NullBuffer, OffsetBuffer, ScalarBuffer};
 use arrow::datatypes::{
-    ArrowPrimitiveType, Float32Type, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type, UInt8Type, UInt16Type,
-    UInt32Type, UInt64Type,
+    ArrowPrimitiveType, Float32Type, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type, IntervalMonthDayNanoType,
+    UInt8Type, UInt16Type, UInt32Type, UInt64Type,
 };
 use model::schema::Column;
-use model::{ColumnId, DataType, Precision, Result, Value, error};
+use model::types::interval;
+use model::{ColumnId, DataType, Precision, Result, Value, error, timestamp_types};
 
-use super::{Literal, LiteralContext, binary, number, pg_type_name, time};
-use crate::pgvalue::json::normalize;
-use crate::pgvalue::parse_bytea;
+use super::{Literal, LiteralContext, binary, number, pg_type_name};
 
 /// The maximum number of bytes of text in one column of a batch, because Arrow's offsets have 32 bits.
 const TEXT_BYTES_MAX: usize = i32::MAX as usize;
@@ -86,14 +88,14 @@ impl ColumnBuilder {
             DataType::TinyInt => Store::I8(Vec::new()),
             DataType::SmallInt => Store::I16(Vec::new()),
             DataType::Int | DataType::Date => Store::I32(Vec::new()),
-            DataType::BigInt | DataType::Timestamp => Store::I64(Vec::new()),
+            DataType::BigInt | timestamp_types!() | DataType::Time(_) => Store::I64(Vec::new()),
             DataType::UTinyInt => Store::U8(Vec::new()),
             DataType::USmallInt => Store::U16(Vec::new()),
             DataType::UInt => Store::U32(Vec::new()),
             DataType::UBigInt => Store::U64(Vec::new()),
             DataType::Float => Store::F32(Vec::new()),
             DataType::Double => Store::F64(Vec::new()),
-            DataType::Decimal(..) => Store::I128(Vec::new()),
+            DataType::Decimal(..) | DataType::Interval(..) => Store::I128(Vec::new()),
             _ => Store::Bytes { offsets: vec![0], data: Vec::new() },
         };
         Self { data_type, precision, store, valid: None, absent: None, rows: 0, is_key: false }
@@ -161,6 +163,10 @@ impl ColumnBuilder {
         match literal {
             Literal::Null => self.push_empty(true, false),
             Literal::Absent => self.push_empty(true, true),
+            _ if postgres_types::includes(self.data_type) => {
+                self.append_postgres_type(literal, reading)?;
+                self.finish_row();
+            }
             Literal::Text(text) => {
                 self.append_text(text, reading)?;
                 self.finish_row();
@@ -328,6 +334,9 @@ impl ColumnBuilder {
             Store::U64(v) => Value::UInt(v[row]),
             Store::F32(v) => Value::Float(v[row].into()),
             Store::F64(v) => Value::Float(v[row]),
+            Store::I128(v) if matches!(self.data_type, DataType::Interval(..)) => {
+                Value::Decimal(interval::length_nanos(interval::unpack(v[row])))
+            }
             Store::I128(v) => Value::Decimal(v[row]),
             Store::Bytes { offsets, data } => {
                 let bytes = &data[offsets[row] as usize..offsets[row + 1] as usize];
@@ -367,11 +376,14 @@ impl ColumnBuilder {
             (Store::I16(v), _) => primitive::<Int16Type>(v, nulls),
             (Store::I32(v), DataType::Date) => Arc::new(Date32Array::new(v.into(), nulls)),
             (Store::I32(v), _) => primitive::<Int32Type>(v, nulls),
-            (Store::I64(v), DataType::Timestamp) => match self.precision {
-                Precision::Milli => Arc::new(TimestampMillisecondArray::new(v.into(), nulls).with_timezone("UTC")),
-                Precision::Micro => Arc::new(TimestampMicrosecondArray::new(v.into(), nulls).with_timezone("UTC")),
-                Precision::Nano => Arc::new(TimestampNanosecondArray::new(v.into(), nulls).with_timezone("UTC")),
-            },
+            (Store::I64(v), timestamp_types!() | DataType::Time(_)) => {
+                let ticks = primitive::<Int64Type>(v, nulls);
+                arrow::compute::cast(&ticks, &self.data_type.arrow(self.precision))
+                    .expect("times are stored as integers")
+            }
+            (Store::I128(v), DataType::Interval(..)) => {
+                primitive::<IntervalMonthDayNanoType>(v.into_iter().map(interval::unpack).collect(), nulls)
+            }
             (Store::I64(v), _) => primitive::<Int64Type>(v, nulls),
             (Store::U8(v), _) => primitive::<UInt8Type>(v, nulls),
             (Store::U16(v), _) => primitive::<UInt16Type>(v, nulls),
@@ -416,142 +428,6 @@ impl ColumnBuilder {
             }
             _ => false,
         }
-    }
-
-    fn append_text(&mut self, text: &str, reading: &LiteralContext) -> Result<()> {
-        match self.data_type {
-            DataType::Timestamp => {
-                let read = if self.is_key { time::parse_timestamp } else { time::parse_non_key_timestamp };
-                let ticks = read(text, self.precision, reading)?;
-                self.push_integer(i128::from(ticks));
-            }
-            DataType::Date => {
-                let days = time::parse_date(text, reading)?;
-                self.push_integer(i128::from(days));
-            }
-            DataType::Bool => {
-                let value = number::parse_bool(text)?;
-                self.push_integer(i128::from(value));
-            }
-            DataType::Float => self.push_float4(number::parse_float4(text)?),
-            DataType::Double => self.push_float(number::parse_float(text, "double precision")?),
-            DataType::Decimal(..) => self.append_decimal(text)?,
-            DataType::Varbinary(_) | DataType::Geometry(_) => {
-                let bytes = parse_bytea(text)?;
-                self.push_bytes(&bytes)?;
-            }
-            DataType::Json => {
-                if serde_json::from_str::<serde::de::IgnoredAny>(text).is_err() {
-                    return Err(number::invalid_syntax(text, "json"));
-                }
-                self.push_bytes(text.as_bytes())?;
-            }
-            DataType::Jsonb => self.push_bytes(normalize(text)?.as_bytes())?,
-            DataType::Varchar(_) | DataType::NChar(_) | DataType::Text | DataType::Char(_) => {
-                if text.contains('\0') {
-                    return Err(error!(CharacterNotInRepertoire, "invalid byte sequence for encoding \"UTF8\": 0x00"));
-                }
-                self.push_bytes(text.as_bytes())?;
-            }
-            _ => {
-                let (min, max) = self.bounds();
-                let value = number::parse_integer(text, min, max, pg_type_name(self.data_type))?;
-                self.push_integer(value);
-            }
-        }
-        Ok(())
-    }
-
-    fn append_number(&mut self, digits: &str) -> Result<()> {
-        let whole = digits.bytes().skip(usize::from(digits.starts_with(['-', '+']))).all(|byte| byte.is_ascii_digit());
-        match self.data_type {
-            DataType::Float => self.push_float4(number::parse_float4(digits)?),
-            DataType::Double => self.push_float(number::parse_float(digits, "double precision")?),
-            DataType::Decimal(..) => self.append_decimal(digits)?,
-            DataType::Bool if whole => self.push_integer(i128::from(digits.bytes().any(|b| matches!(b, b'1'..=b'9')))),
-            DataType::Timestamp if whole => {
-                let ticks = number::parse_integer(digits, i64::MIN.into(), i64::MAX.into(), "timestamp with time zone");
-                self.push_integer(ticks.map_err(|_| {
-                    error!(DatetimeFieldOverflow, "timestamp out of range: \"{}\"", super::value_excerpt(digits))
-                })?);
-            }
-            DataType::Varchar(_) | DataType::NChar(_) | DataType::Text | DataType::Char(_) => {
-                let text = number::normalize_number(digits).ok_or_else(|| self.type_mismatch("numeric"))?;
-                self.push_bytes(text.as_bytes())?;
-            }
-            DataType::Bool | DataType::Timestamp | DataType::Date | DataType::Json | DataType::Jsonb => {
-                return Err(self.type_mismatch(if whole { "integer" } else { "numeric" }));
-            }
-            DataType::Varbinary(_) | DataType::Geometry(_) => return Err(self.type_mismatch("integer")),
-            _ => {
-                let (min, max) = self.bounds();
-                let name = pg_type_name(self.data_type);
-                let value = if whole {
-                    number::parse_integer(digits, min, max, name)?
-                } else {
-                    let value = number::parse_decimal(digits, 0, name)?;
-                    if value < min || value > max {
-                        return Err(number::out_of_range(digits, name));
-                    }
-                    value
-                };
-                self.push_integer(value);
-            }
-        }
-        Ok(())
-    }
-
-    fn append_bool(&mut self, value: bool) -> Result<()> {
-        match self.data_type {
-            DataType::Bool => self.push_integer(i128::from(value)),
-            DataType::Varchar(_) | DataType::NChar(_) | DataType::Text | DataType::Char(_) => {
-                self.push_bytes(if value { b"true" } else { b"false" })?;
-            }
-            _ => return Err(self.type_mismatch("boolean")),
-        }
-        Ok(())
-    }
-
-    fn append_decimal(&mut self, text: &str) -> Result<()> {
-        let DataType::Decimal(_, scale) = self.data_type else { return Err(self.type_mismatch("numeric")) };
-        let value = number::parse_decimal(text, scale, "numeric")?;
-        if self.data_type == DataType::NUMERIC && number::exceeds_scale(text, scale) {
-            return Err(number::scale_overflow());
-        }
-        self.push_decimal(value)
-    }
-
-    /// Appends a value that already has the column's type. Its range is still checked.
-    fn append_value(&mut self, value: &Value) -> Result<()> {
-        match (value, self.data_type) {
-            (Value::Null, _) => {
-                self.push_empty(true, false);
-                return Ok(());
-            }
-            (Value::Bool(value), DataType::Bool) => self.push_integer(i128::from(*value)),
-            (Value::Float(value), DataType::Float) => self.push_float4(*value as f32),
-            (Value::Float(value), DataType::Double) => self.push_float(*value),
-            (Value::Decimal(value), DataType::Decimal(..)) => self.push_decimal(*value)?,
-            (Value::Decimal(value), _) if self.is_integer() => self.push_checked(*value)?,
-            (Value::Int(value), _) if self.is_integer() => self.push_checked(i128::from(*value))?,
-            (Value::UInt(value), _) if self.is_integer() => self.push_checked(i128::from(*value))?,
-            (Value::Text(text), of) if of.is_text() => self.push_bytes(text.as_bytes())?,
-            (Value::Bytes(bytes), DataType::Varbinary(_) | DataType::Geometry(_)) => self.push_bytes(bytes)?,
-            (other, of) => {
-                return Err(error!(DatatypeMismatch, "cannot store value {other:?} in a column of type {of}"));
-            }
-        }
-        self.finish_row();
-        Ok(())
-    }
-
-    fn push_checked(&mut self, value: i128) -> Result<()> {
-        let (min, max) = self.bounds();
-        if value < min || value > max {
-            return Err(number::out_of_range(&value.to_string(), pg_type_name(self.data_type)));
-        }
-        self.push_integer(value);
-        Ok(())
     }
 
     fn type_mismatch(&self, what: &str) -> model::Error {
@@ -621,6 +497,7 @@ impl ColumnBuilder {
             Store::U16(v) => v.push(value as u16),
             Store::U32(v) => v.push(value as u32),
             Store::U64(v) => v.push(value as u64),
+            Store::I128(v) => v.push(value),
             _ => unreachable!("push_integer is called only for integer columns"),
         }
     }
@@ -660,6 +537,9 @@ impl ColumnBuilder {
         let too_long = |what: String| Err(error!(StringDataRightTruncation, "value too long for type {what}"));
         match self.data_type {
             DataType::Varchar(max) if bytes.len() > max as usize => {
+                return too_long(format!("character varying({max})"));
+            }
+            DataType::CharacterVarying(max) if crate::parser::scan::count_chars(bytes) > max as usize => {
                 return too_long(format!("character varying({max})"));
             }
             DataType::NChar(max) if crate::parser::scan::count_chars(bytes) > max as usize => {

@@ -5,6 +5,7 @@
 //!
 //! Start reading at [`ColumnBuilder::append`].
 
+mod array;
 mod binary;
 mod builder;
 mod number;
@@ -13,14 +14,15 @@ mod time;
 
 use model::{DataType, Value};
 
-use crate::pgvalue::{DateOrder, TimeZone};
+use crate::pgvalue::{DateOrder, IntervalStyle, TimeZone};
 
+pub use array::to_query_array;
 pub use binary::timestamp as binary_timestamp;
 pub use builder::ColumnBuilder;
 pub use number::{leading_integer, scale_overflow};
 pub(crate) use rules::is_string;
 pub use rules::{LiteralRules, radix_to_decimal};
-pub use time::{midnight, now, parse_timestamp, today};
+pub use time::{TimestampConverter, midnight, now, parse_timestamp, today};
 
 /// The session and statement state that affects how a literal is interpreted.
 #[derive(Clone, Copy, Debug)]
@@ -32,6 +34,16 @@ pub struct LiteralContext {
     /// The order of day, month and year in a date such as `01/02/2024`, as set by DateStyle. `None` if it was not set
     /// explicitly, in which case such dates are rejected as ambiguous.
     pub date_order: Option<DateOrder>,
+    /// The session's IntervalStyle, which decides whether a leading minus sign applies to all fields of an interval.
+    pub interval_style: IntervalStyle,
+}
+
+impl LiteralContext {
+    /// Creates the context of a session that has not set DateStyle or IntervalStyle.
+    #[must_use]
+    pub const fn new(timezone: TimeZone, now_nanos: i64) -> Self {
+        Self { timezone, now_nanos, date_order: None, interval_style: IntervalStyle::Postgres }
+    }
 }
 
 /// One input value, in the form in which it was written.
@@ -47,11 +59,11 @@ pub enum Literal<'a> {
     Number(&'a str),
     /// TRUE or FALSE.
     Bool(bool),
-    /// A timestamp as milliseconds, microseconds or nanoseconds since 1970, according to the database's precision.
+    /// A timestamp as milliseconds, microseconds or nanoseconds since 1970, according to the column's precision.
     Ticks(i64),
     /// PostgreSQL's binary format of the column's type.
     Binary(&'a [u8]),
-    /// A value of the column's type.
+    /// A value of the column's type. An integer for a timestamp counts ticks of the database's precision.
     Value(&'a Value),
 }
 
@@ -59,7 +71,12 @@ pub enum Literal<'a> {
 #[must_use]
 pub const fn pg_type_name(data_type: DataType) -> &'static str {
     match data_type {
-        DataType::Timestamp => "timestamp with time zone",
+        DataType::Timestamp | DataType::TimestampTz(_) => "timestamp with time zone",
+        DataType::LocalTimestamp(_) => "timestamp without time zone",
+        DataType::Time(_) => "time without time zone",
+        DataType::Interval(..) => "interval",
+        DataType::Uuid => "uuid",
+        DataType::Array(_) => "array",
         DataType::Bool => "boolean",
         DataType::TinyInt => "tinyint",
         DataType::SmallInt => "smallint",
@@ -69,9 +86,9 @@ pub const fn pg_type_name(data_type: DataType) -> &'static str {
         DataType::USmallInt => "smallint unsigned",
         DataType::UInt => "integer unsigned",
         DataType::UBigInt => "bigint unsigned",
-        DataType::Float => "real",
+        DataType::Float | DataType::UnsizedFloat => "real",
         DataType::Double => "double precision",
-        DataType::Varchar(_) => "character varying",
+        DataType::Varchar(_) | DataType::CharacterVarying(_) => "character varying",
         DataType::NChar(_) => "nchar",
         DataType::Varbinary(_) | DataType::Geometry(_) => "bytea",
         DataType::Char(_) => "character",

@@ -1,6 +1,6 @@
 //! The additional literal formats that TDengine accepts in VALUES and TAGS, beyond those of PostgreSQL.
 
-use model::{DataType, Precision, Result, SqlState, Value};
+use model::{DataType, Precision, Result, SqlState, Value, timestamp_types};
 
 use super::{ColumnBuilder, Literal, LiteralContext, number};
 
@@ -89,10 +89,10 @@ fn append_leniently(builder: &mut ColumnBuilder, text: &str, reading: &LiteralCo
             Literal::Bool(number::parse_float(digits, "boolean").ok().filter(|value| value.is_finite())? != 0.0)
         }
         // Other quoted digits were rejected because they look like a date or a timestamp in another unit.
-        DataType::Timestamp if converted.is_some() || digits.starts_with('+') => Literal::Number(digits),
-        DataType::Timestamp if trimmed.eq_ignore_ascii_case("now()") => Literal::Text("now"),
-        DataType::Timestamp if trimmed.eq_ignore_ascii_case("today()") => Literal::Text("today"),
-        DataType::Timestamp => return None,
+        timestamp_types!() if converted.is_some() || digits.starts_with('+') => Literal::Number(digits),
+        timestamp_types!() if trimmed.eq_ignore_ascii_case("now()") => Literal::Text("now"),
+        timestamp_types!() if trimmed.eq_ignore_ascii_case("today()") => Literal::Text("today"),
+        timestamp_types!() => return None,
         _ => Literal::Number(digits),
     };
     Some(builder.append(literal, reading))
@@ -100,7 +100,7 @@ fn append_leniently(builder: &mut ColumnBuilder, text: &str, reading: &LiteralCo
 
 /// Returns whether a type accepts arbitrary text.
 pub(crate) fn is_string(data_type: DataType) -> bool {
-    data_type.is_text() && !matches!(data_type, DataType::Json | DataType::Jsonb)
+    data_type.is_text() && !matches!(data_type, DataType::Json | DataType::Jsonb | DataType::Uuid)
 }
 
 /// Converts a hexadecimal or binary integer, such as `-0x1f` or `0b101`, to decimal digits. Returns None for any other

@@ -8,7 +8,7 @@
 //! - A string of only digits is a tick count. Strings of 8 or 14 digits are rejected, because they could also be
 //!   `YYYYMMDD[hhmmss]`.
 
-use model::{Precision, Result, error};
+use model::{DataType, Precision, Result, error};
 
 use super::LiteralContext;
 use crate::pgtype::PgType;
@@ -16,6 +16,84 @@ use crate::pgvalue::{DateOrder, DateTimeFields, has_month_name, scalar_type_name
 
 /// The number of seconds in a day.
 const DAY_SECONDS: i64 = 86_400;
+
+/// PostgreSQL's epoch, 2000-01-01, in nanoseconds since 1970.
+const POSTGRES_EPOCH_NANOS: i128 = 946_684_800_000_000_000;
+
+/// Converts timestamps of any unit, with or without a time zone, to the stored values of one timestamp column.
+#[derive(Clone, Copy)]
+pub struct TimestampConverter<'a> {
+    /// The column's type.
+    pub data_type: DataType,
+    /// The precision of the column's database.
+    pub precision: Precision,
+    /// The session's time zone and other settings.
+    pub context: &'a LiteralContext,
+}
+
+impl TimestampConverter<'_> {
+    /// Converts `nanos` since 1970. They are a local time in the session's time zone unless `has_zone` is set.
+    ///
+    /// # Errors
+    ///
+    /// 22008 if the result is out of range or infinite.
+    pub fn convert(self, nanos: i128, has_zone: bool) -> Result<i64> {
+        let overflow = || error!(DatetimeFieldOverflow, "timestamp out of range");
+        let seconds = || i64::try_from(nanos.div_euclid(1_000_000_000)).map_err(|_| overflow());
+        let offset = match (has_zone, self.has_zone()) {
+            (true, false) => self.context.timezone.offset_at(seconds()?).into(),
+            (false, true) => self.context.timezone.local_to_epoch(seconds()?) - seconds()?,
+            _ => 0,
+        };
+        let mut nanos = nanos + i128::from(offset) * 1_000_000_000;
+        if let DataType::TimestampTz(Some(digits)) | DataType::LocalTimestamp(Some(digits)) = self.data_type {
+            nanos = POSTGRES_EPOCH_NANOS + round_nanos(nanos - POSTGRES_EPOCH_NANOS, digits);
+        }
+        let tick = i128::from(self.data_type.precision(self.precision).nanos_per_tick());
+        let ticks = i64::try_from((nanos + tick / 2).div_euclid(tick)).ok();
+        ticks.filter(|ticks| !matches!(*ticks, i64::MIN | i64::MAX)).ok_or_else(overflow)
+    }
+
+    /// Converts an instant that is given in ticks of `unit`.
+    pub(super) fn convert_ticks(self, ticks: i64, unit: Precision) -> Result<i64> {
+        self.convert(i128::from(ticks) * i128::from(unit.nanos_per_tick()), true)
+    }
+
+    /// Parses a timestamp. A column without a time zone ignores a zone in the text, as in PostgreSQL.
+    pub(super) fn parse(self, text: &str) -> Result<i64> {
+        let (trimmed, unit) = (text.trim_ascii(), self.data_type.precision(self.precision));
+        if trimmed.parse::<i64>().is_ok() {
+            return self.convert_ticks(parse_non_key_timestamp(text, self.precision, self.context)?, self.precision);
+        }
+        if self.has_zone() {
+            return self.convert_ticks(parse_timestamp(text, unit, self.context)?, unit);
+        }
+        let fields = match DateTimeFields::parse_iso(trimmed.as_bytes()) {
+            Some(fields) => fields,
+            None if trimmed.eq_ignore_ascii_case("epoch") => return Ok(0),
+            None => match parse_special_word(trimmed, unit, self.context) {
+                Some(ticks) => return self.convert_ticks(ticks?, unit),
+                None => parse_fields(trimmed, PgType::TIMESTAMP, self.context)?,
+            },
+        };
+        self.convert(i128::from(fields.local_seconds()) * 1_000_000_000 + i128::from(fields.nanos), false)
+    }
+
+    /// Decodes a value in the binary format of the column's type.
+    pub(super) fn decode(self, bytes: &[u8]) -> Result<i64> {
+        self.convert(i128::from(super::binary::timestamp(bytes, Precision::Micro)?) * 1000, self.has_zone())
+    }
+
+    fn has_zone(self) -> bool {
+        !matches!(self.data_type, DataType::LocalTimestamp(_))
+    }
+}
+
+/// Rounds nanoseconds to `digits` fractional digits of a second, with halves away from zero.
+pub(super) fn round_nanos(nanos: i128, digits: u8) -> i128 {
+    let step = 10_i128.pow(9 - u32::from(digits.min(9)));
+    (nanos + step / 2 * nanos.signum()) / step * step
+}
 
 /// Parses a timestamp and returns it in units of `precision` since 1970.
 ///
@@ -182,7 +260,7 @@ mod tests {
     use crate::pgvalue::TimeZone;
 
     fn read(text: &str, precision: Precision, zone: TimeZone) -> std::result::Result<i64, String> {
-        let reading = LiteralContext { timezone: zone, now_nanos: 1_700_000_000_123_456_789, date_order: None };
+        let reading = LiteralContext::new(zone, 1_700_000_000_123_456_789);
         parse_timestamp(text, precision, &reading).map_err(|error| format!("{} {error}", error.state().code()))
     }
 

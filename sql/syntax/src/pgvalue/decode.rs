@@ -4,13 +4,14 @@
 
 use std::sync::Arc;
 
-use arrow::datatypes::{IntervalMonthDayNano, i256};
+use arrow::datatypes::{DataType, IntervalMonthDayNano, i256};
 use datafusion_common::ScalarValue;
 use model::{Error, Result, error, fail};
 
 use super::decode_time as when;
 use super::encode::scalar_type_name;
 use super::interval::IntervalQualifier;
+use super::numeric::NumericShape;
 use super::settings::ValueSettings;
 use super::time::{PG_EPOCH_DAYS, PG_EPOCH_US};
 use crate::pgtype::PgType;
@@ -91,10 +92,7 @@ fn from_text(pg_type: PgType, text: &str, settings: &ValueSettings) -> Result<Sc
         PgType::INTERVAL => {
             ScalarValue::IntervalMonthDayNano(Some(IntervalQualifier::NONE.parse(text, settings.interval_style)?))
         }
-        PgType::UUID => {
-            parse_uuid(word)?;
-            ScalarValue::Utf8(Some(word.to_ascii_lowercase()))
-        }
+        PgType::UUID => ScalarValue::Utf8(Some(format_uuid(parse_uuid(word)?))),
         PgType::JSON => from_json(text)?,
         PgType::JSONB => ScalarValue::Utf8(Some(super::json::normalize(text)?)),
         vector if vector.vector_element().is_some() => {
@@ -275,6 +273,12 @@ pub(super) fn parse_uuid(text: &str) -> Result<[u8; 16]> {
     if digits == 32 { Ok(bytes) } else { Err(bad()) }
 }
 
+/// Returns the canonical text of a UUID, which sorts as its bytes do.
+fn format_uuid(bytes: [u8; 16]) -> String {
+    let digits = format!("{:032x}", u128::from_be_bytes(bytes));
+    [&digits[..8], &digits[8..12], &digits[12..16], &digits[16..20], &digits[20..]].join("-")
+}
+
 /// Checks that `text` is valid JSON.
 pub(super) fn validate_json(text: &str) -> Result<()> {
     match serde_json::from_str::<serde::de::IgnoredAny>(text) {
@@ -410,7 +414,7 @@ impl ArrayReader<'_> {
 /// Builds a list from values that may themselves be lists. NULLs take the type of the other values.
 fn build_list(values: Vec<ScalarValue>, element: PgType) -> Result<ScalarValue> {
     let nested = values.iter().find(|value| matches!(value, ScalarValue::List(_))).map(ScalarValue::data_type);
-    let data_type = nested.unwrap_or_else(|| element.arrow());
+    let data_type = nested.or_else(|| finer_numeric_type(&values)).unwrap_or_else(|| element.arrow());
     let typed = values.into_iter().map(|value| match value {
         ScalarValue::Null => ScalarValue::try_from(&data_type).map_err(Error::internal),
         value if value.data_type() == data_type => Ok(value),
@@ -424,6 +428,13 @@ fn build_list(values: Vec<ScalarValue>, element: PgType) -> Result<ScalarValue> 
     });
     let typed = typed.collect::<Result<Vec<_>>>()?;
     Ok(ScalarValue::List(ScalarValue::new_list_nullable(&typed, &data_type)))
+}
+
+/// Returns a type for the numerics in `values` if some have more decimal places than the default numeric type.
+fn finer_numeric_type(values: &[ScalarValue]) -> Option<DataType> {
+    let scale = |data_type| NumericShape::from_arrow(&data_type).map(|shape| shape.scale);
+    let finest = values.iter().filter_map(|value| scale(value.data_type())).max()?;
+    (Some(finest) > scale(PgType::NUMERIC.arrow())).then(|| NumericShape::VARIABLE.arrow())
 }
 
 fn invalid_binary(pg_type: PgType) -> Error {
@@ -459,20 +470,16 @@ fn from_binary(pg_type: PgType, bytes: &[u8]) -> Result<ScalarValue> {
                 }
             }))
         }
-        PgType::TIME => ScalarValue::Time64Microsecond(Some(i64::from_be_bytes(fixed_bytes(pg_type, bytes)?))),
+        PgType::TIME => match i64::from_be_bytes(fixed_bytes(pg_type, bytes)?) {
+            micros @ 0..=86_400_000_000 => ScalarValue::Time64Microsecond(Some(micros)),
+            _ => fail!(DatetimeFieldOverflow, "time out of range"),
+        },
         PgType::TIMESTAMP => ScalarValue::TimestampMicrosecond(Some(decode_micros(pg_type, bytes)?), None),
         PgType::TIMESTAMPTZ => {
             ScalarValue::TimestampMicrosecond(Some(decode_micros(pg_type, bytes)?), Some(Arc::from("UTC")))
         }
         PgType::INTERVAL => decode_interval(&fixed_bytes(pg_type, bytes)?)?,
-        PgType::UUID => {
-            let mut text =
-                fixed_bytes::<16>(pg_type, bytes)?.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-            for at in [20, 16, 12, 8] {
-                text.insert(at, '-');
-            }
-            ScalarValue::Utf8(Some(text))
-        }
+        PgType::UUID => ScalarValue::Utf8(Some(format_uuid(fixed_bytes(pg_type, bytes)?))),
         PgType::JSONB => match bytes.split_first() {
             Some((1, text)) => ScalarValue::Utf8(Some(super::json::normalize(utf8(text)?)?)),
             _ => return Err(invalid_binary(pg_type)),

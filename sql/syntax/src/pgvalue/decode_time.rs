@@ -33,8 +33,13 @@ pub(super) fn parse_date(text: &str, settings: &ValueSettings) -> Result<i32> {
     days.ok_or_else(|| error!(DatetimeFieldOverflow, "date out of range: \"{text}\""))
 }
 
-/// Parses a time of day and returns it as microseconds since midnight.
+/// Parses a time of day and returns it as microseconds since midnight. A date before it is ignored.
 pub(super) fn parse_time(text: &str) -> Result<i64> {
+    let starts_with_date =
+        text.contains(':') && text.split_once('-').is_some_and(|(year, _)| year.parse::<u32>().is_ok());
+    if starts_with_date && let Ok(fields) = DateTimeFields::parse(text, PgType::TIMESTAMP, super::DateOrder::Ymd) {
+        return Ok((fields.local_seconds() - fields.days * 86_400) * 1_000_000 + (fields.nanos + 500) / 1000);
+    }
     let mut cursor = DateTimeParser::new(text, PgType::TIME);
     let (seconds, nanos) = cursor.time_of_day()?;
     cursor.skip_space();

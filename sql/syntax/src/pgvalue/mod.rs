@@ -30,7 +30,7 @@ mod zone_rule;
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, RecordBatch};
+use arrow::array::{Array, ArrayRef, RecordBatch, StringArray};
 use bytes::{BufMut, BytesMut};
 use datafusion_common::ScalarValue;
 use model::{Error, Result};
@@ -215,14 +215,23 @@ pub fn value_text(
     pg_type: PgType,
     settings: &Arc<ValueSettings>,
 ) -> Result<Option<String>> {
+    Ok(column_text(&array.slice(row, 1), pg_type, settings)?.iter().flatten().next().map(str::to_owned))
+}
+
+/// Returns the text of each value in `array` as a client would receive it.
+///
+/// # Errors
+///
+/// The same as for [`value_text`].
+pub fn column_text(array: &ArrayRef, pg_type: PgType, settings: &Arc<ValueSettings>) -> Result<StringArray> {
     let target = ColumnFormat { pg_type, binary: false, settings: Arc::clone(settings) };
-    let column = encode::column_encoder(&array.slice(row, 1), &target)?;
-    if column.is_null(0) {
-        return Ok(None);
-    }
-    let mut out = BytesMut::new();
-    column.put(0, &mut out)?;
-    String::from_utf8(out.to_vec()).map(Some).map_err(Error::internal)
+    let column = encode::column_encoder(array, &target)?;
+    let text = |row| {
+        let mut out = BytesMut::new();
+        column.put(row, &mut out)?;
+        String::from_utf8(out.into()).map_err(Error::internal)
+    };
+    (0..array.len()).map(|row| (!column.is_null(row)).then(|| text(row)).transpose()).collect()
 }
 
 /// Returns the text of a scalar as a client would receive it, or `None` for NULL.

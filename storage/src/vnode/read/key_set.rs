@@ -4,6 +4,7 @@ use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::{ArrowNativeType, DataType as Arrow};
 use model::scan::{ColumnFilter, KeyedRequest};
+use model::types::interval;
 use model::{ColumnId, Value};
 
 use crate::codec::native_values;
@@ -94,6 +95,9 @@ pub(crate) fn hash_rows(arrays: &[ArrayRef]) -> Vec<u64> {
             }
             (Arrow::Float32, _) => mix_numbers(hashes, array, |value: f32| float_bits(value.into())),
             (Arrow::Float64, _) => mix_numbers(hashes, array, float_bits),
+            (Arrow::Interval(_), _) => {
+                mix_numbers(hashes, array, |value| hash_bytes(&interval::length_nanos(value).to_le_bytes()))
+            }
             (_, Some(1)) => mix_numbers::<u8>(hashes, array, u64::from),
             (_, Some(2)) => mix_numbers::<u16>(hashes, array, u64::from),
             (_, Some(4)) => mix_numbers::<u32>(hashes, array, u64::from),

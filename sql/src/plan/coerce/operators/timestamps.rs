@@ -34,14 +34,18 @@ impl Coercer<'_> {
         mismatch: impl FnOnce(&ExprType, &ExprType) -> datafusion::common::DataFusionError,
     ) -> Result<Expr> {
         let Some(DataType::Timestamp(unit, Some(zone))) = self.arrow_type(anchor) else { return Ok(expr) };
-        if let Some(n) = as_integer_literal(&expr) {
-            return Ok(Expr::Literal(timestamp_scalar(unit, n, zone), None));
+        let tick_unit = self.tick_unit(anchor, unit);
+        let to_literal = |ticks: i64| {
+            let ticks = ticks.saturating_mul(unit_nanos(tick_unit) / unit_nanos(unit));
+            Expr::Literal(timestamp_scalar(unit, ticks, Arc::clone(&zone)), None)
+        };
+        if let Some(ticks) = as_integer_literal(&expr) {
+            return Ok(to_literal(ticks));
         }
         if let Expr::Literal(value, _) = &expr
             && let Some(Some(text)) = value.try_as_str()
         {
-            let ticks =
-                || Some(Expr::Literal(timestamp_scalar(unit, self.parse_ticks(text, unit)?, Arc::clone(&zone)), None));
+            let ticks = || self.parse_ticks(text, tick_unit).map(to_literal);
             return self.timestamp_literal(text, unit, &zone).or_else(|error| ticks().ok_or(error));
         }
         if let Expr::Placeholder(Placeholder { id, field: None }) = &expr {
@@ -56,7 +60,7 @@ impl Coercer<'_> {
             {
                 Ok(expr)
             }
-            Some(of) if of.arrow.is_integer() => Ok(from_ticks(expr, &DataType::Timestamp(unit, Some(zone)))),
+            Some(of) if of.arrow.is_integer() => Ok(from_ticks(expr, &DataType::Timestamp(tick_unit, Some(zone)))),
             Some(ExprType { arrow: DataType::Timestamp(unit, None), .. }) => Ok(self.to_timestamptz(expr, unit)),
             Some(ExprType { arrow: DataType::Timestamp(_, Some(_)), .. }) => Ok(expr),
             Some(ExprType { arrow: DataType::Date32, .. }) => {
@@ -77,7 +81,7 @@ impl Coercer<'_> {
         let precision = [Precision::Milli, Precision::Micro, Precision::Nano]
             .into_iter()
             .find(|precision| precision.unit() == unit)?;
-        let reading = LiteralContext { timezone: self.context.timezone, now_nanos: 0, date_order: None };
+        let reading = LiteralContext::new(self.context.timezone, 0);
         literal::parse_timestamp(digits, precision, &reading).ok()
     }
 

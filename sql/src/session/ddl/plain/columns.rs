@@ -22,7 +22,7 @@ use syntax::statement::{AlterColumn, Constraint};
 /// Returns whether `new` is the same string or binary type as `old`, but longer.
 fn is_longer(old: DataType, new: DataType) -> bool {
     let has_length = old.is_text() || matches!(old, DataType::Varbinary(_) | DataType::Geometry(_));
-    has_length && discriminant(&old) == discriminant(&new) && new.length() > old.length()
+    has_length && discriminant(&old) == discriminant(&new) && new.length_limit() > old.length_limit()
 }
 
 impl TableEditor<'_> {
@@ -84,7 +84,7 @@ impl TableEditor<'_> {
 
     /// Runs ADD COLUMN.
     pub(super) async fn add_column(&mut self, mut column: Column, constraints: Vec<Constraint>) -> Result<()> {
-        self.session.downgrade_types(RelationKind::Plain, [&mut column]);
+        self.session.resolve_column_types(RelationKind::Plain, [&mut column])?;
         column.id = self.push_column(column.clone())?;
         self.check_default(&column)?;
         self.add_constraints(constraints).await?;
@@ -137,18 +137,16 @@ impl TableEditor<'_> {
     }
 
     /// Runs TDengine's MODIFY COLUMN, which can only lengthen a column and change its compression.
-    pub(super) fn modify_column(&mut self, mut new: Column) -> Result<()> {
-        let (old, declared) = (self.column(&new.name)?.data_type, new.data_type);
-        self.session.downgrade_types(RelationKind::Plain, [&mut new]);
-        // A column from an earlier release keeps the meaning that its type had there.
-        let candidates = [new.data_type, declared.fallback_type()];
-        let Some(data_type) = candidates.into_iter().find(|new| *new == old || is_longer(old, *new)) else {
+    pub(super) fn modify_column(&mut self, new: Column) -> Result<()> {
+        let old = self.column(&new.name)?.data_type;
+        let data_type = self.session.type_rules(RelationKind::Plain).resolve_modified(new.data_type, old)?;
+        if data_type != old && !is_longer(old, data_type) {
             return Err(error!(
                 InvalidTableDefinition,
                 "cannot change column \"{}\" from type {old} to {}", new.name, new.data_type
             )
             .with_hint("Use ALTER COLUMN … TYPE."));
-        };
+        }
         self.column_mut(&new.name)?.data_type = data_type;
         self.set_compression(&new.name, new.compression)
     }
@@ -194,7 +192,7 @@ impl TableEditor<'_> {
     async fn change_type(&mut self, name: &str, data_type: DataType, using: Option<String>) -> Result<()> {
         let old = self.column(name)?.clone();
         let mut new = Column { data_type, ..old.clone() };
-        self.session.downgrade_types(RelationKind::Plain, [&mut new]);
+        self.session.resolve_column_types(RelationKind::Plain, [&mut new])?;
         if let Some(generated) = self.generated_from(&old).first() {
             fail!(FeatureNotSupported, "cannot alter type of column \"{name}\": \"{generated}\" is generated from it");
         }

@@ -60,9 +60,10 @@ pub(super) fn check_key_types(
 ) -> Result<()> {
     let pairs = key.columns.iter().zip(referenced);
     for (own, other) in pairs.filter_map(|(own, other)| child.column_by_id(*own).zip(parent.column_by_id(*other))) {
-        let [left, right] = [own, other].map(|column| column.data_type.arrow(Precision::default()));
+        let [left, right] = [own, other].map(|column| column.data_type.query_arrow(Precision::default()));
         let is_exact = |of: &Arrow| of.is_integer() || of.is_decimal();
-        let are_times = matches!((&left, &right), (Arrow::Timestamp(..), Arrow::Timestamp(..)));
+        let are_times =
+            matches!((&left, &right), (Arrow::Timestamp(_, zone), Arrow::Timestamp(_, other)) if zone == other);
         if !(left == right
             || are_times
             || (is_exact(&left) && is_exact(&right))

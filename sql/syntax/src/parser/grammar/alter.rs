@@ -4,7 +4,8 @@ use model::{Result, error};
 use sqlparser::tokenizer::Token;
 
 use super::constraint::{deferral, expression, is_table_constraint, storage_parameters, table_constraint};
-use super::types::{column_definition, compression, data_type};
+use super::type_names::data_type;
+use super::types::{column_definition, compression};
 use super::{database, dnode, reject_cluster_ddl, reject_object, replica, user};
 use crate::parser::cursor::Cursor;
 use crate::statement::{AlterColumn, AlterTable, ColumnName, DropBehavior, DropOptions, Statement};

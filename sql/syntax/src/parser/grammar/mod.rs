@@ -17,6 +17,7 @@ mod schedule;
 mod session;
 mod show;
 mod table;
+mod type_names;
 mod types;
 mod user;
 

@@ -103,6 +103,9 @@ fn target_table(cursor: &mut Cursor<'_>, ends: &[&str]) -> Result<TargetTable> {
 fn assignment(cursor: &mut Cursor<'_>) -> Result<Vec<(String, Expr)>> {
     if !cursor.is_token(&Token::LParen) {
         let column = cursor.identifier()?;
+        if cursor.is_token(&Token::LBracket) {
+            return Err(cursor.unsupported("an assignment to a subscript").with_hint("Assign the whole value."));
+        }
         cursor.expect_token(&Token::Eq)?;
         return Ok(vec![(column, cursor.expr()?)]);
     }

@@ -27,6 +27,7 @@ pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
             "List the child tables in one statement: CREATE TABLE t1 USING st TAGS (…) t2 USING st TAGS (…) …",
         ));
     }
+    let has_quoted_schema = has_quoted_schema(cursor);
     let table = cursor.table()?;
     if cursor.is(0, "USING") && !stable {
         return children(cursor, table, if_not_exists);
@@ -57,6 +58,7 @@ pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
         return create_as(cursor, create, names_alone);
     }
     elements(cursor, &mut create)?;
+    create.starts_with_timestamp &= !has_quoted_schema;
     if cursor.eat("TAGS") {
         create.tags = Some(tags(cursor, &create)?);
     } else if stable {
@@ -67,6 +69,15 @@ pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
         return Err(cursor.unsupported("CREATE TABLE … AS SELECT with column definitions"));
     }
     Ok(Statement::CreateTable(Box::new(create)))
+}
+
+/// Returns whether the next name is spelled `"public"."t"`, as ADBC spells it for a table that must keep all rows.
+fn has_quoted_schema(cursor: &Cursor<'_>) -> bool {
+    let quoted = |n| match &cursor.peek(n).token {
+        Token::Word(word) if word.quote_style == Some('"') => Some(word.value.as_str()),
+        _ => None,
+    };
+    quoted(0) == Some("public") && cursor.peek(1).token == Token::Period && quoted(2).is_some()
 }
 
 /// Parses the column definitions and table constraints: `(column, …, PRIMARY KEY (…))`.

@@ -1,171 +1,19 @@
-//! Parses column definitions: the type names of TDengine and PostgreSQL, and the modifiers that may follow them.
+//! Parses column definitions: a name, a type and the modifiers that may follow them.
 
 use model::schema::{Column, Compression};
-use model::{ColumnId, DataType, Result, error};
+use model::{ColumnId, Result, error};
 use sqlparser::tokenizer::Token;
 
 use super::constraint;
+use super::type_names::data_type;
 use crate::parser::cursor::Cursor;
 use crate::statement::{Constraint, ConstraintKind};
-
-/// The maximum length of a string column in bytes: the maximum row length minus the row header.
-const STRING_BYTES_MAX: u32 = 65_517;
-
-/// The maximum length of an NCHAR column in characters, at four bytes each.
-const NCHAR_CHARACTERS_MAX: u32 = 16_379;
 
 /// A parsed column definition, with its constraints and whether it was declared SERIAL.
 pub(super) struct ColumnDefinition {
     pub(super) column: Column,
     pub(super) constraints: Vec<Constraint>,
     pub(super) serial: bool,
-}
-
-/// Parses a column type. Returns the type, and whether it was declared as SERIAL.
-pub(super) fn data_type(cursor: &mut Cursor<'_>) -> Result<(DataType, bool)> {
-    let position = cursor.position();
-    let Some(name) = cursor.word_ahead() else {
-        return quoted_type(cursor);
-    };
-    cursor.skip();
-    let mut serial = false;
-    let data_type = match name.as_str() {
-        "TIMESTAMP" => timestamp(cursor)?,
-        "TIMESTAMPTZ" => {
-            length(cursor)?;
-            DataType::Timestamp
-        }
-        "BOOL" | "BOOLEAN" => DataType::Bool,
-        "TINYINT" => unsigned(cursor, DataType::TinyInt, DataType::UTinyInt),
-        "SMALLINT" => unsigned(cursor, DataType::SmallInt, DataType::USmallInt),
-        "INT" | "INTEGER" => unsigned(cursor, DataType::Int, DataType::UInt),
-        "BIGINT" => unsigned(cursor, DataType::BigInt, DataType::UBigInt),
-        "INT2" => DataType::SmallInt,
-        "INT4" => DataType::Int,
-        "INT8" => DataType::BigInt,
-        "SMALLSERIAL" | "SERIAL2" | "SERIAL" | "SERIAL4" | "BIGSERIAL" | "SERIAL8" => {
-            serial = true;
-            match name.as_str() {
-                "SMALLSERIAL" | "SERIAL2" => DataType::SmallInt,
-                "SERIAL" | "SERIAL4" => DataType::Int,
-                _ => DataType::BigInt,
-            }
-        }
-        "FLOAT" | "REAL" | "FLOAT4" => {
-            // FLOAT(n) follows PostgreSQL, where up to 24 bits means 4 bytes. FLOAT alone has 4 bytes, as in TDengine.
-            if length(cursor)?.is_some_and(|bits| bits > 24) { DataType::Double } else { DataType::Float }
-        }
-        "DOUBLE" => {
-            cursor.eat("PRECISION");
-            DataType::Double
-        }
-        "FLOAT8" => DataType::Double,
-        "VARCHAR" | "BINARY" | "CHAR" | "CHARACTER" | "BPCHAR" | "NVARCHAR" | "NCHAR" | "NATIONAL" | "VARBINARY"
-        | "GEOMETRY" => string(cursor, &name, position)?,
-        "TEXT" | "NAME" => DataType::Text,
-        "BYTEA" => DataType::Varbinary(STRING_BYTES_MAX),
-        "JSON" => DataType::Json,
-        "JSONB" => DataType::Jsonb,
-        "DECIMAL" | "NUMERIC" | "DEC" => decimal(cursor, position)?,
-        "DATE" => DataType::Date,
-        "TIME" | "TIMETZ" | "INTERVAL" | "UUID" | "MONEY" | "INET" | "CIDR" | "XML" | "BIT" | "BLOB" | "POINT"
-        | "OID" | "TSVECTOR" | "HSTORE" => {
-            return Err(error!(FeatureNotSupported, "type {} is not supported", name.to_lowercase()).at(position));
-        }
-        _ => {
-            let name = name.to_lowercase();
-            return Err(error!(UndefinedObject, "type \"{name}\" does not exist").at(position));
-        }
-    };
-    if cursor.is_token(&Token::LBracket) || cursor.is(0, "ARRAY") {
-        return Err(cursor.unsupported("an array type for a column"));
-    }
-    Ok((data_type, serial))
-}
-
-fn quoted_type(cursor: &mut Cursor<'_>) -> Result<(DataType, bool)> {
-    let position = cursor.position();
-    let name = cursor.identifier()?;
-    Err(error!(UndefinedObject, "type \"{name}\" does not exist").at(position))
-}
-
-fn unsigned(cursor: &mut Cursor<'_>, signed: DataType, unsigned: DataType) -> DataType {
-    if cursor.eat("UNSIGNED") {
-        return unsigned;
-    }
-    cursor.eat("SIGNED");
-    signed
-}
-
-fn timestamp(cursor: &mut Cursor<'_>) -> Result<DataType> {
-    length(cursor)?;
-    if !cursor.eat_all(&["WITH", "TIME", "ZONE"]) {
-        cursor.eat_all(&["WITHOUT", "TIME", "ZONE"]);
-    }
-    Ok(DataType::Timestamp)
-}
-
-/// Parses an optional length in parentheses.
-fn length(cursor: &mut Cursor<'_>) -> Result<Option<i64>> {
-    if !cursor.eat_token(&Token::LParen) {
-        return Ok(None);
-    }
-    let length = cursor.integer()?;
-    cursor.expect_token(&Token::RParen)?;
-    Ok(Some(length))
-}
-
-fn string(cursor: &mut Cursor<'_>, name: &str, position: u32) -> Result<DataType> {
-    if name == "NATIONAL" && !cursor.eat("CHARACTER") {
-        cursor.expect("CHAR")?;
-    }
-    let varying = cursor.eat("VARYING");
-    let length = length(cursor)?;
-    let bytes = matches!(name, "VARBINARY" | "GEOMETRY");
-    let characters = matches!(name, "NCHAR" | "NVARCHAR" | "NATIONAL");
-    let max = if characters { NCHAR_CHARACTERS_MAX } else { STRING_BYTES_MAX };
-    let length = match length {
-        Some(n) => match u32::try_from(n) {
-            Ok(n) if (1..=max).contains(&n) => n,
-            _ => {
-                let name = name.to_lowercase();
-                return Err(error!(InvalidParameterValue, "length for type {name} is out of range")
-                    .with_hint(format!(
-                        "the length of {name} must be between 1 and {max}; in plain tables, use TEXT for strings \
-                         of unlimited length"
-                    ))
-                    .at(position));
-            }
-        },
-        None if matches!(name, "CHAR" | "CHARACTER" | "NCHAR" | "NATIONAL") && !varying => 1,
-        None if bytes => max,
-        None => return Ok(DataType::Text),
-    };
-    Ok(match name {
-        "VARBINARY" => DataType::Varbinary(length),
-        "GEOMETRY" => DataType::Geometry(length),
-        _ if characters => DataType::NChar(length),
-        "CHAR" | "CHARACTER" | "BPCHAR" if !varying => DataType::Char(length),
-        _ => DataType::Varchar(length),
-    })
-}
-
-fn decimal(cursor: &mut Cursor<'_>, position: u32) -> Result<DataType> {
-    if !cursor.is_token(&Token::LParen) {
-        return Ok(DataType::NUMERIC);
-    }
-    let numbers = cursor.parenthesized(Cursor::integer)?;
-    let (digits, scale) = match numbers.as_slice() {
-        [digits] => (*digits, 0),
-        [digits, scale] => (*digits, *scale),
-        _ => return Err(error!(InvalidParameterValue, "invalid NUMERIC type modifier").at(position)),
-    };
-    if !(1..=38).contains(&digits) || !(0..=digits).contains(&scale) {
-        return Err(error!(InvalidParameterValue, "NUMERIC({digits},{scale}) is out of range")
-            .with_hint("the precision must be between 1 and 38, and the scale between 0 and the precision")
-            .at(position));
-    }
-    Ok(DataType::Decimal(digits as u8, scale as i8))
 }
 
 /// Parses a column definition: `name type [modifiers]`.
