@@ -21,6 +21,7 @@ mod membership;
 mod mnode;
 mod moves;
 pub mod node;
+mod notifications;
 mod object_stores;
 mod peer_service;
 mod peer_status;

@@ -19,6 +19,7 @@ use crate::locks::LockService;
 use crate::maintenance::MaintenanceService;
 use crate::membership::MembershipService;
 use crate::moves::ReplicaMover;
+use crate::notifications::NotificationService;
 use crate::peer_status::PeerMonitor;
 use crate::peers::locks::LockRequest;
 use crate::peers::{Caller, FollowerReadTarget, Heartbeat, RaftCall, Request, Response, Service, WriteOutcome};
@@ -37,6 +38,7 @@ const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(50);
 /// Authenticates the requests of other dnodes and passes each to the service that handles it.
 pub(crate) struct PeerService {
     pub(crate) sessions: Arc<SessionRegistry>,
+    pub(crate) notifications: Arc<NotificationService>,
     pub(crate) membership: Arc<MembershipService>,
     pub(crate) maintenance: Arc<MaintenanceService>,
     pub(crate) status: Arc<StatusReporter>,
@@ -105,6 +107,10 @@ impl Service for PeerService {
                 Ok(()) => Response::Maintained,
                 Err(error) => Response::Failed(error.into()),
             },
+            Request::Notify(batch) => {
+                self.notifications.receive(batch);
+                Response::Maintained
+            }
             Request::Connections => Response::Connections(self.sessions.local_connections()),
             Request::Stop { backend, what } => Response::Stopped(self.sessions.cancel_local_backend(backend, what)),
             Request::Recovery(task) => match self.jobs.answer_task(task).await {

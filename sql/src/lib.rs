@@ -18,6 +18,7 @@ pub mod functions;
 mod locks;
 pub mod lower;
 pub mod memory;
+pub mod notifier;
 pub mod plan;
 pub mod session;
 pub mod settings;

@@ -200,6 +200,7 @@ fn format_response(kind: u8, body: &[u8]) -> Option<String> {
             format!("{} {} {}", field('S').to_lowercase(), field('C'), field('M'))
         }
         b'S' => format!("status {}={}", split_cstrings(body)[0], split_cstrings(body)[1]),
+        b'A' => format!("notification {}", split_cstrings(&body[4..])[..2].join(" ")),
         b'Z' => format!("ready {}", char::from(body[0])),
         b't' => {
             let oids = body[2..].chunks(4).map(|oid| decode_number(oid).to_string());

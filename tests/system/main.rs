@@ -27,6 +27,7 @@ mod latency;
 mod logins;
 mod manual;
 mod memory;
+mod notifications;
 mod object_stores;
 mod parameters;
 mod plain_tables;

@@ -19,6 +19,7 @@ use crate::locks::LockService;
 use crate::maintenance::MaintenanceService;
 use crate::membership::MembershipService;
 use crate::moves::ReplicaMover;
+use crate::notifications::NotificationService;
 use crate::object_stores::ObjectStores;
 use crate::object_stores::cache::StoreCache;
 use crate::peer_service::PeerService;
@@ -143,6 +144,7 @@ pub(super) fn assemble(core: &CoreServices) -> Node {
         status: status.clone(),
         maintenance: maintenance.clone(),
         membership: membership.clone(),
+        notifications: NotificationService::new(&core.context),
         sessions: sessions.clone(),
     });
     Node {
@@ -282,6 +284,7 @@ fn create_peer_service(core: &CoreServices, plane: &Plane, mover: &Arc<ReplicaMo
         status: plane.status.clone(),
         maintenance: plane.maintenance.clone(),
         membership: plane.membership.clone(),
+        notifications: plane.notifications.clone(),
         sessions: plane.sessions.clone(),
     })
 }

@@ -110,6 +110,16 @@ fn requests() -> Vec<Request> {
         Request::Moving,
         Request::HandOver { vgroup, replica: 9 },
         Request::Connections,
+        Request::Notify(super::NotificationBatch {
+            writer: 1,
+            acknowledged: 2,
+            first: 3,
+            notifications: vec![model::notification::Notification {
+                channel: model::notification::Channel { database: None, name: "a".to_owned() },
+                payload: "b".to_owned(),
+                backend: 4,
+            }],
+        }),
         Request::Stop { backend: 77, what: CancelScope::Statement(4) },
         Request::Invite { first_ep: "h:1".to_owned() },
         Request::Heartbeats(vec![Heartbeat { group: vgroup, replica: 9, append: bytes() }]),

@@ -76,6 +76,7 @@ fn lane_and_timeout(request: &Request) -> (Lane, Option<Duration>) {
         | Request::Write { .. }
         | Request::GuardedWrite { .. }
         | Request::Lock(_, LockRequest { action: LockAction::Acquire { .. } | LockAction::Reclaim(_), .. })
+        | Request::Notify(_)
         | Request::Lookup { .. }
         | Request::LookupNear { .. } => {
             return (Lane::Bulk, None);

@@ -144,6 +144,21 @@ pub enum Request {
         /// The lease of the writer's locks.
         lease: model::lock::LeaseId,
     },
+    /// Delivers notifications to the sessions of the receiving dnode. The response is [`Response::Maintained`].
+    Notify(NotificationBatch),
+}
+
+/// Consecutive notifications from one dnode to another.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct NotificationBatch {
+    /// The writer id of the sending process, whose sequence numbers start at 0.
+    pub writer: u128,
+    /// The sequence number after the last acknowledged one. Those from here to `first` were discarded.
+    pub acknowledged: u64,
+    /// The sequence number of the first notification.
+    pub first: u64,
+    /// The notifications, oldest first.
+    pub notifications: Vec<model::notification::Notification>,
 }
 
 /// Informs a follower that the leader of its quiescent vgroup is alive and has no new entries.

@@ -9,6 +9,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use model::catalog::{Catalog, CatalogChange, CatalogOutcome};
 use model::lock::{LockHolder, LockScope, WriteGuard};
+use model::notification::NotificationBus;
 use model::plane::{Command, Reply};
 use model::scan::{RowStream, ScanRequest};
 use model::schema::Table;
@@ -22,6 +23,7 @@ use crate::jobs::JobRunner;
 use crate::locks::LockService;
 use crate::maintenance::MaintenanceService;
 use crate::membership::MembershipService;
+use crate::notifications::NotificationService;
 use crate::peer_status::PeerMonitor;
 use crate::peers::Maintenance;
 use crate::replication::ReplicationService;
@@ -38,6 +40,7 @@ use follower_read::FollowerReadPlane;
 #[derive(Clone)]
 pub(crate) struct Plane {
     pub(crate) sessions: Arc<SessionRegistry>,
+    pub(crate) notifications: Arc<NotificationService>,
     pub(crate) membership: Arc<MembershipService>,
     pub(crate) maintenance: Arc<MaintenanceService>,
     pub(crate) status: Arc<StatusReporter>,
@@ -95,6 +98,10 @@ impl DataPlane for Plane {
 
     fn with_follower_reads(&self, staleness: Duration) -> Option<Arc<dyn DataPlane>> {
         Some(Arc::new(FollowerReadPlane::new(self.clone(), staleness)))
+    }
+
+    fn notifications(&self) -> Option<Arc<dyn NotificationBus>> {
+        Some(self.notifications.clone())
     }
 
     fn clock_lead_ms(&self) -> i64 {

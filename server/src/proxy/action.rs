@@ -10,7 +10,7 @@ use syntax::insert::is_insert;
 use syntax::parser::{self, split::split};
 use syntax::pgtype::PgType;
 use syntax::side_effects::{Argument, SetConfig, side_effects};
-use syntax::statement::{ParserOptions, Statement};
+use syntax::statement::{ChannelCommand, ParserOptions, Statement};
 
 /// The effect of a statement. The proxy uses it to decide whether a retry is safe, and which session state to restore
 /// after a failover.
@@ -20,7 +20,7 @@ pub(super) enum Action {
     Empty,
     /// A statement without lasting effects on data or session state, such as a plain SELECT or SET LOCAL.
     Read,
-    /// INSERT, UPDATE, DELETE or TRUNCATE. Inside a transaction block, the server buffers the changes until COMMIT.
+    /// INSERT, UPDATE, DELETE, TRUNCATE or NOTIFY. Inside a transaction block, they take effect only at COMMIT.
     WriteRows,
     /// COPY FROM, which writes rows that the client sends.
     CopyIn,
@@ -46,6 +46,9 @@ pub(super) enum Action {
     ResetAll,
     DiscardAll,
     Use(String),
+    Listen(String),
+    /// Stops listening on the named channel, or on all of them for `None`.
+    Unlisten(Option<String>),
     Prepare(String, Arc<PreparedStatement>),
     Execute(String),
     /// Deallocates the named prepared statement, or all of them for `None`.
@@ -168,6 +171,9 @@ fn classify_statement(statement: Statement, escapes: bool) -> Action {
         Statement::Reset(name) => Action::Set(vec![setting(name, None)]),
         Statement::Discard(what) if what.eq_ignore_ascii_case("all") => Action::DiscardAll,
         Statement::Discard(_) => Action::Read,
+        Statement::Channel(ChannelCommand::Listen(name)) => Action::Listen(name),
+        Statement::Channel(ChannelCommand::Unlisten(name)) => Action::Unlisten(name),
+        Statement::Channel(ChannelCommand::Notify(..)) => Action::WriteRows,
         Statement::Use(database) => Action::Use(database),
         Statement::Prepare { name, types, text } => {
             let oid =

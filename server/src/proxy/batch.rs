@@ -214,7 +214,7 @@ impl Batch {
     pub(super) fn record(&mut self, message: &Message, state: &mut SessionState, charset: Charset) {
         let kind = message.kind();
         match (kind, self.pending.front_mut().map(|request| &mut request.kind)) {
-            (reply::NOTICE | reply::PARAMETER_STATUS, _) => {}
+            (reply::NOTICE | reply::NOTIFICATION | reply::PARAMETER_STATUS, _) => {}
             (reply::READY, _) => {
                 let status = match message.body() {
                     b"I" => TransactionStatus::Idle,

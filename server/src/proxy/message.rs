@@ -44,6 +44,7 @@ pub(super) mod reply {
     pub(in crate::proxy) const ERROR: u8 = b'E';
     pub(in crate::proxy) const NO_DATA: u8 = b'n';
     pub(in crate::proxy) const NOTICE: u8 = b'N';
+    pub(in crate::proxy) const NOTIFICATION: u8 = b'A';
     pub(in crate::proxy) const PARAMETER_DESCRIPTION: u8 = b't';
     pub(in crate::proxy) const PARAMETER_STATUS: u8 = b'S';
     pub(in crate::proxy) const PARSE_COMPLETE: u8 = b'1';

@@ -153,6 +153,9 @@ impl Session {
     /// Handles all complete messages, and then waits until a socket is ready.
     async fn step(&mut self) -> Result<(), SessionEnd> {
         self.handle_replies().await?;
+        if self.server.is_none() && self.state.is_listening() {
+            return Err(notifications_lost(&self.failure).into());
+        }
         // All at once: the server treats an Execute differently if its Sync has not arrived yet.
         while let Some(message) = self.next_request()? {
             self.handle_request(message).await?;
@@ -519,6 +522,12 @@ fn read_interrupted(failure: &str) -> Error {
     error!(SerializationFailure, "the server failed before the result was complete")
         .with_detail(failure)
         .with_hint("Retry the statement on this connection.")
+}
+
+fn notifications_lost(failure: &str) -> Error {
+    error!(AdminShutdown, "terminating connection because its server failed and notifications may be lost")
+        .with_detail(failure)
+        .with_hint("Reconnect and run LISTEN again.")
 }
 
 fn transaction_aborted() -> Error {

@@ -41,6 +41,8 @@ struct Settings {
     /// Whether `set_config` changed a setting whose name or value the proxy could not determine. A failover loses that
     /// change.
     incomplete: bool,
+    /// The channels of LISTEN. They follow transactions as settings do, but tie the session to its server.
+    channels: Arc<BTreeSet<String>>,
 }
 
 impl Settings {
@@ -98,11 +100,16 @@ impl SessionState {
             }
             Action::Set(settings) => settings.into_iter().for_each(|setting| self.settings.set(setting)),
             Action::SetConfig(calls) => self.settings.incomplete |= calls.iter().any(is_untracked),
-            Action::ResetAll => (self.settings, self.database) = Default::default(),
             Action::LockSession => self.may_hold_locks = true,
+            Action::Listen(name) => _ = Arc::make_mut(&mut self.settings.channels).insert(name),
+            Action::Unlisten(Some(name)) => _ = Arc::make_mut(&mut self.settings.channels).remove(&name),
+            Action::Unlisten(None) => self.settings.channels = Arc::default(),
+            Action::ResetAll => (self.settings.changes, self.settings.incomplete, self.database) = Default::default(),
             Action::DiscardAll => {
                 self.may_hold_locks = false;
-                for action in [Action::ResetAll, Action::Deallocate(None), Action::CloseCursor(None)] {
+                for action in
+                    [Action::ResetAll, Action::Unlisten(None), Action::Deallocate(None), Action::CloseCursor(None)]
+                {
                     self.record_success(action);
                 }
             }
@@ -182,7 +189,16 @@ impl SessionState {
 
     /// Returns whether another server can take the session over without losing anything.
     pub(super) fn is_movable(&self) -> bool {
-        !self.in_block() && self.held_cursors.is_empty() && !self.committed.incomplete && !self.may_hold_locks
+        !self.in_block()
+            && self.held_cursors.is_empty()
+            && !self.committed.incomplete
+            && !self.may_hold_locks
+            && !self.is_listening()
+    }
+
+    /// Returns whether the session listens on a channel.
+    pub(super) fn is_listening(&self) -> bool {
+        !self.committed.channels.is_empty()
     }
 
     /// Discards the state that cannot be restored on a new server, and returns a warning for each loss.

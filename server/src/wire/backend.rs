@@ -12,6 +12,7 @@ use model::catalog::User;
 use model::{Result, fail};
 use sql::catalogs::session_objects::CursorInfo;
 use sql::copy::CopyIn;
+use sql::notifier::Notifier;
 use sql::session::{Login, NamedStatement, Notice, Outcome, Parameter, Rows, TransactionStatus};
 use syntax::pgtype::{OutputColumn, PgType};
 use syntax::pgvalue::ValueSettings;
@@ -142,6 +143,10 @@ pub(crate) trait WireSession: Send {
     fn take_parameter_changes(&mut self) -> Vec<(String, String)>;
     /// Returns the notices that were raised since the last call.
     fn take_notices(&mut self) -> Vec<Notice>;
+    /// Returns the state of LISTEN and NOTIFY, if the session supports them.
+    fn notifier(&self) -> Option<&Notifier> {
+        None
+    }
 
     /// Stores a named statement in the same namespace as PREPARE. Returns a serial number that distinguishes it from
     /// other statements that have had this name.

@@ -177,6 +177,10 @@ impl Charset {
             let (kind, body) = (message[0], &message[5..]);
             put_frame(kind, out, |out| match kind {
                 b'E' | b'N' | b'S' | b'C' => self.encode(body, Some(b'?'), out),
+                b'A' => {
+                    out.put_slice(&body[..4]);
+                    self.encode(&body[4..], Some(b'?'), out)
+                }
                 b'T' => {
                     out.put_slice(&body[..2]);
                     let mut rest = &body[2..];

@@ -6,11 +6,13 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use model::notification::{Inbox, Notification};
 use model::{Result, SqlState, error, fail};
 use pgwire::messages::PgWireFrontendMessage as Message;
-use pgwire::messages::response::EmptyQueryResponse;
+use pgwire::messages::response::{EmptyQueryResponse, NotificationResponse};
 use sql::copy::CopyIn;
-use sql::session::{Outcome, TransactionStatus};
+use sql::notifier::Notifier;
+use sql::session::{Notice, Outcome, TransactionStatus};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
 
@@ -142,7 +144,15 @@ where
                 self.idle_deadline = None;
                 return Ok(message);
             }
+            self.queue_notifications().await?;
             self.flush().await?;
+            let inbox = self.idle_inbox();
+            let notified = async move {
+                match inbox {
+                    Some(inbox) => inbox.wait().await,
+                    None => std::future::pending().await,
+                }
+            };
             let idle_until = self.idle_deadline;
             let too_long = async move {
                 match idle_until {
@@ -156,8 +166,28 @@ where
                 read = self.input.fill() => { read?; self.idle_deadline = None; self.guard.cancel.clear(); },
                 () = self.guard.until_phase_or_terminated(ServerPhase::Draining) => return Err(WireError::Fatal(self.guard.cancel.termination_error())),
                 () = too_long => return Err(WireError::Fatal(self.idle_timeout_error())),
+                () = notified => {}
             }
         }
+    }
+
+    /// Returns the session's inbox, unless a transaction is open. Clients are notified only between transactions.
+    fn idle_inbox(&self) -> Option<Arc<Inbox>> {
+        let is_idle = !self.implicit && self.session.status() == TransactionStatus::Idle;
+        self.session.notifier()?.inbox().filter(|_| is_idle).cloned()
+    }
+
+    /// Queues the notifications that have arrived for the client.
+    async fn queue_notifications(&mut self) -> Result<(), WireError> {
+        let Some(inbox) = self.idle_inbox() else { return Ok(()) };
+        for notification in inbox.take().map_err(WireError::Fatal)? {
+            let Notification { channel, payload, backend } = Arc::unwrap_or_clone(notification);
+            self.output.put(&NotificationResponse::new(backend, channel.name, payload));
+            if self.output.buffer().len() >= super::output::FLUSH_BYTES {
+                self.flush().await?;
+            }
+        }
+        Ok(())
     }
 
     /// Starts the idle timeout.
@@ -222,6 +252,13 @@ where
         if status == TransactionStatus::Idle {
             self.portals.clear();
         }
+        // Waiting here keeps the order of notifications from consecutive commits on different dnodes.
+        if let Some(delivery) = self.session.notifier().and_then(Notifier::take_delivery) {
+            let warnings =
+                delivery.await.into_iter().map(|message| Notice { severity: "WARNING", code: "01000", message });
+            self.output.put_notices(warnings.collect());
+        }
+        self.queue_notifications().await?;
         self.output.put_ready(status);
         self.activity.set_idle(status, self.session.database());
         self.flush().await?;

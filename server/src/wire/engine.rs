@@ -8,6 +8,7 @@ use model::Result;
 use model::catalog::User;
 use sql::catalogs::session_objects::CursorInfo;
 use sql::copy::CopyIn;
+use sql::notifier::Notifier;
 use sql::session::{
     Engine, Login, NamedStatement, Notice, Outcome, Parameter, PreparedStatement, Rows, Session, TransactionStatus,
 };
@@ -155,6 +156,10 @@ impl WireSession for Session {
 
     fn take_notices(&mut self) -> Vec<Notice> {
         Self::take_notices(self)
+    }
+
+    fn notifier(&self) -> Option<&Notifier> {
+        Some(Self::notifier(self))
     }
 
     fn store_statement(&mut self, name: &str, text: &str, types: &[u32], parameters: &[PgType]) -> Result<u64> {

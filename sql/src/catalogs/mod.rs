@@ -128,6 +128,15 @@ impl CatalogContext {
         }
     }
 
+    /// Adds LISTEN, UNLISTEN or NOTIFY to the session's transaction, and returns the command tag.
+    pub(crate) fn queue_channel_command(
+        &self,
+        command: syntax::statement::ChannelCommand,
+    ) -> model::Result<&'static str> {
+        let objects = self.objects.as_ref().ok_or_else(|| model::Error::internal("notifications need a session"))?;
+        objects.notifier.queue(command, self.current_database().map(|database| database.id), self.backend)
+    }
+
     /// Returns the current database, if it exists.
     #[must_use]
     pub fn current_database(&self) -> Option<&Arc<Database>> {

@@ -40,9 +40,10 @@ impl StatementInfo {
     }
 }
 
-/// The cursors and prepared statements of one session.
+/// The cursors, prepared statements and notification channels of one session.
 #[derive(Default)]
 pub struct SessionObjects {
+    pub(crate) notifier: crate::notifier::Notifier,
     /// Cursors and named portals.
     pub cursors: WeakList<CursorInfo>,
     /// Statements created by PREPARE, and named statements created by Parse messages.

@@ -150,6 +150,7 @@ fn column_lists(function: &str, args: &[Expr]) -> Option<Vec<(Option<&'static st
         "aclexplode" => {
             return Some(PRIVILEGE_COLUMNS.map(|(name, list)| (Some(name), call(list, args.to_vec()))).into());
         }
+        "pg_listening_channels" => "pg_channel_array",
         "generate_subscripts" => "pg_subscripts",
         "string_to_table" => "string_to_array",
         "regexp_split_to_table" => "regexp_split_to_array",

@@ -298,6 +298,7 @@ impl Session {
             Statement::Deallocate(name) => self.deallocate(name.as_deref()),
             Statement::Set { name, values, local } => self.set(&name, values.as_deref(), local),
             Statement::Reset(name) => self.reset(&name),
+            Statement::Channel(command) => self.catalog_context().queue_channel_command(command).map(str::to_owned),
             Statement::Discard(what) => self.discard(&what),
             Statement::Accepted(tag) | Statement::Other(UnimplementedStatement::Accept(tag)) => Ok(tag.to_owned()),
             Statement::Other(UnimplementedStatement::Refuse(reason)) => {

@@ -374,6 +374,12 @@ impl Session {
         &self.login
     }
 
+    /// Returns the state of LISTEN and NOTIFY.
+    #[must_use]
+    pub fn notifier(&self) -> &crate::notifier::Notifier {
+        &self.objects.notifier
+    }
+
     /// Removes and returns the pending notices that `client_min_messages` allows.
     pub fn take_notices(&mut self) -> Vec<Notice> {
         if self.notices.is_empty() {

@@ -55,6 +55,7 @@ impl Session {
                 if self.transaction.is_open() {
                     fail!(ActiveSqlTransaction, "DISCARD ALL cannot run inside a transaction block");
                 }
+                self.catalog_context().queue_channel_command(syntax::statement::ChannelCommand::Unlisten(None))?;
                 self.cursors.clear();
                 self.prepared.clear();
                 drop(self.locks.unlock_all_advisory());

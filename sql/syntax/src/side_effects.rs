@@ -8,7 +8,7 @@ use crate::build::arguments;
 use crate::visit::{Visit, Visitor, visit_expressions};
 
 /// Functions that change something outside their session.
-const WRITING_FUNCTIONS: [&str; 4] = ["nextval", "pg_cancel_backend", "pg_terminate_backend", "setval"];
+const WRITING_FUNCTIONS: [&str; 5] = ["nextval", "pg_cancel_backend", "pg_notify", "pg_terminate_backend", "setval"];
 const SET_CONFIG: &str = "set_config";
 /// Functions that take an advisory lock for the session.
 const SESSION_LOCKS: [&str; 4] =

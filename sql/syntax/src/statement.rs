@@ -3,6 +3,7 @@
 //!
 //! Options and similar values are stored in types defined here. Expressions remain in sqlparser's AST.
 
+mod channel;
 mod compound;
 mod database;
 mod insert;
@@ -17,6 +18,7 @@ use sqlparser::ast;
 
 use crate::kill::Target;
 use crate::pgvalue::CopyFormat;
+pub use channel::ChannelCommand;
 pub use compound::{CommonTable, CompoundStatement, LockTables};
 pub use database::DatabaseOption;
 pub use insert::{ConflictTarget, Insert, InsertRow, InsertSource, InsertTarget, OnConflict, Using};
@@ -279,7 +281,9 @@ pub enum Statement {
     Deallocate(Option<String>),
     /// DISCARD with its keyword: ALL, PLANS, SEQUENCES or TEMP.
     Discard(String),
-    /// LISTEN, UNLISTEN, NOTIFY, LOCK or CHECKPOINT, which are accepted but have no effect. Holds the command tag.
+    /// LISTEN, UNLISTEN or NOTIFY.
+    Channel(ChannelCommand),
+    /// LOCK or CHECKPOINT, which are accepted but have no effect. Holds the command tag.
     Accepted(&'static str),
     /// CREATE USER, CREATE ROLE.
     CreateUser {

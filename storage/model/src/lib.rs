@@ -19,6 +19,7 @@ pub mod id;
 pub mod lock;
 pub mod moves;
 pub mod multiset;
+pub mod notification;
 pub mod options;
 pub mod pair;
 pub mod partner;

@@ -14,6 +14,7 @@ use crate::error::{Error, Result};
 use crate::id::{DatabaseId, DnodeId, VgroupId};
 use crate::lock::{LockHolder, LockScope, WriteGuard};
 use crate::moves::Alert;
+use crate::notification::NotificationBus;
 use crate::replication;
 use crate::scan::{RowStream, ScanRequest};
 use crate::schema::Table;
@@ -98,6 +99,11 @@ pub trait DataPlane: Send + Sync {
     /// plane uses follower reads.
     fn follower_read_dnodes(&self) -> BTreeMap<VgroupId, DnodeId> {
         BTreeMap::new()
+    }
+
+    /// Returns the service behind LISTEN and NOTIFY, or `None` if this data plane only serves tables.
+    fn notifications(&self) -> Option<Arc<dyn NotificationBus>> {
+        None
     }
 
     /// Returns how many milliseconds this machine's clock is ahead of the trusted cluster time, which retention (KEEP)

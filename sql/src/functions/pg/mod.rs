@@ -24,6 +24,7 @@ mod json;
 mod jsonb;
 mod lag_lead;
 pub(crate) mod math;
+mod notify;
 mod number_pattern;
 pub(crate) mod numeric;
 mod percentile;
@@ -98,6 +99,7 @@ fn all() -> Vec<ScalarUDF> {
         series::functions(),
         sleep::functions(),
         advisory::functions(),
+        notify::functions(),
         precision::functions(),
         text_casts::functions(),
         regexp::functions(),

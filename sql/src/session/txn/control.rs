@@ -102,6 +102,7 @@ impl Session {
         self.rollback_settings = self.settings.snapshot();
         self.first_cursor = self.cursors_declared;
         self.now_us = None;
+        self.notifier().end_transaction(kept, &*self.engine.plane);
     }
 
     /// Ends the single-statement transaction of a statement that ran in autocommit mode.
@@ -111,6 +112,7 @@ impl Session {
             self.settings.end_transaction();
             self.rollback_settings = self.settings.snapshot();
             self.first_cursor = self.cursors_declared;
+            self.notifier().end_transaction(true, &*self.engine.plane);
         }
     }
 
@@ -133,6 +135,7 @@ impl Session {
             Statement::SetTransaction { modes, session } => self.set_transaction(&modes, session),
             Statement::Savepoint(name) => {
                 self.require_block("SAVEPOINT")?;
+                self.notifier().add_savepoint(&name);
                 let marks = (self.locks.next_number(), self.keys.get_mut().mark());
                 self.transaction.savepoint(name, self.settings.snapshot(), self.cursors_declared, marks);
                 self.settings.set_savepoint_state(true, None);
@@ -143,6 +146,7 @@ impl Session {
                 let before = self.transaction.release(&name)?;
                 self.pending_ddl.iter().for_each(|pending| pending.0.release_to(self.transaction.savepoint_count()));
                 self.settings.set_savepoint_state(self.transaction.has_savepoint(), Some(before.is_read_only()));
+                self.notifier().release_savepoint(&name);
                 Ok("RELEASE".to_owned())
             }
             Statement::RollbackTo(name) => {
@@ -152,6 +156,7 @@ impl Session {
                 self.settings.restore(settings);
                 self.settings.set_savepoint_state(true, None);
                 self.cursors.retain(|_, cursor| cursor.number < first);
+                self.notifier().roll_back_to(&name);
                 self.roll_back_locks().await;
                 Ok("ROLLBACK".to_owned())
             }
@@ -321,6 +326,7 @@ fn accesses_data(statement: &Statement) -> bool {
             | Statement::Fetch { .. }
             | Statement::Close(_)
             | Statement::Deallocate(_)
+            | Statement::Channel(_)
             | Statement::Discard(_)
             | Statement::Lock(_)
             | Statement::SetConstraints(..)

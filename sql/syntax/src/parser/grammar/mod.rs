@@ -2,6 +2,7 @@
 
 mod alter;
 mod backup;
+mod channel;
 mod comment;
 mod compound;
 mod constraint;
@@ -75,6 +76,7 @@ fn dispatch_statement(cursor: &mut Cursor<'_>) -> Result<Statement> {
         "RESTORE" if ["DATABASE", "CLUSTER", "TABLE", "STABLE"].iter().any(|word| cursor.is(1, word)) => {
             backup::restore(cursor)
         }
+        "LISTEN" | "UNLISTEN" | "NOTIFY" => channel::command(cursor, &word),
         "BACKUP" => backup::back_up(cursor),
         "PROMOTE" => backup::promote(cursor),
         "TAKE" if cursor.is(1, "OVER") => replica::take_over(cursor),
@@ -196,9 +198,6 @@ fn reject_cluster_ddl(cursor: &mut Cursor<'_>, verb: &str) -> Result<Statement> 
 /// rejected.
 fn unimplemented_statement(cursor: &mut Cursor<'_>, word: &str) -> Result<Statement> {
     let statement = match word {
-        "LISTEN" => Statement::Accepted("LISTEN"),
-        "UNLISTEN" => Statement::Accepted("UNLISTEN"),
-        "NOTIFY" => Statement::Accepted("NOTIFY"),
         "CHECKPOINT" => Statement::Accepted("CHECKPOINT"),
         "VACUUM" => Statement::Other(UnimplementedStatement::Accept("VACUUM")),
         "ANALYZE" | "ANALYSE" => Statement::Other(UnimplementedStatement::Accept("ANALYZE")),
